@@ -3,7 +3,7 @@
 //! ```text
 //! pool_scale make FILE [--mapped-gib 1024] [--pool-gib 1100]
 //! pool_scale fill DISK [--disk OTHER]
-//! pool_scale beside FILE SMALL [--disk OTHER] [--reads 40000] [--warm 0]
+//! pool_scale beside FILE SMALL [--disk OTHER] [--reads 40000] [--warm 0] [--ahead 1]
 //! pool_scale run FILE [--disk OTHER] [--reads 100000] [--writes 200000] [--blocks 1] [--tail 0] [--warm 0]
 //! ```
 //! `make` maps a volume completely, as random writes of 4 KiB would leave it, without writing those (`Pool::map_at_random`).
@@ -11,7 +11,8 @@
 //! pool's own part. `run` opens the pool, reads and writes single blocks at random, and opens it again after a crash with
 //! `--tail` writes in the journal; `--blocks` is the size of a write. With `--disk` each read of a payload costs a read of 4 KiB at a
 //! random place of OTHER, a large file that has no holes: as pools read, through the page cache, which has (almost) nothing of it. Nothing of FILE is
-//! in the page cache when it begins; with `--warm 1` all of it.
+//! in the page cache when it begins; with `--warm 1` all of it. `beside` reads from two pools in turns; with `--ahead 0` their metadata are not read ahead, so
+//! that nearly every leaf of a large map comes from the device.
 //!
 //! `fill` does the same as `make` with the volume of a pool that `ballast up` has made. With `--disk` its payload is there as well: clones of OTHER,
 //! which has to hold zeroes, on a file system that shares blocks between files, such as XFS.
@@ -40,6 +41,7 @@ struct Swallow {
     /// A file to read from, for the time that this takes, and how many blocks it has.
     disk: Option<(File, u64)>,
     reads: AtomicU64,
+    reads_ahead: bool,
 }
 
 /// After so many reads nothing of the other file is in the page cache again.
@@ -58,7 +60,7 @@ impl Swallow {
             Ok::<_, io::Error>((file, blocks))
         });
         let payload_from = (1 << 20) + meta_bytes(len) + JOURNAL;
-        Ok(Self { file, len, payload_from, disk: disk.transpose()?, reads: AtomicU64::new(0) })
+        Ok(Self { file, len, payload_from, disk: disk.transpose()?, reads: AtomicU64::new(0), reads_ahead: true })
     }
 
     /// Where the other file is read for the payload at this place.
@@ -96,7 +98,10 @@ impl Device for Swallow {
     }
 
     fn read_ahead(&self, offset: u64, len: u64) {
-        let _ = rustix::fs::fadvise(&self.file, offset, std::num::NonZeroU64::new(len), rustix::fs::Advice::WillNeed);
+        if self.reads_ahead {
+            let _ =
+                rustix::fs::fadvise(&self.file, offset, std::num::NonZeroU64::new(len), rustix::fs::Advice::WillNeed);
+        }
     }
 
     fn try_read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<bool> {
@@ -144,7 +149,13 @@ fn main() -> Result<(), Failure> {
         "fill" => fill(&path, disk.as_deref()),
         "beside" => {
             let small = small.ok_or(usage)?;
-            beside([&path, &small], disk.as_deref(), option("--reads", 40_000), option("--warm", 0) > 0)
+            beside(
+                [&path, &small],
+                disk.as_deref(),
+                option("--reads", 40_000),
+                option("--warm", 0) > 0,
+                option("--ahead", 1) > 0,
+            )
         }
         "run" => run(
             &path,
@@ -247,8 +258,8 @@ impl Random {
     }
 }
 
-fn open(path: &str, disk: Option<&str>) -> Result<(Pool, Replica, Duration), Failure> {
-    let device: Arc<dyn Device> = Arc::new(Swallow::open(path, disk)?);
+fn open(device: Swallow) -> Result<(Pool, Replica, Duration), Failure> {
+    let device: Arc<dyn Device> = Arc::new(device);
     let start = Instant::now();
     let pool = Pool::open_on(vec![device], OpenOptions::default())?;
     let elapsed = start.elapsed();
@@ -280,12 +291,12 @@ fn median(times: &mut [Duration]) -> f64 {
     times.get(times.len() / 2).map_or(0.0, |time| time.as_secs_f64() * 1e6)
 }
 
-fn beside(paths: [&str; 2], disk: Option<&str>, reads: u64, is_warm: bool) -> Result<(), Failure> {
+fn beside(paths: [&str; 2], disk: Option<&str>, reads: u64, is_warm: bool, reads_ahead: bool) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
     let mut pools = Vec::new();
     for path in paths {
         prepare_cache(path, is_warm)?;
-        let (pool, replica, _) = open(path, disk)?;
+        let (pool, replica, _) = open(Swallow { reads_ahead, ..Swallow::open(path, disk)? })?;
         pools.push((pool, replica, Vec::new(), Duration::ZERO));
     }
     let mut random = Random(0x1234_5678_9abc_def1);
@@ -332,7 +343,7 @@ fn run(
     is_warm: bool,
 ) -> Result<(), Failure> {
     prepare_cache(path, is_warm)?;
-    let (pool, replica, elapsed) = open(path, disk)?;
+    let (pool, replica, elapsed) = open(Swallow::open(path, disk)?)?;
     let stats = pool.stats();
     println!(
         "opened in {:.3} s: {} GiB mapped, {:.1} % of the pool in use, {} MiB resident",
@@ -382,7 +393,7 @@ fn run(
     writer.write(&runtime, tail)?;
     let journal = pool.stats().journal_used_bytes;
     drop((writer, pool));
-    let (pool, _, elapsed) = open(path, disk)?;
+    let (pool, _, elapsed) = open(Swallow::open(path, disk)?)?;
     println!("opened after a crash in {:.3} s, with {} KiB of journal", elapsed.as_secs_f64(), journal >> 10);
     pool.close()?;
     Ok(())

@@ -16,7 +16,7 @@ use crate::io::mirror::Mirror;
 use crate::io::{AlignedBuf, Device, PoolDevice, Purpose};
 use crate::journal::ring::MIN_RING_BYTES;
 use crate::members::{is_side, read_label};
-use crate::meta::{Change, MetaStore, RedbStore, SuperStore, region_len, regions};
+use crate::meta::{Change, MetaStore, Pages, SuperStore, TreeStore, region_len};
 use crate::recover::lock;
 use crate::survey::{Survey, survey};
 use crate::types::{DeviceConfig, PoolConfig};
@@ -220,11 +220,10 @@ fn make(devices: &[Arc<PoolDevice>], config: &PoolConfig) -> Result<PoolId> {
         let meta_bytes = if index == 0 { config.meta_bytes.unwrap_or_else(|| region_len(total)) } else { 0 };
         layouts.push(layout(device, meta_bytes, config)?);
     }
-    let mut supers = Vec::new();
     for (device, layout) in devices.iter().zip(&layouts) {
-        supers.push(first_superblock(device, pool, layout)?);
+        first_superblock(device, pool, layout)?;
     }
-    let store = RedbStore::open(Arc::clone(&supers[0]), regions(&devices, &layouts))?;
+    let store = TreeStore::create(&devices[0], pool, Pages::of(&devices, &layouts))?;
     let root = Root { heads: vec![0; devices.len()], next_slot: 1, ..Root::default() };
     store.commit(vec![Change::Put(ROOT_KEY.to_vec(), root.encode())])?;
     drop(store);

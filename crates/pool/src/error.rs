@@ -159,6 +159,16 @@ pub enum PoolError {
         /// What it said.
         why: String,
     },
+    /// The metadata of an earlier format version cannot be converted within their region.
+    #[error(
+        "the pool's metadata need {needed} bytes in the new format, there is room for {room}; nothing was changed. Start the earlier version, delete snapshots or move replicas away, and upgrade then"
+    )]
+    TooFullToUpgrade {
+        /// Bytes that they would take.
+        needed: u64,
+        /// Bytes that they may take.
+        room: u64,
+    },
     /// A payload handed in does not match its checksums.
     #[error(
         "payload of lba {lba} does not match its checksum (volume {volume}); it was damaged on the way. Send it again"

@@ -46,6 +46,7 @@ pub(crate) fn owned(core: &Core, meta: &dyn MetaStore, devices: &[Arc<PoolDevice
 /// Runs over a pool that does nothing else.
 pub(crate) fn check(core: &Core, meta: &dyn MetaStore, devices: &[Arc<PoolDevice>], verify: bool) -> Result<Check> {
     let Checker { seen, mut found, .. } = Checker::run(core, meta, devices, verify)?;
+    found.problems.extend(meta.check()?);
     found.problems.extend(core.lost.iter().cloned());
     for (addr, here) in core.alloc.differences(&seen) {
         found.problems.push(format!(

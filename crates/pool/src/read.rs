@@ -110,19 +110,21 @@ impl Shared {
     async fn read_mapped(self: &Arc<Self>, slot: u32, lba: u64, count: u64) -> Result<(Vec<MapEntry>, Vec<u8>)> {
         let mut before: Option<Vec<MapEntry>> = None;
         loop {
-            let entries = match self.lookup(slot, lba, count)? {
-                Lookup::Entries(entries) => entries,
+            let (entries, stays) = match self.lookup(slot, lba, count)? {
+                Lookup::Entries(entries) => (Some(entries), false),
+                Lookup::Missing(_) if self.stays(slot, lba, count) => (self.peek(slot, lba, count, false), true),
+                Lookup::Missing(_) => (None, false),
+            };
+            let Some(entries) = entries else {
                 // The map has to be read first, and then most likely the blocks: on one thread, without a way back.
-                Lookup::Missing(_) => {
-                    let read = self.blocking(move |shared| shared.read_all(slot, lba, count)).await?;
-                    let addrs: Vec<u64> = read.0.iter().map(MapEntry::addr).collect();
-                    let crcs: Vec<u32> = read.0.iter().map(|entry| entry.crc).collect();
-                    if Self::first_bad(&addrs, &crcs, &read.1).is_none() {
-                        return Ok(read);
-                    }
-                    before = Some(read.0);
-                    continue;
+                let read = self.blocking(move |shared| shared.read_all(slot, lba, count, stays)).await?;
+                let addrs: Vec<u64> = read.0.iter().map(MapEntry::addr).collect();
+                let crcs: Vec<u32> = read.0.iter().map(|entry| entry.crc).collect();
+                if Self::first_bad(&addrs, &crcs, &read.1).is_none() {
+                    return Ok(read);
                 }
+                before = Some(read.0);
+                continue;
             };
             let addrs: Vec<u64> = entries.iter().map(MapEntry::addr).collect();
             let crcs: Vec<u32> = entries.iter().map(|entry| entry.crc).collect();
@@ -157,12 +159,12 @@ impl Shared {
         }
     }
 
-    /// Reads the map and the blocks it names, on this thread.
-    fn read_all(&self, slot: u32, lba: u64, count: u64) -> Result<(Vec<MapEntry>, Vec<u8>)> {
+    /// Reads the map and the blocks it names, on this thread. `stays`: the leaf is not taken in, unless it changes meanwhile.
+    fn read_all(&self, slot: u32, lba: u64, count: u64, stays: bool) -> Result<(Vec<MapEntry>, Vec<u8>)> {
         loop {
             let entries = match self.lookup(slot, lba, count)? {
                 Lookup::Entries(entries) => entries,
-                Lookup::Missing(leaves) => match self.peek(slot, lba, count)? {
+                Lookup::Missing(leaves) => match stays.then(|| self.peek(slot, lba, count, true)).flatten() {
                     Some(entries) => entries,
                     None => {
                         leaves.iter().try_for_each(|leaf| self.load_leaf(slot, *leaf))?;

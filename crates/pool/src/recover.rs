@@ -21,7 +21,7 @@ use crate::journal::ring::Journal;
 use crate::lost::lost;
 use crate::map::Missed;
 use crate::members::{is_side, members_without, read_label, read_superblock, settle};
-use crate::meta::{MetaStore, RedbStore, SuperStore, regions};
+use crate::meta::{MetaStore, OldStore, Pages, SuperStore, TreeStore};
 use crate::pool::Shared;
 use crate::state::lineage::Lineage;
 use crate::state::replica::{CachedLeaf, Entry, Kind, ReplicaState};
@@ -94,6 +94,9 @@ fn open_locked(devices: Vec<Arc<PoolDevice>>, options: OpenOptions) -> Result<Sh
     let mut members = members_without(devices, options.lost_sides)?;
     members.check_openings()?;
     enlarge(&mut members);
+    let layouts: Vec<Layout> = members.labels.iter().map(|label| label.layout).collect();
+    let pages = Pages::of(&members.devices, &layouts);
+    let old_store = OldStore::find(&members.devices[0], &members.supers[0], &pages)?;
     settle(&mut members)?;
     let incarnation = members.supers.iter().map(|sb| sb.incarnation).max().unwrap_or(0) + 1;
     let clean = members.supers.iter().all(|sb| sb.clean);
@@ -112,8 +115,9 @@ fn open_locked(devices: Vec<Arc<PoolDevice>>, options: OpenOptions) -> Result<Sh
         })?;
     }
     settle_supers(&supers)?;
-    let layouts: Vec<Layout> = members.labels.iter().map(|label| label.layout).collect();
-    let meta = RedbStore::open(Arc::clone(&supers[0]), regions(&members.devices, &layouts))?;
+    old_store.map_or(Ok(()), |old| old.convert(&supers[0], &pages))?;
+    let meta = TreeStore::open(&members.devices[0], members.labels[0].pool, pages)?;
+    OldStore::forget(&supers)?;
     let prepared = prepared(&members.devices, &supers, &layouts);
     let label = &members.labels[0];
     let name = options.name.clone();

@@ -21,7 +21,6 @@ use crate::error::{PoolError, Result};
 use crate::format::BLOCK;
 use crate::format::label::{DATA_START, Found, LABEL_OFFSETS, Layout, MirrorLabel, SideLabel};
 use crate::io::{Device, FileDevice, PoolDevice};
-use crate::meta::pages_len;
 use crate::pool::Shared;
 use crate::recover::lock;
 use crate::survey::{Survey, survey};
@@ -81,15 +80,11 @@ impl Shared {
     fn next_piece(&self, device: usize, from: u64) -> Option<Range<u64>> {
         let layout = &self.layouts[device];
         let [_, second] = LABEL_OFFSETS;
-        // What is in use of the metadata's region here; the store fills one region after the other.
-        let before: u64 = self.layouts.iter().take(device).map(|layout| pages_len(layout.meta_bytes)).sum();
-        let pages = pages_len(layout.meta_bytes);
-        let store = self.supers[0].get().meta_len.saturating_sub(before).min(pages);
+        let store = self.meta.written().into_iter().find(|(of, _)| Arc::ptr_eq(of, &self.devices[device]));
         let areas = [
             (BLOCK, second),
             (second + BLOCK, DATA_START),
-            (layout.meta_offset, layout.meta_offset + store),
-            (layout.meta_offset + pages, layout.meta_offset + layout.meta_bytes),
+            store.map_or((0, 0), |(_, used)| (used.start, used.end)),
             (layout.journal_offset, layout.journal_offset + layout.journal_bytes),
         ];
         if let Some((start, end)) = areas.into_iter().find(|(start, end)| from < *end && start < end) {

@@ -76,7 +76,7 @@ impl Space {
         self.meta = meta;
         self.leaving = 0;
         self.is_clearing = self.has_left || outdated;
-        self.is_clearing && meta.stored > self.enough()
+        self.is_clearing && meta.stored > self.meta.enough()
     }
 
     /// A checkpoint has made room, which will be there when it is stored. `more`: there is something left for the next one.
@@ -86,7 +86,8 @@ impl Space {
 
     /// How long a checkpoint looks for metadata that nobody needs, or that could be smaller: the longer, the less room there is.
     pub(crate) fn time_to_clear(&self) -> Duration {
-        PORTION + (4 * PORTION).mul_f64(self.meta.stored.min(self.enough()) as f64 / self.enough().max(1) as f64)
+        PORTION
+            + (4 * PORTION).mul_f64(self.meta.stored.min(self.meta.enough()) as f64 / self.meta.enough().max(1) as f64)
     }
 
     /// The most that is added between two checkpoints: so much that writes need not wait while there is room. When checkpoints make some, it is
@@ -98,7 +99,7 @@ impl Space {
         if self.is_clearing {
             return self.most().saturating_sub(stored + least).max(least);
         }
-        self.meta.step + self.enough().saturating_sub(stored) / 2
+        self.meta.step + self.meta.enough().saturating_sub(stored) / 2
     }
 
     /// How much of what may be added before the next checkpoint has been.
@@ -121,16 +122,10 @@ impl Space {
         self.used_until_checkpoint() > 1.0
     }
 
-    /// With more than that stored, writes that are in no log yet would use up what those that are need.
-    fn enough(&self) -> u64 {
-        // Until the next checkpoint nobody knows better, and that may add a step.
-        self.meta.usable.saturating_sub((self.meta.usable / 8).max(2 * self.meta.step))
-    }
-
     /// With more than that stored, new writes are refused. As long as checkpoints may make room they only wait for them, but a step is left
     /// for the logs in any case.
     fn most(&self) -> u64 {
-        if self.is_clearing { self.meta.usable.saturating_sub(self.meta.step) } else { self.enough() }
+        if self.is_clearing { self.meta.usable.saturating_sub(self.meta.step) } else { self.meta.enough() }
     }
 
     fn is_short_of_metadata(&self) -> bool {

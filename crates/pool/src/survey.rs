@@ -16,6 +16,7 @@ use crate::error::{PoolError, Result};
 use crate::format::BLOCK;
 use crate::format::label::{DATA_START, Found, LABEL_OFFSETS, Label};
 use crate::format::superblock::{SUPERBLOCK_OFFSETS, Superblock};
+use crate::format::tree::{HEAD_OFFSETS, Head};
 use crate::io::PoolDevice;
 
 /// What a set of devices is.
@@ -105,7 +106,7 @@ fn look(device: &PoolDevice) -> Result<Contents> {
     Ok(contents)
 }
 
-/// Takes the superblocks of a creation, which nobody has used, out of what was read; returns their pools.
+/// Takes the superblocks and the head of a creation, which nobody has used, out of what was read; returns their pools.
 fn blank_unused_superblocks(head: &mut [u8]) -> Vec<PoolId> {
     let mut pools = Vec::new();
     for at in SUPERBLOCK_OFFSETS.map(|offset| offset as usize) {
@@ -119,6 +120,12 @@ fn blank_unused_superblocks(head: &mut [u8]) -> Vec<PoolId> {
             None => Superblock::is_torn_first(block),
         };
         if of_creation {
+            block.fill(0);
+        }
+    }
+    for at in HEAD_OFFSETS.as_flattened() {
+        let block = &mut head[*at as usize..][..BLOCK as usize];
+        if Head::decode(block).is_some_and(|head| head.generation == Head::FIRST) {
             block.fill(0);
         }
     }

@@ -2,8 +2,8 @@
 //!
 //! A write behind a snapshot gives its leaf a new version. Were all of them stored whole, a snapshot of a volume with writes all over
 //! would need as much metadata as the volume; so an old one is stored as what the next one has otherwise (`format/delta.rs`), which is no
-//! more than the blocks that only snapshots hold. Deltas have keys of their own: the store gives a large value pages of its own, so that a
-//! small one between two of them would take a page as well.
+//! more than the blocks that only snapshots hold. Deltas have keys of their own, so that the nodes which
+//! lead to whole versions are few.
 //!
 //! Invariant: a delta is against the next version that is stored, and that one never changes again. Hence the two newest are whole: the
 //! newest may change until there is a newer one. When a version goes, the one before it is stored anew, in the same checkpoint. One in 32
@@ -21,7 +21,7 @@ use crate::error::{PoolError, Result, unless_damaged};
 use crate::format::delta::Delta;
 use crate::format::leaf::{LEAF_BLOCKS, Leaf};
 use crate::format::root::{behind_leaf, delta_key, leaf_key, leaf_of_key};
-use crate::meta::{Begun, Change, MetaStore, Pair};
+use crate::meta::{Begun, Change, MetaRead, MetaStore, Pair};
 use crate::pool::Shared;
 use crate::state::lineage::Lineage;
 use crate::state::replica::{Kind, ReplicaState};
@@ -117,7 +117,7 @@ pub(crate) fn all_versions(meta: &dyn MetaStore, volume: VolumeId, slot: u32, nu
 
 /// The newest version of a leaf up to an epoch.
 pub(crate) fn version_at(
-    meta: &dyn MetaStore,
+    meta: &dyn MetaRead,
     volume: VolumeId,
     slot: u32,
     number: u64,

@@ -13,7 +13,7 @@ use crate::error::{PoolError, Result};
 use crate::format::leaf::{Leaf, MapEntry};
 use crate::format::lineage::Origin;
 use crate::format::root::{behind_leaf, leaf_key, leaf_of_key};
-use crate::meta::MetaStore;
+use crate::meta::{MetaRead, MetaStore};
 use crate::pool::Shared;
 use crate::state::Core;
 use crate::state::replica::Kind;
@@ -47,7 +47,7 @@ struct Look {
 }
 
 fn find<T>(
-    meta: &dyn MetaStore,
+    meta: &dyn MetaRead,
     (slot, epoch): (u32, u32),
     number: u64,
     look: impl Fn(u32, u32) -> Result<Look>,
@@ -63,7 +63,7 @@ fn find<T>(
                 // Without a leaf: it is there, and damaged.
                 let mut stored: Option<(u32, Option<T>)> = None;
                 if plain {
-                    meta.look(&first, &mut |value| stored = Some((0, (want.stored)(value))))?;
+                    stored = meta.get(&first)?.map(|value| (0, (want.stored)(&value)));
                 } else if view.1 != HEAD {
                     let version = version_at(meta, volume, view.0, number, view.1)?;
                     stored = version.map(|(version, leaf)| (version, Some((want.whole)(leaf))));
@@ -129,14 +129,20 @@ impl Shared {
         find(&*self.meta, (slot, epoch), number, |slot, epoch| self.look(slot, epoch, number), &ALL)
     }
 
-    /// Some entries of a leaf of a view. Blocks.
-    pub(crate) fn view_part(&self, slot: u32, epoch: u32, number: u64, part: Range<usize>) -> Result<Vec<MapEntry>> {
+    /// Some entries of a leaf of the head. Blocks, if `meta` does.
+    pub(crate) fn head_part(
+        &self,
+        meta: &dyn MetaRead,
+        slot: u32,
+        number: u64,
+        part: Range<usize>,
+    ) -> Result<Vec<MapEntry>> {
         let want = Want {
             whole: |leaf: Arc<Leaf>| leaf.entries[part.clone()].to_vec(),
             stored: |bytes: &[u8]| Leaf::decode_part(bytes, part.clone()),
         };
         let look = |slot, epoch| self.look(slot, epoch, number);
-        find(&*self.meta, (slot, epoch), number, look, &want).map(|(_, entries)| entries)
+        find(meta, (slot, HEAD), number, look, &want).map(|(_, entries)| entries)
     }
 
     fn look(&self, slot: u32, epoch: u32, number: u64) -> Result<Look> {

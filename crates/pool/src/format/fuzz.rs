@@ -26,20 +26,17 @@ use super::log::{decode_chunk, encode_chunk};
 use super::root::{ReplicaRecord, Root};
 use super::scrub::ScrubRecord;
 use super::superblock::{SUPERBLOCK_OFFSETS, Superblock};
+use super::tree::{HEAD_OFFSETS, Head, Node, Paged};
 use crate::alloc::{RegionImage, decode_region, encode_region};
 use crate::discard::{decode_holes, encode_holes};
 use crate::sim::SimDisks;
-use crate::testing::{run, wait};
+use crate::testing::{Rng, run, setting, wait};
 use crate::types::{LogMark, LogOp, LogRecord, OpenOptions, PoolConfig, ReplicaConfig};
 use crate::{Pool, Replica};
 
 const CASES: u64 = 200_000;
 /// Where a batch has its checksum.
 const BATCH_CRC: std::ops::Range<usize> = 56..60;
-
-fn setting(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|value| value.parse().unwrap_or_else(|_| panic!("{name}={value} is not a number")))
-}
 
 /// Says which case it was when it ends by a panic.
 struct Case(u64);
@@ -49,23 +46,6 @@ impl Drop for Case {
         if std::thread::panicking() {
             eprintln!("the case that failed: BALLAST_FUZZ_CASES=1 BALLAST_FUZZ_SEED={}", self.0);
         }
-    }
-}
-
-/// A small deterministic generator (splitmix64).
-struct Rng(u64);
-
-impl Rng {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    fn below(&mut self, n: usize) -> usize {
-        (self.next() % n.max(1) as u64) as usize
     }
 }
 
@@ -102,6 +82,11 @@ fn seal_block(bytes: &mut Vec<u8>) {
     seal_end(bytes);
 }
 
+fn seal_sector(bytes: &mut Vec<u8>) {
+    bytes.resize(512, 0);
+    seal_end(bytes);
+}
+
 fn seal_batch(bytes: &mut Vec<u8>) {
     bytes.resize(bytes.len().next_multiple_of(BLOCK_SIZE).max(BLOCK_SIZE), 0);
     let claimed = usize::from(u16::from_le_bytes([bytes[10], bytes[11]])) * BLOCK_SIZE;
@@ -123,6 +108,18 @@ fn batch(bytes: &[u8]) -> bool {
         finish_batch(&mut out, &BatchHead { records: records.len() as u32, ..*head });
         out
     })
+}
+
+fn node(bytes: &[u8]) -> bool {
+    let Some(node) = Node::decode(bytes.to_vec()) else { return false };
+    let mut entries = Vec::new();
+    for (nth, entry) in node.entries_from(0).enumerate() {
+        assert_eq!(node.rank(|key| key < entry.key), nth);
+        assert!(entry.is_paged || entry.child().is_none());
+        entry.put(&mut entries);
+    }
+    assert!(bytes[3..].starts_with(&entries), "accepted, but no encoder writes it");
+    true
 }
 
 fn leaf(bytes: &[u8]) -> bool {
@@ -183,7 +180,7 @@ fn written() -> Vec<Kind> {
         if nth % 10 == 0 {
             put(&pool, &one, LogOp::None);
             let last = put(&pool, &one, LogOp::Unmap { lba: Lba(nth), count: BlockCount(30) });
-            ready(one.apply(last, &[last - 5], Some(Bytes::from(vec![9; 20])))).unwrap();
+            ready(one.apply(last, &[last.saturating_sub(5)], Some(Bytes::from(vec![9; 20])))).unwrap();
             one.note_committed(one.log_mark(last).unwrap());
             ready(two.apply(two.log_state().last.unwrap().index, &[], None)).unwrap();
         }
@@ -231,6 +228,9 @@ fn written() -> Vec<Kind> {
     let leaves: Vec<Leaf> = of(b"L").iter().filter_map(|bytes| Leaf::decode(bytes)).collect();
     let old_leaves = leaves.iter().map(super::leaf::bytes::encode).collect();
     let deltas = leaves.windows(2).map(|pair| Delta::between(&pair[0], &pair[1]).encode()).collect();
+    let nodes = disk.chunks_exact(BLOCK_SIZE).filter(|block| node(block)).map(<[u8]>::to_vec).take(500);
+    let heads = blocks(HEAD_OFFSETS[0]);
+    let paged = heads.iter().map(|head| Head::decode(head).unwrap().bitmap.encode()).collect();
     let kind = |name, written, seal, accepts| Kind { name, written, seal, accepts };
     vec![
         kind("label", labels, seal_block, |bytes| {
@@ -242,6 +242,10 @@ fn written() -> Vec<Kind> {
         }),
         kind("superblock", blocks(SUPERBLOCK_OFFSETS), seal_block, |b| same(b, Superblock::decode, Superblock::encode)),
         kind("batch", batches.collect(), seal_batch, batch),
+        kind("head", heads, seal_sector, |bytes| same(bytes, Head::decode, Head::encode)),
+        // Their checksums are with those who name them.
+        kind("node", nodes.collect(), |bytes| bytes.resize(BLOCK_SIZE, 0), node),
+        kind("paged", paged, |_| {}, |bytes| same(bytes, Paged::decode, Paged::encode)),
         kind("root", of(b"R"), seal_end, |bytes| same(bytes, Root::decode, Root::encode)),
         kind("replica", of(b"V"), seal_end, |bytes| same(bytes, ReplicaRecord::decode, ReplicaRecord::encode)),
         kind("leaf", of(b"L"), seal_end, leaf),

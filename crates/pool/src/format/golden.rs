@@ -16,6 +16,7 @@ use super::log::encode_chunk;
 use super::root::{ReplicaRecord, Root, SlotKind, chunk_key, dead_key, delta_key, leaf_key, region_key, replica_key};
 use super::scrub::{Round, ScrubRecord};
 use super::superblock::{Owner, Superblock};
+use super::tree::{Counts, Entry, Head, Node, Page, Paged};
 use super::{BLOCK, Extent, pool_block};
 use crate::types::LogMark;
 
@@ -65,7 +66,7 @@ fn labels() {
         mirror: None,
     };
     let fields = le8(&[mib(64), mib(1), mib(8), mib(9), mib(4), mib(13)]);
-    let start: [&[u8]; 8] = [b"BLSTLABL", &[4, 0], &[1; 16], &[2; 16], &[1, 3], &fields, b"\x04tank", &[1, 2, 3, 4]];
+    let start: [&[u8]; 8] = [b"BLSTLABL", &[5, 0], &[1; 16], &[2; 16], &[1, 3], &fields, b"\x04tank", &[1, 2, 3, 4]];
     assert_eq!(label.encode(), block(&start));
     let side = |id, copied| SideLabel { id, copied };
     let sides = vec![side([2; 16], u64::MAX), side([7; 16], 4096)];
@@ -86,7 +87,7 @@ fn superblocks() {
         owner: Owner { pid: 6, boot: String::from("boot"), host: String::from("h") },
     };
     let parts: [&[u8]; 7] =
-        [b"BLSTSUPR\x04\x00", &[1; 16], &le8(&[2, 3]), &[1], &le8(&[4, 5]), &[6, 0, 0, 0], b"\x04boot\x01h"];
+        [b"BLSTSUPR\x05\x00", &[1; 16], &le8(&[2, 3]), &[1], &le8(&[4, 5]), &[6, 0, 0, 0], b"\x04boot\x01h"];
     assert_eq!(superblock.encode(), block(&parts));
 }
 
@@ -144,7 +145,7 @@ fn journal() {
     finish_batch(&mut out, &head);
     let length = u32::try_from(records.len()).unwrap().to_le_bytes();
     let head: [&[u8]; 6] =
-        [b"BLSTJRNL\x04\x00\x01\x00", &[15, 0, 0, 0], &le8(&[11, 12, 10, 13]), &length, &[14, 0, 0, 0], &[0; 4]];
+        [b"BLSTJRNL\x05\x00\x01\x00", &[15, 0, 0, 0], &le8(&[11, 12, 10, 13]), &length, &[14, 0, 0, 0], &[0; 4]];
     let mut expected = [head.concat(), records].concat();
     expected.resize(BLOCK as usize, 0);
     let crc = crc32fast::hash(&expected).to_le_bytes();
@@ -292,4 +293,33 @@ fn replicas() {
     let lineage: [&[u8]; 6] =
         [&[1, 2, 3, 4, 5, 1, 6, 7, 1], &[9; 16], &[1, 2, 3], &TAG, &[4, 5, 6, 1], &[1, 8, 1, 9, 10, 11, 12, 13]];
     assert_eq!(replica.encode(), sealed(&[&parts, &lineage.concat()]));
+}
+
+#[test]
+fn metadata_store() {
+    assert_eq!(Page::crc_of(b"123456789"), 0xe306_9283);
+    let (single, double) = (Page { number: 300, ditto: None, crc: 7 }, Page { number: 1, ditto: Some(65), crc: 8 });
+    let paged = Paged { len: 4097, is_list: false, pages: vec![single, double] }.encode();
+    assert_eq!(paged, [0x82, 0x40, 0xac, 2, 0, 7, 0, 0, 0, 1, 66, 8, 0, 0, 0]);
+
+    let mut entries = Vec::new();
+    Entry { key: b"R", is_paged: false, body: b"abc" }.put(&mut entries);
+    Entry { key: b"V1", is_paged: true, body: &paged }.put(&mut entries);
+    let mut node = [&[0, 2, 0], b"\x01R\x06abc".as_slice(), b"\x02V1\x1f", &paged].concat();
+    node.resize(BLOCK as usize, 0);
+    assert_eq!(Node::encode(0, 2, &entries), node);
+
+    let head = Head {
+        pool: PoolId::from_bytes([1; 16]),
+        generation: 2,
+        end: 3,
+        prepared: 4,
+        counts: Counts { nodes: 5, values: 6, entries: 7 },
+        root: Some(double),
+        bitmap: Paged { len: 9, is_list: true, pages: vec![single] },
+    };
+    let (root, bitmap) = ([8, 0x80, 0x40, 1, 66, 8, 0, 0, 0], [8, 19, 0xac, 2, 0, 7, 0, 0, 0]);
+    let sector = sealed(&[b"BLSTHEAD", &[1; 16], &[2, 3, 4, 5, 6, 7], &root, &bitmap, &[0; 460]]);
+    assert_eq!(head.encode(), [sector, vec![0; 3584]].concat());
+    assert_eq!(head.offsets(), [128 << 10, 384 << 10]);
 }

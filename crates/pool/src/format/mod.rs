@@ -6,9 +6,9 @@
 //! decoders return `None` on any byte sequence that an encoder cannot have produced, and never panic.
 //!
 //! ```text
-//! device:  0        4K            8K          64K      68K           1M
-//!          | label  | superblock  |    -      | label  | superblock  | [metadata] | journal ring | extents ...
-//!          |  copy A|      slot A |           |  copy B|      slot B |  device 0  |  each device | each device
+//! device:  0        4K            8K          64K      68K          128K    1M
+//!          | label  | superblock  |    -      | label  | superblock  | heads | [metadata] | journal ring | extents ...
+//!          |  copy A|      slot A |           |  copy B|      slot B |       |  device 0  |  each device | each device
 //! ```
 
 pub(crate) mod batch;
@@ -22,6 +22,7 @@ pub(crate) mod log;
 pub(crate) mod root;
 pub(crate) mod scrub;
 pub(crate) mod superblock;
+pub(crate) mod tree;
 
 /// The version of everything that is written.
 ///
@@ -31,8 +32,8 @@ pub(crate) mod superblock;
 /// program says "wrong version" instead of reading nonsense.
 ///
 /// 1: the first one. 2: snapshots, clones and mirrors. 3: old versions of map leaves as deltas. 4: map leaves
-/// take half the room.
-pub(crate) const FORMAT_VERSION: u16 = 4;
+/// take half the room. 5: the metadata store is a tree of checked pages.
+pub(crate) const FORMAT_VERSION: u16 = 5;
 /// The oldest version that is read.
 pub(crate) const OLDEST_VERSION: u16 = 1;
 

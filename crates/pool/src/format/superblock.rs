@@ -34,7 +34,7 @@ pub(crate) struct Superblock {
     pub(crate) clean: bool,
     /// Blocks of the extent area that have been written once.
     pub(crate) prepared: u64,
-    /// Bytes of the metadata store in use (it grows inside its region).
+    /// Bytes of the metadata store of versions 1 to 4; 0: there is none (`meta/upgrade`).
     pub(crate) meta_len: u64,
     pub(crate) owner: Owner,
 }

@@ -27,7 +27,7 @@ use crate::error::{PoolError, Result};
 use crate::format::label::{Found, Label, Layout, roster};
 use crate::io::PoolDevice;
 use crate::members::{Members, members_without, settle};
-use crate::meta::region_len;
+use crate::meta::{OldStore, Pages, region_len};
 use crate::resilver::check_new_side;
 use crate::survey::Contents;
 use crate::types::PoolConfig;
@@ -93,6 +93,8 @@ impl Growth {
         for device in &added {
             layouts.push(layout(device, metadata_for(device, &layouts, config), config)?);
         }
+        // New labels leave no way back to the program that can read a store which this one cannot convert.
+        OldStore::find(&members.devices[0], &members.supers[0], &Pages::of(&members.devices, &layouts))?;
         // What an earlier growth has left to do.
         settle(&mut members)?;
         for ((at, side), device) in missing.into_iter().zip(replacing) {

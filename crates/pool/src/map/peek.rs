@@ -4,10 +4,9 @@
 //! than the entry, and push out another one that may be of more use. So a leaf is taken in when it is missed for the second time in a
 //! while; who reads on through it costs one look more.
 
-use crate::error::{PoolError, Result};
 use crate::format::leaf::{LEAF_BLOCKS, Leaf, MapEntry};
+use crate::meta::MetaRead;
 use crate::pool::Shared;
-use crate::views::HEAD;
 
 /// Leaves that were missed not long ago, each in the one place that it can be in.
 #[derive(Debug)]
@@ -28,26 +27,29 @@ impl Missed {
 }
 
 impl Shared {
-    /// The entries of these blocks, read from the store; `None`: their leaves are to be loaded. Blocks.
-    pub(crate) fn peek(&self, slot: u32, lba: u64, count: u64) -> Result<Option<Vec<MapEntry>>> {
+    /// Notes that these blocks' leaves were missed; `true`: it is one, and it stays where it is.
+    pub(crate) fn stays(&self, slot: u32, lba: u64, count: u64) -> bool {
+        lba % LEAF_BLOCKS + count <= LEAF_BLOCKS && !self.core().missed.again(slot, lba / LEAF_BLOCKS)
+    }
+
+    /// The entries of blocks of one leaf, from the store. `None`: it has changed meanwhile, cannot be read, or not without waiting for a device;
+    /// that is busy with it then, while another thread is woken.
+    pub(crate) fn peek(&self, slot: u32, lba: u64, count: u64, may_wait: bool) -> Option<Vec<MapEntry>> {
         let (number, first) = (lba / LEAF_BLOCKS, (lba % LEAF_BLOCKS) as usize);
-        if first as u64 + count > LEAF_BLOCKS {
-            return Ok(None);
-        }
-        let generation = {
-            let mut core = self.core();
-            core.check()?;
-            if core.missed.again(slot, number) {
-                return Ok(None);
-            }
-            core.checkpoint.generation
+        let generation = self.core().checkpoint.generation;
+        let mut entries = None;
+        let mut read = |meta: &dyn MetaRead| {
+            entries = self.head_part(meta, slot, number, first..first + count as usize).ok();
         };
-        let entries = self.view_part(slot, HEAD, number, first..first + count as usize)?;
-        let core = self.core();
-        let Some(rs) = core.replicas.get(&slot) else { return Err(PoolError::Closed) };
+        if may_wait {
+            read(&*self.meta);
+        } else {
+            self.meta.without_waiting(&mut read);
+        }
+        let (entries, core) = (entries?, self.core());
         // Changed meanwhile, or stored anew: then these may be old ones.
-        let same = core.checkpoint.generation == generation && !rs.leaves.contains_key(&number);
-        Ok(same.then_some(entries))
+        let same = core.checkpoint.generation == generation && !core.replicas.get(&slot)?.leaves.contains_key(&number);
+        same.then_some(entries)
     }
 }
 

@@ -1,18 +1,36 @@
 //! The metadata store: an ordered map of keys to values that changes in atomic, durable steps.
 //!
-//! Keys and values are those of `format/root.rs`; every value carries its own crc32.
+//! It is a copy-on-write B+ tree in which every page is checked by whoever names it; docs/metadata.md says why it is the pool's own. Keys and values
+//! are those of `format/root.rs`, the tree's bytes those of `format/tree.rs`.
+//!
+//! ```text
+//! store   which state counts --+--> tree    reads one ----------------------------> pages   checked, repaired
+//!                              +--> merge   makes the next --> writer  free pages, the way to the devices
+//! ```
 
-mod backend;
+mod bitmap;
+#[cfg(test)]
+mod damage_tests;
+mod merge;
 mod pace;
-mod redb_store;
-mod sums;
-mod tables;
-mod weight;
+mod pages;
+mod room;
+mod store;
+mod supers;
+#[cfg(test)]
+mod tests;
+mod tree;
+mod upgrade;
+mod verify;
+mod writer;
 
-pub(crate) use backend::{SuperStore, data_for, pages_len, region_len, regions};
 pub(crate) use pace::{Begun, Pace};
-pub(crate) use redb_store::RedbStore;
-pub(crate) use weight::room_for;
+pub(crate) use pages::Pages;
+pub(crate) use room::{MetaRoom, data_for, region_len, room_for};
+pub(crate) use store::TreeStore;
+pub(crate) use supers::SuperStore;
+pub(crate) use upgrade::OldStore;
+pub(crate) use verify::Scrubbed;
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -55,41 +73,37 @@ impl Change {
 /// A key and its value.
 pub(crate) type Pair = (Vec<u8>, Vec<u8>);
 
-/// How full the store is, in bytes. Writes are refused when `stored` passes `usable`. What is under way then, and what makes
-/// room, needs a little more: `step` is much less than what is left.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct MetaRoom {
-    pub(crate) stored: u64,
-    pub(crate) usable: u64,
-    pub(crate) step: u64,
-}
-
 /// Reading the metadata store.
+///
+/// A value whose pages are damaged beyond repair reads as empty, which no decoder takes: the caller knows what is lost with it, and gets the others
+/// of a range all the same.
 pub(crate) trait MetaRead {
-    /// Shows the value of a key, if it has one.
-    fn look(&self, key: &[u8], look: &mut dyn FnMut(&[u8])) -> Result<()>;
     /// The value of a key.
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        let mut found = None;
-        self.look(key, &mut |value| found = Some(value.to_vec()))?;
-        Ok(found)
-    }
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>>;
     /// The first pairs with `from <= key < to`, at most `limit`.
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Pair>>;
     /// The last pair with `from <= key < to`.
     fn last(&self, from: &[u8], to: &[u8]) -> Result<Option<Pair>>;
-    /// The keys alone of what [`MetaStore::scan`] finds.
+    /// The keys alone of what [`MetaRead::scan`] finds.
     fn keys(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Vec<u8>>>;
+    /// Reads several times from one state, whatever is committed meanwhile.
+    fn at_once(&self, read: &mut dyn FnMut(&dyn MetaRead) -> Result<()>) -> Result<()>;
 }
 
 /// What a pool needs of its metadata store.
 pub(crate) trait MetaStore: MetaRead + Send + Sync {
-    /// Reads several times from one state, whatever is committed meanwhile. Does nothing as long as there is nothing to read.
-    fn at_once(&self, read: &mut dyn FnMut(&dyn MetaRead) -> Result<()>) -> Result<()>;
+    /// Shows a state whose reads fail where they would wait for a device; none when the store is closed. For threads that must not wait.
+    fn without_waiting(&self, read: &mut dyn FnMut(&dyn MetaRead));
     /// Makes all changes, or none; they are durable on return.
     fn commit(&self, changes: Vec<Change>) -> Result<()>;
+    /// Reads all copies of some pages from the media, those of the keys from this one on, and repairs what it can.
+    fn scrub(&self, from: &[u8]) -> Result<Scrubbed>;
+    /// What is wrong with its own bookkeeping.
+    fn check(&self) -> Result<Vec<String>>;
     /// Where it is on the devices.
     fn space(&self) -> Vec<(Arc<PoolDevice>, Range<u64>)>;
+    /// The same, with what is prepared for it in sparse files.
+    fn written(&self) -> Vec<(Arc<PoolDevice>, Range<u64>)>;
     /// How full it is.
     fn room(&self) -> MetaRoom;
     /// How fast it works.

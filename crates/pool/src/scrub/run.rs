@@ -1,4 +1,4 @@
-//! The scrub's thread: one leaf after the other.
+//! The scrub's thread: one leaf after the other, and last the metadata store.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -9,7 +9,7 @@ use super::check::Target;
 use super::state::{Damage, Position, now};
 use crate::error::{PoolError, Result};
 use crate::format::scrub::{Round, SCRUB_KEY, ScrubRecord};
-use crate::format::split_block;
+use crate::format::{BLOCK, split_block};
 use crate::meta::Change;
 use crate::pool::Shared;
 use crate::state::Core;
@@ -66,7 +66,9 @@ impl Shared {
             return Ok(true);
         }
         let Some((slot, leaf)) = self.next_to_check(at.slot, at.leaf, at.end)? else {
-            self.finish_scrub(at);
+            if self.scrub_store(at)? {
+                self.finish_scrub(at);
+            }
             return self.save_scrub(true).map(|()| true);
         };
         let at = Position { slot, leaf, ..at };
@@ -83,6 +85,30 @@ impl Shared {
             Err(error) => return Err(error),
         }
         Ok(true)
+    }
+
+    /// Checks the pages of the metadata store, some 0.2 % of all; `false`: the scrub was paused or ended, and begins with them again.
+    fn scrub_store(&self, at: Position) -> Result<bool> {
+        let (mut from, mut lost) = (Vec::new(), 0);
+        loop {
+            let found = self.meta.scrub(&from)?;
+            // Those of maps were counted when their blocks could not be checked.
+            lost += found.lost.iter().filter(|key| !matches!(key.first(), Some(b'L' | b'O'))).count() as u64;
+            let mut state = self.scrub.state();
+            if state.run == at.run
+                && let Some(round) = &mut state.record.round
+            {
+                round.damaged += found.repaired + if found.next.is_none() { lost } else { 0 };
+                round.repaired += found.repaired;
+            }
+            drop(state);
+            let Some(next) = found.next else { return Ok(true) };
+            let bytes = found.pages * BLOCK * self.devices[0].copies() as u64;
+            if !self.scrub.pace(at.run, bytes, || self.devices[0].in_flight.any()) {
+                return Ok(false);
+            }
+            from = next;
+        }
     }
 
     /// Tells of damaged blocks: once in the log, and to whoever repairs.

@@ -60,7 +60,6 @@ fn run(seed: u64, sides: u8, fault: SimFault, early_reuse: bool, every: usize) -
     if sides > 1 {
         disks.set_own_fates();
     }
-    let is_lying = matches!(fault, SimFault::LyingFlush);
     disks.set_fault(fault);
     for _ in 0..90 {
         work.step();
@@ -81,10 +80,6 @@ fn run(seed: u64, sides: u8, fault: SimFault, early_reuse: bool, every: usize) -
         wanted,
         |n| fate.below(n),
         |point, after| {
-            if is_lying && !run.violations.is_empty() {
-                // It is noticed. What is left of such a store may end the process: redb panics while it cleans up behind a panic.
-                return;
-            }
             run.points += 1;
             let result = catch_unwind(AssertUnwindSafe(|| {
                 if sides > 1 {

@@ -515,7 +515,8 @@ fn metadata_goes_on_on_new_devices() {
         }
         Ok(())
     };
-    run(25 * MIB).unwrap();
+    // Records of replicas are stored twice.
+    run(50 * MIB).unwrap();
     let full = run(0).unwrap_err().to_string();
     assert!(full.contains("metadata region"), "{full}");
 }
