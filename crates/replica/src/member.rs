@@ -1,7 +1,7 @@
 //! One running member of a volume's group: Raft, its store, and the housekeeping between the two.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use ballast_api::{BLOCK_SIZE, BlockCount, Lba, PoolId, ReplicaId, VolumeId};
@@ -33,6 +33,9 @@ const READ_LEASE: Duration = Duration::from_millis(settings::ELECTION_MAX_MS * 3
 /// How long a read waits for a quorum. Followers answer when all is durable that they have got before, and behind busy disks that takes long.
 /// A target leaves a silent leader by itself after 3 s, and is more patient with the next one.
 const CONFIRM_WAIT: Duration = Duration::from_secs(6);
+
+/// How long a leader that cannot read waits to hear from those who could. Less than a target waits for a silent one.
+const WITHDRAW_WAIT: Duration = Duration::from_secs(2);
 
 /// Between two questions to the core, when what it says is not borne out.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(5);
@@ -94,6 +97,8 @@ pub struct Member {
     answered: Answered,
     /// After a restart; see [`Member::is_bound`].
     votes_from: Option<tokio::time::Instant>,
+    /// Why it has left its group to the others; see [`Member::withdraw`].
+    withdrawn: OnceLock<String>,
     housekeeping: tokio::task::JoinHandle<()>,
 }
 
@@ -143,6 +148,7 @@ impl Member {
             owner,
             answered,
             votes_from,
+            withdrawn: OnceLock::new(),
             housekeeping,
         })
     }
@@ -297,7 +303,29 @@ impl Member {
 
     /// Why it takes no part in its group any more, if it has stopped.
     pub fn failure(&self) -> Option<String> {
-        self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string)
+        let stopped = || self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string);
+        self.withdrawn.get().cloned().or_else(stopped)
+    }
+
+    /// For a leader whose map is damaged, which no other replica can mend: it stops for as long as the process lives, so that another one leads
+    /// and this one is replaced. Not when the others are no majority: most of a volume is better than nothing of it.
+    pub async fn withdraw(&self, why: &PoolError) {
+        let since = tokio::time::Instant::now();
+        let is_spare = |metrics: &openraft::RaftMetrics<Config>| {
+            group_view(metrics, since).is_some_and(|group| group.can_do_without(self.config.replica))
+        };
+        let is_decided =
+            |metrics: &_| is_spare(metrics) || group_view(metrics, since).is_none_or(|group| group.voters.len() < 3);
+        let metrics = self.raft.wait(Some(WITHDRAW_WAIT)).metrics(is_decided, "the others answer").await;
+        if metrics.is_ok_and(|metrics| is_spare(&metrics)) && self.withdrawn.set(why.to_string()).is_ok() {
+            tracing::error!(volume = %self.volume, %why, "this replica leaves the volume to the others; replace it");
+            self.stop().await;
+        }
+    }
+
+    /// Whether it has; starting it again would not help.
+    pub fn has_withdrawn(&self) -> bool {
+        self.withdrawn.get().is_some()
     }
 
     /// Whether it may have answered a leader just before it was restarted: for as long as that one reads by the answer, nobody else may

@@ -27,13 +27,20 @@ pub struct Only {
     pub unused: bool,
 }
 
+/// Why a replica does not run.
+struct Failure {
+    why: String,
+    /// See [`Member::withdraw`].
+    has_withdrawn: bool,
+}
+
 /// The members of a pool process.
 pub struct Members {
     pool: Pool,
     directory: Directory,
     running: RwLock<HashMap<VolumeId, Arc<Member>>>,
     /// Replicas that could not be started, and why. They stay in the pool and are shown in the status.
-    failed: RwLock<HashMap<VolumeId, String>>,
+    failed: RwLock<HashMap<VolumeId, Failure>>,
     /// One change of the set at a time.
     changing: Mutex<()>,
 }
@@ -53,7 +60,8 @@ impl Members {
             if let Err(error) = members.start_one(volume).await {
                 // One damaged replica must not keep the others from serving.
                 tracing::error!(%volume, %error, "replica not started");
-                members.failed.write().unwrap_or_else(PoisonError::into_inner).insert(volume, error.to_string());
+                let failure = Failure { why: error.to_string(), has_withdrawn: false };
+                members.failed.write().unwrap_or_else(PoisonError::into_inner).insert(volume, failure);
             }
         }
         members
@@ -84,7 +92,7 @@ impl Members {
     /// Replicas that could not be started, with the reason.
     pub fn failed(&self) -> Vec<(VolumeId, String)> {
         let failed = self.failed.read().unwrap_or_else(PoisonError::into_inner);
-        failed.iter().map(|(volume, why)| (*volume, why.clone())).collect()
+        failed.iter().map(|(volume, failure)| (*volume, failure.why.clone())).collect()
     }
 
     /// Makes and starts a replica, empty or as what a snapshot of another volume shows. The same again changes nothing.
@@ -154,6 +162,10 @@ impl Members {
                 continue;
             }
             for (volume, why) in self.stopped() {
+                if self.has_withdrawn(volume) {
+                    self.give_up(volume, why).await;
+                    continue;
+                }
                 let now = Instant::now();
                 let (next, pause) = tries.entry(volume).or_insert((now, LOOK));
                 if now < *next {
@@ -180,6 +192,12 @@ impl Members {
         self.all().iter().filter_map(failure).chain(self.failed()).collect()
     }
 
+    fn has_withdrawn(&self, volume: VolumeId) -> bool {
+        let failed = || self.failed.read().unwrap_or_else(PoisonError::into_inner);
+        self.get(volume).is_some_and(|member| member.has_withdrawn())
+            || failed().get(&volume).is_some_and(|failure| failure.has_withdrawn)
+    }
+
     async fn restart(&self, volume: VolumeId) -> Result<(), MemberError> {
         let _one_at_a_time = self.changing.lock().await;
         match self.get(volume) {
@@ -199,7 +217,8 @@ impl Members {
             None if self.pool.replica(volume).is_ok() => {}
             _ => return,
         }
-        self.failed.write().unwrap_or_else(PoisonError::into_inner).insert(volume, why);
+        let failure = Failure { why, has_withdrawn: self.has_withdrawn(volume) };
+        self.failed.write().unwrap_or_else(PoisonError::into_inner).insert(volume, failure);
         self.running.write().unwrap_or_else(PoisonError::into_inner).remove(&volume);
     }
 

@@ -123,6 +123,13 @@ fn list(ids: &BTreeSet<ReplicaId>) -> String {
 }
 
 impl GroupView {
+    /// Whether the other voters that answer, and lack little, are a majority.
+    pub fn can_do_without(&self, replica: ReplicaId) -> bool {
+        let is_fit = |member: &&MemberView| member.in_contact && member.matched.saturating_add(CAUGHT_UP) >= self.last;
+        let others = self.voters.iter().filter(|id| **id != replica).filter_map(|id| self.members.get(id));
+        !self.joint && 2 * others.filter(is_fit).count() > self.voters.len()
+    }
+
     /// To have `wanted`, and nobody else, vote.
     pub fn change_voters(&self, wanted: &BTreeSet<ReplicaId>) -> Result<Plan, Refusal> {
         if wanted.is_empty() {

@@ -159,7 +159,7 @@ fn a_crash_leaves_the_last_commit_or_the_one_under_way() {
     }
 }
 
-/// The bitmap has several pages then, and the value a list of lists.
+/// The bitmap has several pages then, and the value a list of them.
 #[test]
 fn a_value_of_any_size_is_stored() {
     let disks = SimDisks::new(&[400 * MIB]);

@@ -227,7 +227,7 @@ async fn read(member: &Member, id: u64, read: wire::Read) -> VolumeResponse {
     let rollbacks = member.view().rollbacks();
     let data = match member.read(Lba(read.lba), BlockCount(u64::from(read.blocks))).await {
         Ok(data) => data,
-        Err(error) => return pool_failure(id, &error),
+        Err(error) => return Box::pin(read_failure(member, id, &error)).await,
     };
     if let Err(refused) = still_current(member, id, read.epoch, rollbacks).await {
         return refused;
@@ -243,13 +243,24 @@ async fn extents(member: &Member, id: u64, asked: wire::Extents) -> VolumeRespon
     let rollbacks = member.view().rollbacks();
     let found = match member.store().extents(Lba(asked.lba), count).await {
         Ok(found) => found,
-        Err(error) => return pool_failure(id, &error),
+        Err(error) => return Box::pin(read_failure(member, id, &error)).await,
     };
     if let Err(refused) = still_current(member, id, asked.epoch, rollbacks).await {
         return refused;
     }
     let runs = wire::ExtentRuns { mapped_first: found.mapped_first, runs: found.runs };
     VolumeResponse { id, result: Some(Answer::Extents(runs)) }
+}
+
+/// Where the map is damaged, the target goes to another leader. If there can be none, this read fails: tried again and again, it would hold up all others.
+async fn read_failure(member: &Member, id: u64, error: &PoolError) -> VolumeResponse {
+    if matches!(error, PoolError::BadMetadata { .. }) {
+        member.withdraw(error).await;
+        if member.confirm_leadership().await && !member.has_withdrawn() {
+            return failure(id, Code::Corrupt, error);
+        }
+    }
+    pool_failure(id, error)
 }
 
 /// Whether what was read before may be answered. Asked after the data was read, so that a pause of this process in between

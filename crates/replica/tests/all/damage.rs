@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use ballast_api::replica::failure::Code;
-use ballast_api::{BLOCK_SIZE, TargetId};
+use ballast_api::{BLOCK_SIZE, BlockCount, Lba, TargetId};
 use ballast_pool::{Pool, ScrubResult, ScrubState};
 use bytes::Bytes;
 
@@ -290,5 +290,63 @@ async fn every_flipped_bit_is_found_and_put_right_and_none_is_ever_read() {
     );
     assert!(by_reads > done / 10);
     drop((client, pools));
+    group.stop().await;
+}
+
+/// A group whose leader has a damaged leaf in its map, for blocks 0 to 511.
+async fn with_damaged_map(replicas: usize) -> (Group, usize, Client) {
+    let mut group = Group::with_pools(replicas, POOL).await;
+    let (_, mut client) = group.open(TargetId::random(), true).await;
+    for lba in 0..=512 {
+        client.write(lba, block(lba, 1)).await.unwrap();
+    }
+    for node in &group.nodes {
+        // Until it has all of it in its map: what is applied after the restart would bring the leaf into memory.
+        let replica = node.pool.as_ref().unwrap().replica(group.volume).unwrap();
+        while replica.read(Lba(512), BlockCount(1)).await.unwrap().payload != block(512, 1) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+    restart(&mut group).await;
+    let (leader, client) = group.open(TargetId::random(), true).await;
+    // Only a leaf has the checksums of neighbours side by side.
+    let crcs = [510, 511].map(|lba| crc32fast::hash(&block(lba, 1)).to_le_bytes()).concat();
+    let (device, mut metadata) = (&group.nodes[leader].device, vec![0; 10 << 20]);
+    File::open(device).unwrap().read_exact_at(&mut metadata, 0).unwrap();
+    for (at, _) in metadata.windows(crcs.len()).enumerate().filter(|(_, bytes)| *bytes == crcs) {
+        damage(device, (at / BLOCK_SIZE * BLOCK_SIZE) as u64);
+    }
+    (group, leader, client)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_whose_map_is_damaged_leaves_the_volume_to_the_others() {
+    // On a busy machine another one may lead by the time of the read.
+    for _ in 0..3 {
+        let (group, leader, mut client) = with_damaged_map(3).await;
+        let _ = client.read(7, 1).await;
+        // Longer than it takes until one that has stopped is started again.
+        tokio::time::sleep(Duration::from_secs(4)).await;
+        let has_failed = group.status(leader).await.is_some_and(|status| status.role == "failed");
+        if has_failed {
+            (_, client) = group.open(TargetId::random(), true).await;
+            client.write(8, block(8, 2)).await.unwrap();
+            assert_eq!(client.read(7, 2).await.unwrap(), [block(7, 1), block(8, 2)].concat());
+        }
+        drop(client);
+        group.stop().await;
+        if has_failed {
+            return;
+        }
+    }
+    panic!("it goes on");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_replica_serves_what_is_not_damaged_of_its_map() {
+    let (group, _, mut client) = with_damaged_map(1).await;
+    assert_eq!(client.read(7, 1).await, Err(Some(Code::Corrupt)));
+    assert_eq!(client.read(512, 1).await.unwrap(), block(512, 1));
+    drop(client);
     group.stop().await;
 }
