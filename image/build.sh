@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Makes the container image without docker: one layer with one program, the same bytes for the same program.
+# Makes the container image without docker: one layer, the same bytes for the same program and tools.
 #
-#   image/build.sh [--binary PROGRAM] [--tag NAME:TAG] [--output FILE.tar]
+#   image/build.sh [--binary PROGRAM] [--tag NAME:TAG] [--output FILE.tar] [--sysroot DIRECTORY]
 #
+# The file system tools are copied from DIRECTORY (default: /); see image/rootfs.sh.
 # PROGRAM is a static one; without it image/static.sh builds it. FILE is an OCI image layout and a docker archive in one,
 # so all of these take it:
 #   ctr -n k8s.io images import FILE.tar        docker load -i FILE.tar
@@ -11,13 +12,14 @@ set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' "$root/Cargo.toml" | sed -n 1p)
-binary='' tag=ballast:$version output=ballast-image.tar
+binary='' sysroot=/ tag=ballast:$version output=ballast-image.tar
 while [ $# -gt 0 ]; do
   case $1 in
     --binary) binary=${2:?--binary needs a path}; shift 2 ;;
     --tag) tag=${2:?--tag needs NAME:TAG}; shift 2 ;;
     --output) output=${2:?--output needs a path}; shift 2 ;;
-    -h | --help) sed -n '2,9s/^# \{0,1\}//p' "$0"; exit 0 ;;
+    --sysroot) sysroot=${2:?--sysroot needs a directory}; shift 2 ;;
+    -h | --help) sed -n '2,10s/^# \{0,1\}//p' "$0"; exit 0 ;;
     *) echo "unknown argument: $1 (try --help)" >&2; exit 2 ;;
   esac
 done
@@ -31,7 +33,7 @@ case $(od -An -tx1 -j18 -N2 "$binary" | tr -d ' ') in
   *) echo "$binary is no program for x86-64 or AArch64" >&2; exit 1 ;;
 esac
 if readelf --program-headers "$binary" | grep -q INTERP; then
-  echo "$binary needs a dynamic loader, which the image does not have: build it with image/static.sh" >&2
+  echo "$binary needs a dynamic loader, but the image takes a static program: build it with image/static.sh" >&2
   exit 1
 fi
 
@@ -57,13 +59,13 @@ put() { # file: moves it among the blobs; sets digest and size
   mv "$1" "$work/image/blobs/sha256/$digest"
 }
 
-(umask 022 && install -D -m 755 "$binary" "$work/layer/usr/local/bin/ballast")
+"$root/image/rootfs.sh" "$binary" "$work/layer" "$sysroot"
 archive "$work/layer" >"$work/blob"
 put "$work/blob"
 layer=$digest layer_size=$size
 
 cat >"$work/blob" <<JSON
-{"architecture":"$architecture","os":"linux","created":"1970-01-01T00:00:00Z","config":{"User":"65534:65534","Env":["PATH=/usr/local/bin"],"Entrypoint":["/usr/local/bin/ballast"],"Labels":{"org.opencontainers.image.title":"ballast","org.opencontainers.image.version":"$version","org.opencontainers.image.licenses":"Apache-2.0"}},"rootfs":{"type":"layers","diff_ids":["sha256:$layer"]},"history":[{"created":"1970-01-01T00:00:00Z","created_by":"image/build.sh"}]}
+{"architecture":"$architecture","os":"linux","created":"1970-01-01T00:00:00Z","config":{"User":"65534:65534","Env":["PATH=/usr/local/bin:/usr/sbin"],"Entrypoint":["/usr/local/bin/ballast"],"Labels":{"org.opencontainers.image.title":"ballast","org.opencontainers.image.version":"$version","org.opencontainers.image.licenses":"Apache-2.0"}},"rootfs":{"type":"layers","diff_ids":["sha256:$layer"]},"history":[{"created":"1970-01-01T00:00:00Z","created_by":"image/build.sh"}]}
 JSON
 put "$work/blob"
 config=$digest config_size=$size

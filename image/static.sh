@@ -16,7 +16,7 @@ RUSTFLAGS="${RUSTFLAGS:-} -C target-feature=+crt-static" CARGO_PROFILE_RELEASE_S
   cargo build --release --locked --package ballast --target "$target" >&2
 program=${CARGO_TARGET_DIR:-target}/$target/release/ballast
 if readelf --program-headers "$program" | grep -q INTERP; then
-  echo "$program needs a dynamic loader, which the image does not have" >&2
+  echo "$program needs a dynamic loader, but the image takes a static program" >&2
   exit 1
 fi
 echo "$program"

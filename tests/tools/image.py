@@ -6,8 +6,31 @@
 import hashlib
 import io
 import json
+import os
+import subprocess
 import sys
 import tarfile
+import tempfile
+
+
+def check_tools(layer: bytes, env: dict[str, str]) -> None:
+    """Runs the file system tools in a chroot, where a missing library or configuration file shows."""
+    with tempfile.TemporaryDirectory() as root:
+        subprocess.run(["tar", "-xC", root], input=layer, check=True)
+        for name in ("ext4.img", "xfs.img"):
+            with open(f"{root}/{name}", "wb") as disk:
+                disk.truncate(1 << 30)
+
+        def run(*command: str) -> str:
+            return subprocess.check_output(command, cwd=root, env=env, text=True, preexec_fn=lambda: os.chroot("."))
+
+        for kind in ("ext4", "xfs"):
+            run(f"mkfs.{kind}", "-q", f"/{kind}.img")
+            assert f'TYPE="{kind}"' in run("blkid", "-p", f"/{kind}.img")
+        run("e2fsck", "-fn", "/ext4.img")
+        assert "metadata_csum" in run("dumpe2fs", "-h", "/ext4.img")
+        run("xfs_growfs", "-V")
+        run("losetup", "-V")
 
 
 def main(path, tag):
@@ -38,9 +61,14 @@ def main(path, tag):
         entries = {entry.name: entry for entry in root}
     (program,) = config["config"]["Entrypoint"]
     assert entries[program.lstrip("/")].mode == 0o755
-    assert [name for name, entry in entries.items() if entry.isfile()] == [program.lstrip("/")]
+    assert not any(name.endswith("bin/sh") for name in entries)
+    assert entries["etc/mke2fs.conf"].isfile()
     assert all((entry.uid, entry.gid, entry.mtime) == (0, 0, 0) for entry in entries.values())
     assert entry["platform"]["architecture"] == config["architecture"]
+    if os.geteuid() == 0:
+        check_tools(layer, dict(setting.split("=", 1) for setting in config["config"]["Env"]))
+    else:
+        print("SKIPPED running the file system tools: chroot needs root")
 
 
 main(*sys.argv[1:])
