@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, UnixListener};
-use tokio_stream::wrappers::{TcpListenerStream, UnixListenerStream};
-use tonic::transport::server::{Router, Server};
+use tokio_stream::wrappers::UnixListenerStream;
+use tonic::transport::server::{Router, Server, TcpIncoming};
 
 use crate::endpoint::{CONNECTION_WINDOW, STREAM_WINDOW};
 use crate::{Endpoint, EndpointError};
@@ -64,9 +64,15 @@ impl Listener {
                 _ = std::fs::remove_file(path);
                 result
             }
-            Self::Tcp(listener) => router.serve_with_incoming_shutdown(TcpListenerStream::new(listener), stop).await,
+            Self::Tcp(listener) => router.serve_with_incoming_shutdown(incoming(listener), stop).await,
         }
     }
+}
+
+/// tonic ignores `Server::tcp_nodelay` for connections that it does not accept itself. With Nagle's
+/// algorithm on, a small response waits for the peer's delayed ACK.
+fn incoming(listener: TcpListener) -> TcpIncoming {
+    TcpIncoming::from(listener).with_nodelay(Some(true))
 }
 
 #[cfg(test)]
@@ -77,6 +83,14 @@ mod tests {
 
     fn free_port(ip: IpAddr) -> std::io::Result<u16> {
         Ok(std::net::TcpListener::bind(SocketAddr::new(ip, 0))?.local_addr()?.port())
+    }
+
+    #[tokio::test]
+    async fn accepted_connections_have_nagle_disabled() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let _client = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let accepted = tokio_stream::StreamExt::next(&mut incoming(listener)).await.unwrap().unwrap();
+        assert!(accepted.nodelay().unwrap());
     }
 
     #[tokio::test]
