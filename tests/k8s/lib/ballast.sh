@@ -3,11 +3,19 @@
 
 readonly SPACE=openebs
 
+# Pools stay off the slow User-Mode Linux nodes unless POOLS_ON_UML is set.
 install_ballast() { # [helm option...]
+  local options=(--set csi.enabled=false)
+  if [ -e "$BIN/snapshot-crds.yaml" ]; then
+    kubectl apply --server-side -f "$BIN/snapshot-crds.yaml" || return 1
+    kubectl wait --for condition=Established -f "$BIN/snapshot-crds.yaml" || return 1
+    options=(--values "$K8S_DIR/csi-values.yaml")
+  fi
+  [ -n "${POOLS_ON_UML:-}" ] || options+=(--set 'ndm.nodeSelector.ballast\.test/kind=machine')
   kubectl create namespace $SPACE || true
-  helm upgrade --install openebs "$K8S_DIR/../../charts/ballast" --namespace $SPACE --wait --timeout 3m \
+  helm upgrade --install openebs "$K8S_DIR/../../charts/ballast" --namespace $SPACE --wait --timeout 5m \
     --set image.repository=ballast --set image.tag=test --set image.pullPolicy=IfNotPresent \
-    --set ndm.sparse.size=2147483648 "$@"
+    --set ndm.sparse.size=2147483648 "${options[@]}" "$@"
 }
 uninstall_ballast() { helm uninstall openebs --namespace $SPACE --wait --timeout 3m; }
 

@@ -12,7 +12,7 @@ source "$K8S_DIR/lib/images.sh"
 cluster_make_state() { # number of nodes, number of User-Mode Linux nodes
   local number
   STATE=$(mktemp -d "${TMPDIR:-/tmp}/ballast-k8s.XXXXXXXX")
-  ID=${STATE##*.}
+  ID=${STATE##*.} BIN=$STATE/tools
   NODES='' UML_NODES=''
   for ((number = 1; number <= $1; number++)); do NODES+="${NODES:+ }node$number"; done
   for ((number = 1; number <= $2; number++)); do UML_NODES+="${UML_NODES:+ }uml$number"; done
@@ -20,7 +20,7 @@ cluster_make_state() { # number of nodes, number of User-Mode Linux nodes
   UML_MEMORY_MB=${UML_MEMORY_MB:-2048} UML_DISK_GB=${UML_DISK_GB:-10}
   # How long a silent node counts as ready, and how long its pods are waited for after that: short, so that tests are.
   NODE_GRACE=${NODE_GRACE:-20} EVICT_AFTER=${EVICT_AFTER:-15}
-  mkdir -p "$STATE"/{images,bin}
+  mkdir -p "$STATE"/{images,bin,tools}
   save_environment
   mkdir -p "$K8S_CACHE/running"
   echo "$$ $STATE" >"$K8S_CACHE/running/$ID"

@@ -4,12 +4,12 @@
 # What does not change lies in the cache, named by a checksum of what it is made from:
 #   pause     holds a pod            busybox    a static busybox
 #   mariadb   MariaDB from Debian's packages
-#   ballast   Debian's tools for file systems, with the program that the caller names; made for each cluster
+#   ballast   the release image's root (image/rootfs.sh) with the caller's binary; made for each cluster
 
 readonly PAUSE_IMAGE=localhost/pause:test
 readonly IMAGE_CACHE=$K8S_CACHE/images
 
-checksum() { sha256sum | cut -c1-64; }
+checksum() { openssl dgst -sha256 -r | cut -c1-64; }
 
 # Packs a root directory. With the same content the archive is the same, byte for byte.
 image_pack() { # root, full reference, archive, program and its arguments...
@@ -22,7 +22,7 @@ image_pack() { # root, full reference, archive, program and its arguments...
   layer=$(image_blob "$work" "$work/layer")
   cat >"$work/config" <<CONFIG
 {"architecture":"$(dpkg --print-architecture)","os":"linux",
-"config":{"Entrypoint":[$entry],"Env":["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"]},
+"config":{"User":"${IMAGE_USER:-}","Entrypoint":[$entry],"Env":["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"]},
 "rootfs":{"type":"layers","diff_ids":["sha256:${layer%:*}"]}}
 CONFIG
   config=$(image_blob "$work" "$work/config")
@@ -108,13 +108,6 @@ root_of_mariadb() { # root
   debian_root "$1" $DEBIAN_TOOLS mariadb-server-core mariadb-client-core || return 1
   install -D -m 755 "$K8S_DIR/images/mariadb.sh" "$1/usr/local/bin/run-mariadb"
 }
-root_of_tools() { # root
-  # shellcheck disable=SC2086
-  debian_root "$1" $DEBIAN_TOOLS mount e2fsprogs xfsprogs fdisk iproute2 kmod || return 1
-  # Half of it would be what only xfs_scrub needs.
-  rm -rf "$1"/usr/{bin,lib,share}/python3* "$1"/usr/lib/*/{perl,perl-base,gconv} "$1"/usr/share/perl* "$1"/usr/lib/*/lib{perl,icu}*
-  rm -f "$1"/usr/sbin/xfs_scrub* "$1"/usr/bin/perl*
-}
 
 # The archive of an image that does not depend on this checkout's program, from the cache or made now. Prints its path.
 image_cached() { # pause|busybox|mariadb
@@ -129,6 +122,7 @@ image_cached() { # pause|busybox|mariadb
   if [ ! -e "$archive" ]; then
     image_forget_old "$name"
     work=$(mktemp -d "$STATE/$name.XXXXXX")
+    chmod 755 "$work"
     if ! "root_of_$name" "$work" || ! image_pack "$work" "$reference" "$archive" ${entry:+"$entry"}; then
       rm -rf "$work"
       complain "cannot make the image $name"
@@ -151,22 +145,26 @@ image_provide() { # pause|busybox|mariadb
   ln -f "$archive" "$STATE/images/$1.tar" 2>/dev/null || cp "$archive" "$STATE/images/$1.tar"
 }
 
-# The Ballast image from a release program, static or linked to this system's libraries.
+# The Ballast image. The binary may be static or linked to this system's libraries.
 image_provide_ballast() { # program, reference
-  local root=$STATE/ballast-root tools
-  tools=$IMAGE_CACHE/tools-$(image_recipe | checksum | cut -c1-16)
-  if [ ! -d "$tools" ]; then
-    image_forget_old tools
-    mkdir "$STATE/tools"
-    root_of_tools "$STATE/tools" || return 1
-    touch "$STATE/tools"
-    put_in_place "$STATE/tools" "$tools"
-  fi
-  cp -a "$tools" "$root"
-  install -D -m 755 "$1" "$root/usr/local/bin/ballast"
-  strip --strip-debug "$root/usr/local/bin/ballast" 2>/dev/null || true
-  image_pack "$root" "$2" "$STATE/images/ballast.tar" /usr/local/bin/ballast
+  local root
+  root=$(mktemp -d "$STATE/ballast.XXXXXX")
+  chmod 755 "$root"
+  "$K8S_DIR/../../image/rootfs.sh" "$1" "$root" || return 1
+  strip "$root/usr/local/bin/ballast" 2>/dev/null || true
+  IMAGE_USER=65534:65534 image_pack "$root" "$2" "$STATE/images/ballast.tar" /usr/local/bin/ballast
   rm -rf "$root"
+}
+
+# NAME:test for each sidecar in BIN. As in the upstream images, the entry point is /NAME.
+image_provide_sidecars() {
+  local name root
+  for name in $SIDECARS; do
+    root=$STATE/$name-root
+    install -D -m 755 "$BIN/$name" "$root/$name" || return 1
+    image_pack "$root" "docker.io/library/$name:test" "$STATE/images/$name.tar" "/$name"
+    rm -r "$root"
+  done
 }
 
 # ---- for scenarios ----

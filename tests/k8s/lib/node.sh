@@ -26,6 +26,8 @@ node_configure() { # node
     KIND=uml
     # It has one slow processor: what may run elsewhere should.
     TAINTS=ballast.test/kind=uml:PreferNoSchedule
+  else
+    FIRST_IMAGES+=" $SIDECARS"
   fi
   declare -p NAME ADDRESS KIND TAINTS FIRST_IMAGES POD_RANGE >"$config/settings"
 }
@@ -102,7 +104,7 @@ evictionHard: {memory.available: 100Mi, nodefs.available: 1%, imagefs.available:
 # Nothing could be pulled again.
 imageGCHighThresholdPercent: 100
 volumePluginDir: /var/lib/kubelet/volume-plugins
-nodeStatusUpdateFrequency: 4s
+nodeStatusUpdateFrequency: $((NODE_GRACE < 50 ? 4 : 10))s
 nodeLeaseDurationSeconds: $((NODE_GRACE * 3 / 4))
 SETTINGS
 }
@@ -176,7 +178,7 @@ node_is_lost() { # node: the API server has noticed that it is silent
   case $(kubectl --request-timeout=10s get node "$1" -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}') in False | Unknown) true ;; *) false ;; esac
 }
 node_wait_ready() { # node [seconds]
-  retry "${2:-120}" node_is_ready "$1" && return
+  retry "${2:-300}" node_is_ready "$1" && return
   complain "$1 does not become ready: $(tail -n 3 "$STATE/$1/log/kubelet.log" 2>/dev/null)"
   return 1
 }

@@ -98,7 +98,7 @@ deletion_is_noted() { kubectl get cstorpool "$1" -o yaml | grep deletion.openebs
 # ---- the checks ----
 
 check "MariaDB's image" image_load mariadb uml1
-check "the chart installs" install_chart
+POOLS_ON_UML=1 check "the chart installs" install_chart
 eventually 60 "a device on each node" devices_are_there 4
 objects >"$SCRATCH/objects.yaml"
 check "pools, class, claim and database are accepted" kubectl apply --validate=strict -f "$SCRATCH/objects.yaml"

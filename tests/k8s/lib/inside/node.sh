@@ -22,11 +22,11 @@ load_image() { # name
 for image in $FIRST_IMAGES; do load_image "$image"; done
 
 keep kubelet "$HERE/bin/kubelet" --config="$HERE/config/kubelet.yaml" --kubeconfig="$HERE/config/kubelet.kubeconfig" \
-  --hostname-override="$NAME" --node-ip="$ADDRESS" --node-labels="ballast.test/kind=$KIND" --register-with-taints="$TAINTS"
+  --housekeeping-interval=15s --hostname-override="$NAME" --node-ip="$ADDRESS" --node-labels="ballast.test/kind=$KIND" --register-with-taints="$TAINTS"
 
 # It must not touch the limits of connection tracking, which belong to the whole system.
 keep kube-proxy "$HERE/bin/kube-proxy" --kubeconfig="$HERE/config/proxy.kubeconfig" --hostname-override="$NAME" \
-  --proxy-mode=iptables --cluster-cidr="$POD_RANGE" --iptables-sync-period=10s --iptables-min-sync-period=200ms \
+  --proxy-mode=iptables --cluster-cidr="$POD_RANGE" --iptables-sync-period=60s --iptables-min-sync-period=200ms \
   --conntrack-max-per-core=0 --conntrack-tcp-timeout-established=0s --conntrack-tcp-timeout-close-wait=0s
 
 reap_forever

@@ -17,7 +17,13 @@ for device in eth0 tap0; do ethtool -K $device tso off gso off gro off >/dev/nul
 ethtool -K eth0 tx off >/dev/null
 
 mkdir -p /run/uml
-linux.uml mem="$1M" rootfstype=hostfs rootflags=/ ro init="$HERE/lib/guest.sh" ubd0="$HERE/disk/disk.img" \
+# Every system call in the guest switches between two host processes, which is much faster on one core.
+cpus=()
+for range in $(sed -n 's/^Cpus_allowed_list://p' /proc/self/status | tr , ' '); do
+  mapfile -t -O ${#cpus[@]} cpus < <(seq "${range%-*}" "${range#*-}")
+done
+taskset --cpu-list "${cpus[$(hostname | tr -cd 0-9) % ${#cpus[@]}]}" \
+  linux.uml mem="$1M" rootfstype=hostfs rootflags=/ ro init="$HERE/lib/guest.sh" ubd0="$HERE/disk/disk.img" \
   uml_dir=/run/uml/ umid=guest vec0:transport=tap,ifname=tap0,depth=128,gro=1 \
   "hostname=$(hostname)" panic=-1 quiet con=null con0=null,fd:1 con1=null,fd:1 </dev/null >>"$HERE/log/console.log" 2>&1 &
 guest=$!
