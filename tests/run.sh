@@ -3,10 +3,12 @@
 # The quick checks come first. Ends with one line that sums up everything: N passed, N failed, N skipped.
 #
 #   tests/run.sh              all of it (bounded by LIMIT_MINUTES, 85)
-#   tests/run.sh --quick      without the whole-system tests
+#   tests/run.sh --quick      without the whole-system tests and the Kubernetes cluster
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
-export PATH=$HOME/.cargo/bin:$PATH
+export PATH=$HOME/.cargo/bin:$PATH:$PWD/target/tools
+# Short runs of the randomised tests; tests/soak.sh has the long ones.
+export MODEL_SEEDS=${MODEL_SEEDS:-12} FLIPS=${FLIPS:-300} BALLAST_ROUNDS=${BALLAST_ROUNDS:-48}
 
 quick=
 case ${1:-} in
@@ -51,8 +53,8 @@ check() { # name command...: one check, which ends the run when it fails
 
 add_up() { # name log status seconds: the results of a run of tests
   local name=$1 log=$2 status=$3 seconds=$4 p f s
-  read -r p f s < <(awk '/^test result:/ { for (i = 1; i < NF; i++) { if ($(i + 1) ~ /^passed/) p += $i; if ($(i + 1) ~ /^failed/) f += $i
-    if ($(i + 1) ~ /^ignored/) s += $i } } END { print p + 0, f + 0, s + 0 }' "$log")
+  read -r p f s < <(awk '/^test result:|^[0-9]+ passed, / { for (i = 1; i < NF; i++) { if ($(i + 1) ~ /^passed/) p += $i; if ($(i + 1) ~ /^failed/) f += $i
+    if ($(i + 1) ~ /^ignored|^skipped/) s += $i } } END { print p + 0, f + 0, s + 0 }' "$log")
   # A run that ended badly without naming a failed test (it did not compile, a test program crashed) is a failure too.
   if [ "$status" != 0 ] && [ "$f" = 0 ]; then f=1; fi
   passed=$((passed + p)) failed=$((failed + f)) skipped=$((skipped + s))
@@ -85,28 +87,44 @@ licences() {
   fi
 }
 
+# Prints --test options for the integration tests of ballast-tests (true) or of all other packages (false).
+# Selecting with --package instead would change the features of dependencies and build them again.
+test_targets() {
+  cargo metadata --no-deps --format-version 1 | jq -r --argjson system "$1" '
+    [.packages[] | select((.name == "ballast-tests") == $system).targets[] | select(.kind == ["test"]).name]
+    | "--test=" + unique[]'
+}
+
 scripts/install-tools.sh --for test || { failed=1; finish; }
+command -v jq >/dev/null || { echo "jq is not installed" >&2; failed=1; finish; }
 check "format" cargo fmt --all --check
 licences
+tests "shellcheck and ruff" tests/lint.sh
 tests "chart, examples and image" tests/chart.sh
 [ "$failed" = 0 ] || finish
-check "clippy" cargo clippy --release --workspace --all-targets -- -D warnings
-check "documentation" env RUSTDOCFLAGS="-D warnings" cargo doc --release --workspace --no-deps --quiet
+check "clippy" cargo clippy --workspace --all-targets -- -D warnings
+check "documentation" env RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --quiet
 # With all targets: otherwise the programs are built without the features that tests need of libraries (tokio's test-util), and half of
 # everything is built a second time for the tests.
-check "build" cargo build --release --workspace --all-targets
+check "build" cargo build --workspace --all-targets
+mapfile -t system_targets < <(test_targets true)
+mapfile -t other_targets < <(test_targets false)
 # The whole-system tests mostly wait, for processes that come back and for guests that start, so the others run beside them, and give way.
 if [ -z "$quick" ]; then
   began=$SECONDS
-  within_limit cargo test --release -p ballast-tests --no-fail-fast >"$logs/system" 2>&1 &
+  within_limit cargo test --workspace "${system_targets[@]}" --no-fail-fast >"$logs/system" 2>&1 &
   system=$!
 fi
-tests "unit and integration tests" nice cargo test --release --workspace --exclude ballast-tests --no-fail-fast
+tests "unit and integration tests" nice cargo test --workspace --lib --bins "${other_targets[@]}" --no-fail-fast
+tests "documentation tests" nice cargo test --workspace --doc --no-fail-fast
 if [ -n "$system" ]; then
   echo "== whole-system tests, which began $((SECONDS - began)) s ago"
   tail --lines +1 --follow --pid "$system" "$logs/system"
   wait "$system"
   status=$? system=
   add_up "whole-system tests" "$logs/system" "$status" $((SECONDS - began))
+  # Building Kubernetes from source would add twenty minutes, so it happens only on request.
+  tests "Kubernetes cluster" env -u LIMIT_MINUTES tests/k8s/run --kubernetes "${KUBERNETES_FROM:-conda}" \
+    --ballast "${CARGO_TARGET_DIR:-target}/debug/ballast" tests/k8s/scenarios/{10-walkthrough,11-csi,12-csi-sanity}.sh
 fi
 finish

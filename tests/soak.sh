@@ -1,13 +1,26 @@
 #!/usr/bin/env bash
-# The long run of a real file system and a real database on volumes whose target and pools are killed: half an hour of each.
+# The long runs, in three parts:
+#   seeds          the model, crash, corruption and fuzz tests with many more cases than tests/run.sh uses
+#   file_systems   ext4 and xfs on volumes whose target and pools are killed, for half an hour
+#   database       the same with MariaDB
 #
-#   tests/soak.sh                                          a new seed, printed at the start
+#   tests/soak.sh                                          all parts; a new seed, printed at the start
 #   SOAK_SEED=4711 SOAK_SECONDS=600 tests/soak.sh          that seed again, for ten minutes each
-#   tests/soak.sh database                                 only one of them
+#   CRASH_SEEDS=200 tests/soak.sh seeds                    only one part
 set -euo pipefail
 cd "$(dirname "$0")/.."
 ./scripts/install-tools.sh --for test
 export SOAK_SECONDS=${SOAK_SECONDS:-1800}
-cargo build --release -p ballast
-[ $# -gt 0 ] || set -- file_systems database
-for name in "$@"; do cargo test --release -p ballast-tests --test "$name"; done
+export MODEL_SEEDS=${MODEL_SEEDS:-700} CRASH_SEEDS=${CRASH_SEEDS:-1000} TREE_SEEDS=${TREE_SEEDS:-500} FLIPS=${FLIPS:-10000}
+export BALLAST_ROUNDS=${BALLAST_ROUNDS:-1000} BALLAST_FUZZ_CASES=${BALLAST_FUZZ_CASES:-10000000}
+
+[ $# -gt 0 ] || set -- seeds file_systems database
+for name in "$@"; do
+  if [ "$name" = seeds ]; then
+    # The dev profile, for its overflow checks and debug assertions.
+    cargo test -p ballast-pool -p ballast-replica -p ballast-target --no-fail-fast
+  else
+    cargo build --release -p ballast
+    cargo test --release -p ballast-tests --test "$name"
+  fi
+done
