@@ -1,0 +1,96 @@
+//! Failures of node operations, and their gRPC codes.
+
+use std::io;
+use std::path::PathBuf;
+
+use tonic::{Code, Status};
+
+pub(super) type Result<T, E = Fault> = std::result::Result<T, E>;
+
+/// Messages end up in pod events, so none may contain a CHAP secret.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Fault {
+    #[error("{field} {problem}")]
+    Argument { field: &'static str, problem: String },
+    #[error("another operation on this volume is in progress")]
+    Busy,
+    #[error("CStorVolume {0} does not exist")]
+    NoVolume(String),
+    #[error("the volume is not mounted at {0}")]
+    NotMounted(PathBuf),
+    #[error("{0} is already mounted with a different access type, file system or read-only setting")]
+    Incompatible(PathBuf),
+    #[error("{0} is a mount of something other than this volume")]
+    Occupied(PathBuf),
+    #[error("the mount at {0} did not propagate; the kubelet directory needs mountPropagation Bidirectional")]
+    NotPropagated(PathBuf),
+    #[error("the volume is still published at {0}")]
+    Published(PathBuf),
+    #[error("{reason}; delete the pod that uses {path} so that the volume can be mounted again")]
+    StaleInUse { reason: &'static str, path: PathBuf },
+    #[error("the attachment in publish_context has been revoked")]
+    Revoked,
+    #[error("the iSCSI session is reconnecting; check the volume's target pod")]
+    Reconnecting,
+    #[error("iscsid is not running on this node; install open-iscsi and start iscsid")]
+    NoIscsid,
+    #[error("iscsiadm was not found on this node; install open-iscsi")]
+    NoIscsiadm,
+    #[error("disk {disk} has serial number {found:?}, but the volume's is {expected:?}")]
+    WrongSerial { disk: String, found: String, expected: String },
+    #[error("disk {disk} is held by {holder}; if that is a multipath map, blacklist vendor BALLAST in multipath.conf")]
+    Held { disk: String, holder: String },
+    #[error("the volume has no {wanted} file system and will not be formatted: {reason}")]
+    WillNotFormat { wanted: &'static str, reason: &'static str },
+    #[error("fsType is {wanted}, but the volume contains {found}")]
+    WrongFileSystem { wanted: &'static str, found: &'static str },
+    #[error("the file system is mounted read-only and cannot be expanded")]
+    ReadOnly,
+    #[error("timed out waiting for {0}")]
+    Timeout(String),
+    #[error("{program} failed ({status}): {output}")]
+    Program { program: String, status: std::process::ExitStatus, output: String },
+    #[error("cannot {action}: {source}")]
+    Io { action: String, source: io::Error },
+    #[error(transparent)]
+    Record(#[from] ballast_api::k8s::records::RecordError),
+    #[error("Kubernetes API request failed: {0}")]
+    Api(#[source] Box<kube::Error>),
+}
+
+impl Fault {
+    pub(super) fn argument(field: &'static str, problem: impl Into<String>) -> Self {
+        Self::Argument { field, problem: problem.into() }
+    }
+
+    /// For `map_err`; `action` completes "cannot ...".
+    pub(super) fn io<E: Into<io::Error>>(action: impl Into<String>) -> impl FnOnce(E) -> Self {
+        |source| Self::Io { action: action.into(), source: source.into() }
+    }
+}
+
+impl From<Fault> for Status {
+    fn from(fault: Fault) -> Self {
+        let code = match fault {
+            Fault::Argument { .. } => Code::InvalidArgument,
+            Fault::Busy => Code::Aborted,
+            Fault::NoVolume(_) | Fault::NotMounted(_) => Code::NotFound,
+            Fault::Incompatible(_) => Code::AlreadyExists,
+            Fault::Occupied(_)
+            | Fault::NotPropagated(_)
+            | Fault::Published(_)
+            | Fault::StaleInUse { .. }
+            | Fault::Revoked
+            | Fault::NoIscsid
+            | Fault::NoIscsiadm
+            | Fault::WrongSerial { .. }
+            | Fault::Held { .. }
+            | Fault::WillNotFormat { .. }
+            | Fault::WrongFileSystem { .. }
+            | Fault::ReadOnly => Code::FailedPrecondition,
+            Fault::Reconnecting | Fault::Timeout(_) | Fault::Api(_) => Code::Unavailable,
+            Fault::Program { .. } | Fault::Io { .. } | Fault::Record(_) => Code::Internal,
+        };
+        Self::new(code, fault.to_string())
+    }
+}

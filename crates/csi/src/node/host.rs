@@ -1,0 +1,153 @@
+//! What the node plugin observes and changes on its node. All calls block.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::error::Result;
+use super::mount_options::MountOptions;
+use super::superblock::Probe;
+use crate::attachment::{Attachment, CHAP_USER_PREFIX};
+use crate::capability::FsType;
+
+/// An iSCSI session in the kernel.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Session {
+    pub id: u32,
+    pub iqn: String,
+    /// The CHAP user, which identifies the attachment.
+    pub user: String,
+    pub logged_in: bool,
+    /// Absent until the SCSI scan has finished.
+    pub disk: Option<Disk>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Disk {
+    /// Kernel name, such as `sda`. Valid only during the current operation.
+    pub name: String,
+    pub serial: String,
+    pub bytes: u64,
+    /// SCSI error handling has given up on the disk.
+    pub offline: bool,
+    /// Device-mapper or RAID device stacked on the disk.
+    pub holder: Option<Holder>,
+    /// Kernel name of the loop device that serves read-only raw block publications.
+    pub view: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Holder {
+    pub name: String,
+    pub multipath: bool,
+}
+
+/// A mount below the kubelet directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Mount {
+    pub path: PathBuf,
+    pub source: Source,
+    /// `None` for a bound device node, and for file systems that the driver does not support.
+    pub file_system: Option<FsType>,
+    pub read_only: bool,
+    /// The mount is writable, but the kernel has made its file system read-only.
+    pub aborted: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    /// A block device, by kernel name.
+    Device(String),
+    /// A file system whose disk has been removed, by device number.
+    RemovedDisk(String),
+    /// A bound device node that has been removed.
+    RemovedNode,
+    Other,
+}
+
+/// In-tree volumes have the same IQN prefix, and any CHAP user that an administrator chose. Only the
+/// controller's names are a prefix followed by a UUID.
+pub(super) fn is_csi_user(user: &str) -> bool {
+    user.strip_prefix(CHAP_USER_PREFIX).is_some_and(|id| uuid::Uuid::try_parse(id).is_ok())
+}
+
+impl Session {
+    pub(super) fn is_csi(&self) -> bool {
+        is_csi_user(&self.user)
+    }
+}
+
+impl Disk {
+    pub(super) fn is_read_only_at(&self, mount: &Mount) -> bool {
+        match mount.file_system {
+            Some(_) => mount.read_only,
+            None => matches!(&mount.source, Source::Device(name) if Some(name) == self.view.as_ref()),
+        }
+    }
+
+    pub(super) fn backs(&self, mount: &Mount) -> bool {
+        matches!(&mount.source, Source::Device(name) if *name == self.name || Some(name) == self.view.as_ref())
+    }
+}
+
+impl Mount {
+    pub(super) fn lost_its_disk(&self) -> bool {
+        matches!(self.source, Source::RemovedDisk(_) | Source::RemovedNode)
+    }
+}
+
+/// Bytes or inodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Usage {
+    pub total: u64,
+    pub used: u64,
+    pub available: u64,
+}
+
+pub(super) trait Host: Send + Sync {
+    /// Fails if iscsid or iscsiadm is missing.
+    fn check_initiator(&self) -> Result<()>;
+    /// Sessions to one target, or to all.
+    fn sessions(&self, iqn: Option<&str>) -> Result<Vec<Session>>;
+    /// Replaces the target's node record and logs in. The target must have no session.
+    fn login(&self, attachment: &Attachment) -> Result<()>;
+    fn logout(&self, session: &Session) -> Result<()>;
+    /// IQNs of the node records that this driver created.
+    fn node_records(&self) -> Result<Vec<String>>;
+    fn delete_node_record(&self, iqn: &str) -> Result<()>;
+
+    /// A new disk appears in sysfs shortly before it can be opened.
+    fn can_open(&self, disk: &Disk) -> bool;
+    /// Reads the start of the disk, bypassing the page cache.
+    fn probe(&self, disk: &Disk) -> Result<Probe>;
+    fn rescan(&self, disk: &Disk) -> Result<()>;
+    /// Writes back the disk's page cache.
+    fn flush(&self, disk: &Disk) -> Result<()>;
+    /// Creates a read-only loop device and returns its kernel name.
+    fn create_view(&self, disk: &Disk) -> Result<String>;
+    fn resize_view(&self, view: &str) -> Result<()>;
+    fn delete_view(&self, view: &str) -> Result<()>;
+
+    /// `zeroed` promises that the disk has never been written.
+    fn format(&self, disk: &Disk, file_system: FsType, zeroed: bool) -> Result<()>;
+    /// Makes the repairs that are safe without an operator.
+    fn fsck(&self, disk: &Disk, file_system: FsType) -> Result<()>;
+    /// Grows the file system mounted at `path` to the size of the disk.
+    fn grow(&self, disk: &Disk, file_system: FsType, path: &Path) -> Result<()>;
+
+    /// In mount order.
+    fn mounts(&self) -> Result<Vec<Mount>>;
+    fn mount(&self, disk: &Disk, file_system: FsType, path: &Path, options: &MountOptions) -> Result<()>;
+    fn bind_directory(&self, source: &Path, target: &Path, options: &MountOptions) -> Result<()>;
+    fn bind_device(&self, name: &str, target: &Path) -> Result<()>;
+    /// Writes back the file system mounted at `path`.
+    fn sync(&self, path: &Path) -> Result<()>;
+    fn unmount(&self, path: &Path) -> Result<()>;
+    /// Removes an empty file or directory, if it exists.
+    fn remove_mount_point(&self, path: &Path) -> Result<()>;
+    /// Whether the file system fails every call, as after a log write error.
+    fn is_shut_down(&self, path: &Path) -> bool;
+    /// Bytes, then inodes.
+    fn usage(&self, path: &Path) -> Result<(Usage, Usage)>;
+
+    fn sleep(&self, duration: Duration);
+}

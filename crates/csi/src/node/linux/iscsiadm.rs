@@ -1,0 +1,102 @@
+//! Node records, logins and logouts through the host's iscsiadm.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use ballast_api::k8s::labels::IQN_PREFIX;
+
+use super::iscsid;
+use super::program::{Program, with_root};
+use crate::attachment::Attachment;
+use crate::node::error::{Fault, Result};
+use crate::node::host::is_csi_user;
+
+const DIRECTORIES: [&str; 7] =
+    ["/usr/local/sbin", "/usr/sbin", "/sbin", "/usr/local/bin", "/usr/bin", "/bin", "/run/current-system/sw/bin"];
+const TIMEOUT: Duration = Duration::from_secs(60);
+const EXIT_NOT_FOUND: i32 = 21;
+const USER_SETTING: &str = "node.session.auth.username";
+
+pub(super) struct Iscsiadm {
+    host_root: PathBuf,
+    /// iscsiadm can fail while another instance changes the record database.
+    records: Mutex<()>,
+}
+
+impl Iscsiadm {
+    pub(super) fn new(host_root: PathBuf) -> Self {
+        Self { host_root, records: Mutex::new(()) }
+    }
+
+    fn enter<T: Send>(&self, work: impl FnOnce(Program) -> Result<T> + Send) -> Result<T> {
+        with_root(&iscsid::root(Path::new("/proc"), &self.host_root)?, || {
+            let mut candidates = DIRECTORIES.iter().map(|directory| format!("{directory}/iscsiadm"));
+            let path = candidates.find(|path| Path::new(path).is_file()).ok_or(Fault::NoIscsiadm)?;
+            work(Program { accept: &[EXIT_NOT_FOUND], timeout: Some(TIMEOUT), ..Program::new(&path) })
+        })
+    }
+
+    pub(super) fn check(&self) -> Result<()> {
+        self.enter(|_| Ok(()))
+    }
+
+    pub(super) fn login(&self, attachment: &Attachment) -> Result<()> {
+        let portal = attachment.portal.to_string();
+        let node = ["-m", "node", "-T", &attachment.iqn, "-p", &portal];
+        let settings = [
+            // After a reboot the volume may belong to another node.
+            ("node.startup", "manual"),
+            ("node.conn[0].startup", "manual"),
+            ("node.session.nr_sessions", "1"),
+            // Give up well before the kubelet does; it retries.
+            ("node.conn[0].timeo.login_timeout", "10"),
+            ("node.session.initial_login_retry_max", "2"),
+            ("node.session.scan", "auto"),
+            ("node.session.auth.authmethod", "CHAP"),
+            (USER_SETTING, &attachment.chap_user),
+            ("node.session.auth.password", &attachment.chap_secret),
+            // iscsid.conf may ask for mutual CHAP on behalf of other storage.
+            ("node.session.auth.username_in", ""),
+            ("node.session.auth.password_in", ""),
+        ];
+        let mut update = [&node[..], &["-o", "update"]].concat();
+        update.extend(settings.iter().flat_map(|&(name, value)| ["-n", name, "-v", value]));
+        self.enter(|iscsiadm| {
+            let records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
+            iscsiadm.run(&["-m", "node", "-T", &attachment.iqn, "-o", "delete"])?;
+            let iscsiadm = Program { accept: &[], secret: Some(&attachment.chap_secret), ..iscsiadm };
+            iscsiadm.run(&[&node[..], &["-o", "new"]].concat())?;
+            iscsiadm.run(&update)?;
+            drop(records);
+            iscsiadm.run(&[&node[..], &["--login"]].concat()).map(drop)
+        })
+    }
+
+    pub(super) fn logout(&self, session: u32) -> Result<()> {
+        self.enter(|iscsiadm| iscsiadm.run(&["-m", "session", "-r", &session.to_string(), "--logout"]).map(drop))
+    }
+
+    pub(super) fn delete_record(&self, iqn: &str) -> Result<()> {
+        let _records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
+        self.enter(|iscsiadm| iscsiadm.run(&["-m", "node", "-T", iqn, "-o", "delete"]).map(drop))
+    }
+
+    pub(super) fn own_records(&self) -> Result<Vec<String>> {
+        let marker = format!("{USER_SETTING} = ");
+        self.enter(|iscsiadm| {
+            let mut own = Vec::new();
+            for iqn in iscsiadm.run(&["-m", "node"])?.split_whitespace().filter(|word| word.starts_with(IQN_PREFIX)) {
+                if iscsiadm
+                    .run(&["-m", "node", "-T", iqn])?
+                    .lines()
+                    .filter_map(|line| line.strip_prefix(&marker))
+                    .any(is_csi_user)
+                {
+                    own.push(iqn.to_owned());
+                }
+            }
+            Ok(own)
+        })
+    }
+}

@@ -1,0 +1,160 @@
+//! The real [`Host`].
+
+mod file_system;
+mod iscsiadm;
+mod iscsid;
+mod mount;
+mod mountinfo;
+mod program;
+mod sysfs;
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::io::Errno;
+
+use self::iscsiadm::Iscsiadm;
+use self::program::Program;
+use super::error::{Fault, Result};
+use super::host::{Disk, Host, Mount, Session, Usage};
+use super::mount_options::MountOptions;
+use super::superblock::Probe;
+use crate::attachment::Attachment;
+use crate::capability::FsType;
+
+pub(super) struct Linux {
+    iscsiadm: Iscsiadm,
+    kubelet_dir: PathBuf,
+}
+
+impl Linux {
+    pub(super) fn new(host_root: PathBuf, kubelet_dir: PathBuf) -> Self {
+        Self { iscsiadm: Iscsiadm::new(host_root), kubelet_dir }
+    }
+}
+
+fn device(name: &str) -> String {
+    format!("/dev/{name}")
+}
+
+impl Host for Linux {
+    fn check_initiator(&self) -> Result<()> {
+        self.iscsiadm.check()
+    }
+
+    fn sessions(&self, iqn: Option<&str>) -> Result<Vec<Session>> {
+        sysfs::sessions(iqn)
+    }
+
+    fn login(&self, attachment: &Attachment) -> Result<()> {
+        self.iscsiadm.login(attachment)
+    }
+
+    fn logout(&self, session: &Session) -> Result<()> {
+        self.iscsiadm.logout(session.id)
+    }
+
+    fn node_records(&self) -> Result<Vec<String>> {
+        self.iscsiadm.own_records()
+    }
+
+    fn delete_node_record(&self, iqn: &str) -> Result<()> {
+        self.iscsiadm.delete_record(iqn)
+    }
+
+    fn can_open(&self, disk: &Disk) -> bool {
+        File::open(device(&disk.name)).is_ok()
+    }
+
+    fn probe(&self, disk: &Disk) -> Result<Probe> {
+        file_system::probe(&device(&disk.name)).map_err(Fault::io(format!("read {}", disk.name)))
+    }
+
+    fn rescan(&self, disk: &Disk) -> Result<()> {
+        sysfs::rescan(&disk.name)
+    }
+
+    fn flush(&self, disk: &Disk) -> Result<()> {
+        File::open(device(&disk.name))
+            .and_then(|file| file.sync_all())
+            .map_err(Fault::io(format!("flush {}", disk.name)))
+    }
+
+    fn create_view(&self, disk: &Disk) -> Result<String> {
+        let args = ["--find", "--show", "--read-only", "--direct-io=on", &device(&disk.name)];
+        Ok(Program::new("losetup").run(&args)?.trim().trim_start_matches("/dev/").to_owned())
+    }
+
+    fn resize_view(&self, view: &str) -> Result<()> {
+        Program::new("losetup").run(&["--set-capacity", &device(view)]).map(drop)
+    }
+
+    fn delete_view(&self, view: &str) -> Result<()> {
+        Program::new("losetup").run(&["--detach", &device(view)]).map(drop)
+    }
+
+    fn format(&self, disk: &Disk, file_system: FsType, zeroed: bool) -> Result<()> {
+        file_system::format(&device(&disk.name), file_system, zeroed)
+    }
+
+    fn fsck(&self, disk: &Disk, file_system: FsType) -> Result<()> {
+        file_system::fsck(&device(&disk.name), file_system)
+    }
+
+    fn grow(&self, disk: &Disk, file_system: FsType, path: &Path) -> Result<()> {
+        file_system::grow(path, file_system, disk.bytes)
+    }
+
+    fn mounts(&self) -> Result<Vec<Mount>> {
+        mountinfo::below(&self.kubelet_dir)
+    }
+
+    fn mount(&self, disk: &Disk, file_system: FsType, path: &Path, options: &MountOptions) -> Result<()> {
+        let action = format!("mount {} as {} (check mountOptions and the kernel log)", disk.name, file_system.name());
+        mount::mount(&device(&disk.name), file_system, path, options).map_err(Fault::io(action))
+    }
+
+    fn bind_directory(&self, source: &Path, target: &Path, options: &MountOptions) -> Result<()> {
+        mount::bind_directory(source, target, options).map_err(Fault::io(format!("bind {}", target.display())))
+    }
+
+    fn bind_device(&self, name: &str, target: &Path) -> Result<()> {
+        mount::bind_device(&device(name), target).map_err(Fault::io(format!("bind {}", target.display())))
+    }
+
+    fn sync(&self, path: &Path) -> Result<()> {
+        let synced = File::open(path).and_then(|root| Ok(rustix::fs::syncfs(root)?));
+        synced.map_err(Fault::io(format!("sync {}", path.display())))
+    }
+
+    fn unmount(&self, path: &Path) -> Result<()> {
+        mount::unmount(path).map_err(Fault::io(format!("unmount {}", path.display())))
+    }
+
+    fn remove_mount_point(&self, path: &Path) -> Result<()> {
+        mount::remove_mount_point(path).map_err(Fault::io(format!("remove {}", path.display())))
+    }
+
+    fn is_shut_down(&self, path: &Path) -> bool {
+        // ext4 and XFS both check for a shutdown here; stat still succeeds on ext4.
+        rustix::fs::getxattr(path, "user.ballast", &mut [0u8; 1]) == Err(Errno::IO)
+    }
+
+    fn usage(&self, path: &Path) -> Result<(Usage, Usage)> {
+        let stat = rustix::fs::statvfs(path).map_err(Fault::io(format!("read the usage of {}", path.display())))?;
+        let usage = |total: u64, free: u64, available: u64, unit: u64| Usage {
+            total: total.saturating_mul(unit),
+            used: total.saturating_sub(free).saturating_mul(unit),
+            available: available.saturating_mul(unit),
+        };
+        Ok((
+            usage(stat.f_blocks, stat.f_bfree, stat.f_bavail, stat.f_frsize),
+            usage(stat.f_files, stat.f_ffree, stat.f_ffree, 1),
+        ))
+    }
+
+    fn sleep(&self, duration: Duration) {
+        std::thread::sleep(duration);
+    }
+}

@@ -1,0 +1,114 @@
+//! Validated forms of the kubelet's requests.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+
+use ballast_api::k8s::labels::IQN_PREFIX;
+use tonic::Status;
+
+use super::error::Fault;
+use super::mount_options::MountOptions;
+use super::paths::KubeletDir;
+use crate::attachment::Attachment;
+use crate::capability::{Access, Capability, FS_TYPE, FsType, required};
+use crate::proto::volume_capability::access_mode::Mode;
+use crate::proto::{NodePublishVolumeRequest, NodeStageVolumeRequest};
+
+/// The CSI specification's limit for strings.
+const MAX_ID_BYTES: usize = 128;
+
+/// The name of a CStorVolume.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct VolumeId(String);
+
+impl VolumeId {
+    pub(super) fn parse(id: &str) -> Result<Self, Status> {
+        let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-.".contains(&byte);
+        if required("volume_id", id)?.len() > MAX_ID_BYTES || id.starts_with('.') || !id.bytes().all(allowed) {
+            let rule = format!("1 to {MAX_ID_BYTES} letters, digits, dots and hyphens");
+            return Err(Status::not_found(format!("volume_id is not the name of a volume ({rule})")));
+        }
+        Ok(Self(id.to_owned()))
+    }
+
+    pub(super) fn from_iqn(iqn: &str) -> Option<Self> {
+        Self::parse(iqn.strip_prefix(IQN_PREFIX)?).ok()
+    }
+
+    pub(super) fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Derived from the name, so that a volume can be unstaged after its object is deleted.
+    pub(super) fn iqn(&self) -> String {
+        format!("{IQN_PREFIX}{}", self.0)
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Stage {
+    pub volume: VolumeId,
+    pub attachment: Attachment,
+    pub path: PathBuf,
+    /// `None` for raw block, where nothing is mounted at `path`.
+    pub file_system: Option<FsType>,
+    pub options: MountOptions,
+}
+
+#[derive(Clone)]
+pub(super) struct Publish {
+    pub stage: Stage,
+    pub target: PathBuf,
+    pub read_only: bool,
+    /// ReadWriteOncePod.
+    pub exclusive: bool,
+}
+
+impl Stage {
+    pub(super) fn parse(request: &NodeStageVolumeRequest, kubelet: &KubeletDir) -> Result<Self, Status> {
+        let volume = VolumeId::parse(&request.volume_id)?;
+        let capability = Capability::parse(request.volume_capability.as_ref())?;
+        let path = kubelet.resolve("staging_target_path", &request.staging_target_path)?;
+        Self::new(volume, path, &capability, &request.publish_context, &request.volume_context)
+    }
+
+    fn new(
+        volume: VolumeId,
+        path: PathBuf,
+        capability: &Capability,
+        publish_context: &HashMap<String, String>,
+        volume_context: &HashMap<String, String>,
+    ) -> Result<Self, Status> {
+        let attachment = Attachment::from_context(publish_context)?;
+        if attachment.iqn != volume.iqn() {
+            return Err(Fault::argument("publish_context.iqn", format!("must be {}", volume.iqn())).into());
+        }
+        let (file_system, flags) = match &capability.access {
+            Access::Block => (None, &[][..]),
+            Access::Mount { fs_type, flags } => {
+                let of_class = FsType::parse(volume_context.get(FS_TYPE).map_or("", String::as_str))?;
+                (Some(fs_type.or(of_class).unwrap_or_default()), &flags[..])
+            }
+        };
+        let options = MountOptions::parse(flags)?.or_read_only(capability.read_only() || attachment.read_only);
+        Ok(Self { volume, attachment, path, file_system, options })
+    }
+}
+
+impl Publish {
+    pub(super) fn parse(request: &NodePublishVolumeRequest, kubelet: &KubeletDir) -> Result<Self, Status> {
+        let volume = VolumeId::parse(&request.volume_id)?;
+        let capability = Capability::parse(request.volume_capability.as_ref())?;
+        let target = kubelet.resolve("target_path", &request.target_path)?;
+        if request.staging_target_path.is_empty() {
+            return Err(Status::failed_precondition("staging_target_path is required"));
+        }
+        let path = kubelet.resolve("staging_target_path", &request.staging_target_path)?;
+        if target.starts_with(&path) || path.starts_with(&target) {
+            return Err(Fault::argument("target_path", "must not overlap staging_target_path").into());
+        }
+        let stage = Stage::new(volume, path, &capability, &request.publish_context, &request.volume_context)?;
+        let read_only = request.readonly || stage.options.is_read_only();
+        Ok(Self { stage, target, read_only, exclusive: capability.mode == Mode::SingleNodeSingleWriter })
+    }
+}

@@ -1,0 +1,242 @@
+//! An in-memory node and API server for one volume. It panics on any action that would lose data.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use crate::attachment::Attachment;
+use crate::capability::FsType;
+use crate::content::Content;
+use crate::node::catalog::{Catalog, Entry};
+use crate::node::error::{Fault, Result};
+use crate::node::host::{Disk, Host, Mount, Session, Source, Usage};
+use crate::node::mount_options::MountOptions;
+use crate::node::request::VolumeId;
+use crate::node::superblock::Probe;
+
+#[derive(Default)]
+pub(super) struct World {
+    pub entry: Option<Entry>,
+    /// What the target serves. A session sees changes after a rescan.
+    pub target: Disk,
+    pub data: Probe,
+    pub half_formatted: bool,
+    pub shut_down: bool,
+    pub session: Option<Session>,
+    pub record: Option<String>,
+    pub mounts: Vec<Mount>,
+    pub mount_data: String,
+    pub mount_points: Vec<PathBuf>,
+    /// Replaces `entry` just before the next update, which then conflicts.
+    pub concurrent_update: Option<Entry>,
+    /// The action with this name fails.
+    pub failing: &'static str,
+    /// After this many actions, all fail: the process is dead.
+    pub crash_after: Option<usize>,
+    pub actions: Vec<&'static str>,
+}
+
+impl World {
+    pub(super) fn session(&mut self) -> &mut Session {
+        self.session.as_mut().unwrap()
+    }
+
+    pub(super) fn disk(&mut self) -> &mut Disk {
+        self.session().disk.as_mut().unwrap()
+    }
+
+    pub(super) fn entry(&mut self) -> &mut Entry {
+        self.entry.as_mut().unwrap()
+    }
+
+    pub(super) fn count(&self, action: &str) -> usize {
+        self.actions.iter().filter(|done| **done == action).count()
+    }
+
+    pub(super) fn is_clean(&self) -> bool {
+        self.session.is_none() && self.record.is_none() && self.mounts.is_empty() && self.mount_points.is_empty()
+    }
+
+    pub(super) fn remove_session(&mut self) {
+        let name = self.session.take().unwrap().disk.unwrap().name;
+        for mount in &mut self.mounts {
+            mount.source = mount.file_system.map_or(Source::RemovedNode, |_| Source::RemovedDisk(name.clone()));
+        }
+        self.shut_down = false;
+    }
+
+    fn add_mount(&mut self, path: &Path, source: Source, file_system: Option<FsType>, read_only: bool) {
+        assert_eq!(self.entry().content, Content::Used, "mounted a volume that may still be formatted");
+        assert!(!self.half_formatted, "mounted an incomplete file system");
+        self.mounts.push(Mount { path: path.into(), source, file_system, read_only, aborted: false });
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Fake(Mutex<World>);
+
+impl Fake {
+    pub(super) fn world(&self) -> MutexGuard<'_, World> {
+        self.0.try_lock().unwrap()
+    }
+
+    fn act<T>(&self, name: &'static str, action: impl FnOnce(&mut World) -> T) -> Result<T> {
+        let mut world = self.world();
+        if world.failing == name || world.crash_after == Some(world.actions.len()) {
+            return Err(Fault::io(name)(rustix::io::Errno::IO));
+        }
+        world.actions.push(name);
+        Ok(action(&mut world))
+    }
+}
+
+impl Catalog for Fake {
+    fn get(&self, _: &VolumeId) -> Result<Option<Entry>> {
+        self.act("get", |world| world.entry.clone())
+    }
+
+    fn set_content(&self, _: &VolumeId, seen: &Entry, content: Content) -> Result<Option<Entry>> {
+        self.act("set_content", |world| {
+            world.entry = world.concurrent_update.take().or(world.entry.take());
+            (world.entry() == seen).then(|| world.entry.insert(Entry { content, ..seen.clone() }).clone())
+        })
+    }
+}
+
+impl Host for Fake {
+    fn check_initiator(&self) -> Result<()> {
+        self.act("check_initiator", |_| ())
+    }
+
+    fn sessions(&self, iqn: Option<&str>) -> Result<Vec<Session>> {
+        Ok(self.world().session.iter().filter(|session| iqn.is_none_or(|iqn| iqn == session.iqn)).cloned().collect())
+    }
+
+    fn login(&self, attachment: &Attachment) -> Result<()> {
+        self.act("store_credentials", |world| {
+            assert!(world.session.is_none(), "gave new credentials to an old session");
+            world.record = Some(attachment.iqn.clone());
+        })?;
+        self.act("login", |world| {
+            let id = world.count("login") as u32;
+            let disk = Some(Disk { name: format!("sd{id}"), ..world.target.clone() });
+            let Attachment { iqn, chap_user: user, .. } = attachment.clone();
+            world.session = Some(Session { id, iqn, user, logged_in: true, disk });
+        })
+    }
+
+    fn logout(&self, _: &Session) -> Result<()> {
+        self.act("logout", |world| {
+            assert!(world.disk().view.is_none(), "leaked a loop device");
+            world.remove_session();
+        })
+    }
+
+    fn node_records(&self) -> Result<Vec<String>> {
+        Ok(self.world().record.iter().cloned().collect())
+    }
+
+    fn delete_node_record(&self, iqn: &str) -> Result<()> {
+        self.act("delete_node_record", |world| _ = world.record.take_if(|record| record == iqn))
+    }
+
+    fn can_open(&self, _: &Disk) -> bool {
+        true
+    }
+
+    fn probe(&self, _: &Disk) -> Result<Probe> {
+        self.act("probe", |world| world.data)
+    }
+
+    fn rescan(&self, _: &Disk) -> Result<()> {
+        self.act("rescan", |world| world.disk().bytes = world.target.bytes)
+    }
+
+    fn flush(&self, _: &Disk) -> Result<()> {
+        self.act("flush", |_| ())
+    }
+
+    fn create_view(&self, _: &Disk) -> Result<String> {
+        self.act("create_view", |world| {
+            assert!(world.disk().view.is_none(), "leaked a loop device");
+            world.disk().view.insert("loop0".into()).clone()
+        })
+    }
+
+    fn resize_view(&self, _: &str) -> Result<()> {
+        self.act("resize_view", |_| ())
+    }
+
+    fn delete_view(&self, _: &str) -> Result<()> {
+        self.act("delete_view", |world| world.disk().view = None)
+    }
+
+    fn format(&self, disk: &Disk, file_system: FsType, zeroed: bool) -> Result<()> {
+        self.act("format", |world| {
+            assert_eq!(world.entry().content, Content::Formatting);
+            assert!(!zeroed || world.data == Probe::Zeroes);
+            world.data = Probe::Formatted { file_system, bytes: disk.bytes };
+            world.half_formatted = true;
+        })?;
+        self.act("finish_format", |world| world.half_formatted = false)
+    }
+
+    fn fsck(&self, disk: &Disk, _: FsType) -> Result<()> {
+        self.act("fsck", |world| assert!(!world.mounts.iter().any(|mount| disk.backs(mount))))
+    }
+
+    fn grow(&self, disk: &Disk, file_system: FsType, path: &Path) -> Result<()> {
+        self.act("grow", |world| {
+            assert!(world.mounts.iter().any(|mount| mount.path == path && !mount.read_only));
+            world.data = Probe::Formatted { file_system, bytes: disk.bytes };
+        })
+    }
+
+    fn mounts(&self) -> Result<Vec<Mount>> {
+        Ok(self.world().mounts.clone())
+    }
+
+    fn mount(&self, disk: &Disk, file_system: FsType, path: &Path, options: &MountOptions) -> Result<()> {
+        self.act("mount", |world| {
+            world.mount_data = options.data(file_system);
+            world.add_mount(path, Source::Device(disk.name.clone()), Some(file_system), options.is_read_only());
+        })
+    }
+
+    fn bind_directory(&self, source: &Path, target: &Path, options: &MountOptions) -> Result<()> {
+        self.act("create_mount_point", |world| world.mount_points.push(target.into()))?;
+        self.act("bind", |world| {
+            let staged = world.mounts.iter().rfind(|mount| mount.path == source).expect("bound the root disk").clone();
+            world.add_mount(target, staged.source, staged.file_system, options.is_read_only());
+        })
+    }
+
+    fn bind_device(&self, name: &str, target: &Path) -> Result<()> {
+        self.act("create_mount_point", |world| world.mount_points.push(target.into()))?;
+        self.act("bind", |world| world.add_mount(target, Source::Device(name.into()), None, false))
+    }
+
+    fn sync(&self, _: &Path) -> Result<()> {
+        self.act("sync", |_| ())
+    }
+
+    fn unmount(&self, path: &Path) -> Result<()> {
+        self.act("unmount", |world| {
+            world.mounts.remove(world.mounts.iter().rposition(|mount| mount.path == path).unwrap());
+        })
+    }
+
+    fn remove_mount_point(&self, path: &Path) -> Result<()> {
+        self.act("remove_mount_point", |world| world.mount_points.retain(|point| point != path))
+    }
+
+    fn is_shut_down(&self, _: &Path) -> bool {
+        self.world().shut_down
+    }
+
+    fn usage(&self, _: &Path) -> Result<(Usage, Usage)> {
+        Ok((Usage { total: 9, used: 4, available: 5 }, Usage { total: 3, used: 1, available: 2 }))
+    }
+
+    fn sleep(&self, _: Duration) {}
+}

@@ -1,0 +1,42 @@
+//! Waits for a session's disk, and ends sessions.
+
+use std::time::Duration;
+
+use crate::node::error::{Fault, Result};
+use crate::node::host::{Disk, Host, Session};
+use crate::node::request::VolumeId;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Polls quickly at first, because the kernel usually needs only milliseconds.
+pub(super) fn wait_for<T>(host: &dyn Host, what: &str, mut poll: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+    let mut waited = Duration::ZERO;
+    while waited < TIMEOUT {
+        if let Some(value) = poll()? {
+            return Ok(value);
+        }
+        let pause = (waited / 4).clamp(Duration::from_millis(10), Duration::from_secs(1));
+        host.sleep(pause);
+        waited += pause;
+    }
+    Err(Fault::Timeout(what.to_owned()))
+}
+
+pub(super) fn disk(host: &dyn Host, volume: &VolumeId, user: &str) -> Result<Option<Disk>> {
+    Ok(host
+        .sessions(Some(&volume.iqn()))?
+        .into_iter()
+        .find(|session| session.user == user)
+        .and_then(|session| session.disk))
+}
+
+/// Returns once the session is gone, and with it any writes that it had queued.
+pub(super) fn end(host: &dyn Host, session: &Session) -> Result<()> {
+    if let Some(view) = session.disk.as_ref().and_then(|disk| disk.view.as_ref()) {
+        host.delete_view(view)?;
+    }
+    host.logout(session)?;
+    wait_for(host, "the iSCSI logout", || {
+        Ok(host.sessions(Some(&session.iqn))?.iter().all(|other| other.id != session.id).then_some(()))
+    })
+}
