@@ -164,8 +164,9 @@ pub(crate) async fn event<K: Object>(recorder: &Recorder, object: &K, warning: b
     let event = Event {
         type_: if warning { EventType::Warning } else { EventType::Normal },
         reason: reason.to_owned(),
+        // The recorder merges events with the same reason and action, and keeps only the first note.
+        action: format!("{reason}-{}", digest(&json!(note))),
         note: Some(note),
-        action: reason.to_owned(),
         secondary: None,
     };
     if let Err(error) = recorder.publish(&event, &object.object_ref(&())).await {
