@@ -1,6 +1,7 @@
 //! The operator: from StoragePoolClaims to pools, from CStorVolumes to replicas and targets.
 //!
 //! ```text
+//! CStorPoolCluster --pools::cluster--> StoragePoolClaim, CStorPoolInstances
 //! StoragePoolClaim --pools::claim--> CStorPool --pools::pool--> BlockDeviceClaims, Service, Deployment
 //!                                                    |  asks every pool how it is: observe::Observations
 //! CStorVolume --volumes::volume--> CStorVolumeReplicas, Raft group, Service, ConfigMap, Deployment of the target
@@ -31,7 +32,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_api::k8s::{CStorPool, CStorVolume, StoragePoolClaim};
+use ballast_api::k8s::{CStorPool, CStorPoolCluster, CStorVolume, StoragePoolClaim};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _};
 use kube::runtime::controller::{Action, Config, Controller};
@@ -112,6 +113,8 @@ async fn operate(
     let reporter = Reporter { controller: String::from("ballast-operator"), instance: Some(options.identity.clone()) };
     let recorder = Recorder::new(client.clone(), reporter);
     let context = Arc::new(Context::new(client.clone(), options, processes, recorder, stores));
+    let clusters: Api<CStorPoolCluster> = namespaced(&client, &namespace);
+    let clusters = control(clusters, 1, pools::cluster::controller::reconcile, &context, shutdown.clone());
     // Claims one after the other: two must not choose the same device.
     let claims: Api<StoragePoolClaim> = Api::all(client.clone());
     let claims = control(claims, 1, pools::claim::reconcile, &context, shutdown.clone());
@@ -120,7 +123,7 @@ async fn operate(
     let volumes: Api<CStorVolume> = namespaced(&client, &namespace);
     let volumes = control(volumes, VOLUMES_AT_A_TIME, volumes::volume::reconcile, &context, shutdown.clone());
     tokio::select! {
-        _ = futures_util::future::join3(claims, pools, volumes) => {}
+        _ = futures_util::future::join4(clusters, claims, pools, volumes) => {}
         // What is under way may be finished, but everything can be left in the middle.
         () = async { shutdown.await; tokio::time::sleep(GRACE).await } => {}
     }

@@ -2,6 +2,10 @@
 
 /// On pools and what belongs to them: the name of the StoragePoolClaim.
 pub const STORAGE_POOL_CLAIM: &str = "openebs.io/storage-pool-claim";
+/// On the claim, pools, instances and pool pods of a CStorPoolCluster: its name.
+pub const POOL_CLUSTER: &str = "openebs.io/cstor-pool-cluster";
+/// On the pool pods of a CStorPoolCluster: the name of the CStorPoolInstance.
+pub const POOL_INSTANCE: &str = "openebs.io/cstor-pool-instance";
 /// On what belongs to a pool: the name of the CStorPool.
 pub const CSTOR_POOL: &str = "openebs.io/cstor-pool";
 /// On volumes and what belongs to them: the name of the persistent volume.
@@ -72,6 +76,8 @@ pub const LOST_SIDES: &str = "openebs.io/lost-sides";
 pub const POOL_FINALIZER: &str = "cstorpool.openebs.io/finalizer";
 /// Holds a StoragePoolClaim while volumes use its pools.
 pub const CLAIM_FINALIZER: &str = "storagepoolclaim.openebs.io/finalizer";
+/// Holds a CStorPoolCluster until its pools are deleted.
+pub const POOL_CLUSTER_FINALIZER: &str = "cstorpoolcluster.openebs.io/finalizer";
 /// Holds a CStorVolume until its replicas are deleted or noted for deletion.
 pub const VOLUME_FINALIZER: &str = "cstorvolume.openebs.io/finalizer";
 /// Holds a CStorVolumeReplica until its blocks are freed or noted to be.

@@ -12,8 +12,12 @@ pub mod config;
 pub mod device;
 pub mod disk;
 pub mod labels;
+pub mod policy;
 pub mod pool;
+pub mod pool_cluster;
+pub mod pool_instance;
 pub mod quantity;
+pub mod records;
 pub mod replica;
 pub mod volume;
 
@@ -25,11 +29,14 @@ use serde::{Deserialize, Serialize};
 pub use claim::StoragePoolClaim;
 pub use device::{BlockDevice, BlockDeviceClaim};
 pub use disk::Disk;
+pub use policy::CStorVolumePolicy;
 pub use pool::CStorPool;
+pub use pool_cluster::CStorPoolCluster;
+pub use pool_instance::CStorPoolInstance;
 pub use replica::CStorVolumeReplica;
 pub use volume::CStorVolume;
 
-/// API group of all kinds.
+/// API group of all kinds except those of cStor 3.x, which are in cstor.openebs.io/v1.
 pub const GROUP: &str = "openebs.io";
 /// Their version.
 pub const VERSION: &str = "v1alpha1";
@@ -44,6 +51,9 @@ pub fn crds() -> Vec<CustomResourceDefinition> {
         BlockDevice::crd(),
         BlockDeviceClaim::crd(),
         Disk::crd(),
+        CStorPoolCluster::crd(),
+        CStorPoolInstance::crd(),
+        CStorVolumePolicy::crd(),
     ]
 }
 
@@ -113,6 +123,9 @@ mod tests {
             ("blockdevices", "Namespaced"),
             ("blockdeviceclaims", "Namespaced"),
             ("disks", "Cluster"),
+            ("cstorpoolclusters", "Namespaced"),
+            ("cstorpoolinstances", "Namespaced"),
+            ("cstorvolumepolicies", "Namespaced"),
         ];
         assert_eq!(names, expected.map(|(plural, scope)| (plural.to_owned(), scope.to_owned())));
     }

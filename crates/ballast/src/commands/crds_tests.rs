@@ -24,7 +24,7 @@ fn the_charts_files_are_those_of_the_code() {
 fn what_is_written_can_be_read_back() {
     for (text, crd) in documents().unwrap().into_values().zip({
         let mut all = definitions().unwrap();
-        all.sort_by_key(|crd| crd.spec.names.plural.clone());
+        all.sort_by_key(|crd| (crd.spec.group.clone(), crd.spec.names.plural.clone()));
         all
     }) {
         let read: CustomResourceDefinition = serde_saphyr::from_str(&text).unwrap();

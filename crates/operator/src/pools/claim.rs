@@ -15,6 +15,7 @@ use kube::runtime::controller::Action;
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
+use super::layout::{self, Layout};
 use super::select::{Pick, Selection, device_names, listed, select};
 use super::{budget, mirrors, objects};
 use crate::api;
@@ -122,7 +123,12 @@ fn needed(pool: &str, own: &[&CStorPool], context: &Context) -> Option<String> {
 
 fn choose(claim: &StoragePoolClaim, pools: &[CStorPool], context: &Context) -> Result<Selection, String> {
     let devices: Vec<BlockDevice> = context.devices.state().iter().map(|device| BlockDevice::clone(device)).collect();
-    select(claim, &devices, pools, &|host| usable(context, host)).map_err(|error| error.to_string())
+    let usable = |host: &str| usable(context, host);
+    match Layout::of(claim) {
+        Ok(Some(layout)) => Ok(layout.select(&claim.name_any(), &devices, pools, &usable)),
+        Ok(None) => select(claim, &devices, pools, &usable).map_err(|error| error.to_string()),
+        Err(error) => Err(format!("the annotation {} is invalid: {error}", layout::ANNOTATION)),
+    }
 }
 
 /// Changes the devices that are noted on the pool; its own controller does the rest. With the version that was read: two lists of

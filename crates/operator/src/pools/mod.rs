@@ -1,9 +1,11 @@
 //! From a StoragePoolClaim to pools.
 pub(crate) mod budget;
 pub(crate) mod claim;
+pub(crate) mod cluster;
 pub(crate) mod conditions;
 pub(crate) mod device;
 pub(crate) mod devices;
+pub(crate) mod layout;
 pub mod mirrors;
 pub mod objects;
 pub(crate) mod pending;

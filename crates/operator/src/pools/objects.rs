@@ -1,6 +1,6 @@
 //! The objects of a pool: CStorPool, BlockDeviceClaims, Service, Deployment. Pure builders.
 
-use ballast_api::k8s::config::PoolSettings;
+use ballast_api::k8s::config::{Config, PoolSettings};
 use ballast_api::k8s::device::BlockDeviceClaimSpec;
 use ballast_api::k8s::pool::{CStorPoolSpec, PoolDevice};
 use ballast_api::k8s::{BlockDeviceClaim, CStorPool, StoragePoolClaim, labels, quantity};
@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use kube::ResourceExt as _;
 
+use super::layout::Layout;
 use super::mirrors;
 use super::select::Pick;
 use crate::objects::{
@@ -25,6 +26,8 @@ pub const PEERS: &str = "ballast-peers";
 /// Its key, and the name of the file.
 pub const PEERS_FILE: &str = "peers.json";
 const PEERS_DIR: &str = "/etc/ballast/peers";
+/// The setting that carries the priorityClassName of a CStorPoolCluster.
+pub(crate) const PRIORITY_CLASS: &str = "PoolPriorityClassName";
 
 /// Memory for recently written blocks when the pod has no limit.
 const DEFAULT_CACHE: u64 = 128 << 20;
@@ -52,8 +55,11 @@ pub fn pool_name(claim: &StoragePoolClaim, host: &str, attempt: usize) -> String
 
 /// The pool on the devices of `pick`.
 pub fn pool(claim: &StoragePoolClaim, pick: &Pick, name: &str) -> CStorPool {
+    // A claim with an unreadable layout yields no picks.
+    let layout = Layout::of(claim).ok().flatten().unwrap_or_default();
+    let exact = layout.pools.iter().find(|wanted| wanted.host == pick.host_name);
     let mut spec = CStorPoolSpec {
-        pool_spec: claim.spec.pool_spec.clone(),
+        pool_spec: exact.map_or(&claim.spec.pool_spec, |exact| &exact.spec).clone(),
         host_name: pick.host_name.clone(),
         ..CStorPoolSpec::default()
     };
@@ -66,7 +72,10 @@ pub fn pool(claim: &StoragePoolClaim, pick: &Pick, name: &str) -> CStorPool {
     ]));
     pool.metadata.finalizers = Some(vec![labels::POOL_FINALIZER.to_owned()]);
     pool.metadata.owner_references = Some(vec![owner_reference(claim)]);
-    if let Some(config) = claim.annotations().get(labels::CONFIG) {
+    if let Some(cluster) = claim.labels().get(labels::POOL_CLUSTER) {
+        pool.labels_mut().insert(labels::POOL_CLUSTER.to_owned(), cluster.clone());
+    }
+    if let Some(config) = exact.map(|exact| &exact.config).or(claim.annotations().get(labels::CONFIG)) {
         pool.annotations_mut().insert(labels::CONFIG.to_owned(), config.clone());
     }
     pool
@@ -135,6 +144,10 @@ fn cache_bytes(settings: &PoolSettings) -> u64 {
     let limits = settings.resources.as_ref().and_then(|resources| resources.limits.as_ref());
     let memory = limits.and_then(|limits| limits.get("memory")).and_then(|limit| quantity::parse_bytes(&limit.0).ok());
     memory.map_or(DEFAULT_CACHE, |bytes| bytes / CACHE_SHARE)
+}
+
+fn priority_class(pool: &CStorPool) -> Option<String> {
+    Config::parse(pool.annotations().get(labels::CONFIG)?).ok()?.text(PRIORITY_CLASS)
 }
 
 /// The pool's process. Only pools on real disks are privileged: a container sees no block devices otherwise.
@@ -213,14 +226,17 @@ pub fn deployment(options: &Options, settings: &PoolSettings, pool: &CStorPool, 
         automount_service_account_token: Some(false),
         containers: vec![container],
         enable_service_links: Some(false),
-        priority_class_name: options.priority_class.clone(),
+        priority_class_name: priority_class(pool).or_else(|| options.priority_class.clone()),
         service_account_name: options.service_account.clone(),
         termination_grace_period_seconds: Some(30),
         tolerations: Some(settings.tolerations.clone()).filter(|list| !list.is_empty()),
         volumes: Some(vec![data, peers]),
         ..PodSpec::default()
     };
-    let labels_of_pod = text_map(own.each_ref().map(|(key, value)| (*key, value.as_str())));
+    let mut labels_of_pod = text_map(own.each_ref().map(|(key, value)| (*key, value.as_str())));
+    if let Some(cluster) = pool.labels().get(labels::POOL_CLUSTER) {
+        labels_of_pod.extend(text_map([(labels::POOL_CLUSTER, cluster), (labels::POOL_INSTANCE, &name)]));
+    }
     Deployment {
         metadata: meta(options, pool),
         spec: DeploymentSpec {

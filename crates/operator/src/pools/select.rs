@@ -216,7 +216,7 @@ fn stays(pool: &CStorPool, listed: Option<&BTreeSet<String>>) -> bool {
 
 /// The pool to be given up now: one that nobody deletes yet, when none is being given up, nothing is missing and all those that
 /// stay are healthy, so that they can take its replicas.
-fn retire(selection: &Selection, stay: &[&CStorPool], leave: &[&CStorPool]) -> Option<String> {
+pub(super) fn retire(selection: &Selection, stay: &[&CStorPool], leave: &[&CStorPool]) -> Option<String> {
     let deleting = |pool: &&&CStorPool| pool.metadata.deletion_timestamp.is_some();
     let healthy = |pool: &&CStorPool| pool.status.as_ref().is_some_and(|status| status.phase == "Healthy");
     let settled = !selection.changes() && selection.missing.is_empty();

@@ -5,4 +5,5 @@
 mod killed;
 mod lifecycle;
 mod maintenance;
+mod pool_cluster;
 mod support;

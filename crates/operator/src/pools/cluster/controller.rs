@@ -1,0 +1,176 @@
+//! Keeps the StoragePoolClaim, the CStorPoolInstances and the status of a CStorPoolCluster up to date.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ballast_api::k8s::{CStorPool, CStorPoolCluster, CStorPoolInstance, StoragePoolClaim, labels};
+use k8s_openapi::api::core::v1::Namespace;
+use kube::api::ListParams;
+use kube::runtime::controller::Action;
+use kube::{Api, ResourceExt};
+use serde_json::json;
+
+use super::report::{self, Progress};
+use super::translate;
+use crate::context::Context;
+use crate::error::Error;
+use crate::pools::layout::{self, Layout};
+use crate::{api, clock};
+
+/// Changes of pools and nodes do not trigger this controller.
+const RESYNC: Duration = Duration::from_secs(3);
+/// The API server rejects events with a longer note.
+const MAX_NOTE_BYTES: usize = 1024;
+
+pub(crate) async fn reconcile(cluster: Arc<CStorPoolCluster>, context: Arc<Context>) -> Result<Action, Error> {
+    let name = cluster.name_any();
+    let clusters: Api<CStorPoolCluster> = api::namespaced(&context.client, &context.options.namespace);
+    let claims: Api<StoragePoolClaim> = Api::all(context.client.clone());
+    let claim = claims.get_opt(&name).await?;
+    let mut pools = context.pools.state();
+    pools.retain(|pool| belongs(&**pool, &name));
+    pools.sort_by_key(|pool| pool.name_any());
+
+    let progress = if cluster.metadata.deletion_timestamp.is_none() {
+        api::add_finalizer(&clusters, &*cluster, labels::POOL_CLUSTER_FINALIZER).await?;
+        let ignored = translate::ignored(&cluster);
+        if !ignored.is_empty() {
+            context.say(&*cluster, true, "IgnoredField", &ignored.join("; ")).await;
+        }
+        apply(&claims, &cluster, claim, &pools, &context).await?
+    } else if let Some(claim) = claim.filter(|claim| belongs(claim, &name))
+        && !namespace_is_terminating(&context).await?
+    {
+        delete(&claims, &cluster, &claim, &context).await?
+    } else {
+        // The garbage collector removes any remaining CStorPoolInstances.
+        api::remove_finalizer(&clusters, &*cluster, labels::POOL_CLUSTER_FINALIZER).await?;
+        return Ok(Action::await_change());
+    };
+    if let Progress::Blocked(reason, note) = &progress {
+        let end = (0..=MAX_NOTE_BYTES).rfind(|end| note.is_char_boundary(*end)).unwrap_or(0);
+        context.say(&*cluster, true, reason, &note[..end]).await;
+    }
+    // A name that is too long for a label selector has no claim and no instances.
+    if name.len() <= translate::MAX_NAME {
+        sync_instances(&cluster, &pools, &context).await?;
+    }
+    let status = report::cluster_status(&cluster, &pools, progress, clock::now);
+    api::set_status(&clusters, &name, cluster.status.as_ref(), &status).await?;
+    Ok(Action::requeue(RESYNC))
+}
+
+fn belongs(object: &impl ResourceExt, cluster: &str) -> bool {
+    object.labels().get(labels::POOL_CLUSTER).is_some_and(|owner| owner == cluster)
+}
+
+/// Deleting the namespace deletes every CStorPoolCluster, but must not wipe any device.
+async fn namespace_is_terminating(context: &Context) -> Result<bool, Error> {
+    let namespace = Api::<Namespace>::all(context.client.clone()).get(&context.options.namespace).await?;
+    Ok(namespace.metadata.deletion_timestamp.is_some())
+}
+
+async fn apply(
+    claims: &Api<StoragePoolClaim>,
+    cluster: &CStorPoolCluster,
+    claim: Option<StoragePoolClaim>,
+    pools: &[Arc<CStorPool>],
+    context: &Context,
+) -> Result<Progress, Error> {
+    let name = cluster.name_any();
+    if claim.as_ref().is_some_and(|claim| !belongs(claim, &name)) {
+        let note = format!("a StoragePoolClaim named {name} already exists; give this CStorPoolCluster another name");
+        return Ok(Progress::Blocked("NameConflict", note));
+    }
+    if claim.as_ref().is_some_and(|claim| claim.metadata.deletion_timestamp.is_some()) {
+        let note = format!("the StoragePoolClaim {name} is being deleted; the pools are created again afterwards");
+        return Ok(Progress::Blocked("ClaimDeleted", note));
+    }
+    let layout = match translate::layout(cluster, &context.nodes.state(), pools) {
+        Ok(layout) => layout,
+        Err(error) => return Ok(Progress::Blocked("InvalidSpec", error.to_string())),
+    };
+    sync_settings(&layout, pools, context).await?;
+    let wanted = translate::claim(&name, &layout);
+    match claim {
+        Some(claim) if claim.annotations().get(layout::ANNOTATION) == wanted.annotations().get(layout::ANNOTATION) => {
+            return Ok(report::progress(&layout, &claim, pools));
+        }
+        // Neither write can take over a claim that a user has created since we looked.
+        Some(claim) => {
+            let metadata = json!({ "resourceVersion": claim.resource_version(), "annotations": wanted.annotations() });
+            api::merge(claims, &name, &json!({ "metadata": metadata, "spec": wanted.spec })).await?;
+        }
+        None => _ = api::create(claims, &wanted).await?,
+    }
+    Ok(Progress::Working("Provisioning", String::from("applying the spec")))
+}
+
+/// A claim passes settings only to new pools. Those of a CStorPoolCluster also apply to existing ones.
+async fn sync_settings(layout: &Layout, pools: &[Arc<CStorPool>], context: &Context) -> Result<(), Error> {
+    let all: Api<CStorPool> = Api::all(context.client.clone());
+    for pool in pools {
+        let Some(wanted) = layout.pools.iter().find(|wanted| wanted.describes(pool)) else { continue };
+        let limit = wanted.spec.ro_threshold_limit;
+        if pool.annotations().get(labels::CONFIG) != Some(&wanted.config)
+            || pool.spec.pool_spec.ro_threshold_limit != limit
+        {
+            let patch = json!({
+                "metadata": { "annotations": { labels::CONFIG: wanted.config } },
+                "spec": { "poolSpec": { "roThresholdLimit": limit } },
+            });
+            api::merge(&all, &pool.name_any(), &patch).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn delete(
+    claims: &Api<StoragePoolClaim>,
+    cluster: &CStorPoolCluster,
+    claim: &StoragePoolClaim,
+    context: &Context,
+) -> Result<Progress, Error> {
+    let name = cluster.name_any();
+    let force = cluster.annotations().get(labels::FORCE_DELETE).filter(|value| *value == "true");
+    let volumes = context.volumes.state().iter().filter(|volume| volume.spec.storage_pool_claim == name).count();
+    // The claim would wait for its volumes too. Leaving it alone lets the user undo a mistaken deletion.
+    if volumes > 0 && force.is_none() {
+        let note = format!(
+            "{volumes} volumes use these pools; delete their PersistentVolumeClaims and VolumeSnapshots first, or \
+             destroy their data with `kubectl annotate cspc -n {} {name} {}=true`",
+            context.options.namespace,
+            labels::FORCE_DELETE
+        );
+        return Ok(Progress::Blocked("InUse", note));
+    }
+    if force.is_some() && claim.annotations().get(labels::FORCE_DELETE) != force {
+        api::merge(claims, &name, &json!({ "metadata": { "annotations": { labels::FORCE_DELETE: force } } })).await?;
+    }
+    if claim.metadata.deletion_timestamp.is_none() {
+        api::delete(claims, &name).await?;
+    }
+    let note = format!("deleting the pools; see `kubectl describe csp -l {}={name}`", labels::POOL_CLUSTER);
+    Ok(Progress::Working("Deleting", note))
+}
+
+async fn sync_instances(cluster: &CStorPoolCluster, pools: &[Arc<CStorPool>], context: &Context) -> Result<(), Error> {
+    let instances: Api<CStorPoolInstance> = api::namespaced(&context.client, &context.options.namespace);
+    let own = ListParams::default().labels(&format!("{}={}", labels::POOL_CLUSTER, cluster.name_any()));
+    let existing = instances.list(&own).await?.items;
+    let replicas = context.replicas.state();
+    for pool in pools {
+        let (name, wanted) = (pool.name_any(), report::instance(&context.options, cluster, pool));
+        let current = existing.iter().find(|instance| instance.name_any() == name && instance.spec == wanted.spec);
+        let old = api::ensure(&instances, &wanted, current).await?.status.unwrap_or_default();
+        let response = context.observations.last(&name).map(|heard| heard.status);
+        let new = report::instance_status(&old, pool, response.as_deref(), &replicas, clock::now);
+        api::set_status(&instances, &name, Some(&old), &new).await?;
+    }
+    for name in existing.iter().map(ResourceExt::name_any) {
+        if !pools.iter().any(|pool| pool.name_any() == name) {
+            api::delete(&instances, &name).await?;
+        }
+    }
+    Ok(())
+}
