@@ -12,6 +12,7 @@ readonly CHART=charts/ballast
 readonly PYTHON=target/tools/kubernetes-validate/bin/python
 # The oldest and the newest Kubernetes whose schemas the manifests are held against.
 readonly KUBERNETES="1.25 1.36"
+readonly SNAPSHOT_API=--api-versions=snapshot.storage.k8s.io/v1
 
 work=$(mktemp -d "${TMPDIR:-/tmp}/ballast-chart.XXXXXX")
 trap 'rm -rf "$work"' EXIT
@@ -52,6 +53,20 @@ no_wildcard() { # file...: also without Python, so that a rule with all rights n
 same() { # file file
   cmp "$1" "$2" && [ -s "$1" ]
 }
+renders() { # text [helm option...]
+  helm template demo $CHART "${@:2}" >"$work/text" && grep -qF -- "$1" "$work/text"
+}
+omits() { # text [helm option...]
+  helm template demo $CHART "${@:2}" >"$work/text" && ! grep -F -- "$1" "$work/text"
+}
+# `helm upgrade --reuse-values` replaces values.yaml with that of the installed release.
+same_without_csi_values() {
+  local options=("$SNAPSHOT_API" --set snapshotController.enabled=true --set csiController.resizer.image=mirror/resizer:1)
+  cp -r $CHART "$work/reused"
+  awk '/^[a-z]/ { drop = /^(csi|snapshotController|volumeSnapshotClass)/ } !drop' $CHART/values.yaml >"$work/reused/values.yaml"
+  helm template demo $CHART "${options[@]}" >"$work/fresh.yaml" &&
+    helm template demo "$work/reused" "${options[@]}" | diff "$work/fresh.yaml" -
+}
 
 if command -v helm >/dev/null; then
   for values in "$CHART"/ci/*-values.yaml; do
@@ -62,6 +77,13 @@ if command -v helm >/dev/null; then
   ok "an unknown key is refused" refused opertor helm template demo $CHART --set opertor.replicas=2
   ok "an unknown key of a part is refused" refused replica helm template demo $CHART --set operator.replica=2
   ok "a value out of range is refused" refused replicaCount helm template demo $CHART --set storageClass.replicaCount=9
+  ok "a relative kubelet directory is refused" refused kubeletDir helm template demo $CHART --set csiNode.kubeletDir=kubelet
+  ok "the kubelet directory may end in a slash" renders '"--kubelet-dir=/my kubelet"' --set 'csiNode.kubeletDir=/my kubelet/'
+  ok "reused values get the CSI defaults" same_without_csi_values
+  ok "CSI can be disabled" omits csi- "$SNAPSHOT_API" --set csi.enabled=false
+  ok "an empty list overrides a CSI default" omits tolerationSeconds --set-json 'csiController.tolerations=[]'
+  ok "a snapshot class when its CRD exists" renders "kind: VolumeSnapshotClass" "$SNAPSHOT_API"
+  ok "no snapshot class otherwise" omits "kind: VolumeSnapshotClass"
   ok "no rule has a wildcard" no_wildcard "$work"/rendered/*/*.yaml
   if [ -x $PYTHON ]; then
     for version in $KUBERNETES; do

@@ -19,7 +19,8 @@ rbac:
   create: true
 
 serviceAccount:
-  # One account for each part: <name>-ndm, <name>-operator, <name>-provisioner, and <name>-data without any rights for
+  # One account for each part: <name>-ndm, <name>-operator, <name>-provisioner, <name>-csi-controller,
+  # <name>-csi-node, <name>-snapshot-controller, and <name>-data without any rights for
   # pools and targets. With `create: false` they must be there. (Hooks make their own, and delete them.)
   create: true
   # What their names begin with; as the workloads' when empty.
@@ -102,6 +103,90 @@ provisioner:
     create: true
   livenessProbe: {}
   readinessProbe: {}
+
+# The CSI driver cstor.csi.openebs.io. Do not disable it while CSI volumes exist.
+csi:
+  enabled: true
+  # Limit the node plugin's writes to the format record of a volume (Kubernetes 1.30 or newer).
+  restrictNodePlugin: true
+
+# One pod: Ballast's controller service and the four Kubernetes CSI sidecars.
+csiController:
+  extraArgs: []
+  extraEnv: []
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+  podAnnotations: {}
+  podLabels: {}
+  nodeSelector: {}
+  # No volume can move to another node while this pod is down, so it leaves a failed node early.
+  tolerations:
+    - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 15}
+    - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 15}
+  affinity: {}
+  provisioner:
+    image: registry.k8s.io/sig-storage/csi-provisioner:v6.3.0
+    extraArgs: []
+    resources:
+      requests: {cpu: 10m, memory: 32Mi}
+  attacher:
+    image: registry.k8s.io/sig-storage/csi-attacher:v4.12.0
+    extraArgs: []
+    resources:
+      requests: {cpu: 10m, memory: 32Mi}
+  resizer:
+    image: registry.k8s.io/sig-storage/csi-resizer:v2.2.0
+    extraArgs: []
+    resources:
+      requests: {cpu: 10m, memory: 32Mi}
+  snapshotter:
+    image: registry.k8s.io/sig-storage/csi-snapshotter:v8.6.0
+    extraArgs: []
+    resources:
+      requests: {cpu: 10m, memory: 32Mi}
+
+# The node plugin. It must run on every node that mounts CSI volumes.
+csiNode:
+  # MicroK8s: /var/snap/microk8s/common/var/lib/kubelet. k0s: /var/lib/k0s/kubelet.
+  kubeletDir: /var/lib/kubelet
+  # Health check port on the host network. Change it if another CSI driver uses it.
+  healthPort: 9808
+  extraArgs: []
+  extraEnv: []
+  # No memory limit: e2fsck runs in this container, and its needs grow with the file system.
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+  podAnnotations: {}
+  podLabels: {}
+  nodeSelector: {}
+  tolerations:
+    - operator: Exists
+  affinity: {}
+  updateStrategy:
+    type: RollingUpdate
+
+# Kubernetes' snapshot controller. Enable it only if the cluster has none, and install the
+# VolumeSnapshot CRDs first.
+snapshotController:
+  enabled: false
+  image: registry.k8s.io/sig-storage/snapshot-controller:v8.6.0
+  extraArgs: []
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+  podAnnotations: {}
+  podLabels: {}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+
+# Created only if the cluster has the VolumeSnapshot CRDs.
+volumeSnapshotClass:
+  create: true
+  name: csi-cstor-snapshotclass
+  # Use it for VolumeSnapshots that name no class.
+  default: true
+  # Delete or Retain
+  deletionPolicy: Delete
 
 # Finds devices and makes sparse files, on each node.
 ndm:

@@ -12,7 +12,9 @@ import jsonschema
 import kubernetes_validate
 import yaml
 
-GROUP = "openebs.io"
+GROUPS = ("openebs.io", "cstor.openebs.io")
+# Its definitions are not in this repository. The scenario 50-manifests checks these objects.
+SNAPSHOT_API = "snapshot.storage.k8s.io/v1"
 FAULTS = []
 
 
@@ -50,9 +52,9 @@ def own_schemas(crds):
 def validate(where, document, version, schemas):
     name = f'{where}: {document["kind"]} {document["metadata"]["name"]}'
     try:
-        if document["apiVersion"].split("/")[0] == GROUP:
+        if document["apiVersion"].split("/")[0] in GROUPS:
             jsonschema.validate(document, schemas[document["kind"]])
-        else:
+        elif document["apiVersion"] != SNAPSHOT_API:
             kubernetes_validate.validate(document, version, strict=True)
     except (jsonschema.ValidationError, kubernetes_validate.ValidationError) as error:
         fault(name, f"{error.message} at {'/'.join(map(str, error.path))}")
@@ -86,8 +88,8 @@ def check_pod(where, document, template, accounts):
         if not security.get("readOnlyRootFilesystem"):
             fault(where, "its root file system can be written")
         if security.get("privileged"):
-            if template["metadata"]["labels"].get("component") != "ndm":
-                fault(where, "only the node disk manager may be privileged")
+            if template["metadata"]["labels"].get("app.kubernetes.io/component") not in ("ndm", "csi-node"):
+                fault(where, "only the node disk manager and the CSI node plugin may be privileged")
             continue
         least = security.get("capabilities") == {"drop": ["ALL"]} and security.get("allowPrivilegeEscalation") is False
         pod = spec.get("securityContext", {})
@@ -116,7 +118,7 @@ def check_installation(where, all_documents, crds):
                     fault(where, f"{kind} {name} has a wildcard")
                 if not all(rule.get(key) for key in ("apiGroups", "resources", "verbs")):
                     fault(where, f"{kind} {name} has an empty rule")
-                if rule["apiGroups"] != [GROUP]:
+                if rule["apiGroups"][0] not in GROUPS:
                     continue
                 for resource in rule["resources"]:
                     scope = plurals.get(resource.split("/")[0])

@@ -49,3 +49,15 @@ ndm:
   tolerations:
     - {key: storage, operator: Equal, value: "true", effect: NoSchedule}
   updateStrategy: {type: OnDelete, rollingUpdate: null}
+csiController:
+  podLabels: {example.com/tier: control}
+  attacher:
+    image: images.example.com/storage/csi-attacher:v4.12.0
+    extraArgs: [--worker-threads=20]
+csiNode:
+  kubeletDir: /var/lib/k0s/kubelet/
+  healthPort: 9818
+  tolerations: []
+  updateStrategy: {type: OnDelete}
+snapshotController: {enabled: true}
+volumeSnapshotClass: {default: false, deletionPolicy: Retain}

@@ -9,3 +9,4 @@ crds: {apply: false}
 uninstall: {force: true}
 ndm: {enabled: false}
 provisioner: {enabled: false}
+csi: {enabled: false}

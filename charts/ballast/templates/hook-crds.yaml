@@ -27,6 +27,9 @@ rules:
       - blockdevices.openebs.io
       - blockdeviceclaims.openebs.io
       - disks.openebs.io
+      - cstorpoolclusters.cstor.openebs.io
+      - cstorpoolinstances.cstor.openebs.io
+      - cstorvolumepolicies.cstor.openebs.io
     verbs: [get, create, patch]
 {{- end }}
 ---

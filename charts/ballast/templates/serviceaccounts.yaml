@@ -1,5 +1,11 @@
 {{- if .Values.serviceAccount.create }}
-{{- range $part := list "ndm" "operator" "provisioner" "data" }}
+{{- $all := include "ballast.csiValues" . | fromYaml }}
+{{- $parts := list "ndm" "operator" "provisioner" "data" }}
+{{- if $all.csi.enabled }}
+{{- $parts = concat $parts (list "csi-controller" "csi-node") }}
+{{- if $all.snapshotController.enabled }}{{ $parts = append $parts "snapshot-controller" }}{{ end }}
+{{- end }}
+{{- range $part := $parts }}
 ---
 apiVersion: v1
 kind: ServiceAccount

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # A real API server accepts every manifest of the chart, rendered with all sets of values, and every example, as strictly as it
-# can; helm finds nothing to object to. Nothing is installed but the definitions.
+# can; helm finds nothing to object to. Nothing is installed but the definitions and the admission policies under test.
 source "$K8S_LIB/scenario.sh"
 
 readonly CHART=$K8S_DIR/../../charts/ballast EXAMPLES=$K8S_DIR/../../examples
 readonly RELEASE_SPACE=openebs
 
-server_accepts() { kubectl -n $RELEASE_SPACE apply --dry-run=server --validate=strict -f "$1"; } # file or directory
+server_accepts() { kubectl -n "${IN:-$RELEASE_SPACE}" apply --dry-run=server --validate=strict -f "$1"; } # file or directory; IN overrides the namespace
 render() { # values file, result
   helm template demo "$CHART" --namespace $RELEASE_SPACE --values "$1" >"$2"
 }
@@ -25,9 +25,35 @@ definitions_are_established() {
     kubectl wait --for=condition=Established --timeout=10s -f "$file" || return 1
   done
 }
+policies() { # apply|delete
+  helm template demo "$CHART" --namespace $RELEASE_SPACE --show-only templates/rbac-csi-node.yaml \
+    --show-only templates/restrict-csi-node.yaml --show-only templates/pool-cluster-namespace.yaml | kubectl "$1" -f -
+}
+volume_with() { # annotations
+  kubectl -n $RELEASE_SPACE replace --force -f - >/dev/null <<YAML
+apiVersion: openebs.io/v1alpha1
+kind: CStorVolume
+metadata: {name: guarded, labels: {a: b}, annotations: {$1}}
+spec: {capacity: 1Gi, replicationFactor: 1}
+YAML
+}
+node_may() { # patch [kubectl option...]
+  kubectl -n $RELEASE_SPACE --as "system:serviceaccount:$RELEASE_SPACE:demo-csi-node" \
+    patch cstorvolume guarded --type merge --patch "$@"
+}
+node_may_not() { # words patch
+  local output
+  output=$(node_may "$2" --dry-run=server 2>&1) && return 1
+  grep -F -- "$1" <<<"$output" || { echo "$output"; return 1; }
+}
+content() { echo "{\"metadata\": {\"annotations\": {\"openebs.io/content\": $1}}}"; } # JSON value
 
 check "the definitions are accepted" kubectl apply --server-side --validate=strict -f "$CHART/crds"
 check "they are established" definitions_are_established
+if [ -e "$BIN/snapshot-crds.yaml" ]; then
+  check "the snapshot definitions are accepted" kubectl apply --server-side -f "$BIN/snapshot-crds.yaml"
+  check "they are established too" kubectl wait --for=condition=Established -f "$BIN/snapshot-crds.yaml"
+fi
 kubectl create namespace $RELEASE_SPACE >/dev/null 2>&1 || true
 
 for values in "$CHART"/ci/*-values.yaml; do
@@ -38,6 +64,10 @@ for values in "$CHART"/ci/*-values.yaml; do
   check "helm would install it, $name" helm_would_install "$values"
 done
 for example in "$EXAMPLES"/*.yaml; do
+  if [ ! -e "$BIN/snapshot-crds.yaml" ] && grep -q '^kind: VolumeSnapshot' "$example"; then
+    skipped "$(basename "$example")" "the snapshot definitions have not been built"
+    continue
+  fi
   check "the API server accepts $(basename "$example")" server_accepts "$example"
 done
 
@@ -46,6 +76,28 @@ sed 's/maxPools:/maxPool:/' "$EXAMPLES/storagepoolclaim-sparse.yaml" >"$SCRATCH/
 check "a misspelt field of a claim is refused" server_refuses 'unknown field "spec.maxPool"' "$SCRATCH/wrong.yaml"
 sed 's/serviceAccountName:/serviceAccount_Name:/' "$SCRATCH/default.yaml" >"$SCRATCH/wrong.yaml"
 check "a misspelt field of the chart is refused" server_refuses 'unknown field "spec.template.spec.serviceAccount_Name"' "$SCRATCH/wrong.yaml"
+sed 's/Type: mirror/Type: raidz/' "$EXAMPLES/cstorpoolcluster-mirror.yaml" >"$SCRATCH/wrong.yaml"
+check "raidz is refused" server_refuses 'supported values: "stripe", "mirror"' "$SCRATCH/wrong.yaml"
+
+check "the admission policies are installed" policies apply
+sed 's/namespace: openebs/namespace: default/' "$EXAMPLES/cstorpoolcluster-mirror.yaml" >"$SCRATCH/wrong.yaml"
+IN=default eventually 30 "a pool cluster in another namespace is refused" server_refuses "must be in the namespace openebs" "$SCRATCH/wrong.yaml"
+check "a pool cluster in the release's namespace is accepted" server_accepts "$EXAMPLES/cstorpoolcluster-mirror.yaml"
+volume_with ''
+eventually 30 "the node plugin cannot mark an old volume blank" node_may_not "only move forwards" "$(content '"blank"')"
+check "it can mark it used" node_may "$(content '"used"')"
+volume_with 'openebs.io/content: blank, other: kept'
+for patch in '{"spec": {"capacity": "2Gi"}}' '{"metadata": {"labels": null}}' '{"metadata": {"finalizers": ["a.io/b"]}}' \
+  '{"metadata": {"ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": "a", "uid": "1"}]}}' \
+  '{"metadata": {"annotations": '{'{"other": null}','{"other": "changed"}','{"new": "x"}'}'}}'; do
+  check "it cannot patch $patch" node_may_not "only the annotation" "$patch"
+done
+check "it can go from blank to formatting" node_may "$(content '"formatting"')"
+check "it cannot go back to blank" node_may_not "only move forwards" "$(content '"blank"')"
+check "it can go on to used" node_may "$(content '"used"')"
+check "it cannot go back to formatting" node_may_not "only move forwards" "$(content '"formatting"')"
+check "other accounts are not restricted" kubectl -n $RELEASE_SPACE label cstorvolume guarded c=d
+check "the policies are deleted" policies delete
 
 check "the definitions go" kubectl delete -f "$CHART/crds" --timeout=60s
 kubectl delete namespace $RELEASE_SPACE --wait=false >/dev/null

@@ -25,6 +25,9 @@ rules:
       - blockdevices.openebs.io
       - blockdeviceclaims.openebs.io
       - disks.openebs.io
+      - cstorpoolclusters.cstor.openebs.io
+      - cstorpoolinstances.cstor.openebs.io
+      - cstorvolumepolicies.cstor.openebs.io
     verbs: [get]
   - apiGroups: [openebs.io]
     resources: [storagepoolclaims, cstorpools]
@@ -43,8 +46,11 @@ rules:
   - apiGroups: [openebs.io]
     resources: [cstorvolumes, blockdevices]
     verbs: [list]
+  - apiGroups: [cstor.openebs.io]
+    resources: [cstorpoolclusters]
+    verbs: [list]
   - apiGroups: [apps]
-    resources: [daemonsets]
+    resources: [daemonsets, deployments]
     verbs: [list]
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
@@ -72,5 +78,7 @@ subjects:
 ---
 {{ $args := list "check" }}
 {{- if not .Values.provisioner.enabled }}{{ $args = concat $args (list "--without" "provisioner") }}{{ end }}
+{{- $all := include "ballast.csiValues" . | fromYaml }}
+{{- if not $all.csi.enabled }}{{ $args = concat $args (list "--without" "csi") }}{{ end }}
 {{- if not .Values.ndm.enabled }}{{ $args = concat $args (list "--without" "ndm") }}{{ end }}
 {{- include "ballast.hookJob" (dict "top" . "part" "check" "hooks" $hooks "args" $args "name" (printf "%s-check" (include "ballast.fullname" .))) }}

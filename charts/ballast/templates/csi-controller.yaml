@@ -1,0 +1,92 @@
+{{- $all := include "ballast.csiValues" . | fromYaml }}
+{{- if $all.csi.enabled }}
+{{- $values := $all.csiController }}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ include "ballast.fullname" . }}-csi-controller
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "ballast.csiLabels" (list . "csi-controller") | nindent 4 }}
+spec:
+  # Each sidecar elects its own leader, so two pods could split the calls for one volume.
+  replicas: 1
+  strategy: {type: Recreate}
+  selector:
+    matchLabels:
+      {{- include "ballast.selectorLabels" (list . "csi-controller") | nindent 6 }}
+  template:
+    metadata:
+      {{- include "ballast.csiPodMetadata" (list . "csi-controller" $values) | nindent 6 }}
+    spec:
+      serviceAccountName: {{ include "ballast.serviceAccountName" (list . "csi-controller") }}
+      automountServiceAccountToken: true
+      enableServiceLinks: false
+      {{- with .Values.priorityClasses.control.name }}
+      priorityClassName: {{ . }}
+      {{- end }}
+      securityContext:
+        {{- include "ballast.podSecurity" . | nindent 8 }}
+      {{- include "ballast.placement" (list . "csi-controller" $values) | nindent 6 }}
+      containers:
+        - name: csi-controller
+          image: {{ include "ballast.image" . }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command: [ballast]
+          args:
+            - csi
+            - controller
+            {{- include "ballast.logArgs" . | nindent 12 }}
+            - --endpoint=unix:/csi/csi.sock
+            - --namespace={{ .Release.Namespace }}
+            {{- with $values.extraArgs }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          env:
+            {{- include "ballast.env" . | nindent 12 }}
+            {{- with $values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          resources:
+            {{- toYaml $values.resources | nindent 12 }}
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            {{- include "ballast.containerSecurity" . | nindent 12 }}
+          volumeMounts:
+            - {name: socket, mountPath: /csi}
+        {{- range $name := list "provisioner" "attacher" "resizer" "snapshotter" }}
+        {{- $sidecar := get $values $name }}
+        - name: csi-{{ $name }}
+          image: {{ $sidecar.image | quote }}
+          imagePullPolicy: IfNotPresent
+          args:
+            - --csi-address=/csi/csi.sock
+            - --leader-election
+            - --leader-election-namespace={{ $.Release.Namespace }}
+            - --timeout=150s
+            - --retry-interval-max=30s
+            {{- if has $name (list "provisioner" "snapshotter") }}
+            - --extra-create-metadata
+            {{- end }}
+            {{- if eq $name "provisioner" }}
+            # Send a preferred node only when the scheduler has chosen one.
+            - --immediate-topology=false
+            {{- else if eq $name "resizer" }}
+            # Volumes expand online, so the resizer need not watch every pod.
+            - --handle-volume-inuse-error=false
+            {{- end }}
+            {{- with $sidecar.extraArgs }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          resources:
+            {{- toYaml $sidecar.resources | nindent 12 }}
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            {{- include "ballast.containerSecurity" $ | nindent 12 }}
+          volumeMounts:
+            - {name: socket, mountPath: /csi}
+        {{- end }}
+      volumes:
+        - name: socket
+          emptyDir: {}
+{{- end }}

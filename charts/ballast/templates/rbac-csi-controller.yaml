@@ -1,0 +1,71 @@
+{{- $all := include "ballast.csiValues" . | fromYaml }}
+{{- if and .Values.rbac.create $all.csi.enabled }}
+{{ include "ballast.boundRole" (list . "csi-controller" "Role") }}
+rules:
+  - apiGroups: [openebs.io]
+    resources: [cstorvolumes]
+    verbs: [get, list, watch, create, update, patch, delete]
+  - apiGroups: [cstor.openebs.io]
+    resources: [cstorvolumepolicies]
+    verbs: [get]
+  # Leader election. RBAC cannot limit create to a name.
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    verbs: [create]
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    resourceNames:
+      - cstor-csi-openebs-io
+      - external-attacher-leader-cstor-csi-openebs-io
+      - external-resizer-cstor-csi-openebs-io
+      - external-snapshotter-leader-cstor-csi-openebs-io
+    verbs: [get, update]
+{{ include "ballast.boundRole" (list . "csi-controller" "ClusterRole") }}
+rules:
+  - apiGroups: [openebs.io]
+    resources: [cstorpools, storagepoolclaims]
+    verbs: [get, list]
+  - apiGroups: [""]
+    resources: [nodes]
+    verbs: [get, list, watch]
+  - apiGroups: ["", events.k8s.io]
+    resources: [events]
+    verbs: [create, patch]
+  # csi-provisioner. It puts finalizers on the source of a clone or restore.
+  - apiGroups: [""]
+    resources: [persistentvolumes]
+    verbs: [get, list, watch, create, patch, delete]
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    verbs: [get, list, watch, update]
+  - apiGroups: [storage.k8s.io]
+    resources: [storageclasses, csinodes]
+    verbs: [get, list, watch]
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshots]
+    verbs: [get, list, watch, update]
+  # csi-attacher
+  - apiGroups: [storage.k8s.io]
+    resources: [volumeattachments]
+    verbs: [get, list, watch, patch]
+  - apiGroups: [storage.k8s.io]
+    resources: [volumeattachments/status]
+    verbs: [patch]
+  # csi-resizer
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims/status]
+    verbs: [patch]
+  - apiGroups: [storage.k8s.io]
+    resources: [volumeattributesclasses]
+    verbs: [get, list, watch]
+  # csi-snapshotter
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshotclasses]
+    verbs: [get, list, watch]
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshotcontents]
+    verbs: [get, list, watch, update, patch]
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshotcontents/status]
+    verbs: [update, patch]
+{{- end }}

@@ -1,0 +1,17 @@
+{{- $all := include "ballast.csiValues" . | fromYaml }}
+{{- if and .Values.rbac.create $all.csi.enabled }}
+{{ include "ballast.boundRole" (list . "csi-node" "Role") }}
+rules:
+  # For the format record. An admission policy limits the patch to that annotation.
+  - apiGroups: [openebs.io]
+    resources: [cstorvolumes]
+    verbs: [get, patch]
+{{ include "ballast.boundRole" (list . "csi-node" "ClusterRole") }}
+rules:
+  - apiGroups: [""]
+    resources: [nodes]
+    verbs: [get]
+  - apiGroups: ["", events.k8s.io]
+    resources: [events]
+    verbs: [create, patch]
+{{- end }}

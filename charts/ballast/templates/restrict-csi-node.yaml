@@ -1,0 +1,61 @@
+{{- $all := include "ballast.csiValues" . | fromYaml }}
+{{- /*
+Every node holds the node plugin's token, and RBAC cannot limit a patch to one field. Without this policy,
+one node could edit any volume, or mark it blank so that it is formatted again.
+*/}}
+{{- $supported := semverCompare ">=1.30-0" .Capabilities.KubeVersion.Version }}
+{{- if and $all.csi.enabled $all.csi.restrictNodePlugin $supported }}
+{{- $name := printf "%s-csi-node" (include "ballast.fullname" .) }}
+{{- $account := include "ballast.serviceAccountName" (list . "csi-node") }}
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ $name }}
+  labels:
+    {{- include "ballast.labels" . | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [openebs.io]
+        apiVersions: [v1alpha1]
+        operations: [UPDATE]
+        resources: [cstorvolumes]
+  matchConditions:
+    - name: node-plugin
+      expression: >-
+        request.userInfo.username == {{ printf "system:serviceaccount:%s:%s" .Release.Namespace $account | quote }}
+  variables:
+    - name: key
+      expression: "'openebs.io/content'"
+    - name: before
+      expression: dyn(oldObject.metadata).?annotations.orValue({})
+    - name: after
+      expression: dyn(object.metadata).?annotations.orValue({})
+    # A volume without the annotation counts as used.
+    - name: step
+      expression: >-
+        [variables.before, variables.after].map(a, variables.key in a ? string(a[variables.key]) : 'used')
+  validations:
+    - expression: >-
+        object.spec == oldObject.spec
+        {{- range list "labels" "finalizers" "ownerReferences" "generateName" }}
+        && dyn(object.metadata).?{{ . }} == dyn(oldObject.metadata).?{{ . }}
+        {{- end }}
+        && variables.before.all(k, k == variables.key || k in variables.after)
+        && variables.after.all(k, k == variables.key || (k in variables.before && variables.before[k] == variables.after[k]))
+      message: the CSI node plugin may change only the annotation openebs.io/content
+    - expression: >-
+        variables.step[0] == variables.step[1] || variables.step[1] == 'used' || variables.step == ['blank', 'formatting']
+      message: openebs.io/content may only move forwards, from blank to formatting to used
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ $name }}
+  labels:
+    {{- include "ballast.labels" . | nindent 4 }}
+spec:
+  policyName: {{ $name }}
+  validationActions: [Deny]
+{{- end }}
