@@ -21,3 +21,9 @@ pub mod replica {
 pub mod control {
     tonic::include_proto!("ballast.control.v1");
 }
+
+/// Which nodes may log in to a volume (`proto/attachment.proto`).
+#[allow(missing_docs, clippy::all)]
+pub mod attachment {
+    tonic::include_proto!("ballast.attachment.v1");
+}

@@ -4,9 +4,12 @@
 //! volatile write cache (WCE=0), so that initiators need no flush for what was answered.
 
 use std::future::Future;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use thiserror::Error;
+
+use crate::attachments::Attachments;
 
 /// Bytes of a logical block as initiators see it.
 pub const LOGICAL_BLOCK: u64 = 512;
@@ -79,6 +82,12 @@ pub trait BlockDevice: Send + Sync + 'static {
     /// blank one in the end, and Kubernetes then makes a file system on it.
     fn is_ready(&self) -> bool {
         true
+    }
+
+    /// The only CHAP users that may log in. With `None`, the target's configured account applies.
+    /// Meaningful once the device [is ready](Self::is_ready).
+    fn attachments(&self) -> Option<Arc<Attachments>> {
+        None
     }
 
     /// Whether writes are refused at the moment.

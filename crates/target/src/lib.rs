@@ -9,6 +9,7 @@
 //! ```
 //! Arrows point down. Nothing in `iscsi`, `scsi` or `server` knows what stands behind the trait.
 
+pub mod attachments;
 pub mod block_device;
 pub mod iscsi;
 pub mod latency;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_target::volume::serve::{Changes, TargetOptions, serve_target};
+use ballast_target::volume::serve::{Changes, TargetOptions, serve_attached_target, serve_target};
 
 use super::StopSignals;
 use crate::cli::TargetServeArgs;
@@ -28,7 +28,8 @@ pub(super) async fn run(args: TargetServeArgs) -> anyhow::Result<()> {
     );
     let (io_wait, initiators) = (Duration::from_secs(rules.io_wait), rules.initiators);
     let standby = standby.zip(portals.first()).map(|(address, portal)| SocketAddr::new(address, portal.port()));
-    serve_target(TargetOptions {
+    let serve = if args.require_attachment { serve_attached_target } else { serve_target };
+    serve(TargetOptions {
         portals,
         advertise,
         chap,

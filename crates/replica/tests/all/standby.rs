@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use ballast_api::TargetId;
+use ballast_api::attachment::ReplaceRequest;
+use ballast_api::attachment::target_attachments_client::TargetAttachmentsClient;
 use ballast_api::control::target_control_client::TargetControlClient;
 use ballast_api::control::{Empty, Peer, TargetVolume, TargetVolumeStatus};
 use ballast_api::replica as wire;
@@ -187,5 +189,30 @@ async fn a_take_over_that_was_held_up_on_its_way_takes_the_volume_from_nobody() 
     // One that has heard of it may, on the same stream.
     assert!(late.call(Op::Open(open(newer.epoch))).await.is_ok());
     assert_eq!(newer.write(1, crate::support::block(1, 2)).await, Err(Some(Code::Fenced)));
+    group.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn attachments_survive_a_failover_and_a_late_request_cannot_undo_them() {
+    let group = Group::new(3).await;
+    let replace = async |target: &Target, version, user: &str| {
+        let mut client = TargetAttachmentsClient::new(target.control.connect().await.unwrap());
+        let request = ReplaceRequest { volume: group.volume.to_bytes(), version, users: vec![user.to_owned()] };
+        client.replace(request).await.map(|response| response.into_inner().secrets).map_err(|status| status.code())
+    };
+    let first = Target::start(&group, "first").await;
+    first.wait("online").await;
+    replace(&first, 0, "old").await.unwrap();
+    let secrets = replace(&first, 1, "new").await.unwrap();
+    let second = Target::start(&group, "second").await;
+    second.wait("standby").await;
+    assert_eq!(replace(&second, 2, "old").await, Err(tonic::Code::Unavailable));
+
+    first.stop().await;
+    second.wait("online").await;
+    assert_eq!(second.log_in().await.0, 0x0201, "a login without CHAP");
+    assert_eq!(replace(&second, 0, "old").await, Err(tonic::Code::Aborted));
+    assert_eq!(replace(&second, 2, "new").await, Ok(secrets));
+    second.stop().await;
     group.stop().await;
 }

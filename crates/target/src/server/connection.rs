@@ -18,6 +18,7 @@ use crate::iscsi::keys::DEFAULT_RECV_DATA;
 use crate::iscsi::login::{LoginMachine, LoginOutcome, LoginStatus, LoginStep};
 use crate::iscsi::pdu::OutPdu;
 use crate::iscsi::session::{Session, SessionError};
+use crate::iscsi::text;
 use crate::scsi::Attention;
 
 /// Why a connection ended.
@@ -105,6 +106,12 @@ async fn login<D: BlockDevice>(
             }
             continue;
         };
+        // The device knows who may log in, so it must be ready before authentication starts.
+        if let Some((_, iqn)) =
+            text::parse(&pdu.data).unwrap_or_default().into_iter().find(|(key, _)| key == "TargetName")
+        {
+            shared.wait_ready(&iqn).await;
+        }
         match machine.on_pdu(&pdu, shared) {
             LoginStep::Continue(reply) => send(stream, reply).await?,
             LoginStep::Fail(reply, status) => {
@@ -117,7 +124,10 @@ async fn login<D: BlockDevice>(
                     None => Ok(None),
                     Some(iqn) => {
                         // It may wait for what older sessions have under way. The initiator is to hear of that before its time is up.
-                        let claim = timeout(shared.config.login_timeout * 3 / 4, shared.claim(iqn, &outcome, peer));
+                        let claim = timeout(
+                            shared.config.login_timeout * 3 / 4,
+                            shared.claim(iqn, &outcome, machine.chap_user(), peer),
+                        );
                         claim.await.unwrap_or(Err(LoginStatus::ServiceUnavailable)).map(Some)
                     }
                 };

@@ -143,6 +143,14 @@ impl<D: BlockDevice> TargetServer<D> {
         }
     }
 
+    /// Closes the sessions that [`BlockDevice::attachments`] no longer admits, and returns when
+    /// their last device call has.
+    pub async fn close_revoked(&self, iqn: &str) {
+        if let Some(target) = self.shared.find(iqn) {
+            target.close_revoked().await;
+        }
+    }
+
     /// Whoever logs in to a closed target is asked to try again. Its sessions stay.
     pub fn set_closed(&self, iqn: &str, closed: bool) {
         if let Some(target) = self.shared.find(iqn) {

@@ -15,6 +15,7 @@ use tokio::time::{Duration, sleep, timeout};
 use super::access::{self, TargetAccess};
 use super::budget::Budget;
 use super::{ServerConfig, ServerError};
+use crate::attachments::Attachments;
 use crate::block_device::BlockDevice;
 use crate::iscsi::digest::Digests;
 use crate::iscsi::login::{Access, Challenge, ChapAccount, Directory, LoginOutcome, LoginStatus, PORTAL_GROUP};
@@ -59,6 +60,7 @@ struct Handle {
     id: u64,
     port: Arc<InitiatorPort>,
     info: SessionInfo,
+    chap_user: Option<String>,
     control: mpsc::UnboundedSender<Control>,
     ended: watch::Receiver<()>,
 }
@@ -158,6 +160,34 @@ impl<D> Target<D> {
             .filter(|handle| of.contains(&handle.port))
             .filter_map(|handle| handle.reset(None))
             .collect()
+    }
+}
+
+impl<D: BlockDevice> Target<D> {
+    /// While the list is unknown, initiators are told to retry; an authentication failure is final.
+    fn attachments(&self) -> Result<Option<Arc<Attachments>>, LoginStatus> {
+        let device = &self.unit.device;
+        if device.is_ready() { Ok(device.attachments()) } else { Err(LoginStatus::ServiceUnavailable) }
+    }
+
+    fn check_attached(&self, chap_user: Option<&str>) -> Result<(), LoginStatus> {
+        match self.attachments()? {
+            Some(list) if !list.admits(chap_user) => Err(LoginStatus::AuthenticationFailed),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) async fn close_revoked(&self) {
+        let mut closing = Vec::new();
+        for handle in &self.lock().list {
+            if self.check_attached(handle.chap_user.as_deref()).is_err() {
+                _ = handle.control.send(Control::Close("its attachment was revoked"));
+                closing.push(handle.ended.clone());
+            }
+        }
+        for mut ended in closing {
+            while ended.changed().await.is_ok() {}
+        }
     }
 }
 
@@ -301,20 +331,26 @@ impl<D: BlockDevice> Shared<D> {
         if all { Ok(()) } else { Err(LoginStatus::ServiceUnavailable) }
     }
 
+    /// Waits for the target's device, for at most a third of the login timeout.
+    pub(super) async fn wait_ready(&self, iqn: &str) {
+        let ready = async {
+            while self.find(iqn).is_some_and(|target| !target.unit.device.is_ready()) {
+                sleep(LOOK).await;
+            }
+        };
+        _ = timeout(self.config.login_timeout / 3, ready).await;
+    }
+
     /// Enters a session, after an older one of the same initiator port has ended. True: it replaced one.
     pub(super) async fn claim(
         &self,
         iqn: &str,
         login: &LoginOutcome,
+        chap_user: Option<&str>,
         peer: SocketAddr,
     ) -> Result<(Registration<D>, mpsc::UnboundedReceiver<Control>, bool), LoginStatus> {
         let target = self.locate(iqn, &login.initiator)?;
-        let ready = async {
-            while !target.unit.device.is_ready() {
-                sleep(LOOK).await;
-            }
-        };
-        timeout(self.config.login_timeout / 3, ready).await.map_err(|_| LoginStatus::ServiceUnavailable)?;
+        target.check_attached(chap_user)?;
         self.end_forgotten(&target, login).await?;
         let mut replaced = false;
         loop {
@@ -326,6 +362,8 @@ impl<D: BlockDevice> Shared<D> {
                 if sessions.closed {
                     return Err(LoginStatus::ServiceUnavailable);
                 }
+                // Checked again under the lock: a revocation either sees this session or refuses it.
+                target.check_attached(chap_user)?;
                 let same = |h: &&Handle| h.info.isid == login.isid && h.info.initiator == login.initiator;
                 match sessions.list.iter().find(same) {
                     None if sessions.list.len() >= self.config.max_sessions => {
@@ -343,7 +381,8 @@ impl<D: BlockDevice> Shared<D> {
                             digests: login.params.digests,
                         };
                         let port = Arc::new(InitiatorPort::new(&login.initiator, login.isid));
-                        sessions.list.push(Handle { id, port: port.clone(), info, control, ended });
+                        let chap_user = chap_user.map(str::to_owned);
+                        sessions.list.push(Handle { id, port: port.clone(), info, chap_user, control, ended });
                         drop(sessions);
                         return Ok((Registration { target, port, id, _ended: ended_tx }, messages, replaced));
                     }
@@ -369,7 +408,11 @@ impl<D: BlockDevice> Directory for Shared<D> {
     fn access(&self, initiator: &str, target: Option<&str>) -> Result<Access, LoginStatus> {
         match target {
             None => Ok(access::of(self.discovery.read().unwrap_or_else(PoisonError::into_inner).as_ref())),
-            Some(iqn) => self.locate(iqn, initiator)?.ask(initiator),
+            Some(iqn) => {
+                let target = self.locate(iqn, initiator)?;
+                let configured = target.ask(initiator)?;
+                Ok(target.attachments()?.map_or(configured, |list| Access::Chap(list.account())))
+            }
         }
     }
 }

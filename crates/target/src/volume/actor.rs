@@ -17,6 +17,7 @@ use tonic::Streaming;
 
 use super::core::{Action, Core, Op, OpResult};
 use super::device::{Shared, VolumeState};
+use super::saved::Saved;
 use crate::latency::Exchange;
 
 /// How often deadlines are looked at. An idle volume with nothing unanswered is not woken at all.
@@ -79,7 +80,7 @@ pub(super) async fn run(
                     _ = ticket.send(Answer { result, exchange });
                 }
                 Action::Capacity(blocks) => _ = shared.blocks.fetch_max(blocks.0, Ordering::AcqRel),
-                Action::Kept(state) => _ = shared.kept.send_replace(Some(state)),
+                Action::Kept(state) => _ = shared.kept.send_replace(Some(Saved::decode(state))),
                 Action::Connect { pool, at, pause } => {
                     stream = None;
                     // Where our own list has it, it is tried when its turn comes.

@@ -14,6 +14,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::actor::{self, Command};
 use super::core::{Core, Op, Reply};
 use super::locks::RangeLocks;
+use super::saved::Saved;
+use crate::attachments::Attachments;
 use crate::block_device::{ATOMIC, BlockDevice, DeviceError, Extent, Geometry, LOGICAL_BLOCK};
 use crate::latency;
 
@@ -96,8 +98,8 @@ pub(super) struct Shared {
     pub(super) status: watch::Sender<(VolumeState, Epoch, Option<PoolId>)>,
     pub(super) retries: AtomicU64,
     read_only: AtomicBool,
-    /// What earlier targets kept, when the volume was taken over.
-    pub(super) kept: watch::Sender<Option<Bytes>>,
+    /// The state in force; `None` until the volume has been taken over.
+    pub(super) kept: watch::Sender<Option<Saved>>,
     reads: AtomicU64,
     writes: AtomicU64,
 }
@@ -108,6 +110,11 @@ pub struct RaftVolume {
     commands: mpsc::UnboundedSender<Command>,
     shared: Arc<Shared>,
     locks: RangeLocks,
+    /// Serializes saves, because reservations and attachments share one record.
+    saving: tokio::sync::Mutex<()>,
+    /// Held for a whole change of attachments.
+    pub(super) attaching: Arc<tokio::sync::Mutex<()>>,
+    require_attachment: bool,
     io_wait: Duration,
 }
 
@@ -131,7 +138,52 @@ impl RaftVolume {
         let core = core.reached_at(options.portal, options.heard);
         let replicas: HashMap<_, _> = options.replicas.into_iter().collect();
         tokio::spawn(actor::run(core, replicas, receiver, shared.clone()));
-        Self { volume: options.volume, commands, shared, locks: RangeLocks::default(), io_wait }
+        Self {
+            volume: options.volume,
+            commands,
+            shared,
+            locks: RangeLocks::default(),
+            saving: tokio::sync::Mutex::default(),
+            attaching: Arc::default(),
+            require_attachment: false,
+            io_wait,
+        }
+    }
+
+    /// Whether a volume that was never attached refuses all logins.
+    pub(super) fn requiring_attachment(self, require_attachment: bool) -> Self {
+        Self { require_attachment, ..self }
+    }
+
+    /// Takes effect at once, in this process only.
+    pub(super) fn restrict_attachments(&self, list: Attachments) {
+        self.change_saved(|saved| saved.attachments = Some(Arc::new(list)));
+    }
+
+    /// Takes effect once the list is in the volume's log.
+    pub(super) async fn save_attachments(&self, list: Attachments) -> Result<(), DeviceError> {
+        let list = Arc::new(list);
+        self.save(|saved| saved.attachments = Some(list.clone())).await
+    }
+
+    async fn save(&self, change: impl Fn(&mut Saved)) -> Result<(), DeviceError> {
+        // The part that is not being changed must be known, or it would be erased.
+        self.load_state().await?;
+        let _saving = self.saving.lock().await;
+        let mut next = self.shared.kept.borrow().clone().unwrap_or_default();
+        change(&mut next);
+        let bytes = next.encode().map_err(|error| DeviceError::Internal(error.to_string()))?;
+        self.submit(Op::SaveState(bytes)).await?;
+        self.change_saved(change);
+        Ok(())
+    }
+
+    fn change_saved(&self, change: impl FnOnce(&mut Saved)) {
+        self.shared.kept.send_modify(|saved| {
+            if let Some(saved) = saved {
+                change(saved);
+            }
+        });
     }
 
     /// The replicas listen elsewhere now.
@@ -297,6 +349,11 @@ impl BlockDevice for RaftVolume {
         self.shared.kept.borrow().is_some()
     }
 
+    fn attachments(&self) -> Option<Arc<Attachments>> {
+        let stored = self.shared.kept.borrow().as_ref().and_then(|saved| saved.attachments.clone());
+        stored.or_else(|| self.require_attachment.then(Arc::default))
+    }
+
     fn read_only(&self) -> bool {
         self.shared.read_only.load(Ordering::Relaxed)
     }
@@ -397,11 +454,11 @@ impl BlockDevice for RaftVolume {
             }
         };
         let why = || DeviceError::Unavailable(format!("no leader was found within {:?}", self.io_wait));
-        tokio::time::timeout(self.io_wait, taken_over).await.map_err(|_| why())?
+        tokio::time::timeout(self.io_wait, taken_over).await.map_err(|_| why())?.map(|saved| saved.reservations)
     }
 
     async fn save_state(&self, state: Bytes) -> Result<(), DeviceError> {
-        self.submit(Op::SaveState(state)).await.map(drop)
+        self.save(|saved| saved.reservations = state.clone()).await
     }
 
     async fn flush(&self) -> Result<(), DeviceError> {

@@ -19,6 +19,7 @@ mod core_tests;
 mod device;
 mod locks;
 mod owner;
+mod saved;
 pub mod serve;
 
 pub use device::{RaftVolume, VolumeOptions, VolumeState, VolumeStats};

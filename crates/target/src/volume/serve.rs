@@ -7,6 +7,7 @@
 //!   Kubernetes Service without ready endpoints refuses initiators, and their I/O would fail instead of waiting. Only a
 //!   target that has lost all its volumes to newer targets makes way for those.
 
+mod attach;
 mod control;
 mod observe;
 mod standby;
@@ -18,6 +19,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::attachment::target_attachments_server::TargetAttachmentsServer;
 use ballast_api::control::TargetVolume;
 use ballast_api::control::target_control_server::TargetControlServer;
 use ballast_rpc::{Endpoint, EndpointError, Listener};
@@ -25,6 +27,7 @@ use futures_util::future::BoxFuture;
 use tonic_health::ServingStatus;
 use tonic_health::server::health_reporter;
 
+use self::attach::AttachmentService;
 use self::control::ControlService;
 use self::volumes::{Rules, Volumes};
 use crate::metrics;
@@ -123,13 +126,18 @@ pub enum ServeTargetError {
 ///
 /// A boxed future is compiled here, once, and not in the crate of each caller.
 pub fn serve_target(options: TargetOptions) -> BoxFuture<'static, Result<(), ServeTargetError>> {
-    Box::pin(run(options))
+    Box::pin(run(options, false))
 }
 
-async fn run(options: TargetOptions) -> Result<(), ServeTargetError> {
+/// Like [`serve_target`], but a volume refuses all logins until its first attachment.
+pub fn serve_attached_target(options: TargetOptions) -> BoxFuture<'static, Result<(), ServeTargetError>> {
+    Box::pin(run(options, true))
+}
+
+async fn run(options: TargetOptions, require_attachment: bool) -> Result<(), ServeTargetError> {
     let TargetOptions { portals, advertise, chap, control, volumes, metrics, mut shutdown, .. } = options;
     let TargetOptions { io_wait, initiators, standby, changes, .. } = options;
-    let rules = Rules { io_wait, initiators, standby };
+    let rules = Rules { io_wait, initiators, standby, require_attachment };
     let accounts = chap.as_deref().map(read_accounts).transpose()?;
     let config = ServerConfig {
         // Below the time that the supervisor gives a process to stop.
@@ -157,7 +165,10 @@ async fn run(options: TargetOptions) -> Result<(), ServeTargetError> {
     let (health, health_service) = health_reporter();
     health.set_service_status(READY, served.readiness()).await;
     let (stop, mut stopped) = tokio::sync::watch::channel(false);
-    let router = ballast_rpc::server().add_service(TargetControlServer::new(service)).add_service(health_service);
+    let router = ballast_rpc::server()
+        .add_service(TargetControlServer::new(service))
+        .add_service(TargetAttachmentsServer::new(AttachmentService(served.clone())))
+        .add_service(health_service);
     let listener = Listener::bind(&control).await?;
     let mut grpc = tokio::spawn(listener.serve(router, async move { _ = stopped.wait_for(|stop| *stop).await }));
     let mut running = pin!(running);

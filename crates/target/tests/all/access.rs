@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use ballast_target::TargetAccess;
+use ballast_target::attachments::Attachments;
 use ballast_target::iscsi::login::{ChapAccount, Credentials};
 use ballast_target::server::secrets::read_accounts;
 
@@ -88,4 +89,38 @@ async fn a_closed_target_asks_to_try_again() {
     assert_eq!(before.command(cdb(&[0]), &[], 0).await.status, 0);
     server.set_closed(IQN, false);
     assert!(Initiator::login(address, "iqn.late", 1, Some(IQN), "").await.is_ok());
+}
+
+#[tokio::test]
+async fn revoking_an_attachment_drains_its_writes_and_spares_the_others() {
+    let (server, address, device) = serve(|_| {}).await;
+    let mut anonymous = Initiator::ready(address, "iqn.anonymous", 1, "").await;
+    let both = Attachments::default().replaced_by(&["a".into(), "b".into()]).unwrap();
+    let users: Vec<_> = both.credentials().collect();
+    *device.attachments.lock().unwrap() = Some(Arc::new(both.clone()));
+    let login = async |name, user: usize, secret: usize| {
+        Initiator::login_chap(address, name, Some(IQN), (&users[user].0, &users[secret].1)).await
+    };
+    assert_eq!(login("iqn.a", 0, 1).await.err(), Some(AUTHENTICATION));
+    assert_eq!(Initiator::login(address, "iqn.c", 1, Some(IQN), "").await.err(), Some(AUTHENTICATION));
+    let (mut a, mut b) = (login("iqn.a", 0, 0).await.unwrap(), login("iqn.b", 1, 1).await.unwrap());
+    for session in [&mut a, &mut b] {
+        assert_eq!(session.command(cdb(&[0]), &[], 0).await.code(), 0x2900);
+    }
+
+    device.hold();
+    a.start(rw16(0x8a, 0, 1), &[7; 512], 512, 512).await;
+    device.begun(1).await;
+    *device.attachments.lock().unwrap() = Some(Arc::new(both.replaced_by(&["b".into()]).unwrap()));
+    let revoking = tokio::spawn(async move {
+        server.close_revoked(IQN).await;
+        server
+    });
+    assert!(a.recv().await.is_none() && anonymous.recv().await.is_none());
+    assert_eq!(login("iqn.a", 0, 0).await.err(), Some(AUTHENTICATION));
+    assert!(!revoking.is_finished(), "a write of the revoked session is still in flight");
+    device.release();
+    let _server = revoking.await.unwrap();
+    assert_eq!(b.read(0, 512).await, [7; 512]);
+    assert!(login("iqn.b", 1, 1).await.is_ok(), "a user that stays keeps its secret");
 }

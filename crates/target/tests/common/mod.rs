@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use ballast_target::attachments::Attachments;
 use ballast_target::iscsi::digest::Digests;
 use ballast_target::iscsi::framing::{Deframer, WirePdu};
 use ballast_target::iscsi::pdu::*;
@@ -26,6 +27,7 @@ pub const SIZE: u64 = 64 << 20;
 /// A memory device whose writes can be held back and made to fail.
 pub struct Held {
     pub memory: MemoryDevice,
+    pub attachments: Mutex<Option<Arc<Attachments>>>,
     open: watch::Sender<bool>,
     started: watch::Sender<u64>,
     error: Mutex<Option<DeviceError>>,
@@ -37,6 +39,7 @@ impl Held {
     pub fn new() -> Self {
         Self {
             memory: MemoryDevice::new(SIZE, "held", [7; 16]),
+            attachments: Mutex::default(),
             open: watch::Sender::new(true),
             started: watch::Sender::new(0),
             error: Mutex::new(None),
@@ -88,6 +91,10 @@ impl Held {
 impl BlockDevice for Held {
     fn geometry(&self) -> Geometry {
         self.memory.geometry()
+    }
+
+    fn attachments(&self) -> Option<Arc<Attachments>> {
+        self.attachments.lock().unwrap().clone()
     }
 
     fn is_ready(&self) -> bool {

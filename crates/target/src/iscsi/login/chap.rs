@@ -81,7 +81,7 @@ impl Credentials {
 /// Who may log in, and as whom the target answers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChapAccount {
-    initiator: Credentials,
+    initiators: Vec<Credentials>,
     target: Option<Credentials>,
 }
 
@@ -92,8 +92,13 @@ impl ChapAccount {
             Some(target) if target.secret == initiator.secret => {
                 Err(CredentialsError::Same(initiator.name, target.name))
             }
-            target => Ok(Self { initiator, target }),
+            target => Ok(Self { initiators: vec![initiator], target }),
         }
+    }
+
+    /// One-way CHAP for any of these users.
+    pub(crate) fn any_of(initiators: Vec<Credentials>) -> Self {
+        Self { initiators, target: None }
     }
 }
 
@@ -163,11 +168,17 @@ pub(super) struct Chap {
     account: std::sync::Arc<ChapAccount>,
     challenge: Challenge,
     state: State,
+    /// The name that the initiator has proved.
+    user: Option<String>,
 }
 
 impl Chap {
     pub(super) fn new(account: std::sync::Arc<ChapAccount>, challenge: Challenge) -> Self {
-        Self { account, challenge, state: State::Algorithms }
+        Self { account, challenge, state: State::Algorithms, user: None }
+    }
+
+    pub(super) fn user(&self) -> Option<&str> {
+        self.user.as_deref()
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -198,6 +209,7 @@ impl Chap {
                     self.answer(algorithm, id, challenge, out)?;
                 }
                 self.state = State::Done;
+                self.user = Some(name.to_owned());
                 Ok(())
             }
             State::Done | State::Failed => Err(LoginStatus::InitiatorError),
@@ -216,11 +228,13 @@ impl Chap {
     }
 
     fn verify(&self, algorithm: Algorithm, name: &str, response: &str) -> Result<(), LoginStatus> {
-        let Credentials { name: known, secret } = &self.account.initiator;
-        let wanted = algorithm.response(self.challenge.id, secret, &self.challenge.bytes);
         let got = decode(response).ok_or(LoginStatus::InitiatorError)?;
         // Both are compared, always: how long it takes tells nothing about either.
-        let fits = wanted.ct_eq(&got) & known.as_bytes().ct_eq(name.as_bytes());
+        let mut fits = subtle::Choice::from(0);
+        for Credentials { name: known, secret } in &self.account.initiators {
+            let wanted = algorithm.response(self.challenge.id, secret, &self.challenge.bytes);
+            fits |= wanted.ct_eq(&got) & known.as_bytes().ct_eq(name.as_bytes());
+        }
         if fits.into() { Ok(()) } else { Err(LoginStatus::AuthenticationFailed) }
     }
 

@@ -156,6 +156,11 @@ impl LoginMachine {
         }
     }
 
+    /// The CHAP name that the initiator has authenticated as.
+    pub fn chap_user(&self) -> Option<&str> {
+        self.security.chap_user()
+    }
+
     /// The answer that refuses a login which was [`LoginStep::Done`] but cannot be served after all.
     pub fn refuse(&mut self, status: LoginStatus) -> OutPdu {
         let request = self.last.unwrap_or_else(|| LoginRequest::decode(&[0; 48]));

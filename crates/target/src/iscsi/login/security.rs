@@ -44,6 +44,13 @@ impl Security {
         self.access = access;
     }
 
+    pub(super) fn chap_user(&self) -> Option<&str> {
+        match &self.method {
+            Method::Chap(chap) => chap.user(),
+            Method::None | Method::Open(_) => None,
+        }
+    }
+
     /// May the stage be left, or left out?
     pub(super) fn is_satisfied(&self) -> bool {
         match (&self.access, &self.method) {

@@ -23,6 +23,7 @@ pub(super) struct Rules {
     pub(super) io_wait: Duration,
     pub(super) initiators: Vec<String>,
     pub(super) standby: Option<SocketAddr>,
+    pub(super) require_attachment: bool,
 }
 
 /// One volume.
@@ -185,7 +186,7 @@ impl Volumes {
 
     /// Takes a volume over and serves it; `heard` is the newest epoch that is known.
     fn open(&self, id: VolumeId, heard: Epoch, entry: &mut Entry) -> Result<Arc<RaftVolume>, Status> {
-        let device = Arc::new(RaftVolume::open(VolumeOptions {
+        let device = RaftVolume::open(VolumeOptions {
             volume: id,
             name: entry.name.clone(),
             blocks: entry.blocks,
@@ -196,7 +197,8 @@ impl Volumes {
             read_only: entry.read_only,
             heard,
             portal: self.rules.standby.as_ref().map(SocketAddr::to_string).unwrap_or_default(),
-        }));
+        });
+        let device = Arc::new(device.requiring_attachment(self.rules.require_attachment));
         self.server.add_target(entry.iqn.clone(), device.clone(), self.access()).map_err(invalid)?;
         self.server.set_closed(&entry.iqn, entry.closed);
         entry.device = Some(device.clone());
