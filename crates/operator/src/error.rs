@@ -1,6 +1,7 @@
 //! Why a look at an object ended early. It is looked at again.
 
 use ballast_api::k8s::config::ConfigError;
+use ballast_api::k8s::records::RecordError;
 
 use crate::pools::select::SelectError;
 use crate::processes::CallError;
@@ -39,6 +40,12 @@ pub enum Error {
 impl From<kube::Error> for Error {
     fn from(error: kube::Error) -> Self {
         Self::Api(Box::new(error))
+    }
+}
+
+impl From<RecordError> for Error {
+    fn from(error: RecordError) -> Self {
+        Self::NotYet(error.to_string())
     }
 }
 

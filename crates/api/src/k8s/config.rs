@@ -191,6 +191,12 @@ impl Config {
     }
 }
 
+impl FromIterator<(String, Value)> for Config {
+    fn from_iter<I: IntoIterator<Item = (String, Value)>>(entries: I) -> Self {
+        Self { entries: entries.into_iter().collect() }
+    }
+}
+
 /// Settings of a pool.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PoolSettings {

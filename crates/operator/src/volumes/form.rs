@@ -9,8 +9,9 @@
 
 use std::collections::BTreeSet;
 
-use ballast_api::control::{CreateReplicaRequest, FormGroupRequest, Member, VolumeRef};
+use ballast_api::control::{CreateReplicaRequest, FormGroupRequest, Member, SnapshotRef, VolumeRef};
 use ballast_api::k8s::config::Config;
+use ballast_api::k8s::records::{Origin, Placement, Record as _};
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels, quantity};
 use ballast_api::{BLOCK_SIZE, PoolId, VolumeId};
 use kube::{Api, ResourceExt as _};
@@ -19,7 +20,7 @@ use tokio::time::Instant;
 
 use super::place::{Candidate, Wish, place};
 use super::view::{pool_of, volume_id};
-use super::{objects, repair};
+use super::{objects, origin, repair};
 use crate::api;
 use crate::context::{Context, is_closed, is_cordoned};
 use crate::error::Error;
@@ -35,10 +36,8 @@ pub(crate) async fn form(
 ) -> Result<(), Error> {
     check_name(volume, context)?;
     drop_unusable(volume, replicas, context).await?;
-    let wanted = usize::try_from(volume.spec.replication_factor).unwrap_or(0);
-    if replicas.len() < wanted {
-        let count = wanted - replicas.len();
-        let chosen = choose(volume, replicas, count, context)?;
+    let chosen = missing_founders(volume, replicas, context).await?;
+    if !chosen.is_empty() {
         let first = give_ids(volumes, volume, chosen.len(), context).await?;
         let api: Api<CStorVolumeReplica> = api::namespaced(&context.client, &context.options.namespace);
         for ((pool, pool_id), id) in chosen.iter().zip(first..) {
@@ -51,6 +50,40 @@ pub(crate) async fn form(
     }
     make(volume, replicas, context).await?;
     note_formed(volumes, volume).await
+}
+
+/// Pools for the founding replicas that have no object yet.
+async fn missing_founders(
+    volume: &CStorVolume,
+    replicas: &[CStorVolumeReplica],
+    context: &Context,
+) -> Result<Vec<(CStorPool, PoolId)>, Error> {
+    let missing = usize::try_from(volume.spec.replication_factor).unwrap_or(0).saturating_sub(replicas.len());
+    let Some(origin) = Origin::read(volume)? else {
+        let (claim, listed) = (claim_of(volume)?, Placement::read(volume)?.unwrap_or_default().pools);
+        let eligible =
+            |pool: &CStorPool| is_open(pool, &claim) && (listed.is_empty() || listed.contains(&pool.name_any()));
+        return choose_among(volume, replicas, missing, context, eligible);
+    };
+    // A clone may have fewer founders than replicas, and their group may exist already.
+    if !replicas.is_empty() {
+        return Ok(Vec::new());
+    }
+    let refresh = |pool: String| async move {
+        if let Ok(endpoint) = endpoint_of(context, &pool) {
+            _ = ask_again(context, &pool, &endpoint).await;
+        }
+    };
+    let mut holders = origin::holders(&origin, context, refresh).await?;
+    holders.retain(|name| context.pool(name).is_some_and(|pool| pool.metadata.deletion_timestamp.is_none()));
+    choose_among(volume, replicas, missing.min(holders.len().max(1)), context, |pool| {
+        holders.contains(&pool.name_any())
+    })
+}
+
+/// Whether the pool belongs to the claim and takes new replicas.
+fn is_open(pool: &CStorPool, claim: &str) -> bool {
+    pool.labels().get(labels::STORAGE_POOL_CLAIM).is_some_and(|name| name == claim) && !is_closed(pool)
 }
 
 /// Refuses a volume that has data already, and one whose name another one had that has lost its object. Whoever applied it expects the data, and a
@@ -97,13 +130,16 @@ async fn drop_unusable(
     replicas: &mut Vec<CStorVolumeReplica>,
     context: &Context,
 ) -> Result<(), Error> {
+    let (id, origin) = (volume_id(volume)?, Origin::read(volume)?);
     let usable = |replica: &CStorVolumeReplica| {
         let pool = pool_of(replica);
         let replaced =
             context.observations.fresh(&pool).is_some_and(|heard| heard.id.to_string() != replica.spec.pool_id);
         let silent = context.observations.silence(&pool).is_some();
         let gone = context.pool(&pool).is_none_or(|pool| pool.metadata.deletion_timestamp.is_some());
-        replica.metadata.deletion_timestamp.is_none() && !replaced && !silent && !gone
+        let absent = context.observations.fresh(&pool).is_some() && context.observations.replica(&pool, id).is_none();
+        let cannot_clone = absent && origin.as_ref().is_some_and(|origin| !origin::holds(&pool, origin, context));
+        replica.metadata.deletion_timestamp.is_none() && !replaced && !silent && !gone && !cannot_clone
     };
     if replicas.iter().all(usable) {
         return Ok(());
@@ -174,7 +210,18 @@ pub(crate) fn choose(
     count: usize,
     context: &Context,
 ) -> Result<Vec<(CStorPool, PoolId)>, Error> {
-    let (id, claim) = (volume_id(volume)?, claim_of(volume)?);
+    let claim = claim_of(volume)?;
+    choose_among(volume, replicas, count, context, |pool| is_open(pool, &claim))
+}
+
+fn choose_among(
+    volume: &CStorVolume,
+    replicas: &[CStorVolumeReplica],
+    count: usize,
+    context: &Context,
+    eligible: impl Fn(&CStorPool) -> bool,
+) -> Result<Vec<(CStorPool, PoolId)>, Error> {
+    let id = volume_id(volume)?;
     let apart = volume.spec.replica_anti_affinity.as_ref();
     let apart_from: BTreeSet<String> = context
         .volumes
@@ -199,14 +246,13 @@ pub(crate) fn choose(
     let pools = context.pools.state();
     let candidates = pools.iter().filter_map(|pool| {
         let name = pool.name_any();
-        let of_claim = pool.labels().get(labels::STORAGE_POOL_CLAIM) == Some(&claim);
         let heard = context.observations.fresh(&name)?;
         // A pool that lost its replica of this volume, with all others, may get a new one.
         let has =
             replicas.iter().any(|replica| pool_of(replica) == name && replica.spec.pool_id == heard.id.to_string());
         let held = heard.status.replicas.iter().any(|held| held.volume[..] == id.as_bytes()[..]);
         let doomed = pending_deletions(pool).iter().any(|pending| pending.volume == id);
-        if !of_claim || has || held || doomed || is_closed(pool) {
+        if !eligible(pool) || has || held || doomed {
             return None;
         }
         Some(Candidate {
@@ -216,7 +262,7 @@ pub(crate) fn choose(
             capacity_bytes: heard.status.capacity_bytes,
             replicas: in_pool(&name),
             kept_apart: kept_apart(&name),
-            cordoned: context.node(&pool.spec.host_name).is_some_and(|node| is_cordoned(&node)),
+            cordoned: is_closed(pool) || context.node(&pool.spec.host_name).is_some_and(|node| is_cordoned(&node)),
             pool: name,
         })
     });
@@ -272,6 +318,8 @@ pub(crate) fn endpoint_of(context: &Context, pool: &str) -> Result<String, Error
 async fn make(volume: &CStorVolume, replicas: &[CStorVolumeReplica], context: &Context) -> Result<(), Error> {
     let id = volume_id(volume)?;
     let blocks = blocks(volume)?;
+    let origin = Origin::read(volume)?
+        .map(|origin| SnapshotRef { volume: origin.volume.to_bytes(), snapshot: origin.snapshot.to_bytes() });
     let mut members = Vec::new();
     for replica in replicas {
         let pool: PoolId =
@@ -300,7 +348,7 @@ async fn make(volume: &CStorVolume, replicas: &[CStorVolumeReplica], context: &C
             replica: member.replica,
             members: group.clone(),
             pool: member.pool.clone(),
-            origin: None,
+            origin: origin.clone(),
         };
         match context.processes.create_replica(endpoint, request.clone()).await {
             // Half made by an earlier try with other members: nothing was ever written to it.

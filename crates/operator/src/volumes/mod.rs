@@ -5,6 +5,7 @@
 
 pub(crate) mod form;
 pub mod objects;
+mod origin;
 pub mod place;
 pub mod plan;
 pub(crate) mod repair;

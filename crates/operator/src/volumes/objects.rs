@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use ballast_api::PoolId;
 use ballast_api::k8s::config::VolumeSettings;
+use ballast_api::k8s::records::{Placement, REQUIRE_ATTACHMENT, Record as _, is_set};
 use ballast_api::k8s::replica::CStorVolumeReplicaSpec;
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels};
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, DeploymentStrategy, RollingUpdateDeployment};
@@ -235,6 +236,9 @@ pub fn deployment(options: &Options, settings: &VolumeSettings, volume: &CStorVo
     if settings.chap_secret.is_some() {
         args.extend([String::from("--chap"), CHAP_DIR.to_owned()]);
     }
+    if is_set(volume, REQUIRE_ATTACHMENT) {
+        args.push(String::from("--require-attachment"));
+    }
     if standby {
         args.extend([String::from("--standby"), String::from("$(POD_IP)")]);
     }
@@ -268,12 +272,14 @@ pub fn deployment(options: &Options, settings: &VolumeSettings, volume: &CStorVo
     if !hosts.is_empty() {
         preferred.push(prefer(50, hosts.to_vec()));
     }
+    // A malformed record stops the volume from forming; afterwards it must not take the target down.
+    let placement = Placement::read(volume).ok().flatten().unwrap_or_default();
     let affinity = Affinity {
         node_affinity: Some(NodeAffinity {
             preferred_during_scheduling_ignored_during_execution: Some(preferred).filter(|terms| !terms.is_empty()),
             required_during_scheduling_ignored_during_execution: None,
         }),
-        pod_affinity: near_application(volume),
+        pod_affinity: placement.target_affinity.or_else(|| near_application(volume)),
         pod_anti_affinity: standby.then(|| apart(volume)),
     };
     let mut tolerations = settings.tolerations.clone();
@@ -284,7 +290,7 @@ pub fn deployment(options: &Options, settings: &VolumeSettings, volume: &CStorVo
         containers: vec![container],
         enable_service_links: Some(false),
         node_selector: Some(settings.node_selector.clone()).filter(|labels| !labels.is_empty()),
-        priority_class_name: options.priority_class.clone(),
+        priority_class_name: placement.target_priority_class.or_else(|| options.priority_class.clone()),
         service_account_name: options.service_account.clone(),
         termination_grace_period_seconds: Some(15),
         tolerations: Some(tolerations),

@@ -2,6 +2,7 @@
 
 use ballast_api::control::{Peer, TargetStatus, TargetVolume, VolumeTable};
 use ballast_api::k8s::config::VolumeSettings;
+use ballast_api::k8s::records::{SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::{CStorVolume, labels};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -25,6 +26,14 @@ pub(crate) async fn ensure(
 ) -> Result<(Target, Option<String>), Error> {
     let maps: Api<ConfigMap> = api::namespaced(&context.client, &context.options.namespace);
     let name = objects::target_name(volume);
+    if is_set(volume, SNAPSHOTS_ONLY) {
+        if context.own(&context.deployments, &name).is_some() {
+            let deployments: Api<Deployment> = api::namespaced(&context.client, &context.options.namespace);
+            api::delete(&deployments, &name).await?;
+        }
+        // No target is wanted, so its absence must not count against the volume's health.
+        return Ok((Target::Serves, None));
+    }
     let current = context.own(&context.config_maps, &name);
     let read_only =
         settings.map_or_else(|| current.as_deref().is_some_and(was_read_only), |settings| settings.read_only);

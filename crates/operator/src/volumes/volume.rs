@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::k8s::config::{Config, VolumeSettings};
-use ballast_api::k8s::{CStorVolume, CStorVolumeReplica, labels};
+use ballast_api::k8s::records::{Origin, Record as _, SNAPSHOTS_ONLY, is_set};
+use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Service;
 use kube::api::ListParams;
@@ -134,6 +135,9 @@ pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
             .waiting
             .get_or_insert(format!("its target keeps the settings it has, because the new ones are wrong: {problem}"));
     }
+    if is_set(&volume, SNAPSHOTS_ONLY) {
+        _ = next.waiting.get_or_insert(String::from("deleted; kept until its last VolumeSnapshot is deleted"));
+    }
     report(&volumes, &volume, &old, &replicas, &seen, &next, &context).await?;
     Ok(Action::requeue(if formed && next.step.is_none() { LOOK } else { SOON }))
 }
@@ -142,7 +146,7 @@ pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
 fn look(volume: &CStorVolume, formed: bool, replicas: &[CStorVolumeReplica], context: &Context) -> Result<View, Error> {
     let exists = |pool: &str| context.pool(pool).is_some();
     let seen = view(volume_id(volume)?, formed, replicas, &context.observations, &exists);
-    Ok(mark_leaving(seen, context))
+    Ok(mark_leaving(volume, seen, context))
 }
 
 /// Asks the pools of a volume again. An error when one that answered before does not now: what it said counts no more, and
@@ -173,9 +177,14 @@ async fn replicas_of(volume: &CStorVolume, context: &Context) -> Result<Vec<CSto
 }
 
 /// A pool that is being deleted or drained gives its replicas away, as if each of them was to be deleted.
-fn mark_leaving(mut seen: View, context: &Context) -> View {
+/// So does a pool of another claim in which a clone had to start.
+fn mark_leaving(volume: &CStorVolume, mut seen: View, context: &Context) -> View {
+    let is_clone = volume.annotations().contains_key(Origin::KEY);
+    let foreign =
+        |pool: &CStorPool| pool.labels().get(labels::STORAGE_POOL_CLAIM) != Some(&volume.spec.storage_pool_claim);
     for replica in &mut seen.replicas {
-        let leaving = context.pool(&replica.pool).is_some_and(|pool| is_draining(&pool));
+        let leaving =
+            context.pool(&replica.pool).is_some_and(|pool| is_draining(&pool) || (is_clone && foreign(&pool)));
         replica.deleting |= leaving;
     }
     seen

@@ -1,0 +1,76 @@
+//! JSON annotations through which the CSI controller instructs the operator about a CStorVolume.
+
+use k8s_openapi::api::core::v1::PodAffinity;
+use kube::ResourceExt as _;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::CStorVolume;
+use crate::{SnapshotId, VolumeId};
+
+/// An annotation that cannot be decoded. It is never treated as absent.
+#[derive(Debug, thiserror::Error)]
+#[error("annotation {key} of CStorVolume {volume} is malformed: {source}")]
+pub struct RecordError {
+    key: &'static str,
+    volume: String,
+    source: serde_json::Error,
+}
+
+/// A value that is stored as JSON in one annotation of a CStorVolume.
+pub trait Record: Serialize + DeserializeOwned {
+    /// The annotation's key.
+    const KEY: &'static str;
+
+    /// Returns `None` if the volume has no such annotation.
+    fn read(volume: &CStorVolume) -> Result<Option<Self>, RecordError> {
+        let decoded = volume.annotations().get(Self::KEY).map(|text| serde_json::from_str(text)).transpose();
+        decoded.map_err(|source| RecordError { key: Self::KEY, volume: volume.name_any(), source })
+    }
+
+    /// Sets the annotation on the object in memory.
+    fn write(&self, volume: &mut CStorVolume) {
+        volume.annotations_mut().insert(Self::KEY.to_owned(), serde_json::json!(self).to_string());
+    }
+}
+
+/// The snapshot that a clone starts from.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The CSI handle that was requested: `<volume>` or `<volume>@<snapshot>`.
+    pub source: String,
+    /// The uid of the source's CStorVolume.
+    pub volume: VolumeId,
+    /// The snapshot's id in the pools.
+    pub snapshot: SnapshotId,
+}
+
+impl Record for Origin {
+    const KEY: &'static str = "openebs.io/origin";
+}
+
+/// The parts of a CStorVolumePolicy that `cas.openebs.io/config` cannot express.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Placement {
+    /// The pools to choose the first replicas from; empty allows all.
+    pub pools: Vec<String>,
+    /// Pods that the target runs beside.
+    pub target_affinity: Option<PodAffinity>,
+    /// Replaces the operator's priority class.
+    pub target_priority_class: Option<String>,
+}
+
+impl Record for Placement {
+    const KEY: &'static str = "openebs.io/placement";
+}
+
+/// Annotation "true": the target refuses logins even before the volume's first attachment.
+pub const REQUIRE_ATTACHMENT: &str = "openebs.io/require-attachment";
+/// Annotation "true": the volume was deleted and remains, without a target, only for its snapshots.
+pub const SNAPSHOTS_ONLY: &str = "openebs.io/snapshots-only";
+
+/// Whether a flag annotation is "true".
+pub fn is_set(volume: &CStorVolume, flag: &str) -> bool {
+    volume.annotations().get(flag).is_some_and(|value| value == "true")
+}
