@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use ballast_pool::DeviceConfig;
 use clap::{Args, Parser, Subcommand};
 
-use crate::commands::{CheckArgs, CrdsArgs, UninstallArgs};
+use crate::commands::{CheckArgs, CrdsArgs, CsiCommand, UninstallArgs};
 use crate::logging::LogFormat;
 use crate::memory::parse_cache;
 use crate::names::VolumeName;
@@ -47,6 +47,9 @@ pub(crate) enum Command {
     Operator(OperatorArgs),
     /// Kubernetes: make volumes for PersistentVolumeClaims, until stopped
     Provisioner(ProvisionerArgs),
+    /// Kubernetes: the CSI driver
+    #[command(subcommand)]
+    Csi(CsiCommand),
     /// The node disk manager: tells Kubernetes which disks this node has (a pod on each node; stops on SIGTERM)
     Ndm(NdmArgs),
     /// Print the definitions of the Kubernetes objects, or install them
@@ -443,6 +446,9 @@ pub(crate) struct TargetServeArgs {
     /// .password_in; discovery.sendtargets.auth.* likewise for discovery. Without it every initiator is let in
     #[arg(long, env = "BALLAST_CHAP_DIR", value_name = "DIR")]
     pub(crate) chap: Option<PathBuf>,
+    /// Refuse logins to a volume until the CSI controller has attached it to a node
+    #[arg(long)]
+    pub(crate) require_attachment: bool,
     /// Be one of several targets of the same volumes: serve those that no other serves, and send initiators there for the rest.
     /// The address is where initiators reach this process itself, on the port of the first portal
     #[arg(long, value_name = "ADDRESS")]

@@ -1,6 +1,22 @@
 //! Volumes for Kubernetes.
 //!
-//! [`provisioner`] serves storage classes with the provisioner `openebs.io/provisioner-iscsi` and settings in the
-//! annotation `cas.openebs.io/config`, as cStor's manifests have them, and makes in-tree iSCSI volumes.
+//! [`controller`] and [`node`] are the CSI driver `cstor.csi.openebs.io`. [`provisioner`] serves
+//! `openebs.io/provisioner-iscsi` classes, which get in-tree iSCSI volumes.
 
+mod attachment;
+mod capability;
+mod content;
+pub mod controller;
+pub mod identity;
+mod new_volume;
+pub mod node;
 pub mod provisioner;
+
+#[allow(missing_docs, unreachable_pub, clippy::all)]
+mod proto {
+    tonic::include_proto!("csi.v1");
+
+    pub mod registration {
+        tonic::include_proto!("pluginregistration");
+    }
+}

@@ -4,6 +4,7 @@ mod address;
 mod causes;
 mod check;
 mod crds;
+mod csi;
 #[cfg(test)]
 mod fake_server;
 mod ndm;
@@ -29,6 +30,7 @@ use ballast_kubeutil::Stop;
 use ballast_kubeutil::lease::{Ended, LeaseOptions, lead};
 pub(crate) use check::CheckArgs;
 pub(crate) use crds::CrdsArgs;
+pub(crate) use csi::CsiCommand;
 pub(crate) use uninstall::UninstallArgs;
 
 use crate::cli::{Cli, Command, PoolCommand, RuntimeArgs, TargetCommand, VolumeCommand};
@@ -41,7 +43,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Up(_) | Command::Pool(PoolCommand::Serve(_)) | Command::Target(TargetCommand::Serve(_)) => {
             "info,openraft=error"
         }
-        Command::Operator(_) | Command::Provisioner(_) => "info",
+        Command::Operator(_) | Command::Provisioner(_) | Command::Csi(_) => "info",
         Command::Ndm(args) if !args.once => "info",
         _ => "warn",
     };
@@ -67,6 +69,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Operator(args) => small_runtime(operator::run(args)),
         Command::Provisioner(args) => small_runtime(provisioner::run(args)),
         Command::Target(TargetCommand::Serve(args)) => big_runtime(args.runtime, target_serve::run(args)),
+        Command::Csi(command) => csi::run(command),
         Command::Crds(args) => small_runtime(crds::run(args)),
         Command::Check(args) => small_runtime(check::run(args)),
         Command::UninstallCheck(args) => small_runtime(uninstall::check(args)),

@@ -7,13 +7,12 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt as _;
 
+use crate::new_volume::SELECTED_NODE;
+pub(super) use crate::new_volume::class_name;
+
 /// Set by Kubernetes on a claim that a provisioner should serve, and the older name of the same
 /// (<https://kubernetes.io/docs/reference/labels-annotations-taints/#volume-kubernetes-io-storage-provisioner>).
 const ASKED: [&str; 2] = ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
-/// Set by the scheduler on a claim whose class waits for a consumer.
-const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// The class of a claim, before it had a field.
-const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 /// Sizes are multiples of a block.
 const BLOCK: u64 = 4096;
 
@@ -69,12 +68,6 @@ pub(super) enum Refusal {
     /// `soon`: it may be a matter of seconds.
     #[error("the volume {name} is not made yet: {message}")]
     NotFormed { name: String, message: String, soon: bool },
-}
-
-/// The class of a claim.
-pub(super) fn class_name(claim: &PersistentVolumeClaim) -> Option<&str> {
-    let old = claim.annotations().get(OLD_CLASS).map(String::as_str);
-    old.or_else(|| claim.spec.as_ref()?.storage_class_name.as_deref()).filter(|name| !name.is_empty())
 }
 
 /// The volume that a claim is bound to, or should be.

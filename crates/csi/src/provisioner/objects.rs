@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ballast_api::k8s::config::{Config, VolumeSettings};
 use ballast_api::k8s::labels;
-use ballast_api::k8s::volume::{AntiAffinity, CStorVolume, CStorVolumeSpec};
+use ballast_api::k8s::volume::CStorVolume;
 use k8s_openapi::api::core::v1::{
     ISCSIPersistentVolumeSource, ObjectReference, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec,
     SecretReference,
@@ -14,15 +14,13 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
 
-use super::claim::{Refusal, Wish, class_name};
+use super::claim::{Refusal, Wish};
 use super::{FINALIZER, MANAGER, Options};
+pub(super) use crate::new_volume::PROVISIONED_BY;
+use crate::new_volume::{MANAGED_BY, NewVolume, label_value, strings};
 
-/// Who made a PersistentVolume or a CStorVolume: the provisioner's name. Kubernetes looks at it too.
-pub(super) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// As cStor has it.
 const IDENTITY: &str = "openEBSProvisionerIdentity";
-/// A label of what the provisioner made.
-const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// On a CStorVolume, an annotation: "true" when its PersistentVolume had another policy than Delete, so that the volume
 /// outlives it.
 pub(super) const KEPT: &str = "openebs.io/keep-volume";
@@ -32,78 +30,21 @@ pub(super) fn volume_name(claim: &PersistentVolumeClaim) -> Option<String> {
     claim.uid().filter(|uid| !uid.is_empty()).map(|uid| format!("pvc-{uid}"))
 }
 
-/// A name as the value of a label, which has at most 63 letters; longer names end in a checksum of the whole.
-fn label_value(name: &str) -> String {
-    if name.len() <= 63 {
-        return name.to_owned();
-    }
-    // FNV-1a: short, the same everywhere, and no secret depends on it.
-    let hash = name
-        .bytes()
-        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3));
-    let start: String = name.chars().take(46).collect();
-    format!("{start}-{hash:016x}")
-}
-
-fn strings<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {
-    pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
-}
-
 /// The CStorVolume of a claim.
 pub(super) fn volume(name: &str, claim: &PersistentVolumeClaim, wish: &Wish, options: &Options) -> CStorVolume {
-    let claim_namespace = claim.namespace().unwrap_or_default();
-    let mut own = strings([
-        (labels::PERSISTENT_VOLUME, name),
-        (labels::PERSISTENT_VOLUME_CLAIM, &label_value(&claim.name_any())),
-        (labels::PVC_NAMESPACE, &claim_namespace),
-        (labels::CAS_TYPE, "cstor"),
-        (labels::STORAGE_POOL_CLAIM, &label_value(&wish.settings.storage_pool_claim)),
-        (labels::BALLAST_VERSION, env!("CARGO_PKG_VERSION")),
-        (MANAGED_BY, MANAGER),
-    ]);
-    if let Some(class) = class_name(claim) {
-        own.insert(labels::STORAGE_CLASS.to_owned(), label_value(class));
-    }
-    let affinities = [labels::REPLICA_ANTI_AFFINITY, labels::PREFERRED_REPLICA_ANTI_AFFINITY, labels::TARGET_AFFINITY];
-    for label in affinities {
-        if let Some(value) = claim.labels().get(label) {
-            own.insert(label.to_owned(), value.clone());
-        }
-    }
-    let group = |label: &str, required: bool| {
-        let group = claim.labels().get(label).filter(|value| !value.is_empty())?;
-        Some(AntiAffinity { group: group.clone(), required })
+    let volume = NewVolume {
+        name,
+        namespace: &options.namespace,
+        claim: Some(claim),
+        pool_claim: &wish.settings.storage_pool_claim,
+        replicas: wish.settings.replica_count,
+        capacity: &wish.capacity,
+        config: &wish.config,
+        node: wish.node.clone(),
+        manager: MANAGER,
+        provisioner: &options.provisioner,
     };
-    let replicas = i32::try_from(wish.settings.replica_count).unwrap_or(1);
-    CStorVolume {
-        metadata: ObjectMeta {
-            name: Some(name.to_owned()),
-            namespace: Some(options.namespace.clone()),
-            labels: Some(own),
-            // The whole names: labels may hold only their beginnings.
-            annotations: Some(strings([
-                (labels::CONFIG, &wish.config.to_annotation()),
-                (labels::PERSISTENT_VOLUME_CLAIM, &claim.name_any()),
-                (labels::PVC_NAMESPACE, &claim_namespace),
-                (PROVISIONED_BY, &options.provisioner),
-            ])),
-            finalizers: Some(vec![labels::VOLUME_FINALIZER.to_owned()]),
-            ..ObjectMeta::default()
-        },
-        spec: CStorVolumeSpec {
-            capacity: wish.capacity.clone(),
-            replication_factor: replicas,
-            consistency_factor: replicas / 2 + 1,
-            storage_pool_claim: wish.settings.storage_pool_claim.clone(),
-            target_port: Some(labels::ISCSI_PORT.to_string()),
-            iqn: Some(iqn(name)),
-            preferred_node: wish.node.clone(),
-            replica_anti_affinity: group(labels::REPLICA_ANTI_AFFINITY, true)
-                .or_else(|| group(labels::PREFERRED_REPLICA_ANTI_AFFINITY, false)),
-            ..CStorVolumeSpec::default()
-        },
-        status: None,
-    }
+    volume.build()
 }
 
 /// The iSCSI name of a volume.

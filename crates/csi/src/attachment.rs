@@ -1,0 +1,75 @@
+//! Attachments: their record on a CStorVolume, and what a node is told so that it can log in.
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::SocketAddr;
+use std::str::FromStr;
+
+use ballast_api::k8s::records::Record;
+use serde::{Deserialize, Serialize};
+use tonic::Status;
+
+/// Marks the iSCSI sessions of CSI attachments, which share their IQN prefix with in-tree volumes.
+pub(crate) const CHAP_USER_PREFIX: &str = "csi-";
+
+/// The nodes that the volume is published to. The secrets are in the volume's log, not here.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Published(pub(crate) BTreeMap<String, Publication>);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Publication {
+    pub(crate) chap_user: String,
+    pub(crate) multi_node: bool,
+    pub(crate) read_only: bool,
+}
+
+impl Record for Published {
+    const KEY: &'static str = "openebs.io/attachments";
+}
+
+/// The publish context. Deliberately not `Debug`, because it holds a secret.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Attachment {
+    pub(crate) portal: SocketAddr,
+    pub(crate) iqn: String,
+    /// The unit serial number (VPD page 80h), which is the CStorVolume's uid.
+    pub(crate) serial: String,
+    /// Unique to this attachment.
+    pub(crate) chap_user: String,
+    pub(crate) chap_secret: String,
+    pub(crate) read_only: bool,
+}
+
+impl Attachment {
+    pub(crate) fn to_context(&self) -> HashMap<String, String> {
+        let pairs = [
+            ("portal", self.portal.to_string()),
+            ("iqn", self.iqn.clone()),
+            ("serial", self.serial.clone()),
+            ("chapUser", self.chap_user.clone()),
+            ("chapSecret", self.chap_secret.clone()),
+            ("readOnly", self.read_only.to_string()),
+        ];
+        pairs.map(|(key, value)| (key.to_owned(), value)).into()
+    }
+
+    pub(crate) fn from_context(context: &HashMap<String, String>) -> Result<Self, Status> {
+        Ok(Self {
+            portal: field(context, "portal")?,
+            iqn: field(context, "iqn")?,
+            serial: field(context, "serial")?,
+            chap_user: field(context, "chapUser")?,
+            chap_secret: field(context, "chapSecret")?,
+            read_only: field(context, "readOnly")?,
+        })
+    }
+}
+
+/// Values end up in iscsiadm's arguments and node records, so their alphabet is restricted.
+fn field<T: FromStr>(context: &HashMap<String, String>, key: &str) -> Result<T, Status> {
+    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".:-[]".contains(&byte);
+    let plain =
+        |value: &&String| (1..=223).contains(&value.len()) && !value.starts_with('-') && value.bytes().all(allowed);
+    let value = context.get(key).filter(plain).and_then(|value| value.parse().ok());
+    value.ok_or_else(|| Status::invalid_argument(format!("publish_context.{key} is missing or malformed")))
+}

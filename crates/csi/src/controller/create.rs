@@ -1,0 +1,269 @@
+//! CreateVolume: empty, from a snapshot, or as a clone of another volume.
+//!
+//! The provisioner treats most error codes as "nothing was created". So everything that can be
+//! refused is checked first, and later failures are UNAVAILABLE, which it retries.
+
+use ballast_api::k8s::config::Config;
+use ballast_api::k8s::policy::{CStorVolumePolicy, CStorVolumePolicySpec};
+use ballast_api::k8s::records::{Origin, Placement, REQUIRE_ATTACHMENT, Record as _};
+use ballast_api::k8s::{CStorVolume, StoragePoolClaim, labels};
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
+use kube::api::PostParams;
+use kube::{Api, ResourceExt as _};
+use serde_json::json;
+use tonic::Status;
+
+use super::capacity::{quantity, size_for};
+use super::cluster::{Cluster, api_error, get, retry, waiting};
+use super::parameters::Parameters;
+use super::records::{
+    CLONE_PREFIX, SnapshotRecord, SnapshotState, Snapshots, Taken, bytes, check_name, is_formed, is_live,
+    read_or_empty, split_snapshot_handle, volume_handle, volume_id,
+};
+use super::{delete, list, snapshots};
+use crate::capability::{Capability, FsType, missing};
+use crate::content::{self, Content};
+use crate::identity::{DRIVER, TOPOLOGY_NODE};
+use crate::new_volume::{NewVolume, SELECTED_NODE};
+use crate::proto::volume_content_source::Type as Source;
+use crate::proto::{CapacityRange, CreateVolumeRequest, Volume};
+
+pub(super) async fn create(cluster: &Cluster, request: CreateVolumeRequest) -> Result<Volume, Status> {
+    let name = volume_handle(check_name(&request.name)?);
+    if request.volume_capabilities.is_empty() {
+        return Err(missing("volume_capabilities"));
+    }
+    for capability in &request.volume_capabilities {
+        Capability::parse(Some(capability))?;
+    }
+    if let Some(parameter) = request.mutable_parameters.keys().next() {
+        return Err(Status::invalid_argument(format!("mutable parameter {parameter:?} is not supported")));
+    }
+    let parameters = Parameters::parse(&request.parameters)?;
+    match get(&cluster.volumes, &name).await? {
+        Some(existing) => check_compatible(&existing, &request, &parameters)?,
+        None => create_object(cluster, &name, &request, &parameters).await?,
+    }
+    let volume = retry(|| async {
+        let volume = cluster.live(&name).await?;
+        let ready = is_formed(&volume) && volume.spec.target_ip.is_some();
+        if ready { Ok(volume) } else { Err(waiting(&volume, "is still being created")) }
+    })
+    .await?;
+    delete::clone_snapshot(cluster, &volume).await.map_err(|status| Status::unavailable(status.message()))?;
+    list::describe(&volume)
+}
+
+fn check_compatible(
+    existing: &CStorVolume,
+    request: &CreateVolumeRequest,
+    parameters: &Parameters,
+) -> Result<(), Status> {
+    let Volume { volume_id, capacity_bytes, content_source, .. } = list::describe(existing)?;
+    let range = request.capacity_range.unwrap_or_default();
+    let difference = if !is_live(existing) {
+        return Err(Status::aborted(format!("an earlier volume {volume_id} is being deleted or still has snapshots")));
+    } else if capacity_bytes < range.required_bytes || (range.limit_bytes > 0 && capacity_bytes > range.limit_bytes) {
+        "capacity_range"
+    } else if content_source != request.volume_content_source {
+        "volume_content_source"
+    } else if existing.spec.storage_pool_claim != parameters.pool_claim {
+        parameters.pools_parameter
+    } else if existing.spec.replication_factor != parameters.replicas.cast_signed() {
+        "replicaCount"
+    } else {
+        return Ok(());
+    };
+    Err(Status::already_exists(format!("volume {volume_id} exists with a different {difference}")))
+}
+
+async fn create_object(
+    cluster: &Cluster,
+    name: &str,
+    request: &CreateVolumeRequest,
+    parameters: &Parameters,
+) -> Result<(), Status> {
+    let range = request.capacity_range.unwrap_or_default();
+    let size = size_for(range, 0)?;
+    let claim = match &parameters.pvc {
+        Some((namespace, name)) => {
+            get(&Api::<PersistentVolumeClaim>::namespaced(cluster.client.clone(), namespace), name).await?
+        }
+        None => None,
+    };
+    let policy = policy(cluster, parameters).await?;
+    if let Some(claim) = &claim {
+        warn_ignored(cluster, claim, parameters, &policy).await;
+    }
+    let target = policy.target.clone().unwrap_or_default();
+    let placement = Placement {
+        pools: policy.replica_pool_info.iter().flatten().map(|pool| pool.pool_name.clone()).collect(),
+        target_affinity: target.affinity,
+        target_priority_class: target.priority_class_name.filter(|name| !name.is_empty()),
+    };
+    check_pools(cluster, parameters, &placement.pools).await?;
+    let node = preferred_host(cluster, request, claim.as_ref(), &policy).await?;
+    let mut volume = NewVolume {
+        name,
+        namespace: &cluster.namespace,
+        claim: claim.as_ref(),
+        pool_claim: &parameters.pool_claim,
+        replicas: parameters.replicas,
+        capacity: &quantity(size),
+        config: &config(parameters, &policy),
+        node,
+        manager: "ballast-csi",
+        provisioner: DRIVER,
+    }
+    .build();
+    if placement != Placement::default() {
+        placement.write(&mut volume);
+    }
+
+    let mut content = Content::Blank;
+    // Held until the object exists; from then on the object protects its snapshot from deletion.
+    let _source_lock;
+    if let Some(source) = &request.volume_content_source {
+        let source = source.r#type.as_ref().ok_or_else(|| missing("volume_content_source.type"))?;
+        let (parent, snapshot) = match source {
+            Source::Volume(source) => (source.volume_id.as_str(), None),
+            Source::Snapshot(source) => {
+                let (parent, snapshot) =
+                    split_snapshot_handle(&source.snapshot_id).ok_or_else(|| no_snapshot(&source.snapshot_id))?;
+                (parent, Some(snapshot))
+            }
+        };
+        _source_lock = cluster.lock(parent).await;
+        let (origin, taken) = match snapshot {
+            Some(snapshot) => existing_snapshot(cluster, parent, snapshot).await?,
+            None => temporary_snapshot(cluster, parent, name, range).await?,
+        };
+        origin.write(&mut volume);
+        volume.spec.capacity = quantity(size_for(range, taken.bytes)?);
+        // The snapshot of a volume that no pod ever had may hold an unfinished mkfs, but no data.
+        content = if taken.used { Content::Used } else { Content::Formatting };
+    }
+    let annotations = [(content::ANNOTATION, content.name()), (REQUIRE_ATTACHMENT, "true")];
+    volume.annotations_mut().extend(annotations.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    cluster.volumes.create(&PostParams::default(), &volume).await.map(drop).map_err(api_error)
+}
+
+fn no_snapshot(handle: &str) -> Status {
+    Status::not_found(format!("snapshot {handle:?} does not exist"))
+}
+
+async fn existing_snapshot(cluster: &Cluster, parent: &str, name: &str) -> Result<(Origin, Taken), Status> {
+    let source = format!("{parent}@{name}");
+    let parent = cluster.find(parent).await?.ok_or_else(|| no_snapshot(&source))?;
+    match read_or_empty::<Snapshots>(&parent)?.0.remove(name) {
+        Some(SnapshotRecord { id, state: SnapshotState::Ready(taken) }) => {
+            Ok((Origin { source, volume: volume_id(&parent)?, snapshot: id }, taken))
+        }
+        _ => Err(no_snapshot(&source)),
+    }
+}
+
+async fn temporary_snapshot(
+    cluster: &Cluster,
+    parent: &str,
+    clone: &str,
+    range: CapacityRange,
+) -> Result<(Origin, Taken), Status> {
+    let object = cluster.live(parent).await?;
+    size_for(range, bytes(&object.spec.capacity))?;
+    let (snapshot, taken) = snapshots::take(cluster, parent, &format!("{CLONE_PREFIX}{clone}")).await?;
+    Ok((Origin { source: parent.to_owned(), volume: volume_id(&object)?, snapshot }, taken))
+}
+
+async fn policy(cluster: &Cluster, parameters: &Parameters) -> Result<CStorVolumePolicySpec, Status> {
+    let Some(name) = &parameters.policy else { return Ok(CStorVolumePolicySpec::default()) };
+    let namespace = &cluster.namespace;
+    let policy = get(&Api::<CStorVolumePolicy>::namespaced(cluster.client.clone(), namespace), name).await?;
+    let policy = policy.ok_or_else(|| {
+        Status::invalid_argument(format!("parameter cstorVolumePolicy: {name} does not exist in namespace {namespace}"))
+    })?;
+    let ignored = policy.spec.ignored_fields();
+    if !ignored.is_empty() {
+        cluster.events.warning(&policy, "IgnoredField", &format!("Ballast ignores {}", ignored.join(", "))).await;
+    }
+    Ok(policy.spec)
+}
+
+async fn warn_ignored(
+    cluster: &Cluster,
+    claim: &PersistentVolumeClaim,
+    parameters: &Parameters,
+    policy: &CStorVolumePolicySpec,
+) {
+    let mut ignored: Vec<String> =
+        parameters.unknown.iter().map(|name| format!("StorageClass parameter {name:?}")).collect();
+    ignored.extend(policy.ignored_fields().iter().map(|field| format!("CStorVolumePolicy field {field}")));
+    if claim.annotations().contains_key(labels::CONFIG) {
+        ignored.push(format!("annotation {} on a CSI claim", labels::CONFIG));
+    }
+    if !ignored.is_empty() {
+        cluster.events.warning(claim, "IgnoredField", &format!("Ballast ignores {}", ignored.join(", "))).await;
+    }
+}
+
+async fn check_pools(cluster: &Cluster, parameters: &Parameters, allowed: &[String]) -> Result<(), Status> {
+    let Parameters { pools_parameter, pool_claim, replicas, .. } = parameters;
+    let claim = get(&Api::<StoragePoolClaim>::all(cluster.client.clone()), pool_claim).await?;
+    if !claim.is_some_and(|claim| {
+        *pools_parameter == "storagePoolClaim" || claim.labels().contains_key(labels::POOL_CLUSTER)
+    }) {
+        return Err(Status::invalid_argument(format!(
+            "parameter {pools_parameter}: {pool_claim} does not exist or was rejected"
+        )));
+    }
+    let pools = cluster.pools_of(pool_claim).await?;
+    let count = pools.iter().filter(|pool| allowed.is_empty() || allowed.contains(&pool.name_any())).count();
+    if count < *replicas as usize {
+        let listed = if allowed.is_empty() { "" } else { " listed in the policy's replicaPoolInfo" };
+        return Err(Status::resource_exhausted(format!(
+            "parameter replicaCount is {replicas}, but {pool_claim} has {count} pools{listed}"
+        )));
+    }
+    Ok(())
+}
+
+/// The hostname label of the node that the scheduler chose for the first pod.
+async fn preferred_host(
+    cluster: &Cluster,
+    request: &CreateVolumeRequest,
+    claim: Option<&PersistentVolumeClaim>,
+    policy: &CStorVolumePolicySpec,
+) -> Result<Option<String>, Status> {
+    let affinity = policy.provision.as_ref().and_then(|provision| provision.replica_affinity);
+    let selected = claim.and_then(|claim| claim.annotations().get(SELECTED_NODE));
+    let preferred = request
+        .accessibility_requirements
+        .as_ref()
+        .and_then(|topology| topology.preferred.first()?.segments.get(TOPOLOGY_NODE));
+    let name = match affinity {
+        Some(true) => selected.or(preferred),
+        Some(false) => None,
+        None => selected,
+    };
+    let Some(name) = name else { return Ok(None) };
+    let node = get(&Api::<Node>::all(cluster.client.clone()), name).await?;
+    Ok(node.and_then(|node| node.labels().get(labels::HOSTNAME).cloned()))
+}
+
+/// The settings in the form that the operator reads.
+fn config(parameters: &Parameters, policy: &CStorVolumePolicySpec) -> Config {
+    let target = policy.target.clone().unwrap_or_default();
+    let resources = target.resources.unwrap_or_default();
+    let settings = [
+        ("StoragePoolClaim", json!(parameters.pool_claim)),
+        ("ReplicaCount", json!(parameters.replicas)),
+        ("FSType", json!(parameters.fs_type.map(FsType::name))),
+        ("TargetReplicas", json!(parameters.target_replicas)),
+        ("IOWaitSeconds", json!(parameters.io_wait)),
+        ("TargetResourceRequests", json!(resources.requests)),
+        ("TargetResourceLimits", json!(resources.limits)),
+        ("TargetTolerations", json!(target.tolerations)),
+        ("TargetNodeSelector", json!(target.node_selector)),
+    ];
+    settings.into_iter().filter(|(_, value)| !value.is_null()).map(|(name, value)| (name.to_owned(), value)).collect()
+}

@@ -1,0 +1,77 @@
+//! Deletion. Snapshots live in their volume's replicas, so a deleted volume keeps its CStorVolume
+//! until its last snapshot is gone.
+
+use ballast_api::k8s::CStorVolume;
+use ballast_api::k8s::records::{Origin, SNAPSHOTS_ONLY};
+use kube::ResourceExt as _;
+use kube::api::{DeleteParams, Preconditions};
+use tonic::Status;
+
+use super::cluster::{Cluster, api_error, get, retry};
+use super::records::{CLONE_PREFIX, Published, Snapshots, is_live, read, read_or_empty, split_snapshot_handle};
+use super::snapshots;
+
+pub(super) async fn volume(cluster: &Cluster, name: &str) -> Result<(), Status> {
+    let lock = cluster.lock(name).await;
+    let Some(volume) = get(&cluster.volumes, name).await? else { return Ok(()) };
+    if is_live(&volume) {
+        // Left behind by clones whose creation was abandoned.
+        for snapshot in read_or_empty::<Snapshots>(&volume)?.0.into_keys() {
+            if snapshot.starts_with(CLONE_PREFIX) {
+                snapshots::remove(cluster, name, &snapshot).await?;
+            }
+        }
+        let retire = cluster.update(name, |volume| {
+            if let Some(node) = read_or_empty::<Published>(volume)?.0.keys().next() {
+                return Err(Status::failed_precondition(format!("volume {name} is still published to node {node}")));
+            }
+            volume.annotations_mut().insert(SNAPSHOTS_ONLY.to_owned(), "true".to_owned());
+            Ok(())
+        });
+        retire.await?;
+    }
+    collect(cluster, name).await?;
+    drop(lock);
+    clone_snapshot(cluster, &volume).await
+}
+
+pub(super) async fn snapshot(cluster: &Cluster, handle: &str) -> Result<(), Status> {
+    match split_snapshot_handle(handle) {
+        Some((source, name)) => remove_and_collect(cluster, source, name).await,
+        None => Ok(()),
+    }
+}
+
+/// Removes the temporary snapshot that a PVC clone was created from.
+pub(super) async fn clone_snapshot(cluster: &Cluster, clone: &CStorVolume) -> Result<(), Status> {
+    match read::<Origin>(clone)?.filter(|origin| !origin.source.contains('@')) {
+        Some(origin) => {
+            remove_and_collect(cluster, &origin.source, &format!("{CLONE_PREFIX}{}", clone.name_any())).await
+        }
+        None => Ok(()),
+    }
+}
+
+async fn remove_and_collect(cluster: &Cluster, source: &str, name: &str) -> Result<(), Status> {
+    let _lock = cluster.lock(source).await;
+    snapshots::remove(cluster, source, name).await?;
+    collect(cluster, source).await
+}
+
+/// Deletes the object if neither the volume nor any snapshot is wanted; the operator frees the data.
+async fn collect(cluster: &Cluster, name: &str) -> Result<(), Status> {
+    retry(|| async {
+        let Some(volume) = cluster.find(name).await? else { return Ok(()) };
+        if is_live(&volume) || !read_or_empty::<Snapshots>(&volume)?.0.is_empty() {
+            return Ok(());
+        }
+        let unchanged = Preconditions { uid: volume.uid(), resource_version: volume.resource_version() };
+        cluster
+            .volumes
+            .delete(name, &DeleteParams::default().preconditions(unchanged))
+            .await
+            .map(drop)
+            .map_err(api_error)
+    })
+    .await
+}

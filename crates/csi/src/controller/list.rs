@@ -1,0 +1,95 @@
+//! Listing volumes and snapshots, and volume health.
+
+use std::collections::BTreeMap;
+
+use ballast_api::k8s::config::Config;
+use ballast_api::k8s::records::{Origin, REQUIRE_ATTACHMENT, Record as _, is_set};
+use ballast_api::k8s::{CStorVolume, labels};
+use kube::ResourceExt as _;
+use tonic::Status;
+
+use super::cluster::Cluster;
+use super::records::{
+    CLONE_PREFIX, Published, SnapshotState, Snapshots, bytes, is_live, read, read_or_empty, split_snapshot_handle,
+};
+use super::snapshots;
+use crate::capability::FS_TYPE;
+use crate::proto::volume_content_source::{SnapshotSource, Type, VolumeSource};
+use crate::proto::{
+    ListSnapshotsRequest, ListSnapshotsResponse, ListVolumesRequest, ListVolumesResponse, SnapshotEntry, Volume,
+    VolumeCondition, VolumeContentSource, VolumeEntry, VolumeStatus,
+};
+
+/// A token names the first handle of the next page, so it stays valid while entries come and go.
+const TOKEN_PREFIX: &str = "from:";
+
+pub(super) fn describe(volume: &CStorVolume) -> Result<Volume, Status> {
+    let source = read::<Origin>(volume)?.map(|Origin { source, .. }| match source.contains('@') {
+        true => Type::Snapshot(SnapshotSource { snapshot_id: source }),
+        false => Type::Volume(VolumeSource { volume_id: source }),
+    });
+    let fs_type = volume.annotations().get(labels::CONFIG).and_then(|text| Config::parse(text).ok()?.text("FSType"));
+    Ok(Volume {
+        capacity_bytes: bytes(&volume.spec.capacity),
+        volume_id: volume.name_any(),
+        volume_context: fs_type.map(|name| (FS_TYPE.to_owned(), name)).into_iter().collect(),
+        content_source: source.map(|source| VolumeContentSource { r#type: Some(source) }),
+    })
+}
+
+pub(super) fn entry(volume: &CStorVolume) -> Result<VolumeEntry, Status> {
+    let status = volume.status.clone().unwrap_or_default();
+    let phase = if status.phase.is_empty() { "Init" } else { &status.phase };
+    // A volume on a full pool stays Healthy, so that the pool can restart, but it rejects writes.
+    let abnormal = phase != "Healthy" || status.message.contains("writes are refused");
+    let message = if status.message.is_empty() { phase.to_owned() } else { format!("{phase}: {}", status.message) };
+    let status = VolumeStatus {
+        published_node_ids: read_or_empty::<Published>(volume)?.0.into_keys().collect(),
+        volume_condition: Some(VolumeCondition { abnormal, message }),
+    };
+    Ok(VolumeEntry { volume: Some(describe(volume)?), status: Some(status) })
+}
+
+pub(super) async fn volumes(cluster: &Cluster, request: ListVolumesRequest) -> Result<ListVolumesResponse, Status> {
+    let mut all = BTreeMap::new();
+    for volume in cluster.all().await? {
+        // Created through CSI, or migrated to it.
+        let ours = is_set(&volume, REQUIRE_ATTACHMENT) || volume.annotations().contains_key(Published::KEY);
+        if ours && is_live(&volume) {
+            all.insert(volume.name_any(), entry(&volume)?);
+        }
+    }
+    let (entries, next_token) = page(all, request.max_entries, &request.starting_token)?;
+    Ok(ListVolumesResponse { entries, next_token })
+}
+
+pub(super) async fn snapshots(
+    cluster: &Cluster,
+    request: ListSnapshotsRequest,
+) -> Result<ListSnapshotsResponse, Status> {
+    let matches = |filter: &str, value: &str| filter.is_empty() || filter == value;
+    let volumes = match split_snapshot_handle(&request.snapshot_id) {
+        Some((source, _)) => cluster.find(source).await?.into_iter().collect(),
+        None => cluster.all().await?,
+    };
+    let mut all = BTreeMap::new();
+    for volume in volumes.iter().filter(|volume| matches(&request.source_volume_id, &volume.name_any())) {
+        for (name, record) in read_or_empty::<Snapshots>(volume)?.0 {
+            let SnapshotState::Ready(taken) = record.state else { continue };
+            let snapshot = snapshots::describe(&volume.name_any(), &name, taken);
+            if !name.starts_with(CLONE_PREFIX) && matches(&request.snapshot_id, &snapshot.snapshot_id) {
+                all.insert(snapshot.snapshot_id.clone(), SnapshotEntry { snapshot: Some(snapshot) });
+            }
+        }
+    }
+    let (entries, next_token) = page(all, request.max_entries, &request.starting_token)?;
+    Ok(ListSnapshotsResponse { entries, next_token })
+}
+
+fn page<T>(mut all: BTreeMap<String, T>, max_entries: i32, token: &str) -> Result<(Vec<T>, String), Status> {
+    let max = usize::try_from(max_entries).map_err(|_| Status::invalid_argument("max_entries must not be negative"))?;
+    let first = token.strip_prefix(TOKEN_PREFIX).or(token.is_empty().then_some(""));
+    let mut rest = all.split_off(first.ok_or_else(|| Status::aborted("starting_token is not valid"))?).into_iter();
+    let entries = rest.by_ref().take(if max == 0 { usize::MAX } else { max }).map(|(_, entry)| entry).collect();
+    Ok((entries, rest.next().map(|(handle, _)| format!("{TOKEN_PREFIX}{handle}")).unwrap_or_default()))
+}

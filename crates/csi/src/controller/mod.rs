@@ -1,0 +1,60 @@
+//! The CSI controller service.
+//!
+//! It keeps no state of its own. Each call first records its intent on the volume's CStorVolume
+//! and then carries it out, so a call that is repeated after a crash continues where it stopped.
+//! The operator creates replicas, targets and Services; snapshots and attachments are requested
+//! directly from pools and targets.
+
+mod capacity;
+mod cluster;
+mod create;
+mod data_plane;
+mod delete;
+mod list;
+mod parameters;
+mod publish;
+mod records;
+mod service;
+mod snapshots;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use ballast_rpc::{Endpoint, EndpointError, Listener};
+
+use crate::identity::IdentityService;
+use crate::proto::controller_server::ControllerServer;
+use crate::proto::identity_server::IdentityServer;
+
+/// Why the controller stopped serving.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ControllerError {
+    /// The socket cannot be bound.
+    #[error(transparent)]
+    Listen(#[from] EndpointError),
+    /// The gRPC server failed.
+    #[error("the CSI controller failed: {0}")]
+    Serve(#[from] tonic::transport::Error),
+}
+
+/// Serves the volumes of `namespace` until `stop` resolves.
+pub async fn run(
+    client: kube::Client,
+    namespace: &str,
+    endpoint: &Endpoint,
+    stop: impl Future<Output = ()>,
+) -> Result<(), ControllerError> {
+    let cluster = cluster::Cluster::new(client, namespace, Arc::new(data_plane::Grpc));
+    let router = tonic::transport::Server::builder()
+        .add_service(IdentityServer::new(IdentityService))
+        .add_service(ControllerServer::new(service::ControllerService(cluster)));
+    let listener = Listener::bind(endpoint).await?;
+    tracing::info!(%endpoint, namespace, "CSI controller is serving");
+    // Every call is safe to interrupt, so there is nothing to drain.
+    tokio::select! {
+        result = listener.serve(router, std::future::pending()) => Ok(result?),
+        () = stop => Ok(()),
+    }
+}

@@ -1,0 +1,105 @@
+//! StorageClass parameters. Names ignore letter case, and surrounding white space is dropped.
+
+use std::collections::{BTreeMap, HashMap};
+
+use tonic::Status;
+
+use super::records::is_object_name;
+use crate::capability::FsType;
+
+/// The CSI specification's limit for a map.
+const MAX_BYTES: usize = 4096;
+/// Parameters that the sidecars add or consume.
+pub(super) const RESERVED: &str = "csi.storage.k8s.io/";
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Parameters {
+    /// The parameter that named the pools: `cstorPoolCluster` or `storagePoolClaim`.
+    pub(super) pools_parameter: &'static str,
+    /// A CStorPoolCluster is backed by a StoragePoolClaim of the same name.
+    pub(super) pool_claim: String,
+    pub(super) replicas: u32,
+    pub(super) policy: Option<String>,
+    pub(super) fs_type: Option<FsType>,
+    pub(super) target_replicas: Option<u32>,
+    pub(super) io_wait: Option<u32>,
+    /// Namespace and name.
+    pub(super) pvc: Option<(String, String)>,
+    pub(super) unknown: Vec<String>,
+}
+
+/// Parameters that are not consumed yet: the name as written and the value, by lower-case name.
+struct Unread<'a>(BTreeMap<String, (&'a str, &'a str)>);
+
+fn invalid(name: &str, value: &str, expected: &str) -> Status {
+    Status::invalid_argument(format!("parameter {name} is {value:?}; expected {expected}"))
+}
+
+impl<'a> Unread<'a> {
+    fn new(parameters: &'a HashMap<String, String>) -> Result<Self, Status> {
+        if parameters.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > MAX_BYTES {
+            return Err(Status::invalid_argument(format!("parameters exceed {MAX_BYTES} bytes")));
+        }
+        let mut unread = BTreeMap::new();
+        for (name, value) in parameters {
+            if let Some((other, _)) = unread.insert(name.trim().to_ascii_lowercase(), (name.as_str(), value.trim())) {
+                return Err(Status::invalid_argument(format!(
+                    "parameters {name:?} and {other:?} are the same; remove one"
+                )));
+            }
+        }
+        Ok(Self(unread))
+    }
+
+    fn text(&mut self, name: &str) -> Option<&'a str> {
+        self.0.remove(&name.to_ascii_lowercase()).map(|(_, value)| value).filter(|value| !value.is_empty())
+    }
+
+    fn object(&mut self, name: &str) -> Result<Option<String>, Status> {
+        match self.text(name) {
+            Some(value) if !is_object_name(value) => Err(invalid(name, value, "the name of a Kubernetes object")),
+            value => Ok(value.map(str::to_owned)),
+        }
+    }
+
+    fn number(&mut self, name: &str, max: u32) -> Result<Option<u32>, Status> {
+        let Some(value) = self.text(name) else { return Ok(None) };
+        let number = value.parse().ok().filter(|number| (1..=max).contains(number));
+        number.map(Some).ok_or_else(|| invalid(name, value, &format!("a number from 1 to {max}")))
+    }
+}
+
+impl Parameters {
+    pub(super) fn parse(parameters: &HashMap<String, String>) -> Result<Self, Status> {
+        let mut unread = Unread::new(parameters)?;
+        if let Some(engine) = unread.text("cas-type").filter(|engine| !engine.eq_ignore_ascii_case("cstor")) {
+            return Err(invalid("cas-type", engine, "cstor"));
+        }
+        let (pools_parameter, pool_claim) =
+            match (unread.object("cstorPoolCluster")?, unread.object("storagePoolClaim")?) {
+                (Some(name), None) => ("cstorPoolCluster", name),
+                (None, Some(name)) => ("storagePoolClaim", name),
+                _ => {
+                    return Err(Status::invalid_argument(
+                        "set exactly one of the parameters cstorPoolCluster and storagePoolClaim",
+                    ));
+                }
+            };
+        Ok(Self {
+            pools_parameter,
+            pool_claim,
+            replicas: unread.number("replicaCount", 5)?.unwrap_or(3),
+            policy: unread.object("cstorVolumePolicy")?,
+            fs_type: FsType::parse(unread.text("fsType").unwrap_or_default())?,
+            target_replicas: unread.number("targetReplicas", 2)?,
+            io_wait: unread.number("ioWaitSeconds", 86_400)?,
+            pvc: unread.object("csi.storage.k8s.io/pvc/namespace")?.zip(unread.object("csi.storage.k8s.io/pvc/name")?),
+            unknown: unread
+                .0
+                .into_values()
+                .map(|(name, _)| name.to_owned())
+                .filter(|name| !name.starts_with(RESERVED))
+                .collect(),
+        })
+    }
+}

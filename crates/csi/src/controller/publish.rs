@@ -1,0 +1,123 @@
+//! Publishing and unpublishing: deciding which nodes may use a volume, and enforcing it.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+
+use ballast_api::attachment::{ReplaceRequest, VersionRequest};
+use ballast_api::k8s::records::Record as _;
+use ballast_api::k8s::{CStorVolume, labels};
+use k8s_openapi::api::core::v1::Node;
+use kube::Api;
+use tonic::{Code, Status};
+
+use super::cluster::{Cluster, get, no_volume, retry, waiting};
+use super::records::{Publication, Published, is_live, read, read_or_empty, volume_id};
+use crate::attachment::{Attachment, CHAP_USER_PREFIX};
+use crate::capability::{Capability, required};
+use crate::proto::{ControllerPublishVolumeRequest, ControllerUnpublishVolumeRequest};
+
+/// The target's limit.
+const MAX_NODES: usize = 32;
+
+pub(super) async fn publish(cluster: &Cluster, request: ControllerPublishVolumeRequest) -> Result<Attachment, Status> {
+    let name = required("volume_id", &request.volume_id)?;
+    let node = required("node_id", &request.node_id)?;
+    let capability = Capability::parse(request.volume_capability.as_ref())?;
+    if get(&Api::<Node>::all(cluster.client.clone()), node).await?.is_none() {
+        return Err(Status::not_found(format!("node {node:?} does not exist")));
+    }
+    let read_only = request.readonly || capability.read_only();
+    let wanted = Publication {
+        chap_user: format!("{CHAP_USER_PREFIX}{}", uuid::Uuid::new_v4().simple()),
+        multi_node: capability.multi_node(),
+        read_only,
+    };
+    let chap_user = cluster.update(name, |volume| admit(volume, name, node, &wanted)).await?;
+    let (volume, mut secrets) = retry(|| enforce(cluster, name)).await?;
+    let chap_secret =
+        secrets.remove(&chap_user).ok_or_else(|| Status::aborted("the volume was unpublished meanwhile"))?;
+    Ok(Attachment {
+        portal: target(&volume, labels::ISCSI_PORT)?,
+        iqn: format!("{}{name}", labels::IQN_PREFIX),
+        serial: volume_id(&volume)?.to_string(),
+        chap_user,
+        chap_secret,
+        read_only,
+    })
+}
+
+/// Records the node, and returns its CHAP user.
+fn admit(volume: &mut CStorVolume, name: &str, node: &str, wanted: &Publication) -> Result<String, Status> {
+    if !is_live(volume) {
+        return Err(no_volume(name));
+    }
+    let mut published: Published = read_or_empty(volume)?;
+    if let Some(existing) = published.0.get(node) {
+        if (existing.multi_node, existing.read_only) != (wanted.multi_node, wanted.read_only) {
+            return Err(Status::already_exists(format!(
+                "volume {name} is published to {node} with another access mode"
+            )));
+        }
+        return Ok(existing.chap_user.clone());
+    }
+    if let Some((other, _)) = published.0.iter().find(|(_, other)| !(other.multi_node && wanted.multi_node)) {
+        return Err(Status::failed_precondition(format!("volume {name} is still published to node {other}")));
+    }
+    if published.0.len() >= MAX_NODES {
+        return Err(Status::resource_exhausted(format!("volume {name} is already published to {MAX_NODES} nodes")));
+    }
+    published.0.insert(node.to_owned(), wanted.clone());
+    published.write(volume);
+    Ok(wanted.chap_user.clone())
+}
+
+pub(super) async fn unpublish(cluster: &Cluster, request: ControllerUnpublishVolumeRequest) -> Result<(), Status> {
+    let name = required("volume_id", &request.volume_id)?;
+    let revoke = async {
+        let ever_published = cluster.update(name, |volume| {
+            let Some(mut published) = read::<Published>(volume)? else { return Ok(false) };
+            // An empty node id means all nodes.
+            published.0.retain(|node, _| !request.node_id.is_empty() && *node != request.node_id);
+            published.write(volume);
+            Ok(true)
+        });
+        // Enforce even if the node was not listed: an earlier call may have stopped right here.
+        if ever_published.await? {
+            retry(|| enforce(cluster, name)).await?;
+        }
+        Ok::<(), Status>(())
+    };
+    match revoke.await {
+        Err(status) if status.code() == Code::NotFound => Ok(()),
+        result => result,
+    }
+}
+
+/// Makes the target admit exactly the recorded nodes. Returns their secrets by CHAP user.
+///
+/// The record is read after the target's version. A request built from an outdated record thus
+/// carries an outdated version, and cannot readmit a node however late it arrives.
+async fn enforce(cluster: &Cluster, name: &str) -> Result<(CStorVolume, HashMap<String, String>), Status> {
+    let volume = cluster.live(name).await?;
+    let endpoint = target(&volume, labels::TARGET_CONTROL_PORT)?.to_string();
+    let id = volume_id(&volume)?.to_bytes();
+    let not_ready = |status: Status| waiting(&volume, &format!("has no ready target ({})", status.message()));
+    let version = cluster
+        .data_plane
+        .attachments_version(&endpoint, VersionRequest { volume: id.clone() })
+        .await
+        .map_err(not_ready)?;
+    let published: Published = read_or_empty(&cluster.live(name).await?)?;
+    let users = published.0.into_values().map(|publication| publication.chap_user).collect();
+    let secrets = cluster
+        .data_plane
+        .replace_attachments(&endpoint, ReplaceRequest { volume: id, version, users })
+        .await
+        .map_err(not_ready)?;
+    Ok((volume, secrets))
+}
+
+fn target(volume: &CStorVolume, port: u16) -> Result<SocketAddr, Status> {
+    let ip = volume.spec.target_ip.as_ref().and_then(|ip| ip.parse().ok());
+    Ok(SocketAddr::new(ip.ok_or_else(|| waiting(volume, "has no target Service yet"))?, port))
+}

@@ -1,0 +1,107 @@
+//! What the controller records on a CStorVolume, and the handles that refer to it.
+
+use std::collections::BTreeMap;
+
+use ballast_api::k8s::records::{Record, SNAPSHOTS_ONLY, is_set};
+use ballast_api::k8s::{CStorVolume, quantity};
+use ballast_api::{SnapshotId, VolumeId};
+use kube::ResourceExt as _;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use tonic::Status;
+
+pub(super) use crate::attachment::{Publication, Published};
+
+/// The CSI specification's limit for names.
+const MAX_NAME: usize = 128;
+
+/// The volume's snapshots by name.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Snapshots(pub(super) BTreeMap<String, SnapshotRecord>);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct SnapshotRecord {
+    pub(super) id: SnapshotId,
+    pub(super) state: SnapshotState,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum SnapshotState {
+    Creating,
+    Ready(Taken),
+    Deleting,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Taken {
+    pub(super) bytes: i64,
+    pub(super) unix_ms: i64,
+    /// Whether any pod had been given the volume by then.
+    pub(super) used: bool,
+}
+
+impl Record for Snapshots {
+    const KEY: &'static str = "openebs.io/snapshots";
+}
+
+/// Prefix of the temporary snapshot behind a PVC clone; the clone's name follows.
+pub(super) const CLONE_PREFIX: &str = "clone/";
+
+pub(super) fn read<R: Record>(volume: &CStorVolume) -> Result<Option<R>, Status> {
+    R::read(volume).map_err(|error| Status::internal(error.to_string()))
+}
+
+pub(super) fn read_or_empty<R: Record + Default>(volume: &CStorVolume) -> Result<R, Status> {
+    Ok(read(volume)?.unwrap_or_default())
+}
+
+/// Whether the volume still exists from the caller's point of view.
+pub(super) fn is_live(volume: &CStorVolume) -> bool {
+    volume.metadata.deletion_timestamp.is_none() && !is_set(volume, SNAPSHOTS_ONLY)
+}
+
+pub(super) fn is_formed(volume: &CStorVolume) -> bool {
+    volume.status.as_ref().is_some_and(|status| status.formed)
+}
+
+pub(super) fn volume_id(volume: &CStorVolume) -> Result<VolumeId, Status> {
+    let id = volume.uid().and_then(|uid| uid.parse().ok());
+    id.ok_or_else(|| Status::internal(format!("CStorVolume {} has no valid uid", volume.name_any())))
+}
+
+/// 0, which CSI defines as unknown, if the quantity is empty or malformed.
+pub(super) fn bytes(capacity: &str) -> i64 {
+    quantity::parse_bytes(capacity).ok().and_then(|bytes| i64::try_from(bytes).ok()).unwrap_or(0)
+}
+
+pub(super) fn check_name(name: &str) -> Result<&str, Status> {
+    if name.is_empty() || name.len() > MAX_NAME {
+        return Err(Status::invalid_argument(format!("name must have 1 to {MAX_NAME} bytes")));
+    }
+    Ok(name)
+}
+
+/// Whether the text can name a Kubernetes object. Anything else must stay out of request paths.
+pub(super) fn is_object_name(name: &str) -> bool {
+    let alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    name.len() <= 253
+        && name.starts_with(alphanumeric)
+        && name.ends_with(alphanumeric)
+        && name.chars().all(|c| alphanumeric(c) || c == '-' || c == '.')
+}
+
+/// The requested name if `<name>-target` is a valid DNS label, otherwise a digest of it.
+pub(super) fn volume_handle(name: &str) -> String {
+    if name.len() <= 56 && is_object_name(name) && name.starts_with(char::is_alphabetic) && !name.contains('.') {
+        return name.to_owned();
+    }
+    format!("csi-{:.32x}", Sha256::digest(name))
+}
+
+/// Splits `<volume>@<snapshot>`. Temporary snapshots have no handle.
+pub(super) fn split_snapshot_handle(handle: &str) -> Option<(&str, &str)> {
+    handle.split_once('@').filter(|(_, name)| !name.starts_with(CLONE_PREFIX))
+}

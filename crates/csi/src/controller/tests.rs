@@ -1,0 +1,358 @@
+//! The controller against a simulated API server, operator, pool and target.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use ballast_api::attachment::{ReplaceRequest, VersionRequest};
+use ballast_api::control::snapshot_request::Action;
+use ballast_api::control::{PoolStatus, ReplicaStatus, SnapshotRequest, SnapshotStatus};
+use ballast_api::k8s::config::{Config, VolumeSettings};
+use ballast_api::k8s::policy::CStorVolumePolicy;
+use ballast_api::k8s::records::{Placement, Record as _};
+use ballast_api::k8s::{CStorPool, CStorVolume, StoragePoolClaim, labels};
+use ballast_apisim::{ApiSim, Fault};
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::events::v1::Event;
+use kube::ResourceExt as _;
+use proptest::prelude::*;
+use serde_json::{from_value, json};
+use tonic::{Code, Status};
+
+use super::cluster::Cluster;
+use super::data_plane::DataPlane;
+use super::parameters::Parameters;
+use super::{capacity, create, delete, list, publish, records, snapshots};
+use crate::content::{self, Content};
+use crate::proto::volume_capability::access_mode::Mode;
+use crate::proto::volume_capability::{AccessMode, AccessType, BlockVolume, MountVolume};
+use crate::proto::volume_content_source::{SnapshotSource, Type as Source, VolumeSource};
+use crate::proto::*;
+
+const NS: &str = "openebs";
+const GIB: i64 = 1 << 30;
+
+#[derive(Default)]
+struct Storage {
+    snapshots: BTreeMap<String, SnapshotRequest>,
+    version: u64,
+    users: Vec<String>,
+    target_down: bool,
+    operator_down: bool,
+}
+
+#[tonic::async_trait]
+impl DataPlane for Mutex<Storage> {
+    async fn pool_status(&self, _: &str) -> Result<PoolStatus, Status> {
+        let replica = |taken: &SnapshotRequest| ReplicaStatus {
+            volume: taken.volume.clone(),
+            snapshots: vec![SnapshotStatus { snapshot: taken.snapshot.clone(), blocks: 1 << 18, ..Default::default() }],
+            ..Default::default()
+        };
+        let replicas = self.lock().unwrap().snapshots.values().map(replica).collect();
+        Ok(PoolStatus { replicas, capacity_bytes: 1000, allocated_bytes: 100, free_bytes: 900, ..Default::default() })
+    }
+
+    async fn change_snapshot(&self, _: &str, request: SnapshotRequest) -> Result<(), Status> {
+        let snapshots = &mut self.lock().unwrap().snapshots;
+        let old = match request.action() {
+            Action::Take => snapshots.insert(request.name.clone(), request.clone()),
+            _ => snapshots.remove(&request.name),
+        };
+        assert!(old.is_none_or(|old| old.snapshot == request.snapshot), "a retry used another snapshot id");
+        Ok(())
+    }
+
+    async fn attachments_version(&self, _: &str, _: VersionRequest) -> Result<u64, Status> {
+        let storage = self.lock().unwrap();
+        if storage.target_down { Err(Status::unavailable("down")) } else { Ok(storage.version) }
+    }
+
+    async fn replace_attachments(&self, _: &str, request: ReplaceRequest) -> Result<HashMap<String, String>, Status> {
+        let mut storage = self.lock().unwrap();
+        assert_eq!(request.version, storage.version);
+        (storage.version, storage.users) = (request.version + 1, request.users);
+        Ok(storage.users.iter().map(|user| (user.clone(), format!("secret-{user}"))).collect())
+    }
+}
+
+struct World {
+    sim: ApiSim,
+    storage: Arc<Mutex<Storage>>,
+    _operator: tokio::task::JoinSet<()>,
+}
+
+impl World {
+    fn new() -> Self {
+        let (sim, storage) = (ApiSim::new(1), Arc::<Mutex<Storage>>::default());
+        sim.namespace(NS).unwrap();
+        let mut claim = StoragePoolClaim::new("fast", Default::default());
+        claim.labels_mut().insert(labels::POOL_CLUSTER.into(), "fast".into());
+        sim.insert(&claim).unwrap();
+        sim.insert(&StoragePoolClaim::new("plain", Default::default())).unwrap();
+        let pool = json!({ "metadata": { "name": "p", "labels": { labels::STORAGE_POOL_CLAIM: "fast" } }, "spec": {}, "status": { "endpoint": "p:1" } });
+        sim.insert::<CStorPool>(&from_value(pool).unwrap()).unwrap();
+        for name in ["a", "b"] {
+            sim.insert::<Node>(&from_value(json!({ "metadata": { "name": name } })).unwrap()).unwrap();
+        }
+        let mut operator = tokio::task::JoinSet::new();
+        operator.spawn(operate(sim.clone(), storage.clone()));
+        Self { sim, storage, _operator: operator }
+    }
+
+    /// A new controller for every call, so that no test can pass through state in memory.
+    fn controller(&self) -> Cluster {
+        Cluster::new(self.sim.client("csi"), NS, self.storage.clone())
+    }
+
+    fn volume(&self, name: &str) -> CStorVolume {
+        self.sim.get(NS, name).unwrap()
+    }
+
+    async fn create(&self, name: &str, source: Option<Source>) -> Result<Volume, Status> {
+        let volume_content_source = source.map(|source| VolumeContentSource { r#type: Some(source) });
+        create::create(&self.controller(), CreateVolumeRequest { volume_content_source, ..request(name) }).await
+    }
+
+    async fn snapshot(&self, name: &str) -> Result<Snapshot, Status> {
+        let request = CreateSnapshotRequest { source_volume_id: "v".into(), name: name.into(), ..Default::default() };
+        snapshots::create(&self.controller(), request).await
+    }
+
+    async fn publish(&self, node: &str, mode: Mode) -> Result<String, Status> {
+        let volume_capability = Some(capability(AccessType::Block(BlockVolume {}), mode));
+        let request = ControllerPublishVolumeRequest {
+            volume_id: "v".into(),
+            node_id: node.into(),
+            volume_capability,
+            readonly: false,
+        };
+        Ok(publish::publish(&self.controller(), request).await?.chap_user)
+    }
+
+    async fn unpublish(&self, node: &str) -> Result<(), Status> {
+        publish::unpublish(
+            &self.controller(),
+            ControllerUnpublishVolumeRequest { volume_id: "v".into(), node_id: node.into() },
+        )
+        .await
+    }
+
+    fn users(&self) -> Vec<String> {
+        self.storage.lock().unwrap().users.clone()
+    }
+}
+
+async fn operate(sim: ApiSim, storage: Arc<Mutex<Storage>>) {
+    loop {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        for volume in sim.list::<CStorVolume>().iter().filter(|_| !storage.lock().unwrap().operator_down) {
+            let reconcile = |volume: &mut CStorVolume| {
+                volume.spec.target_ip = Some("::1".into());
+                let status =
+                    json!({ "formed": true, "phase": "Healthy", "leader": "p", "capacity": volume.spec.capacity });
+                volume.status = from_value(status).ok();
+                volume.finalizers_mut().clear();
+            };
+            sim.edit(NS, &volume.name_any(), reconcile).unwrap();
+        }
+    }
+}
+
+fn capability(access: AccessType, mode: Mode) -> VolumeCapability {
+    VolumeCapability { access_type: Some(access), access_mode: Some(AccessMode { mode: mode.into() }) }
+}
+
+fn request(name: &str) -> CreateVolumeRequest {
+    CreateVolumeRequest {
+        name: name.into(),
+        volume_capabilities: vec![capability(AccessType::Mount(MountVolume::default()), Mode::SingleNodeWriter)],
+        parameters: from_value(json!({ "cas-type": "cstor", "cstorPoolCluster": "fast", "replicaCount": "1" }))
+            .unwrap(),
+        ..Default::default()
+    }
+}
+
+fn from_snapshot(handle: &str) -> Option<Source> {
+    Some(Source::Snapshot(SnapshotSource { snapshot_id: handle.into() }))
+}
+
+fn from_volume(handle: &str) -> Option<Source> {
+    Some(Source::Volume(VolumeSource { volume_id: handle.into() }))
+}
+
+/// Abandons a call that hangs, as a crash would, and repeats it.
+async fn persist<T>(call: impl AsyncFn() -> Result<T, Status>) -> T {
+    match tokio::time::timeout(Duration::from_secs(5), call()).await {
+        Ok(result) => result.unwrap(),
+        Err(_) => call().await.unwrap(),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lifecycle_survives_a_crash_before_and_after_every_write() {
+    for point in 2.. {
+        let world = World::new();
+        let crash = Fault::nth(point / 2).writes().freeze();
+        world.sim.fault(if point % 2 == 0 { crash } else { crash.applied() });
+        persist(async || world.create("v", None).await).await;
+        let user = persist(async || world.publish("a", Mode::SingleNodeWriter).await).await;
+        assert_eq!(world.users(), [user]);
+        assert_eq!(persist(async || world.snapshot("s").await).await.size_bytes, GIB);
+        persist(async || world.create("clone", from_volume("v")).await).await;
+        assert_eq!(world.storage.lock().unwrap().snapshots.keys().collect::<Vec<_>>(), ["s"]);
+        let capacity_range = Some(CapacityRange { required_bytes: GIB + 1, limit_bytes: 0 });
+        let expand = ControllerExpandVolumeRequest { volume_id: "v".into(), capacity_range, volume_capability: None };
+        assert_eq!(
+            persist(async || capacity::expand(&world.controller(), expand.clone()).await).await.capacity_bytes,
+            2 * GIB
+        );
+        persist(async || world.unpublish("a").await).await;
+        assert!(world.users().is_empty());
+        persist(async || delete::volume(&world.controller(), "v").await).await;
+
+        // The volume is gone for callers, but its snapshot can be restored.
+        assert_eq!(world.publish("a", Mode::SingleNodeWriter).await.unwrap_err().code(), Code::NotFound);
+        assert_eq!(list::volumes(&world.controller(), Default::default()).await.unwrap().entries.len(), 1);
+        assert_eq!(persist(async || world.create("restored", from_snapshot("v@s")).await).await.capacity_bytes, GIB);
+
+        persist(async || delete::snapshot(&world.controller(), "v@s").await).await;
+        for name in ["clone", "restored"] {
+            persist(async || delete::volume(&world.controller(), name).await).await;
+        }
+        assert!(world.sim.list::<CStorVolume>().is_empty(), "crash point {point}");
+        assert!(world.storage.lock().unwrap().snapshots.is_empty());
+        if world.sim.faults_struck() == 0 {
+            assert!(point > 30);
+            break;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_node_writes_unless_all_ask_to_share() {
+    let world = World::new();
+    world.create("v", None).await.unwrap();
+    let first = world.publish("a", Mode::SingleNodeWriter).await.unwrap();
+    for mode in [Mode::SingleNodeWriter, Mode::MultiNodeMultiWriter] {
+        assert_eq!(world.publish("b", mode).await.unwrap_err().code(), Code::FailedPrecondition);
+    }
+    assert_eq!(delete::volume(&world.controller(), "v").await.unwrap_err().code(), Code::FailedPrecondition);
+
+    world.storage.lock().unwrap().target_down = true;
+    for _ in 0..2 {
+        assert_eq!(world.unpublish("a").await.unwrap_err().code(), Code::Unavailable);
+    }
+    world.storage.lock().unwrap().target_down = false;
+    let b = world.publish("b", Mode::MultiNodeMultiWriter).await.unwrap();
+    let a = world.publish("a", Mode::MultiNodeMultiWriter).await.unwrap();
+    assert_ne!(a, first);
+    assert_eq!(world.users(), [a, b]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_of_used_data_is_never_formatted_and_pins_its_source_until_it_exists() {
+    let world = World::new();
+    world.create("v", None).await.unwrap();
+    assert_eq!(Content::of(&world.volume("v")), Content::Blank);
+    world.snapshot("early").await.unwrap();
+    world.sim.edit::<CStorVolume>(NS, "v", |v| _ = v.annotations_mut().remove(content::ANNOTATION)).unwrap();
+    world.snapshot("late").await.unwrap();
+    world.storage.lock().unwrap().operator_down = true;
+    let copies = [
+        ("x", from_snapshot("v@early"), Content::Formatting),
+        ("y", from_snapshot("v@late"), Content::Used),
+        ("z", from_volume("v"), Content::Used),
+    ];
+    for (name, source, content) in copies {
+        assert_eq!(world.create(name, source).await.unwrap_err().code(), Code::Unavailable);
+        assert_eq!(Content::of(&world.volume(name)), content);
+    }
+    assert_eq!(delete::snapshot(&world.controller(), "v@late").await.unwrap_err().code(), Code::FailedPrecondition);
+    assert_eq!(delete::volume(&world.controller(), "v").await.unwrap_err().code(), Code::FailedPrecondition);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bad_parameter_is_named_and_creates_nothing() {
+    let world = World::new();
+    for (name, value, code) in [
+        ("cas-type", "jiva", Code::InvalidArgument),
+        ("replicaCount", "0", Code::InvalidArgument),
+        ("replicaCount", "2", Code::ResourceExhausted),
+        ("REPLICACOUNT", "1", Code::InvalidArgument),
+        ("fsType", "ntfs", Code::InvalidArgument),
+        ("cstorPoolCluster", "missing", Code::InvalidArgument),
+        ("cstorPoolCluster", "plain", Code::InvalidArgument),
+        ("cstorPoolCluster", "../fast", Code::InvalidArgument),
+        ("storagePoolClaim", "fast", Code::InvalidArgument),
+        ("cstorVolumePolicy", "missing", Code::InvalidArgument),
+    ] {
+        let mut request = request("v");
+        request.parameters.insert(name.into(), value.into());
+        let error = create::create(&world.controller(), request).await.unwrap_err();
+        assert!(error.code() == code && error.message().contains(name), "{name}={value}: {error}");
+    }
+    let volume_capabilities = vec![capability(AccessType::Mount(MountVolume::default()), Mode::MultiNodeMultiWriter)];
+    let shared = create::create(&world.controller(), CreateVolumeRequest { volume_capabilities, ..request("v") }).await;
+    assert_eq!(shared.unwrap_err().code(), Code::InvalidArgument);
+    assert!(world.sim.list::<CStorVolume>().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_policy_reaches_the_operator_and_its_ignored_fields_are_reported() {
+    let world = World::new();
+    let target =
+        json!({ "luWorkers": 6, "nodeSelector": { "disk": "ssd" }, "resources": { "limits": { "memory": "1Gi" } } });
+    let policy = json!({ "metadata": { "name": "db", "namespace": NS }, "spec": { "target": target, "replicaPoolInfo": [{ "poolName": "p" }] } });
+    world.sim.insert::<CStorVolumePolicy>(&from_value(policy).unwrap()).unwrap();
+    let mut request = request("v");
+    request.parameters.extend([("cstorVolumePolicy".into(), "db".into()), (" FSTYPE".into(), "XFS\r\n".into())]);
+    assert_eq!(create::create(&world.controller(), request).await.unwrap().volume_context["fsType"], "xfs");
+    let volume = world.volume("v");
+    let settings = VolumeSettings::from_config(&Config::parse(&volume.annotations()[labels::CONFIG]).unwrap()).unwrap();
+    assert_eq!(settings.node_selector["disk"], "ssd");
+    assert_eq!(settings.resources.unwrap().limits.unwrap()["memory"].0, "1Gi");
+    assert_eq!(Placement::read(&volume).unwrap().unwrap().pools, ["p"]);
+    assert_eq!(world.sim.list::<Event>()[0].note.as_deref(), Some("Ballast ignores target.luWorkers"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn capacity_ends_at_the_read_only_threshold_and_needs_a_pool_for_each_replica() {
+    let world = World::new();
+    let mut request = GetCapacityRequest { parameters: request("v").parameters, ..Default::default() };
+    assert_eq!(capacity::available(&world.controller(), request.clone()).await.unwrap(), 750);
+    request.parameters.insert("replicaCount".into(), "2".into());
+    assert_eq!(capacity::available(&world.controller(), request).await.unwrap(), 0);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn every_name_gives_a_valid_service_name(name in "[a-z0-9.-]{1,70}|.{1,40}") {
+        let handle = records::volume_handle(&name);
+        prop_assert!(handle.len() <= 56 && records::is_object_name(&handle) && !handle.contains('.'));
+        prop_assert!(handle.as_bytes()[0].is_ascii_lowercase());
+    }
+
+    #[test]
+    fn sizes_stay_in_range(required: i64, limit: i64, shift in 0..50) {
+        let range = CapacityRange { required_bytes: required >> shift, limit_bytes: limit >> shift };
+        if let Ok(size) = capacity::size_for(range, 0) {
+            prop_assert!(size >= range.required_bytes && size % 4096 == 0);
+            prop_assert!(range.limit_bytes == 0 || size <= range.limit_bytes);
+            prop_assert_eq!(records::bytes(&capacity::quantity(size)), size);
+        }
+    }
+
+    #[test]
+    fn no_parameter_is_dropped_silently(name in "(?i-u:targetReplicas)|x.{0,8}", value in " ?[0-3] ?|[!-~]{1,4}") {
+        let mut parameters = request("v").parameters;
+        parameters.insert(name.clone(), value.clone());
+        match Parameters::parse(&parameters) {
+            Ok(parsed) if name.starts_with('x') => prop_assert_eq!(parsed.unknown, [name]),
+            Ok(parsed) => prop_assert_eq!(parsed.target_replicas, Some(value.trim().parse().unwrap())),
+            Err(error) => prop_assert!(error.message().contains("targetReplicas")),
+        }
+    }
+}
