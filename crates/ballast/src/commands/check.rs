@@ -6,9 +6,9 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
-use ballast_api::k8s::{self, BlockDevice, CStorPool, CStorVolume, StoragePoolClaim};
+use ballast_api::k8s::{self, BlockDevice, CStorPool, CStorPoolCluster, CStorVolume, StoragePoolClaim};
 use clap::Args;
-use k8s_openapi::api::apps::v1::DaemonSet;
+use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use k8s_openapi::jiff::Timestamp;
@@ -23,7 +23,8 @@ use crate::output::print;
 const LEASES: [(&str, &str); 2] = [("ballast-operator", "operator"), ("ballast-provisioner", "provisioner")];
 /// A lease that was not renewed for so many of its durations is nobody's.
 const MISSED: i32 = 2;
-const NODE_DISK_MANAGERS: &str = "app.kubernetes.io/part-of=ballast";
+const OUR_WORKLOADS: &str = "app.kubernetes.io/part-of=ballast";
+const COMPONENT: &str = "app.kubernetes.io/component";
 
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
@@ -40,6 +41,7 @@ pub(crate) struct CheckArgs {
 enum Part {
     Ndm,
     Provisioner,
+    Csi,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -91,8 +93,8 @@ async fn look(client: &Client, args: &CheckArgs, now: Timestamp) -> Vec<Line> {
     }
     if !args.without.contains(&Part::Ndm) {
         let sets: Api<DaemonSet> = Api::namespaced(client.clone(), &own());
-        lines.push(match list(&sets, NODE_DISK_MANAGERS).await {
-            Ok(sets) => line("every node has its node disk manager", managers(&sets, namespace)),
+        lines.push(match workloads(&sets, "ndm").await {
+            Ok(sets) => line("every node has its node disk manager", daemons(&sets, "ndm", "ndm.enabled", namespace)),
             Err(error) => unknown("the node disk managers", &error),
         });
         let devices: Api<BlockDevice> = Api::namespaced(client.clone(), &own());
@@ -101,6 +103,15 @@ async fn look(client: &Client, args: &CheckArgs, now: Timestamp) -> Vec<Line> {
             Err(error) => unknown("block devices", &error),
         });
     }
+    if !args.without.contains(&Part::Csi) {
+        lines.extend(csi(client, namespace).await);
+    }
+    let clusters: Api<CStorPoolCluster> = Api::namespaced(client.clone(), &own());
+    let of_cluster = |cluster: &CStorPoolCluster| {
+        let conditions = cluster.status.clone().unwrap_or_default().conditions;
+        conditions.into_iter().find(|c| c.type_ == "Ready").map(|c| (c.reason, c.message)).unwrap_or_default()
+    };
+    lines.push(phases("pool clusters", &clusters, &["Online"], of_cluster).await);
     let claims: Api<StoragePoolClaim> = Api::all(client.clone());
     lines.push(
         phases("storage pool claims", &claims, &["Online"], |claim| {
@@ -117,6 +128,34 @@ async fn look(client: &Client, args: &CheckArgs, now: Timestamp) -> Vec<Line> {
     let of_volume = |volume: &CStorVolume| volume.status.clone().map(|s| (s.phase, s.message)).unwrap_or_default();
     lines.push(phases("volumes", &volumes, &["Healthy"], of_volume).await);
     lines
+}
+
+async fn csi(client: &Client, namespace: &str) -> [Line; 2] {
+    let deployments: Api<Deployment> = Api::namespaced(client.clone(), namespace);
+    let controller = match workloads(&deployments, "csi-controller").await {
+        Ok(found) => {
+            let ready: i32 = found.iter().filter_map(|deployment| deployment.status.as_ref()?.ready_replicas).sum();
+            let hint =
+                format!("no pod is ready: see `kubectl -n {namespace} describe pods -l {COMPONENT}=csi-controller`");
+            line("the CSI controller is running", (ready == 0).then_some(hint))
+        }
+        Err(error) => unknown("the CSI controller", &error),
+    };
+    let sets: Api<DaemonSet> = Api::namespaced(client.clone(), namespace);
+    let nodes = match workloads(&sets, "csi-node").await {
+        Ok(sets) => line("every node has its CSI plugin", daemons(&sets, "csi-node", "csi.enabled", namespace)),
+        Err(error) => unknown("the CSI node plugins", &error),
+    };
+    [controller, nodes]
+}
+
+async fn workloads<K>(api: &Api<K>, component: &str) -> kube::Result<Vec<K>>
+where
+    K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned,
+{
+    let mut found = list(api, OUR_WORKLOADS).await?;
+    found.retain(|workload| workload.labels().get(COMPONENT).is_some_and(|label| label == component));
+    Ok(found)
 }
 
 fn unknown(what: &str, error: &kube::Error) -> Line {
@@ -160,16 +199,16 @@ fn stale(lease: Option<&Lease>, part: &str, namespace: &str, now: Timestamp) -> 
         .then(|| format!("its lease was renewed {} s ago for the last time: {see}", age.as_secs()))
 }
 
-fn managers(sets: &[DaemonSet], namespace: &str) -> Option<String> {
+fn daemons(sets: &[DaemonSet], component: &str, setting: &str, namespace: &str) -> Option<String> {
     if sets.is_empty() {
         return Some(format!(
-            "there is no DaemonSet in namespace {namespace}: is ndm.enabled off, or the namespace another?"
+            "there is no DaemonSet in namespace {namespace}: is {setting} off, or the namespace another?"
         ));
     }
     let status = |set: &DaemonSet| set.status.clone().unwrap_or_default();
     let wanted: i32 = sets.iter().map(|set| status(set).desired_number_scheduled).sum();
     let ready: i32 = sets.iter().map(|set| status(set).number_ready).sum();
-    let see = format!("see `kubectl -n {namespace} get pods -l app.kubernetes.io/component=ndm -o wide`");
+    let see = format!("see `kubectl -n {namespace} get pods -l {COMPONENT}={component} -o wide`");
     match (wanted, ready) {
         (0, _) => Some(format!("no node takes one: {see}")),
         (wanted, ready) if ready < wanted => Some(format!("{ready} of {wanted} are ready: {see}")),

@@ -33,11 +33,17 @@ fn good(path: &str) -> Option<Value> {
             "status": {"conditions": [{"type": "Established", "status": "True"}]}
         }),
         "ballast-operator" | "ballast-provisioner" => lease("2026-01-01T00:00:50.000000Z"),
-        "daemonsets" => {
-            list_of(&[json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "ndm"}, "status": {
+        "daemonsets" => list_of(&["ndm", "csi-node"].map(|name| {
+            json!({"metadata": {"name": name, "labels": {COMPONENT: name}}, "status": {
                 "currentNumberScheduled": 3, "desiredNumberScheduled": 3, "numberMisscheduled": 0, "numberReady": 3
-            }})])
-        }
+            }})
+        })),
+        "deployments" => list_of(&["operator", "csi-controller"].map(
+            |name| json!({"metadata": {"name": name, "labels": {COMPONENT: name}}, "status": {"readyReplicas": 1}}),
+        )),
+        "cstorpoolclusters" => list_of(&[json!({"metadata": {"name": "fast"}, "spec": {"pools": []}, "status": {
+            "conditions": [{"type": "Ready", "status": "True", "reason": "Online"}]
+        }})]),
         "blockdevices" => list_of(&[phase("b", "BlockDevice", "", &json!({"path": "/dev/sdb"}))]),
         "storagepoolclaims" => list_of(&[phase("c", "StoragePoolClaim", "Online", &json!({"type": "sparse"}))]),
         "cstorpools" => list_of(&[phase("p", "CStorPool", "Healthy", &json!({}))]),
@@ -52,7 +58,7 @@ fn good(path: &str) -> Option<Value> {
 async fn failures(change: impl Fn(&str) -> Option<Value> + Send + Sync + 'static) -> Vec<String> {
     let (client, _) = server(move |_, path| change(path).or_else(|| good(path)));
     let lines = look(&client, &all(), NOW.parse().unwrap()).await;
-    assert_eq!(lines.len(), 8);
+    assert_eq!(lines.len(), 11);
     lines.into_iter().filter_map(|line| Some(format!("{}: {}", line.what, line.wrong?))).collect()
 }
 
@@ -96,10 +102,27 @@ async fn each_part_that_is_away_is_told() {
 }
 
 #[tokio::test]
+async fn csi_and_pool_cluster_failures_are_reported() {
+    for (plural, field, value, expected) in [
+        ("daemonsets", "/items/1/status/numberReady", json!(1), "CSI plugin: 1 of 3 are ready"),
+        ("deployments", "/items/1/status/readyReplicas", json!(0), "CSI controller is running: no pod"),
+        ("cstorpoolclusters", "/items/0/status/conditions/0/reason", json!("InvalidSpec"), "fast is InvalidSpec"),
+    ] {
+        let change = move |path: &str| {
+            let mut list = path.ends_with(plural).then(|| good(path))??;
+            *list.pointer_mut(field)? = value.clone();
+            Some(list)
+        };
+        let told = failures(change).await;
+        assert!(told.len() == 1 && told[0].contains(expected), "{told:?}");
+    }
+}
+
+#[tokio::test]
 async fn what_the_server_does_not_tell_is_not_well() {
     let (client, _) = server(|_, _| None);
     let lines = look(&client, &all(), NOW.parse().unwrap()).await;
     assert!(lines.iter().all(|line| line.wrong.is_some()), "{lines:?}");
-    let few = CheckArgs { without: vec![Part::Ndm, Part::Provisioner], ..all() };
-    assert_eq!(look(&client, &few, NOW.parse().unwrap()).await.len(), 5);
+    let few = CheckArgs { without: vec![Part::Ndm, Part::Provisioner, Part::Csi], ..all() };
+    assert_eq!(look(&client, &few, NOW.parse().unwrap()).await.len(), 6);
 }

@@ -8,7 +8,7 @@
 use std::fmt::{Debug, Write as _};
 use std::time::Duration;
 
-use ballast_api::k8s::{BlockDevice, CStorPool, CStorVolume, Disk, StoragePoolClaim, labels};
+use ballast_api::k8s::{BlockDevice, CStorPool, CStorPoolCluster, CStorVolume, Disk, StoragePoolClaim, labels};
 use clap::Args;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -27,6 +27,8 @@ const NAMES_SHOWN: usize = 20;
 const MADE_BY_US: &str = "app.kubernetes.io/managed-by in (ballast-operator, ballast-provisioner)";
 /// Leases of the parts begin with this.
 const OUR_LEASES: &str = "ballast-";
+/// The CSI sidecars end the names of their leases with the driver's name.
+const SIDECAR_LEASES: &str = "cstor-csi-openebs-io";
 /// Devices that are to be wiped are waited for so long: the process of a pool may take 30 s to end. Twice this is less than the
 /// time that the chart gives its Job.
 const WIPED_WITHIN: Duration = Duration::from_secs(75);
@@ -53,6 +55,8 @@ enum UninstallError {
 struct Holders {
     /// Volumes, each with the claim it serves.
     volumes: Vec<String>,
+    clusters: Vec<String>,
+    /// Without those that belong to one of the clusters.
     claims: Vec<String>,
     pools: Vec<String>,
 }
@@ -60,25 +64,32 @@ struct Holders {
 impl Holders {
     async fn find(client: &Client, namespace: &str) -> Result<Self, UninstallError> {
         let volumes: Vec<CStorVolume> = list(&Api::namespaced(client.clone(), namespace), "").await?;
-        let claims: Vec<StoragePoolClaim> = list(&Api::all(client.clone()), "").await?;
+        let mut claims: Vec<StoragePoolClaim> = list(&Api::all(client.clone()), "").await?;
         let pools: Vec<CStorPool> = list(&Api::all(client.clone()), "").await?;
+        let clusters: Vec<CStorPoolCluster> = list(&Api::namespaced(client.clone(), namespace), "").await?;
+        let clusters: Vec<String> = clusters.iter().map(ResourceExt::name_any).collect();
+        claims.retain(|claim| claim.labels().get(labels::POOL_CLUSTER).is_none_or(|owner| !clusters.contains(owner)));
         Ok(Self {
             volumes: volumes.iter().map(volume_and_claim).collect(),
+            clusters,
             claims: claims.iter().map(ResourceExt::name_any).collect(),
             pools: pools.iter().map(ResourceExt::name_any).collect(),
         })
     }
 
     fn is_empty(&self) -> bool {
-        self.volumes.is_empty() && self.claims.is_empty() && self.pools.is_empty()
+        self.volumes.is_empty() && self.clusters.is_empty() && self.claims.is_empty() && self.pools.is_empty()
     }
 
     /// What there is and what to do about it.
     fn refusal(&self) -> String {
         let mut text = String::from("uninstalling would leave data behind that nobody serves:");
-        for (what, names) in
-            [("CStorVolumes", &self.volumes), ("StoragePoolClaims", &self.claims), ("CStorPools", &self.pools)]
-        {
+        for (what, names) in [
+            ("CStorVolumes", &self.volumes),
+            ("CStorPoolClusters", &self.clusters),
+            ("StoragePoolClaims", &self.claims),
+            ("CStorPools", &self.pools),
+        ] {
             if !names.is_empty() {
                 let shown = names.iter().take(NAMES_SHOWN).cloned().collect::<Vec<_>>().join(", ");
                 let more = names.len().saturating_sub(NAMES_SHOWN);
@@ -92,10 +103,14 @@ impl Holders {
                 "\nDelete the PersistentVolumeClaims, which deletes their CStorVolumes and all data. Those of retained PersistentVolumes stay: \
                  kubectl delete cstorvolume NAME",
             );
+            text.push_str("\nA CSI volume also stays until its last VolumeSnapshot is deleted.");
+        }
+        if !self.clusters.is_empty() {
+            text.push_str("\nDelete the CStorPoolClusters, which deletes their pools.");
         }
         if !self.claims.is_empty() {
             text.push_str("\nDelete the StoragePoolClaims, which deletes their CStorPools.");
-        } else if !self.pools.is_empty() {
+        } else if !self.pools.is_empty() && self.clusters.is_empty() {
             text.push_str(
                 "\nThe CStorPools have no StoragePoolClaim: delete them, or wait until the operator has done it.",
             );
@@ -210,7 +225,7 @@ async fn clean_with(client: &Client, namespace: &str) -> Result<(), UninstallErr
     delete(&Api::<Disk>::all(client.clone()), "", |_| true).await?;
     delete(&Api::<ConfigMap>::namespaced(client.clone(), namespace), MADE_BY_US, |_| true).await?;
     delete(&Api::<PodDisruptionBudget>::namespaced(client.clone(), namespace), MADE_BY_US, |_| true).await?;
-    let ours = |lease: &Lease| lease.name_any().starts_with(OUR_LEASES);
+    let ours = |lease: &Lease| lease.name_any().starts_with(OUR_LEASES) || lease.name_any().ends_with(SIDECAR_LEASES);
     delete(&Api::<Lease>::namespaced(client.clone(), namespace), "", ours).await
 }
 

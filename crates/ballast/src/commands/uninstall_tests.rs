@@ -49,6 +49,20 @@ async fn data_is_named_and_refused() {
     assert_eq!(calls.of("DELETE"), [""; 0]);
 }
 
+#[tokio::test]
+async fn a_pool_cluster_is_named_instead_of_its_claim() {
+    let mut claim = named("StoragePoolClaim", "fast", &json!({"type": "disk"}));
+    claim["metadata"]["labels"] = json!({labels::POOL_CLUSTER: "fast"});
+    let (client, _) = server(move |_, path| match plural(path) {
+        "cstorpoolclusters" => listed(&[json!({"metadata": {"name": "fast"}, "spec": {"pools": []}})]),
+        "storagepoolclaims" => listed(std::slice::from_ref(&claim)),
+        "cstorpools" => listed(&[named("CStorPool", "fast-a1b2", &json!({}))]),
+        _ => None,
+    });
+    let text = check_with(&client, "openebs").await.unwrap_err().to_string();
+    assert!(text.contains("1 CStorPoolClusters: fast") && !text.contains("StoragePoolClaim"), "{text}");
+}
+
 #[test]
 fn a_long_list_is_cut_and_lone_pools_are_explained() {
     let pools = (0..25).map(|number| format!("p{number}")).collect();
@@ -74,7 +88,9 @@ async fn what_the_parts_wrote_is_deleted_and_nothing_else() {
     let (client, calls) = server(move |method, path| match (method, plural(path)) {
         ("GET", "blockdevices") => listed(&[named("BlockDevice", "blockdevice-1", &json!({}))]),
         ("GET", "disks") => listed(&[named("Disk", "disk-1", &json!({}))]),
-        ("GET", "leases") => listed(&[lease("ballast-operator"), lease("somebody-else")]),
+        ("GET", "leases") => {
+            listed(&[lease("ballast-operator"), lease("somebody-else"), lease("cstor-csi-openebs-io")])
+        }
         ("GET", "configmaps") => listed(&[json!({"metadata": {"name": "ballast-peers"}})]),
         ("GET", _) => listed(&[]),
         // One is gone by itself meanwhile.
@@ -83,7 +99,7 @@ async fn what_the_parts_wrote_is_deleted_and_nothing_else() {
     });
     clean_with(&client, "openebs").await.unwrap();
     let names: Vec<_> = calls.of("DELETE").iter().map(|path| plural(path).to_owned()).collect();
-    assert_eq!(names, ["blockdevice-1", "disk-1", "ballast-peers", "ballast-operator"]);
+    assert_eq!(names, ["blockdevice-1", "disk-1", "ballast-peers", "ballast-operator", "cstor-csi-openebs-io"]);
 }
 
 /// A cluster with one device of a deleted pool, which is wiped at the look of this number.
