@@ -96,7 +96,9 @@ fn of_pair(
         None => {}
     }
     if !objects::made(volume, options) {
-        return Step::Refuse(Refusal::ForeignVolume(name.to_owned()));
+        // The CSI driver names its volumes the same way.
+        let ours = class.is_some_and(|class| class.provisioner == options.provisioner);
+        return if ours { Step::Refuse(Refusal::ForeignVolume(name.to_owned())) } else { Step::Nothing };
     }
     let status = volume.status.clone().unwrap_or_default();
     let portal = volume.spec.target_portal.as_deref().filter(|portal| !portal.is_empty());
@@ -327,6 +329,9 @@ mod tests {
         // Somebody else's volume.
         let mut foreign = formed();
         foreign.labels_mut().clear();
+        let mut csi = view(Some(claim()), Some(foreign.clone()), None);
+        csi.class.as_mut().unwrap().provisioner = crate::identity::DRIVER.into();
+        assert_eq!(step(&csi), Step::Nothing);
         assert_eq!(step(&view(Some(claim()), Some(foreign), None)), Step::Refuse(Refusal::ForeignVolume(NAME.into())));
         // Being deleted.
         assert_eq!(step(&view(Some(claim()), Some(deleting(formed())), None)), Step::Nothing);
