@@ -2,6 +2,7 @@
 //!
 //! The words are those of the field, one meaning each: see `docs/ARCHITECTURE.md`, "Words".
 
+pub mod health;
 mod ids;
 #[cfg(feature = "kubernetes")]
 pub mod k8s;

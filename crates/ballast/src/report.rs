@@ -9,10 +9,10 @@
 //!  "data_dir":"/path",
 //!  "processes":[{"name":"pool-0","kind":"pool","pid":123,"state":"running","restarts":0,"last_exit":null}],
 //!  "volumes":[{"name":"demo","id":"uuid","iqn":"iqn...:demo","size_bytes":1073741824,"state":"Healthy",
-//!    "detail":"","target_state":"online","sessions":1,"epoch":3,
+//!    "detail":"","target_state":"online","sessions":1,"epoch":3,"tolerated_losses":1,
 //!    "replicas":[{"pool":"pool-0","replica":1,"role":"leader","applied_index":9,"last_index":9,
 //!                 "allocated_bytes":4096,"mapped_bytes":4096,"shared_bytes":0,"snapshot_bytes":0,"clearing_percent":null,
-//!                 "detail":""}]}],
+//!                 "lag_bytes":0,"lag_ms":0,"detail":""}]}],
 //!  "pools":[{"name":"pool-0","id":"uuid","state":"Online","detail":"","layout":"striped","capacity_bytes":1,
 //!    "allocated_bytes":1,"free_bytes":1,"journal_bytes":1,"journal_used_bytes":1,"replicas":1,
 //!    "devices":[{"path":"/path","bytes":1,"healthy":true,"detail":"","bad_blocks":0}],
@@ -85,7 +85,7 @@ pub(crate) struct ProcessReport {
 /// The health of a volume, as the user sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum VolumeState {
-    /// Served, and every replica takes part.
+    /// Served, and every replica is current.
     Healthy,
     /// Served, but another failure may stop it.
     Degraded,
@@ -108,7 +108,7 @@ pub(crate) struct VolumeReport {
     pub(crate) size_bytes: u64,
     /// Its health.
     pub(crate) state: VolumeState,
-    /// Why it is not healthy.
+    /// Why it is not healthy, or a warning if it is.
     pub(crate) detail: String,
     /// What the target says: `online`, `opening`, `waiting`, `fenced`, or `unknown`.
     pub(crate) target_state: String,
@@ -116,6 +116,9 @@ pub(crate) struct VolumeReport {
     pub(crate) sessions: Option<u32>,
     /// The target's epoch.
     pub(crate) epoch: Option<u64>,
+    /// How many more replicas can be lost without stopping I/O.
+    #[serde(default)]
+    pub(crate) tolerated_losses: Option<usize>,
     /// Its copies.
     pub(crate) replicas: Vec<ReplicaReport>,
 }
@@ -223,6 +226,12 @@ pub(crate) struct ReplicaReport {
     /// How much of what deleted snapshots held has been given back.
     #[serde(default)]
     pub(crate) clearing_percent: Option<u32>,
+    /// Acknowledged payload that the leader still has to send to it.
+    #[serde(default)]
+    pub(crate) lag_bytes: Option<u64>,
+    /// Age of the oldest acknowledged write that it lacks.
+    #[serde(default)]
+    pub(crate) lag_ms: Option<u64>,
     /// What is wrong with it.
     pub(crate) detail: String,
 }

@@ -27,6 +27,7 @@ mod io;
 mod jobs;
 mod journal;
 mod leaving;
+mod log_size;
 mod lost;
 mod map;
 mod members;

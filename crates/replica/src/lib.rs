@@ -8,6 +8,7 @@
 //! `raft` knows openraft and the pool; `volume`, `membership` and `retention` are pure; nothing here knows iSCSI or SCSI.
 
 mod housekeeping;
+mod lag;
 pub mod member;
 pub mod members;
 pub mod membership;

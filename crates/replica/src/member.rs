@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use ballast_api::control::Lag;
 use ballast_api::{BLOCK_SIZE, BlockCount, Lba, PoolId, ReplicaId, VolumeId};
 use ballast_pool::{Admission, BlockData, Pool, PoolError, Replica, ReplicaConfig, SpaceLimit};
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use crate::housekeeping::{Signals, keep_house};
+use crate::lag::ReplicationErrors;
 use crate::membership::{CAUGHT_UP, GroupView, MemberView};
 use crate::mend;
 use crate::peer::directory::Directory;
@@ -95,6 +97,7 @@ pub struct Member {
     kept: Kept,
     owner: OwnerSlot,
     answered: Answered,
+    errors: ReplicationErrors,
     /// After a restart; see [`Member::is_bound`].
     votes_from: Option<tokio::time::Instant>,
     /// Why it has left its group to the others; see [`Member::withdraw`].
@@ -123,6 +126,7 @@ impl Member {
         let cloned = store.began_as_clone().then(|| Cloned { first: first(), purge: purge.clone() });
         let network = Network::new(volume, directory.clone(), sending.clone(), &log, cloned);
         let answered = network.answered();
+        let errors = network.errors();
         let signals = Signals { asked: purge, unreadable: log.unreadable(), purging: network.purging() };
         let machine = StateMachine::open(store.clone()).await.map_err(|e| MemberError::Start(e.to_string()))?;
         let view = machine.view();
@@ -147,6 +151,7 @@ impl Member {
             kept: Kept::default(),
             owner,
             answered,
+            errors,
             votes_from,
             withdrawn: OnceLock::new(),
             housekeeping,
@@ -365,6 +370,28 @@ impl Member {
     /// Snapshots under way: blocks sent and blocks in all, by receiver.
     pub fn snapshots(&self) -> BTreeMap<ReplicaId, (u64, u64)> {
         self.sending.progress()
+    }
+
+    /// The lag of a follower that has entry `matched`, and `sent` blocks of a rebuild, when entry
+    /// `applied` is the last acknowledged one.
+    pub(crate) fn lag(&self, matched: u64, applied: u64, sent: u64) -> Lag {
+        if matched >= applied {
+            return Lag::default();
+        }
+        let needs_rebuild = self.store.log_state().purged.is_some_and(|purged| purged.index > matched);
+        let blocks = if needs_rebuild {
+            let usage = self.store.usage();
+            (usage.mapped + usage.snapshots).saturating_sub(sent)
+        } else {
+            self.store.log_blocks(matched + 1..applied + 1)
+        };
+        let millis = u64::try_from(self.view.age(matched + 1).as_millis()).unwrap_or(u64::MAX);
+        Lag { bytes: BlockCount(blocks).bytes(), millis, needs_rebuild }
+    }
+
+    /// Why replication to `follower` failed, if it did recently.
+    pub(crate) fn replication_error(&self, follower: ReplicaId) -> Option<String> {
+        self.errors.get(follower)
     }
 
     /// The pool that leads the group, as far as this member knows.

@@ -1,18 +1,16 @@
 //! The state of a volume and of its replicas from what the processes just said: a pure function.
 //!
-//! `Healthy` is claimed only when the target serves the volume and every replica said so itself. `Unknown` is said
+//! `Healthy` is claimed only when the target serves the volume and every voter is current. `Unknown` is said
 //! when processes run but too few answered to tell; `Offline` only when it is known that nobody serves the volume.
 
 use std::collections::BTreeMap;
 
 use ballast_api::PoolId;
-use ballast_api::control::{PoolStatus, ReplicaStatus, TargetVolumeStatus};
+use ballast_api::control::{MemberStatus, PoolStatus, ReplicaStatus, TargetVolumeStatus};
+use ballast_api::health::{Redundancy, ReplicaHealth};
 
-use super::model::{Phase, Table, Volume};
+use super::model::{Phase, Table, Volume, quorum};
 use crate::report::{ReplicaReport, VolumeReport, VolumeState};
-
-/// A replica this many entries behind the newest one is catching up, not just busy.
-const LAG_LIMIT: u64 = 8192;
 
 /// What is known about a process right now.
 #[derive(Clone, Debug)]
@@ -58,6 +56,8 @@ impl<T> Answer<T> {
 enum Part {
     Leads,
     Follows,
+    /// Counts towards the quorum, but is not a complete, current copy.
+    Lags,
     /// Could work, but the group has not agreed on a leader.
     Elects,
     /// Answers but cannot be counted on: it failed, is missing, or is far behind.
@@ -85,8 +85,7 @@ pub(crate) fn volume_report(
         })
         .collect();
     let statuses = || found.iter().filter_map(|answer| answer.said().copied().flatten());
-    // Asked at slightly different moments: the newest applied entry is surely committed.
-    let newest = statuses().map(|status| status.applied_index).max().unwrap_or(0);
+    let leader = statuses().filter(|status| status.role == "leader").max_by_key(|status| status.term);
 
     let mut parts = Vec::with_capacity(found.len());
     let mut replicas = Vec::with_capacity(found.len());
@@ -97,10 +96,16 @@ pub(crate) fn volume_report(
             Answer::Silent => (Part::Silent, "unknown", "its pool does not answer".to_owned()),
             Answer::Said(None) if volume.phase == Phase::Creating => (Part::Impaired, "missing", String::new()),
             Answer::Said(None) => (Part::Impaired, "missing", "its pool does not hold it any more".to_owned()),
-            Answer::Said(Some(status)) => judge(status, newest),
+            Answer::Said(Some(status)) => {
+                judge(status, leader.map(|leader| replica_health(member.replica.0, status, leader)))
+            }
         };
         let status = answer.said().copied().flatten();
-        parts.push(part);
+        let seen = leader.and_then(|leader| leader.members.iter().find(|seen| seen.replica == member.replica.0));
+        let lag = seen.and_then(|seen| seen.lag);
+        if seen.is_none_or(|seen| seen.voter) {
+            parts.push(part);
+        }
         replicas.push(ReplicaReport {
             pool,
             replica: member.replica.0,
@@ -112,6 +117,8 @@ pub(crate) fn volume_report(
             shared_bytes: status.map(|s| s.shared_bytes),
             snapshot_bytes: status.map(|s| s.snapshot_bytes),
             clearing_percent: status.and_then(|s| s.clearing_percent),
+            lag_bytes: lag.map(|lag| lag.bytes),
+            lag_ms: lag.map(|lag| lag.millis),
             detail,
         });
     }
@@ -122,7 +129,9 @@ pub(crate) fn volume_report(
             full.push(report.pool.as_str());
         }
     }
-    let (state, detail) = with_full_pools(volume_state(volume, &parts, target), &full);
+    let current = parts.iter().filter(|part| matches!(part, Part::Leads | Part::Follows)).count();
+    let redundancy = Redundancy { wanted: parts.len(), voters: parts.len(), current };
+    let (state, detail) = with_full_pools(volume_state(volume, &parts, redundancy, target), &full);
     VolumeReport {
         name: volume.name.to_string(),
         id: volume.id.to_string(),
@@ -133,19 +142,37 @@ pub(crate) fn volume_report(
         target_state: served.map_or_else(|| "unknown".to_owned(), |status| status.state.clone()),
         sessions: served.map(|status| status.sessions),
         epoch: served.map(|status| status.epoch),
+        tolerated_losses: leader.map(|_| redundancy.tolerated_losses()),
         replicas,
     }
 }
 
-fn judge(status: &ReplicaStatus, newest: u64) -> (Part, &str, String) {
-    let lag = newest.saturating_sub(status.last_index);
-    match status.role.as_str() {
-        role @ "leader" => (Part::Leads, role, status.detail.clone()),
-        role @ "follower" if lag > LAG_LIMIT => (Part::Impaired, role, format!("catching up, {lag} entries behind")),
-        role @ "follower" => (Part::Follows, role, status.detail.clone()),
-        role @ "candidate" => (Part::Elects, role, status.detail.clone()),
-        role => (Part::Impaired, role, status.detail.clone()),
-    }
+/// The condition of replica `id`. If the leader has no record of it, its own log position is used.
+fn replica_health(id: u64, status: &ReplicaStatus, leader: &ReplicaStatus) -> ReplicaHealth {
+    let own = MemberStatus {
+        replica: id,
+        matched_index: Some(status.last_index),
+        in_contact: Some(true),
+        ..MemberStatus::default()
+    };
+    let member = leader.members.iter().find(|member| member.replica == id).unwrap_or(&own);
+    ReplicaHealth::of(member, leader.replica, leader.last_index)
+}
+
+fn judge(status: &ReplicaStatus, health: Option<ReplicaHealth>) -> (Part, &str, String) {
+    let (role, detail) = (status.role.as_str(), status.detail.clone());
+    let (part, detail) = match (role, health) {
+        ("leader", _) if detail.is_empty() => (Part::Leads, detail),
+        ("leader", _) | ("failed", Some(ReplicaHealth::Current)) if !detail.is_empty() => (Part::Lags, detail),
+        ("follower", None | Some(ReplicaHealth::Current)) => (Part::Follows, detail),
+        ("follower" | "learner", Some(health)) => {
+            let out = matches!(health, ReplicaHealth::Rebuilding { .. } | ReplicaHealth::Stalled(_));
+            (if out { Part::Impaired } else { Part::Lags }, health.to_string())
+        }
+        ("candidate", _) => (Part::Elects, detail),
+        _ => (Part::Impaired, detail),
+    };
+    (part, role, detail)
 }
 
 /// One pool without room is enough: a volume takes no new writes then.
@@ -158,10 +185,15 @@ fn with_full_pools((state, detail): (VolumeState, String), full: &[&str]) -> (Vo
     (VolumeState::Degraded, detail)
 }
 
-fn volume_state(volume: &Volume, parts: &[Part], target: &Answer<Option<TargetVolumeStatus>>) -> (VolumeState, String) {
+fn volume_state(
+    volume: &Volume,
+    parts: &[Part],
+    redundancy: Redundancy,
+    target: &Answer<Option<TargetVolumeStatus>>,
+) -> (VolumeState, String) {
     let count = |wanted: &[Part]| parts.iter().filter(|part| wanted.contains(part)).count();
-    let (total, quorum) = (parts.len(), volume.quorum());
-    let working = count(&[Part::Leads, Part::Follows, Part::Elects]);
+    let (total, quorum) = (parts.len(), quorum(parts.len()));
+    let working = count(&[Part::Leads, Part::Follows, Part::Lags, Part::Elects]);
     let possible = total - count(&[Part::Down, Part::Impaired]);
     if volume.phase == Phase::Creating {
         return (VolumeState::Offline, "not complete yet: waits for all of its pools".to_owned());
@@ -183,13 +215,16 @@ fn volume_state(volume: &Volume, parts: &[Part], target: &Answer<Option<TargetVo
         "fenced" => (VolumeState::Offline, "another target has taken it over".to_owned()),
         // In a moment, when it is sure that the other one is gone.
         "standby" => (VolumeState::Degraded, "the second target is about to take over".to_owned()),
-        "online" if count(&[Part::Follows]) == total - 1 && count(&[Part::Leads]) == 1 => {
-            (VolumeState::Healthy, String::new())
+        "online" if redundancy.is_healthy() && count(&[Part::Leads]) == 1 => {
+            (VolumeState::Healthy, redundancy.warning().unwrap_or_default().to_owned())
         }
-        "online" if working == total => {
+        "online" if working == total && count(&[Part::Lags]) == 0 && count(&[Part::Leads]) != 1 => {
             (VolumeState::Degraded, "its replicas have no agreed leader right now".to_owned())
         }
-        "online" => (VolumeState::Degraded, format!("{working} of {total} replicas take part")),
+        "online" => (
+            VolumeState::Degraded,
+            format!("{} of {} replicas are current", redundancy.current, redundancy.wanted.max(total)),
+        ),
         // Input and output wait for a leader, they do not fail.
         state => (VolumeState::Degraded, format!("the target is {state}")),
     }

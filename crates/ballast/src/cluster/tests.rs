@@ -217,6 +217,9 @@ async fn a_status_is_true_now_or_unknown() {
             if replica.role == "learner" {
                 replica.role = "follower".to_owned();
             }
+            for member in &mut replica.members {
+                (member.in_contact, member.matched_index) = (Some(true), Some(1));
+            }
         }
     }
     let report = session.cluster.status().await;

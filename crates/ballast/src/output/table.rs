@@ -203,6 +203,8 @@ mod tests {
             shared_bytes: index.map(|_| 2 << 20),
             snapshot_bytes: index.map(|_| 1 << 20),
             clearing_percent: index.map(|_| 40),
+            lag_bytes: None,
+            lag_ms: None,
             detail: String::new(),
         };
         let volume = VolumeReport {
@@ -215,6 +217,7 @@ mod tests {
             target_state: "online".to_owned(),
             sessions: Some(1),
             epoch: Some(2),
+            tolerated_losses: Some(0),
             replicas: vec![replica("pool-0", "leader", Some(7)), replica("pool-1", "unknown", None)],
         };
         let text = usage(std::slice::from_ref(&volume));

@@ -11,6 +11,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ballast_api::health::ReplicaHealth;
+
 use super::view::{State, View};
 
 /// Something to do now.
@@ -74,11 +76,7 @@ pub fn plan(view: &View, wanted: usize, grace: Duration) -> Plan {
         };
     };
     // One that was cut off leads on for a while, in its own eyes. What it says of the others may be long out of date.
-    let hears = |member: &&ballast_api::control::MemberStatus| {
-        member.replica == group.leader || member.in_contact == Some(true)
-    };
-    let votes = group.members.iter().filter(|member| member.voter);
-    if 2 * votes.clone().filter(hears).count() <= votes.count() {
+    if !group.has_quorum() {
         return waiting("the leader has no contact with a majority of the replicas");
     }
     let is_member = |id: u64| group.member(id).is_some();
@@ -151,7 +149,12 @@ pub fn plan(view: &View, wanted: usize, grace: Duration) -> Plan {
         }
     }
     match behind.first() {
-        Some(id) => waiting(format!("replica {id} is being filled")),
+        Some(id) => match group.member(*id).map(|member| group.health(member)) {
+            Some(health @ (ReplicaHealth::Stalled(_) | ReplicaHealth::Unreachable)) => {
+                waiting(format!("replica {id}: {health}"))
+            }
+            _ => waiting(format!("replica {id} is being filled")),
+        },
         None => Plan::default(),
     }
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ballast_api::BLOCK_SIZE;
+use ballast_api::health::{Redundancy, ReplicaHealth};
 use ballast_api::k8s::replica::{CStorVolumeReplicaStatus, RebuildProgress, ReplicaCapacity};
 use ballast_api::k8s::volume::{CStorVolumeStatus, ReplicaStatus};
 use ballast_api::k8s::{CStorVolume, Condition, labels, quantity};
@@ -26,13 +27,23 @@ pub fn volume_status(
 ) -> CStorVolumeStatus {
     let wanted = usize::try_from(volume.spec.replication_factor).unwrap_or(0);
     let healthy = view.replicas.iter().filter(|replica| mode(replica, view.group.as_ref()).0 == "Healthy").count();
+    let voters = view.group.as_ref().map_or(0, |group| group.voters().count());
+    let redundancy = Redundancy { wanted, voters, current: healthy };
+    let wanted = wanted.max(voters);
     let unknown = view.replicas.iter().filter(|replica| matches!(replica.state, State::NotAsked)).count();
     let (phase, message) = if !old.formed {
         ("Init", plan.waiting.clone().unwrap_or_default())
     } else {
         match (&view.group, away(volume, old, &view.target)) {
+            // The target cannot serve without a quorum, so it is not the cause.
+            (Some(group), Some(("Offline", _))) if !group.has_quorum() => {
+                ("Offline", format!("no quorum: {healthy} of {voters} replicas are healthy; bring their pools back"))
+            }
             (Some(_), Some(away)) => away,
-            (Some(_), None) if healthy >= wanted => ("Healthy", plan.waiting.clone().unwrap_or_default()),
+            (Some(_), None) if redundancy.is_healthy() => {
+                let notes: Vec<&str> = plan.waiting.as_deref().into_iter().chain(redundancy.warning()).collect();
+                ("Healthy", notes.join("; "))
+            }
             (Some(_), None) => {
                 let repair = plan.waiting.clone().unwrap_or_else(|| String::from("repair goes on by itself"));
                 ("Degraded", format!("{healthy} of {wanted} replicas are healthy: {repair}"))
@@ -61,7 +72,9 @@ pub fn volume_status(
     });
     let changed = phase != old.phase;
     let redundant = match &view.group {
-        Some(_) if healthy >= wanted => Condition::new("Redundant", "True", "AllReplicasHealthy", ""),
+        Some(_) if redundancy.is_healthy() => {
+            Condition::new("Redundant", "True", "AllReplicasHealthy", redundancy.warning().unwrap_or_default())
+        }
         Some(_) => {
             let message = format!("{healthy} of {wanted} replicas are healthy");
             Condition::new("Redundant", "False", "ReplicasMissing", message)
@@ -139,14 +152,16 @@ fn mode(replica: &Replica, group: Option<&Group>) -> (&'static str, String) {
         State::Here { role, detail, .. } if role == "failed" => {
             ("Error", format!("{detail}; it is made anew elsewhere when it does not recover"))
         }
+        State::Here { detail, .. } if !detail.is_empty() => ("Degraded", detail.clone()),
         State::Here { .. } => match (group, member) {
             (None, _) => ("Degraded", String::from("its group has no leader now")),
             (Some(_), None) => ("Init", String::from("it is not in the volume's group yet")),
-            (Some(group), Some(member)) if member.voter && group.caught_up(replica.id) => ("Healthy", String::new()),
-            (Some(_), Some(member)) if member.in_contact == Some(false) => {
-                ("Degraded", String::from("the leader does not reach it"))
-            }
-            (Some(_), Some(_)) => ("Rebuilding", String::from("it is being filled")),
+            (Some(group), Some(member)) => match group.health(member) {
+                ReplicaHealth::Current if member.voter => ("Healthy", String::new()),
+                ReplicaHealth::Current => ("Rebuilding", String::from("it is current and does not vote yet")),
+                health @ (ReplicaHealth::Unreachable | ReplicaHealth::Stalled(_)) => ("Degraded", health.to_string()),
+                health => ("Rebuilding", health.to_string()),
+            },
         },
     }
 }
@@ -272,6 +287,20 @@ mod tests {
         assert_eq!(status(&view, true).phase, "Offline");
         view.replicas[0].state = State::NotAsked;
         assert_eq!(status(&view, true).phase, "Unknown");
+    }
+
+    #[test]
+    fn two_replicas_warn_and_a_lost_quorum_is_not_blamed_on_the_target() {
+        let mut view = view();
+        view.replicas.pop();
+        view.group.as_mut().unwrap().members.pop();
+        let volume = CStorVolume::new("v", CStorVolumeSpec { replication_factor: 2, ..CStorVolumeSpec::default() });
+        let old = status(&view, true);
+        let two = volume_status(&volume, &old, &view, &Plan::default(), &String::new, &String::new);
+        assert!(two.phase == "Healthy" && two.message.contains("tolerates no loss"), "{two:?}");
+        view.group.as_mut().unwrap().members[1].in_contact = Some(false);
+        view.target = Target::Away(String::from("waiting"));
+        assert!(status(&view, true).message.starts_with("no quorum: 1 of 2"));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! [`super::plan`]; plain data.
 
 use ballast_api::control::MemberStatus;
+use ballast_api::health::ReplicaHealth;
 use ballast_api::k8s::{CStorVolume, CStorVolumeReplica, labels};
 use ballast_api::{PoolId, VolumeId};
 use kube::ResourceExt as _;
@@ -146,15 +147,23 @@ impl Group {
 
     /// Whether a member has nearly everything that the leader has, and answers it.
     pub fn caught_up(&self, id: u64) -> bool {
-        /// Entries that a member may be behind under load.
-        const LAG: u64 = 1000;
-        id == self.leader
-            || self.member(id).is_some_and(|member| {
-                member.in_contact == Some(true)
-                    && member.snapshot.is_none()
-                    // At 0 nothing is known of it, and few entries may hold much data.
-                    && member.matched_index.is_some_and(|index| index > 0 && index.saturating_add(LAG) >= self.last_index)
-            })
+        id == self.leader || self.member(id).is_some_and(|member| self.health(member) == ReplicaHealth::Current)
+    }
+
+    /// The condition of one of its members.
+    pub fn health(&self, member: &MemberStatus) -> ReplicaHealth {
+        ReplicaHealth::of(member, self.leader, self.last_index)
+    }
+
+    /// The members that vote.
+    pub fn voters(&self) -> impl Iterator<Item = &MemberStatus> {
+        self.members.iter().filter(|member| member.voter)
+    }
+
+    /// Whether the leader is in contact with a majority of the voters.
+    pub fn has_quorum(&self) -> bool {
+        let reached = self.voters().filter(|member| self.health(member) != ReplicaHealth::Unreachable);
+        2 * reached.count() > self.voters().count()
     }
 }
 

@@ -53,6 +53,17 @@ fn may_go(cluster: &Cluster) -> Option<i32> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn lag_in_bytes_closes_the_disruption_budget() {
+    let (cluster, operator) = cluster(1, 3).await;
+    cluster.until("the budget is open", |c| may_go(c) == Some(1)).await;
+    cluster.world.set_lagging(&pools_of(&cluster, "pvc-1"));
+    cluster.until("the budget is closed", |c| may_go(c) == Some(0) && c.phase("pvc-1") == "Degraded").await;
+    cluster.world.set_lagging(&[]);
+    cluster.until("the budget is open again", |c| may_go(c) == Some(1)).await;
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_pool_is_drained_and_taken_back() {
     let (cluster, operator) = cluster(1, 4).await;
     let drained = pools_of(&cluster, "pvc-1")[0].clone();

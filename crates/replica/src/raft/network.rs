@@ -23,10 +23,11 @@ use super::codec::{log_id_to_wire, vote_to_wire};
 use super::log_store::LogStore;
 use super::pipeline::{self, AppendResult, Parts, Purge, append_to_wire, bad_answer, follows, message, rpc_error};
 use super::types::{Config, MemberNode, Snapshot, Vote};
+use crate::lag::ReplicationErrors;
 use crate::peer::answer;
 use crate::peer::directory::Directory;
 use crate::peer::link::{Link, LinkError};
-use crate::snapshot::{Sending, VolumeImage, send};
+use crate::snapshot::{SendError, Sending, VolumeImage, send};
 
 /// Makes the clients of one group.
 #[derive(Clone)]
@@ -36,6 +37,7 @@ pub struct Network {
     sending: Sending,
     appended: watch::Receiver<u64>,
     answered: Answered,
+    errors: ReplicationErrors,
     cloned: Option<Cloned>,
     purging: watch::Sender<Purge>,
     unreadable: watch::Receiver<u64>,
@@ -62,7 +64,21 @@ impl Network {
     ) -> Self {
         let (answered, purging) = (Answered::default(), watch::Sender::default());
         let (appended, unreadable) = (log.appended(), log.unreadable().subscribe());
-        Self { volume, directory, sending, appended, answered, cloned, purging, unreadable }
+        Self {
+            volume,
+            directory,
+            sending,
+            appended,
+            answered,
+            errors: ReplicationErrors::default(),
+            cloned,
+            purging,
+            unreadable,
+        }
+    }
+
+    pub(crate) fn errors(&self) -> ReplicationErrors {
+        self.errors.clone()
     }
 
     /// To be told what is purged.
@@ -177,6 +193,7 @@ impl NetStreamAppend<Config> for Client {
                 sender,
                 receiver,
                 answered: network.answered.clone(),
+                errors: network.errors.clone(),
                 appended: network.appended.clone(),
                 purging: network.purging.subscribe(),
                 unreadable,
@@ -234,10 +251,22 @@ impl NetSnapshot<Config> for Client {
         tokio::select! {
             sent = sent => match sent {
                 Ok(vote) => Ok(SnapshotResponse::new(vote)),
-                Err(error) => Err(RPCError::Unreachable(Unreachable::new(&error)).into()),
+                Err(error) => {
+                    match &error {
+                        // Normal steps of a rebuild under load.
+                        SendError::GoesOn | SendError::Outdated => {}
+                        SendError::Refused(status) => self.network.errors.record(self.to, status.message().to_owned()),
+                        other => self.network.errors.record(self.to, other.to_string()),
+                    }
+                    Err(RPCError::Unreachable(Unreachable::new(&error)).into())
+                }
             },
             closed = cancel => Err(closed.into()),
-            () = given_up => Err(RPCError::Unreachable(Unreachable::new(&GivenUp(self.to))).into()),
+            () = given_up => {
+                let reason = "the leader's pool has no space for the blocks overwritten during the rebuild";
+                self.network.errors.record(self.to, reason.to_owned());
+                Err(RPCError::Unreachable(Unreachable::new(&GivenUp(self.to))).into())
+            }
         }
     }
 }

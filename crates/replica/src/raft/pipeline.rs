@@ -15,6 +15,7 @@ use tokio::time::{Instant, Sleep};
 use super::answered::{Answered, Message};
 use super::codec::{DecodeError, entry_to_wire, log_id_to_wire, vote_to_wire};
 use super::types::Config;
+use crate::lag::ReplicationErrors;
 use crate::peer::answer;
 use crate::peer::link::{LinkError, StreamReceiver, StreamSender};
 
@@ -61,6 +62,7 @@ pub(super) struct Parts<S> {
     pub sender: StreamSender,
     pub receiver: StreamReceiver,
     pub answered: Answered,
+    pub errors: ReplicationErrors,
     /// The last entry of our own log.
     pub appended: watch::Receiver<u64>,
     pub purging: watch::Receiver<Purge>,
@@ -81,6 +83,7 @@ struct Pipeline<S> {
     /// When the last answer came.
     heard: Instant,
     answered: Answered,
+    errors: ReplicationErrors,
     /// After entries were sent: the last of them. Until the log has more, or [`COMMIT_DELAY`] is over, the input could
     /// only tell what is committed.
     sent: Option<u64>,
@@ -97,7 +100,7 @@ pub(super) fn answers<S>(parts: Parts<S>) -> BoxStream<'static, AppendResult>
 where
     S: Stream<Item = AppendEntriesRequest<Config>> + Unpin + Send + 'static,
 {
-    let Parts { volume, to, first, input, sender, receiver, answered, appended, purging, unreadable } = parts;
+    let Parts { volume, to, first, input, sender, receiver, answered, errors, appended, purging, unreadable } = parts;
     let pipeline = Pipeline {
         volume,
         to,
@@ -109,6 +112,7 @@ where
         in_flight: VecDeque::with_capacity(IN_FLIGHT),
         heard: Instant::now(),
         answered,
+        errors,
         sent: None,
         appended,
         delay: Box::pin(tokio::time::sleep(COMMIT_DELAY)),
@@ -141,6 +145,9 @@ impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin + Send> Pipeline<S> 
                 answer = self.receiver.next(), if !self.in_flight.is_empty() => {
                     let message = self.in_flight.pop_front();
                     self.heard = Instant::now();
+                    if let Err(LinkError::Peer(refusal)) = &answer {
+                        self.errors.record(self.to, refusal.clone());
+                    }
                     let answer = answer.map_err(rpc_error);
                     let answer = answer.and_then(|bytes| answer::decode_append(&bytes).map_err(bad_answer));
                     if let (Some(message), Ok(answer)) = (message, &answer)

@@ -11,16 +11,19 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use ballast_api::{BlockCount, Epoch, TargetId};
 use ballast_pool::{LogMark, Replica};
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
+use tokio::time::Instant;
 
 use super::codec::{decode_state, encode_state, log_id_of};
 use super::log_store::to_io;
 use super::types::{Config, LogId, Snapshot, SnapshotMeta, StoredMembership};
+use crate::lag::Timeline;
 use crate::snapshot::VolumeImage;
 use crate::volume::{Command, Outcome, SnapshotNote, VolumeState};
 
@@ -48,6 +51,7 @@ pub struct VolumeView {
     /// Versions back to the newest checkpoint, so that a snapshot of it can be described. They are few: one for each
     /// take-over, membership change and state that a target keeps.
     versions: Mutex<VecDeque<Version>>,
+    timeline: Mutex<Timeline>,
 }
 
 impl VolumeView {
@@ -74,6 +78,15 @@ impl VolumeView {
     /// Odd while the volume goes back to a snapshot; another number afterwards. What was read across a change is a mixture.
     pub fn rollbacks(&self) -> u64 {
         self.rollbacks.load(Ordering::Acquire)
+    }
+
+    /// The time since entry `index` was applied.
+    pub(crate) fn age(&self, index: u64) -> Duration {
+        self.timeline().age(index, Instant::now())
+    }
+
+    fn timeline(&self) -> MutexGuard<'_, Timeline> {
+        self.timeline.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn versions(&self) -> MutexGuard<'_, VecDeque<Version>> {
@@ -125,6 +138,7 @@ impl StateMachine {
             blocks: AtomicU64::new(0),
             rollbacks: AtomicU64::new(0),
             versions: Mutex::new(VecDeque::new()),
+            timeline: Mutex::new(Timeline::new(Instant::now())),
         });
         view.push(version.clone(), 0);
         let applied = replica.applied();
@@ -170,6 +184,7 @@ impl StateMachine {
         self.view.rollbacks.fetch_add(u64::from(goes_back), Ordering::AcqRel);
         self.replica.apply(last.index, &batch.skip, state).await.map_err(to_io)?;
         self.view.rollbacks.fetch_add(u64::from(goes_back), Ordering::AcqRel);
+        self.view.timeline().record(self.applied.map_or(0, |id| id.index + 1), Instant::now());
         self.applied = Some(last);
         if batch.changed {
             let forget = self.replica.checkpointed().borrow().map_or(0, |mark| mark.index);

@@ -286,9 +286,11 @@ fn replica_status(member: &Member) -> ReplicaStatus {
     let view = group_view(&metrics, now.checked_sub(CONTACT).unwrap_or(now));
     let snapshots = member.snapshots();
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
+    let applied_index = metrics.last_applied.map_or(0, |id| id.index);
     let member_status = |(id, node): (&u64, &MemberNode)| {
         let seen = view.as_ref().and_then(|view| view.members.get(&ReplicaId(*id)));
         let snapshot = snapshots.get(&ReplicaId(*id));
+        let sent = snapshot.map_or(0, |(sent, _)| *sent);
         MemberStatus {
             replica: *id,
             pool: node.pool.to_bytes(),
@@ -296,6 +298,8 @@ fn replica_status(member: &Member) -> ReplicaStatus {
             matched_index: seen.map(|seen| seen.matched),
             in_contact: seen.map(|seen| seen.in_contact),
             snapshot: snapshot.map(|(sent, total)| SnapshotProgress { blocks_sent: *sent, blocks_total: *total }),
+            lag: seen.filter(|seen| seen.matched > 0).map(|seen| member.lag(seen.matched, applied_index, sent)),
+            error: seen.and_then(|_| member.replication_error(ReplicaId(*id))).unwrap_or_default(),
         }
     };
     let mut members: Vec<_> = membership.nodes().map(member_status).collect();
@@ -319,7 +323,7 @@ fn replica_status(member: &Member) -> ReplicaStatus {
         role: role(&metrics).to_owned(),
         term: metrics.current_term,
         last_index: metrics.last_log_index.unwrap_or(0),
-        applied_index: metrics.last_applied.map_or(0, |id| id.index),
+        applied_index,
         leader: metrics.current_leader.unwrap_or(0),
         allocated_bytes: bytes(usage.allocated()),
         epoch: member.view().epoch().0,

@@ -107,9 +107,10 @@ pub async fn send(
     let read = read_volume(replica, export, directory, Progress::new(volume, transfer), header, chunks);
     let call = client.install_snapshot(ReceiverStream::new(stream));
     let (read, answer) = tokio::join!(read, call);
-    // A refusal of the receiver also ends the reading, so its reason comes first.
+    // A read error makes the receiver refuse the truncated stream, so it is the cause.
+    let read = read?;
     let answer = answer.map_err(|status| SendError::Refused(Box::new(status)))?.into_inner();
-    match read? {
+    match read {
         // One that does not know of rounds has installed it.
         Some((export, keep)) if answer.result.is_empty() => {
             transfer.put_round(Round::new(keep, export, held));

@@ -61,6 +61,8 @@ struct State {
     read_only: BTreeSet<PoolId>,
     /// Their replicas lack what the others have.
     behind: BTreeSet<PoolId>,
+    /// Their replicas respond and lack few entries, but many bytes.
+    lagging: BTreeSet<PoolId>,
     groups: BTreeMap<VolumeId, Group>,
     next_pool: u8,
     violations: Vec<String>,
@@ -111,6 +113,12 @@ impl World {
         } else {
             state.behind.remove(&id)
         };
+    }
+
+    /// Exactly the replicas in these pools lack a GiB of writes.
+    pub(crate) fn set_lagging(&self, pools: &[String]) {
+        let mut state = self.lock();
+        state.lagging = pools.iter().map(|pool| state.disks[pool].pool).collect();
     }
 
     /// It runs again.
@@ -299,7 +307,11 @@ impl Processes for World {
                         voter: true,
                         matched_index,
                         in_contact,
-                        snapshot: None,
+                        lag: state
+                            .lagging
+                            .contains(pool)
+                            .then(|| ballast_api::control::Lag { bytes: 1 << 30, ..Default::default() }),
+                        ..MemberStatus::default()
                     });
                 }
                 for (id, (pool, looks)) in &group.learners {
@@ -316,6 +328,7 @@ impl Processes for World {
                         matched_index: Some(if filled { 100 } else { 0 }),
                         in_contact: Some(up),
                         snapshot,
+                        ..MemberStatus::default()
                     });
                 }
             }

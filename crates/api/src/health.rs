@@ -1,0 +1,163 @@
+//! The definition of a current replica and of a healthy volume.
+//!
+//! `ballast status`, the operator's status, the repair planner, rolling restarts and disruption
+//! budgets all use it. The input is the leader's report: a follower cannot know what it lacks.
+
+use std::fmt;
+
+use crate::control::{Lag, MemberStatus};
+
+/// Log entries that a current replica may lack. A follower under load is hundreds behind.
+pub const MAX_LAG_ENTRIES: u64 = 1000;
+/// Acknowledged payload that a current replica may lack.
+pub const MAX_LAG_BYTES: u64 = 64 << 20;
+/// Age of the oldest acknowledged write that a current replica may lack.
+pub const MAX_LAG_MILLIS: u64 = 5000;
+
+/// The condition of one replica. `Display` gives the text for a status.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ReplicaHealth {
+    /// In contact with the leader and within all three lag limits.
+    Current,
+    /// It does not respond to the leader.
+    Unreachable,
+    /// The leader does not know its position yet, as after an election.
+    Probing,
+    /// It is reading the leader's log.
+    CatchingUp {
+        /// Log entries that it lacks.
+        entries: u64,
+        /// Absent if the leader is too old to measure it.
+        lag: Option<Lag>,
+    },
+    /// It is receiving a full copy, or is about to.
+    Rebuilding {
+        /// Share of the copy that was sent.
+        percent: u64,
+    },
+    /// It is behind, and the last attempt to update it failed for this reason.
+    Stalled(String),
+}
+
+impl ReplicaHealth {
+    /// Judges `member` as reported by replica `leader`, whose log ends at `last_index`.
+    pub fn of(member: &MemberStatus, leader: u64, last_index: u64) -> Self {
+        if member.replica == leader {
+            return Self::Current;
+        }
+        if member.in_contact != Some(true) {
+            return Self::Unreachable;
+        }
+        let matched = member.matched_index.unwrap_or(0);
+        let entries = last_index.saturating_sub(matched);
+        let lag = member.lag.unwrap_or_default();
+        let behind = if member.snapshot.is_some() || lag.needs_rebuild {
+            let progress = member.snapshot.unwrap_or_default();
+            let percent = progress.blocks_sent.saturating_mul(100) / progress.blocks_total.max(1);
+            Self::Rebuilding { percent: percent.min(100) }
+        } else if matched == 0 {
+            Self::Probing
+        } else if entries > MAX_LAG_ENTRIES || lag.bytes > MAX_LAG_BYTES || lag.millis > MAX_LAG_MILLIS {
+            Self::CatchingUp { entries, lag: member.lag }
+        } else {
+            return Self::Current;
+        };
+        if member.error.is_empty() { behind } else { Self::Stalled(member.error.clone()) }
+    }
+}
+
+impl fmt::Display for ReplicaHealth {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Current => f.write_str("current"),
+            Self::Unreachable => f.write_str("the leader does not reach it"),
+            Self::Probing => f.write_str("the leader does not know its position yet"),
+            Self::CatchingUp { entries, lag: None } => write!(f, "catching up, {entries} entries behind"),
+            Self::CatchingUp { lag: Some(lag), .. } => {
+                write!(f, "catching up, {} MiB and {} s behind", lag.bytes.div_ceil(1 << 20), lag.millis / 1000)
+            }
+            Self::Rebuilding { percent } => write!(f, "rebuilding, {percent}%"),
+            Self::Stalled(reason) => write!(f, "rebuild stalled: {reason}"),
+        }
+    }
+}
+
+/// How many replicas a volume has. Learners do not count until they vote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Redundancy {
+    /// The configured replica count.
+    pub wanted: usize,
+    /// Voting members of the group.
+    pub voters: usize,
+    /// Voters that run and are [`ReplicaHealth::Current`].
+    pub current: usize,
+}
+
+impl Redundancy {
+    /// Whether every voter is current and there are enough of them.
+    pub fn is_healthy(self) -> bool {
+        self.current >= self.wanted.max(self.voters).max(1)
+    }
+
+    /// How many current replicas can be lost without stopping I/O.
+    pub fn tolerated_losses(self) -> usize {
+        self.current.saturating_sub(self.voters / 2 + 1)
+    }
+
+    /// What a status must add to "Healthy" so that it does not mislead.
+    pub fn warning(self) -> Option<&'static str> {
+        (self.tolerated_losses() == 0).then_some("tolerates no loss of a replica; that takes 3 replicas")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::SnapshotProgress;
+
+    fn member(matched: u64, lag: Option<Lag>) -> MemberStatus {
+        MemberStatus { replica: 2, matched_index: Some(matched), in_contact: Some(true), lag, ..Default::default() }
+    }
+
+    fn health(member: &MemberStatus) -> String {
+        ReplicaHealth::of(member, 1, 2000).to_string()
+    }
+
+    #[test]
+    fn each_lag_limit_applies_on_its_own() {
+        let limit = Lag { bytes: MAX_LAG_BYTES, millis: MAX_LAG_MILLIS, needs_rebuild: false };
+        for (matched, lag, expected) in [
+            (1000, Some(limit), "current"),
+            (1000, None, "current"),
+            (999, None, "catching up, 1001 entries behind"),
+            (1999, Some(Lag { bytes: MAX_LAG_BYTES + 1, ..limit }), "catching up, 65 MiB and 5 s behind"),
+            (1999, Some(Lag { millis: 6000, ..limit }), "catching up, 64 MiB and 6 s behind"),
+            (1999, Some(Lag { needs_rebuild: true, ..limit }), "rebuilding, 0%"),
+        ] {
+            assert_eq!(health(&member(matched, lag)), expected);
+        }
+        assert_eq!(ReplicaHealth::of(&member(0, None), 1, 5), ReplicaHealth::Probing);
+    }
+
+    #[test]
+    fn an_error_shows_only_while_the_replica_is_behind() {
+        let mut member = MemberStatus { error: "no space".to_owned(), ..member(2000, None) };
+        assert_eq!(health(&member), "current");
+        member.snapshot = Some(SnapshotProgress { blocks_sent: 1, blocks_total: 4 });
+        assert_eq!(health(&member), "rebuild stalled: no space");
+        member.error.clear();
+        assert_eq!(health(&member), "rebuilding, 25%");
+        member.in_contact = Some(false);
+        assert_eq!(health(&member), "the leader does not reach it");
+    }
+
+    #[test]
+    fn two_replicas_tolerate_no_loss() {
+        let whole = |count| Redundancy { wanted: count, voters: count, current: count };
+        assert_eq!([1, 2, 3, 4, 5].map(|count| whole(count).tolerated_losses()), [0, 0, 1, 1, 2]);
+        assert!(whole(2).is_healthy() && whole(2).warning().is_some() && whole(3).warning().is_none());
+        assert!(!Redundancy { voters: 4, ..whole(3) }.is_healthy());
+        assert!(!Redundancy { wanted: 4, ..whole(3) }.is_healthy());
+    }
+}

@@ -1,0 +1,72 @@
+//! Commands and faults that the replication tests share. The volume under test is named `v`.
+
+use std::fs;
+use std::ops::Range;
+
+use anyhow::{Context, Result, ensure};
+use ballast_tests::cluster::{Cluster, Options};
+use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::tools;
+use serde_json::Value;
+
+pub(crate) fn no_qemu() -> Option<String> {
+    tools::qemu_img().is_none().then(|| "no qemu-io that knows iSCSI (scripts/install-tools.sh)".to_owned())
+}
+
+/// Starts small pools with one thin volume that is larger than they are.
+pub(crate) fn start(pools: u32, replicas: u32) -> Result<Cluster> {
+    Cluster::start(Options { pools, replicas, pool_size: "384Mi", ..Options::with_volumes(&[("v", "512Mi")]) })
+}
+
+/// Runs `ballast` with the words of `line`.
+pub(crate) fn ballast(cluster: &Cluster, line: &str) -> Result<String> {
+    process::run(&mut cluster.ballast(&line.split(' ').collect::<Vec<_>>())?, PATIENCE)
+}
+
+/// Runs a qemu-io command, such as `read -P 1`, on each MiB of `range` of a URL or file.
+pub(crate) fn io(image: &str, command: &str, range: Range<u64>) -> Result<()> {
+    let mut qemu = tools::qemu("qemu-io").context("no qemu-io")?;
+    qemu.args(["-f", "raw", "-d", "unmap"]);
+    for mib in range {
+        qemu.args(["-c", &format!("{command} -q {mib}M 1M")]);
+    }
+    let output = process::run_any(qemu.arg(image), PATIENCE)?;
+    let said = [output.stdout, output.stderr].concat();
+    ensure!(output.status.success(), "{command}: {:.300}", String::from_utf8_lossy(&said));
+    Ok(())
+}
+
+/// Waits until the JSON status satisfies `condition`, and returns that status.
+pub(crate) fn wait_status(cluster: &Cluster, what: &str, condition: impl Fn(&Value) -> bool) -> Result<Value> {
+    let mut status = Value::Null;
+    let reached = process::wait_until(PATIENCE, || {
+        status = serde_json::from_str(&ballast(cluster, "status -o json").unwrap_or_default()).unwrap_or_default();
+        !status.is_null() && condition(&status)
+    });
+    ensure!(reached, "timed out waiting until {what}: {status}");
+    Ok(status)
+}
+
+/// The status of the replica of `v` in `pool`; null if there is none.
+pub(crate) fn replica<'a>(status: &'a Value, pool: &str) -> &'a Value {
+    let mut replicas = status["volumes"][0]["replicas"].as_array().into_iter().flatten();
+    replicas.find(|replica| replica["pool"] == pool).unwrap_or(&Value::Null)
+}
+
+/// A pool whose replica of `v` has `role`.
+pub(crate) fn pool_with(cluster: &mut Cluster, role: &str) -> Result<String> {
+    let status = cluster.wait_whole(PATIENCE)?;
+    let replica = status.volumes[0].replicas.iter().find(|replica| replica.role == role);
+    Ok(replica.with_context(|| format!("no {role}"))?.pool.clone())
+}
+
+/// Kills a pool and hides its disk, so that it cannot restart.
+pub(crate) fn unplug(cluster: &Cluster, pool: &str) -> Result<()> {
+    fs::rename(cluster.data_dir().join("pools").join(pool), cluster.scratch().join(pool))?;
+    cluster.kill(pool).map(drop)
+}
+
+/// Undoes [`unplug`].
+pub(crate) fn plug_in(cluster: &Cluster, pool: &str) -> Result<()> {
+    Ok(fs::rename(cluster.scratch().join(pool), cluster.data_dir().join("pools").join(pool))?)
+}
