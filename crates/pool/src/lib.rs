@@ -33,6 +33,7 @@ mod map;
 mod members;
 mod mend;
 mod meta;
+mod overwrite;
 mod ownership;
 mod pool;
 mod prepare;

@@ -227,11 +227,12 @@ impl Member {
     /// The same for a write that is in no log yet: refused while this pool takes none, or that of another voter. Going on with those
     /// that have room would fill the others to the last block, and keep their other volumes from what they need.
     pub fn admit_write(&self, blocks: u64) -> Result<Admission, PoolError> {
+        let admission = self.pool.admit_write(blocks)?;
         if let Some(pool) = self.full_voter() {
             let free = self.pool.stats().free_bytes / BLOCK_SIZE as u64;
             return Err(PoolError::NoSpace { needed: blocks, free, limit: SpaceLimit::Elsewhere(pool) });
         }
-        self.pool.admit_write(blocks)
+        Ok(admission)
     }
 
     /// The pool of a voter that takes no new writes. One that is far behind gains nothing when the others wait for it.

@@ -194,6 +194,13 @@ impl Lineage {
         self.holder(birth) == Holder::Origin
     }
 
+    /// Whether a snapshot or the origin keeps a block after it is overwritten. Holds do not count:
+    /// they end with their reader.
+    pub(crate) fn is_shared(&self, birth: u64) -> bool {
+        let newest = self.snapshots.iter().rfind(|s| s.standing != Standing::Held);
+        self.is_inherited(birth) || newest.is_some_and(|s| birth <= s.birth)
+    }
+
     /// The log index of a birth, if it is one of this log.
     pub(crate) fn index_of(&self, birth: u64) -> Option<u64> {
         birth.checked_sub(self.base)

@@ -19,6 +19,7 @@ use openraft::errors::ClientWriteError;
 use openraft::impls::OneshotResponder;
 use tokio::sync::mpsc;
 
+use super::admission::admit;
 use super::open::open;
 use crate::member::Member;
 use crate::members::Members;
@@ -80,7 +81,7 @@ async fn accept(member: &Arc<Member>, request: VolumeRequest) -> Pending {
     busy_poll::message(Next::Answer);
     let id = request.id;
     match request.op {
-        Some(Op::Write(write)) => match check_write(member, write) {
+        Some(Op::Write(write)) => match check_write(member, write).await {
             Ok((command, admission)) => propose(member, id, command, Some(admission)).await,
             Err((code, message)) => ready(failure(id, code, message)),
         },
@@ -155,7 +156,7 @@ fn check_range(member: &Member, lba: u64, blocks: u64) -> Result<(), (Code, Stri
     }
 }
 
-fn check_write(member: &Member, write: wire::Write) -> Result<(Command, Admission), (Code, String)> {
+async fn check_write(member: &Member, write: wire::Write) -> Result<(Command, Admission), (Code, String)> {
     let blocks = write.crcs.len() as u64;
     check_range(member, write.lba, blocks)?;
     if blocks > MAX_BLOCKS || write.payload.len() != write.crcs.len() * BLOCK_SIZE {
@@ -169,14 +170,7 @@ fn check_write(member: &Member, write: wire::Write) -> Result<(Command, Admissio
             return Err((Code::BadChecksum, format!("block {lba}: crc32 {got:#010x}, expected {expected:#010x}")));
         }
     }
-    let admission = member.admit_write(blocks).map_err(|error| match error {
-        PoolError::NoSpace { .. } => {
-            // What only the log still holds comes back with the next checkpoint.
-            member.store().request_checkpoint();
-            (Code::NoSpace, error.to_string())
-        }
-        other => (Code::Unavailable, other.to_string()),
-    })?;
+    let admission = admit(member, Lba(write.lba), blocks).await?;
     let (epoch, lba) = (Epoch(write.epoch), Lba(write.lba));
     Ok((Command::Write { epoch, lba, crcs: write.crcs.into(), payload: write.payload }, admission))
 }

@@ -216,8 +216,8 @@ async fn a_volume_takes_no_writes_while_the_pool_of_one_replica_takes_none() {
     let pool = group.nodes[(leader + 1) % 3].pool.clone().unwrap();
     let other = fill_alone(&pool).await;
     let mut refused = Ok(());
-    for _ in 0..1200 {
-        refused = client.write(2, block(2, 1)).await;
+    for lba in 100..1300 {
+        refused = client.write(lba, block(lba, 1)).await;
         if refused.is_err() {
             break;
         }
@@ -225,6 +225,7 @@ async fn a_volume_takes_no_writes_while_the_pool_of_one_replica_takes_none() {
     }
     assert_eq!(refused, Err(Some(Code::NoSpace)));
     assert_eq!(client.read(1, 1).await.unwrap(), block(1, 1));
+    client.write(1, block(1, 2)).await.expect("an overwrite needs no space");
     client.unmap(1, 1).await.unwrap();
     pool.delete_replica(other).await.unwrap();
     write_again(&mut client, 3).await;
