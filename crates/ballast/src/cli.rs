@@ -71,6 +71,8 @@ pub(crate) enum PoolCommand {
     Scrub(ScrubArgs),
     /// Give a pool more devices while it is in use
     Grow(PoolGrowArgs),
+    /// Move all replicas to other pools, and place no new ones in this pool
+    Drain(PoolDrainArgs),
     /// Make a pool on devices; refuses devices that carry data
     Create(PoolCreateArgs),
     /// Check the devices of a pool that does not run, without changing anything
@@ -89,6 +91,10 @@ pub(crate) enum VolumeCommand {
     Usage(ReadArgs),
     /// Make a volume larger, while it is in use
     Grow(VolumeGrowArgs),
+    /// Replace the replicas whose pools are lost or down
+    Repair(VolumeRepairArgs),
+    /// Change the number of replicas, while the volume is in use
+    Scale(VolumeScaleArgs),
     /// Take, list, delete and go back to snapshots
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
@@ -246,6 +252,36 @@ pub(crate) struct VolumeGrowArgs {
     pub(crate) name: VolumeName,
     /// Its new size, for example 40Gi
     pub(crate) size: ByteSize,
+    #[command(flatten)]
+    pub(crate) dir: DataDirArg,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct VolumeRepairArgs {
+    /// The volume
+    pub(crate) name: VolumeName,
+    #[command(flatten)]
+    pub(crate) dir: DataDirArg,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct VolumeScaleArgs {
+    /// The volume
+    pub(crate) name: VolumeName,
+    /// Number of replicas, 1 to 5
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=5))]
+    pub(crate) replicas: u8,
+    #[command(flatten)]
+    pub(crate) dir: DataDirArg,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PoolDrainArgs {
+    /// The pool, for example pool-0
+    pub(crate) pool: String,
+    /// Let the pool take replicas again
+    #[arg(long)]
+    pub(crate) cancel: bool,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
 }

@@ -20,7 +20,7 @@ use tokio::net::{UnixListener, UnixStream};
 use crate::cluster::{Cluster, NewVolume};
 use crate::datadir::DataDir;
 use crate::names::VolumeName;
-use crate::report::{ScrubAction, ScrubReport, SnapshotReport, StatusReport};
+use crate::report::{RepairProgress, ScrubAction, ScrubReport, SnapshotReport, StatusReport};
 
 const VERSION: u32 = 1;
 /// Name of the supervisor's own socket.
@@ -114,6 +114,14 @@ pub(crate) enum Request {
         /// The new volume.
         name: VolumeName,
     },
+    /// Replace the replicas whose pools are away.
+    RepairVolume { name: VolumeName },
+    /// Set the replica count.
+    ScaleVolume { name: VolumeName, replicas: usize },
+    /// Start or cancel the drain of a pool.
+    DrainPool { pool: String, draining: bool },
+    /// Make the next membership change of a volume.
+    Advance { name: VolumeName },
     /// Delete a volume.
     DeleteVolume {
         /// Its name.
@@ -153,6 +161,10 @@ pub(crate) enum Response {
         /// Whether all its replicas are gone; the others go when their pools come back.
         complete: bool,
     },
+    /// The request is recorded; the replicas of these volumes will change.
+    Changing(Vec<VolumeName>),
+    /// The result of [`Request::Advance`].
+    Progress(RepairProgress),
     /// It was not done, and why.
     Failed {
         /// For the user.
@@ -320,6 +332,16 @@ async fn handle(request: Request, cluster: &Cluster) -> Response {
             let created = cluster.clone_volume(&volume, &snapshot, name).await;
             created.map_or_else(failed, |served| Response::Created { served })
         }
+        Request::RepairVolume { name } => {
+            cluster.repair_volume(&name).await.map_or_else(failed, |()| Response::Changing(vec![name]))
+        }
+        Request::ScaleVolume { name, replicas } => {
+            cluster.scale_volume(&name, replicas).await.map_or_else(failed, |()| Response::Changing(vec![name]))
+        }
+        Request::DrainPool { pool, draining } => {
+            cluster.drain_pool(&pool, draining).await.map_or_else(failed, Response::Changing)
+        }
+        Request::Advance { name } => cluster.advance(&name).await.map_or_else(failed, Response::Progress),
         Request::DeleteVolume { name } => {
             cluster.delete_volume(&name).await.map_or_else(failed, |complete| Response::Deleted { complete })
         }

@@ -17,7 +17,7 @@
 //!    "allocated_bytes":1,"free_bytes":1,"journal_bytes":1,"journal_used_bytes":1,"replicas":1,
 //!    "devices":[{"path":"/path","bytes":1,"healthy":true,"detail":"","bad_blocks":0}],
 //!    "device_bytes_written":1,"prepare_bytes_written":1,"payload_bytes_written":1,"checkpoint_bytes_written":1,
-//!    "device_flushes":1,"mended_blocks":0,"read_only":false,"deleted_bytes":0}]}
+//!    "device_flushes":1,"mended_blocks":0,"read_only":false,"deleted_bytes":0,"draining":false}]}
 //! ballast volume list -o json    the array `volumes`
 //! ballast volume usage -o json   the same
 //! ballast pool list -o json      the array `pools`
@@ -296,6 +296,21 @@ pub(crate) struct PoolReport {
     /// In use, and of no volume: it is being given back, or clones need it of deleted volumes.
     #[serde(default)]
     pub(crate) deleted_bytes: Option<u64>,
+    /// Closed to replicas by `ballast pool drain`.
+    #[serde(default)]
+    pub(crate) draining: bool,
+}
+
+/// How far a change of a volume's replicas is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RepairProgress {
+    /// The volume has the wanted number of replicas, and all are current.
+    Done { replicas: usize },
+    /// What is being done.
+    Working(String),
+    /// Why nothing can be done now.
+    Blocked(String),
 }
 
 /// One device of a pool. Size and health are unknown while the pool does not answer.

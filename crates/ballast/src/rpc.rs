@@ -10,9 +10,9 @@ use ballast_api::control::pool_control_client::PoolControlClient;
 use ballast_api::control::snapshot_request::Action;
 use ballast_api::control::target_control_client::TargetControlClient;
 use ballast_api::control::{
-    AddDevicesRequest, CreateReplicaRequest, Empty, FormGroupRequest, GrowVolumeRequest, LatencyReport, LatencyRequest,
-    PeerTable, PoolStatus, ScrubRequest, ScrubStatus, SnapshotRequest, SnapshotUsageReply, TargetStatus, VolumeRef,
-    VolumeTable,
+    AddDevicesRequest, AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, Empty, FormGroupRequest,
+    GrowVolumeRequest, LatencyReport, LatencyRequest, PeerTable, PoolStatus, RemoveLearnerRequest, ScrubRequest,
+    ScrubStatus, SnapshotRequest, SnapshotUsageReply, TargetStatus, VolumeRef, VolumeTable,
 };
 use tonic::transport::{Channel, Endpoint};
 
@@ -121,6 +121,25 @@ impl Rpc {
     /// Forms a Raft group from members that were all created.
     pub(crate) async fn form_group(&self, request: FormGroupRequest) -> Result<(), RpcError> {
         self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).form_group(request).await).await?;
+        Ok(())
+    }
+
+    /// Asks the leader to rebuild a new member.
+    pub(crate) async fn add_learner(&self, request: AddLearnerRequest) -> Result<(), RpcError> {
+        self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).add_learner(request).await).await?;
+        Ok(())
+    }
+
+    /// Asks the leader to replace the set of voters.
+    pub(crate) async fn change_voters(&self, request: ChangeVotersRequest) -> Result<(), RpcError> {
+        self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).change_voters(request).await).await?;
+        Ok(())
+    }
+
+    /// Asks the leader to remove a member that does not vote.
+    pub(crate) async fn remove_learner(&self, request: RemoveLearnerRequest) -> Result<(), RpcError> {
+        self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).remove_learner(request).await)
+            .await?;
         Ok(())
     }
 

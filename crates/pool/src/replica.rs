@@ -398,6 +398,11 @@ impl Replica {
         });
     }
 
+    /// The error, if a scrub has found the map corrupt since the pool was opened. Only a rebuild repairs that.
+    pub fn corrupt_map(&self) -> Option<String> {
+        self.look(|rs| rs.corrupt_map.clone())?
+    }
+
     /// What this replica holds.
     pub fn usage(&self) -> Usage {
         let usage = |rs: &ReplicaState| Usage {

@@ -316,6 +316,10 @@ impl Member {
     /// For a leader whose map is damaged, which no other replica can mend: it stops for as long as the process lives, so that another one leads
     /// and this one is replaced. Not when the others are no majority: most of a volume is better than nothing of it.
     pub async fn withdraw(&self, why: &PoolError) {
+        self.withdraw_because(&why.to_string()).await;
+    }
+
+    pub(crate) async fn withdraw_because(&self, why: &str) {
         let since = tokio::time::Instant::now();
         let is_spare = |metrics: &openraft::RaftMetrics<Config>| {
             group_view(metrics, since).is_some_and(|group| group.can_do_without(self.config.replica))

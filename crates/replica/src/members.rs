@@ -1,6 +1,7 @@
 //! All members that run in this process.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -43,6 +44,7 @@ pub struct Members {
     failed: RwLock<HashMap<VolumeId, Failure>>,
     /// One change of the set at a time.
     changing: Mutex<()>,
+    stopping: AtomicBool,
 }
 
 impl Members {
@@ -54,6 +56,7 @@ impl Members {
             running: RwLock::default(),
             failed: RwLock::default(),
             changing: Mutex::new(()),
+            stopping: AtomicBool::new(false),
         });
         tokio::spawn(mend_found(pool.damages(), Arc::downgrade(&members)));
         for volume in pool.replicas() {
@@ -143,8 +146,14 @@ impl Members {
         Ok(())
     }
 
+    /// Whether [`Members::stop`] was called, so that the list of members is no longer complete.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::SeqCst)
+    }
+
     /// Stops all members.
     pub async fn stop(&self) {
+        self.stopping.store(true, Ordering::SeqCst);
         let members: Vec<_> =
             self.running.write().unwrap_or_else(PoisonError::into_inner).drain().map(|(_, member)| member).collect();
         for member in members {
@@ -160,6 +169,12 @@ impl Members {
             tokio::time::sleep(LOOK).await;
             if self.pool.check_open().is_err() {
                 continue;
+            }
+            for member in self.all() {
+                // A leader with a corrupt map cannot be the source of its own replacement.
+                if let Some(why) = member.store().corrupt_map() {
+                    member.withdraw_because(&why).await;
+                }
             }
             for (volume, why) in self.stopped() {
                 if self.has_withdrawn(volume) {

@@ -2,6 +2,7 @@
 
 mod full;
 mod health;
+mod repair;
 mod support;
 
 use std::process::ExitCode;
@@ -11,5 +12,9 @@ fn main() -> ExitCode {
         ("a_stalled_rebuild_is_degraded_and_says_why", health::a_stalled_rebuild_is_degraded_and_says_why),
         ("two_replicas_tolerate_no_loss", health::two_replicas_tolerate_no_loss),
         ("a_full_pool_accepts_overwrites", full::a_full_pool_accepts_overwrites),
+        ("a_replaced_disk_gets_its_replica_back", repair::a_replaced_disk_gets_its_replica_back),
+        ("a_replaced_replica_is_deleted_when_it_returns", repair::a_replaced_replica_is_deleted_when_it_returns),
+        ("scale_and_drain_lose_no_write", repair::scale_and_drain_lose_no_write),
+        ("a_corrupt_map_is_rebuilt_in_the_same_pool", repair::a_corrupt_map_is_rebuilt_in_the_same_pool),
     ])
 }

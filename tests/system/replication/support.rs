@@ -2,10 +2,11 @@
 
 use std::fs;
 use std::ops::Range;
+use std::process::{Child, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use ballast_tests::cluster::{Cluster, Options};
-use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::process::{self, PATIENCE, Signal};
 use ballast_tests::tools;
 use serde_json::Value;
 
@@ -69,4 +70,31 @@ pub(crate) fn unplug(cluster: &Cluster, pool: &str) -> Result<()> {
 /// Undoes [`unplug`].
 pub(crate) fn plug_in(cluster: &Cluster, pool: &str) -> Result<()> {
     Ok(fs::rename(cluster.scratch().join(pool), cluster.data_dir().join("pools").join(pool))?)
+}
+
+/// Checks that a command fails, and that its output contains `expected`.
+pub(crate) fn refused(result: Result<String>, expected: &str) -> Result<()> {
+    ensure!(result.as_ref().is_err_and(|error| error.to_string().contains(expected)), "no '{expected}' in {result:?}");
+    Ok(())
+}
+
+/// A `ballast up` whose volumes need not be healthy. Stopped when dropped.
+pub(crate) struct Degraded(Child);
+
+impl Degraded {
+    pub(crate) fn up(cluster: &Cluster) -> Result<Self> {
+        let log = fs::File::options().append(true).open(cluster.scratch().join("up.log"))?;
+        let up = Self(cluster.up_command()?.stdout(Stdio::null()).stderr(log).spawn()?);
+        wait_status(cluster, "the pools run", |status| {
+            status["pools"].as_array().is_some_and(|pools| pools.iter().all(|pool| pool["state"] == "Online"))
+        })?;
+        Ok(up)
+    }
+}
+
+impl Drop for Degraded {
+    fn drop(&mut self) {
+        process::signal(self.0.id(), Signal::TERM);
+        _ = self.0.wait();
+    }
 }

@@ -99,7 +99,7 @@ impl PoolControl for Fake {
         }
     }
 
-    // `ballast up` never changes who is in a group.
+    // Membership changes are tested with real pools, in tests/system/replication.
     async fn add_learner(&self, _: Request<AddLearnerRequest>) -> Result<Response<Empty>, Status> {
         Err(Status::unimplemented("not asked for"))
     }

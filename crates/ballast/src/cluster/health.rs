@@ -79,9 +79,12 @@ pub(crate) fn volume_report(
         .map(|member| match pools.get(&member.pool) {
             None | Some(Answer::Down) => Answer::Down,
             Some(Answer::Silent) => Answer::Silent,
-            Some(Answer::Said(status)) => {
-                Answer::Said(status.replicas.iter().find(|replica| replica.volume[..] == volume.id.as_bytes()[..]))
-            }
+            Some(Answer::Said(status)) => Answer::Said(
+                status
+                    .replicas
+                    .iter()
+                    .find(|replica| replica.volume[..] == volume.id.as_bytes()[..] && member.is(replica)),
+            ),
         })
         .collect();
     let statuses = || found.iter().filter_map(|answer| answer.said().copied().flatten());
@@ -90,8 +93,11 @@ pub(crate) fn volume_report(
     let mut parts = Vec::with_capacity(found.len());
     let mut replicas = Vec::with_capacity(found.len());
     for (member, answer) in volume.members.iter().zip(&found) {
-        let pool = table.pools.get(&member.pool).map_or_else(|| member.pool.to_string(), |pool| pool.name.clone());
+        let pool = table.pool_name(member.pool);
         let (part, role, detail) = match answer {
+            Answer::Down if !pools.contains_key(&member.pool) => {
+                (Part::Down, "unknown", "its pool is gone; see `ballast volume repair`".to_owned())
+            }
             Answer::Down => (Part::Down, "unknown", "its pool does not run".to_owned()),
             Answer::Silent => (Part::Silent, "unknown", "its pool does not answer".to_owned()),
             Answer::Said(None) if volume.phase == Phase::Creating => (Part::Impaired, "missing", String::new()),
@@ -130,7 +136,7 @@ pub(crate) fn volume_report(
         }
     }
     let current = parts.iter().filter(|part| matches!(part, Part::Leads | Part::Follows)).count();
-    let redundancy = Redundancy { wanted: parts.len(), voters: parts.len(), current };
+    let redundancy = Redundancy { wanted: volume.repair.wanted.unwrap_or(parts.len()), voters: parts.len(), current };
     let (state, detail) = with_full_pools(volume_state(volume, &parts, redundancy, target), &full);
     VolumeReport {
         name: volume.name.to_string(),

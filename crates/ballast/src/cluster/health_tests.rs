@@ -12,7 +12,15 @@ fn pool(n: u8) -> PoolId {
 fn volume() -> Volume {
     let members = (1..=3).map(|n| Member { replica: ReplicaId(n), pool: pool(n as u8) }).collect();
     let id = VolumeId::from_bytes(ID);
-    Volume { id, name: "demo".parse().unwrap(), blocks: 256, members, phase: Phase::Ready, origin: None }
+    Volume {
+        id,
+        name: "demo".parse().unwrap(),
+        blocks: 256,
+        members,
+        phase: Phase::Ready,
+        origin: None,
+        repair: Default::default(),
+    }
 }
 
 fn says(role: &str, index: u64) -> Answer<PoolStatus> {
@@ -37,7 +45,7 @@ fn report_of(
 ) -> VolumeReport {
     let mut table = Table::default();
     for n in 1..=3 {
-        table.saw_pool(PoolRecord { id: pool(n), name: format!("pool-{n}"), devices: Vec::new() });
+        table.saw_pool(PoolRecord { id: pool(n), name: format!("pool-{n}"), devices: Vec::new(), draining: false });
     }
     volume_report(volume, &table, &(1..).map(pool).zip(pools).collect(), target)
 }

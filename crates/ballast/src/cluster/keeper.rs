@@ -25,6 +25,7 @@ pub(crate) fn keep(cluster: &Arc<Cluster>) -> JoinSet<()> {
         tasks.spawn(keep_configured(Arc::clone(cluster), index));
     }
     tasks.spawn(keep_finishing(Arc::clone(cluster)));
+    tasks.spawn(super::repair::keep_repairing(Arc::clone(cluster)));
     tasks
 }
 

@@ -9,6 +9,8 @@ mod model;
 mod placement;
 mod reconcile;
 mod registry;
+mod repair;
+mod repair_plan;
 mod scrub;
 mod snapshots;
 mod status;
@@ -117,6 +119,8 @@ pub(crate) struct Cluster {
     changes: Mutex<()>,
     /// Something could not be done now and is to be tried again.
     unfinished: Notify,
+    /// A volume may need a membership change.
+    repairs: Notify,
     /// Volumes that nobody may log in to for the moment.
     withheld: std::sync::Mutex<BTreeSet<VolumeId>>,
 }
@@ -137,7 +141,18 @@ impl Cluster {
         let table = watch::Sender::new(registry.load());
         let (changes, unfinished) = (Mutex::new(()), Notify::new());
         let withheld = std::sync::Mutex::default();
-        Self { dir, portal, read_only: Vec::new(), nodes, registry, table, changes, unfinished, withheld }
+        Self {
+            dir,
+            portal,
+            read_only: Vec::new(),
+            nodes,
+            registry,
+            table,
+            changes,
+            unfinished,
+            repairs: Notify::new(),
+            withheld,
+        }
     }
 
     /// Initiators may not write these volumes.
@@ -157,6 +172,11 @@ impl Cluster {
 
     fn pools(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(|node| node.kind == ProcessKind::Pool)
+    }
+
+    /// The pools that are not being drained.
+    fn open_pools(&self) -> impl Iterator<Item = &Node> {
+        self.pools().filter(|node| !self.table.borrow().pool_named(&node.name).is_some_and(|pool| pool.draining))
     }
 
     /// The process of a pool.
@@ -183,7 +203,8 @@ impl Cluster {
                 let id = PoolId::from_slice(&status.pool)
                     .map_err(|_| ClusterError::Answer { process: node.name.clone(), what: "an invalid pool id" })?;
                 let _change = self.changes.lock().await;
-                let record = PoolRecord { id, name: node.name.clone(), devices: node.devices.clone() };
+                let draining = self.table.borrow().is_draining(id);
+                let record = PoolRecord { id, name: node.name.clone(), devices: node.devices.clone(), draining };
                 let new = self.table.send_if_modified(|table| table.saw_pool(record));
                 if new {
                     self.registry.save_pools(&self.table()).await?;
@@ -337,6 +358,7 @@ fn found_replica(status: &ballast_api::control::ReplicaStatus) -> Option<FoundRe
         name: status.name.clone(),
         blocks: status.blocks,
         members: status.members.iter().filter_map(member).collect(),
+        position: model::Position::of(status),
         // Any trace of an election or of an entry.
         formed: status.term > 0 || status.last_index > 0 || status.applied_index > 0 || status.leader > 0,
         origin: status.origin.as_ref().and_then(|origin| {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use ballast_api::control::ReplicaStatus;
 use ballast_api::{PoolId, ReplicaId, SnapshotId, VolumeId};
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +18,9 @@ pub(crate) struct PoolRecord {
     pub(crate) name: String,
     /// Its devices.
     pub(crate) devices: Vec<PathBuf>,
+    /// Its replicas move to other pools, and it gets no new ones.
+    #[serde(default)]
+    pub(crate) draining: bool,
 }
 
 /// One replica of a volume and where it lives.
@@ -26,6 +30,13 @@ pub(crate) struct Member {
     pub(crate) replica: ReplicaId,
     /// Its pool.
     pub(crate) pool: PoolId,
+}
+
+impl Member {
+    /// Whether the replica in this member's pool is this member. One that cannot start reports id 0.
+    pub(crate) fn is(&self, replica: &ReplicaStatus) -> bool {
+        replica.replica == self.replica.0 || replica.replica == 0
+    }
 }
 
 /// Where a volume is in its life.
@@ -55,6 +66,32 @@ pub(crate) struct Volume {
     /// What it is a clone of. Needed until all replicas are made.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) origin: Option<Origin>,
+    /// State of membership changes.
+    #[serde(default)]
+    pub(crate) repair: RepairState,
+}
+
+/// What the supervisor remembers in order to change a volume's members.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RepairState {
+    /// The replica count to reach. `None`: the number of voters.
+    pub(crate) wanted: Option<usize>,
+    /// Replicas to replace if their pools stay away.
+    pub(crate) abandoned: Vec<ReplicaId>,
+    /// Position of the replica that reported the members. An older replica cannot override them.
+    pub(crate) members_at: Position,
+}
+
+/// Orders replicas by how recent their knowledge of the group is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Position {
+    pub(crate) applied: u64,
+}
+
+impl Position {
+    pub(crate) fn of(replica: &ReplicaStatus) -> Self {
+        Self { applied: replica.applied_index }
+    }
 }
 
 /// A snapshot of a volume.
@@ -67,6 +104,14 @@ pub(crate) struct Origin {
 }
 
 impl Volume {
+    /// Takes the members that a replica reports, unless newer ones are known.
+    pub(crate) fn adopt_members(&mut self, members: &[Member], at: Position) {
+        if at >= self.repair.members_at && members != self.members {
+            self.members = members.to_vec();
+            self.repair.members_at = at;
+        }
+    }
+
     /// Replicas that make a majority.
     pub(crate) fn quorum(&self) -> usize {
         quorum(self.members.len())
@@ -108,6 +153,15 @@ impl Table {
         self.pools.values().find(|pool| pool.name == name)
     }
 
+    /// The name of a pool, or its id if it is not known.
+    pub(crate) fn pool_name(&self, id: PoolId) -> String {
+        self.pools.get(&id).map_or_else(|| id.to_string(), |pool| pool.name.clone())
+    }
+
+    pub(crate) fn is_draining(&self, id: PoolId) -> bool {
+        self.pools.get(&id).is_some_and(|pool| pool.draining)
+    }
+
     /// Remembers a pool that has answered. A pool of the same name and another identity was replaced by it.
     /// True when something changed.
     pub(crate) fn saw_pool(&mut self, record: PoolRecord) -> bool {
@@ -130,6 +184,7 @@ mod tests {
             id: PoolId::from_bytes([byte; 16]),
             name: name.to_owned(),
             devices: Vec::new(),
+            draining: false,
         };
         let mut table = Table::default();
         assert!(table.saw_pool(pool(1, "pool-0")));

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_api::{PoolId, VolumeId};
 
-use super::model::{Member, Origin, Phase, Table, Volume};
+use super::model::{Member, Origin, Phase, Position, RepairState, Table, Volume};
 use crate::names::VolumeName;
 
 /// What one pool holds, as it said just now.
@@ -48,6 +48,8 @@ pub(crate) struct FoundReplica {
     pub(crate) formed: bool,
     /// What it was cloned from, if anything is left of that.
     pub(crate) origin: Option<Origin>,
+    /// How recent `members` is.
+    pub(crate) position: Position,
 }
 
 /// Something to ask of a pool.
@@ -116,11 +118,10 @@ fn known_volume(volume: &Volume, replicas: &[(PoolId, &FoundReplica)], answered:
             plan.forgotten.push(volume.id);
         }
         Phase::Ready => {
-            // One that could not be started knows of no members.
-            let Some((_, witness)) = replicas.iter().find(|(_, replica)| !replica.members.is_empty()) else { return };
+            let Some(newest) = newest(replicas) else { return };
             let mut corrected = volume.clone();
             corrected.blocks = blocks(replicas).unwrap_or(volume.blocks);
-            corrected.members.clone_from(&witness.members);
+            corrected.adopt_members(&newest.members, newest.position);
             if corrected != *volume {
                 plan.changed.push(corrected);
             }
@@ -140,6 +141,15 @@ fn creating(volume: &Volume, replicas: &[(PoolId, &FoundReplica)], all_answered:
     }
 }
 
+/// The replica with the most recent list of members. One that could not be started has none.
+fn newest<'a>(replicas: &[(PoolId, &'a FoundReplica)]) -> Option<&'a FoundReplica> {
+    replicas
+        .iter()
+        .map(|(_, replica)| *replica)
+        .filter(|replica| !replica.members.is_empty())
+        .max_by_key(|replica| replica.position)
+}
+
 /// The capacity of a volume: some replicas may not know yet that it has grown.
 fn blocks(replicas: &[(PoolId, &FoundReplica)]) -> Option<u64> {
     replicas.iter().map(|(_, replica)| replica.blocks).max()
@@ -153,15 +163,23 @@ fn new_volume(
     names: &mut BTreeSet<VolumeName>,
     plan: &mut Plan,
 ) {
-    let Some((_, first)) = replicas.iter().find(|(_, replica)| !replica.members.is_empty()) else { return };
+    let Some(first) = newest(replicas) else { return };
     let name = free_name(&first.name, id, names);
     if name.as_str() != first.name {
         plan.notes.push(format!("the name '{}' of volume {id} cannot be used; it is listed as {name}", first.name));
     }
     names.insert(name.clone());
     let blocks = blocks(replicas).unwrap_or(first.blocks);
-    let volume =
-        Volume { id, name, blocks, members: first.members.clone(), phase: Phase::Creating, origin: first.origin };
+    let repair = RepairState { members_at: first.position, ..RepairState::default() };
+    let volume = Volume {
+        id,
+        name,
+        blocks,
+        members: first.members.clone(),
+        phase: Phase::Creating,
+        origin: first.origin,
+        repair,
+    };
     if replicas.iter().any(|(_, replica)| replica.formed) {
         plan.changed.push(Volume { phase: Phase::Ready, ..volume });
     } else {

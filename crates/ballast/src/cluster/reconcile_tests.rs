@@ -15,7 +15,15 @@ fn members() -> Vec<Member> {
 }
 
 fn volume(n: u8, name: &str, phase: Phase) -> Volume {
-    Volume { id: id(n), name: name.parse().unwrap(), blocks: 256, members: members(), phase, origin: None }
+    Volume {
+        id: id(n),
+        name: name.parse().unwrap(),
+        blocks: 256,
+        members: members(),
+        phase,
+        origin: None,
+        repair: Default::default(),
+    }
 }
 
 fn table(volumes: &[Volume]) -> Table {
@@ -23,7 +31,15 @@ fn table(volumes: &[Volume]) -> Table {
 }
 
 fn replica(n: u8, name: &str, formed: bool) -> FoundReplica {
-    FoundReplica { volume: id(n), name: name.to_owned(), blocks: 256, members: members(), formed, origin: None }
+    FoundReplica {
+        volume: id(n),
+        name: name.to_owned(),
+        blocks: 256,
+        members: members(),
+        formed,
+        origin: None,
+        position: Position::default(),
+    }
 }
 
 /// Scans of the pools `1..`, each with the replicas given for it.
@@ -136,4 +152,16 @@ fn a_name_is_used_once() {
     // A tombstone does not hold its name.
     let plan = reconcile(&table(&[volume(9, "demo", Phase::Deleting)]), &scans(&[&[replica(1, "demo", true)]]));
     assert_eq!(plan.changed[0].name.as_str(), "demo");
+}
+
+#[test]
+fn a_removed_replica_does_not_restore_old_members() {
+    let old = replica(1, "demo", true);
+    let new = FoundReplica { members: members()[1..].to_vec(), position: Position { applied: 9 }, ..old.clone() };
+    let (old, new) = (&[old], &[new]);
+    for known in [table(&[]), table(&[volume(1, "demo", Phase::Ready)])] {
+        let plan = reconcile(&known, &scans(&[old, new, old]));
+        assert_eq!(plan.changed[0].members, new[0].members);
+        assert_eq!(reconcile(&table(&plan.changed), &scans(&[old])), Plan::default());
+    }
 }

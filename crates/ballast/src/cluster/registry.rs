@@ -226,7 +226,12 @@ mod tests {
     use super::*;
 
     fn table() -> Table {
-        let pool = PoolRecord { id: PoolId::random(), name: "pool-0".into(), devices: vec!["/d/disk-0.img".into()] };
+        let pool = PoolRecord {
+            id: PoolId::random(),
+            name: "pool-0".into(),
+            devices: vec!["/d/disk-0.img".into()],
+            draining: true,
+        };
         let volume = Volume {
             id: VolumeId::random(),
             name: "demo".parse().unwrap(),
@@ -234,6 +239,7 @@ mod tests {
             members: vec![Member { replica: ReplicaId(1), pool: pool.id }],
             phase: Phase::Deleting,
             origin: None,
+            repair: Default::default(),
         };
         let mut table = Table::default();
         table.pools.insert(pool.id, pool);

@@ -11,7 +11,7 @@ use ballast_api::control::{
 };
 use ballast_api::{BLOCK_SIZE, ReplicaId, SnapshotId, VolumeId};
 
-use super::model::{Member, Origin, Phase, Volume};
+use super::model::{Member, Origin, Phase, RepairState, Volume};
 use super::volumes::VolumeError;
 use super::{Cluster, Location, Node};
 use crate::names::VolumeName;
@@ -128,7 +128,7 @@ fn replica_of(replicas: &[ReplicaStatus], volume: VolumeId) -> Option<&ReplicaSt
 }
 
 impl Cluster {
-    fn ready_volume(&self, name: &VolumeName) -> Result<Volume, VolumeError> {
+    pub(super) fn ready_volume(&self, name: &VolumeName) -> Result<Volume, VolumeError> {
         let volume = self.table.borrow().by_name(name).cloned();
         volume.ok_or_else(|| VolumeError::NotFound(name.clone()))
     }
@@ -277,6 +277,7 @@ impl Cluster {
                 .collect(),
             phase: Phase::Creating,
             origin: Some(Origin { volume: known.volume.id, snapshot: id }),
+            repair: RepairState::default(),
         };
         self.make(volume).await
     }

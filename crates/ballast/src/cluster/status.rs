@@ -98,8 +98,9 @@ fn process_report(node: &Node) -> ProcessReport {
 }
 
 fn pool_report(node: &Node, answer: Answer<PoolStatus>, table: &Table) -> PoolReport {
+    let draining = table.pool_named(&node.name).is_some_and(|pool| pool.draining);
     let (state, detail) = match answer {
-        Answer::Said(status) => return answered(&node.name, &status),
+        Answer::Said(status) => return PoolReport { draining, ..answered(&node.name, &status) },
         Answer::Silent => (PoolState::Unknown, "does not answer".to_owned()),
         Answer::Down => {
             let exit = node.status.borrow().last_exit.clone();
@@ -119,6 +120,7 @@ fn pool_report(node: &Node, answer: Answer<PoolStatus>, table: &Table) -> PoolRe
         state,
         detail,
         devices: node.devices.iter().map(device).collect(),
+        draining,
         ..PoolReport::default()
     }
 }
@@ -161,5 +163,6 @@ pub(crate) fn answered(name: &str, status: &PoolStatus) -> PoolReport {
         mended_blocks: Some(status.mended_blocks),
         read_only: Some(status.read_only),
         deleted_bytes: Some(status.deleted_bytes),
+        draining: false,
     }
 }

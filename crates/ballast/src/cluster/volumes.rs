@@ -11,7 +11,7 @@
 use ballast_api::control::{CreateReplicaRequest, FormGroupRequest, SnapshotRef, VolumeRef};
 use ballast_api::{BLOCK_SIZE, PoolId, VolumeId};
 
-use super::model::{Member, Phase, Volume};
+use super::model::{Member, Phase, RepairState, Volume};
 use super::placement::{Candidate, PlacementError, place};
 use super::snapshots::Change;
 use super::{Cluster, ClusterError, Location};
@@ -58,6 +58,9 @@ pub(crate) enum VolumeError {
     /// Its snapshots are not what was expected.
     #[error(transparent)]
     Snapshot(#[from] super::snapshots::SnapshotError),
+    /// Its members cannot be changed as requested.
+    #[error(transparent)]
+    Repair(#[from] super::repair::RepairError),
     /// No pools for it.
     #[error(transparent)]
     Placement(#[from] PlacementError),
@@ -114,8 +117,10 @@ impl Cluster {
         if new.bytes == 0 || new.bytes > LARGEST {
             return Err(VolumeError::Size(new.bytes));
         }
-        let replicas = new.replicas.unwrap_or_else(|| self.pools().count().clamp(1, DEFAULT_REPLICAS));
-        let candidates = self.scan().await.into_iter().map(|(scan, status)| Candidate {
+        let replicas = new.replicas.unwrap_or_else(|| self.open_pools().count().clamp(1, DEFAULT_REPLICAS));
+        let mut scans = self.scan().await;
+        scans.retain(|(scan, _)| !self.table.borrow().is_draining(scan.pool));
+        let candidates = scans.into_iter().map(|(scan, status)| Candidate {
             pool: scan.pool,
             name: status.name,
             free_bytes: status.free_bytes,
@@ -129,6 +134,7 @@ impl Cluster {
             members,
             phase: Phase::Creating,
             origin: None,
+            repair: RepairState::default(),
         };
         self.make(volume).await
     }

@@ -15,6 +15,7 @@ mod pool_inspect;
 mod pool_serve;
 mod provisioner;
 mod read;
+mod repair;
 mod snapshot;
 mod stats;
 mod target_serve;
@@ -55,6 +56,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Pool(PoolCommand::List(args)) => small_runtime(read::pool_list(args)),
         Command::Pool(PoolCommand::Scrub(args)) => small_runtime(read::scrub(args)),
         Command::Pool(PoolCommand::Grow(args)) => small_runtime(pool_grow::run(args)),
+        Command::Pool(PoolCommand::Drain(args)) => small_runtime(repair::drain(args)),
         Command::Pool(PoolCommand::Create(args)) => pool_create::run(&args),
         Command::Pool(PoolCommand::Inspect(args)) => pool_inspect::run(&args),
         Command::Pool(PoolCommand::Serve(args)) => big_runtime(args.runtime, pool_serve::run(args)),
@@ -62,6 +64,8 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Volume(VolumeCommand::List(args)) => small_runtime(read::volume_list(args)),
         Command::Volume(VolumeCommand::Usage(args)) => small_runtime(read::volume_usage(args)),
         Command::Volume(VolumeCommand::Grow(args)) => small_runtime(volume::grow(args)),
+        Command::Volume(VolumeCommand::Repair(args)) => small_runtime(repair::repair(args)),
+        Command::Volume(VolumeCommand::Scale(args)) => small_runtime(repair::scale(args)),
         Command::Volume(VolumeCommand::Snapshot(command)) => small_runtime(snapshot::run(command)),
         Command::Volume(VolumeCommand::Clone(args)) => small_runtime(snapshot::clone(args)),
         Command::Volume(VolumeCommand::Stats(args)) => small_runtime(stats::run(args)),

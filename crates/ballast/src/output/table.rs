@@ -35,7 +35,7 @@ fn processes(processes: &[ProcessReport]) -> String {
 pub(crate) fn pools(pools: &[PoolReport]) -> String {
     let rows = pools.iter().map(|pool| {
         vec![
-            pool.name.clone(),
+            with_detail(&pool.name, if pool.draining { "draining" } else { "" }),
             with_detail(&pool.state, &pool.detail),
             size(pool.allocated_bytes),
             size(pool.deleted_bytes),

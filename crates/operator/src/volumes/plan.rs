@@ -4,6 +4,7 @@
 //!
 //! * A replica leaves the voters only when enough others that are caught up stay: never fewer voters than wanted because
 //!   of a repair, never a majority of members that do not answer. (The leader refuses the latter as well.)
+//!   The one exception is [`rebuild_in_place`].
 //! * A replica's object goes only after the replica has left the group.
 //! * A replica id is used for one replica. One that has lost its data is replaced by one with a new id: under the old one it
 //!   could vote a second time in a term (Raft, section 5.2), or miss entries that it has acknowledged.
@@ -157,6 +158,28 @@ pub fn plan(view: &View, wanted: usize, grace: Duration) -> Plan {
         },
         None => Plan::default(),
     }
+}
+
+/// The alternative to [`Step::AddReplica`] when no pool is free: remove a voter that has failed in
+/// a working pool, so that [`plan`] drops it and rebuilds it there.
+///
+/// This deletes a copy before its replacement exists. So the other current voters must be a
+/// majority of the group on their own.
+pub fn rebuild_in_place(view: &View) -> Option<Step> {
+    let group = view.group.as_ref().filter(|group| !group.changing)?;
+    let voters = || view.replicas.iter().filter(|replica| group.member(replica.id).is_some_and(|member| member.voter));
+    let failed = voters().filter(|replica| !replica.deleting).find(|replica| match &replica.state {
+        State::Here { role, .. } => role == "failed",
+        State::Absent => replica.made && !group.caught_up(replica.id),
+        _ => false,
+    })?;
+    let intact = voters().filter(|replica| {
+        replica.here()
+            && group.caught_up(replica.id)
+            && matches!(&replica.state, State::Here { detail, .. } if detail.is_empty())
+    });
+    let rest = group.voters().map(|member| member.replica).filter(|id| *id != failed.id);
+    (2 * intact.count() > group.voters().count()).then(|| Step::ChangeVoters { voters: rest.collect() })
 }
 
 #[cfg(test)]

@@ -241,3 +241,20 @@ fn no_step_weakens_a_volume() {
     }
     assert_eq!(checked, 18 * 18 * 18);
 }
+
+#[test]
+fn a_rebuild_in_place_needs_a_working_pool_and_a_current_majority() {
+    let mut view = healthy();
+    assert_eq!(rebuild_in_place(&view), None);
+    view.replicas[2].state = State::Absent;
+    assert_eq!(rebuild_in_place(&view), None, "the leader still reaches it");
+    view.group.as_mut().unwrap().members[2].in_contact = Some(false);
+    for (state, expected) in
+        [(silent(600), false), (State::PoolGone, false), (State::Absent, true), (here("failed"), true)]
+    {
+        view.replicas[2].state = state;
+        assert_eq!(rebuild_in_place(&view), expected.then(|| Step::ChangeVoters { voters: vec![1, 2] }));
+    }
+    view.group.as_mut().unwrap().members[1].snapshot = Some(SnapshotProgress::default());
+    assert_eq!(rebuild_in_place(&view), None, "only the leader is current");
+}

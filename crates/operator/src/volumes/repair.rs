@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::form::{ask_again, choose, endpoint_of, give_ids, introduce, wanted_blocks};
 use super::objects;
-use super::plan::Step;
+use super::plan::{Step, rebuild_in_place};
 use super::view::{Group, State, View, pool_of, volume_id};
 use crate::api;
 use crate::context::Context;
@@ -28,17 +28,14 @@ pub(crate) async fn take(
     context: &Context,
 ) -> Result<(), Error> {
     match step {
-        Step::AddReplica => add(volumes, volume, replicas, context).await,
+        Step::AddReplica => match (add(volumes, volume, replicas, context).await, rebuild_in_place(seen)) {
+            (Err(Error::Place(_)), Some(Step::ChangeVoters { voters })) => {
+                change_voters(volume, seen, &voters, context).await
+            }
+            (added, _) => added,
+        },
         Step::Join { replica } => join(volume, seen, replicas, *replica, context).await,
-        Step::ChangeVoters { voters } => {
-            let (endpoint, pool) = leader(seen, context)?;
-            let note = format!("the voters become replicas {voters:?}");
-            context.say(volume, false, "ChangingReplicas", &note).await;
-            let volume = volume_id(volume)?.to_bytes();
-            let request = ChangeVotersRequest { volume, pool, voters: voters.clone() };
-            context.processes.change_voters(&endpoint, request).await?;
-            refresh_leader(seen, context).await
-        }
+        Step::ChangeVoters { voters } => change_voters(volume, seen, voters, context).await,
         Step::RemoveLearner { replica } => {
             let (endpoint, pool) = leader(seen, context)?;
             let volume = volume_id(volume)?.to_bytes();
@@ -56,6 +53,15 @@ pub(crate) async fn take(
             }
         }
     }
+}
+
+async fn change_voters(volume: &CStorVolume, seen: &View, voters: &[u64], context: &Context) -> Result<(), Error> {
+    let (endpoint, pool) = leader(seen, context)?;
+    let note = format!("the voters become replicas {voters:?}");
+    context.say(volume, false, "ChangingReplicas", &note).await;
+    let request = ChangeVotersRequest { volume: volume_id(volume)?.to_bytes(), pool, voters: voters.to_vec() };
+    context.processes.change_voters(&endpoint, request).await?;
+    refresh_leader(seen, context).await
 }
 
 /// Makes the volume as large as its object says. Some text: why it is not so, or not yet.

@@ -150,7 +150,7 @@ fn mode(replica: &Replica, group: Option<&Group>) -> (&'static str, String) {
         State::Absent if replica.made => ("Error", String::from("its pool does not have it any more; it is made anew")),
         State::Absent => ("Init", String::new()),
         State::Here { role, detail, .. } if role == "failed" => {
-            ("Error", format!("{detail}; it is made anew elsewhere when it does not recover"))
+            ("Error", format!("{detail}; it is rebuilt unless it recovers"))
         }
         State::Here { detail, .. } if !detail.is_empty() => ("Degraded", detail.clone()),
         State::Here { .. } => match (group, member) {

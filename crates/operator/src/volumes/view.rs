@@ -1,7 +1,7 @@
 //! A volume as it is now, put together from its objects and from what the pools say. Input of [`super::status`] and
 //! [`super::plan`]; plain data.
 
-use ballast_api::control::MemberStatus;
+use ballast_api::control::{MemberStatus, ReplicaStatus};
 use ballast_api::health::ReplicaHealth;
 use ballast_api::k8s::{CStorVolume, CStorVolumeReplica, labels};
 use ballast_api::{PoolId, VolumeId};
@@ -140,6 +140,19 @@ impl Replica {
 }
 
 impl Group {
+    /// The group as reported by `leader`, which runs in `pool`.
+    pub fn led_by(leader: &ReplicaStatus, pool: String) -> Self {
+        Self {
+            leader: leader.replica,
+            pool,
+            last_index: leader.last_index,
+            epoch: leader.epoch,
+            blocks: leader.blocks,
+            members: leader.members.clone(),
+            changing: leader.changing,
+        }
+    }
+
     /// A member by its Raft id.
     pub fn member(&self, id: u64) -> Option<&MemberStatus> {
         self.members.iter().find(|member| member.replica == id)
@@ -190,16 +203,7 @@ pub fn view(
             (Some(_), _) => match pools.replica(&pool, id) {
                 Some(status) => {
                     if status.role == "leader" && best.as_ref().is_none_or(|(term, _)| *term < status.term) {
-                        let group = Group {
-                            leader: status.replica,
-                            pool: pool.clone(),
-                            last_index: status.last_index,
-                            epoch: status.epoch,
-                            blocks: status.blocks,
-                            members: status.members.clone(),
-                            changing: status.changing,
-                        };
-                        best = Some((status.term, group));
+                        best = Some((status.term, Group::led_by(&status, pool.clone())));
                     }
                     // One that could not be started has no number.
                     if status.replica == 0 || object.spec.replicaid == status.replica.to_string() {

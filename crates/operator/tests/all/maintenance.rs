@@ -53,6 +53,18 @@ fn may_go(cluster: &Cluster) -> Option<i32> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_lost_replica_is_rebuilt_in_its_own_pool_when_there_is_no_other() {
+    let (cluster, operator) = cluster(1, 3).await;
+    let pools = pools_of(&cluster, "pvc-1");
+    cluster.world.lose_replicas(&pools[0]);
+    cluster.until("the loss is noticed", |c| c.phase("pvc-1") != "Healthy").await;
+    cluster.until("it is rebuilt", |c| c.world.replica_count() == 3 && c.phase("pvc-1") == "Healthy").await;
+    assert_eq!(pools_of(&cluster, "pvc-1"), pools);
+    assert_eq!(cluster.world.violations(), Vec::<String>::new());
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn lag_in_bytes_closes_the_disruption_budget() {
     let (cluster, operator) = cluster(1, 3).await;
     cluster.until("the budget is open", |c| may_go(c) == Some(1)).await;

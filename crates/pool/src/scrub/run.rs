@@ -80,6 +80,9 @@ impl Shared {
             Ok(Some((checked, damaged))) => self.hand_out(at, checked, damaged),
             Err(error @ PoolError::BadMetadata { .. }) => {
                 tracing::error!(%error, "a part of a volume's map cannot be read; its blocks are not scrubbed");
+                if let Some(replica) = self.core().replicas.get_mut(&slot) {
+                    replica.corrupt_map = Some(error.to_string());
+                }
                 self.scrub.leaf_done(at, |round| round.damaged += 1);
             }
             Err(error) => return Err(error),

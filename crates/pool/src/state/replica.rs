@@ -155,6 +155,8 @@ pub(crate) struct ReplicaState {
     pub(crate) purge_after_unmap: Option<LogMark>,
     pub(crate) unmap_waiters: Vec<oneshot::Sender<()>>,
     pub(crate) lineage: Lineage,
+    /// A scrub could not read a part of the map. Not stored.
+    pub(crate) corrupt_map: Option<String>,
 }
 
 impl ReplicaState {
@@ -199,6 +201,7 @@ impl ReplicaState {
             purge_after_unmap: None,
             unmap_waiters: Vec::new(),
             lineage: Lineage::default(),
+            corrupt_map: None,
         }
     }
 

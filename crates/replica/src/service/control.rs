@@ -206,6 +206,10 @@ impl PoolControl for ControlService {
         // In this order: one that is started meanwhile is in both lists, not in none.
         let mut failed = self.members.failed();
         let running = self.members.all();
+        if self.members.is_stopping() {
+            // A replica that is missing from the list would be taken for lost, and rebuilt.
+            return Err(Status::unavailable("the pool is shutting down"));
+        }
         failed.retain(|(volume, _)| running.iter().all(|member| member.volume() != *volume));
         let mut replicas: Vec<_> = running.iter().map(|member| replica_status(member)).collect();
         replicas.extend(failed.into_iter().map(|(volume, why)| ReplicaStatus {
@@ -280,7 +284,13 @@ fn wire_peer((pool, endpoint): (PoolId, ballast_rpc::Endpoint)) -> Peer {
 fn replica_status(member: &Member) -> ReplicaStatus {
     let metrics = member.raft().metrics();
     let metrics = metrics.borrow_watched();
-    let detail = metrics.running_state.as_ref().err().map(ToString::to_string).unwrap_or_default();
+    let corrupt_map = member.store().corrupt_map();
+    let role = match role(&metrics) {
+        // It keeps voting until it is replaced.
+        "follower" if corrupt_map.is_some() => "failed",
+        role => role,
+    };
+    let detail = metrics.running_state.as_ref().err().map(ToString::to_string).or(corrupt_map).unwrap_or_default();
     let membership = &metrics.membership_config;
     let now = Instant::now();
     let view = group_view(&metrics, now.checked_sub(CONTACT).unwrap_or(now));
@@ -320,7 +330,7 @@ fn replica_status(member: &Member) -> ReplicaStatus {
         name: member.config().name.clone(),
         blocks: member.blocks().0,
         replica: member.config().replica.0,
-        role: role(&metrics).to_owned(),
+        role: role.to_owned(),
         term: metrics.current_term,
         last_index: metrics.last_log_index.unwrap_or(0),
         applied_index,

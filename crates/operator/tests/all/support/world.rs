@@ -131,6 +131,11 @@ impl World {
         self.lock().disks.remove(pool);
     }
 
+    /// The pool gives up its replicas, as it does when their maps are corrupt.
+    pub(crate) fn lose_replicas(&self, pool: &str) {
+        self.lock().disks.get_mut(pool).unwrap().replicas.clear();
+    }
+
     /// All replicas on all disks.
     pub(crate) fn replica_count(&self) -> usize {
         self.lock().disks.values().map(|disk| disk.replicas.len()).sum()

@@ -1,0 +1,190 @@
+//! Decides the next membership change of a volume with the operator's planner. No I/O.
+//!
+//! The operator keeps an object for each replica. Here the leader's member list takes that role,
+//! and a replica that a pool holds outside of that list is a stray, to be deleted.
+
+use std::time::Duration;
+
+use ballast_api::PoolId;
+use ballast_api::ReplicaId;
+use ballast_api::control::{PoolStatus, ReplicaStatus};
+use ballast_api::health::ReplicaHealth;
+use ballast_operator::volumes::plan::{Step, plan, rebuild_in_place};
+use ballast_operator::volumes::view::{Group, Replica, State, View};
+
+use super::model::{Member, Position, Table, Volume};
+use super::placement::{Candidate, place};
+use super::reconcile::PoolScan;
+use crate::report::RepairProgress;
+use crate::size::ByteSize;
+
+/// The most replicas of a volume.
+pub(super) const MAX_REPLICAS: usize = 5;
+/// The planner's id for every stray. No member has it.
+const STRAY: u64 = 0;
+
+/// One membership change.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    Add(Member),
+    SetVoters(Vec<u64>),
+    RemoveLearner(u64),
+    Delete(Member),
+}
+
+/// What to do about a volume.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    Make(Change),
+    Report(RepairProgress),
+}
+
+/// The replicas of `volume` in the pools that responded.
+pub(super) fn replicas_of<'a>(
+    volume: &Volume,
+    scans: &'a [(PoolScan, PoolStatus)],
+) -> Vec<(PoolId, &'a ReplicaStatus)> {
+    let all = scans.iter().flat_map(|(scan, pool)| pool.replicas.iter().map(|replica| (scan.pool, replica)));
+    all.filter(|(_, replica)| replica.volume[..] == volume.id.as_bytes()[..]).collect()
+}
+
+/// A volume whose leader has a quorum.
+pub(super) struct Observed<'a> {
+    /// The volume's record, with the members that the leader reports.
+    pub(super) volume: Volume,
+    pub(super) leader: &'a ReplicaStatus,
+    pub(super) leader_pool: PoolId,
+    group: Group,
+    replicas: Vec<(PoolId, &'a ReplicaStatus)>,
+    scans: &'a [(PoolScan, PoolStatus)],
+}
+
+impl<'a> Observed<'a> {
+    pub(super) fn new(volume: &Volume, scans: &'a [(PoolScan, PoolStatus)]) -> Option<Self> {
+        let replicas = replicas_of(volume, scans);
+        let leaders = replicas.iter().filter(|(_, replica)| replica.role == "leader");
+        let &(leader_pool, leader) = leaders.max_by_key(|(_, replica)| replica.term)?;
+        let (group, position) = (Group::led_by(leader, leader_pool.to_string()), Position::of(leader));
+        if !group.has_quorum() || position < volume.repair.members_at {
+            return None;
+        }
+        let members = leader.members.iter().map(|member| {
+            Some(Member { replica: ReplicaId(member.replica), pool: PoolId::from_slice(&member.pool).ok()? })
+        });
+        let members: Vec<Member> = members.collect::<Option<_>>()?;
+        let mut volume = volume.clone();
+        volume.adopt_members(&members, position);
+        // A replica that has come back is no longer abandoned.
+        let responds = |pool| scans.iter().any(|(scan, _)| scan.pool == pool);
+        volume
+            .repair
+            .abandoned
+            .retain(|id| members.iter().any(|member| member.replica == *id && !responds(member.pool)));
+        Some(Self { volume, leader, leader_pool, group, replicas, scans })
+    }
+
+    pub(super) fn wanted(&self) -> usize {
+        self.volume.repair.wanted.unwrap_or_else(|| self.group.voters().count())
+    }
+
+    pub(super) fn decide(&self, table: &Table) -> Decision {
+        let view = self.view(table);
+        // A pool that is merely away is never given up without `ballast volume repair`.
+        let mut step = plan(&view, self.wanted(), Duration::MAX).step;
+        if step == Some(Step::AddReplica) {
+            match self.free_pool(table) {
+                Some(pool) => return Decision::Make(Change::Add(Member { replica: self.unused_id(), pool })),
+                None => step = rebuild_in_place(&view).or(step),
+            }
+        }
+        match (step, self.stray()) {
+            (Some(Step::ChangeVoters { voters }), _) => Decision::Make(Change::SetVoters(voters)),
+            (Some(Step::RemoveLearner { replica }), _) => Decision::Make(Change::RemoveLearner(replica)),
+            (Some(Step::Drop { replica: STRAY }), Some(stray)) => Decision::Make(Change::Delete(stray)),
+            (Some(Step::AddReplica), _) => Decision::Report(RepairProgress::Blocked(format!(
+                "no pool can take another replica of {}; free some space, or add a pool with `ballast up --pools N`",
+                ByteSize(self.data_bytes())
+            ))),
+            _ => Decision::Report(self.progress(table)),
+        }
+    }
+
+    fn view(&self, table: &Table) -> View {
+        let replica = |id, pool, deleting, state| Replica {
+            name: String::new(),
+            pool: table.pool_name(pool),
+            id,
+            pool_id: Some(pool),
+            founding: false,
+            made: true,
+            deleting,
+            state,
+        };
+        let members = self.volume.members.iter();
+        let members = members
+            .map(|member| replica(member.replica.0, member.pool, table.is_draining(member.pool), self.state(member)));
+        let stray = self.stray().map(|stray| replica(STRAY, stray.pool, true, State::Absent));
+        View { replicas: members.chain(stray).collect(), group: Some(self.group.clone()), ..View::default() }
+    }
+
+    fn state(&self, member: &Member) -> State {
+        match self.replicas.iter().find(|(pool, replica)| *pool == member.pool && member.is(replica)) {
+            Some((_, replica)) => State::Here {
+                role: replica.role.clone(),
+                allocated: replica.allocated_bytes,
+                detail: replica.detail.clone(),
+                last_index: replica.last_index,
+            },
+            None if self.scans.iter().any(|(scan, _)| scan.pool == member.pool) => State::Absent,
+            None if self.volume.repair.abandoned.contains(&member.replica) => State::PoolGone,
+            None => State::NotAsked,
+        }
+    }
+
+    fn stray(&self) -> Option<Member> {
+        self.replicas.iter().find_map(|&(pool, replica)| {
+            let is_member = self.volume.members.iter().any(|member| member.pool == pool && member.is(replica));
+            (!is_member).then_some(Member { replica: ReplicaId(replica.replica), pool })
+        })
+    }
+
+    /// Every addition lengthens the log, so an id derived from its length is never used twice, even
+    /// if the registry is lost. The offset skips the ids of the founding members.
+    fn unused_id(&self) -> ReplicaId {
+        ReplicaId(self.leader.last_index + MAX_REPLICAS as u64 + 1)
+    }
+
+    fn data_bytes(&self) -> u64 {
+        self.leader.mapped_bytes + self.leader.snapshot_bytes
+    }
+
+    fn free_pool(&self, table: &Table) -> Option<PoolId> {
+        let candidates = self.scans.iter().filter_map(|(scan, status)| {
+            let taken =
+                table.is_draining(scan.pool) || self.volume.members.iter().any(|member| member.pool == scan.pool);
+            (!taken && !status.read_only && status.free_bytes > self.data_bytes()).then(|| Candidate {
+                pool: scan.pool,
+                name: status.name.clone(),
+                free_bytes: status.free_bytes,
+                replicas: scan.replicas.len(),
+            })
+        });
+        place(candidates.collect(), 1).ok()?.first().map(|member| member.pool)
+    }
+
+    /// The progress when there is no step to take. Replacements have the highest ids and come first.
+    fn progress(&self, table: &Table) -> RepairProgress {
+        let mut blocked = None;
+        for (member, status) in self.volume.members.iter().zip(&self.group.members).rev() {
+            let health = self.group.health(status);
+            let text = format!("{}: {health}", table.pool_name(member.pool));
+            match health {
+                ReplicaHealth::Current => {}
+                ReplicaHealth::Unreachable | ReplicaHealth::Stalled(_) => blocked = blocked.or(Some(text)),
+                _ => return RepairProgress::Working(text),
+            }
+        }
+        let damaged = (!self.leader.detail.is_empty()).then(|| self.leader.detail.clone());
+        blocked.or(damaged).map_or(RepairProgress::Done { replicas: self.wanted() }, RepairProgress::Blocked)
+    }
+}
