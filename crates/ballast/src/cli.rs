@@ -77,6 +77,8 @@ pub(crate) enum PoolCommand {
     Create(PoolCreateArgs),
     /// Check the devices of a pool that does not run, without changing anything
     Inspect(PoolInspectArgs),
+    /// Copy a volume from a stopped pool to a raw image; the pool is only read
+    Export(PoolExportArgs),
     /// Serve one pool (started by `ballast up`; stops on SIGTERM)
     Serve(PoolServeArgs),
 }
@@ -95,6 +97,8 @@ pub(crate) enum VolumeCommand {
     Repair(VolumeRepairArgs),
     /// Change the number of replicas, while the volume is in use
     Scale(VolumeScaleArgs),
+    /// Last resort: restart a volume from one replica after the majority is lost; may lose writes
+    Salvage(VolumeSalvageArgs),
     /// Take, list, delete and go back to snapshots
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
@@ -284,6 +288,36 @@ pub(crate) struct PoolDrainArgs {
     pub(crate) cancel: bool,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct VolumeSalvageArgs {
+    /// The volume
+    pub(crate) name: VolumeName,
+    /// The pool whose replica is kept
+    #[arg(long, value_name = "POOL")]
+    pub(crate) from: String,
+    /// Carry it out; without this, only show what may be lost
+    #[arg(long, short)]
+    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) dir: DataDirArg,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PoolExportArgs {
+    /// All devices of one pool, in any order
+    #[arg(required = true, value_name = "PATH")]
+    pub(crate) paths: Vec<PathBuf>,
+    /// Name or UUID of the volume
+    #[arg(long)]
+    pub(crate) volume: String,
+    /// The sparse image file to create; it must not exist
+    #[arg(long, value_name = "FILE")]
+    pub(crate) to: PathBuf,
+    /// List unreadable blocks and leave them as zeroes, instead of failing
+    #[arg(long)]
+    pub(crate) skip_damaged: bool,
 }
 
 #[derive(Debug, Args)]

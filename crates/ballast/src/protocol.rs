@@ -20,7 +20,7 @@ use tokio::net::{UnixListener, UnixStream};
 use crate::cluster::{Cluster, NewVolume};
 use crate::datadir::DataDir;
 use crate::names::VolumeName;
-use crate::report::{RepairProgress, ScrubAction, ScrubReport, SnapshotReport, StatusReport};
+use crate::report::{RepairProgress, SalvageReport, ScrubAction, ScrubReport, SnapshotReport, StatusReport};
 
 const VERSION: u32 = 1;
 /// Name of the supervisor's own socket.
@@ -122,6 +122,8 @@ pub(crate) enum Request {
     DrainPool { pool: String, draining: bool },
     /// Make the next membership change of a volume.
     Advance { name: VolumeName },
+    /// Restart a volume from one pool; unless `confirmed`, only report the consequences.
+    Salvage { name: VolumeName, pool: String, confirmed: bool },
     /// Delete a volume.
     DeleteVolume {
         /// Its name.
@@ -165,6 +167,8 @@ pub(crate) enum Response {
     Changing(Vec<VolumeName>),
     /// The result of [`Request::Advance`].
     Progress(RepairProgress),
+    /// The consequences of a salvage.
+    Salvage(SalvageReport),
     /// It was not done, and why.
     Failed {
         /// For the user.
@@ -342,6 +346,9 @@ async fn handle(request: Request, cluster: &Cluster) -> Response {
             cluster.drain_pool(&pool, draining).await.map_or_else(failed, Response::Changing)
         }
         Request::Advance { name } => cluster.advance(&name).await.map_or_else(failed, Response::Progress),
+        Request::Salvage { name, pool, confirmed } => {
+            cluster.salvage(&name, &pool, confirmed).await.map_or_else(failed, Response::Salvage)
+        }
         Request::DeleteVolume { name } => {
             cluster.delete_volume(&name).await.map_or_else(failed, |complete| Response::Deleted { complete })
         }

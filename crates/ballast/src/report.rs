@@ -301,6 +301,15 @@ pub(crate) struct PoolReport {
     pub(crate) draining: bool,
 }
 
+/// What a salvage keeps and what it gives up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SalvageReport {
+    /// The survivor's last log entry.
+    pub(crate) last_index: u64,
+    /// The pool of each other member, and its last log entry if it runs.
+    pub(crate) others: Vec<(String, Option<u64>)>,
+}
+
 /// How far a change of a volume's replicas is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ballast_api::control::pool_control_client::PoolControlClient;
+use ballast_api::control::pool_recovery_client::PoolRecoveryClient;
 use ballast_api::control::snapshot_request::Action;
 use ballast_api::control::target_control_client::TargetControlClient;
 use ballast_api::control::{
     AddDevicesRequest, AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, Empty, FormGroupRequest,
-    GrowVolumeRequest, LatencyReport, LatencyRequest, PeerTable, PoolStatus, RemoveLearnerRequest, ScrubRequest,
-    ScrubStatus, SnapshotRequest, SnapshotUsageReply, TargetStatus, VolumeRef, VolumeTable,
+    GrowVolumeRequest, LatencyReport, LatencyRequest, PeerTable, PoolStatus, RemoveLearnerRequest, SalvageRequest,
+    ScrubRequest, ScrubStatus, SnapshotRequest, SnapshotUsageReply, TargetStatus, VolumeRef, VolumeTable,
 };
 use tonic::transport::{Channel, Endpoint};
 
@@ -140,6 +141,12 @@ impl Rpc {
     pub(crate) async fn remove_learner(&self, request: RemoveLearnerRequest) -> Result<(), RpcError> {
         self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).remove_learner(request).await)
             .await?;
+        Ok(())
+    }
+
+    /// Makes the pool's replica the only member of its group.
+    pub(crate) async fn salvage(&self, request: SalvageRequest) -> Result<(), RpcError> {
+        self.call(CHANGE_TIMEOUT, async |channel| PoolRecoveryClient::new(channel).salvage(request).await).await?;
         Ok(())
     }
 

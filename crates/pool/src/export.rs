@@ -5,6 +5,7 @@
 //! to whom has the first one, and so on: each of these *rounds* has less to send than the one before.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 use std::vec::IntoIter;
 
@@ -60,6 +61,14 @@ fn differences(view: u32, number: u64, before: &Leaf, now: &Leaf, runs: &mut Vec
 }
 
 impl Replica {
+    /// Ascending block ranges, each of at most 2 MiB, outside of which nothing is mapped.
+    pub async fn populated_ranges(&self) -> Result<Vec<Range<u64>>, PoolError> {
+        let (slot, capacity) = (self.slot(), self.config().blocks.0);
+        let find = move |shared: &Shared| shared.leaves_of_view(slot, 0, capacity.div_ceil(LEAF_BLOCKS), false);
+        let leaves = self.pool().shared().blocking(find).await?;
+        Ok(leaves.into_iter().map(|leaf| leaf * LEAF_BLOCKS..((leaf + 1) * LEAF_BLOCKS).min(capacity)).collect())
+    }
+
     /// Begins to hand out this replica, with its snapshots, as it is now.
     pub async fn begin_export(&self) -> Result<Exporter, PoolError> {
         self.export(None).await

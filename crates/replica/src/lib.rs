@@ -7,6 +7,7 @@
 //!
 //! `raft` knows openraft and the pool; `volume`, `membership` and `retention` are pure; nothing here knows iSCSI or SCSI.
 
+pub mod export;
 mod housekeeping;
 mod lag;
 pub mod member;
@@ -16,6 +17,7 @@ mod mend;
 pub mod peer;
 pub mod raft;
 mod retention;
+pub mod salvage;
 pub mod serve;
 pub mod service;
 pub mod snapshot;

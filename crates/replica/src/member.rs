@@ -20,11 +20,13 @@ use crate::membership::{CAUGHT_UP, GroupView, MemberView};
 use crate::mend;
 use crate::peer::directory::Directory;
 use crate::raft::answered::{Answered, Message};
+use crate::raft::codec::decode_vote;
 use crate::raft::log_store::LogStore;
 use crate::raft::network::{Cloned, Network};
 use crate::raft::settings;
 use crate::raft::state_machine::{StateMachine, VolumeView};
 use crate::raft::types::{Config, MemberNode, Raft};
+use crate::salvage::generation;
 use crate::service::owner::OwnerSlot;
 use crate::snapshot::{Kept, Sending};
 
@@ -300,6 +302,12 @@ impl Member {
         let sets = metrics.membership_config.membership().get_joint_config();
         let oldest = Message { term: metrics.current_term, sent: oldest };
         metrics.state == ServerState::Leader && self.answered.by_quorum(sets, self.config.replica, oldest)
+    }
+
+    /// See [`crate::salvage`]. Taken from the stored vote, because Raft's metrics are empty just after a start.
+    pub(crate) fn generation(&self) -> u32 {
+        let vote = self.store.hard_state().and_then(|bytes| decode_vote(&bytes).ok());
+        vote.map_or(0, |vote| generation(vote.leader_id.term))
     }
 
     /// Whether it was made to be added to a group, and knows nothing of any yet.

@@ -7,12 +7,15 @@ use std::time::Duration;
 
 use ballast_api::{BlockCount, ReplicaId, SnapshotId, VolumeId};
 use ballast_pool::Pool;
+use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::member::{Member, MemberConfig, MemberError};
 use crate::mend::mend_found;
 use crate::peer::directory::Directory;
+use crate::raft::codec::log_id_of;
+use crate::salvage::{self, SalvageError};
 
 /// How often [`Members::keep_running`] looks.
 const LOOK: Duration = Duration::from_secs(1);
@@ -143,6 +146,27 @@ impl Members {
         if self.pool.replica(volume).is_ok() {
             self.pool.delete_replica(volume).await?;
         }
+        Ok(())
+    }
+
+    /// Restarts a replica as the only member of its group. Repeating a completed call changes nothing.
+    pub(crate) async fn salvage(&self, volume: VolumeId, generation: u32) -> Result<(), SalvageError> {
+        let _one_at_a_time = self.changing.lock().await;
+        let member = self.get(volume).ok_or(SalvageError::NotRunning)?;
+        let (id, last) = (member.config().replica, member.store().log_state().last);
+        if generation < member.generation().max(1) {
+            return Err(SalvageError::Generation(member.generation()));
+        }
+        if last.is_some_and(|last| salvage::generation(log_id_of(&last).leader_id.term) == generation) {
+            return Ok(());
+        }
+        if !member.raft().metrics().borrow_watched().membership_config.voter_ids().any(|voter| voter == id.0) {
+            return Err(SalvageError::NotVoter);
+        }
+        tracing::warn!(%volume, generation, "salvage: this replica becomes the only member");
+        member.stop().await;
+        salvage::force_sole_member(member.store(), id, generation).await?;
+        self.start_one(volume).await?;
         Ok(())
     }
 

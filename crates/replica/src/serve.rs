@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use ballast_api::PoolId;
 use ballast_api::control::pool_control_server::PoolControlServer;
+use ballast_api::control::pool_recovery_server::PoolRecoveryServer;
 use ballast_api::replica::replica_server::ReplicaServer;
 use ballast_pool::{Pool, PoolError};
 use ballast_rpc::{Endpoint, EndpointError, Listener};
@@ -85,6 +86,7 @@ async fn run(options: ServeOptions) -> Result<(), ServeError> {
                 .max_decoding_message_size(ballast_rpc::MAX_MESSAGE)
                 .max_encoding_message_size(ballast_rpc::MAX_MESSAGE),
         )
+        .add_service(PoolRecoveryServer::new(ControlService::new(name.clone(), members.clone())))
         .add_service(PoolControlServer::new(ControlService::new(name, members.clone())))
         .add_service(health_service);
     let mut signal = stopped.clone();

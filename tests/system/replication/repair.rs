@@ -77,7 +77,7 @@ pub(crate) fn scale_and_drain_lose_no_write() -> TestResult {
 
 /// Flips a bit in the map leaf of a MiB of ones followed by a MiB of twos. They were separate
 /// writes, so only the leaf has their checksums side by side.
-fn corrupt_map(cluster: &Cluster, pool: &str) -> Result<()> {
+pub(crate) fn corrupt_map(cluster: &Cluster, pool: &str) -> Result<()> {
     let crc = |byte| crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32IsoHdlc, &[byte; 4096]) as u32;
     let needle = [1, 2].map(|byte| crc(byte).to_le_bytes()).concat();
     let disk =

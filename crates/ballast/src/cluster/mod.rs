@@ -11,6 +11,7 @@ mod reconcile;
 mod registry;
 mod repair;
 mod repair_plan;
+mod salvage;
 mod scrub;
 mod snapshots;
 mod status;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use ballast_api::control::ReplicaStatus;
 use ballast_api::{PoolId, ReplicaId, SnapshotId, VolumeId};
+use ballast_replica::salvage::generation;
 use serde::{Deserialize, Serialize};
 
 use crate::names::VolumeName;
@@ -85,12 +86,14 @@ pub(crate) struct RepairState {
 /// Orders replicas by how recent their knowledge of the group is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Position {
+    /// How often the volume was salvaged.
+    pub(crate) generation: u32,
     pub(crate) applied: u64,
 }
 
 impl Position {
     pub(crate) fn of(replica: &ReplicaStatus) -> Self {
-        Self { applied: replica.applied_index }
+        Self { generation: generation(replica.term), applied: replica.applied_index }
     }
 }
 
@@ -106,7 +109,8 @@ pub(crate) struct Origin {
 impl Volume {
     /// Takes the members that a replica reports, unless newer ones are known.
     pub(crate) fn adopt_members(&mut self, members: &[Member], at: Position) {
-        if at >= self.repair.members_at && members != self.members {
+        let known = self.repair.members_at;
+        if at >= known && (members != self.members || at.generation > known.generation) {
             self.members = members.to_vec();
             self.repair.members_at = at;
         }

@@ -118,7 +118,9 @@ fn known_volume(volume: &Volume, replicas: &[(PoolId, &FoundReplica)], answered:
             plan.forgotten.push(volume.id);
         }
         Phase::Ready => {
-            let Some(newest) = newest(replicas) else { return };
+            let Some(newest) = newest(replicas).filter(|newest| newest.position >= volume.repair.members_at) else {
+                return;
+            };
             let mut corrected = volume.clone();
             corrected.blocks = blocks(replicas).unwrap_or(volume.blocks);
             corrected.adopt_members(&newest.members, newest.position);
@@ -152,7 +154,8 @@ fn newest<'a>(replicas: &[(PoolId, &'a FoundReplica)]) -> Option<&'a FoundReplic
 
 /// The capacity of a volume: some replicas may not know yet that it has grown.
 fn blocks(replicas: &[(PoolId, &FoundReplica)]) -> Option<u64> {
-    replicas.iter().map(|(_, replica)| replica.blocks).max()
+    // Replicas that a salvage has shut out may have grown without the survivor.
+    replicas.iter().map(|(_, replica)| (replica.position.generation, replica.blocks)).max().map(|(_, blocks)| blocks)
 }
 
 /// A volume that only the pools know.

@@ -157,7 +157,11 @@ fn a_name_is_used_once() {
 #[test]
 fn a_removed_replica_does_not_restore_old_members() {
     let old = replica(1, "demo", true);
-    let new = FoundReplica { members: members()[1..].to_vec(), position: Position { applied: 9 }, ..old.clone() };
+    let new = FoundReplica {
+        members: members()[1..].to_vec(),
+        position: Position { generation: 0, applied: 9 },
+        ..old.clone()
+    };
     let (old, new) = (&[old], &[new]);
     for known in [table(&[]), table(&[volume(1, "demo", Phase::Ready)])] {
         let plan = reconcile(&known, &scans(&[old, new, old]));

@@ -30,7 +30,7 @@ pub(crate) enum RepairError {
     Count(usize),
     #[error("volume {volume} needs {wanted} pools and would have {pools}: add one with `ballast up --pools N`")]
     TooFewPools { volume: VolumeName, wanted: usize, pools: usize },
-    #[error("volume {0} has no quorum: bring back a majority of its pools")]
+    #[error("volume {0} has no quorum: bring back a majority of its pools, or see `ballast volume salvage`")]
     NoQuorum(VolumeName),
     #[error("scaling would keep the leader's replica, which is damaged: {0}")]
     DamagedLeader(String),

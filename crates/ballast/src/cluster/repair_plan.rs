@@ -65,7 +65,8 @@ impl<'a> Observed<'a> {
         let leaders = replicas.iter().filter(|(_, replica)| replica.role == "leader");
         let &(leader_pool, leader) = leaders.max_by_key(|(_, replica)| replica.term)?;
         let (group, position) = (Group::led_by(leader, leader_pool.to_string()), Position::of(leader));
-        if !group.has_quorum() || position < volume.repair.members_at {
+        let shut_out = replicas.iter().any(|(_, replica)| Position::of(replica).generation > position.generation);
+        if shut_out || !group.has_quorum() || position < volume.repair.members_at {
             return None;
         }
         let members = leader.members.iter().map(|member| {

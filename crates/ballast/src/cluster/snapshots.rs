@@ -241,7 +241,7 @@ impl Cluster {
     }
 
     /// Tells the targets to let nobody in, and fails when somebody uses the volume.
-    async fn ensure_unused(&self, volume: &Volume) -> Result<(), VolumeError> {
+    pub(super) async fn ensure_unused(&self, volume: &Volume) -> Result<(), VolumeError> {
         let name = || volume.name.clone();
         if !self.push_volumes_or_retry().await {
             return Err(SnapshotError::UseUnknown(name()).into());

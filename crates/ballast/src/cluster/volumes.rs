@@ -61,6 +61,9 @@ pub(crate) enum VolumeError {
     /// Its members cannot be changed as requested.
     #[error(transparent)]
     Repair(#[from] super::repair::RepairError),
+    /// It cannot be salvaged.
+    #[error(transparent)]
+    Salvage(#[from] super::salvage::SalvageError),
     /// No pools for it.
     #[error(transparent)]
     Placement(#[from] PlacementError),

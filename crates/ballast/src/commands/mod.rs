@@ -10,12 +10,14 @@ mod fake_server;
 mod ndm;
 mod operator;
 mod pool_create;
+mod pool_export;
 mod pool_grow;
 mod pool_inspect;
 mod pool_serve;
 mod provisioner;
 mod read;
 mod repair;
+mod salvage;
 mod snapshot;
 mod stats;
 mod target_serve;
@@ -57,6 +59,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Pool(PoolCommand::Scrub(args)) => small_runtime(read::scrub(args)),
         Command::Pool(PoolCommand::Grow(args)) => small_runtime(pool_grow::run(args)),
         Command::Pool(PoolCommand::Drain(args)) => small_runtime(repair::drain(args)),
+        Command::Pool(PoolCommand::Export(args)) => small_runtime(pool_export::run(args)),
         Command::Pool(PoolCommand::Create(args)) => pool_create::run(&args),
         Command::Pool(PoolCommand::Inspect(args)) => pool_inspect::run(&args),
         Command::Pool(PoolCommand::Serve(args)) => big_runtime(args.runtime, pool_serve::run(args)),
@@ -66,6 +69,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Volume(VolumeCommand::Grow(args)) => small_runtime(volume::grow(args)),
         Command::Volume(VolumeCommand::Repair(args)) => small_runtime(repair::repair(args)),
         Command::Volume(VolumeCommand::Scale(args)) => small_runtime(repair::scale(args)),
+        Command::Volume(VolumeCommand::Salvage(args)) => small_runtime(salvage::run(args)),
         Command::Volume(VolumeCommand::Snapshot(command)) => small_runtime(snapshot::run(command)),
         Command::Volume(VolumeCommand::Clone(args)) => small_runtime(snapshot::clone(args)),
         Command::Volume(VolumeCommand::Stats(args)) => small_runtime(stats::run(args)),

@@ -39,12 +39,16 @@ const KINDS: [(char, &str); 9] = [
 
 /// Looks at a pool that nobody has open. With `verify` every payload is read and checked.
 pub fn inspect(paths: &[PathBuf], verify: bool) -> Result<InspectReport, PoolError> {
+    inspect_on(open_read_only(paths)?, verify)
+}
+
+fn open_read_only(paths: &[PathBuf]) -> Result<Vec<Arc<dyn Device>>> {
     let mut devices: Vec<Arc<dyn Device>> = Vec::new();
     for path in paths {
         let name = path.display().to_string();
         devices.push(Arc::new(FileDevice::open_read_only(path).map_err(|e| PoolError::io(&name, "open", e))?));
     }
-    inspect_on(devices, verify)
+    Ok(devices)
 }
 
 /// The same on given devices.
@@ -154,6 +158,13 @@ fn report(rs: &ReplicaState) -> ReplicaReport {
 }
 
 impl crate::Pool {
+    /// Opens a stopped pool without writing to its devices. The pool is manual, and all changes,
+    /// including those of recovery, stay in memory.
+    pub fn open_in_memory(paths: &[PathBuf]) -> Result<Self, PoolError> {
+        let overlays = open_read_only(paths)?.into_iter().map(|device| Arc::new(Overlay::new(device)) as _);
+        Self::open_on(overlays.collect(), OpenOptions { manual: true, ..OpenOptions::default() })
+    }
+
     /// Compares the allocator with maps and logs, as [`inspect()`] does, while the pool is open but idle; returns what
     /// is wrong.
     pub fn check(&self, verify: bool) -> Result<Vec<String>, PoolError> {

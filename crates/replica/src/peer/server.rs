@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use ballast_api::replica::peer_request::Op;
 use ballast_api::replica::peer_response::Answer;
-use ballast_api::replica::{Append, PeerRequest, PeerResponse};
+use ballast_api::replica::{Append, PeerRequest, PeerResponse, RaftVote};
 use ballast_api::{BLOCK_SIZE, ReplicaId, VolumeId};
 use ballast_pool::{Pool, Replica};
 use ballast_rpc::busy_poll::{self, Next};
@@ -26,6 +26,7 @@ use crate::member::Member;
 use crate::members::Members;
 use crate::raft::codec::{DecodeError, entry_from_wire, log_id_from_wire, mark_of, vote_from_wire};
 use crate::raft::types::Config;
+use crate::salvage::generation;
 use crate::volume::Command;
 
 /// Appends of one sequence waiting for the Raft core.
@@ -44,6 +45,8 @@ pub(crate) enum Refusal {
         "this replica was restarted a moment ago, and does not vote while a leader may rely on what it said before"
     )]
     Bound,
+    #[error("the volume was salvaged, and the sender is no longer a member")]
+    Salvaged,
     #[error(transparent)]
     Decode(#[from] DecodeError),
     #[error("entry {index}: block {block} does not match its checksum; it was damaged on the way")]
@@ -125,6 +128,14 @@ pub(crate) fn member(members: &Members, volume: &[u8], to: ReplicaId) -> Result<
     }
 }
 
+/// Refuses a sender that a salvage has shut out.
+pub(crate) fn check_generation(member: &Member, sender: Option<RaftVote>) -> Result<(), Refusal> {
+    match sender {
+        Some(vote) if generation(vote.term) < member.generation() => Err(Refusal::Salvaged),
+        _ => Ok(()),
+    }
+}
+
 async fn serve_sequence(members: Arc<Members>, reply: Reply, appends: mpsc::Receiver<Append>) {
     let (seq, refusal) = match member(&members, &reply.volume, reply.to) {
         Err(refusal) => (0, Some(refusal)),
@@ -147,7 +158,12 @@ async fn append_all(member: &Member, reply: &Reply, mut appends: mpsc::Receiver<
     let feeder = async {
         // Dropped at the end, however that comes.
         let feed = feed;
+        let mut checked = None;
         while let Some(append) = appends.recv().await {
+            if append.vote != checked {
+                check_generation(member, append.vote)?;
+                checked = append.vote;
+            }
             let request = decode_append(append)?;
             let admission = member.admit(new_blocks(&request, member.store())).map_err(|error| {
                 // What only the log still holds comes back with the next checkpoint.
@@ -228,6 +244,13 @@ fn new_blocks(request: &AppendEntriesRequest<Config>, log: &Replica) -> u64 {
 
 async fn serve_single(members: &Members, reply: &Reply, op: Op) -> Result<Vec<u8>, Refusal> {
     let member = member(members, &reply.volume, reply.to)?;
+    let sender = match &op {
+        Op::Append(append) | Op::Heartbeat(append) => append.vote,
+        Op::Vote(vote) | Op::PreVote(vote) => vote.vote,
+        Op::TransferLeader(request) => request.from,
+        Op::CloseStream(_) => None,
+    };
+    check_generation(&member, sender)?;
     // What it knows of the group came with its first entries. Before those it could help a member that was removed long
     // ago, and whose log is newer than none, to a majority that does not exist.
     if matches!(op, Op::Vote(_) | Op::PreVote(_) | Op::TransferLeader(_)) && member.is_waiting() {

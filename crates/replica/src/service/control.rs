@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ballast_api::control::pool_control_server::PoolControl;
+use ballast_api::control::pool_recovery_server::PoolRecovery;
 use ballast_api::control::{
     AddDevicesRequest, AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, DeviceStatus, Empty,
     FormGroupRequest, GrowVolumeRequest, Member as WireMember, MemberStatus, NewDevice, Peer, PeerTable, PoolStatus,
-    RemoveLearnerRequest, ReplicaStatus, ScrubRequest, ScrubStatus, SideStatus, SnapshotProgress, SnapshotRef,
-    SnapshotRequest, SnapshotUsage, SnapshotUsageReply, VolumeRef,
+    RemoveLearnerRequest, ReplicaStatus, SalvageRequest, ScrubRequest, ScrubStatus, SideStatus, SnapshotProgress,
+    SnapshotRef, SnapshotRequest, SnapshotUsage, SnapshotUsageReply, VolumeRef,
 };
 use ballast_api::{BlockCount, PoolId, ReplicaId, SnapshotId, VolumeId};
 use ballast_pool::{DeviceConfig, DeviceStats, PoolError, SideState, SideStats};
@@ -20,6 +21,7 @@ use super::{change, grow, scrub, snapshots};
 use crate::member::{CONTACT, Member, MemberConfig, MemberError, group_view, role};
 use crate::members::{Members, Only};
 use crate::raft::types::MemberNode;
+use crate::salvage::SalvageError;
 
 /// The service over the members of this process.
 pub struct ControlService {
@@ -244,6 +246,25 @@ impl PoolControl for ControlService {
             deleted_bytes: stats.deleted_bytes,
             peers: self.members.directory().table().into_iter().map(wire_peer).collect(),
         }))
+    }
+}
+
+#[tonic::async_trait]
+impl PoolRecovery for ControlService {
+    async fn salvage(&self, request: Request<SalvageRequest>) -> Result<Response<Empty>, Status> {
+        let request = request.into_inner();
+        self.check_pool(&request.pool)?;
+        let (volume, members) = (volume_id(&request.volume)?, self.members.clone());
+        // In its own task, so that it completes if the caller hangs up.
+        let salvage = tokio::spawn(async move { members.salvage(volume, request.generation).await });
+        match salvage.await.map_err(|error| Status::internal(error.to_string()))? {
+            Ok(()) => Ok(Response::new(Empty {})),
+            Err(error @ SalvageError::NotRunning) => Err(Status::not_found(error.to_string())),
+            Err(error @ (SalvageError::NotVoter | SalvageError::Generation(_))) => {
+                Err(Status::failed_precondition(error.to_string()))
+            }
+            Err(error) => Err(Status::internal(error.to_string())),
+        }
     }
 }
 

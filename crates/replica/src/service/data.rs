@@ -103,6 +103,8 @@ impl ReplicaService for DataService {
         };
         let member = peer::server::member(&self.members, &header.volume, ReplicaId(header.to))
             .map_err(|refusal| Status::not_found(refusal.to_string()))?;
+        peer::server::check_generation(&member, header.vote)
+            .map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
         let received = snapshot::receive(member.store(), header, chunks, member.kept()).await;
         let Some((vote, snapshot)) = received.map_err(|error| Status::aborted(error.to_string()))? else {
             return Ok(Response::new(SnapshotResult::default()));

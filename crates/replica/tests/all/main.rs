@@ -7,6 +7,7 @@ mod full;
 mod group;
 mod log_store;
 mod membership;
+mod salvage;
 mod snapshots;
 mod standby;
 #[path = "../support/mod.rs"]

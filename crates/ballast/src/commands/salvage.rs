@@ -1,0 +1,32 @@
+//! `ballast volume salvage`.
+
+use anyhow::bail;
+
+use crate::cli::VolumeSalvageArgs;
+use crate::datadir::DataDir;
+use crate::output::progress;
+use crate::protocol::{Request, Response, ask};
+
+pub(super) async fn run(args: VolumeSalvageArgs) -> anyhow::Result<()> {
+    let VolumeSalvageArgs { name, from, yes, dir } = args;
+    let request = Request::Salvage { name: name.clone(), pool: from.clone(), confirmed: yes };
+    let Response::Salvage(report) = ask(&DataDir::new(&dir.data_dir)?, &request).await? else {
+        bail!("unexpected response from `ballast up`: use the same version for both");
+    };
+    progress(&format!("{from} holds volume {name} up to log entry {}.", report.last_index));
+    progress("Any later write is lost, even if it was acknowledged.");
+    progress("The other replicas are shut out, and deleted whenever their pools run:");
+    for (pool, last_index) in &report.others {
+        progress(&match last_index {
+            Some(index) if *index > report.last_index => format!("  {pool}: NEWER, up to entry {index}"),
+            Some(index) => format!("  {pool}: up to entry {index}"),
+            None => format!("  {pool}: unavailable, may hold later writes"),
+        });
+    }
+    if !yes {
+        bail!("nothing was changed; add --yes to salvage volume {name}");
+    }
+    progress(&format!("Volume {name} is salvaged. Check its file system before you mount it."));
+    progress(&format!("New replicas are being built; `ballast volume repair {name}` waits for them."));
+    Ok(())
+}
