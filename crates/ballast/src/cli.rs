@@ -491,6 +491,9 @@ pub(crate) struct PoolServeArgs {
     /// Memory for maps that could be read back; a larger map reads more of its device
     #[arg(long, value_name = "SIZE", default_value = "64Mi")]
     pub(crate) map_memory: ByteSize,
+    /// Memory for log entries retained for lagging replicas [default: a quarter of the memory]
+    #[arg(long, value_name = "SIZE")]
+    pub(crate) log_memory: Option<ByteSize>,
     /// New writes are refused while more than this part of the pool is in use; 100: only when it is full
     #[arg(long, value_name = "PERCENT", default_value = "85", value_parser = clap::value_parser!(u8).range(1..=100))]
     pub(crate) read_only_percent: u8,

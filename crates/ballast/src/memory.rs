@@ -13,11 +13,20 @@ const FALLBACK: u64 = 1 << 30;
 
 /// An eighth of the memory: of the machine's, or of the control group's where that has less.
 pub(crate) fn default_cache() -> u64 {
+    available() / CACHE_SHARE
+}
+
+/// A quarter of the same memory, for log entries that are retained for lagging replicas.
+pub(crate) fn default_log_memory() -> u64 {
+    available() / 4
+}
+
+fn available() -> u64 {
     let read = |path: &Path| std::fs::read_to_string(path).ok();
     let group = read(Path::new("/proc/self/cgroup")).and_then(|text| limit_file(&text)).and_then(|path| read(&path));
     let machine = read(Path::new("/proc/meminfo")).and_then(|text| total(&text));
     let limit = group.and_then(|text| text.trim().parse().ok());
-    machine.into_iter().chain(limit).min().unwrap_or(FALLBACK) / CACHE_SHARE
+    machine.into_iter().chain(limit).min().unwrap_or(FALLBACK)
 }
 
 /// `MemTotal` of /proc/meminfo, in bytes.

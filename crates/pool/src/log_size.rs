@@ -2,9 +2,14 @@
 //! lock is held meanwhile.
 
 use std::ops::Range;
+use std::sync::atomic::Ordering;
 
+use crate::pool::Pool;
 use crate::replica::Replica;
 use crate::state::replica::{Entry, ReplicaState};
+
+/// Memory of a log entry without its checksums, including spare capacity of the queue.
+const ENTRY_BYTES: u64 = 300;
 
 /// Payload blocks of the retained entries in `range`, from at most `samples` of them.
 fn payload_blocks(replica: &ReplicaState, range: Range<u64>, samples: u64) -> u64 {
@@ -22,6 +27,23 @@ impl Replica {
     /// Payload blocks of the retained log entries in `range`. Exact for up to 4096 entries.
     pub fn log_blocks(&self, range: Range<u64>) -> u64 {
         self.look(|replica| payload_blocks(replica, range, 4096)).unwrap_or(0)
+    }
+}
+
+impl Pool {
+    /// Sets the memory for the retained log entries of all replicas. The default is no limit.
+    pub fn set_log_memory(&self, bytes: u64) {
+        self.shared().log_memory.store(bytes, Ordering::Relaxed);
+    }
+
+    /// How many entries of the current average size fit in that memory. The caller enforces this
+    /// with [`Replica::purge`].
+    pub fn max_log_entries(&self) -> u64 {
+        let core = self.shared().core();
+        let entries: u64 = core.replicas.values().map(|replica| replica.log.len() as u64).sum();
+        let blocks: u64 = core.replicas.values().map(|replica| payload_blocks(replica, 0..u64::MAX, 16)).sum();
+        let checksum_bytes = blocks * size_of::<u32>() as u64 / entries.max(1);
+        self.shared().log_memory.load(Ordering::Relaxed) / (ENTRY_BYTES + checksum_bytes)
     }
 }
 

@@ -65,6 +65,8 @@ pub(crate) struct Shared {
     pub(crate) mended: AtomicU64,
     /// Bytes of free space that were given back to the devices.
     pub(crate) discarded: AtomicU64,
+    /// See [`Pool::set_log_memory`].
+    pub(crate) log_memory: AtomicU64,
     pub(crate) scrub: Arc<Scrub>,
 }
 
@@ -104,6 +106,7 @@ impl Shared {
             in_flight: Mutex::default(),
             mended: AtomicU64::new(0),
             discarded: AtomicU64::new(0),
+            log_memory: AtomicU64::new(u64::MAX),
         }
     }
 

@@ -113,7 +113,7 @@ pub(crate) async fn keep_house(volume: VolumeId, store: Replica, raft: Raft, sen
         if let Err(error) = raft.trigger().snapshot().await {
             return stopped(error.to_string());
         }
-        let limit = if has_room { usual.max(2 * behind_image) } else { 0 };
+        let limit = if has_room { usual.max(2 * behind_image).min(memory_left(&store)) } else { 0 };
         let kept = keep(&Log { limit, ..log }, group.as_ref());
         is_held = kept.is_held || lost > 0 || sending.is_sending() || short.is_some();
         // Whoever reads may seem to be away for a moment.
@@ -156,9 +156,26 @@ fn share(store: &Replica) -> (u64, u64) {
     (replicas, store.pool().stats().capacity_bytes / BLOCK_SIZE as u64 / settings::KEEP_SHARE / replicas)
 }
 
+/// Entries that every replica of the pool may retain. Half of the log memory is divided evenly; the
+/// rest is for the volumes whose followers are catching up.
+fn memory_share(store: &Replica) -> u64 {
+    store.pool().max_log_entries() / 2 / share(store).0
+}
+
+/// Entries that this replica may retain beside those that the others have now.
+fn memory_left(store: &Replica) -> u64 {
+    let own = store.log_state().last.map_or(0, |last| last.index + 1).saturating_sub(first(store));
+    let others = store.pool().stats().log_entries.saturating_sub(own);
+    store.pool().max_log_entries().saturating_sub(others).max(memory_share(store))
+}
+
 /// The first entry to keep for replicas that were away for a moment.
 fn tail(store: &Replica, covered: u64) -> u64 {
-    store.first_of_tail(covered, settings::KEEP_ENTRIES, share(store).1.min(settings::KEEP_BLOCKS))
+    store.first_of_tail(
+        covered,
+        settings::KEEP_ENTRIES.min(memory_share(store)),
+        share(store).1.min(settings::KEEP_BLOCKS),
+    )
 }
 
 /// The log as `retention.rs` wants to know it, with nothing for those that are reading.
@@ -168,7 +185,7 @@ fn log(store: &Replica, covered: u64) -> Log {
         purged: store.log_state().purged.map_or(0, |mark| mark.index),
         covered,
         tail: tail(store, covered),
-        long_tail: store.first_of_tail(covered, settings::AWAY_ENTRIES / replicas, blocks),
+        long_tail: store.first_of_tail(covered, (settings::AWAY_ENTRIES / replicas).min(memory_share(store)), blocks),
         limit: 0,
     }
 }
@@ -203,6 +220,7 @@ fn held_for_images(store: &Replica, sending: &Sending, entries: u64) -> HeldForI
         log_bytes: if entries > 0 { usage.log * BLOCK_SIZE as u64 } else { 0 },
         overwritten_bytes: sending.holds(store.held_for_readers()) * BLOCK_SIZE as u64,
         all_entries: stats.log_entries,
+        max_entries: Some(store.pool().max_log_entries()),
         all_log_bytes: stats.log_bytes,
         room_bytes: space(store).room(),
         replicas: share(store).0,

@@ -105,6 +105,8 @@ pub(crate) struct HeldForImages {
     pub overwritten_bytes: u64,
     /// Entries in all logs of the pool.
     pub all_entries: u64,
+    /// Entries that fit in the pool's log memory, if that is limited.
+    pub max_entries: Option<u64>,
     /// What only they have.
     pub all_log_bytes: u64,
     /// What all logs of the pool may have.
@@ -117,12 +119,15 @@ impl HeldForImages {
     /// Whether the log can stay for the images. When there is too much in the pool, it goes where a volume has more than its share of that: one
     /// of them has. Half of what may stay: who has the image then reads that, while as much again is written.
     pub(crate) fn can_stay(&self) -> bool {
-        self.is_below(IMAGE_ENTRIES.load(Ordering::Relaxed), self.room_bytes / 2)
+        self.is_below(
+            IMAGE_ENTRIES.load(Ordering::Relaxed).min(self.max_entries.unwrap_or(u64::MAX) / 2),
+            self.room_bytes / 2,
+        )
     }
 
     /// The same for images that are complete in a moment, and those without a log.
     pub(crate) fn can_stay_to_the_end(&self) -> bool {
-        self.is_below(HOLD_ENTRIES, self.room_bytes)
+        self.is_below(HOLD_ENTRIES.min(self.max_entries.unwrap_or(u64::MAX)), self.room_bytes)
     }
 
     fn is_below(&self, most: u64, room: u64) -> bool {
@@ -197,6 +202,9 @@ mod tests {
         assert!(long.can_stay(), "there is room for more than its share");
         assert!(!HeldForImages { all_entries: most + 1, ..long }.can_stay());
         assert!(HeldForImages { entries: most / 4, all_entries: most + 1, ..pool }.can_stay(), "others have more");
+        let small_pod = HeldForImages { max_entries: Some(most), ..long };
+        assert!(!small_pod.can_stay() && small_pod.can_stay_to_the_end());
+        assert!(!HeldForImages { max_entries: Some(most - 1), ..long }.can_stay_to_the_end());
         let large = HeldForImages { log_bytes: 100, overwritten_bytes: 100, all_log_bytes: 400, ..pool };
         assert!(large.can_stay());
         let larger = HeldForImages { all_log_bytes: 401, ..large };

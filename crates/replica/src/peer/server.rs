@@ -19,18 +19,20 @@ use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TrySendError;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::answer;
 use crate::member::Member;
 use crate::members::Members;
 use crate::raft::codec::{DecodeError, entry_from_wire, log_id_from_wire, mark_of, vote_from_wire};
+use crate::raft::pipeline::IN_FLIGHT;
 use crate::raft::types::Config;
 use crate::salvage::generation;
 use crate::volume::Command;
 
-/// Appends of one sequence waiting for the Raft core.
-const QUEUE: usize = 16;
+/// Appends of one sequence waiting for the Raft core. It holds a leader's whole window.
+const QUEUE: usize = IN_FLIGHT;
 
 /// Why a message is answered with an error text.
 #[derive(Debug, thiserror::Error)]
@@ -47,6 +49,8 @@ pub(crate) enum Refusal {
     Bound,
     #[error("the volume was salvaged, and the sender is no longer a member")]
     Salvaged,
+    #[error("the replica is not keeping up: {QUEUE} appends are already queued")]
+    Overrun,
     #[error(transparent)]
     Decode(#[from] DecodeError),
     #[error("entry {index}: block {block} does not match its checksum; it was damaged on the way")]
@@ -78,7 +82,11 @@ where
                     sender
                 });
                 // A sequence whose task has ended was answered with the reason; the peer opens a new one.
-                _ = sequence.send(append).await;
+                if let Err(TrySendError::Full(_)) = sequence.try_send(append) {
+                    // Waiting here would stall every volume on this connection. The closed channel discards the rest.
+                    *sequence = mpsc::channel(1).0;
+                    tokio::spawn(async move { reply.send(request.seq, Err(Refusal::Overrun)).await });
+                }
             }
             Some(Op::CloseStream(stream)) => _ = sequences.remove(&stream),
             Some(other) => {

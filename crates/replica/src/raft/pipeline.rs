@@ -21,7 +21,7 @@ use crate::peer::link::{LinkError, StreamReceiver, StreamSender};
 
 /// Appends sent and not yet answered, for one follower of one group. Together with the size of an append this bounds
 /// what a follower that stopped answering can hold in memory.
-const IN_FLIGHT: usize = 16;
+pub(crate) const IN_FLIGHT: usize = 16;
 
 /// How long a follower may wait to be told that what it has is committed. openraft tells at once, with a message of its
 /// own, when there is no entry to send along: for one write at a time that doubles the messages. Nobody waits for it:

@@ -5,6 +5,7 @@
 mod damage;
 mod full;
 mod group;
+mod limits;
 mod log_store;
 mod membership;
 mod salvage;
