@@ -4,7 +4,7 @@ use anyhow::{Context, ensure};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::skip_if;
 
-use crate::support::{io, no_qemu, plug_in, pool_with, replica, start, unplug, wait_status};
+use crate::support::{ballast, io, no_qemu, plug_in, pool_with, replica, start, unplug, wait_status};
 
 /// The volume takes more than half of its pool, so a second copy does not fit beside the stale one.
 pub(crate) fn a_stalled_rebuild_is_degraded_and_says_why() -> TestResult {
@@ -30,6 +30,10 @@ pub(crate) fn a_stalled_rebuild_is_degraded_and_says_why() -> TestResult {
     })?;
     let volume = &status["volumes"][0];
     ensure!(volume["state"] == "Degraded" && volume["tolerated_losses"] == 0, "{volume}");
+    // The remedy in docs/operations.md.
+    ballast(&cluster, "volume scale v --replicas 2")?;
+    ballast(&cluster, "volume scale v --replicas 3")?;
+    wait_status(&cluster, "it is rebuilt", |status| replica(status, &stale)["mapped_bytes"] == mib << 20)?;
     Ok(Outcome::Passed)
 }
 
