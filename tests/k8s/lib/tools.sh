@@ -42,7 +42,7 @@ tools_directory() { # set
     kubernetes:conda) echo "$K8S_CACHE/conda-$(tools_key <<<"${CONDA_PACKAGES[*]}")/bin" ;;
     kubernetes:source) echo "$K8S_CACHE/source-$(cat "$modules"/{kubernetes,helm}/go.mod | tools_key)" ;;
     kubernetes:*) echo "$KUBERNETES_FROM" ;;
-    *) echo "$K8S_CACHE/$1-$(tools_key <"$modules/$1/go.mod")" ;;
+    *) echo "$K8S_CACHE/$1-$(cat "$modules"/csi/{go.mod,e2e/*.go} | tools_key)" ;;
   esac
 }
 tools_key() { sha256sum | cut -c1-16; }
@@ -95,17 +95,18 @@ build_kubernetes() { # directory
 }
 
 build_csi() { # directory
-  local client
+  local client packages
   say "building the CSI sidecars and csi-sanity (once)"
-  go_in csi build "${GO_UNOPTIMISED[@]}" -o "$1/" tool || return 1
+  mapfile -t packages < <(go_in csi list tool | grep -F /kubernetes-csi/)
+  go_in csi build "${GO_UNOPTIMISED[@]}" -o "$1/" "${packages[@]}" || return 1
   client=$(go_in csi list -m -f '{{.Dir}}' github.com/kubernetes-csi/external-snapshotter/client/v8) || return 1
   sed --separate '1i ---' "$client"/config/crd/snapshot.storage.k8s.io_*.yaml >"$1/snapshot-crds.yaml"
 }
 
 build_e2e() { # directory
   say "building Kubernetes' e2e suite (once)"
-  go_in e2e build "${GO_UNOPTIMISED[@]}" -o "$1/" tool &&
-    go_in e2e test -c -vet=off "${GO_UNOPTIMISED[@]}" -o "$1/e2e.test" k8s.io/kubernetes/test/e2e
+  go_in csi build "${GO_UNOPTIMISED[@]}" -o "$1/" github.com/onsi/ginkgo/v2/ginkgo k8s.io/kubernetes/test/images/agnhost &&
+    go_in csi test -c -vet=off "${GO_UNOPTIMISED[@]}" -o "$1/e2e.test" ./e2e
 }
 
 go_in() { # module below tools/, argument...

@@ -1,0 +1,78 @@
+#!/usr/bin/env bash
+# Kubernetes' external storage suite as a scenario: one verdict per spec. Started by tests/k8s/e2e.
+source "$K8S_LIB/scenario.sh"
+source "$K8S_LIB/ballast.sh"
+source "$K8S_LIB/csi.sh"
+source "$K8S_LIB/tools.sh"
+
+REPORT=$(realpath --canonicalize-missing "${E2E_REPORT:-$K8S_DIR/../../target/e2e}")
+readonly REPORT HELPER_IMAGE=docker.io/library/e2e-helper:test
+# Disruptive specs restart the kubelet over SSH, which these nodes do not run. The "any volume
+# data source" spec deploys a volume populator from images that are not built here.
+readonly SKIP="\[Disruptive\]|any volume data source${E2E_SKIP:+|$E2E_SKIP}"
+
+# Debian with agnhost. The storage specs use the nginx and DNS images only for a shell and dd.
+load_helper_image() {
+  local root=$SCRATCH/helper packages node
+  [ ! -e "$STATE/images/e2e-helper.tar" ] || return 0
+  read -ra packages <<<"$DEBIAN_TOOLS diffutils mount"
+  debian_root "$root" "${packages[@]}" && cp "$BIN/agnhost" "$root/" || return 1
+  image_pack "$root" "$HELPER_IMAGE" "$STATE/images/e2e-helper.tar" /agnhost
+  for node in $UML_NODES; do
+    image_load e2e-helper "$node" || { rm "$STATE/images/e2e-helper.tar"; return 1; }
+  done
+}
+
+# Gives local images the names that the suite would pull.
+tag_images() {
+  local names name image node
+  names=$("$BIN/e2e.test" --list-images) || return 1
+  for name in $names; do
+    case $name in
+      registry.k8s.io/*/agnhost:* | */glibc-dns-testing:* | */nginx:*) image=$HELPER_IMAGE ;;
+      */busybox:*) image=docker.io/library/busybox:test ;;
+      */pause:*) image=$PAUSE_IMAGE ;;
+      *) continue ;;
+    esac
+    for node in $UML_NODES; do
+      node_exec "$node" ctr --namespace k8s.io image tag --force "$image" "$name" || return 1
+    done
+  done
+}
+
+run_suite() {
+  inside_network control "$BIN/ginkgo" -v --no-color --silence-skips --procs "${E2E_PROCS:-4}" --timeout "${E2E_MINUTES}m" \
+    --focus "External.Storage.*(${E2E_FOCUS:-})" --skip "$SKIP" --output-dir "$REPORT" --json-report report.json \
+    "$BIN/e2e.test" -- --provider=skeleton --kubeconfig="$STATE/admin.kubeconfig" --kubectl-path="$BIN/kubectl" \
+    --storage.testdriver="$K8S_DIR/external/driver.yaml" --disable-log-dump >"$REPORT/e2e.log" 2>&1
+}
+
+# Prints verdict, name and reason for each storage spec in focus.
+spec_results() {
+  jq -r --arg focus "External.Storage.*(${E2E_FOCUS:-})" '
+    .[].SpecReports[]
+    | (.ContainerHierarchyTexts + [.LeafNodeText] | join(" ")) as $name
+    | select($name | test($focus))
+    | [({passed: "PASS", skipped: "SKIPPED", pending: "SKIPPED"}[.State] // "FAIL"),
+       ($name | sub(".*Testpattern: "; "[")),
+       if .State == "passed" then "\(.RunTime / 1e9 | round) s" else (.Failure.Message // "not run")[:300] end]
+    | @tsv' "$REPORT/report.json" | sort --reverse
+}
+
+check "the suite is built" "$K8S_DIR/build" e2e
+tools_provide e2e
+csi_begin csi-e2e
+check "the suite's images are loaded" load_helper_image
+check "the suite's images are tagged" tag_images
+
+mkdir -p "$REPORT"
+rm -f "$REPORT/report.json"
+say "running the suite; follow it in $REPORT/e2e.log"
+status=0
+run_suite || status=$?
+spec_results >"$REPORT/specs.tsv"
+while IFS=$'\t' read -r result name reason; do verdict "$result" "$name" "$reason"; done <"$REPORT/specs.tsv"
+awk '{ n[$1]++ } END { printf "e2e specs: %d passed, %d failed, %d skipped\n", n["PASS"], n["FAIL"], n["SKIPPED"] }' "$REPORT/specs.tsv"
+check "at least one spec passed" grep -q ^PASS "$REPORT/specs.tsv"
+csi_end
+exit $status
