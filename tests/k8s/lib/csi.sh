@@ -9,11 +9,11 @@
 #
 # Each scenario has its own namespace, $NS, and its own classes. If the chart and the pools are already
 # installed, they are reused and left in place, so scenarios can run concurrently on a kept cluster.
-# CSI_KEEP=1 also leaves in place what the scenario installed itself.
+# CSI_KEEP=1 also leaves in place what the scenario installed itself. CSI_POOLS=NAME gives it separate pools.
 
 readonly CSI_DRIVER=cstor.csi.openebs.io
 # The name of both the CStorPoolCluster and the StoragePoolClaim behind it.
-readonly CSI_POOLS=csi
+readonly CSI_POOLS=${CSI_POOLS:-csi}
 readonly CSI_OWNER_LABEL=ballast.test/scenario
 CSI_POOL_COUNT=$(wc -w <<<"$NODES")
 readonly CSI_POOL_COUNT CSI_REPLICAS=$((CSI_POOL_COUNT < 3 ? 1 : 3))
@@ -33,14 +33,14 @@ csi_begin() { # namespace [helm option...]
     check "the chart installs" install_ballast --set ndm.sparse.size=$((8 << 30)) "$@"
     csi_installed_chart=1
   fi
-  if ! kubectl get storagepoolclaim $CSI_POOLS >/dev/null 2>&1; then
+  if ! kubectl get storagepoolclaim "$CSI_POOLS" >/dev/null 2>&1; then
     eventually 90 "a CStorPoolCluster is created" apply csi_pool_cluster
     csi_created_pools=1
   fi
   check "the namespace $NS is created" csi_create_namespace
   eventually 180 "the pools are healthy" csi_pools_are_healthy
   eventually 120 "the node plugin is registered" csi_nodes_are_registered
-  csi_allocated_before=$(pools_allocate)
+  csi_usage_before=$(csi_pool_usage)
 }
 
 # Deletes everything that the scenario created and checks that nothing remains.
@@ -49,17 +49,16 @@ csi_end() {
   eventually 180 "no object is left" csi_no_object_is_left
   eventually 60 "no iSCSI login, node record or mount is left" csi_nodes_are_clean
   if [ -n "$csi_created_pools" ] && [ -z "${CSI_KEEP:-}" ]; then
-    eventually 60 "no replica is left" pools_are_empty
-    eventually 120 "no allocated block is left" pools_allocate_only "$csi_allocated_before"
-    check "the pools are deleted" kubectl -n "$SPACE" delete cstorpoolcluster $CSI_POOLS --timeout=120s
-    eventually 120 "their devices are free" devices_are_free
-  elif pools_are_empty >/dev/null; then
-    eventually 120 "no allocated block is left" csi_empty_pools_allocate_nothing
+    eventually 120 "no replica or allocated block is left" prints "$csi_usage_before" csi_pool_usage
+    check "the pools are deleted" kubectl -n "$SPACE" delete cstorpoolcluster "$CSI_POOLS" --timeout=120s
   else
-    skipped "no allocated block is left" "the pools hold other scenarios' volumes"
+    skipped "no replica or allocated block is left" "the pools are shared with other scenarios"
   fi
   check "the namespace and classes are deleted" csi_delete_namespace
-  if [ -n "$csi_installed_chart" ] && [ -z "${CSI_KEEP:-}" ]; then check "the chart uninstalls" uninstall_ballast; fi
+  if [ -n "$csi_installed_chart" ] && [ -z "${CSI_KEEP:-}" ]; then
+    eventually 120 "the devices are free" devices_are_free
+    check "the chart uninstalls" uninstall_ballast
+  fi
 }
 
 csi_create_namespace() {
@@ -71,9 +70,9 @@ csi_delete_workloads() {
   csi_record_volumes && k delete statefulsets,deployments,pods,volumesnapshots,pvc --all --timeout=180s
 }
 
+csi_pools() { kubectl get cstorpools -l "openebs.io/storage-pool-claim=$CSI_POOLS" -o json; }
 csi_pools_are_healthy() {
-  kubectl get cstorpools -l openebs.io/storage-pool-claim=$CSI_POOLS -o json |
-    jq -e --argjson count "$CSI_POOL_COUNT" '[.items[].status.phase] | ., (length == $count and all(. == "Healthy"))'
+  csi_pools | jq -e --argjson count "$CSI_POOL_COUNT" '[.items[].status.phase] | ., (length == $count and all(. == "Healthy"))'
 }
 csi_nodes_are_registered() {
   local node
@@ -106,9 +105,7 @@ csi_nodes_are_clean() {
     if grep -F -f "$SCRATCH/traces" <<<"$found"; then return 1; fi
   done
 }
-csi_empty_pools_allocate_nothing() {
-  kubectl get cstorpools -o json | jq -e '[.items[].status | select(.replicas == 0).capacity.used] | ., all(test("^0B?$"))'
-}
+csi_pool_usage() { csi_pools | jq -c '[.items[].status | {replicas, allocated: .capacity.used}]'; }
 
 # ---- commands ----
 
@@ -150,9 +147,10 @@ file_system_exceeds() { # pod MiB: the total size of /data
 
 # One pool on each node that is not a User-Mode Linux guest. Fails until each of them has a free device.
 csi_pool_cluster() {
-  kubectl -n "$SPACE" get blockdevices -o json | jq --arg nodes "$NODES" --arg name $CSI_POOLS --arg namespace "$SPACE" '
+  kubectl -n "$SPACE" get blockdevices -o json | jq --arg nodes "$NODES" --arg name "$CSI_POOLS" --arg namespace "$SPACE" '
     def device($node):
-      first(.items[] | select(.metadata.labels["kubernetes.io/hostname"] == $node and .status.claimState == "Unclaimed"))
+      first(.items[] | select(.metadata.labels["kubernetes.io/hostname"] == $node)
+        | select(.status.state == "Active" and .status.claimState == "Unclaimed"))
       // error("no free device on " + $node);
     {
       apiVersion: "cstor.openebs.io/v1", kind: "CStorPoolCluster", metadata: {$name, $namespace},

@@ -1,0 +1,4 @@
+CREATE DATABASE test;
+CREATE TABLE test.items (id BIGINT PRIMARY KEY, payload BLOB NOT NULL);
+CREATE USER test;
+GRANT ALL ON test.* TO test;
