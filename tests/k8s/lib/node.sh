@@ -34,8 +34,10 @@ node_configure() { # node
 
 containerd_settings() { # node
   # Overlayfs cannot lie on overlayfs, which is what the root of a container is.
-  local snapshotter=overlayfs
+  local snapshotter=overlayfs runtime=runc
   if ! is_uml "$1" && [ "$(stat --file-system --format=%T "$STATE")" = overlayfs ]; then snapshotter=native; fi
+  # In a guest, crun starts a container in about half the time.
+  if is_uml "$1" && have crun; then runtime=${UML_RUNTIME:-crun}; fi
   cat <<SETTINGS
 version = 2
 root = "/var/lib/containerd"
@@ -52,6 +54,7 @@ state = "/run/containerd"
   [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
     runtime_type = "io.containerd.runc.v2"
     [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc.options]
+      BinaryName = "$runtime"
       SystemdCgroup = false
   [plugins."io.containerd.grpc.v1.cri".cni]
     bin_dir = "/usr/lib/cni"

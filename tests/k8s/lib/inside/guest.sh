@@ -63,6 +63,9 @@ echo "InitiatorName=iqn.2016-09.io.ballast.tests:$name" >/etc/iscsi/initiatornam
   echo "node.conn[0].timeo.noop_out_timeout = 5"
 } >/etc/iscsi/iscsid.conf
 mkdir -p /run/lock/iscsi
+# These rules start programs for every pod's network interface, which is slow here and of no use.
+mkdir -p /run/udev/rules.d
+for rules in /lib/udev/rules.d/*{net,systemd}*; do ln -sf /dev/null "/run/udev/rules.d/${rules##*/}"; done
 /lib/systemd/systemd-udevd --daemon
 udevadm trigger --action=add
 keep iscsid iscsid --foreground
@@ -75,4 +78,5 @@ echo "command ended: $?"
 ANSWER
 keep answer socat -t 900 TCP-LISTEN:1022,reuseaddr,fork EXEC:"bash /run/answer"
 
-exec bash "$HERE/lib/node.sh"
+# Page faults are expensive here, so Go programs collect garbage less often.
+GOGC=300 exec bash "$HERE/lib/node.sh"
