@@ -27,6 +27,11 @@ pub(super) fn probe(device: &str) -> io::Result<Probe> {
     let mut buffer = vec![0; PROBE_BYTES + DIRECT_IO_ALIGNMENT];
     let start = buffer.as_ptr().align_offset(DIRECT_IO_ALIGNMENT);
     let head = &mut buffer[start..start + PROBE_BYTES];
+    // Both superblocks lie in the first block. Only a disk without one needs the full read.
+    file.read_exact_at(&mut head[..DIRECT_IO_ALIGNMENT], 0)?;
+    if let formatted @ Probe::Formatted { .. } = Probe::of(&head[..DIRECT_IO_ALIGNMENT]) {
+        return Ok(formatted);
+    }
     file.read_exact_at(head, 0)?;
     Ok(Probe::of(head))
 }

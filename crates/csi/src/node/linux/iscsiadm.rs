@@ -14,6 +14,7 @@ use crate::node::host::is_csi_user;
 
 const DIRECTORIES: [&str; 7] =
     ["/usr/local/sbin", "/usr/sbin", "/sbin", "/usr/local/bin", "/usr/bin", "/bin", "/run/current-system/sw/bin"];
+const DATABASES: [&str; 2] = ["/etc/iscsi/nodes", "/var/lib/iscsi/nodes"];
 const TIMEOUT: Duration = Duration::from_secs(60);
 const EXIT_NOT_FOUND: i32 = 21;
 const USER_SETTING: &str = "node.session.auth.username";
@@ -64,7 +65,7 @@ impl Iscsiadm {
         update.extend(settings.iter().flat_map(|&(name, value)| ["-n", name, "-v", value]));
         self.enter(|iscsiadm| {
             let records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
-            iscsiadm.run(&["-m", "node", "-T", &attachment.iqn, "-o", "delete"])?;
+            delete(&iscsiadm, &attachment.iqn)?;
             let iscsiadm = Program { accept: &[], secret: Some(&attachment.chap_secret), ..iscsiadm };
             iscsiadm.run(&[&node[..], &["-o", "new"]].concat())?;
             iscsiadm.run(&update)?;
@@ -79,7 +80,7 @@ impl Iscsiadm {
 
     pub(super) fn delete_record(&self, iqn: &str) -> Result<()> {
         let _records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
-        self.enter(|iscsiadm| iscsiadm.run(&["-m", "node", "-T", iqn, "-o", "delete"]).map(drop))
+        self.enter(|iscsiadm| delete(&iscsiadm, iqn))
     }
 
     pub(super) fn own_records(&self) -> Result<Vec<String>> {
@@ -99,4 +100,13 @@ impl Iscsiadm {
             Ok(own)
         })
     }
+}
+
+/// Saves a process when the record database is in a usual place and has no such target.
+fn delete(iscsiadm: &Program, iqn: &str) -> Result<()> {
+    let databases = DATABASES.map(Path::new);
+    if databases.iter().any(|path| path.exists()) && !databases.iter().any(|path| path.join(iqn).exists()) {
+        return Ok(());
+    }
+    iscsiadm.run(&["-m", "node", "-T", iqn, "-o", "delete"]).map(drop)
 }
