@@ -144,8 +144,8 @@ pub(super) trait Host: Send + Sync {
     fn unmount(&self, path: &Path) -> Result<()>;
     /// Removes an empty file or directory, if it exists.
     fn remove_mount_point(&self, path: &Path) -> Result<()>;
-    /// Whether the file system fails every call, as after a log write error.
-    fn is_shut_down(&self, path: &Path) -> bool;
+    /// Whether the file system has stopped after an error, which the mount table may not show.
+    fn is_shut_down(&self, mount: &Mount) -> bool;
     /// Bytes, then inodes.
     fn usage(&self, path: &Path) -> Result<(Usage, Usage)>;
 

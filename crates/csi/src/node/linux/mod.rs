@@ -136,9 +136,15 @@ impl Host for Linux {
         mount::remove_mount_point(path).map_err(Fault::io(format!("remove {}", path.display())))
     }
 
-    fn is_shut_down(&self, path: &Path) -> bool {
+    fn is_shut_down(&self, mount: &Mount) -> bool {
+        const ABSENT: &str = "trusted.ballast.absent";
+        if mount.file_system == Some(FsType::Ext4) && !mount.read_only {
+            // Some kernels still list ext4 as writable after its journal has aborted. Removing an
+            // attribute that does not exist changes nothing, but needs a working journal.
+            return matches!(rustix::fs::removexattr(&mount.path, ABSENT), Err(Errno::ROFS | Errno::IO));
+        }
         // ext4 and XFS both check for a shutdown here; stat still succeeds on ext4.
-        rustix::fs::getxattr(path, "user.ballast", &mut [0u8; 1]) == Err(Errno::IO)
+        rustix::fs::getxattr(&mount.path, ABSENT, &mut [0u8; 1]) == Err(Errno::IO)
     }
 
     fn usage(&self, path: &Path) -> Result<(Usage, Usage)> {

@@ -230,7 +230,7 @@ impl Host for Fake {
         self.act("remove_mount_point", |world| world.mount_points.retain(|point| point != path))
     }
 
-    fn is_shut_down(&self, _: &Path) -> bool {
+    fn is_shut_down(&self, _: &Mount) -> bool {
         self.world().shut_down
     }
 

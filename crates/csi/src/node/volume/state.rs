@@ -59,9 +59,7 @@ impl State {
             None => Some("the disk has been removed"),
             Some((_, disk)) if disk.offline => Some("the kernel has taken the disk offline"),
             Some(_) if mount.aborted => Some("the file system became read-only after an error"),
-            Some((session, _))
-                if session.logged_in && mount.file_system.is_some() && host.is_shut_down(&mount.path) =>
-            {
+            Some((session, _)) if session.logged_in && mount.file_system.is_some() && host.is_shut_down(mount) => {
                 Some("the file system has shut down after an error")
             }
             Some(_) => None,
