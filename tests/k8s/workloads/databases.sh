@@ -31,6 +31,7 @@ root_of_mongodb() { # root
 }
 root_of_mysql() { # root
   database_environment mysql mysql-server=8.4 && database_copy_program "$1" mysql mysqld &&
+    install -D {"$DATABASE_CACHE/mysql","$1/opt"}/lib/plugin/component_reference_cache.so &&
     install -D -m 644 {"$DATABASE_CACHE/mysql","$1/opt"}/share/mysql/english/errmsg.sys || return 1
   # Initialization takes seconds here and minutes in a User-Mode Linux guest.
   "$DATABASE_CACHE/mysql/bin/mysqld" --no-defaults --initialize-insecure --user=root --datadir="$1/opt/empty" \
