@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! never attached:   reservations
-//! attached once:    A7h | attachments (postcard) | reservations
+//! attached once:    A7h "ATTACH1" | optional attachments (postcard) | reservations
 //! ```
 //! Reservations are empty or start with their own format byte, 01h. A target that predates
 //! attachments rejects the second form and serves no I/O, so a downgrade cannot undo a revocation.
@@ -13,7 +13,8 @@ use bytes::Bytes;
 
 use crate::attachments::Attachments;
 
-const WITH_ATTACHMENTS: u8 = 0xa7;
+/// `save_state` takes arbitrary bytes. Any that start with this are stored in the second form too.
+const MAGIC: &[u8] = b"\xa7ATTACH1";
 
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Saved {
@@ -24,15 +25,17 @@ pub(super) struct Saved {
 impl Saved {
     /// Bytes in an unknown form are passed on whole, so that the SCSI layer refuses all I/O.
     pub(super) fn decode(bytes: Bytes) -> Self {
-        match bytes.strip_prefix(&[WITH_ATTACHMENTS]).map(postcard::take_from_bytes::<Attachments>) {
-            Some(Ok((list, rest))) => Self { attachments: Some(Arc::new(list)), reservations: bytes.slice_ref(rest) },
+        match bytes.strip_prefix(MAGIC).map(postcard::take_from_bytes::<Option<Attachments>>) {
+            Some(Ok((list, rest))) => Self { attachments: list.map(Arc::new), reservations: bytes.slice_ref(rest) },
             Some(Err(_)) | None => Self { attachments: None, reservations: bytes },
         }
     }
 
     pub(super) fn encode(&self) -> Result<Bytes, postcard::Error> {
-        let Some(list) = &self.attachments else { return Ok(self.reservations.clone()) };
-        let mut bytes = postcard::to_extend(&**list, vec![WITH_ATTACHMENTS])?;
+        if self.attachments.is_none() && !self.reservations.starts_with(MAGIC) {
+            return Ok(self.reservations.clone());
+        }
+        let mut bytes = postcard::to_extend(&self.attachments.as_deref(), MAGIC.to_vec())?;
         bytes.extend_from_slice(&self.reservations);
         Ok(bytes.into())
     }
@@ -52,10 +55,18 @@ mod tests {
         assert!(old.attachments.is_none());
         assert_eq!(old.encode().unwrap(), [1, 0, 0][..]);
 
-        let new = Saved::decode([&[0xa7, 5, 1, 1, b'u'][..], &[0xab; 16], &[1, 0, 0]].concat().into());
+        let new = Saved::decode([&b"\xa7ATTACH1\x01\x05\x01\x01u"[..], &[0xab; 16], &[1, 0, 0]].concat().into());
         let list = new.attachments.unwrap();
         assert_eq!((list.version(), &new.reservations[..]), (5, &[1, 0, 0][..]));
         assert_eq!(list.credentials().collect::<Vec<_>>(), [("u".to_owned(), "ab".repeat(16))]);
+    }
+
+    #[test]
+    fn state_that_resembles_the_header_round_trips() {
+        for state in [&b"\xa7\x12\0\0"[..], MAGIC, b"\xa7ATTACH1\x01\0\0"] {
+            let saved = Saved { attachments: None, reservations: Bytes::from_static(state) };
+            assert!(Saved::decode(saved.encode().unwrap()) == saved);
+        }
     }
 
     proptest! {
