@@ -287,7 +287,11 @@ async fn what_has_waited_begins_only_when_its_initiator_is_heard() {
     used_to_answer(&mut silent).await;
     let read = silent.start(rw16(0x88, 0, 32_768), &[], 16 << 20, 0).await;
     let write = silent.start(rw16(0x8a, 0, 1), &[1; 512], 0, 512).await;
-    tokio::time::sleep(Duration::from_millis(2100)).await;
+    // The silence starts when the target has read both commands, and the large read can delay that.
+    for _ in 0..2 {
+        assert_eq!(other.read(0, 512).await, [9; 512]);
+    }
+    tokio::time::sleep(Duration::from_millis(2400)).await;
     other.write(0, &[2; 512]).await;
     // What was on its way before that does not count.
     let cmd_sn = silent.cmd_sn;
