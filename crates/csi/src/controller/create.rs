@@ -40,7 +40,14 @@ pub(super) async fn create(cluster: &Cluster, request: CreateVolumeRequest) -> R
         return Err(Status::invalid_argument(format!("mutable parameter {parameter:?} is not supported")));
     }
     let parameters = Parameters::parse(&request.parameters)?;
-    match get(&cluster.volumes, &name).await? {
+    // DeleteVolume returns before the operator has removed the object, and the name is free from then on.
+    let existing = retry(|| async {
+        match get(&cluster.volumes, &name).await? {
+            Some(old) if old.metadata.deletion_timestamp.is_some() => Err(waiting(&old, "is still being deleted")),
+            other => Ok(other),
+        }
+    });
+    match existing.await? {
         Some(existing) => check_compatible(&existing, &request, &parameters)?,
         None => create_object(cluster, &name, &request, &parameters).await?,
     }
@@ -62,7 +69,7 @@ fn check_compatible(
     let Volume { volume_id, capacity_bytes, content_source, .. } = list::describe(existing)?;
     let range = request.capacity_range.unwrap_or_default();
     let difference = if !is_live(existing) {
-        return Err(Status::aborted(format!("an earlier volume {volume_id} is being deleted or still has snapshots")));
+        return Err(Status::aborted(format!("an earlier volume {volume_id} still has snapshots")));
     } else if capacity_bytes < range.required_bytes || (range.limit_bytes > 0 && capacity_bytes > range.limit_bytes) {
         "capacity_range"
     } else if content_source != request.volume_content_source {
