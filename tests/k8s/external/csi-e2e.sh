@@ -10,6 +10,8 @@ readonly REPORT HELPER_IMAGE=docker.io/library/e2e-helper:test
 # Disruptive specs restart the kubelet over SSH, which these nodes do not run. The "any volume
 # data source" spec deploys a volume populator from images that are not built here.
 readonly SKIP="\[Disruptive\]|any volume data source${E2E_SKIP:+|$E2E_SKIP}"
+# These specs ignore the driver's node selector, so they run while the nodes without an initiator are cordoned.
+readonly UNSELECTED=read-write-once-pod
 
 # Debian with agnhost. The storage specs use the nginx and DNS images only for a shell and dd.
 load_helper_image() {
@@ -40,23 +42,35 @@ tag_images() {
   done
 }
 
-run_suite() {
+run_specs() { # report-name skip
   inside_network control "$BIN/ginkgo" -v --no-color --silence-skips --procs "${E2E_PROCS:-4}" --timeout "${E2E_MINUTES}m" \
-    --focus "External.Storage.*(${E2E_FOCUS:-})" --skip "$SKIP" --output-dir "$REPORT" --json-report report.json \
+    --focus "External.Storage.*(${E2E_FOCUS:-})" --skip "$2" --output-dir "$REPORT" --json-report "report-$1.json" \
     "$BIN/e2e.test" -- --provider=skeleton --kubeconfig="$STATE/admin.kubeconfig" --kubectl-path="$BIN/kubectl" \
-    --storage.testdriver="$K8S_DIR/external/driver.yaml" --disable-log-dump >"$REPORT/e2e.log" 2>&1
+    --storage.testdriver="$K8S_DIR/external/driver.yaml" --disable-log-dump >>"$REPORT/e2e.log" 2>&1
+}
+
+run_suite() {
+  local status=0
+  run_specs selected "$SKIP|$UNSELECTED" || status=$?
+  if [ -z "${E2E_FOCUS:-}" ] || [[ $UNSELECTED =~ $E2E_FOCUS ]]; then
+    kubectl cordon --selector ballast.test/kind=machine
+    E2E_FOCUS=$UNSELECTED run_specs unselected "$SKIP" || status=$?
+    kubectl uncordon --selector ballast.test/kind=machine
+  fi
+  return $status
 }
 
 # Prints verdict, name and reason for each storage spec in focus.
 spec_results() {
-  jq -r --arg focus "External.Storage.*(${E2E_FOCUS:-})" '
+  jq -r --arg unselected $UNSELECTED --arg focus "External.Storage.*(${E2E_FOCUS:-})" '
     .[].SpecReports[]
     | (.ContainerHierarchyTexts + [.LeafNodeText] | join(" ")) as $name
     | select($name | test($focus))
+    | select(($name | test($unselected)) == (input_filename | endswith("unselected.json")))
     | [({passed: "PASS", skipped: "SKIPPED", pending: "SKIPPED"}[.State] // "FAIL"),
        ($name | sub(".*Testpattern: "; "[")),
        if .State == "passed" then "\(.RunTime / 1e9 | round) s" else (.Failure.Message // "not run")[:300] end]
-    | @tsv' "$REPORT/report.json" | sort --reverse
+    | @tsv' "$REPORT"/report-*.json | sort --reverse
 }
 
 check "the suite is built" "$K8S_DIR/build" e2e
@@ -66,7 +80,7 @@ check "the suite's images are loaded" load_helper_image
 check "the suite's images are tagged" tag_images
 
 mkdir -p "$REPORT"
-rm -f "$REPORT/report.json"
+rm -f "$REPORT"/report-*.json "$REPORT/e2e.log"
 say "running the suite; follow it in $REPORT/e2e.log"
 status=0
 run_suite || status=$?
