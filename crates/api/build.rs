@@ -1,7 +1,7 @@
 //! Generates the gRPC code from `proto/*.proto`. protox compiles the files in Rust, so no `protoc` is needed.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = ["proto/replica.proto", "proto/control.proto", "proto/attachment.proto"];
+    let files = ["proto/replica.proto", "proto/rebuild.proto", "proto/control.proto", "proto/attachment.proto"];
     for file in files {
         println!("cargo:rerun-if-changed={file}");
     }

@@ -31,10 +31,12 @@ pub enum ReplicaHealth {
         /// Absent if the leader is too old to measure it.
         lag: Option<Lag>,
     },
-    /// It is receiving a full copy, or is about to.
+    /// It is behind the leader's log, and receives the changed blocks.
     Rebuilding {
         /// Share of the copy that was sent.
         percent: u64,
+        /// What is left, and how long that will take.
+        lag: Lag,
     },
     /// It is behind, and the last attempt to update it failed for this reason.
     Stalled(String),
@@ -55,10 +57,11 @@ impl ReplicaHealth {
         let behind = if member.snapshot.is_some() || lag.needs_rebuild {
             let progress = member.snapshot.unwrap_or_default();
             let percent = progress.blocks_sent.saturating_mul(100) / progress.blocks_total.max(1);
-            Self::Rebuilding { percent: percent.min(100) }
+            Self::Rebuilding { percent: percent.min(100), lag }
         } else if matched == 0 {
             Self::Probing
-        } else if entries > MAX_LAG_ENTRIES || lag.bytes > MAX_LAG_BYTES || lag.millis > MAX_LAG_MILLIS {
+        } else if lag.bypassed || entries > MAX_LAG_ENTRIES || lag.bytes > MAX_LAG_BYTES || lag.millis > MAX_LAG_MILLIS
+        {
             Self::CatchingUp { entries, lag: member.lag }
         } else {
             return Self::Current;
@@ -77,7 +80,10 @@ impl fmt::Display for ReplicaHealth {
             Self::CatchingUp { lag: Some(lag), .. } => {
                 write!(f, "catching up, {} MiB and {} s behind", lag.bytes.div_ceil(1 << 20), lag.millis / 1000)
             }
-            Self::Rebuilding { percent } => write!(f, "rebuilding, {percent}%"),
+            Self::Rebuilding { percent, lag: Lag { bytes, eta_seconds: Some(eta), .. } } => {
+                write!(f, "rebuilding, {percent}%, {} MiB and about {eta} s left", bytes.div_ceil(1 << 20))
+            }
+            Self::Rebuilding { percent, .. } => write!(f, "rebuilding, {percent}%"),
             Self::Stalled(reason) => write!(f, "rebuild stalled: {reason}"),
         }
     }
@@ -88,7 +94,7 @@ impl fmt::Display for ReplicaHealth {
 pub struct Redundancy {
     /// The configured replica count.
     pub wanted: usize,
-    /// Voting members of the group.
+    /// Voting members of the group, including a witness.
     pub voters: usize,
     /// Voters that run and are [`ReplicaHealth::Current`].
     pub current: usize,
@@ -107,7 +113,8 @@ impl Redundancy {
 
     /// What a status must add to "Healthy" so that it does not mislead.
     pub fn warning(self) -> Option<&'static str> {
-        (self.tolerated_losses() == 0).then_some("tolerates no loss of a replica; that takes 3 replicas")
+        (self.tolerated_losses() == 0)
+            .then_some("tolerates no loss of a replica; that takes 2 replicas and a third pool")
     }
 }
 
@@ -126,7 +133,7 @@ mod tests {
 
     #[test]
     fn each_lag_limit_applies_on_its_own() {
-        let limit = Lag { bytes: MAX_LAG_BYTES, millis: MAX_LAG_MILLIS, needs_rebuild: false };
+        let limit = Lag { bytes: MAX_LAG_BYTES, millis: MAX_LAG_MILLIS, ..Lag::default() };
         for (matched, lag, expected) in [
             (1000, Some(limit), "current"),
             (1000, None, "current"),
@@ -134,6 +141,12 @@ mod tests {
             (1999, Some(Lag { bytes: MAX_LAG_BYTES + 1, ..limit }), "catching up, 65 MiB and 5 s behind"),
             (1999, Some(Lag { millis: 6000, ..limit }), "catching up, 64 MiB and 6 s behind"),
             (1999, Some(Lag { needs_rebuild: true, ..limit }), "rebuilding, 0%"),
+            (1999, Some(Lag { bypassed: true, ..limit }), "catching up, 64 MiB and 5 s behind"),
+            (
+                9,
+                Some(Lag { needs_rebuild: true, eta_seconds: Some(7), ..limit }),
+                "rebuilding, 0%, 64 MiB and about 7 s left",
+            ),
         ] {
             assert_eq!(health(&member(matched, lag)), expected);
         }

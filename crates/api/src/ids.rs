@@ -99,6 +99,26 @@ uuid_id!(
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct ReplicaId(pub u64);
 
+impl ReplicaId {
+    /// The role is part of the id, so it can never change and every member agrees on it.
+    const WITNESSES: std::ops::Range<u64> = 9_000_000_000_000..10_000_000_000_000;
+
+    /// The id of a witness, from a number that the volume has not used.
+    pub const fn witness(number: u64) -> Self {
+        Self(Self::WITNESSES.start + number)
+    }
+
+    /// Whether this member only votes: it stores no data and never leads.
+    pub fn is_witness(self) -> bool {
+        Self::WITNESSES.contains(&self.0)
+    }
+
+    /// The number that the id was made from.
+    pub fn number(self) -> u64 {
+        if self.is_witness() { self.0 - Self::WITNESSES.start } else { self.0 }
+    }
+}
+
 impl fmt::Display for ReplicaId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)

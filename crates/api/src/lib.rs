@@ -6,6 +6,7 @@ pub mod health;
 mod ids;
 #[cfg(feature = "kubernetes")]
 pub mod k8s;
+pub mod protocol;
 mod units;
 
 pub use ids::{Epoch, PoolId, ReplicaId, SnapshotId, TargetId, VolumeId};

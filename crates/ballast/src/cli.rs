@@ -494,6 +494,9 @@ pub(crate) struct PoolServeArgs {
     /// Memory for log entries retained for lagging replicas [default: a quarter of the memory]
     #[arg(long, value_name = "SIZE")]
     pub(crate) log_memory: Option<ByteSize>,
+    /// Bytes per second for all rebuilds that this pool sends
+    #[arg(long, value_name = "SIZE", default_value = "128Mi", env = "BALLAST_REBUILD_RATE")]
+    pub(crate) rebuild_rate: ByteSize,
     /// New writes are refused while more than this part of the pool is in use; 100: only when it is full
     #[arg(long, value_name = "PERCENT", default_value = "85", value_parser = clap::value_parser!(u8).range(1..=100))]
     pub(crate) read_only_percent: u8,

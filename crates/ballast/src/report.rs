@@ -121,6 +121,9 @@ pub(crate) struct VolumeReport {
     pub(crate) tolerated_losses: Option<usize>,
     /// Its copies.
     pub(crate) replicas: Vec<ReplicaReport>,
+    /// The member that only votes, if it has one.
+    #[serde(default)]
+    pub(crate) witness: Option<ReplicaReport>,
 }
 
 /// What to do with a scrub.

@@ -94,7 +94,7 @@ impl Observations {
         let of_volume = statuses.filter(|replica| replica.volume[..] == volume.as_bytes()[..]);
         let ids =
             of_volume.flat_map(|replica| replica.members.iter().map(|member| member.replica).chain([replica.replica]));
-        ids.max().unwrap_or(0)
+        ids.map(|id| ballast_api::ReplicaId(id).number()).max().unwrap_or(0)
     }
 
     /// The replica of a volume in a pool, as that said it just now.

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use ballast_api::control::pool_control_client::PoolControlClient;
+use ballast_api::control::pool_recovery_client::PoolRecoveryClient;
 use ballast_api::control::target_control_client::TargetControlClient;
 use ballast_api::control::{
     AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, Empty, FormGroupRequest, GrowVolumeRequest,
-    PeerTable, PoolStatus, RemoveLearnerRequest, TargetStatus, VolumeRef, VolumeTable,
+    PeerTable, PoolStatus, RemoveLearnerRequest, SalvageRequest, TargetStatus, VolumeRef, VolumeTable,
 };
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
@@ -70,6 +71,14 @@ pub trait Processes: Send + Sync + 'static {
     async fn remove_learner(&self, endpoint: &str, request: RemoveLearnerRequest) -> CallResult<()>;
     /// Makes a volume larger; its group's leader answers.
     async fn grow_volume(&self, endpoint: &str, request: GrowVolumeRequest) -> CallResult<()>;
+    /// Makes a replica the only member of its group.
+    async fn salvage(&self, endpoint: &str, _request: SalvageRequest) -> CallResult<()> {
+        Err(CallError::Refused {
+            endpoint: endpoint.to_owned(),
+            code: Code::Unimplemented,
+            message: String::from("salvage is not supported"),
+        })
+    }
     /// What a target says about itself.
     async fn target_status(&self, endpoint: &str) -> CallResult<TargetStatus>;
     /// Tells a target what to serve.
@@ -115,6 +124,12 @@ where
 
 #[tonic::async_trait]
 impl Processes for Grpc {
+    async fn salvage(&self, endpoint: &str, request: SalvageRequest) -> CallResult<()> {
+        call(endpoint, CHANGE_TIMEOUT, async |channel| PoolRecoveryClient::new(channel).salvage(request).await)
+            .await
+            .map(drop)
+    }
+
     async fn pool_status(&self, endpoint: &str) -> CallResult<PoolStatus> {
         call(endpoint, STATUS_TIMEOUT, async |channel| PoolControlClient::new(channel).status(Empty {}).await).await
     }

@@ -109,6 +109,7 @@ impl ReplicaState {
             log: bounds,
             dead,
             lineage: self.lineage.freeze(slot, without, changes),
+            changes: Some(self.changes.clone()),
         };
         changes.push(Change::Put(replica_key(slot), record.encode()));
         self.dirty = false;
@@ -164,10 +165,11 @@ impl Core {
                     && held.is_none_or(|held| held < s.epoch)
             };
             let without: Vec<u32> = rs.lineage.snapshots.iter().filter(needless).map(|s| s.epoch).collect();
+            let births = Arc::new(rs.births(self.space.is_nearly_short()));
             rs.freeze(seq, &without, &mut image.changes);
             image.retired.extend(without.into_iter().map(|epoch| (*slot, epoch)));
             image.marks.push((*slot, rs.applied, rs.blob.clone()));
-            let (cloned, births) = (rs.lineage.origin.is_some(), Arc::new(rs.births()));
+            let cloned = rs.lineage.origin.is_some();
             let mut take = |number: u64, version: u32, leaf: &Arc<Leaf>| {
                 let covers = version > 0 || cloned;
                 let (leaf, births) = (Arc::clone(leaf), Arc::clone(&births));

@@ -59,6 +59,8 @@ impl Pool {
                         return Ok(None);
                     }
                     let found = core.replica(from)?.lineage.find(snapshot).filter(|s| s.standing == Standing::Visible);
+                    // Snapshots that a rebuild takes are not journalled, so a replay might not find this one.
+                    let found = found.filter(|_| core.replica(from).is_ok_and(|rs| rs.changes.rebuild.is_none()));
                     let (epoch, least) = match found {
                         Some(found) => (found.epoch, found.blocks),
                         None => return Err(PoolError::UnknownSnapshot { volume: source, snapshot }),

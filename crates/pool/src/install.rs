@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use crate::alloc::Allocator;
 use crate::error::{PoolError, Result};
+use crate::format::changes::Changes;
 use crate::format::leaf::{LEAF_BLOCKS, Leaf, MapEntry};
 use crate::format::lineage::{Snapshot, Standing};
 use crate::format::{BLOCK, split_block};
@@ -213,7 +214,7 @@ impl Drop for Installer {
 
 impl Shared {
     /// Writes blocks that nothing refers to yet; returns where they are.
-    fn install_payload(&self, payload: &[u8]) -> Result<Vec<u64>> {
+    pub(crate) fn install_payload(&self, payload: &[u8]) -> Result<Vec<u64>> {
         let count = (payload.len() / BLOCK_SIZE) as u64;
         let extents = {
             let mut core = self.make_room(count, Core::room_beside_admitted)?;
@@ -288,6 +289,11 @@ impl Shared {
             core.keep_cached(new);
             core.swap(old, new, at, state)?;
         }
+        self.store_installed(new).map(|()| true)
+    }
+
+    /// Checkpoints a slot that is `installing`. The caller holds [`Shared::no_checkpoint`].
+    pub(crate) fn store_installed(&self, new: u32) -> Result<()> {
         let result = self.checkpoint_once();
         if let Err(e) = &result {
             self.fence(&format!("checkpoint failed: {e}"));
@@ -296,7 +302,7 @@ impl Shared {
             rs.installing = None;
         }
         self.space.notify_all();
-        result.map(|()| true)
+        result
     }
 
     /// Waits until an image that has just taken a replica's place is stored. Until then a replay knows only what it replaces.
@@ -382,6 +388,7 @@ impl crate::state::Core {
         rs.hide_snapshots();
         rs.waiters.clear();
         rs.drop_log(&mut frees);
+        let keep_after = rs.changes.keep_after;
         let (volume, hard_state, born) = (rs.volume, rs.hard_state.clone(), rs.born);
         // Those who watch the replica's checkpoints go on watching.
         let watchers = std::mem::replace(&mut rs.checkpointed, watch::Sender::new(None));
@@ -396,15 +403,8 @@ impl crate::state::Core {
         rs.installing = Some(old);
         rs.hard_state = hard_state;
         rs.checkpointed = watchers;
-        rs.purged = Some(at);
-        rs.applied = Some(at);
-        rs.recorded = Some(at.index);
-        rs.committed = Some(at);
-        rs.durable = Some(at.index);
-        rs.unstored_from = at.index + 1;
-        rs.first = at.index + 1;
-        rs.blob = Some((at, state));
-        rs.dirty = true;
+        rs.restart_log(at, state);
+        rs.changes = Changes { keep_after, ..Changes::unknown_until(at.index) };
         self.by_volume.insert(volume, new);
         self.touch();
         Ok(())

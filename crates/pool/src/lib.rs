@@ -38,6 +38,7 @@ mod ownership;
 mod pool;
 mod prepare;
 mod read;
+pub mod rebuild;
 mod reclaim;
 mod recover;
 mod replica;

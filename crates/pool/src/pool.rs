@@ -67,6 +67,8 @@ pub(crate) struct Shared {
     pub(crate) discarded: AtomicU64,
     /// See [`Pool::set_log_memory`].
     pub(crate) log_memory: AtomicU64,
+    /// See [`Pool::set_rebuild_rate`].
+    pub(crate) rebuild_rate: AtomicU64,
     pub(crate) scrub: Arc<Scrub>,
 }
 
@@ -107,6 +109,7 @@ impl Shared {
             mended: AtomicU64::new(0),
             discarded: AtomicU64::new(0),
             log_memory: AtomicU64::new(u64::MAX),
+            rebuild_rate: AtomicU64::new(0),
         }
     }
 
@@ -558,6 +561,26 @@ impl Pool {
     /// Whether new writes are taken, as far as space goes.
     pub fn takes_writes(&self) -> bool {
         self.shared().core().takes_no_writes().is_none()
+    }
+
+    /// Sets the bytes per second that all rebuilds from this pool may send. The default, 0, is no limit.
+    pub fn set_rebuild_rate(&self, rate: u64) {
+        self.shared().rebuild_rate.store(rate, Ordering::Relaxed);
+    }
+
+    /// The limit that senders apply.
+    pub fn rebuild_rate(&self) -> u64 {
+        self.shared().rebuild_rate.load(Ordering::Relaxed)
+    }
+
+    /// Whether it was opened with [`OpenOptions::manual`].
+    pub fn is_manual(&self) -> bool {
+        self.shared().manual
+    }
+
+    /// Whether a checkpoint is due. The caller of a manual pool has to make it.
+    pub fn wants_checkpoint(&self) -> bool {
+        self.shared().core().checkpoint.requested
     }
 
     /// A manual pool: writes one batch, lazy records included; `false` when there was nothing to write.

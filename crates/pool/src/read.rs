@@ -98,6 +98,13 @@ impl Shared {
         Ok(true)
     }
 
+    /// Reads blocks without verifying them. Blocks.
+    pub(crate) fn read_unchecked(&self, addrs: &[u64]) -> Result<Bytes> {
+        let mut buf = vec![0; addrs.len() * BLOCK_SIZE];
+        self.fetch(addrs, &mut buf, Mode::Normal)?;
+        Ok(buf.into())
+    }
+
     /// The first block that does not have its checksum.
     fn first_bad(addrs: &[u64], crcs: &[u32], buf: &[u8]) -> Option<(usize, u32)> {
         buf.chunks_exact(BLOCK_SIZE).enumerate().find_map(|(at, block)| {
@@ -107,7 +114,12 @@ impl Shared {
     }
 
     /// Blocks with their map entries.
-    async fn read_mapped(self: &Arc<Self>, slot: u32, lba: u64, count: u64) -> Result<(Vec<MapEntry>, Vec<u8>)> {
+    pub(crate) async fn read_mapped(
+        self: &Arc<Self>,
+        slot: u32,
+        lba: u64,
+        count: u64,
+    ) -> Result<(Vec<MapEntry>, Vec<u8>)> {
         let mut before: Option<Vec<MapEntry>> = None;
         loop {
             let (entries, stays) = match self.lookup(slot, lba, count)? {

@@ -9,6 +9,7 @@ use crate::enlarge::{enlarge, prepared};
 use crate::error::{PoolError, Result, SOMEBODY};
 use crate::format::BLOCK;
 use crate::format::batch::{Batch, Record, StoredOp};
+use crate::format::changes::Changes;
 use crate::format::label::{Label, Layout};
 use crate::format::leaf::LEAF_BLOCKS;
 use crate::format::lineage::Standing;
@@ -257,6 +258,7 @@ fn load_replica(meta: &dyn MetaStore, core: &mut Core, slot: u32, record: Replic
     rs.blob.clone_from(&record.blob);
     rs.saved_blob = record.blob;
     rs.mapped = record.mapped;
+    rs.changes = record.changes.unwrap_or_else(|| Changes::unknown_until(rs.applied_index().unwrap_or(0)));
     rs.lineage = Lineage::new(record.lineage, core.checkpoint.count);
     if record.kind == SlotKind::Shadow {
         rs.lineage.snapshots.clear();

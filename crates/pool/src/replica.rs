@@ -43,7 +43,7 @@ impl Replica {
     }
 
     /// Changes the state; the next checkpoint holds it.
-    fn change(&self, change: impl FnOnce(&mut ReplicaState)) {
+    pub(crate) fn change(&self, change: impl FnOnce(&mut ReplicaState)) {
         let mut core = self.pool.shared().core();
         let slot = core.by_volume.get(&self.volume).copied();
         if let Some(rs) = slot.and_then(|slot| core.replicas.get_mut(&slot)) {
@@ -130,6 +130,7 @@ impl Replica {
         if rs.installing.is_some() {
             return Err(PoolError::invalid("an install of this replica is being completed"));
         }
+        rs.check_not_rebuilding()?;
         if let Some(first) = records.first() {
             rs.check_next(first.mark.index)?;
         }
@@ -224,12 +225,17 @@ impl Replica {
     pub async fn truncate_after(&self, index: Option<u64>) -> Result<(), PoolError> {
         let shared = self.pool.shared();
         let (tx, rx) = oneshot::channel();
-        {
+        loop {
+            shared.wait_installed(self.volume).await?;
             let mut core = shared.core();
             core.check()?;
+            if core.is_installing(self.volume) {
+                continue;
+            }
             let slot = core.slot_of(self.volume)?;
             let done = Box::new(move |result| drop(tx.send(result)));
             core.truncate(slot, index, done).map_err(|e| self.unknown(e))?;
+            break;
         }
         shared.drive()?;
         rx.await.map_err(|_| PoolError::Closed)?

@@ -57,7 +57,7 @@ impl Image {
     fn write(&mut self, offset: u64, bytes: &[u8]) {
         for (at, page) in bytes.chunks(PAGE as usize).enumerate() {
             let number = offset / PAGE + at as u64;
-            if page.iter().all(|byte| *byte == 0) {
+            if page == &[0; PAGE as usize][..page.len()] {
                 self.pages.remove(&number);
             } else {
                 self.pages.insert(number, page.into());

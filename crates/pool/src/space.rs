@@ -112,6 +112,11 @@ impl Space {
         self.used_until_checkpoint() > 0.5
     }
 
+    /// Whether metadata is within a quarter of the level at which new writes are refused.
+    pub(crate) fn is_nearly_short(&self) -> bool {
+        self.meta.stored > self.meta.enough() / 4 * 3
+    }
+
     /// Whether half of the room for metadata is used.
     pub(crate) fn is_half_full(&self) -> bool {
         self.meta.stored > self.meta.usable / 2

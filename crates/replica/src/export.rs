@@ -30,6 +30,12 @@ pub enum ExportError {
         /// Name and id of each replica.
         held: Vec<String>,
     },
+    /// The replica is a witness.
+    #[error("this replica is a witness and holds no data; use another pool")]
+    Witness,
+    /// A rebuild was interrupted.
+    #[error("this replica is half rebuilt and mixes old and new blocks; use another pool, or --skip-damaged")]
+    HalfRebuilt,
     /// The last log entries cannot be applied.
     #[error("cannot apply the end of the replica's log: {0}")]
     Log(io::Error),
@@ -52,8 +58,12 @@ impl StoppedReplica {
         for id in pool.replicas() {
             let replica = pool.replica(id)?;
             let config = postcard::from_bytes::<MemberConfig>(&replica.config().user);
+            let is_witness = config.as_ref().is_ok_and(|config| config.replica.is_witness());
             let name = config.map(|config| config.name).unwrap_or_default();
             if name == wanted || id.to_string() == wanted {
+                if is_witness {
+                    return Err(ExportError::Witness);
+                }
                 matching.push(replica);
             }
             held.push(format!("{name} ({id})"));
@@ -66,6 +76,9 @@ impl StoppedReplica {
 
     /// Applies the rest of the log in memory. Those entries may have been acknowledged.
     pub async fn apply_log(&self) -> Result<(), ExportError> {
+        if self.0.is_rebuilding() {
+            return Ok(());
+        }
         let mut log = LogStore::new(self.0.clone());
         let mut machine = StateMachine::open(self.0.clone()).await.map_err(ExportError::Log)?;
         let next = self.0.applied().map_or(0, |mark| mark.index + 1);
@@ -81,6 +94,9 @@ impl StoppedReplica {
     /// Writes the volume to an empty file, leaving holes for zeroes. With `skip_damaged`, unreadable
     /// blocks become holes too, and their byte ranges are returned.
     pub async fn write_image(&self, image: &File, skip_damaged: bool) -> Result<Vec<Range<u64>>, ExportError> {
+        if !skip_damaged && !self.0.is_consistent() {
+            return Err(ExportError::HalfRebuilt);
+        }
         let mut damaged: Vec<Range<u64>> = Vec::new();
         for range in self.0.populated_ranges().await? {
             if let Ok(data) = self.0.read(Lba(range.start), BlockCount(range.end - range.start)).await {

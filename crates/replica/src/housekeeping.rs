@@ -40,9 +40,6 @@ pub(crate) struct Signals {
     pub purging: watch::Sender<Purge>,
 }
 
-/// How long it is waited for room that may come by itself.
-const LASTS: Duration = Duration::from_secs(10);
-
 /// Runs as long as the member.
 pub(crate) async fn keep_house(volume: VolumeId, store: Replica, raft: Raft, sending: Sending, signals: Signals) {
     let Signals { asked, unreadable, purging } = signals;
@@ -56,8 +53,6 @@ pub(crate) async fn keep_house(volume: VolumeId, store: Replica, raft: Raft, sen
     // After a crash the last checkpoint may have the state of before it, which was made anew from the log since: until the next one has it, the log
     // is needed for that.
     let mut is_state_saved = false;
-    // Since when the pool has no room for logs that are longer than usual.
-    let mut short = None;
     loop {
         let changed = tokio::select! {
             changed = checkpoints.changed() => changed.is_ok(),
@@ -83,7 +78,7 @@ pub(crate) async fn keep_house(volume: VolumeId, store: Replica, raft: Raft, sen
         let gone = first(&store);
         unreadable.send_if_modified(|entry| *entry < gone && std::mem::take(entry) > 0);
         let lost = *damaged.borrow();
-        let (has_room, usual) = (has_room(&store, &mut short), settings::HOLD_ENTRIES / share(&store).0);
+        let (has_room, usual) = (space(&store).is_enough(), settings::HOLD_ENTRIES / share(&store).0);
         let behind = || covered.index.saturating_sub(first(&store));
         let stopped = |error: String| tracing::warn!(%volume, error, "the Raft member has stopped");
         let group = {
@@ -105,7 +100,9 @@ pub(crate) async fn keep_house(volume: VolumeId, store: Replica, raft: Raft, sen
         if let Some(at) = image {
             // Of several, the longest.
             behind_image = covered.index.saturating_sub(at).max(behind_image);
-        } else if sending.is_sending() && !held(sending.at().unwrap_or(least)).can_stay_to_the_end() {
+        } else if sending.holds(store.held_for_readers()) > 0
+            && !held(sending.at().unwrap_or(least)).can_stay_to_the_end()
+        {
             tracing::warn!(%volume, "an image of the volume is given up: the pool has no room for what was overwritten since it began");
             sending.give_up();
         }
@@ -115,7 +112,7 @@ pub(crate) async fn keep_house(volume: VolumeId, store: Replica, raft: Raft, sen
         }
         let limit = if has_room { usual.max(2 * behind_image).min(memory_left(&store)) } else { 0 };
         let kept = keep(&Log { limit, ..log }, group.as_ref());
-        is_held = kept.is_held || lost > 0 || sending.is_sending() || short.is_some();
+        is_held = kept.is_held || lost > 0 || sending.is_sending() || !has_room;
         // Whoever reads may seem to be away for a moment.
         if !is_held && behind() < usual {
             behind_image = 0;
@@ -180,14 +177,7 @@ fn tail(store: &Replica, covered: u64) -> u64 {
 
 /// The log as `retention.rs` wants to know it, with nothing for those that are reading.
 fn log(store: &Replica, covered: u64) -> Log {
-    let (replicas, blocks) = share(store);
-    Log {
-        purged: store.log_state().purged.map_or(0, |mark| mark.index),
-        covered,
-        tail: tail(store, covered),
-        long_tail: store.first_of_tail(covered, (settings::AWAY_ENTRIES / replicas).min(memory_share(store)), blocks),
-        limit: 0,
-    }
+    Log { purged: store.log_state().purged.map_or(0, |mark| mark.index), covered, tail: tail(store, covered), limit: 0 }
 }
 
 fn space(store: &Replica) -> Space {
@@ -197,19 +187,9 @@ fn space(store: &Replica) -> Space {
         free_bytes: stats.free_bytes,
         all_log_bytes: stats.log_bytes,
         log_bytes: bytes(usage.log),
-        image_bytes: bytes(usage.mapped + usage.snapshots),
+
         replicas: share(store).0,
     }
-}
-
-/// Whether the log may be longer than usual. `short`: since when it may not.
-fn has_room(store: &Replica, short: &mut Option<Instant>) -> bool {
-    let space = space(store);
-    if space.is_enough() {
-        *short = None;
-        return true;
-    }
-    short.get_or_insert_with(Instant::now).elapsed() < LASTS && space.may_pass()
 }
 
 /// What is kept for the images that are being sent, and for nobody else. `entries`: of the log.

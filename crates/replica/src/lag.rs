@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ballast_api::ReplicaId;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 const RESOLUTION: Duration = Duration::from_millis(250);
@@ -46,11 +47,17 @@ impl Timeline {
 
 /// The latest replication error of each follower. Clones share the state.
 #[derive(Clone, Default)]
-pub(crate) struct ReplicationErrors(Arc<Mutex<BTreeMap<ReplicaId, (Instant, String)>>>);
+pub(crate) struct ReplicationErrors(Arc<Mutex<BTreeMap<ReplicaId, (Instant, String)>>>, Arc<Notify>);
 
 impl ReplicationErrors {
     pub(crate) fn record(&self, follower: ReplicaId, error: String) {
         self.recent().insert(follower, (Instant::now(), error));
+        self.1.notify_one();
+    }
+
+    /// Returns when an error has been recorded since the last call.
+    pub(crate) async fn recorded(&self) {
+        self.1.notified().await;
     }
 
     pub(crate) fn get(&self, follower: ReplicaId) -> Option<String> {

@@ -15,12 +15,16 @@ pub mod members;
 pub mod membership;
 mod mend;
 pub mod peer;
+#[cfg(feature = "sim")]
+pub mod planted;
 pub mod raft;
+mod rebuild;
 mod retention;
 pub mod salvage;
 pub mod serve;
 pub mod service;
 pub mod snapshot;
 pub mod volume;
+mod witness;
 
 pub use serve::{ServeError, ServeOptions, serve};

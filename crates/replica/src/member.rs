@@ -19,6 +19,7 @@ use crate::lag::ReplicationErrors;
 use crate::membership::{CAUGHT_UP, GroupView, MemberView};
 use crate::mend;
 use crate::peer::directory::Directory;
+use crate::peer::link::LinkError;
 use crate::raft::answered::{Answered, Message};
 use crate::raft::codec::decode_vote;
 use crate::raft::log_store::LogStore;
@@ -26,9 +27,12 @@ use crate::raft::network::{Cloned, Network};
 use crate::raft::settings;
 use crate::raft::state_machine::{StateMachine, VolumeView};
 use crate::raft::types::{Config, MemberNode, Raft};
+use crate::rebuild::receive::Incoming;
+use crate::rebuild::watch::Watch;
 use crate::salvage::generation;
 use crate::service::owner::OwnerSlot;
 use crate::snapshot::{Kept, Sending};
+use crate::witness::{self, Feed};
 
 /// A read is answered from the leader's own knowledge when a quorum has confirmed it within this time. Shorter than
 /// the lease (no other leader can exist before that ends) by enough for a clock that runs a little fast.
@@ -97,6 +101,8 @@ pub struct Member {
     directory: Directory,
     sending: Sending,
     kept: Kept,
+    incoming: Incoming,
+    witness: Arc<Feed>,
     owner: OwnerSlot,
     answered: Answered,
     errors: ReplicationErrors,
@@ -129,14 +135,32 @@ impl Member {
         let network = Network::new(volume, directory.clone(), sending.clone(), &log, cloned);
         let answered = network.answered();
         let errors = network.errors();
+        let witness = network.witness();
+        let is_witness = config.replica.is_witness();
+        store.track_changes_after(0);
         let signals = Signals { asked: purge, unreadable: log.unreadable(), purging: network.purging() };
         let machine = StateMachine::open(store.clone()).await.map_err(|e| MemberError::Start(e.to_string()))?;
         let view = machine.view();
-        let settings = settings::config();
+        let mut settings = settings::config();
+        Arc::make_mut(&mut settings).enable_elect = !is_witness;
         let raft = Raft::new(config.replica.0, settings, network, log, machine)
             .await
             .map_err(|e| MemberError::Start(e.to_string()))?;
-        let housekeeping = tokio::spawn(keep_house(volume, store.clone(), raft.clone(), sending.clone(), signals));
+        witness.attach(raft.metrics());
+        let watch = Watch {
+            store: store.clone(),
+            raft: raft.clone(),
+            directory: directory.clone(),
+            errors: errors.clone(),
+            purge: signals.unreadable.clone(),
+        };
+        let purging = keep_house(volume, store.clone(), raft.clone(), sending.clone(), signals);
+        let housekeeping = tokio::spawn(async move {
+            tokio::select! {
+                () = purging => {}
+                () = watch.run(), if !is_witness => {}
+            }
+        });
         let blocks = replica_config.blocks;
         let owner = OwnerSlot::default();
         let votes_from = may_have_followed.then(|| tokio::time::Instant::now() + READ_LEASE);
@@ -151,6 +175,8 @@ impl Member {
             directory,
             sending,
             kept: Kept::default(),
+            incoming: Incoming::default(),
+            witness,
             owner,
             answered,
             errors,
@@ -165,6 +191,11 @@ impl Member {
         if self.config.members.is_empty() {
             return Err(MemberError::Joins);
         }
+        if self.config.replica.is_witness() {
+            return Err(MemberError::Form("a witness cannot form a group".to_owned()));
+        }
+        witness::check_voters(&members.iter().map(|(id, _)| *id).collect())
+            .map_err(|error| MemberError::Form(error.to_string()))?;
         let nodes: BTreeMap<u64, MemberNode> =
             members.iter().map(|(id, pool)| (id.0, MemberNode { pool: *pool })).collect();
         match self.raft.initialize(nodes).await {
@@ -199,6 +230,17 @@ impl Member {
     /// An image of the volume that is not complete.
     pub fn kept(&self) -> &Kept {
         &self.kept
+    }
+
+    pub(crate) fn incoming(&self) -> &Incoming {
+        &self.incoming
+    }
+
+    /// Connects to a pool and returns its protocol version.
+    pub(crate) async fn protocol_of(&self, pool: PoolId) -> Result<u32, LinkError> {
+        let link = self.directory.link(pool)?;
+        link.reach().await?;
+        Ok(link.protocol().unwrap_or(0))
     }
 
     /// Epoch as applied here.
@@ -246,7 +288,8 @@ impl Member {
         let metrics = self.raft.metrics();
         let group = group_view(&metrics.borrow_watched(), tokio::time::Instant::now())?;
         let counts = |member: &&MemberView| member.voter && member.matched.saturating_add(CAUGHT_UP) >= group.last;
-        group.members.values().filter(counts).map(|member| member.pool).find(|pool| full.contains(pool))
+        let with_data = group.members.iter().filter(|(id, _)| !id.is_witness()).map(|(_, member)| member);
+        with_data.filter(counts).map(|member| member.pool).find(|pool| full.contains(pool))
     }
 
     /// Whether this member leads, no other can, and everything that was answered under earlier leaders is applied here:
@@ -385,21 +428,26 @@ impl Member {
         self.sending.progress()
     }
 
-    /// The lag of a follower that has entry `matched`, and `sent` blocks of a rebuild, when entry
-    /// `applied` is the last acknowledged one.
-    pub(crate) fn lag(&self, matched: u64, applied: u64, sent: u64) -> Lag {
+    /// The lag of member `id` when `applied` is the last acknowledged entry; `None` if it is unknown.
+    pub(crate) fn lag(&self, id: ReplicaId, group: &GroupView, term: u64, applied: u64) -> Option<Lag> {
+        let (member, rebuild) = (group.members.get(&id)?, self.sending.remaining(id));
+        let matched = Some(member.matched).filter(|matched| *matched > 0 || rebuild.is_some())?;
+        let bypassed =
+            member.voter && !id.is_witness() && matched < group.witness_matched().max(self.witness.released(term));
         if matched >= applied {
-            return Lag::default();
+            return Some(Lag { bypassed, ..Lag::default() });
         }
         let needs_rebuild = self.store.log_state().purged.is_some_and(|purged| purged.index > matched);
-        let blocks = if needs_rebuild {
-            let usage = self.store.usage();
-            (usage.mapped + usage.snapshots).saturating_sub(sent)
-        } else {
-            self.store.log_blocks(matched + 1..applied + 1)
+        let usage = self.store.usage();
+        let (blocks, eta_seconds) = match rebuild {
+            _ if id.is_witness() => (0, None),
+            Some(remaining) => remaining,
+            // An upper bound: the changes are counted when the rebuild starts.
+            None if needs_rebuild => (usage.mapped + usage.snapshots, None),
+            None => (self.store.log_blocks(matched + 1..applied + 1), None),
         };
         let millis = u64::try_from(self.view.age(matched + 1).as_millis()).unwrap_or(u64::MAX);
-        Lag { bytes: BlockCount(blocks).bytes(), millis, needs_rebuild }
+        Some(Lag { bytes: BlockCount(blocks).bytes(), millis, needs_rebuild, bypassed, eta_seconds })
     }
 
     /// Why replication to `follower` failed, if it did recently.

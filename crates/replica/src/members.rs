@@ -163,6 +163,9 @@ impl Members {
         if !member.raft().metrics().borrow_watched().membership_config.voter_ids().any(|voter| voter == id.0) {
             return Err(SalvageError::NotVoter);
         }
+        if let Some(reason) = salvage::unusable(member.store(), id) {
+            return Err(SalvageError::Unusable(reason));
+        }
         tracing::warn!(%volume, generation, "salvage: this replica becomes the only member");
         member.stop().await;
         salvage::force_sole_member(member.store(), id, generation).await?;

@@ -123,9 +123,15 @@ fn list(ids: &BTreeSet<ReplicaId>) -> String {
 }
 
 impl GroupView {
+    /// The last entry of a witness. It refuses its vote to a replica that has less.
+    pub(crate) fn witness_matched(&self) -> u64 {
+        self.members.iter().filter(|(id, _)| id.is_witness()).map(|(_, member)| member.matched).max().unwrap_or(0)
+    }
+
     /// Whether the other voters that answer, and lack little, are a majority.
     pub fn can_do_without(&self, replica: ReplicaId) -> bool {
-        let is_fit = |member: &&MemberView| member.in_contact && member.matched.saturating_add(CAUGHT_UP) >= self.last;
+        let least = self.last.saturating_sub(CAUGHT_UP).max(self.witness_matched());
+        let is_fit = |member: &&MemberView| member.in_contact && member.matched >= least;
         let others = self.voters.iter().filter(|id| **id != replica).filter_map(|id| self.members.get(id));
         !self.joint && 2 * others.filter(is_fit).count() > self.voters.len()
     }

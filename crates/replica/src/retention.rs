@@ -1,17 +1,13 @@
 //! How much of a volume's log stays when a checkpoint covers it. No I/O: `housekeeping.rs` asks, and does it.
 //!
 //! * A tail stays always, for replicas that were away for a moment.
-//! * The leader keeps more while a voter is away, and until it has read that, within a share of the pool: a node that restarts gets what it
-//!   has missed, and not whole volumes.
-//! * It keeps all that a follower which answers still has to read. Without that a large replica would be filled again and again: while it
-//!   reads the log, the end of what it needs is dropped. When that is more than the pool can bear, the follower is given up, and filled anew.
+//! * The leader also keeps what a responding follower has yet to read, during and after a rebuild too.
+//!   When that exceeds the pool's space or memory, the follower gets a delta rebuild instead.
 
 use std::sync::atomic::Ordering;
 
-use ballast_api::BLOCK_SIZE;
-
 use crate::membership::{GroupView, MemberView};
-use crate::raft::settings::{HOLD_ENTRIES, IMAGE_ENTRIES, KEEP_BLOCKS};
+use crate::raft::settings::{HOLD_ENTRIES, IMAGE_ENTRIES};
 
 /// A replica's log and what may stay of it. Each `tail` is the first entry of one.
 #[derive(Clone, Copy, Debug)]
@@ -22,8 +18,6 @@ pub(crate) struct Log {
     pub covered: u64,
     /// What stays always.
     pub tail: u64,
-    /// What stays for voters that are away, or are back and have not read it yet.
-    pub long_tail: u64,
     /// How many entries may stay for those that are reading.
     pub limit: u64,
 }
@@ -44,9 +38,7 @@ pub(crate) fn keep(log: &Log, group: Option<&GroupView>) -> Keep {
     let members = || group.into_iter().flat_map(|group| group.members.values());
     // After an election nothing is known of a member at first: 0.
     let can_read = |member: &MemberView| member.matched >= log.purged;
-    let is_behind = |member: &MemberView| member.matched == 0 || can_read(member) && member.matched + 1 < log.tail;
-    let was_away = |member: &MemberView| member.voter && (!member.in_contact || is_behind(member));
-    let from = if members().any(was_away) { log.long_tail.min(log.tail) } else { log.tail };
+    let from = log.tail;
     let reads = |member: &&MemberView| member.in_contact && can_read(member);
     let next = |member: &MemberView| if member.matched == 0 { 0 } else { member.matched + 1 };
     let may_stay = |needed: &u64| log.covered.saturating_sub(*needed) < log.limit;
@@ -65,32 +57,19 @@ pub(crate) struct Space {
     pub all_log_bytes: u64,
     /// What only the log of this volume has.
     pub log_bytes: u64,
-    /// What an image of the volume has.
-    pub image_bytes: u64,
     /// Replicas in the pool.
     pub replicas: u64,
 }
 
 impl Space {
-    /// Whether a replica that is given up can be filled anew, beside what it has. Its pool does not have this log.
-    fn can_be_filled(&self) -> bool {
-        self.image_bytes < self.free_bytes + self.all_log_bytes
-    }
-
-    /// What all logs may have before this volume's gets shorter. Where a replica that is given up would be lost until somebody makes room, that
-    /// comes last.
+    /// What all logs may have before this volume's gets shorter.
     pub(crate) fn room(&self) -> u64 {
-        if self.can_be_filled() { self.free_bytes / 2 } else { 4 * self.free_bytes }
+        self.free_bytes / 2
     }
 
     /// Whether this volume's log may be longer than usual: one that has less than its share is not what takes the room.
     pub(crate) fn is_enough(&self) -> bool {
         self.all_log_bytes < self.room() || self.log_bytes < self.room() / self.replicas
-    }
-
-    /// Whether it may be nothing but a burst of writes, in a pool that is nearly full, for which nobody is to be lost.
-    pub(crate) fn may_pass(&self) -> bool {
-        !self.can_be_filled() && self.all_log_bytes < KEEP_BLOCKS * BLOCK_SIZE as u64
     }
 }
 
@@ -146,7 +125,7 @@ mod tests {
 
     use super::*;
 
-    const LOG: Log = Log { purged: 100, covered: 990, tail: 900, long_tail: 500, limit: 800 };
+    const LOG: Log = Log { purged: 100, covered: 990, tail: 900, limit: 800 };
 
     /// Members by the last entry they have, and whether they are in contact.
     fn group(members: &[(u64, bool)]) -> GroupView {
@@ -171,25 +150,19 @@ mod tests {
         assert_eq!(kept(LOG, &[(990, true)]), (900, false, false));
         assert_eq!(kept(LOG, &[(300, true)]), (301, true, false));
         assert_eq!(kept(LOG, &[(50, true)]), (900, false, false), "what it needs is gone");
-        assert_eq!(kept(LOG, &[(50, false)]), (500, false, false), "it is away");
-        assert_eq!(kept(LOG, &[(0, true)]), (500, false, false), "nothing is known of it yet");
+        assert_eq!(kept(LOG, &[(50, false)]), (900, false, false), "it is away");
+        assert_eq!(kept(LOG, &[(0, true)]), (900, false, false), "nothing is known of it yet");
         let new = Log { purged: 0, limit: 2000, ..LOG };
         assert_eq!(kept(new, &[(0, true)]), (0, true, false), "a new member reads from the beginning");
     }
 
     #[test]
-    fn logs_take_what_is_free_where_a_lost_replica_would_stay_lost() {
+    fn logs_take_at_most_half_as_much_as_is_free() {
         const GIB: u64 = 1 << 30;
-        let half =
-            Space { free_bytes: 4 * GIB, all_log_bytes: GIB, log_bytes: GIB, image_bytes: 9 * GIB / 2, replicas: 1 };
+        let half = Space { free_bytes: 4 * GIB, all_log_bytes: GIB, log_bytes: GIB, replicas: 1 };
         assert!(half.is_enough());
         let slow = Space { free_bytes: 3 * GIB, all_log_bytes: 2 * GIB, log_bytes: 2 * GIB, ..half };
-        assert!(!slow.is_enough() && !slow.may_pass(), "there is room to fill it anew");
-        let full = Space { image_bytes: 8 * GIB, ..slow };
-        assert!(full.is_enough());
-        let burst = Space { free_bytes: GIB / 100, all_log_bytes: GIB / 10, log_bytes: GIB / 10, ..full };
-        assert!(!burst.is_enough() && burst.may_pass());
-        assert!(!Space { all_log_bytes: GIB, ..burst }.may_pass(), "it is more than a burst");
+        assert!(!slow.is_enough());
         let small = Space { log_bytes: GIB / 4, replicas: 2, ..slow };
         assert!(small.is_enough(), "others have the room");
     }
@@ -214,13 +187,12 @@ mod tests {
 
     #[test]
     fn a_reader_that_needs_too_much_is_given_up() {
-        assert_eq!(kept(LOG, &[(150, true)]), (500, false, true));
+        assert_eq!(kept(LOG, &[(150, true)]), (900, false, true));
         assert_eq!(kept(LOG, &[(150, true), (300, true)]), (301, true, true), "the other one is not");
-        assert_eq!(kept(LOG, &[(150, false)]), (500, false, true), "it answers too late to be seen reading");
-        assert_eq!(kept(LOG, &[(300, false)]), (500, false, false));
+        assert_eq!(kept(LOG, &[(150, false)]), (900, false, true), "it answers too late to be seen reading");
+        assert_eq!(kept(LOG, &[(300, false)]), (900, false, false));
         let no_room = Log { limit: 0, ..LOG };
-        assert_eq!(kept(no_room, &[(300, true)]), (500, false, true));
-        assert_eq!(kept(no_room, &[(600, true)]), (500, false, false), "it is back, and reads what was kept for it");
+        assert_eq!(kept(no_room, &[(300, true)]), (900, false, true));
         assert_eq!(kept(no_room, &[(899, true)]), (900, false, false));
     }
 }

@@ -22,6 +22,15 @@ pub fn generation(term: u64) -> u32 {
     (term >> 32) as u32
 }
 
+/// Why a replica cannot stand in for the volume, if it cannot.
+pub(crate) fn unusable(store: &Replica, id: ReplicaId) -> Option<&'static str> {
+    if id.is_witness() {
+        Some("is a witness and holds no data")
+    } else {
+        (!store.is_consistent()).then_some("is half rebuilt, so it mixes old and new blocks")
+    }
+}
+
 /// Why a replica was not salvaged.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SalvageError {
@@ -29,6 +38,8 @@ pub(crate) enum SalvageError {
     NotRunning,
     #[error("this replica is not a voter, so it may be incomplete; use another pool, or `ballast pool export`")]
     NotVoter,
+    #[error("this replica {0}; use another pool")]
+    Unusable(&'static str),
     #[error("the replica is already in generation {0}; a salvage needs a later one")]
     Generation(u32),
     #[error("invalid membership: {0}")]

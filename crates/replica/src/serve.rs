@@ -4,11 +4,13 @@
 //! process listens only when its pool has recovered and its replicas are started. They are NOT_SERVING once the pool is fenced
 //! or the process stops. A volume without a majority is not this process's illness.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::PoolId;
 use ballast_api::control::pool_control_server::PoolControlServer;
 use ballast_api::control::pool_recovery_server::PoolRecoveryServer;
+use ballast_api::replica::rebuild_server::RebuildServer;
 use ballast_api::replica::replica_server::ReplicaServer;
 use ballast_pool::{Pool, PoolError};
 use ballast_rpc::{Endpoint, EndpointError, Listener};
@@ -21,6 +23,7 @@ use crate::members::Members;
 use crate::peer::directory::Directory;
 use crate::service::control::ControlService;
 use crate::service::data::DataService;
+use crate::service::rebuild::RebuildService;
 
 /// How often the pool's health is looked at. A fenced pool answers nothing any more, so this only bounds the time
 /// until the process makes way for a restart.
@@ -70,6 +73,25 @@ pub fn serve(options: ServeOptions) -> BoxFuture<'static, Result<(), ServeError>
     Box::pin(run(options))
 }
 
+/// The gRPC services of a pool process. Its streams end when `stopped` turns true.
+pub fn router(
+    members: &Arc<Members>,
+    name: String,
+    stopped: tokio::sync::watch::Receiver<bool>,
+) -> tonic::transport::server::Router {
+    ballast_rpc::server()
+        .add_service(
+            ReplicaServer::new(DataService::new(members.clone(), stopped))
+                .max_decoding_message_size(ballast_rpc::MAX_MESSAGE)
+                .max_encoding_message_size(ballast_rpc::MAX_MESSAGE),
+        )
+        .add_service(PoolRecoveryServer::new(ControlService::new(name.clone(), members.clone())))
+        .add_service(PoolControlServer::new(ControlService::new(name, members.clone())))
+        .add_service(
+            RebuildServer::new(RebuildService(members.clone())).max_decoding_message_size(ballast_rpc::MAX_MESSAGE),
+        )
+}
+
 async fn run(options: ServeOptions) -> Result<(), ServeError> {
     let ServeOptions { pool, name, listen, peers, mut shutdown } = options;
     let directory = Directory::new(pool.id());
@@ -80,15 +102,7 @@ async fn run(options: ServeOptions) -> Result<(), ServeError> {
     let (health, health_service) = health_reporter();
     health.set_service_status(READY, ServingStatus::Serving).await;
     let (stop, stopped) = tokio::sync::watch::channel(false);
-    let router = ballast_rpc::server()
-        .add_service(
-            ReplicaServer::new(DataService::new(members.clone(), stopped.clone()))
-                .max_decoding_message_size(ballast_rpc::MAX_MESSAGE)
-                .max_encoding_message_size(ballast_rpc::MAX_MESSAGE),
-        )
-        .add_service(PoolRecoveryServer::new(ControlService::new(name.clone(), members.clone())))
-        .add_service(PoolControlServer::new(ControlService::new(name, members.clone())))
-        .add_service(health_service);
+    let router = router(&members, name, stopped.clone()).add_service(health_service);
     let mut signal = stopped.clone();
     let signal = async move { _ = signal.wait_for(|stop| *stop).await };
     let incoming = Listener::bind(&listen).await?;

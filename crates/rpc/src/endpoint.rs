@@ -112,6 +112,10 @@ impl Endpoint {
             // A peer that hangs without closing its socket is given up after this, not after TCP's quarter of an hour.
             .http2_keep_alive_interval(Duration::from_secs(5))
             .keep_alive_timeout(Duration::from_secs(5));
+        #[cfg(feature = "sim")]
+        if crate::sim::is_installed() {
+            return Ok(crate::sim::connect(endpoint).await?);
+        }
         Ok(endpoint.connect().await?)
     }
 }

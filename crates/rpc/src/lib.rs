@@ -6,6 +6,8 @@
 pub mod busy_poll;
 mod endpoint;
 mod listen;
+#[cfg(feature = "sim")]
+pub mod sim;
 
 pub use endpoint::{Endpoint, EndpointError};
 pub use listen::{Listener, server};

@@ -65,6 +65,38 @@ impl Record for Placement {
     const KEY: &'static str = "openebs.io/placement";
 }
 
+/// The last salvage of a volume. It is recorded before any replica is touched.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Salvage {
+    /// The replica that the volume restarts from.
+    pub survivor: u64,
+    /// Replicas of earlier generations are ignored from now on.
+    pub generation: u32,
+    /// Whether the survivor has taken over.
+    pub done: bool,
+}
+
+impl Record for Salvage {
+    const KEY: &'static str = "openebs.io/salvaged";
+}
+
+/// Annotation with the name of a CStorPool: reports what a salvage from that pool would lose.
+pub const SALVAGE_FROM: &str = "openebs.io/salvage-from";
+
+/// Annotation "true": carries out the salvage of [`SALVAGE_FROM`].
+pub const SALVAGE_CONFIRM: &str = "openebs.io/salvage-confirm";
+
+/// Annotation with the id of a volume that exists in the pools: the CStorVolume adopts that volume.
+pub const ADOPT: &str = "openebs.io/adopt";
+
+/// Label "true" on the CStorVolumeReplica of a witness.
+pub const WITNESS: &str = "openebs.io/witness";
+
+/// The id of a volume in the pools: the one that it has adopted, or else its uid.
+pub fn volume_id(volume: &CStorVolume) -> Option<VolumeId> {
+    volume.annotations().get(ADOPT).or(volume.metadata.uid.as_ref())?.parse().ok()
+}
+
 /// Annotation "true": the target refuses logins even before the volume's first attachment.
 pub const REQUIRE_ATTACHMENT: &str = "openebs.io/require-attachment";
 /// Annotation "true": the volume was deleted and remains, without a target, only for its snapshots.

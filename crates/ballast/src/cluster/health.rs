@@ -91,6 +91,7 @@ pub(crate) fn volume_report(
     let leader = statuses().filter(|status| status.role == "leader").max_by_key(|status| status.term);
 
     let mut parts = Vec::with_capacity(found.len());
+    let mut witness_part = None;
     let mut replicas = Vec::with_capacity(found.len());
     for (member, answer) in volume.members.iter().zip(&found) {
         let pool = table.pool_name(member.pool);
@@ -111,11 +112,14 @@ pub(crate) fn volume_report(
         let lag = seen.and_then(|seen| seen.lag);
         if seen.is_none_or(|seen| seen.voter) {
             parts.push(part);
+            if member.replica.is_witness() {
+                witness_part = Some(part);
+            }
         }
         replicas.push(ReplicaReport {
             pool,
             replica: member.replica.0,
-            role: role.to_owned(),
+            role: if member.replica.is_witness() { "witness" } else { role }.to_owned(),
             applied_index: status.map(|s| s.applied_index),
             last_index: status.map(|s| s.last_index),
             allocated_bytes: status.map(|s| s.allocated_bytes),
@@ -131,13 +135,18 @@ pub(crate) fn volume_report(
     let served = target.said().and_then(Option::as_ref);
     let mut full = Vec::new();
     for (member, report) in volume.members.iter().zip(&replicas) {
-        if pools.get(&member.pool).and_then(Answer::said).is_some_and(|status| status.read_only) {
+        if !member.replica.is_witness()
+            && pools.get(&member.pool).and_then(Answer::said).is_some_and(|status| status.read_only)
+        {
             full.push(report.pool.as_str());
         }
     }
     let current = parts.iter().filter(|part| matches!(part, Part::Leads | Part::Follows)).count();
-    let redundancy = Redundancy { wanted: volume.repair.wanted.unwrap_or(parts.len()), voters: parts.len(), current };
-    let (state, detail) = with_full_pools(volume_state(volume, &parts, redundancy, target), &full);
+    let wanted = volume.repair.wanted.map_or(parts.len(), |wanted| wanted + usize::from(witness_part.is_some()));
+    let redundancy = Redundancy { wanted, voters: parts.len(), current };
+    let (state, detail) = with_full_pools(volume_state(volume, &parts, witness_part, redundancy, target), &full);
+    let (mut witnesses, replicas): (Vec<_>, Vec<_>) =
+        replicas.into_iter().partition(|report| ballast_api::ReplicaId(report.replica).is_witness());
     VolumeReport {
         name: volume.name.to_string(),
         id: volume.id.to_string(),
@@ -149,6 +158,7 @@ pub(crate) fn volume_report(
         sessions: served.map(|status| status.sessions),
         epoch: served.map(|status| status.epoch),
         tolerated_losses: leader.map(|_| redundancy.tolerated_losses()),
+        witness: witnesses.pop(),
         replicas,
     }
 }
@@ -194,6 +204,7 @@ fn with_full_pools((state, detail): (VolumeState, String), full: &[&str]) -> (Vo
 fn volume_state(
     volume: &Volume,
     parts: &[Part],
+    witness: Option<Part>,
     redundancy: Redundancy,
     target: &Answer<Option<TargetVolumeStatus>>,
 ) -> (VolumeState, String) {
@@ -227,9 +238,15 @@ fn volume_state(
         "online" if working == total && count(&[Part::Lags]) == 0 && count(&[Part::Leads]) != 1 => {
             (VolumeState::Degraded, "its replicas have no agreed leader right now".to_owned())
         }
-        "online" => (
-            VolumeState::Degraded,
-            format!("{} of {} replicas are current", redundancy.current, redundancy.wanted.max(total)),
+        "online" => {
+            let current = redundancy.current - usize::from(witness == Some(Part::Follows));
+            let wanted = redundancy.wanted.max(total) - usize::from(witness.is_some());
+            let note = if witness.is_some_and(|part| part != Part::Follows) { "; the witness is not" } else { "" };
+            (VolumeState::Degraded, format!("{current} of {wanted} replicas are current{note}"))
+        }
+        _ if witness == Some(Part::Follows) && working < total && count(&[Part::Leads]) == 0 => (
+            VolumeState::Offline,
+            "no leader: if this lasts, the unavailable replica has writes that the other lacks".to_owned(),
         ),
         // Input and output wait for a leader, they do not fail.
         state => (VolumeState::Degraded, format!("the target is {state}")),

@@ -259,8 +259,7 @@ impl Cluster {
             read_only: self.read_only.contains(&volume.name),
             closed: withheld.contains(&volume.id),
             replicas: volume
-                .members
-                .iter()
+                .replicas()
                 .filter_map(|member| peers.iter().find(|peer| peer.pool[..] == member.pool.as_bytes()[..]).cloned())
                 .collect(),
         };

@@ -116,6 +116,11 @@ impl Volume {
         }
     }
 
+    /// The members that hold data.
+    pub(crate) fn replicas(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| !member.replica.is_witness())
+    }
+
     /// Replicas that make a majority.
     pub(crate) fn quorum(&self) -> usize {
         quorum(self.members.len())

@@ -101,7 +101,7 @@ impl Cluster {
         let mut moving = Vec::new();
         for volume in table.served().filter(|volume| draining && volume.members.iter().any(|member| member.pool == id))
         {
-            check_pools(volume, volume.repair.wanted.unwrap_or(volume.members.len()), others)?;
+            check_pools(volume, volume.repair.wanted.unwrap_or(volume.replicas().count()), others)?;
             moving.push(volume.name.clone());
         }
         self.registry.save_pools(&table).await.map_err(ClusterError::from)?;
@@ -158,7 +158,8 @@ impl Cluster {
                 node.rpc.create_replica(create).await?;
                 // If this fails, the empty replica is deleted as a stray.
                 leader.add_learner(AddLearnerRequest { volume, pool, member: Some(member) }).await?;
-                Ok(format!("added replica {} in {}", new.replica, node.name))
+                let kind = if new.replica.is_witness() { "witness" } else { "replica" };
+                Ok(format!("added {kind} {} in {}", new.replica, node.name))
             }
             Change::SetVoters(voters) => {
                 let done = format!("the voters are now replicas {voters:?}");

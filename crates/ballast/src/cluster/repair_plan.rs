@@ -9,8 +9,10 @@ use ballast_api::PoolId;
 use ballast_api::ReplicaId;
 use ballast_api::control::{PoolStatus, ReplicaStatus};
 use ballast_api::health::ReplicaHealth;
+use ballast_api::protocol;
 use ballast_operator::volumes::plan::{Step, plan, rebuild_in_place};
 use ballast_operator::volumes::view::{Group, Replica, State, View};
+use ballast_operator::volumes::witness;
 
 use super::model::{Member, Position, Table, Volume};
 use super::placement::{Candidate, place};
@@ -85,7 +87,10 @@ impl<'a> Observed<'a> {
     }
 
     pub(super) fn wanted(&self) -> usize {
-        self.volume.repair.wanted.unwrap_or_else(|| self.group.voters().count())
+        self.volume
+            .repair
+            .wanted
+            .unwrap_or_else(|| self.group.voters().filter(|member| !ReplicaId(member.replica).is_witness()).count())
     }
 
     pub(super) fn decide(&self, table: &Table) -> Decision {
@@ -93,10 +98,16 @@ impl<'a> Observed<'a> {
         // A pool that is merely away is never given up without `ballast volume repair`.
         let mut step = plan(&view, self.wanted(), Duration::MAX).step;
         if step == Some(Step::AddReplica) {
-            match self.free_pool(table) {
+            match self.free_pool(table, |pool| self.fits(pool)) {
                 Some(pool) => return Decision::Make(Change::Add(Member { replica: self.unused_id(), pool })),
-                None => step = rebuild_in_place(&view).or(step),
+                None => step = rebuild_in_place(&view).or_else(|| self.vacate_witness(&view)).or(step),
             }
+        }
+        if step.is_none()
+            && witness::is_missing(&view, self.wanted())
+            && let Some(pool) = self.free_pool(table, |pool| pool.protocol >= protocol::WITNESS)
+        {
+            return Decision::Make(Change::Add(Member { replica: ReplicaId::witness(self.unused_id().0), pool }));
         }
         match (step, self.stray()) {
             (Some(Step::ChangeVoters { voters }), _) => Decision::Make(Change::SetVoters(voters)),
@@ -159,11 +170,21 @@ impl<'a> Observed<'a> {
         self.leader.mapped_bytes + self.leader.snapshot_bytes
     }
 
-    fn free_pool(&self, table: &Table) -> Option<PoolId> {
+    fn fits(&self, pool: &PoolStatus) -> bool {
+        !pool.read_only && pool.free_bytes > self.data_bytes()
+    }
+
+    fn vacate_witness(&self, view: &View) -> Option<Step> {
+        let (witness, voters) = witness::vacate(view)?;
+        let fits = self.scans.iter().any(|(scan, pool)| Some(scan.pool) == witness.pool_id && self.fits(pool));
+        fits.then_some(Step::ChangeVoters { voters })
+    }
+
+    fn free_pool(&self, table: &Table, suits: impl Fn(&PoolStatus) -> bool) -> Option<PoolId> {
         let candidates = self.scans.iter().filter_map(|(scan, status)| {
             let taken =
                 table.is_draining(scan.pool) || self.volume.members.iter().any(|member| member.pool == scan.pool);
-            (!taken && !status.read_only && status.free_bytes > self.data_bytes()).then(|| Candidate {
+            (!taken && suits(status)).then(|| Candidate {
                 pool: scan.pool,
                 name: status.name.clone(),
                 free_bytes: status.free_bytes,

@@ -39,20 +39,21 @@ impl Cluster {
         let mut running = replicas_of(&volume, &scans);
         running.retain(|(_, replica)| replica.replica != 0);
         let in_pool = |id| running.iter().find(|(pool, _)| *pool == id).map(|(_, replica)| *replica);
-        let survivor =
-            in_pool(pool).ok_or_else(|| SalvageError::NoReplica { pool: from.to_owned(), volume: name.clone() })?;
+        let survivor = in_pool(pool)
+            .filter(|replica| !ReplicaId(replica.replica).is_witness())
+            .ok_or_else(|| SalvageError::NoReplica { pool: from.to_owned(), volume: name.clone() })?;
         let replicas: Vec<_> = running.iter().map(|(_, replica)| *replica).collect();
         let newest = replicas.iter().copied().map(Position::of).fold(volume.repair.members_at, Ord::max);
         if has_majority(&replicas, newest.generation) {
             return Err(SalvageError::HasMajority(name.clone()).into());
         }
-        let others = volume.members.iter().filter(|member| member.pool != pool);
+        let others = volume.replicas().filter(|member| member.pool != pool);
         let others =
             others.map(|other| (table.pool_name(other.pool), in_pool(other.pool).map(|replica| replica.last_index)));
         let report = SalvageReport { last_index: survivor.last_index, others: others.collect() };
         if confirmed {
             // Saved first: afterwards the group no longer shows how many replicas it had.
-            volume.repair.wanted.get_or_insert(volume.members.len());
+            volume.repair.wanted = volume.repair.wanted.or(Some(volume.replicas().count()));
             self.save(volume.clone()).await?;
             volume.blocks = survivor.blocks;
             let survivor = Member { replica: ReplicaId(survivor.replica), pool };
@@ -86,7 +87,11 @@ fn has_majority(running: &[&ReplicaStatus], generation: u32) -> bool {
     let Some(newest) = eligible().max_by_key(|replica| replica.applied_index) else { return false };
     let voters = newest.members.iter().filter(|member| member.voter);
     let present = voters.clone().filter(|voter| eligible().any(|replica| replica.replica == voter.replica));
+    // A witness that is ahead of the only replica does not vote for it.
+    let (witnesses, replicas): (Vec<&&ReplicaStatus>, Vec<_>) =
+        eligible().partition(|replica| ReplicaId(replica.replica).is_witness());
+    let needs_witness = !witnesses.is_empty() && replicas.len() < 2;
     // During a change of voters a majority of each set is needed, and the status shows only their union.
     present.count() >= quorum(voters.count())
-        && (!newest.changing || eligible().any(|replica| replica.role == "leader"))
+        && (!(newest.changing || needs_witness) || eligible().any(|replica| replica.role == "leader"))
 }

@@ -168,7 +168,7 @@ impl Cluster {
     pub(crate) async fn list_snapshots(&self, name: &VolumeName) -> Result<Vec<SnapshotReport>, VolumeError> {
         let known = self.snapshots(name).await?;
         let mut usage = None;
-        for member in &known.volume.members {
+        for member in known.volume.replicas() {
             let Location::Here(node) = self.locate(member.pool) else { continue };
             let volume =
                 VolumeRef { volume: known.volume.id.to_bytes(), pool: member.pool.to_bytes(), ..VolumeRef::default() };
@@ -267,7 +267,7 @@ impl Cluster {
         let known = self.snapshots(source).await?;
         let (at, id) = known.find(snapshot)?;
         self.wait_for_snapshot(&known.volume, id).await?;
-        let members = known.volume.members.iter().zip(1..);
+        let members = known.volume.replicas().zip(1..);
         let volume = Volume {
             id: VolumeId::random(),
             name,
@@ -279,7 +279,10 @@ impl Cluster {
             origin: Some(Origin { volume: known.volume.id, snapshot: id }),
             repair: RepairState::default(),
         };
-        self.make(volume).await
+        let made = self.make(volume).await;
+        // A clone with two replicas needs its witness.
+        self.repairs.notify_one();
+        made
     }
 
     /// Until every pool of the volume has the snapshot.
@@ -292,7 +295,7 @@ impl Cluster {
                 let replica = status.and_then(|status| replica_of(&status.replicas, volume.id));
                 replica.is_some_and(|replica| replica.snapshots.iter().any(|s| s.snapshot.as_ref() == id.as_bytes()))
             };
-            if volume.members.iter().all(has) {
+            if volume.replicas().all(has) {
                 return Ok(());
             }
             if tokio::time::Instant::now() >= deadline {

@@ -9,7 +9,8 @@
 //! A creation that fails becomes a deletion.
 
 use ballast_api::control::{CreateReplicaRequest, FormGroupRequest, SnapshotRef, VolumeRef};
-use ballast_api::{BLOCK_SIZE, PoolId, VolumeId};
+use ballast_api::{BLOCK_SIZE, PoolId, ReplicaId, VolumeId};
+use ballast_operator::volumes::witness;
 
 use super::model::{Member, Phase, RepairState, Volume};
 use super::placement::{Candidate, PlacementError, place};
@@ -123,13 +124,19 @@ impl Cluster {
         let replicas = new.replicas.unwrap_or_else(|| self.open_pools().count().clamp(1, DEFAULT_REPLICAS));
         let mut scans = self.scan().await;
         scans.retain(|(scan, _)| !self.table.borrow().is_draining(scan.pool));
+        let supports_witness = scans.iter().all(|(_, status)| status.protocol >= ballast_api::protocol::WITNESS);
         let candidates = scans.into_iter().map(|(scan, status)| Candidate {
             pool: scan.pool,
             name: status.name,
             free_bytes: status.free_bytes,
             replicas: scan.replicas.len(),
         });
-        let members = place(candidates.collect(), replicas)?;
+        let candidates: Vec<_> = candidates.collect();
+        let mut members = place(candidates.clone(), replicas)?;
+        if replicas == witness::REPLICAS && supports_witness {
+            let next = place(candidates, replicas + 1).ok().and_then(|mut all| all.pop());
+            members.extend(next.map(|member| Member { replica: ReplicaId::witness(member.replica.0), ..member }));
+        }
         let volume = Volume {
             id: VolumeId::random(),
             name: new.name,
@@ -218,8 +225,8 @@ impl Cluster {
         // All answers are waited for, so that none is still on its way when a failed creation is undone.
         futures_util::future::join_all(create).await.into_iter().collect::<Result<(), VolumeError>>()?;
         // The member that forms the group usually leads it: a different one for each volume.
-        let first = usize::from(volume.id.as_bytes()[15]) % volume.members.len().max(1);
-        if let Some(member) = volume.members.get(first) {
+        let first = usize::from(volume.id.as_bytes()[15]) % volume.replicas().count().max(1);
+        if let Some(member) = volume.replicas().nth(first) {
             let Location::Here(node) = self.locate(member.pool) else {
                 return Err(VolumeError::UnknownPool(member.pool));
             };

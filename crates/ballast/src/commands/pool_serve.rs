@@ -31,6 +31,7 @@ pub(super) async fn run(args: PoolServeArgs) -> anyhow::Result<()> {
     // Recovery reads the journal and blocks.
     let (leaving, wanted) = (args.leaving.clone(), config.clone());
     let pool = tokio::task::spawn_blocking(move || open(&config, args.create, &args.leaving, &options)).await??;
+    pool.set_rebuild_rate(args.rebuild_rate.0);
     pool.set_log_memory(args.log_memory.map_or_else(memory::default_log_memory, |size| size.0));
     if args.create && !leaving.is_empty() {
         tokio::spawn(replace(pool.clone(), wanted, leaving));

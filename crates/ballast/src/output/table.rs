@@ -86,7 +86,7 @@ pub(crate) fn usage(volumes: &[VolumeReport]) -> String {
 /// `ballast volume list`: one line for each replica.
 pub(crate) fn volumes(volumes: &[VolumeReport]) -> String {
     let rows = volumes.iter().map(|volume| {
-        let replicas = volume.replicas.iter().map(|replica| {
+        let replicas = volume.replicas.iter().chain(&volume.witness).map(|replica| {
             let index = replica.applied_index.map_or_else(String::new, |index| format!(" @{index}"));
             let line = format!("{} {}{index}", replica.pool, replica.role);
             with_detail(&line, &replica.detail)
@@ -218,6 +218,7 @@ mod tests {
             sessions: Some(1),
             epoch: Some(2),
             tolerated_losses: Some(0),
+            witness: None,
             replicas: vec![replica("pool-0", "leader", Some(7)), replica("pool-1", "unknown", None)],
         };
         let text = usage(std::slice::from_ref(&volume));

@@ -68,7 +68,7 @@ pub(super) fn is_formed(volume: &CStorVolume) -> bool {
 }
 
 pub(super) fn volume_id(volume: &CStorVolume) -> Result<VolumeId, Status> {
-    let id = volume.uid().and_then(|uid| uid.parse().ok());
+    let id = ballast_api::k8s::records::volume_id(volume);
     id.ok_or_else(|| Status::internal(format!("CStorVolume {} has no valid uid", volume.name_any())))
 }
 

@@ -111,10 +111,14 @@ fn orphaned(pool: &CStorPool, answer: &PoolStatus, known: &BTreeSet<VolumeId>, o
     let unknown = here.filter(|volume| !known.contains(volume) && !doomed.contains(volume)).collect();
     let lasting = orphans.lasting(&pool.name_any(), &unknown);
     let first = lasting.first()?;
-    let named: Vec<String> = lasting.iter().take(NAMED).map(ToString::to_string).collect();
+    let describe = |id: &VolumeId| {
+        let replica = answer.replicas.iter().find(|replica| replica.volume == id.to_bytes())?;
+        Some(format!("{id} ({}, {} bytes)", replica.name, ballast_api::BlockCount(replica.blocks).bytes()))
+    };
+    let named: Vec<String> = lasting.iter().take(NAMED).filter_map(describe).collect();
     let message = format!(
-        "{} replicas are of volumes that have no CStorVolume: {}{}. Restore the objects from a backup of the API server's store (new ones get \
-         another identity), or delete the data for good: `kubectl annotate csp {} {}{first}=true`",
+        "{} replicas are of volumes that have no CStorVolume: {}{}. Create a CStorVolume of that name with the annotation \
+         openebs.io/adopt=ID, or delete the data for good: `kubectl annotate csp {} {}{first}=true`",
         lasting.len(),
         named.join(", "),
         if lasting.len() > NAMED { ", ..." } else { "" },

@@ -9,6 +9,11 @@ pub(crate) fn is_sparse(device: &BlockDevice) -> bool {
     device.labels().get(labels::DEVICE_TYPE).is_some_and(|kind| kind == "sparse")
 }
 
+/// Whether the administrator wants the pool on this device to be used. Such a device is never wiped.
+pub(crate) fn is_adopted(device: &BlockDevice) -> bool {
+    device.annotations().get(ballast_api::k8s::records::ADOPT).is_some_and(|value| value == "true")
+}
+
 /// The node of a device, by its label, else by the node's name.
 pub(crate) fn host_of(device: &BlockDevice) -> String {
     device.labels().get(labels::HOSTNAME).unwrap_or(&device.spec.node_attributes.node_name).clone()
@@ -38,7 +43,9 @@ pub(crate) fn unfit(device: &BlockDevice, sparse: bool, by_name: bool) -> Option
     if device.spec.partitioned == "Yes" {
         return Some(String::from("it has partitions: wipe it (`wipefs -a`) if they are not needed"));
     }
-    if let Some(pool) = status.pool_id.filter(|id| !id.is_empty()) {
+    if let Some(pool) = status.pool_id.filter(|id| !id.is_empty())
+        && !(by_name && is_adopted(device))
+    {
         return Some(format!("it carries the label of pool {pool}"));
     }
     // What refuses a device says so in the fields above as well; but for its health, this is for people.

@@ -112,7 +112,7 @@ async fn release(pool: &CStorPool, device: &str, context: &Context) -> Result<()
     }
     if let Some(object) = devices.get_opt(device).await? {
         let mut status = object.status.clone().unwrap_or_default();
-        status.claim_state = String::from("Released");
+        status.claim_state = String::from(if super::device::is_adopted(&object) { "Unclaimed" } else { "Released" });
         api::set_status(&devices, device, object.status.as_ref(), &status).await?;
         api::merge(&devices, device, &json!({ "spec": { "claimRef": null } })).await?;
     }

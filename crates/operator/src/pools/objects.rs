@@ -150,6 +150,15 @@ fn priority_class(pool: &CStorPool) -> Option<String> {
     Config::parse(pool.annotations().get(labels::CONFIG)?).ok()?.text(PRIORITY_CLASS)
 }
 
+/// The `RebuildMiBPerSecond` setting.
+pub(crate) fn rebuild_rate(pool: &CStorPool) -> Result<Option<u32>, ballast_api::k8s::config::ConfigError> {
+    Config::parse(pool.annotations().get(labels::CONFIG).map_or("", String::as_str))?.number(
+        "RebuildMiBPerSecond",
+        1,
+        100_000,
+    )
+}
+
 /// The pool's process. Only pools on real disks are privileged: a container sees no block devices otherwise.
 pub fn deployment(options: &Options, settings: &PoolSettings, pool: &CStorPool, sparse: bool) -> Deployment {
     let name = pool.name_any();
@@ -169,6 +178,9 @@ pub fn deployment(options: &Options, settings: &PoolSettings, pool: &CStorPool, 
     args.extend([String::from("--listen"), format!("0.0.0.0:{}", labels::POOL_PORT)]);
     args.extend([String::from("--peers"), format!("{PEERS_DIR}/{PEERS_FILE}")]);
     args.extend([String::from("--cache"), cache_bytes(settings).to_string()]);
+    if let Ok(Some(rate)) = rebuild_rate(pool) {
+        args.extend([String::from("--rebuild-rate"), format!("{rate}Mi")]);
+    }
     // 0 is how old manifests say "the default".
     if let Some(percent) = pool.spec.pool_spec.ro_threshold_limit.filter(|percent| (1..=100).contains(percent)) {
         args.extend([String::from("--read-only-percent"), percent.to_string()]);

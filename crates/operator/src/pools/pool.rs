@@ -103,7 +103,7 @@ async fn serve(pool: &CStorPool, context: &Context, old: &CStorPoolStatus) -> Re
         None => Answer::Other,
     };
     let settings = Config::parse(pool.annotations().get(labels::CONFIG).map_or("", String::as_str))
-        .and_then(|config| PoolSettings::from_config(&config));
+        .and_then(|config| objects::rebuild_rate(pool).and(PoolSettings::from_config(&config)));
     // A pool that is there goes on with those it has.
     let (settings, wrong) = match settings {
         Ok(settings) => (Some(settings), None),

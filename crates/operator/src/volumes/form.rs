@@ -11,16 +11,16 @@ use std::collections::BTreeSet;
 
 use ballast_api::control::{CreateReplicaRequest, FormGroupRequest, Member, SnapshotRef, VolumeRef};
 use ballast_api::k8s::config::Config;
-use ballast_api::k8s::records::{Origin, Placement, Record as _};
+use ballast_api::k8s::records::{ADOPT, Origin, Placement, Record as _};
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels, quantity};
-use ballast_api::{BLOCK_SIZE, PoolId, VolumeId};
+use ballast_api::{BLOCK_SIZE, PoolId, VolumeId, protocol};
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 use tokio::time::Instant;
 
 use super::place::{Candidate, Wish, place};
-use super::view::{pool_of, volume_id};
-use super::{objects, origin, repair};
+use super::view::{is_witness, pool_of, volume_id};
+use super::{adopt, objects, origin, repair};
 use crate::api;
 use crate::context::{Context, is_closed, is_cordoned};
 use crate::error::Error;
@@ -34,6 +34,9 @@ pub(crate) async fn form(
     replicas: &mut Vec<CStorVolumeReplica>,
     context: &Context,
 ) -> Result<(), Error> {
+    if volume.annotations().contains_key(ADOPT) {
+        return adopt::adopt(volumes, volume, replicas, context).await;
+    }
     check_name(volume, context)?;
     drop_unusable(volume, replicas, context).await?;
     let chosen = missing_founders(volume, replicas, context).await?;
@@ -113,8 +116,8 @@ fn check_name(volume: &CStorVolume, context: &Context) -> Result<(), Error> {
         let is_kept = |other: &VolumeId| *other != id && !doomed.iter().any(|pending| pending.volume == *other);
         if let Some(other) = others.into_iter().find(is_kept) {
             return Err(Error::NotYet(format!(
-                "the pool {} has the data of another volume of this name, {other}, whose object is gone. Only a backup of the API server's own \
-                 store brings that back with its uid. To begin with an empty volume, delete the data first: the condition OrphanedReplicas of each \
+                "the pool {} has the data of another volume of this name, {other}, whose object is gone. To use that data, set the annotation \
+                 {ADOPT}={other}. To begin with an empty volume, delete the data first: the condition OrphanedReplicas of each \
                  CStorPool says how",
                 pool.name_any()
             )));
@@ -214,6 +217,20 @@ pub(crate) fn choose(
     choose_among(volume, replicas, count, context, |pool| is_open(pool, &claim))
 }
 
+/// A pool for a witness. Rules about where data goes do not apply to it.
+pub(crate) fn choose_witness(
+    volume: &CStorVolume,
+    replicas: &[CStorVolumeReplica],
+    context: &Context,
+) -> Option<(CStorPool, PoolId)> {
+    let supports =
+        |pool: &str| context.observations.fresh(pool).is_some_and(|heard| heard.status.protocol >= protocol::WITNESS);
+    let claim = claim_of(volume).ok().filter(|_| replicas.iter().all(|replica| supports(&pool_of(replica))))?;
+    let mut volume = volume.clone();
+    (volume.spec.replica_anti_affinity, volume.spec.preferred_node) = (None, None);
+    choose_among(&volume, replicas, 1, context, |pool| is_open(pool, &claim) && supports(&pool.name_any())).ok()?.pop()
+}
+
 fn choose_among(
     volume: &CStorVolume,
     replicas: &[CStorVolumeReplica],
@@ -233,7 +250,8 @@ fn choose_among(
         })
         .map(|other| other.name_any())
         .collect();
-    let all_replicas = context.replicas.state();
+    let mut all_replicas = context.replicas.state();
+    all_replicas.retain(|replica| !is_witness(replica));
     let in_pool = |name: &str| all_replicas.iter().filter(|replica| pool_of(replica) == name).count();
     let kept_apart = |name: &str| {
         let of_others = |replica: &&std::sync::Arc<CStorVolumeReplica>| {

@@ -3,13 +3,16 @@
 //! `volume` is the controller; `form`, `repair` and `target` act for it; [`view`], [`plan`], [`status`], [`place`] and
 //! [`objects`] are pure.
 
+mod adopt;
 pub(crate) mod form;
 pub mod objects;
 mod origin;
 pub mod place;
 pub mod plan;
 pub(crate) mod repair;
+mod salvage;
 pub mod status;
 pub(crate) mod target;
 pub mod view;
 pub(crate) mod volume;
+pub mod witness;

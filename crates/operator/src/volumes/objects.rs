@@ -70,7 +70,8 @@ pub fn replica(
     founding: bool,
 ) -> CStorVolumeReplica {
     let pool_name = pool.name_any();
-    let name = format!("{}-{pool_name}", volume.name_any());
+    let is_witness = ballast_api::ReplicaId(replica).is_witness();
+    let name = format!("{}-{pool_name}{}", volume.name_any(), if is_witness { "-witness" } else { "" });
     let spec = CStorVolumeReplicaSpec {
         target_ip: volume.spec.target_ip.clone().unwrap_or_default(),
         capacity: volume.spec.capacity.clone(),
@@ -88,6 +89,9 @@ pub fn replica(
         (labels::PERSISTENT_VOLUME, volume.name_any().as_str()),
         (labels::BALLAST_VERSION, env!("CARGO_PKG_VERSION")),
     ]));
+    if is_witness {
+        object.labels_mut().insert(ballast_api::k8s::records::WITNESS.to_owned(), String::from("true"));
+    }
     object.metadata.annotations = Some(text_map([(labels::REPLICA_HOSTNAME, pool.spec.host_name.as_str())]));
     object.metadata.finalizers = Some(vec![labels::REPLICA_FINALIZER.to_owned()]);
     object.metadata.owner_references = Some(vec![owner_reference(volume)]);

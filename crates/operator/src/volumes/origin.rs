@@ -27,7 +27,12 @@ pub(super) async fn holders<F: Future<Output = ()>>(
     refresh: impl Fn(String) -> F,
 ) -> Result<Vec<String>, Error> {
     let mut pools: Vec<String> = context.pools.state().iter().map(|pool| pool.name_any()).collect();
-    pools.retain(|pool| context.observations.replica(pool, origin.volume).is_some());
+    pools.retain(|pool| {
+        context
+            .observations
+            .replica(pool, origin.volume)
+            .is_some_and(|replica| !ballast_api::ReplicaId(replica.replica).is_witness())
+    });
     for _ in 0..ATTEMPTS {
         futures_util::future::join_all(pools.clone().into_iter().map(&refresh)).await;
         if pools.iter().all(|pool| holds(pool, origin, context)) {

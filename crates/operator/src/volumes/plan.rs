@@ -4,7 +4,7 @@
 //!
 //! * A replica leaves the voters only when enough others that are caught up stay: never fewer voters than wanted because
 //!   of a repair, never a majority of members that do not answer. (The leader refuses the latter as well.)
-//!   The one exception is [`rebuild_in_place`].
+//!   The exceptions are [`rebuild_in_place`] and [`witness::vacate`].
 //! * A replica's object goes only after the replica has left the group.
 //! * A replica id is used for one replica. One that has lost its data is replaced by one with a new id: under the old one it
 //!   could vote a second time in a term (Raft, section 5.2), or miss entries that it has acknowledged.
@@ -12,9 +12,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ballast_api::ReplicaId;
 use ballast_api::health::ReplicaHealth;
 
-use super::view::{State, View};
+use super::view::{Group, State, View};
+use super::witness;
 
 /// Something to do now.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,13 +65,16 @@ fn waiting(text: impl Into<String>) -> Plan {
 /// The next step of a volume whose group was formed, towards `wanted` replicas. A replica that is away for `grace` is
 /// replaced.
 pub fn plan(view: &View, wanted: usize, grace: Duration) -> Plan {
-    let stays = |replica: &&super::view::Replica| !replica.deleting && !replica.lost(grace);
+    let stays = |replica: &&super::view::Replica| !replica.is_witness() && !replica.deleting && !replica.lost(grace);
     let good: Vec<u64> = view.replicas.iter().filter(stays).map(|replica| replica.id).collect();
     let Some(group) = &view.group else {
         // Without a leader nothing can be changed. It comes back with a majority of the voters.
         let away = view.replicas.iter().filter(|replica| !replica.here()).count();
         return match away {
             0 => waiting("the replicas elect a leader"),
+            1 if view.replicas.iter().any(|replica| replica.is_witness() && replica.here()) => waiting(
+                "no leader: if this lasts, the unavailable replica has writes that the other lacks; bring its pool back",
+            ),
             _ => waiting(format!(
                 "{away} of {} replicas do not answer and the others are no majority: bring their pools back",
                 view.replicas.len()
@@ -84,16 +89,33 @@ pub fn plan(view: &View, wanted: usize, grace: Duration) -> Plan {
     let voters: BTreeSet<u64> =
         group.members.iter().filter(|member| member.voter).map(|member| member.replica).collect();
 
+    let data_voters: BTreeSet<u64> = voters.iter().copied().filter(|id| !ReplicaId(*id).is_witness()).collect();
+    let witness = witness::kept(
+        view,
+        group,
+        wanted == witness::REPLICAS && good.len() >= wanted && data_voters.len() >= wanted,
+        grace,
+    );
+    let is_kept = |id: u64| good.contains(&id) || witness.is_some_and(|witness| witness.id == id);
+    // A copy in a silent pool is the last resort until its replacement votes.
+    let is_spared = |replica: &super::view::Replica| {
+        data_voters.len() < wanted
+            && !replica.deleting
+            && !replica.is_witness()
+            && matches!(replica.state, State::Silent { .. })
+    };
+
     // Objects of replicas that have left the group, or never came in and are not wanted. Not while a change of members is under way: one
     // that leaves may be needed to agree on that.
     // (Those that left because fewer are wanted are good ones: see below.)
-    if let Some(gone) = view.replicas.iter().find(|replica| !is_member(replica.id) && !good.contains(&replica.id))
+    if let Some(gone) =
+        view.replicas.iter().find(|replica| !is_member(replica.id) && !is_kept(replica.id) && !is_spared(replica))
         && !group.changing
     {
         return step(Step::Drop { replica: gone.id });
     }
     // Members that do not vote and are not wanted.
-    let unwanted = group.members.iter().find(|member| !member.voter && !good.contains(&member.replica));
+    let unwanted = group.members.iter().find(|member| !member.voter && !is_kept(member.replica));
     if let Some(member) = unwanted
         && !group.changing
     {
@@ -121,7 +143,7 @@ pub fn plan(view: &View, wanted: usize, grace: Duration) -> Plan {
     // While too few are caught up, those that vote now keep their vote: good ones first, lost ones only while they must.
     // The leader stays as long as it can: it fills others.
     let rank = |id: &u64| (!good.contains(id), *id != group.leader, *id);
-    let mut rest: Vec<u64> = voters.difference(&next).copied().collect();
+    let mut rest: Vec<u64> = data_voters.difference(&next).copied().collect();
     rest.sort_by_key(rank);
     for id in rest {
         if next.len() < wanted {
@@ -132,11 +154,17 @@ pub fn plan(view: &View, wanted: usize, grace: Duration) -> Plan {
     if voters.len() == 1 && next.len() == 2 && wanted > 2 && good.len() >= wanted && next.is_superset(&voters) {
         next.clone_from(&voters);
     }
+    next.extend(witness::voter(group, &next, witness.map(|witness| witness.id)));
     if next != voters || group.changing {
         return step(Step::ChangeVoters { voters: next.into_iter().collect() });
     }
     if good.len() < wanted {
         return step(Step::AddReplica);
+    }
+    if let Some(new) =
+        witness.filter(|new| !is_member(new.id) && matches!(new.state, State::Absent | State::Here { .. }))
+    {
+        return step(Step::Join { replica: new.id });
     }
     // A voter that answers again and is behind, or stops again and again, makes nobody superfluous: what is being filled would begin anew.
     let works = |id: &u64| {
@@ -156,6 +184,9 @@ pub fn plan(view: &View, wanted: usize, grace: Duration) -> Plan {
             }
             _ => waiting(format!("replica {id} is being filled")),
         },
+        None if witness.is_some_and(|witness| !group.caught_up(witness.id)) => {
+            waiting("the witness is unavailable or behind")
+        }
         None => Plan::default(),
     }
 }
@@ -166,7 +197,8 @@ pub fn plan(view: &View, wanted: usize, grace: Duration) -> Plan {
 /// This deletes a copy before its replacement exists. So the other current voters must be a
 /// majority of the group on their own.
 pub fn rebuild_in_place(view: &View) -> Option<Step> {
-    let group = view.group.as_ref().filter(|group| !group.changing)?;
+    let has_witness = |group: &Group| group.voters().any(|member| ReplicaId(member.replica).is_witness());
+    let group = view.group.as_ref().filter(|group| !group.changing && !has_witness(group))?;
     let voters = || view.replicas.iter().filter(|replica| group.member(replica.id).is_some_and(|member| member.voter));
     let failed = voters().filter(|replica| !replica.deleting).find(|replica| match &replica.state {
         State::Here { role, .. } => role == "failed",

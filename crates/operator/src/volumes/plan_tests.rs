@@ -1,6 +1,6 @@
 use ballast_api::control::{MemberStatus, SnapshotProgress};
 
-use super::super::view::{Group, Replica};
+use super::super::view::Replica;
 use super::*;
 
 const GRACE: Duration = Duration::from_secs(60);

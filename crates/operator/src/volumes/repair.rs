@@ -5,16 +5,17 @@ use ballast_api::control::{
     VolumeRef,
 };
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels};
+use ballast_api::{PoolId, ReplicaId};
 use bytes::Bytes;
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
-use super::form::{ask_again, choose, endpoint_of, give_ids, introduce, wanted_blocks};
-use super::objects;
+use super::form::{ask_again, choose, choose_witness, endpoint_of, give_ids, introduce, wanted_blocks};
 use super::plan::{Step, rebuild_in_place};
 use super::view::{Group, State, View, pool_of, volume_id};
+use super::{objects, witness};
 use crate::api;
-use crate::context::Context;
+use crate::context::{Context, is_closed};
 use crate::error::Error;
 use crate::pools::pending::PendingDeletion;
 
@@ -28,11 +29,13 @@ pub(crate) async fn take(
     context: &Context,
 ) -> Result<(), Error> {
     match step {
-        Step::AddReplica => match (add(volumes, volume, replicas, context).await, rebuild_in_place(seen)) {
-            (Err(Error::Place(_)), Some(Step::ChangeVoters { voters })) => {
+        Step::AddReplica => match choose(volume, replicas, 1, context) {
+            Ok(chosen) => add(volumes, volume, replicas, chosen.first(), ReplicaId, context).await,
+            Err(error @ Error::Place(_)) => {
+                let voters = voters_that_free_a_pool(seen, context).ok_or(error)?;
                 change_voters(volume, seen, &voters, context).await
             }
-            (added, _) => added,
+            Err(error) => Err(error),
         },
         Step::Join { replica } => join(volume, seen, replicas, *replica, context).await,
         Step::ChangeVoters { voters } => change_voters(volume, seen, voters, context).await,
@@ -53,6 +56,31 @@ pub(crate) async fn take(
             }
         }
     }
+}
+
+/// The voters that remain when a failed replica or the witness makes way for a new replica.
+fn voters_that_free_a_pool(seen: &View, context: &Context) -> Option<Vec<u64>> {
+    if let Some(Step::ChangeVoters { voters }) = rebuild_in_place(seen) {
+        return Some(voters);
+    }
+    let (witness, voters) = witness::vacate(seen)?;
+    let pool = context.observations.fresh(&witness.pool)?.status;
+    let fits = seen
+        .replicas
+        .iter()
+        .all(|replica| !matches!(replica.state, State::Here { allocated, .. } if allocated > pool.free_bytes));
+    (fits && !pool.read_only && !is_closed(&*context.pool(&witness.pool)?)).then_some(voters)
+}
+
+/// Writes the object of a witness, if a pool is free and all pools support it.
+pub(crate) async fn add_witness(
+    volumes: &Api<CStorVolume>,
+    volume: &mut CStorVolume,
+    replicas: &[CStorVolumeReplica],
+    context: &Context,
+) -> Result<(), Error> {
+    add(volumes, volume, replicas, choose_witness(volume, replicas, context).as_ref(), ReplicaId::witness, context)
+        .await
 }
 
 async fn change_voters(volume: &CStorVolume, seen: &View, voters: &[u64], context: &Context) -> Result<(), Error> {
@@ -118,11 +146,12 @@ async fn add(
     volumes: &Api<CStorVolume>,
     volume: &mut CStorVolume,
     replicas: &[CStorVolumeReplica],
+    chosen: Option<&(CStorPool, PoolId)>,
+    role: fn(u64) -> ReplicaId,
     context: &Context,
 ) -> Result<(), Error> {
-    let chosen = choose(volume, replicas, 1, context)?;
-    let Some((pool, pool_id)) = chosen.first() else { return Ok(()) };
-    let id = give_ids(volumes, volume, 1, context).await?;
+    let Some((pool, pool_id)) = chosen else { return Ok(()) };
+    let id = role(give_ids(volumes, volume, 1, context).await?).0;
     let mut replica = objects::replica(volume, (pool, *pool_id), id, false);
     // The name may still be that of the replica which this pool has lost.
     if replicas.iter().any(|other| pool_of(other) == pool.name_any()) {
@@ -132,7 +161,8 @@ async fn add(
     if !api::create(&api, &replica).await? {
         return Err(Error::NotYet(format!("{} exists already; it is looked at again", replica.name_any())));
     }
-    let note = format!("replica {id} is made in pool {}", pool.name_any());
+    let kind = if ReplicaId(id).is_witness() { "witness" } else { "replica" };
+    let note = format!("{kind} {id} is made in pool {}", pool.name_any());
     context.say(volume, false, "AddingReplica", &note).await;
     Ok(())
 }
@@ -252,7 +282,7 @@ pub(crate) async fn let_go_of_lost(pool: &str, context: &Context) -> Result<(), 
 }
 
 fn pool_bytes(replica: &CStorVolumeReplica) -> Bytes {
-    replica.spec.pool_id.parse().map(|id: ballast_api::PoolId| id.to_bytes()).unwrap_or_default()
+    replica.spec.pool_id.parse().map(|id: PoolId| id.to_bytes()).unwrap_or_default()
 }
 
 /// The pool frees the blocks when it is back.

@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ballast_api::BLOCK_SIZE;
 use ballast_api::health::{Redundancy, ReplicaHealth};
 use ballast_api::k8s::replica::{CStorVolumeReplicaStatus, RebuildProgress, ReplicaCapacity};
 use ballast_api::k8s::volume::{CStorVolumeStatus, ReplicaStatus};
 use ballast_api::k8s::{CStorVolume, Condition, labels, quantity};
+use ballast_api::{BLOCK_SIZE, ReplicaId};
 use kube::ResourceExt as _;
 
 use super::form::in_blocks;
@@ -26,9 +26,12 @@ pub fn volume_status(
     minute: &dyn Fn() -> String,
 ) -> CStorVolumeStatus {
     let wanted = usize::try_from(volume.spec.replication_factor).unwrap_or(0);
-    let healthy = view.replicas.iter().filter(|replica| mode(replica, view.group.as_ref()).0 == "Healthy").count();
-    let voters = view.group.as_ref().map_or(0, |group| group.voters().count());
-    let redundancy = Redundancy { wanted, voters, current: healthy };
+    let current = view.replicas.iter().filter(|replica| mode(replica, view.group.as_ref()).0 == "Healthy");
+    let healthy = current.clone().filter(|replica| !replica.is_witness()).count();
+    let voting = || view.group.iter().flat_map(Group::voters);
+    let witnesses = voting().filter(|member| ReplicaId(member.replica).is_witness()).count();
+    let redundancy = Redundancy { wanted: wanted + witnesses, voters: voting().count(), current: current.count() };
+    let voters = redundancy.voters - witnesses;
     let wanted = wanted.max(voters);
     let unknown = view.replicas.iter().filter(|replica| matches!(replica.state, State::NotAsked)).count();
     let (phase, message) = if !old.formed {
@@ -61,7 +64,7 @@ pub fn volume_status(
         _ => message,
     };
     let group = view.group.as_ref();
-    let replica_statuses = view.replicas.iter().map(|replica| ReplicaStatus {
+    let replica_statuses = view.replicas.iter().filter(|replica| !replica.is_witness()).map(|replica| ReplicaStatus {
         replica_id: replica.id.to_string(),
         mode: mode(replica, group).0.to_owned(),
         checkpointed_io_seq: match &replica.state {
@@ -74,6 +77,9 @@ pub fn volume_status(
     let redundant = match &view.group {
         Some(_) if redundancy.is_healthy() => {
             Condition::new("Redundant", "True", "AllReplicasHealthy", redundancy.warning().unwrap_or_default())
+        }
+        Some(_) if healthy >= wanted => {
+            Condition::new("Redundant", "False", "WitnessMissing", "the witness is unavailable or behind")
         }
         Some(_) => {
             let message = format!("{healthy} of {wanted} replicas are healthy");

@@ -70,6 +70,7 @@ async fn ensure_deployment(
     let hosts: Vec<String> = seen
         .replicas
         .iter()
+        .filter(|replica| !replica.is_witness())
         .filter_map(|replica| context.pool(&replica.pool))
         .map(|pool| pool.spec.host_name.clone())
         .collect();
@@ -95,7 +96,7 @@ fn was_read_only(map: &ConfigMap) -> bool {
     file.is_some_and(|file| file["volumes"][0]["readOnly"] == true)
 }
 
-async fn ask(volume: &CStorVolume, context: &Context) -> Result<TargetStatus, String> {
+pub(super) async fn ask(volume: &CStorVolume, context: &Context) -> Result<TargetStatus, String> {
     let endpoint = endpoint(volume).ok_or("it has no address yet")?;
     context.processes.target_status(&endpoint).await.map_err(|error| error.to_string())
 }
@@ -133,7 +134,7 @@ fn serving(
 /// What the target serves.
 fn table(volume: &CStorVolume, seen: &View, read_only: bool, context: &Context) -> Result<VolumeTable, Error> {
     let id = volume_id(volume)?;
-    let replicas = seen.replicas.iter().filter_map(|replica| {
+    let replicas = seen.replicas.iter().filter(|replica| !replica.is_witness()).filter_map(|replica| {
         let endpoint = context.pool(&replica.pool)?.status.as_ref()?.endpoint.clone()?;
         Some(Peer { pool: replica.pool_id?.to_bytes(), endpoint })
     });

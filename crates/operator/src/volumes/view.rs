@@ -3,8 +3,8 @@
 
 use ballast_api::control::{MemberStatus, ReplicaStatus};
 use ballast_api::health::ReplicaHealth;
-use ballast_api::k8s::{CStorVolume, CStorVolumeReplica, labels};
-use ballast_api::{PoolId, VolumeId};
+use ballast_api::k8s::{CStorVolume, CStorVolumeReplica, labels, records};
+use ballast_api::{PoolId, ReplicaId, VolumeId};
 use kube::ResourceExt as _;
 use std::time::Duration;
 
@@ -12,12 +12,22 @@ use crate::observe::Observations;
 
 /// Identity of a volume that cannot be known yet.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the CStorVolume {0} has no uid that is a UUID: was it written by hand?")]
+#[error("the CStorVolume {0} has a uid or an openebs.io/adopt annotation that is not a UUID")]
 pub struct NoId(String);
 
-/// The volume's id, also of its Raft group: the uid of its object.
+/// The volume's id, also of its Raft group: the uid of its object, unless it was adopted.
 pub fn volume_id(volume: &CStorVolume) -> Result<VolumeId, NoId> {
-    volume.uid().and_then(|uid| uid.parse().ok()).ok_or_else(|| NoId(volume.name_any()))
+    records::volume_id(volume).ok_or_else(|| NoId(volume.name_any()))
+}
+
+/// How often a replica's group was salvaged.
+pub(crate) fn generation(replica: &ReplicaStatus) -> u32 {
+    (replica.term >> 32) as u32
+}
+
+/// Whether the object is that of a witness.
+pub(crate) fn is_witness(replica: &CStorVolumeReplica) -> bool {
+    replica.spec.replicaid.parse().is_ok_and(|id| ReplicaId(id).is_witness())
 }
 
 /// Which pool a replica's object belongs to.
@@ -122,6 +132,11 @@ pub struct View {
 }
 
 impl Replica {
+    /// Whether it only votes.
+    pub fn is_witness(&self) -> bool {
+        ReplicaId(self.id).is_witness()
+    }
+
     /// Whether it is lost for good, or for long enough to be replaced.
     pub fn lost(&self, grace: Duration) -> bool {
         match &self.state {
@@ -194,7 +209,7 @@ pub fn view(
         let pool = pool_of(object);
         let pool_id: Option<PoolId> = object.spec.pool_id.parse().ok();
         let heard = pools.fresh(&pool);
-        if heard.as_ref().is_some_and(|heard| heard.status.read_only) {
+        if heard.as_ref().is_some_and(|heard| heard.status.read_only) && !is_witness(object) {
             view.full.push(pool.clone());
         }
         let state = match (&heard, pool_id) {

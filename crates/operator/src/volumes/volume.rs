@@ -22,8 +22,8 @@ use serde_json::json;
 use super::objects;
 use super::plan::{Plan, Step, plan};
 use super::status::{replica_statuses, volume_status};
-use super::view::{Replica, Target, View, view, volume_id};
-use super::{form, repair, target};
+use super::view::{Group, Replica, Target, View, view, volume_id};
+use super::{form, repair, salvage, target, witness};
 use crate::api;
 use crate::clock;
 use crate::context::{Context, is_draining};
@@ -65,6 +65,9 @@ pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
         Err(error) if old.formed => refusal = Some(error.refusal().ok_or(error)?),
         result => result?,
     }
+    if let Err(error) = volume_id(&volume) {
+        return invalid(&volumes, &volume, &error.to_string()).await;
+    }
     let steady = old.formed && old.phase == "Healthy";
     let mut replicas =
         if steady { watched_replicas(&volume, &context) } else { replicas_of(&volume, &context).await? };
@@ -83,11 +86,16 @@ pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
     let formed = volume.status.as_ref().is_some_and(|status| status.formed);
     let mut seen = look(&volume, formed, &replicas, &context)?;
     let mut next = Plan { step: None, waiting: hindered };
-    if formed {
+    if formed && let Some(text) = salvage::advance(&volumes, &volume, &seen, &replicas, &context).await? {
+        next.waiting = Some(text);
+        seen.group = seen.group.filter(Group::has_quorum);
+    } else if formed {
         let wanted = usize::try_from(volume.spec.replication_factor).unwrap_or(1);
         next = plan(&seen, wanted, context.options.replica_grace_period);
         // What was watched must not make a healthy volume look otherwise: the next look would say the contrary, at once.
-        let doubtful = next != Plan::default() || !seen.replicas.iter().all(Replica::here);
+        let gets_witness =
+            witness::is_missing(&seen, wanted) && form::choose_witness(&volume, &replicas, &context).is_some();
+        let doubtful = next != Plan::default() || gets_witness || !seen.replicas.iter().all(Replica::here);
         if steady && doubtful {
             replicas = replicas_of(&volume, &context).await?;
             seen = look(&volume, formed, &replicas, &context)?;
@@ -113,6 +121,9 @@ pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
                 Error::Place(_) => next = Plan { step: None, waiting: Some(error.to_string()) },
                 other => next.waiting = Some(other.to_string()),
             }
+        }
+        if gets_witness && witness::is_missing(&seen, wanted) {
+            repair::add_witness(&volumes, &mut volume, &replicas, &context).await?;
         }
         if next.step.is_none() {
             match repair::grow(&volumes, &volume, &seen, &context).await {

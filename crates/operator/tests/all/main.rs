@@ -7,3 +7,4 @@ mod lifecycle;
 mod maintenance;
 mod pool_cluster;
 mod support;
+mod witness;

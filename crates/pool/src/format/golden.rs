@@ -7,6 +7,7 @@ use ballast_api::{PoolId, SnapshotId, VolumeId};
 use bytes::Bytes;
 
 use super::batch::*;
+use super::changes::{Bookmark, Changes, Segment};
 use super::dead::{DeadBlock, DeadPiece};
 use super::delta::Delta;
 use super::label::{Label, Layout, MirrorLabel, SideLabel};
@@ -66,7 +67,7 @@ fn labels() {
         mirror: None,
     };
     let fields = le8(&[mib(64), mib(1), mib(8), mib(9), mib(4), mib(13)]);
-    let start: [&[u8]; 8] = [b"BLSTLABL", &[5, 0], &[1; 16], &[2; 16], &[1, 3], &fields, b"\x04tank", &[1, 2, 3, 4]];
+    let start: [&[u8]; 8] = [b"BLSTLABL", &[6, 0], &[1; 16], &[2; 16], &[1, 3], &fields, b"\x04tank", &[1, 2, 3, 4]];
     assert_eq!(label.encode(), block(&start));
     let side = |id, copied| SideLabel { id, copied };
     let sides = vec![side([2; 16], u64::MAX), side([7; 16], 4096)];
@@ -87,7 +88,7 @@ fn superblocks() {
         owner: Owner { pid: 6, boot: String::from("boot"), host: String::from("h") },
     };
     let parts: [&[u8]; 7] =
-        [b"BLSTSUPR\x05\x00", &[1; 16], &le8(&[2, 3]), &[1], &le8(&[4, 5]), &[6, 0, 0, 0], b"\x04boot\x01h"];
+        [b"BLSTSUPR\x06\x00", &[1; 16], &le8(&[2, 3]), &[1], &le8(&[4, 5]), &[6, 0, 0, 0], b"\x04boot\x01h"];
     assert_eq!(superblock.encode(), block(&parts));
 }
 
@@ -145,7 +146,7 @@ fn journal() {
     finish_batch(&mut out, &head);
     let length = u32::try_from(records.len()).unwrap().to_le_bytes();
     let head: [&[u8]; 6] =
-        [b"BLSTJRNL\x05\x00\x01\x00", &[15, 0, 0, 0], &le8(&[11, 12, 10, 13]), &length, &[14, 0, 0, 0], &[0; 4]];
+        [b"BLSTJRNL\x06\x00\x01\x00", &[15, 0, 0, 0], &le8(&[11, 12, 10, 13]), &length, &[14, 0, 0, 0], &[0; 4]];
     let mut expected = [head.concat(), records].concat();
     expected.resize(BLOCK as usize, 0);
     let crc = crc32fast::hash(&expected).to_le_bytes();
@@ -251,6 +252,7 @@ fn replicas() {
         log: Some((10, 12)),
         dead: vec![(10, 0), (12, 255)],
         lineage: LineageRecord::default(),
+        changes: None,
     };
     let parts: [&[u8]; 12] = [
         &[0],
@@ -293,6 +295,17 @@ fn replicas() {
     let lineage: [&[u8]; 6] =
         [&[1, 2, 3, 4, 5, 1, 6, 7, 1], &[9; 16], &[1, 2, 3], &TAG, &[4, 5, 6, 1], &[1, 8, 1, 9, 10, 11, 12, 13]];
     assert_eq!(replica.encode(), sealed(&[&parts, &lineage.concat()]));
+    replica.changes = Some(Changes {
+        exact_after: 1,
+        keep_after: Some(2),
+        rolled_back: 4,
+        newest: 5,
+        bookmarks: vec![Bookmark { taken: 6, deleted: 7 }],
+        rebuild: Some(vec![Segment { end: 8, index: 9 }]),
+    });
+    let bytes = sealed(&[&parts, &lineage.concat(), &[1, 3, 4, 5, 1, 6, 7, 2, 8, 9]]);
+    assert_eq!(replica.encode(), bytes);
+    assert_eq!(ReplicaRecord::decode(&bytes), Some(replica));
 }
 
 #[test]

@@ -12,6 +12,7 @@
 //! ```
 
 pub(crate) mod batch;
+pub(crate) mod changes;
 pub(crate) mod codec;
 pub(crate) mod dead;
 pub(crate) mod delta;
@@ -32,8 +33,8 @@ pub(crate) mod tree;
 /// program says "wrong version" instead of reading nonsense.
 ///
 /// 1: the first one. 2: snapshots, clones and mirrors. 3: old versions of map leaves as deltas. 4: map leaves
-/// take half the room. 5: the metadata store is a tree of checked pages.
-pub(crate) const FORMAT_VERSION: u16 = 5;
+/// take half the room. 5: the metadata store is a tree of checked pages. 6: change tracking and unfinished rebuilds.
+pub(crate) const FORMAT_VERSION: u16 = 6;
 /// The oldest version that is read.
 pub(crate) const OLDEST_VERSION: u16 = 1;
 

@@ -15,6 +15,7 @@
 use ballast_api::VolumeId;
 use bytes::Bytes;
 
+use super::changes::Changes;
 use super::codec::{Reader, put_bytes, put_varint, seal, unseal};
 use super::lineage::LineageRecord;
 use crate::types::LogMark;
@@ -155,6 +156,8 @@ pub(crate) struct ReplicaRecord {
     pub(crate) dead: Vec<(u64, u8)>,
     /// Absent in records of version 1, and where there is nothing to say.
     pub(crate) lineage: LineageRecord,
+    /// Absent before version 6.
+    pub(crate) changes: Option<Changes>,
 }
 
 fn put_opt(out: &mut Vec<u8>, some: bool) {
@@ -219,8 +222,11 @@ impl ReplicaRecord {
             out.push(*block);
             before = *index;
         }
-        if self.lineage != LineageRecord::default() {
+        if self.lineage != LineageRecord::default() || self.changes.is_some() {
             self.lineage.put(&mut out);
+        }
+        if let Some(changes) = &self.changes {
+            changes.put(&mut out);
         }
         seal(&mut out);
         out
@@ -258,6 +264,7 @@ impl ReplicaRecord {
                     .collect::<Option<_>>()?
             },
             lineage: if r.is_empty() { LineageRecord::default() } else { LineageRecord::get(&mut r)? },
+            changes: if r.is_empty() { None } else { Some(Changes::get(&mut r)?) },
         };
         r.is_empty().then_some(record)
     }

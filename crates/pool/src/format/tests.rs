@@ -338,6 +338,7 @@ fn checkpoint_records_round_trip_and_notice_damage() {
         log: Some((9, 12)),
         dead: vec![(9, 0), (9, 255), (11, 3)],
         lineage: LineageRecord::default(),
+        changes: None,
     };
     let old = replica.encode();
     assert_eq!(ReplicaRecord::decode(&old).as_ref(), Some(&replica));

@@ -155,6 +155,7 @@ impl Shared {
                 // By the worker of a member that was stopped a moment ago.
                 return Ok(());
             }
+            rs.check_not_rebuilding()?;
             rs.unmapping = true;
         }
         let mut frees = Vec::new();

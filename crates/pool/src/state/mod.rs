@@ -410,6 +410,9 @@ impl Core {
             Some(mark) => mark.index + 1,
             None => rs.first,
         };
+        if next <= upto {
+            rs.check_not_rebuilding()?;
+        }
         while next <= upto {
             let Some(entry) = rs.entry(next) else {
                 return Err(rs.gap(next, "Apply only what was appended and not purged"));
@@ -427,9 +430,17 @@ impl Core {
                         match entry.stored.op.clone() {
                             StoredOp::None => {}
                             StoredOp::Snapshot(id) => rs.take_snapshot(id, mark, Standing::Visible),
-                            StoredOp::DropSnapshot(id) => self.checkpoint.requested |= rs.hide_snapshot(id),
+                            StoredOp::DropSnapshot(id) => {
+                                if let Some(snapshot) = rs.lineage.find(id).copied()
+                                    && rs.hide_snapshot(id)
+                                {
+                                    rs.changes.snapshot_deleted(snapshot.mark.index, next);
+                                    self.checkpoint.requested = true;
+                                }
+                            }
                             StoredOp::Rollback(id) => {
                                 if let Some(snapshot) = rs.begin_rollback(id) {
+                                    rs.changes.rolled_back = next;
                                     return Ok(Applied::Rollback { mark, snapshot });
                                 }
                             }

@@ -20,6 +20,7 @@ use tokio::sync::{oneshot, watch};
 use super::lineage::Lineage;
 use crate::error::{PoolError, Result};
 use crate::format::batch::{StoredEntry, StoredOp};
+use crate::format::changes::Changes;
 use crate::format::leaf::{Births, LEAF_BLOCKS, Leaf, MapEntry};
 use crate::format::lineage::Snapshot;
 use crate::types::LogMark;
@@ -157,6 +158,9 @@ pub(crate) struct ReplicaState {
     pub(crate) lineage: Lineage,
     /// A scrub could not read a part of the map. Not stored.
     pub(crate) corrupt_map: Option<String>,
+    pub(crate) changes: Changes,
+    /// Counts the rebuild passes that were started. Not stored.
+    pub(crate) rebuild_passes: u64,
 }
 
 impl ReplicaState {
@@ -202,6 +206,8 @@ impl ReplicaState {
             unmap_waiters: Vec::new(),
             lineage: Lineage::default(),
             corrupt_map: None,
+            changes: Changes::default(),
+            rebuild_passes: 0,
         }
     }
 
@@ -241,10 +247,12 @@ impl ReplicaState {
     }
 
     /// What checkpoints store of the births in its map.
-    pub(crate) fn births(&self) -> Births {
+    pub(crate) fn births(&mut self, short_of_metadata: bool) -> Births {
         let lineage = &self.lineage;
         let settled = self.purged.map(|mark| mark.index).min(self.applied_index());
-        let snapshots = lineage.snapshots.iter().map(|s| s.birth);
+        let settled = settled.map(|index| self.changes.round_upto(index, short_of_metadata));
+        let bookmarks = self.changes.bookmarks.iter().map(|bookmark| lineage.base + bookmark.taken);
+        let snapshots = lineage.snapshots.iter().map(|s| s.birth).chain(bookmarks);
         let revived = lineage.revived.iter().map(|revived| revived.birth);
         // Below the base everything is the origin's.
         let bounds = snapshots.chain(revived).chain(lineage.base.checked_sub(1));
@@ -439,6 +447,19 @@ impl ReplicaState {
         self.log_only = 0;
         self.tail_bytes = 0;
         self.dirty = true;
+    }
+
+    /// Lets the log, which is empty, continue after `at`.
+    pub(crate) fn restart_log(&mut self, at: LogMark, state: Bytes) {
+        (self.purged, self.applied, self.committed) = (Some(at), Some(at), Some(at));
+        (self.recorded, self.durable) = (Some(at.index), Some(at.index));
+        (self.unstored_from, self.first) = (at.index + 1, at.index + 1);
+        self.blob = Some((at, state));
+        self.dirty = true;
+    }
+
+    pub(crate) fn check_not_rebuilding(&self) -> Result<()> {
+        if self.changes.rebuild.is_some() { Err(PoolError::invalid("the replica is being rebuilt")) } else { Ok(()) }
     }
 
     /// Keeps the payload tail within its bounds: only durable entries lose theirs.

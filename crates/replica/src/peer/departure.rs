@@ -34,7 +34,7 @@ pub async fn follow_up(members: &Members, gone: PoolId) {
         let pause = STEP / u32::try_from(led.len()).unwrap_or(u32::MAX);
         for member in &led {
             tokio::time::sleep(pause).await;
-            if member.is_bound() {
+            if member.is_bound() || member.config().replica.is_witness() {
                 continue;
             }
             _ = member.raft().trigger().elect(true).await;

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use ballast_api::PoolId;
 
 use super::link::{Link, LinkError};
+use super::throttle::Throttle;
 use ballast_rpc::Endpoint;
 
 /// The address book of a pool process.
@@ -13,12 +14,17 @@ use ballast_rpc::Endpoint;
 pub struct Directory {
     own: PoolId,
     links: Arc<Mutex<HashMap<PoolId, Arc<Link>>>>,
+    throttle: Arc<Throttle>,
 }
 
 impl Directory {
     /// An empty one, for the pool `own`.
     pub fn new(own: PoolId) -> Self {
-        Self { own, links: Arc::default() }
+        Self { own, links: Arc::default(), throttle: Arc::default() }
+    }
+
+    pub(crate) fn throttle(&self) -> &Throttle {
+        &self.throttle
     }
 
     /// Replaces the table. Links whose address did not change keep their connection.

@@ -35,6 +35,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The metadata entry that names the sending pool, so that the receiver knows whose connection broke.
 pub const SENDER: &str = "ballast-pool-bin";
 
+/// The response header in which a pool states its [`ballast_api::protocol`] version.
+pub(crate) const PROTOCOL: &str = "ballast-protocol";
+
 /// Why a message got no answer.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
@@ -134,6 +137,7 @@ pub struct Link {
     /// The last attempt to connect failed.
     down: AtomicBool,
     full: Arc<AtomicBool>,
+    protocol: Mutex<Option<u32>>,
     connection: AsyncMutex<Option<Arc<Connection>>>,
     channel: AsyncMutex<Option<Channel>>,
 }
@@ -147,6 +151,7 @@ impl Link {
             next_stream: AtomicU64::new(1),
             down: AtomicBool::new(false),
             full: Arc::default(),
+            protocol: Mutex::default(),
             connection: AsyncMutex::new(None),
             channel: AsyncMutex::new(None),
         })
@@ -160,6 +165,11 @@ impl Link {
     /// Whether the peer said last that it takes no new writes. Unknown, and false, without a connection.
     pub fn is_full(&self) -> bool {
         self.full.load(Ordering::Relaxed)
+    }
+
+    /// The peer's protocol version when it was last connected.
+    pub(crate) fn protocol(&self) -> Option<u32> {
+        *self.protocol.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A channel for other calls to the same peer (snapshots): a connection of its own, so that bulk data does not
@@ -239,7 +249,10 @@ impl Link {
         let refused = |source| LinkError::Refused { endpoint: self.endpoint.to_string(), source: Box::new(source) };
         let mut call = tonic::Request::new(requests);
         call.metadata_mut().insert_bin(SENDER, tonic::metadata::MetadataValue::from_bytes(self.own.as_bytes()));
-        let mut answers = client.peer(call).await.map_err(refused)?.into_inner();
+        let response = client.peer(call).await.map_err(refused)?;
+        let version = response.metadata().get(PROTOCOL).and_then(|value| value.to_str().ok()?.parse().ok());
+        *self.protocol.lock().unwrap_or_else(PoisonError::into_inner) = Some(version.unwrap_or(0));
+        let mut answers = response.into_inner();
         let reader = Arc::new(Answers { routes: Mutex::new(Some(HashMap::new())), full: self.full.clone() });
         let connection = Arc::new(Connection { out, urgent, answers: reader.clone() });
         let endpoint = self.endpoint.to_string();

@@ -5,3 +5,4 @@ pub mod departure;
 pub mod directory;
 pub mod link;
 pub mod server;
+pub(crate) mod throttle;

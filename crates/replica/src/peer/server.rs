@@ -51,6 +51,10 @@ pub(crate) enum Refusal {
     Salvaged,
     #[error("the replica is not keeping up: {QUEUE} appends are already queued")]
     Overrun,
+    #[error("the replica takes no entries until its rebuild has ended")]
+    Rebuilding,
+    #[error("a witness cannot lead")]
+    Witness,
     #[error(transparent)]
     Decode(#[from] DecodeError),
     #[error("entry {index}: block {block} does not match its checksum; it was damaged on the way")]
@@ -172,7 +176,7 @@ async fn append_all(member: &Member, reply: &Reply, mut appends: mpsc::Receiver<
                 check_generation(member, append.vote)?;
                 checked = append.vote;
             }
-            let request = decode_append(append)?;
+            let request = restrict(member, decode_append(append)?)?;
             let admission = member.admit(new_blocks(&request, member.store())).map_err(|error| {
                 // What only the log still holds comes back with the next checkpoint.
                 member.store().request_checkpoint();
@@ -211,6 +215,29 @@ async fn append_all(member: &Member, reply: &Reply, mut appends: mpsc::Receiver<
         ended = &mut answers => ended,
     };
     (answered.load(Ordering::Relaxed), refused.err())
+}
+
+/// Keeps data away from a witness, and new entries and commits from a half-rebuilt replica.
+fn restrict(
+    member: &Member,
+    mut request: AppendEntriesRequest<Config>,
+) -> Result<AppendEntriesRequest<Config>, Refusal> {
+    let store = member.store();
+    if member.config().replica.is_witness() {
+        crate::witness::strip(&mut request.entries);
+    } else if store.is_rebuilding() {
+        // A conflict must still reach the leader: that is what starts the next pass.
+        let conflicts = request.prev_log_id.is_some_and(|prev| {
+            store.applied().is_none_or(|applied| applied.index < prev.index)
+                && store.log_mark(prev.index) != Some(mark_of(&prev))
+        });
+        if !conflicts && !request.entries.is_empty() {
+            return Err(Refusal::Rebuilding);
+        }
+        request.entries.clear();
+        request.leader_commit = None;
+    }
+    Ok(request)
 }
 
 fn decode_append(append: Append) -> Result<AppendEntriesRequest<Config>, Refusal> {
@@ -271,7 +298,7 @@ async fn serve_single(members: &Members, reply: &Reply, op: Op) -> Result<Vec<u8
     let stopped = |error: String| Refusal::Stopped(error);
     match op {
         Op::Heartbeat(append) => {
-            let request = decode_append(append)?;
+            let request = restrict(&member, decode_append(append)?)?;
             let prev = request.prev_log_id;
             let last = request.entries.last().map(RaftEntry::log_id).or(prev);
             let response = raft.append_entries(request).await.map_err(|e| stopped(e.to_string()))?;
@@ -285,6 +312,7 @@ async fn serve_single(members: &Members, reply: &Reply, op: Op) -> Result<Vec<u8
             let response = raft.pre_vote(vote_request(vote)?).await.map_err(|e| stopped(e.to_string()))?;
             Ok(answer::encode_vote(&response))
         }
+        Op::TransferLeader(request) if ReplicaId(request.to).is_witness() => Err(Refusal::Witness),
         Op::TransferLeader(request) => {
             let last = request.last_log.map(log_id_from_wire);
             let request = TransferLeaderRequest::new(vote_from_wire(request.from)?, request.to, last);

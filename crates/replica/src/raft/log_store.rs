@@ -229,6 +229,9 @@ impl RaftLogStorage<Config> for LogStore {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
+        if self.replica.is_rebuilding() {
+            return Ok(self.replica.applied().as_ref().map(log_id_of));
+        }
         // What was applied before a restart was committed, also where the newest note of it got lost.
         let committed = self.replica.committed().max_by_index(self.replica.applied());
         // It is noted before the entry itself is durable, which a crash may have kept from being so. What is left was committed.
@@ -251,8 +254,16 @@ impl RaftLogStorage<Config> for LogStore {
                 tokio::time::sleep(IMAGE_POLL).await;
             }
         }
-        let done = Box::new(move |result: Result<(), PoolError>| callback.io_completed(result.map_err(to_io)));
-        if self.replica.has_room_now(records.iter().map(blocks_of).sum()) {
+        let done: Box<dyn FnOnce(Result<(), PoolError>) + Send> =
+            Box::new(move |result| callback.io_completed(result.map_err(to_io)));
+        #[cfg(feature = "sim")]
+        let done: Box<dyn FnOnce(_) + Send> = if crate::planted::Bug::EarlyAck.is_planted() {
+            done(Ok(()));
+            Box::new(drop)
+        } else {
+            done
+        };
+        if self.replica.pool().is_manual() || self.replica.has_room_now(records.iter().map(blocks_of).sum()) {
             self.replica.append(records, done).map_err(to_io)?;
         } else {
             // The pool has to prepare or free space first. Other groups and their heartbeats need this thread meanwhile.

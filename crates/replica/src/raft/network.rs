@@ -1,6 +1,7 @@
 //! openraft's network over the peer links: appends by a pipeline (`pipeline.rs`), single calls for the rest.
 
-use std::future::Future;
+mod catch_up;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,25 +10,25 @@ use ballast_api::{PoolId, ReplicaId, VolumeId, replica as wire};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use openraft::OptionalSend;
-use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::errors::{RPCError, Unreachable};
 use openraft::network::{
-    Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption, RaftNetworkFactory,
+    Backoff, NetBackoff, NetStreamAppend, NetTransferLeader, NetVote, RPCOption, RaftNetworkFactory,
 };
-use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse};
 use tokio::sync::{Notify, watch};
 
 use super::answered::Answered;
 use super::codec::{log_id_to_wire, vote_to_wire};
 use super::log_store::LogStore;
 use super::pipeline::{self, AppendResult, Parts, Purge, append_to_wire, bad_answer, follows, message, rpc_error};
-use super::types::{Config, MemberNode, Snapshot, Vote};
+use super::types::{Config, MemberNode};
 use crate::lag::ReplicationErrors;
 use crate::peer::answer;
 use crate::peer::directory::Directory;
 use crate::peer::link::{Link, LinkError};
-use crate::snapshot::{SendError, Sending, VolumeImage, send};
+use crate::peer::throttle::Escalation;
+use crate::snapshot::Sending;
+use crate::witness::Feed;
 
 /// Makes the clients of one group.
 #[derive(Clone)]
@@ -38,6 +39,8 @@ pub struct Network {
     appended: watch::Receiver<u64>,
     answered: Answered,
     errors: ReplicationErrors,
+    witness: Arc<Feed>,
+    escalation: Arc<Escalation>,
     cloned: Option<Cloned>,
     purging: watch::Sender<Purge>,
     unreadable: watch::Receiver<u64>,
@@ -71,10 +74,16 @@ impl Network {
             appended,
             answered,
             errors: ReplicationErrors::default(),
+            witness: Arc::default(),
+            escalation: Arc::default(),
             cloned,
             purging,
             unreadable,
         }
+    }
+
+    pub(crate) fn witness(&self) -> Arc<Feed> {
+        self.witness.clone()
     }
 
     pub(crate) fn errors(&self) -> ReplicationErrors {
@@ -103,21 +112,27 @@ struct NoConnection(ReplicaId);
 #[error("this volume began as a clone; replica {0} will be filled when the first entries of the log are purged")]
 struct NeedsImage(ReplicaId);
 
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "the image for replica {0} was given up, because the log that is kept meanwhile has become too long; it begins anew"
-)]
-struct GivenUp(ReplicaId);
-
 impl RaftNetworkFactory<Config> for Network {
     type Network = Client;
 
     async fn new_client(&mut self, target: u64, node: &MemberNode) -> Client {
-        Client { network: self.clone(), to: ReplicaId(target), pool: node.pool, heartbeat: false }
+        Client {
+            network: self.clone(),
+            to: ReplicaId(target),
+            pool: node.pool,
+            heartbeat: false,
+            has_checkpointed: false,
+        }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &MemberNode) -> Client {
-        Client { network: self.clone(), to: ReplicaId(target), pool: node.pool, heartbeat: true }
+        Client {
+            network: self.clone(),
+            to: ReplicaId(target),
+            pool: node.pool,
+            heartbeat: true,
+            has_checkpointed: false,
+        }
     }
 }
 
@@ -127,6 +142,8 @@ pub struct Client {
     to: ReplicaId,
     pool: PoolId,
     heartbeat: bool,
+    /// The last attempt to rebuild only made a checkpoint.
+    has_checkpointed: bool,
 }
 
 impl Client {
@@ -135,6 +152,8 @@ impl Client {
     }
 
     async fn call(&self, op: Op) -> Result<bytes::Bytes, RPCError<Config>> {
+        #[cfg(feature = "sim")]
+        let op = crate::planted::hide_stale_log(op, self.to);
         let link = self.link().map_err(rpc_error)?;
         link.call(self.network.volume, self.to, op).await.map_err(rpc_error)
     }
@@ -161,6 +180,8 @@ impl NetStreamAppend<Config> for Client {
                 }
                 return Ok(stream::iter([Ok(answer)]).boxed());
             }
+            let mut input =
+                if self.to.is_witness() { self.network.witness.clone().filter(input.boxed()) } else { input.boxed() };
             // openraft waits with its back-off inside the input, so a request must be taken before anything can fail:
             // else it would try an unreachable peer again without any pause.
             let mut unreadable = self.network.unreadable.clone();
@@ -227,47 +248,6 @@ fn vote_request_to_wire(rpc: &VoteRequest<Config>) -> wire::Vote {
         vote: Some(vote_to_wire(&rpc.vote)),
         last_log: rpc.last_log_id.as_ref().map(log_id_to_wire),
         leadership_transfer: rpc.leadership_transfer,
-    }
-}
-
-impl NetSnapshot<Config> for Client {
-    type SnapshotData = VolumeImage;
-
-    async fn full_snapshot(
-        &mut self,
-        vote: Vote,
-        snapshot: Snapshot,
-        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        _option: RPCOption,
-    ) -> Result<SnapshotResponse<Config>, StreamingError<Config>> {
-        let link = self.link().map_err(rpc_error)?;
-        // To begin an image goes through the whole map, and this is tried again and again for as long as the member is away.
-        link.reach().await.map_err(rpc_error)?;
-        // While it lives the log is held, and the status shows it.
-        let sending = &self.network.sending;
-        let given_up = sending.given_up();
-        let transfer = sending.begin(self.to, snapshot.meta.last_log_id.map_or(0, |id| id.index));
-        let sent = send(&link, &self.network.directory, self.network.volume, &transfer, vote, snapshot);
-        tokio::select! {
-            sent = sent => match sent {
-                Ok(vote) => Ok(SnapshotResponse::new(vote)),
-                Err(error) => {
-                    match &error {
-                        // Normal steps of a rebuild under load.
-                        SendError::GoesOn | SendError::Outdated => {}
-                        SendError::Refused(status) => self.network.errors.record(self.to, status.message().to_owned()),
-                        other => self.network.errors.record(self.to, other.to_string()),
-                    }
-                    Err(RPCError::Unreachable(Unreachable::new(&error)).into())
-                }
-            },
-            closed = cancel => Err(closed.into()),
-            () = given_up => {
-                let reason = "the leader's pool has no space for the blocks overwritten during the rebuild";
-                self.network.errors.record(self.to, reason.to_owned());
-                Err(RPCError::Unreachable(Unreachable::new(&GivenUp(self.to))).into())
-            }
-        }
     }
 }
 

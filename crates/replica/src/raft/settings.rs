@@ -29,8 +29,7 @@ pub const KEEP_BLOCKS: u64 = 32768;
 /// the threshold comes first.
 pub const KEEP_SHARE: u64 = 16;
 
-/// Entries kept at most for voters that are away, in all replicas of a pool, within the same share of its blocks: a node that restarts gets
-/// what it has missed. 150 MiB of memory if so much is written meanwhile.
+/// Unused: a voter that is away for longer than the usual tail gets a delta rebuild.
 pub const AWAY_ENTRIES: u64 = 1 << 19;
 
 /// Entries kept at most for followers that are reading the log, in all replicas of a pool: some 300 bytes of memory each.

@@ -20,7 +20,7 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, Raf
 use openraft::{EntryPayload, OptionalSend};
 use tokio::time::Instant;
 
-use super::codec::{decode_state, encode_state, log_id_of};
+use super::codec::{decode_state, encode_state, log_id_of, mark_of};
 use super::log_store::to_io;
 use super::types::{Config, LogId, Snapshot, SnapshotMeta, StoredMembership};
 use crate::lag::Timeline;
@@ -283,12 +283,13 @@ impl RaftStateMachine<Config> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, image: VolumeImage) -> Result<(), io::Error> {
-        let VolumeImage::Received { installer, state } = image else {
-            // openraft hands the current snapshot back at start when the map is older than it. The map of a pool is
-            // never older than its own checkpoint.
-            return Err(io::Error::other("the local snapshot is newer than the map: pool state is inconsistent"));
+        let at =
+            meta.last_log_id.as_ref().map(mark_of).ok_or_else(|| io::Error::other("a snapshot without a log id"))?;
+        let (finished, state) = match image {
+            VolumeImage::Received { installer, state } => (installer.finish().await, state),
+            VolumeImage::Local { state, .. } => (self.replica.finish_rebuild(at, state.clone()).await, state),
         };
-        installer.finish().await.map_err(to_io)?;
+        finished.map_err(to_io)?;
         let (volume, membership) = decode_state(&state).map_err(io::Error::other)?;
         let index = meta.last_log_id.map_or(0, |id| id.index);
         self.replica.grow(volume.blocks);

@@ -33,6 +33,7 @@ pub(super) async fn add_learner(member: &Member, replica: ReplicaId, pool: PoolI
     if decide(view.add_learner(replica, pool))? == Plan::Nothing {
         return Ok(());
     }
+    check_witness_support(member, &view, replica, pool).await?;
     if !member.can_fill().await.map_err(|error| Status::unavailable(error.to_string()))? {
         return Err(Status::unavailable("the clone's log still reaches back to its beginning; ask again"));
     }
@@ -40,8 +41,27 @@ pub(super) async fn add_learner(member: &Member, replica: ReplicaId, pool: PoolI
     propose(member, Change::AddNodes(nodes), true, at).await
 }
 
+/// An older leader would take a witness for a copy of the data.
+async fn check_witness_support(member: &Member, view: &GroupView, new: ReplicaId, pool: PoolId) -> Result<(), Status> {
+    let pools = match (view.members.keys().any(|id| id.is_witness()), new.is_witness()) {
+        (true, _) => vec![pool],
+        (false, true) => view.members.values().map(|member| member.pool).chain([pool]).collect(),
+        (false, false) => Vec::new(),
+    };
+    for pool in pools.into_iter().filter(|pool| *pool != member.store().pool().id()) {
+        let version = member.protocol_of(pool).await.map_err(|error| Status::unavailable(error.to_string()))?;
+        if version < ballast_api::protocol::WITNESS {
+            return Err(Status::failed_precondition(format!(
+                "pool {pool} must be upgraded to join a group with a witness"
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Makes these members, and nobody else, the voters.
 pub(super) async fn change_voters(member: &Member, voters: BTreeSet<ReplicaId>) -> Result<(), Status> {
+    crate::witness::check_voters(&voters).map_err(|error| Status::invalid_argument(error.to_string()))?;
     // Who died a moment ago has answered a moment ago, so all are asked now.
     let asked = Instant::now();
     _ = member.raft().trigger().heartbeat().await;

@@ -244,6 +244,7 @@ impl PoolControl for ControlService {
             read_only: stats.read_only,
             filling: stats.is_filling,
             deleted_bytes: stats.deleted_bytes,
+            protocol: ballast_api::protocol::CURRENT,
             peers: self.members.directory().table().into_iter().map(wire_peer).collect(),
         }))
     }
@@ -260,7 +261,7 @@ impl PoolRecovery for ControlService {
         match salvage.await.map_err(|error| Status::internal(error.to_string()))? {
             Ok(()) => Ok(Response::new(Empty {})),
             Err(error @ SalvageError::NotRunning) => Err(Status::not_found(error.to_string())),
-            Err(error @ (SalvageError::NotVoter | SalvageError::Generation(_))) => {
+            Err(error @ (SalvageError::NotVoter | SalvageError::Unusable(_) | SalvageError::Generation(_))) => {
                 Err(Status::failed_precondition(error.to_string()))
             }
             Err(error) => Err(Status::internal(error.to_string())),
@@ -321,7 +322,7 @@ fn replica_status(member: &Member) -> ReplicaStatus {
     let member_status = |(id, node): (&u64, &MemberNode)| {
         let seen = view.as_ref().and_then(|view| view.members.get(&ReplicaId(*id)));
         let snapshot = snapshots.get(&ReplicaId(*id));
-        let sent = snapshot.map_or(0, |(sent, _)| *sent);
+
         MemberStatus {
             replica: *id,
             pool: node.pool.to_bytes(),
@@ -329,7 +330,7 @@ fn replica_status(member: &Member) -> ReplicaStatus {
             matched_index: seen.map(|seen| seen.matched),
             in_contact: seen.map(|seen| seen.in_contact),
             snapshot: snapshot.map(|(sent, total)| SnapshotProgress { blocks_sent: *sent, blocks_total: *total }),
-            lag: seen.filter(|seen| seen.matched > 0).map(|seen| member.lag(seen.matched, applied_index, sent)),
+            lag: view.as_ref().and_then(|view| member.lag(ReplicaId(*id), view, metrics.current_term, applied_index)),
             error: seen.and_then(|_| member.replication_error(ReplicaId(*id))).unwrap_or_default(),
         }
     };

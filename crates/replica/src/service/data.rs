@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{open, session};
 use crate::members::Members;
-use crate::peer::link::SENDER;
+use crate::peer::link::{PROTOCOL, SENDER};
 use crate::peer::{self, answer};
 use crate::snapshot;
 
@@ -67,7 +67,9 @@ impl ReplicaService for DataService {
                 peer::departure::follow_up(&members, sender).await;
             }
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
+        let mut response: Response<Self::PeerStream> = Response::new(Box::pin(ReceiverStream::new(answers)));
+        response.metadata_mut().insert(PROTOCOL, ballast_api::protocol::CURRENT.into());
+        Ok(response)
     }
 
     async fn owner(&self, request: Request<OwnerRequest>) -> Result<Response<OwnerReply>, Status> {

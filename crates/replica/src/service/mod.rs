@@ -7,6 +7,7 @@ pub mod data;
 mod grow;
 mod open;
 pub mod owner;
+pub(crate) mod rebuild;
 mod scrub;
 mod session;
 mod snapshots;

@@ -1,4 +1,4 @@
-//! Filling a replica that fell behind the log: the blocks of a volume, streamed from the leader's map.
+//! Full copies of a volume, for groups with a member that is too old for a delta rebuild (`rebuild/`).
 //!
 //! What is sent is the volume as it was when the sending began, with its own snapshots (`ballast_pool::Exporter`). That is somewhat
 //! newer than the index the image is named after, and correct: every entry after that index still reaches the receiver through
@@ -19,14 +19,16 @@ use ballast_pool::{Installer, Replica};
 use bytes::Bytes;
 use tokio::sync::watch;
 
+pub(crate) use receive::held_snapshot as snapshot_from_wire;
 pub use receive::{ReceiveError, receive};
 pub use rounds::Kept;
 use rounds::{Round, Rounds};
 pub use send::{SendError, send};
+pub(crate) use send::{held_snapshot as snapshot_to_wire, send_to_witness};
 
 /// The contents of a volume on their way into or out of a replica.
 pub enum VolumeImage {
-    /// On the sender: read from the map when it is sent.
+    /// In the replica's own map: on the sender, and on the receiver of a delta rebuild.
     Local {
         /// The replica to read.
         replica: Replica,
@@ -61,6 +63,7 @@ struct Progress {
     to: ReplicaId,
     /// The receiver then needs the entries behind this one.
     at: u64,
+    started: tokio::time::Instant,
     sent: AtomicU64,
     total: AtomicU64,
     /// What [`Replica::held_for_readers`] was when this began.
@@ -73,7 +76,15 @@ impl Sending {
     /// While the result lives, the log behind `at` is not purged.
     pub fn begin(&self, to: ReplicaId, at: u64) -> Transfer {
         let (sent, total, held_before) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(u64::MAX));
-        let progress = Arc::new(Progress { to, at, sent, total, held_before, log: AtomicU8::new(HELD) });
+        let progress = Arc::new(Progress {
+            to,
+            at,
+            started: tokio::time::Instant::now(),
+            sent,
+            total,
+            held_before,
+            log: AtomicU8::new(HELD),
+        });
         self.list().push(progress.clone());
         Transfer { sending: self.clone(), progress }
     }
@@ -121,6 +132,16 @@ impl Sending {
     pub fn progress(&self) -> BTreeMap<ReplicaId, (u64, u64)> {
         let count = |value: &AtomicU64| value.load(Ordering::Relaxed);
         self.list().iter().map(|one| (one.to, (count(&one.sent), count(&one.total)))).collect()
+    }
+
+    /// The blocks left for a receiver once they are counted, and the seconds that they will take.
+    pub(crate) fn remaining(&self, to: ReplicaId) -> Option<(u64, Option<u64>)> {
+        let one = self.list().iter().find(|one| one.to == to).cloned()?;
+        let (sent, total) = (one.sent.load(Ordering::Relaxed), one.total.load(Ordering::Relaxed));
+        let left = total.saturating_sub(sent);
+        let seconds =
+            (sent > 0).then(|| (one.started.elapsed().as_secs_f64() * left as f64 / sent as f64).ceil() as u64);
+        (total > 0).then_some((left, seconds))
     }
 
     fn list(&self) -> MutexGuard<'_, Vec<Arc<Progress>>> {

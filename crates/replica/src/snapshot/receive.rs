@@ -117,7 +117,7 @@ fn begin(replica: &Replica, header: &SnapshotHeader, at: LogMark, kept: &Kept) -
     Ok(replica.begin_install(at, header.state.clone(), &history)?)
 }
 
-fn held_snapshot(snapshot: &HeldSnapshot) -> Result<SnapshotInfo, ReceiveError> {
+pub(crate) fn held_snapshot(snapshot: &HeldSnapshot) -> Result<SnapshotInfo, ReceiveError> {
     let taken_by = snapshot.taken_by.ok_or(ReceiveError::Malformed("a snapshot without its entry"))?;
     Ok(SnapshotInfo {
         id: SnapshotId::from_slice(&snapshot.snapshot)

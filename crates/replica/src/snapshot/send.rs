@@ -3,7 +3,7 @@
 use ballast_api::replica::replica_client::ReplicaClient;
 use ballast_api::replica::snapshot_chunk::Part;
 use ballast_api::replica::{HeldSnapshot, SnapshotBlocks, SnapshotChunk, SnapshotEnd, SnapshotHeader};
-use ballast_api::{Lba, SnapshotId, VolumeId};
+use ballast_api::{Lba, ReplicaId, SnapshotId, VolumeId};
 use ballast_pool::{Exporter, LogOp, LogRecord, PoolError, Replica, SnapshotInfo};
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -14,8 +14,9 @@ use crate::mend::mend;
 use crate::peer::answer;
 use crate::peer::directory::Directory;
 use crate::peer::link::{Link, LinkError};
-use crate::raft::codec::{DecodeError, log_id_of, log_id_to_wire, vote_to_wire};
-use crate::raft::types::{Snapshot, Vote};
+use crate::raft::codec::{DecodeError, encode_state, log_id_of, log_id_to_wire, vote_to_wire};
+use crate::raft::types::{Snapshot, SnapshotMeta, Vote};
+use crate::volume::VolumeState;
 
 /// Blocks in one message: 1 MiB, large enough that the cost of a message vanishes beside its payload.
 const CHUNK_BLOCKS: u32 = 256;
@@ -120,13 +121,36 @@ pub async fn send(
     }
 }
 
+/// Sends a witness the log position and the membership, without any blocks.
+pub(crate) async fn send_to_witness(
+    link: &Link,
+    replica: &Replica,
+    to: ReplicaId,
+    vote: Vote,
+    meta: &SnapshotMeta,
+) -> Result<Vote, SendError> {
+    let header = SnapshotHeader {
+        volume: replica.volume().to_bytes(),
+        to: to.0,
+        vote: Some(vote_to_wire(&vote)),
+        last_log: meta.last_log_id.as_ref().map(log_id_to_wire),
+        state: encode_state(&VolumeState::default(), &meta.last_membership),
+        capacity: replica.config().blocks.0,
+        ..SnapshotHeader::default()
+    };
+    let chunks =
+        [Part::Header(header), Part::End(SnapshotEnd::default())].map(|part| SnapshotChunk { part: Some(part) });
+    let reply = ReplicaClient::new(link.bulk_channel().await?).install_snapshot(tokio_stream::iter(chunks)).await;
+    Ok(answer::decode_snapshot(&reply.map_err(|status| SendError::Refused(Box::new(status)))?.into_inner().result)?)
+}
+
 /// What an image has: the map with what a clone shares with its origin, and what only snapshots show.
 fn blocks_of(replica: &Replica) -> u64 {
     let usage = replica.usage();
     usage.mapped + usage.snapshots
 }
 
-fn held_snapshot(info: &SnapshotInfo) -> HeldSnapshot {
+pub(crate) fn held_snapshot(info: &SnapshotInfo) -> HeldSnapshot {
     HeldSnapshot {
         snapshot: info.id.to_bytes(),
         taken_by: Some(log_id_to_wire(&log_id_of(&info.mark))),

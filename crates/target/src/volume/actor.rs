@@ -62,7 +62,7 @@ pub(super) async fn run(
     let mut timer = tokio::time::interval(TICK);
     timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     // When what is being done became known.
-    let mut now = Instant::now();
+    let mut now = clock();
     let mut actions = core.start(now);
     loop {
         for action in actions.drain(..) {
@@ -98,7 +98,7 @@ pub(super) async fn run(
                 if count == 0 {
                     return;
                 }
-                now = Instant::now();
+                now = clock();
                 for command in batch.drain(..) {
                     match command {
                         Command::Submit(op, ticket) => actions.extend(core.submit(now, op, ticket)),
@@ -113,14 +113,14 @@ pub(super) async fn run(
             }
             answer = next_answer(&mut stream), if stream.is_some() => match answer {
                 Ok(response) => {
-                    now = Instant::now();
+                    now = clock();
                     actions = core.response(now, response);
                 }
                 Err(why) => {
                     tracing::info!(volume = %shared.name, why, "the stream to the leader ended");
                     // A fenced core asks for no other one, and an ended stream would say so again and again, without rest.
                     stream = None;
-                    actions = core.lost(Instant::now());
+                    actions = core.lost(clock());
                 }
             },
             result = poll_connecting(&mut connecting), if connecting.is_some() => {
@@ -132,13 +132,18 @@ pub(super) async fn run(
                     }
                     Err(why) => {
                         tracing::debug!(volume = %shared.name, why, "no stream");
-                        actions = core.lost(Instant::now());
+                        actions = core.lost(clock());
                     }
                 }
             }
-            _ = timer.tick(), if timed => actions = core.tick(Instant::now()),
+            _ = timer.tick(), if timed => actions = core.tick(clock()),
         }
     }
+}
+
+/// The runtime's clock, so that the simulator controls the deadlines.
+fn clock() -> Instant {
+    tokio::time::Instant::now().into_std()
 }
 
 fn publish(core: &Core<Ticket>, shared: &Shared) {

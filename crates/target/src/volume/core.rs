@@ -196,6 +196,7 @@ impl<T> Core<T> {
 
     /// Begins to look for the leader.
     pub(super) fn start(&mut self, now: Instant) -> Vec<Action<T>> {
+        self.answered = now;
         self.phase = Phase::Seeking { since: now };
         self.connect(None, Duration::ZERO)
     }

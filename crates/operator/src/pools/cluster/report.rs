@@ -129,7 +129,10 @@ pub(super) fn instance_status(
     now: fn() -> String,
 ) -> CStorPoolInstanceStatus {
     let (name, status) = (pool.name_any(), pool.status.clone().unwrap_or_default());
-    let here: Vec<_> = replicas.iter().filter(|replica| pool_of(replica) == name).collect();
+    let here: Vec<_> = replicas
+        .iter()
+        .filter(|replica| pool_of(replica) == name && !crate::volumes::view::is_witness(replica))
+        .collect();
     let healthy = here.iter().filter(|replica| replica.status.as_ref().is_some_and(|status| status.phase == "Healthy"));
     let capacity = |response: &PoolStatus| InstanceCapacity {
         total: quantity(response.capacity_bytes),

@@ -64,6 +64,8 @@ struct State {
     /// Their replicas respond and lack few entries, but many bytes.
     lagging: BTreeSet<PoolId>,
     groups: BTreeMap<VolumeId, Group>,
+    /// Pools that report the current protocol version. The others report none.
+    upgraded: BTreeSet<String>,
     next_pool: u8,
     violations: Vec<String>,
     targets: BTreeMap<String, VolumeTable>,
@@ -119,6 +121,11 @@ impl World {
     pub(crate) fn set_lagging(&self, pools: &[String]) {
         let mut state = self.lock();
         state.lagging = pools.iter().map(|pool| state.disks[pool].pool).collect();
+    }
+
+    /// The pool supports witnesses from now on.
+    pub(crate) fn upgrade(&self, pool: &str) {
+        self.lock().upgraded.insert(pool.to_owned());
     }
 
     /// It runs again.
@@ -264,7 +271,8 @@ impl World {
         let group = state.groups.get(&volume)?;
         let up: Vec<u64> =
             group.voters.iter().filter(|(id, pool)| self.up(state, volume, **id, **pool)).map(|(id, _)| *id).collect();
-        (up.len() * 2 > group.voters.len()).then(|| up.first().copied())?
+        let with_data = up.iter().copied().find(|id| !ballast_api::ReplicaId(*id).is_witness());
+        with_data.filter(|_| up.len() * 2 > group.voters.len())
     }
 
     fn up(&self, state: &State, volume: VolumeId, id: u64, pool: PoolId) -> bool {
@@ -361,6 +369,7 @@ impl Processes for World {
         }
         Ok(PoolStatus {
             pool: disk.pool.to_bytes(),
+            protocol: if state.upgraded.contains(&name) { ballast_api::protocol::CURRENT } else { 0 },
             name,
             capacity_bytes: capacity,
             free_bytes: capacity,

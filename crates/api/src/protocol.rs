@@ -1,0 +1,11 @@
+//! Versions of the protocol between pools.
+//!
+//! A pool reports its version in its status and when it accepts a peer connection. A new kind of
+//! member, message or log entry gets a new version, and is used only once the members support it.
+
+/// The version of this build. Pools that report none have version 0.
+pub const CURRENT: u32 = 1;
+/// The first version that serves `Rebuild`.
+pub const DELTA_REBUILD: u32 = 1;
+/// The first version that can be, or lead, a witness.
+pub const WITNESS: u32 = 1;

@@ -1,0 +1,149 @@
+//! Restarts a volume from one replica, on an administrator's request.
+//!
+//! ```text
+//! annotations -> record the decision -> stop the target -> Salvage -> drop the other replicas -> done
+//! ```
+//! Every step after the record can be repeated.
+
+use ballast_api::ReplicaId;
+use ballast_api::control::SalvageRequest;
+use ballast_api::k8s::records::{Record as _, SALVAGE_CONFIRM, SALVAGE_FROM, Salvage, is_set};
+use ballast_api::k8s::{CStorVolume, CStorVolumeReplica};
+use k8s_openapi::api::apps::v1::Deployment;
+use kube::{Api, ResourceExt as _};
+use serde_json::json;
+use tonic::Code;
+
+use super::form::{ask_again, endpoint_of};
+use super::view::{Group, Replica, State, View, generation, volume_id};
+use super::{objects, repair, target};
+use crate::api;
+use crate::context::Context;
+use crate::error::Error;
+
+/// Takes the next step of a salvage. `Some`: the text for the status; nothing else may be changed.
+pub(super) async fn advance(
+    volumes: &Api<CStorVolume>,
+    volume: &CStorVolume,
+    seen: &View,
+    replicas: &[CStorVolumeReplica],
+    context: &Context,
+) -> Result<Option<String>, Error> {
+    let last = Salvage::read(volume)?;
+    let unfinished = last.clone().filter(|salvage| !salvage.done);
+    if unfinished.is_none() && !volume.annotations().contains_key(SALVAGE_FROM) {
+        return Ok(None);
+    }
+    // A stale copy of the object would drop the replicas that were added after the salvage.
+    if volumes.get(&volume.name_any()).await?.resource_version() != volume.resource_version() {
+        return Err(Error::NotYet(String::from("the volume has changed")));
+    }
+    let request = Request { volumes, volume, seen, context };
+    let text = match unfinished {
+        Some(salvage) => request.carry_out(salvage, replicas).await,
+        None => request.decide(last).await,
+    };
+    match text {
+        Err(error @ (Error::Call(_) | Error::NotYet(_))) => Ok(Some(format!("salvage: {error}"))),
+        text => Ok(Some(format!("salvage: {}", text?))),
+    }
+}
+
+struct Request<'a> {
+    volumes: &'a Api<CStorVolume>,
+    volume: &'a CStorVolume,
+    seen: &'a View,
+    context: &'a Context,
+}
+
+impl Request<'_> {
+    async fn decide(&self, last: Option<Salvage>) -> Result<String, Error> {
+        let (from, replicas) = (&self.volume.annotations()[SALVAGE_FROM], &self.seen.replicas);
+        if self.seen.group.as_ref().is_some_and(Group::has_quorum) {
+            return self.refuse("the volume has a quorum and repairs itself without loss", last).await;
+        }
+        if replicas.iter().any(|replica| replica.state == State::NotAsked) {
+            return Ok(String::from("waiting for the pools' status"));
+        }
+        let with_data = || replicas.iter().filter(|replica| !ReplicaId(replica.id).is_witness());
+        let Some(survivor) = with_data().find(|replica| replica.pool == *from && replica.here()) else {
+            return self.refuse(&format!("pool {from:?} runs no replica with this volume's data"), last).await;
+        };
+        let positions: Vec<_> = with_data().map(position).collect();
+        let loss =
+            format!("writes that {from} lacks are lost, and the other replicas are deleted ({})", positions.join("; "));
+        if !is_set(self.volume, SALVAGE_CONFIRM) {
+            return Ok(format!("{loss}. To go on, set the annotation {SALVAGE_CONFIRM}=true"));
+        }
+        if target::ask(self.volume, self.context)
+            .await
+            .is_ok_and(|status| status.volumes.iter().any(|served| served.sessions > 0))
+        {
+            return Ok(String::from("a node is still logged in; stop the pods that use the volume"));
+        }
+        let id = volume_id(self.volume)?;
+        let reported = replicas.iter().filter_map(|replica| self.context.observations.replica(&replica.pool, id));
+        let newest = reported.map(|replica| generation(&replica)).chain(last.map(|last| last.generation)).max();
+        self.record(Some(Salvage {
+            survivor: survivor.id,
+            generation: newest.unwrap_or(0).saturating_add(1),
+            done: false,
+        }))
+        .await?;
+        self.context.say(self.volume, true, "Salvaging", &loss).await;
+        Ok(loss)
+    }
+
+    async fn carry_out(&self, salvage: Salvage, replicas: &[CStorVolumeReplica]) -> Result<String, Error> {
+        let Self { volume, context, .. } = *self;
+        let done = Some(Salvage { done: true, ..salvage });
+        // The target must drop its queued writes and its epoch, which the survivor may not know.
+        let deployments: Api<Deployment> = api::namespaced(&context.client, &context.options.namespace);
+        api::delete(&deployments, &objects::target_name(volume)).await?;
+        if target::ask(volume, context).await.is_ok() {
+            return Ok(String::from("waiting for the target to stop"));
+        }
+        let Some(survivor) = self.seen.replicas.iter().find(|replica| replica.id == salvage.survivor) else {
+            return self.refuse("the replica was deleted", done).await;
+        };
+        let endpoint = endpoint_of(context, &survivor.pool)?;
+        let pool = survivor.pool_id.map(|id| id.to_bytes()).unwrap_or_default();
+        let request = SalvageRequest { volume: volume_id(volume)?.to_bytes(), pool, generation: salvage.generation };
+        match context.processes.salvage(&endpoint, request).await {
+            Err(error) if error.is(Code::FailedPrecondition) || error.is(Code::Unimplemented) => {
+                return self.refuse(&error.to_string(), done).await;
+            }
+            result => result?,
+        }
+        for other in replicas.iter().filter(|other| other.name_any() != survivor.name) {
+            repair::drop_replica(volume, other, replicas, context).await?;
+        }
+        _ = ask_again(context, &survivor.pool, &endpoint).await;
+        self.record(done).await?;
+        let text = format!("the volume restarts from pool {}", survivor.pool);
+        context.say(volume, true, "Salvaged", &text).await;
+        Ok(text)
+    }
+
+    /// The request is withdrawn, so that it cannot take effect during a later outage.
+    async fn refuse(&self, reason: &str, record: Option<Salvage>) -> Result<String, Error> {
+        self.context.say(self.volume, true, "SalvageRefused", reason).await;
+        self.record(record).await?;
+        Ok(format!("refused: {reason}"))
+    }
+
+    async fn record(&self, salvage: Option<Salvage>) -> Result<(), Error> {
+        let record = salvage.map(|salvage| json!(salvage).to_string());
+        let annotations = json!({ Salvage::KEY: record, SALVAGE_FROM: null, SALVAGE_CONFIRM: null });
+        let patch =
+            json!({ "metadata": { "resourceVersion": self.volume.resource_version(), "annotations": annotations } });
+        Ok(api::merge(self.volumes, &self.volume.name_any(), &patch).await?)
+    }
+}
+
+fn position(replica: &Replica) -> String {
+    match replica.state {
+        State::Here { last_index, .. } => format!("{} has log entry {last_index}", replica.pool),
+        _ => format!("{} is unavailable and may hold later writes", replica.pool),
+    }
+}

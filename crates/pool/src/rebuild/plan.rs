@@ -1,0 +1,40 @@
+//! What a receiver can keep, and how its progress is recorded. No I/O.
+
+use super::{Offer, Request, Segment};
+use crate::types::History;
+
+/// Each interruption can add a segment. Forgetting one only sends its recent changes again.
+const MAX_SEGMENTS: usize = 16;
+
+/// The next pass for a receiver whose contents are as of `segments`, and no later than `newest`.
+/// `None`: the source cannot tell what differs, so the receiver has to start empty.
+pub(super) fn next_pass(offer: &Offer, own: &History, segments: &[Segment], newest: u64) -> Option<Request> {
+    // A rollback brings back old births, so they no longer show what changed.
+    let related = own.base == offer.history.base && offer.rolled_back <= newest;
+    let snapshots = &offer.history.snapshots;
+    let view = snapshots.iter().take_while(|info| own.snapshots.iter().any(|held| held.mark == info.mark)).count();
+    let in_order = segments.iter().all(|segment| segment.index <= offer.index_of(view));
+    (related && in_order && is_tracked(segments, offer.exact_after, &offer.bookmarks))
+        .then(|| Request { view, segments: segments.to_vec() })
+}
+
+/// Whether a source's births show what changed since each segment.
+pub(super) fn is_tracked(segments: &[Segment], exact_after: u64, bookmarks: &[u64]) -> bool {
+    segments.iter().all(|segment| segment.index >= exact_after || bookmarks.contains(&segment.index))
+}
+
+/// Records that a pass has brought all blocks before `done.end` up to `done.index`.
+pub(super) fn advance(segments: &mut Vec<Segment>, done: Segment) {
+    segments.retain(|segment| segment.end > done.end);
+    if segments.len() >= MAX_SEGMENTS {
+        segments.remove(0);
+    }
+    segments.insert(0, done);
+}
+
+impl Offer {
+    /// The log index that a pass over `view` reaches.
+    pub(super) fn index_of(&self, view: usize) -> u64 {
+        self.history.snapshots.get(view).map_or(self.applied.index, |info| info.mark.index)
+    }
+}

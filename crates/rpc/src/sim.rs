@@ -1,0 +1,45 @@
+//! Lets a simulator replace TCP on its thread. Only tests enable this module.
+
+use std::cell::RefCell;
+use std::io;
+use std::rc::Rc;
+
+use hyper_util::rt::TokioIo;
+use tokio::io::DuplexStream;
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio_stream::StreamExt as _;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::transport::server::Router;
+use tonic::transport::{Channel, Endpoint, Error, Uri};
+
+/// A simulated network.
+pub trait Network {
+    /// Opens a connection to a host.
+    fn connect(&self, host: &str) -> io::Result<DuplexStream>;
+}
+
+thread_local! {
+    static NETWORK: RefCell<Option<Rc<dyn Network>>> = const { RefCell::new(None) };
+}
+
+/// Routes the connections that this thread opens through `network`.
+pub fn install(network: Rc<dyn Network>) {
+    NETWORK.set(Some(network));
+}
+
+/// Serves simulated connections.
+pub async fn serve(router: Router, incoming: UnboundedReceiver<DuplexStream>) -> Result<(), Error> {
+    router.serve_with_incoming(UnboundedReceiverStream::new(incoming).map(io::Result::Ok)).await
+}
+
+pub(crate) fn is_installed() -> bool {
+    NETWORK.with_borrow(Option::is_some)
+}
+
+pub(crate) async fn connect(endpoint: Endpoint) -> Result<Channel, Error> {
+    let dial = |uri: Uri| {
+        let network = NETWORK.with_borrow(Clone::clone).ok_or(io::ErrorKind::NetworkDown)?;
+        network.connect(uri.host().unwrap_or_default()).map(TokioIo::new)
+    };
+    endpoint.connect_with_connector(tower::service_fn(move |uri| std::future::ready(dial(uri)))).await
+}

@@ -1,0 +1,183 @@
+//! Carries out the steps of the operator's planner. It sees every running pool, even across a partition.
+
+use std::time::Duration;
+
+use ballast_api::ReplicaId;
+use ballast_api::control::pool_control_server::PoolControl as _;
+use ballast_api::control::{
+    AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, FormGroupRequest, Member, RemoveLearnerRequest,
+    ReplicaStatus, VolumeRef,
+};
+use ballast_operator::volumes::plan::{Plan, Step, plan, rebuild_in_place};
+use ballast_operator::volumes::view::{Group, Replica, State, View};
+use ballast_operator::volumes::witness;
+use tonic::Request;
+
+use crate::client::{BLOCKS, VOLUME};
+use crate::node::Node;
+
+/// What a CStorVolumeReplica records.
+struct Object {
+    id: u64,
+    node: usize,
+    heard_at: u64,
+}
+
+pub(crate) struct Controller {
+    pub wanted: usize,
+    pub draining: Option<usize>,
+    /// At the last look, every member was current and nothing was left to do.
+    pub is_settled: bool,
+    grace: Duration,
+    objects: Vec<Object>,
+    last_id: u64,
+}
+
+/// The node with the leader of the highest term.
+pub(crate) fn leader(nodes: &[Node]) -> Option<(usize, ReplicaStatus)> {
+    let statuses = nodes.iter().enumerate().filter_map(|(at, node)| Some((at, node.status()?)));
+    statuses.filter(|(_, status)| status.role == "leader").max_by_key(|(_, status)| status.term)
+}
+
+fn creation(replica: u64, members: Vec<Member>) -> Request<CreateReplicaRequest> {
+    Request::new(CreateReplicaRequest {
+        volume: VOLUME.to_bytes(),
+        blocks: BLOCKS,
+        replica,
+        members,
+        ..Default::default()
+    })
+}
+
+impl Controller {
+    pub(crate) fn create(nodes: &[Node], wanted: usize, grace: Duration) -> Self {
+        let objects: Vec<_> = (0..wanted).map(|node| Object { id: node as u64 + 1, node, heard_at: 0 }).collect();
+        let members: Vec<_> = objects
+            .iter()
+            .map(|object| Member { replica: object.id, pool: nodes[object.node].id.to_bytes() })
+            .collect();
+        for &Object { id, node, .. } in &objects {
+            let form = FormGroupRequest { volume: VOLUME.to_bytes(), members: members.clone(), ..Default::default() };
+            nodes[node].call(|pool| async move {
+                let created = pool.create_replica(creation(id, form.members.clone())).await;
+                if node == 0 { pool.form_group(Request::new(form)).await } else { created }
+            });
+        }
+        Self { wanted, draining: None, is_settled: false, grace, objects, last_id: wanted as u64 }
+    }
+
+    pub(crate) fn reconcile(&mut self, nodes: &[Node], now: u64) {
+        let statuses: Vec<_> = nodes.iter().map(Node::status).collect();
+        let leader = leader(nodes);
+        let view = self.view(nodes, &statuses, leader.as_ref().map(|(_, status)| status), now);
+        let has_strays = self.delete_strays(nodes, &statuses);
+        let is_free = |at: &usize| {
+            nodes[*at].process.is_some()
+                && statuses[*at].is_none()
+                && self.draining != Some(*at)
+                && self.objects.iter().all(|object| object.node != *at)
+        };
+        let (free, next) = ((0..nodes.len()).find(is_free), plan(&view, self.wanted, self.grace));
+        let needs_witness = witness::is_missing(&view, self.wanted);
+        self.is_settled = next == Plan::default() && !needs_witness && !has_strays;
+        tracing::debug!(now, ?next, ?statuses);
+        let step = match (next.step, free) {
+            (Some(Step::AddReplica), Some(node)) => Some(self.add(ReplicaId, node, now)),
+            (None, Some(node)) if needs_witness => Some(self.add(ReplicaId::witness, node, now)),
+            (Some(Step::AddReplica), None) => rebuild_in_place(&view)
+                .or_else(|| witness::vacate(&view).map(|(_, voters)| Step::ChangeVoters { voters })),
+            (step, _) => step,
+        };
+        if let (Some(step), Some((leader, _))) = (step, leader) {
+            tracing::info!(now, leader, ?step);
+            self.take(step, &nodes[leader], nodes);
+        }
+    }
+
+    fn view(
+        &mut self,
+        nodes: &[Node],
+        statuses: &[Option<ReplicaStatus>],
+        leader: Option<&ReplicaStatus>,
+        now: u64,
+    ) -> View {
+        let replica = |object: &mut Object| {
+            let runs = nodes[object.node].process.is_some();
+            object.heard_at = if runs { now } else { object.heard_at };
+            let state = match statuses[object.node].clone() {
+                Some(ReplicaStatus { role, detail, last_index, .. }) => {
+                    State::Here { role, detail, last_index, allocated: 0 }
+                }
+                None if runs => State::Absent,
+                None => State::Silent { since: Duration::from_millis(now - object.heard_at), error: String::new() },
+            };
+            let deleting = self.draining == Some(object.node);
+            Replica {
+                name: String::new(),
+                pool: String::new(),
+                id: object.id,
+                pool_id: None,
+                founding: false,
+                made: false,
+                deleting,
+                state,
+            }
+        };
+        let replicas = self.objects.iter_mut().map(replica).collect();
+        let is_known = |leader: &&ReplicaStatus| self.objects.iter().any(|object| object.id == leader.replica);
+        View {
+            replicas,
+            group: leader.filter(is_known).map(|leader| Group::led_by(leader, String::new())),
+            ..View::default()
+        }
+    }
+
+    fn delete_strays(&self, nodes: &[Node], statuses: &[Option<ReplicaStatus>]) -> bool {
+        let mut found = false;
+        for (at, status) in statuses.iter().enumerate() {
+            if let Some(status) = status
+                && self.objects.iter().all(|object| object.node != at)
+            {
+                let request = VolumeRef { volume: VOLUME.to_bytes(), replica: status.replica, ..Default::default() };
+                nodes[at].call(|pool| async move { pool.delete_replica(Request::new(request)).await });
+                found = true;
+            }
+        }
+        found
+    }
+
+    fn add(&mut self, role: fn(u64) -> ReplicaId, node: usize, now: u64) -> Step {
+        self.last_id += 1;
+        self.objects.push(Object { id: role(self.last_id).0, node, heard_at: now });
+        Step::Join { replica: role(self.last_id).0 }
+    }
+
+    fn take(&mut self, step: Step, leader: &Node, nodes: &[Node]) {
+        let (volume, pool) = (VOLUME.to_bytes(), leader.id.to_bytes());
+        match step {
+            Step::Join { replica } => {
+                let node = &nodes[self.objects.iter().find(|object| object.id == replica).unwrap().node];
+                let request =
+                    AddLearnerRequest { volume, pool, member: Some(Member { replica, pool: node.id.to_bytes() }) };
+                match node.status().filter(|status| status.replica != replica) {
+                    // The creation of an earlier replica was held up in a paused process.
+                    Some(ReplicaStatus { volume, replica, .. }) => node.call(|pool| async move {
+                        pool.delete_replica(Request::new(VolumeRef { volume, replica, ..Default::default() })).await
+                    }),
+                    None if node.store().is_none() => {
+                        node.call(|pool| async move { pool.create_replica(creation(replica, Vec::new())).await })
+                    }
+                    None => leader.call(|pool| async move { pool.add_learner(Request::new(request)).await }),
+                }
+            }
+            Step::ChangeVoters { voters } => leader.call(|node| async move {
+                node.change_voters(Request::new(ChangeVotersRequest { volume, pool, voters })).await
+            }),
+            Step::RemoveLearner { replica } => leader.call(|node| async move {
+                node.remove_learner(Request::new(RemoveLearnerRequest { volume, pool, replica })).await
+            }),
+            Step::Drop { replica } => self.objects.retain(|object| object.id != replica),
+            Step::AddReplica => {}
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Runs the real pool, replica, planner and volume client code over a simulated network, disks and
+//! clocks. Each seed runs in its own single-threaded process.
+//!
+//! ```text
+//! SIM_SEEDS=10000 cargo test -p ballast-sim          seeds from SIM_FIRST (0) on
+//! SIM_SEED=4711 RUST_LOG=info cargo test -p ballast-sim     replays one seed
+//! ```
+#![allow(clippy::unwrap_used)]
+
+mod client;
+mod controller;
+mod history;
+mod host;
+mod network;
+mod node;
+mod scenario;
+mod world;
+
+use std::env;
+use std::process::{Command, ExitCode};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use anyhow::{Result, bail, ensure};
+use ballast_replica::planted::Bug;
+use ballast_tests::runner::{self, Outcome, TestResult};
+use ballast_tests::{process, tools};
+
+/// Set in the process that runs a seed: the name of a planted bug, or empty.
+const CHILD: &str = "SIM_CHILD";
+const BUGS: [Bug; 3] = [Bug::EarlyAck, Bug::StaleLeader, Bug::MissedTrim];
+
+fn main() -> ExitCode {
+    match (number("SIM_SEED"), env::var(CHILD)) {
+        (Some(seed), Ok(bug)) => simulate(seed, &bug),
+        (Some(seed), Err(_)) => ExitCode::from(u8::from(!child(seed, None).unwrap().status().unwrap().success())),
+        (None, _) => runner::main(&[
+            ("no_seed_has_a_violation", no_seed_has_a_violation),
+            ("a_seed_replays_exactly", a_seed_replays_exactly),
+            ("planted_bugs_are_caught", planted_bugs_are_caught),
+        ]),
+    }
+}
+
+fn number(name: &str) -> Option<u64> {
+    env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
+}
+
+fn simulate(seed: u64, bug: &str) -> ExitCode {
+    // tokio would otherwise swallow the panic of a task.
+    std::panic::set_hook(Box::new(|panic| {
+        println!("{panic}");
+        std::process::exit(1);
+    }));
+    if let Ok(filter) = tracing_subscriber::EnvFilter::try_from_default_env() {
+        tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).without_time().init();
+    }
+    BUGS.into_iter().filter(|known| format!("{known:?}") == bug).for_each(Bug::plant);
+    println!("{}", scenario::run(seed));
+    ExitCode::SUCCESS
+}
+
+fn child(seed: u64, bug: Option<Bug>) -> Result<Command> {
+    let mut command = Command::new(env::current_exe()?);
+    command.env("LD_PRELOAD", tools::own_library("seededrandom")?).env("SIM_SEED", seed.to_string());
+    command.env(CHILD, bug.map(|bug| format!("{bug:?}")).unwrap_or_default());
+    Ok(command)
+}
+
+/// The summary of a seed, or its violation.
+fn run(seed: u64, bug: Option<Bug>) -> Result<String> {
+    let output = process::run_any(&mut child(seed, bug)?, process::PATIENCE)?;
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    ensure!(output.status.success(), "{text}");
+    Ok(text)
+}
+
+fn no_seed_has_a_violation() -> TestResult {
+    let (first, count) = (number("SIM_FIRST").unwrap_or(0), number("SIM_SEEDS").unwrap_or(100));
+    runner::allow(std::time::Duration::from_secs(2 * count));
+    tools::own_library("seededrandom")?;
+    let [next, failed, rebuilt] = [first, 0, 0].map(AtomicU64::new);
+    let work = || {
+        for seed in
+            std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(|seed| *seed < first + count)
+        {
+            match run(seed, None) {
+                Ok(summary) => rebuilt.fetch_add(summary.contains("rebuilt: true").into(), Ordering::Relaxed),
+                Err(error) => {
+                    println!("SIM_SEED={seed}: {error:#}");
+                    failed.fetch_add(1, Ordering::Relaxed)
+                }
+            };
+        }
+    };
+    let threads = std::thread::available_parallelism()?.get();
+    std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
+    println!("seeds: {count}, with a rebuild: {rebuilt:?}, with a violation: {failed:?}");
+    ensure!(failed.into_inner() == 0, "there were violations");
+    ensure!(rebuilt.into_inner() >= count / 10, "too few seeds had a rebuild");
+    Ok(Outcome::Passed)
+}
+
+fn a_seed_replays_exactly() -> TestResult {
+    for seed in 0..5 {
+        let (first, second) = (run(seed, None)?, run(seed, None)?);
+        ensure!(first == second, "seed {seed}:\n{first}{second}");
+    }
+    Ok(Outcome::Passed)
+}
+
+/// Only wrong data counts as a catch, not an assertion that a release build leaves out.
+fn planted_bugs_are_caught() -> TestResult {
+    for bug in BUGS {
+        let is_caught = |seed: &u64| run(*seed, Some(bug)).is_err_and(|error| error.to_string().contains("wrong data"));
+        let Some(seed) = (0..2000).find(is_caught) else { bail!("{bug:?} was not caught") };
+        run(seed, None)?;
+        println!("{bug:?} is caught by seed {seed}");
+    }
+    Ok(Outcome::Passed)
+}

@@ -1,0 +1,124 @@
+//! A pool process on a simulated disk.
+
+use std::sync::Arc;
+
+use ballast_api::PoolId;
+use ballast_api::control::pool_control_server::PoolControl as _;
+use ballast_api::control::{Empty, ReplicaStatus};
+use ballast_pool::sim::SimDisks;
+use ballast_pool::{OpenOptions, Pool, PoolConfig, Replica};
+use ballast_replica::members::Members;
+use ballast_replica::peer::directory::Directory;
+use ballast_replica::serve::router;
+use ballast_replica::service::control::ControlService;
+use ballast_rpc::Endpoint;
+use ballast_tests::random::Random;
+use futures_util::FutureExt as _;
+use tokio::io::DuplexStream;
+use tokio::sync::{mpsc, watch};
+use tonic::{Request, Response, Status};
+
+use crate::client::VOLUME;
+use crate::host::Host;
+
+pub(crate) struct Node {
+    pub id: PoolId,
+    pub disks: SimDisks,
+    pub process: Option<Process>,
+    /// The journal writer makes no progress by itself before this time.
+    pub stalled_until: u64,
+    /// The first disk event whose effects nobody has seen yet.
+    unseen: usize,
+}
+
+pub(crate) struct Process {
+    pub host: Host,
+    pool: Pool,
+    control: Arc<ControlService>,
+}
+
+impl Node {
+    pub(crate) fn new() -> Self {
+        let disks = SimDisks::new(&[48 << 20]);
+        let config = PoolConfig {
+            name: "sim".to_owned(),
+            journal_bytes: Some(512 << 10),
+            meta_bytes: Some(8 << 20),
+            ..PoolConfig::default()
+        };
+        let id = Pool::create_on(&disks.devices(), &config).unwrap();
+        Self { id, disks, process: None, stalled_until: 0, unseen: 0 }
+    }
+
+    pub(crate) fn start(
+        &mut self,
+        peers: Vec<(PoolId, Endpoint)>,
+        incoming: mpsc::UnboundedReceiver<DuplexStream>,
+        random: &mut Random,
+    ) {
+        self.disks.record();
+        let options = OpenOptions {
+            manual: true,
+            cache: 64 << 10,
+            tail_memory: 16 << 10,
+            map_memory: 0,
+            ..OpenOptions::default()
+        };
+        let pool = Pool::open_on(self.disks.devices(), options).unwrap();
+        // Logs of a few entries make rebuilds common, and a low rate lets faults interrupt them.
+        pool.set_log_memory(2000 << random.below(4));
+        pool.set_rebuild_rate((32 << 10) << random.below(4));
+        let (host, directory) = (Host::new(), Directory::new(self.id));
+        directory.set(peers);
+        let members = host.runtime.block_on(Members::start(pool.clone(), directory));
+        assert_eq!(members.failed(), [], "a replica does not start");
+        let control = Arc::new(ControlService::new(String::new(), members.clone()));
+        host.runtime.spawn(async move {
+            let (_stop, stopped) = watch::channel(false);
+            tokio::join!(
+                ballast_rpc::sim::serve(router(&members, String::new(), stopped), incoming),
+                members.keep_running()
+            )
+        });
+        self.process = Some(Process { host, pool, control });
+    }
+
+    /// Runs the process, and the work of the pool's threads.
+    pub(crate) fn run(&mut self, now: u64, millis: u64, random: &mut Random) {
+        self.unseen = self.disks.events();
+        let Some(Process { host, pool, .. }) = &mut self.process else { return };
+        if host.run(now, millis) && now >= self.stalled_until && random.below(4) > 0 {
+            pool.write_batch().unwrap();
+            if random.below(if pool.wants_checkpoint() { 300 } else { 1200 }) < millis {
+                pool.checkpoint().now_or_never().unwrap().unwrap();
+            }
+        }
+    }
+
+    /// Cuts the power at some point of the last run. Unflushed writes are lost, reordered or torn.
+    pub(crate) fn crash(&mut self, random: &mut Random) {
+        let point = self.unseen + random.below((self.disks.events() - self.unseen) as u64 + 1) as usize;
+        self.disks.clone().crashes(|at| at == point, |choices| random.below(choices), |_, disks| self.disks = disks);
+        self.process = None;
+    }
+
+    pub(crate) fn store(&self) -> Option<Replica> {
+        self.process.as_ref()?.pool.replica(VOLUME).ok()
+    }
+
+    pub(crate) fn status(&self) -> Option<ReplicaStatus> {
+        let process = self.process.as_ref()?;
+        let _clock = process.host.runtime.enter();
+        process.control.status(Request::new(Empty {})).now_or_never()?.ok()?.into_inner().replicas.pop()
+    }
+
+    /// Starts a control call. Its caller learns the outcome from the status.
+    pub(crate) fn call<F>(&self, call: impl FnOnce(Arc<ControlService>) -> F)
+    where
+        F: Future<Output = Result<Response<Empty>, Status>> + Send + 'static,
+    {
+        if let Some(process) = &self.process {
+            process.host.runtime.spawn(call(process.control.clone()).boxed());
+        }
+    }
+}
