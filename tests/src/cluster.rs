@@ -50,6 +50,8 @@ pub struct Options {
     pub network: Option<String>,
     /// The directory of CHAP accounts; without it every initiator is let in.
     pub chap: Option<PathBuf>,
+    /// The rebuild rate limit per second, such as `8Mi`.
+    pub rebuild_rate: Option<&'static str>,
 }
 
 impl Default for Options {
@@ -65,6 +67,7 @@ impl Default for Options {
             standby: None,
             network: None,
             chap: None,
+            rebuild_rate: None,
         }
     }
 }
@@ -87,9 +90,14 @@ pub struct Cluster {
 impl Cluster {
     /// Starts it and waits until everything is whole.
     pub fn start(options: Options) -> Result<Self> {
-        let mut cluster = Self { options, home: scratch::directory()?, supervisor: None };
+        let mut cluster = Self::stopped(options)?;
         cluster.up()?;
         Ok(cluster)
+    }
+
+    /// A cluster that has not been started yet.
+    pub fn stopped(options: Options) -> Result<Self> {
+        Ok(Self { options, home: scratch::directory()?, supervisor: None })
     }
 
     /// The data directory.
@@ -146,6 +154,7 @@ impl Cluster {
         if let Some(directory) = &options.chap {
             command.arg("--chap").arg(directory);
         }
+        command.envs(options.rebuild_rate.map(|rate| ("BALLAST_REBUILD_RATE", rate)));
         Ok(command)
     }
 

@@ -3,17 +3,19 @@
 
 readonly SPACE=openebs
 
-# Pools stay off the slow User-Mode Linux nodes unless POOLS_ON_UML is set.
+# Pools stay off the slow User-Mode Linux nodes unless POOLS_ON_UML is set. CHART selects an earlier release's chart.
 install_ballast() { # [helm option...]
   local options=(--set csi.enabled=false)
-  if [ -e "$BIN/snapshot-crds.yaml" ]; then
+  if [ -n "${CHART:-}" ]; then
+    options=()
+  elif [ -e "$BIN/snapshot-crds.yaml" ]; then
     kubectl apply --server-side -f "$BIN/snapshot-crds.yaml" || return 1
     kubectl wait --for condition=Established -f "$BIN/snapshot-crds.yaml" || return 1
     options=(--values "$K8S_DIR/csi-values.yaml")
   fi
   [ -n "${POOLS_ON_UML:-}" ] || options+=(--set 'ndm.nodeSelector.ballast\.test/kind=machine')
   kubectl create namespace $SPACE || true
-  helm upgrade --install openebs "$K8S_DIR/../../charts/ballast" --namespace $SPACE --wait --timeout 5m \
+  helm upgrade --install openebs "${CHART:-$K8S_DIR/../../charts/ballast}" --namespace $SPACE --wait --timeout 5m \
     --set image.repository=ballast --set image.tag=test --set image.pullPolicy=IfNotPresent \
     --set ndm.sparse.size=2147483648 "${options[@]}" "$@"
 }
@@ -121,4 +123,26 @@ kill_process_of() { # pod
 pod_of() { # selector
   kubectl -n $SPACE get pods -l "$1" -o json |
     jq -er '[.items[] | select(.metadata.deletionTimestamp == null)][0].metadata.name'
+}
+
+# The pools and the two-replica class of the walkthrough.
+walkthrough_pools() { kubectl apply -f "$K8S_DIR/../../examples/storagepoolclaim-sparse.yaml" -f "$K8S_DIR/../../examples/storageclass.yaml"; }
+remove_walkthrough() { # namespace
+  check "the application is deleted" kubectl delete namespace "$1" --timeout=180s
+  eventually 120 "nothing is left of its volumes" nothing_is_left_of_volumes
+  eventually 60 "their blocks are free" pools_are_empty
+  check "the class and the pools are deleted" kubectl delete storageclass/openebs-sparse-sc storagepoolclaim/cstor-pool --timeout=120s
+  eventually 90 "their devices are free" devices_are_free
+  check "the chart uninstalls" uninstall_ballast
+}
+
+# Prints the nodes of a volume's healthy members, sorted.
+nodes_with() { # volume replica|witness
+  kubectl -n $SPACE get cstorvolumereplicas -l "openebs.io/persistent-volume=$1" -o json | jq -r --arg kind "$2" '
+    [.items[] | select(.status.phase == "Healthy" and (.metadata.labels["openebs.io/witness"] == "true") == ($kind == "witness"))
+      | .metadata.annotations["cstorpool.openebs.io/hostname"]] | sort | join(" ")'
+}
+tolerates_a_loss() { # volume
+  kubectl -n $SPACE get cstorvolume "$1" -o json |
+    jq -e '.status | ., (.phase == "Healthy" and (.message // "") == "")'
 }

@@ -146,13 +146,13 @@ image_provide() { # pause|busybox|mariadb
 }
 
 # The Ballast image. The binary may be static or linked to this system's libraries.
-image_provide_ballast() { # program, reference
+image_provide_ballast() { # program, reference [archive name]
   local root
   root=$(mktemp -d "$STATE/ballast.XXXXXX")
   chmod 755 "$root"
   "$K8S_DIR/../../image/rootfs.sh" "$1" "$root" || return 1
   strip "$root/usr/local/bin/ballast" 2>/dev/null || true
-  IMAGE_USER=65534:65534 image_pack "$root" "$2" "$STATE/images/ballast.tar" /usr/local/bin/ballast
+  IMAGE_USER=65534:65534 image_pack "$root" "$2" "$STATE/images/${3:-ballast}.tar" /usr/local/bin/ballast
   rm -rf "$root"
 }
 

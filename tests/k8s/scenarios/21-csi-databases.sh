@@ -6,10 +6,9 @@
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"
-source "$K8S_DIR/workloads/databases.sh"
+source "$K8S_DIR/workloads/clients.sh"
 
-declare -rA FILE_SYSTEM=([mongodb]=xfs [mysql]=ext4) PORT=([mongodb]=27017 [mysql]=3306)
-declare -A writers=()
+declare -rA FILE_SYSTEM=([mongodb]=xfs [mysql]=ext4)
 read -ra engines <<<"${DATABASES:-mongodb mysql}"
 for engine in "${engines[@]}"; do
   [ -n "${PORT[$engine]:-}" ] || { complain "DATABASES may name mongodb and mysql, not $engine"; exit 2; }
@@ -18,69 +17,13 @@ conda_client >/dev/null || { skipped "MongoDB and MySQL" "micromamba, mamba or c
 [ "$CSI_REPLICAS" = 3 ] || { skipped "MongoDB and MySQL" "three nodes are needed for the pools"; exit; }
 
 # A database's pod, claim and ledger share one name: ENGINE or ENGINE-restored.
-database_pod() { # name
-  cat <<YAML
----
-apiVersion: v1
-kind: Pod
-metadata: {name: $1, namespace: $NS}
-spec:
-  nodeSelector: {kubernetes.io/hostname: uml1}
-  restartPolicy: Never
-  enableServiceLinks: false
-  automountServiceAccountToken: false
-  terminationGracePeriodSeconds: 1
-  securityContext: {runAsUser: 999, runAsGroup: 999, fsGroup: 999}
-  containers:
-  - name: database
-    image: $engine:test
-    readinessProbe: {tcpSocket: {port: ${PORT[$engine]}}, periodSeconds: 3, timeoutSeconds: 10}
-    volumeMounts: [{name: data, mountPath: /data}]
-  volumes: [{name: data, persistentVolumeClaim: {claimName: $1}}]
-YAML
-}
 database() { CLASS=$NS-$engine csi_claim "$@" && database_pod "$1"; } # name size [claim field...]
-database_starts() { k wait "pod/$1" --for condition=Ready --timeout=600s || { k logs "$1" --tail=15; return 1; }; }
-
-# Replaces the calling shell, so that a background client's PID is $!.
-exec_client() { # name argument...
-  local address
-  address=$(k get pod "$1" -o 'jsonpath={.status.podIP}')
-  exec nsenter --net="/run/netns/$(namespace_of control)" setpriv --pdeathsig KILL \
-    "$CLIENT_PYTHON" "$K8S_DIR/workloads/rows.py" "$engine" "${address:?pod $1 has no address}" "${@:2}"
-}
-client() (exec_client "$@")
-start_writer() { # name first-row
-  : >"$SCRATCH/$1"
-  exec_client "$1" write "$SCRATCH/$1" --first "$2" --rate "${ROW_RATE:-50}" &
-  writers[$1]=$!
-}
-stop_writer() { # name
-  local status=0
-  kill "${writers[$1]}" || true
-  wait "${writers[$1]}" || status=$?
-  unset "writers[$1]"
-  check "$1: no write failed" test $status = 0
-  awk -v name="$1" 'NR > 1 && $2 - last > pause {pause = $2 - last} {last = $2}
-    END {printf "%s: %d acknowledged rows, longest pause %.1f s\n", name, NR, pause}' "$SCRATCH/$1"
-}
-rows() { wc -l <"$SCRATCH/$1"; }
-has_rows() { [ "$(rows "$1")" -ge "$2" ] || { echo "$(rows "$1") of $2 rows"; return 1; }; }
-writes_continue() { # when
-  local name
-  for name in "${!writers[@]}"; do eventually 180 "$name: rows are written $1" has_rows "$name" $(($(rows "$name") + 100)); done
-}
 save_ledger() { head -n "$(rows "$engine")" "$SCRATCH/$engine" >"$SCRATCH/$1"; }
 
 restarts_of() { kubectl -n "$SPACE" get pod "$1" -o 'jsonpath={.status.containerStatuses[0].restartCount}'; }
 kill_and_await_restart() { # pod
   local before
   before=$(restarts_of "$1") && kill_process_of "$1" && keep_trying 120 prints $((before + 1)) restarts_of "$1"
-}
-kill_database() { # name
-  local container
-  container=$(k get pod "$1" -o 'jsonpath={.status.containerStatuses[0].containerID}') &&
-    node_exec uml1 ctr --namespace k8s.io tasks kill --signal 9 "${container#containerd://}" && k delete pod "$1" --timeout=120s
 }
 verify_restored() { # further ledger...
   client "$engine-restored" verify "$SCRATCH/before-snapshot" "$@" --optional "$SCRATCH/after-snapshot"

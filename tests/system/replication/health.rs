@@ -1,19 +1,20 @@
 //! `ballast status` reports Healthy only when every replica is current.
 
 use anyhow::{Context, ensure};
+use ballast_tests::process::PATIENCE;
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::skip_if;
 
-use crate::support::{ballast, io, no_qemu, plug_in, pool_with, replica, start, unplug, wait_status};
+use crate::support::{ballast, io, no_qemu, plug_in, replica, start, unplug, wait_status};
 
-/// The volume takes more than half of its pool, so a second copy does not fit beside the stale one.
+/// Another volume has taken the space that the returning replica needs.
 pub(crate) fn a_stalled_rebuild_is_degraded_and_says_why() -> TestResult {
     skip_if!(no_qemu());
     let mut cluster = start(3, 3)?;
     let mib = (cluster.pools()?[0].capacity_bytes.context("no capacity")? >> 20) * 55 / 100;
-    io(&cluster.url("v"), "write -P 1", 0..mib)?;
-    let stale = pool_with(&mut cluster, "follower")?;
-    wait_status(&cluster, "it has everything", |status| replica(status, &stale)["lag_bytes"] == 0)?;
+    ballast(&cluster, "volume create w 512Mi --replicas 1")?;
+    io(&cluster.url("w"), "write -P 1", 0..mib)?;
+    let stale = cluster.wait_whole(PATIENCE)?.volume("w").context("no volume w")?.replicas[0].pool.clone();
     unplug(&cluster, &stale)?;
     io(&cluster.url("v"), "write -P 2", 0..1)?;
     wait_status(&cluster, "it has been away for long", |status| {
@@ -30,14 +31,12 @@ pub(crate) fn a_stalled_rebuild_is_degraded_and_says_why() -> TestResult {
     })?;
     let volume = &status["volumes"][0];
     ensure!(volume["state"] == "Degraded" && volume["tolerated_losses"] == 0, "{volume}");
-    // The remedy in docs/operations.md.
-    ballast(&cluster, "volume scale v --replicas 2")?;
-    ballast(&cluster, "volume scale v --replicas 3")?;
+    ballast(&cluster, "volume delete w --yes")?;
     wait_status(&cluster, "it is rebuilt", |status| replica(status, &stale)["mapped_bytes"] == mib << 20)?;
     Ok(Outcome::Passed)
 }
 
-pub(crate) fn two_replicas_tolerate_no_loss() -> TestResult {
+pub(crate) fn two_pools_tolerate_no_loss() -> TestResult {
     let status = wait_status(&start(2, 2)?, "it is healthy", |status| status["volumes"][0]["state"] == "Healthy")?;
     let volume = &status["volumes"][0];
     ensure!(volume["tolerated_losses"] == 0 && volume["detail"].to_string().contains("tolerates no loss"), "{volume}");

@@ -1,17 +1,27 @@
 //! Lost disks, full pools and the commands that recover from them, under `ballast up`.
 
+mod delta;
 mod full;
 mod health;
 mod repair;
 mod salvage;
 mod support;
+mod upgrade;
+mod witness;
 
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
     ballast_tests::runner::main(&[
         ("a_stalled_rebuild_is_degraded_and_says_why", health::a_stalled_rebuild_is_degraded_and_says_why),
-        ("two_replicas_tolerate_no_loss", health::two_replicas_tolerate_no_loss),
+        ("two_pools_tolerate_no_loss", health::two_pools_tolerate_no_loss),
+        ("a_volume_over_half_its_pool_is_rebuilt", delta::a_volume_over_half_its_pool_is_rebuilt),
+        ("only_changes_are_copied", delta::only_changes_are_copied),
+        ("an_interrupted_rebuild_resumes", delta::an_interrupted_rebuild_resumes),
+        ("two_replicas_survive_any_one_loss", witness::two_replicas_survive_any_one_loss),
+        ("a_stale_replica_does_not_serve", witness::a_stale_replica_does_not_serve),
+        ("the_witness_makes_way_for_a_lost_replica", witness::the_witness_makes_way_for_a_lost_replica),
+        ("pools_of_format_5_open", upgrade::pools_of_format_5_open),
         ("a_full_pool_accepts_overwrites", full::a_full_pool_accepts_overwrites),
         ("a_replaced_disk_gets_its_replica_back", repair::a_replaced_disk_gets_its_replica_back),
         ("a_replaced_replica_is_deleted_when_it_returns", repair::a_replaced_replica_is_deleted_when_it_returns),

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::ops::Range;
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use ballast_tests::cluster::{Cluster, Options};
@@ -97,4 +97,24 @@ impl Drop for Degraded {
         process::signal(self.0.id(), Signal::TERM);
         _ = self.0.wait();
     }
+}
+
+/// Waits until `v` is healthy and all its replicas have applied the same entries.
+pub(crate) fn wait_converged(cluster: &Cluster) -> Result<Value> {
+    wait_status(cluster, "the replicas have converged", |status| {
+        let volume = &status["volumes"][0];
+        let mut replicas = volume["replicas"].as_array().into_iter().flatten();
+        volume["state"] == "Healthy"
+            && replicas.all(|replica| replica["applied_index"] == volume["replicas"][0]["applied_index"])
+    })
+}
+
+/// Stops the cluster and exports a volume from one pool. Returns the image's path.
+pub(crate) fn image_in(cluster: &mut Cluster, pool: &str, volume: &str) -> Result<String> {
+    cluster.stop()?;
+    let image = cluster.scratch().join(format!("{pool}-{volume}.img")).display().to_string();
+    let mut export = Command::new(tools::ballast()?);
+    export.args(["pool", "export", "--volume", volume, "--to", &image]);
+    process::run(export.arg(cluster.data_dir().join(format!("pools/{pool}/disk-0.img"))), PATIENCE)?;
+    Ok(image)
 }

@@ -147,7 +147,7 @@ fn unknown_versions_are_refused_and_older_ones_are_brought_up_to_date() {
     set_version(&paths[0], 1);
     Pool::open(&paths, OpenOptions::default()).unwrap().close().unwrap();
     let head = std::fs::read(&paths[0]).unwrap();
-    assert_eq!((head[8], head[(64 << 10) + 8]), (5, 5), "older programs are told not to read what comes now");
+    assert_eq!((head[8], head[(64 << 10) + 8]), (6, 6), "older programs are told not to read what comes now");
 }
 
 #[test]

@@ -1,0 +1,76 @@
+#!/usr/bin/env bash
+# The last resorts of docs/recovery.md. All of Ballast's objects are lost and a volume is adopted from its
+# pools. Then two of its three nodes are lost and it is salvaged from the third.
+source "$K8S_LIB/scenario.sh"
+source "$K8S_LIB/ballast.sh"
+source "$K8S_LIB/csi.sh"
+
+readonly KEPT=node1
+readonly ON_KEPT=(--set "operator.nodeSelector.kubernetes\.io/hostname=$KEPT" --set "csiController.nodeSelector.kubernetes\.io/hostname=$KEPT")
+
+# Leaves what a new cluster on the same nodes has: only the devices.
+lose_all_objects() {
+  local kind object
+  helm uninstall openebs --namespace "$SPACE" --no-hooks --wait &&
+    keep_trying 120 pods_are_gone "$SPACE" app.kubernetes.io/instance=openebs,!app || return 1
+  kubectl patch pv "$volume" --type merge --patch '{"metadata": {"finalizers": null}}' || return 1
+  k delete pvc data --wait=false && kubectl delete pv "$volume" --wait=false || return 1
+  for kind in $(kubectl get crds -o name | sed -n 's|.*/\(.*\.openebs\.io\)$|\1|p'); do
+    for object in $(kubectl -n "$SPACE" get "$kind" -o name); do
+      kubectl -n "$SPACE" patch "$object" --type merge --patch '{"metadata": {"finalizers": null}}' || true
+    done
+    kubectl delete crd "$kind" --timeout=60s || return 1
+  done
+  kubectl delete namespace "$SPACE" --timeout=180s
+}
+orphan_id() { kubectl get cstorpools -o json | jq -er --arg name "$volume" '
+  first(.items[].status.conditions[]? | select(.type == "OrphanedReplicas").message | capture("(?<id>[-0-9a-f]{36}) \\(" + $name).id)'; }
+adoption() {
+  sed -e "s/volume-name/$volume/; s/volume-id/$(orphan_id)/; s/pool-claim/$CSI_POOLS/; s/namespace: default/namespace: $NS/" \
+    "$K8S_DIR/../../examples/adopt-volume.yaml"
+}
+annotate_volume() { kubectl -n "$SPACE" annotate cstorvolume "$volume" --overwrite "$@"; }
+message_has() { volume_status data message | grep -F "$1"; }
+data_is_intact() { # when
+  check "a pod" apply csi_pod reader data
+  eventually 180 "it runs $1" pod_is_ready "$NS" reader
+  check "the data is intact, and the volume is writable" in_pod reader 'md5sum -c /data/sum; date >>/data/visits; sync'
+  check "the pod is deleted" k delete pod reader
+  eventually 120 "the volume is detached" prints '' kubectl get volumeattachments -o name
+}
+
+csi_begin csi-recovery "${ON_KEPT[@]}"
+check "a claim" apply csi_claim data 1Gi
+check "a pod" apply csi_pod writer data
+eventually 180 "it runs" pod_is_ready "$NS" writer
+check "data is written" in_pod writer 'dd if=/dev/urandom of=/data/file bs=1M count=16; md5sum /data/file >/data/sum; sync'
+check "the pod is deleted" k delete pod writer
+eventually 120 "the volume is detached" prints '' kubectl get volumeattachments -o name
+volume=$(volume_of data)
+
+check "all objects are lost" lose_all_objects
+check "the chart installs again" install_ballast --set ndm.sparse.size=$((8 << 30)) "${ON_KEPT[@]}"
+eventually 60 "the devices are found" devices_are_there 3
+check "they are marked for adoption" kubectl -n "$SPACE" annotate blockdevices --all openebs.io/adopt=true
+eventually 90 "a CStorPoolCluster names them" apply csi_pool_cluster
+eventually 180 "the pools are healthy" csi_pools_are_healthy
+eventually 180 "they report the volume" orphan_id
+check "the volume is adopted" apply adoption
+eventually 120 "it is healthy" volume_is_healthy data
+data_is_intact "after the adoption"
+
+pool=$(kubectl get cstorpools -l kubernetes.io/hostname=$KEPT -o 'jsonpath={.items[0].metadata.name}')
+for node in node2 node3; do check "$node loses power" node_stop $node; done
+eventually 60 "the volume is offline" prints Offline volume_status data phase
+check "a salvage is requested" annotate_volume "openebs.io/salvage-from=$pool"
+eventually 60 "the status says what would be lost" message_has "may hold later writes"
+check "it is confirmed" annotate_volume openebs.io/salvage-confirm=true
+eventually 180 "the volume serves from one replica" prints Degraded volume_status data phase
+data_is_intact "after the salvage"
+for node in node2 node3; do check "$node boots" node_start $node; done
+eventually 300 "the volume has three replicas again" prints "$NODES" nodes_with "$volume" replica
+data_is_intact "after the old members have returned"
+
+check "the volume may be deleted" kubectl patch pv "$volume" --patch '{"spec": {"persistentVolumeReclaimPolicy": "Delete"}}'
+check "the devices may be wiped" kubectl -n "$SPACE" annotate blockdevices --all openebs.io/adopt-
+csi_end

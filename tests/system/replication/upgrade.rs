@@ -1,0 +1,47 @@
+//! Pools that an earlier release wrote. `tests/fixtures/write-pools.sh` made them.
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use ballast_tests::cluster::{Cluster, Options};
+use ballast_tests::process::{self, PATIENCE};
+use ballast_tests::runner::{Outcome, TestResult};
+use ballast_tests::skip_if;
+
+use crate::support::{ballast, image_in, io, no_qemu, plug_in, unplug, wait_status};
+
+/// Checks the pattern of each MiB.
+fn expect(image: &str, patterns: &[u8]) -> Result<()> {
+    (0..).zip(patterns).try_for_each(|(mib, pattern)| io(image, &format!("read -P {pattern}"), mib..mib + 1))
+}
+
+pub(crate) fn pools_of_format_5_open() -> TestResult {
+    skip_if!(no_qemu());
+    let mut cluster = Cluster::stopped(Options::default())?;
+    fs::create_dir(cluster.data_dir())?;
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/format-5.tar.xz");
+    process::run(Command::new("tar").args(["-xf", archive, "-C"]).arg(cluster.data_dir()), PATIENCE)?;
+    cluster.up()?;
+    ballast(&cluster, "volume clone v first later")?;
+    for (volume, patterns) in
+        [("v", [1, 2, 0, 1, 4]), ("copy", [3, 1, 1, 1, 0]), ("later", [1, 1, 1, 1, 0]), ("pair", [7, 0, 0, 0, 0])]
+    {
+        expect(&cluster.url(volume), &patterns)?;
+    }
+    let status = wait_status(&cluster, "the two-replica volume has a witness", |status| {
+        status["volumes"].as_array().into_iter().flatten().all(|volume| volume["tolerated_losses"] == 1)
+    })?;
+    ensure!(status["volumes"].as_array().map(Vec::len) == Some(4));
+
+    // A delta rebuild of a replica whose changes the old release did not track.
+    unplug(&cluster, "pool-2")?;
+    for _ in 0..16 {
+        io(&cluster.url("v"), "write -P 5", 3..7)?;
+    }
+    plug_in(&cluster, "pool-2")?;
+    cluster.wait_whole(PATIENCE)?;
+    expect(&image_in(&mut cluster, "pool-2", "v")?, &[1, 2, 0, 5, 5, 5, 5, 0])?;
+    cluster.inspect_pools()?;
+    Ok(Outcome::Passed)
+}
