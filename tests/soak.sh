@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# The long runs, in three parts:
+# The long runs, in four parts:
+#   simulation     10,000 seeds of the replication simulator
 #   seeds          the model, crash, corruption and fuzz tests with many more cases than tests/run.sh uses
 #   file_systems   ext4 and xfs on volumes whose target and pools are killed, for half an hour
 #   database       the same with MariaDB
@@ -14,9 +15,11 @@ export SOAK_SECONDS=${SOAK_SECONDS:-1800}
 export MODEL_SEEDS=${MODEL_SEEDS:-700} CRASH_SEEDS=${CRASH_SEEDS:-1000} TREE_SEEDS=${TREE_SEEDS:-500} FLIPS=${FLIPS:-10000}
 export BALLAST_ROUNDS=${BALLAST_ROUNDS:-1000} BALLAST_FUZZ_CASES=${BALLAST_FUZZ_CASES:-10000000}
 
-[ $# -gt 0 ] || set -- seeds file_systems database
+[ $# -gt 0 ] || set -- simulation seeds file_systems database
 for name in "$@"; do
-  if [ "$name" = seeds ]; then
+  if [ "$name" = simulation ]; then
+    SIM_SEEDS=${SIM_SEEDS:-10000} cargo test -p ballast-sim
+  elif [ "$name" = seeds ]; then
     # The dev profile, for its overflow checks and debug assertions.
     cargo test -p ballast-pool -p ballast-replica -p ballast-target --no-fail-fast
   else

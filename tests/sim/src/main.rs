@@ -112,7 +112,7 @@ fn a_seed_replays_exactly() -> TestResult {
 fn planted_bugs_are_caught() -> TestResult {
     for bug in BUGS {
         let is_caught = |seed: &u64| run(*seed, Some(bug)).is_err_and(|error| error.to_string().contains("wrong data"));
-        let Some(seed) = (0..2000).find(is_caught) else { bail!("{bug:?} was not caught") };
+        let Some(seed) = (0..300).find(is_caught) else { bail!("{bug:?} was not caught") };
         run(seed, None)?;
         println!("{bug:?} is caught by seed {seed}");
     }

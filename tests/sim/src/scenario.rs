@@ -24,8 +24,10 @@ pub(crate) fn run(seed: u64) -> String {
     let mut world = World::new(seed);
     world.start_client();
     recover(&mut world);
-    if world.random.below(4) == 0 {
-        survive_one_loss(&mut world);
+    match world.random.below(8) {
+        0 | 1 => survive_one_loss(&mut world),
+        2 => lose_the_only_durable_copy(&mut world),
+        _ => {}
     }
     for _ in 0..ROUNDS {
         administer(&mut world);
@@ -71,6 +73,25 @@ fn survive_one_loss(world: &mut World) {
     world.outages.insert(node, u64::MAX);
     expect_writes(world, FAILOVER_MILLIS, "a healthy volume did not survive one loss");
     world.outages.insert(node, 0);
+}
+
+/// One member is down while the leader writes with another, whose disk may be stalled. Both lose power
+/// just as a write is acknowledged, and the leader returns last. Random faults rarely line up like this.
+fn lose_the_only_durable_copy(world: &mut World) {
+    let Some((leader, _)) = leader(&world.nodes) else { return };
+    let mut others: Vec<usize> = (0..world.nodes.len()).filter(|node| *node != leader).collect();
+    others.retain(|node| world.nodes[*node].status().is_some());
+    others.rotate_left(world.random.below(2) as usize);
+    let [absent, partner] = others[..] else { return };
+    world.outages.insert(absent, u64::MAX);
+    world.run(4000, |_| false);
+    if world.random.below(4) > 0 {
+        world.nodes[partner].stalled_until = world.now + 1000;
+    }
+    let goal = world.history.lock().unwrap().acknowledged + 1 + world.random.below(2);
+    world.run(1000, |world| world.history.lock().unwrap().acknowledged >= goal);
+    world.outages.extend([(absent, 0), (partner, 0), (leader, world.now + 6000)]);
+    world.run(6000, |_| false);
 }
 
 fn inject_fault(world: &mut World) {

@@ -30,6 +30,8 @@ pub(crate) struct World {
     /// Nodes that are down or crash in the next step, and when they start again.
     pub outages: BTreeMap<usize, u64>,
     pub has_rebuilt: bool,
+    /// The highest applied index, and the highest term in any log at that time.
+    committed: (u64, u64),
 }
 
 fn peers(nodes: &[Node]) -> Vec<(PoolId, Endpoint)> {
@@ -55,6 +57,7 @@ impl World {
             history: Arc::default(),
             outages: BTreeMap::new(),
             has_rebuilt: false,
+            committed: (0, 0),
         }
     }
 
@@ -89,6 +92,7 @@ impl World {
                 None => self.step_node(host, millis),
             };
             if is_up {
+                self.check_leader_completeness();
                 self.network.deliver(host, || self.random.below(8) == 0);
             }
         }
@@ -111,6 +115,22 @@ impl World {
             self.outages.remove(&at);
         }
         false
+    }
+
+    /// An entry of a later term must come after every committed one.
+    fn check_leader_completeness(&mut self) {
+        let (mut applied, mut newest) = (0, self.committed.1);
+        for store in self.nodes.iter().filter_map(Node::store) {
+            applied = applied.max(store.applied().map_or(0, |mark| mark.index));
+            let Some(last) = store.log_state().last else { continue };
+            let term = u64::from_le_bytes(*last.tag.first_chunk().unwrap());
+            let (index, before) = self.committed;
+            assert!(term <= before || last.index > index, "wrong data: term {term} replaces committed entry {index}");
+            newest = newest.max(term);
+        }
+        if applied > self.committed.0 {
+            self.committed = (applied, newest);
+        }
     }
 
     fn check_roles(&self) {

@@ -87,6 +87,8 @@ pub(crate) fn an_interrupted_rebuild_resumes() -> TestResult {
         Options { pool_size: "384Mi", rebuild_rate: Some("16Mi"), ..Options::with_volumes(&[("v", "512Mi")]) };
     let mut cluster = Cluster::start(options)?;
     let stale = fill_and_unplug(&mut cluster, MIB)?;
+    // A log whose blocks are all in use is retained, and would be replayed instead.
+    io(&cluster.url("v"), "write -P 3", 0..MIB)?;
     io(&cluster.url("v"), "write -P 2", 0..MIB)?;
     wait_purged(&cluster, &stale)?;
     plug_in(&cluster, &stale)?;
