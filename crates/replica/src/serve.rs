@@ -13,9 +13,10 @@ use ballast_api::control::pool_recovery_server::PoolRecoveryServer;
 use ballast_api::replica::rebuild_server::RebuildServer;
 use ballast_api::replica::replica_server::ReplicaServer;
 use ballast_pool::{Pool, PoolError};
+use ballast_rpc::tls::{Role, only};
 use ballast_rpc::{Endpoint, EndpointError, Listener};
 use futures_util::future::BoxFuture;
-
+use tonic::service::interceptor::InterceptedService;
 use tonic_health::ServingStatus;
 use tonic_health::server::health_reporter;
 
@@ -79,17 +80,18 @@ pub fn router(
     name: String,
     stopped: tokio::sync::watch::Receiver<bool>,
 ) -> tonic::transport::server::Router {
+    let data = ReplicaServer::new(DataService::new(members.clone(), stopped))
+        .max_decoding_message_size(ballast_rpc::MAX_MESSAGE)
+        .max_encoding_message_size(ballast_rpc::MAX_MESSAGE);
+    let rebuild =
+        RebuildServer::new(RebuildService(members.clone())).max_decoding_message_size(ballast_rpc::MAX_MESSAGE);
+    let control = || ControlService::new(name.clone(), members.clone());
     ballast_rpc::server()
-        .add_service(
-            ReplicaServer::new(DataService::new(members.clone(), stopped))
-                .max_decoding_message_size(ballast_rpc::MAX_MESSAGE)
-                .max_encoding_message_size(ballast_rpc::MAX_MESSAGE),
-        )
-        .add_service(PoolRecoveryServer::new(ControlService::new(name.clone(), members.clone())))
-        .add_service(PoolControlServer::new(ControlService::new(name, members.clone())))
-        .add_service(
-            RebuildServer::new(RebuildService(members.clone())).max_decoding_message_size(ballast_rpc::MAX_MESSAGE),
-        )
+        // Each of its methods narrows this further.
+        .add_service(InterceptedService::new(data, only(&[Role::Pool, Role::Target])))
+        .add_service(InterceptedService::new(rebuild, only(&[Role::Pool])))
+        .add_service(PoolRecoveryServer::with_interceptor(control(), only(&[Role::Control])))
+        .add_service(PoolControlServer::with_interceptor(control(), only(&[Role::Control])))
 }
 
 async fn run(options: ServeOptions) -> Result<(), ServeError> {

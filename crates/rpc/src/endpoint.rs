@@ -6,7 +6,10 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use hyper_util::rt::TokioIo;
 use tonic::transport::Channel;
+
+use crate::tls::{self, Role};
 
 /// Flow-control windows. The defaults of HTTP/2 (64 KiB) would stop a stream after half of one 128 KiB write.
 pub(crate) const STREAM_WINDOW: u32 = 8 << 20;
@@ -97,8 +100,13 @@ impl fmt::Display for Endpoint {
 }
 
 impl Endpoint {
-    /// Opens a connection.
+    /// Opens a connection to a pool.
     pub async fn connect(&self) -> Result<Channel, EndpointError> {
+        Ok(self.connect_to(Role::Pool).await?)
+    }
+
+    /// Opens a connection. With TLS, the server must prove that it has this role.
+    pub async fn connect_to(&self, server: Role) -> Result<Channel, tonic::transport::Error> {
         let uri = match self {
             Self::Unix(path) => format!("unix://{}", path.display()),
             Self::Tcp(address) => format!("http://{address}"),
@@ -106,7 +114,6 @@ impl Endpoint {
         let endpoint = tonic::transport::Endpoint::from_shared(uri)?
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
-            .tcp_nodelay(true)
             // Also when it connects again by itself. Packets to a machine without power get no answer at all.
             .connect_timeout(CONNECT_TIMEOUT)
             // A peer that hangs without closing its socket is given up after this, not after TCP's quarter of an hour.
@@ -114,9 +121,14 @@ impl Endpoint {
             .keep_alive_timeout(Duration::from_secs(5));
         #[cfg(feature = "sim")]
         if crate::sim::is_installed() {
-            return Ok(crate::sim::connect(endpoint).await?);
+            return crate::sim::connect(endpoint).await;
         }
-        Ok(endpoint.connect().await?)
+        let Self::Tcp(address) = self.clone() else { return endpoint.connect().await };
+        let dial = move |_| {
+            let address = address.clone();
+            async move { tls::dial(&address, server).await.map(TokioIo::new) }
+        };
+        endpoint.connect_with_connector(tower::service_fn(dial)).await
     }
 }
 

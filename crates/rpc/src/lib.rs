@@ -8,6 +8,7 @@ mod endpoint;
 mod listen;
 #[cfg(feature = "sim")]
 pub mod sim;
+pub mod tls;
 
 pub use endpoint::{Endpoint, EndpointError};
 pub use listen::{Listener, server};

@@ -64,7 +64,9 @@ impl Listener {
                 _ = std::fs::remove_file(path);
                 result
             }
-            Self::Tcp(listener) => router.serve_with_incoming_shutdown(incoming(listener), stop).await,
+            Self::Tcp(listener) => {
+                router.serve_with_incoming_shutdown(crate::tls::incoming(incoming(listener)), stop).await
+            }
         }
     }
 }

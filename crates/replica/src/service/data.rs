@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use ballast_api::replica::replica_server::Replica as ReplicaService;
 use ballast_api::replica::snapshot_chunk::Part;
+use ballast_api::replica::volume_request::Op;
 use ballast_api::replica::{
     CopyRequest, OwnerReply, OwnerRequest, PeerRequest, PeerResponse, ReadData, SnapshotChunk, SnapshotResult,
     VolumeRequest, VolumeResponse,
 };
 use ballast_api::{BlockCount, Lba, PoolId, ReplicaId, VolumeId};
+use ballast_rpc::tls::{Caller, Role};
 use futures_util::{Stream, StreamExt};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -43,6 +45,12 @@ impl DataService {
     }
 }
 
+/// A target may open and ask about its own volume only. A malformed ID matches no certificate.
+fn check_target(caller: &Caller, volume: &[u8]) -> Result<(), Status> {
+    caller
+        .require_target_of(&VolumeId::from_slice(volume).map_or_else(|_| String::from("invalid"), |id| id.to_string()))
+}
+
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[tonic::async_trait]
@@ -51,12 +59,23 @@ impl ReplicaService for DataService {
     type PeerStream = Answers<PeerResponse>;
 
     async fn volume(&self, request: Request<Streaming<VolumeRequest>>) -> Result<Response<Self::VolumeStream>, Status> {
+        let caller = Caller::of(&request);
+        caller.require(Role::Target)?;
         let (out, answers) = mpsc::channel(QUEUE);
-        tokio::spawn(session::serve(self.members.clone(), self.until_stopped(request.into_inner()), out));
+        let refusals = out.clone();
+        let requests = self.until_stopped(request.into_inner()).map(move |request| {
+            let request = request?;
+            if let Some(Op::Open(open)) = &request.op {
+                check_target(&caller, &open.volume).inspect_err(|status| _ = refusals.try_send(Err(status.clone())))?;
+            }
+            Ok(request)
+        });
+        tokio::spawn(session::serve(self.members.clone(), requests, out));
         Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
     }
 
     async fn peer(&self, request: Request<Streaming<PeerRequest>>) -> Result<Response<Self::PeerStream>, Status> {
+        Caller::of(&request).require(Role::Pool)?;
         let (out, answers) = mpsc::channel(QUEUE);
         let sender = request.metadata().get_bin(SENDER).and_then(|value| value.to_bytes().ok());
         let sender = sender.and_then(|bytes| PoolId::from_slice(&bytes).ok());
@@ -73,10 +92,12 @@ impl ReplicaService for DataService {
     }
 
     async fn owner(&self, request: Request<OwnerRequest>) -> Result<Response<OwnerReply>, Status> {
+        check_target(&Caller::of(&request), &request.get_ref().volume)?;
         Ok(Response::new(open::owner(&self.members, &request.into_inner().volume).await))
     }
 
     async fn read_copy(&self, request: Request<CopyRequest>) -> Result<Response<ReadData>, Status> {
+        Caller::of(&request).require(Role::Pool)?;
         let CopyRequest { volume, lba, blocks, crc } = request.into_inner();
         let volume = VolumeId::from_slice(&volume).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let member = self.members.get(volume).ok_or_else(|| Status::not_found("no replica of this volume"))?;
@@ -98,6 +119,7 @@ impl ReplicaService for DataService {
         &self,
         request: Request<Streaming<SnapshotChunk>>,
     ) -> Result<Response<SnapshotResult>, Status> {
+        Caller::of(&request).require(Role::Pool)?;
         let mut chunks = request.into_inner();
         let header = match chunks.next().await.transpose()?.and_then(|chunk| chunk.part) {
             Some(Part::Header(header)) => header,

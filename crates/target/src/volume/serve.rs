@@ -22,6 +22,7 @@ use std::time::Duration;
 use ballast_api::attachment::target_attachments_server::TargetAttachmentsServer;
 use ballast_api::control::TargetVolume;
 use ballast_api::control::target_control_server::TargetControlServer;
+use ballast_rpc::tls::{Role, only};
 use ballast_rpc::{Endpoint, EndpointError, Listener};
 use futures_util::future::BoxFuture;
 use tonic_health::ServingStatus;
@@ -162,12 +163,13 @@ async fn run(options: TargetOptions, require_attachment: bool) -> Result<(), Ser
         }
     });
     let service = ControlService::new(portals, served.clone());
+    let attachments = AttachmentService(served.clone());
     let (health, health_service) = health_reporter();
     health.set_service_status(READY, served.readiness()).await;
     let (stop, mut stopped) = tokio::sync::watch::channel(false);
     let router = ballast_rpc::server()
-        .add_service(TargetControlServer::new(service))
-        .add_service(TargetAttachmentsServer::new(AttachmentService(served.clone())))
+        .add_service(TargetControlServer::with_interceptor(service, only(&[Role::Control])))
+        .add_service(TargetAttachmentsServer::with_interceptor(attachments, only(&[Role::Control])))
         .add_service(health_service);
     let listener = Listener::bind(&control).await?;
     let mut grpc = tokio::spawn(listener.serve(router, async move { _ = stopped.wait_for(|stop| *stop).await }));

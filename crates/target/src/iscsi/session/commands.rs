@@ -42,7 +42,11 @@ impl Session {
                     0 => Sense::illegal(code::INVALID_FIELD),
                     _ => Sense::illegal(code::INVALID_FIELD_IN_IU),
                 });
-                (command, wrong)
+                // Whole blocks of a short transfer are stored, but a part of a block could not be.
+                let stores =
+                    matches!(command, Command::Write { .. } | Command::WriteVerify { .. } | Command::OrWrite { .. });
+                let partial = stores && u64::from(offered) < command.data_out() && !offered.is_multiple_of(512);
+                (command, wrong.or(partial.then(|| Sense::illegal(code::INVALID_FIELD_IN_IU))))
             }
             (Ok(command), Some(sense)) => (command, Some(sense)),
             (Err(sense), _) => (Command::TestUnitReady, Some(sense)),

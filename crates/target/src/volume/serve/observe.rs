@@ -1,5 +1,7 @@
 //! What the process tells of its volumes.
 
+use std::collections::BTreeSet;
+
 use ballast_api::control::{LatencyReport, TargetVolumeStatus, VolumeLatency};
 use ballast_api::{Epoch, VolumeId};
 use bytes::Bytes;
@@ -39,11 +41,14 @@ impl Volumes {
             .iter()
             .map(|(id, served)| {
                 let stats = served.stats();
+                let sessions = self.server.sessions(&served.iqn);
+                let initiators: BTreeSet<String> = sessions.iter().map(|session| session.initiator.clone()).collect();
                 TargetVolumeStatus {
+                    initiators: initiators.into_iter().collect(),
                     volume: id.to_bytes(),
                     name: served.name.clone(),
                     iqn: served.iqn.clone(),
-                    sessions: u32::try_from(self.server.sessions(&served.iqn).len()).unwrap_or(u32::MAX),
+                    sessions: u32::try_from(sessions.len()).unwrap_or(u32::MAX),
                     state: stats.state.name().to_owned(),
                     leader_pool: stats.leader.map(|pool| pool.to_bytes()).unwrap_or_default(),
                     epoch: stats.epoch.0,
