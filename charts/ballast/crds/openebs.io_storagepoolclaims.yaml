@@ -131,10 +131,8 @@ spec:
                     type: boolean
                 type: object
               type:
-                description: "\"sparse\" (files made by the node disk manager) or \"disk\"."
+                description: "\"sparse\" (files made by the node disk manager) or \"disk\". If absent: the type of the listed devices, else \"sparse\"."
                 type: string
-            required:
-            - type
             type: object
           status:
             description: What became of the request.
@@ -189,7 +187,7 @@ spec:
         type: object
         x-kubernetes-validations:
         - message: spec.type is sparse or disk
-          rule: self.spec.type in ['sparse', 'disk']
+          rule: "!has(self.spec.type) || self.spec.type in ['', 'sparse', 'disk']"
         - message: spec.maxPools cannot be negative
           rule: "!has(self.spec.maxPools) || self.spec.maxPools >= 0"
     served: true

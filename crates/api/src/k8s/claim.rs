@@ -17,15 +17,15 @@ use super::pool::PoolSpec;
 #[kube(printcolumn(name = "Healthy", type_ = "integer", json_path = ".status.healthyPools"))]
 #[kube(printcolumn(name = "Status", type_ = "string", json_path = ".status.phase"))]
 #[kube(printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"))]
-#[kube(validation = Rule::new("self.spec.type in ['sparse', 'disk']").message("spec.type is sparse or disk"))]
+#[kube(validation = Rule::new("!has(self.spec.type) || self.spec.type in ['', 'sparse', 'disk']").message("spec.type is sparse or disk"))]
 #[kube(validation = Rule::new("!has(self.spec.maxPools) || self.spec.maxPools >= 0").message("spec.maxPools cannot be negative"))]
 #[serde(rename_all = "camelCase")]
 pub struct StoragePoolClaimSpec {
     /// A name for people; the object's own name counts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// "sparse" (files made by the node disk manager) or "disk".
-    #[serde(rename = "type")]
+    /// "sparse" (files made by the node disk manager) or "disk". If absent: the type of the listed devices, else "sparse".
+    #[serde(rename = "type", default, skip_serializing_if = "String::is_empty")]
     pub type_: String,
     /// How many pools are made at most when no devices are listed; 3 when absent or 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -8,7 +8,11 @@
 //!   value: |-
 //!       memory: 1Gi
 //! ```
-//! Names that are not known are kept and have no effect, as with cStor.
+//! [`Config::parse`] reads stored settings literally. Input from people goes through [`typed`] first.
+
+pub mod bounds;
+pub mod check;
+pub mod typed;
 
 use std::collections::BTreeMap;
 
@@ -101,6 +105,11 @@ impl Config {
             self.entries.iter().map(|(name, value)| serde_json::json!({ "name": name, "value": value })).collect();
         // JSON is YAML.
         Value::Array(list).to_string()
+    }
+
+    /// The names of the settings, sorted.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.entries.keys().map(String::as_str)
     }
 
     /// A setting that is one word; empty ones count as absent.

@@ -59,6 +59,8 @@ pub const REPLICA_ANTI_AFFINITY: &str = "openebs.io/replica-anti-affinity";
 pub const PREFERRED_REPLICA_ANTI_AFFINITY: &str = "openebs.io/preferred-replica-anti-affinity";
 /// PVC label: the target runs beside the application's pods with this label.
 pub const TARGET_AFFINITY: &str = "openebs.io/target-affinity";
+/// PVC or StorageClass label: the target runs beside the StatefulSet pod that owns the claim.
+pub const STS_TARGET_AFFINITY: &str = "openebs.io/sts-target-affinity";
 
 /// Annotation of a CStorPool, followed by a volume's id: its replica here is to be deleted when the pool answers again.
 pub const PENDING_DELETION: &str = "deletion.openebs.io/";

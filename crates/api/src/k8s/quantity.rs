@@ -23,6 +23,16 @@ const UNITS: [(&str, u64); 12] = [
 
 /// Bytes of a quantity, rounded up.
 pub fn parse_bytes(text: &str) -> Result<u64, QuantityError> {
+    u64::try_from(parse_scaled(text, 0)?).map_err(|_| QuantityError(text.to_owned()))
+}
+
+/// Thousandths of a quantity, rounded up.
+pub fn parse_millis(text: &str) -> Result<u128, QuantityError> {
+    parse_scaled(text, 3)
+}
+
+/// The quantity times 10 to the power of `scale`.
+fn parse_scaled(text: &str, scale: i32) -> Result<u128, QuantityError> {
     let error = || QuantityError(text.to_owned());
     let trimmed = text.trim();
     let unit = UNITS.iter().find_map(|(unit, factor)| Some((trimmed.strip_suffix(unit)?, *factor, 0)));
@@ -48,10 +58,9 @@ pub fn parse_bytes(text: &str) -> Result<u64, QuantityError> {
     // Exact in 128 bits: value = digits * factor * 10^(exponent - places).
     let mantissa: u128 = format!("{whole}{fraction}").parse().map_err(|_| error())?;
     let scaled = mantissa.checked_mul(u128::from(factor)).ok_or_else(error)?;
-    let power = exponent - i32::try_from(fraction.len()).map_err(|_| error())?;
+    let power = scale + exponent - i32::try_from(fraction.len()).map_err(|_| error())?;
     let ten = 10u128.checked_pow(power.unsigned_abs()).ok_or_else(error)?;
-    let bytes = if power >= 0 { scaled.checked_mul(ten).ok_or_else(error)? } else { scaled.div_ceil(ten) };
-    u64::try_from(bytes).map_err(|_| error())
+    if power >= 0 { scaled.checked_mul(ten).ok_or_else(error) } else { Ok(scaled.div_ceil(ten)) }
 }
 
 /// Bytes with three digits and one letter, in powers of 1024, as zfs and so cStor's columns show them.

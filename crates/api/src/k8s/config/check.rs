@@ -1,0 +1,87 @@
+//! Rejects values that the API server would refuse later, when no event reaches their author.
+
+use super::{Config, ConfigError, VolumeSettings};
+use crate::k8s::quantity::parse_millis;
+
+/// Like [`VolumeSettings::from_config`], with the stricter checks for a new volume.
+pub fn volume(config: &Config) -> Result<VolumeSettings, ConfigError> {
+    let settings = VolumeSettings::from_config(config)?;
+    resources(config, "TargetResourceRequests", "TargetResourceLimits")?;
+    tolerations(config, "TargetTolerations")?;
+    let is_label = |(key, value): (&String, &String)| is_label_key(key) && (value.is_empty() || is_label_value(value));
+    if !settings.node_selector.iter().all(is_label) {
+        return Err(config.wrong("TargetNodeSelector", "write valid Kubernetes labels"));
+    }
+    if settings.chap_secret.as_deref().is_some_and(|name| !is_subdomain(name)) {
+        return Err(config.wrong("ChapSecret", "write the name of a Secret, in lower case"));
+    }
+    Ok(settings)
+}
+
+pub(super) fn resources(config: &Config, requests: &str, limits: &str) -> Result<(), ConfigError> {
+    let most = amounts(config, limits)?;
+    for (resource, amount) in amounts(config, requests)? {
+        if most.iter().any(|(limited, limit)| *limited == resource && amount > *limit) {
+            return Err(config.wrong(requests, &format!("{resource} must not exceed {limits}")));
+        }
+    }
+    Ok(())
+}
+
+/// A setting's resources, in thousandths of their units.
+pub(super) fn amounts(config: &Config, name: &str) -> Result<Vec<(String, u128)>, ConfigError> {
+    let mut amounts = Vec::new();
+    for (resource, quantity) in config.quantities(name)?.unwrap_or_default() {
+        let standard = ["cpu", "memory", "ephemeral-storage"].contains(&resource.as_str());
+        if !standard && !resource.contains('/') && !resource.starts_with("hugepages-") {
+            return Err(config.wrong(name, "write cpu, memory or ephemeral-storage as the resource"));
+        }
+        let invalid = |_| config.wrong(name, &format!("write {resource} as a quantity such as 500m, 512Mi or 1G"));
+        let amount = parse_millis(&quantity.0).map_err(invalid)?;
+        amounts.push((resource, amount));
+    }
+    Ok(amounts)
+}
+
+pub(super) fn tolerations(config: &Config, name: &str) -> Result<(), ConfigError> {
+    for toleration in config.tolerations(name)? {
+        let fields = [&toleration.key, &toleration.operator, &toleration.value, &toleration.effect];
+        let [key, operator, value, effect] = fields.map(|field| field.as_deref().unwrap_or_default());
+        let problem = match operator {
+            _ if !["", "NoSchedule", "PreferNoSchedule", "NoExecute"].contains(&effect) => {
+                "effect must be NoSchedule, PreferNoSchedule or NoExecute"
+            }
+            _ if toleration.toleration_seconds.is_some() && effect != "NoExecute" => {
+                "tolerationSeconds needs the effect NoExecute"
+            }
+            _ if !key.is_empty() && !is_label_key(key) => "key must be a valid label key",
+            "Exists" if !value.is_empty() => "the operator Exists takes no value",
+            "" | "Equal" if key.is_empty() => "a toleration without a key needs the operator Exists",
+            "" | "Equal" if !value.is_empty() && !is_label_value(value) => "value must be a valid label value",
+            "" | "Equal" | "Exists" => continue,
+            _ => "operator must be Equal or Exists",
+        };
+        return Err(config.wrong(name, problem));
+    }
+    Ok(())
+}
+
+fn is_word(text: &str, inner: &[char]) -> bool {
+    let alphanumeric = |c: char| c.is_ascii_alphanumeric();
+    text.starts_with(alphanumeric)
+        && text.ends_with(alphanumeric)
+        && text.chars().all(|c| alphanumeric(c) || inner.contains(&c))
+}
+
+fn is_subdomain(text: &str) -> bool {
+    text.len() <= 253 && text == text.to_lowercase() && text.split('.').all(|part| is_word(part, &['-']))
+}
+
+fn is_label_value(text: &str) -> bool {
+    text.len() <= 63 && is_word(text, &['-', '_', '.'])
+}
+
+fn is_label_key(text: &str) -> bool {
+    text.split_once('/')
+        .map_or_else(|| is_label_value(text), |(domain, name)| is_subdomain(domain) && is_label_value(name))
+}
