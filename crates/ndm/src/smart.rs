@@ -74,7 +74,7 @@ impl Smart {
         match tokio::time::timeout(LIMIT, command.output()).await {
             Ok(Ok(output)) => verdict(&output.stdout),
             Ok(Err(error)) => {
-                tracing::debug!(path = %path.display(), %error, "smartctl did not run");
+                tracing::warn!(path = %path.display(), %error, "cannot run smartctl, so disk health is not checked");
                 None
             }
             Err(_) => Some(format!("SMART: the disk did not answer within {} s", LIMIT.as_secs())),

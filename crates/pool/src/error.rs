@@ -42,7 +42,9 @@ pub enum PoolError {
         limit: SpaceLimit,
     },
     /// A device carries somebody's data.
-    #[error("{device} carries data ({found}); it is left alone. Wipe it (wipefs -a) if it is meant for a pool")]
+    #[error(
+        "{device} carries data ({found}); it is left alone. To erase it for a pool, run `wipefs -a` on it and zero its first MiB"
+    )]
     ForeignDevice {
         /// Which device.
         device: String,

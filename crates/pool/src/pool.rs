@@ -5,7 +5,7 @@
 
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -67,6 +67,8 @@ pub(crate) struct Shared {
     pub(crate) discarded: AtomicU64,
     /// See [`Pool::set_log_memory`].
     pub(crate) log_memory: AtomicU64,
+    /// See [`Pool::set_keep_free_percent`].
+    pub(crate) keep_free_percent: AtomicU8,
     /// See [`Pool::set_rebuild_rate`].
     pub(crate) rebuild_rate: AtomicU64,
     pub(crate) scrub: Arc<Scrub>,
@@ -109,6 +111,7 @@ impl Shared {
             mended: AtomicU64::new(0),
             discarded: AtomicU64::new(0),
             log_memory: AtomicU64::new(u64::MAX),
+            keep_free_percent: AtomicU8::new(0),
             rebuild_rate: AtomicU64::new(0),
         }
     }
@@ -561,6 +564,12 @@ impl Pool {
     /// Whether new writes are taken, as far as space goes.
     pub fn takes_writes(&self) -> bool {
         self.shared().core().takes_no_writes().is_none()
+    }
+
+    /// Stops sparse files from growing while less than this percentage of their file system is free.
+    pub fn set_keep_free_percent(&self, percent: u8) {
+        self.shared().keep_free_percent.store(percent, Ordering::Relaxed);
+        self.shared().look_below();
     }
 
     /// Sets the bytes per second that all rebuilds from this pool may send. The default, 0, is no limit.

@@ -68,7 +68,9 @@ impl Shared {
     /// Asks how much the sparse files can grow by.
     pub(crate) fn look_below(&self) {
         for (at, device) in self.devices.iter().enumerate().filter(|(_, device)| device.raw().needs_preparation()) {
-            let room = device.raw().room_below().unwrap_or(None);
+            let percent = u64::from(self.keep_free_percent.load(std::sync::atomic::Ordering::Relaxed));
+            let kept = device.raw().size_below().map_or(0, |size| size / 100 * percent);
+            let room = device.raw().room_below().unwrap_or(None).map(|free| free.saturating_sub(kept));
             // Others write there too, between two looks.
             let blocks = room.map_or(u64::MAX, |bytes| (bytes - (bytes / 8).min(CHUNK_BLOCKS * BLOCK)) / BLOCK);
             self.core().alloc.set_growth(at, blocks);

@@ -103,7 +103,24 @@ fn look(device: &PoolDevice) -> Result<Contents> {
         }
     }
     contents.data = data(&head);
+    if contents.data.is_none() && contents.label == Found::Nothing && contents.never_opened.is_empty() {
+        contents.data = vmfs(device)?;
+    }
     Ok(contents)
+}
+
+/// VMFS leaves the first MiB empty.
+fn vmfs(device: &PoolDevice) -> Result<Option<String>> {
+    let mut block = vec![0; BLOCK as usize];
+    for (at, magic) in [(1 << 20, [0x0d, 0xd0, 0x01, 0xc0]), (2 << 20, [0x5e, 0xf1, 0xab, 0x2f])] {
+        if at + BLOCK <= device.raw().len() {
+            device.read_at(at, &mut block)?;
+            if block.starts_with(&magic) {
+                return Ok(Some(String::from("a VMFS volume")));
+            }
+        }
+    }
+    Ok(None)
 }
 
 /// Takes the superblocks and the head of a creation, which nobody has used, out of what was read; returns their pools.

@@ -15,6 +15,8 @@ use super::{Content, examine};
 
 /// What is read of each end.
 const SPAN: u64 = 1 << 20;
+/// VMFS has a signature at 2 MiB.
+const HEAD: u64 = (2 << 20) + 4096;
 /// Devices that are read at the same time; bounds the memory for it.
 const AT_ONCE: usize = 8;
 
@@ -27,20 +29,31 @@ pub fn read(path: &Path) -> Content {
         Err(PoolError::Io { op, source, .. }) => return Content::Unreadable(format!("{op}: {source}")),
         Err(other) => return Content::Unreadable(other.to_string()),
     }
-    ends(path).unwrap_or_else(|error| Content::Unreadable(format!("read: {error}")))
+    match ends(path) {
+        Ok(Content::Blank) if blkid_recognises(path) => Content::Signature { kind: "other", uuid: None },
+        Ok(content) => content,
+        Err(error) => Content::Unreadable(format!("read: {error}")),
+    }
+}
+
+/// A second opinion, where blkid is installed: it knows formats that leave the first MiB empty, such as
+/// firmware RAID. Its exit codes are 0 for one signature and 8 for several.
+fn blkid_recognises(path: &Path) -> bool {
+    let output = std::process::Command::new("blkid").args(["--probe", "--no-part-details", "--"]).arg(path).output();
+    output.is_ok_and(|output| output.status.code() == Some(8) || output.status.success() && !output.stdout.is_empty())
 }
 
 fn ends(path: &Path) -> std::io::Result<Content> {
     let mut file = File::open(path)?;
     let size = file.seek(SeekFrom::End(0))?;
     let span = SPAN.min(size);
-    let mut read = |from: u64| -> std::io::Result<Vec<u8>> {
-        let mut bytes = vec![0; span as usize];
+    let mut read = |from: u64, len: u64| -> std::io::Result<Vec<u8>> {
+        let mut bytes = vec![0; len as usize];
         file.seek(SeekFrom::Start(from))?;
         file.read_exact(&mut bytes)?;
         Ok(bytes)
     };
-    let (head, tail) = (read(0)?, read(size - span)?);
+    let (head, tail) = (read(0, HEAD.min(size))?, read(size - span, span)?);
     Ok(examine(&head, &tail, size))
 }
 
@@ -116,6 +129,28 @@ mod tests {
         assert!(matches!(read(&path), Content::Signature { kind: "xfs", .. }));
         assert!(matches!(read(&dir.path().join("missing")), Content::Unreadable(why) if why.contains("open")));
         assert!(matches!(read(dir.path()), Content::Unreadable(_)));
+    }
+
+    #[test]
+    fn what_blkid_recognises_beyond_the_first_mib_is_not_blank() {
+        use std::os::unix::fs::FileExt as _;
+        const SIZE: u64 = 64 << 20;
+        let signatures: [(u64, &[u8]); 3] = [
+            (1 << 20, &[0x0d, 0xd0, 0x01, 0xc0]),
+            (2 << 20, &[0x5e, 0xf1, 0xab, 0x2f]),
+            (SIZE - 1024, b"Intel Raid ISM Cfg Sig. 1.0.00"),
+        ];
+        for (at, magic) in signatures {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            file.as_file().set_len(SIZE).unwrap();
+            assert_eq!(read(file.path()), Content::Blank);
+            file.as_file().write_all_at(magic, at).unwrap();
+            if std::process::Command::new("blkid").arg("--version").output().is_err() {
+                return eprintln!("SKIPPED: blkid is not installed");
+            }
+            assert!(blkid_recognises(file.path()), "at {at}");
+            assert!(matches!(read(file.path()), Content::Signature { .. }), "at {at}");
+        }
     }
 
     #[tokio::test]

@@ -46,6 +46,8 @@ const MAGICS: &[Magic] = &[
     with_uuid(4096 + 24, BCACHE_MAGIC, "bcache", 4096 + 40),
     magic(0, b"bluestore block device", "ceph_bluestore"),
     magic(516, b"!Stra0tis\x86\xff\x02^\x41rh", "stratis"),
+    magic(1 << 20, &[0x0d, 0xd0, 0x01, 0xc0], "VMFS_volume_member"),
+    magic(2 << 20, &[0x5e, 0xf1, 0xab, 0x2f], "VMFS"),
     magic(0, b"dmvdo001", "vdo"),
     with_uuid(1024, &[0x10, 0x20, 0xf5, 0xf2], "f2fs", 1024 + 108),
     magic(1024, &[0xe2, 0xe1, 0xf5, 0xe0], "erofs"),
@@ -75,13 +77,14 @@ pub fn examine(head: &[u8], tail: &[u8], size: u64) -> Content {
     if let Some(found) = at_the_end(tail, size) {
         return found;
     }
-    if zfs(head, 0) || zfs(tail, size - tail.len() as u64) {
+    if zfs(&head[..head.len().min(1 << 20)], 0) || zfs(tail, size - tail.len() as u64) {
         return Content::Signature { kind: "zfs_member", uuid: None };
     }
     if dos_table(head) {
         return Content::PartitionTable { kind: "dos", uuid: None };
     }
-    if head.iter().all(|byte| *byte == 0) { Content::Blank } else { Content::Unknown }
+    // Only signatures count beyond the first MiB: a released pool's device still has old data there.
+    if head.iter().take(1 << 20).all(|byte| *byte == 0) { Content::Blank } else { Content::Unknown }
 }
 
 fn starts(bytes: &[u8], at: usize, magic: &[u8]) -> bool {
@@ -192,7 +195,7 @@ mod tests {
     const SIZE: u64 = 64 << 20;
 
     fn blank() -> (Vec<u8>, Vec<u8>) {
-        (vec![0; 1 << 20], vec![0; 1 << 20])
+        (vec![0; 3 << 20], vec![0; 1 << 20])
     }
 
     fn head_with(pieces: &[(usize, &[u8])]) -> Content {

@@ -24,7 +24,9 @@ pub(super) struct Usage {
 
 /// Types of partitions that belong to firmware or to the partition table itself, though they may be empty (UEFI section 5.3.3;
 /// the numbers are those of DOS tables).
-const RESERVED: [&str; 8] = [
+const RESERVED: [&str; 9] = [
+    // ZFS adds this 8 MiB partition to a whole disk.
+    "6a945a3b-1dd2-11b2-99a6-080020736631",
     "c12a7328-f81f-11d2-ba4b-00a0c93ec93b",
     "21686148-6449-6e6f-744e-656564454649",
     "e3c9e316-0b5c-4db8-817d-f92df00215ae",
@@ -35,7 +37,12 @@ const RESERVED: [&str; 8] = [
     "0xef",
 ];
 
-const PARTITIONED: &str = "it has a partition table; its free partitions are listed. To use the whole disk: wipefs -a";
+/// `wipefs` alone erases only the signatures, and a device is offered only if its first MiB is zero.
+const WIPE: &str = "run `wipefs -a DEVICE && dd if=/dev/zero of=DEVICE bs=1M count=1 conv=fsync`";
+
+fn partitioned() -> String {
+    format!("it has a partition table; its free partitions are listed. To erase the whole disk, {WIPE}")
+}
 
 pub(super) fn usage(tree: &Tree, block: &Block, content: &Content) -> Usage {
     let mut usage = Usage::default();
@@ -82,11 +89,15 @@ fn refusal(tree: &Tree, block: &Block, content: &Content, usage: &Usage) -> Opti
         return refuse("removable", "its medium is removable".to_owned());
     }
     if usage.partitioned {
-        return refuse("partitioned", PARTITIONED.to_owned());
+        return refuse("partitioned", partitioned());
     }
     let entry = block.udev.as_ref().and_then(|udev| udev.get("ID_PART_ENTRY_TYPE"));
     if entry.is_some_and(|entry| RESERVED.contains(&entry.to_ascii_lowercase().as_str())) {
         return refuse("reserved", "its partition type says that it belongs to the firmware or the table".to_owned());
+    }
+    let by_udev = block.udev.as_ref().and_then(|udev| udev.get("ID_FS_TYPE")).filter(|kind| !kind.is_empty());
+    if let (Content::Blank, Some(kind)) = (content, by_udev) {
+        return refuse("in_use", format!("udev reports {kind} on it. To erase it, {WIPE}"));
     }
     content_refusal(content)
 }
@@ -99,15 +110,9 @@ pub(crate) fn content_refusal(content: &Content) -> Option<Refusal> {
         Content::PoolOfOtherVersion(version) => {
             refuse("ballast", format!("it carries a pool's label of format version {version}, which is not ours"))
         }
-        Content::Signature { kind, .. } => {
-            refuse("in_use", format!("it holds {kind}. If nobody needs that: wipefs -a, then it is offered"))
-        }
-        Content::PartitionTable { .. } => refuse("partitioned", PARTITIONED.to_owned()),
-        Content::Unknown => refuse(
-            "unknown",
-            "its first MiB holds bytes that we do not know. If nobody needs them: zero that MiB, then it is offered"
-                .to_owned(),
-        ),
+        Content::Signature { kind, .. } => refuse("in_use", format!("it holds {kind}. To erase it, {WIPE}")),
+        Content::PartitionTable { .. } => refuse("partitioned", partitioned()),
+        Content::Unknown => refuse("unknown", format!("its first MiB holds unrecognised data. To erase it, {WIPE}")),
         Content::Unreadable(why) => refuse("unreadable", format!("it cannot be read: {why}")),
     }
 }

@@ -297,6 +297,17 @@ fn what_is_listed_but_not_offered() {
 }
 
 #[test]
+fn a_blank_looking_device_that_udev_recognises_is_not_offered() {
+    let mut fake = Fake::new();
+    fake.add(disk("sdb", GIB));
+    fake.write(&format!("udev/data/b{}", fake.devno("sdb")), "E:ID_FS_TYPE=ddf_raid_member\n");
+    let (devices, _) = fake.scan();
+    assert!(
+        find(&devices, "/dev/sdb").refusal.as_ref().is_some_and(|refusal| refusal.message.contains("ddf_raid_member"))
+    );
+}
+
+#[test]
 fn a_device_waits_for_udev_where_udev_runs() {
     let mut fake = Fake::new();
     fake.add(disk("sdb", GIB));

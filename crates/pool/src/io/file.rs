@@ -39,8 +39,7 @@ pub(crate) struct FileDevice {
     direct: File,
     is_direct: bool,
     rings: Option<Rings>,
-    /// While it is locked, the exclusive descriptor of a block device. A lock on the file keeps out those who see the same /dev; this one
-    /// also keeps out other containers, mounts, mkfs, and the device mapper (open(2), O_EXCL).
+    /// The lock on a block device: an O_EXCL descriptor, which keeps out other pools, mounts, mkfs and the device mapper.
     claim: Mutex<Option<File>>,
 }
 
@@ -90,10 +89,14 @@ impl FileDevice {
 
     /// Opens a block device for this process alone; `false` when another has it, or when the kernel uses it.
     fn claim(&self) -> bool {
+        let mut claim = self.claim.lock().unwrap_or_else(PoisonError::into_inner);
+        if claim.is_some() {
+            return true;
+        }
         let opened = OpenOptions::new().read(true).custom_flags(OFlags::EXCL.bits() as i32).open(&self.path);
         // Any other error is one of a device that has just died, which the next operation meets as well.
         let busy = opened.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy);
-        *self.claim.lock().unwrap_or_else(PoisonError::into_inner) = opened.ok();
+        *claim = opened.ok();
         !busy
     }
 
@@ -259,17 +262,21 @@ impl Device for FileDevice {
         Ok(Some(below.f_bavail * below.f_frsize))
     }
 
+    fn size_below(&self) -> Option<u64> {
+        let below = rustix::fs::fstatvfs(&self.cached).ok().filter(|_| !self.block_device)?;
+        Some(below.f_blocks * below.f_frsize)
+    }
+
     fn lock(&self) -> io::Result<bool> {
+        // udev does not process a disk while someone holds a flock on it.
+        if self.block_device {
+            return Ok(self.claim());
+        }
         match self.cached.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Ok(false),
-            Err(TryLockError::Error(e)) => return Err(e),
+            Ok(()) => Ok(true),
+            Err(TryLockError::WouldBlock) => Ok(false),
+            Err(TryLockError::Error(e)) => Err(e),
         }
-        if self.block_device && !self.claim() {
-            self.cached.unlock()?;
-            return Ok(false);
-        }
-        Ok(true)
     }
 
     fn unlock(&self) -> io::Result<()> {

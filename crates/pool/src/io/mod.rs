@@ -78,6 +78,10 @@ pub trait Device: Send + Sync + fmt::Debug {
     fn room_below(&self) -> io::Result<Option<u64>> {
         Ok(None)
     }
+    /// The size of the file system that holds a sparse file.
+    fn size_below(&self) -> Option<u64> {
+        None
+    }
     /// Takes the exclusive lock; `false` when another has it.
     fn lock(&self) -> io::Result<bool> {
         Ok(true)

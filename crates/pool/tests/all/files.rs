@@ -174,6 +174,18 @@ fn sparse_files_grow_with_use_and_writes_wait_for_that() {
 }
 
 #[test]
+fn a_sparse_file_does_not_grow_into_the_space_that_is_kept_free() {
+    let dir = tempfile::tempdir().unwrap();
+    let pool = Pool::open(&make(dir.path(), &[1 << 30]), OpenOptions::default()).unwrap();
+    let half = 512 * MIB / 4096;
+    pool.set_keep_free_percent(100);
+    assert!(matches!(pool.admit(half), Err(PoolError::NoSpace { .. })));
+    pool.set_keep_free_percent(0);
+    drop(pool.admit(half).unwrap());
+    pool.close().unwrap();
+}
+
+#[test]
 fn batches_share_flushes_and_small_writes_cost_little() {
     let dir = tempfile::tempdir().unwrap();
     let paths = make(dir.path(), &[256 * MIB]);

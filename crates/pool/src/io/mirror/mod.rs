@@ -456,6 +456,11 @@ impl Device for Mirror {
         Ok(rooms.iter().flatten().min().map(|least| least / rooms.len() as u64))
     }
 
+    fn size_below(&self) -> Option<u64> {
+        let sizes: Vec<u64> = self.sides().iter().filter_map(|side| side.writable()?.size_below()).collect();
+        sizes.iter().min().map(|least| least / sizes.len() as u64)
+    }
+
     fn needs_preparation(&self) -> bool {
         self.sides().iter().filter_map(|side| side.writable()).any(|device| device.needs_preparation())
     }
