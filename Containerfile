@@ -1,7 +1,7 @@
 # The one image of all parts: docker build -f Containerfile -t ballast:0.1.0 .    (image/README.md)
 ARG RUST=1.95
 FROM docker.io/library/rust:${RUST}-bookworm AS build
-RUN apt-get update && apt-get install -y --no-install-recommends e2fsprogs xfsprogs
+RUN apt-get update && apt-get install -y --no-install-recommends cryptsetup-bin dmsetup e2fsprogs smartmontools xfsprogs
 WORKDIR /src
 COPY . .
 RUN image/rootfs.sh "$(image/static.sh)" /out

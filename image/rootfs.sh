@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Assembles the image's root: ballast, the CSI node plugin's file system tools and their libraries.
+# Assembles the image's root: ballast, the programs that it runs, and their libraries.
 #
 #   image/rootfs.sh BINARY DIRECTORY [SYSROOT]
 #
@@ -8,7 +8,7 @@ set -euo pipefail
 export LC_ALL=C
 umask 022
 
-readonly TOOLS=(blkid dumpe2fs e2fsck losetup mkfs.ext4 mkfs.xfs resize2fs xfs_growfs)
+readonly TOOLS=(blkid cryptsetup dmsetup dumpe2fs e2fsck losetup mkfs.ext4 mkfs.xfs resize2fs smartctl xfs_growfs)
 
 if [ $# -lt 2 ] || [ $# -gt 3 ]; then
   sed -n '2,6s/^# \{0,1\}//p' "$0" >&2
@@ -83,7 +83,7 @@ install -D -m 755 "$binary" "$root/usr/local/bin/ballast"
 copy_libraries "$binary"
 for tool in "${TOOLS[@]}"; do
   path=$(locate "$tool" {/usr,}/sbin {/usr,}/bin) ||
-    die "$tool is not in $sysroot/; install e2fsprogs, xfsprogs, util-linux and mount"
+    die "$tool is not in $sysroot/; install the packages listed in image/README.md"
   copy "$path" "/usr/sbin/$tool"
 done
 install -D -m 644 "$(dirname "$0")/mke2fs.conf" "$root/etc/mke2fs.conf"

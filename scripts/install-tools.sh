@@ -43,7 +43,8 @@ readonly KERNEL="linux.uml:user-mode-linux iscsid:open-iscsi mkfs.ext4:e2fsprogs
 # would start one for the whole machine.
 readonly MOUNTED="nbdfuse:libnbd-bin losetup:mount mariadbd:mariadb-server-core mariadb:mariadb-client-core sysbench:sysbench"
 readonly CLUSTER="etcd:etcd-server containerd:containerd runc:runc crun:crun /usr/lib/cni/bridge:containernetworking-plugins
-  iptables:iptables conntrack:conntrack openssl:openssl nsenter:util-linux mount:mount sysctl:procps socat:socat jq:jq tgtd:tgt"
+  iptables:iptables conntrack:conntrack openssl:openssl nsenter:util-linux mount:mount sysctl:procps socat:socat jq:jq tgtd:tgt
+  cryptsetup:cryptsetup-bin dmsetup:dmsetup smartctl:smartmontools"
 readonly CHART="python3:python3"
 readonly LINT="shellcheck:shellcheck"
 case $purpose in

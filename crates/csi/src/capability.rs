@@ -8,6 +8,8 @@ use crate::proto::volume_capability::access_mode::Mode;
 
 /// The volume context key that names the file system when the capability does not.
 pub(crate) const FS_TYPE: &str = "fsType";
+/// A StorageClass parameter and a key of the volume context.
+pub(crate) const ENCRYPTED: &str = "encrypted";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum FsType {

@@ -10,6 +10,7 @@ pub mod controller;
 pub mod identity;
 mod new_volume;
 pub mod node;
+mod oversize;
 pub mod provisioner;
 
 #[allow(missing_docs, unreachable_pub, clippy::all)]

@@ -77,7 +77,12 @@ fn add_claim(volume: &mut CStorVolume, claim: &PersistentVolumeClaim) {
     if let Some(class) = class_name(claim) {
         volume.labels_mut().insert(labels::STORAGE_CLASS.to_owned(), label_value(class));
     }
-    for label in [labels::REPLICA_ANTI_AFFINITY, labels::PREFERRED_REPLICA_ANTI_AFFINITY, labels::TARGET_AFFINITY] {
+    for label in [
+        labels::REPLICA_ANTI_AFFINITY,
+        labels::PREFERRED_REPLICA_ANTI_AFFINITY,
+        labels::TARGET_AFFINITY,
+        labels::STS_TARGET_AFFINITY,
+    ] {
         if let Some(value) = claim.labels().get(label) {
             volume.labels_mut().insert(label.to_owned(), value.clone());
         }

@@ -3,10 +3,10 @@
 //! The provisioner treats most error codes as "nothing was created". So everything that can be
 //! refused is checked first, and later failures are UNAVAILABLE, which it retries.
 
-use ballast_api::k8s::config::Config;
+use ballast_api::k8s::config::{Config, check, typed};
 use ballast_api::k8s::policy::{CStorVolumePolicy, CStorVolumePolicySpec};
-use ballast_api::k8s::records::{Origin, Placement, REQUIRE_ATTACHMENT, Record as _};
-use ballast_api::k8s::{CStorVolume, StoragePoolClaim, labels};
+use ballast_api::k8s::records::{Origin, Placement, REQUIRE_ATTACHMENT, Record as _, is_set};
+use ballast_api::k8s::{CStorPool, CStorVolume, StoragePoolClaim, labels};
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
 use kube::api::PostParams;
 use kube::{Api, ResourceExt as _};
@@ -15,9 +15,9 @@ use tonic::Status;
 
 use super::capacity::{quantity, size_for};
 use super::cluster::{Cluster, api_error, get, retry, waiting};
-use super::parameters::Parameters;
+use super::parameters::{KNOWN, Parameters};
 use super::records::{
-    CLONE_PREFIX, SnapshotRecord, SnapshotState, Snapshots, Taken, bytes, check_name, is_formed, is_live,
+    CLONE_PREFIX, LUKS, SnapshotRecord, SnapshotState, Snapshots, Taken, bytes, check_name, is_formed, is_live,
     read_or_empty, split_snapshot_handle, volume_handle, volume_id,
 };
 use super::{delete, list, snapshots};
@@ -25,6 +25,7 @@ use crate::capability::{Capability, FsType, missing};
 use crate::content::{self, Content};
 use crate::identity::{DRIVER, TOPOLOGY_NODE};
 use crate::new_volume::{NewVolume, SELECTED_NODE};
+use crate::oversize;
 use crate::proto::volume_content_source::Type as Source;
 use crate::proto::{CapacityRange, CreateVolumeRequest, Volume};
 
@@ -78,6 +79,8 @@ fn check_compatible(
         parameters.pools_parameter
     } else if existing.spec.replication_factor != parameters.replicas.cast_signed() {
         "replicaCount"
+    } else if is_set(existing, LUKS) != parameters.encrypted {
+        "encrypted"
     } else {
         return Ok(());
     };
@@ -108,7 +111,13 @@ async fn create_object(
         target_affinity: target.affinity,
         target_priority_class: target.priority_class_name.filter(|name| !name.is_empty()),
     };
-    check_pools(cluster, parameters, &placement.pools).await?;
+    let pools = check_pools(cluster, parameters, &placement.pools).await?;
+    let config = config(parameters, &policy);
+    check::volume(&config).map_err(|error| Status::invalid_argument(format!("cstorVolumePolicy: {error}")))?;
+    if let (Some(claim), Some(warning)) = (&claim, oversize::warning(size.unsigned_abs(), parameters.replicas, &pools))
+    {
+        cluster.events.warning(claim, "LargerThanPools", &warning).await;
+    }
     let node = preferred_host(cluster, request, claim.as_ref(), &policy).await?;
     let mut volume = NewVolume {
         name,
@@ -117,7 +126,7 @@ async fn create_object(
         pool_claim: &parameters.pool_claim,
         replicas: parameters.replicas,
         capacity: &quantity(size),
-        config: &config(parameters, &policy),
+        config: &config,
         node,
         manager: "ballast-csi",
         provisioner: DRIVER,
@@ -125,6 +134,10 @@ async fn create_object(
     .build();
     if placement != Placement::default() {
         placement.write(&mut volume);
+    }
+
+    if parameters.encrypted {
+        volume.annotations_mut().insert(LUKS.to_owned(), String::from("true"));
     }
 
     let mut content = Content::Blank;
@@ -141,6 +154,9 @@ async fn create_object(
             }
         };
         _source_lock = cluster.lock(parent).await;
+        if cluster.find(parent).await?.is_some_and(|parent| is_set(&parent, LUKS) != parameters.encrypted) {
+            return Err(Status::invalid_argument("parameter encrypted must be the same as for the source volume"));
+        }
         let (origin, taken) = match snapshot {
             Some(snapshot) => existing_snapshot(cluster, parent, snapshot).await?,
             None => temporary_snapshot(cluster, parent, name, range).await?,
@@ -202,8 +218,11 @@ async fn warn_ignored(
     parameters: &Parameters,
     policy: &CStorVolumePolicySpec,
 ) {
-    let mut ignored: Vec<String> =
-        parameters.unknown.iter().map(|name| format!("StorageClass parameter {name:?}")).collect();
+    let unknown = |name: &String| {
+        let nearest = typed::nearest(name, KNOWN).unwrap_or_default();
+        format!("StorageClass parameter {name:?} (the nearest known name is {nearest})")
+    };
+    let mut ignored: Vec<String> = parameters.unknown.iter().map(unknown).collect();
     ignored.extend(policy.ignored_fields().iter().map(|field| format!("CStorVolumePolicy field {field}")));
     if claim.annotations().contains_key(labels::CONFIG) {
         ignored.push(format!("annotation {} on a CSI claim", labels::CONFIG));
@@ -213,7 +232,7 @@ async fn warn_ignored(
     }
 }
 
-async fn check_pools(cluster: &Cluster, parameters: &Parameters, allowed: &[String]) -> Result<(), Status> {
+async fn check_pools(cluster: &Cluster, parameters: &Parameters, allowed: &[String]) -> Result<Vec<CStorPool>, Status> {
     let Parameters { pools_parameter, pool_claim, replicas, .. } = parameters;
     let claim = get(&Api::<StoragePoolClaim>::all(cluster.client.clone()), pool_claim).await?;
     if !claim.is_some_and(|claim| {
@@ -231,7 +250,7 @@ async fn check_pools(cluster: &Cluster, parameters: &Parameters, allowed: &[Stri
             "parameter replicaCount is {replicas}, but {pool_claim} has {count} pools{listed}"
         )));
     }
-    Ok(())
+    Ok(pools)
 }
 
 /// The hostname label of the node that the scheduler chose for the first pod.

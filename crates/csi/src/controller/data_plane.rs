@@ -8,6 +8,7 @@ use ballast_api::attachment::{ReplaceRequest, VersionRequest};
 use ballast_api::control::pool_control_client::PoolControlClient;
 use ballast_api::control::{Empty, PoolStatus, SnapshotRequest};
 use ballast_rpc::Endpoint;
+use ballast_rpc::tls::Role;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
@@ -32,13 +33,13 @@ pub(super) trait DataPlane: Send + Sync {
 pub(super) struct Grpc;
 
 async fn call<T>(
-    endpoint: &str,
+    (role, endpoint): (Role, &str),
     limit: Duration,
     rpc: impl AsyncFnOnce(Channel) -> Result<Response<T>, Status>,
 ) -> Result<T, Status> {
     let exchange = async {
         let address = endpoint.parse::<Endpoint>().map_err(|error| error.to_string())?;
-        let channel = address.connect().await.map_err(|error| format!("cannot connect ({error})"))?;
+        let channel = address.connect_to(role).await.map_err(|error| format!("cannot connect ({error})"))?;
         rpc(channel).await.map(Response::into_inner).map_err(|status| status.message().to_owned())
     };
     let result =
@@ -50,17 +51,17 @@ async fn call<T>(
 impl DataPlane for Grpc {
     async fn pool_status(&self, endpoint: &str) -> Result<PoolStatus, Status> {
         let client = |channel| PoolControlClient::new(channel).max_decoding_message_size(ballast_rpc::MAX_MESSAGE);
-        call(endpoint, READ_TIMEOUT, async |channel| client(channel).status(Empty {}).await).await
+        call((Role::Pool, endpoint), READ_TIMEOUT, async |channel| client(channel).status(Empty {}).await).await
     }
 
     async fn change_snapshot(&self, endpoint: &str, request: SnapshotRequest) -> Result<(), Status> {
         let rpc = async |channel| PoolControlClient::new(channel).change_snapshot(request).await;
-        call(endpoint, CHANGE_TIMEOUT, rpc).await.map(drop)
+        call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await.map(drop)
     }
 
     async fn attachments_version(&self, endpoint: &str, request: VersionRequest) -> Result<u64, Status> {
         let rpc = async |channel| TargetAttachmentsClient::new(channel).get_version(request).await;
-        Ok(call(endpoint, READ_TIMEOUT, rpc).await?.version)
+        Ok(call((Role::Target, endpoint), READ_TIMEOUT, rpc).await?.version)
     }
 
     async fn replace_attachments(
@@ -69,6 +70,6 @@ impl DataPlane for Grpc {
         request: ReplaceRequest,
     ) -> Result<HashMap<String, String>, Status> {
         let rpc = async |channel| TargetAttachmentsClient::new(channel).replace(request).await;
-        Ok(call(endpoint, CHANGE_TIMEOUT, rpc).await?.secrets)
+        Ok(call((Role::Target, endpoint), CHANGE_TIMEOUT, rpc).await?.secrets)
     }
 }

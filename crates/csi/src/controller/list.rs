@@ -10,10 +10,10 @@ use tonic::Status;
 
 use super::cluster::Cluster;
 use super::records::{
-    CLONE_PREFIX, Published, SnapshotState, Snapshots, bytes, is_live, read, read_or_empty, split_snapshot_handle,
+    CLONE_PREFIX, LUKS, Published, SnapshotState, Snapshots, bytes, is_live, read, read_or_empty, split_snapshot_handle,
 };
 use super::snapshots;
-use crate::capability::FS_TYPE;
+use crate::capability::{ENCRYPTED, FS_TYPE};
 use crate::proto::volume_content_source::{SnapshotSource, Type, VolumeSource};
 use crate::proto::{
     ListSnapshotsRequest, ListSnapshotsResponse, ListVolumesRequest, ListVolumesResponse, SnapshotEntry, Volume,
@@ -29,10 +29,11 @@ pub(super) fn describe(volume: &CStorVolume) -> Result<Volume, Status> {
         false => Type::Volume(VolumeSource { volume_id: source }),
     });
     let fs_type = volume.annotations().get(labels::CONFIG).and_then(|text| Config::parse(text).ok()?.text("FSType"));
+    let encrypted = is_set(volume, LUKS).then(|| (ENCRYPTED.to_owned(), String::from("true")));
     Ok(Volume {
         capacity_bytes: bytes(&volume.spec.capacity),
         volume_id: volume.name_any(),
-        volume_context: fs_type.map(|name| (FS_TYPE.to_owned(), name)).into_iter().collect(),
+        volume_context: fs_type.map(|name| (FS_TYPE.to_owned(), name)).into_iter().chain(encrypted).collect(),
         content_source: source.map(|source| VolumeContentSource { r#type: Some(source) }),
     })
 }

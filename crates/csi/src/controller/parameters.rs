@@ -5,12 +5,24 @@ use std::collections::{BTreeMap, HashMap};
 use tonic::Status;
 
 use super::records::is_object_name;
-use crate::capability::FsType;
+use crate::capability::{ENCRYPTED, FsType};
 
 /// The CSI specification's limit for a map.
 const MAX_BYTES: usize = 4096;
 /// Parameters that the sidecars add or consume.
 pub(super) const RESERVED: &str = "csi.storage.k8s.io/";
+/// For suggestions.
+pub(super) const KNOWN: [&str; 9] = [
+    "cas-type",
+    "cstorPoolCluster",
+    "storagePoolClaim",
+    "replicaCount",
+    "cstorVolumePolicy",
+    "fsType",
+    "targetReplicas",
+    "ioWaitSeconds",
+    ENCRYPTED,
+];
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Parameters {
@@ -23,6 +35,7 @@ pub(super) struct Parameters {
     pub(super) fs_type: Option<FsType>,
     pub(super) target_replicas: Option<u32>,
     pub(super) io_wait: Option<u32>,
+    pub(super) encrypted: bool,
     /// Namespace and name.
     pub(super) pvc: Option<(String, String)>,
     pub(super) unknown: Vec<String>,
@@ -62,6 +75,11 @@ impl<'a> Unread<'a> {
         }
     }
 
+    fn flag(&mut self, name: &str) -> Result<bool, Status> {
+        let Some(value) = self.text(name) else { return Ok(false) };
+        value.to_ascii_lowercase().parse().map_err(|_| invalid(name, value, "true or false"))
+    }
+
     fn number(&mut self, name: &str, max: u32) -> Result<Option<u32>, Status> {
         let Some(value) = self.text(name) else { return Ok(None) };
         let number = value.parse().ok().filter(|number| (1..=max).contains(number));
@@ -93,6 +111,7 @@ impl Parameters {
             fs_type: FsType::parse(unread.text("fsType").unwrap_or_default())?,
             target_replicas: unread.number("targetReplicas", 2)?,
             io_wait: unread.number("ioWaitSeconds", 86_400)?,
+            encrypted: unread.flag(ENCRYPTED)?,
             pvc: unread.object("csi.storage.k8s.io/pvc/namespace")?.zip(unread.object("csi.storage.k8s.io/pvc/name")?),
             unknown: unread
                 .0

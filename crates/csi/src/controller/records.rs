@@ -47,6 +47,9 @@ impl Record for Snapshots {
     const KEY: &'static str = "openebs.io/snapshots";
 }
 
+/// The annotation of a volume that nodes open with LUKS.
+pub(super) const LUKS: &str = "openebs.io/encrypted";
+
 /// Prefix of the temporary snapshot behind a PVC clone; the clone's name follows.
 pub(super) const CLONE_PREFIX: &str = "clone/";
 

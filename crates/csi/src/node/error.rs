@@ -42,6 +42,15 @@ pub(super) enum Fault {
     Held { disk: String, holder: String },
     #[error("the volume has no {wanted} file system and will not be formatted: {reason}")]
     WillNotFormat { wanted: &'static str, reason: &'static str },
+    #[error(
+        "the volume is encrypted, but the request has no passphrase; its StorageClass must name a node-stage and \
+         node-publish Secret with the key `passphrase`"
+    )]
+    NoPassphrase,
+    #[error("the passphrase in the Secret does not unlock the volume; nothing was changed")]
+    WrongPassphrase,
+    #[error("the volume has no LUKS header and will not be encrypted: {0}")]
+    WillNotEncrypt(&'static str),
     #[error("fsType is {wanted}, but the volume contains {found}")]
     WrongFileSystem { wanted: &'static str, found: &'static str },
     #[error("the file system is mounted read-only and cannot be expanded")]
@@ -86,6 +95,9 @@ impl From<Fault> for Status {
             | Fault::WrongSerial { .. }
             | Fault::Held { .. }
             | Fault::WillNotFormat { .. }
+            | Fault::NoPassphrase
+            | Fault::WrongPassphrase
+            | Fault::WillNotEncrypt(_)
             | Fault::WrongFileSystem { .. }
             | Fault::ReadOnly => Code::FailedPrecondition,
             Fault::Reconnecting | Fault::Timeout(_) | Fault::Api(_) => Code::Unavailable,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::error::Result;
 use super::mount_options::MountOptions;
+use super::request::{Passphrase, VolumeId};
 use super::superblock::Probe;
 use crate::attachment::{Attachment, CHAP_USER_PREFIX};
 use crate::capability::FsType;
@@ -33,6 +34,15 @@ pub(super) struct Disk {
     pub holder: Option<Holder>,
     /// Kernel name of the loop device that serves read-only raw block publications.
     pub view: Option<String>,
+    /// Set while an encrypted volume is open. `name`, `bytes`, `holder` and `view` then describe its
+    /// dm-crypt device, and this the SCSI disk below.
+    pub ciphertext: Option<Ciphertext>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Ciphertext {
+    pub name: String,
+    pub bytes: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,6 +87,11 @@ impl Session {
 }
 
 impl Disk {
+    /// The size of the SCSI disk, including any LUKS header.
+    pub(super) fn volume_bytes(&self) -> u64 {
+        self.ciphertext.as_ref().map_or(self.bytes, |below| below.bytes)
+    }
+
     pub(super) fn is_read_only_at(&self, mount: &Mount) -> bool {
         match mount.file_system {
             Some(_) => mount.read_only,
@@ -126,6 +141,14 @@ pub(super) trait Host: Send + Sync {
     fn create_view(&self, disk: &Disk) -> Result<String>;
     fn resize_view(&self, view: &str) -> Result<()>;
     fn delete_view(&self, view: &str) -> Result<()>;
+
+    /// Writes a LUKS header with a new key.
+    fn encrypt(&self, disk: &Disk, passphrase: &Passphrase) -> Result<()>;
+    fn unlock(&self, volume: &VolumeId, disk: &Disk, passphrase: &Passphrase) -> Result<()>;
+    /// Extends the dm-crypt device to the end of the SCSI disk.
+    fn resize_unlocked(&self, volume: &VolumeId, below: &Ciphertext) -> Result<()>;
+    /// Removes the volume's dm-crypt devices, if any, as soon as they are unused.
+    fn lock(&self, volume: &VolumeId) -> Result<()>;
 
     /// `zeroed` promises that the disk has never been written.
     fn format(&self, disk: &Disk, file_system: FsType, zeroed: bool) -> Result<()>;

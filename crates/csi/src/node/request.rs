@@ -10,12 +10,14 @@ use super::error::Fault;
 use super::mount_options::MountOptions;
 use super::paths::KubeletDir;
 use crate::attachment::Attachment;
-use crate::capability::{Access, Capability, FS_TYPE, FsType, required};
+use crate::capability::{Access, Capability, ENCRYPTED, FS_TYPE, FsType, required};
 use crate::proto::volume_capability::access_mode::Mode;
 use crate::proto::{NodePublishVolumeRequest, NodeStageVolumeRequest};
 
 /// The CSI specification's limit for strings.
 const MAX_ID_BYTES: usize = 128;
+/// Fits into a pipe, so writing it cannot block.
+const MAX_PASSPHRASE_BYTES: usize = 4096;
 
 /// The name of a CStorVolume.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,6 +47,20 @@ impl VolumeId {
     }
 }
 
+/// A LUKS passphrase. It has no `Debug`, which keeps it out of logs.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Passphrase(String);
+
+impl Passphrase {
+    pub(super) fn new(text: &str) -> Self {
+        Self(text.to_owned())
+    }
+
+    pub(super) fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
 #[derive(Clone)]
 pub(super) struct Stage {
     pub volume: VolumeId,
@@ -53,6 +69,8 @@ pub(super) struct Stage {
     /// `None` for raw block, where nothing is mounted at `path`.
     pub file_system: Option<FsType>,
     pub options: MountOptions,
+    pub encrypted: bool,
+    pub passphrase: Option<Passphrase>,
 }
 
 #[derive(Clone)]
@@ -69,7 +87,7 @@ impl Stage {
         let volume = VolumeId::parse(&request.volume_id)?;
         let capability = Capability::parse(request.volume_capability.as_ref())?;
         let path = kubelet.resolve("staging_target_path", &request.staging_target_path)?;
-        Self::new(volume, path, &capability, &request.publish_context, &request.volume_context)
+        Self::new(volume, path, &capability, &request.publish_context, &request.volume_context, &request.secrets)
     }
 
     fn new(
@@ -78,6 +96,7 @@ impl Stage {
         capability: &Capability,
         publish_context: &HashMap<String, String>,
         volume_context: &HashMap<String, String>,
+        secrets: &HashMap<String, String>,
     ) -> Result<Self, Status> {
         let attachment = Attachment::from_context(publish_context)?;
         if attachment.iqn != volume.iqn() {
@@ -91,7 +110,19 @@ impl Stage {
             }
         };
         let options = MountOptions::parse(flags)?.or_read_only(capability.read_only() || attachment.read_only);
-        Ok(Self { volume, attachment, path, file_system, options })
+        let encrypted = volume_context.get(ENCRYPTED).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
+        let passphrase = secrets.get("passphrase").filter(|text| !text.is_empty());
+        if passphrase.is_some_and(|text| text.len() > MAX_PASSPHRASE_BYTES) {
+            let problem = format!("must have at most {MAX_PASSPHRASE_BYTES} bytes");
+            return Err(Fault::argument("secrets.passphrase", problem).into());
+        }
+        // A misspelt parameter must not put plaintext on the pools.
+        if passphrase.is_some() && !encrypted {
+            let problem = "is set, but the volume was created without the StorageClass parameter `encrypted`";
+            return Err(Fault::argument("secrets.passphrase", problem).into());
+        }
+        let passphrase = passphrase.map(|text| Passphrase::new(text));
+        Ok(Self { volume, attachment, path, file_system, options, encrypted, passphrase })
     }
 }
 
@@ -107,7 +138,8 @@ impl Publish {
         if target.starts_with(&path) || path.starts_with(&target) {
             return Err(Fault::argument("target_path", "must not overlap staging_target_path").into());
         }
-        let stage = Stage::new(volume, path, &capability, &request.publish_context, &request.volume_context)?;
+        let stage =
+            Stage::new(volume, path, &capability, &request.publish_context, &request.volume_context, &request.secrets)?;
         let read_only = request.readonly || stage.options.is_read_only();
         Ok(Self { stage, target, read_only, exclusive: capability.mode == Mode::SingleNodeSingleWriter })
     }

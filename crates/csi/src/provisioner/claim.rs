@@ -1,6 +1,7 @@
 //! What a claim asks for, and why it may not get it.
 
-use ballast_api::k8s::config::{Config, VolumeSettings};
+use ballast_api::k8s::config::typed::{self, Typed};
+use ballast_api::k8s::config::{Config, VolumeSettings, bounds, check};
 use ballast_api::k8s::labels;
 use ballast_api::k8s::quantity::parse_bytes;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -61,6 +62,8 @@ pub(super) enum Refusal {
     Selector,
     #[error("volumes of this provisioner are made empty: remove spec.dataSource and spec.dataSourceRef")]
     Source,
+    #[error("encryption needs the CSI driver: use a StorageClass with the provisioner cstor.csi.openebs.io")]
+    Encrypted,
     #[error(
         "a CStorVolume {0} exists that this provisioner did not make: delete it, or make its PersistentVolume by hand"
     )]
@@ -86,17 +89,38 @@ pub(super) fn asks(claim: &PersistentVolumeClaim, class: &StorageClass, provisio
         && (!waits || claim.annotations().contains_key(SELECTED_NODE))
 }
 
+/// The settings of the claim, over those in the class's annotation, over the class's parameters.
+pub(super) fn configure(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<Typed, Refusal> {
+    let annotation = |annotations: &std::collections::BTreeMap<String, String>| {
+        typed::read_volume(annotations.get(labels::CONFIG).map_or("", String::as_str))
+    };
+    let parameters = typed::read_parameters(&class.parameters.clone().unwrap_or_default())?;
+    let (of_class, of_claim) = (annotation(class.annotations())?, annotation(claim.annotations())?);
+    let mut warnings = [parameters.warnings, of_class.warnings, of_claim.warnings].concat();
+    for name in parameters.config.names().filter(|name| of_class.config.names().any(|other| other == *name)) {
+        if parameters.config.text(name) != of_class.config.text(name) {
+            warnings.push(format!("parameter {name} is ignored: the StorageClass's annotation also sets it"));
+        }
+    }
+    if class.allow_volume_expansion == Some(true) {
+        warnings.push(String::from("allowVolumeExpansion has no effect: Kubernetes expands only CSI volumes"));
+    }
+    let config = bounds::merge(of_claim.config, of_class.config.over(parameters.config))?;
+    let on = |name: &str| config.text(name).is_some_and(|value| !value.eq_ignore_ascii_case("false"));
+    if config.names().any(|name| name.eq_ignore_ascii_case("encrypted") && on(name)) {
+        return Err(Refusal::Encrypted);
+    }
+    Ok(Typed { config, warnings })
+}
+
 /// What the claim asks for.
 pub(super) fn wish(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
     pool_claim_exists: impl Fn(&str) -> bool,
 ) -> Result<Wish, Refusal> {
-    let text = |annotations: &std::collections::BTreeMap<String, String>| {
-        Config::parse(annotations.get(labels::CONFIG).map_or("", String::as_str))
-    };
-    let config = text(claim.annotations())?.over(text(class.annotations())?);
-    let settings = VolumeSettings::from_config(&config)?;
+    let config = configure(claim, class)?.config;
+    let settings = check::volume(&config)?;
     let spec = claim.spec.clone().unwrap_or_default();
     access(spec.access_modes.as_deref().unwrap_or_default())?;
     if let Some(mode) = &spec.volume_mode
@@ -189,6 +213,23 @@ pub(super) mod tests {
         assert_eq!((wish.settings.replica_count, wish.capacity.as_str(), wish.node), (2, "1Gi", None));
         assert_eq!(wish.config.text("Later").as_deref(), Some("kept"));
         assert_eq!(wish.config.text("StoragePoolClaim").as_deref(), Some("pools"));
+    }
+
+    #[test]
+    fn parameters_count_and_a_claim_cannot_remove_chap() {
+        let mut class = class("[{name: storagepoolclaim, value: pools}, {name: CHAPSecret, value: chap}]");
+        let parameters = [("replicaCount", "1"), ("fsType", "XFS"), ("openebs.io/fstype", "xfs"), ("lunn", "0")];
+        class.parameters = Some(crate::new_volume::strings(parameters));
+        let mut claim: PersistentVolumeClaim = serde_json::from_value(claim()).unwrap();
+        let settings = wish(&claim, &class, |_| true).unwrap().settings;
+        assert_eq!((settings.replica_count, settings.fs_type.as_str()), (1, "xfs"));
+        assert_eq!(settings.chap_secret.as_deref(), Some("chap"));
+        let warnings = configure(&claim, &class).unwrap().warnings;
+        assert_eq!(warnings, ["unknown setting \"lunn\" is ignored; the nearest known name is Lun"]);
+        claim.annotations_mut().insert(labels::CONFIG.into(), "[{name: chapsecret, value: none}]".into());
+        assert!(matches!(wish(&claim, &class, |_| true), Err(Refusal::Config(_))));
+        claim.annotations_mut().insert(labels::CONFIG.into(), "[{name: Encrypted, value: true}]".into());
+        assert_eq!(wish(&claim, &class, |_| true), Err(Refusal::Encrypted));
     }
 
     #[test]

@@ -10,6 +10,7 @@
 //! ```
 
 use ballast_api::k8s::CStorVolume;
+use ballast_api::k8s::labels::STS_TARGET_AFFINITY;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt as _;
@@ -72,7 +73,13 @@ fn of_claim(
     // Without its class nobody knows whose the claim is.
     let Some(class) = class.filter(|class| asks(claim, class, &options.provisioner)) else { return Step::Nothing };
     match wish(claim, class, pool_claim_exists) {
-        Ok(wish) => Step::MakeVolume(Box::new(objects::volume(name, claim, &wish, options))),
+        Ok(wish) => {
+            let mut volume = objects::volume(name, claim, &wish, options);
+            if let Some(value) = class.labels().get(STS_TARGET_AFFINITY) {
+                volume.labels_mut().insert(STS_TARGET_AFFINITY.to_owned(), value.clone());
+            }
+            Step::MakeVolume(Box::new(volume))
+        }
         Err(refusal) => Step::Refuse(refusal),
     }
 }

@@ -4,20 +4,22 @@ use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use ballast_api::k8s::CStorVolume;
+use ballast_api::k8s::{CStorPool, CStorVolume, labels, quantity};
 use ballast_kubeutil::queue::After;
 use ballast_kubeutil::{Reporter, write};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Client, Error, Resource, ResourceExt as _};
 use serde_json::json;
 use tokio::time::{Instant, timeout};
 
 use super::cache::Cache;
-use super::claim::Refusal;
+use super::claim::{Refusal, configure};
 use super::objects::{self, KEPT};
 use super::plan::{self, Step, View};
 use super::{FINALIZER, MANAGER, Options};
+use crate::oversize;
 
 /// What was refused is looked at again after so long, although nothing changed.
 const REFUSED: Duration = Duration::from_secs(300);
@@ -72,6 +74,10 @@ impl Worker {
             Step::Nothing => After::Change,
             Step::Refuse(refusal) => {
                 self.refuse(cached.claim.as_ref(), &refusal.to_string()).await;
+                // A misspelt name is the usual cause of a missing setting.
+                if let (Refusal::Config(_), Some(claim)) = (&refusal, &cached.claim) {
+                    self.warn_of_settings(claim, cached.class.as_ref()).await;
+                }
                 After::Time(REFUSED)
             }
             _ => match timeout(LONGEST_STEP, self.act(&name, &cached)).await {
@@ -218,8 +224,28 @@ impl Worker {
         if let Some(claim) = &live.claim {
             let note = format!("the volume {name} is being made");
             self.reporter.normal(claim, "Provisioning", &note).await;
+            self.warn_of_settings(claim, live.class.as_ref()).await;
+            self.warn_of_size(claim, volume).await;
         }
         Ok(())
+    }
+
+    async fn warn_of_settings(&self, claim: &PersistentVolumeClaim, class: Option<&StorageClass>) {
+        let typed = class.and_then(|class| configure(claim, class).ok());
+        for warning in typed.unwrap_or_default().warnings {
+            self.reporter.warning(claim, "IgnoredSetting", &warning).await;
+        }
+    }
+
+    async fn warn_of_size(&self, claim: &PersistentVolumeClaim, volume: &CStorVolume) {
+        let selector = format!("{}={}", labels::STORAGE_POOL_CLAIM, volume.spec.storage_pool_claim);
+        let pools = Api::<CStorPool>::all(self.client.clone()).list(&ListParams::default().labels(&selector)).await;
+        let pools = pools.inspect_err(|error| tracing::warn!(%error, "cannot compare the claim with its pools"));
+        let bytes = quantity::parse_bytes(&volume.spec.capacity).unwrap_or(0);
+        let replicas = volume.spec.replication_factor.unsigned_abs();
+        if let Some(warning) = pools.ok().and_then(|pools| oversize::warning(bytes, replicas, &pools.items)) {
+            self.reporter.warning(claim, "LargerThanPools", &warning).await;
+        }
     }
 
     async fn make_persistent(&self, live: &View, persistent: &PersistentVolume) -> Result<(), Error> {

@@ -1,5 +1,6 @@
 //! The real [`Host`].
 
+mod cryptsetup;
 mod file_system;
 mod iscsiadm;
 mod iscsid;
@@ -17,8 +18,9 @@ use rustix::io::Errno;
 use self::iscsiadm::Iscsiadm;
 use self::program::Program;
 use super::error::{Fault, Result};
-use super::host::{Disk, Host, Mount, Session, Usage};
+use super::host::{Ciphertext, Disk, Host, Mount, Session, Usage};
 use super::mount_options::MountOptions;
+use super::request::{Passphrase, VolumeId};
 use super::superblock::Probe;
 use crate::attachment::Attachment;
 use crate::capability::FsType;
@@ -72,7 +74,7 @@ impl Host for Linux {
     }
 
     fn rescan(&self, disk: &Disk) -> Result<()> {
-        sysfs::rescan(&disk.name)
+        sysfs::rescan(disk.ciphertext.as_ref().map_or(&disk.name, |below| &below.name))
     }
 
     fn flush(&self, disk: &Disk) -> Result<()> {
@@ -92,6 +94,22 @@ impl Host for Linux {
 
     fn delete_view(&self, view: &str) -> Result<()> {
         Program::new("losetup").run(&["--detach", &device(view)]).map(drop)
+    }
+
+    fn encrypt(&self, disk: &Disk, passphrase: &Passphrase) -> Result<()> {
+        cryptsetup::format(&device(&disk.name), passphrase)
+    }
+
+    fn unlock(&self, volume: &VolumeId, disk: &Disk, passphrase: &Passphrase) -> Result<()> {
+        cryptsetup::open(volume, &disk.name, passphrase)
+    }
+
+    fn resize_unlocked(&self, volume: &VolumeId, below: &Ciphertext) -> Result<()> {
+        cryptsetup::resize(volume, &below.name)
+    }
+
+    fn lock(&self, volume: &VolumeId) -> Result<()> {
+        cryptsetup::close(volume)
     }
 
     fn format(&self, disk: &Disk, file_system: FsType, zeroed: bool) -> Result<()> {

@@ -30,10 +30,12 @@ fn parse(line: &str, directory: &Path, device_name: impl Fn(&str) -> Option<Stri
     let [kind, _, super_options, ..] = superblock.split(' ').collect::<Vec<_>>()[..] else { return None };
     let path = Some(unescape(path)).filter(|path| path.starts_with(directory))?;
     let file_system = [FsType::Ext4, FsType::Xfs].into_iter().find(|known| known.name() == kind);
-    let is_node = matches!(kind, "devtmpfs" | "tmpfs") && (root.starts_with("/sd") || root.starts_with("/loop"));
+    let is_node =
+        matches!(kind, "devtmpfs" | "tmpfs") && ["/sd", "/loop", "/dm-"].iter().any(|node| root.starts_with(node));
     let source = match (file_system, is_node) {
         (Some(_), _) => device_name(number).map_or_else(|| Source::RemovedDisk(number.to_owned()), Source::Device),
         (None, true) if root.ends_with("//deleted") => Source::RemovedNode,
+        (None, true) if sysfs::is_orphaned_mapping(&root[1..]) => Source::RemovedNode,
         (None, true) => Source::Device(root[1..].to_owned()),
         (None, false) => Source::Other,
     };

@@ -1,6 +1,6 @@
 //! Runs external programs, without a shell.
 
-use std::io;
+use std::io::{self, Write as _};
 use std::path::Path;
 use std::process::{Output, Stdio};
 use std::time::Duration;
@@ -21,6 +21,9 @@ pub(super) struct Program<'a> {
     pub accept: &'a [i32],
     /// Removed from error messages.
     pub secret: Option<&'a str>,
+    pub env: &'a [(&'a str, &'a str)],
+    /// Standard input; must fit into a pipe's buffer.
+    pub input: Option<&'a str>,
     /// The program is killed after this time.
     pub timeout: Option<Duration>,
 }
@@ -33,7 +36,8 @@ impl<'a> Program<'a> {
     /// Returns the standard output. Call from a blocking thread of the runtime.
     pub(super) fn run(&self, args: &[&str]) -> Result<String> {
         let mut command = Command::new(self.name);
-        command.args(args).env("LC_ALL", "C").stdin(Stdio::null()).kill_on_drop(true);
+        let stdin = self.input.map_or(Ok(Stdio::null()), piped).map_err(Fault::io("create a pipe"))?;
+        command.args(args).env("LC_ALL", "C").envs(self.env.iter().copied()).stdin(stdin).kill_on_drop(true);
         let finished = async { tokio::time::timeout(self.timeout.unwrap_or(Duration::MAX), command.output()).await };
         let output = Handle::current().block_on(finished).map_err(|_| Fault::Timeout(self.name.to_owned()))?;
         self.interpret(&output.map_err(Fault::io(format!("run {}", self.name)))?)
@@ -52,6 +56,12 @@ impl<'a> Program<'a> {
         let start = text.ceil_char_boundary(text.len().saturating_sub(MAX_REPORTED_BYTES));
         Err(Fault::Program { program: self.name.to_owned(), status: output.status, output: text[start..].to_owned() })
     }
+}
+
+fn piped(input: &str) -> io::Result<Stdio> {
+    let (reader, mut writer) = io::pipe()?;
+    writer.write_all(input.as_bytes())?;
+    Ok(reader.into())
 }
 
 /// Runs `work` on a temporary thread whose root directory is `root`. Its child processes inherit that root.

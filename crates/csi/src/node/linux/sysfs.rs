@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use crate::node::error::{Fault, Result};
-use crate::node::host::{Disk, Holder, Session};
+use crate::node::host::{Ciphertext, Disk, Holder, Session};
 
 const SECTOR_BYTES: u64 = 512;
 const VPD_HEADER_BYTES: usize = 4;
@@ -33,19 +33,43 @@ fn session(path: &Path, wanted: Option<&str>) -> Option<Session> {
 }
 
 fn disk(lun: &Path) -> Option<Disk> {
-    let block = children(&lun.join("block"), "").next()?;
+    let scsi = children(&lun.join("block"), "").next()?;
+    let decrypted = children(&scsi.join("holders"), "dm-").find(|holder| is_own_mapping(holder));
+    let ciphertext =
+        decrypted.as_ref().and_then(|_| Some(Ciphertext { name: file_name(&scsi)?, bytes: bytes(&scsi)? }));
+    let block = decrypted.filter(|_| ciphertext.is_some()).unwrap_or(scsi);
     let name = file_name(&block)?;
     let page = fs::read(lun.join("vpd_pg80")).unwrap_or_default();
     Some(Disk {
         serial: String::from_utf8_lossy(page.get(VPD_HEADER_BYTES..).unwrap_or_default()).trim().to_owned(),
-        bytes: attribute(&block, "size")?.parse::<u64>().ok()?.checked_mul(SECTOR_BYTES)?,
+        bytes: bytes(&block)?,
         offline: attribute(lun, "state")? == "offline",
         holder: children(&block.join("holders"), "").find_map(|path| holder(&path)),
         view: children(Path::new("/sys/block"), "loop")
             .find(|path| is_view(path, &name))
             .and_then(|path| file_name(&path)),
         name,
+        ciphertext,
     })
+}
+
+fn bytes(block: &Path) -> Option<u64> {
+    attribute(block, "size")?.parse::<u64>().ok()?.checked_mul(SECTOR_BYTES)
+}
+
+fn is_own_mapping(block: &Path) -> bool {
+    attribute(block, "dm/name").is_some_and(|name| super::cryptsetup::is_mapping(&name))
+}
+
+/// The names of all device-mapper devices.
+pub(super) fn mappings() -> impl Iterator<Item = String> {
+    children(Path::new("/sys/block"), "dm-").filter_map(|block| attribute(&block, "dm/name"))
+}
+
+/// Whether this is a volume's dm-crypt device whose disk has been removed.
+pub(super) fn is_orphaned_mapping(name: &str) -> bool {
+    let block = Path::new("/sys/block").join(name);
+    is_own_mapping(&block) && !children(&block.join("slaves"), "").any(|disk| disk.exists())
 }
 
 fn holder(path: &Path) -> Option<Holder> {
@@ -62,7 +86,7 @@ fn is_view(device: &Path, disk: &str) -> bool {
 
 /// The kernel name of the block device `major:minor`, if it still exists.
 pub(super) fn device_name(number: &str) -> Option<String> {
-    file_name(&Path::new("/sys/dev/block").join(number).read_link().ok()?)
+    file_name(&Path::new("/sys/dev/block").join(number).read_link().ok()?).filter(|name| !is_orphaned_mapping(name))
 }
 
 pub(super) fn rescan(disk: &str) -> Result<()> {

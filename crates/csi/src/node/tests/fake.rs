@@ -9,10 +9,12 @@ use crate::capability::FsType;
 use crate::content::Content;
 use crate::node::catalog::{Catalog, Entry};
 use crate::node::error::{Fault, Result};
-use crate::node::host::{Disk, Host, Mount, Session, Source, Usage};
+use crate::node::host::{Ciphertext, Disk, Host, Mount, Session, Source, Usage};
 use crate::node::mount_options::MountOptions;
-use crate::node::request::VolumeId;
+use crate::node::request::{Passphrase, VolumeId};
 use crate::node::superblock::Probe;
+
+pub(super) const LUKS_HEADER: u64 = 2 << 20;
 
 #[derive(Default)]
 pub(super) struct World {
@@ -20,6 +22,8 @@ pub(super) struct World {
     /// What the target serves. A session sees changes after a rescan.
     pub target: Disk,
     pub data: Probe,
+    /// If set, `data` is readable only through the unlocked disk.
+    pub luks: Option<Passphrase>,
     pub half_formatted: bool,
     pub shut_down: bool,
     pub session: Option<Session>,
@@ -128,6 +132,7 @@ impl Host for Fake {
     fn logout(&self, _: &Session) -> Result<()> {
         self.act("logout", |world| {
             assert!(world.disk().view.is_none(), "leaked a loop device");
+            assert!(world.disk().ciphertext.is_none(), "leaked a dm-crypt device");
             world.remove_session();
         })
     }
@@ -144,12 +149,49 @@ impl Host for Fake {
         true
     }
 
-    fn probe(&self, _: &Disk) -> Result<Probe> {
-        self.act("probe", |world| world.data)
+    fn probe(&self, disk: &Disk) -> Result<Probe> {
+        self.act(
+            "probe",
+            |world| if world.luks.is_some() && disk.ciphertext.is_none() { Probe::Unknown } else { world.data },
+        )
     }
 
     fn rescan(&self, _: &Disk) -> Result<()> {
-        self.act("rescan", |world| world.disk().bytes = world.target.bytes)
+        self.act("rescan", |world| {
+            let bytes = world.target.bytes;
+            let disk = world.disk();
+            *disk.ciphertext.as_mut().map_or(&mut disk.bytes, |below| &mut below.bytes) = bytes;
+        })
+    }
+
+    fn encrypt(&self, _: &Disk, passphrase: &Passphrase) -> Result<()> {
+        self.act("encrypt", |world| {
+            assert_eq!(world.entry().content, Content::Formatting);
+            (world.luks, world.data) = (Some(passphrase.clone()), Probe::Unknown);
+        })
+    }
+
+    fn unlock(&self, _: &VolumeId, disk: &Disk, passphrase: &Passphrase) -> Result<()> {
+        self.act("unlock", |world| {
+            world.luks.as_ref().filter(|right| *right == passphrase).ok_or(Fault::WrongPassphrase)?;
+            let ciphertext = Some(Ciphertext { name: disk.name.clone(), bytes: disk.bytes });
+            *world.disk() = Disk { name: "dm-0".into(), bytes: disk.bytes - LUKS_HEADER, ciphertext, ..disk.clone() };
+            Ok(())
+        })?
+    }
+
+    fn resize_unlocked(&self, _: &VolumeId, below: &Ciphertext) -> Result<()> {
+        self.act("resize_unlocked", |world| world.disk().bytes = below.bytes - LUKS_HEADER)
+    }
+
+    fn lock(&self, _: &VolumeId) -> Result<()> {
+        if self.world().session.as_ref().and_then(|session| session.disk.as_ref()?.ciphertext.as_ref()).is_none() {
+            return Ok(());
+        }
+        self.act("lock", |world| {
+            let disk = world.disk();
+            Ciphertext { name: disk.name, bytes: disk.bytes } = disk.ciphertext.take().unwrap();
+        })
     }
 
     fn flush(&self, _: &Disk) -> Result<()> {

@@ -30,6 +30,7 @@ fn a_bad_request_names_its_field_and_never_the_secret() {
     let root = tempfile::tempdir().unwrap();
     let kubelet = KubeletDir::open(root.path()).unwrap();
     let valid = NodePublishVolumeRequest {
+        secrets: Default::default(),
         volume_id: "pvc-1".into(),
         publish_context: Rig::new(EXT4).request.attachment.to_context(),
         staging_target_path: format!("{}/staging", root.path().display()),

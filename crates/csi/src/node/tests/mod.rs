@@ -1,5 +1,6 @@
 //! Tests against a fake host. The Kubernetes scenarios repeat the faults on a real kernel.
 
+mod encryption;
 mod fake;
 mod faults;
 mod input;
@@ -55,7 +56,11 @@ impl Rig {
             Some(Entry { content: Content::Blank, users: vec![attachment.chap_user.clone()], version: "1".into() });
         fake.world().target = Disk { serial: "serial".into(), bytes: GIB, ..Disk::default() };
         let options = MountOptions::parse(&[]).unwrap();
-        Self { fake, request: Stage { volume, attachment, path: "/staging".into(), file_system, options } }
+        let path = "/staging".into();
+        Self {
+            fake,
+            request: Stage { volume, attachment, path, file_system, options, encrypted: false, passphrase: None },
+        }
     }
 
     /// Staged, and published at `/a`.

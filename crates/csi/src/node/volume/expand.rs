@@ -22,10 +22,14 @@ pub(in crate::node) fn expand(host: &dyn Host, volume: &VolumeId, path: &Path, b
     if !current.logged_in {
         return Err(Fault::Reconnecting);
     }
-    let disk = session::wait_for(host, &format!("the disk to reach {bytes} bytes"), || {
+    let mut disk = session::wait_for(host, &format!("the disk to reach {bytes} bytes"), || {
         host.rescan(disk)?;
-        Ok(session::disk(host, volume, &current.user)?.filter(|disk| disk.bytes >= bytes))
+        Ok(session::disk(host, volume, &current.user)?.filter(|disk| disk.volume_bytes() >= bytes))
     })?;
+    if let Some(below) = &disk.ciphertext {
+        host.resize_unlocked(volume, below)?;
+        disk = session::disk(host, volume, &current.user)?.ok_or_else(not_mounted)?;
+    }
     if let Some(view) = &disk.view {
         host.resize_view(view)?;
     }
@@ -36,7 +40,7 @@ pub(in crate::node) fn expand(host: &dyn Host, volume: &VolumeId, path: &Path, b
         let writable = state.mounts().find(|mount| !mount.read_only).ok_or(Fault::ReadOnly)?;
         host.grow(&disk, file_system, &writable.path)?;
     }
-    Ok(disk.bytes)
+    Ok(disk.volume_bytes())
 }
 
 pub(super) fn has_unused_space(host: &dyn Host, disk: &Disk) -> Result<bool> {

@@ -11,3 +11,4 @@ pub(super) mod stage;
 mod state;
 pub(super) mod stats;
 pub(super) mod sweep;
+mod unlock;

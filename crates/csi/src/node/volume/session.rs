@@ -35,6 +35,9 @@ pub(super) fn end(host: &dyn Host, session: &Session) -> Result<()> {
     if let Some(view) = session.disk.as_ref().and_then(|disk| disk.view.as_ref()) {
         host.delete_view(view)?;
     }
+    if let Some(volume) = VolumeId::from_iqn(&session.iqn) {
+        host.lock(&volume)?;
+    }
     host.logout(session)?;
     wait_for(host, "the iSCSI logout", || {
         Ok(host.sessions(Some(&session.iqn))?.iter().all(|other| other.id != session.id).then_some(()))

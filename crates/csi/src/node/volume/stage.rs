@@ -5,7 +5,7 @@ use std::path::Path;
 use tracing::warn;
 
 use super::state::{State, unmount_all};
-use super::{expand, format, session};
+use super::{expand, format, session, unlock};
 use crate::content::Content;
 use crate::node::catalog::{Catalog, Entry};
 use crate::node::error::{Fault, Result};
@@ -91,6 +91,11 @@ fn bring_up(host: &dyn Host, catalog: &dyn Catalog, request: &Stage, entry: Entr
     })?;
     check_serial(&disk, request)?;
     check_holder(&disk, request)?;
+    let (entry, disk) = if request.encrypted && disk.ciphertext.is_none() {
+        unlock::unlock(host, catalog, request, entry, &disk)?
+    } else {
+        (entry, disk)
+    };
     let Some(file_system) = request.file_system else {
         return format::advance(catalog, request, entry, Content::Used).map(|_| disk);
     };
@@ -155,6 +160,8 @@ pub(in crate::node) fn unstage(host: &dyn Host, volume: &VolumeId, path: &Path) 
         }
         session::end(host, own)?;
     }
+    // A session that was ended by someone else leaves its dm-crypt device behind.
+    host.lock(volume)?;
     if has_in_tree_session {
         return Ok(());
     }
