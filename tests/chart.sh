@@ -63,7 +63,7 @@ omits() { # text [helm option...]
 same_without_csi_values() {
   local options=("$SNAPSHOT_API" --set snapshotController.enabled=true --set csiController.resizer.image=mirror/resizer:1)
   cp -r $CHART "$work/reused"
-  awk '/^[a-z]/ { drop = /^(csi|snapshotController|volumeSnapshotClass)/ } !drop' $CHART/values.yaml >"$work/reused/values.yaml"
+  awk '/^[a-z]/ { drop = /^(csi|snapshotController|volumeSnapshotClass|tls|networkPolicy)/ } !drop && !/^ *keepFreePercent/' $CHART/values.yaml >"$work/reused/values.yaml"
   helm template demo $CHART "${options[@]}" >"$work/fresh.yaml" &&
     helm template demo "$work/reused" "${options[@]}" | diff "$work/fresh.yaml" -
 }
@@ -74,6 +74,10 @@ if command -v helm >/dev/null; then
     ok "helm lint, $name" helm lint --strict $CHART --namespace openebs --values "$values"
     ok "helm template, $name" render "$values"
   done
+  ok "TLS can be turned off" renders --tls=false --set tls.enabled=false
+  ok "a certificate lifetime that is too short is refused" refused "four times" helm template demo $CHART --set tls.lifetimeSeconds=60
+  ok "network policies can be enabled" renders "kind: NetworkPolicy" --set networkPolicy.enabled=true
+  ok "the SMART probe is switched on" renders --smart
   ok "an unknown key is refused" refused opertor helm template demo $CHART --set opertor.replicas=2
   ok "an unknown key of a part is refused" refused replica helm template demo $CHART --set operator.replica=2
   ok "a value out of range is refused" refused replicaCount helm template demo $CHART --set storageClass.replicaCount=9

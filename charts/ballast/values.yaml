@@ -53,6 +53,25 @@ uninstall:
 # finish (Kubernetes 1.30 or newer, a ValidatingAdmissionPolicy). Off with uninstall.force.
 protectNamespace: true
 
+# Mutual TLS between the operator, the CSI controller, targets and pools: docs/security.md.
+tls:
+  # auto: on in a new install, unchanged in an upgraded one. true and false migrate with a rolling restart.
+  enabled: auto
+  # A Secret in the release's namespace with a CA's tls.crt and tls.key. If empty, the operator creates a CA.
+  caSecret: ""
+  # Certificates are renewed after a third of this. At least four times propagationSeconds.
+  lifetimeSeconds: 7776000
+  # The longest that your kubelets take to update a mounted Secret.
+  propagationSeconds: 180
+
+# Restricts who can connect to pool and target pods, if the cluster's network plugin enforces NetworkPolicies.
+networkPolicy:
+  enabled: false
+  # NetworkPolicy peers that may reach iSCSI; list your nodes' addresses as ipBlocks. Empty admits everyone.
+  iscsiFrom: []
+  # Peers that may scrape the targets' metrics. Empty admits everyone.
+  metricsFrom: []
+
 # Level of the logs of all parts of the chart: error, warn, info.
 logLevel: info
 # text or json
@@ -199,6 +218,9 @@ ndm:
     size: "10737418240"
     # Files on each node; "0" for none.
     count: "1"
+    # Sparse pools stop growing while less of their file system is free. Keep it above the kubelet's
+    # eviction thresholds, which are 10% and 15% by default.
+    keepFreePercent: 16
   filters:
     # Devices that hold these mount points are the system's.
     enableOsDiskExcludeFilter: true

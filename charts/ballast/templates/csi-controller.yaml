@@ -39,6 +39,7 @@ spec:
             {{- include "ballast.logArgs" . | nindent 12 }}
             - --endpoint=unix:/csi/csi.sock
             - --namespace={{ .Release.Namespace }}
+            - --tls-dir=/etc/ballast/tls
             {{- with $values.extraArgs }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -54,6 +55,7 @@ spec:
             {{- include "ballast.containerSecurity" . | nindent 12 }}
           volumeMounts:
             - {name: socket, mountPath: /csi}
+            - {name: tls, mountPath: /etc/ballast/tls, readOnly: true}
         {{- range $name := list "provisioner" "attacher" "resizer" "snapshotter" }}
         {{- $sidecar := get $values $name }}
         - name: csi-{{ $name }}
@@ -89,4 +91,7 @@ spec:
       volumes:
         - name: socket
           emptyDir: {}
+        # The operator creates it, also when TLS is off.
+        - name: tls
+          secret: {secretName: ballast-tls-control}
 {{- end }}

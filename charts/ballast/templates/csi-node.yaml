@@ -56,7 +56,7 @@ spec:
             - --node-name=$(NODE_NAME)
             - {{ printf "--kubelet-dir=%s" $kubelet | quote }}
             - --host-root=/host
-            - --health-listen=0.0.0.0:{{ $values.healthPort }}
+            - "--health-listen=[::]:{{ $values.healthPort }}"
             {{- with $values.extraArgs }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

@@ -43,7 +43,7 @@ rules:
     resources: [blockdevices]
     verbs: [list, delete]
   - apiGroups: [""]
-    resources: [configmaps]
+    resources: [configmaps, secrets]
     verbs: [list, delete]
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]

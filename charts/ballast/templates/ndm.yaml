@@ -65,6 +65,9 @@ spec:
             {{- include "ballast.logArgs" . | nindent 12 }}
             - --proc=/host/proc
             - --config=/etc/ballast/ndm/node-disk-manager.config
+            {{- if $values.probes.enableSmartProbe }}
+            - --smart
+            {{- end }}
             {{- with $values.extraArgs }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

@@ -1,4 +1,5 @@
 {{- $values := .Values.operator }}
+{{- $tls := include "ballast.tls" . | fromYaml }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -45,6 +46,13 @@ spec:
             - operator
             {{- include "ballast.logArgs" . | nindent 12 }}
             - --sparse-dir={{ .Values.ndm.sparse.path }}
+            - --sparse-keep-free-percent={{ dig "keepFreePercent" 16 .Values.ndm.sparse | int64 }}
+            - --tls={{ $tls.enabled }}
+            - --tls-lifetime={{ int64 $tls.lifetimeSeconds }}
+            - --tls-propagation={{ int64 $tls.propagationSeconds }}
+            {{- with $tls.caSecret }}
+            - {{ printf "--tls-ca-secret=%s" . | quote }}
+            {{- end }}
             - --replica-grace-period={{ int64 $values.replicaGracePeriod }}
             - --pool-service-account={{ include "ballast.serviceAccountName" (list . "data") }}
             {{- with .Values.priorityClasses.node.name }}
@@ -55,6 +63,9 @@ spec:
             {{- end }}
           env:
             {{- include "ballast.env" . | nindent 12 }}
+            # For `kubectl exec ... ballast`.
+            - name: BALLAST_TLS_DIR
+              value: /etc/ballast/tls
             # Of the pods that it makes.
             - name: BALLAST_IMAGE
               value: {{ include "ballast.image" . }}
@@ -73,3 +84,8 @@ spec:
           securityContext:
             {{- include "ballast.containerSecurity" . | nindent 12 }}
           terminationMessagePolicy: FallbackToLogsOnError
+          volumeMounts:
+            - {name: tls, mountPath: /etc/ballast/tls, readOnly: true}
+      volumes:
+        - name: tls
+          secret: {secretName: ballast-tls-control, optional: true}

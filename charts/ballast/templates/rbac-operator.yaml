@@ -37,6 +37,10 @@ rules:
   - apiGroups: [""]
     resources: [services, configmaps]
     verbs: [get, list, watch, create, update, patch, delete]
+  # Certificates.
+  - apiGroups: [""]
+    resources: [secrets]
+    verbs: [get, list, create, patch]
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]
     verbs: [get, list, watch, create, update, patch, delete]
@@ -75,6 +79,10 @@ rules:
   - apiGroups: [""]
     resources: [nodes, persistentvolumes]
     verbs: [get, list, watch]
+  # Node heartbeats, to move a target off a dead node early.
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    verbs: [get]
   # Its own.
   - apiGroups: [""]
     resources: [namespaces]

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use ballast_pool::DeviceConfig;
 use clap::{Args, Parser, Subcommand};
 
-use crate::commands::{CheckArgs, CrdsArgs, CsiCommand, UninstallArgs};
+use crate::commands::{CheckArgs, CrdsArgs, CsiCommand, TlsArgs, UninstallArgs};
 use crate::logging::LogFormat;
 use crate::memory::parse_cache;
 use crate::names::VolumeName;
@@ -24,6 +24,9 @@ pub(crate) struct Cli {
     /// How a line of the log looks
     #[arg(long, global = true, value_enum, default_value = "text")]
     pub(crate) log_format: LogFormat,
+    /// Use mutual TLS on TCP connections, with ca.crt, tls.crt and tls.key from this directory; reloaded on change
+    #[arg(long, global = true, env = "BALLAST_TLS_DIR", value_name = "DIR")]
+    pub(crate) tls_dir: Option<PathBuf>,
     #[command(subcommand)]
     pub(crate) command: Command,
 }
@@ -497,6 +500,9 @@ pub(crate) struct PoolServeArgs {
     /// Bytes per second for all rebuilds that this pool sends
     #[arg(long, value_name = "SIZE", default_value = "128Mi", env = "BALLAST_REBUILD_RATE")]
     pub(crate) rebuild_rate: ByteSize,
+    /// Sparse files stop growing while less than this share of their file system is free
+    #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=90))]
+    pub(crate) keep_free_percent: u8,
     /// New writes are refused while more than this part of the pool is in use; 100: only when it is full
     #[arg(long, value_name = "PERCENT", default_value = "85", value_parser = clap::value_parser!(u8).range(1..=100))]
     pub(crate) read_only_percent: u8,
@@ -582,6 +588,11 @@ pub(crate) struct OperatorArgs {
     /// PriorityClass of pool and target pods
     #[arg(long, env = "BALLAST_PRIORITY_CLASS", value_name = "NAME")]
     pub(crate) priority_class: Option<String>,
+    /// Sparse pools stop growing while less than this share of their file system is free
+    #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=90))]
+    pub(crate) sparse_keep_free_percent: u8,
+    #[command(flatten)]
+    pub(crate) tls: TlsArgs,
     /// Name of this process in the Lease and in events; no two processes may have the same
     #[arg(long, env = "POD_NAME", default_value_t = process_name(), value_name = "NAME")]
     pub(crate) identity: String,

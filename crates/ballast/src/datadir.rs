@@ -14,8 +14,10 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, Write as _};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
@@ -24,7 +26,7 @@ use serde::{Deserialize, Serialize};
 const LONGEST_SOCKET_PATH: usize = 107;
 /// Format of the data directory that this program writes.
 const FORMAT: u32 = 1;
-/// A log longer than this is moved aside before a child starts.
+/// A log longer than this is rotated.
 const LOG_LIMIT: u64 = 10 << 20;
 
 /// The data directory cannot be used.
@@ -39,17 +41,6 @@ pub(crate) enum DataDirError {
         path: PathBuf,
         /// Why it failed.
         source: io::Error,
-    },
-    /// A unix socket cannot be made below this directory.
-    #[error(
-        "the data directory is too deep: the socket {} has {len} bytes, unix sockets allow {LONGEST_SOCKET_PATH}; \
-         use a shorter --data-dir", path.display()
-    )]
-    SocketPath {
-        /// The socket.
-        path: PathBuf,
-        /// Length of its path.
-        len: usize,
     },
     /// Somebody else runs on it.
     #[error(
@@ -80,6 +71,8 @@ fn io_error<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(io::Error) 
 #[derive(Clone, Debug)]
 pub(crate) struct DataDir {
     root: PathBuf,
+    /// `run/`, opened on demand when its path is too long for a socket address.
+    open_run: Arc<OnceLock<File>>,
 }
 
 /// Held while the supervisor runs; the kernel releases it when the process ends.
@@ -108,17 +101,9 @@ struct FormatFile {
 }
 
 impl DataDir {
-    /// The directory, which need not exist. Checks that sockets fit below it.
+    /// The directory, which need not exist.
     pub(crate) fn new(root: &Path) -> Result<Self, DataDirError> {
-        let root = std::path::absolute(root).map_err(io_error("find", root))?;
-        // Through a symbolic link the path may be shorter or longer: the one that was given counts.
-        let dir = Self { root };
-        let longest = dir.socket("pool-9999");
-        let len = longest.as_os_str().len();
-        if len > LONGEST_SOCKET_PATH {
-            return Err(DataDirError::SocketPath { path: longest, len });
-        }
-        Ok(dir)
+        Ok(Self { root: std::path::absolute(root).map_err(io_error("find", root))?, open_run: Arc::default() })
     }
 
     /// Makes what is missing, for the supervisor.
@@ -159,7 +144,15 @@ impl DataDir {
 
     /// The socket of the process `name`; the supervisor's is `ballast`.
     pub(crate) fn socket(&self, name: &str) -> PathBuf {
-        self.run().join(format!("{name}.sock"))
+        let file = format!("{name}.sock");
+        let direct = self.run().join(&file);
+        if direct.as_os_str().len() <= LONGEST_SOCKET_PATH {
+            return direct;
+        }
+        // This shorter path is valid while this process lives, for its children too.
+        let open =
+            self.open_run.get().or_else(|| File::open(self.run()).ok().map(|run| self.open_run.get_or_init(|| run)));
+        PathBuf::from(format!("/proc/{}/fd/{}/{file}", std::process::id(), open.map_or(-1, AsRawFd::as_raw_fd)))
     }
 
     /// The log of the process `name`.
@@ -167,13 +160,26 @@ impl DataDir {
         self.log().join(format!("{name}.log"))
     }
 
-    /// Opens the log of `name` for appending; a log that has grown too long is moved to `NAME.log.1` first.
+    /// Opens the log of `name` for appending.
     pub(crate) fn open_log(&self, name: &str) -> Result<File, DataDirError> {
+        self.rotate_log(name)?;
+        let path = self.log_file(name);
+        OpenOptions::new().create(true).append(true).mode(0o600).open(&path).map_err(io_error("open", &path))
+    }
+
+    /// Copies a long log to `NAME.log.1` and truncates it, because its process keeps it open. Lines
+    /// written between the two steps are lost.
+    pub(crate) fn rotate_log(&self, name: &str) -> Result<(), DataDirError> {
         let path = self.log_file(name);
         if fs::metadata(&path).is_ok_and(|meta| meta.len() > LOG_LIMIT) {
-            fs::rename(&path, path.with_extension("log.1")).map_err(io_error("rotate", &path))?;
+            let previous = path.with_extension("log.1");
+            // On a full disk the copy fails, and truncating matters most.
+            if let Err(error) = fs::copy(&path, previous) {
+                tracing::warn!(log = %path.display(), %error, "cannot keep the previous log");
+            }
+            File::create(&path).map_err(io_error("rotate", &path))?;
         }
-        OpenOptions::new().create(true).append(true).mode(0o600).open(&path).map_err(io_error("open", &path))
+        Ok(())
     }
 
     /// The last line with anything in it of the log of `name`.
@@ -354,11 +360,27 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_path_that_is_too_long_is_refused_up_front() {
-        let fits = "/".to_owned() + &"d".repeat(LONGEST_SOCKET_PATH - "/x/run/pool-9999.sock".len() + 1);
-        DataDir::new(Path::new(&fits)).unwrap();
-        let refused = DataDir::new(Path::new(&(fits + "d"))).unwrap_err();
-        assert!(matches!(refused, DataDirError::SocketPath { len: 108, .. }), "{refused}");
+    fn sockets_work_below_a_long_path() {
+        use std::os::unix::net::{UnixListener, UnixStream};
+        let temp = tempfile::tempdir().unwrap();
+        let root = temp.path().join("d".repeat(200));
+        let (server, client) = (DataDir::new(&root).unwrap(), DataDir::new(&root).unwrap());
+        assert_eq!(UnixStream::connect(client.socket("a")).unwrap_err().kind(), io::ErrorKind::NotFound);
+        server.create().unwrap();
+        let _listener = UnixListener::bind(server.socket("a")).unwrap();
+        UnixStream::connect(client.socket("a")).unwrap();
+        assert!(root.join("run/a.sock").exists());
+    }
+
+    #[test]
+    fn a_log_is_rotated_while_it_is_open() {
+        let (_temp, dir) = temp();
+        let mut log = dir.open_log("a").unwrap();
+        log.set_len(LOG_LIMIT + 1).unwrap();
+        dir.rotate_log("a").unwrap();
+        log.write_all(b"next").unwrap();
+        assert_eq!(fs::read(dir.log_file("a")).unwrap(), b"next");
+        assert_eq!(fs::metadata(dir.log().join("a.log.1")).unwrap().len(), LOG_LIMIT + 1);
     }
 
     #[test]

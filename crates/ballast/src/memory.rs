@@ -24,6 +24,8 @@ pub(crate) fn default_log_memory() -> u64 {
 fn available() -> u64 {
     let read = |path: &Path| std::fs::read_to_string(path).ok();
     let group = read(Path::new("/proc/self/cgroup")).and_then(|text| limit_file(&text)).and_then(|path| read(&path));
+    // In a container under cgroup v1, its own group is mounted as the root.
+    let group = group.or_else(|| read(Path::new("/sys/fs/cgroup/memory/memory.limit_in_bytes")));
     let machine = read(Path::new("/proc/meminfo")).and_then(|text| total(&text));
     let limit = group.and_then(|text| text.trim().parse().ok());
     machine.into_iter().chain(limit).min().unwrap_or(FALLBACK)

@@ -15,7 +15,9 @@ use ballast_api::control::{
     GrowVolumeRequest, LatencyReport, LatencyRequest, PeerTable, PoolStatus, RemoveLearnerRequest, SalvageRequest,
     ScrubRequest, ScrubStatus, SnapshotRequest, SnapshotUsageReply, TargetStatus, VolumeRef, VolumeTable,
 };
-use tonic::transport::{Channel, Endpoint};
+use ballast_rpc::Endpoint;
+use ballast_rpc::tls::Role;
+use tonic::transport::Channel;
 
 /// A status that takes longer is unknown. On a busy machine a process may stand still for seconds.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,7 +75,7 @@ fn root_cause(error: &tonic::transport::Error) -> String {
 #[derive(Clone, Debug)]
 pub(crate) struct Rpc {
     process: String,
-    endpoint: String,
+    endpoint: Endpoint,
 }
 
 /// How a unix socket is written in peer tables and `--listen`.
@@ -84,21 +86,12 @@ pub(crate) fn unix_endpoint(socket: &Path) -> String {
 impl Rpc {
     /// The process `process` listens on `socket`.
     pub(crate) fn new(process: &str, socket: PathBuf) -> Self {
-        Self { process: process.to_owned(), endpoint: unix_endpoint(&socket) }
+        Self { process: process.to_owned(), endpoint: Endpoint::Unix(socket) }
     }
 
     /// The process `process` listens there.
-    pub(crate) fn at(process: &str, endpoint: &ballast_rpc::Endpoint) -> Self {
-        let endpoint = match endpoint {
-            ballast_rpc::Endpoint::Unix(socket) => unix_endpoint(socket),
-            ballast_rpc::Endpoint::Tcp(address) => format!("http://{address}"),
-        };
-        Self { process: process.to_owned(), endpoint }
-    }
-
-    /// How other processes reach it.
-    pub(crate) fn endpoint(&self) -> String {
-        self.endpoint.clone()
+    pub(crate) fn at(process: &str, endpoint: &Endpoint) -> Self {
+        Self { process: process.to_owned(), endpoint: endpoint.clone() }
     }
 
     /// What the pool says about itself.
@@ -191,13 +184,16 @@ impl Rpc {
 
     /// What the target says about itself.
     pub(crate) async fn target_status(&self) -> Result<TargetStatus, RpcError> {
-        self.call(STATUS_TIMEOUT, async |channel| TargetControlClient::new(channel).status(Empty {}).await).await
+        self.call_as(Role::Target, STATUS_TIMEOUT, async |channel| {
+            TargetControlClient::new(channel).status(Empty {}).await
+        })
+        .await
     }
 
     /// How long the target's commands took, of all volumes.
     pub(crate) async fn latencies(&self) -> Result<LatencyReport, RpcError> {
         let all = LatencyRequest::default();
-        self.call(STATUS_TIMEOUT, async |channel| {
+        self.call_as(Role::Target, STATUS_TIMEOUT, async |channel| {
             // Larger than the default takes, with hundreds of volumes.
             let client = TargetControlClient::new(channel).max_decoding_message_size(ballast_rpc::MAX_MESSAGE);
             { client }.latencies(all).await
@@ -207,18 +203,29 @@ impl Rpc {
 
     /// Tells the target what to serve.
     pub(crate) async fn set_volumes(&self, volumes: VolumeTable) -> Result<(), RpcError> {
-        self.call(CHANGE_TIMEOUT, async |channel| TargetControlClient::new(channel).set_volumes(volumes).await).await?;
+        self.call_as(Role::Target, CHANGE_TIMEOUT, async |channel| {
+            TargetControlClient::new(channel).set_volumes(volumes).await
+        })
+        .await?;
         Ok(())
     }
 
-    /// Connects and calls, all within `limit`.
+    /// Calls a pool.
     async fn call<T, F>(&self, limit: Duration, ask: F) -> Result<T, RpcError>
+    where
+        F: AsyncFnOnce(Channel) -> Result<tonic::Response<T>, tonic::Status>,
+    {
+        self.call_as(Role::Pool, limit, ask).await
+    }
+
+    /// Connects and calls, all within `limit`.
+    async fn call_as<T, F>(&self, server: Role, limit: Duration, ask: F) -> Result<T, RpcError>
     where
         F: AsyncFnOnce(Channel) -> Result<tonic::Response<T>, tonic::Status>,
     {
         let connect = |source| RpcError::Connect { process: self.process.clone(), source };
         let conversation = async {
-            let channel = Endpoint::from_shared(self.endpoint()).map_err(connect)?.connect().await.map_err(connect)?;
+            let channel = self.endpoint.connect_to(server).await.map_err(connect)?;
             let refused = |status| RpcError::Refused { process: self.process.clone(), status: Box::new(status) };
             ask(channel).await.map(tonic::Response::into_inner).map_err(refused)
         };

@@ -1,7 +1,7 @@
 //! Sizes as people write them: `10Gi`, `1.5T`, `512M`, `4096`.
 //!
 //! `Ki Mi Gi Ti Pi` are powers of 1024, `K M G T P` powers of 1000, an optional `B` may follow. A plain number counts
-//! bytes. A size must come out as a whole number of bytes.
+//! bytes. A fraction of a unit is rounded up to whole bytes.
 
 use std::fmt;
 use std::str::FromStr;
@@ -65,25 +65,26 @@ impl FromStr for ByteSize {
         }
         let factor =
             unit_factor(unit).ok_or_else(|| SizeError::Unit { text: text.to_owned(), unit: unit.to_owned() })?;
-        exact_bytes(whole, fraction, factor).map(Self).ok_or_else(|| SizeError::Range(text.to_owned()))
+        to_bytes(whole, fraction, factor).map(Self).ok_or_else(|| SizeError::Range(text.to_owned()))
     }
 }
 
-/// `whole.fraction * factor`, only if that is a whole number from 1 to 2^63.
-fn exact_bytes(whole: &str, fraction: &str, factor: u64) -> Option<u64> {
+/// `whole.fraction * factor`, rounded up, if that is from 1 to 2^63.
+fn to_bytes(whole: &str, fraction: &str, factor: u64) -> Option<u64> {
     let factor = u128::from(factor);
     let fraction = fraction.trim_end_matches('0');
-    // More digits than any unit has bytes for cannot be whole; also keeps 10^n inside 128 bits.
+    // Keeps the product inside 128 bits.
     if fraction.len() > 20 {
         return None;
     }
     let scale = 10u128.pow(u32::try_from(fraction.len()).ok()?);
     let part = if fraction.is_empty() { 0 } else { fraction.parse::<u128>().ok()? };
     let scaled = part.checked_mul(factor)?;
-    if !scaled.is_multiple_of(scale) {
+    // A fraction of a byte is a forgotten unit.
+    if factor == 1 && part != 0 {
         return None;
     }
-    let total = whole.parse::<u128>().ok()?.checked_mul(factor)?.checked_add(scaled / scale)?;
+    let total = whole.parse::<u128>().ok()?.checked_mul(factor)?.checked_add(scaled.div_ceil(scale))?;
     let total = u64::try_from(total).ok()?;
     (1..=1 << 63).contains(&total).then_some(total)
 }
@@ -128,6 +129,7 @@ mod tests {
         assert_eq!(parse("5GB"), Ok(5_000_000_000));
         assert_eq!(parse("1.5Gi"), Ok(3 << 29));
         assert_eq!(parse("0.5K"), Ok(500));
+        assert_eq!(parse("0.01Gi"), Ok(10_737_419));
         assert_eq!(parse("7B"), Ok(7));
     }
 
@@ -139,7 +141,7 @@ mod tests {
         for text in ["1X", "1Gigi", "1 Gi x", "1iB", "1BB"] {
             assert!(matches!(parse(text), Err(SizeError::Unit { .. })), "{text}");
         }
-        for text in ["0", "0Gi", "1.5", "0.0001K", "99999Pi", "99999999999999999999999999999999999999999999"] {
+        for text in ["0", "0Gi", "1.5", "99999Pi", "99999999999999999999999999999999999999999999"] {
             assert!(matches!(parse(text), Err(SizeError::Range(_))), "{text}");
         }
     }

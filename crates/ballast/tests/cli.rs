@@ -57,15 +57,6 @@ fn bad_arguments_are_explained() {
 }
 
 #[test]
-fn up_refuses_a_directory_that_is_too_deep() {
-    let dir = tempfile::tempdir().unwrap();
-    let deep = dir.path().join("x".repeat(100));
-    let said = refused(&mut ballast(&["up"], &deep));
-    assert!(said.contains("shorter --data-dir"), "{said}");
-    assert!(!deep.exists());
-}
-
-#[test]
 fn up_refuses_a_directory_in_use() {
     let dir = tempfile::tempdir().unwrap();
     let lock = std::fs::File::create(dir.path().join("lock")).unwrap();

@@ -170,3 +170,15 @@ fn a_life_of_ballast_up() {
     let now = status(dir);
     assert_eq!((names(&now), pids(&now).len()), (vec!["demo"], 5));
 }
+
+#[test]
+fn a_deep_data_directory_and_a_fractional_size_are_accepted() {
+    let temp = tempfile::tempdir().expect("a directory");
+    let dir = temp.path().join("x".repeat(150));
+    let [_, high, middle, low] = std::process::id().to_be_bytes();
+    let address = Ipv4Addr::new(127, 192 + (high & 0x3f), middle, low);
+    let portal = TcpListener::bind((address, 0)).and_then(|socket| socket.local_addr()).expect("a port");
+    let _up = up(&dir, &portal.to_string(), &["--volume", "demo=0.01Gi"]);
+    wait_healthy(&dir);
+    assert_eq!(status(&dir)["volumes"][0]["size_bytes"], 2622 * 4096);
+}

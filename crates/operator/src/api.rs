@@ -34,7 +34,7 @@ where
 }
 
 /// 64 bits over what is applied. It only saves a request; a collision would leave a change out until the next one.
-fn digest(value: &Value) -> String {
+pub(crate) fn digest(value: &Value) -> String {
     let text = value.to_string();
     let hash = text
         .bytes()

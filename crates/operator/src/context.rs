@@ -8,7 +8,7 @@ use ballast_api::PoolId;
 use ballast_api::control::{Peer, PeerTable};
 use ballast_api::k8s::{BlockDevice, BlockDeviceClaim, CStorPool, CStorVolume, CStorVolumeReplica, labels};
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{ConfigMap, Node, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolume, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::runtime::events::Recorder;
 use kube::runtime::reflector::store::WriterDropped;
@@ -18,9 +18,11 @@ use tokio::time::Instant;
 
 use crate::api::{Object, event};
 use crate::observe::{Heartbeats, Observations};
-use crate::options::Options;
+use crate::options::{Features, Options};
 use crate::pools::conditions::Orphans;
 use crate::processes::Processes;
+use crate::tls::Keeper;
+use crate::volumes::evacuate::NodeLeases;
 
 /// After a pod was changed, the next one waits so long: its own trouble shows by then.
 const BETWEEN_RESTARTS: Duration = Duration::from_secs(20);
@@ -33,6 +35,9 @@ pub(crate) struct Context {
     pub(crate) client: Client,
     /// Settings.
     pub(crate) options: Options,
+    pub(crate) sparse_keep_free_percent: u8,
+    /// Present if the operator manages certificates.
+    pub(crate) tls: Option<Arc<Keeper>>,
     /// The way to pools and targets.
     pub(crate) processes: Arc<dyn Processes>,
     /// What pools said last.
@@ -41,6 +46,7 @@ pub(crate) struct Context {
     pub(crate) orphans: Orphans,
     /// Which targets serve.
     pub(crate) targets: Heartbeats,
+    pub(crate) node_leases: NodeLeases,
     /// Volumes that this process has found healthy, and not otherwise since. What their objects say may be its predecessor's.
     healthy: Mutex<BTreeSet<String>>,
     /// The way to events.
@@ -57,6 +63,7 @@ pub(crate) struct Context {
     pub(crate) device_claims: Store<BlockDeviceClaim>,
     /// All nodes.
     pub(crate) nodes: Store<Node>,
+    pub(crate) persistents: Store<PersistentVolume>,
     /// Our Deployments.
     pub(crate) deployments: Store<Deployment>,
     /// Our Services.
@@ -79,6 +86,7 @@ pub(crate) struct Stores {
     pub(crate) devices: Store<BlockDevice>,
     pub(crate) device_claims: Store<BlockDeviceClaim>,
     pub(crate) nodes: Store<Node>,
+    pub(crate) persistents: Store<PersistentVolume>,
     pub(crate) deployments: Store<Deployment>,
     pub(crate) services: Store<Service>,
     pub(crate) config_maps: Store<ConfigMap>,
@@ -94,6 +102,7 @@ impl Stores {
         self.devices.wait_until_ready().await?;
         self.device_claims.wait_until_ready().await?;
         self.nodes.wait_until_ready().await?;
+        self.persistents.wait_until_ready().await?;
         self.deployments.wait_until_ready().await?;
         self.services.wait_until_ready().await?;
         self.config_maps.wait_until_ready().await?;
@@ -105,7 +114,7 @@ impl Context {
     /// With empty memory.
     pub(crate) fn new(
         client: Client,
-        options: Options,
+        (options, features): (Options, Features),
         processes: Arc<dyn Processes>,
         recorder: Recorder,
         stores: Stores,
@@ -117,18 +126,23 @@ impl Context {
             devices,
             device_claims,
             nodes,
+            persistents,
             deployments,
             services,
             config_maps,
             budgets,
         } = stores;
+        let keeper = |tls| Arc::new(Keeper::new(&client, (options.clone(), tls), volumes.clone(), deployments.clone()));
         Self {
+            tls: features.tls.map(keeper),
+            sparse_keep_free_percent: features.sparse_keep_free_percent,
             client,
             options,
             processes,
             observations: Observations::default(),
             orphans: Orphans::default(),
             targets: Heartbeats::default(),
+            node_leases: NodeLeases::default(),
             healthy: Mutex::default(),
             recorder,
             pools,
@@ -137,6 +151,7 @@ impl Context {
             devices,
             device_claims,
             nodes,
+            persistents,
             deployments,
             services,
             config_maps,

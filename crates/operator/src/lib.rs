@@ -26,6 +26,7 @@ pub mod observe;
 pub mod options;
 pub mod pools;
 pub mod processes;
+pub mod tls;
 pub mod volumes;
 
 use std::future::Future;
@@ -43,7 +44,7 @@ use kube::{Api, Client};
 use tokio::task::JoinSet;
 
 pub use error::Error;
-pub use options::Options;
+pub use options::{Features, Options};
 pub use processes::{Grpc, Processes};
 
 use api::{Object, namespaced};
@@ -78,18 +79,30 @@ pub fn run(
     processes: Arc<dyn Processes>,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), RunError>> {
-    Box::pin(operate(client, options, processes, shutdown))
+    run_with(client, options, Features::default(), processes, shutdown)
+}
+
+/// Like [`run`], with optional features.
+pub fn run_with(
+    client: Client,
+    options: Options,
+    features: Features,
+    processes: Arc<dyn Processes>,
+    shutdown: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, Result<(), RunError>> {
+    Box::pin(operate(client, options, features, processes, shutdown))
 }
 
 async fn operate(
     client: Client,
     options: Options,
+    features: Features,
     processes: Arc<dyn Processes>,
     shutdown: BoxFuture<'static, ()>,
 ) -> Result<(), RunError> {
     let mut watches = JoinSet::new();
     let namespace = options.namespace.clone();
-    let ours = watcher::Config::default().labels("app.kubernetes.io/managed-by=ballast-operator");
+    let ours = watcher::Config::default().labels(objects::MANAGED);
     let all = watcher::Config::default;
     let stores = Stores {
         pools: watch(&mut watches, Api::all(client.clone()), all()),
@@ -98,6 +111,7 @@ async fn operate(
         devices: watch(&mut watches, namespaced(&client, &namespace), all()),
         device_claims: watch(&mut watches, namespaced(&client, &namespace), all()),
         nodes: watch(&mut watches, Api::all(client.clone()), all()),
+        persistents: watch(&mut watches, Api::all(client.clone()), all()),
         deployments: watch(&mut watches, namespaced(&client, &namespace), ours.clone()),
         services: watch(&mut watches, namespaced(&client, &namespace), ours.clone()),
         config_maps: watch(&mut watches, namespaced(&client, &namespace), ours.clone()),
@@ -108,11 +122,18 @@ async fn operate(
         ready = stores.ready() => ready?,
         () = shutdown.clone() => return Ok(()),
     }
-    tracing::info!(namespace, "operator is running");
 
     let reporter = Reporter { controller: String::from("ballast-operator"), instance: Some(options.identity.clone()) };
     let recorder = Recorder::new(client.clone(), reporter);
-    let context = Arc::new(Context::new(client.clone(), options, processes, recorder, stores));
+    let context = Arc::new(Context::new(client.clone(), (options, features), processes, recorder, stores));
+    if let Some(keeper) = context.tls.clone() {
+        tokio::select! {
+            () = keeper.start() => {}
+            () = shutdown.clone() => return Ok(()),
+        }
+        watches.spawn(async move { keeper.run().await });
+    }
+    tracing::info!(namespace, "operator is running");
     let clusters: Api<CStorPoolCluster> = namespaced(&client, &namespace);
     let clusters = control(clusters, 1, pools::cluster::controller::reconcile, &context, shutdown.clone());
     // Claims one after the other: two must not choose the same device.

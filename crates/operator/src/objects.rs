@@ -15,6 +15,8 @@ use crate::options::Options;
 
 /// On everything that the operator makes.
 const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "ballast-operator");
+/// The same as a label selector.
+pub(crate) const MANAGED: &str = "app.kubernetes.io/managed-by=ballast-operator";
 
 /// Metadata of an object in the operator's namespace.
 pub(crate) fn metadata<const N: usize>(options: &Options, name: &str, own: [(&str, &str); N]) -> ObjectMeta {

@@ -22,3 +22,13 @@ pub struct Options {
     /// Name of this process, for leases and events.
     pub identity: String,
 }
+
+/// Optional behaviour; everything is off by default.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Features {
+    /// Manages certificates for mutual TLS. Needs access to Secrets in the operator's namespace.
+    pub tls: Option<crate::tls::TlsOptions>,
+    /// Sparse pools stop growing when less than this percentage of their file system is free.
+    pub sparse_keep_free_percent: u8,
+}

@@ -9,8 +9,10 @@ use ballast_api::control::{
     AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, Empty, FormGroupRequest, GrowVolumeRequest,
     PeerTable, PoolStatus, RemoveLearnerRequest, SalvageRequest, TargetStatus, VolumeRef, VolumeTable,
 };
+use ballast_rpc::Endpoint;
+use ballast_rpc::tls::Role;
 use tonic::Code;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 /// A status that takes longer is unknown.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -98,18 +100,14 @@ fn root_cause(error: &dyn std::error::Error) -> String {
     cause.to_string()
 }
 
-async fn call<T, F>(endpoint: &str, limit: Duration, ask: F) -> CallResult<T>
+async fn call<T, F>((role, endpoint): (Role, &str), limit: Duration, ask: F) -> CallResult<T>
 where
     F: AsyncFnOnce(Channel) -> Result<tonic::Response<T>, tonic::Status>,
 {
     let unreachable = |reason: String| CallError::Unreachable { endpoint: endpoint.to_owned(), reason };
     let conversation = async {
-        let channel = Endpoint::from_shared(format!("http://{endpoint}"))
-            .map_err(|error| unreachable(root_cause(&error)))?
-            .tcp_nodelay(true)
-            .connect()
-            .await
-            .map_err(|error| unreachable(root_cause(&error)))?;
+        let address = endpoint.parse::<Endpoint>().map_err(|error| unreachable(error.to_string()))?;
+        let channel = address.connect_to(role).await.map_err(|error| unreachable(root_cause(&error)))?;
         ask(channel).await.map(tonic::Response::into_inner).map_err(|status| match status.code() {
             // The connection broke during the call.
             Code::Unavailable if status.metadata().is_empty() => unreachable(status.message().to_owned()),
@@ -125,35 +123,45 @@ where
 #[tonic::async_trait]
 impl Processes for Grpc {
     async fn salvage(&self, endpoint: &str, request: SalvageRequest) -> CallResult<()> {
-        call(endpoint, CHANGE_TIMEOUT, async |channel| PoolRecoveryClient::new(channel).salvage(request).await)
-            .await
-            .map(drop)
+        call((Role::Pool, endpoint), CHANGE_TIMEOUT, async |channel| {
+            PoolRecoveryClient::new(channel).salvage(request).await
+        })
+        .await
+        .map(drop)
     }
 
     async fn pool_status(&self, endpoint: &str) -> CallResult<PoolStatus> {
-        call(endpoint, STATUS_TIMEOUT, async |channel| PoolControlClient::new(channel).status(Empty {}).await).await
+        call((Role::Pool, endpoint), STATUS_TIMEOUT, async |channel| {
+            PoolControlClient::new(channel).status(Empty {}).await
+        })
+        .await
     }
 
     async fn set_peers(&self, endpoint: &str, peers: PeerTable) -> CallResult<()> {
-        call(endpoint, STATUS_TIMEOUT, async |channel| PoolControlClient::new(channel).set_peers(peers).await).await?;
+        call((Role::Pool, endpoint), STATUS_TIMEOUT, async |channel| {
+            PoolControlClient::new(channel).set_peers(peers).await
+        })
+        .await?;
         Ok(())
     }
 
     async fn create_replica(&self, endpoint: &str, request: CreateReplicaRequest) -> CallResult<()> {
         let ask = async |channel| PoolControlClient::new(channel).create_replica(request).await;
-        call(endpoint, CHANGE_TIMEOUT, ask).await?;
+        call((Role::Pool, endpoint), CHANGE_TIMEOUT, ask).await?;
         Ok(())
     }
 
     async fn form_group(&self, endpoint: &str, request: FormGroupRequest) -> CallResult<()> {
-        call(endpoint, CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).form_group(request).await)
-            .await?;
+        call((Role::Pool, endpoint), CHANGE_TIMEOUT, async |channel| {
+            PoolControlClient::new(channel).form_group(request).await
+        })
+        .await?;
         Ok(())
     }
 
     async fn delete_replica(&self, endpoint: &str, volume: VolumeRef) -> CallResult<()> {
         let ask = async |channel| PoolControlClient::new(channel).delete_replica(volume).await;
-        match call(endpoint, CHANGE_TIMEOUT, ask).await {
+        match call((Role::Pool, endpoint), CHANGE_TIMEOUT, ask).await {
             Err(error) if error.is(Code::NotFound) => Ok(()),
             other => other.map(|_| ()),
         }
@@ -161,35 +169,38 @@ impl Processes for Grpc {
 
     async fn add_learner(&self, endpoint: &str, request: AddLearnerRequest) -> CallResult<()> {
         let ask = async |channel| PoolControlClient::new(channel).add_learner(request).await;
-        call(endpoint, CHANGE_TIMEOUT, ask).await?;
+        call((Role::Pool, endpoint), CHANGE_TIMEOUT, ask).await?;
         Ok(())
     }
 
     async fn change_voters(&self, endpoint: &str, request: ChangeVotersRequest) -> CallResult<()> {
         let ask = async |channel| PoolControlClient::new(channel).change_voters(request).await;
-        call(endpoint, CHANGE_TIMEOUT, ask).await?;
+        call((Role::Pool, endpoint), CHANGE_TIMEOUT, ask).await?;
         Ok(())
     }
 
     async fn remove_learner(&self, endpoint: &str, request: RemoveLearnerRequest) -> CallResult<()> {
         let ask = async |channel| PoolControlClient::new(channel).remove_learner(request).await;
-        call(endpoint, CHANGE_TIMEOUT, ask).await?;
+        call((Role::Pool, endpoint), CHANGE_TIMEOUT, ask).await?;
         Ok(())
     }
 
     async fn grow_volume(&self, endpoint: &str, request: GrowVolumeRequest) -> CallResult<()> {
         let ask = async |channel| PoolControlClient::new(channel).grow_volume(request).await;
-        call(endpoint, CHANGE_TIMEOUT, ask).await?;
+        call((Role::Pool, endpoint), CHANGE_TIMEOUT, ask).await?;
         Ok(())
     }
 
     async fn target_status(&self, endpoint: &str) -> CallResult<TargetStatus> {
-        call(endpoint, STATUS_TIMEOUT, async |channel| TargetControlClient::new(channel).status(Empty {}).await).await
+        call((Role::Target, endpoint), STATUS_TIMEOUT, async |channel| {
+            TargetControlClient::new(channel).status(Empty {}).await
+        })
+        .await
     }
 
     async fn set_volumes(&self, endpoint: &str, volumes: VolumeTable) -> CallResult<()> {
         let ask = async |channel| TargetControlClient::new(channel).set_volumes(volumes).await;
-        call(endpoint, CHANGE_TIMEOUT, ask).await?;
+        call((Role::Target, endpoint), CHANGE_TIMEOUT, ask).await?;
         Ok(())
     }
 }

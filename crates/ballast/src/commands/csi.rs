@@ -63,6 +63,7 @@ async fn serve(command: CsiCommand) -> anyhow::Result<()> {
         CsiCommand::Controller(args) => controller::run(client, &args.namespace, &args.endpoint, stop).await?,
         CsiCommand::Node(NodeArgs { common, node_name, kubelet_dir, host_root, health_listen }) => {
             let CommonArgs { endpoint, namespace } = common;
+            let health_listen = health_listen.map(super::listen::endpoint);
             let options = node::Options { endpoint, namespace, node_name, kubelet_dir, host_root, health_listen };
             node::run(client, options, stop).await?;
         }

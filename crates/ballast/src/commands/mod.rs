@@ -7,6 +7,7 @@ mod crds;
 mod csi;
 #[cfg(test)]
 mod fake_server;
+mod listen;
 mod ndm;
 mod operator;
 mod pool_create;
@@ -34,6 +35,7 @@ use ballast_kubeutil::lease::{Ended, LeaseOptions, lead};
 pub(crate) use check::CheckArgs;
 pub(crate) use crds::CrdsArgs;
 pub(crate) use csi::CsiCommand;
+pub(crate) use operator::TlsArgs;
 pub(crate) use uninstall::UninstallArgs;
 
 use crate::cli::{Cli, Command, PoolCommand, RuntimeArgs, TargetCommand, VolumeCommand};
@@ -51,6 +53,10 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         _ => "warn",
     };
     logging::start(cli.log_level.as_deref(), cli.log_format, default)?;
+    // The operator issues its own credentials; the directory in its pod is for `kubectl exec`.
+    if let Some(directory) = cli.tls_dir.as_deref().filter(|_| !matches!(cli.command, Command::Operator(_))) {
+        ballast_rpc::tls::watch_directory(directory)?;
+    }
     let children = child_args(&cli);
     match cli.command {
         Command::Up(args) => small_runtime(up::run(args, children)),

@@ -14,7 +14,7 @@ use crate::{hints, memory};
 pub(super) async fn run(args: PoolServeArgs) -> anyhow::Result<()> {
     // First of all: a stop that comes during recovery is an orderly one too.
     let mut signals = StopSignals::new()?;
-    let listen = args.listen.parse()?;
+    let listen = super::listen::endpoint(args.listen.parse()?);
     let cache = args.cache.unwrap_or_else(memory::default_cache);
     let options = OpenOptions {
         name: args.name.clone(),
@@ -32,6 +32,7 @@ pub(super) async fn run(args: PoolServeArgs) -> anyhow::Result<()> {
     let (leaving, wanted) = (args.leaving.clone(), config.clone());
     let pool = tokio::task::spawn_blocking(move || open(&config, args.create, &args.leaving, &options)).await??;
     pool.set_rebuild_rate(args.rebuild_rate.0);
+    pool.set_keep_free_percent(args.keep_free_percent);
     pool.set_log_memory(args.log_memory.map_or_else(memory::default_log_memory, |size| size.0));
     if args.create && !leaving.is_empty() {
         tokio::spawn(replace(pool.clone(), wanted, leaving));

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use ballast_target::volume::serve::{Changes, TargetOptions, serve_attached_target, serve_target};
 
-use super::StopSignals;
+use super::{StopSignals, listen};
 use crate::cli::TargetServeArgs;
 use crate::hints;
 
 pub(super) async fn run(args: TargetServeArgs) -> anyhow::Result<()> {
     let mut signals = StopSignals::new()?;
-    let control = args.control.parse()?;
+    let control = listen::endpoint(args.control.parse()?);
     let shutdown = Box::pin(async move {
         let signal = signals.next().await;
         tracing::info!(signal, "stopping");
@@ -21,6 +21,8 @@ pub(super) async fn run(args: TargetServeArgs) -> anyhow::Result<()> {
     let file = args.volumes.clone().filter(|_| args.standby.is_some());
     let changes = file.map(|file| Arc::new(move || hints::volumes_now(&file)) as Changes);
     let TargetServeArgs { portals, advertise, chap, metrics, standby, rules, .. } = args;
+    let portals: Vec<SocketAddr> = portals.into_iter().map(listen::address).collect();
+    let metrics = metrics.map(listen::address);
     anyhow::ensure!(
         standby.is_none_or(|address| !address.is_unspecified()),
         "--standby names the address at which initiators reach this process, and {} is none",

@@ -11,7 +11,7 @@ use std::time::Duration;
 use ballast_api::k8s::{BlockDevice, CStorPool, CStorPoolCluster, CStorVolume, Disk, StoragePoolClaim, labels};
 use clap::Args;
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::{DeleteParams, ListParams};
 use kube::{Api, Client, Resource, ResourceExt};
@@ -224,6 +224,7 @@ async fn clean_with(client: &Client, namespace: &str) -> Result<(), UninstallErr
     delete(&Api::<BlockDevice>::namespaced(client.clone(), namespace), "", |_| true).await?;
     delete(&Api::<Disk>::all(client.clone()), "", |_| true).await?;
     delete(&Api::<ConfigMap>::namespaced(client.clone(), namespace), MADE_BY_US, |_| true).await?;
+    delete(&Api::<Secret>::namespaced(client.clone(), namespace), MADE_BY_US, |_| true).await?;
     delete(&Api::<PodDisruptionBudget>::namespaced(client.clone(), namespace), MADE_BY_US, |_| true).await?;
     let ours = |lease: &Lease| lease.name_any().starts_with(OUR_LEASES) || lease.name_any().ends_with(SIDECAR_LEASES);
     delete(&Api::<Lease>::namespaced(client.clone(), namespace), "", ours).await

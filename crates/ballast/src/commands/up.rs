@@ -162,6 +162,15 @@ async fn check_portal(portal: SocketAddr) -> Result<(), UpError> {
     }
 }
 
+async fn rotate_logs(dir: DataDir, names: Vec<String>) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        for error in names.iter().filter_map(|name| dir.rotate_log(name).err()) {
+            tracing::warn!(%error, "log rotation failed");
+        }
+    }
+}
+
 /// Everything that runs.
 struct Running {
     dir: DataDir,
@@ -200,6 +209,7 @@ impl Running {
         let cluster = Arc::new(cluster.protect(args.read_only.clone()));
         let mut tasks = cluster::keep(&cluster);
         tasks.spawn(listener.serve(Arc::clone(&cluster)));
+        tasks.spawn(rotate_logs(dir.clone(), cluster.nodes().iter().map(|node| node.name.clone()).collect()));
         Ok(Self { dir: dir.clone(), supervisor, cluster, tasks })
     }
 

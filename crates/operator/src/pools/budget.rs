@@ -23,8 +23,21 @@ pub(crate) async fn ensure(claim: &StoragePoolClaim, pools: &[CStorPool], contex
     let wanted = budget(&context.options, claim, may_lose_one(claim, own, context));
     let current = context.own(&context.budgets, &wanted.name_any());
     let budgets = api::namespaced(&context.client, &context.options.namespace);
-    if let Err(error) = api::ensure(&budgets, &wanted, current.as_deref()).await {
-        tracing::warn!(claim = name, %error, "the PodDisruptionBudget of its pools is not up to date");
+    // Kubernetes 1.25 rejects the eviction policy as an unknown field, with status 500 for an apply.
+    let mut basic = wanted.clone();
+    basic.spec.get_or_insert_default().unhealthy_pod_eviction_policy = None;
+    if current.as_deref().is_some_and(|current| !api::differs(&basic, current)) {
+        return;
+    }
+    let result = match api::ensure(&budgets, &wanted, current.as_deref()).await {
+        Err(error) if [400, 422, 500].into_iter().any(|code| api::is_code(&error, code)) => {
+            api::ensure(&budgets, &basic, current.as_deref()).await
+        }
+        result => result,
+    };
+    if let Err(error) = result {
+        let note = format!("cannot update the PodDisruptionBudget of the pools: {error}");
+        context.say(claim, true, "NoDisruptionBudget", &note).await;
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::k8s::claim::StoragePoolClaimStatus;
-use ballast_api::k8s::config::{Config, PoolSettings};
+use ballast_api::k8s::config::typed;
 use ballast_api::k8s::pool::CStorPoolSpec;
 use ballast_api::k8s::{BlockDevice, CStorPool, Condition, StoragePoolClaim, labels};
 use kube::api::ListParams;
@@ -15,9 +15,10 @@ use kube::runtime::controller::Action;
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
+use super::device::is_sparse;
 use super::layout::{self, Layout};
 use super::select::{Pick, Selection, device_names, listed, select};
-use super::{budget, mirrors, objects};
+use super::{budget, foreign, mirrors, objects};
 use crate::api;
 use crate::clock;
 use crate::context::{Context, is_cordoned, is_draining};
@@ -39,7 +40,10 @@ pub(crate) async fn reconcile(claim: Arc<StoragePoolClaim>, context: Arc<Context
 
     let all: Api<CStorPool> = Api::all(context.client.clone());
     let config = claim.annotations().get(labels::CONFIG).map_or("", String::as_str);
-    let checked = Config::parse(config).and_then(|config| PoolSettings::from_config(&config));
+    let checked = typed::read_pool(config);
+    for warning in checked.iter().flat_map(|typed| &typed.warnings) {
+        context.say(&*claim, true, "IgnoredSetting", warning).await;
+    }
     let mut pools: Vec<CStorPool> = context.pools.state().iter().map(|pool| CStorPool::clone(pool)).collect();
     // Whatever becomes of the claim, nodes are drained.
     budget::ensure(&claim, &pools, &context).await;
@@ -64,6 +68,10 @@ pub(crate) async fn reconcile(claim: Arc<StoragePoolClaim>, context: Arc<Context
     for (made, pick) in selection.picks.iter().enumerate() {
         let number = selection.present + made + 1;
         let note = format!("Provisioning pool {number}/{} for storagepoolclaim {}", selection.wanted, claim.name_any());
+        if claim.spec.type_.is_empty() && listed(&claim).is_none() {
+            let note = "spec.type is not set and no devices are listed, so the pools use sparse files";
+            context.say(&*claim, false, "DefaultType", note).await;
+        }
         make(&all, &claim, pick).await?;
         context.say(&*claim, false, "Provisioning", &note).await;
     }
@@ -122,7 +130,18 @@ fn needed(pool: &str, own: &[&CStorPool], context: &Context) -> Option<String> {
 }
 
 fn choose(claim: &StoragePoolClaim, pools: &[CStorPool], context: &Context) -> Result<Selection, String> {
-    let devices: Vec<BlockDevice> = context.devices.state().iter().map(|device| BlockDevice::clone(device)).collect();
+    if claim.name_any().len() > objects::MAX_NAME {
+        return Err(format!(
+            "the name must have at most {} characters, because it is used as a label",
+            objects::MAX_NAME
+        ));
+    }
+    let mut devices: Vec<BlockDevice> =
+        context.devices.state().iter().map(|device| BlockDevice::clone(device)).collect();
+    let persistents = context.persistents.state();
+    for device in devices.iter_mut().filter(|device| !is_sparse(device)) {
+        foreign::mark(device, persistents.iter().map(AsRef::as_ref));
+    }
     let usable = |host: &str| usable(context, host);
     match Layout::of(claim) {
         Ok(Some(layout)) => Ok(layout.select(&claim.name_any(), &devices, pools, &usable)),

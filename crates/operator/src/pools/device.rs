@@ -4,6 +4,9 @@ use ballast_api::k8s::device::BlockDevice;
 use ballast_api::k8s::labels;
 use kube::ResourceExt as _;
 
+/// Smaller disks and partitions are used only when a claim lists them.
+const MIN_DISK_BYTES: u64 = 1 << 30;
+
 /// Whether the device is a file.
 pub(crate) fn is_sparse(device: &BlockDevice) -> bool {
     device.labels().get(labels::DEVICE_TYPE).is_some_and(|kind| kind == "sparse")
@@ -17,6 +20,11 @@ pub(crate) fn is_adopted(device: &BlockDevice) -> bool {
 /// The node of a device, by its label, else by the node's name.
 pub(crate) fn host_of(device: &BlockDevice) -> String {
     device.labels().get(labels::HOSTNAME).unwrap_or(&device.spec.node_attributes.node_name).clone()
+}
+
+/// Whether two devices of one node are parts of the same physical disk.
+pub(crate) fn same_disk(a: &BlockDevice, b: &BlockDevice) -> bool {
+    a.spec.parent_device.is_some() && a.spec.parent_device == b.spec.parent_device
 }
 
 /// Why a device cannot be taken. A device that was listed by name may be of either type.
@@ -34,14 +42,16 @@ pub(crate) fn unfit(device: &BlockDevice, sparse: bool, by_name: bool) -> Option
     if device.spec.claim_ref.is_some() || !["", "Unclaimed"].contains(&status.claim_state.as_str()) {
         return Some(format!("it is {}", if status.claim_state.is_empty() { "claimed" } else { &status.claim_state }));
     }
-    if !device.spec.filesystem.fs_type.is_empty() {
-        return Some(format!(
-            "it carries {}: wipe it (`wipefs -a`) if that is not needed",
-            device.spec.filesystem.fs_type
-        ));
+    if !device.spec.filesystem.fs_type.is_empty() || device.spec.partitioned == "Yes" {
+        // The node disk manager knows whether wiping would help, and says how.
+        let found = match device.spec.filesystem.fs_type.as_str() {
+            "" => String::from("it has partitions"),
+            kind => format!("it carries {kind}"),
+        };
+        return Some(status.message.map_or_else(|| found.clone(), |message| format!("{found} ({message})")));
     }
-    if device.spec.partitioned == "Yes" {
-        return Some(String::from("it has partitions: wipe it (`wipefs -a`) if they are not needed"));
+    if !by_name && !sparse && device.spec.capacity.storage < MIN_DISK_BYTES {
+        return Some(String::from("it is smaller than 1 GiB"));
     }
     if let Some(pool) = status.pool_id.filter(|id| !id.is_empty())
         && !(by_name && is_adopted(device))

@@ -4,6 +4,7 @@
 //! replaced by one that is listed newly on its node, side by side, while the pool is in use. The old one stays in its group, as not in
 //! use, until the pool says that it has let go of it; only then is it given back and wiped.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use ballast_api::control::PoolStatus;
@@ -12,7 +13,7 @@ use ballast_api::k8s::pool::{CStorPoolSpec, DeviceGroup, PoolDevice};
 use ballast_api::k8s::{CStorPool, labels};
 use kube::ResourceExt as _;
 
-use super::device::path_of;
+use super::device::{path_of, same_disk};
 use super::select::PickedDevice;
 
 /// How many devices hold the same in a pool of this type; `None`: there is no such type.
@@ -39,12 +40,22 @@ pub struct Swap {
     pub new: PickedDevice,
 }
 
-/// Divides devices into whole mirrors, one behind the other, and those that are left over. The smallest side counts, so those of
-/// about the same size are put together.
+/// Divides devices into whole mirrors, largest first, and those that are left over. The legs of a mirror
+/// are on different disks and as close in size as possible.
 pub(super) fn whole(mut devices: Vec<&BlockDevice>, sides: usize) -> (Vec<&BlockDevice>, Vec<&BlockDevice>) {
-    devices.sort_by_key(|device| (if sides > 1 { device.spec.capacity.storage } else { 0 }, device.name_any()));
-    let left = devices.split_off(devices.len() / sides * sides);
-    (devices, left)
+    devices
+        .sort_by_key(|device| (Reverse(if sides > 1 { device.spec.capacity.storage } else { 0 }), device.name_any()));
+    let (mut mirrors, mut left) = (Vec::new(), Vec::new());
+    while !devices.is_empty() {
+        let mut legs = vec![devices.remove(0)];
+        while legs.len() < sides
+            && let Some(at) = devices.iter().position(|device| legs.iter().all(|leg| !same_disk(leg, device)))
+        {
+            legs.push(devices.remove(at));
+        }
+        if legs.len() == sides { &mut mirrors } else { &mut left }.extend(legs);
+    }
+    (mirrors, left)
 }
 
 /// Takes from `free` what shall replace devices of a pool that are not listed any more; says of those for which there is none.
@@ -67,7 +78,9 @@ pub(super) fn swaps(
         // The pool itself replaces one side after the other: those that are left hold its contents.
         let old = &devices_of[at];
         free.sort_by_key(|device| (device.spec.capacity.storage, device.name_any()));
-        match free.iter().position(|device| device.spec.capacity.storage >= size(&old.name)) {
+        let stays = |device: &&BlockDevice| devices_of.iter().any(|leg| leg.name == device.name_any() && leg != old);
+        let apart = |new: &BlockDevice| devices.iter().filter(stays).all(|leg| !same_disk(leg, new));
+        match free.iter().position(|device| device.spec.capacity.storage >= size(&old.name) && apart(device)) {
             Some(at) => {
                 let new = free.remove(at);
                 let new = PickedDevice { name: new.name_any(), path: path_of(new) };

@@ -5,6 +5,7 @@ pub(crate) mod cluster;
 pub(crate) mod conditions;
 pub(crate) mod device;
 pub(crate) mod devices;
+mod foreign;
 pub(crate) mod layout;
 pub mod mirrors;
 pub mod objects;

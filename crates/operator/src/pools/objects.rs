@@ -1,14 +1,14 @@
 //! The objects of a pool: CStorPool, BlockDeviceClaims, Service, Deployment. Pure builders.
 
-use ballast_api::k8s::config::{Config, PoolSettings};
+use ballast_api::k8s::config::{Config, PoolSettings, typed};
 use ballast_api::k8s::device::BlockDeviceClaimSpec;
 use ballast_api::k8s::pool::{CStorPoolSpec, PoolDevice};
 use ballast_api::k8s::{BlockDeviceClaim, CStorPool, StoragePoolClaim, labels, quantity};
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, DeploymentStrategy};
 use k8s_openapi::api::core::v1::{
     Affinity, ConfigMapVolumeSource, Container, HostPathVolumeSource, NodeAffinity, NodeSelector,
-    NodeSelectorRequirement, NodeSelectorTerm, PodSpec, PodTemplateSpec, SecurityContext, Service, ServiceSpec, Volume,
-    VolumeMount,
+    NodeSelectorRequirement, NodeSelectorTerm, PodSpec, PodTemplateSpec, SELinuxOptions, SecurityContext, Service,
+    ServiceSpec, Volume, VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use kube::ResourceExt as _;
@@ -28,6 +28,9 @@ pub const PEERS_FILE: &str = "peers.json";
 const PEERS_DIR: &str = "/etc/ballast/peers";
 /// The setting that carries the priorityClassName of a CStorPoolCluster.
 pub(crate) const PRIORITY_CLASS: &str = "PoolPriorityClassName";
+
+/// The longest label value and Service name.
+pub(crate) const MAX_NAME: usize = 63;
 
 /// Memory for recently written blocks when the pod has no limit.
 const DEFAULT_CACHE: u64 = 128 << 20;
@@ -50,7 +53,26 @@ pub fn pool_name(claim: &StoragePoolClaim, host: &str, attempt: usize) -> String
         suffix.push(char::from(DIGITS[usize::try_from(hash % 36).unwrap_or(0)]));
         hash /= 36;
     }
-    format!("{}-{suffix}", claim.name_any())
+    // The name is also a label value.
+    let prefix: String = claim.name_any().chars().take(MAX_NAME - 1 - suffix.len()).collect();
+    format!("{}-{suffix}", prefix.trim_end_matches(['.', '-']))
+}
+
+/// The name of a pool's Service, which must be an RFC 1035 label: no dots, and a letter first.
+pub(crate) fn service_name(pool: &str) -> String {
+    if pool.starts_with(|first: char| first.is_ascii_lowercase()) && !pool.contains('.') && pool.len() <= MAX_NAME {
+        return pool.to_owned();
+    }
+    let start: String = pool.replace('.', "-").chars().take(40).collect();
+    format!("pool-{start}-{}", crate::api::digest(&pool.into()))
+}
+
+/// Stops a sparse pool from growing into the last `percent` of its file system.
+pub(crate) fn keep_free(deployment: &mut Deployment, percent: u8) {
+    let containers = deployment.spec.template.spec.iter_mut().flat_map(|pod| &mut pod.containers);
+    for container in containers.filter(|_| percent > 0) {
+        container.args.get_or_insert_default().extend([String::from("--keep-free-percent"), percent.to_string()]);
+    }
 }
 
 /// The pool on the devices of `pick`.
@@ -76,7 +98,11 @@ pub fn pool(claim: &StoragePoolClaim, pick: &Pick, name: &str) -> CStorPool {
         pool.labels_mut().insert(labels::POOL_CLUSTER.to_owned(), cluster.clone());
     }
     if let Some(config) = exact.map(|exact| &exact.config).or(claim.annotations().get(labels::CONFIG)) {
-        pool.annotations_mut().insert(labels::CONFIG.to_owned(), config.clone());
+        // A pool's own annotation is read literally, so it gets the standard spelling.
+        let standard = typed::read_pool(config).ok().map(|typed| typed.config);
+        let respelt = standard.filter(|standard| Config::parse(config).as_ref() != Ok(standard));
+        let text = respelt.map_or_else(|| config.clone(), |standard| standard.to_annotation());
+        pool.annotations_mut().insert(labels::CONFIG.to_owned(), text);
     }
     pool
 }
@@ -120,7 +146,8 @@ pub fn service(options: &Options, pool: &CStorPool) -> Service {
         publish_not_ready_addresses: Some(true),
         ..ServiceSpec::default()
     };
-    Service { metadata: meta(options, pool), spec: Some(spec), ..Service::default() }
+    let metadata = ObjectMeta { name: Some(service_name(&pool.name_any())), ..meta(options, pool) };
+    Service { metadata, spec: Some(spec), ..Service::default() }
 }
 
 fn host_path(name: &str, path: &str, kind: &str) -> Volume {
@@ -175,7 +202,7 @@ pub fn deployment(options: &Options, settings: &PoolSettings, pool: &CStorPool, 
         }
         args.extend(mirrors::gives_up_lost(pool).then(|| String::from("--lost-sides")));
     }
-    args.extend([String::from("--listen"), format!("0.0.0.0:{}", labels::POOL_PORT)]);
+    args.extend([String::from("--listen"), format!("[::]:{}", labels::POOL_PORT)]);
     args.extend([String::from("--peers"), format!("{PEERS_DIR}/{PEERS_FILE}")]);
     args.extend([String::from("--cache"), cache_bytes(settings).to_string()]);
     if let Ok(Some(rate)) = rebuild_rate(pool) {
@@ -198,7 +225,9 @@ pub fn deployment(options: &Options, settings: &PoolSettings, pool: &CStorPool, 
         ..Volume::default()
     };
     let security = if sparse {
-        unprivileged(0)
+        // Enforcing SELinux denies the default container type access to a hostPath.
+        let se_linux = SELinuxOptions { type_: Some(String::from("spc_t")), ..SELinuxOptions::default() };
+        SecurityContext { se_linux_options: Some(se_linux), ..unprivileged(0) }
     } else {
         SecurityContext { run_as_user: Some(0), privileged: Some(true), ..SecurityContext::default() }
     };
@@ -266,5 +295,27 @@ pub fn deployment(options: &Options, settings: &PoolSettings, pool: &CStorPool, 
             ..DeploymentSpec::default()
         },
         ..Deployment::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_api::k8s::claim::StoragePoolClaimSpec;
+
+    use super::*;
+
+    #[test]
+    fn every_claim_name_gives_a_valid_service_name() {
+        for claim in ["ssd.fast", "3par", &"x".repeat(63), &format!("{}.y", "x".repeat(57))] {
+            let pool = pool_name(&StoragePoolClaim::new(claim, StoragePoolClaimSpec::default()), "node", 0);
+            let service = service_name(&pool);
+            assert!(pool.len() <= 63 && !pool.contains(".-"), "{pool}");
+            assert!(
+                service.len() <= 63 && !service.contains('.') && service.starts_with(char::is_alphabetic),
+                "{service}"
+            );
+        }
+        assert_eq!(service_name("cstor-pool-ab12"), "cstor-pool-ab12");
+        assert_ne!(service_name("a.b-ab12"), service_name("a-b-ab12"));
     }
 }

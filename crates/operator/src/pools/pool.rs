@@ -24,7 +24,7 @@ use super::status::{Known, status};
 use super::{mirrors, objects};
 use crate::api;
 use crate::clock;
-use crate::context::Context;
+use crate::context::{Context, is_cordoned};
 use crate::error::Error;
 use crate::objects::{metadata, text_map};
 use crate::volumes::repair::let_go_of_lost;
@@ -113,7 +113,7 @@ async fn serve(pool: &CStorPool, context: &Context, old: &CStorPoolStatus) -> Re
     let sparse = bind_devices(pool, context).await?;
 
     let services: Api<Service> = api::namespaced(&context.client, &options.namespace);
-    let current = context.own(&context.services, &name);
+    let current = context.own(&context.services, &objects::service_name(&name));
     let service = api::ensure(&services, &objects::service(options, pool), current.as_deref()).await?;
     let address = service.spec.and_then(|spec| spec.cluster_ip).filter(|ip| !ip.is_empty() && ip != "None");
     let_go_of_lost(&name, context).await?;
@@ -273,7 +273,13 @@ async fn ensure_deployment(
     sparse: bool,
 ) -> Result<(), Error> {
     let name = pool.name_any();
-    let wanted = objects::deployment(&context.options, settings, pool, sparse);
+    let mut wanted = objects::deployment(&context.options, settings, pool, sparse);
+    if sparse {
+        objects::keep_free(&mut wanted, context.sparse_keep_free_percent);
+    }
+    if let Some(tls) = &context.tls {
+        tls.secure_pool(&mut wanted);
+    }
     let deployments: Api<Deployment> = api::namespaced(&context.client, &context.options.namespace);
     let current = context.own(&context.deployments, &name);
     if let Some(current) = &current
@@ -286,8 +292,8 @@ async fn ensure_deployment(
             return Ok(());
         }
         if !down {
-            if let Some(why) = needed_for(&name, context) {
-                let note = format!("its pod is to be changed; it restarts for that when all can do without it: {why}");
+            if let Some(why) = cordoned(pool, context).or_else(|| needed_for(&name, context)) {
+                let note = format!("the pool's pod needs a restart, which is postponed: {why}");
                 context.say(pool, false, "RestartWaits", &note).await;
                 return Ok(());
             }
@@ -298,6 +304,12 @@ async fn ensure_deployment(
     }
     api::ensure(&deployments, &wanted, current.as_deref()).await?;
     Ok(())
+}
+
+/// A new pod could not be scheduled on a cordoned node.
+fn cordoned(pool: &CStorPool, context: &Context) -> Option<String> {
+    let node = context.node(&pool.spec.host_name).filter(|node| is_cordoned(node))?;
+    Some(format!("node {0} is cordoned; run `kubectl uncordon {0}`", node.name_any()))
 }
 
 /// What keeps a pool from being restarted: a volume with a replica here that is not healthy, or a pool with another replica of such a volume that
@@ -363,7 +375,7 @@ async fn delete(pools: &Api<CStorPool>, pool: &CStorPool, context: &Context) -> 
     let deployments: Api<Deployment> = api::namespaced(&context.client, &context.options.namespace);
     api::delete(&deployments, &name).await?;
     let services: Api<Service> = api::namespaced(&context.client, &context.options.namespace);
-    api::delete(&services, &name).await?;
+    api::delete(&services, &objects::service_name(&name)).await?;
     release_devices(pool, context).await?;
     context.observations.forget(&name);
     api::remove_finalizer(pools, pool, labels::POOL_FINALIZER).await?;

@@ -97,7 +97,8 @@ pub fn select(
     let pool_type = &claim.spec.pool_spec.pool_type;
     let sides = mirrors::sides(pool_type).ok_or_else(|| SelectError::PoolType(pool_type.clone()))?;
     let sparse = match claim.spec.type_.as_str() {
-        "sparse" => true,
+        // Listed devices may be of either type, so this only matters without a list.
+        "sparse" | "" => true,
         "disk" => false,
         other => return Err(SelectError::Type(other.to_owned())),
     };
@@ -251,7 +252,9 @@ pub(super) fn listed(claim: &StoragePoolClaim) -> Option<BTreeSet<String>> {
 fn picked(devices: Vec<&BlockDevice>, sides: usize, all: bool, missing: &mut Vec<String>) -> Vec<PickedDevice> {
     let (mut devices, left) = mirrors::whole(devices, sides);
     if all {
-        let alone = |device: &BlockDevice| format!("{}: a mirror needs {sides} devices on a node", device.name_any());
+        let alone = |device: &BlockDevice| {
+            format!("{}: a mirror needs {sides} devices on a node, on different disks", device.name_any())
+        };
         missing.extend(left.into_iter().map(alone));
     } else {
         devices.truncate(sides);

@@ -15,6 +15,7 @@ fn device(name: &str, node: &str, sparse: bool) -> BlockDevice {
         ..BlockDeviceSpec::default()
     };
     let mut device = BlockDevice::new(name, spec);
+    device.spec.capacity.storage = 10 << 30;
     let kind = if sparse { "sparse" } else { "blockdevice" };
     device.labels_mut().insert(labels::DEVICE_TYPE.to_owned(), kind.to_owned());
     device.labels_mut().insert(labels::HOSTNAME.to_owned(), node.to_owned());
@@ -282,9 +283,9 @@ fn mirrors_take_two_devices_of_a_node() {
     devices[2].spec.capacity.storage = 8;
     let selection = select(&mirrored(listing(&["a0", "a1", "a2", "b0"])), &devices, &[], ALL).unwrap();
     assert_eq!((selection.wanted, selection.picks.len()), (1, 1));
-    assert_eq!(names(&selection.picks[0].devices), ["a1", "a2"]);
-    let alone = "a mirror needs 2 devices on a node";
-    assert_eq!(selection.missing, [format!("a0: {alone}"), format!("b0: {alone}")]);
+    assert_eq!(names(&selection.picks[0].devices), ["a0", "a2"]);
+    let alone = "a mirror needs 2 devices on a node, on different disks";
+    assert_eq!(selection.missing, [format!("a1: {alone}"), format!("b0: {alone}")]);
 }
 
 #[test]
@@ -326,4 +327,37 @@ fn a_side_that_is_listed_no_more_is_replaced_in_its_mirror() {
     let pools = [mirrors_of("a", &[["a0", "a1"], ["a2", "a3"]], &mut devices)];
     let selection = select(&mirrored(listing(&["a2", "a3"])), &devices, &pools, ALL).unwrap();
     assert_eq!((selection.present, selection.swaps.len()), (0, 0));
+}
+
+#[test]
+fn a_mirror_takes_the_largest_devices_on_different_disks() {
+    let part = |name: &str, disk: &str, mib: u64| {
+        let mut device = device(name, "a", false);
+        (device.spec.parent_device, device.spec.capacity.storage) = (Some(disk.to_owned()), mib << 20);
+        device
+    };
+    let mut mirrored = claim("disk", Some(1));
+    mirrored.spec.pool_spec.pool_type = String::from("mirrored");
+    let picked = |devices: &[BlockDevice]| {
+        let picks = select(&mirrored, devices, &[], ALL).unwrap().picks;
+        picks.into_iter().flat_map(|pick| pick.devices).map(|device| device.name).collect::<Vec<_>>()
+    };
+    let devices = [
+        part("a1", "a", 9000),
+        part("a2", "a", 8000),
+        part("b9", "b", 8),
+        part("c1", "c", 2000),
+        part("d1", "d", 7000),
+    ];
+    assert_eq!(picked(&devices), ["a1", "d1"]);
+    assert_eq!(picked(&devices[..3]), [""; 0]);
+}
+
+#[test]
+fn a_claim_without_a_type_takes_listed_devices_or_sparse_files() {
+    let devices = [device("disk", "a", false), device("file", "b", true)];
+    let mut untyped = claim("", Some(3));
+    assert_eq!(hosts(&select(&untyped, &devices, &[], ALL).unwrap()), ["b"]);
+    untyped.spec.block_devices = Some(BlockDeviceList { block_device_list: vec![String::from("disk")] });
+    assert_eq!(hosts(&select(&untyped, &devices, &[], ALL).unwrap()), ["a"]);
 }

@@ -4,6 +4,7 @@
 //! [`objects`] are pure.
 
 mod adopt;
+pub(crate) mod evacuate;
 pub(crate) mod form;
 pub mod objects;
 mod origin;

@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{
     NodeSelectorTerm, PodAffinity, PodAffinityTerm, PodAntiAffinity, PodSpec, PodTemplateSpec, PreferredSchedulingTerm,
     SecretVolumeSource, Service, ServiceSpec, Toleration, Volume, VolumeMount, WeightedPodAffinityTerm,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt as _;
 
@@ -149,10 +149,8 @@ fn prefer(weight: i32, hosts: Vec<String>) -> PreferredSchedulingTerm {
 /// Near the pods of the application, when its claim has the label that those have. A wish: a target that waited for its
 /// application's pod would be a volume without a target for all who look at it meanwhile.
 fn near_application(volume: &CStorVolume) -> Option<PodAffinity> {
-    let value = volume.labels().get(labels::TARGET_AFFINITY)?;
-    let pods = text_map([(labels::TARGET_AFFINITY, value.as_str())]);
     let term = PodAffinityTerm {
-        label_selector: Some(LabelSelector { match_labels: Some(pods), match_expressions: None }),
+        label_selector: Some(stateful_pod(volume).or_else(|| labelled_pods(volume))?),
         namespaces: volume.annotations().get(labels::PVC_NAMESPACE).map(|namespace| vec![namespace.clone()]),
         topology_key: labels::HOSTNAME.to_owned(),
         ..PodAffinityTerm::default()
@@ -163,6 +161,26 @@ fn near_application(volume: &CStorVolume) -> Option<PodAffinity> {
         preferred_during_scheduling_ignored_during_execution: Some(vec![term]),
         required_during_scheduling_ignored_during_execution: None,
     })
+}
+
+fn labelled_pods(volume: &CStorVolume) -> Option<LabelSelector> {
+    let value = volume.labels().get(labels::TARGET_AFFINITY)?;
+    Some(LabelSelector { match_labels: Some(text_map([(labels::TARGET_AFFINITY, value)])), match_expressions: None })
+}
+
+/// The StatefulSet pod that owns the claim. A claim is named `TEMPLATE-POD`, and both parts may contain dashes.
+fn stateful_pod(volume: &CStorVolume) -> Option<LabelSelector> {
+    volume.labels().get(labels::STS_TARGET_AFFINITY)?;
+    let claim = volume.annotations().get(labels::PERSISTENT_VOLUME_CLAIM)?;
+    let suffixes = claim.match_indices('-').map(|(at, _)| &claim[at + 1..]);
+    let is_pod = |name: &&str| name.contains('-') && name.len() <= 63 && !name.starts_with('-');
+    let names: Vec<String> = suffixes.filter(is_pod).map(str::to_owned).collect();
+    let pod = LabelSelectorRequirement {
+        key: String::from("statefulset.kubernetes.io/pod-name"),
+        operator: String::from("In"),
+        values: Some(Some(names).filter(|names| !names.is_empty())?),
+    };
+    Some(LabelSelector { match_labels: None, match_expressions: Some(vec![pod]) })
 }
 
 /// Several targets of a volume rather on different nodes.
@@ -220,7 +238,7 @@ fn mount(name: &str, directory: &str) -> VolumeMount {
 
 /// The target's process. It prefers nodes that hold a replica: then a write costs one hop less.
 pub fn deployment(options: &Options, settings: &VolumeSettings, volume: &CStorVolume, hosts: &[String]) -> Deployment {
-    let listen = |port: u16| format!("0.0.0.0:{port}");
+    let listen = |port: u16| format!("[::]:{port}");
     let standby = settings.target_replicas > 1;
     let mut args: Vec<String> = ["target", "serve", "--portal"].map(String::from).to_vec();
     args.push(listen(labels::ISCSI_PORT));
@@ -387,5 +405,12 @@ mod tests {
             json!({ "openebs.io/target-affinity": "db" })
         );
         assert_eq!(term["podAffinityTerm"]["namespaces"], json!(["shop"]));
+        volume.labels_mut().insert(labels::STS_TARGET_AFFINITY.to_owned(), String::from("db"));
+        volume.annotations_mut().insert(labels::PERSISTENT_VOLUME_CLAIM.to_owned(), String::from("my-data-db-2"));
+        let term = &affinity(&volume)["podAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"][0];
+        assert_eq!(
+            term["podAffinityTerm"]["labelSelector"]["matchExpressions"][0],
+            json!({ "key": "statefulset.kubernetes.io/pod-name", "operator": "In", "values": ["data-db-2", "db-2"] })
+        );
     }
 }

@@ -2,7 +2,7 @@
 
 use ballast_api::control::{Peer, TargetStatus, TargetVolume, VolumeTable};
 use ballast_api::k8s::config::VolumeSettings;
-use ballast_api::k8s::records::{SNAPSHOTS_ONLY, is_set};
+use ballast_api::k8s::records::{REQUIRE_ATTACHMENT, SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::{CStorVolume, labels};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -10,8 +10,8 @@ use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
 use super::form::blocks;
-use super::objects;
 use super::view::{Target, View, volume_id};
+use super::{evacuate, objects};
 use crate::api;
 use crate::context::Context;
 use crate::error::Error;
@@ -44,24 +44,42 @@ pub(crate) async fn ensure(
     if let Err(error) = api::ensure(&maps, &wanted, current.as_deref()).await.map_err(Error::from) {
         refusal = Some(error.refusal().ok_or(error)?);
     }
+    let exists = context.own(&context.deployments, &name).is_some();
+    let status = if exists { ask(volume, context).await } else { Err(String::from("its pod does not exist yet")) };
+    let serving = serving(volume, &table, status.as_ref().map_err(String::as_str), context);
     if let Some(settings) = settings
-        && let Err(error) = ensure_deployment(volume, seen, settings, context).await
+        && let Err(error) = ensure_deployment(volume, seen, settings, status.is_err(), context).await
     {
         refusal = Some(error.refusal().ok_or(error)?);
     }
-    let status = ask(volume, context).await;
-    let serving = serving(volume, &table, status.as_ref().map_err(String::as_str), context);
+    if let Ok(status) = &status {
+        warn_of_two_nodes(volume, status, context).await;
+    }
     if changed || status.is_ok_and(|status| !knows(&status, &table)) {
         tell(volume, table, context).await;
     }
     Ok((serving, refusal))
 }
 
-/// The pod.
+/// Kubernetes' in-tree plugin never fences a node that it has force-detached. CSI volumes do.
+async fn warn_of_two_nodes(volume: &CStorVolume, status: &TargetStatus, context: &Context) {
+    let shared = status.volumes.iter().find(|served| served.initiators.len() > 1);
+    if let Some(served) = shared.filter(|_| !is_set(volume, REQUIRE_ATTACHMENT)) {
+        let note = format!(
+            "several initiators are logged in ({}); two nodes that mount one file system corrupt it. Power off the \
+             stale node, and move the volume to CSI, which fences: docs/csi-migration.md",
+            served.initiators.join(", ")
+        );
+        context.say(volume, true, "MultipleInitiators", &note).await;
+    }
+}
+
+/// The pod. `silent`: the target did not respond just now.
 async fn ensure_deployment(
     volume: &CStorVolume,
     seen: &View,
     settings: &VolumeSettings,
+    silent: bool,
     context: &Context,
 ) -> Result<(), Error> {
     let name = objects::target_name(volume);
@@ -82,8 +100,29 @@ async fn ensure_deployment(
             (affinity.node_affinity, affinity.pod_affinity) = (old.node_affinity, old.pod_affinity);
         }
     }
+    let mut evacuates = false;
+    if let Some(current) = current.as_deref().filter(|_| silent && settings.target_replicas == 1) {
+        match evacuate::dead_nodes(current, context).await {
+            Ok(dead) if dead != evacuate::excluded(current) => {
+                evacuate::exclude(&mut wanted, &dead);
+                evacuates = true;
+                if !dead.is_empty() {
+                    let note = format!("the target moves off unresponsive node {}", Vec::from_iter(dead).join(", "));
+                    context.say(volume, true, "TargetMoved", &note).await;
+                }
+            }
+            Ok(_) => {}
+            Err(error) => tracing::warn!(volume = volume.name_any(), %error, "cannot check the target's node"),
+        }
+    }
+    if let Some(tls) = &context.tls {
+        tls.secure_target(&mut wanted, volume)?;
+    }
     let restarts = current.as_deref().is_some_and(|current| api::differs(&wanted, current));
-    if !restarts || context.take_restart("target") {
+    if current.is_none() || evacuates || (restarts && context.take_restart("target")) {
+        if let Some(tls) = &context.tls {
+            tls.issue_for(volume).await?;
+        }
         api::ensure(&deployments, &wanted, current.as_deref()).await?;
     }
     Ok(())

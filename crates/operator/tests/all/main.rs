@@ -2,6 +2,7 @@
 // Code of tests: a failed unwrap is a failed test.
 #![allow(clippy::unwrap_used)]
 
+mod environment;
 mod killed;
 mod lifecycle;
 mod maintenance;

@@ -66,6 +66,8 @@ struct State {
     groups: BTreeMap<VolumeId, Group>,
     /// Pools that report the current protocol version. The others report none.
     upgraded: BTreeSet<String>,
+    /// Logged in to every target.
+    initiators: Vec<String>,
     next_pool: u8,
     violations: Vec<String>,
     targets: BTreeMap<String, VolumeTable>,
@@ -126,6 +128,10 @@ impl World {
     /// The pool supports witnesses from now on.
     pub(crate) fn upgrade(&self, pool: &str) {
         self.lock().upgraded.insert(pool.to_owned());
+    }
+
+    pub(crate) fn log_in(&self, initiator: &str) {
+        self.lock().initiators.push(initiator.to_owned());
     }
 
     /// It runs again.
@@ -547,6 +553,7 @@ impl Processes for World {
             replicas: volume.replicas.clone(),
             blocks: volume.blocks,
             state: String::from("online"),
+            initiators: self.lock().initiators.clone(),
             ..TargetVolumeStatus::default()
         };
         Ok(TargetStatus { volumes: table.volumes.iter().map(served).collect(), ..TargetStatus::default() })

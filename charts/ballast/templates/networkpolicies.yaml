@@ -1,0 +1,52 @@
+{{- $values := .Values.networkPolicy | default dict }}
+{{- if $values.enabled }}
+{{- $control := list }}
+{{- range list "operator" "csi-controller" }}
+{{- $labels := include "ballast.selectorLabels" (list $ .) | fromYaml }}
+{{- $control = append $control (dict "podSelector" (dict "matchLabels" $labels)) }}
+{{- end }}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ include "ballast.fullname" . }}-pools
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "ballast.labels" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {app: cstor-pool}
+  policyTypes: [Ingress]
+  ingress:
+    - ports: [{port: 12000}]
+      from:
+        - podSelector:
+            matchExpressions:
+              - {key: app, operator: In, values: [cstor-pool, cstor-volume-manager]}
+        {{- toYaml $control | nindent 8 }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ include "ballast.fullname" . }}-targets
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "ballast.labels" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {app: cstor-volume-manager}
+  policyTypes: [Ingress]
+  ingress:
+    - ports: [{port: 7777}]
+      from:
+        {{- toYaml $control | nindent 8 }}
+    - ports: [{port: 3260}]
+      {{- with $values.iscsiFrom }}
+      from:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+    - ports: [{port: 9500}]
+      {{- with $values.metricsFrom }}
+      from:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+{{- end }}

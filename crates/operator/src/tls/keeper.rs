@@ -1,0 +1,195 @@
+//! Keeps the Secrets as [`super::plan`] says, and gives the operator its own credentials.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use ballast_api::k8s::CStorVolume;
+use ballast_rpc::tls::{Credentials, Mode};
+use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::Secret;
+use kube::api::ListParams;
+use kube::runtime::reflector::Store;
+use kube::{Api, Client, ResourceExt as _};
+
+use super::authority::Authority;
+use super::plan::{self, Issued, Policy};
+use super::secrets::{self, Holder, Leaf};
+use super::{TlsOptions, Wanted};
+use crate::api;
+use crate::error::Error;
+use crate::objects::MANAGED;
+use crate::options::Options;
+use crate::volumes::view::volume_id;
+
+const INTERVAL: Duration = Duration::from_secs(15);
+const RETRY: Duration = Duration::from_secs(2);
+
+struct State {
+    authority: Arc<Authority>,
+    policy: Policy,
+}
+
+pub(crate) struct Keeper {
+    secrets: Api<Secret>,
+    options: Options,
+    tls: TlsOptions,
+    volumes: Store<CStorVolume>,
+    deployments: Store<Deployment>,
+    state: Mutex<Option<Arc<State>>>,
+}
+
+fn failed(what: &str, error: impl std::fmt::Display) -> Error {
+    Error::NotYet(format!("{what}: {error}"))
+}
+
+impl Keeper {
+    pub(crate) fn new(
+        client: &Client,
+        (options, tls): (Options, TlsOptions),
+        volumes: Store<CStorVolume>,
+        deployments: Store<Deployment>,
+    ) -> Self {
+        let secrets = api::namespaced(client, &options.namespace);
+        Self { secrets, options, tls, volumes, deployments, state: Mutex::default() }
+    }
+
+    /// Returns once the mode is known. Before that, the operator must not create or call any pod.
+    pub(crate) async fn start(&self) {
+        while let Err(error) = self.sync().await {
+            let rollout = secrets::rollout(self.deployments.state().iter().map(AsRef::as_ref));
+            // An install with its own RBAC rules keeps working after an upgrade.
+            let plaintext = rollout.with == 0
+                && (self.tls.wanted == Wanted::Off || self.tls.wanted == Wanted::Auto && rollout.without > 0);
+            tracing::error!(%error, "cannot set up mutual TLS");
+            if plaintext && error.refusal().is_some() {
+                return;
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    /// Renews certificates and advances a migration. Never returns.
+    pub(crate) async fn run(&self) {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            if let Err(error) = self.sync().await {
+                tracing::error!(%error, "certificates are not being renewed");
+            }
+        }
+    }
+
+    /// Adds credentials to a pool's Deployment, unless TLS is off.
+    pub(crate) fn secure_pool(&self, deployment: &mut Deployment) {
+        if self.enabled().is_some() {
+            secrets::mount(deployment, &Holder::pools());
+        }
+    }
+
+    /// Adds credentials to a target's Deployment, unless TLS is off.
+    pub(crate) fn secure_target(&self, deployment: &mut Deployment, volume: &CStorVolume) -> Result<(), Error> {
+        if self.enabled().is_some() {
+            secrets::mount(deployment, &Holder::target(volume, volume_id(volume)?));
+        }
+        Ok(())
+    }
+
+    /// Issues a target's certificate now, so that its pod need not wait for the next interval.
+    pub(crate) async fn issue_for(&self, volume: &CStorVolume) -> Result<(), Error> {
+        let Some(state) = self.enabled() else { return Ok(()) };
+        let holder = Holder::target(volume, volume_id(volume)?);
+        let current = self.secrets.get_opt(&holder.secret).await?;
+        let authority = state.authority.certificate();
+        if current.as_ref().and_then(|secret| Leaf::read(secret, &holder, authority)).is_none() {
+            self.write(&holder, current.as_ref(), &state).await?;
+        }
+        Ok(())
+    }
+
+    fn state(&self) -> Option<Arc<State>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn enabled(&self) -> Option<Arc<State>> {
+        self.state().filter(|state| state.policy.mode != Mode::Off)
+    }
+
+    async fn sync(&self) -> Result<(), Error> {
+        let listed = self.secrets.list(&ListParams::default().labels(MANAGED)).await?;
+        let stored: HashMap<String, Secret> = listed.into_iter().map(|secret| (secret.name_any(), secret)).collect();
+        let (control, pools) = (Holder::control(), Holder::pools());
+        let authority = match (self.authority(&stored).await, self.state()) {
+            (Ok(authority), _) => Arc::new(authority),
+            (Err(error), Some(state)) => {
+                tracing::error!(%error, "signing with the previous CA");
+                state.authority.clone()
+            }
+            (Err(error), None) => return Err(error),
+        };
+        let volumes = self.volumes.state();
+        let live = volumes.iter().filter(|volume| volume.metadata.deletion_timestamp.is_none());
+        let targets = live.filter_map(|volume| Some(Holder::target(volume, volume_id(volume).ok()?)));
+        let targets: Vec<Holder> = targets.collect();
+        let read = |holder: &Holder| Leaf::read(stored.get(&holder.secret)?, holder, authority.certificate());
+        let issued: Vec<Issued> =
+            targets.iter().chain([&pools, &control]).filter_map(read).map(|leaf| leaf.issued).collect();
+        let old = [&control, &pools].into_iter().find_map(|holder| secrets::policy(stored.get(&holder.secret)?));
+        let rollout = secrets::rollout(self.deployments.state().iter().map(AsRef::as_ref));
+        let policy = plan::next(old.as_ref(), authority.certificate(), (rollout, &issued), &self.tls, Timestamp::now());
+        let state = Arc::new(State { authority, policy });
+
+        // The control Secret records the policy, so it is written last.
+        for holder in [&pools].into_iter().chain(&targets) {
+            let current = stored.get(&holder.secret);
+            if current.is_some() || state.policy.mode != Mode::Off {
+                match self.write(holder, current, &state).await {
+                    // A quota must not stop the renewal of the Secrets that exist.
+                    Err(error) if current.is_none() && holder.volume.is_some() => {
+                        tracing::warn!(secret = holder.secret, %error, "cannot create a target's certificate");
+                    }
+                    result => drop(result?),
+                }
+            }
+        }
+        let own = self.write(&control, stored.get(&control.secret), &state).await?;
+        let credentials =
+            Credentials::new(&own.files(&state.policy)).map_err(|error| failed(&control.secret, error))?;
+        ballast_rpc::tls::install(credentials);
+        if self.state().is_none_or(|before| before.policy != state.policy) {
+            tracing::info!(mode = %state.policy.mode, "mutual TLS policy");
+        }
+        *self.state.lock().unwrap_or_else(PoisonError::into_inner) = Some(state);
+        Ok(())
+    }
+
+    async fn authority(&self, stored: &HashMap<String, Secret>) -> Result<Authority, Error> {
+        let name = self.tls.ca_secret.as_deref().unwrap_or(secrets::OWN_CA);
+        let what = format!("the CA Secret {name}");
+        if self.tls.ca_secret.is_none() && !stored.contains_key(name) {
+            let ca = Authority::generate().map_err(|error| failed(&what, error))?;
+            api::create(&self.secrets, &secrets::authority(&self.options, &ca)).await?;
+        }
+        let secret = self.secrets.get_opt(name).await?.ok_or_else(|| failed(&what, "it does not exist"))?;
+        let pair = secrets::pair(&secret).ok_or_else(|| failed(&what, "it needs the keys tls.crt and tls.key"))?;
+        Authority::load(&pair).map_err(|error| failed(&what, error))
+    }
+
+    /// Brings one Secret up to date, with a new certificate if one is due.
+    async fn write(&self, holder: &Holder, current: Option<&Secret>, state: &State) -> Result<Leaf, Error> {
+        let (now, authority) = (Timestamp::now(), state.authority.certificate());
+        let kept = current.and_then(|secret| Leaf::read(secret, holder, authority));
+        let leaf = match kept.filter(|leaf| !plan::is_due(leaf.issued, &state.policy, &self.tls, now)) {
+            Some(leaf) => leaf,
+            None => {
+                let pair = state.authority.issue(holder.role, holder.volume, self.tls.lifetime);
+                let issued = Issued { at: now, lifetime: self.tls.lifetime, by_current: true };
+                Leaf::new(pair.map_err(|error| failed(&holder.secret, error))?, issued, authority)
+            }
+        };
+        let wanted = secrets::credentials(&self.options, holder, &leaf, &state.policy);
+        // The digest of the last write does not show an edit by someone else.
+        api::ensure(&self.secrets, &wanted, current.filter(|current| current.data == wanted.data)).await?;
+        Ok(leaf)
+    }
+}

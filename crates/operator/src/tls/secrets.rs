@@ -1,0 +1,172 @@
+//! The Secrets that hold credentials, and how pods mount them. Pure builders.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ballast_api::VolumeId;
+use ballast_api::k8s::CStorVolume;
+use ballast_rpc::tls::{Files, Role};
+use k8s_openapi::ByteString;
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::{Secret, SecretVolumeSource, Volume, VolumeMount};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kube::ResourceExt as _;
+
+use super::authority::KeyedCertificate;
+use super::plan::{Issued, Policy, Rollout};
+use crate::api::digest;
+use crate::objects::{env, metadata, owner_reference, text_map};
+use crate::options::Options;
+
+pub(super) const OWN_CA: &str = "ballast-ca";
+const DIRECTORY: &str = "/etc/ballast/tls";
+const VOLUME: &str = "tls";
+
+const SINCE: &str = "openebs.io/tls-since";
+const ISSUED: &str = "openebs.io/tls-issued";
+const LIFETIME: &str = "openebs.io/tls-lifetime";
+/// Digests of the CA certificate and of the certificate's names.
+const ISSUER: &str = "openebs.io/tls-issuer";
+const SUBJECT: &str = "openebs.io/tls-subject";
+
+/// Whose Secret it is.
+pub(super) struct Holder {
+    pub(super) secret: String,
+    pub(super) role: Role,
+    pub(super) volume: Option<VolumeId>,
+    owner: Option<OwnerReference>,
+}
+
+impl Holder {
+    pub(super) fn control() -> Self {
+        Self { secret: String::from("ballast-tls-control"), role: Role::Control, volume: None, owner: None }
+    }
+
+    pub(super) fn pools() -> Self {
+        Self { secret: String::from("ballast-tls-pool"), role: Role::Pool, volume: None, owner: None }
+    }
+
+    pub(super) fn target(volume: &CStorVolume, id: VolumeId) -> Self {
+        let secret = format!("{}-target-tls", volume.name_any());
+        Self { secret, role: Role::Target, volume: Some(id), owner: Some(owner_reference(volume)) }
+    }
+
+    fn subject(&self) -> String {
+        self.volume.as_ref().map_or_else(|| self.role.dns_name().to_owned(), Role::volume_name)
+    }
+}
+
+/// A certificate with the annotations that describe it.
+pub(super) struct Leaf {
+    pub(super) pair: KeyedCertificate,
+    pub(super) issued: Issued,
+    issuer: String,
+}
+
+impl Leaf {
+    pub(super) fn new(pair: KeyedCertificate, issued: Issued, authority: &str) -> Self {
+        Self { pair, issued, issuer: digest(&authority.into()) }
+    }
+
+    /// `None` if the Secret has no complete certificate for this holder.
+    pub(super) fn read(secret: &Secret, holder: &Holder, authority: &str) -> Option<Self> {
+        let annotation = |key: &str| secret.annotations().get(key);
+        annotation(SUBJECT).filter(|subject| **subject == holder.subject())?;
+        let issuer = annotation(ISSUER)?.clone();
+        let issued = Issued {
+            at: annotation(ISSUED)?.parse().ok()?,
+            lifetime: Duration::from_secs(annotation(LIFETIME)?.parse().ok()?),
+            by_current: issuer == digest(&authority.into()),
+        };
+        Some(Self { pair: pair(secret)?, issued, issuer })
+    }
+
+    pub(super) fn files(&self, policy: &Policy) -> Files {
+        let KeyedCertificate { certificate, key } = self.pair.clone();
+        Files { authorities: policy.authorities.clone(), certificate, key, mode: policy.mode }
+    }
+}
+
+fn text(secret: &Secret, key: &str) -> Option<String> {
+    String::from_utf8(secret.data.as_ref()?.get(key)?.0.clone()).ok()
+}
+
+fn data<const N: usize>(entries: [(&str, &str); N]) -> Option<BTreeMap<String, ByteString>> {
+    Some(entries.into_iter().map(|(key, value)| (key.to_owned(), ByteString(value.into()))).collect())
+}
+
+pub(super) fn pair(secret: &Secret) -> Option<KeyedCertificate> {
+    Some(KeyedCertificate { certificate: text(secret, "tls.crt")?, key: text(secret, "tls.key")? })
+}
+
+pub(super) fn policy(secret: &Secret) -> Option<Policy> {
+    Some(Policy {
+        mode: text(secret, "mode")?.parse().ok()?,
+        authorities: text(secret, "ca.crt")?,
+        since: secret.annotations().get(SINCE)?.parse().ok()?,
+    })
+}
+
+pub(super) fn authority(options: &Options, ca: &KeyedCertificate) -> Secret {
+    Secret {
+        metadata: metadata(options, OWN_CA, []),
+        data: data([("tls.crt", &ca.certificate), ("tls.key", &ca.key)]),
+        type_: Some(String::from("kubernetes.io/tls")),
+        ..Secret::default()
+    }
+}
+
+pub(super) fn credentials(options: &Options, holder: &Holder, leaf: &Leaf, policy: &Policy) -> Secret {
+    let mut metadata = metadata(options, &holder.secret, []);
+    metadata.owner_references = holder.owner.clone().map(|owner| vec![owner]);
+    metadata.annotations = Some(text_map([
+        (SINCE, &policy.since.to_string()),
+        (ISSUED, &leaf.issued.at.to_string()),
+        (LIFETIME, &leaf.issued.lifetime.as_secs().to_string()),
+        (ISSUER, &leaf.issuer),
+        (SUBJECT, &holder.subject()),
+    ]));
+    let data = data([
+        ("ca.crt", &policy.authorities),
+        ("tls.crt", &leaf.pair.certificate),
+        ("tls.key", &leaf.pair.key),
+        ("mode", &policy.mode.to_string()),
+    ]);
+    Secret { metadata, data, type_: Some(String::from("kubernetes.io/tls")), ..Secret::default() }
+}
+
+/// Gives a Deployment's pod the holder's credentials.
+pub(super) fn mount(deployment: &mut Deployment, holder: &Holder) {
+    let Some(pod) = &mut deployment.spec.template.spec else { return };
+    let source = SecretVolumeSource { secret_name: Some(holder.secret.clone()), ..SecretVolumeSource::default() };
+    let volume = Volume { name: VOLUME.to_owned(), secret: Some(source), ..Volume::default() };
+    pod.volumes.get_or_insert_default().push(volume);
+    for container in &mut pod.containers {
+        container.env.get_or_insert_default().push(env("BALLAST_TLS_DIR", DIRECTORY));
+        container.volume_mounts.get_or_insert_default().push(VolumeMount {
+            name: VOLUME.to_owned(),
+            mount_path: DIRECTORY.to_owned(),
+            read_only: Some(true),
+            ..VolumeMount::default()
+        });
+    }
+}
+
+pub(super) fn rollout<'a>(deployments: impl Iterator<Item = &'a Deployment>) -> Rollout {
+    let mut rollout = Rollout::default();
+    for deployment in deployments {
+        let mut volumes = deployment.spec.template.spec.iter().flat_map(|pod| pod.volumes.iter().flatten());
+        if !volumes.any(|volume| volume.name == VOLUME) {
+            rollout.without += 1;
+            continue;
+        }
+        rollout.with += 1;
+        let updated = deployment.status.as_ref().is_some_and(|status| {
+            status.observed_generation == deployment.metadata.generation
+                && status.updated_replicas == status.replicas
+                && status.updated_replicas.unwrap_or(0) >= deployment.spec.replicas.unwrap_or(1)
+        });
+        rollout.updating += usize::from(!updated);
+    }
+    rollout
+}

@@ -1,0 +1,104 @@
+//! Moves a target off a dead node before Kubernetes declares that node unreachable.
+//!
+//! Kubernetes waits about 50 s by default. A wrong guess here costs one restart of the target: the
+//! volume's log fences the old one.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod};
+use kube::Api;
+use kube::api::ListParams;
+use tokio::time::Instant;
+
+use crate::context::Context;
+
+/// How late a kubelet may be with its renewal.
+const MARGIN: Duration = Duration::from_secs(2);
+
+/// Each node's last renewal, and when it was first seen. Clocks of different machines are never compared.
+#[derive(Default)]
+pub(crate) struct NodeLeases(Mutex<HashMap<String, (Timestamp, Instant)>>);
+
+impl NodeLeases {
+    /// A kubelet renews after a quarter of the Lease's duration, which is 10 s by default.
+    fn is_overdue(&self, node: &str, renewed: Timestamp, duration: Duration) -> bool {
+        let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = seen.entry(node.to_owned()).or_insert((renewed, Instant::now()));
+        if last.0 != renewed {
+            *last = (renewed, Instant::now());
+        }
+        last.1.elapsed() > duration / 4 + MARGIN
+    }
+}
+
+/// The nodes that a target's Deployment avoids.
+pub(super) fn excluded(deployment: &Deployment) -> BTreeSet<String> {
+    let required = || {
+        let affinity = deployment.spec.template.spec.as_ref()?.affinity.as_ref()?.node_affinity.as_ref()?;
+        affinity.required_during_scheduling_ignored_during_execution.as_ref()
+    };
+    let terms = required().into_iter().flat_map(|selector| &selector.node_selector_terms);
+    let fields = terms.flat_map(|term| term.match_fields.iter().flatten());
+    fields.flat_map(|field| field.values.iter().flatten().cloned()).collect()
+}
+
+/// Makes a Deployment avoid exactly these nodes.
+pub(super) fn exclude(deployment: &mut Deployment, nodes: &BTreeSet<String>) {
+    let Some(pod) = &mut deployment.spec.template.spec else { return };
+    // A field requirement takes one value.
+    let avoid = |node: &String| NodeSelectorRequirement {
+        key: String::from("metadata.name"),
+        operator: String::from("NotIn"),
+        values: Some(vec![node.clone()]),
+    };
+    let term = NodeSelectorTerm { match_fields: Some(nodes.iter().map(avoid).collect()), match_expressions: None };
+    let affinity = pod.affinity.get_or_insert_default().node_affinity.get_or_insert_default();
+    affinity.required_during_scheduling_ignored_during_execution =
+        (!nodes.is_empty()).then(|| NodeSelector { node_selector_terms: vec![term] });
+}
+
+/// Of the nodes that run or are avoided by an unresponsive target, those whose kubelet is silent too.
+pub(super) async fn dead_nodes(deployment: &Deployment, context: &Context) -> kube::Result<BTreeSet<String>> {
+    let labels = deployment.spec.selector.match_labels.iter().flatten();
+    let selector: Vec<String> = labels.map(|(key, value)| format!("{key}={value}")).collect();
+    let pods: Api<Pod> = Api::namespaced(context.client.clone(), &context.options.namespace);
+    let pods = pods.list(&ListParams::default().labels(&selector.join(","))).await?;
+    let live = pods.into_iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
+    let hosts: BTreeSet<String> = live.filter_map(|pod| pod.spec?.node_name).collect();
+    let avoided = excluded(deployment);
+    let leases: Api<Lease> = Api::namespaced(context.client.clone(), "kube-node-lease");
+    let mut dead = BTreeSet::new();
+    for node in hosts.union(&avoided) {
+        let lease = leases.get_opt(node).await?.and_then(|lease| lease.spec).unwrap_or_default();
+        let Some((renewed, seconds)) = lease.renew_time.zip(lease.lease_duration_seconds) else { continue };
+        if context.node_leases.is_overdue(node, renewed.0, Duration::from_secs(seconds.unsigned_abs().into())) {
+            dead.insert(node.clone());
+        }
+    }
+    // A pod that is starting on a live node is left alone.
+    Ok(if !hosts.is_empty() && hosts.is_disjoint(&dead) { avoided } else { dead })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_with_a_wrong_clock_is_alive_while_it_renews() {
+        let leases = NodeLeases::default();
+        let overdue = |second| leases.is_overdue("a", Timestamp::from_second(second).unwrap(), Duration::from_secs(40));
+        for second in [0, 10, 20] {
+            assert!(!overdue(second));
+            tokio::time::advance(Duration::from_secs(10)).await;
+            assert!(!overdue(second));
+        }
+        tokio::time::advance(Duration::from_secs(3)).await;
+        assert!(overdue(20));
+        assert!(!overdue(30));
+    }
+}
