@@ -13,6 +13,8 @@ install_ballast() { # [helm option...]
     kubectl wait --for condition=Established -f "$BIN/snapshot-crds.yaml" || return 1
     options=(--values "$K8S_DIR/csi-values.yaml")
   fi
+  # The test cluster's kubelets evict at 1% free space.
+  [ -n "${CHART:-}" ] || options+=(--set ndm.sparse.keepFreePercent=1)
   [ -n "${POOLS_ON_UML:-}" ] || options+=(--set 'ndm.nodeSelector.ballast\.test/kind=machine')
   kubectl create namespace $SPACE || true
   helm upgrade --install openebs "${CHART:-$K8S_DIR/../../charts/ballast}" --namespace $SPACE --wait --timeout 5m \

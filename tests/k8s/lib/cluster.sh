@@ -44,7 +44,7 @@ control_configure() {
   mkdir -p "$config/pki"
   pki_make_authority
   pki_make_certificate apiserver kube-apiserver ballast-test "DNS:kubernetes,DNS:kubernetes.default,\
-DNS:kubernetes.default.svc,DNS:kubernetes.default.svc.cluster.local,DNS:localhost,IP:127.0.0.1,IP:$CONTROL_ADDRESS,IP:$FIRST_SERVICE"
+DNS:kubernetes.default.svc,DNS:kubernetes.default.svc.cluster.local,DNS:localhost,IP:127.0.0.1,IP:$CONTROL_ADDRESS,IP:$API_ADDRESS,IP:$FIRST_SERVICE"
   pki_make_certificate apiserver-to-kubelet kube-apiserver-kubelet-client system:masters
   pki_make_certificate admin admin system:masters
   pki_make_certificate controller-manager system:kube-controller-manager system:kube-controller-manager
@@ -53,7 +53,7 @@ DNS:kubernetes.default.svc,DNS:kubernetes.default.svc.cluster.local,DNS:localhos
   for name in ca apiserver apiserver-to-kubelet service-accounts; do cp "$STATE/pki/$name".* "$config/pki/"; done
   for name in controller-manager scheduler; do pki_make_kubeconfig $name "$config/$name.kubeconfig"; done
   pki_make_kubeconfig admin "$STATE/admin.kubeconfig"
-  declare -p CONTROL_ADDRESS SERVICE_RANGE EVICT_AFTER NODE_GRACE >"$config/settings"
+  declare -p API_ADDRESS SERVICE_RANGE EVICT_AFTER NODE_GRACE >"$config/settings"
 }
 
 control_is_ready() { [ "$(kubectl --request-timeout=10s get --raw /readyz 2>/dev/null)" = ok ]; }

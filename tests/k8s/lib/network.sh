@@ -9,9 +9,13 @@
 # no interface of any of these namespaces reaches the machine's own network.
 
 readonly CONTROL_ADDRESS=10.77.0.1
-readonly SERVICE_RANGE=10.96.0.0/16
-readonly FIRST_SERVICE=10.96.0.1
-readonly POD_RANGE=10.88.0.0/16
+# With IP_FAMILY=6, pods and Services have IPv6 addresses only (fd88:N::/64, fd96::/112); nodes have both kinds.
+readonly IP_FAMILY=${IP_FAMILY:-4}
+if [ "$IP_FAMILY" = 6 ]; then
+  readonly API_ADDRESS=fd77::1 SERVICE_RANGE=fd96::/112 FIRST_SERVICE=fd96::1 POD_RANGE=fd88::/16 ANYWHERE=::/0
+else
+  readonly API_ADDRESS=$CONTROL_ADDRESS SERVICE_RANGE=10.96.0.0/16 FIRST_SERVICE=10.96.0.1 POD_RANGE=10.88.0.0/16 ANYWHERE=0.0.0.0/0
+fi
 
 namespace_of() { echo "ballast-k8s-$ID-$1"; }
 inside_network() { # node command...: runs it with the node's network, and nothing else of it
@@ -28,7 +32,8 @@ node_number() { # node1 -> 11, uml1 -> 101
   esac
 }
 node_address() { echo "10.77.0.$(node_number "$1")"; }
-pod_range() { echo "10.88.$(node_number "$1").0/24"; }
+pod_gateway() { if [ "$IP_FAMILY" = 6 ]; then echo "fd77::$(node_number "$1")"; else node_address "$1"; fi; }
+pod_range() { if [ "$IP_FAMILY" = 6 ]; then echo "fd88:$(node_number "$1")::/64"; else echo "10.88.$(node_number "$1").0/24"; fi; }
 
 network_up() {
   local control node
@@ -43,8 +48,12 @@ network_up() {
   # The nodes' default route leads here, and what belongs to nobody is refused at once instead of timing out.
   inside_network control sysctl -qw net.ipv4.ip_forward=1
   ip -n "$control" route add unreachable default
+  if [ "$IP_FAMILY" = 6 ]; then
+    ip -n "$control" addr add "$API_ADDRESS/64" dev cluster nodad
+    inside_network control sysctl -qw net.bridge.bridge-nf-call-ip6tables=0
+  fi
   for node in $ALL_NODES; do
-    ip -n "$control" route add "$(pod_range "$node")" via "$(node_address "$node")"
+    ip -n "$control" route add "$(pod_range "$node")" via "$(pod_gateway "$node")"
   done
 }
 
@@ -72,8 +81,12 @@ network_commands() { # node
   echo "link set eth0 up"
   echo "addr add $(node_address "$1")/24 dev eth0"
   echo "route add default via $CONTROL_ADDRESS"
+  if [ "$IP_FAMILY" = 6 ]; then
+    echo "addr add $(pod_gateway "$1")/64 dev eth0 nodad"
+    echo "route add ::/0 via $API_ADDRESS"
+  fi
   for other in $ALL_NODES; do
-    [ "$other" = "$1" ] || echo "route add $(pod_range "$other") via $(node_address "$other")"
+    [ "$other" = "$1" ] || echo "route add $(pod_range "$other") via $(pod_gateway "$other")"
   done
 }
 

@@ -9,7 +9,7 @@ is_uml() { case $1 in uml*) true ;; *) false ;; esac; }
 node_configure() { # node
   local config=$STATE/$1/config name=$1
   mkdir -p "$config"
-  pki_make_certificate "$1" "system:node:$1" system:nodes "DNS:$1,IP:$(node_address "$1")"
+  pki_make_certificate "$1" "system:node:$1" system:nodes "DNS:$1,IP:$(node_address "$1"),IP:$(pod_gateway "$1")"
   pki_make_kubeconfig "$1" "$config/kubelet.kubeconfig"
   pki_make_kubeconfig proxy "$config/proxy.kubeconfig"
   cp "$STATE/pki/ca.crt" "$config/ca.crt"
@@ -22,6 +22,7 @@ node_configure() { # node
   kubelet_settings "$1" >"$config/kubelet.yaml"
   local NAME=$name ADDRESS KIND=machine TAINTS='' FIRST_IMAGES='pause busybox ballast'
   ADDRESS=$(node_address "$1")
+  [ "$IP_FAMILY" = 4 ] || ADDRESS=$(pod_gateway "$1"),$ADDRESS
   if is_uml "$1"; then
     KIND=uml
     # It has one slow processor: what may run elsewhere should.
@@ -29,7 +30,7 @@ node_configure() { # node
   else
     FIRST_IMAGES+=" $SIDECARS"
   fi
-  declare -p NAME ADDRESS KIND TAINTS FIRST_IMAGES POD_RANGE >"$config/settings"
+  declare -p NAME ADDRESS KIND TAINTS FIRST_IMAGES POD_RANGE IP_FAMILY >"$config/settings"
 }
 
 containerd_settings() { # node
@@ -73,7 +74,7 @@ cni_settings() { # node
       "type": "bridge", "bridge": "cni0", "isGateway": true, "ipMasq": false, "hairpinMode": true,
       "ipam": {
         "type": "host-local", "dataDir": "/run/cni-addresses",
-        "ranges": [[{"subnet": "$(pod_range "$1")"}]], "routes": [{"dst": "0.0.0.0/0"}]
+        "ranges": [[{"subnet": "$(pod_range "$1")"}]], "routes": [{"dst": "$ANYWHERE"}]
       }
     },
     {"type": "portmap", "capabilities": {"portMappings": true}}

@@ -6,7 +6,10 @@ source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"
 source "$K8S_DIR/workloads/clients.sh"
 
-[ -n "$UML_NODES" ] && conda_client >/dev/null || { skipped "two replicas" "needs a User-Mode Linux node and a conda client"; exit; }
+if [ -z "$UML_NODES" ] || ! conda_client >/dev/null; then
+  skipped "two replicas" "needs a User-Mode Linux node and a conda client"
+  exit
+fi
 readonly NS=two-replicas
 
 node_of() { # leader|follower

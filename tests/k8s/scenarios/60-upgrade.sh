@@ -78,6 +78,7 @@ pool_on() { kubectl get cstorpools -l "kubernetes.io/hostname=$1" -o 'jsonpath={
 pool_pods_on() { # node: how many
   kubectl -n "$SPACE" get pods -l app=cstor-pool --field-selector "spec.nodeName=$1" -o name | wc -l
 }
+pool_waits_for_uncordon() { kubectl get events -A --field-selector reason=RestartWaits | grep -F 'node node3 is cordoned'; }
 drain() { # node seconds
   kubectl drain "$1" --ignore-daemonsets --delete-emptydir-data --timeout="${2}s"
 }
@@ -110,7 +111,13 @@ lines_go_on 60 "lines are written"
 watch_pools &
 watcher=$!
 first=$(written)
+check "a node is cordoned" kubectl cordon node3
+cordoned_pod=$(pod_of "app=cstor-pool,openebs.io/cstor-pool=$(pool_on node3)")
 check "the chart is upgraded" install_ballast --set image.tag=$NEXT
+eventually 120 "its pool says why it waits" pool_waits_for_uncordon
+eventually 300 "the other pools run the new version" all_run $NEXT "app=cstor-pool,openebs.io/cstor-pool!=$(pool_on node3)" 2
+check "its pod still runs" pod_is_ready "$SPACE" "$cordoned_pod"
+check "the node is uncordoned" kubectl uncordon node3
 eventually 300 "every pool runs the new version" all_run $NEXT app=cstor-pool 3
 eventually 120 "so does the target" all_run $NEXT openebs.io/target=cstor-target 1
 eventually 60 "the volume is healthy" volume_is Healthy

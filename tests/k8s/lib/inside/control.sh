@@ -12,7 +12,7 @@ keep etcd etcd --name control --data-dir /run/etcd --quota-backend-bytes 2684354
   --initial-cluster control=http://127.0.0.1:2380
 
 keep kube-apiserver "$HERE/bin/kube-apiserver" --etcd-servers=http://127.0.0.1:2379 \
-  --advertise-address="$CONTROL_ADDRESS" --secure-port=6443 --service-cluster-ip-range="$SERVICE_RANGE" \
+  --advertise-address="$API_ADDRESS" --secure-port=6443 --service-cluster-ip-range="$SERVICE_RANGE" \
   --client-ca-file="$PKI/ca.crt" --tls-cert-file="$PKI/apiserver.crt" --tls-private-key-file="$PKI/apiserver.key" \
   --kubelet-certificate-authority="$PKI/ca.crt" --kubelet-preferred-address-types=InternalIP \
   --kubelet-client-certificate="$PKI/apiserver-to-kubelet.crt" --kubelet-client-key="$PKI/apiserver-to-kubelet.key" \

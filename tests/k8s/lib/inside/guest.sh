@@ -30,7 +30,7 @@ ln -s $MODULES /run/modules/lib/modules
 printf '#!/bin/sh\nexec modprobe -d /run/modules "$@"\n' >/run/modprobe
 chmod +x /run/modprobe
 echo /run/modprobe >/proc/sys/kernel/modprobe
-for module in overlay bridge br_netfilter veth crc32c_generic sd_mod iscsi_tcp dm-multipath loop \
+for module in overlay bridge br_netfilter veth crc32c_generic sd_mod iscsi_tcp dm-multipath dm-crypt loop ipv6 ip6t_REJECT \
   ip_tables iptable_filter iptable_nat iptable_mangle ip6_tables ip6table_filter ip6table_nat ip6table_mangle nf_conntrack xt_comment xt_conntrack xt_mark xt_nat xt_tcpudp \
   xt_addrtype xt_statistic xt_MASQUERADE xt_REDIRECT xt_recent ipt_REJECT; do
   /run/modprobe $module || echo "no module $module"

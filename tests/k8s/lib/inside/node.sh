@@ -8,6 +8,9 @@ ip -batch "$HERE/config/network"
 sysctl -qw net.ipv4.ip_forward=1
 # Pods of one node that talk through a service address: their frames must pass the address translation.
 sysctl -qw net.bridge.bridge-nf-call-iptables=1
+if [ "$IP_FAMILY" = 6 ]; then
+  sysctl -qw net.ipv6.conf.all.forwarding=1 net.ipv6.conf.default.accept_dad=0 net.bridge.bridge-nf-call-ip6tables=1
+fi
 
 keep containerd containerd --config "$HERE/config/containerd.toml"
 wait_for 60 ctr --address /run/containerd/containerd.sock version || echo "containerd does not answer"

@@ -1,0 +1,33 @@
+#!/usr/bin/env bash
+# Pods and Services with IPv6 addresses only: set IP_FAMILY=6. A CSI volume and an in-tree one are written.
+source "$K8S_LIB/scenario.sh"
+source "$K8S_LIB/ballast.sh"
+source "$K8S_LIB/csi.sh"
+source "$K8S_DIR/workloads/lines.sh"
+
+[ "$IP_FAMILY" = 6 ] || { skipped "IPv6" "set IP_FAMILY=6"; exit; }
+
+workloads() {
+  csi_claim csi 1Gi
+  csi_pod csi csi
+  in_tree_class "$NS-in-tree"
+  CLASS=$NS-in-tree csi_claim in-tree 256Mi
+  csi_pod in-tree in-tree
+}
+only_ipv6() {
+  kubectl -n "$SPACE" get pods,services -o json |
+    jq -e '[.items[] | select(.spec.hostNetwork | not) | .status.podIPs[]?.ip, .spec.clusterIPs[]?] | ., length > 0 and all(contains(":"))'
+}
+
+csi_begin csi-ipv6
+check "two claims and their pods" apply workloads
+for pod in csi in-tree; do
+  eventually 240 "the $pod pod runs" pod_is_ready "$NS" $pod
+  start_lines $pod
+  check "its target is killed" kill_process_of "$(target_of $pod)"
+  lines_continue $pod "after the restart"
+  eventually 60 "its volume is healthy" volume_is_healthy $pod
+  verify_lines $pod
+done
+check "all pods and Services have only IPv6 addresses" only_ipv6
+csi_end
