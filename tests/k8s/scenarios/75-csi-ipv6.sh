@@ -30,4 +30,7 @@ for pod in csi in-tree; do
   verify_lines $pod
 done
 check "all pods and Services have only IPv6 addresses" only_ipv6
+# Nothing keeps an in-tree volume from being deleted while its node is still logging out.
+check "the pods are deleted" k delete pods --all --timeout=120s
+eventually 120 "the node logs out" csi_nodes_are_clean
 csi_end

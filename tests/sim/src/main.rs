@@ -35,6 +35,7 @@ fn main() -> ExitCode {
         (Some(seed), Err(_)) => ExitCode::from(u8::from(!child(seed, None).unwrap().status().unwrap().success())),
         (None, _) => runner::main(&[
             ("no_seed_has_a_violation", no_seed_has_a_violation),
+            ("seeds_that_found_bugs_pass", seeds_that_found_bugs_pass),
             ("a_seed_replays_exactly", a_seed_replays_exactly),
             ("planted_bugs_are_caught", planted_bugs_are_caught),
         ]),
@@ -97,6 +98,13 @@ fn no_seed_has_a_violation() -> TestResult {
     println!("seeds: {count}, with a rebuild: {rebuilt:?}, with a violation: {failed:?}");
     ensure!(failed.into_inner() == 0, "there were violations");
     ensure!(rebuilt.into_inner() >= count / 10, "too few seeds had a rebuild");
+    Ok(Outcome::Passed)
+}
+
+/// A change to the scenario gives these seeds other runs.
+fn seeds_that_found_bugs_pass() -> TestResult {
+    // A leader that had removed itself was asked to add a member.
+    run(563, None)?;
     Ok(Outcome::Passed)
 }
 

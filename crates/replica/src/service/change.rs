@@ -131,6 +131,11 @@ pub(super) fn not_leader(member: &Member, leader: Option<PoolId>) -> Status {
 
 /// Proposes a change of the membership that was agreed on with entry `at`, and waits until the group has it.
 async fn propose(member: &Member, change: Change, retain: bool, at: Option<LogId>) -> Result<(), Status> {
+    // A leader that has removed itself still leads for a moment, and openraft lets it change nothing.
+    let own = member.config().replica.0;
+    if member.raft().metrics().borrow_watched().membership_config.membership().get_node(&own).is_none() {
+        return Err(not_leader(member, None));
+    }
     tracing::info!(volume = %member.volume(), %change, "changing the members of the group");
     let raft = member.raft().clone();
     let unchanged = [Precondition::LastMembershipLogId { last_membership_log_id: at }];
