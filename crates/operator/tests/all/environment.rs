@@ -12,7 +12,7 @@ use crate::support::Cluster;
 #[tokio::test(start_paused = true)]
 async fn a_budget_is_written_without_the_field_that_an_old_server_rejects() {
     let mut cluster = Cluster::new(1, 1);
-    cluster.sim.fault(Fault::nth(1).writes().kind("poddisruptionbudgets").status(500));
+    cluster.sim.fault(Fault::every(2).writes().kind("poddisruptionbudgets").status(500));
     let operator = cluster.start();
     cluster.claim("cstor-pool", 1);
     let is_basic = |budget: &PodDisruptionBudget| budget.spec.as_ref().unwrap().unhealthy_pod_eviction_policy.is_none();

@@ -88,7 +88,7 @@ fn devices_with_data_are_left_alone() {
     bytes[0x438..0x43a].copy_from_slice(&[0x53, 0xef]);
     std::fs::write(&other, &bytes).unwrap();
     let text = create(&other).unwrap_err().to_string();
-    assert!(text.contains("ext2/3/4") && text.contains("Wipe"), "{text}");
+    assert!(text.contains("ext2/3/4") && text.contains("wipefs"), "{text}");
     assert_eq!(std::fs::read(&other).unwrap(), bytes, "untouched");
 }
 

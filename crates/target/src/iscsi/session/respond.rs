@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::Session;
 use super::tasks::Task;
 use crate::iscsi::pdu::{DataIn, Numbers, OutPdu, ScsiResponse};
+use crate::scsi::sense::code;
 use crate::scsi::{Completion, Status};
 
 /// Residual overflow and underflow (section 11.4.5).
@@ -18,11 +19,14 @@ struct Residual {
 impl Residual {
     fn of(task: &Task, completion: &Completion) -> Self {
         let wants = task.command.data_out();
+        let is_length_error = completion.sense.is_some_and(|sense| sense.code == code::INVALID_FIELD_IN_IU);
         // What the command moves, against what the initiator offered in that direction.
         let (moves, expected) = match completion.status {
             Status::Good if wants > 0 => (wants, if task.write { task.expected } else { 0 }),
             Status::Good if task.write && !task.read => (0, task.expected),
             Status::Good => (completion.data.len() as u64, if task.read { task.expected } else { 0 }),
+            // A write that was refused for its short transfer says how much was missing.
+            _ if task.write && wants > task.expected.into() && is_length_error => (wants, task.expected),
             // Linux takes what a failed command did not leave over as moved, up to the block that the sense data names.
             _ if task.read || task.write => (0, task.expected),
             _ => return Self::default(),

@@ -324,7 +324,8 @@ fn residuals_of_writes() {
     assert_eq!(r.sense_code(), code::INVALID_FIELD_IN_IU);
     // A part of a block cannot be stored.
     r.command(4, &[0x2a, 0, 0, 0, 0, 0, 0, 0, 2], 700, true, true, &[1; 700]);
-    assert_eq!(r.sense_code(), code::INVALID_FIELD_IN_IU);
+    let d = r.response();
+    assert_eq!((d.status, d.overflow, d.residual), (2, true, 324));
     // COMPARE AND WRITE needs twice its block count.
     for (itt, bytes) in [(5, 0), (6, 512), (7, 1536)] {
         r.command(itt, &[0x89, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1], bytes as u32, true, true, &vec![1; bytes]);
