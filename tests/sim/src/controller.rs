@@ -118,7 +118,7 @@ impl Controller {
                 id: object.id,
                 pool_id: None,
                 founding: false,
-                made: false,
+                made: leader.is_some_and(|leader| leader.members.iter().any(|member| member.replica == object.id)),
                 deleting,
                 state,
             }

@@ -105,6 +105,12 @@ fn no_seed_has_a_violation() -> TestResult {
 fn seeds_that_found_bugs_pass() -> TestResult {
     // A leader that had removed itself was asked to add a member.
     run(563, None)?;
+    // The planner tried to add a replica for ever, instead of finishing an interrupted change of voters.
+    run(2619, None)?;
+    // A witness got a snapshot that its log had already passed.
+    run(1738, None)?;
+    // A leader started a second change of voters, which left it out, before the first was finished.
+    run(3804, None)?;
     Ok(Outcome::Passed)
 }
 

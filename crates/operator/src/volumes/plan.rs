@@ -121,7 +121,10 @@ pub fn plan(view: &View, wanted: usize, grace: Duration) -> Plan {
     {
         return step(Step::RemoveLearner { replica: member.replica });
     }
-    if let Some(new) = view.replicas.iter().rev().find(|replica| good.contains(&replica.id) && !is_member(replica.id)) {
+    // The leader adds nobody while a change of voters is unfinished, so that change comes first.
+    if let Some(new) = view.replicas.iter().rev().find(|replica| good.contains(&replica.id) && !is_member(replica.id))
+        && (!group.changing || good.len() > wanted)
+    {
         if good.len() > wanted {
             return match group.changing {
                 true => step(Step::ChangeVoters { voters: voters.into_iter().collect() }),

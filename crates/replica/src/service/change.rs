@@ -66,7 +66,7 @@ pub(super) async fn change_voters(member: &Member, voters: BTreeSet<ReplicaId>) 
     let asked = Instant::now();
     _ = member.raft().trigger().heartbeat().await;
     let mut metrics = member.raft().metrics();
-    let at = loop {
+    let (view, at) = loop {
         let (view, at) = leaders_view(member, asked)?;
         match view.change_voters(&voters) {
             Err(Refusal::Silent(_) | Refusal::NoMajority { .. }) if asked.elapsed() < CONTACT => {
@@ -76,13 +76,18 @@ pub(super) async fn change_voters(member: &Member, voters: BTreeSet<ReplicaId>) 
             }
             plan => match decide(plan)? {
                 Plan::Nothing => return Ok(()),
-                Plan::Propose => break at,
+                Plan::Propose => break (view, at),
             },
         }
     };
-    let voters = voters.into_iter().map(|id| id.0).collect();
+    // A new joint configuration would leave this leader out before it could finish that. So it finishes
+    // the interrupted change instead, and its successor makes the new one.
+    let own = member.config().replica;
+    let hands_over = view.joint && voters != view.voters && !view.voters.contains(&own) && !voters.contains(&own);
+    let voters = if hands_over { view.voters } else { voters };
     // Who drops out leaves the group: as a learner it would be fed for ever.
-    propose(member, Change::ReplaceAllVoters(voters), false, at).await
+    propose(member, Change::ReplaceAllVoters(voters.into_iter().map(|id| id.0).collect()), false, at).await?;
+    if hands_over { Err(not_leader(member, None)) } else { Ok(()) }
 }
 
 /// Takes out a member that does not vote.

@@ -13,6 +13,7 @@ use ballast_api::replica::{
 use ballast_api::{BlockCount, Lba, PoolId, ReplicaId, VolumeId};
 use ballast_rpc::tls::{Caller, Role};
 use futures_util::{Stream, StreamExt};
+use openraft::raft::AppendEntriesRequest;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -21,6 +22,7 @@ use super::{open, session};
 use crate::members::Members;
 use crate::peer::link::{PROTOCOL, SENDER};
 use crate::peer::{self, answer};
+use crate::raft::codec::mark_of;
 use crate::snapshot;
 
 /// Answers that wait for the wire.
@@ -133,6 +135,15 @@ impl ReplicaService for DataService {
         let Some((vote, snapshot)) = received.map_err(|error| Status::aborted(error.to_string()))? else {
             return Ok(Response::new(SnapshotResult::default()));
         };
+        // Late appends may have taken a witness's log past the snapshot, which openraft does not expect.
+        // Once the snapshot's entry is committed here, it skips the install.
+        let at = snapshot.meta.last_log_id;
+        if member.config().replica.is_witness()
+            && at.is_some_and(|at| member.store().log_mark(at.index) == Some(mark_of(&at)))
+        {
+            let commit = AppendEntriesRequest { vote, prev_log_id: at, entries: Vec::new(), leader_commit: at };
+            member.raft().append_entries(commit).await.map_err(|error| Status::unavailable(error.to_string()))?;
+        }
         let response = member
             .raft()
             .install_full_snapshot(vote, snapshot)
