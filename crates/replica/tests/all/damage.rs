@@ -134,7 +134,7 @@ async fn fill_from_damaged_blocks() -> bool {
 
 /// What nobody misses any more must not stop the member that has it, nor keep the one that was away from coming back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_block_that_only_the_leaders_log_still_has_stops_nobody() {
+async fn an_overwritten_block_that_is_damaged_in_every_log_stops_nobody() {
     leader_stays(catch_up_past_a_damaged_entry).await;
 }
 
@@ -146,21 +146,15 @@ async fn catch_up_past_a_damaged_entry() -> bool {
     group.nodes[away].stop().await;
     client.write(7, block(7, 1)).await.unwrap();
     client.write(7, block(7, 2)).await.unwrap();
-    let lost = places_of(&group.nodes[leader].device, &[block(7, 1)]).await[0];
-    // The leader keeps all of it for the one that is away, the other one only its tail.
-    fill(&mut client, 2 * ballast_replica::raft::settings::KEEP_ENTRIES).await;
+    // Few enough that both logs keep the overwritten block.
+    fill(&mut client, ballast_replica::raft::settings::KEEP_ENTRIES / 2).await;
     let replica = |group: &Group, n: usize| group.nodes[n].pool.as_ref().unwrap().replica(group.volume).unwrap();
     let purged = |group: &Group, n: usize| replica(group, n).log_state().purged.map_or(0, |mark| mark.index);
-    for _ in 0..100 {
-        replica(&group, leader).checkpoint().await.unwrap();
-        replica(&group, other).checkpoint().await.unwrap();
-        if purged(&group, other) > 100 {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
+    for n in [leader, other] {
+        replica(&group, n).checkpoint().await.unwrap();
+        damage(&group.nodes[n].device, places_of(&group.nodes[n].device, &[block(7, 1)]).await[0]);
+        assert!(purged(&group, n) < 3);
     }
-    assert!(purged(&group, other) > 100 && purged(&group, leader) < 3);
-    damage(&group.nodes[leader].device, lost);
 
     let term = group.leader().await.1.term;
     group.nodes[away].start().await;

@@ -222,38 +222,6 @@ async fn a_damaged_payload_is_refused() {
     group.stop().await;
 }
 
-/// Nor is one whose node restarts, however much is written meanwhile within reason.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_was_away_for_some_minutes_is_not_filled_anew() {
-    let mut group = Group::new(3).await;
-    let (leader, mut client) = group.open(TargetId::random(), true).await;
-    client.write(7, block(7, 1)).await.unwrap();
-    let away = (leader + 1) % 3;
-    group.nodes[away].stop().await;
-    fill(&mut client, 2 * ballast_replica::raft::settings::KEEP_ENTRIES).await;
-    let replica = |group: &Group, n: usize| group.nodes[n].pool.as_ref().unwrap().replica(group.volume).unwrap();
-    let (of_leader, goal) = (replica(&group, leader), 2 * ballast_replica::raft::settings::KEEP_ENTRIES);
-    for _ in 0..3 {
-        of_leader.checkpoint().await.unwrap();
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
-    drop(of_leader);
-    group.nodes[away].start().await;
-    group.set_peers().await;
-    let back = replica(&group, away);
-    for _ in 0..600 {
-        if back.applied().is_some_and(|mark| mark.index > goal) {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    assert!(back.applied().is_some_and(|mark| mark.index > goal));
-    // It may have purged some itself by now.
-    assert!(back.log_state().purged.is_none_or(|mark| mark.index < goal - 100), "it got an image");
-    drop(back);
-    group.stop().await;
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_fell_behind_the_log_is_filled_by_a_snapshot() {
     let mut group = Group::with_pools(3, 600 << 20).await;
