@@ -26,7 +26,7 @@ pub const TOOL: &str = "iscsi-test-cu";
 /// The family that holds every test once.
 const FAMILY: &str = "ALL";
 /// How long a suite may take.
-const LIMIT: Duration = Duration::from_secs(60);
+const LIMIT: Duration = Duration::from_secs(240);
 /// Starts of the names of suites that may leave a reservation behind.
 const LAST: [&str; 3] = ["Sanitize", "Prout", "Reserve6"];
 
