@@ -322,16 +322,9 @@ fn residuals_of_writes() {
     // WRITE SAME insists on one block.
     r.command(3, &[0x41, 0, 0, 0, 0, 0, 0, 0, 2], 1024, true, true, &[1; 1024]);
     assert_eq!(r.sense_code(), code::INVALID_FIELD_IN_IU);
-    // A part of a block cannot be stored.
-    r.command(4, &[0x2a, 0, 0, 0, 0, 0, 0, 0, 2], 700, true, true, &[1; 700]);
-    let d = r.response();
-    assert_eq!((d.status, d.overflow, d.residual), (2, true, 324));
-    // COMPARE AND WRITE needs twice its block count.
-    for (itt, bytes) in [(5, 0), (6, 512), (7, 1536)] {
-        r.command(itt, &[0x89, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1], bytes as u32, true, true, &vec![1; bytes]);
-        assert_eq!(r.sense_code(), code::INVALID_FIELD_IN_IU);
-    }
 }
+
+mod lengths;
 
 // ---- sections 11.3, 11.7, 11.8: Data-Out
 
