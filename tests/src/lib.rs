@@ -27,7 +27,6 @@ pub mod load;
 pub mod mariadb;
 pub mod mounted;
 pub mod process;
-pub mod random;
 pub mod runner;
 pub mod scratch;
 pub mod status;

@@ -13,10 +13,10 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use ballast_test_support::Rng;
 use tempfile::TempDir;
 
 use crate::process::{self, PATIENCE, Signal};
-use crate::random::Random;
 use crate::runner::leave_evidence;
 use crate::{scratch, tools};
 
@@ -197,7 +197,7 @@ impl Ledger {
 
 /// The text of a row: 16 to 128 digits that follow from its number.
 fn note(seed: u64, number: u64) -> String {
-    let mut random = Random::new(seed ^ number.rotate_left(32));
+    let mut random = Rng::new(seed ^ number.rotate_left(32));
     (0..=random.below(8)).map(|_| format!("{:016x}", random.next_u64())).collect()
 }
 

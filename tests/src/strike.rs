@@ -7,10 +7,10 @@ use std::env;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
+use ballast_test_support::Rng;
 
 use crate::cluster::Cluster;
 use crate::process::{PATIENCE, Signal, signal};
-use crate::random::Random;
 use crate::runner;
 
 /// What is struck.
@@ -44,7 +44,7 @@ pub struct Campaign {
     begun: Instant,
     turn: usize,
     /// Whatever else a test decides by the seed.
-    pub random: Random,
+    pub random: Rng,
 }
 
 impl Campaign {
@@ -59,7 +59,7 @@ impl Campaign {
         let seed = setting("SEED")?.unwrap_or(clock);
         let seconds = setting("SECONDS")?.unwrap_or(seconds);
         runner::allow(Duration::from_secs(seconds));
-        Ok(Self { prefix, seconds, seed, begun: Instant::now(), turn: 0, random: Random::new(seed) })
+        Ok(Self { prefix, seconds, seed, begun: Instant::now(), turn: 0, random: Rng::new(seed) })
     }
 
     /// The number that decides the order.
@@ -111,7 +111,7 @@ impl Campaign {
     }
 }
 
-fn strike(cluster: &mut Cluster, volume: &str, what: Strike, random: &mut Random) -> Result<()> {
+fn strike(cluster: &mut Cluster, volume: &str, what: Strike, random: &mut Rng) -> Result<()> {
     // Nobody leads for a moment when a busy machine has held up the leader.
     let status = cluster.wait_whole(PATIENCE)?;
     let leader =

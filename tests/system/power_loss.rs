@@ -9,8 +9,8 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
+use ballast_test_support::Rng;
 use ballast_tests::process::PATIENCE;
-use ballast_tests::random::Random;
 use ballast_tests::runner::{self, Outcome, TestResult};
 use ballast_tests::uml::{self, Guest, Network};
 use ballast_tests::{scratch, skip_if, tools};
@@ -42,7 +42,7 @@ fn survive(prepare: &str, device: &str) -> TestResult {
     let program = tools::example("ballast-pool", "power_loss")?;
     let seed = SystemTime::now().duration_since(UNIX_EPOCH)?.subsec_nanos();
     println!("power_loss: seed {seed} (when the power goes away)");
-    let mut random = Random::new(seed.into());
+    let mut random = Rng::new(seed.into());
     let network = Network::new()?;
     let scratch = scratch::directory()?;
     let disk = scratch.path().join("disk");

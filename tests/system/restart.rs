@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
+use ballast_test_support::Rng;
 use ballast_tests::cluster::{Cluster, Options, iqn};
 use ballast_tests::initiator;
 use ballast_tests::process::{self, PATIENCE};
-use ballast_tests::random::Random;
 use ballast_tests::runner::{self, Outcome, TestResult};
 use ballast_tests::status::Volume;
 use ballast_tests::{skip_if, tools};
@@ -33,7 +33,7 @@ fn lacking() -> Option<String> {
 
 fn random_file(cluster: &Cluster, seed: u64, length: usize) -> Result<PathBuf> {
     let file = cluster.scratch().join(format!("random-{seed}.img"));
-    fs::write(&file, Random::new(seed).bytes(length))?;
+    fs::write(&file, Rng::new(seed).bytes(length))?;
     Ok(file)
 }
 

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Result, bail, ensure};
+use ballast_test_support::Rng;
 use ballast_tests::cluster::{Cluster, Options};
 use ballast_tests::process::{self, PATIENCE};
-use ballast_tests::random::Random;
 use ballast_tests::runner::{self, Outcome, TestResult};
 use ballast_tests::{initiator, skip_if, tools};
 
@@ -21,7 +21,7 @@ fn main() -> ExitCode {
 
 /// An image that differs from the one before in some places only.
 fn next_image(directory: &Path, image: &mut [u8], seed: u64) -> Result<PathBuf> {
-    let mut random = Random::new(seed);
+    let mut random = Rng::new(seed);
     for _ in 0..60 {
         let length = 1 + random.below(256 << 10) as usize;
         let at = random.below((SIZE - length) as u64) as usize;

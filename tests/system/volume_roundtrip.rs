@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::{Result, ensure};
+use ballast_test_support::Rng;
 use ballast_tests::cluster::{Cluster, Options, iqn};
 use ballast_tests::disk;
 use ballast_tests::initiator;
 use ballast_tests::process::{self, PATIENCE};
-use ballast_tests::random::Random;
 use ballast_tests::runner::{self, Outcome, TestResult};
 use ballast_tests::{skip_if, tools};
 
@@ -46,7 +46,7 @@ fn initiators_see_the_volume() -> TestResult {
 /// An ext4 image of `size` bytes with seeded files in it.
 fn file_system_image(directory: &Path, size: u64) -> Result<PathBuf> {
     let tree = directory.join("tree");
-    let mut random = Random::new(7);
+    let mut random = Rng::new(7);
     for folder in 0..4 {
         let folder = tree.join(format!("folder-{folder}"));
         fs::create_dir_all(&folder)?;
@@ -118,7 +118,7 @@ fn a_volume_outlives_a_disk() -> TestResult {
     let (scratch, url) = (cluster.scratch().to_owned(), cluster.url("files"));
     let images = [1, 2].map(|seed| (seed, scratch.join(format!("{seed}.img"))));
     for (seed, image) in &images {
-        fs::write(image, Random::new(*seed).bytes(32 * MIB as usize))?;
+        fs::write(image, Rng::new(*seed).bytes(32 * MIB as usize))?;
     }
     let [(_, before), (_, after)] = &images;
     initiator::write_file(before, &url)?;

@@ -10,7 +10,8 @@
 
 use std::time::Duration;
 
-use crate::random::Random;
+use ballast_test_support::Rng;
+
 use crate::route::Verb;
 
 #[derive(Clone, Copy, Debug)]
@@ -178,7 +179,7 @@ impl Fault {
             && self.connection.as_deref().is_none_or(|connection| connection == subject.connection)
     }
 
-    fn strikes(&mut self, subject: &Subject<'_>, random: &mut Random) -> bool {
+    fn strikes(&mut self, subject: &Subject<'_>, random: &mut Rng) -> bool {
         if !self.concerns(subject) {
             return false;
         }
@@ -187,7 +188,7 @@ impl Fault {
             When::Nth(n) => self.seen == n,
             When::Every(k) => self.seen.is_multiple_of(k),
             When::First(n) => self.seen <= n,
-            When::Random(percent) => random.percent(percent),
+            When::Random(percent) => random.percent(percent.into()),
         };
         self.done += u64::from(now);
         now
@@ -216,7 +217,7 @@ impl Plan {
         self.past + self.faults.iter().map(|fault| fault.done).sum::<u64>()
     }
 
-    pub(crate) fn effect(&mut self, subject: &Subject<'_>, random: &mut Random) -> Option<Effect> {
+    pub(crate) fn effect(&mut self, subject: &Subject<'_>, random: &mut Rng) -> Option<Effect> {
         let mut found = None;
         for fault in &mut self.faults {
             // All count, also those that come too late.

@@ -35,7 +35,6 @@ mod faults;
 mod fields;
 mod kinds;
 mod owners;
-mod random;
 mod route;
 mod select;
 mod serve;

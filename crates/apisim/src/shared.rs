@@ -4,12 +4,12 @@ use std::ops::Deref;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use ballast_test_support::Rng;
 use serde_json::Value;
 use tokio::sync::watch;
 
 use crate::faults::Plan;
 use crate::kinds::Kind;
-use crate::random::Random;
 use crate::route::Verb;
 use crate::store::Store;
 
@@ -55,7 +55,7 @@ pub(crate) struct State {
     pub(crate) store: Store,
     pub(crate) plan: Plan,
     /// Chance of the fault plan, apart from the store's so that faults do not change names.
-    pub(crate) random: Random,
+    pub(crate) random: Rng,
     pub(crate) links: Vec<LinkState>,
     pub(crate) log: Vec<LogEntry>,
     pub(crate) watch_round: u64,

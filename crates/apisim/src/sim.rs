@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ballast_test_support::Rng;
 use k8s_openapi::jiff::Timestamp;
 use kube::Resource;
 use serde::Serialize;
@@ -13,7 +14,6 @@ use crate::error::ApiError;
 use crate::faults::{Fault, Plan};
 use crate::kinds::Kind;
 use crate::owners::Owners;
-use crate::random::Random;
 use crate::serve::Service;
 use crate::shared::{Link, LinkState, LogEntry, Shared, State};
 use crate::store::{Key, Store};
@@ -49,7 +49,7 @@ impl ApiSim {
         let state = State {
             store: Store::new(seed, time),
             plan: Plan::default(),
-            random: Random::new(!seed),
+            random: Rng::new(!seed),
             links: Vec::new(),
             log: Vec::new(),
             watch_round: 0,

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
+use ballast_test_support::Rng;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::error::ApiError;
 use crate::kinds::{CLUSTER_SCOPED, Kind, NAMES, PLAIN_STATUS};
 use crate::owners::Owners;
-use crate::random::Random;
 
 /// An object's place.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,7 +45,7 @@ pub(crate) struct Store {
     pub(crate) history: Vec<Change>,
     /// Watches from before this revision must list again.
     pub(crate) oldest: u64,
-    pub(crate) random: Random,
+    pub(crate) random: Rng,
     pub(crate) next_cluster_ip: u32,
     pub(crate) collect_at_once: bool,
     pub(crate) names: BTreeMap<Kind, (String, String)>,
@@ -63,7 +63,7 @@ impl Store {
             revision: 1,
             history: Vec::new(),
             oldest: 1,
-            random: Random::new(seed),
+            random: Rng::new(seed),
             next_cluster_ip: 1,
             collect_at_once: true,
             names: NAMES
@@ -158,7 +158,7 @@ impl Store {
     }
 
     pub(crate) fn uid(&mut self) -> String {
-        let (high, low) = (self.random.next(), self.random.next());
+        let (high, low) = (self.random.next_u64(), self.random.next_u64());
         format!(
             "{:08x}-{:04x}-4{:03x}-8{:03x}-{:012x}",
             high >> 32,

@@ -4,6 +4,7 @@
 //! `metadata.generation` counts changes of anything but metadata and status. An object that is being deleted goes when its
 //! last finalizer does.
 
+use ballast_test_support::Rng;
 use serde_json::{Value, json};
 
 use crate::error::ApiError;
@@ -38,6 +39,11 @@ impl By {
     }
 }
 
+/// The suffix of a generated name. Like the real server's, it has no vowels.
+fn name_suffix(random: &mut Rng) -> String {
+    (0..5).map(|_| char::from(*random.pick(b"bcdfghjklmnpqrstvwxz2456789"))).collect()
+}
+
 /// Whether `generateName` may be this: a name in itself, but for a dash at the end.
 fn begins_a_name(prefix: &str) -> bool {
     let outside = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
@@ -64,7 +70,7 @@ impl Store {
                         format!("metadata.generateName: Invalid value: \"{prefix}\": a lowercase RFC 1123 subdomain");
                     return Err(ApiError::invalid(&kind.words(), prefix, &why));
                 }
-                format!("{prefix}{}", self.random.suffix())
+                format!("{prefix}{}", name_suffix(&mut self.random))
             }
             _ => {
                 return Err(ApiError::invalid(

@@ -8,7 +8,7 @@ use ballast_api::{BLOCK_SIZE, BlockCount, Epoch, PoolId, TargetId, VolumeId};
 use ballast_rpc::Endpoint;
 use ballast_target::volume::{RaftVolume, VolumeOptions, VolumeState};
 use ballast_target::{BlockDevice as _, DeviceError};
-use ballast_tests::random::Random;
+use ballast_test_support::Rng;
 use tokio::task::JoinHandle;
 
 use crate::history::History;
@@ -51,7 +51,7 @@ struct Load {
 
 impl Client {
     /// Takes the volume over from any earlier client.
-    pub(crate) fn start(replicas: Vec<(PoolId, Endpoint)>, history: Arc<Mutex<History>>, random: &mut Random) -> Self {
+    pub(crate) fn start(replicas: Vec<(PoolId, Endpoint)>, history: Arc<Mutex<History>>, random: &mut Rng) -> Self {
         let host = Host::new();
         let options = VolumeOptions {
             volume: VOLUME,
@@ -67,7 +67,7 @@ impl Client {
         let volume = host.runtime.block_on(async { RaftVolume::open(options) });
         let load = Arc::new(Load { volume, history, stopped: AtomicBool::new(false) });
         let workers = (0..WORKERS)
-            .map(|worker| host.runtime.spawn(load.clone().work(worker * REGION, Random::new(random.next_u64()))))
+            .map(|worker| host.runtime.spawn(load.clone().work(worker * REGION, Rng::new(random.next_u64()))))
             .collect();
         Self { host, load, workers }
     }
@@ -82,7 +82,7 @@ impl Client {
 }
 
 impl Load {
-    async fn work(self: Arc<Self>, region: u64, mut random: Random) {
+    async fn work(self: Arc<Self>, region: u64, mut random: Rng) {
         while !self.stopped.load(Ordering::Relaxed) {
             let (run, offset) = (region + RUNS[random.below(2) as usize], random.below(RUN));
             let (lba, count) = (run + offset, (1 + random.below(3)).min(RUN - offset));

@@ -12,7 +12,7 @@ use ballast_replica::peer::directory::Directory;
 use ballast_replica::serve::router;
 use ballast_replica::service::control::ControlService;
 use ballast_rpc::Endpoint;
-use ballast_tests::random::Random;
+use ballast_test_support::Rng;
 use futures_util::FutureExt as _;
 use tokio::io::DuplexStream;
 use tokio::sync::{mpsc, watch};
@@ -54,7 +54,7 @@ impl Node {
         &mut self,
         peers: Vec<(PoolId, Endpoint)>,
         incoming: mpsc::UnboundedReceiver<DuplexStream>,
-        random: &mut Random,
+        random: &mut Rng,
     ) {
         self.disks.record();
         let options = OpenOptions {
@@ -84,7 +84,7 @@ impl Node {
     }
 
     /// Runs the process, and the work of the pool's threads.
-    pub(crate) fn run(&mut self, now: u64, millis: u64, random: &mut Random) {
+    pub(crate) fn run(&mut self, now: u64, millis: u64, random: &mut Rng) {
         self.unseen = self.disks.events();
         let Some(Process { host, pool, .. }) = &mut self.process else { return };
         if host.run(now, millis) && now >= self.stalled_until && random.below(4) > 0 {
@@ -96,7 +96,7 @@ impl Node {
     }
 
     /// Cuts the power at some point of the last run. Unflushed writes are lost, reordered or torn.
-    pub(crate) fn crash(&mut self, random: &mut Random) {
+    pub(crate) fn crash(&mut self, random: &mut Rng) {
         let point = self.unseen + random.below((self.disks.events() - self.unseen) as u64 + 1) as usize;
         self.disks.clone().crashes(|at| at == point, |choices| random.below(choices), |_, disks| self.disks = disks);
         self.process = None;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ballast_api::{PoolId, ReplicaId};
 use ballast_rpc::Endpoint;
-use ballast_tests::random::Random;
+use ballast_test_support::Rng;
 
 use crate::client::Client;
 use crate::controller::Controller;
@@ -20,7 +20,7 @@ const RECONCILE_MILLIS: u64 = 250;
 pub(crate) struct World {
     /// Milliseconds.
     pub now: u64,
-    pub random: Random,
+    pub random: Rng,
     pub network: Rc<Network>,
     pub nodes: Vec<Node>,
     /// Their host numbers follow those of the nodes.
@@ -40,7 +40,7 @@ fn peers(nodes: &[Node]) -> Vec<(PoolId, Endpoint)> {
 
 impl World {
     pub(crate) fn new(seed: u64) -> Self {
-        let (mut random, network) = (Random::new(seed), Rc::new(Network::default()));
+        let (mut random, network) = (Rng::new(seed), Rc::new(Network::default()));
         ballast_rpc::sim::install(network.clone());
         let mut nodes: Vec<_> = (0..3 + random.below(2)).map(|_| Node::new()).collect();
         let peers = peers(&nodes);

@@ -5,22 +5,9 @@ use std::time::Duration;
 use ballast_api::k8s::claim::StoragePoolClaim;
 use ballast_api::k8s::volume::CStorVolume;
 use ballast_apisim::Fault;
+use ballast_test_support::Rng;
 
 use crate::support::{Cluster, NAMESPACE};
-
-/// A deterministic stream of numbers.
-struct Numbers(u64);
-
-impl Numbers {
-    fn below(&mut self, limit: u64) -> u64 {
-        // SplitMix64.
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % limit
-    }
-}
 
 /// Pools, a volume, more replicas, fewer, gone.
 async fn live_through(cluster: &Cluster) {
@@ -63,7 +50,7 @@ async fn killed_at_every_request_of_making_a_volume() {
 #[tokio::test(start_paused = true)]
 async fn killed_two_hundred_times_during_a_volumes_life() {
     for seed in 1..=4 {
-        let mut numbers = Numbers(seed);
+        let mut numbers = Rng::new(seed);
         let mut cluster = Cluster::new(seed, 4);
         cluster.claim("cstor-pool", 4);
         let mut operator = cluster.start();

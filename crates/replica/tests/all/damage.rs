@@ -9,6 +9,7 @@ use std::time::Duration;
 use ballast_api::replica::failure::Code;
 use ballast_api::{BLOCK_SIZE, BlockCount, Lba, TargetId};
 use ballast_pool::{Pool, ScrubResult, ScrubState};
+use ballast_test_support::Rng;
 use bytes::Bytes;
 
 use crate::support::load::fill;
@@ -249,19 +250,13 @@ async fn every_flipped_bit_is_found_and_put_right_and_none_is_ever_read() {
     }
     let pools: Vec<Pool> = group.nodes.iter().map(|node| node.pool.clone().unwrap()).collect();
     let mended = || pools.iter().map(|pool| pool.stats().mended_blocks).sum::<u64>();
-    let mut random = 0x2545_f491_4f6c_dd1d_u64;
-    let mut below = |n: u64| {
-        random ^= random << 13;
-        random ^= random >> 7;
-        random ^= random << 17;
-        random % n
-    };
+    let mut random = Rng::new(1);
     let (mut done, mut by_reads) = (0, 0);
     while done < flips {
         // Each block on one of the three at most: any two may have it at the same time, and then it is lost.
         for at in 0..blocks.len() {
-            let (file, places) = &devices[below(3) as usize];
-            flip(file, places[at] + below(BLOCK_SIZE as u64), below(8) as u32);
+            let (file, places) = &devices[random.index(3)];
+            flip(file, places[at] + random.below(BLOCK_SIZE as u64), random.below(8) as u32);
         }
         assert!(client.read(0, BLOCKS as u32).await.unwrap() == all, "after {done} flips: not what was written");
         by_reads += mended() - done;

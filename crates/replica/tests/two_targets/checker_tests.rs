@@ -1,8 +1,9 @@
 //! The checker finds what is bad and takes what is good: histories made by hand, and small random ones against all orders.
 
+use ballast_test_support::Rng;
+
 use crate::checker::check;
 use crate::history::{Call, Event, Moment, Ownership, Register, Value};
-use crate::random::Random;
 
 const UNANSWERED: Moment = 0;
 
@@ -151,7 +152,7 @@ fn has_a_good_order(events: &[Event], done: usize, value: Value) -> bool {
 
 #[test]
 fn of_small_histories_exactly_those_without_any_good_order_are_bad() {
-    let mut random = Random::new(4711);
+    let mut random = Rng::new(4711);
     let mut counts = [0, 0];
     for _ in 0..30_000 {
         let calls = 2 + random.below(5);

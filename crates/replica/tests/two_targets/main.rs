@@ -18,9 +18,6 @@ mod checker_tests;
 mod fenced;
 mod history;
 mod net;
-#[allow(dead_code)]
-#[path = "../../../../tests/src/random.rs"]
-mod random;
 mod rounds;
 mod slow;
 #[path = "../support/mod.rs"]

@@ -5,12 +5,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_test_support::Rng;
 use tokio::time::{sleep, timeout};
 
 use crate::checker::check;
 use crate::history::History;
 use crate::net::{HOSTS, Net, POOLS, STRIKES, Strike};
-use crate::random::Random;
 use crate::support::Group;
 use crate::target::Target;
 
@@ -60,7 +60,7 @@ impl fmt::Display for Figures {
 pub struct Lane {
     group: Group,
     net: Net,
-    random: Random,
+    random: Rng,
     history: Arc<History>,
     /// With the round in which each was started.
     targets: Vec<(u64, Target)>,
@@ -75,7 +75,7 @@ impl Lane {
         Self {
             group,
             net,
-            random: Random::new(seed),
+            random: Rng::new(seed),
             history: Arc::default(),
             targets: Vec::new(),
             leader: None,

@@ -7,13 +7,13 @@ use std::time::Duration;
 use ballast_api::{BLOCK_SIZE, BlockCount, TargetId, VolumeId};
 use ballast_target::volume::{RaftVolume, VolumeOptions, VolumeState};
 use ballast_target::{BlockDevice, DeviceError};
+use ballast_test_support::Rng;
 use bytes::BytesMut;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use crate::history::{Call, Event, History, Moment, Register, Value, contents, state, value_of, value_of_state};
 use crate::net::Net;
-use crate::random::Random;
 use crate::support::VOLUME_BLOCKS;
 
 /// Blocks that are used: few, so that what one target writes is soon read and written over by another.
@@ -40,7 +40,7 @@ pub struct Target {
 
 impl Target {
     /// A new process on this host. Its users do not wait until it has taken the volume over.
-    pub fn start(history: &Arc<History>, net: &Net, volume: VolumeId, host: usize, random: &mut Random) -> Self {
+    pub fn start(history: &Arc<History>, net: &Net, volume: VolumeId, host: usize, random: &mut Rng) -> Self {
         let number = history.new_target();
         let mut replicas = net.ways_of_host(host);
         let turn = random.below(replicas.len() as u64) as usize;
@@ -71,13 +71,13 @@ impl Target {
         target
     }
 
-    fn user(&self, random: &mut Random) -> User {
+    fn user(&self, random: &mut Rng) -> User {
         User {
             target: self.number,
             volume: self.volume.clone(),
             history: self.history.clone(),
             stop: self.stop.clone(),
-            random: Random::new(random.next_u64()),
+            random: Rng::new(random.next_u64()),
         }
     }
 
@@ -101,7 +101,7 @@ impl Target {
 
     /// Reads all that is used; whether that was answered.
     pub async fn read_all(&self) -> bool {
-        let mut user = self.user(&mut Random::new(0));
+        let mut user = self.user(&mut Rng::new(0));
         let mut answered = true;
         for lba in 0..BLOCKS {
             answered &= user.read(lba, 1).await;
@@ -124,7 +124,7 @@ struct User {
     volume: Arc<RaftVolume>,
     history: Arc<History>,
     stop: Arc<AtomicBool>,
-    random: Random,
+    random: Rng,
 }
 
 impl User {

@@ -2,18 +2,12 @@
 
 use ballast_target::DeviceError;
 use ballast_target::iscsi::pdu::*;
+use ballast_test_support::Rng;
 
 use crate::common::*;
 
 fn pattern(len: usize, seed: u32) -> Vec<u8> {
-    let mut x = seed | 1;
-    let mut out = Vec::with_capacity(len);
-    while out.len() < len {
-        x = x.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-        out.extend(x.to_be_bytes());
-    }
-    out.truncate(len);
-    out
+    Rng::new(seed.into()).bytes(len)
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ballast_target::iscsi::pdu::*;
 use ballast_target::{ServerConfig, ServerError, TargetAccess, TargetServer};
+use ballast_test_support::Rng;
 
 use crate::common::*;
 
@@ -374,17 +375,9 @@ async fn logins_that_never_end_are_cut() {
 async fn garbage_hurts_nobody_else() {
     let (_server, address, _) = serve(|_| {}).await;
     let mut good = Initiator::ready(address, "iqn.good", 1, "").await;
-    let mut x = 12345u32;
-    let mut random = |n: usize| -> Vec<u8> {
-        (0..n)
-            .map(|_| {
-                x = x.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-                (x >> 24) as u8
-            })
-            .collect()
-    };
+    let mut random = Rng::new(12345);
     for round in 0..60u8 {
-        let mut bytes = random(600);
+        let mut bytes = random.bytes(600);
         if round % 3 == 0 {
             bytes[0] = 0x43; // a login request with a random rest
             bytes[4..8].copy_from_slice(&[0, 0, 0, round]);

@@ -2,9 +2,10 @@
 
 use ballast_target::scsi::opcodes::{OPERATIONS, decode};
 use ballast_target::scsi::{Attention, Command, Completion, Status, UnitState};
+use ballast_test_support::Rng;
 use bytes::Bytes;
 
-use crate::random::{Rng, Tally};
+use crate::random::{Fuzz as _, Tally};
 use crate::rig;
 
 /// Blocks of the device: 1 MiB, so that small numbers reach its end.
@@ -47,7 +48,7 @@ pub fn data_for(rng: &mut Rng, command: &Command, len: usize) -> Bytes {
             }
         }
         // Whole mode pages are sent by `run`.
-        Command::ModeSelect { .. } => data = rng.bytes(len),
+        Command::ModeSelect { .. } => data = rng.noise(len),
         _ => {}
     }
     if rng.percent(10) {
@@ -71,9 +72,9 @@ pub fn run(rng: &mut Rng, tally: &mut Tally) {
     let mut nexus = rig::nexus();
     let mut pages: Option<Bytes> = None;
     for _ in 0..=rng.below(10) {
-        let cdb = if rng.percent(90) { any(rng) } else { rng.bytes(16).try_into().expect("sixteen bytes") };
+        let cdb = if rng.percent(90) { any(rng) } else { rng.noise(16).try_into().expect("sixteen bytes") };
         let lun = match rng.below(20) {
-            0 => rng.next(),
+            0 => rng.next_u64(),
             1 => 0x4000 << 48,
             2 => 1 << 48,
             _ => 0,

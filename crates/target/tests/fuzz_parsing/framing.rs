@@ -3,9 +3,10 @@
 use ballast_target::iscsi::digest::{Digests, crc32c, crc32c_padded};
 use ballast_target::iscsi::framing::{Deframer, FrameError};
 use ballast_target::iscsi::pdu::{BHS_LEN, Pdu, data_len, padding};
+use ballast_test_support::Rng;
 use bytes::{BufMut, Bytes};
 
-use crate::random::{Rng, Tally};
+use crate::random::{Fuzz as _, Tally};
 
 /// MaxRecvDataSegmentLength of the full feature phase.
 pub const LIMIT: usize = 256 * 1024;
@@ -58,7 +59,7 @@ pub fn deframe(
 
 fn any_pdu(rng: &mut Rng) -> Pdu {
     let mut bhs = [0; BHS_LEN];
-    bhs.copy_from_slice(&rng.bytes(BHS_LEN));
+    bhs.copy_from_slice(&rng.noise(BHS_LEN));
     let ahs = if rng.percent(20) { 4 * rng.index(129) } else { 0 };
     let data = match rng.below(10) {
         0..4 => 0,
@@ -70,7 +71,7 @@ fn any_pdu(rng: &mut Rng) -> Pdu {
         }
     };
     let data = Bytes::from(vec![rng.byte(); data]);
-    Pdu { bhs, ahs: Bytes::from(rng.bytes(ahs)), data, data_ok: rng.percent(98) }
+    Pdu { bhs, ahs: Bytes::from(rng.noise(ahs)), data, data_ok: rng.percent(98) }
 }
 
 pub fn run(rng: &mut Rng, tally: &mut Tally) {

@@ -8,11 +8,12 @@ use ballast_target::iscsi::login::{
 };
 use ballast_target::iscsi::pdu::{LoginRequest, LoginResponse, OutPdu, Pdu, opcode, opcode_of};
 use ballast_target::iscsi::text;
+use ballast_test_support::Rng;
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
 
-use crate::random::{Rng, Tally};
+use crate::random::{Fuzz as _, Tally};
 
 const OPEN: &str = "iqn.2026-01.test:open";
 const GUARDED: &str = "iqn.2026-01.test:guarded";
@@ -108,14 +109,14 @@ fn any_pair(rng: &mut Rng, out: &mut Vec<u8>) {
     let value = match rng.below(20) {
         0 => "x".repeat(*rng.pick(&[255, 256, 1025, 8192, 8193])),
         1 => rng.edge().to_string(),
-        2 => format!("0x{}", HEXLOWER.encode(&rng.bytes(16))),
+        2 => format!("0x{}", HEXLOWER.encode(&rng.noise(16))),
         _ => (*rng.pick(&VALUES)).to_owned(),
     };
     match rng.below(30) {
         0 => text::put(out, &"k".repeat(1 + rng.index(70)), &value),
         1 => {
             let n = rng.index(40);
-            out.extend(rng.bytes(n));
+            out.extend(rng.noise(n));
         }
         2 => text::put(out, &format!("X-{}", rng.below(300)), &value),
         _ => text::put(out, KEYS[rng.index(KEYS.len())], &value),

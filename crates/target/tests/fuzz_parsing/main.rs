@@ -23,7 +23,7 @@ mod session;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use random::{Rng, Tally};
+use random::Tally;
 
 const CASES: u64 = 200_000;
 /// Cases that a thread takes at a time.
@@ -55,7 +55,7 @@ impl Drop for Case {
 
 fn run_case(seed: u64, tally: &mut Tally) {
     let case = Case(seed);
-    let rng = &mut Rng::new(seed);
+    let rng = &mut random::for_case(seed);
     match rng.below(10) {
         0 => framing::run(rng, tally),
         1 => login::run_text(rng, tally),

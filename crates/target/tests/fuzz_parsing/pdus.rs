@@ -4,11 +4,12 @@ use ballast_target::iscsi::keys::Params;
 use ballast_target::iscsi::pdu::*;
 use ballast_target::iscsi::text;
 use ballast_target::scsi::opcodes::decode;
+use ballast_test_support::Rng;
 use bytes::Bytes;
 
 use crate::cdb;
 use crate::model::Model;
-use crate::random::Rng;
+use crate::random::Fuzz as _;
 use crate::rig;
 
 static ZEROES: [u8; 256 * 1024] = [0; 256 * 1024];
@@ -74,7 +75,7 @@ impl Maker {
             _ if self.wild == 0 => self.command(rng, model),
             _ => {
                 let mut bhs = [0; BHS_LEN];
-                bhs.copy_from_slice(&rng.bytes(BHS_LEN));
+                bhs.copy_from_slice(&rng.noise(BHS_LEN));
                 bhs[0] = *rng.pick(&[0x03, 0x10, 0x07, 0x1c, 0x20, 0x21, 0x25, 0x3f, 0x43]);
                 self.pdu(bhs, zeroes(rng.index(100)))
             }
@@ -93,7 +94,7 @@ impl Maker {
         }
         if self.wild > 0 && rng.percent(3) {
             let words = 1 + rng.index(40);
-            pdu.ahs = Bytes::from(rng.bytes(4 * words));
+            pdu.ahs = Bytes::from(rng.noise(4 * words));
         }
         // Without a digest there is none that could be wrong.
         if self.wild > 0 && !pdu.data.is_empty() {
@@ -222,7 +223,7 @@ impl Maker {
             0 => text::put(&mut data, "SendTargets", "All"),
             1 => text::put(&mut data, "SendTargets", rig::TARGET),
             2 => text::put(&mut data, "MaxRecvDataSegmentLength", &self.params.max_send_data.to_string()),
-            3 => data = rng.bytes(20),
+            3 => data = rng.noise(20),
             4 => data = vec![b'x'; 8000],
             _ => {}
         }

@@ -3,54 +3,39 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// splitmix64: small, and good from any seed, also from neighbouring ones.
-pub struct Rng(u64);
+use ballast_test_support::Rng;
 
-impl Rng {
-    pub fn new(seed: u64) -> Self {
-        Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+/// The generator of the case with this seed.
+pub fn for_case(seed: u64) -> Rng {
+    Rng::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+}
+
+/// Field values and mutations for fuzzing.
+pub trait Fuzz {
+    fn word(&mut self) -> u32;
+    fn byte(&mut self) -> u8;
+    /// `len` results of [`Fuzz::byte`].
+    fn noise(&mut self, len: usize) -> Vec<u8>;
+    /// A number that is likely to be a boundary value.
+    fn edge(&mut self) -> u32;
+    /// Changes up to three bytes.
+    fn damage(&mut self, bytes: &mut [u8]);
+}
+
+impl Fuzz for Rng {
+    fn word(&mut self) -> u32 {
+        (self.next_u64() >> 32) as u32
     }
 
-    pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ z >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ z >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ z >> 31
+    fn byte(&mut self) -> u8 {
+        (self.next_u64() >> 56) as u8
     }
 
-    pub fn word(&mut self) -> u32 {
-        (self.next() >> 32) as u32
-    }
-
-    pub fn byte(&mut self) -> u8 {
-        (self.next() >> 56) as u8
-    }
-
-    /// Less than `n`, which is not 0.
-    pub fn below(&mut self, n: u64) -> u64 {
-        self.next() % n
-    }
-
-    pub fn index(&mut self, len: usize) -> usize {
-        self.below(len as u64) as usize
-    }
-
-    /// True in `percent` of 100.
-    pub fn percent(&mut self, percent: u64) -> bool {
-        self.below(100) < percent
-    }
-
-    pub fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
-        &from[self.index(from.len())]
-    }
-
-    pub fn bytes(&mut self, len: usize) -> Vec<u8> {
+    fn noise(&mut self, len: usize) -> Vec<u8> {
         (0..len).map(|_| self.byte()).collect()
     }
 
-    /// A number that is likely to sit on an edge.
-    pub fn edge(&mut self) -> u32 {
+    fn edge(&mut self) -> u32 {
         match self.below(8) {
             0 => 0,
             1 => u32::MAX,
@@ -62,8 +47,7 @@ impl Rng {
         }
     }
 
-    /// Changes up to three bytes.
-    pub fn damage(&mut self, bytes: &mut [u8]) {
+    fn damage(&mut self, bytes: &mut [u8]) {
         if bytes.is_empty() {
             return;
         }

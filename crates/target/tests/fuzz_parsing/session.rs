@@ -9,12 +9,13 @@ use ballast_target::iscsi::pdu::*;
 use ballast_target::iscsi::session::{AsyncEvent, Event, Session, Work};
 use ballast_target::scsi::sense::code;
 use ballast_target::scsi::{Attention, Command, Completion, Sense, UnitState};
+use ballast_test_support::Rng;
 use bytes::Bytes;
 
 use crate::framing::{self, LIMIT, deframe, wire};
 use crate::model::Model;
 use crate::pdus::Maker;
-use crate::random::{Rng, Tally};
+use crate::random::{Fuzz as _, Tally};
 use crate::rig::{self, Unit};
 use crate::{cdb, pdus};
 
@@ -114,7 +115,7 @@ impl Story {
         cdb::check(&work.command, &done);
         let done = match rng.below(100) {
             0 => Completion::busy(),
-            1 => Completion::check(Sense::illegal(code::OUT_OF_RANGE).at(rng.next())),
+            1 => Completion::check(Sense::illegal(code::OUT_OF_RANGE).at(rng.next_u64())),
             2 if self.maker.wild > 0 => Completion { fenced: true, ..Completion::busy() },
             _ => done,
         };
@@ -144,7 +145,7 @@ impl Story {
             1 => self.session.announce(AsyncEvent::RequestLogout(3)),
             2 if self.state.is_some() => {
                 let attention = *rng.pick(&[Some(Attention::Reset), Some(Attention::CommandsCleared), None]);
-                let ticket = rng.next();
+                let ticket = rng.next_u64();
                 self.resets_of_others.push(ticket);
                 self.model.cut();
                 self.session.reset_by_other(attention, ticket);

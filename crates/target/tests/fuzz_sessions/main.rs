@@ -13,29 +13,12 @@ mod greedy;
 
 use ballast_target::BlockDevice;
 use ballast_target::iscsi::pdu::*;
+use ballast_test_support::Rng;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use beside::{OTHER, World, beside};
 use common::*;
-
-/// A small random generator with a seed, as the other tests over sockets have it.
-pub(crate) struct Random(u32);
-
-impl Random {
-    pub(crate) fn word(&mut self) -> u32 {
-        self.0 = self.0.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-        self.0 >> 8
-    }
-
-    pub(crate) fn below(&mut self, n: usize) -> usize {
-        self.word() as usize % n
-    }
-
-    pub(crate) fn bytes(&mut self, len: usize) -> Vec<u8> {
-        (0..len).map(|_| self.word() as u8).collect()
-    }
-}
 
 /// The bytes of a PDU without digests.
 pub(crate) fn wire(bhs: Bhs, data: &[u8]) -> Vec<u8> {
@@ -79,15 +62,15 @@ async fn garbage_before_a_login_hurts_nobody() {
     beside(
         |_| {},
         async |world: &World| {
-            let mut random = Random(1);
+            let mut random = Rng::new(1);
             for round in 0..400 {
                 let mut stream = TcpStream::connect(world.address).await.unwrap();
-                let len = random.below(if round % 10 == 0 { 20_000 } else { 400 });
+                let len = random.index(if round % 10 == 0 { 20_000 } else { 400 });
                 let mut bytes = random.bytes(len);
                 if round % 2 == 0 && len > 48 {
                     // A login request by its code and lengths, the rest is noise.
                     bytes[0] = 0x43;
-                    bytes[4..8].copy_from_slice(&[0, 0, 0, random.word() as u8]);
+                    bytes[4..8].copy_from_slice(&[0, 0, 0, random.next_u64() as u8]);
                 }
                 let _ = stream.write_all(&bytes).await;
                 if round % 3 > 0 {
@@ -250,21 +233,21 @@ async fn bent_requests_end_their_own_session_at_most() {
     beside(
         |_| {},
         async |world: &World| {
-            let mut random = Random(7);
+            let mut random = Rng::new(7);
             for round in 0..150u8 {
                 let keys = if round % 2 == 0 { "HeaderDigest=CRC32C\nDataDigest=CRC32C\n" } else { "" };
                 let mut me = Initiator::login(world.address, "iqn.bad", round % 8, Some(OTHER), keys).await.unwrap();
                 for _ in 0..60 {
-                    let mut bhs = some_command(random.word(), random.word() % 70_000).encode();
-                    bhs[0] = [0x01, 0x41, 0x05, 0x42, 0x44, 0x40, 0x02, 0x00][random.below(8)];
+                    let mut bhs = some_command(random.below(1 << 24) as u32, random.below(70_000) as u32).encode();
+                    bhs[0] = [0x01, 0x41, 0x05, 0x42, 0x44, 0x40, 0x02, 0x00][random.index(8)];
                     bhs[24..28].copy_from_slice(&me.cmd_sn.to_be_bytes());
                     me.cmd_sn += u32::from(bhs[0] & 0x40 == 0 && bhs[0] != 5);
-                    bhs[32] = [0x28, 0x2a, 0x88, 0x8a, 0x93, 0x42, 0x9e, 0xa3][random.below(8)];
-                    for _ in 0..random.below(4) {
-                        bhs[1 + random.below(47)] = random.word() as u8;
+                    bhs[32] = [0x28, 0x2a, 0x88, 0x8a, 0x93, 0x42, 0x9e, 0xa3][random.index(8)];
+                    for _ in 0..random.index(4) {
+                        bhs[1 + random.index(47)] = random.next_u64() as u8;
                     }
                     bhs[4] = 0;
-                    let len = [0, 0, 16, 512, 4096, 65536][random.below(6)];
+                    let len = [0, 0, 16, 512, 4096, 65536][random.index(6)];
                     me.send(bhs, &vec![round; len]).await;
                 }
                 if round % 3 == 0 {
