@@ -16,6 +16,7 @@ use ballast_pool::{
     DeviceConfig, LogMark, LogOp, LogRecord, OpenOptions, Pool, PoolConfig, PoolError, PoolStats, Replica,
     ReplicaConfig,
 };
+use ballast_test_support::Rng;
 use bytes::Bytes;
 
 type Failure = Box<dyn std::error::Error>;
@@ -50,7 +51,7 @@ fn main() -> Result<(), Failure> {
     let id = VolumeId::random();
     let replica =
         runtime.block_on(pool.create_replica(id, ReplicaConfig { blocks: BlockCount(blocks), user: Bytes::new() }))?;
-    let mut bench = Bench { replica, next: 1, seed: 0x1234_5678_9abc_def1, blocks };
+    let mut bench = Bench { replica, next: 1, random: Rng::new(1), blocks };
     // Fill once, so that the writes measured are overwrites in a full map.
     runtime.block_on(bench.writes(&pool, depth.max(64), Until::Count(blocks)))?;
     for depth in if depth == 1 { vec![1] } else { vec![1, depth] } {
@@ -65,7 +66,7 @@ fn main() -> Result<(), Failure> {
     if read {
         let (count, start, cpu) = (50_000, Instant::now(), cpu_times());
         for _ in 0..count {
-            let lba = bench.random() % blocks;
+            let lba = bench.random.below(blocks);
             runtime.block_on(bench.replica.read(Lba(lba), BlockCount(1)))?;
         }
         let now = cpu_times();
@@ -100,22 +101,15 @@ enum Until {
 struct Bench {
     replica: Replica,
     next: u64,
-    seed: u64,
+    random: Rng,
     blocks: u64,
 }
 
 impl Bench {
-    fn random(&mut self) -> u64 {
-        self.seed ^= self.seed >> 12;
-        self.seed ^= self.seed << 25;
-        self.seed ^= self.seed >> 27;
-        self.seed.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 16
-    }
-
     fn record(&mut self, sequential: bool) -> LogRecord {
         let index = self.next;
         self.next += 1;
-        let lba = if sequential { index % self.blocks } else { self.random() % self.blocks };
+        let lba = if sequential { index % self.blocks } else { self.random.below(self.blocks) };
         let mut payload = vec![0; BLOCK_SIZE];
         payload[..8].copy_from_slice(&index.to_le_bytes());
         payload[8..16].copy_from_slice(&lba.to_le_bytes());

@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 
 use ballast_api::{BLOCK_SIZE, BlockCount, Lba, VolumeId};
 use ballast_pool::{Device, LogMark, LogOp, LogRecord, OpenOptions, Pool, PoolConfig, Replica, ReplicaConfig};
+use ballast_test_support::Rng;
 use bytes::Bytes;
 
 type Failure = Box<dyn std::error::Error>;
@@ -247,17 +248,6 @@ fn cpu() -> Duration {
     Duration::from_millis(rest.skip(11).take(2).filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() * 10)
 }
 
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, n: u64) -> u64 {
-        self.0 ^= self.0 >> 12;
-        self.0 ^= self.0 << 25;
-        self.0 ^= self.0 >> 27;
-        (self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 8) % n
-    }
-}
-
 fn open(device: Swallow) -> Result<(Pool, Replica, Duration), Failure> {
     let device: Arc<dyn Device> = Arc::new(device);
     let start = Instant::now();
@@ -299,7 +289,7 @@ fn beside(paths: [&str; 2], disk: Option<&str>, reads: u64, is_warm: bool, reads
         let (pool, replica, _) = open(Swallow { reads_ahead, ..Swallow::open(path, disk)? })?;
         pools.push((pool, replica, Vec::new(), Duration::ZERO));
     }
-    let mut random = Random(0x1234_5678_9abc_def1);
+    let mut random = Rng::new(1);
     // The first half makes the caches what they are in the long run.
     for nth in 0..reads / 50 {
         for (_, replica, times, used) in &mut pools {
@@ -353,7 +343,7 @@ fn run(
         memory().0
     );
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
-    let (blocks, mut random) = (replica.config().blocks.0, Random(0x1234_5678_9abc_def1));
+    let (blocks, mut random) = (replica.config().blocks.0, Rng::new(1));
     for round in ["cold", "again"] {
         let (start, before) = (Instant::now(), cpu());
         let mut times = Vec::with_capacity(reads as usize);
@@ -401,7 +391,7 @@ fn run(
 
 struct Writer {
     replica: Replica,
-    random: Random,
+    random: Rng,
     blocks: u64,
     size: u64,
 }

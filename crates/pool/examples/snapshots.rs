@@ -7,7 +7,7 @@
 //! A snapshot is taken every SECONDS seconds. With four or more, `without` is the same ratio of two seconds with none between them: what is
 //! chance.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
@@ -15,6 +15,7 @@ use ballast_api::{BLOCK_SIZE, BlockCount, Lba, SnapshotId, VolumeId};
 use ballast_pool::{
     DeviceConfig, LogMark, LogOp, LogRecord, OpenOptions, Pool, PoolConfig, PoolError, Replica, ReplicaConfig,
 };
+use ballast_test_support::Rng;
 use bytes::Bytes;
 
 const VOLUME_BLOCKS: u64 = 1 << 20;
@@ -25,13 +26,12 @@ type Error = Box<dyn std::error::Error>;
 struct Writer {
     replica: Replica,
     next: Mutex<u64>,
-    random: AtomicU64,
+    random: Mutex<Rng>,
 }
 
 impl Writer {
     fn random(&self) -> u64 {
-        let step = self.random.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
-        (step ^ (step >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 20
+        self.random.lock().unwrap_or_else(std::sync::PoisonError::into_inner).next_u64()
     }
 
     /// Appends, waits until it is durable, applies.
@@ -89,7 +89,7 @@ fn main() -> Result<(), Error> {
     let pool = Pool::open(std::slice::from_ref(&path), OpenOptions::default())?;
     let config = ReplicaConfig { blocks: BlockCount(VOLUME_BLOCKS), user: Bytes::new() };
     let replica = wait(pool.create_replica(VolumeId::random(), config))?;
-    let writer = Arc::new(Writer { replica, next: Mutex::new(1), random: AtomicU64::new(1) });
+    let writer = Arc::new(Writer { replica, next: Mutex::new(1), random: Mutex::new(Rng::new(1)) });
     for lba in (0..VOLUME_BLOCKS).step_by(256) {
         writer.write(256, lba)?;
     }

@@ -29,12 +29,12 @@ fn run(seed: u64) -> (u64, u64) {
     let mut steps = |work: &mut Workload, count: u64| {
         for _ in 0..count {
             work.step();
-            let empty = rng.chance(2);
+            let empty = rng.percent(2);
             if empty {
                 work.delete_everything();
             }
             // A piece is given back when it was free at the last look as well.
-            let looks = if empty { 2 } else { u64::from(rng.chance(20)) };
+            let looks = if empty { 2 } else { u64::from(rng.percent(20)) };
             discarded += (0..looks).map(|_| work.pool.as_ref().unwrap().discard().unwrap()).sum::<u64>();
         }
     };

@@ -170,10 +170,10 @@ fn a_pool_that_is_filled_again_and_again_loses_nothing() {
                             while !volume.write() {
                                 volume.make_room();
                             }
-                        } else if volume.snapshots.len() < SNAPSHOTS && volume.rng.chance(2) {
+                        } else if volume.snapshots.len() < SNAPSHOTS && volume.rng.percent(2) {
                             volume.take_snapshot();
                             snapshots.fetch_add(1, Ordering::Relaxed);
-                        } else if volume.rng.chance(20) {
+                        } else if volume.rng.percent(20) {
                             volume.apply();
                         }
                     }

@@ -191,7 +191,7 @@ fn death(seed: u64, seen: &mut Seen) {
         work.step();
     }
     let dead = rng.below(2 * groups as u64) as usize;
-    disks.set_fault_of(dead, if rng.chance(50) { SimFault::FailWrites } else { SimFault::FailFlushes });
+    disks.set_fault_of(dead, if rng.percent(50) { SimFault::FailWrites } else { SimFault::FailFlushes });
     for _ in 0..25 {
         work.step();
     }
@@ -200,7 +200,7 @@ fn death(seed: u64, seen: &mut Seen) {
     let (good, stale, all) = (without(dead), without(dead ^ 1), (0..2 * groups).collect::<Vec<_>>());
     let mut fate = rng.clone();
     disks.crashes(
-        |_| rng.chance(20),
+        |_| rng.percent(20),
         |n| fate.below(n),
         |point, left| {
             seen.points += 1;

@@ -83,14 +83,14 @@ fn a_replaced_side_is_filled_under_load_and_a_crash_does_not_stop_that() {
         for _ in 0..60 {
             load(&mut work, &mut rng);
             let pool = work.pool.as_ref().unwrap();
-            if rng.chance(60) && !pool.resilver_step().unwrap() {
+            if rng.percent(60) && !pool.resilver_step().unwrap() {
                 complete = complete.min(disks.events());
             }
         }
         work.pool = None;
         let mut fate = rng.clone();
         disks.crashes(
-            |_| rng.chance(15),
+            |_| rng.percent(15),
             |n| fate.below(n),
             |point, left| {
                 points += 1;

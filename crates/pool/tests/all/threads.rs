@@ -36,7 +36,7 @@ fn work(replica: &Replica, seed: u64, rounds: u64) -> (u64, BTreeMap<u64, u64>) 
             }
         }
         replica.append(records, Box::new(|result| result.unwrap())).unwrap();
-        if rng.chance(50) {
+        if rng.percent(50) {
             wait(replica.apply(index, &[], None)).unwrap();
             for _ in 0..4 {
                 let lba = rng.below(BLOCKS - 8);
@@ -53,7 +53,7 @@ fn work(replica: &Replica, seed: u64, rounds: u64) -> (u64, BTreeMap<u64, u64>) 
         if let Some(upto) = covered.and_then(|mark| replica.log_mark(mark.index.saturating_sub(20))) {
             replica.purge(upto).unwrap();
         }
-        if rng.chance(10) {
+        if rng.percent(10) {
             let first = replica.log_state().purged.map_or(1, |mark| mark.index + 1);
             let records = wait(replica.read_log(first..first + 50, 1 << 20)).unwrap();
             assert!(records.first().is_none_or(|record| record.mark.index == first));

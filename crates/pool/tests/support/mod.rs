@@ -11,6 +11,7 @@ use std::sync::mpsc;
 use ballast_api::{BLOCK_SIZE, BlockCount, Lba, VolumeId};
 use ballast_pool::sim::SimDisks;
 use ballast_pool::*;
+pub use ballast_test_support::Rng;
 use bytes::Bytes;
 
 pub const MIB: u64 = 1 << 20;
@@ -47,31 +48,6 @@ pub fn put(pool: &Pool, replica: &Replica, lba: u64, tags: &[u64]) {
     replica.append(vec![write(index, lba, tags)], Box::new(|result| result.unwrap())).unwrap();
     while pool.write_batch().unwrap() {}
     ready(replica.apply(index, &[], None)).unwrap();
-}
-
-/// A small deterministic generator (xorshift64*).
-#[derive(Clone)]
-pub struct Rng(u64);
-
-impl Rng {
-    pub fn new(seed: u64) -> Self {
-        Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x5bf0_3635 | 1)
-    }
-
-    pub fn next(&mut self) -> u64 {
-        self.0 ^= self.0 >> 12;
-        self.0 ^= self.0 << 25;
-        self.0 ^= self.0 >> 27;
-        self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 16
-    }
-
-    pub fn below(&mut self, n: u64) -> u64 {
-        self.next() % n
-    }
-
-    pub fn chance(&mut self, percent: u64) -> bool {
-        self.below(100) < percent
-    }
 }
 
 /// A block whose content tells what it is.

@@ -72,7 +72,7 @@ impl Workload {
         self.next_life += 1;
         let user = Bytes::copy_from_slice(&number.to_le_bytes());
         let config = ReplicaConfig { blocks: BlockCount(CAPACITY), user };
-        let origin = self.rng.chance(50).then(|| self.any_snapshot()).flatten();
+        let origin = self.rng.percent(50).then(|| self.any_snapshot()).flatten();
         let life = match origin {
             Some((source, snapshot, map)) => {
                 let life = Life::new(n, number, self.now(), map);
@@ -164,7 +164,7 @@ impl Workload {
             Err(e) => panic!("append: {e}"),
         }
         let last = index - 1;
-        if self.rng.chance(30) {
+        if self.rng.percent(30) {
             replica.note_committed(mark(last));
         }
     }
@@ -177,8 +177,8 @@ impl Workload {
             return;
         }
         let upto = from + self.rng.below(last.index - from + 1);
-        let skips: Vec<u64> = (from..=upto).filter(|_| self.rng.chance(10)).collect();
-        let blob = self.rng.chance(30).then(|| Bytes::copy_from_slice(&upto.to_le_bytes()));
+        let skips: Vec<u64> = (from..=upto).filter(|_| self.rng.percent(10)).collect();
+        let blob = self.rng.percent(30).then(|| Bytes::copy_from_slice(&upto.to_le_bytes()));
         // It first waits until the entries are durable.
         ready(replica.apply(upto, &skips, blob)).unwrap();
         let issued = self.now();
@@ -249,7 +249,7 @@ impl Workload {
         let (mut contents, mut history) = (Contents::default(), History::default());
         let mut image: Option<Installer> = None;
         let installer = loop {
-            if !history.snapshots.is_empty() && self.rng.chance(30) {
+            if !history.snapshots.is_empty() && self.rng.percent(30) {
                 let gone = self.rng.below(history.snapshots.len() as u64) as usize;
                 history.snapshots.remove(gone);
                 contents.snapshots.remove(gone);
@@ -261,7 +261,7 @@ impl Workload {
                 let mut map = states[view as usize].clone();
                 for _ in 0..self.rng.below(6) {
                     let lba = BLOCKS[self.rng.below(24) as usize];
-                    if self.rng.chance(30) {
+                    if self.rng.percent(30) {
                         map.remove(&lba)
                     } else {
                         map.insert(lba, self.tag())
@@ -305,18 +305,18 @@ impl Workload {
                             Err(PoolError::NoSpace { .. }) => return,
                             Err(e) => panic!("install: {e}"),
                         }
-                        if self.rng.chance(10) {
+                        if self.rng.percent(10) {
                             self.checkpoint();
                         }
                     }
                 }
             }
-            if self.rng.chance(60) {
+            if self.rng.percent(60) {
                 break installer;
             }
             image = Some(installer);
         };
-        if self.rng.chance(30) {
+        if self.rng.percent(30) {
             return; // given up
         }
         let issued = self.now();
