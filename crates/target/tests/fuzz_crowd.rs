@@ -7,7 +7,6 @@ mod common;
 
 // Each program uses its part.
 #[allow(dead_code)]
-#[path = "fuzz_sessions/beside.rs"]
 mod beside;
 
 use ballast_target::iscsi::pdu::NopOut;

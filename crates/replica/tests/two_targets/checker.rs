@@ -18,7 +18,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::history::{Call, Event, Moment, Ownership, Register, Value};
+use super::history::{Call, Event, Moment, Ownership, Register, Value};
 
 const NEVER: Moment = Moment::MAX;
 

@@ -2,8 +2,8 @@
 
 use ballast_test_support::Rng;
 
-use crate::checker::check;
-use crate::history::{Call, Event, Moment, Ownership, Register, Value};
+use super::checker::check;
+use super::history::{Call, Event, Moment, Ownership, Register, Value};
 
 const UNANSWERED: Moment = 0;
 

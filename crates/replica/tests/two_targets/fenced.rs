@@ -7,7 +7,7 @@ use ballast_api::{BlockCount, TargetId};
 use ballast_target::volume::{RaftVolume, VolumeOptions, VolumeState};
 use ballast_target::{BlockDevice, DeviceError};
 
-use crate::net::{Net, POOLS, Strike};
+use super::net::{Net, POOLS, Strike};
 use crate::support::{Group, VOLUME_BLOCKS};
 
 /// What is waited for happens at once, or never.

@@ -8,11 +8,11 @@ use std::time::Duration;
 use ballast_test_support::Rng;
 use tokio::time::{sleep, timeout};
 
-use crate::checker::check;
-use crate::history::History;
-use crate::net::{HOSTS, Net, POOLS, STRIKES, Strike};
+use super::checker::check;
+use super::history::History;
+use super::net::{HOSTS, Net, POOLS, STRIKES, Strike};
+use super::target::Target;
 use crate::support::Group;
-use crate::target::Target;
 
 /// A healed group serves its volume after a few seconds at most; when it does not after this, it never will.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -7,7 +7,7 @@ use ballast_api::control::snapshot_request::Action;
 use ballast_api::{BlockCount, Lba, TargetId};
 use ballast_replica::raft::settings::{IMAGE_ENTRIES, KEEP_ENTRIES};
 
-use crate::net::{Net, POOLS, Strike};
+use super::net::{Net, POOLS, Strike};
 use crate::support::load::{FILL_AT, FILL_SPAN, fill, purge};
 use crate::support::{Client, Group, VOLUME_BLOCKS, block};
 

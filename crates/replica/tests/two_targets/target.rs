@@ -12,8 +12,8 @@ use bytes::BytesMut;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use crate::history::{Call, Event, History, Moment, Register, Value, contents, state, value_of, value_of_state};
-use crate::net::Net;
+use super::history::{Call, Event, History, Moment, Register, Value, contents, state, value_of, value_of_state};
+use super::net::Net;
 use crate::support::VOLUME_BLOCKS;
 
 /// Blocks that are used: few, so that what one target writes is soon read and written over by another.

@@ -4,12 +4,13 @@
 //! The others do what they like to a target of their own in the same server.
 #![allow(unreachable_pub)]
 
-#[path = "../common/mod.rs"]
+mod beside;
 mod common;
 
-mod beside;
-mod crowd;
-mod greedy;
+mod fuzz_sessions {
+    mod crowd;
+    mod greedy;
+}
 
 use ballast_target::BlockDevice;
 use ballast_target::iscsi::pdu::*;

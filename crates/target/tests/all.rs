@@ -2,13 +2,15 @@
 // Code of tests: a failed unwrap is a failed test.
 #![allow(clippy::unwrap_used)]
 
-mod access;
-#[path = "../common/mod.rs"]
 mod common;
-mod compliance;
-mod control;
-mod io;
-mod latency;
-mod metrics;
-mod reservations;
-mod sessions;
+
+mod all {
+    mod access;
+    mod compliance;
+    mod control;
+    mod io;
+    mod latency;
+    mod metrics;
+    mod reservations;
+    mod sessions;
+}

@@ -3,19 +3,21 @@
 // Code of tests: a failed unwrap is a failed test.
 #![allow(clippy::unwrap_used)]
 
-mod crash;
-mod create;
-mod discard;
-mod faults;
-mod files;
-mod full;
-mod grow;
-mod log;
-mod mirror;
-mod model;
-mod resilver;
-mod scrub;
-#[path = "../support/mod.rs"]
 mod support;
-mod threads;
-mod wrong_devices;
+
+mod all {
+    mod crash;
+    mod create;
+    mod discard;
+    mod faults;
+    mod files;
+    mod full;
+    mod grow;
+    mod log;
+    mod mirror;
+    mod model;
+    mod resilver;
+    mod scrub;
+    mod threads;
+    mod wrong_devices;
+}

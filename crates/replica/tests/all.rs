@@ -2,14 +2,16 @@
 // Code of tests: a failed unwrap is a failed test.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
 
-mod damage;
-mod full;
-mod group;
-mod limits;
-mod log_store;
-mod membership;
-mod salvage;
-mod snapshots;
-mod standby;
-#[path = "../support/mod.rs"]
 mod support;
+
+mod all {
+    mod damage;
+    mod full;
+    mod group;
+    mod limits;
+    mod log_store;
+    mod membership;
+    mod salvage;
+    mod snapshots;
+    mod standby;
+}

@@ -1,32 +1,34 @@
 //! Two targets are alive on one volume, again and again, and the network between them and the pools is disturbed: never two
 //! writers, never a stale read.
 //!
-//! * [`net`] - relays before and between the pools, which cut, hold back and deliver late
-//! * [`target`] - a target with its users, over `RaftVolume`
-//! * [`rounds`] - who takes over when, and what is disturbed meanwhile
-//! * [`history`], [`checker`] - what was asked and answered, and whether that can be
-//! * [`fenced`] - what else becomes of a target that lost its volume
-//! * [`slow`] - what becomes of a group whose members answer late
+//! * `net` - relays before and between the pools, which cut, hold back and deliver late
+//! * `target` - a target with its users, over `RaftVolume`
+//! * `rounds` - who takes over when, and what is disturbed meanwhile
+//! * `history`, `checker` - what was asked and answered, and whether that can be
+//! * `fenced` - what else becomes of a target that lost its volume
+//! * `slow` - what becomes of a group whose members answer late
 //!
 //! `BALLAST_ROUNDS` sets the number of rounds, `BALLAST_SEED` repeats the strikes of a run: the order of events inside a
 //! round is the machine's. `RUST_LOG=two_targets=info` and `--nocapture` show the rounds.
 // Code of tests: a failed unwrap is a failed test.
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used)]
 
-mod checker;
-mod checker_tests;
-mod fenced;
-mod history;
-mod net;
-mod rounds;
-mod slow;
-#[path = "../support/mod.rs"]
 mod support;
-mod target;
+
+mod two_targets {
+    mod checker;
+    mod checker_tests;
+    mod fenced;
+    mod history;
+    mod net;
+    pub mod rounds;
+    mod slow;
+    mod target;
+}
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use rounds::{Figures, Lane};
+use two_targets::rounds::{Figures, Lane};
 
 /// About a minute's worth on two processors.
 const ROUNDS: u64 = 160;
