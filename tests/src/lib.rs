@@ -12,7 +12,7 @@
 //! * [`uml`] - a Linux guest with the kernel's own initiator, in a network namespace of its own
 //! * [`tgt`] - a foreign target, on which the tools themselves are proven
 //! * [`scratch`] - directories and names of a test's own
-//! * [`runner`] - runs the tests of one file, prints libtest's lines, can skip
+//! * [`runner`] - runs the tests of one file with libtest-mimic, with skipping and a timeout
 //!
 //! Rules: everything has unique names and addresses, so that any number of runs go side by side; every process is ended
 //! by its pid; what a test made is gone when it ends, however it ends.

@@ -1,13 +1,14 @@
-//! A test runner in the manner of libtest, for tests that take minutes and may have to be skipped.
+//! Runs whole-system tests with `libtest-mimic`, which prints libtest's output and can skip a test at
+//! run time.
 //!
-//! It prints the lines that `cargo test` prints, so that everything that reads those can read these, and understands a
-//! name filter, `--exact`, `--skip` and `--list`. Tests run one after the other: they measure, and the machine is small.
-//! One that hangs ends the program with its name: nobody would read the log of a run that never ends.
+//! Tests run one at a time on the main thread, because they take measurements. A test that exceeds
+//! its time limit ends the program.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use libtest_mimic::{Arguments, Completion, Failed, Trial};
 
 /// How long a test may take; on a quiet machine none needs an eighth of it.
 const LIMIT: Duration = Duration::from_secs(15 * 60);
@@ -54,7 +55,7 @@ fn watch() {
         if let Some((name, end)) = *running
             && Instant::now() > end
         {
-            println!("test {name} ... FAILED: it hangs (it had {} s, and what it asked for besides)", LIMIT.as_secs());
+            println!("\ntest {name} ... FAILED: timed out after {} s plus any extension", LIMIT.as_secs());
             println!("\nfailures:\n    {name}\n\ntest result: FAILED. 0 passed; 1 failed; the others did not run\n");
             std::process::exit(1);
         }
@@ -71,91 +72,80 @@ macro_rules! skip_if {
     };
 }
 
-struct Arguments {
-    filters: Vec<String>,
-    skip: Vec<String>,
-    exact: bool,
-    list: bool,
+/// Marks a test as running. Dropping it prints the evidence if the test failed or panicked.
+struct Running {
+    failed: bool,
 }
 
-impl Arguments {
-    fn parse() -> Self {
-        let mut parsed = Self { filters: Vec::new(), skip: Vec::new(), exact: false, list: false };
-        let mut arguments = std::env::args().skip(1);
-        while let Some(argument) = arguments.next() {
-            match argument.as_str() {
-                "--exact" => parsed.exact = true,
-                "--list" => parsed.list = true,
-                "--skip" => parsed.skip.extend(arguments.next()),
-                "--test-threads" | "--format" | "--color" => drop(arguments.next()),
-                other if other.starts_with('-') => {}
-                other => parsed.filters.push(other.to_owned()),
-            }
+impl Running {
+    fn start(name: &'static str) -> Self {
+        *RUNNING.lock().unwrap_or_else(PoisonError::into_inner) = Some((name, Instant::now() + LIMIT));
+        Self { failed: false }
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        *RUNNING.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        let evidence = std::mem::take(&mut *EVIDENCE.lock().unwrap_or_else(PoisonError::into_inner));
+        if self.failed || std::thread::panicking() {
+            evidence.iter().for_each(|text| println!("{text}"));
         }
-        parsed
-    }
-
-    fn wants(&self, name: &str) -> bool {
-        let hit = |pattern: &String| if self.exact { name == pattern } else { name.contains(pattern.as_str()) };
-        (self.filters.is_empty() || self.filters.iter().any(hit)) && !self.skip.iter().any(hit)
     }
 }
 
-fn run_one(name: &'static str, function: fn() -> TestResult) -> TestResult {
-    let limit = |until| *RUNNING.lock().unwrap_or_else(PoisonError::into_inner) = until;
-    limit(Some((name, Instant::now() + LIMIT)));
-    let result = catch_unwind(AssertUnwindSafe(function)).unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
-        Err(anyhow::anyhow!("panicked: {}", text.unwrap_or("(no message)")))
-    });
-    limit(None);
-    result
+fn run_one((name, function): Test) -> Result<Completion, Failed> {
+    let (mut running, begun) = (Running::start(name), Instant::now());
+    match function() {
+        Ok(Outcome::Passed) => {
+            print!("({:.1} s) ", begun.elapsed().as_secs_f64());
+            Ok(Completion::Completed)
+        }
+        Ok(Outcome::Skipped(reason)) => Ok(Completion::ignored_with(format!("SKIPPED: {reason}"))),
+        Err(error) => {
+            // The summary repeats this, but there is no summary if a later test hangs.
+            println!("\n---- {name} ({:.1} s) ----\n{error:#}", begun.elapsed().as_secs_f64());
+            running.failed = true;
+            Err(format!("{error:#}").into())
+        }
+    }
 }
 
-/// Runs the tests that the command line asks for; failure when any of them failed.
+/// Parses the command line. libtest accepts several name filters and `libtest-mimic` only one, so
+/// the filters are resolved here into a list of tests to skip.
+fn arguments(trials: &[Trial]) -> Arguments {
+    const TAKE_A_VALUE: [&str; 6] = ["--skip", "--test-threads", "--format", "--color", "--logfile", "-Z"];
+    let mut words = std::env::args();
+    let (mut options, mut filters) = (Vec::from_iter(words.next()), Vec::new());
+    while let Some(word) = words.next() {
+        match word.as_str() {
+            // libtest's newer spelling of `--nocapture`. Output is never captured here.
+            "--no-capture" => {}
+            option if TAKE_A_VALUE.contains(&option) => {
+                options.extend([Some(word), words.next()].into_iter().flatten())
+            }
+            option if option.starts_with('-') => options.push(word),
+            _ => filters.push(Some(word)),
+        }
+    }
+    if filters.is_empty() {
+        filters.push(None);
+    }
+    let parsed = Arguments::from_iter(options);
+    let each: Vec<_> = filters.into_iter().map(|filter| Arguments { filter, ..parsed.clone() }).collect();
+    let unwanted = trials.iter().filter(|trial| each.iter().all(|one| one.is_filtered_out(trial)));
+    let skip = unwanted.map(|trial| trial.name().to_owned()).collect();
+    // Only the default format shows why a test was skipped.
+    Arguments { skip, exact: true, test_threads: Some(1), quiet: false, format: None, ..parsed }
+}
+
+/// Runs the tests that the command line selects. Fails if any of them fails.
 pub fn main(tests: &[Test]) -> ExitCode {
-    let arguments = Arguments::parse();
-    let chosen: Vec<&Test> = tests.iter().filter(|(name, _)| arguments.wants(name)).collect();
-    if arguments.list {
-        chosen.iter().for_each(|(name, _)| println!("{name}: test"));
-        return ExitCode::SUCCESS;
+    let trials: Vec<_> = tests.iter().map(|&test| Trial::ignorable_test(test.0, move || run_one(test))).collect();
+    let arguments = arguments(&trials);
+    if !arguments.list {
+        crate::scratch::sweep();
+        std::thread::spawn(watch);
     }
-    crate::scratch::sweep();
-    std::thread::spawn(watch);
-    println!("\nrunning {} test{}", chosen.len(), if chosen.len() == 1 { "" } else { "s" });
-    let (mut passed, mut skipped, mut failures) = (0, 0, Vec::new());
-    let begun = Instant::now();
-    for (name, function) in &chosen {
-        let one = Instant::now();
-        let result = run_one(name, *function);
-        let seconds = one.elapsed().as_secs_f64();
-        let evidence = EVIDENCE.lock().map(|mut all| std::mem::take(&mut *all)).unwrap_or_default();
-        match result {
-            Ok(Outcome::Passed) => {
-                passed += 1;
-                println!("test {name} ... ok ({seconds:.1} s)");
-            }
-            Ok(Outcome::Skipped(reason)) => {
-                skipped += 1;
-                println!("test {name} ... ignored, SKIPPED: {reason}");
-            }
-            Err(error) => {
-                println!("test {name} ... FAILED ({seconds:.1} s)");
-                println!("---- {name} ----\n{error:#}");
-                evidence.iter().for_each(|text| println!("{text}"));
-                failures.push(*name);
-            }
-        }
-    }
-    if !failures.is_empty() {
-        println!("\nfailures:\n    {}", failures.join("\n    "));
-    }
-    println!(
-        "\ntest result: {}. {passed} passed; {} failed; {skipped} ignored; 0 measured; {} filtered out; finished in {:.2}s\n",
-        if failures.is_empty() { "ok" } else { "FAILED" },
-        failures.len(),
-        tests.len() - chosen.len(),
-        begun.elapsed().as_secs_f64()
-    );
-    if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    libtest_mimic::run(&arguments, trials).exit_code()
 }
