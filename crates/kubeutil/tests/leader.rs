@@ -214,6 +214,17 @@ async fn events_say_each_thing_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_object_with_the_longest_name_gets_events() {
+    let sim = ApiSim::default();
+    let mut object = map(&sim);
+    object.metadata.name = Some("x".repeat(253));
+    Reporter::new(sim.client("test"), "openebs.io/test", "pod").warning(&object, "Failed", "one").await;
+    let events = sim.list::<Event>();
+    assert_eq!(events.len(), 1);
+    assert_eq!(events[0].regarding.as_ref().unwrap().uid, object.metadata.uid);
+}
+
+#[tokio::test(start_paused = true)]
 async fn finalizers_go_on_and_off_what_was_read() {
     let sim = ApiSim::default();
     let api: Api<ConfigMap> = Api::namespaced(sim.client("test"), "default");
