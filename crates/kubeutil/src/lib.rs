@@ -5,7 +5,7 @@
 //! * [`Stop`]: how work hears that it should end;
 //! * [`Reporter`]: events that people see in `kubectl describe`;
 //! * [`mod@write`]: server-side apply, finalizers;
-//! * [`queue`]: keys to work on, each one at a time, again after a failure.
+//! * [`queue`]: a work queue, deprecated in favour of kube's controller runtime.
 
 mod client;
 mod events;

@@ -3,6 +3,9 @@
 //! A key is worked on by one at a time, however often it is added; what is added while it is worked on is done after that.
 //! After a failure it comes back later and later, and the others are not held up. All work happens inside [`Queue::run`], so
 //! dropping that ends it.
+//!
+//! Deprecated: Ballast no longer uses it. It remains because it is part of a released API.
+#![allow(deprecated)]
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt::Debug;
@@ -23,6 +26,7 @@ const LONGEST: Duration = Duration::from_secs(120);
 
 /// What to do after work on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[deprecated(note = "use `kube::runtime::controller::Action`")]
 pub enum After {
     /// Nothing, until the key is added again.
     Change,
@@ -96,6 +100,7 @@ struct Inner<K> {
 }
 
 /// The queue. Clones are the same.
+#[deprecated(note = "use `kube::runtime::controller`")]
 pub struct Queue<K>(Arc<Inner<K>>);
 
 impl<K> Clone for Queue<K> {

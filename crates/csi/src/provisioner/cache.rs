@@ -4,7 +4,6 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ballast_api::k8s::{CStorVolume, StoragePoolClaim};
-use ballast_kubeutil::queue::Queue;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -15,6 +14,7 @@ use kube::runtime::watcher::{self, Event, watcher};
 use kube::runtime::{WatchStreamExt as _, reflector};
 use kube::{Client, Resource, ResourceExt as _};
 use serde::de::DeserializeOwned;
+use tokio::sync::mpsc::UnboundedSender;
 
 use super::Options;
 use super::claim::{bound_to, class_name};
@@ -32,11 +32,15 @@ pub(super) struct Cache {
     persistents: Store<PersistentVolume>,
     /// Claims by the name of their volume.
     places: Arc<Mutex<HashMap<String, ObjectRef<PersistentVolumeClaim>>>>,
-    queue: Queue<String>,
+    changes: UnboundedSender<String>,
 }
 
-/// Starts the watches; they run as long as the future is polled and put the keys of what changes into the queue.
-pub(super) fn start(client: &Client, options: &Options, queue: Queue<String>) -> (Cache, BoxFuture<'static, ()>) {
+/// Starts the watches; they run as long as the future is polled and send the key of each change to `changes`.
+pub(super) fn start(
+    client: &Client,
+    options: &Options,
+    changes: UnboundedSender<String>,
+) -> (Cache, BoxFuture<'static, ()>) {
     let (claims, claim_writer) = store();
     let (classes, class_writer) = store();
     let (pool_claims, pool_claim_writer) = store();
@@ -51,7 +55,7 @@ pub(super) fn start(client: &Client, options: &Options, queue: Queue<String>) ->
         volumes,
         persistents,
         places,
-        queue,
+        changes,
     };
     let on = |about: fn(&Cache, Seen<'_, PersistentVolumeClaim>)| (cache.clone(), about);
     let watches = futures_util::future::join5(
@@ -95,8 +99,7 @@ where
             Ok(Event::InitDone) => about(&cache, Seen::Listed),
             Ok(Event::Init) => {}
             Err(error) => {
-                let hint =
-                    "check that the API server answers, the definitions are installed and the role allows to watch";
+                let hint = "check that the API server is reachable, the CRDs are installed and the role allows watch";
                 tracing::warn!(kind = %K::kind(&()), %error, hint, "cannot watch");
             }
         }
@@ -146,23 +149,28 @@ impl Cache {
         self.places.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn changed(&self, name: String) {
+        // This fails only during shutdown.
+        let _ = self.changes.send(name);
+    }
+
     fn claim_changed(&self, seen: Seen<'_, PersistentVolumeClaim>) {
         match seen {
             Seen::There(claim) => {
                 if let Some(name) = volume_name(claim) {
                     self.places().insert(name.clone(), ObjectRef::from_obj(claim));
-                    self.queue.add(name);
+                    self.changed(name);
                 }
             }
             Seen::Gone(claim) => {
                 if let Some(name) = volume_name(claim) {
                     self.places().remove(&name);
-                    self.queue.add(name);
+                    self.changed(name);
                 }
             }
             Seen::Listed => {
                 let names: Vec<String> = self.places().keys().cloned().collect();
-                names.into_iter().for_each(|name| self.queue.add(name));
+                names.into_iter().for_each(|name| self.changed(name));
                 let exists = |name: &String, place: &ObjectRef<PersistentVolumeClaim>| {
                     self.claims.get(place).is_some_and(|claim| volume_name(&claim).as_ref() == Some(name))
                 };
@@ -174,7 +182,7 @@ impl Cache {
     fn add_waiting_claims(&self, which: impl Fn(&PersistentVolumeClaim) -> bool) {
         for claim in self.claims.state() {
             if bound_to(&claim).is_none() && which(&claim) {
-                volume_name(&claim).into_iter().for_each(|name| self.queue.add(name));
+                volume_name(&claim).into_iter().for_each(|name| self.changed(name));
             }
         }
     }
@@ -202,10 +210,10 @@ impl Cache {
 
     fn volume_changed(&self, seen: Seen<'_, CStorVolume>) {
         match seen {
-            Seen::There(volume) | Seen::Gone(volume) => self.queue.add(volume.name_any()),
+            Seen::There(volume) | Seen::Gone(volume) => self.changed(volume.name_any()),
             Seen::Listed => {
-                self.volumes.state().iter().for_each(|volume| self.queue.add(volume.name_any()));
-                self.persistents.state().iter().for_each(|persistent| self.queue.add(persistent.name_any()));
+                self.volumes.state().iter().for_each(|volume| self.changed(volume.name_any()));
+                self.persistents.state().iter().for_each(|persistent| self.changed(persistent.name_any()));
                 self.add_waiting_claims(|_| true);
             }
         }
@@ -213,10 +221,10 @@ impl Cache {
 
     fn persistent_changed(&self, seen: Seen<'_, PersistentVolume>) {
         match seen {
-            Seen::There(persistent) | Seen::Gone(persistent) => self.queue.add(persistent.name_any()),
+            Seen::There(persistent) | Seen::Gone(persistent) => self.changed(persistent.name_any()),
             Seen::Listed => {
-                self.persistents.state().iter().for_each(|persistent| self.queue.add(persistent.name_any()));
-                self.volumes.state().iter().for_each(|volume| self.queue.add(volume.name_any()));
+                self.persistents.state().iter().for_each(|persistent| self.changed(persistent.name_any()));
+                self.volumes.state().iter().for_each(|volume| self.changed(volume.name_any()));
             }
         }
     }

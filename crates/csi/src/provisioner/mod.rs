@@ -15,15 +15,19 @@
 
 mod cache;
 mod claim;
+mod controller;
 mod objects;
 mod plan;
 mod worker;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ballast_kubeutil::Stop;
 use futures_util::future::BoxFuture;
+use futures_util::{StreamExt as _, stream};
 use kube::Client;
+use tokio::sync::mpsc;
 
 /// The finalizer of PersistentVolumes with the policy Delete: one that is deleted by hand stays until its volume is gone.
 pub const FINALIZER: &str = "persistentvolume.openebs.io/finalizer";
@@ -67,16 +71,23 @@ pub fn run(client: Client, options: Options, stop: Stop) -> BoxFuture<'static, (
 }
 
 async fn provision(client: Client, options: Options, stop: Stop) {
-    let queue = ballast_kubeutil::queue::Queue::default();
-    let (cache, watches) = cache::start(&client, &options, queue.clone());
+    let (sender, mut changed) = mpsc::unbounded_channel();
+    let (cache, watches) = cache::start(&client, &options, sender);
     let worker = worker::Worker::new(client, options.clone(), cache.clone());
     let work = async {
-        tokio::select! {
-            () = cache.ready() => {}
-            () = stop.clone().requested() => return,
+        // A set, because one watch may fail for hours while the others keep reporting changes.
+        let mut initial = BTreeSet::new();
+        let mut ready = std::pin::pin!(cache.ready());
+        loop {
+            tokio::select! {
+                () = &mut ready => break,
+                Some(name) = changed.recv() => initial.insert(name),
+                () = stop.clone().requested() => return,
+            };
         }
         tracing::info!(provisioner = options.provisioner, namespace = options.namespace, "provisioning");
-        queue.run(options.at_once, stop, |name| worker.step(name)).await;
+        let changes = stream::iter(initial).chain(stream::poll_fn(move |context| changed.poll_recv(context)));
+        controller::run(worker, cache.clone(), changes.boxed(), options.at_once, stop).await;
     };
     tokio::select! {
         () = watches => {}

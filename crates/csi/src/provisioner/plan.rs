@@ -30,6 +30,12 @@ pub(super) struct View {
     pub(super) persistent: Option<PersistentVolume>,
 }
 
+impl View {
+    pub(super) fn is_empty(&self) -> bool {
+        self.claim.is_none() && self.volume.is_none() && self.persistent.is_none()
+    }
+}
+
 /// What to do.
 #[derive(Clone, Debug)]
 pub(super) enum Step {

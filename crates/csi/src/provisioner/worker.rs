@@ -5,11 +5,11 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use ballast_api::k8s::{CStorPool, CStorVolume, labels, quantity};
-use ballast_kubeutil::queue::After;
 use ballast_kubeutil::{Reporter, write};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
+use kube::runtime::controller::Action;
 use kube::{Client, Error, Resource, ResourceExt as _};
 use serde_json::json;
 use tokio::time::{Instant, timeout};
@@ -39,6 +39,11 @@ enum Passing {
     Forming,
 }
 
+/// A step failed and should be retried. The cause has been logged.
+#[derive(Debug, thiserror::Error)]
+#[error("the provisioning step failed")]
+pub(super) struct StepFailed;
+
 /// Does the steps of all volumes.
 pub(super) struct Worker {
     client: Client,
@@ -64,38 +69,37 @@ impl Worker {
     }
 
     /// The next step of one volume.
-    pub(super) async fn step(&self, name: String) -> After {
-        let cached = self.cache.view(&name);
-        let step = self.next(&name, &cached);
-        if let Some(after) = self.wait(&name, &step) {
-            return after;
+    pub(super) async fn step(&self, name: &str, cached: &View) -> Result<Action, StepFailed> {
+        let step = self.next(name, cached);
+        if let Some(action) = self.wait(name, &step) {
+            return Ok(action);
         }
         match step {
-            Step::Nothing => After::Change,
+            Step::Nothing => Ok(Action::await_change()),
             Step::Refuse(refusal) => {
                 self.refuse(cached.claim.as_ref(), &refusal.to_string()).await;
                 // A misspelt name is the usual cause of a missing setting.
                 if let (Refusal::Config(_), Some(claim)) = (&refusal, &cached.claim) {
                     self.warn_of_settings(claim, cached.class.as_ref()).await;
                 }
-                After::Time(REFUSED)
+                Ok(Action::requeue(REFUSED))
             }
-            _ => match timeout(LONGEST_STEP, self.act(&name, &cached)).await {
-                Ok(Ok(after)) => after,
+            _ => match timeout(LONGEST_STEP, self.act(name, cached)).await {
+                Ok(Ok(action)) => Ok(action),
                 Ok(Err(error)) => {
-                    self.failed(&name, cached.claim.as_ref(), &error).await;
-                    After::Failure
+                    self.failed(name, cached.claim.as_ref(), &error).await;
+                    Err(StepFailed)
                 }
                 Err(_) => {
-                    tracing::warn!(volume = name, "the API server does not answer; trying again");
-                    After::Failure
+                    tracing::warn!(volume = name, "API server request timed out; retrying");
+                    Err(StepFailed)
                 }
             },
         }
     }
 
     /// What may pass by itself is given some time: what to do then, None to go on.
-    fn wait(&self, name: &str, step: &Step) -> Option<After> {
+    fn wait(&self, name: &str, step: &Step) -> Option<Action> {
         let mut patience = self.patience.lock().unwrap_or_else(PoisonError::into_inner);
         let (state, time) = match step {
             Step::DeleteOrphan => (Passing::Alone, self.options.orphan_after),
@@ -111,24 +115,24 @@ impl Worker {
             *entry = (state, now);
         }
         let left = time.saturating_sub(entry.1.elapsed());
-        (!left.is_zero()).then_some(After::Time(left))
+        (!left.is_zero()).then_some(Action::requeue(left))
     }
 
     async fn refuse(&self, claim: Option<&PersistentVolumeClaim>, why: &str) {
         if let Some(claim) = claim {
-            tracing::warn!(claim = claim.name_any(), namespace = claim.namespace(), why, "no volume is made");
+            tracing::warn!(claim = claim.name_any(), namespace = claim.namespace(), why, "cannot provision a volume");
             self.reporter.warning(claim, "ProvisioningFailed", why).await;
         }
     }
 
     async fn failed(&self, name: &str, claim: Option<&PersistentVolumeClaim>, error: &Error) {
-        tracing::warn!(volume = name, %error, "a step failed; trying again");
+        tracing::warn!(volume = name, %error, "provisioning step failed; retrying");
         // What an administrator must mend; all else passes by itself.
         if let (Some(claim), Error::Api(status)) = (claim, error)
             && matches!(status.code, 400 | 401 | 403 | 405 | 413 | 415 | 422)
         {
             let why =
-                format!("the API server refuses what the provisioner asks for ({error}); check its role and the chart");
+                format!("the API server rejected the provisioner's request ({error}); check its role and the chart");
             self.reporter.warning(claim, "ProvisioningFailed", &why).await;
         }
     }
@@ -156,12 +160,12 @@ impl Worker {
         Ok(View { claim, class, volume, persistent })
     }
 
-    async fn act(&self, name: &str, cached: &View) -> Result<After, Error> {
+    async fn act(&self, name: &str, cached: &View) -> Result<Action, Error> {
         let live = self.look(name, cached).await?;
         let step = self.next(name, &live);
         // The cache may not have shown yet that the volume is alone.
-        if let Some(after) = self.wait(name, &step) {
-            return Ok(after);
+        if let Some(action) = self.wait(name, &step) {
+            return Ok(action);
         }
         let (volume, persistent) = (live.volume.as_ref(), live.persistent.as_ref());
         match step {
@@ -169,7 +173,7 @@ impl Worker {
             Step::Nothing => {}
             Step::Refuse(refusal) => {
                 self.refuse(live.claim.as_ref(), &refusal.to_string()).await;
-                return Ok(After::Time(REFUSED));
+                return Ok(Action::requeue(REFUSED));
             }
             Step::MakeVolume(volume) => self.make_volume(&live, &volume).await?,
             Step::MakePersistent(persistent) => self.make_persistent(&live, &persistent).await?,
@@ -190,7 +194,7 @@ impl Worker {
             }
             Step::DeleteVolume => {
                 if let Some(volume) = volume {
-                    tracing::info!(volume = name, "deleting the volume of a released persistent volume");
+                    tracing::info!(volume = name, "deleting the volume of a released PersistentVolume");
                     delete(&self.volumes, volume, false).await?;
                 }
             }
@@ -204,12 +208,12 @@ impl Worker {
                 if let Some(volume) = volume
                     && !self.cache.uses(&objects::iqn(name))
                 {
-                    tracing::info!(volume = name, "deleting a volume whose claim is gone");
+                    tracing::info!(volume = name, "deleting an orphaned volume");
                     delete(&self.volumes, volume, false).await?;
                 }
             }
         }
-        Ok(After::Time(DONE))
+        Ok(Action::requeue(DONE))
     }
 
     async fn make_volume(&self, live: &View, volume: &CStorVolume) -> Result<(), Error> {
@@ -220,9 +224,9 @@ impl Worker {
             return Ok(());
         }
         let name = made?.name_any();
-        tracing::info!(volume = name, "volume asked for");
+        tracing::info!(volume = name, "CStorVolume created");
         if let Some(claim) = &live.claim {
-            let note = format!("the volume {name} is being made");
+            let note = format!("creating volume {name}");
             self.reporter.normal(claim, "Provisioning", &note).await;
             self.warn_of_settings(claim, live.class.as_ref()).await;
             self.warn_of_size(claim, volume).await;
@@ -255,9 +259,9 @@ impl Worker {
             return Ok(());
         }
         let name = made?.name_any();
-        tracing::info!(volume = name, "persistent volume made");
+        tracing::info!(volume = name, "PersistentVolume created");
         if let Some(claim) = &live.claim {
-            let note = format!("the volume {name} is made");
+            let note = format!("created volume {name}");
             self.reporter.normal(claim, "ProvisioningSucceeded", &note).await;
         }
         Ok(())
