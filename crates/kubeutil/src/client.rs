@@ -12,9 +12,7 @@ pub enum ConnectError {
     #[error("no Kubernetes API server is configured: run in a pod with a service account, or set KUBECONFIG ({0})")]
     Config(Box<kube::config::InferConfigError>),
     /// The configuration cannot be used.
-    #[error(
-        "the configuration of the Kubernetes API server cannot be used: check KUBECONFIG or the service account's token ({0})"
-    )]
+    #[error("invalid Kubernetes client configuration: check KUBECONFIG or the service account's token ({0})")]
     Client(Box<kube::Error>),
 }
 

@@ -167,15 +167,15 @@ impl Candidate<'_> {
                 Ok(Ok(Tried::Led(sent))) => return sent,
                 Ok(Ok(Tried::Other(holder))) => {
                     if told.as_ref() != Some(&holder) {
-                        tracing::info!(lease = self.options.name, holder, "another process leads; waiting");
+                        tracing::info!(lease = self.options.name, holder, "another process holds the lease; waiting");
                         told = Some(holder);
                     }
                 }
                 Ok(Err(Error::Api(status))) if status.code == 409 => {}
                 Ok(Err(error)) => {
-                    tracing::warn!(lease = self.options.name, %error, "cannot get the lease; trying again")
+                    tracing::warn!(lease = self.options.name, %error, "cannot acquire the lease; retrying")
                 }
-                Err(_) => tracing::warn!(lease = self.options.name, "no answer about the lease; trying again"),
+                Err(_) => tracing::warn!(lease = self.options.name, "lease request timed out; retrying"),
             }
             sleep(self.options.retry).await;
         }
@@ -197,7 +197,7 @@ impl Candidate<'_> {
                     tracing::error!(lease = self.options.name, holder, "another process took the lease; stopping");
                     return;
                 }
-                Ok(Err(error)) => tracing::warn!(lease = self.options.name, %error, "the lease was not renewed"),
+                Ok(Err(error)) => tracing::warn!(lease = self.options.name, %error, "cannot renew the lease"),
                 Err(_) => {}
             }
         }
@@ -224,7 +224,7 @@ impl Candidate<'_> {
         if !matches!(written, Ok(Ok(_))) {
             tracing::info!(
                 lease = self.options.name,
-                "the lease was not given back; the next leader waits for its end"
+                "cannot release the lease; the next leader must wait for it to expire"
             );
         }
     }

@@ -62,7 +62,7 @@ impl Default for Config {
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// It cannot be read.
-    #[error("{path}: {source}. Mount the ConfigMap with node-disk-manager.config there, or leave --config out")]
+    #[error("{path}: {source}. Mount the ConfigMap with node-disk-manager.config there, or omit --config")]
     Read {
         /// The file.
         path: PathBuf,
@@ -70,7 +70,9 @@ pub enum ConfigError {
         source: std::io::Error,
     },
     /// It is not what it should be.
-    #[error("{path}: {why}. Write lists 'probeconfigs' and 'filterconfigs' of key, state, include and exclude")]
+    #[error(
+        "{path}: {why}. Expected the lists 'probeconfigs' and 'filterconfigs', with the fields key, state, include and exclude"
+    )]
     Parse {
         /// The file.
         path: PathBuf,
@@ -176,7 +178,7 @@ impl Entry {
                 .trim()
                 .to_ascii_lowercase()
                 .parse()
-                .map_err(|_| format!("state of '{}' is '{text}': write true or false", self.key)),
+                .map_err(|_| format!("state of '{}' is '{text}'; expected true or false", self.key)),
         }
     }
 }

@@ -18,7 +18,7 @@ pub enum NdmError {
     Sparse(#[from] SparseError),
     /// The API server refused, or did not answer.
     #[error(
-        "{what}: {source}. Check that the API server is reachable and that the role of the node disk manager allows it"
+        "{what}: {source}. Check that the API server is reachable and that the node disk manager's role allows the request"
     )]
     Api {
         /// What was tried.
@@ -27,7 +27,7 @@ pub enum NdmError {
         source: Box<kube::Error>,
     },
     /// The API server took too long.
-    #[error("{what}: no answer within {seconds} s. Check that the API server is reachable")]
+    #[error("{what}: timed out after {seconds} s. Check that the API server is reachable")]
     Timeout {
         /// What was tried.
         what: String,
@@ -35,6 +35,6 @@ pub enum NdmError {
         seconds: u64,
     },
     /// A thread of ours ended badly.
-    #[error("a thread that reads the node ended: {0}. This is a fault in the node disk manager")]
+    #[error("a device scan thread failed: {0}. This is a bug in the node disk manager")]
     Thread(#[from] tokio::task::JoinError),
 }

@@ -64,7 +64,7 @@ pub async fn once(options: &Options) -> Result<Report, NdmError> {
         pool: wanted.pool_id,
         spec: wanted.spec,
     });
-    let waiting = selection.unsettled.iter().map(|name| (name, "udev has not looked at it yet"));
+    let waiting = selection.unsettled.iter().map(|name| (name, "udev has not processed it yet"));
     let left_out = selection.left_out.iter().map(|(name, why)| (name, why.as_str()));
     let left_out = left_out.chain(waiting).map(|(name, why)| LeftOut { path: path(name), why: why.to_owned() });
     Ok(Report { node, devices: devices.collect(), left_out: left_out.collect() })

@@ -38,9 +38,10 @@ pub fn verdict(json: &[u8]) -> Option<String> {
     let report: Report = serde_json::from_slice(json).ok()?;
     let failing = report.smart_status.is_some_and(|status| !status.passed) || report.smartctl.exit_status & 8 != 0;
     if failing {
-        return Some("SMART: the disk says that it is failing; replace it".to_owned());
+        return Some("SMART: the disk reports that it is failing; replace it".to_owned());
     }
-    (report.smartctl.exit_status & 16 != 0).then(|| "SMART: a value is at its limit; watch this disk".to_owned())
+    (report.smartctl.exit_status & 16 != 0)
+        .then(|| "SMART: an attribute has reached its threshold; monitor this disk".to_owned())
 }
 
 /// Asks about disks, each at most once an hour.
@@ -77,7 +78,7 @@ impl Smart {
                 tracing::warn!(path = %path.display(), %error, "cannot run smartctl, so disk health is not checked");
                 None
             }
-            Err(_) => Some(format!("SMART: the disk did not answer within {} s", LIMIT.as_secs())),
+            Err(_) => Some(format!("SMART: the disk did not respond within {} s", LIMIT.as_secs())),
         }
     }
 }
@@ -92,7 +93,7 @@ mod tests {
         assert_eq!(verdict(ok.as_bytes()), None);
         let failing = r#"{"smartctl":{"exit_status":8},"smart_status":{"passed":false}}"#;
         assert!(verdict(failing.as_bytes()).is_some_and(|text| text.contains("failing")));
-        assert!(verdict(br#"{"smartctl":{"exit_status":16}}"#).is_some_and(|text| text.contains("limit")));
+        assert!(verdict(br#"{"smartctl":{"exit_status":16}}"#).is_some_and(|text| text.contains("threshold")));
         // A disk without SMART, and no JSON at all.
         assert_eq!(verdict(br#"{"smartctl":{"exit_status":4}}"#), None);
         assert_eq!(verdict(b"smartctl: not found"), None);

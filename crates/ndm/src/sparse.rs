@@ -20,7 +20,7 @@ const SUFFIX: &str = "-ndm-sparse.img";
 #[derive(Debug, thiserror::Error)]
 pub enum SparseError {
     /// The directory or a file cannot be made or listed.
-    #[error("{path}: {source}. Check that the node's directory for sparse files is mounted there and can be written")]
+    #[error("{path}: {source}. Check that the node's directory for sparse files is mounted there and is writable")]
     Io {
         /// Which one.
         path: PathBuf,
@@ -46,7 +46,7 @@ pub fn prepare(dir: &Path, size: u64, count: u32) -> Result<(), SparseError> {
             continue;
         }
         fresh(&path, size.max(MIN_SIZE))?;
-        tracing::info!(path = %path.display(), size = size.max(MIN_SIZE), "made a sparse file");
+        tracing::info!(path = %path.display(), size = size.max(MIN_SIZE), "created a sparse file");
     }
     Ok(())
 }

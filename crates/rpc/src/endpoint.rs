@@ -34,10 +34,10 @@ pub enum Endpoint {
 #[derive(Debug, thiserror::Error)]
 pub enum EndpointError {
     /// Neither form.
-    #[error("`{0}` is no address: write `unix:/path`, `host:port` or `[ipv6]:port`")]
+    #[error("`{0}` is not a valid address: use `unix:/path`, `host:port` or `[ipv6]:port`")]
     Form(String),
     /// The operating system's limit.
-    #[error("the socket path {path} has {len} bytes, at most {MAX_SOCKET_PATH} are possible: use a shorter directory")]
+    #[error("the socket path {path} has {len} bytes, but the limit is {MAX_SOCKET_PATH}: use a shorter directory")]
     TooLong {
         /// The path.
         path: String,
@@ -48,7 +48,7 @@ pub enum EndpointError {
     #[error("{0}")]
     Transport(#[from] tonic::transport::Error),
     /// No answer in time.
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     TimedOut(Duration),
     /// Cannot listen there.
     #[error("cannot listen on {endpoint}: {source}")]

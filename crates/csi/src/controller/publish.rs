@@ -35,7 +35,7 @@ pub(super) async fn publish(cluster: &Cluster, request: ControllerPublishVolumeR
     let chap_user = cluster.update(name, |volume| admit(volume, name, node, &wanted)).await?;
     let (volume, mut secrets) = retry(|| enforce(cluster, name)).await?;
     let chap_secret =
-        secrets.remove(&chap_user).ok_or_else(|| Status::aborted("the volume was unpublished meanwhile"))?;
+        secrets.remove(&chap_user).ok_or_else(|| Status::aborted("the volume was unpublished concurrently"))?;
     Ok(Attachment {
         portal: target(&volume, labels::ISCSI_PORT)?,
         iqn: format!("{}{name}", labels::IQN_PREFIX),

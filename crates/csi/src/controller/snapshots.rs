@@ -123,7 +123,7 @@ async fn set_state(
             (Some(record), Some(state)) if record.state != SnapshotState::Deleting || record.state == state => {
                 record.state = state
             }
-            (_, Some(_)) => return Err(Status::aborted("the snapshot was deleted meanwhile")),
+            (_, Some(_)) => return Err(Status::aborted("the snapshot was deleted concurrently")),
             (_, None) => snapshots.0.retain(|_, record| record.id != id),
         }
         snapshots.write(volume);

@@ -32,7 +32,7 @@ pub(super) struct Wish {
 pub(super) enum Refusal {
     #[error("{0}")]
     Config(#[from] ballast_api::k8s::config::ConfigError),
-    #[error("the StorageClass {0} is gone: create it again, or delete this claim")]
+    #[error("the StorageClass {0} no longer exists: create it again, or delete this claim")]
     NoClass(String),
     #[error(
         "the StoragePoolClaim {0} does not exist: create it, or name another one as StoragePoolClaim in cas.openebs.io/config of the StorageClass"
@@ -48,28 +48,28 @@ pub(super) enum Refusal {
          that only read"
     )]
     ReadOnlyMany,
-    #[error("the access mode {0} is not known: use ReadWriteOnce or ReadWriteOncePod")]
+    #[error("unknown access mode {0}: use ReadWriteOnce or ReadWriteOncePod")]
     AccessMode(String),
     #[error("the claim has no access mode: use ReadWriteOnce or ReadWriteOncePod")]
     NoAccessMode,
-    #[error("the volume mode {0} is not known: use Filesystem or Block")]
+    #[error("unknown volume mode {0}: use Filesystem or Block")]
     VolumeMode(String),
-    #[error("the size cannot be used: {0}: write spec.resources.requests.storage, for example 10Gi")]
+    #[error("invalid size: {0}; set spec.resources.requests.storage, for example 10Gi")]
     Size(String),
     #[error(
-        "the claim has a selector, which dynamic volumes cannot satisfy: remove spec.selector, or make the volume by hand"
+        "the claim has a selector, which dynamic volumes cannot satisfy: remove spec.selector, or create the volume manually"
     )]
     Selector,
-    #[error("volumes of this provisioner are made empty: remove spec.dataSource and spec.dataSourceRef")]
+    #[error("this provisioner creates only empty volumes: remove spec.dataSource and spec.dataSourceRef")]
     Source,
     #[error("encryption needs the CSI driver: use a StorageClass with the provisioner cstor.csi.openebs.io")]
     Encrypted,
     #[error(
-        "a CStorVolume {0} exists that this provisioner did not make: delete it, or make its PersistentVolume by hand"
+        "CStorVolume {0} exists but was not created by this provisioner: delete it, or create its PersistentVolume manually"
     )]
     ForeignVolume(String),
     /// `soon`: it may be a matter of seconds.
-    #[error("the volume {name} is not made yet: {message}")]
+    #[error("volume {name} is not ready yet: {message}")]
     NotFormed { name: String, message: String, soon: bool },
 }
 
@@ -137,7 +137,7 @@ pub(super) fn wish(
     }
     let requests = spec.resources.and_then(|resources| resources.requests).unwrap_or_default();
     let Some(size) = requests.get("storage") else {
-        return Err(Refusal::Size("the claim says none".to_owned()));
+        return Err(Refusal::Size("the claim requests no storage".to_owned()));
     };
     let capacity = capacity(&size.0)?;
     if !pool_claim_exists(&settings.storage_pool_claim) {
@@ -163,7 +163,7 @@ fn access(modes: &[String]) -> Result<(), Refusal> {
 fn capacity(text: &str) -> Result<String, Refusal> {
     let bytes = parse_bytes(text).map_err(|error| Refusal::Size(error.to_string()))?;
     if bytes == 0 {
-        return Err(Refusal::Size("it is 0".to_owned()));
+        return Err(Refusal::Size("the size is 0".to_owned()));
     }
     if bytes % BLOCK == 0 {
         return Ok(text.trim().to_owned());

@@ -54,10 +54,10 @@ async fn what_cannot_be_made_is_told_and_made_when_it_can_be() {
     cluster.add_claim("read", |claim| claim["spec"]["accessModes"] = json!(["ReadOnlyMany"]));
     assert!(cluster.until_told("ReadOnlyMany is not supported").await);
     cluster.add_claim("zero", |claim| claim["spec"]["resources"]["requests"]["storage"] = json!("0"));
-    assert!(cluster.until_told("write spec.resources.requests.storage").await);
+    assert!(cluster.until_told("set spec.resources.requests.storage").await);
     cluster
         .add_claim("copy", |claim| claim["spec"]["dataSource"] = json!({"kind": "PersistentVolumeClaim", "name": "x"}));
-    assert!(cluster.until_told("made empty").await);
+    assert!(cluster.until_told("creates only empty volumes").await);
     let wrong = "- {name: ReplicaCount, value: nine}";
     cluster.add_claim("wrong", |claim| claim["metadata"]["annotations"] = json!({"cas.openebs.io/config": wrong}));
     assert!(cluster.until_told("write a number from 1 to 5").await);
@@ -337,7 +337,7 @@ async fn a_class_that_is_gone_in_between() {
     cluster.sim.delete::<StorageClass>("", "openebs-sparse-sc");
     sleep(SECOND).await;
     form(&cluster.sim, &name);
-    assert!(cluster.until_told("the StorageClass openebs-sparse-sc is gone").await);
+    assert!(cluster.until_told("the StorageClass openebs-sparse-sc no longer exists").await);
     cluster.add_class("openebs-sparse-sc", |_| {});
     assert!(cluster.until_bound("a").await);
 }

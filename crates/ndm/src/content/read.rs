@@ -87,9 +87,9 @@ impl Probes {
             devices.into_iter().partition(|(name, _)| self.running.contains_key(name));
         let late = late
             .into_iter()
-            .map(|(name, _)| (name, Content::Unreadable("it has not answered an earlier read yet".to_owned())));
+            .map(|(name, _)| (name, Content::Unreadable("an earlier read is still in flight".to_owned())));
         let mut contents: BTreeMap<String, Content> = late.collect();
-        let no_answer = || Content::Unreadable(format!("no answer within {} s", self.limit.as_secs_f32()));
+        let no_answer = || Content::Unreadable(format!("timed out after {} s", self.limit.as_secs_f32()));
         let one = |(name, path): (String, PathBuf)| async move {
             if tokio::time::Instant::now() >= deadline {
                 return (name, None, None);

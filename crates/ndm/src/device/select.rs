@@ -46,24 +46,24 @@ fn never(tree: &Tree, block: &Block) -> Option<String> {
         number.is_some_and(|rest| !rest.is_empty() && rest.bytes().all(|b| b.is_ascii_digit()))
     };
     if let Some(prefix) = NEVER.iter().find(|prefix| numbered(prefix)) {
-        return Some(format!("devices named {prefix} are no disks"));
+        return Some(format!("devices named {prefix} are not disks"));
     }
     let disk = block.parent.as_ref().and_then(|parent| tree.blocks.get(parent)).unwrap_or(block);
     if disk.scsi_type == Some(CD_ROM) {
         return Some("a CD-ROM".to_owned());
     }
     if block.size == 0 {
-        return Some("it has no medium, or no size".to_owned());
+        return Some("it has no medium, or its size is 0".to_owned());
     }
     if block.hidden {
-        return Some("a path that the kernel hides behind another device".to_owned());
+        return Some("a hidden path of another device".to_owned());
     }
     if let Some(holder) = disk.holders.iter().filter_map(|holder| tree.blocks.get(holder)).find(|b| is_multipath(b)) {
         return Some(format!("one of the paths of {}", path(&holder.name)));
     }
     let hardware = Hardware::of(tree, block);
     if hardware.vendor.eq_ignore_ascii_case(OWN_VENDOR) {
-        return Some("a volume of Ballast".to_owned());
+        return Some("a Ballast volume".to_owned());
     }
     None
 }

@@ -83,7 +83,7 @@ fn refusal(tree: &Tree, block: &Block, content: &Content, usage: &Usage) -> Opti
         return refuse("in_use", format!("in use by {}", holders.join(", ")));
     }
     if block.read_only {
-        return refuse("read_only", "it cannot be written".to_owned());
+        return refuse("read_only", "it is read-only".to_owned());
     }
     if block.removable {
         return refuse("removable", "its medium is removable".to_owned());
@@ -93,7 +93,7 @@ fn refusal(tree: &Tree, block: &Block, content: &Content, usage: &Usage) -> Opti
     }
     let entry = block.udev.as_ref().and_then(|udev| udev.get("ID_PART_ENTRY_TYPE"));
     if entry.is_some_and(|entry| RESERVED.contains(&entry.to_ascii_lowercase().as_str())) {
-        return refuse("reserved", "its partition type says that it belongs to the firmware or the table".to_owned());
+        return refuse("reserved", "its partition type is reserved for firmware or the partition table".to_owned());
     }
     let by_udev = block.udev.as_ref().and_then(|udev| udev.get("ID_FS_TYPE")).filter(|kind| !kind.is_empty());
     if let (Content::Blank, Some(kind)) = (content, by_udev) {
@@ -108,7 +108,7 @@ pub(crate) fn content_refusal(content: &Content) -> Option<Refusal> {
     match content {
         Content::Blank | Content::Pool(_) => None,
         Content::PoolOfOtherVersion(version) => {
-            refuse("ballast", format!("it carries a pool's label of format version {version}, which is not ours"))
+            refuse("ballast", format!("it has a pool label of unsupported format version {version}"))
         }
         Content::Signature { kind, .. } => refuse("in_use", format!("it holds {kind}. To erase it, {WIPE}")),
         Content::PartitionTable { .. } => refuse("partitioned", partitioned()),

@@ -140,7 +140,7 @@ fn disk_spec(spec: &BlockDeviceSpec) -> DiskSpec {
 
 fn duplicate(other: &str) -> String {
     format!(
-        "it has the same identity as {other}: a second path to one disk, a copy of it, or disks that say the same serial \
+        "it has the same identity as {other}: a second path to one disk, a copy of it, or disks that report the same serial \
          number. Remove one, or set up multipath"
     )
 }
@@ -152,8 +152,7 @@ fn message(device: &Device, verdict: &Verdict, health: Option<&String>) -> Optio
     if parts.is_empty() && device.kind != "sparse" && verdict.keys.first().is_none_or(|key| key.kind >= KeyKind::Place)
     {
         parts.push(
-            "it has no serial number or world-wide name: until a pool's label is on it, it is recognised by its place on \
-             this node"
+            "it has no serial number or world-wide name: until it has a pool label, it is identified by its location on this node"
                 .to_owned(),
         );
     }

@@ -13,7 +13,7 @@ use super::desired::disk_name;
 use super::{Desired, Node, Objects, is_managed, is_released};
 use crate::recognise::IDENTITY;
 
-const GONE: &str = "it is not on its node; it will be recognised when it is back, here or on another node";
+const GONE: &str = "it is missing from its node; it will be recognised when it reappears on any node";
 
 /// One request.
 #[derive(Clone, Debug, PartialEq)]

@@ -51,10 +51,10 @@ impl Cluster {
                     return Node { name: name.to_owned(), hostname: label.unwrap_or_else(|| name.to_owned()) };
                 }
                 Err(NdmError::Api { source, .. }) if is_refusal(&source) => {
-                    tracing::warn!(%source, node = name, "cannot read this node's object; its name is taken for its hostname");
+                    tracing::warn!(%source, node = name, "cannot read this Node object; using its name as the hostname");
                     return Node { name: name.to_owned(), hostname: name.to_owned() };
                 }
-                Err(error) => tracing::warn!(%error, "trying again"),
+                Err(error) => tracing::warn!(%error, "retrying"),
             }
             tokio::time::sleep(RETRY).await;
         }
@@ -70,7 +70,7 @@ impl Cluster {
                 conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status != "True")
             }
             Err(error) => {
-                tracing::warn!(%error, node = name, "cannot learn whether the node runs");
+                tracing::warn!(%error, node = name, "cannot determine whether the node is running");
                 false
             }
         }
@@ -118,7 +118,7 @@ impl Cluster {
         };
         match result {
             Err(NdmError::Api { source, what }) if has_code(&source, &[404, 409]) => {
-                tracing::debug!(what, %source, "the object changed meanwhile");
+                tracing::debug!(what, %source, "the object was modified concurrently");
                 Ok(Written::Nothing)
             }
             result => result,

@@ -70,14 +70,14 @@ impl Manager {
     pub(super) fn device_event(&mut self, event: Result<Event<BlockDevice>, WatchError>) {
         match event {
             Ok(event) => self.devices.note(event),
-            Err(error) => tracing::warn!(%error, "cannot watch BlockDevices; trying again"),
+            Err(error) => tracing::warn!(%error, "cannot watch BlockDevices; retrying"),
         }
     }
 
     pub(super) fn disk_event(&mut self, event: Result<Event<Disk>, WatchError>) {
         match event {
             Ok(event) => self.disks.note(event),
-            Err(error) => tracing::warn!(%error, "cannot watch Disks; trying again"),
+            Err(error) => tracing::warn!(%error, "cannot watch Disks; retrying"),
         }
     }
 
@@ -112,7 +112,7 @@ impl Manager {
                     self.scan = Some(scan);
                 }
                 // What was seen last stays true: a node that cannot be read has not lost its disks.
-                Err(error) => tracing::error!(%error, "cannot look at the node's devices"),
+                Err(error) => tracing::error!(%error, "cannot scan the node's devices"),
             }
         }
         if !self.devices.is_complete() || !self.disks.is_complete() || self.scan.is_none() {
@@ -132,7 +132,7 @@ impl Manager {
             }
             Err(error) => {
                 let wait = self.retry.map_or(FIRST_RETRY, |(_, wait)| (wait * 2).min(LAST_RETRY));
-                tracing::warn!(%error, seconds = wait.as_secs(), "trying again");
+                tracing::warn!(%error, seconds = wait.as_secs(), "retrying");
                 self.retry = Some((Instant::now() + wait, wait));
             }
         }
@@ -194,7 +194,7 @@ impl Manager {
                     let is_gone = self.cluster.is_gone(&name).await;
                     self.nodes.insert(name.clone(), (Instant::now(), is_gone));
                     if !is_gone {
-                        tracing::warn!(node = name, "a device of this node has the identity of one of that node's");
+                        tracing::warn!(node = name, "a local device has the same identity as a device on another node");
                     }
                     is_gone
                 }
@@ -214,7 +214,7 @@ impl Manager {
             self.wipes.trouble.insert(name, why);
             return false;
         }
-        tracing::info!(name, path, "wiping a device that its pool gave back");
+        tracing::info!(name, path, "wiping a device released by its pool");
         let target = if sparse { PathBuf::from(&path) } else { self.scanner.device(&path) };
         let work = tokio::task::spawn_blocking(move || -> Result<(), NdmError> {
             if sparse {

@@ -76,7 +76,7 @@ async fn manage(client: kube::Client, options: Options, mut shutdown: BoxFuture<
                     debounce.note(Instant::now().into_std());
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "no more messages about devices; they are looked for every minute");
+                    tracing::warn!(%error, "cannot receive uevents any more; scanning for devices every minute");
                     uevents = None;
                 }
             },
@@ -103,7 +103,7 @@ async fn manage(client: kube::Client, options: Options, mut shutdown: BoxFuture<
         }
     }
     if tokio::time::timeout(FAREWELL, manager.farewell()).await.is_err() {
-        tracing::warn!("stopped before the API server had noted that this node's devices are unknown now");
+        tracing::warn!("stopped before this node's devices could be marked as unknown");
     }
     Ok(())
 }
@@ -115,7 +115,7 @@ async fn sparse_dir(options: &Options) -> Result<Option<std::path::PathBuf>, Ndm
     match tokio::task::spawn_blocking(move || sparse::prepare(&made, size, count)).await? {
         Ok(()) => Ok(Some(dir)),
         Err(error) => {
-            tracing::error!(%error, "no sparse files");
+            tracing::error!(%error, "cannot create sparse files");
             Ok(None)
         }
     }
@@ -125,7 +125,7 @@ fn open_socket() -> Option<Socket> {
     match Socket::open() {
         Ok(socket) => Some(socket),
         Err(error) => {
-            tracing::warn!(%error, "cannot hear of devices; they are looked for every minute");
+            tracing::warn!(%error, "cannot listen for uevents; scanning for devices every minute");
             None
         }
     }

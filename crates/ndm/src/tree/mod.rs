@@ -37,7 +37,7 @@ impl Roots {
 #[derive(Debug, thiserror::Error)]
 pub enum TreeError {
     /// The list of block devices.
-    #[error("{path}: {source}. Mount the node's /sys there, or name another place with --sys")]
+    #[error("{path}: {source}. Mount the node's /sys there, or set another path with --sys")]
     Sys {
         /// Where it should be.
         path: PathBuf,
@@ -45,7 +45,7 @@ pub enum TreeError {
         source: std::io::Error,
     },
     /// The node's mounts: without them a mounted disk would look free.
-    #[error("{path}: {source}. Mount the node's /proc there, or name another place with --proc")]
+    #[error("{path}: {source}. Mount the node's /proc there, or set another path with --proc")]
     Proc {
         /// Where it should be.
         path: PathBuf,

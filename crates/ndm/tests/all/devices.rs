@@ -281,7 +281,7 @@ fn what_is_listed_but_not_offered() {
     fake.mount(&[("sdh", "/mnt/h", "ext4")]);
     let (devices, _) = fake.scan();
     let expected = [
-        ("sdb", "read_only", "cannot be written"),
+        ("sdb", "read_only", "is read-only"),
         ("sdc", "removable", "removable"),
         ("sdd", "xfs", "wipefs"),
         ("sde", "swap", "in use: swap"),

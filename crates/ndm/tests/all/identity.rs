@@ -88,7 +88,7 @@ fn a_label_keeps_the_object_of_a_disk_without_serial() {
     let mut world = World::default();
     world.step(N1, fake.on(N1));
     let name = world.at(N1, "/dev/vdb");
-    assert!(message(world.get(&name)).contains("recognised by its place"));
+    assert!(message(world.get(&name)).contains("identified by its location"));
     let pool = label(&fake.path("dev/vdb"));
     world.step(N1, fake.on(N1));
     assert_eq!(world.at(N1, "/dev/vdb"), name, "the label changes nothing");

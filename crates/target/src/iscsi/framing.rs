@@ -26,7 +26,7 @@ const MAX_AHS: usize = 512;
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum FrameError {
     /// The header digest does not match.
-    #[error("header digest mismatch; the connection is closed so that the initiator starts over")]
+    #[error("header digest mismatch; closing the connection so that the initiator reconnects")]
     HeaderDigest,
     /// A data segment longer than we declared.
     #[error("data segment of {got} bytes, the limit declared in login is {limit}; the connection is closed")]
@@ -37,7 +37,7 @@ pub enum FrameError {
         limit: usize,
     },
     /// More additional header segments than any known PDU has.
-    #[error("additional header segments of {0} bytes, at most 512 are understood; the connection is closed")]
+    #[error("additional header segments of {0} bytes, at most 512 are supported; the connection is closed")]
     AhsTooLong(usize),
 }
 

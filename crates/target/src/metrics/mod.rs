@@ -62,7 +62,7 @@ pub async fn serve(address: SocketAddr, render: Render) {
                             drop(place);
                         });
                     }
-                    Err(_) => tracing::debug!(%peer, "too many ask for metrics at once"),
+                    Err(_) => tracing::debug!(%peer, "too many concurrent metrics requests"),
                 },
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection for metrics");
@@ -79,11 +79,11 @@ async fn listen(address: SocketAddr) -> TcpListener {
     loop {
         match TcpListener::bind(address).await {
             Ok(listener) => {
-                tracing::info!(%address, "metrics are served");
+                tracing::info!(%address, "serving metrics");
                 return listener;
             }
             Err(error) if !told => {
-                tracing::error!(%address, %error, "metrics cannot be served there; volumes are. Free the port or change --metrics");
+                tracing::error!(%address, %error, "cannot serve metrics on this address; volumes are not affected. Free the port or change --metrics");
                 told = true;
             }
             Err(_) => {}
@@ -111,10 +111,10 @@ async fn answer(stream: TcpStream, source: Arc<Source>) {
 
 async fn respond(request: &Request<Incoming>, source: &Source) -> Response<Full<Bytes>> {
     if request.uri().path() != "/metrics" {
-        return plain(StatusCode::NOT_FOUND, "There is only /metrics here.\n".into());
+        return plain(StatusCode::NOT_FOUND, "Not found. Use /metrics.\n".into());
     }
     if request.method() != Method::GET && request.method() != Method::HEAD {
-        let mut response = plain(StatusCode::METHOD_NOT_ALLOWED, "Only GET.\n".into());
+        let mut response = plain(StatusCode::METHOD_NOT_ALLOWED, "Only GET is supported.\n".into());
         response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
         return response;
     }
@@ -123,7 +123,7 @@ async fn respond(request: &Request<Incoming>, source: &Source) -> Response<Full<
     match tokio::task::spawn_blocking(move || render()).await {
         Ok(text) => plain(StatusCode::OK, text),
         Err(error) => {
-            tracing::error!(%error, "making the metrics failed");
+            tracing::error!(%error, "cannot render the metrics");
             plain(StatusCode::INTERNAL_SERVER_ERROR, "See the target's log.\n".into())
         }
     }

@@ -23,8 +23,8 @@ const NUMBERS: [(&str, &str, &str, Number); 6] = [
     ("sessions", "gauge", "Initiators that are logged in.", |volume| volume.sessions.into()),
     ("epoch", "gauge", "Epoch that this target holds.", |volume| volume.epoch),
     ("size_bytes", "gauge", "Capacity.", |volume| volume.blocks.saturating_mul(ballast_api::BLOCK_SIZE as u64)),
-    ("reads_total", "counter", "Reads answered or under way.", |volume| volume.reads),
-    ("writes_total", "counter", "Writes answered or under way.", |volume| volume.writes),
+    ("reads_total", "counter", "Reads completed or in flight.", |volume| volume.reads),
+    ("writes_total", "counter", "Writes completed or in flight.", |volume| volume.writes),
     ("retries_total", "counter", "Times the leader was lost.", |volume| volume.retries),
 ];
 

@@ -30,7 +30,7 @@ pub(super) enum Ended {
     Logout,
     #[error("{0}")]
     Told(&'static str),
-    #[error("the initiator did not answer a ping")]
+    #[error("the initiator did not respond to a ping")]
     Silent,
     #[error("login: {0}")]
     Login(LoginStatus),
@@ -60,7 +60,7 @@ pub(super) async fn serve<D: BlockDevice>(
     let login = async {
         match timeout(shared.config.login_timeout, login(&shared, &mut stream, &mut deframer, peer)).await {
             Ok(done) => done,
-            Err(_) => Err(Ended::Told("login took too long")),
+            Err(_) => Err(Ended::Told("login timed out")),
         }
     };
     let done = tokio::select! {
@@ -87,7 +87,7 @@ pub(super) async fn serve<D: BlockDevice>(
     let reason = tokio::select! {
         reason = engine::run(engine) => reason,
         // Sessions are asked to log out by their control messages; a discovery session has no state to save.
-        () = super::stopped(&mut stop), if discovery => Ended::Told("the target shuts down"),
+        () = super::stopped(&mut stop), if discovery => Ended::Told("the target is shutting down"),
     };
     tracing::info!(%peer, initiator = %outcome.initiator, target = %name, tsih = outcome.tsih, %reason, "session ended");
 }

@@ -366,7 +366,7 @@ impl<D: BlockDevice> Engine<D> {
             && deadline.as_mut().poll(cx).is_ready()
         {
             self.deadline = None;
-            self.cut = self.ending.take().or(Some(Ended::Told("the target shuts down")));
+            self.cut = self.ending.take().or(Some(Ended::Told("the target is shutting down")));
         }
         while self.ticks.poll_tick(cx).is_ready() {
             let waits =

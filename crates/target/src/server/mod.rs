@@ -229,7 +229,7 @@ async fn serve<D: BlockDevice>(shared: Arc<Shared<D>>, listeners: Vec<TcpListene
     let bound = shared.config.logout_grace + shared.config.drain_timeout;
     let all = async { while connections.join_next().await.is_some() {} };
     if timeout(bound, all).await.is_err() {
-        tracing::warn!("connections were still busy at shutdown and are cut");
+        tracing::warn!("closing connections that were still busy at shutdown");
     }
 }
 

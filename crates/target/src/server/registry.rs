@@ -324,7 +324,8 @@ impl<D: BlockDevice> Shared<D> {
             if matches!(timeout(self.config.quiet(), answer).await, Ok(Ok(()))) {
                 return true;
             }
-            let _ = control.send(Control::Close("its initiator is back and does not answer here"));
+            let _ =
+                control.send(Control::Close("its initiator has reconnected and does not respond on this connection"));
             timeout(self.config.drain_timeout, async { while ended.changed().await.is_ok() {} }).await.is_ok()
         });
         let all = futures_util::future::join_all(done).await.into_iter().all(|done| done);

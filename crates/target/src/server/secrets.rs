@@ -42,7 +42,7 @@ pub enum SecretsError {
     #[error("{}: the file is missing; a CHAP account needs a username and a password", .0.display())]
     Missing(PathBuf),
     /// Names and secrets are text here, because initiators take them so.
-    #[error("{}: not text", .0.display())]
+    #[error("{}: not valid UTF-8", .0.display())]
     Text(PathBuf),
     /// The account cannot be used.
     #[error("{}: {source}", directory.display())]

@@ -313,7 +313,7 @@ impl<T> Core<T> {
                 Verdict::Act(actions) => return actions,
             },
             Some(WireResult::Opened(_)) | None => {
-                Err(DeviceError::Internal("the replica gave an answer to another question".to_owned()))
+                Err(DeviceError::Internal("the replica's response does not match the request".to_owned()))
             }
         };
         self.answered = now;
@@ -387,7 +387,7 @@ impl<T> Core<T> {
                     let op = pending.op.clone();
                     return Verdict::Act(vec![Action::Send(self.request(id, &op))]);
                 }
-                Verdict::Answer(DeviceError::Internal(format!("data is damaged on the way: {}", failure.message)))
+                Verdict::Answer(DeviceError::Internal(format!("data was corrupted in transit: {}", failure.message)))
             }
             Code::NoSpace => Verdict::Answer(DeviceError::NoSpace),
             Code::OutOfRange => Verdict::Answer(DeviceError::OutOfRange),

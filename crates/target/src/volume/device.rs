@@ -247,17 +247,20 @@ impl RaftVolume {
             // `blocks` is at most MAX_BLOCKS.
             let reply = self.submit(Op::Read { lba, blocks: blocks as u32 }).await?;
             let Reply::Data { crcs, payload } = reply else {
-                return Err(DeviceError::Internal("an answer without data to a read".to_owned()));
+                return Err(DeviceError::Internal("a read response has no data".to_owned()));
             };
             if crcs.len() as u64 != blocks || payload.len() as u64 != blocks * BLOCK {
-                return Err(DeviceError::Internal(format!("{} bytes in answer to {blocks} blocks", payload.len())));
+                return Err(DeviceError::Internal(format!(
+                    "{} bytes in response to a read of {blocks} blocks",
+                    payload.len()
+                )));
             }
             match payload.chunks_exact(BLOCK_SIZE).zip(&crcs).position(|(data, crc)| crc32fast::hash(data) != *crc) {
                 None => return Ok(payload),
                 Some(bad) => {
                     attempt += 1;
                     let lba512 = (lba + bad as u64) * (BLOCK / LOGICAL_BLOCK);
-                    tracing::warn!(volume = %self.shared.name, lba512, attempt, "a block was damaged on its way here");
+                    tracing::warn!(volume = %self.shared.name, lba512, attempt, "a block was corrupted in transit");
                     if attempt > DAMAGED_RETRIES {
                         return Err(DeviceError::Corrupt { lba512 });
                     }
@@ -400,7 +403,7 @@ impl BlockDevice for RaftVolume {
         let range = (offset - first * BLOCK) as usize..(offset - first * BLOCK) as usize + len as usize;
         let Some(new) = change(&whole[range.clone()]) else { return Ok(()) };
         if new.len() != range.len() {
-            return Err(DeviceError::Internal(format!("{} bytes to put over {len}", new.len())));
+            return Err(DeviceError::Internal(format!("{} bytes to replace a range of {len} bytes", new.len())));
         }
         let mut whole = BytesMut::from(whole);
         whole[range].copy_from_slice(&new);
@@ -416,7 +419,7 @@ impl BlockDevice for RaftVolume {
         let Reply::Extents { mapped_first, runs } =
             self.submit(Op::Extents { lba: first, blocks: blocks as u32 }).await?
         else {
-            return Err(DeviceError::Internal("no extents in answer to a question for them".to_owned()));
+            return Err(DeviceError::Internal("an extents response has no extents".to_owned()));
         };
         Ok(clip(first, mapped_first, &runs, offset, len))
     }

@@ -67,7 +67,7 @@ impl Inquiry {
             Ok(reply) => reply.into_inner(),
             Err(status) => {
                 if status.code() == Code::Unimplemented {
-                    tracing::warn!(volume = %self.volume, "a pool is older than this target and cannot say who serves: upgrade it");
+                    tracing::warn!(volume = %self.volume, "a pool is older than this target and cannot report the volume's owner: upgrade the pool");
                 }
                 return None;
             }

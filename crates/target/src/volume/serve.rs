@@ -206,7 +206,7 @@ async fn refresh(directory: Option<PathBuf>, volumes: &Volumes) {
         let directory = directory.clone();
         match tokio::task::spawn_blocking(move || read_accounts(&directory)).await {
             Ok(Ok(accounts)) => volumes.set_accounts(accounts),
-            Ok(Err(error)) => tracing::warn!(%error, "the CHAP accounts stay as they were"),
+            Ok(Err(error)) => tracing::warn!(%error, "keeping the previous CHAP accounts"),
             Err(error) => tracing::error!(%error, "reading the CHAP accounts failed"),
         }
     }

@@ -49,7 +49,7 @@ impl std::fmt::Debug for Credentials {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CredentialsError {
     /// No name, or one that no initiator could send.
-    #[error("a CHAP name has 1 to {MAX_NAME} bytes and no control characters: {0:?}")]
+    #[error("a CHAP name must have 1 to {MAX_NAME} bytes and no control characters: {0:?}")]
     Name(String),
     /// Too short to resist guessing, or too long for initiators.
     #[error("the CHAP secret of {name} has {length} bytes; it must have {MIN_SECRET} to {MAX_SECRET}")]

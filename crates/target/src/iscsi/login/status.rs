@@ -11,10 +11,10 @@ pub enum LoginStatus {
     #[error("success")]
     Success,
     /// Target moved temporarily: it is served at this address at the moment.
-    #[error("another process serves it at the moment, at {0}")]
+    #[error("the target has moved temporarily to {0}")]
     Moved(SocketAddr),
     /// Initiator error, not told more precisely.
-    #[error("the initiator broke the login protocol")]
+    #[error("the initiator violated the login protocol")]
     InitiatorError,
     /// The initiator could not be authenticated.
     #[error("authentication failed")]
@@ -23,7 +23,7 @@ pub enum LoginStatus {
     #[error("this initiator may not use that target")]
     Forbidden,
     /// No such target.
-    #[error("there is no target of that name here")]
+    #[error("target not found")]
     NotFound,
     /// The version range does not include 0.
     #[error("unsupported iSCSI version")]

@@ -98,7 +98,7 @@ pub enum SessionError {
     #[error(transparent)]
     Frame(#[from] FrameError),
     /// The initiator broke the protocol in a way that error recovery level 0 cannot repair.
-    #[error("protocol error: {0}; the session is closed so that the initiator starts over")]
+    #[error("protocol error: {0}; closing the session so that the initiator reconnects")]
     Protocol(&'static str),
 }
 

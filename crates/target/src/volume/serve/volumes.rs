@@ -99,7 +99,7 @@ impl Volumes {
         for entry in self.table().values() {
             self.server.set_access(&entry.iqn, self.access());
         }
-        tracing::info!("new CHAP accounts; they count from the next login on");
+        tracing::info!("reloaded the CHAP accounts; they apply to new logins");
     }
 
     /// Serves what a hint says; a volume that cannot be served keeps none of the others away.
@@ -108,7 +108,7 @@ impl Volumes {
             let name = volume.name.clone();
             let id = VolumeId::from_slice(&volume.volume).map_err(invalid);
             if let Err(status) = id.and_then(|id| self.add(id, volume)) {
-                tracing::error!(volume = name, error = status.message(), "a volume of the hints is not served");
+                tracing::error!(volume = name, error = status.message(), "cannot serve a volume listed in the hints");
             }
         }
         self.told.store(true, Ordering::Release);
