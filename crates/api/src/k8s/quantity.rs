@@ -52,15 +52,20 @@ fn parse_scaled(text: &str, scale: i32) -> Result<u128, QuantityError> {
     }
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-    if (whole.is_empty() && fraction.is_empty()) || !digits(whole) || !digits(fraction) || fraction.len() > 18 {
+    if (whole.is_empty() && fraction.is_empty()) || !digits(whole) || !digits(fraction) || fraction.len() > 20 {
         return Err(error());
     }
     // Exact in 128 bits: value = digits * factor * 10^(exponent - places).
     let mantissa: u128 = format!("{whole}{fraction}").parse().map_err(|_| error())?;
-    let scaled = mantissa.checked_mul(u128::from(factor)).ok_or_else(error)?;
     let power = scale + exponent - i32::try_from(fraction.len()).map_err(|_| error())?;
     let ten = 10u128.checked_pow(power.unsigned_abs()).ok_or_else(error)?;
-    if power >= 0 { scaled.checked_mul(ten).ok_or_else(error) } else { Ok(scaled.div_ceil(ten)) }
+    let times = |factor: u64| mantissa.checked_mul(u128::from(factor)).ok_or_else(error);
+    if power >= 0 {
+        return times(factor)?.checked_mul(ten).ok_or_else(error);
+    }
+    // Cancelling common powers of two keeps 8 EiB with 20 decimal places inside 128 bits.
+    let common = factor.trailing_zeros().min(ten.trailing_zeros());
+    Ok(times(factor >> common)?.div_ceil(ten >> common))
 }
 
 /// Bytes with three digits and one letter, in powers of 1024, as zfs and so cStor's columns show them.
