@@ -1,12 +1,10 @@
-//! Why a look at an object ended early. It is looked at again.
+//! Errors that end a reconciliation early. The object is then requeued.
 
 use ballast_api::k8s::config::ConfigError;
 use ballast_api::k8s::records::RecordError;
 
-use crate::pools::select::SelectError;
+use crate::ids::NoId;
 use crate::processes::CallError;
-use crate::volumes::place::TooFewPools;
-use crate::volumes::view::NoId;
 
 /// Answers of the API server that say no, and will again.
 const REFUSALS: [u16; 3] = [400, 403, 422];
@@ -35,6 +33,30 @@ pub enum Error {
     /// Something else that must be right first.
     #[error("{0}")]
     NotYet(String),
+}
+
+/// A claim that cannot be served as it is.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SelectError {
+    /// A layout that does not exist.
+    #[error("spec.poolSpec.poolType '{0}' is not supported: write striped or mirrored; there is no raidz yet")]
+    PoolType(String),
+    /// Neither kind of device.
+    #[error("spec.type '{0}' is not supported: write sparse or disk")]
+    Type(String),
+}
+
+/// There are too few pools.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "not enough pools available to create replicas: {wanted} are needed and {found} can take one now. Look at `kubectl get \
+     cstorpools`, raise maxPools of the StoragePoolClaim, or lower ReplicaCount"
+)]
+pub struct TooFewPools {
+    /// Pools that are needed.
+    pub wanted: usize,
+    /// Pools that can take a replica.
+    pub found: usize,
 }
 
 impl From<kube::Error> for Error {

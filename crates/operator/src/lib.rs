@@ -10,6 +10,9 @@
 //! may be killed between any two steps. What must not be done twice is noted on an object before it is done. Decisions
 //! (`select`, `place`, `plan`, `status`, `objects`) are pure functions; the controllers are thin shells around them.
 //!
+//! `pools` and `volumes` do not import each other. Both build on `context`, which holds the shared
+//! state, and on the helper modules below it.
+//!
 //! What must hold:
 //! * one operator acts at a time (a Lease, taken by whoever calls [`run`]);
 //! * a Raft id is given once in a volume's life;
@@ -21,9 +24,11 @@ mod api;
 pub mod clock;
 mod context;
 pub mod error;
+mod ids;
 mod objects;
 pub mod observe;
 pub mod options;
+mod pending_deletion;
 pub mod pools;
 pub mod processes;
 pub mod tls;

@@ -23,7 +23,7 @@ use crate::api;
 use crate::clock;
 use crate::context::{Context, is_cordoned, is_draining};
 use crate::error::Error;
-use crate::volumes::view::pool_of;
+use crate::ids::pool_of;
 
 /// Devices and nodes come and go without a word to us.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);

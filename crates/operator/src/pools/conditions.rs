@@ -3,45 +3,20 @@
 //! A replica whose volume has no object is never deleted here: the objects may be missing because somebody restored an old
 //! state of the cluster, and the replica may be the only copy. It is told, with the command that deletes it.
 
-use std::collections::{BTreeSet, HashMap};
-use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
+use std::collections::BTreeSet;
 
 use ballast_api::VolumeId;
 use ballast_api::control::PoolStatus;
 use ballast_api::k8s::pool::CStorPoolStatus;
 use ballast_api::k8s::{CStorPool, Condition, labels};
 use kube::ResourceExt as _;
-use tokio::time::Instant;
 
-use super::pending::pending_deletions;
-use crate::context::{is_closed, is_draining};
+use crate::context::{Orphans, is_closed, is_draining};
 use crate::observe::{Heard, STALE};
+use crate::pending_deletion::pending_deletions;
 
-/// While a volume is made or deleted, its objects and its replicas are seen at different times.
-const LASTING: Duration = Duration::from_secs(60);
 /// Volumes that are named in a message; a status is no list.
 const NAMED: usize = 5;
-
-/// Replicas without a volume, and since when.
-#[derive(Debug, Default)]
-pub(crate) struct Orphans(Mutex<HashMap<(String, VolumeId), Instant>>);
-
-impl Orphans {
-    /// Of the volumes that are unknown now, those that have been for long.
-    fn lasting(&self, pool: &str, unknown: &BTreeSet<VolumeId>) -> Vec<VolumeId> {
-        let mut since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        since.retain(|(of, volume), _| of != pool || unknown.contains(volume));
-        let mut lasting = Vec::new();
-        for volume in unknown {
-            let first = since.entry((pool.to_owned(), *volume)).or_insert_with(Instant::now);
-            if first.elapsed() >= LASTING {
-                lasting.push(*volume);
-            }
-        }
-        lasting
-    }
-}
 
 /// The conditions of a pool whose new status is `status`. `answer` is what it said last, if it answers; `known` are the volumes
 /// that have objects.
@@ -135,6 +110,7 @@ mod tests {
     use ballast_api::PoolId;
     use ballast_api::control::ReplicaStatus;
     use ballast_api::k8s::pool::CStorPoolSpec;
+    use tokio::time::Instant;
 
     use super::*;
 
@@ -211,7 +187,7 @@ mod tests {
         let replica = |id: VolumeId| ReplicaStatus { volume: id.to_bytes(), ..ReplicaStatus::default() };
         let answer = PoolStatus { replicas: volumes.map(replica).to_vec(), ..PoolStatus::default() };
         assert_eq!(reasons(&of(&pool, Some(&answer), &volumes[..1], &orphans)), ["Open"]);
-        tokio::time::advance(LASTING).await;
+        tokio::time::advance(Orphans::GRACE).await;
         let told = of(&pool, Some(&answer), &volumes[..1], &orphans);
         assert_eq!(reasons(&told), ["Open", "NoVolume"]);
         assert!(told[2].message.contains(&format!("deletion.openebs.io/{}=true", volumes[1])), "{}", told[2].message);
@@ -221,7 +197,7 @@ mod tests {
         // An object that is back, or the wish to delete it, ends it; and the time begins anew.
         assert_eq!(reasons(&of(&pool, Some(&answer), &volumes, &orphans)), ["Open"]);
         assert_eq!(reasons(&of(&pool, Some(&answer), &volumes[..1], &orphans)), ["Open"]);
-        tokio::time::advance(LASTING).await;
+        tokio::time::advance(Orphans::GRACE).await;
         pool.annotations_mut().insert(format!("{}{}", labels::PENDING_DELETION, volumes[1]), String::from("true"));
         assert_eq!(reasons(&of(&pool, Some(&answer), &volumes[..1], &orphans)), ["Open"]);
     }

@@ -9,7 +9,7 @@ mod foreign;
 pub(crate) mod layout;
 pub mod mirrors;
 pub mod objects;
-pub(crate) mod pending;
 pub(crate) mod pool;
+mod replicas;
 pub mod select;
 pub mod status;

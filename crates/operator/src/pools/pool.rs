@@ -19,16 +19,16 @@ use tokio::time::Instant;
 
 use super::conditions::{begins_to_fill, conditions, holds_unknown};
 use super::devices::{bind_devices, release_devices, release_replaced};
-use super::pending::pending_deletions;
+use super::replicas::release_ownerless;
 use super::status::{Known, status};
 use super::{mirrors, objects};
 use crate::api;
 use crate::clock;
 use crate::context::{Context, is_cordoned};
 use crate::error::Error;
+use crate::ids::{pool_of, volume_id};
 use crate::objects::{metadata, text_map};
-use crate::volumes::repair::let_go_of_lost;
-use crate::volumes::view::{pool_of, volume_id};
+use crate::pending_deletion::pending_deletions;
 
 /// A pool is asked this often. With the time until it counts as silent, an object says so within 15 s.
 const ASK: Duration = Duration::from_secs(3);
@@ -116,7 +116,7 @@ async fn serve(pool: &CStorPool, context: &Context, old: &CStorPoolStatus) -> Re
     let current = context.own(&context.services, &objects::service_name(&name));
     let service = api::ensure(&services, &objects::service(options, pool), current.as_deref()).await?;
     let address = service.spec.and_then(|spec| spec.cluster_ip).filter(|ip| !ip.is_empty() && ip != "None");
-    let_go_of_lost(&name, context).await?;
+    release_ownerless(&name, context).await?;
     let mut new = old.clone();
     new.endpoint = address
         .map(|ip| if ip.contains(':') { format!("[{ip}]") } else { ip })
@@ -335,7 +335,7 @@ async fn delete(pools: &Api<CStorPool>, pool: &CStorPool, context: &Context) -> 
     // What is watched may be of before the last look, which has let go of everything.
     let fresh = pools.get_opt(&name).await?.filter(|fresh| fresh.uid() == pool.uid());
     let Some(pool) = fresh.as_ref() else { return Ok(Action::await_change()) };
-    let_go_of_lost(&name, context).await?;
+    release_ownerless(&name, context).await?;
     let forced = pool.annotations().get(labels::FORCE_DELETE).is_some_and(|value| value == "true");
     let mut replicas = context.replicas.state().iter().filter(|replica| pool_of(replica) == name).count();
     if replicas == 0 && !forced {

@@ -19,6 +19,7 @@ use kube::ResourceExt as _;
 
 use super::device::{host_of, is_sparse, lasting_path, path_of, unfit};
 use super::mirrors::{self, Swap};
+pub use crate::error::SelectError;
 
 /// Pools of a claim that does not say how many.
 const DEFAULT_MAX_POOLS: usize = 3;
@@ -48,17 +49,6 @@ pub struct Growth {
     pub pool: String,
     /// Names and paths of the devices, sorted by name.
     pub devices: Vec<PickedDevice>,
-}
-
-/// A claim that cannot be served as it is.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SelectError {
-    /// A layout that does not exist.
-    #[error("spec.poolSpec.poolType '{0}' is not supported: write striped or mirrored; there is no raidz yet")]
-    PoolType(String),
-    /// Neither kind of device.
-    #[error("spec.type '{0}' is not supported: write sparse or disk")]
-    Type(String),
 }
 
 /// What to make, and why not more.
@@ -264,5 +254,4 @@ fn picked(devices: Vec<&BlockDevice>, sides: usize, all: bool, missing: &mut Vec
 }
 
 #[cfg(test)]
-#[path = "select_tests.rs"]
 mod tests;

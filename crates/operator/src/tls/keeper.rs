@@ -19,9 +19,9 @@ use super::secrets::{self, Holder, Leaf};
 use super::{TlsOptions, Wanted};
 use crate::api;
 use crate::error::Error;
+use crate::ids::volume_id;
 use crate::objects::MANAGED;
 use crate::options::Options;
-use crate::volumes::view::volume_id;
 
 const INTERVAL: Duration = Duration::from_secs(15);
 const RETRY: Duration = Duration::from_secs(2);

@@ -19,12 +19,12 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::place::{Candidate, Wish, place};
-use super::view::{is_witness, pool_of, volume_id};
 use super::{adopt, objects, origin, repair};
 use crate::api;
 use crate::context::{Context, is_closed, is_cordoned};
 use crate::error::Error;
-use crate::pools::pending::pending_deletions;
+use crate::ids::{is_witness, pool_of, volume_id};
+use crate::pending_deletion::pending_deletions;
 use crate::processes::CallError;
 
 /// Takes the volume as far as its group.

@@ -6,6 +6,8 @@
 
 use std::collections::BTreeSet;
 
+pub use crate::error::TooFewPools;
+
 /// A pool as placement sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Candidate {
@@ -38,19 +40,6 @@ pub struct Wish {
     pub preferred_node: Option<String>,
     /// Whether pools with replicas to be kept apart from are out of the question.
     pub apart_required: bool,
-}
-
-/// There are too few pools.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "not enough pools available to create replicas: {wanted} are needed and {found} can take one now. Look at `kubectl get \
-     cstorpools`, raise maxPools of the StoragePoolClaim, or lower ReplicaCount"
-)]
-pub struct TooFewPools {
-    /// Pools that are needed.
-    pub wanted: usize,
-    /// Pools that can take a replica.
-    pub found: usize,
 }
 
 /// Chooses pools for a wish. The caller leaves out pools that hold a replica of the volume or cannot take one.

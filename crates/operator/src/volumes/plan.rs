@@ -218,5 +218,4 @@ pub fn rebuild_in_place(view: &View) -> Option<Step> {
 }
 
 #[cfg(test)]
-#[path = "plan_tests.rs"]
 mod tests;

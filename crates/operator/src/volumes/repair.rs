@@ -17,7 +17,7 @@ use super::{objects, witness};
 use crate::api;
 use crate::context::{Context, is_closed};
 use crate::error::Error;
-use crate::pools::pending::PendingDeletion;
+use crate::pending_deletion::PendingDeletion;
 
 /// Takes the step.
 pub(crate) async fn take(
@@ -259,24 +259,6 @@ pub(crate) async fn drop_replica(
     }
     if let Some(current) = objects.get_opt(&replica.name_any()).await? {
         api::remove_finalizer(&objects, &current, labels::REPLICA_FINALIZER).await?;
-    }
-    Ok(())
-}
-
-/// Lets the objects of replicas in this pool go that are being deleted because their volume's object is gone: nobody else does it then. What is in
-/// the pool stays, and the pool tells of it.
-pub(crate) async fn let_go_of_lost(pool: &str, context: &Context) -> Result<(), Error> {
-    let owner = |replica: &CStorVolumeReplica| replica.owner_references().first().cloned();
-    let is_known = |uid: &str| context.volumes.state().iter().any(|volume| volume.uid().as_deref() == Some(uid));
-    for replica in context.replicas.state() {
-        let going = replica.metadata.deletion_timestamp.is_some() && pool_of(&replica) == pool;
-        let Some(owner) = owner(&replica).filter(|owner| going && !is_known(&owner.uid)) else { continue };
-        // What is watched may be behind.
-        let volumes: Api<CStorVolume> = api::namespaced(&context.client, &context.options.namespace);
-        if volumes.get_opt(&owner.name).await?.is_none_or(|volume| volume.uid().as_deref() != Some(&owner.uid)) {
-            let objects: Api<CStorVolumeReplica> = api::namespaced(&context.client, &context.options.namespace);
-            api::remove_finalizer(&objects, &*replica, labels::REPLICA_FINALIZER).await?;
-        }
     }
     Ok(())
 }

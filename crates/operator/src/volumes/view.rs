@@ -3,36 +3,18 @@
 
 use ballast_api::control::{MemberStatus, ReplicaStatus};
 use ballast_api::health::ReplicaHealth;
-use ballast_api::k8s::{CStorVolume, CStorVolumeReplica, labels, records};
+use ballast_api::k8s::CStorVolumeReplica;
 use ballast_api::{PoolId, ReplicaId, VolumeId};
 use kube::ResourceExt as _;
 use std::time::Duration;
 
+use crate::ids::is_witness;
+pub use crate::ids::{NoId, pool_of, volume_id};
 use crate::observe::Observations;
-
-/// Identity of a volume that cannot be known yet.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the CStorVolume {0} has a uid or an openebs.io/adopt annotation that is not a UUID")]
-pub struct NoId(String);
-
-/// The volume's id, also of its Raft group: the uid of its object, unless it was adopted.
-pub fn volume_id(volume: &CStorVolume) -> Result<VolumeId, NoId> {
-    records::volume_id(volume).ok_or_else(|| NoId(volume.name_any()))
-}
 
 /// How often a replica's group was salvaged.
 pub(crate) fn generation(replica: &ReplicaStatus) -> u32 {
     (replica.term >> 32) as u32
-}
-
-/// Whether the object is that of a witness.
-pub(crate) fn is_witness(replica: &CStorVolumeReplica) -> bool {
-    replica.spec.replicaid.parse().is_ok_and(|id| ReplicaId(id).is_witness())
-}
-
-/// Which pool a replica's object belongs to.
-pub fn pool_of(replica: &CStorVolumeReplica) -> String {
-    replica.labels().get(labels::REPLICA_POOL_NAME).cloned().unwrap_or_default()
 }
 
 /// A replica: its object, and what its pool says about it.

@@ -13,11 +13,11 @@ use ballast_api::k8s::{
 };
 use kube::ResourceExt as _;
 
+use crate::ids::{is_witness, pool_of};
 use crate::objects::{metadata, owned_by, text_map};
 use crate::options::Options;
 use crate::pools::layout::{Layout, PoolLayout};
 use crate::pools::mirrors;
-use crate::volumes::view::pool_of;
 
 /// How far the pools are from the spec. The fields are the reason and message of the Ready condition.
 pub(super) enum Progress {
@@ -129,10 +129,7 @@ pub(super) fn instance_status(
     now: fn() -> String,
 ) -> CStorPoolInstanceStatus {
     let (name, status) = (pool.name_any(), pool.status.clone().unwrap_or_default());
-    let here: Vec<_> = replicas
-        .iter()
-        .filter(|replica| pool_of(replica) == name && !crate::volumes::view::is_witness(replica))
-        .collect();
+    let here: Vec<_> = replicas.iter().filter(|replica| pool_of(replica) == name && !is_witness(replica)).collect();
     let healthy = here.iter().filter(|replica| replica.status.as_ref().is_some_and(|status| status.phase == "Healthy"));
     let capacity = |response: &PoolStatus| InstanceCapacity {
         total: quantity(response.capacity_bytes),

@@ -1,4 +1,4 @@
-//! Replicas that a pool shall delete when it is back: annotations of its CStorPool.
+//! Deferred replica deletions, stored as CStorPool annotations until the pool is reachable.
 //!
 //! ```text
 //! deletion.openebs.io/<volume id>.<Raft id>: "true"    written by the operator: this replica and no other

@@ -1,4 +1,7 @@
-//! What all controllers share.
+//! State shared by all controllers: watch caches, observations and rate limits.
+
+mod node_leases;
+mod orphans;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,13 +19,13 @@ use kube::runtime::reflector::{ObjectRef, Store};
 use kube::{Client, ResourceExt as _};
 use tokio::time::Instant;
 
+use self::node_leases::NodeLeases;
+pub(crate) use self::orphans::Orphans;
 use crate::api::{Object, event};
 use crate::observe::{Heartbeats, Observations};
 use crate::options::{Features, Options};
-use crate::pools::conditions::Orphans;
 use crate::processes::Processes;
 use crate::tls::Keeper;
-use crate::volumes::evacuate::NodeLeases;
 
 /// After a pod was changed, the next one waits so long: its own trouble shows by then.
 const BETWEEN_RESTARTS: Duration = Duration::from_secs(20);

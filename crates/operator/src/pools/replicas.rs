@@ -1,0 +1,27 @@
+//! Finalizes the replica objects of a pool that no volume controller handles any more.
+
+use ballast_api::k8s::{CStorVolume, CStorVolumeReplica, labels};
+use kube::{Api, ResourceExt as _};
+
+use crate::api;
+use crate::context::Context;
+use crate::error::Error;
+use crate::ids::pool_of;
+
+/// Removes the finalizer of each terminating CStorVolumeReplica in `pool` whose CStorVolume is gone,
+/// because no other controller would. The data stays in the pool, which reports it as orphaned.
+pub(super) async fn release_ownerless(pool: &str, context: &Context) -> Result<(), Error> {
+    let owner = |replica: &CStorVolumeReplica| replica.owner_references().first().cloned();
+    let is_known = |uid: &str| context.volumes.state().iter().any(|volume| volume.uid().as_deref() == Some(uid));
+    for replica in context.replicas.state() {
+        let going = replica.metadata.deletion_timestamp.is_some() && pool_of(&replica) == pool;
+        let Some(owner) = owner(&replica).filter(|owner| going && !is_known(&owner.uid)) else { continue };
+        // The watch cache may be stale.
+        let volumes: Api<CStorVolume> = api::namespaced(&context.client, &context.options.namespace);
+        if volumes.get_opt(&owner.name).await?.is_none_or(|volume| volume.uid().as_deref() != Some(&owner.uid)) {
+            let objects: Api<CStorVolumeReplica> = api::namespaced(&context.client, &context.options.namespace);
+            api::remove_finalizer(&objects, &*replica, labels::REPLICA_FINALIZER).await?;
+        }
+    }
+    Ok(())
+}
