@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::size::{ByteSize, SizeError};
+use ballast_local::size::{ByteSize, SizeError};
 
 /// The share of the memory that is for recently written blocks when nothing is said: what a file server's page cache
 /// would take at least, and little enough for a machine that does other work.

@@ -1,1 +1,25 @@
-//! Runs a whole cluster on one machine.
+//! Local mode: runs a whole Ballast cluster on one machine, as `ballast up`.
+//!
+//! Each module imports only from the rows below its own.
+//!
+//! ```text
+//! up                        startup and shutdown of the whole cluster
+//! protocol                  requests from the CLI to a running `ballast up`
+//! cluster                   the control plane: placement, membership, snapshots, status
+//! supervisor                starts, restarts and stops the pool and target processes
+//! datadir, rpc, parent      the data directory, gRPC clients, the parent-death signal
+//! report, names, size       plain data
+//! ```
+//!
+//! This crate parses no arguments and prints nothing. The `ballast` binary does both.
+
+pub mod cluster;
+pub mod datadir;
+pub mod names;
+pub mod parent;
+pub mod protocol;
+pub mod report;
+pub mod rpc;
+pub mod size;
+pub mod supervisor;
+pub mod up;

@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use crate::report::StatusReport;
-use crate::size::ByteSize;
+use ballast_local::report::StatusReport;
+use ballast_local::size::ByteSize;
 
 /// The address block.
 pub(super) fn address_block(report: &StatusReport, data_dir: &Path, default_dir: bool) -> String {

@@ -7,7 +7,6 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use ballast_api::k8s::{self, BlockDevice, CStorPool, CStorPoolCluster, CStorVolume, StoragePoolClaim};
-use clap::Args;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
@@ -17,6 +16,7 @@ use kube::{Api, Client, Resource, ResourceExt as _};
 use serde::de::DeserializeOwned;
 
 use super::causes::with_causes;
+use crate::cli::{CheckArgs, Part};
 use crate::output::print;
 
 /// The Leases of the controllers, and who they are.
@@ -25,24 +25,6 @@ const LEASES: [(&str, &str); 2] = [("ballast-operator", "operator"), ("ballast-p
 const MISSED: i32 = 2;
 const OUR_WORKLOADS: &str = "app.kubernetes.io/part-of=ballast";
 const COMPONENT: &str = "app.kubernetes.io/component";
-
-#[derive(Debug, Args)]
-pub(crate) struct CheckArgs {
-    /// The namespace of the installation
-    #[arg(long, env = "NAMESPACE", default_value = "openebs", value_name = "NAMESPACE")]
-    namespace: String,
-    /// Parts that this installation has not
-    #[arg(long, value_name = "PART", value_delimiter = ',')]
-    without: Vec<Part>,
-}
-
-/// A part that an installation may do without.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Part {
-    Ndm,
-    Provisioner,
-    Csi,
-}
 
 #[derive(Debug, thiserror::Error)]
 enum CheckError {
@@ -244,5 +226,4 @@ where
 }
 
 #[cfg(test)]
-#[path = "check_tests.rs"]
 mod tests;

@@ -5,17 +5,17 @@
 //! itself) are left alone: their objects belong to controllers that would fight with Ballast's.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use ballast_api::k8s;
-use clap::Args;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::Value;
 
 use super::causes::with_causes;
+use crate::cli::CrdsArgs;
 use crate::output::{print, progress};
 
 /// The label by which Ballast knows its own definitions.
@@ -26,19 +26,6 @@ const WRITER: &str = "helm";
 /// How long the API server may take to serve what it accepted, and how often it is asked.
 const SERVED_WITHIN: Duration = Duration::from_secs(30);
 const ASK_EVERY: Duration = Duration::from_millis(200);
-
-#[derive(Debug, Args)]
-pub(crate) struct CrdsArgs {
-    /// Write one file for each kind into this directory
-    #[arg(long, value_name = "DIR", conflicts_with = "apply")]
-    dir: Option<PathBuf>,
-    /// Install them in the cluster, or bring those that are there up to date
-    #[arg(long)]
-    apply: bool,
-    /// Also replace definitions that Ballast did not make; their objects stay
-    #[arg(long, requires = "apply")]
-    take_over: bool,
-}
 
 #[derive(Debug, thiserror::Error)]
 enum CrdsError {
@@ -171,5 +158,4 @@ async fn wait_until_served(api: &Api<CustomResourceDefinition>, name: &str) -> R
 }
 
 #[cfg(test)]
-#[path = "crds_tests.rs"]
 mod tests;

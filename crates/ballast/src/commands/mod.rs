@@ -32,11 +32,6 @@ use std::time::Duration;
 
 use ballast_kubeutil::Stop;
 use ballast_kubeutil::lease::{Ended, LeaseOptions, lead};
-pub(crate) use check::CheckArgs;
-pub(crate) use crds::CrdsArgs;
-pub(crate) use csi::CsiCommand;
-pub(crate) use operator::TlsArgs;
-pub(crate) use uninstall::UninstallArgs;
 
 use crate::cli::{Cli, Command, PoolCommand, RuntimeArgs, TargetCommand, VolumeCommand};
 use crate::logging::{self, LogFormat};

@@ -8,13 +8,13 @@
 
 use std::fmt::Write as _;
 
+use ballast_local::size::ByteSize;
 use ballast_ndm::Report;
 use tracing::info;
 
 use super::StopSignals;
 use crate::cli::NdmArgs;
 use crate::output::{show, table};
-use crate::size::ByteSize;
 
 pub(super) fn run(args: NdmArgs) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -2,11 +2,12 @@
 
 use anyhow::Context as _;
 use ballast_api::control::{AddDevicesRequest, NewDevice};
+use ballast_local::datadir::DataDir;
+use ballast_local::rpc::Rpc;
+use ballast_local::size::ByteSize;
 
 use crate::cli::PoolGrowArgs;
-use crate::datadir::DataDir;
 use crate::output::progress;
-use crate::rpc::Rpc;
 
 pub(super) async fn run(args: PoolGrowArgs) -> anyhow::Result<()> {
     let mut devices: Vec<NewDevice> = args
@@ -38,7 +39,7 @@ pub(super) async fn run(args: PoolGrowArgs) -> anyhow::Result<()> {
     rpc.add_devices(AddDevicesRequest { devices, ..AddDevicesRequest::default() }).await?;
     match rpc.pool_status().await {
         Ok(status) => {
-            let size = crate::size::ByteSize(status.capacity_bytes);
+            let size = ByteSize(status.capacity_bytes);
             progress(&format!("{} has {} devices now, {size} for data", args.pool, status.devices.len()));
         }
         Err(_) => progress(&format!("{} has grown", args.pool)),

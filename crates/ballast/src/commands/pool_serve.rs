@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use ballast_local::datadir::{DataDirError, devices_in};
 use ballast_pool::{DeviceConfig, OpenOptions, Pool, PoolConfig, PoolError, label_of};
 use ballast_replica::{ServeOptions, serve};
 
 use super::StopSignals;
 use crate::cli::{DeviceArg, PoolServeArgs};
-use crate::datadir::{DataDirError, devices_in};
 use crate::{hints, memory};
 
 pub(super) async fn run(args: PoolServeArgs) -> anyhow::Result<()> {

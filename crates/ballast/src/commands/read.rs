@@ -1,14 +1,14 @@
 //! `ballast status`, `ballast pool list`, `ballast volume list`: three views of one answer.
 
 use anyhow::bail;
+use ballast_local::cluster::pool_report;
+use ballast_local::datadir::DataDir;
+use ballast_local::protocol::{Request, Response, ask};
+use ballast_local::report::StatusReport;
+use ballast_local::rpc::Rpc;
 
 use crate::cli::{DataDirArg, PoolListArgs, ReadArgs, ScrubArgs};
-use crate::cluster::answered;
-use crate::datadir::DataDir;
 use crate::output::{show, table};
-use crate::protocol::{Request, Response, ask};
-use crate::report::StatusReport;
-use crate::rpc::Rpc;
 
 /// Asks the running ballast for its status.
 pub(super) async fn report(dir: &DataDirArg) -> anyhow::Result<StatusReport> {
@@ -26,7 +26,7 @@ pub(super) async fn pool_list(args: PoolListArgs) -> anyhow::Result<()> {
     let pools = match &args.at.endpoint {
         Some(endpoint) => {
             let status = Rpc::at(&endpoint.to_string(), endpoint).pool_status().await?;
-            vec![answered(&status.name, &status)]
+            vec![pool_report(&status.name, &status)]
         }
         None => report(&args.read.dir).await?.pools,
     };
@@ -36,10 +36,10 @@ pub(super) async fn pool_list(args: PoolListArgs) -> anyhow::Result<()> {
 pub(super) async fn scrub(args: ScrubArgs) -> anyhow::Result<()> {
     if let Some(endpoint) = &args.at.endpoint {
         let name = endpoint.to_string();
-        let scrubs = vec![crate::cluster::scrub(&name, &Rpc::at(&name, endpoint), args.action).await?];
+        let scrubs = vec![ballast_local::cluster::scrub(&name, &Rpc::at(&name, endpoint), args.action.into()).await?];
         return show(&scrubs, args.read.output, |scrubs| table::scrubs(scrubs));
     }
-    let request = Request::Scrub { pool: args.pool, action: args.action };
+    let request = Request::Scrub { pool: args.pool, action: args.action.into() };
     match ask(&DataDir::new(&args.read.dir.data_dir)?, &request).await? {
         Response::Scrubs(scrubs) => show(&scrubs, args.read.output, |scrubs| table::scrubs(scrubs)),
         other => bail!("the running ballast gave an answer to another question ({other:?}): use the same ballast"),

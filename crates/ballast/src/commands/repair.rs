@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
+use ballast_local::datadir::DataDir;
+use ballast_local::names::VolumeName;
+use ballast_local::protocol::{Request, Response, ask};
+use ballast_local::report::RepairProgress;
 
 use crate::cli::{DataDirArg, PoolDrainArgs, VolumeRepairArgs, VolumeScaleArgs};
-use crate::datadir::DataDir;
-use crate::names::VolumeName;
 use crate::output::progress;
-use crate::protocol::{Request, Response, ask};
-use crate::report::RepairProgress;
 
 const POLL: Duration = Duration::from_millis(300);
 /// An obstacle is reported after this long. Elections and reclaiming space usually take less.

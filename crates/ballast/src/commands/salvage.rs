@@ -1,11 +1,11 @@
 //! `ballast volume salvage`.
 
 use anyhow::bail;
+use ballast_local::datadir::DataDir;
+use ballast_local::protocol::{Request, Response, ask};
 
 use crate::cli::VolumeSalvageArgs;
-use crate::datadir::DataDir;
 use crate::output::progress;
-use crate::protocol::{Request, Response, ask};
 
 pub(super) async fn run(args: VolumeSalvageArgs) -> anyhow::Result<()> {
     let VolumeSalvageArgs { name, from, yes, dir } = args;

@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
+use ballast_local::datadir::DataDir;
+use ballast_local::names::VolumeName;
+use ballast_local::protocol::{Request, Response, ask};
 
 use crate::cli::{DataDirArg, SnapshotCommand, VolumeCloneArgs};
-use crate::datadir::DataDir;
-use crate::names::VolumeName;
 use crate::output::{progress, show, table};
-use crate::protocol::{Request, Response, ask};
 
 /// The longest that a command says nothing.
 const SILENCE: Duration = Duration::from_secs(10);

@@ -4,16 +4,16 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use ballast_api::control::LatencyReport;
+use ballast_local::datadir::DataDir;
+use ballast_local::protocol::{ProtocolError, Request, ask};
+use ballast_local::rpc::{Rpc, RpcError};
+use ballast_local::supervisor::{STANDBY, TARGET};
 use ballast_rpc::{Endpoint, EndpointError};
 
 use super::StopSignals;
 use crate::cli::VolumeStatsArgs;
-use crate::datadir::DataDir;
 use crate::output::{Format, stats as table, try_print};
-use crate::protocol::{ProtocolError, Request, ask};
-use crate::rpc::{Rpc, RpcError};
 use crate::stats::{Earlier, VolumeStats, merge, volumes};
-use crate::supervisor::{STANDBY, TARGET};
 
 /// Why there are no numbers.
 #[derive(Debug, thiserror::Error)]

@@ -9,7 +9,6 @@ use std::fmt::{Debug, Write as _};
 use std::time::Duration;
 
 use ballast_api::k8s::{BlockDevice, CStorPool, CStorPoolCluster, CStorVolume, Disk, StoragePoolClaim, labels};
-use clap::Args;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -19,6 +18,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
 use super::causes::with_causes;
+use crate::cli::UninstallArgs;
 use crate::output::progress;
 
 /// Names that a message lists before it only counts.
@@ -34,13 +34,6 @@ const SIDECAR_LEASES: &str = "cstor-csi-openebs-io";
 const WIPED_WITHIN: Duration = Duration::from_secs(75);
 /// Between two looks at them.
 const LOOK: Duration = Duration::from_secs(2);
-
-#[derive(Debug, Args)]
-pub(crate) struct UninstallArgs {
-    /// The namespace of the installation
-    #[arg(long, env = "NAMESPACE", default_value = "openebs", value_name = "NAMESPACE")]
-    namespace: String,
-}
 
 #[derive(Debug, thiserror::Error)]
 enum UninstallError {
@@ -231,5 +224,4 @@ async fn clean_with(client: &Client, namespace: &str) -> Result<(), UninstallErr
 }
 
 #[cfg(test)]
-#[path = "uninstall_tests.rs"]
 mod tests;

@@ -3,12 +3,12 @@
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
 use anyhow::bail;
+use ballast_local::datadir::DataDir;
+use ballast_local::protocol::{Request, Response, ask};
+use ballast_local::size::ByteSize;
 
 use crate::cli::{VolumeCreateArgs, VolumeDeleteArgs, VolumeGrowArgs};
-use crate::datadir::DataDir;
 use crate::output::progress;
-use crate::protocol::{Request, Response, ask};
-use crate::size::ByteSize;
 
 pub(super) async fn create(args: VolumeCreateArgs) -> anyhow::Result<()> {
     let dir = DataDir::new(&args.dir.data_dir)?;

@@ -1,9 +1,10 @@
 //! Tables for people. What is not known is a `-`, never an old value.
 
+use ballast_local::report::{
+    DeviceReport, PoolReport, ProcessReport, ScrubReport, SnapshotReport, StatusReport, VolumeReport,
+};
+use ballast_local::size::ByteSize;
 use comfy_table::{CellAlignment, Table};
-
-use crate::report::{DeviceReport, PoolReport, ProcessReport, ScrubReport, SnapshotReport, StatusReport, VolumeReport};
-use crate::size::ByteSize;
 
 /// All of `ballast status`.
 pub(crate) fn status(report: &StatusReport) -> String {
@@ -175,7 +176,7 @@ fn size(bytes: Option<u64>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::{PoolState, ReplicaReport, VolumeState};
+    use ballast_local::report::{PoolState, ReplicaReport, VolumeState};
 
     #[test]
     fn unknown_values_are_dashes() {

@@ -1,0 +1,114 @@
+//! Command-line definitions. Doc comments on commands and arguments are the `--help` text.
+
+mod common;
+mod kubernetes;
+mod pool;
+mod target;
+mod up;
+mod volume;
+
+use std::path::PathBuf;
+
+use clap::{Parser, Subcommand};
+
+pub(crate) use self::common::*;
+pub(crate) use self::kubernetes::*;
+pub(crate) use self::pool::*;
+pub(crate) use self::target::*;
+pub(crate) use self::up::*;
+pub(crate) use self::volume::*;
+use crate::logging::LogFormat;
+
+/// Replicated block storage: every volume is a Raft log, every block is written once.
+#[derive(Debug, Parser)]
+#[command(name = "ballast", version, propagate_version = true)]
+pub(crate) struct Cli {
+    /// What is logged to standard error: error, warn, info, or a filter such as 'warn,ballast=info' [env: RUST_LOG]
+    #[arg(long, global = true, value_name = "FILTER")]
+    pub(crate) log_level: Option<String>,
+    /// How a line of the log looks
+    #[arg(long, global = true, value_enum, default_value = "text")]
+    pub(crate) log_format: LogFormat,
+    /// Use mutual TLS on TCP connections, with ca.crt, tls.crt and tls.key from this directory; reloaded on change
+    #[arg(long, global = true, env = "BALLAST_TLS_DIR", value_name = "DIR")]
+    pub(crate) tls_dir: Option<PathBuf>,
+    #[command(subcommand)]
+    pub(crate) command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Run pools, a target and volumes on this machine until stopped; keeps its data between runs
+    Up(UpArgs),
+    /// Show processes, pools and volumes as they are now
+    Status(ReadArgs),
+    /// Pools: storage on disks, partitions or sparse files
+    #[command(subcommand)]
+    Pool(PoolCommand),
+    /// Volumes: make, list, delete; how long their I/O takes
+    #[command(subcommand)]
+    Volume(VolumeCommand),
+    /// The iSCSI target process
+    #[command(subcommand)]
+    Target(TargetCommand),
+    /// Kubernetes: make pools and volumes as their objects say, until stopped
+    Operator(OperatorArgs),
+    /// Kubernetes: make volumes for PersistentVolumeClaims, until stopped
+    Provisioner(ProvisionerArgs),
+    /// Kubernetes: the CSI driver
+    #[command(subcommand)]
+    Csi(CsiCommand),
+    /// The node disk manager: tells Kubernetes which disks this node has (a pod on each node; stops on SIGTERM)
+    Ndm(NdmArgs),
+    /// Print the definitions of the Kubernetes objects, or install them
+    Crds(CrdsArgs),
+    /// Say whether the installation in a cluster works, part by part (the chart's test)
+    Check(CheckArgs),
+    /// Fail while the cluster holds volumes or pools (run by the chart before it is uninstalled)
+    UninstallCheck(UninstallArgs),
+    /// Delete what is left in the API of a cluster without volumes and pools (run by the chart after it is uninstalled)
+    UninstallClean(UninstallArgs),
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_local::size::ByteSize;
+    use clap::CommandFactory as _;
+
+    use super::*;
+
+    #[test]
+    fn the_command_line_is_consistent() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn pools_and_targets_as_an_operator_starts_them() {
+        let line = "ballast pool serve --name a --device /dev/sdb --device a.img,size=1Gi --create --listen [::]:7000 \
+                    --peers /etc/ballast/peers.json";
+        let Command::Pool(PoolCommand::Serve(args)) = Cli::parse_from(line.split_whitespace()).command else {
+            panic!()
+        };
+        assert!(args.create && args.devices[1].config().size == Some(1 << 30));
+        let line = "ballast target serve --portal [::]:3260 --control 0.0.0.0:7777 --volumes v.json";
+        let Command::Target(TargetCommand::Serve(args)) = Cli::parse_from(line.split_whitespace()).command else {
+            panic!()
+        };
+        assert_eq!(args.volumes, Some("v.json".into()));
+    }
+
+    #[test]
+    fn volumes_and_devices() {
+        let volume: VolumeArg = "demo=1Gi".parse().unwrap();
+        assert_eq!((volume.name.as_str(), volume.size.0), ("demo", 1 << 30));
+        for text in ["demo", "=1Gi", "demo=", "De=1Gi", "demo=0"] {
+            assert!(text.parse::<VolumeArg>().is_err(), "{text}");
+        }
+        let device: DeviceArg = "/dev/sdb".parse().unwrap();
+        assert_eq!(device, DeviceArg { path: "/dev/sdb".into(), size: None });
+        let device: DeviceArg = "a,b.img,size=1Mi".parse().unwrap();
+        assert_eq!(device, DeviceArg { path: "a,b.img".into(), size: Some(ByteSize(1 << 20)) });
+        assert!(",size=1Mi".parse::<DeviceArg>().is_err());
+        assert!("x,size=".parse::<DeviceArg>().is_err());
+    }
+}

@@ -1,0 +1,300 @@
+//! The registry: a sled database that remembers pools and volumes between runs.
+//!
+//! It is a cache of what the pools say, plus notes of unfinished work (a volume being made, a tombstone). Losing it
+//! costs nothing but time: [`super::reconcile`] builds it again from the pools. A registry that cannot be opened is
+//! moved aside, and is no reason not to start. sled's flush alone is not a power-loss barrier, so its file is synced too.
+//!
+//! A full disk is no damage. For that case a file beside the registry keeps some room: volumes can be deleted and trimmed only while
+//! all of this runs.
+
+use std::fs::File;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use ballast_api::VolumeId;
+use rustix::fs::FallocateFlags;
+use rustix::io::Errno;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::model::{PoolRecord, Table, Volume};
+
+/// The registry cannot be written.
+#[derive(Debug, thiserror::Error)]
+pub enum RegistryError {
+    /// sled said no.
+    #[error("cannot {action} the registry {}: {source}; check free space and permissions", path.display())]
+    Sled {
+        /// What was tried.
+        action: &'static str,
+        /// Which registry.
+        path: PathBuf,
+        /// Why it failed.
+        source: sled::Error,
+    },
+    /// A file operation failed.
+    #[error("cannot {action} {}: {source}; check free space and permissions", path.display())]
+    Io {
+        /// What was tried.
+        action: &'static str,
+        /// On what.
+        path: PathBuf,
+        /// Why it failed.
+        source: std::io::Error,
+    },
+    /// A record could not be encoded.
+    #[error("cannot encode a registry record: {0}; please report this")]
+    Encode(#[source] serde_json::Error),
+}
+
+impl RegistryError {
+    /// Whether it says nothing of the registry: somebody else holds it (sled has no error of its own for that), or the system has no
+    /// room, no descriptors, no rights for us.
+    fn is_passing(&self) -> bool {
+        let Self::Sled { source: sled::Error::Io(error), .. } = self else { return false };
+        let no_descriptors = [Errno::MFILE, Errno::NFILE].map(Errno::raw_os_error);
+        error.to_string().contains("acquire lock")
+            || error.raw_os_error().is_some_and(|code| no_descriptors.contains(&code))
+            || matches!(
+                error.kind(),
+                ErrorKind::StorageFull
+                    | ErrorKind::QuotaExceeded
+                    | ErrorKind::PermissionDenied
+                    | ErrorKind::ReadOnlyFilesystem
+                    | ErrorKind::OutOfMemory
+            )
+    }
+}
+
+/// An open registry. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Registry {
+    path: PathBuf,
+    db: sled::Db,
+    pools: sled::Tree,
+    volumes: sled::Tree,
+}
+
+/// What is kept free for the registry: it writes half a MiB at a time.
+const RESERVE: u64 = 4 << 20;
+
+/// Gives the reserve up when the disk is full, and makes it again when there is room.
+fn tend_reserve(path: &Path) {
+    let reserve = path.with_extension("reserve");
+    let Some(Ok(below)) = path.parent().map(rustix::fs::statvfs) else { return };
+    let free = below.f_bavail * below.f_frsize;
+    if free < RESERVE {
+        _ = std::fs::remove_file(&reserve);
+    } else if free > 4 * RESERVE && !reserve.exists() {
+        let make = || Ok(rustix::fs::fallocate(File::create(&reserve)?, FallocateFlags::empty(), 0, RESERVE)?);
+        let made: std::io::Result<()> = make();
+        if let Err(error) = made {
+            tracing::debug!(%error, "no room is kept for the registry");
+            _ = std::fs::remove_file(&reserve);
+        }
+    }
+}
+
+/// sled keeps its pages here.
+const DATA_FILE: &str = "db";
+
+impl Registry {
+    /// Opens the registry; one that is damaged is moved to `registry.damaged` and a new one made. The second value
+    /// says so.
+    pub(crate) fn open(path: &Path) -> Result<(Self, Option<String>), RegistryError> {
+        tend_reserve(path);
+        let first = match Self::try_open(path) {
+            Ok(registry) => return Ok((registry, None)),
+            // It is fine, and moving it away would not be.
+            Err(error) if error.is_passing() => return Err(error),
+            Err(error) => error,
+        };
+        let aside = path.with_extension("damaged");
+        let io = |action| {
+            let path = path.to_owned();
+            move |source| RegistryError::Io { action, path, source }
+        };
+        match std::fs::remove_dir_all(&aside) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(io("replace")(error)),
+            _ => {}
+        }
+        std::fs::rename(path, &aside).map_err(io("move aside"))?;
+        let note = format!("the registry was damaged ({first}); moved to {}, rebuilding it", aside.display());
+        Ok((Self::try_open(path)?, Some(note)))
+    }
+
+    fn try_open(path: &Path) -> Result<Self, RegistryError> {
+        let failed = |source| RegistryError::Sled { action: "open", path: path.to_owned(), source };
+        // No timer: a flush is asked for after each change, and an idle supervisor must sleep.
+        let config = sled::Config::new().path(path).flush_every_ms(None).cache_capacity(4 << 20);
+        let db = config.open().map_err(failed)?;
+        let pools = db.open_tree("pools").map_err(failed)?;
+        let volumes = db.open_tree("volumes").map_err(failed)?;
+        Ok(Self { path: path.to_owned(), db, pools, volumes })
+    }
+
+    /// All that is remembered. Records of another form are dropped: the pools know better.
+    pub(crate) fn load(&self) -> Table {
+        let mut table = Table::default();
+        for pool in records::<PoolRecord>(&self.pools) {
+            table.pools.insert(pool.id, pool);
+        }
+        for volume in records::<Volume>(&self.volumes) {
+            table.volumes.insert(volume.id, volume);
+        }
+        table
+    }
+
+    /// Remembers exactly these pools.
+    pub(crate) async fn save_pools(&self, table: &Table) -> Result<(), RegistryError> {
+        let records: Vec<PoolRecord> = table.pools.values().cloned().collect();
+        self.change(move |registry| {
+            registry.pools.clear().map_err(registry.failed("write"))?;
+            for pool in &records {
+                registry.put(&registry.pools, pool.id.as_bytes(), pool)?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Remembers a volume, durably before it returns.
+    pub(crate) async fn save_volume(&self, volume: &Volume) -> Result<(), RegistryError> {
+        let volume = volume.clone();
+        self.change(move |registry| registry.put(&registry.volumes, volume.id.as_bytes(), &volume)).await
+    }
+
+    /// Forgets a volume.
+    pub(crate) async fn forget_volume(&self, id: VolumeId) -> Result<(), RegistryError> {
+        self.change(move |registry| {
+            registry.volumes.remove(id.as_bytes()).map_err(registry.failed("write"))?;
+            Ok(())
+        })
+        .await
+    }
+
+    /// Runs `work` and the flush where they may block: a busy disk must not delay the restart of a child.
+    async fn change<F>(&self, work: F) -> Result<(), RegistryError>
+    where
+        F: FnOnce(&Self) -> Result<(), RegistryError> + Send + 'static,
+    {
+        let registry = self.clone();
+        let done = tokio::task::spawn_blocking(move || {
+            tend_reserve(&registry.path);
+            work(&registry)?;
+            registry.flush()
+        });
+        match done.await {
+            Ok(result) => result,
+            // The runtime ends, or sled panicked: the change is not known to be there.
+            Err(error) => Err(RegistryError::Io {
+                action: "write",
+                path: self.path.clone(),
+                source: std::io::Error::other(error),
+            }),
+        }
+    }
+
+    fn put(&self, tree: &sled::Tree, key: &[u8], record: &impl Serialize) -> Result<(), RegistryError> {
+        let value = serde_json::to_vec(record).map_err(RegistryError::Encode)?;
+        tree.insert(key, value).map_err(self.failed("write"))?;
+        Ok(())
+    }
+
+    fn flush(&self) -> Result<(), RegistryError> {
+        self.db.flush().map_err(self.failed("flush"))?;
+        let file = self.path.join(DATA_FILE);
+        let synced = File::open(&file).and_then(|data| data.sync_data());
+        synced.map_err(|source| RegistryError::Io { action: "sync", path: file, source })
+    }
+
+    fn failed(&self, action: &'static str) -> impl Fn(sled::Error) -> RegistryError + '_ {
+        move |source| RegistryError::Sled { action, path: self.path.clone(), source }
+    }
+}
+
+fn records<T: DeserializeOwned>(tree: &sled::Tree) -> Vec<T> {
+    let values = tree.iter().values().filter_map(Result::ok);
+    values.filter_map(|value| serde_json::from_slice(&value).ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_api::{PoolId, ReplicaId};
+
+    use super::super::model::{Member, Phase};
+    use super::*;
+
+    fn table() -> Table {
+        let pool = PoolRecord {
+            id: PoolId::random(),
+            name: "pool-0".into(),
+            devices: vec!["/d/disk-0.img".into()],
+            draining: true,
+        };
+        let volume = Volume {
+            id: VolumeId::random(),
+            name: "demo".parse().unwrap(),
+            blocks: 5,
+            members: vec![Member { replica: ReplicaId(1), pool: pool.id }],
+            phase: Phase::Deleting,
+            origin: None,
+            repair: Default::default(),
+        };
+        let mut table = Table::default();
+        table.pools.insert(pool.id, pool);
+        table.volumes.insert(volume.id, volume);
+        table
+    }
+
+    /// The thread that wrote last may still be letting go of the registry when its write is answered.
+    async fn open_again(path: &Path) -> Registry {
+        for _ in 0..1000 {
+            match Registry::open(path) {
+                Err(error) if error.is_passing() => tokio::time::sleep(std::time::Duration::from_millis(10)).await,
+                opened => return opened.unwrap().0,
+            }
+        }
+        panic!("the registry is never let go");
+    }
+
+    #[tokio::test]
+    async fn remembers_between_runs() {
+        let temp = tempfile::tempdir().unwrap();
+        let path = temp.path().join("registry");
+        let table = table();
+        let volume = table.volumes.values().next().unwrap().clone();
+        {
+            let (registry, note) = Registry::open(&path).unwrap();
+            assert_eq!(note, None);
+            registry.save_pools(&table).await.unwrap();
+            registry.save_volume(&volume).await.unwrap();
+        }
+        let registry = open_again(&path).await;
+        assert_eq!(registry.load(), table);
+        registry.forget_volume(volume.id).await.unwrap();
+        registry.save_pools(&Table::default()).await.unwrap();
+        drop(registry);
+        assert_eq!(open_again(&path).await.load(), Table::default());
+    }
+
+    #[test]
+    fn a_registry_in_use_is_left_alone() {
+        let temp = tempfile::tempdir().unwrap();
+        let path = temp.path().join("registry");
+        let (_held, _) = Registry::open(&path).unwrap();
+        assert!(Registry::open(&path).is_err());
+        assert!(!temp.path().join("registry.damaged").exists());
+    }
+
+    #[test]
+    fn a_damaged_registry_is_moved_aside() {
+        let temp = tempfile::tempdir().unwrap();
+        let path = temp.path().join("registry");
+        std::fs::write(&path, "a file where a directory should be").unwrap();
+        let (registry, note) = Registry::open(&path).unwrap();
+        assert!(note.unwrap().contains("registry.damaged"));
+        assert_eq!(registry.load(), Table::default());
+        assert!(temp.path().join("registry.damaged").exists());
+    }
+}

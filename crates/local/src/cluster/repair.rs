@@ -1,0 +1,202 @@
+//! Repair, scale and drain. A command only records what is wanted; the changes that
+//! [`super::repair_plan`] decides are then made one at a time, and resume after a restart.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ballast_api::PoolId;
+use ballast_api::control::{
+    self, AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, RemoveLearnerRequest, VolumeRef,
+};
+
+use super::model::Volume;
+use super::repair_plan::{Change, Decision, MAX_REPLICAS, Observed};
+use super::{Cluster, ClusterError, Location, Node, VolumeError};
+use crate::names::VolumeName;
+use crate::report::RepairProgress;
+
+/// Time between checks for failed replicas, and between the steps of a running change.
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+const BUSY_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a command waits for processes that are starting.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A request to change replicas was refused.
+#[derive(Debug, thiserror::Error)]
+pub enum RepairError {
+    #[error("there is no pool {0}: see `ballast pool list`")]
+    NoSuchPool(String),
+    #[error("a volume has 1 to {MAX_REPLICAS} replicas, not {0}")]
+    Count(usize),
+    #[error("volume {volume} needs {wanted} pools and would have {pools}: add one with `ballast up --pools N`")]
+    TooFewPools { volume: VolumeName, wanted: usize, pools: usize },
+    #[error("volume {0} has no quorum: bring back a majority of its pools, or see `ballast volume salvage`")]
+    NoQuorum(VolumeName),
+    #[error("scaling would keep the leader's replica, which is damaged: {0}")]
+    DamagedLeader(String),
+}
+
+/// Advances every volume that needs it, for as long as the supervisor runs.
+pub(super) async fn keep_repairing(cluster: Arc<Cluster>) {
+    let mut interval = IDLE_INTERVAL;
+    loop {
+        _ = tokio::time::timeout(interval, cluster.repairs.notified()).await;
+        interval = IDLE_INTERVAL;
+        // Without the change lock, so that a pool that hangs delays no command.
+        let (scans, table) = (cluster.scan().await, cluster.table());
+        for volume in table.served() {
+            let Some(seen) = Observed::new(volume, &scans) else { continue };
+            let progress = match seen.decide(&table) {
+                Decision::Report(progress) if seen.volume == *volume => Ok(progress),
+                _ => cluster.advance(&volume.name).await,
+            };
+            match progress {
+                Ok(RepairProgress::Done { .. }) => {}
+                Ok(RepairProgress::Working(_)) => interval = BUSY_INTERVAL,
+                Ok(RepairProgress::Blocked(reason)) => {
+                    tracing::debug!(volume = %volume.name, reason, "repair is blocked")
+                }
+                Err(error) => tracing::warn!(volume = %volume.name, %error, "repair failed"),
+            }
+        }
+    }
+}
+
+impl Cluster {
+    /// Has the replicas replaced whose pools do not respond.
+    pub(crate) async fn repair_volume(&self, name: &VolumeName) -> Result<(), VolumeError> {
+        self.await_startup().await;
+        let _change = self.changes.lock().await;
+        let mut volume = self.ready_volume(name)?;
+        let scans = self.scan().await;
+        let away = volume.members.iter().filter(|member| scans.iter().all(|(scan, _)| scan.pool != member.pool));
+        volume.repair.abandoned = away.map(|member| member.replica).collect();
+        Ok(self.save(volume).await?)
+    }
+
+    /// Sets the replica count of a volume.
+    pub(crate) async fn scale_volume(&self, name: &VolumeName, wanted: usize) -> Result<(), VolumeError> {
+        if !(1..=MAX_REPLICAS).contains(&wanted) {
+            return Err(RepairError::Count(wanted).into());
+        }
+        let _change = self.changes.lock().await;
+        let mut volume = self.ready_volume(name)?;
+        check_pools(&volume, wanted, self.open_pools().count())?;
+        let scans = self.scan().await;
+        if let Some(seen) = Observed::new(&volume, &scans).filter(|seen| !seen.leader.detail.is_empty()) {
+            return Err(RepairError::DamagedLeader(seen.leader.detail.clone()).into());
+        }
+        volume.repair.wanted = Some(wanted);
+        Ok(self.save(volume).await?)
+    }
+
+    /// Starts or cancels the drain of a pool. Returns the volumes that have to move.
+    pub(crate) async fn drain_pool(&self, name: &str, draining: bool) -> Result<Vec<VolumeName>, VolumeError> {
+        let _change = self.changes.lock().await;
+        let mut table = self.table();
+        let pool = table.pools.values_mut().find(|pool| pool.name == name);
+        let pool = pool.ok_or_else(|| RepairError::NoSuchPool(name.to_owned()))?;
+        pool.draining = draining;
+        let (id, others) = (pool.id, self.open_pools().filter(|node| node.name != name).count());
+        let mut moving = Vec::new();
+        for volume in table.served().filter(|volume| draining && volume.members.iter().any(|member| member.pool == id))
+        {
+            check_pools(volume, volume.repair.wanted.unwrap_or(volume.replicas().count()), others)?;
+            moving.push(volume.name.clone());
+        }
+        self.registry.save_pools(&table).await.map_err(ClusterError::from)?;
+        self.table.send_replace(table);
+        self.repairs.notify_one();
+        Ok(moving)
+    }
+
+    /// Makes the next membership change that a volume needs, if any.
+    pub(crate) async fn advance(&self, name: &VolumeName) -> Result<RepairProgress, VolumeError> {
+        let _change = self.changes.lock().await;
+        let volume = self.ready_volume(name)?;
+        let scans = self.scan().await;
+        let Some(mut seen) = Observed::new(&volume, &scans) else {
+            return Ok(RepairProgress::Blocked(RepairError::NoQuorum(name.clone()).to_string()));
+        };
+        // Recorded before the first change, because the number of voters varies on the way.
+        seen.volume.repair.wanted = Some(seen.wanted());
+        if seen.volume != volume {
+            self.save(seen.volume.clone()).await?;
+            self.push_volumes_or_retry().await;
+        }
+        let change = match seen.decide(&self.table()) {
+            Decision::Make(change) => change,
+            Decision::Report(progress) => return Ok(progress),
+        };
+        Ok(match self.apply(&seen, change).await {
+            Ok(done) => {
+                tracing::info!(volume = %name, "{done}");
+                RepairProgress::Working(done)
+            }
+            Err(error) => {
+                tracing::warn!(volume = %name, %error, "membership change failed; it will be retried");
+                RepairProgress::Blocked(error.to_string())
+            }
+        })
+    }
+
+    async fn apply(&self, seen: &Observed<'_>, change: Change) -> Result<String, VolumeError> {
+        let (volume, pool) = (seen.volume.id.to_bytes(), seen.leader_pool.to_bytes());
+        let leader = &self.node_of(seen.leader_pool)?.rpc;
+        match change {
+            Change::Add(new) => {
+                let node = self.node_of(new.pool)?;
+                let member = control::Member { replica: new.replica.0, pool: new.pool.to_bytes() };
+                let create = CreateReplicaRequest {
+                    volume: volume.clone(),
+                    name: seen.leader.name.clone(),
+                    blocks: seen.leader.blocks,
+                    replica: member.replica,
+                    pool: member.pool.clone(),
+                    ..CreateReplicaRequest::default()
+                };
+                node.rpc.create_replica(create).await?;
+                // If this fails, the empty replica is deleted as a stray.
+                leader.add_learner(AddLearnerRequest { volume, pool, member: Some(member) }).await?;
+                let kind = if new.replica.is_witness() { "witness" } else { "replica" };
+                Ok(format!("added {kind} {} in {}", new.replica, node.name))
+            }
+            Change::SetVoters(voters) => {
+                let done = format!("the voters are now replicas {voters:?}");
+                leader.change_voters(ChangeVotersRequest { volume, pool, voters }).await?;
+                Ok(done)
+            }
+            Change::RemoveLearner(replica) => {
+                leader.remove_learner(RemoveLearnerRequest { volume, pool, replica }).await?;
+                Ok(format!("cancelled the rebuild of replica {replica}"))
+            }
+            Change::Delete(stray) => {
+                let node = self.node_of(stray.pool)?;
+                let replica =
+                    VolumeRef { volume, pool: stray.pool.to_bytes(), replica: stray.replica.0, unused: false };
+                node.rpc.delete_replica(replica).await?;
+                Ok(format!("deleted the former replica in {}", node.name))
+            }
+        }
+    }
+
+    pub(super) fn node_of(&self, pool: PoolId) -> Result<&Node, VolumeError> {
+        match self.locate(pool) {
+            Location::Here(node) => Ok(node),
+            Location::Gone | Location::Unknown => Err(VolumeError::UnknownPool(pool)),
+        }
+    }
+
+    /// Waits for processes that have not responded since the start, so that they are not taken for lost.
+    pub(super) async fn await_startup(&self) {
+        let started = self.nodes().iter().map(async |node| _ = node.configured().wait_for(|start| *start > 0).await);
+        _ = tokio::time::timeout(STARTUP_TIMEOUT, futures_util::future::join_all(started)).await;
+    }
+}
+
+fn check_pools(volume: &Volume, wanted: usize, pools: usize) -> Result<(), RepairError> {
+    if wanted > pools {
+        return Err(RepairError::TooFewPools { volume: volume.name.clone(), wanted, pools });
+    }
+    Ok(())
+}

@@ -1,0 +1,97 @@
+//! Restarts a volume from one replica. `ballast_replica::salvage` explains the generations.
+
+use ballast_api::ReplicaId;
+use ballast_api::control::{ReplicaStatus, SalvageRequest};
+
+use super::model::{Member, Position, Volume, quorum};
+use super::repair::RepairError;
+use super::repair_plan::replicas_of;
+use super::{Cluster, VolumeError};
+use crate::names::VolumeName;
+use crate::report::SalvageReport;
+
+/// A salvage was refused.
+#[derive(Debug, thiserror::Error)]
+pub enum SalvageError {
+    #[error("{pool} runs no replica of volume {volume}: see `ballast status`, or use `ballast pool export`")]
+    NoReplica { pool: String, volume: VolumeName },
+    #[error(
+        "a majority of the replicas of volume {0} is running: use `ballast volume repair {0}`, which loses nothing"
+    )]
+    HasMajority(VolumeName),
+    #[error("volume {0} is being rolled back: wait until that has ended")]
+    Busy(VolumeName),
+}
+
+impl Cluster {
+    /// Reports what a salvage from the pool `from` loses and, if `confirmed`, carries it out.
+    pub(crate) async fn salvage(
+        &self,
+        name: &VolumeName,
+        from: &str,
+        confirmed: bool,
+    ) -> Result<SalvageReport, VolumeError> {
+        self.await_startup().await;
+        let _change = self.changes.lock().await;
+        let (mut volume, table) = (self.ready_volume(name)?, self.table());
+        let pool = table.pool_named(from).ok_or_else(|| RepairError::NoSuchPool(from.to_owned()))?.id;
+        let scans = self.scan().await;
+        let mut running = replicas_of(&volume, &scans);
+        running.retain(|(_, replica)| replica.replica != 0);
+        let in_pool = |id| running.iter().find(|(pool, _)| *pool == id).map(|(_, replica)| *replica);
+        let survivor = in_pool(pool)
+            .filter(|replica| !ReplicaId(replica.replica).is_witness())
+            .ok_or_else(|| SalvageError::NoReplica { pool: from.to_owned(), volume: name.clone() })?;
+        let replicas: Vec<_> = running.iter().map(|(_, replica)| *replica).collect();
+        let newest = replicas.iter().copied().map(Position::of).fold(volume.repair.members_at, Ord::max);
+        if has_majority(&replicas, newest.generation) {
+            return Err(SalvageError::HasMajority(name.clone()).into());
+        }
+        let others = volume.replicas().filter(|member| member.pool != pool);
+        let others =
+            others.map(|other| (table.pool_name(other.pool), in_pool(other.pool).map(|replica| replica.last_index)));
+        let report = SalvageReport { last_index: survivor.last_index, others: others.collect() };
+        if confirmed {
+            // Saved first: afterwards the group no longer shows how many replicas it had.
+            volume.repair.wanted = volume.repair.wanted.or(Some(volume.replicas().count()));
+            self.save(volume.clone()).await?;
+            volume.blocks = survivor.blocks;
+            let survivor = Member { replica: ReplicaId(survivor.replica), pool };
+            let restarted = self.restart_from(volume, survivor, newest.generation.saturating_add(1)).await;
+            self.push_volumes_or_retry().await;
+            self.repairs.notify_one();
+            restarted?;
+        }
+        Ok(report)
+    }
+
+    async fn restart_from(&self, mut volume: Volume, survivor: Member, generation: u32) -> Result<(), VolumeError> {
+        let _closed = self.withhold(volume.id).ok_or_else(|| SalvageError::Busy(volume.name.clone()))?;
+        self.ensure_unused(&volume).await?;
+        // Targets must drop their queued writes and their epoch, which the survivor may not know.
+        let mut others = self.volumes();
+        others.volumes.retain(|other| other.volume != volume.id.to_bytes());
+        for target in self.targets() {
+            target.rpc.set_volumes(others.clone()).await?;
+        }
+        let request = SalvageRequest { volume: volume.id.to_bytes(), pool: survivor.pool.to_bytes(), generation };
+        self.node_of(survivor.pool)?.rpc.salvage(request).await?;
+        volume.adopt_members(&[survivor], Position { generation, applied: 0 });
+        Ok(self.save(volume).await?)
+    }
+}
+
+/// Whether enough voters of `generation` run to elect a leader.
+fn has_majority(running: &[&ReplicaStatus], generation: u32) -> bool {
+    let eligible = || running.iter().filter(|replica| Position::of(replica).generation == generation);
+    let Some(newest) = eligible().max_by_key(|replica| replica.applied_index) else { return false };
+    let voters = newest.members.iter().filter(|member| member.voter);
+    let present = voters.clone().filter(|voter| eligible().any(|replica| replica.replica == voter.replica));
+    // A witness that is ahead of the only replica does not vote for it.
+    let (witnesses, replicas): (Vec<&&ReplicaStatus>, Vec<_>) =
+        eligible().partition(|replica| ReplicaId(replica.replica).is_witness());
+    let needs_witness = !witnesses.is_empty() && replicas.len() < 2;
+    // During a change of voters a majority of each set is needed, and the status shows only their union.
+    present.count() >= quorum(voters.count())
+        && (!(newest.changing || needs_witness) || eligible().any(|replica| replica.role == "leader"))
+}

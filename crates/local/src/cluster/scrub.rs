@@ -1,0 +1,46 @@
+//! The scrubs of the pools: steered here, done there.
+
+use ballast_api::control::{ScrubRequest, ScrubStatus};
+
+use super::Cluster;
+use crate::report::{ScrubAction, ScrubReport};
+use crate::rpc::{Rpc, RpcError};
+
+impl Cluster {
+    /// Does this on all pools, or on the one of this name; a pool that does not do it says why. `None`: no pool has the name.
+    pub(crate) async fn scrub(&self, pool: Option<&str>, action: ScrubAction) -> Option<Vec<ScrubReport>> {
+        let nodes: Vec<_> = self.pools().filter(|node| pool.is_none_or(|pool| pool == node.name)).collect();
+        let ask = nodes.into_iter().map(async |node| {
+            scrub(&node.name, &node.rpc, action).await.unwrap_or_else(|error| ScrubReport {
+                pool: node.name.clone(),
+                detail: error.to_string(),
+                ..ScrubReport::default()
+            })
+        });
+        let reports = futures_util::future::join_all(ask).await;
+        (!reports.is_empty()).then_some(reports)
+    }
+}
+
+/// Applies `action` to the scrub of one pool and returns its progress.
+pub async fn scrub(name: &str, rpc: &Rpc, action: ScrubAction) -> Result<ScrubReport, RpcError> {
+    let request = ScrubRequest { action: action.wire().into(), ..ScrubRequest::default() };
+    Ok(report(name, &rpc.scrub(request).await?))
+}
+
+fn report(pool: &str, status: &ScrubStatus) -> ScrubReport {
+    ScrubReport {
+        pool: pool.to_owned(),
+        state: Some(status.state.clone()),
+        done_bytes: status.done_bytes,
+        total_bytes: status.total_bytes,
+        bytes_per_second: status.bytes_per_second,
+        remaining_s: status.remaining_s,
+        damaged_blocks: status.damaged,
+        unrepaired_blocks: status.unrepaired,
+        last_finished_s: status.last.map(|last| last.finished_s),
+        last_damaged_blocks: status.last.map(|last| last.damaged),
+        last_unrepaired_blocks: status.last.map(|last| last.unrepaired),
+        detail: String::new(),
+    }
+}

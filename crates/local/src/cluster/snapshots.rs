@@ -1,0 +1,307 @@
+//! Snapshots of volumes, and volumes made of snapshots.
+//!
+//! The volume's group knows its snapshots; nothing of them is kept here. A clone has its first replicas on the pools of its origin,
+//! where they share its blocks.
+
+use std::time::Duration;
+
+use ballast_api::control::snapshot_request::Action;
+use ballast_api::control::{
+    GrowVolumeRequest, ReplicaStatus, SnapshotRequest, SnapshotStatus, SnapshotUsageReply, VolumeRef,
+};
+use ballast_api::{BLOCK_SIZE, ReplicaId, SnapshotId, VolumeId};
+
+use super::model::{Member, Origin, Phase, RepairState, Volume};
+use super::volumes::VolumeError;
+use super::{Cluster, Location, Node};
+use crate::names::VolumeName;
+use crate::report::SnapshotReport;
+use crate::rpc::RpcError;
+
+/// The other replicas hear of a new snapshot with the next message of their leader.
+const LAG: Duration = Duration::from_secs(10);
+
+/// Something is wrong with a snapshot.
+#[derive(Debug, thiserror::Error)]
+pub enum SnapshotError {
+    /// No such snapshot.
+    #[error("volume {volume} has no snapshot {name}: see `ballast volume snapshot list {volume}`")]
+    NotFound {
+        /// The volume.
+        volume: VolumeName,
+        /// The snapshot.
+        name: String,
+    },
+    /// The name is taken.
+    #[error("volume {volume} has a snapshot {name} already: choose another name, or delete that one")]
+    Exists {
+        /// The volume.
+        volume: VolumeName,
+        /// The snapshot.
+        name: String,
+    },
+    /// Somebody uses the volume.
+    #[error(
+        "{sessions} initiators are connected to volume {volume}, and its contents would change below them: log them out first"
+    )]
+    InUse {
+        /// The volume.
+        volume: VolumeName,
+        /// Connected initiators.
+        sessions: u32,
+    },
+    /// The target did not say who uses the volume.
+    #[error("the target does not say whether volume {0} is in use, so it is left as it is: see `ballast status`")]
+    UseUnknown(VolumeName),
+    /// It is being done.
+    #[error("volume {0} goes back to a snapshot already: wait until that is done")]
+    GoesBack(VolumeName),
+    /// They would be lost.
+    #[error("snapshots that were taken later would be deleted ({}): say --delete-newer, or clone {name} instead", newer.join(", "))]
+    Newer {
+        /// The snapshot to go back to.
+        name: String,
+        /// Those after it.
+        newer: Vec<String>,
+    },
+    /// A clone needs all pools of its origin.
+    #[error(
+        "the snapshot is not in all pools that hold volume {0}: see `ballast status`, and try again when they all run"
+    )]
+    NotEverywhere(VolumeName),
+}
+
+/// What only the leader of a volume's group does.
+pub(super) enum Change {
+    /// The volume gets so many blocks.
+    Grow(u64),
+    /// Something is done with a snapshot; `name` is that of a new one.
+    Snapshot { action: Action, id: SnapshotId, name: String },
+}
+
+impl Change {
+    async fn ask(&self, node: &Node, volume: &Volume, member: &Member) -> Result<(), RpcError> {
+        let (volume, pool) = (volume.id.to_bytes(), member.pool.to_bytes());
+        match self {
+            Self::Grow(blocks) => node.rpc.grow_volume(GrowVolumeRequest { volume, pool, blocks: *blocks }).await,
+            Self::Snapshot { action, id, name } => {
+                let (action, snapshot, name) = ((*action).into(), id.to_bytes(), name.clone());
+                node.rpc.change_snapshot(SnapshotRequest { volume, pool, action, snapshot, name }).await
+            }
+        }
+    }
+}
+
+/// The snapshots of a volume, the oldest first.
+pub(crate) struct Snapshots {
+    volume: Volume,
+    list: Vec<SnapshotStatus>,
+}
+
+impl Snapshots {
+    fn find(&self, name: &str) -> Result<(usize, SnapshotId), SnapshotError> {
+        let at = self.list.iter().position(|snapshot| snapshot.name == name);
+        let found = at.and_then(|at| Some((at, SnapshotId::from_slice(&self.list[at].snapshot).ok()?)));
+        found.ok_or_else(|| SnapshotError::NotFound { volume: self.volume.name.clone(), name: name.to_owned() })
+    }
+
+    fn reports(&self, usage: Option<&SnapshotUsageReply>) -> Vec<SnapshotReport> {
+        let unique = |id: &[u8]| {
+            let usage = usage?.snapshots.iter().find(|usage| usage.snapshot.as_ref() == id);
+            usage.map(|usage| usage.unique_bytes)
+        };
+        let bytes = |blocks: u64| blocks.saturating_mul(BLOCK_SIZE as u64);
+        let report = |snapshot: &SnapshotStatus| SnapshotReport {
+            name: snapshot.name.clone(),
+            id: SnapshotId::from_slice(&snapshot.snapshot).map(|id| id.to_string()).unwrap_or_default(),
+            taken_ms: snapshot.taken_ms,
+            size_bytes: bytes(snapshot.blocks),
+            mapped_bytes: bytes(snapshot.mapped_blocks),
+            unique_bytes: unique(&snapshot.snapshot),
+        };
+        self.list.iter().map(report).collect()
+    }
+}
+
+fn replica_of(replicas: &[ReplicaStatus], volume: VolumeId) -> Option<&ReplicaStatus> {
+    replicas.iter().find(|replica| replica.volume.as_ref() == volume.as_bytes())
+}
+
+impl Cluster {
+    pub(super) fn ready_volume(&self, name: &VolumeName) -> Result<Volume, VolumeError> {
+        let volume = self.table.borrow().by_name(name).cloned();
+        volume.ok_or_else(|| VolumeError::NotFound(name.clone()))
+    }
+
+    /// Asks the pools of a volume, one after another, until one of them leads it. Where nobody knows what came of the question, going back to a
+    /// snapshot is not asked of another one: it could be done a second time, after somebody has written again.
+    pub(super) async fn ask_leader(&self, volume: &Volume, change: &Change) -> Result<(), VolumeError> {
+        let mut refused = None;
+        for member in &volume.members {
+            let Location::Here(node) = self.locate(member.pool) else { continue };
+            match change.ask(node, volume, member).await {
+                Ok(()) => return Ok(()),
+                // It does not lead, or is not there: another one does.
+                Err(RpcError::Refused { status, .. }) if status.code() == tonic::Code::FailedPrecondition => {}
+                Err(RpcError::Connect { .. }) => {}
+                Err(error) if matches!(change, Change::Snapshot { action: Action::Rollback, .. }) => {
+                    return Err(VolumeError::Rpc(error));
+                }
+                Err(RpcError::Refused { status, .. }) if status.code() == tonic::Code::Unavailable => {}
+                Err(error) => refused = Some(error),
+            }
+        }
+        Err(refused.map_or_else(|| VolumeError::NoLeader { name: volume.name.clone() }, VolumeError::Rpc))
+    }
+
+    /// The snapshots as the volume's leader knows them.
+    pub(crate) async fn snapshots(&self, name: &VolumeName) -> Result<Snapshots, VolumeError> {
+        let volume = self.ready_volume(name)?;
+        let scans = self.scan().await;
+        let replicas = scans.iter().filter_map(|(_, status)| replica_of(&status.replicas, volume.id));
+        let leader = replicas.filter(|replica| replica.role == "leader").max_by_key(|replica| replica.term);
+        let list = leader.ok_or_else(|| VolumeError::NoLeader { name: name.clone() })?.snapshots.clone();
+        Ok(Snapshots { volume, list })
+    }
+
+    /// The same for people, with what each of them holds alone.
+    pub(crate) async fn list_snapshots(&self, name: &VolumeName) -> Result<Vec<SnapshotReport>, VolumeError> {
+        let known = self.snapshots(name).await?;
+        let mut usage = None;
+        for member in known.volume.replicas() {
+            let Location::Here(node) = self.locate(member.pool) else { continue };
+            let volume =
+                VolumeRef { volume: known.volume.id.to_bytes(), pool: member.pool.to_bytes(), ..VolumeRef::default() };
+            // Each of them has the same snapshots; one that lags may not know the newest.
+            if let Ok(found) = node.rpc.snapshot_usage(volume).await {
+                let is_all = found.snapshots.len() == known.list.len();
+                usage = Some(found);
+                if is_all {
+                    break;
+                }
+            }
+        }
+        Ok(known.reports(usage.as_ref()))
+    }
+
+    /// Keeps what the volume holds now.
+    pub(crate) async fn take_snapshot(&self, volume: &VolumeName, name: String) -> Result<(), VolumeError> {
+        let _change = self.changes.lock().await;
+        let known = self.snapshots(volume).await?;
+        if known.find(&name).is_ok() {
+            return Err(SnapshotError::Exists { volume: volume.clone(), name }.into());
+        }
+        let change = Change::Snapshot { action: Action::Take, id: SnapshotId::random(), name };
+        self.ask_leader(&known.volume, &change).await
+    }
+
+    /// Lets a snapshot go; returns its clones, which keep what it showed.
+    pub(crate) async fn delete_snapshot(
+        &self,
+        volume: &VolumeName,
+        name: &str,
+    ) -> Result<Vec<VolumeName>, VolumeError> {
+        let _change = self.changes.lock().await;
+        let known = self.snapshots(volume).await?;
+        let (_, id) = known.find(name)?;
+        let change = Change::Snapshot { action: Action::Delete, id, name: String::new() };
+        self.ask_leader(&known.volume, &change).await?;
+        let table = self.table.borrow();
+        let clones = table.live().filter(|volume| volume.origin.is_some_and(|origin| origin.snapshot == id));
+        Ok(clones.map(|clone| clone.name.clone()).collect())
+    }
+
+    /// Makes a volume what it was.
+    pub(crate) async fn rollback(
+        &self,
+        volume: &VolumeName,
+        name: &str,
+        delete_newer: bool,
+    ) -> Result<(), VolumeError> {
+        let change = self.changes.lock().await;
+        let known = self.snapshots(volume).await?;
+        let (at, id) = known.find(name)?;
+        let newer: Vec<String> = known.list[at + 1..].iter().map(|snapshot| snapshot.name.clone()).collect();
+        if !newer.is_empty() && !delete_newer {
+            return Err(SnapshotError::Newer { name: name.to_owned(), newer }.into());
+        }
+        let withheld = self.withhold(known.volume.id).ok_or_else(|| SnapshotError::GoesBack(volume.clone()))?;
+        let unused = self.ensure_unused(&known.volume).await;
+        // It may take long, and is in nobody else's way.
+        drop(change);
+        let change = Change::Snapshot { action: Action::Rollback, id, name: String::new() };
+        let done = match unused {
+            Ok(()) => self.ask_leader(&known.volume, &change).await,
+            Err(used) => Err(used),
+        };
+        let _change = self.changes.lock().await;
+        drop(withheld);
+        self.push_volumes_or_retry().await;
+        done
+    }
+
+    /// Tells the targets to let nobody in, and fails when somebody uses the volume.
+    pub(super) async fn ensure_unused(&self, volume: &Volume) -> Result<(), VolumeError> {
+        let name = || volume.name.clone();
+        if !self.push_volumes_or_retry().await {
+            return Err(SnapshotError::UseUnknown(name()).into());
+        }
+        match self.sessions(volume.id).await {
+            Some(0) => Ok(()),
+            Some(sessions) => Err(SnapshotError::InUse { volume: name(), sessions }.into()),
+            None => Err(SnapshotError::UseUnknown(name()).into()),
+        }
+    }
+
+    /// Makes a volume that begins as what a snapshot shows. True when the target serves it already.
+    pub(crate) async fn clone_volume(
+        &self,
+        source: &VolumeName,
+        snapshot: &str,
+        name: VolumeName,
+    ) -> Result<bool, VolumeError> {
+        let _change = self.changes.lock().await;
+        if let Some(known) = self.table.borrow().by_name(&name) {
+            return Err(VolumeError::Exists { name, bytes: known.blocks.saturating_mul(BLOCK_SIZE as u64) });
+        }
+        let known = self.snapshots(source).await?;
+        let (at, id) = known.find(snapshot)?;
+        self.wait_for_snapshot(&known.volume, id).await?;
+        let members = known.volume.replicas().zip(1..);
+        let volume = Volume {
+            id: VolumeId::random(),
+            name,
+            blocks: known.list[at].blocks,
+            members: members
+                .map(|(member, replica)| Member { replica: ReplicaId(replica), pool: member.pool })
+                .collect(),
+            phase: Phase::Creating,
+            origin: Some(Origin { volume: known.volume.id, snapshot: id }),
+            repair: RepairState::default(),
+        };
+        let made = self.make(volume).await;
+        // A clone with two replicas needs its witness.
+        self.repairs.notify_one();
+        made
+    }
+
+    /// Until every pool of the volume has the snapshot.
+    async fn wait_for_snapshot(&self, volume: &Volume, id: SnapshotId) -> Result<(), VolumeError> {
+        let deadline = tokio::time::Instant::now() + LAG;
+        loop {
+            let scans = self.scan().await;
+            let has = |member: &Member| {
+                let status = scans.iter().find(|(scan, _)| scan.pool == member.pool).map(|(_, status)| status);
+                let replica = status.and_then(|status| replica_of(&status.replicas, volume.id));
+                replica.is_some_and(|replica| replica.snapshots.iter().any(|s| s.snapshot.as_ref() == id.as_bytes()))
+            };
+            if volume.replicas().all(has) {
+                return Ok(());
+            }
+            if tokio::time::Instant::now() >= deadline {
+                return Err(SnapshotError::NotEverywhere(volume.name.clone()).into());
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+}

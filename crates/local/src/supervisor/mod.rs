@@ -1,0 +1,103 @@
+//! Supervises the children of `ballast up`: one process per pool, a target and an optional standby.
+//!
+//! Children start in any order, because each waits for the others. Targets stop first, so that
+//! initiators are logged out cleanly and no write is in flight. Then all pools stop together.
+
+mod backoff;
+mod process;
+
+use std::ffi::OsString;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+pub(crate) use process::{ChildSpec, Process, ProcessStatus};
+
+use crate::datadir::{DataDir, PoolDir};
+use crate::report::ProcessKind;
+use crate::rpc::unix_endpoint;
+
+/// How long a child may take to stop before it is killed.
+pub(crate) const STOP_GRACE: Duration = Duration::from_secs(20);
+
+/// Name of the target process.
+pub const TARGET: &str = "target";
+
+/// Name of the target process that stands by.
+pub const STANDBY: &str = "standby";
+
+/// Settings of the iSCSI target processes.
+#[derive(Clone, Debug)]
+pub struct TargetOptions {
+    /// Listen addresses of the first target. Must not be empty.
+    pub portals: Vec<SocketAddr>,
+    /// Listen address of a second, standby target.
+    pub standby: Option<SocketAddr>,
+    /// Directory of CHAP credentials.
+    pub chap: Option<PathBuf>,
+    /// IQNs that may log in. Empty allows all.
+    pub initiators: Vec<String>,
+    /// Seconds that I/O waits for a quorum.
+    pub io_wait: u64,
+}
+
+/// All children.
+pub(crate) struct Supervisor {
+    processes: Vec<Process>,
+}
+
+impl Supervisor {
+    /// Starts all of `specs`.
+    pub(crate) fn start(specs: Vec<ChildSpec>, dir: &DataDir) -> Self {
+        Self { processes: specs.into_iter().map(|spec| Process::start(spec, dir.clone())).collect() }
+    }
+
+    /// The children.
+    pub(crate) fn processes(&self) -> &[Process] {
+        &self.processes
+    }
+
+    /// Stops everything; returns when nothing runs any more.
+    pub(crate) async fn stop(self, grace: Duration) {
+        let (targets, pools): (Vec<_>, Vec<_>) =
+            self.processes.into_iter().partition(|process| process.spec.kind == ProcessKind::Target);
+        futures_util::future::join_all(targets.into_iter().map(|process| process.stop(grace))).await;
+        futures_util::future::join_all(pools.into_iter().map(|process| process.stop(grace))).await;
+    }
+}
+
+/// How a pool process is started; `cache` is the memory for its recently written blocks, `most` how many percent of it writes may fill.
+pub(crate) fn pool_spec(program: PathBuf, dir: &DataDir, pool: &PoolDir, cache: u64, most: u8) -> ChildSpec {
+    let mut args: Vec<OsString> = ["pool", "serve", "--name", &pool.name].map(OsString::from).to_vec();
+    // Their directory: when it is started again, the pool may have grown, or a file that was missing may be back.
+    args.extend(["--device".into(), dir.pool(&pool.name).into()]);
+    args.extend(["--listen".into(), unix_endpoint(&dir.socket(&pool.name)).into()]);
+    args.extend(["--cache".into(), cache.to_string().into()]);
+    args.extend(["--read-only-percent".into(), most.to_string().into()]);
+    ChildSpec { name: pool.name.clone(), kind: ProcessKind::Pool, program, args }
+}
+
+/// How the target processes are started: one, or two of which one stands by.
+pub(crate) fn target_specs(program: &Path, dir: &DataDir, target: &TargetOptions) -> Vec<ChildSpec> {
+    let spec = |name: &str, portals: &[SocketAddr]| {
+        let control = unix_endpoint(&dir.socket(name));
+        let io_wait = target.io_wait.to_string();
+        let args = ["target", "serve", "--control", &control, "--io-wait", &io_wait];
+        let mut args: Vec<OsString> = args.map(OsString::from).to_vec();
+        for portal in portals {
+            args.extend(["--portal".into(), portal.to_string().into()]);
+        }
+        for initiator in &target.initiators {
+            args.extend(["--initiator".into(), initiator.into()]);
+        }
+        if let Some(chap) = &target.chap {
+            args.extend(["--chap".into(), chap.into()]);
+        }
+        if target.standby.is_some() {
+            args.extend(["--standby".into(), portals[0].ip().to_string().into()]);
+        }
+        ChildSpec { name: name.to_owned(), kind: ProcessKind::Target, program: program.to_owned(), args }
+    };
+    let standby = target.standby.map(|portal| spec(STANDBY, &[portal]));
+    std::iter::once(spec(TARGET, &target.portals)).chain(standby).collect()
+}

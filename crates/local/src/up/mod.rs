@@ -1,0 +1,314 @@
+//! Starts and stops a local cluster.
+//!
+//! With the data directory locked, the caller runs [`check_portals`], [`prepare_pools`],
+//! [`Running::start`] and [`Running::bring_up`], and later [`Running::stop`]. A pool that does not
+//! start does not stop the others: volumes run on the remaining majority.
+
+mod pools;
+
+use std::ffi::OsString;
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub use pools::prepare_pools;
+
+use crate::cluster::{self, Cluster, NewVolume, Node, Registry, VolumeError};
+use crate::datadir::{DataDir, DataDirError, PoolDir};
+use crate::names::{NameError, VolumeName};
+use crate::protocol::Listener;
+use crate::report::{ProcessKind, StatusReport};
+use crate::size::ByteSize;
+use crate::supervisor::{self, STOP_GRACE, Supervisor, TargetOptions};
+
+/// A child that has not answered by then is left to itself: recovery of a long journal on a busy disk.
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
+/// Deaths in a row after which a child is not waited for any longer (about three seconds).
+const MAX_START_FAILURES: u32 = 6;
+/// After this long without an answer the user is told what is waited for.
+const ANNOUNCE_WAIT_AFTER: Duration = Duration::from_secs(3);
+/// A target that was just killed may hold its port for a moment.
+const PORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Size of the volume that the first start creates when no other is requested.
+const DEMO_SIZE: ByteSize = ByteSize(1 << 30);
+
+/// Settings of a local cluster.
+#[derive(Clone, Debug)]
+pub struct UpOptions {
+    /// The `ballast` executable that pools and targets run.
+    pub program: PathBuf,
+    /// Arguments appended to the command line of every pool and target.
+    pub child_args: Vec<OsString>,
+    /// Number of pools. Existing pools are never removed.
+    pub pools: Option<u32>,
+    /// Size of each new pool.
+    pub pool_size: Option<ByteSize>,
+    /// Replica count of each new volume.
+    pub replicas: Option<u32>,
+    /// Volumes to create if they do not exist.
+    pub volumes: Vec<(VolumeName, ByteSize)>,
+    /// Volumes that are exported read-only.
+    pub read_only: Vec<VolumeName>,
+    /// Bytes of cache, divided evenly among the pools.
+    pub cache: u64,
+    /// Pool usage above which new writes are refused.
+    pub read_only_percent: u8,
+    /// Settings of the targets.
+    pub target: TargetOptions,
+    /// Receives each line of progress for the user.
+    pub progress: fn(&str),
+}
+
+/// A local cluster failed to start.
+#[derive(Debug, thiserror::Error)]
+pub enum UpError {
+    /// The data directory.
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    /// The registry.
+    #[error(transparent)]
+    Registry(#[from] cluster::RegistryError),
+    /// The portal.
+    #[error("the target cannot listen on {portal}: {source}; choose another address with --portal")]
+    Portal {
+        /// Where.
+        portal: SocketAddr,
+        /// Why not.
+        source: io::Error,
+    },
+    /// Port 0.
+    #[error("--portal {0} needs a fixed port, initiators come back to it: for example 127.0.0.1:3260")]
+    PortalPort(SocketAddr),
+    /// Initiators could not be sent there.
+    #[error(
+        "with --standby, --portal has to be an address that initiators can be sent to, and not {0}: for example 10.0.0.5:3260"
+    )]
+    AnyAddress(SocketAddr),
+    /// A pool cannot be made.
+    #[error("pool-{number} cannot be made: {detail}")]
+    CreatePool {
+        /// Which.
+        number: u32,
+        /// Why.
+        detail: String,
+    },
+    /// More replicas than pools.
+    #[error("--replicas {replicas} needs as many pools, there are {pools}: add --pools {replicas}")]
+    TooFewPools {
+        /// Asked for.
+        replicas: u32,
+        /// Known.
+        pools: usize,
+    },
+    /// Nothing works without it.
+    #[error("{0}")]
+    DoesNotStart(String),
+    /// A volume cannot be made.
+    #[error("volume {name}: {source}")]
+    Volume {
+        /// Which.
+        name: String,
+        /// Why.
+        source: Box<VolumeError>,
+    },
+    /// A system call of the supervisor itself failed.
+    #[error("cannot {action}: {source}; check limits and permissions")]
+    Io {
+        /// What.
+        action: &'static str,
+        /// Why.
+        source: io::Error,
+    },
+}
+
+/// Checks that the portals are usable and free. A clear error now beats a target in a restart loop.
+pub async fn check_portals(target: &TargetOptions) -> Result<(), UpError> {
+    for portal in target.portals.iter().chain(&target.standby) {
+        if target.standby.is_some() && portal.ip().is_unspecified() {
+            return Err(UpError::AnyAddress(*portal));
+        }
+        check_portal(*portal).await?;
+    }
+    Ok(())
+}
+
+async fn check_portal(portal: SocketAddr) -> Result<(), UpError> {
+    if portal.port() == 0 {
+        return Err(UpError::PortalPort(portal));
+    }
+    let deadline = tokio::time::Instant::now() + PORT_TIMEOUT;
+    loop {
+        match tokio::net::TcpListener::bind(portal).await {
+            Ok(_) => return Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && tokio::time::Instant::now() < deadline => {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            Err(source) => return Err(UpError::Portal { portal, source }),
+        }
+    }
+}
+
+async fn rotate_logs(dir: DataDir, names: Vec<String>) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        for error in names.iter().filter_map(|name| dir.rotate_log(name).err()) {
+            tracing::warn!(%error, "log rotation failed");
+        }
+    }
+}
+
+/// A running local cluster. Its processes are killed if the runtime ends before [`Self::stop`].
+pub struct Running {
+    options: UpOptions,
+    dir: DataDir,
+    supervisor: Supervisor,
+    cluster: Arc<Cluster>,
+    tasks: tokio::task::JoinSet<()>,
+}
+
+impl Running {
+    /// Starts the processes and the control socket, without waiting for them.
+    ///
+    /// Call this on a thread that lives as long as the process: the kernel kills a child when the
+    /// thread that started it ends.
+    pub fn start(dir: &DataDir, pools: &[PoolDir], options: UpOptions) -> Result<Self, UpError> {
+        let (registry, note) = Registry::open(&dir.registry())?;
+        if let Some(note) = note {
+            (options.progress)(&note);
+        }
+        let listener = Listener::bind(dir).map_err(|source| UpError::Io { action: "listen for commands", source })?;
+        let share = options.cache / pools.len().max(1) as u64;
+        let spec = |pool| supervisor::pool_spec(options.program.clone(), dir, pool, share, options.read_only_percent);
+        let mut specs: Vec<_> = pools.iter().map(spec).collect();
+        specs.extend(supervisor::target_specs(&options.program, dir, &options.target));
+        for spec in &mut specs {
+            spec.args.extend_from_slice(&options.child_args);
+        }
+        let supervisor = Supervisor::start(specs, dir);
+        let nodes = supervisor.processes().iter().map(|process| {
+            let name = &process.spec.name;
+            let devices = pools.iter().find(|pool| pool.name == *name).map(|pool| pool.devices.clone());
+            Node::new(dir, name, process.spec.kind, devices.unwrap_or_default(), process.status())
+        });
+        let cluster = Cluster::new(dir.clone(), options.target.portals[0], nodes.collect(), registry);
+        let cluster = Arc::new(cluster.protect(options.read_only.clone()));
+        let mut tasks = cluster::keep(&cluster);
+        tasks.spawn(listener.serve(Arc::clone(&cluster)));
+        tasks.spawn(rotate_logs(dir.clone(), cluster.nodes().iter().map(|node| node.name.clone()).collect()));
+        Ok(Self { options, dir: dir.clone(), supervisor, cluster, tasks })
+    }
+
+    /// Waits for the children and creates missing volumes. `initialized` is true if an earlier run
+    /// completed its first start.
+    pub async fn bring_up(&self, initialized: bool) -> Result<(), UpError> {
+        let pools = self.cluster.nodes().iter().filter(|node| node.kind == ProcessKind::Pool).count();
+        self.progress(&format!("starting {pools} pools and the target"));
+        let waits = self.cluster.nodes().iter().map(async |node| (node, self.wait_for(node).await));
+        let mut pools = 0;
+        let mut trouble = Vec::new();
+        for (node, ready) in futures_util::future::join_all(waits).await {
+            match ready {
+                Ok(()) if node.kind == ProcessKind::Pool => pools += 1,
+                Ok(()) => {}
+                Err(problem) if node.kind == ProcessKind::Target => return Err(UpError::DoesNotStart(problem)),
+                Err(problem) => trouble.push(problem),
+            }
+        }
+        if pools == 0 {
+            return Err(UpError::DoesNotStart(trouble.join("\n")));
+        }
+        for problem in &trouble {
+            self.progress(&format!("WARNING: {problem}\n  going on without it; it is started again and again"));
+        }
+        self.create_volumes(initialized).await?;
+        // On a full disk it has to go on: that is how room is made.
+        if !initialized && let Err(error) = self.dir.set_initialized() {
+            self.progress(&format!("WARNING: {error}; the next start makes the first volume again if there is none"));
+        }
+        Ok(())
+    }
+
+    /// The current state of all processes, pools and volumes.
+    pub async fn status(&self) -> StatusReport {
+        self.cluster.status().await
+    }
+
+    fn progress(&self, line: &str) {
+        (self.options.progress)(line);
+    }
+
+    async fn wait_for(&self, node: &Node) -> Result<(), String> {
+        let mut configured = node.configured();
+        let mut status = node.status.clone();
+        let waiting = async {
+            tokio::select! {
+                done = configured.wait_for(|start| *start > 0) => done.is_ok(),
+                _ = status.wait_for(|status| status.failures >= MAX_START_FAILURES) => false,
+                () = tokio::time::sleep(READY_TIMEOUT) => false,
+            }
+        };
+        tokio::pin!(waiting);
+        let ready = match tokio::time::timeout(ANNOUNCE_WAIT_AFTER, &mut waiting).await {
+            Ok(ready) => ready,
+            Err(_) => {
+                self.progress(&format!("waiting for {}", node.name));
+                waiting.await
+            }
+        };
+        if ready {
+            return Ok(());
+        }
+        let log = self.dir.log_file(&node.name);
+        let said = self.dir.last_log_line(&node.name).unwrap_or_else(|| "nothing".to_owned());
+        let exit = node.status.borrow().last_exit.clone().unwrap_or_else(|| "it does not answer".to_owned());
+        Err(format!("{} does not start: {exit}; its log {} ends with: {said}", node.name, log.display()))
+    }
+
+    async fn create_volumes(&self, initialized: bool) -> Result<(), UpError> {
+        let known = self.cluster.table();
+        let mut wanted = self.options.volumes.clone();
+        if wanted.is_empty() && !initialized && known.volumes.is_empty() {
+            let name = "demo".parse().map_err(|error: NameError| UpError::DoesNotStart(error.to_string()))?;
+            wanted.push((name, DEMO_SIZE));
+        }
+        for (name, size) in wanted {
+            if let Some(existing) = known.by_name(&name) {
+                let has = existing.blocks.saturating_mul(ballast_api::BLOCK_SIZE as u64);
+                if has != size.0.next_multiple_of(ballast_api::BLOCK_SIZE as u64) {
+                    self.progress(&format!(
+                        "volume {} keeps its size of {}: --volume only makes volumes that do not exist",
+                        name,
+                        ByteSize(has)
+                    ));
+                }
+                continue;
+            }
+            self.progress(&format!("making volume {}, {}", name, size));
+            let replicas = self.options.replicas.and_then(|replicas| usize::try_from(replicas).ok());
+            let new = NewVolume { name: name.clone(), bytes: size.0, replicas };
+            self.cluster
+                .create_volume(new)
+                .await
+                .map_err(|source| UpError::Volume { name: name.to_string(), source: Box::new(source) })?;
+        }
+        Ok(())
+    }
+
+    /// Stops the targets, then the pools.
+    pub async fn stop(mut self) {
+        // No more commands, and nobody takes a stopping process for one that has died.
+        self.tasks.shutdown().await;
+        self.supervisor.stop(STOP_GRACE).await;
+        for name in self.cluster.nodes().iter().map(|node| node.name.as_str()) {
+            let path: PathBuf = self.dir.socket(name);
+            if let Err(error) = crate::protocol::remove_socket(&path) {
+                tracing::debug!(%error, "a socket is left over");
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,130 @@
+//! Creates the pools that the data directory lacks.
+
+use std::ffi::OsString;
+use std::path::Path;
+use std::process::Stdio;
+
+use super::{UpError, UpOptions};
+use crate::datadir::{DataDir, PoolDir};
+use crate::parent::SUPERVISOR_PID;
+use crate::size::ByteSize;
+
+const DEFAULT_POOLS: u32 = 3;
+const DEFAULT_SIZE: ByteSize = ByteSize(10 << 30);
+
+/// What to do about pools: pure.
+#[derive(Debug, PartialEq, Eq)]
+struct Plan {
+    /// Numbers of the pools to make.
+    make: Vec<u32>,
+    /// What to tell the user.
+    notes: Vec<String>,
+}
+
+/// Compares what there is with what was asked for. Nothing that exists is ever changed.
+fn plan(existing: &[PoolDir], initialized: bool, wanted: Option<u32>, size: Option<ByteSize>) -> Plan {
+    let have = u32::try_from(existing.len()).unwrap_or(u32::MAX);
+    let mut notes = Vec::new();
+    let count = match wanted {
+        Some(wanted) if wanted < have => {
+            notes.push(format!("--pools {wanted}: all {have} pools are kept, they may hold data"));
+            have
+        }
+        Some(wanted) => wanted,
+        // A first start that was interrupted may have made some of them.
+        None if have == 0 || !initialized => have.max(DEFAULT_POOLS),
+        None => have,
+    };
+    if let Some(size) = size {
+        for pool in existing.iter().filter(|pool| pool.bytes != size.0) {
+            notes.push(format!(
+                "{0} keeps its size of {1}: --pool-size is for new pools; `ballast pool grow {0} --size SIZE` adds room to it",
+                pool.name,
+                ByteSize(pool.bytes)
+            ));
+        }
+    }
+    let free = (0..).filter(|number| existing.iter().all(|pool| pool.number != *number));
+    let make = free.take(usize::try_from(count.saturating_sub(have)).unwrap_or(0)).collect();
+    Plan { make, notes }
+}
+
+/// Creates missing pools and returns all pools. `initialized` is true if an earlier run completed
+/// its first start.
+pub async fn prepare_pools(dir: &DataDir, initialized: bool, options: &UpOptions) -> Result<Vec<PoolDir>, UpError> {
+    let existing = dir.scan_pools()?;
+    let plan = plan(&existing, initialized, options.pools, options.pool_size);
+    for note in &plan.notes {
+        (options.progress)(note);
+    }
+    let total = existing.len() + plan.make.len();
+    if let Some(replicas) = options.replicas
+        && usize::try_from(replicas).is_ok_and(|replicas| replicas > total)
+    {
+        return Err(UpError::TooFewPools { replicas, pools: total });
+    }
+    let size = options.pool_size.unwrap_or(DEFAULT_SIZE);
+    for number in plan.make {
+        (options.progress)(&format!("making pool-{number}, {size} (sparse)"));
+        create(&options.program, dir, number, size).await?;
+    }
+    Ok(dir.scan_pools()?)
+}
+
+/// Creates one pool in a child process: preallocating its journal takes seconds, and a signal must
+/// be able to end that at any point.
+async fn create(program: &Path, dir: &DataDir, number: u32, size: ByteSize) -> Result<(), UpError> {
+    let mut device = OsString::from(dir.begin_pool(number)?);
+    device.push(format!(",size={}", size.0));
+    let output = tokio::process::Command::new(program)
+        .args(["pool", "create", "--name", &format!("pool-{number}"), "--device"])
+        .arg(device)
+        .env(SUPERVISOR_PID, std::process::id().to_string())
+        .stdin(Stdio::null())
+        .process_group(0)
+        .kill_on_drop(true)
+        .output()
+        .await
+        .map_err(|source| UpError::Io { action: "start the making of a pool", source })?;
+    if !output.status.success() {
+        let said = String::from_utf8_lossy(&output.stderr);
+        return Err(UpError::CreatePool { number, detail: format!("{} ({})", said.trim(), output.status) });
+    }
+    Ok(dir.finish_pool(number)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pool(number: u32) -> PoolDir {
+        PoolDir { name: format!("pool-{number}"), number, devices: Vec::new(), bytes: 10 << 30 }
+    }
+
+    #[test]
+    fn the_first_start_makes_three() {
+        assert_eq!(plan(&[], false, None, None), Plan { make: vec![0, 1, 2], notes: vec![] });
+        assert_eq!(plan(&[], false, Some(1), None).make, [0]);
+        assert_eq!(plan(&[pool(0)], false, None, None).make, [1, 2]);
+    }
+
+    #[test]
+    fn later_starts_keep_what_there_is() {
+        let three = [pool(0), pool(1), pool(2)];
+        assert_eq!(plan(&three, true, None, None), Plan { make: vec![], notes: vec![] });
+        assert_eq!(plan(&three[..2], true, None, Some(DEFAULT_SIZE)), Plan { make: vec![], notes: vec![] });
+        assert_eq!(plan(&three, true, Some(5), None).make, [3, 4]);
+        // A pool whose directory was removed leaves a gap, which is filled.
+        assert_eq!(plan(&[pool(0), pool(2)], true, Some(3), None).make, [1]);
+        let fewer = plan(&three, true, Some(2), None);
+        assert_eq!((fewer.make.len(), fewer.notes.len()), (0, 1));
+    }
+
+    #[test]
+    fn another_size_changes_nothing() {
+        let plan = plan(&[pool(0), pool(1)], true, Some(3), Some(ByteSize(20 << 30)));
+        assert_eq!(plan.make, [2]);
+        assert_eq!(plan.notes.len(), 2);
+        assert!(plan.notes[0].contains("pool-0 keeps its size of 10 GiB"), "{:?}", plan.notes);
+    }
+}
