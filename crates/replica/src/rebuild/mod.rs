@@ -1,9 +1,9 @@
-//! Runs delta rebuilds ([`ballast_pool::rebuild`]) between pools, as openraft's snapshot transfer.
+//! Rebuilds a replica that cannot catch up from the log.
 //!
-//! A half-rebuilt replica keeps voting with the log that it had, and takes no new entries. That log
-//! lacks a committed entry, so the replica cannot be elected, and only a leader serves reads.
+//! A [`delta`] rebuild sends the changed blocks, and a [`full`] rebuild sends the whole volume.
+//! openraft sees either as the transfer of a Raft snapshot. [`transfers`] tracks both kinds.
 
-pub(crate) mod receive;
-pub(crate) mod send;
-pub(crate) mod watch;
-mod wire;
+pub(crate) mod delta;
+pub(crate) mod full;
+pub(crate) mod rounds;
+pub(crate) mod transfers;

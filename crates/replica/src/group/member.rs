@@ -1,0 +1,481 @@
+//! One running member of a volume's Raft group: the Raft core, its storage and its background tasks.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use ballast_api::control::Lag;
+use ballast_api::{BLOCK_SIZE, BlockCount, Lba, PoolId, ReplicaId, VolumeId};
+use ballast_pool::{Admission, BlockData, Pool, PoolError, Replica, ReplicaConfig, SpaceLimit};
+use bytes::Bytes;
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::{InitializeError, LinearizableReadError, RaftError};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+
+use super::compaction::{Signals, compact_log};
+use super::metrics::{group_view, has_settled};
+use super::owner::OwnerSlot;
+use super::salvage::generation;
+use crate::model::codec::decode_vote;
+use crate::model::lag::ReplicationErrors;
+use crate::model::membership::{CAUGHT_UP, GroupView, MemberView, check_voters};
+use crate::model::settings;
+use crate::model::types::{Config, MemberNode};
+use crate::rebuild::delta::receive::Incoming;
+use crate::rebuild::delta::watch::Watch;
+use crate::rebuild::rounds::PartialRebuild;
+use crate::rebuild::transfers::Transfers;
+use crate::replication::acks::{Acks, Message};
+use crate::replication::network::{Cloned, Network};
+use crate::replication::witness::Feed;
+use crate::storage::Raft;
+use crate::storage::log_store::LogStore;
+use crate::storage::state_machine::{StateMachine, VolumeView};
+use crate::transport::directory::Directory;
+use crate::transport::link::LinkError;
+use crate::transport::repair::read_blocks;
+
+/// The leader serves a read locally if a quorum confirmed its leadership within this time. No other
+/// leader can exist before the lease ends; this is shorter, to allow for a fast clock.
+const READ_LEASE: Duration = Duration::from_millis(settings::ELECTION_MAX_MS * 3 / 4);
+
+/// How long a read waits for a quorum. Followers acknowledge only when all earlier entries are
+/// durable, which is slow on busy disks. A target leaves a silent leader after 3 s, and uses a
+/// longer timeout for the next one.
+const CONFIRM_WAIT: Duration = Duration::from_secs(6);
+
+/// How long a leader that cannot read waits to hear from the other voters. Shorter than a target's
+/// timeout for a silent leader.
+const WITHDRAW_WAIT: Duration = Duration::from_secs(2);
+
+/// The delay before asking the core again when the acknowledgements do not support its response.
+const CONFIRM_PAUSE: Duration = Duration::from_millis(5);
+
+/// The status shows a member as in contact if it acknowledged a message sent within this time.
+/// Three heartbeats, so that a busy machine may be late with one.
+pub const CONTACT: Duration = Duration::from_millis(3 * settings::HEARTBEAT_MS);
+
+/// The most checkpoints that a clone's first new member waits for the start of the log to be purged.
+const FILL_TRIES: usize = 100;
+
+/// The member's configuration, stored by the pool with the replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberConfig {
+    /// The volume's name, for people.
+    pub name: String,
+    /// This member's id.
+    pub replica: ReplicaId,
+    /// The group's initial members; later changes are in the log. Empty for a replica that is
+    /// created to join an existing group.
+    pub members: Vec<(ReplicaId, PoolId)>,
+}
+
+/// Why a member could not be started or used.
+#[derive(Debug, thiserror::Error)]
+pub enum MemberError {
+    /// The pool returned an error.
+    #[error(transparent)]
+    Pool(#[from] PoolError),
+    /// The replica's own record does not parse.
+    #[error("the replica's configuration is corrupt: {0}; delete the replica so that it is rebuilt from the others")]
+    Config(#[from] postcard::Error),
+    /// openraft would not start.
+    #[error("cannot start the Raft member: {0}")]
+    Start(String),
+    /// The group could not be formed.
+    #[error("cannot form the group: {0}")]
+    Form(String),
+    /// The replica is not an initial member.
+    #[error("this replica was created to join an existing group; call AddLearner on the group's leader")]
+    Joins,
+    /// It is to be deleted only if it holds nothing.
+    #[error("a target has opened this volume, so the replica holds data and cannot be deleted as unused")]
+    Used,
+}
+
+/// A running member.
+pub struct Member {
+    volume: VolumeId,
+    config: MemberConfig,
+    blocks: BlockCount,
+    raft: Raft,
+    view: Arc<VolumeView>,
+    store: Replica,
+    pool: Pool,
+    directory: Directory,
+    transfers: Transfers,
+    kept: PartialRebuild,
+    incoming: Incoming,
+    witness: Arc<Feed>,
+    owner: OwnerSlot,
+    acks: Acks,
+    errors: ReplicationErrors,
+    /// After a restart; see [`Member::is_bound`].
+    votes_from: Option<tokio::time::Instant>,
+    /// Why it stepped down for good; see [`Member::withdraw`].
+    withdrawn: OnceLock<String>,
+    background: tokio::task::JoinHandle<()>,
+}
+
+impl MemberConfig {
+    /// As the pool keeps it.
+    pub fn to_replica_config(&self, blocks: BlockCount) -> Result<ReplicaConfig, MemberError> {
+        Ok(ReplicaConfig { blocks, user: Bytes::from(postcard::to_stdvec(self)?) })
+    }
+}
+
+impl Member {
+    /// Starts the member whose replica is in `pool`.
+    pub async fn start(pool: Pool, volume: VolumeId, directory: Directory) -> Result<Self, MemberError> {
+        let store = pool.replica(volume)?;
+        let may_have_followed = store.hard_state().is_some();
+        let replica_config = store.config();
+        let config: MemberConfig = postcard::from_bytes(&replica_config.user)?;
+        let transfers = Transfers::default();
+        let log = LogStore::new(store.clone()).beside(directory.clone());
+        let purge = Arc::new(Notify::new());
+        let first = || config.members.iter().map(|(id, _)| *id).collect();
+        let cloned = store.began_as_clone().then(|| Cloned { first: first(), purge: purge.clone() });
+        let network = Network::new(volume, directory.clone(), transfers.clone(), &log, cloned);
+        let acks = network.answered();
+        let errors = network.errors();
+        let witness = network.witness();
+        let is_witness = config.replica.is_witness();
+        store.track_changes_after(0);
+        let signals = Signals { asked: purge, unreadable: log.unreadable(), purging: network.purging() };
+        let machine = StateMachine::open(store.clone()).await.map_err(|e| MemberError::Start(e.to_string()))?;
+        let view = machine.view();
+        let mut settings = settings::config();
+        Arc::make_mut(&mut settings).enable_elect = !is_witness;
+        let raft = Raft::new(config.replica.0, settings, network, log, machine)
+            .await
+            .map_err(|e| MemberError::Start(e.to_string()))?;
+        witness.attach(raft.metrics());
+        let watch = Watch {
+            store: store.clone(),
+            raft: raft.clone(),
+            directory: directory.clone(),
+            errors: errors.clone(),
+            purge: signals.unreadable.clone(),
+        };
+        let purging = compact_log(volume, store.clone(), raft.clone(), transfers.clone(), signals);
+        let background = tokio::spawn(async move {
+            tokio::select! {
+                () = purging => {}
+                () = watch.run(), if !is_witness => {}
+            }
+        });
+        let blocks = replica_config.blocks;
+        let owner = OwnerSlot::default();
+        let votes_from = may_have_followed.then(|| tokio::time::Instant::now() + READ_LEASE);
+        Ok(Self {
+            volume,
+            config,
+            blocks,
+            raft,
+            view,
+            store,
+            pool,
+            directory,
+            transfers,
+            kept: PartialRebuild::default(),
+            incoming: Incoming::default(),
+            witness,
+            owner,
+            acks,
+            errors,
+            votes_from,
+            withdrawn: OnceLock::new(),
+            background,
+        })
+    }
+
+    /// Forms the group. Done once; repeating it changes nothing.
+    pub async fn form(&self, members: &[(ReplicaId, PoolId)]) -> Result<(), MemberError> {
+        if self.config.members.is_empty() {
+            return Err(MemberError::Joins);
+        }
+        if self.config.replica.is_witness() {
+            return Err(MemberError::Form("a witness cannot form a group".to_owned()));
+        }
+        check_voters(&members.iter().map(|(id, _)| *id).collect())
+            .map_err(|error| MemberError::Form(error.to_string()))?;
+        let nodes: BTreeMap<u64, MemberNode> =
+            members.iter().map(|(id, pool)| (id.0, MemberNode { pool: *pool })).collect();
+        match self.raft.initialize(nodes).await {
+            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+            Err(other) => Err(MemberError::Form(other.to_string())),
+        }
+    }
+
+    /// Stops the member; the replica stays in the pool.
+    pub async fn stop(&self) {
+        self.background.abort();
+        if let Err(error) = self.raft.shutdown().await {
+            tracing::warn!(volume = %self.volume, %error, "Raft member did not stop cleanly");
+        }
+    }
+
+    /// The volume.
+    pub fn volume(&self) -> VolumeId {
+        self.volume
+    }
+
+    /// The group's Raft handle.
+    pub fn raft(&self) -> &Raft {
+        &self.raft
+    }
+
+    /// The volume's blocks on this pool.
+    pub fn store(&self) -> &Replica {
+        &self.store
+    }
+
+    /// The full rebuild that this member keeps between two rounds.
+    pub fn kept(&self) -> &PartialRebuild {
+        &self.kept
+    }
+
+    pub(crate) fn incoming(&self) -> &Incoming {
+        &self.incoming
+    }
+
+    /// Connects to a pool and returns its protocol version.
+    pub(crate) async fn protocol_of(&self, pool: PoolId) -> Result<u32, LinkError> {
+        let link = self.directory.link(pool)?;
+        link.reach().await?;
+        Ok(link.protocol().unwrap_or(0))
+    }
+
+    /// Epoch as applied here.
+    pub fn view(&self) -> &VolumeView {
+        &self.view
+    }
+
+    /// The target that serves the volume, if it has a stream here.
+    pub fn owner(&self) -> &OwnerSlot {
+        &self.owner
+    }
+
+    /// Name, id and first members.
+    pub fn config(&self) -> &MemberConfig {
+        &self.config
+    }
+
+    /// Capacity of the volume, as applied here.
+    pub fn blocks(&self) -> BlockCount {
+        self.blocks.max(self.view.blocks())
+    }
+
+    /// Reserves pool space for `blocks` blocks. Hold the result until the write is acknowledged.
+    pub fn admit(&self, blocks: u64) -> Result<Admission, PoolError> {
+        self.pool.admit(blocks)
+    }
+
+    /// Reserves space for a write that is in no log yet. Fails while this pool or another voter's
+    /// pool refuses writes: continuing would fill that pool to the last block and starve its other
+    /// volumes.
+    pub fn admit_write(&self, blocks: u64) -> Result<Admission, PoolError> {
+        let admission = self.pool.admit_write(blocks)?;
+        if let Some(pool) = self.full_voter() {
+            let free = self.pool.stats().free_bytes / BLOCK_SIZE as u64;
+            return Err(PoolError::NoSpace { needed: blocks, free, limit: SpaceLimit::Elsewhere(pool) });
+        }
+        Ok(admission)
+    }
+
+    /// The pool of a voter that takes no new writes. One that is far behind gains nothing when the others wait for it.
+    fn full_voter(&self) -> Option<PoolId> {
+        let full = self.directory.full();
+        if full.is_empty() {
+            return None;
+        }
+        let metrics = self.raft.metrics();
+        let group = group_view(&metrics.borrow_watched(), tokio::time::Instant::now())?;
+        let counts = |member: &&MemberView| member.voter && member.matched.saturating_add(CAUGHT_UP) >= group.last;
+        let with_data = group.members.iter().filter(|(id, _)| !id.is_witness()).map(|(_, member)| member);
+        with_data.filter(counts).map(|member| member.pool).find(|pool| full.contains(pool))
+    }
+
+    /// Whether this member is the only possible leader and has applied everything that earlier
+    /// leaders acknowledged. Call it *after* reading: the data was then current for the owner of
+    /// the newest epoch.
+    pub async fn confirm_leadership(&self) -> bool {
+        let asked = tokio::time::Instant::now();
+        {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            if metrics.state != ServerState::Leader {
+                return false;
+            }
+            let settled = has_settled(&metrics);
+            // One that was voted out leads on for a moment, while the others may elect somebody
+            // without waiting for its lease.
+            let settled = settled && metrics.membership_config.voter_ids().any(|id| id == metrics.id);
+            if settled && asked.checked_sub(READ_LEASE).is_some_and(|oldest| self.is_followed(&metrics, oldest)) {
+                return true;
+            }
+        }
+        tokio::time::timeout(CONFIRM_WAIT, self.confirm_by_quorum(asked)).await.unwrap_or(false)
+    }
+
+    /// Confirms leadership through the Raft core, after an election or a period of silence. The
+    /// core may overestimate how recent an acknowledgement is (`replication/acks.rs`), so the
+    /// recorded acknowledgements decide.
+    async fn confirm_by_quorum(&self, asked: tokio::time::Instant) -> bool {
+        loop {
+            match self.raft.get_read_linearizer(openraft::ReadPolicy::ReadIndex).await {
+                Ok(linearizer) => {
+                    if linearizer.await_ready(&self.raft).await.is_err() {
+                        return false;
+                    }
+                }
+                // It may be slow only, and the target would come back with all of its writes.
+                Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {}
+                Err(_) => return false,
+            }
+            {
+                let metrics = self.raft.metrics();
+                let metrics = metrics.borrow_watched();
+                if metrics.state != ServerState::Leader {
+                    return false;
+                }
+                if has_settled(&metrics) && self.is_followed(&metrics, asked) {
+                    return true;
+                }
+            }
+            tokio::time::sleep(CONFIRM_PAUSE).await;
+        }
+    }
+
+    /// Whether a quorum has acknowledged messages that this leader sent since `oldest`.
+    fn is_followed(&self, metrics: &openraft::RaftMetrics<Config>, oldest: tokio::time::Instant) -> bool {
+        let sets = metrics.membership_config.membership().get_joint_config();
+        let oldest = Message { term: metrics.current_term, sent: oldest };
+        metrics.state == ServerState::Leader && self.acks.by_quorum(sets, self.config.replica, oldest)
+    }
+
+    /// See `salvage.rs`. Taken from the stored vote, because Raft's metrics are empty just after a start.
+    pub(crate) fn generation(&self) -> u32 {
+        let vote = self.store.hard_state().and_then(|bytes| decode_vote(&bytes).ok());
+        vote.map_or(0, |vote| generation(vote.leader_id.term))
+    }
+
+    /// Whether it was created to join a group and has not yet received a membership.
+    pub fn is_waiting(&self) -> bool {
+        self.config.members.is_empty() && self.raft.metrics().borrow_watched().membership_config.log_id().is_none()
+    }
+
+    /// Why it takes no part in its group any more, if it has stopped.
+    pub fn failure(&self) -> Option<String> {
+        let stopped = || self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string);
+        self.withdrawn.get().cloned().or_else(stopped)
+    }
+
+    /// Stops a leader whose map is corrupt, which no other replica can repair, for the life of the
+    /// process. Another member then leads, and this one is replaced. Does nothing if the others are
+    /// not a majority, because a partly readable volume is better than none.
+    pub async fn withdraw(&self, why: &PoolError) {
+        self.withdraw_because(&why.to_string()).await;
+    }
+
+    pub(crate) async fn withdraw_because(&self, why: &str) {
+        let since = tokio::time::Instant::now();
+        let is_spare = |metrics: &openraft::RaftMetrics<Config>| {
+            group_view(metrics, since).is_some_and(|group| group.can_do_without(self.config.replica))
+        };
+        let is_decided =
+            |metrics: &_| is_spare(metrics) || group_view(metrics, since).is_none_or(|group| group.voters.len() < 3);
+        let metrics = self.raft.wait(Some(WITHDRAW_WAIT)).metrics(is_decided, "the other voters respond").await;
+        if metrics.is_ok_and(|metrics| is_spare(&metrics)) && self.withdrawn.set(why.to_string()).is_ok() {
+            tracing::error!(volume = %self.volume, %why, "replica stepped down because its map is corrupt; replace it");
+            self.stop().await;
+        }
+    }
+
+    /// Whether [`Member::withdraw`] stopped it. A restart would not help.
+    pub fn has_withdrawn(&self) -> bool {
+        self.withdrawn.get().is_some()
+    }
+
+    /// Whether it may have acknowledged a leader just before it restarted. It must not vote while
+    /// that leader's read lease may last. openraft enforces this for a running member.
+    pub fn is_bound(&self) -> bool {
+        self.votes_from.is_some_and(|from| tokio::time::Instant::now() < from)
+    }
+
+    /// Reads blocks, repairing corrupt ones from other replicas.
+    pub async fn read(&self, lba: Lba, count: BlockCount) -> Result<BlockData, PoolError> {
+        read_blocks(&self.store, &self.directory, lba, count).await
+    }
+
+    /// Waits until a new member would receive the volume's whole contents; `false` on timeout.
+    pub async fn can_fill(&self) -> Result<bool, PoolError> {
+        if !self.store.began_as_clone() {
+            return Ok(true);
+        }
+        for _ in 0..FILL_TRIES {
+            if self.store.log_state().purged.is_some() {
+                return Ok(true);
+            }
+            self.store.checkpoint().await?;
+            // `compact_log` does the same, but only sees checkpoints that cover more than the previous one.
+            _ = self.raft.trigger().snapshot().await;
+            _ = self.raft.trigger().purge_log(0).await;
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        Ok(false)
+    }
+
+    /// Where a pool listens.
+    pub fn endpoint(&self, pool: PoolId) -> Option<String> {
+        self.directory.link(pool).ok().map(|link| link.endpoint().to_string())
+    }
+
+    /// Rebuilds in flight: blocks sent and total blocks, by receiver.
+    pub fn rebuilds(&self) -> BTreeMap<ReplicaId, (u64, u64)> {
+        self.transfers.progress()
+    }
+
+    /// An alias of [`Member::rebuilds`]. Volume snapshots are listed by [`VolumeView::snapshots`].
+    pub fn snapshots(&self) -> BTreeMap<ReplicaId, (u64, u64)> {
+        self.rebuilds()
+    }
+
+    /// The lag of member `id` when `applied` is the last acknowledged entry; `None` if it is unknown.
+    pub(crate) fn lag(&self, id: ReplicaId, group: &GroupView, term: u64, applied: u64) -> Option<Lag> {
+        let (member, rebuild) = (group.members.get(&id)?, self.transfers.remaining(id));
+        let matched = Some(member.matched).filter(|matched| *matched > 0 || rebuild.is_some())?;
+        let bypassed =
+            member.voter && !id.is_witness() && matched < group.witness_matched().max(self.witness.released(term));
+        if matched >= applied {
+            return Some(Lag { bypassed, ..Lag::default() });
+        }
+        let needs_rebuild = self.store.log_state().purged.is_some_and(|purged| purged.index > matched);
+        let usage = self.store.usage();
+        let (blocks, eta_seconds) = match rebuild {
+            _ if id.is_witness() => (0, None),
+            Some(remaining) => remaining,
+            // An upper bound: the changes are counted when the rebuild starts.
+            None if needs_rebuild => (usage.mapped + usage.snapshots, None),
+            None => (self.store.log_blocks(matched + 1..applied + 1), None),
+        };
+        let millis = u64::try_from(self.view.age(matched + 1).as_millis()).unwrap_or(u64::MAX);
+        Some(Lag { bytes: BlockCount(blocks).bytes(), millis, needs_rebuild, bypassed, eta_seconds })
+    }
+
+    /// Why replication to `follower` failed, if it did recently.
+    pub(crate) fn replication_error(&self, follower: ReplicaId) -> Option<String> {
+        self.errors.get(follower)
+    }
+
+    /// The pool that leads the group, as far as this member knows.
+    pub fn leader_pool(&self) -> Option<PoolId> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let leader = metrics.current_leader?;
+        metrics.membership_config.membership().get_node(&leader).map(|node| node.pool)
+    }
+}

@@ -1,0 +1,293 @@
+//! The set of group members in one pool process: creation, deletion, salvage and restarts.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError, RwLock, Weak};
+use std::time::Duration;
+
+use ballast_api::{BlockCount, ReplicaId, SnapshotId, VolumeId};
+use ballast_pool::{Damage, Pool};
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::sync::{Mutex, mpsc};
+use tokio::time::Instant;
+
+use super::member::{Member, MemberConfig, MemberError};
+use super::salvage::{self, SalvageError};
+use crate::model::codec::log_id_of;
+use crate::transport::directory::Directory;
+use crate::transport::repair::repair;
+
+/// The polling interval of [`Members::keep_running`].
+const RESTART_POLL: Duration = Duration::from_secs(1);
+/// A member that keeps stopping is restarted with exponential backoff, up to this delay.
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
+
+/// Preconditions for deleting a replica, because the caller's information may be stale.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Only {
+    /// The one of this Raft id.
+    pub replica: Option<ReplicaId>,
+    /// One that no target has ever opened, and so holds nothing.
+    pub unused: bool,
+}
+
+/// Why a replica does not run.
+struct Failure {
+    why: String,
+    /// See [`Member::withdraw`].
+    has_withdrawn: bool,
+}
+
+/// The members of a pool process.
+pub struct Members {
+    pool: Pool,
+    directory: Directory,
+    running: RwLock<HashMap<VolumeId, Arc<Member>>>,
+    /// Replicas that could not be started, and why. They stay in the pool and are shown in the status.
+    failed: RwLock<HashMap<VolumeId, Failure>>,
+    /// One change of the set at a time.
+    changing: Mutex<()>,
+    stopping: AtomicBool,
+}
+
+impl Members {
+    /// Starts a member for each replica of the pool.
+    pub async fn start(pool: Pool, directory: Directory) -> Arc<Self> {
+        let members = Arc::new(Self {
+            pool: pool.clone(),
+            directory,
+            running: RwLock::default(),
+            failed: RwLock::default(),
+            changing: Mutex::new(()),
+            stopping: AtomicBool::new(false),
+        });
+        tokio::spawn(repair_scrub_findings(pool.damages(), Arc::downgrade(&members)));
+        for volume in pool.replicas() {
+            if let Err(error) = members.start_one(volume).await {
+                // One damaged replica must not keep the others from serving.
+                tracing::error!(%volume, %error, "replica failed to start");
+                let failure = Failure { why: error.to_string(), has_withdrawn: false };
+                members.failed.write().unwrap_or_else(PoisonError::into_inner).insert(volume, failure);
+            }
+        }
+        members
+    }
+
+    /// The pool.
+    pub fn pool(&self) -> &Pool {
+        &self.pool
+    }
+
+    /// The other pools.
+    pub fn directory(&self) -> &Directory {
+        &self.directory
+    }
+
+    /// The member of a volume's group.
+    pub fn get(&self, volume: VolumeId) -> Option<Arc<Member>> {
+        self.running.read().unwrap_or_else(PoisonError::into_inner).get(&volume).cloned()
+    }
+
+    /// All members.
+    pub fn all(&self) -> Vec<Arc<Member>> {
+        let mut all: Vec<_> = self.running.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
+        all.sort_by_key(|member| member.volume());
+        all
+    }
+
+    /// Replicas that could not be started, with the reason.
+    pub fn failed(&self) -> Vec<(VolumeId, String)> {
+        let failed = self.failed.read().unwrap_or_else(PoisonError::into_inner);
+        failed.iter().map(|(volume, failure)| (*volume, failure.why.clone())).collect()
+    }
+
+    /// Creates and starts a replica, empty or cloned from another volume's snapshot. Idempotent.
+    pub async fn create(
+        &self,
+        volume: VolumeId,
+        config: &MemberConfig,
+        blocks: BlockCount,
+        origin: Option<(VolumeId, SnapshotId)>,
+    ) -> Result<Arc<Member>, MemberError> {
+        let _one_at_a_time = self.changing.lock().await;
+        let replica = config.to_replica_config(blocks)?;
+        match origin {
+            Some((source, snapshot)) => self.pool.clone_replica(source, snapshot, volume, replica).await?,
+            None => self.pool.create_replica(volume, replica).await?,
+        };
+        match self.get(volume) {
+            Some(member) => Ok(member),
+            None => self.start_one(volume).await,
+        }
+    }
+
+    /// Stops and deletes a replica. Succeeds if it is absent, even if the pool holds a different
+    /// replica of the volume.
+    pub async fn delete(&self, volume: VolumeId, only: Only) -> Result<(), MemberError> {
+        let _one_at_a_time = self.changing.lock().await;
+        if let Ok(store) = self.pool.replica(volume) {
+            // One whose record is damaged has no id any more; it is worth nothing.
+            let id = postcard::from_bytes::<MemberConfig>(&store.config().user).map(|config| config.replica);
+            if let (Some(wanted), Ok(id)) = (only.replica, id)
+                && wanted != id
+            {
+                return Ok(());
+            }
+            // Of one that could not be started nobody knows.
+            let empty = |member: Arc<Member>| member.view().epoch().0 == 0 && store.allocated_blocks() == 0;
+            if only.unused && !self.get(volume).is_some_and(empty) {
+                return Err(MemberError::Used);
+            }
+        }
+        let member = self.running.write().unwrap_or_else(PoisonError::into_inner).remove(&volume);
+        if let Some(member) = member {
+            member.stop().await;
+        }
+        self.failed.write().unwrap_or_else(PoisonError::into_inner).remove(&volume);
+        if self.pool.replica(volume).is_ok() {
+            self.pool.delete_replica(volume).await?;
+        }
+        Ok(())
+    }
+
+    /// Restarts a replica as the only member of its group. Repeating a completed call changes nothing.
+    pub(crate) async fn salvage(&self, volume: VolumeId, generation: u32) -> Result<(), SalvageError> {
+        let _one_at_a_time = self.changing.lock().await;
+        let member = self.get(volume).ok_or(SalvageError::NotRunning)?;
+        let (id, last) = (member.config().replica, member.store().log_state().last);
+        if generation < member.generation().max(1) {
+            return Err(SalvageError::Generation(member.generation()));
+        }
+        if last.is_some_and(|last| salvage::generation(log_id_of(&last).leader_id.term) == generation) {
+            return Ok(());
+        }
+        if !member.raft().metrics().borrow_watched().membership_config.voter_ids().any(|voter| voter == id.0) {
+            return Err(SalvageError::NotVoter);
+        }
+        if let Some(reason) = salvage::unusable(member.store(), id) {
+            return Err(SalvageError::Unusable(reason));
+        }
+        tracing::warn!(%volume, generation, "salvage: this replica becomes the only member");
+        member.stop().await;
+        salvage::force_sole_member(member.store(), id, generation).await?;
+        self.start_one(volume).await?;
+        Ok(())
+    }
+
+    /// Whether [`Members::stop`] was called, so that the list of members is no longer complete.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::SeqCst)
+    }
+
+    /// Stops all members.
+    pub async fn stop(&self) {
+        self.stopping.store(true, Ordering::SeqCst);
+        let members: Vec<_> =
+            self.running.write().unwrap_or_else(PoisonError::into_inner).drain().map(|(_, member)| member).collect();
+        for member in members {
+            member.stop().await;
+        }
+    }
+
+    /// Restarts members that an error stopped or that failed to start, for as long as it is polled.
+    /// The cause, such as a block that no replica could read, affects neither the pool nor the
+    /// other members and may be transient.
+    pub async fn keep_running(&self) {
+        let mut tries: HashMap<VolumeId, (Instant, Duration)> = HashMap::new();
+        loop {
+            tokio::time::sleep(RESTART_POLL).await;
+            if self.pool.check_open().is_err() {
+                continue;
+            }
+            for member in self.all() {
+                // A leader with a corrupt map cannot be the source of its own replacement.
+                if let Some(why) = member.store().corrupt_map() {
+                    member.withdraw_because(&why).await;
+                }
+            }
+            for (volume, why) in self.stopped() {
+                if self.has_withdrawn(volume) {
+                    self.give_up(volume, why).await;
+                    continue;
+                }
+                let now = Instant::now();
+                let (next, pause) = tries.entry(volume).or_insert((now, RESTART_POLL));
+                if now < *next {
+                    // It stopped again soon after a restart, so report it to the control plane.
+                    self.give_up(volume, why).await;
+                    continue;
+                }
+                if now > *next + MAX_BACKOFF {
+                    *pause = RESTART_POLL;
+                }
+                (*next, *pause) = (now + *pause, (*pause * 2).min(MAX_BACKOFF));
+                tracing::warn!(%volume, why, "restarting a stopped replica");
+                if let Err(error) = self.restart(volume).await {
+                    // The previous instance may still have work in flight. The next poll reports it
+                    // as failed.
+                    tracing::warn!(%volume, %error, "replica failed to start");
+                }
+            }
+        }
+    }
+
+    /// Replicas that take no part in their groups, and why.
+    fn stopped(&self) -> Vec<(VolumeId, String)> {
+        let failure = |member: &Arc<Member>| Some((member.volume(), member.failure()?));
+        self.all().iter().filter_map(failure).chain(self.failed()).collect()
+    }
+
+    fn has_withdrawn(&self, volume: VolumeId) -> bool {
+        let failed = || self.failed.read().unwrap_or_else(PoisonError::into_inner);
+        self.get(volume).is_some_and(|member| member.has_withdrawn())
+            || failed().get(&volume).is_some_and(|failure| failure.has_withdrawn)
+    }
+
+    async fn restart(&self, volume: VolumeId) -> Result<(), MemberError> {
+        let _one_at_a_time = self.changing.lock().await;
+        match self.get(volume) {
+            Some(member) if member.failure().is_some() => member.stop().await,
+            None if self.pool.replica(volume).is_ok() => {}
+            // Deleted meanwhile, and possibly recreated.
+            _ => return Ok(()),
+        }
+        self.start_one(volume).await.map(drop)
+    }
+
+    /// Shows a replica as failed until it runs again.
+    async fn give_up(&self, volume: VolumeId, why: String) {
+        let _one_at_a_time = self.changing.lock().await;
+        match self.get(volume) {
+            Some(member) if member.failure().is_some() => member.stop().await,
+            None if self.pool.replica(volume).is_ok() => {}
+            _ => return,
+        }
+        let failure = Failure { why, has_withdrawn: self.has_withdrawn(volume) };
+        self.failed.write().unwrap_or_else(PoisonError::into_inner).insert(volume, failure);
+        self.running.write().unwrap_or_else(PoisonError::into_inner).remove(&volume);
+    }
+
+    async fn start_one(&self, volume: VolumeId) -> Result<Arc<Member>, MemberError> {
+        // What the log has when a member starts counts as stored. One that ran before in this
+        // process may just have written to it.
+        let store = self.pool.replica(volume)?;
+        let log = store.log_state();
+        if let Some(last) = log.last.filter(|last| Some(last.index) > log.durable) {
+            store.wait_durable(last.index).await?;
+        }
+        let member = Arc::new(Member::start(self.pool.clone(), volume, self.directory.clone()).await?);
+        self.running.write().unwrap_or_else(PoisonError::into_inner).insert(volume, member.clone());
+        self.failed.write().unwrap_or_else(PoisonError::into_inner).remove(&volume);
+        Ok(member)
+    }
+}
+
+/// Repairs the blocks that scrubs report, until the pool closes. The scrub verifies the result.
+async fn repair_scrub_findings(mut damages: mpsc::Receiver<Damage>, members: Weak<Members>) {
+    while let Some(damage) = damages.recv().await {
+        let Some(members) = members.upgrade() else { return };
+        if let Ok(store) = members.pool().replica(damage.volume) {
+            let _ = repair(&store, members.directory(), damage.lba, damage.crc).await;
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! The members of Raft groups: their lifecycle, log compaction and disaster recovery.
+
+mod compaction;
+pub mod export;
+pub(crate) mod member;
+pub mod members;
+pub(crate) mod metrics;
+pub mod owner;
+pub mod salvage;

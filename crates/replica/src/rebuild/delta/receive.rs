@@ -1,0 +1,100 @@
+//! The receiving side of a delta rebuild.
+
+use ballast_api::replica::{BeginPassReply, BeginPassRequest, RebuildSegment, WritePieceReply, WritePieceRequest};
+use ballast_pool::Replica;
+use ballast_pool::rebuild::{RebuildError, Receiver};
+use bytes::Bytes;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use tokio::sync::Mutex;
+use tonic::Status;
+
+use super::wire::{decode_offer, decode_piece};
+use crate::model::codec::{decode_state, log_id_from_wire, log_id_of, vote_from_wire, vote_to_wire};
+use crate::model::types::{SnapshotMeta, Vote};
+use crate::storage::Raft;
+use crate::storage::raft_snapshot::{RebuildData, Snapshot};
+
+/// The pass that a member is receiving.
+#[derive(Default)]
+pub(crate) struct Incoming(Mutex<Option<Pass>>);
+
+struct Pass {
+    id: Bytes,
+    receiver: Receiver,
+    vote: Vote,
+    /// What openraft installs at the end, if this is the last pass.
+    result: Option<Snapshot>,
+}
+
+fn malformed() -> Status {
+    Status::invalid_argument("malformed rebuild request")
+}
+
+fn stopped(error: impl ToString) -> Status {
+    Status::unavailable(error.to_string())
+}
+
+fn refused(error: RebuildError) -> Status {
+    match error {
+        RebuildError::Changed => Status::aborted(error.to_string()),
+        _ => Status::failed_precondition(error.to_string()),
+    }
+}
+
+impl Incoming {
+    pub(crate) async fn begin(
+        &self,
+        raft: &Raft,
+        store: &Replica,
+        request: BeginPassRequest,
+    ) -> Result<BeginPassReply, Status> {
+        let (offer, header) = decode_offer(&request).zip(request.source).ok_or_else(malformed)?;
+        let vote = vote_from_wire(header.vote).map_err(|_| malformed())?;
+        let (_, last_membership) = decode_state(&header.state).map_err(|_| malformed())?;
+        let mut current = self.0.lock().await;
+
+        // Raft judges the sender's vote, and whether the log makes a rebuild unnecessary.
+        let probe = AppendEntriesRequest {
+            vote,
+            prev_log_id: request.needed.map(log_id_from_wire),
+            entries: Vec::new(),
+            leader_commit: None,
+        };
+        let done = |vote| BeginPassReply { done: Some(vote_to_wire(&vote)), ..BeginPassReply::default() };
+        match raft.append_entries(probe).await.map_err(stopped)? {
+            AppendEntriesResponse::Conflict => {}
+            AppendEntriesResponse::HigherVote(higher) => return Ok(done(higher)),
+            _ => return Ok(done(vote)),
+        }
+        let committed = store.committed().map(|mark| mark.index).min(store.log_state().durable);
+        if !store.is_rebuilding() && store.applied().map(|mark| mark.index) < committed {
+            return Err(Status::aborted("the replica is still applying its log"));
+        }
+
+        let meta = SnapshotMeta { last_log_id: Some(log_id_of(&offer.applied)), last_membership };
+        let (receiver, wanted) = Receiver::begin(store, offer).await.map_err(refused)?;
+        tracing::info!(volume = %store.volume(), ?wanted, "rebuild pass started");
+        let snapshot = RebuildData::Local { replica: store.clone(), state: header.state };
+        let result = (wanted.view == header.snapshots.len()).then_some(Snapshot { meta, snapshot });
+        *current = Some(Pass { id: request.pass, receiver, vote, result });
+        let segments = wanted.segments.iter().map(|segment| RebuildSegment { end: segment.end, index: segment.index });
+        let usage = store.usage();
+        Ok(BeginPassReply {
+            done: None,
+            view: wanted.view as u32,
+            segments: segments.collect(),
+            blocks: usage.mapped + usage.snapshots,
+        })
+    }
+
+    pub(crate) async fn write(&self, raft: &Raft, request: WritePieceRequest) -> Result<WritePieceReply, Status> {
+        let mut current = self.0.lock().await;
+        let pass =
+            current.as_mut().filter(|pass| pass.id == request.pass).ok_or_else(|| refused(RebuildError::Changed))?;
+        let is_last = request.end == u64::MAX;
+        pass.receiver.write(decode_piece(request).ok_or_else(malformed)?).await.map_err(refused)?;
+        let Some(result) = pass.result.take_if(|_| is_last) else { return Ok(WritePieceReply::default()) };
+        let response = raft.install_full_snapshot(pass.vote, result).await.map_err(stopped)?;
+        Ok(WritePieceReply { done: Some(vote_to_wire(&response.vote)) })
+    }
+}

@@ -1,0 +1,94 @@
+//! Conversions between the pool's rebuild types and `proto/rebuild.proto`.
+
+use ballast_api::BlockCount;
+use ballast_api::replica::{BeginPassRequest, RebuildBlock, SnapshotHeader, WritePieceRequest};
+use ballast_pool::History;
+use ballast_pool::rebuild::{ChangedBlock, Offer, Piece};
+
+use crate::model::codec::{log_id_from_wire, log_id_of, log_id_to_wire, mark_of};
+use crate::rebuild::full::receive::snapshot_from_wire;
+use crate::rebuild::full::send::snapshot_to_wire;
+
+/// `header` names the sender and the receiver.
+pub(super) fn encode_offer(offer: &Offer, header: SnapshotHeader) -> BeginPassRequest {
+    BeginPassRequest {
+        source: Some(SnapshotHeader {
+            last_log: Some(log_id_to_wire(&log_id_of(&offer.applied))),
+            capacity: offer.capacity.0,
+            births_base: offer.history.base,
+            snapshots: offer.history.snapshots.iter().map(snapshot_to_wire).collect(),
+            mapped: offer.blocks,
+            ..header
+        }),
+        exact_after: offer.exact_after,
+        bookmarks: offer.bookmarks.clone(),
+        rolled_back: offer.rolled_back,
+        ..BeginPassRequest::default()
+    }
+}
+
+pub(super) fn decode_offer(request: &BeginPassRequest) -> Option<Offer> {
+    let header = request.source.as_ref()?;
+    let snapshots = header.snapshots.iter().map(snapshot_from_wire).collect::<Result<_, _>>().ok()?;
+    Some(Offer {
+        applied: mark_of(&log_id_from_wire(header.last_log?)),
+        capacity: BlockCount(header.capacity),
+        history: History { base: header.births_base, snapshots },
+        blocks: header.mapped,
+        exact_after: request.exact_after,
+        bookmarks: request.bookmarks.clone(),
+        rolled_back: request.rolled_back,
+    })
+}
+
+pub(super) fn encode_piece(piece: Piece) -> WritePieceRequest {
+    let mut last = piece.range.start;
+    let bounds = piece.holes.iter().flat_map(|hole| [hole.start, hole.end]);
+    WritePieceRequest {
+        start: piece.range.start,
+        end: piece.range.end,
+        holes: bounds.map(|bound| bound - std::mem::replace(&mut last, bound)).collect(),
+        blocks: piece.blocks.iter().map(|&ChangedBlock { lba, birth, crc }| RebuildBlock { lba, birth, crc }).collect(),
+        payload: piece.payload,
+        newest: piece.newest,
+        exact_after: piece.exact_after,
+        ..WritePieceRequest::default()
+    }
+}
+
+pub(super) fn decode_piece(request: WritePieceRequest) -> Option<Piece> {
+    let mut last = request.start;
+    let hole = |pair: &[u64]| {
+        let start = last.checked_add(*pair.first()?)?;
+        last = start.checked_add(*pair.get(1)?)?;
+        Some(start..last)
+    };
+    Some(Piece {
+        range: request.start..request.end,
+        holes: request.holes.chunks(2).map(hole).collect::<Option<_>>()?,
+        blocks: request
+            .blocks
+            .iter()
+            .map(|&RebuildBlock { lba, birth, crc }| ChangedBlock { lba, birth, crc })
+            .collect(),
+        payload: request.payload,
+        newest: request.newest,
+        exact_after: request.exact_after,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_short_list_of_holes_round_trips_or_is_refused() {
+        const VALUES: [u64; 4] = [0, 1, 700, u64::MAX - 600];
+        for (length, digits) in (0..5).flat_map(|length| (0..4_usize.pow(length)).map(move |digits| (length, digits))) {
+            let holes: Vec<u64> = (0..length).map(|at| VALUES[digits >> (2 * at) & 3]).collect();
+            let valid = length % 2 == 0 && holes.iter().try_fold(512_u64, |sum, step| sum.checked_add(*step)).is_some();
+            let request = WritePieceRequest { start: 512, holes, ..WritePieceRequest::default() };
+            assert_eq!(decode_piece(request.clone()).map(encode_piece), valid.then_some(request));
+        }
+    }
+}

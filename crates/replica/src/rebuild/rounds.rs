@@ -1,0 +1,81 @@
+//! Full rebuilds in several rounds.
+//!
+//! During a rebuild, the leader retains the log that follows it. For a large, busy volume that may
+//! exceed what the pool can hold. The log is then released, and the finished copy cannot be
+//! installed, because it lacks the writes made meanwhile. The receiver keeps it, and another round
+//! sends what changed since the previous round began. This repeats until the log can be retained
+//! for a whole round. Each round sends less than the one before.
+//!
+//! ```text
+//! leader    | copy at entry 100, all blocks           | copy at 900, changed blocks  | log from 901 on
+//! log        100 . . . . . too long: released . . . . . 900 . . . . . . . . . . . . . . .
+//! receiver  | blocks ...                        kept  | blocks ...         installed | entries ...
+//! ```
+//! Both sides discard the state after [`ROUND_TIMEOUT`] without a new round; the rebuild then restarts.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use ballast_api::ReplicaId;
+use ballast_pool::{Exporter, Installer};
+use bytes::Bytes;
+use tokio::time::Instant;
+
+/// The longest gap between two rounds. openraft's backoff is much shorter.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A round that has come to its end, on the leader.
+pub(super) struct Round {
+    /// Identifies the partial rebuild on the receiver.
+    pub(super) id: Bytes,
+    /// What it has.
+    pub(super) export: Exporter,
+    /// See `Progress::held_before`.
+    pub(super) held_before: u64,
+    ended: Instant,
+}
+
+impl Round {
+    pub(super) fn new(id: Bytes, export: Exporter, held_before: u64) -> Self {
+        Self { id, export, held_before, ended: Instant::now() }
+    }
+}
+
+/// The last round of each receiver.
+#[derive(Clone, Default)]
+pub(super) struct Rounds(Arc<Mutex<BTreeMap<ReplicaId, Round>>>);
+
+impl Rounds {
+    pub(super) fn list(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, Round>> {
+        // The list is changed in single steps; a panic elsewhere cannot leave it half changed.
+        let mut list = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        list.retain(|_, round| round.ended.elapsed() < ROUND_TIMEOUT);
+        list
+    }
+}
+
+/// The full rebuild that a receiver keeps between two rounds.
+#[derive(Clone, Default)]
+pub struct PartialRebuild(Arc<Mutex<Option<(Bytes, Installer)>>>);
+
+impl PartialRebuild {
+    fn place(&self) -> MutexGuard<'_, Option<(Bytes, Installer)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Keeps `installer` for [`ROUND_TIMEOUT`], replacing any other.
+    pub(super) fn keep(&self, id: Bytes, installer: Installer) {
+        *self.place() = Some((id.clone(), installer));
+        let place = Arc::downgrade(&self.0);
+        tokio::spawn(async move {
+            tokio::time::sleep(ROUND_TIMEOUT).await;
+            let Some(place) = place.upgrade() else { return };
+            drop(Self(place).take(&id));
+        });
+    }
+
+    pub(super) fn take(&self, id: &Bytes) -> Option<Installer> {
+        self.place().take_if(|(kept, _)| kept == id).map(|(_, installer)| installer)
+    }
+}

@@ -1,0 +1,202 @@
+//! Tracks the rebuilds that a leader is sending: their progress, and the log and blocks they pin.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use ballast_api::ReplicaId;
+use tokio::sync::watch;
+
+use super::rounds::{Round, Rounds};
+
+/// The rebuilds that a replica is sending.
+#[derive(Clone, Default)]
+pub struct Transfers {
+    in_flight: Arc<Mutex<Vec<Arc<Progress>>>>,
+    given_up: watch::Sender<()>,
+    rounds: Rounds,
+}
+
+/// The state of the log that follows a rebuild: retained; released, so that another round follows;
+/// or retained until the rebuild ends.
+const HELD: u8 = 0;
+const RELEASED: u8 = 1;
+const ENDING: u8 = 2;
+
+/// The progress of one rebuild.
+#[derive(Debug)]
+struct Progress {
+    to: ReplicaId,
+    /// The receiver needs the entries after this one.
+    at: u64,
+    started: tokio::time::Instant,
+    sent: AtomicU64,
+    total: AtomicU64,
+    /// What `Replica::held_for_readers` was when this began.
+    held_before: AtomicU64,
+    /// [`HELD`], [`RELEASED`] or [`ENDING`].
+    log: AtomicU8,
+}
+
+impl Transfers {
+    /// Registers a rebuild. The log after `at` is not purged while the result lives.
+    pub fn begin(&self, to: ReplicaId, at: u64) -> Transfer {
+        let (sent, total, held_before) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(u64::MAX));
+        let progress = Arc::new(Progress {
+            to,
+            at,
+            started: tokio::time::Instant::now(),
+            sent,
+            total,
+            held_before,
+            log: AtomicU8::new(HELD),
+        });
+        self.list().push(progress.clone());
+        Transfer { transfers: self.clone(), progress }
+    }
+
+    /// Whether a rebuild is in flight or between two rounds.
+    pub fn is_sending(&self) -> bool {
+        !self.list().is_empty() || !self.rounds.list().is_empty()
+    }
+
+    /// The last entry that can be purged without affecting a rebuild that holds the log.
+    pub fn at(&self) -> Option<u64> {
+        let list = self.list();
+        list.iter().filter(|one| one.log.load(Ordering::SeqCst) != RELEASED).map(|one| one.at).min()
+    }
+
+    /// Releases the log for the rebuilds in flight, which then need another round. Returns `false`
+    /// if one is about to end.
+    pub fn release(&self) -> bool {
+        let is_about_to_end = |one: &&Arc<Progress>| {
+            one.log.compare_exchange(HELD, RELEASED, Ordering::SeqCst, Ordering::SeqCst) == Err(ENDING)
+        };
+        self.list().iter().filter(is_about_to_end).count() == 0
+    }
+
+    /// The overwritten blocks that rebuilds pin. `held_now` is the current `Replica::held_for_readers`.
+    pub fn holds(&self, held_now: u64) -> u64 {
+        let in_flight = self.list().iter().map(|one| one.held_before.load(Ordering::Relaxed)).min();
+        let between = self.rounds.list().values().map(|round| round.held_before).min();
+        let before = in_flight.into_iter().chain(between).min();
+        held_now.saturating_sub(before.unwrap_or(u64::MAX))
+    }
+
+    /// Aborts the full rebuilds in flight. They restart from the beginning.
+    pub fn give_up(&self) {
+        self.rounds.list().clear();
+        self.given_up.send_replace(());
+    }
+
+    /// Resolves at the next call of [`Transfers::give_up`].
+    pub fn given_up(&self) -> impl Future<Output = ()> + use<> {
+        let mut told = self.given_up.subscribe();
+        async move { _ = told.changed().await }
+    }
+
+    /// Blocks sent and blocks in all, by receiver.
+    pub fn progress(&self) -> BTreeMap<ReplicaId, (u64, u64)> {
+        let count = |value: &AtomicU64| value.load(Ordering::Relaxed);
+        self.list().iter().map(|one| (one.to, (count(&one.sent), count(&one.total)))).collect()
+    }
+
+    /// The blocks left for a receiver once they are counted, and the seconds that they will take.
+    pub(crate) fn remaining(&self, to: ReplicaId) -> Option<(u64, Option<u64>)> {
+        let one = self.list().iter().find(|one| one.to == to).cloned()?;
+        let (sent, total) = (one.sent.load(Ordering::Relaxed), one.total.load(Ordering::Relaxed));
+        let left = total.saturating_sub(sent);
+        let seconds =
+            (sent > 0).then(|| (one.started.elapsed().as_secs_f64() * left as f64 / sent as f64).ceil() as u64);
+        (total > 0).then_some((left, seconds))
+    }
+
+    fn list(&self) -> MutexGuard<'_, Vec<Arc<Progress>>> {
+        // The list is changed in single steps; a panic elsewhere cannot leave it half changed.
+        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A rebuild in flight.
+pub struct Transfer {
+    transfers: Transfers,
+    progress: Arc<Progress>,
+}
+
+impl Transfer {
+    /// Who receives it.
+    pub fn to(&self) -> ReplicaId {
+        self.progress.to
+    }
+
+    /// Records the blocks held for readers at the start. Any increase is charged to this rebuild.
+    pub fn begins_with(&self, held: u64) {
+        self.progress.held_before.store(held, Ordering::Relaxed);
+    }
+
+    /// Whether the log is still retained for the receiver. If so, it can no longer be released.
+    pub(super) fn may_end(&self) -> bool {
+        let log = &self.progress.log;
+        log.compare_exchange(HELD, ENDING, Ordering::SeqCst, Ordering::SeqCst) != Err(RELEASED)
+    }
+
+    /// The last round of this receiver.
+    pub(super) fn take_round(&self) -> Option<Round> {
+        self.transfers.rounds.list().remove(&self.to())
+    }
+
+    /// Saves a round so that the next one can continue from it.
+    pub(super) fn put_round(&self, round: Round) {
+        self.transfers.rounds.list().insert(self.to(), round);
+    }
+
+    /// Records the progress, in blocks.
+    pub fn note(&self, sent: u64, total: u64) {
+        self.progress.total.store(total, Ordering::Relaxed);
+        self.progress.sent.store(sent, Ordering::Relaxed);
+    }
+}
+
+impl Drop for Transfer {
+    fn drop(&mut self) {
+        self.transfers.list().retain(|one| !Arc::ptr_eq(one, &self.progress));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transfer_is_seen_until_it_ends() {
+        let transfers = Transfers::default();
+        let (a, b) = (transfers.begin(ReplicaId(1), 7), transfers.begin(ReplicaId(2), 5));
+        a.note(5, 9);
+        assert_eq!(transfers.progress(), BTreeMap::from([(ReplicaId(1), (5, 9)), (ReplicaId(2), (0, 0))]));
+        assert_eq!(transfers.at(), Some(5));
+        assert!(transfers.release());
+        assert_eq!((transfers.at(), a.may_end()), (None, false));
+        let c = transfers.begin(ReplicaId(3), 9);
+        assert!(c.may_end() && !transfers.release(), "it is about to end");
+        assert_eq!(transfers.at(), Some(9));
+        drop((a, c));
+        assert!(transfers.is_sending());
+        drop(b);
+        assert!(!transfers.is_sending());
+    }
+
+    #[tokio::test]
+    async fn only_transfers_in_flight_are_aborted() {
+        let transfers = Transfers::default();
+        assert_eq!(transfers.holds(70), 0);
+        let transfer = transfers.begin(ReplicaId(1), 5);
+        assert_eq!(transfers.holds(70), 0, "it has not begun to read");
+        transfer.begins_with(50);
+        assert_eq!(transfers.holds(70), 20);
+        let given_up = transfers.given_up();
+        transfers.give_up();
+        given_up.await;
+        let later = tokio::time::timeout(std::time::Duration::from_millis(1), transfers.given_up()).await;
+        assert!(later.is_err(), "it began after that");
+    }
+}

@@ -1,0 +1,7 @@
+//! openraft's network traits: votes, heartbeats, log replication, and the choice of a rebuild for a
+//! follower that is behind the log.
+
+pub(crate) mod acks;
+pub mod network;
+pub mod pipeline;
+pub(crate) mod witness;

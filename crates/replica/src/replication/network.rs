@@ -1,0 +1,277 @@
+//! openraft's network over the peer links. Appends go through `pipeline.rs`; other messages are
+//! single calls.
+
+mod catch_up;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ballast_api::replica::peer_request::Op;
+use ballast_api::{PoolId, ReplicaId, VolumeId, replica as wire};
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream, Stream, StreamExt};
+use openraft::OptionalSend;
+use openraft::errors::{RPCError, Unreachable};
+use openraft::network::{
+    Backoff, NetBackoff, NetStreamAppend, NetTransferLeader, NetVote, RPCOption, RaftNetworkFactory,
+};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse};
+use tokio::sync::{Notify, watch};
+
+use super::acks::Acks;
+use super::pipeline::{self, AppendResult, Parts, Purge, append_to_wire, bad_response, follows, message, rpc_error};
+use super::witness::Feed;
+use crate::model::codec::{log_id_to_wire, vote_to_wire};
+use crate::model::lag::ReplicationErrors;
+use crate::model::types::{Config, MemberNode};
+use crate::rebuild::transfers::Transfers;
+use crate::storage::log_store::LogStore;
+use crate::transport::directory::Directory;
+use crate::transport::link::{Link, LinkError};
+use crate::transport::response;
+use crate::transport::throttle::Escalation;
+
+/// Creates the clients of one group.
+#[derive(Clone)]
+pub struct Network {
+    volume: VolumeId,
+    directory: Directory,
+    transfers: Transfers,
+    appended: watch::Receiver<u64>,
+    acks: Acks,
+    errors: ReplicationErrors,
+    witness: Arc<Feed>,
+    escalation: Arc<Escalation>,
+    cloned: Option<Cloned>,
+    purging: watch::Sender<Purge>,
+    unreadable: watch::Receiver<u64>,
+}
+
+/// Replication state for a cloned volume. Its log lacks the initial contents, so new members need a
+/// rebuild, which openraft starts only after the first entries are purged.
+#[derive(Clone)]
+pub struct Cloned {
+    /// The members that began as clones themselves.
+    pub first: Arc<[ReplicaId]>,
+    /// Wakes log compaction (`group/compaction.rs`).
+    pub purge: Arc<Notify>,
+}
+
+impl Network {
+    /// Creates the network for `volume`, whose entries come from `log`. `transfers` delays log
+    /// purges during a rebuild.
+    pub fn new(
+        volume: VolumeId,
+        directory: Directory,
+        transfers: Transfers,
+        log: &LogStore,
+        cloned: Option<Cloned>,
+    ) -> Self {
+        let (acks, purging) = (Acks::default(), watch::Sender::default());
+        let (appended, unreadable) = (log.appended(), log.unreadable().subscribe());
+        Self {
+            volume,
+            directory,
+            transfers,
+            appended,
+            acks,
+            errors: ReplicationErrors::default(),
+            witness: Arc::default(),
+            escalation: Arc::default(),
+            cloned,
+            purging,
+            unreadable,
+        }
+    }
+
+    pub(crate) fn witness(&self) -> Arc<Feed> {
+        self.witness.clone()
+    }
+
+    pub(crate) fn errors(&self) -> ReplicationErrors {
+        self.errors.clone()
+    }
+
+    /// The channel on which purges are announced.
+    pub fn purging(&self) -> watch::Sender<Purge> {
+        self.purging.clone()
+    }
+
+    /// The followers' acknowledgements, updated as they arrive.
+    pub fn answered(&self) -> Acks {
+        self.acks.clone()
+    }
+}
+
+/// The connection timeout, after which openraft retries with backoff.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, thiserror::Error)]
+#[error("connecting to the pool of replica {0} timed out after {OPEN_TIMEOUT:?}")]
+struct NoConnection(ReplicaId);
+
+#[derive(Debug, thiserror::Error)]
+#[error("the volume is a clone; replica {0} will be rebuilt once the first log entries are purged")]
+struct NeedsRebuild(ReplicaId);
+
+impl RaftNetworkFactory<Config> for Network {
+    type Network = Client;
+
+    async fn new_client(&mut self, target: u64, node: &MemberNode) -> Client {
+        Client {
+            network: self.clone(),
+            to: ReplicaId(target),
+            pool: node.pool,
+            heartbeat: false,
+            has_checkpointed: false,
+        }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &MemberNode) -> Client {
+        Client {
+            network: self.clone(),
+            to: ReplicaId(target),
+            pool: node.pool,
+            heartbeat: true,
+            has_checkpointed: false,
+        }
+    }
+}
+
+/// The client for one member of a group.
+pub struct Client {
+    network: Network,
+    to: ReplicaId,
+    pool: PoolId,
+    heartbeat: bool,
+    /// The last attempt to rebuild only made a checkpoint.
+    has_checkpointed: bool,
+}
+
+impl Client {
+    fn link(&self) -> Result<Arc<Link>, LinkError> {
+        self.network.directory.link(self.pool)
+    }
+
+    async fn call(&self, op: Op) -> Result<bytes::Bytes, RPCError<Config>> {
+        #[cfg(feature = "sim")]
+        let op = crate::model::planted::hide_stale_log(op, self.to);
+        let link = self.link().map_err(rpc_error)?;
+        link.call(self.network.volume, self.to, op).await.map_err(rpc_error)
+    }
+}
+
+impl NetStreamAppend<Config> for Client {
+    fn stream_append<'s, S>(
+        &'s mut self,
+        mut input: S,
+        _option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult>, RPCError<Config>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Config>> + OptionalSend + Unpin + 'static,
+    {
+        Box::pin(async move {
+            if self.heartbeat {
+                // A single message; it must not wait behind a pipeline of payloads.
+                let Some(request) = input.next().await else { return Ok(stream::empty().boxed()) };
+                let message = message(&request);
+                let bytes = self.call(Op::Heartbeat(append_to_wire(request))).await?;
+                let response = response::decode_append(&bytes).map_err(bad_response)?;
+                if follows(&response) {
+                    self.network.acks.note(self.to, message);
+                }
+                return Ok(stream::iter([Ok(response)]).boxed());
+            }
+            let mut input =
+                if self.to.is_witness() { self.network.witness.clone().filter(input.boxed()) } else { input.boxed() };
+            // openraft waits with its back-off inside the input, so a request must be taken before anything can fail:
+            // else it would try an unreachable peer again without any pause.
+            let mut unreadable = self.network.unreadable.clone();
+            let first = tokio::select! {
+                biased;
+                first = input.next() => first,
+                () = pipeline::must_end(&mut unreadable, None) => {
+                    return Err(RPCError::Unreachable(Unreachable::new(&pipeline::TooFarBehind(self.to))));
+                }
+            };
+            let Some(first) = first else { return Ok(stream::empty().boxed()) };
+            let is_first = first.prev_log_id.is_none() && !first.entries.is_empty();
+            if is_first
+                && let Some(cloned) = self.network.cloned.as_ref().filter(|cloned| !cloned.first.contains(&self.to))
+            {
+                cloned.purge.notify_one();
+                return Err(RPCError::Unreachable(Unreachable::new(&NeedsRebuild(self.to))));
+            }
+            let link = self.link().map_err(rpc_error)?;
+            // openraft drops nothing that this one may read. All volumes wait for the same
+            // connection, one after the other.
+            let opened = tokio::time::timeout(OPEN_TIMEOUT, link.open_stream(self.network.volume, self.to)).await;
+            let opened = opened.map_err(|_| RPCError::Unreachable(Unreachable::new(&NoConnection(self.to))))?;
+            let (sender, receiver) = opened.map_err(rpc_error)?;
+            let network = &self.network;
+            Ok(pipeline::responses(Parts {
+                volume: network.volume,
+                to: self.to,
+                first,
+                input,
+                sender,
+                receiver,
+                acks: network.acks.clone(),
+                errors: network.errors.clone(),
+                appended: network.appended.clone(),
+                purging: network.purging.subscribe(),
+                unreadable,
+            }))
+        })
+    }
+}
+
+impl NetVote<Config> for Client {
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<Config>,
+        _option: RPCOption,
+    ) -> Result<VoteResponse<Config>, RPCError<Config>> {
+        let bytes = self.call(Op::Vote(vote_request_to_wire(&rpc))).await?;
+        response::decode_vote(&bytes).map_err(bad_response)
+    }
+
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<Config>,
+        _option: RPCOption,
+    ) -> Result<VoteResponse<Config>, RPCError<Config>> {
+        let bytes = self.call(Op::PreVote(vote_request_to_wire(&rpc))).await?;
+        response::decode_vote(&bytes).map_err(bad_response)
+    }
+}
+
+fn vote_request_to_wire(rpc: &VoteRequest<Config>) -> wire::Vote {
+    wire::Vote {
+        vote: Some(vote_to_wire(&rpc.vote)),
+        last_log: rpc.last_log_id.as_ref().map(log_id_to_wire),
+        leadership_transfer: rpc.leadership_transfer,
+    }
+}
+
+impl NetTransferLeader<Config> for Client {
+    async fn transfer_leader(
+        &mut self,
+        req: TransferLeaderRequest<Config>,
+        _option: RPCOption,
+    ) -> Result<TransferLeaderResponse<Config>, RPCError<Config>> {
+        let request = wire::TransferLeader {
+            from: Some(vote_to_wire(req.from_leader())),
+            to: *req.to_node_id(),
+            last_log: req.last_log_id().map(log_id_to_wire),
+        };
+        self.call(Op::TransferLeader(request)).await?;
+        Ok(Ok(()))
+    }
+}
+
+impl NetBackoff<Config> for Client {
+    fn backoff(&self) -> Option<Backoff> {
+        None
+    }
+}

@@ -1,0 +1,266 @@
+//! `ballast.control.v1.PoolControl` and `PoolRecovery`: requests from the supervisor or the operator.
+
+use std::sync::Arc;
+
+use ballast_api::control::pool_control_server::PoolControl;
+use ballast_api::control::pool_recovery_server::PoolRecovery;
+use ballast_api::control::{
+    AddDevicesRequest, AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, Empty, FormGroupRequest,
+    GrowVolumeRequest, Member as WireMember, NewDevice, PeerTable, PoolStatus, RemoveLearnerRequest, ReplicaStatus,
+    SalvageRequest, ScrubRequest, ScrubStatus, SnapshotRequest, SnapshotUsage, SnapshotUsageReply, VolumeRef,
+};
+use ballast_api::{BlockCount, PoolId, ReplicaId, SnapshotId, VolumeId};
+use ballast_pool::{DeviceConfig, PoolError};
+use tonic::{Request, Response, Status};
+
+use super::status::{device_status, replica_status, wire_peer};
+use super::{change, grow, scrub, snapshots};
+use crate::group::member::{Member, MemberConfig, MemberError};
+use crate::group::members::{Members, Only};
+use crate::group::salvage::SalvageError;
+
+/// The service over the members of this process.
+pub struct ControlService {
+    name: String,
+    members: Arc<Members>,
+}
+
+impl ControlService {
+    /// For these members.
+    pub fn new(name: String, members: Arc<Members>) -> Self {
+        Self { name, members }
+    }
+
+    /// Refuses a call meant for another pool. A blank disk creates a new pool at an old address,
+    /// and a replica must not be recreated there under an id that has voted.
+    fn check_pool(&self, expected: &[u8]) -> Result<(), Status> {
+        if expected.is_empty() {
+            return Ok(());
+        }
+        let own = self.members.pool().id();
+        match pool_id(expected)? {
+            expected if expected == own => Ok(()),
+            expected => Err(Status::failed_precondition(format!(
+                "this is pool {own}, not pool {expected}: the device at this address was replaced; remove the replicas \
+                 of the lost pool from their groups, and use this one as a new pool"
+            ))),
+        }
+    }
+
+    fn member(&self, volume: &[u8]) -> Result<Arc<Member>, Status> {
+        let volume = volume_id(volume)?;
+        self.members.get(volume).ok_or_else(|| Status::not_found("this pool holds no replica of the volume"))
+    }
+}
+
+fn pool_id(bytes: &[u8]) -> Result<PoolId, Status> {
+    PoolId::from_slice(bytes).map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+fn volume_id(bytes: &[u8]) -> Result<VolumeId, Status> {
+    VolumeId::from_slice(bytes).map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+fn group(members: Vec<WireMember>) -> Result<Vec<(ReplicaId, PoolId)>, Status> {
+    members.into_iter().map(|member| Ok((ReplicaId(member.replica), pool_id(&member.pool)?))).collect()
+}
+
+fn status_of(error: MemberError) -> Status {
+    match &error {
+        MemberError::Pool(PoolError::NoSpace { .. }) => Status::resource_exhausted(error.to_string()),
+        MemberError::Pool(PoolError::ReplicaExists { .. }) => Status::already_exists(error.to_string()),
+        MemberError::Pool(PoolError::UnknownReplica { .. } | PoolError::UnknownSnapshot { .. }) => {
+            Status::not_found(error.to_string())
+        }
+        MemberError::Pool(PoolError::Fenced { .. }) => Status::unavailable(error.to_string()),
+        MemberError::Joins => Status::failed_precondition(error.to_string()),
+        MemberError::Used => Status::permission_denied(error.to_string()),
+        _ => Status::internal(error.to_string()),
+    }
+}
+
+#[tonic::async_trait]
+impl PoolControl for ControlService {
+    async fn set_peers(&self, request: Request<PeerTable>) -> Result<Response<Empty>, Status> {
+        let mut peers = Vec::new();
+        for peer in request.into_inner().peers {
+            let endpoint = peer.endpoint.parse().map_err(|e| Status::invalid_argument(format!("{e}")))?;
+            peers.push((pool_id(&peer.pool)?, endpoint));
+        }
+        self.members.directory().set(peers);
+        Ok(Response::new(Empty {}))
+    }
+
+    async fn create_replica(&self, request: Request<CreateReplicaRequest>) -> Result<Response<Empty>, Status> {
+        let request = request.into_inner();
+        self.check_pool(&request.pool)?;
+        let volume = volume_id(&request.volume)?;
+        let config =
+            MemberConfig { name: request.name, replica: ReplicaId(request.replica), members: group(request.members)? };
+        let origin = request
+            .origin
+            .map(|origin| Ok::<_, Status>((volume_id(&origin.volume)?, snapshots::id(&origin.snapshot)?)));
+        self.members
+            .create(volume, &config, BlockCount(request.blocks), origin.transpose()?)
+            .await
+            .map_err(status_of)?;
+        Ok(Response::new(Empty {}))
+    }
+
+    async fn form_group(&self, request: Request<FormGroupRequest>) -> Result<Response<Empty>, Status> {
+        let request = request.into_inner();
+        self.check_pool(&request.pool)?;
+        let member = self.member(&request.volume)?;
+        member.form(&group(request.members)?).await.map_err(status_of)?;
+        Ok(Response::new(Empty {}))
+    }
+
+    async fn delete_replica(&self, request: Request<VolumeRef>) -> Result<Response<Empty>, Status> {
+        let request = request.into_inner();
+        self.check_pool(&request.pool)?;
+        let replica = (request.replica != 0).then_some(ReplicaId(request.replica));
+        let only = Only { replica, unused: request.unused };
+        self.members.delete(volume_id(&request.volume)?, only).await.map_err(status_of)?;
+        Ok(Response::new(Empty {}))
+    }
+
+    async fn add_learner(&self, request: Request<AddLearnerRequest>) -> Result<Response<Empty>, Status> {
+        let request = request.into_inner();
+        self.check_pool(&request.pool)?;
+        let new = request.member.ok_or_else(|| Status::invalid_argument("the new member is missing"))?;
+        let member = self.member(&request.volume)?;
+        change::add_learner(&member, ReplicaId(new.replica), pool_id(&new.pool)?).await?;
+        Ok(Response::new(Empty {}))
+    }
+
+    async fn change_voters(&self, request: Request<ChangeVotersRequest>) -> Result<Response<Empty>, Status> {
+        let request = request.into_inner();
+        self.check_pool(&request.pool)?;
+        let member = self.member(&request.volume)?;
+        change::change_voters(&member, request.voters.into_iter().map(ReplicaId).collect()).await?;
+        Ok(Response::new(Empty {}))
+    }
+
+    async fn remove_learner(&self, request: Request<RemoveLearnerRequest>) -> Result<Response<Empty>, Status> {
+        let request = request.into_inner();
+        self.check_pool(&request.pool)?;
+        let member = self.member(&request.volume)?;
+        change::remove_learner(&member, ReplicaId(request.replica)).await?;
+        Ok(Response::new(Empty {}))
+    }
+
+    async fn grow_volume(&self, request: Request<GrowVolumeRequest>) -> Result<Response<Empty>, Status> {
+        let request = request.into_inner();
+        self.check_pool(&request.pool)?;
+        let member = self.member(&request.volume)?;
+        grow::grow(&member, BlockCount(request.blocks)).await?;
+        Ok(Response::new(Empty {}))
+    }
+
+    async fn change_snapshot(&self, request: Request<SnapshotRequest>) -> Result<Response<Empty>, Status> {
+        let request = request.into_inner();
+        self.check_pool(&request.pool)?;
+        let member = self.member(&request.volume)?;
+        snapshots::change(&member, &request).await?;
+        Ok(Response::new(Empty {}))
+    }
+
+    async fn snapshot_usage(&self, request: Request<VolumeRef>) -> Result<Response<SnapshotUsageReply>, Status> {
+        let request = request.into_inner();
+        self.check_pool(&request.pool)?;
+        let unique = self.member(&request.volume)?.store().unique_blocks().await;
+        let unique = unique.map_err(|error| Status::unavailable(error.to_string()))?;
+        let usage = |(snapshot, blocks): (SnapshotId, u64)| SnapshotUsage {
+            snapshot: snapshot.to_bytes(),
+            unique_bytes: BlockCount(blocks).bytes(),
+        };
+        Ok(Response::new(SnapshotUsageReply { snapshots: unique.into_iter().map(usage).collect() }))
+    }
+
+    async fn add_devices(&self, request: Request<AddDevicesRequest>) -> Result<Response<Empty>, Status> {
+        let request = request.into_inner();
+        self.check_pool(&request.pool)?;
+        let device = |device: NewDevice| DeviceConfig {
+            path: device.path.into(),
+            size: (device.bytes > 0).then_some(device.bytes),
+        };
+        let devices: Vec<DeviceConfig> = request.devices.into_iter().map(device).collect();
+        let pool = self.members.pool().clone();
+        let added = tokio::task::spawn_blocking(move || pool.add_devices(&devices)).await;
+        match added.map_err(|error| Status::internal(error.to_string()))? {
+            Ok(()) => Ok(Response::new(Empty {})),
+            Err(error @ (PoolError::Fenced { .. } | PoolError::Closed)) => Err(Status::unavailable(error.to_string())),
+            Err(error) => Err(Status::failed_precondition(error.to_string())),
+        }
+    }
+
+    async fn scrub(&self, request: Request<ScrubRequest>) -> Result<Response<ScrubStatus>, Status> {
+        let request = request.into_inner();
+        self.check_pool(&request.pool)?;
+        scrub::run(self.members.pool(), request.action()).map(Response::new)
+    }
+
+    async fn status(&self, _request: Request<Empty>) -> Result<Response<PoolStatus>, Status> {
+        // In this order: one that is started meanwhile is in both lists, not in none.
+        let mut failed = self.members.failed();
+        let running = self.members.all();
+        if self.members.is_stopping() {
+            // A replica that is missing from the list would be taken for lost, and rebuilt.
+            return Err(Status::unavailable("the pool is shutting down"));
+        }
+        failed.retain(|(volume, _)| running.iter().all(|member| member.volume() != *volume));
+        let mut replicas: Vec<_> = running.iter().map(|member| replica_status(member)).collect();
+        replicas.extend(failed.into_iter().map(|(volume, why)| ReplicaStatus {
+            volume: volume.to_bytes(),
+            role: "failed".to_owned(),
+            detail: why,
+            ..ReplicaStatus::default()
+        }));
+        let pool = self.members.pool();
+        let stats = pool.stats();
+        let devices = stats.devices.iter().map(device_status).collect();
+        let mirrored = stats.devices.iter().any(|device| !device.sides.is_empty());
+        Ok(Response::new(PoolStatus {
+            pool: pool.id().to_bytes(),
+            name: self.name.clone(),
+            capacity_bytes: stats.capacity_bytes,
+            allocated_bytes: stats.allocated_bytes,
+            free_bytes: stats.free_bytes,
+            journal_bytes: stats.journal_bytes,
+            journal_used_bytes: stats.journal_used_bytes,
+            layout: if mirrored { "mirrored" } else { "striped" }.to_owned(),
+            devices,
+            replicas,
+            device_bytes_written: stats.devices.iter().map(|device| device.written_bytes).sum(),
+            device_flushes: stats.device_flushes,
+            mended_blocks: stats.mended_blocks,
+            payload_bytes_written: stats.payload_bytes_written,
+            prepare_bytes_written: stats.prepare_bytes_written,
+            checkpoint_bytes_written: stats.checkpoint_bytes_written,
+            read_only: stats.read_only,
+            filling: stats.is_filling,
+            deleted_bytes: stats.deleted_bytes,
+            protocol: ballast_api::protocol::CURRENT,
+            peers: self.members.directory().table().into_iter().map(wire_peer).collect(),
+        }))
+    }
+}
+
+#[tonic::async_trait]
+impl PoolRecovery for ControlService {
+    async fn salvage(&self, request: Request<SalvageRequest>) -> Result<Response<Empty>, Status> {
+        let request = request.into_inner();
+        self.check_pool(&request.pool)?;
+        let (volume, members) = (volume_id(&request.volume)?, self.members.clone());
+        // In its own task, so that it completes if the caller hangs up.
+        let salvage = tokio::spawn(async move { members.salvage(volume, request.generation).await });
+        match salvage.await.map_err(|error| Status::internal(error.to_string()))? {
+            Ok(()) => Ok(Response::new(Empty {})),
+            Err(error @ SalvageError::NotRunning) => Err(Status::not_found(error.to_string())),
+            Err(error @ (SalvageError::NotVoter | SalvageError::Unusable(_) | SalvageError::Generation(_))) => {
+                Err(Status::failed_precondition(error.to_string()))
+            }
+            Err(error) => Err(Status::internal(error.to_string())),
+        }
+    }
+}

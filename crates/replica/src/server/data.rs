@@ -1,0 +1,157 @@
+//! `ballast.replica.v1.Replica`: target streams, peer streams, read repair and full rebuilds.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use ballast_api::replica::replica_server::Replica as ReplicaService;
+use ballast_api::replica::snapshot_chunk::Part;
+use ballast_api::replica::volume_request::Op;
+use ballast_api::replica::{
+    CopyRequest, OwnerReply, OwnerRequest, PeerRequest, PeerResponse, ReadData, SnapshotChunk, SnapshotResult,
+    VolumeRequest, VolumeResponse,
+};
+use ballast_api::{BlockCount, Lba, PoolId, ReplicaId, VolumeId};
+use ballast_rpc::tls::{Caller, Role};
+use futures_util::{Stream, StreamExt};
+use openraft::raft::AppendEntriesRequest;
+use tokio::sync::{mpsc, watch};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::{departure, open, peer, session};
+use crate::group::members::Members;
+use crate::model::codec::mark_of;
+use crate::rebuild::full::receive::receive;
+use crate::transport::link::{PROTOCOL, SENDER};
+use crate::transport::response;
+
+/// Responses queued for sending.
+const QUEUE: usize = 64;
+
+/// The service over the members of this process.
+pub struct DataService {
+    members: Arc<Members>,
+    stopped: watch::Receiver<bool>,
+}
+
+impl DataService {
+    /// For these members. Streams of targets and peers end when `stopped` turns true: they would
+    /// never end by themselves, and whoever is on the other side goes on elsewhere the sooner.
+    pub fn new(members: Arc<Members>, stopped: watch::Receiver<bool>) -> Self {
+        Self { members, stopped }
+    }
+
+    fn until_stopped<T>(&self, requests: Streaming<T>) -> impl Stream<Item = Result<T, Status>> + Unpin + use<T> {
+        let mut stopped = self.stopped.clone();
+        requests.take_until(Box::pin(async move { _ = stopped.wait_for(|stop| *stop).await }))
+    }
+}
+
+/// A target may open and ask about its own volume only. A malformed ID matches no certificate.
+fn check_target(caller: &Caller, volume: &[u8]) -> Result<(), Status> {
+    caller
+        .require_target_of(&VolumeId::from_slice(volume).map_or_else(|_| String::from("invalid"), |id| id.to_string()))
+}
+
+type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+
+#[tonic::async_trait]
+impl ReplicaService for DataService {
+    type VolumeStream = Responses<VolumeResponse>;
+    type PeerStream = Responses<PeerResponse>;
+
+    async fn volume(&self, request: Request<Streaming<VolumeRequest>>) -> Result<Response<Self::VolumeStream>, Status> {
+        let caller = Caller::of(&request);
+        caller.require(Role::Target)?;
+        let (out, responses) = mpsc::channel(QUEUE);
+        let refusals = out.clone();
+        let requests = self.until_stopped(request.into_inner()).map(move |request| {
+            let request = request?;
+            if let Some(Op::Open(open)) = &request.op {
+                check_target(&caller, &open.volume).inspect_err(|status| _ = refusals.try_send(Err(status.clone())))?;
+            }
+            Ok(request)
+        });
+        tokio::spawn(session::serve(self.members.clone(), requests, out));
+        Ok(Response::new(Box::pin(ReceiverStream::new(responses))))
+    }
+
+    async fn peer(&self, request: Request<Streaming<PeerRequest>>) -> Result<Response<Self::PeerStream>, Status> {
+        Caller::of(&request).require(Role::Pool)?;
+        let (out, responses) = mpsc::channel(QUEUE);
+        let sender = request.metadata().get_bin(SENDER).and_then(|value| value.to_bytes().ok());
+        let sender = sender.and_then(|bytes| PoolId::from_slice(&bytes).ok());
+        let (members, requests) = (self.members.clone(), self.until_stopped(request.into_inner()));
+        tokio::spawn(async move {
+            peer::serve(members.clone(), requests, out).await;
+            if let Some(sender) = sender {
+                departure::follow_up(&members, sender).await;
+            }
+        });
+        let mut response: Response<Self::PeerStream> = Response::new(Box::pin(ReceiverStream::new(responses)));
+        response.metadata_mut().insert(PROTOCOL, ballast_api::protocol::CURRENT.into());
+        Ok(response)
+    }
+
+    async fn owner(&self, request: Request<OwnerRequest>) -> Result<Response<OwnerReply>, Status> {
+        check_target(&Caller::of(&request), &request.get_ref().volume)?;
+        Ok(Response::new(open::owner(&self.members, &request.into_inner().volume).await))
+    }
+
+    async fn read_copy(&self, request: Request<CopyRequest>) -> Result<Response<ReadData>, Status> {
+        Caller::of(&request).require(Role::Pool)?;
+        let CopyRequest { volume, lba, blocks, crc } = request.into_inner();
+        let volume = VolumeId::from_slice(&volume).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let member = self.members.get(volume).ok_or_else(|| Status::not_found("no replica of this volume"))?;
+        if u64::from(blocks) > session::MAX_BLOCKS {
+            return Err(Status::invalid_argument(format!(
+                "cannot read {blocks} blocks; the limit is {}",
+                session::MAX_BLOCKS
+            )));
+        }
+        if let Some(crc) = crc {
+            let copy = member.store().copy_of(Lba(lba), crc).await;
+            let copy = copy.map_err(|error| Status::data_loss(error.to_string()))?;
+            let payload = copy.ok_or_else(|| Status::not_found("no block with this checksum"))?;
+            return Ok(Response::new(ReadData { crcs: vec![crc], payload }));
+        }
+        let data = member.store().read(Lba(lba), BlockCount(u64::from(blocks))).await;
+        let data = data.map_err(|error| Status::data_loss(error.to_string()))?;
+        Ok(Response::new(ReadData { crcs: data.crcs, payload: data.payload }))
+    }
+
+    async fn install_snapshot(
+        &self,
+        request: Request<Streaming<SnapshotChunk>>,
+    ) -> Result<Response<SnapshotResult>, Status> {
+        Caller::of(&request).require(Role::Pool)?;
+        let mut chunks = request.into_inner();
+        let header = match chunks.next().await.transpose()?.and_then(|chunk| chunk.part) {
+            Some(Part::Header(header)) => header,
+            _ => return Err(Status::invalid_argument("a full rebuild must start with its header")),
+        };
+        let member = peer::member(&self.members, &header.volume, ReplicaId(header.to))
+            .map_err(|refusal| Status::not_found(refusal.to_string()))?;
+        peer::check_generation(&member, header.vote)
+            .map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
+        let received = receive(member.store(), header, chunks, member.kept()).await;
+        let Some((vote, snapshot)) = received.map_err(|error| Status::aborted(error.to_string()))? else {
+            return Ok(Response::new(SnapshotResult::default()));
+        };
+        // Late appends may have taken a witness's log past the Raft snapshot, which openraft does
+        // not expect. Once that snapshot's entry is committed here, it skips the install.
+        let at = snapshot.meta.last_log_id;
+        if member.config().replica.is_witness()
+            && at.is_some_and(|at| member.store().log_mark(at.index) == Some(mark_of(&at)))
+        {
+            let commit = AppendEntriesRequest { vote, prev_log_id: at, entries: Vec::new(), leader_commit: at };
+            member.raft().append_entries(commit).await.map_err(|error| Status::unavailable(error.to_string()))?;
+        }
+        let response = member
+            .raft()
+            .install_full_snapshot(vote, snapshot)
+            .await
+            .map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(Response::new(SnapshotResult { result: response::encode_snapshot(response.vote).into() }))
+    }
+}

@@ -1,0 +1,43 @@
+//! Starts elections early when a leader's connection breaks.
+//!
+//! Followers would detect a dead leader by its silence. A broken connection is an earlier hint, so
+//! they request votes as soon as the leader's lease ends. If the leader is alive, the others still
+//! hear it and refuse the *pre-vote*. That changes no term, so a wrong guess is harmless.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ballast_api::PoolId;
+
+use crate::group::member::Member;
+use crate::group::members::Members;
+use crate::model::settings::ELECTION_MAX_MS;
+
+/// How often a group asks until it has a leader or its own timer takes over.
+const STEP: Duration = Duration::from_millis(60);
+
+/// Follows the groups that `gone` led until each has another leader, or `gone` is back.
+pub async fn follow_up(members: &Members, gone: PoolId) {
+    let mut led: Vec<Arc<Member>> =
+        members.all().into_iter().filter(|member| member.leader_pool() == Some(gone)).collect();
+    if led.is_empty() {
+        return;
+    }
+    tracing::info!(pool = %gone, groups = led.len(), "lost the connection from a pool that leads groups");
+    let steps = Duration::from_millis(2 * ELECTION_MAX_MS).as_millis() / STEP.as_millis();
+    for _ in 0..steps {
+        led.retain(|member| member.leader_pool() == Some(gone));
+        if led.is_empty() {
+            return;
+        }
+        // Spread over the step: hundreds of groups must not ask in one burst.
+        let pause = STEP / u32::try_from(led.len()).unwrap_or(u32::MAX);
+        for member in &led {
+            tokio::time::sleep(pause).await;
+            if member.is_bound() || member.config().replica.is_witness() {
+                continue;
+            }
+            _ = member.raft().trigger().elect(true).await;
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! The pool process and its gRPC services.
+
+mod admission;
+pub mod change;
+pub mod control;
+pub mod data;
+pub mod departure;
+mod grow;
+mod open;
+pub mod peer;
+pub mod process;
+mod rebuild;
+mod scrub;
+mod session;
+mod snapshots;
+mod status;

@@ -1,0 +1,111 @@
+//! Opening a volume, and queries for its owner.
+//!
+//! ```text
+//! target                                   leader
+//!   Open{take_over, heard_epoch: 0}  -->   the newest is 7: SUPERSEDED{7}
+//!   Open{take_over, heard_epoch: 7}  -->   still 7: through the log; Opened{8}
+//! ```
+//! A request that the network delivers late carries an old `heard_epoch`, so it cannot take the
+//! volume over. The check is local to the leader and is not in the log. Two concurrent requests may
+//! both pass, and the later one in the log wins, as it would without the check.
+
+use std::sync::Arc;
+
+use ballast_api::replica::failure::Code;
+use ballast_api::replica::volume_request::Op;
+use ballast_api::replica::volume_response::Result as Reply;
+use ballast_api::replica::{Failure, Open, OwnerReply, VolumeRequest, VolumeResponse};
+use ballast_api::{Epoch, TargetId, VolumeId};
+use futures_util::{Stream, StreamExt};
+use tokio::sync::mpsc;
+
+use super::session::{failure, leads_elsewhere, propose};
+use crate::group::member::Member;
+use crate::group::members::Members;
+use crate::group::owner::OwnerStream;
+use crate::model::volume::Command;
+
+/// Handles the requests of a new stream until one opens the volume; `None` if the target disconnects first.
+pub(super) async fn open<S>(
+    members: &Members,
+    requests: &mut S,
+    out: &mpsc::Sender<Result<VolumeResponse, tonic::Status>>,
+) -> Option<(Arc<Member>, OwnerStream)>
+where
+    S: Stream<Item = Result<VolumeRequest, tonic::Status>> + Unpin,
+{
+    loop {
+        let request = requests.next().await?.ok()?;
+        let handled = tokio::select! {
+            handled = handle(members, request) => handled,
+            // Without a majority there is no response.
+            () = out.closed() => return None,
+        };
+        let (response, opened) = handled;
+        out.send(Ok(response)).await.ok()?;
+        if opened.is_some() {
+            return opened;
+        }
+    }
+}
+
+async fn handle(members: &Members, request: VolumeRequest) -> (VolumeResponse, Option<(Arc<Member>, OwnerStream)>) {
+    let id = request.id;
+    let Some(Op::Open(open)) = request.op else {
+        return (failure(id, Code::Internal, "the first request of a stream must open the volume"), None);
+    };
+    let member = match find(members, &open.volume) {
+        Ok(member) => member,
+        Err(refused) => return (VolumeResponse { id, result: Some(Reply::Failure(refused)) }, None),
+    };
+    let target = match TargetId::from_slice(&open.target) {
+        Ok(target) => target,
+        Err(error) => return (failure(id, Code::Internal, error), None),
+    };
+    if let Some(refused) = superseded(&member, target, &open).await {
+        return (VolumeResponse { id, result: Some(Reply::Failure(refused)) }, None);
+    }
+    let response = propose(&member, id, Command::Open { target, take_over: open.take_over }, None).await.await;
+    let owner = match &response.result {
+        Some(Reply::Opened(opened)) => Some(member.owner().opened(Epoch(opened.epoch), open.portal)),
+        _ => None,
+    };
+    (response, owner.map(|owner| (member, owner)))
+}
+
+fn find(members: &Members, volume: &[u8]) -> Result<Arc<Member>, Failure> {
+    let refused = |code: Code, message: String| Failure { code: code.into(), message, ..Failure::default() };
+    let volume = VolumeId::from_slice(volume).map_err(|error| refused(Code::Internal, error.to_string()))?;
+    let none = || refused(Code::UnknownVolume, format!("no replica of volume {volume} in this pool"));
+    members.get(volume).ok_or_else(none)
+}
+
+/// The refusal of a take-over by a target that does not know of the newest one.
+async fn superseded(member: &Member, target: TargetId, open: &Open) -> Option<Failure> {
+    let heard = open.heard_epoch.filter(|_| open.take_over)?;
+    let epoch = match newest(member).await {
+        // Its own request may have succeeded and the response been lost.
+        Ok(owner) if owner.epoch > heard && member.view().owner() != Some(target) => owner.epoch,
+        Ok(_) => return None,
+        Err(elsewhere) => return Some(elsewhere),
+    };
+    let message = format!("another target has taken over the volume, epoch {epoch}");
+    Some(Failure { code: Code::Superseded.into(), message, epoch, ..Failure::default() })
+}
+
+/// Who owns the volume. Only a leader that has applied what came before its term knows the newest epoch.
+async fn newest(member: &Member) -> Result<OwnerReply, Failure> {
+    if !member.confirm_leadership().await {
+        return Err(leads_elsewhere(member));
+    }
+    Ok(member.owner().report(member.view().epoch()))
+}
+
+/// For those that ask who serves a volume.
+pub(super) async fn owner(members: &Members, volume: &[u8]) -> OwnerReply {
+    let reply = match find(members, volume) {
+        Ok(member) => newest(&member).await,
+        Err(unknown) => Err(unknown),
+    };
+    reply.unwrap_or_else(|failure| OwnerReply { failure: Some(failure), ..OwnerReply::default() })
+}

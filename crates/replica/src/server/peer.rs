@@ -1,0 +1,366 @@
+//! The server side of a peer connection: dispatches each Raft message to its group's member.
+//!
+//! One task handles the appends of a sequence in order. Every other message gets its own task, so
+//! that a vote never waits behind a flush. Payload checksums are verified before an entry reaches
+//! the log: a block corrupted in transit is refused, and the leader resends it.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use ballast_api::replica::peer_request::Op;
+use ballast_api::replica::peer_response::Answer;
+use ballast_api::replica::{Append, PeerRequest, PeerResponse, RaftVote};
+use ballast_api::{BLOCK_SIZE, ReplicaId, VolumeId};
+use ballast_pool::{Pool, Replica};
+use ballast_rpc::busy_poll::{self, Next};
+use futures_util::{Stream, StreamExt};
+use openraft::EntryPayload;
+use openraft::entry::RaftEntry;
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
+use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TrySendError;
+use tokio_stream::wrappers::ReceiverStream;
+
+use crate::group::member::Member;
+use crate::group::members::Members;
+use crate::group::salvage::generation;
+use crate::model::codec::{DecodeError, entry_from_wire, log_id_from_wire, mark_of, vote_from_wire};
+use crate::model::types::Config;
+use crate::model::volume::Command;
+use crate::replication::pipeline::IN_FLIGHT;
+use crate::replication::witness;
+use crate::transport::response;
+
+/// Appends of one sequence waiting for the Raft core. It holds a leader's whole window.
+const QUEUE: usize = IN_FLIGHT;
+
+/// Why a message gets an error response.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("this pool holds no replica of the volume")]
+    UnknownVolume,
+    #[error("this pool holds replica {here} of the volume, not {to}")]
+    OtherReplica { to: ReplicaId, here: ReplicaId },
+    #[error("this replica cannot vote until it is added to the group")]
+    Waiting,
+    #[error("this replica has just restarted and cannot vote until the previous leader's lease expires")]
+    Bound,
+    #[error("the volume was salvaged, and the sender is no longer a member")]
+    Salvaged,
+    #[error("the replica is not keeping up: {QUEUE} appends are already queued")]
+    Overrun,
+    #[error("the replica accepts no entries until its rebuild finishes")]
+    Rebuilding,
+    #[error("a witness cannot lead")]
+    Witness,
+    #[error(transparent)]
+    Decode(#[from] DecodeError),
+    #[error("entry {index}: block {block} does not match its checksum; it was corrupted in transit")]
+    Damaged { index: u64, block: usize },
+    #[error("entry {index}: {blocks} checksums for {bytes} bytes")]
+    Lengths { index: u64, blocks: usize, bytes: usize },
+    #[error("cannot reserve space: {0}")]
+    NoSpace(ballast_pool::PoolError),
+    #[error("the replica has stopped: {0}")]
+    Stopped(String),
+}
+
+/// Serves one peer connection until it ends.
+pub async fn serve<S>(members: Arc<Members>, mut requests: S, out: mpsc::Sender<Result<PeerResponse, tonic::Status>>)
+where
+    S: Stream<Item = Result<PeerRequest, tonic::Status>> + Unpin,
+{
+    let mut sequences: HashMap<u64, mpsc::Sender<Append>> = HashMap::new();
+    while let Some(Ok(request)) = requests.next().await {
+        let (to, stream) = (ReplicaId(request.to), request.stream);
+        let pool = members.pool().clone();
+        let reply = Reply { volume: request.volume.clone(), to, stream, out: out.clone(), pool };
+        match request.op {
+            Some(Op::Append(append)) => {
+                busy_poll::message(Next::Answer);
+                let sequence = sequences.entry(request.stream).or_insert_with(|| {
+                    let (sender, receiver) = mpsc::channel(QUEUE);
+                    tokio::spawn(serve_sequence(members.clone(), reply.clone(), receiver));
+                    sender
+                });
+                // If the sequence's task has ended, the peer was sent the reason and opens a new sequence.
+                if let Err(TrySendError::Full(_)) = sequence.try_send(append) {
+                    // Waiting here would stall every volume on this connection. The closed channel discards the rest.
+                    *sequence = mpsc::channel(1).0;
+                    tokio::spawn(async move { reply.send(request.seq, Err(Refusal::Overrun)).await });
+                }
+            }
+            Some(Op::CloseStream(stream)) => _ = sequences.remove(&stream),
+            Some(other) => {
+                let members = members.clone();
+                tokio::spawn(async move {
+                    let result = serve_single(&members, &reply, other).await;
+                    reply.send(request.seq, result).await;
+                });
+            }
+            None => {}
+        }
+        if out.is_closed() {
+            break;
+        }
+    }
+}
+
+#[derive(Clone)]
+struct Reply {
+    volume: bytes::Bytes,
+    to: ReplicaId,
+    stream: u64,
+    out: mpsc::Sender<Result<PeerResponse, tonic::Status>>,
+    pool: Pool,
+}
+
+impl Reply {
+    async fn send(&self, seq: u64, result: Result<Vec<u8>, Refusal>) {
+        let answer = match result {
+            Ok(bytes) => Answer::Result(bytes.into()),
+            Err(refusal) => Answer::Error(refusal.to_string()),
+        };
+        let (volume, full) = (self.volume.clone(), !self.pool.takes_writes());
+        let response = PeerResponse { volume, stream: self.stream, seq, answer: Some(answer), full };
+        _ = self.out.send(Ok(response)).await;
+    }
+}
+
+/// The member that a message is for. A pool may hold another replica of the volume than the sender believes: the one it
+/// means was removed, and its successor must not be taken for it.
+pub(crate) fn member(members: &Members, volume: &[u8], to: ReplicaId) -> Result<Arc<Member>, Refusal> {
+    let volume = VolumeId::from_slice(volume).map_err(|_| Refusal::UnknownVolume)?;
+    let member = members.get(volume).ok_or(Refusal::UnknownVolume)?;
+    match member.config().replica {
+        here if to != ReplicaId(0) && to != here => Err(Refusal::OtherReplica { to, here }),
+        _ => Ok(member),
+    }
+}
+
+/// Refuses a sender that a salvage has shut out.
+pub(crate) fn check_generation(member: &Member, sender: Option<RaftVote>) -> Result<(), Refusal> {
+    match sender {
+        Some(vote) if generation(vote.term) < member.generation() => Err(Refusal::Salvaged),
+        _ => Ok(()),
+    }
+}
+
+async fn serve_sequence(members: Arc<Members>, reply: Reply, appends: mpsc::Receiver<Append>) {
+    let (seq, refusal) = match member(&members, &reply.volume, reply.to) {
+        Err(refusal) => (0, Some(refusal)),
+        Ok(member) => append_all(&member, &reply, appends).await,
+    };
+    if let Some(refusal) = refusal {
+        tracing::warn!(stream = reply.stream, %refusal, "append refused");
+        // All earlier appends are acknowledged by now, so `seq` is the refused one. The peer then
+        // ends the sequence.
+        reply.send(seq, Err(refusal)).await;
+    }
+}
+
+/// Passes appends to the Raft core and acknowledges them. Returns how many were acknowledged, and
+/// why the next was not.
+///
+/// The peer waits for each append, so each must get a response even if the core stops. A new member
+/// replaces this one shortly, and the peer must open a new sequence to reach it.
+async fn append_all(member: &Member, reply: &Reply, mut appends: mpsc::Receiver<Append>) -> (u64, Option<Refusal>) {
+    let (feed, input) = mpsc::channel(QUEUE);
+    // The space reserved for each request, in order, until it is acknowledged. Bounded by what the
+    // feed and the core hold.
+    let (admit, mut admitted) = mpsc::unbounded_channel();
+    let feeder = async {
+        // Dropped at the end, however that comes.
+        let feed = feed;
+        let mut checked = None;
+        while let Some(append) = appends.recv().await {
+            if append.vote != checked {
+                check_generation(member, append.vote)?;
+                checked = append.vote;
+            }
+            let request = restrict(member, decode_append(append)?)?;
+            let admission = member.admit(new_blocks(&request, member.store())).map_err(|error| {
+                // What only the log still holds comes back with the next checkpoint.
+                member.store().request_checkpoint();
+                Refusal::NoSpace(error)
+            })?;
+            if admit.send(admission).is_err() || feed.send(request).await.is_err() {
+                // The core accepts no more; `responses` reports why.
+                std::future::pending::<()>().await;
+            }
+        }
+        Ok(())
+    };
+    let acknowledged = AtomicU64::new(0);
+    let responses = async {
+        let mut results = std::pin::pin!(member.raft().stream_append(ReceiverStream::new(input)));
+        while let Some(result) = results.next().await {
+            _ = admitted.try_recv();
+            let result = result.map_err(|fatal| Refusal::Stopped(fatal.to_string()))?;
+            let goes_on = result.is_ok();
+            busy_poll::message(Next::Request);
+            reply.send(acknowledged.fetch_add(1, Ordering::Relaxed), Ok(response::encode_append(result))).await;
+            if !goes_on {
+                // The peer gives this sequence up.
+                return Ok(());
+            }
+        }
+        Err(Refusal::Stopped(String::from("its Raft core exited")))
+    };
+    let (mut feeder, mut responses) = (std::pin::pin!(feeder), std::pin::pin!(responses));
+    let refused = tokio::select! {
+        refused = &mut feeder => {
+            // Without the feed, the responses end after the last one is sent.
+            let _ = responses.await;
+            refused
+        }
+        ended = &mut responses => ended,
+    };
+    (acknowledged.load(Ordering::Relaxed), refused.err())
+}
+
+/// Keeps data away from a witness, and new entries and commits from a half-rebuilt replica.
+fn restrict(
+    member: &Member,
+    mut request: AppendEntriesRequest<Config>,
+) -> Result<AppendEntriesRequest<Config>, Refusal> {
+    let store = member.store();
+    if member.config().replica.is_witness() {
+        witness::strip(&mut request.entries);
+    } else if store.is_rebuilding() {
+        // A conflict must still reach the leader: that is what starts the next pass.
+        let conflicts = request.prev_log_id.is_some_and(|prev| {
+            store.applied().is_none_or(|applied| applied.index < prev.index)
+                && store.log_mark(prev.index) != Some(mark_of(&prev))
+        });
+        if !conflicts && !request.entries.is_empty() {
+            return Err(Refusal::Rebuilding);
+        }
+        request.entries.clear();
+        request.leader_commit = None;
+    }
+    Ok(request)
+}
+
+fn decode_append(append: Append) -> Result<AppendEntriesRequest<Config>, Refusal> {
+    let mut entries = Vec::with_capacity(append.entries.len());
+    for entry in append.entries {
+        let index = entry.index;
+        if entry.payload.len() != entry.crcs.len() * BLOCK_SIZE {
+            return Err(Refusal::Lengths { index, blocks: entry.crcs.len(), bytes: entry.payload.len() });
+        }
+        for (block, (data, expected)) in entry.payload.chunks_exact(BLOCK_SIZE).zip(&entry.crcs).enumerate() {
+            if crc32fast::hash(data) != *expected {
+                return Err(Refusal::Damaged { index, block });
+            }
+        }
+        entries.push(entry_from_wire(entry)?);
+    }
+    Ok(AppendEntriesRequest {
+        vote: vote_from_wire(append.vote)?,
+        prev_log_id: append.prev.map(log_id_from_wire),
+        leader_commit: append.committed.map(log_id_from_wire),
+        entries,
+    })
+}
+
+/// The blocks that a request adds to the log. A full pool refuses the request, so that the log
+/// never meets an error that would stop the member. Entries that are already present need no space:
+/// a new leader uses them to find the end of a log, and needs a response even from a full pool.
+fn new_blocks(request: &AppendEntriesRequest<Config>, log: &Replica) -> u64 {
+    let blocks = request.entries.iter().map(|entry| match &entry.payload {
+        EntryPayload::Normal(Command::Write { crcs, .. })
+            if log.log_mark(entry.log_id.index) != Some(mark_of(&entry.log_id)) =>
+        {
+            crcs.len() as u64
+        }
+        _ => 0,
+    });
+    blocks.sum()
+}
+
+async fn serve_single(members: &Members, reply: &Reply, op: Op) -> Result<Vec<u8>, Refusal> {
+    let member = member(members, &reply.volume, reply.to)?;
+    let sender = match &op {
+        Op::Append(append) | Op::Heartbeat(append) => append.vote,
+        Op::Vote(vote) | Op::PreVote(vote) => vote.vote,
+        Op::TransferLeader(request) => request.from,
+        Op::CloseStream(_) => None,
+    };
+    check_generation(&member, sender)?;
+    // What it knows of the group came with its first entries. Before those it could help a member that was removed long
+    // ago, and whose log is newer than none, to a majority that does not exist.
+    if matches!(op, Op::Vote(_) | Op::PreVote(_) | Op::TransferLeader(_)) && member.is_waiting() {
+        return Err(Refusal::Waiting);
+    }
+    if matches!(&op, Op::Vote(vote) | Op::PreVote(vote) if !vote.leadership_transfer) && member.is_bound() {
+        return Err(Refusal::Bound);
+    }
+    let raft = member.raft();
+    let stopped = |error: String| Refusal::Stopped(error);
+    match op {
+        Op::Heartbeat(append) => {
+            let request = restrict(&member, decode_append(append)?)?;
+            let prev = request.prev_log_id;
+            let last = request.entries.last().map(RaftEntry::log_id).or(prev);
+            let response = raft.append_entries(request).await.map_err(|e| stopped(e.to_string()))?;
+            Ok(response::encode_append(response.into_stream_result(prev, last)))
+        }
+        Op::Vote(vote) => {
+            let response = raft.vote(vote_request(vote)?).await.map_err(|e| stopped(e.to_string()))?;
+            Ok(response::encode_vote(&response))
+        }
+        Op::PreVote(vote) => {
+            let response = raft.pre_vote(vote_request(vote)?).await.map_err(|e| stopped(e.to_string()))?;
+            Ok(response::encode_vote(&response))
+        }
+        Op::TransferLeader(request) if ReplicaId(request.to).is_witness() => Err(Refusal::Witness),
+        Op::TransferLeader(request) => {
+            let last = request.last_log.map(log_id_from_wire);
+            let request = TransferLeaderRequest::new(vote_from_wire(request.from)?, request.to, last);
+            raft.handle_transfer_leader(request)
+                .await
+                .map_err(|e| stopped(e.to_string()))?
+                .map_err(|e| stopped(e.to_string()))?;
+            Ok(Vec::new())
+        }
+        Op::Append(_) | Op::CloseStream(_) => Ok(Vec::new()),
+    }
+}
+
+fn vote_request(vote: ballast_api::replica::Vote) -> Result<VoteRequest<Config>, DecodeError> {
+    let mut request = VoteRequest::new(vote_from_wire(vote.vote)?, vote.last_log.map(log_id_from_wire));
+    request.leadership_transfer = vote.leadership_transfer;
+    Ok(request)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ballast_api::replica::{Entry, RaftVote};
+
+    fn append(crc: u32, payload: Vec<u8>) -> Append {
+        let entry = Entry {
+            term: 1,
+            node: 1,
+            index: 1,
+            command: [&[1u8][..], &[0; 16]].concat().into(),
+            crcs: vec![crc],
+            payload: payload.into(),
+        };
+        let vote = RaftVote { term: 1, node: 1, committed: true };
+        Append { vote: Some(vote), prev: None, committed: None, entries: vec![entry] }
+    }
+
+    #[test]
+    fn damaged_payload_never_reaches_the_log() {
+        let payload = vec![3; BLOCK_SIZE];
+        let crc = crc32fast::hash(&payload);
+        assert!(decode_append(append(crc, payload.clone())).is_ok());
+        let mut flipped = payload.clone();
+        flipped[100] ^= 1;
+        assert!(matches!(decode_append(append(crc, flipped)), Err(Refusal::Damaged { index: 1, block: 0 })));
+        assert!(matches!(decode_append(append(crc, payload[1..].to_vec())), Err(Refusal::Lengths { .. })));
+    }
+}

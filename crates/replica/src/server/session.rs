@@ -1,0 +1,281 @@
+//! One target's stream to one volume. Responses are sent as they become ready.
+//!
+//! One task owns the stream. Writes are proposed in arrival order, so a target's overlapping writes
+//! keep their order in the log. They then complete concurrently.
+
+use std::sync::Arc;
+
+use ballast_api::replica::failure::Code;
+use ballast_api::replica::volume_request::Op;
+use ballast_api::replica::volume_response::Result as Reply;
+use ballast_api::replica::{self as wire, Done, Failure, Opened, ReadData, VolumeRequest, VolumeResponse};
+use ballast_api::{BLOCK_SIZE, BlockCount, Epoch, Lba};
+use ballast_pool::{Admission, PoolError};
+use ballast_rpc::busy_poll::{self, Next};
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{Stream, StreamExt};
+use openraft::errors::ClientWriteError;
+use openraft::impls::OneshotResponder;
+use tokio::sync::mpsc;
+
+use super::admission::admit;
+use super::open::open;
+use crate::group::member::Member;
+use crate::group::members::Members;
+use crate::model::types::Config;
+use crate::model::volume::{Command, MAX_TARGET_STATE, Outcome};
+
+/// Requests of one stream that are worked on at a time; more wait in the stream, which pushes back on the target.
+const IN_FLIGHT: usize = 256;
+
+/// Blocks in one request.
+pub(super) const MAX_BLOCKS: u64 = 256;
+
+/// Blocks in one question for extents: a few hundred KiB of map.
+const MAX_EXTENT_BLOCKS: u32 = 16_384;
+
+pub(super) type Pending = BoxFuture<'static, VolumeResponse>;
+
+/// Serves a stream until it ends.
+pub(super) async fn serve<S>(
+    members: Arc<Members>,
+    mut requests: S,
+    out: mpsc::Sender<Result<VolumeResponse, tonic::Status>>,
+) where
+    S: Stream<Item = Result<VolumeRequest, tonic::Status>> + Unpin,
+{
+    let Some((member, owner)) = open(&members, &mut requests, &out).await else { return };
+    let mut owner = Some(owner);
+    let mut pending: FuturesUnordered<Pending> = FuturesUnordered::new();
+    let mut open_end = true;
+    loop {
+        tokio::select! {
+            Some(response) = pending.next() => {
+                busy_poll::message(if pending.is_empty() { Next::Request } else { Next::Answer });
+                if out.send(Ok(response)).await.is_err() {
+                    break;
+                }
+            }
+            request = requests.next(), if open_end && pending.len() < IN_FLIGHT => match request {
+                Some(Ok(request)) => {
+                    let accepted = accept(&member, request).await;
+                    pending.push(accepted);
+                }
+                Some(Err(_)) | None => {
+                    open_end = false;
+                    // The target has left, even if its requests never complete.
+                    drop(owner.take());
+                }
+            },
+            else => break,
+        }
+    }
+    // The target is gone, but proposed writes may still reach the log, and keep their reserved
+    // space until then.
+    if !pending.is_empty() {
+        tokio::spawn(async move { while pending.next().await.is_some() {} });
+    }
+}
+
+async fn accept(member: &Arc<Member>, request: VolumeRequest) -> Pending {
+    busy_poll::message(Next::Answer);
+    let id = request.id;
+    match request.op {
+        Some(Op::Write(write)) => match check_write(member, write).await {
+            Ok((command, admission)) => propose(member, id, command, Some(admission)).await,
+            Err((code, message)) => ready(failure(id, code, message)),
+        },
+        Some(Op::Read(read)) => {
+            let member = member.clone();
+            Box::pin(async move { self::read(&member, id, read).await })
+        }
+        Some(Op::Extents(extents)) => {
+            let member = member.clone();
+            Box::pin(async move { self::extents(&member, id, extents).await })
+        }
+        Some(Op::Unmap(unmap)) => match check_range(member, unmap.lba, unmap.blocks) {
+            Ok(()) => {
+                let (lba, count) = (Lba(unmap.lba), BlockCount(unmap.blocks));
+                propose(member, id, Command::Unmap { epoch: Epoch(unmap.epoch), lba, count }, None).await
+            }
+            Err((code, message)) => ready(failure(id, code, message)),
+        },
+        Some(Op::SaveState(save)) if save.state.len() > MAX_TARGET_STATE => {
+            let message = format!("the target state has {} bytes; the limit is {MAX_TARGET_STATE}", save.state.len());
+            ready(failure(id, Code::Internal, message))
+        }
+        Some(Op::SaveState(save)) => {
+            let command = Command::SaveState { epoch: Epoch(save.epoch), state: save.state };
+            propose(member, id, command, None).await
+        }
+        Some(Op::Open(_)) => ready(failure(id, Code::Internal, "the volume is already open on this stream")),
+        None => ready(failure(id, Code::Internal, "the request has no operation")),
+    }
+}
+
+fn ready(response: VolumeResponse) -> Pending {
+    Box::pin(std::future::ready(response))
+}
+
+pub(super) fn failure(id: u64, code: Code, message: impl ToString) -> VolumeResponse {
+    let failure = Failure { code: code.into(), message: message.to_string(), ..Failure::default() };
+    VolumeResponse { id, result: Some(Reply::Failure(failure)) }
+}
+
+fn not_leader(id: u64, member: &Member) -> VolumeResponse {
+    VolumeResponse { id, result: Some(Reply::Failure(leads_elsewhere(member))) }
+}
+
+/// Where to ask instead, as far as this member knows.
+pub(super) fn leads_elsewhere(member: &Member) -> Failure {
+    let leader = member.leader_pool();
+    Failure {
+        code: Code::NotLeader.into(),
+        message: "this replica is not the volume's leader".to_owned(),
+        leader_pool: leader.map(|pool| pool.to_bytes()).unwrap_or_default(),
+        leader_endpoint: leader.and_then(|pool| member.endpoint(pool)).unwrap_or_default(),
+        ..Failure::default()
+    }
+}
+
+fn pool_failure(id: u64, error: &PoolError) -> VolumeResponse {
+    let code = match error {
+        PoolError::NoSpace { .. } => Code::NoSpace,
+        PoolError::Corrupt { .. } => Code::Corrupt,
+        PoolError::OutOfRange { .. } => Code::OutOfRange,
+        _ => Code::Unavailable,
+    };
+    failure(id, code, error)
+}
+
+fn check_range(member: &Member, lba: u64, blocks: u64) -> Result<(), (Code, String)> {
+    let capacity = member.blocks().0;
+    match lba.checked_add(blocks) {
+        Some(end) if blocks > 0 && end <= capacity => Ok(()),
+        _ => Err((Code::OutOfRange, format!("invalid range {lba}+{blocks} for a volume of {capacity} blocks"))),
+    }
+}
+
+async fn check_write(member: &Member, write: wire::Write) -> Result<(Command, Admission), (Code, String)> {
+    let blocks = write.crcs.len() as u64;
+    check_range(member, write.lba, blocks)?;
+    if blocks > MAX_BLOCKS || write.payload.len() != write.crcs.len() * BLOCK_SIZE {
+        let bytes = write.payload.len();
+        return Err((
+            Code::Internal,
+            format!("invalid write: {blocks} checksums for {bytes} bytes; the limit is {MAX_BLOCKS} blocks"),
+        ));
+    }
+    for (n, (data, expected)) in write.payload.chunks_exact(BLOCK_SIZE).zip(&write.crcs).enumerate() {
+        let got = crc32fast::hash(data);
+        if got != *expected {
+            let lba = write.lba + n as u64;
+            return Err((Code::BadChecksum, format!("block {lba}: crc32 {got:#010x}, expected {expected:#010x}")));
+        }
+    }
+    let admission = admit(member, Lba(write.lba), blocks).await?;
+    let (epoch, lba) = (Epoch(write.epoch), Lba(write.lba));
+    Ok((Command::Write { epoch, lba, crcs: write.crcs.into(), payload: write.payload }, admission))
+}
+
+pub(super) async fn propose(member: &Arc<Member>, id: u64, command: Command, admission: Option<Admission>) -> Pending {
+    let written = match &command {
+        Command::Write { lba, payload, .. } => Some((*lba, payload.clone())),
+        _ => None,
+    };
+    let (responder, result) = OneshotResponder::<Config, _>::new_pair();
+    if let Err(fatal) = member.raft().client_write_ff(command, Some(responder)).await {
+        return ready(failure(id, Code::Unavailable, fatal));
+    }
+    let member = member.clone();
+    Box::pin(async move {
+        let result = result.await;
+        drop(admission);
+        match result {
+            Ok(Ok(response)) => match response.data {
+                Outcome::Done => {
+                    if let Some((lba, payload)) = written {
+                        member.store().remember(lba, response.log_id.index, &payload);
+                    }
+                    VolumeResponse { id, result: Some(Reply::Done(Done {})) }
+                }
+                Outcome::Saved | Outcome::Grown { .. } | Outcome::Snapshots | Outcome::Nothing => {
+                    VolumeResponse { id, result: Some(Reply::Done(Done {})) }
+                }
+                Outcome::Opened { epoch, state } => {
+                    let opened = Opened { epoch: epoch.0, blocks: member.blocks().0, state };
+                    VolumeResponse { id, result: Some(Reply::Opened(opened)) }
+                }
+                Outcome::Fenced { epoch } => {
+                    failure(id, Code::Fenced, format!("a newer target owns the volume, epoch {epoch}"))
+                }
+            },
+            Ok(Err(ClientWriteError::ForwardToLeader(_))) => not_leader(id, &member),
+            Ok(Err(other)) => failure(id, Code::Unavailable, other),
+            Err(_) => failure(id, Code::Unavailable, "the replica has stopped"),
+        }
+    })
+}
+
+async fn read(member: &Member, id: u64, read: wire::Read) -> VolumeResponse {
+    if let Err((code, message)) = check_range(member, read.lba, u64::from(read.blocks)) {
+        return failure(id, code, message);
+    }
+    let rollbacks = member.view().rollbacks();
+    let data = match member.read(Lba(read.lba), BlockCount(u64::from(read.blocks))).await {
+        Ok(data) => data,
+        Err(error) => return Box::pin(read_failure(member, id, &error)).await,
+    };
+    if let Err(refused) = still_current(member, id, read.epoch, rollbacks).await {
+        return refused;
+    }
+    VolumeResponse { id, result: Some(Reply::Data(ReadData { crcs: data.crcs, payload: data.payload })) }
+}
+
+async fn extents(member: &Member, id: u64, asked: wire::Extents) -> VolumeResponse {
+    if let Err((code, message)) = check_range(member, asked.lba, u64::from(asked.blocks)) {
+        return failure(id, code, message);
+    }
+    let count = BlockCount(u64::from(asked.blocks.min(MAX_EXTENT_BLOCKS)));
+    let rollbacks = member.view().rollbacks();
+    let found = match member.store().extents(Lba(asked.lba), count).await {
+        Ok(found) => found,
+        Err(error) => return Box::pin(read_failure(member, id, &error)).await,
+    };
+    if let Err(refused) = still_current(member, id, asked.epoch, rollbacks).await {
+        return refused;
+    }
+    let runs = wire::ExtentRuns { mapped_first: found.mapped_first, runs: found.runs };
+    VolumeResponse { id, result: Some(Reply::Extents(runs)) }
+}
+
+/// Where the map is damaged, the target goes to another leader. If there can be none, this read
+/// fails: tried again and again, it would hold up all others.
+async fn read_failure(member: &Member, id: u64, error: &PoolError) -> VolumeResponse {
+    if matches!(error, PoolError::BadMetadata { .. }) {
+        member.withdraw(error).await;
+        if member.confirm_leadership().await && !member.has_withdrawn() {
+            return failure(id, Code::Corrupt, error);
+        }
+    }
+    pool_failure(id, error)
+}
+
+/// Whether data that was just read may be returned. It is checked after the read, so that a pause
+/// of this process cannot make an old value look current. The epoch is checked last, because a new
+/// leader knows the newest one only after applying the entries of earlier terms. `rollbacks` is the
+/// count from before the read.
+async fn still_current(member: &Member, id: u64, epoch: u64, rollbacks: u64) -> Result<(), VolumeResponse> {
+    if rollbacks % 2 == 1 || member.view().rollbacks() != rollbacks {
+        return Err(failure(id, Code::Unavailable, "the volume is being rolled back to a snapshot".to_owned()));
+    }
+    if !member.confirm_leadership().await {
+        return Err(not_leader(id, member));
+    }
+    let newest = member.view().epoch();
+    if newest != Epoch(epoch) {
+        return Err(failure(id, Code::Fenced, format!("a newer target owns the volume, epoch {newest}")));
+    }
+    Ok(())
+}

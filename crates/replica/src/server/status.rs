@@ -1,0 +1,122 @@
+//! Builds the status of devices and replicas for `PoolControl.Status`.
+
+use std::collections::BTreeSet;
+
+use ballast_api::control::{
+    DeviceStatus, MemberStatus, Peer, ReplicaStatus, SideStatus, SnapshotProgress, SnapshotRef,
+};
+use ballast_api::{BlockCount, PoolId, ReplicaId};
+use ballast_pool::{DeviceStats, SideState, SideStats};
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::time::Instant;
+
+use super::snapshots;
+use crate::group::member::{CONTACT, Member};
+use crate::group::metrics::{group_view, role};
+use crate::model::types::MemberNode;
+
+/// A mirror is healthy when all its legs are.
+pub(super) fn device_status(device: &DeviceStats) -> DeviceStatus {
+    let leg = |side: &SideStats| SideStatus {
+        path: side.name.clone(),
+        detail: match &side.state {
+            SideState::Online => String::new(),
+            SideState::Out { reason } => format!("{} is out: {reason}", side.name),
+            SideState::Resilvering { done, total, rate } => format!(
+                "{} is resilvering, {} % at {} MiB/s",
+                side.name,
+                (done * 100).checked_div(*total).unwrap_or(0),
+                rate >> 20
+            ),
+        },
+        damaged: side.damaged,
+        repaired: side.repaired,
+    };
+    let sides: Vec<SideStatus> = device.sides.iter().map(leg).collect();
+    let wrong = sides.iter().map(|side| side.detail.clone()).filter(|detail| !detail.is_empty());
+    let wrong: Vec<String> = device.fenced.iter().cloned().chain(wrong).collect();
+    DeviceStatus {
+        path: device.name.clone(),
+        bytes: device.capacity_bytes,
+        healthy: wrong.is_empty(),
+        detail: wrong.join("; "),
+        sides,
+        bad_blocks: device.bad_blocks,
+    }
+}
+
+pub(super) fn wire_peer((pool, endpoint): (PoolId, ballast_rpc::Endpoint)) -> Peer {
+    Peer { pool: pool.to_bytes(), endpoint: endpoint.to_string() }
+}
+
+pub(super) fn replica_status(member: &Member) -> ReplicaStatus {
+    let metrics = member.raft().metrics();
+    let metrics = metrics.borrow_watched();
+    let corrupt_map = member.store().corrupt_map();
+    let role = match role(&metrics) {
+        // It keeps voting until it is replaced.
+        "follower" if corrupt_map.is_some() => "failed",
+        role => role,
+    };
+    let detail = metrics.running_state.as_ref().err().map(ToString::to_string).or(corrupt_map).unwrap_or_default();
+    let membership = &metrics.membership_config;
+    let now = Instant::now();
+    let view = group_view(&metrics, now.checked_sub(CONTACT).unwrap_or(now));
+    let rebuilds = member.rebuilds();
+    let voters: BTreeSet<u64> = membership.voter_ids().collect();
+    let applied_index = metrics.last_applied.map_or(0, |id| id.index);
+    let member_status = |(id, node): (&u64, &MemberNode)| {
+        let seen = view.as_ref().and_then(|view| view.members.get(&ReplicaId(*id)));
+        let rebuild = rebuilds.get(&ReplicaId(*id));
+
+        MemberStatus {
+            replica: *id,
+            pool: node.pool.to_bytes(),
+            voter: voters.contains(id),
+            matched_index: seen.map(|seen| seen.matched),
+            in_contact: seen.map(|seen| seen.in_contact),
+            snapshot: rebuild.map(|(sent, total)| SnapshotProgress { blocks_sent: *sent, blocks_total: *total }),
+            lag: view.as_ref().and_then(|view| member.lag(ReplicaId(*id), view, metrics.current_term, applied_index)),
+            error: seen.and_then(|_| member.replication_error(ReplicaId(*id))).unwrap_or_default(),
+        }
+    };
+    let mut members: Vec<_> = membership.nodes().map(member_status).collect();
+    // Before the group is formed only the creation request knows the members.
+    if members.is_empty() {
+        let first = |(id, pool): &(ReplicaId, PoolId)| MemberStatus {
+            replica: id.0,
+            pool: pool.to_bytes(),
+            voter: true,
+            ..MemberStatus::default()
+        };
+        members = member.config().members.iter().map(first).collect();
+    }
+    let usage = member.store().usage();
+    let bytes = |blocks: u64| BlockCount(blocks).bytes();
+    ReplicaStatus {
+        volume: member.volume().to_bytes(),
+        name: member.config().name.clone(),
+        blocks: member.blocks().0,
+        replica: member.config().replica.0,
+        role: role.to_owned(),
+        term: metrics.current_term,
+        last_index: metrics.last_log_index.unwrap_or(0),
+        applied_index,
+        leader: metrics.current_leader.unwrap_or(0),
+        allocated_bytes: bytes(usage.allocated()),
+        epoch: member.view().epoch().0,
+        members,
+        detail,
+        changing: membership.membership().get_joint_config().len() > 1
+            || metrics.committed_membership_config != *membership,
+        snapshots: snapshots::list(member),
+        snapshot_bytes: bytes(usage.snapshots),
+        mapped_bytes: bytes(usage.mapped),
+        shared_bytes: bytes(usage.inherited),
+        clearing_percent: member.store().clearing().map(u32::from),
+        origin: member
+            .store()
+            .origin()
+            .map(|(volume, snapshot)| SnapshotRef { volume: volume.to_bytes(), snapshot: snapshot.to_bytes() }),
+    }
+}

@@ -1,0 +1,314 @@
+//! openraft's log store, backed by the pool's journal.
+//!
+//! The rules for a log store, each tested in `tests/all/log_store.rs`:
+//! * Entries are readable as soon as `append` returns. The pool keeps payloads in memory until they
+//!   are durable.
+//! * `io_completed` is a watermark. The pool calls back in append order, after the flush that
+//!   covers the entries.
+//! * Votes and entries are written in arrival order, because both go through the one journal.
+//! * The log has no holes. The pool refuses an append that does not follow the last entry, and
+//!   entries that follow a full rebuild wait until it is installed. openraft ensures that too, but
+//!   does not know what a stopped member left in flight.
+//! * A vote is durable before it is acknowledged. The commit index is written with the next batch.
+//! * The payload is stored once. `append` passes its `Bytes` to the pool, which writes them to the
+//!   blocks that the volume's map points to after `apply`.
+
+use std::fmt::Debug;
+use std::io;
+use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ballast_pool::{LogMark, LogOp, LogRecord, PoolError, Replica};
+use futures_util::stream::{self, Stream, StreamExt};
+use openraft::OptionalSend;
+use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
+use tokio::sync::watch;
+
+use crate::model::codec::{decode_vote, encode_vote, entry_of, growth_in, log_id_of, mark_of, record_of};
+use crate::model::types::{Config, Entry, LogId, Vote};
+use crate::transport::directory::Directory;
+use crate::transport::repair::with_repair;
+
+/// Bytes of payload in one message to a follower: large enough to fill the pipe, small enough that a slow follower
+/// never holds much memory.
+const REPLICATE_BYTES: usize = 1 << 20;
+
+/// Entries that are applied in one piece: a replica that catches up has tens of thousands.
+const PART: usize = 1024;
+
+/// How long entries wait for a full rebuild to be installed. The pool then refuses them and the
+/// member restarts, because the install may be waiting for its Raft core.
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How often to check whether the install has finished.
+const INSTALL_POLL: Duration = Duration::from_millis(10);
+
+/// How long a reader waits for an unreadable entry to be purged.
+const GONE_WAIT: Duration = Duration::from_secs(60);
+
+/// The log of one volume on this pool. Cloned for each reader.
+#[derive(Clone)]
+pub struct LogStore {
+    replica: Replica,
+    /// The peers used for read repair.
+    directory: Directory,
+    appended: Arc<watch::Sender<u64>>,
+    /// See [`LogStore::unreadable`].
+    unreadable: watch::Sender<u64>,
+}
+
+impl LogStore {
+    /// The log of `replica`.
+    pub fn new(replica: Replica) -> Self {
+        let state = replica.log_state();
+        let last = state.last.map_or(0, |mark| mark.index);
+        let first = state.purged.map_or(0, |mark| mark.index + 1);
+        // Writes that follow a growth in the log may name its blocks, whether it is agreed on or not.
+        for record in replica.records_without_data(first..last + 1) {
+            expect_growth(&replica, &record);
+        }
+        let directory = Directory::new(replica.pool().id());
+        Self { replica, directory, appended: Arc::new(watch::Sender::new(last)), unreadable: watch::Sender::default() }
+    }
+
+    /// Sets the peers used for read repair.
+    #[must_use]
+    pub fn beside(self, directory: Directory) -> Self {
+        Self { directory, ..self }
+    }
+
+    /// The index of the entry that was appended last.
+    pub fn appended(&self) -> watch::Receiver<u64> {
+        self.appended.subscribe()
+    }
+
+    /// An entry that is corrupt here and whose payload no other replica still has; 0 if none.
+    /// Followers that need it are rebuilt instead: `group/compaction.rs` purges the log up to it,
+    /// and `replication/pipeline.rs` ends the streams that read it.
+    pub fn unreadable(&self) -> watch::Sender<u64> {
+        self.unreadable.clone()
+    }
+
+    fn bounds(&self, range: &impl RangeBounds<u64>) -> (u64, u64) {
+        let start = match range.start_bound() {
+            Bound::Included(start) => *start,
+            Bound::Excluded(start) => start + 1,
+            Bound::Unbounded => 0,
+        };
+        let end = match range.end_bound() {
+            Bound::Included(end) => end + 1,
+            Bound::Excluded(end) => *end,
+            Bound::Unbounded => u64::MAX,
+        };
+        let state = self.replica.log_state();
+        let first = state.purged.map_or(0, |mark| mark.index + 1);
+        let next = state.last.map_or(0, |mark| mark.index + 1);
+        (start.max(first), end.min(next))
+    }
+
+    /// Entries for a follower. One that is damaged everywhere is not missed by the volume if it was
+    /// overwritten since, so it must not end this member.
+    async fn read_for_others(&self, start: u64, mut end: u64) -> Result<Vec<LogRecord>, PoolError> {
+        let read = |end| self.replica.read_log(start..end, REPLICATE_BYTES);
+        // Those before it go first. Other pools, of which one may be dead, are asked for it alone.
+        loop {
+            match read(end).await {
+                Err(PoolError::Corrupt { .. }) if end > start + 1 => end = start + (end - start) / 2,
+                Err(PoolError::Corrupt { .. }) => break,
+                result => return result,
+            }
+        }
+        match with_repair(&self.replica, &self.directory, || read(end)).await {
+            Err(error @ PoolError::Corrupt { .. })
+                if self.replica.applied().is_some_and(|mark| mark.index >= start) =>
+            {
+                tracing::warn!(volume = %self.replica.volume(), entry = start, %error, "log entry unreadable; lagging followers will be rebuilt");
+                self.unreadable.send_replace(start);
+                // Whoever waits for this gives up.
+                tokio::time::sleep(GONE_WAIT).await;
+                Err(error)
+            }
+            result => result,
+        }
+    }
+
+    /// The first of these entries as the state machine wants them, which never looks at the payload
+    /// of a write. A damaged block costs those who need its data, and not the start of the member.
+    fn part(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        let records = self.replica.records_without_payload(start..end, PART);
+        if records.is_empty() && start < end {
+            return Err(io::Error::other(format!("entry {start} is no longer in the log")));
+        }
+        records.into_iter().map(|record| entry_of(record).map_err(io::Error::other)).collect()
+    }
+}
+
+fn expect_growth(replica: &Replica, record: &LogRecord) {
+    if let Some(blocks) = growth_in(record) {
+        replica.expect_capacity(blocks);
+    }
+}
+
+/// Converts a pool error for openraft, which then stops the member. A log that cannot be read or
+/// written must not acknowledge anything.
+pub fn to_io(error: PoolError) -> io::Error {
+    io::Error::other(error)
+}
+
+impl RaftLogReader<Config> for LogStore {
+    async fn try_get_log_entries<RB>(&mut self, range: RB) -> Result<Vec<Entry>, io::Error>
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let (mut start, end) = self.bounds(&range);
+        let mut entries = Vec::new();
+        while start < end {
+            let part = self.part(start, end)?;
+            let Some(last) = part.last() else { break };
+            start = last.log_id.index + 1;
+            entries.extend(part);
+        }
+        Ok(entries)
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
+        let (start, end) = self.bounds(&(start..end));
+        if start >= end {
+            return Ok(Vec::new());
+        }
+        let records = self.read_for_others(start, end).await.map_err(to_io)?;
+        records.into_iter().map(|record| entry_of(record).map_err(io::Error::other)).collect()
+    }
+
+    async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = Result<Entry, io::Error>> + OptionalSend
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let (start, end) = self.bounds(&range);
+        let log = self.clone();
+        stream::try_unfold(start, move |start| {
+            let log = log.clone();
+            async move {
+                let part = log.part(start, end)?;
+                let next = part.last().map(|entry| entry.log_id.index + 1);
+                Ok::<_, io::Error>(next.map(|next| (stream::iter(part.into_iter().map(Ok)), next)))
+            }
+        })
+        .flat_map(|part| match part {
+            Ok(entries) => entries.left_stream(),
+            Err(error) => stream::iter([Err(error)]).right_stream(),
+        })
+        .boxed()
+    }
+
+    async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
+        self.replica.hard_state().map(|bytes| decode_vote(&bytes).map_err(io::Error::other)).transpose()
+    }
+}
+
+impl RaftLogStorage<Config> for LogStore {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> Result<LogState<Config>, io::Error> {
+        let state = self.replica.log_state();
+        Ok(LogState {
+            last_purged_log_id: state.purged.as_ref().map(log_id_of),
+            last_log_id: state.last.as_ref().map(log_id_of),
+        })
+    }
+
+    async fn get_log_reader(&mut self) -> Self::LogReader {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        self.replica.save_hard_state(encode_vote(vote)).await.map_err(to_io)
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
+        if let Some(committed) = committed {
+            self.replica.note_committed(mark_of(&committed));
+        }
+        Ok(())
+    }
+
+    async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
+        if self.replica.is_rebuilding() {
+            return Ok(self.replica.applied().as_ref().map(log_id_of));
+        }
+        // What was applied before a restart was committed, also where the newest note of it got lost.
+        let committed = self.replica.committed().max_by_index(self.replica.applied());
+        // It is noted before the entry itself is durable, which a crash may have kept from being
+        // so. What is left was committed.
+        let last = self.replica.log_state().last;
+        let is_there = |mark: &LogMark| last.is_some_and(|last| mark.index <= last.index);
+        Ok(committed.filter(is_there).or(last.filter(|_| committed.is_some())).as_ref().map(log_id_of))
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Config>) -> Result<(), io::Error>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let records: Vec<LogRecord> = entries.into_iter().map(record_of).collect();
+        records.iter().for_each(|record| expect_growth(&self.replica, record));
+        let last = records.last().map(|record| record.mark.index);
+        if let Some(first) = records.first() {
+            let begun = tokio::time::Instant::now();
+            while self.replica.awaits_image(first.mark.index) && begun.elapsed() < INSTALL_TIMEOUT {
+                tokio::time::sleep(INSTALL_POLL).await;
+            }
+        }
+        let done: Box<dyn FnOnce(Result<(), PoolError>) + Send> =
+            Box::new(move |result| callback.io_completed(result.map_err(to_io)));
+        #[cfg(feature = "sim")]
+        let done: Box<dyn FnOnce(_) + Send> = if crate::model::planted::Bug::EarlyAck.is_planted() {
+            done(Ok(()));
+            Box::new(drop)
+        } else {
+            done
+        };
+        if self.replica.pool().is_manual() || self.replica.has_room_now(records.iter().map(blocks_of).sum()) {
+            self.replica.append(records, done).map_err(to_io)?;
+        } else {
+            // The pool must preallocate or free space first. Other groups and their heartbeats need
+            // this thread meanwhile.
+            let replica = self.replica.clone();
+            let append = tokio::task::spawn_blocking(move || replica.append(records, done));
+            append.await.map_err(io::Error::other)?.map_err(to_io)?;
+        }
+        last.into_iter().for_each(|last| _ = self.appended.send_replace(last));
+        Ok(())
+    }
+
+    async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
+        self.replica.truncate_after(last.map(|id| id.index)).await.map_err(to_io)
+    }
+
+    async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
+        self.replica.purge(mark_of(&upto)).map_err(to_io)?;
+        self.unreadable.send_if_modified(|entry| (1..=upto.index).contains(entry) && std::mem::take(entry) > 0);
+        Ok(())
+    }
+}
+
+fn blocks_of(record: &LogRecord) -> u64 {
+    match &record.op {
+        LogOp::Write { crcs, .. } => crcs.len() as u64,
+        _ => 0,
+    }
+}
+
+trait MaxByIndex {
+    fn max_by_index(self, other: Self) -> Self;
+}
+
+impl MaxByIndex for Option<ballast_pool::LogMark> {
+    fn max_by_index(self, other: Self) -> Self {
+        match (self, other) {
+            (Some(a), Some(b)) => Some(if a.index >= b.index { a } else { b }),
+            (a, b) => a.or(b),
+        }
+    }
+}

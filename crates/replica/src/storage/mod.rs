@@ -1,0 +1,10 @@
+//! openraft's storage traits, implemented on a pool: the log store and the state machine.
+
+pub mod log_store;
+pub(crate) mod raft_snapshot;
+pub mod state_machine;
+
+use crate::model::types::Config;
+
+/// The handle to a member's Raft core.
+pub type Raft = openraft::Raft<Config, state_machine::StateMachine>;

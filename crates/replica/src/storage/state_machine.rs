@@ -1,0 +1,339 @@
+//! openraft's state machine. [`VolumeState`] decides the outcome of each committed entry, and the
+//! pool's map is then updated. No data I/O.
+//!
+//! Invariants:
+//! * Only entries that are durable on this pool are applied, so the map never points to a block
+//!   that a power loss could take back.
+//! * A read sees every acknowledged write, because the map is updated before the acknowledgement is sent.
+//! * A Raft snapshot is a marker, not a copy. It states that the pool's newest checkpoint holds
+//!   everything up to an index, so the log before it may be purged. Contents are sent only when a
+//!   replica needs a rebuild.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use ballast_api::{BlockCount, Epoch, TargetId};
+use ballast_pool::{LogMark, Replica};
+use futures_util::{Stream, StreamExt};
+use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use openraft::{EntryPayload, OptionalSend};
+use tokio::time::Instant;
+
+use super::log_store::to_io;
+use super::raft_snapshot::{RebuildData, Snapshot};
+use crate::model::codec::{decode_state, encode_state, entry_of, log_id_of, mark_of};
+use crate::model::lag::Timeline;
+use crate::model::types::{Config, LogId, SnapshotMeta, StoredMembership};
+use crate::model::volume::{Command, Outcome, SnapshotNote, VolumeState};
+
+/// Entries per map update while catching up; bounds the delayed acknowledgements.
+const APPLY_BATCH: usize = 512;
+
+/// Epoch, owner, capacity, the target's state and members as of an index.
+#[derive(Clone, Debug, Default)]
+struct Version {
+    /// Valid from this index on.
+    index: u64,
+    volume: VolumeState,
+    membership: StoredMembership,
+}
+
+/// What the services read beside the state machine.
+pub struct VolumeView {
+    /// The newest applied epoch; checked by every read.
+    epoch: AtomicU64,
+    /// How far the volume has grown; 0: it has not.
+    blocks: AtomicU64,
+    /// Incremented when a rollback starts and when it ends. Odd in between, while the map is
+    /// neither the old nor the new one.
+    rollbacks: AtomicU64,
+    /// Versions back to the newest checkpoint, so that its Raft snapshot can be built. There are
+    /// few: one for each takeover, membership change and saved target state.
+    versions: Mutex<VecDeque<Version>>,
+    timeline: Mutex<Timeline>,
+}
+
+impl VolumeView {
+    /// The newest applied epoch.
+    pub fn epoch(&self) -> Epoch {
+        Epoch(self.epoch.load(Ordering::Acquire))
+    }
+
+    /// The target that took it.
+    pub fn owner(&self) -> Option<TargetId> {
+        self.newest().volume.owner
+    }
+
+    /// Its snapshots, the oldest first.
+    pub fn snapshots(&self) -> Vec<SnapshotNote> {
+        self.newest().volume.snapshots
+    }
+
+    /// How far the volume has grown; 0: it has not.
+    pub fn blocks(&self) -> BlockCount {
+        BlockCount(self.blocks.load(Ordering::Acquire))
+    }
+
+    /// Odd while the volume is being rolled back to a snapshot; another number afterwards. What was read
+    /// across a change is a mixture.
+    pub fn rollbacks(&self) -> u64 {
+        self.rollbacks.load(Ordering::Acquire)
+    }
+
+    /// The time since entry `index` was applied.
+    pub(crate) fn age(&self, index: u64) -> Duration {
+        self.timeline().age(index, Instant::now())
+    }
+
+    fn timeline(&self) -> MutexGuard<'_, Timeline> {
+        self.timeline.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn versions(&self) -> MutexGuard<'_, VecDeque<Version>> {
+        // The list is replaced in single steps; a panic elsewhere cannot leave it half changed.
+        self.versions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn newest(&self) -> Version {
+        self.versions().back().cloned().unwrap_or_default()
+    }
+
+    fn at(&self, index: u64) -> Version {
+        self.versions().iter().rev().find(|version| version.index <= index).cloned().unwrap_or_default()
+    }
+
+    fn push(&self, version: Version, forget_below: u64) {
+        self.epoch.store(version.volume.epoch.0, Ordering::Release);
+        self.blocks.store(version.volume.blocks.0, Ordering::Release);
+        let mut versions = self.versions();
+        versions.push_back(version);
+        while versions.len() > 1 && versions[1].index <= forget_below {
+            versions.pop_front();
+        }
+    }
+}
+
+/// The state machine of one replica.
+pub struct StateMachine {
+    replica: Replica,
+    view: Arc<VolumeView>,
+    /// What `view` has. The pool may have more: the worker of a member that was stopped a moment
+    /// ago ends what it had begun. Then the pool refuses to apply that again, and the member starts
+    /// once more.
+    applied: Option<LogId>,
+}
+
+impl StateMachine {
+    /// Takes up where the pool's recovery ended: the state of the checkpoint plus the entries applied since.
+    ///
+    /// The result is handed back to the pool before anything else: the next checkpoint must hold it, because after
+    /// that one the entries it came from may be purged.
+    pub async fn open(replica: Replica) -> Result<Self, io::Error> {
+        let (mark, blob) = replica.state_at_checkpoint();
+        let mut version = Version { index: mark.map_or(0, |mark| mark.index), ..Version::default() };
+        if let Some(blob) = blob {
+            (version.volume, version.membership) = decode_state(&blob).map_err(io::Error::other)?;
+        }
+        let view = Arc::new(VolumeView {
+            epoch: AtomicU64::new(0),
+            blocks: AtomicU64::new(0),
+            rollbacks: AtomicU64::new(0),
+            versions: Mutex::new(VecDeque::new()),
+            timeline: Mutex::new(Timeline::new(Instant::now())),
+        });
+        view.push(version.clone(), 0);
+        let applied = replica.applied();
+        if let Some(applied) = applied {
+            let first = mark.map_or(0, |mark| mark.index + 1);
+            // Writes change nothing besides the map, which the pool's recovery has brought up to date.
+            for record in replica.records_without_data(first..applied.index + 1) {
+                let entry = entry_of(record).map_err(io::Error::other)?;
+                let before = (version.volume.clone(), version.membership.clone());
+                match &entry.payload {
+                    EntryPayload::Blank => {}
+                    EntryPayload::Normal(command) => _ = version.volume.apply(command),
+                    EntryPayload::Membership(membership) => {
+                        version.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
+                    }
+                }
+                if before != (version.volume.clone(), version.membership.clone()) {
+                    version.index = entry.log_id.index;
+                    view.push(version.clone(), 0);
+                }
+            }
+            let state = encode_state(&version.volume, &version.membership);
+            replica.apply(applied.index, &[], Some(state)).await.map_err(to_io)?;
+        }
+        grow(&replica, version.volume.blocks).await?;
+        Ok(Self { replica, view, applied: applied.as_ref().map(log_id_of) })
+    }
+
+    /// What the services read.
+    pub fn view(&self) -> Arc<VolumeView> {
+        self.view.clone()
+    }
+
+    async fn apply_batch(&mut self, batch: &mut Batch) -> Result<(), io::Error> {
+        let Some(last) = batch.last else { return Ok(()) };
+        self.replica.wait_durable(last.index).await.map_err(to_io)?;
+        if batch.changed {
+            // Agreed on, so it is true whatever checkpoint holds it first.
+            grow(&self.replica, batch.version.volume.blocks).await?;
+        }
+        let state = batch.changed.then(|| encode_state(&batch.version.volume, &batch.version.membership));
+        let is_rollback = std::mem::take(&mut batch.is_rollback);
+        self.view.rollbacks.fetch_add(u64::from(is_rollback), Ordering::AcqRel);
+        self.replica.apply(last.index, &batch.skip, state).await.map_err(to_io)?;
+        self.view.rollbacks.fetch_add(u64::from(is_rollback), Ordering::AcqRel);
+        self.view.timeline().record(self.applied.map_or(0, |id| id.index + 1), Instant::now());
+        self.applied = Some(last);
+        if batch.changed {
+            let forget = self.replica.checkpointed().borrow().map_or(0, |mark| mark.index);
+            self.view.push(batch.version.clone(), forget);
+        }
+        for (responder, outcome) in batch.responses.drain(..) {
+            responder.send(outcome);
+        }
+        (batch.last, batch.changed) = (None, false);
+        batch.skip.clear();
+        Ok(())
+    }
+}
+
+/// The volume is larger from now on, and so are the snapshots that the next entries take: the
+/// journal does not know of it, so a replay after a crash would give these the size of before.
+async fn grow(replica: &Replica, blocks: BlockCount) -> Result<(), io::Error> {
+    if replica.config().blocks < blocks {
+        replica.grow(blocks);
+        replica.checkpoint().await.map_err(to_io)?;
+    }
+    Ok(())
+}
+
+struct Batch {
+    version: Version,
+    changed: bool,
+    /// Its last entry is a rollback.
+    is_rollback: bool,
+    last: Option<LogId>,
+    skip: Vec<u64>,
+    responses: Vec<(ApplyResponder<Config>, Outcome)>,
+    entries: usize,
+}
+
+impl RaftStateMachine<Config> for StateMachine {
+    type SnapshotData = RebuildData;
+    type SnapshotBuilder = CheckpointMarker;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
+        Ok((self.applied, self.view.newest().membership))
+    }
+
+    async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
+    where
+        S: Stream<Item = Result<EntryResponder<Config>, io::Error>> + Unpin + OptionalSend,
+    {
+        let mut batch = Batch {
+            version: self.view.newest(),
+            changed: false,
+            is_rollback: false,
+            last: None,
+            skip: Vec::new(),
+            responses: Vec::new(),
+            entries: 0,
+        };
+        while let Some(next) = entries.next().await {
+            let (entry, responder) = next?;
+            let index = entry.log_id.index;
+            let outcome = match &entry.payload {
+                EntryPayload::Blank => Outcome::Done,
+                EntryPayload::Normal(command) => batch.version.volume.apply(command),
+                EntryPayload::Membership(membership) => {
+                    batch.version.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
+                    (batch.version.index, batch.changed) = (index, true);
+                    Outcome::Done
+                }
+            };
+            match outcome {
+                Outcome::Done => {}
+                Outcome::Fenced { .. } | Outcome::Nothing => batch.skip.push(index),
+                // Such an entry ends its batch.
+                Outcome::Snapshots if matches!(&entry.payload, EntryPayload::Normal(Command::Rollback { .. })) => {
+                    (batch.version.index, batch.changed, batch.is_rollback) = (index, true, true);
+                }
+                Outcome::Opened { .. } | Outcome::Saved | Outcome::Grown { .. } | Outcome::Snapshots => {
+                    (batch.version.index, batch.changed) = (index, true)
+                }
+            }
+            batch.last = Some(entry.log_id);
+            batch.entries += 1;
+            if let Some(responder) = responder {
+                batch.responses.push((responder, outcome));
+            }
+            // A change of state ends its batch: the pool may checkpoint in the middle of one, and everything before the
+            // last entry must then fit the state it was given before.
+            if batch.changed || batch.entries.is_multiple_of(APPLY_BATCH) {
+                self.apply_batch(&mut batch).await?;
+            }
+        }
+        self.apply_batch(&mut batch).await
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
+        CheckpointMarker { replica: self.replica.clone(), view: self.view.clone() }
+    }
+
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: RebuildData) -> Result<(), io::Error> {
+        let at = meta
+            .last_log_id
+            .as_ref()
+            .map(mark_of)
+            .ok_or_else(|| io::Error::other("the Raft snapshot has no log id"))?;
+        let (finished, state) = match data {
+            RebuildData::Received { installer, state } => (installer.finish().await, state),
+            RebuildData::Local { state, .. } => (self.replica.finish_rebuild(at, state.clone()).await, state),
+        };
+        finished.map_err(to_io)?;
+        let (volume, membership) = decode_state(&state).map_err(io::Error::other)?;
+        let index = meta.last_log_id.map_or(0, |id| id.index);
+        self.replica.grow(volume.blocks);
+        self.view.versions().clear();
+        self.view.push(Version { index, volume, membership }, index);
+        self.applied = meta.last_log_id;
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
+        Ok(current_raft_snapshot(&self.replica, &self.view))
+    }
+}
+
+/// Builds a Raft snapshot from the pool's newest checkpoint, without copying data.
+pub struct CheckpointMarker {
+    replica: Replica,
+    view: Arc<VolumeView>,
+}
+
+impl RaftSnapshotBuilder<Config> for CheckpointMarker {
+    type SnapshotData = RebuildData;
+
+    async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
+        if let Some(snapshot) = current_raft_snapshot(&self.replica, &self.view) {
+            return Ok(snapshot);
+        }
+        self.replica.checkpoint().await.map_err(to_io)?;
+        current_raft_snapshot(&self.replica, &self.view)
+            .ok_or_else(|| io::Error::other("cannot build a Raft snapshot: no entry has been applied"))
+    }
+}
+
+fn current_raft_snapshot(replica: &Replica, view: &VolumeView) -> Option<Snapshot> {
+    let mark: LogMark = (*replica.checkpointed().borrow())?;
+    let version = view.at(mark.index);
+    let state = encode_state(&version.volume, &version.membership);
+    let meta = SnapshotMeta { last_log_id: Some(log_id_of(&mark)), last_membership: version.membership };
+    Some(Snapshot { meta, snapshot: RebuildData::Local { replica: replica.clone(), state } })
+}
