@@ -34,7 +34,7 @@ enum HintError {
         source: std::io::Error,
     },
     /// It is not what it should be.
-    #[error("{} is malformed: {source}; see `--help` for its form", path.display())]
+    #[error("{} is malformed: {source}; see `--help` for the format", path.display())]
     Form {
         /// Which.
         path: PathBuf,
@@ -95,7 +95,10 @@ pub(crate) fn volumes(path: Option<&Path>) -> Option<Vec<TargetVolume>> {
 
 /// The same while the process runs: a file that says nothing, or nothing that can be understood, changes nothing.
 pub(crate) fn volumes_now(path: &Path) -> Option<Vec<TargetVolume>> {
-    read_volumes(path).inspect_err(|error| tracing::warn!(%error, "the volumes stay as they were")).ok().flatten()
+    read_volumes(path)
+        .inspect_err(|error| tracing::warn!(%error, "cannot reload the volume list; keeping the current one"))
+        .ok()
+        .flatten()
 }
 
 fn read_volumes(path: &Path) -> Result<Option<Vec<TargetVolume>>, HintError> {

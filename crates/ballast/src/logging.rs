@@ -5,18 +5,18 @@ use std::io::IsTerminal as _;
 use clap::ValueEnum;
 use tracing_subscriber::EnvFilter;
 
-/// How a line of the log looks.
+/// `--log-format`
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum LogFormat {
-    /// A line for people, fields as `key=value`.
+    /// Text lines with `key=value` fields
     Text,
-    /// A JSON object.
+    /// One JSON object per line
     Json,
 }
 
 /// The filter cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[error("'{filter}' is not a log filter ({source}): use error, warn, info, or for example 'warn,ballast=info'")]
+#[error("invalid log filter '{filter}' ({source}); use error, warn, info, or a filter such as 'warn,ballast=info'")]
 pub(crate) struct LogError {
     filter: String,
     source: tracing_subscriber::filter::ParseError,

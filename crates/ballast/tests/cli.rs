@@ -77,7 +77,7 @@ fn a_child_whose_supervisor_is_gone_does_not_start() {
     assert!(said.contains("not a pid"), "{said}");
     let own = std::process::id().to_string();
     let said = refused(ballast(&["status"], dir.path()).env("BALLAST_SUPERVISOR_PID", own));
-    assert!(said.contains("no ballast runs"), "{said}");
+    assert!(said.contains("ballast is not running"), "{said}");
 }
 
 #[test]

@@ -114,7 +114,7 @@ fn a_life_of_ballast_up() {
     let (good, said) = run(dir, &["pool", "scrub", "--at", &endpoint]);
     assert!(good && said.contains("pool-0"), "{said}");
     let (good, said) = run(dir, &["volume", "stats"]);
-    assert!(good && said == "volume demo, since the target began to serve it: no commands\n", "{said}");
+    assert!(good && said == "volume demo, since the target started serving it: no commands\n", "{said}");
     let (good, said) = run(dir, &["volume", "stats", "demo", "--output", "json"]);
     let stats: Value = serde_json::from_str(&said).expect("JSON");
     assert!(good && stats[0]["kinds"][1]["stages"][4]["stage"] == "total", "{said}");
@@ -123,7 +123,7 @@ fn a_life_of_ballast_up() {
     let (good, said) = run(dir, &["volume", "create", "more", "32Mi", "--replicas", "1"]);
     assert!(good && said.contains("cstor:more"), "{said}");
     let (good, said) = run(dir, &["volume", "create", "more", "32Mi"]);
-    assert!(!good && said.contains("exists already"), "{said}");
+    assert!(!good && said.contains("already exists"), "{said}");
     let (good, said) = run(dir, &["volume", "delete", "more"]);
     assert!(!good && said.contains("--yes"), "{said}");
     wait_healthy(dir);

@@ -44,8 +44,8 @@ pub enum DataDirError {
     },
     /// Somebody else runs on it.
     #[error(
-        "the data directory {} is in use by another `ballast up` (pid {pid}): stop that one first, or use another \
-         --data-dir", path.display()
+        "data directory {} is in use by another `ballast up` (pid {pid}); stop it or use another --data-dir",
+        path.display()
     )]
     InUse {
         /// The data directory.
@@ -175,7 +175,7 @@ impl DataDir {
             let previous = path.with_extension("log.1");
             // On a full disk the copy fails, and truncating matters most.
             if let Err(error) = fs::copy(&path, previous) {
-                tracing::warn!(log = %path.display(), %error, "cannot keep the previous log");
+                tracing::warn!(log = %path.display(), %error, "cannot save the previous log");
             }
             File::create(&path).map_err(io_error("rotate", &path))?;
         }
@@ -236,13 +236,13 @@ impl DataDir {
             Ok(file) if file.format == FORMAT => Ok(file.initialized),
             Ok(file) => Err(DataDirError::Format {
                 detail: format!(
-                    "says format {}, this ballast knows format {FORMAT}: use the ballast that wrote it",
+                    "has format {}, but this version supports format {FORMAT}; use the ballast version that wrote it",
                     file.format
                 ),
                 path,
             }),
             Err(error) => Err(DataDirError::Format {
-                detail: format!("is damaged ({error}): remove this one file, it is written anew"),
+                detail: format!("is damaged ({error}); delete this file and it will be recreated"),
                 path,
             }),
         }

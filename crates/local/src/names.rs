@@ -20,7 +20,7 @@ pub struct VolumeName(String);
 /// A name that is not an RFC 1123 label.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "'{0}' cannot name a volume: use 1 to 63 of the characters a-z, 0-9 and '-', not beginning or ending with '-' \
+    "invalid volume name '{0}': use 1 to 63 characters from a-z, 0-9 and '-', with no '-' at the start or end \
      (RFC 1123 label)"
 )]
 pub struct NameError(String);

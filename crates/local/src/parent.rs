@@ -13,13 +13,13 @@ pub(crate) const SUPERVISOR_PID: &str = "BALLAST_SUPERVISOR_PID";
 #[derive(Debug, thiserror::Error)]
 pub enum ParentError {
     /// The variable is not a number.
-    #[error("{SUPERVISOR_PID}={0:?} is not a pid: unset it, it is set by `ballast up` for its own children")]
+    #[error("{SUPERVISOR_PID}={0:?} is not a pid; unset it (only `ballast up` sets it, for its child processes)")]
     BadVariable(std::ffi::OsString),
     /// The parent died between fork and now.
-    #[error("the supervisor (pid {0}) that started this process is gone: start `ballast up` again")]
+    #[error("the supervisor (pid {0}) that started this process has exited; run `ballast up` again")]
     Gone(u32),
     /// prctl failed.
-    #[error("cannot ask the kernel to end this process with its supervisor: {0}")]
+    #[error("cannot set the parent-death signal: {0}")]
     Prctl(#[source] rustix::io::Errno),
 }
 

@@ -204,10 +204,10 @@ pub enum Response {
 #[derive(Debug, thiserror::Error)]
 pub enum ProtocolError {
     /// Nobody listens.
-    #[error("no ballast runs on {}: start it with `ballast up --data-dir {}`", .0.display(), .0.display())]
+    #[error("ballast is not running in {}; start it with `ballast up --data-dir {}`", .0.display(), .0.display())]
     NotRunning(PathBuf),
     /// The socket failed.
-    #[error("cannot talk to the ballast that runs on {}: {source}; is it being stopped?", path.display())]
+    #[error("cannot communicate with `ballast up` in {}: {source}; it may be shutting down", path.display())]
     Io {
         /// The data directory.
         path: PathBuf,
@@ -216,14 +216,15 @@ pub enum ProtocolError {
     },
     /// Another version of the program.
     #[error(
-        "the other side speaks version {0} of the protocol, this program version {VERSION}: use the same ballast for both"
+        "control protocol mismatch: received version {0}, expected {VERSION}; use the same ballast version \
+         for `ballast up` and this command"
     )]
     Version(u32),
     /// Not our protocol.
-    #[error("the other side does not speak this protocol ({0}): use the same ballast for both")]
+    #[error("malformed control message ({0}); use the same ballast version for `ballast up` and this command")]
     Garbled(String),
     /// No answer.
-    #[error("the running ballast has not answered within {} s: look at `ballast status` and at its output", .0.as_secs())]
+    #[error("`ballast up` did not respond within {} s; check its output and `ballast status`", .0.as_secs())]
     Timeout(Duration),
     /// It was not done.
     #[error("{0}")]
@@ -279,7 +280,7 @@ impl Listener {
                     }
                     Err(error) => {
                         // Out of file descriptors, for example: not a reason to spin.
-                        tracing::warn!(%error, "cannot accept a connection from a command");
+                        tracing::warn!(%error, "cannot accept a control connection");
                         tokio::time::sleep(Duration::from_millis(100)).await;
                     }
                 },
@@ -292,7 +293,7 @@ impl Listener {
 impl Drop for Listener {
     fn drop(&mut self) {
         if let Err(error) = remove_socket(&self.path) {
-            tracing::debug!(%error, "the socket is left over");
+            tracing::debug!(%error, "cannot remove the control socket");
         }
     }
 }
@@ -323,7 +324,7 @@ async fn answer(stream: UnixStream, cluster: Arc<Cluster>) {
         Err(error) => Err(io::Error::other(error)),
     };
     if let Err(error) = sent {
-        tracing::debug!(%error, "a command went away before its answer");
+        tracing::debug!(%error, "client disconnected before the response");
     }
 }
 
@@ -333,7 +334,7 @@ async fn handle(request: Request, cluster: &Cluster) -> Response {
         Request::Status => Response::Status(Box::new(cluster.status().await)),
         Request::Scrub { pool, action } => match cluster.scrub(pool.as_deref(), action).await {
             Some(scrubs) => Response::Scrubs(scrubs),
-            None => Response::Failed { message: String::from("there is no such pool: see `ballast pool list`") },
+            None => Response::Failed { message: String::from("no such pool; see `ballast pool list`") },
         },
         Request::CreateVolume { name, bytes, replicas } => {
             let created = cluster.create_volume(NewVolume { name, bytes, replicas }).await;

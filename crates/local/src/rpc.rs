@@ -37,7 +37,7 @@ const PEERS_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 pub enum RpcError {
     /// No connection.
-    #[error("{process} cannot be reached: {}; look at its log and at `ballast status`", root_cause(source))]
+    #[error("{process} cannot be reached: {}; check its log and `ballast status`", root_cause(source))]
     Connect {
         /// Which process.
         process: String,
@@ -45,7 +45,7 @@ pub enum RpcError {
         source: tonic::transport::Error,
     },
     /// No answer.
-    #[error("{process} has not answered within {} s; look at its log and at `ballast status`", after.as_secs())]
+    #[error("{process} did not respond within {} s; check its log and `ballast status`", after.as_secs())]
     Timeout {
         /// Which process.
         process: String,

@@ -19,10 +19,13 @@ pub struct ByteSize(pub u64);
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SizeError {
     /// No digits, or something else between them.
-    #[error("'{0}' is not a size: write a number and a unit, for example 512Mi, 10Gi or 1.5T")]
+    #[error("'{0}' is not a size; use a number and a unit, for example 512Mi, 10Gi or 1.5T")]
     Number(String),
     /// A unit that is none of ours.
-    #[error("'{unit}' in '{text}' is not a unit of size: use Ki, Mi, Gi, Ti, Pi (1024) or K, M, G, T, P (1000)")]
+    #[error(
+        "'{unit}' in '{text}' is not a unit of size; use Ki, Mi, Gi, Ti, Pi (powers of 1024) or K, M, G, T, P \
+         (powers of 1000)"
+    )]
     Unit {
         /// All that was given.
         text: String,
@@ -30,7 +33,7 @@ pub enum SizeError {
         unit: String,
     },
     /// Zero, more than 64 bits, or a fraction of a byte.
-    #[error("'{0}' is not a whole number of bytes between 1 and 8 EiB: give another size")]
+    #[error("size '{0}' must be a whole number of bytes between 1 and 8 EiB")]
     Range(String),
 }
 

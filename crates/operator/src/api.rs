@@ -170,7 +170,7 @@ pub(crate) async fn event<K: Object>(recorder: &Recorder, object: &K, warning: b
         secondary: None,
     };
     if let Err(error) = recorder.publish(&event, &object.object_ref(&())).await {
-        tracing::debug!(%error, reason, "an event was not taken");
+        tracing::debug!(%error, reason, "cannot publish an event");
     }
 }
 

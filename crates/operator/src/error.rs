@@ -13,7 +13,7 @@ const REFUSALS: [u16; 3] = [400, 403, 422];
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The API server.
-    #[error("the API server: {0}")]
+    #[error("API request failed: {0}")]
     Api(#[source] Box<kube::Error>),
     /// A pool or target.
     #[error(transparent)]
@@ -39,18 +39,18 @@ pub enum Error {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SelectError {
     /// A layout that does not exist.
-    #[error("spec.poolSpec.poolType '{0}' is not supported: write striped or mirrored; there is no raidz yet")]
+    #[error("spec.poolSpec.poolType '{0}' is not supported; use striped or mirrored (raidz is not implemented)")]
     PoolType(String),
     /// Neither kind of device.
-    #[error("spec.type '{0}' is not supported: write sparse or disk")]
+    #[error("spec.type '{0}' is not supported; use sparse or disk")]
     Type(String),
 }
 
 /// There are too few pools.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "not enough pools available to create replicas: {wanted} are needed and {found} can take one now. Look at `kubectl get \
-     cstorpools`, raise maxPools of the StoragePoolClaim, or lower ReplicaCount"
+    "not enough pools available to create replicas: {wanted} needed, {found} available. Check `kubectl get \
+     cstorpools`, raise maxPools in the StoragePoolClaim, or lower ReplicaCount"
 )]
 pub struct TooFewPools {
     /// Pools that are needed.
@@ -77,6 +77,6 @@ impl Error {
         let Self::Api(error) = self else { return None };
         let kube::Error::Api(status) = &**error else { return None };
         let is_one = REFUSALS.contains(&status.code);
-        is_one.then(|| format!("the API server refuses what this needs: {}", status.message))
+        is_one.then(|| format!("the API server rejected a required change: {}", status.message))
     }
 }

@@ -71,7 +71,7 @@ const GRACE: Duration = Duration::from_secs(10);
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     /// The watches ended, which they do only when the process stops.
-    #[error("the watches of the API server ended: {0}; is the API server reachable, and may this account watch?")]
+    #[error("watches ended: {0}; check that the API server is reachable and that this account may watch")]
     Stores(#[from] reflector::store::WriterDropped),
 }
 
@@ -170,13 +170,14 @@ where
     R: Future<Output = Result<Action, Error>> + Send + 'static,
 {
     let on_error = |object: Arc<K>, error: &Error, _: Arc<Context>| {
-        tracing::warn!(kind = %K::kind(&()), name = kube::ResourceExt::name_any(&*object), %error, "tried again");
+        let name = kube::ResourceExt::name_any(&*object);
+        tracing::warn!(kind = %K::kind(&()), name, %error, "reconciliation failed; will retry");
         Action::requeue(RETRY)
     };
     let reconcile = move |object: Arc<K>, context: Arc<Context>| {
         let look = reconcile(object.clone(), context.clone());
         async move {
-            let late = |_| Error::NotYet(format!("nothing answered within {LONGEST_LOOK:?}"));
+            let late = |_| Error::NotYet(format!("reconciliation timed out after {LONGEST_LOOK:?}"));
             let result = tokio::time::timeout(LONGEST_LOOK, look).await.map_err(late)?;
             // Nobody looks for that in the operator's log.
             if let Some(note) = result.as_ref().err().and_then(Error::refusal) {
@@ -200,7 +201,7 @@ where
     let (reader, writer) = reflector::store();
     let objects = reflector::reflector(writer, watcher(api, config).default_backoff()).for_each(|event| {
         if let Err(error) = event {
-            tracing::warn!(kind = %K::kind(&()), %error, "watching goes on");
+            tracing::warn!(kind = %K::kind(&()), %error, "watch failed; retrying");
         }
         std::future::ready(())
     });

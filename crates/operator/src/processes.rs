@@ -31,7 +31,7 @@ pub enum CallError {
         reason: String,
     },
     /// It said no.
-    #[error("{endpoint} refused: {message}")]
+    #[error("{endpoint} refused the request: {message}")]
     Refused {
         /// Where.
         endpoint: String,
@@ -116,7 +116,7 @@ where
     };
     match tokio::time::timeout(limit, conversation).await {
         Ok(result) => result,
-        Err(_) => Err(unreachable(format!("no answer within {} s", limit.as_secs()))),
+        Err(_) => Err(unreachable(format!("no response within {} s", limit.as_secs()))),
     }
 }
 

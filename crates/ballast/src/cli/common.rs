@@ -6,39 +6,39 @@ use clap::Args;
 
 use crate::output::Format;
 
-/// Which running ballast is meant.
+/// Selects the local cluster.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DataDirArg {
-    /// The data directory
+    /// Data directory of the local cluster
     #[arg(long, env = "BALLAST_DATA_DIR", default_value = "./ballast-data", value_name = "DIR")]
     pub(crate) data_dir: PathBuf,
 }
 
-/// Arguments of the commands that only show something.
+/// Arguments of read-only commands.
 #[derive(Debug, Args)]
 pub(crate) struct ReadArgs {
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
-    /// For people or for scripts
+    /// Output format
     #[arg(long, short, value_enum, default_value = "table")]
     pub(crate) output: Format,
 }
 
-/// How a process that carries data uses its processors.
+/// CPU settings of pool and target processes.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct RuntimeArgs {
-    /// Threads of the runtime
+    /// Number of runtime worker threads
     #[arg(long, hide = true, env = "BALLAST_WORKER_THREADS", default_value_t = runtime_threads())]
     pub(crate) worker_threads: usize,
     #[command(flatten)]
     pub(crate) busy_poll: BusyPollArg,
 }
 
-/// The latency or the processor.
+/// Trades CPU time for latency.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct BusyPollArg {
-    /// Microseconds that a process which carries data stays awake for its next message while messages come that fast; 0
-    /// lets it sleep, which saves processor time and makes single commands slower
+    /// How long pools and targets poll for the next message while messages arrive at least that often;
+    /// 0 disables polling, which saves CPU but raises latency
     #[arg(long = "busy-poll", env = "BALLAST_BUSY_POLL", value_name = "MICROSECONDS", default_value_t = 300,
         value_parser = clap::value_parser!(u64).range(..=10_000))]
     pub(crate) microseconds: u64,

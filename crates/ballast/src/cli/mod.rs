@@ -19,17 +19,19 @@ pub(crate) use self::up::*;
 pub(crate) use self::volume::*;
 use crate::logging::LogFormat;
 
-/// Replicated block storage: every volume is a Raft log, every block is written once.
+/// Replicated block storage. Each volume is a Raft log, and each block is written once.
 #[derive(Debug, Parser)]
 #[command(name = "ballast", version, propagate_version = true)]
 pub(crate) struct Cli {
-    /// What is logged to standard error: error, warn, info, or a filter such as 'warn,ballast=info' [env: RUST_LOG]
+    /// Log filter for standard error: error, warn, info, or a filter such as 'warn,ballast=info' [env:
+    /// RUST_LOG]
     #[arg(long, global = true, value_name = "FILTER")]
     pub(crate) log_level: Option<String>,
-    /// How a line of the log looks
+    /// Log format
     #[arg(long, global = true, value_enum, default_value = "text")]
     pub(crate) log_format: LogFormat,
-    /// Use mutual TLS on TCP connections, with ca.crt, tls.crt and tls.key from this directory; reloaded on change
+    /// Use mutual TLS on TCP connections, with ca.crt, tls.crt and tls.key from this directory
+    /// (reloaded on change)
     #[arg(long, global = true, env = "BALLAST_TLS_DIR", value_name = "DIR")]
     pub(crate) tls_dir: Option<PathBuf>,
     #[command(subcommand)]
@@ -38,35 +40,35 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run pools, a target and volumes on this machine until stopped; keeps its data between runs
+    /// Run a local cluster in the foreground; data is kept between runs
     Up(UpArgs),
-    /// Show processes, pools and volumes as they are now
+    /// Show the status of the local cluster's processes, pools and volumes
     Status(ReadArgs),
-    /// Pools: storage on disks, partitions or sparse files
+    /// Manage storage pools on disks, partitions or sparse files
     #[command(subcommand)]
     Pool(PoolCommand),
-    /// Volumes: make, list, delete; how long their I/O takes
+    /// Manage volumes and snapshots
     #[command(subcommand)]
     Volume(VolumeCommand),
-    /// The iSCSI target process
+    /// Run the iSCSI target
     #[command(subcommand)]
     Target(TargetCommand),
-    /// Kubernetes: make pools and volumes as their objects say, until stopped
+    /// Run the Kubernetes operator, which manages pools and volumes
     Operator(OperatorArgs),
-    /// Kubernetes: make volumes for PersistentVolumeClaims, until stopped
+    /// Run the Kubernetes provisioner, which creates volumes for PersistentVolumeClaims
     Provisioner(ProvisionerArgs),
-    /// Kubernetes: the CSI driver
+    /// Run the Kubernetes CSI driver
     #[command(subcommand)]
     Csi(CsiCommand),
-    /// The node disk manager: tells Kubernetes which disks this node has (a pod on each node; stops on SIGTERM)
+    /// Run the node disk manager, which reports this node's disks to Kubernetes
     Ndm(NdmArgs),
-    /// Print the definitions of the Kubernetes objects, or install them
+    /// Print or install the CustomResourceDefinitions (CRDs)
     Crds(CrdsArgs),
-    /// Say whether the installation in a cluster works, part by part (the chart's test)
+    /// Check each component of a Kubernetes installation (used by `helm test`)
     Check(CheckArgs),
-    /// Fail while the cluster holds volumes or pools (run by the chart before it is uninstalled)
+    /// Fail if volumes or pools still exist (the chart's pre-delete hook)
     UninstallCheck(UninstallArgs),
-    /// Delete what is left in the API of a cluster without volumes and pools (run by the chart after it is uninstalled)
+    /// Delete leftover Kubernetes objects if no volumes or pools exist (the chart's post-delete hook)
     UninstallClean(UninstallArgs),
 }
 

@@ -13,29 +13,29 @@ use crate::output::Format;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PoolCommand {
-    /// List the pools of a running `ballast up`, or show any other one
+    /// List the pools of the local cluster, or show the pool at an endpoint
     List(PoolListArgs),
-    /// Read every block of the pools and mend what is damaged: begin, pause, or see how it is getting on. Pools do it by themselves
-    /// every two weeks
+    /// Control or monitor scrubs, which verify every block and repair damage (automatic every 14 days
+    /// by default)
     Scrub(ScrubArgs),
-    /// Give a pool more devices while it is in use
+    /// Add devices to a running pool
     Grow(PoolGrowArgs),
-    /// Move all replicas to other pools, and place no new ones in this pool
+    /// Move all replicas to other pools and place no new ones in this pool
     Drain(PoolDrainArgs),
-    /// Make a pool on devices; refuses devices that carry data
+    /// Create a pool; devices that contain data are refused
     Create(PoolCreateArgs),
-    /// Check the devices of a pool that does not run, without changing anything
+    /// Check the devices of a stopped pool without modifying them
     Inspect(PoolInspectArgs),
-    /// Copy a volume from a stopped pool to a raw image; the pool is only read
+    /// Export a volume from a stopped pool to a raw image without modifying the pool
     Export(PoolExportArgs),
-    /// Serve one pool (started by `ballast up`; stops on SIGTERM)
+    /// Serve one pool until SIGTERM (started by `ballast up` or the operator)
     Serve(PoolServeArgs),
 }
 
-/// A pool that `ballast up` does not run.
+/// Selects a pool by its endpoint.
 #[derive(Debug, Args)]
 pub(crate) struct PoolAtArg {
-    /// Ask the pool that listens there (unix:PATH or ADDRESS:PORT) instead of those of the data directory
+    /// Query the pool at this endpoint (unix:PATH or ADDRESS:PORT) instead of the local cluster
     #[arg(long = "at", value_name = "ENDPOINT")]
     pub(crate) endpoint: Option<ballast_rpc::Endpoint>,
 }
@@ -50,10 +50,10 @@ pub(crate) struct PoolListArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ScrubArgs {
-    /// What to do
+    /// Action to perform
     #[arg(value_enum, default_value = "status")]
     pub(crate) action: ScrubActionArg,
-    /// Only this pool
+    /// Limit the action to this pool
     #[arg(long, value_name = "POOL", conflicts_with = "endpoint")]
     pub(crate) pool: Option<String>,
     #[command(flatten)]
@@ -90,9 +90,9 @@ impl From<ScrubActionArg> for ScrubAction {
 
 #[derive(Debug, Args)]
 pub(crate) struct PoolDrainArgs {
-    /// The pool, for example pool-0
+    /// Pool name, for example pool-0
     pub(crate) pool: String,
-    /// Let the pool take replicas again
+    /// Cancel the drain, so that the pool accepts replicas again
     #[arg(long)]
     pub(crate) cancel: bool,
     #[command(flatten)]
@@ -101,29 +101,29 @@ pub(crate) struct PoolDrainArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct PoolExportArgs {
-    /// All devices of one pool, in any order
+    /// All devices of the pool, in any order
     #[arg(required = true, value_name = "PATH")]
     pub(crate) paths: Vec<PathBuf>,
     /// Name or UUID of the volume
     #[arg(long)]
     pub(crate) volume: String,
-    /// The sparse image file to create; it must not exist
+    /// Sparse image file to create; it must not exist
     #[arg(long, value_name = "FILE")]
     pub(crate) to: PathBuf,
-    /// List unreadable blocks and leave them as zeroes, instead of failing
+    /// Export unreadable blocks as zeroes and list them, instead of failing
     #[arg(long)]
     pub(crate) skip_damaged: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct PoolCreateArgs {
-    /// Name of the pool, for messages
+    /// Pool name, used in messages
     #[arg(long)]
     pub(crate) name: String,
-    /// Device of the pool, in order; with size= a sparse file is made when it is missing
+    /// Pool device; repeatable, in order. With size=, a missing file is created as a sparse file
     #[arg(long = "device", required = true, value_name = "PATH[,size=SIZE]")]
     pub(crate) devices: Vec<DeviceArg>,
-    /// Devices that hold the same: with 2, the first two are a mirror, the next two another one, and so on
+    /// Legs per mirror; with 2, each consecutive pair of devices forms a mirror
     #[arg(long, default_value = "1", value_parser = clap::value_parser!(u8).range(1..=3))]
     pub(crate) sides: u8,
 }
@@ -131,13 +131,13 @@ pub(crate) struct PoolCreateArgs {
 #[derive(Debug, Args)]
 #[group(id = "what", required = true, multiple = false, args = ["size", "devices"])]
 pub(crate) struct PoolGrowArgs {
-    /// A pool of the running `ballast up`, for example pool-0; or where any other one listens (unix:PATH or ADDRESS:PORT)
+    /// Name of a local pool (for example pool-0), or the endpoint of any other pool (unix:PATH or ADDRESS:PORT)
     pub(crate) pool: String,
-    /// Put another sparse file of this size beside those of the pool
+    /// Add a sparse file of this size to a local pool
     #[arg(long)]
     pub(crate) size: Option<ByteSize>,
-    /// Of a pool that `ballast up` does not run: add this device, which must be blank. It has to be started with it from now on. With
-    /// size= a missing file is made. Of a pool of mirrors give whole ones
+    /// Add this blank device to a pool given by endpoint; repeatable. Pass it at every later start of
+    /// the pool. With size=, a missing file is created. A mirrored pool needs complete mirrors
     #[arg(long = "device", value_name = "PATH[,size=SIZE]")]
     pub(crate) devices: Vec<DeviceArg>,
     #[command(flatten)]
@@ -162,7 +162,7 @@ impl std::str::FromStr for DeviceArg {
             None => (text, None),
         };
         if path.is_empty() {
-            return Err("the path of a device is empty: write PATH or PATH,size=10Gi".to_owned());
+            return Err("the device path is empty; use PATH or PATH,size=10Gi".to_owned());
         }
         Ok(Self { path: path.into(), size })
     }
@@ -177,67 +177,69 @@ impl DeviceArg {
 
 #[derive(Debug, Args)]
 pub(crate) struct PoolInspectArgs {
-    /// All devices of one pool, in any order
+    /// All devices of the pool, in any order
     #[arg(required = true, value_name = "PATH")]
     pub(crate) paths: Vec<PathBuf>,
-    /// Also read all payload and check its checksums
+    /// Also read all data and verify its checksums
     #[arg(long)]
     pub(crate) verify: bool,
-    /// For people or for scripts
+    /// Output format
     #[arg(long, short, value_enum, default_value = "table")]
     pub(crate) output: Format,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct PoolServeArgs {
-    /// Name of the pool, for messages
+    /// Pool name, used in messages
     #[arg(long)]
     pub(crate) name: String,
-    /// Device of the pool; give all of them, in any order. size= is for --create. A directory: the devices disk-*.img in it
+    /// Pool device; repeat for all devices, in any order. size= applies to --create. A directory stands
+    /// for its disk-*.img files
     #[arg(long = "device", required = true, value_name = "PATH[,size=SIZE]")]
     pub(crate) devices: Vec<DeviceArg>,
-    /// Make the pool first when all its devices are blank, or missing and given with size=. Beside a whole pool, such devices
-    /// are added to it. Devices that carry anything else are refused, never wiped
+    /// Create the pool if every device is blank, or is missing and has size=. If the pool exists and is
+    /// complete, add such devices to it. Devices with other contents are refused, never wiped
     #[arg(long)]
     pub(crate) create: bool,
-    /// With --create: devices that hold the same, as for `pool create`
+    /// With --create: legs per mirror, as in `pool create`
     #[arg(long, default_value = "1", value_parser = clap::value_parser!(u8).range(1..=3))]
     pub(crate) sides: u8,
-    /// Sides of mirrors that are missing are lost for good: go on without them. Give it once; docs/mirrors.md says what it means
+    /// Treat missing mirror legs as permanently lost and start without them. Use for one start only;
+    /// see docs/mirrors.md
     #[arg(long)]
     pub(crate) lost_sides: bool,
-    /// With --create: a side of a mirror that is being replaced. A blank device takes its place; it may be given until it is wiped
+    /// With --create: a mirror leg to replace with a blank device. It may be passed until it is wiped
     #[arg(long, value_name = "PATH")]
     pub(crate) leaving: Vec<PathBuf>,
-    /// Where to listen: unix:PATH or ADDRESS:PORT, for example 0.0.0.0:7000 or `[::]:7000`
+    /// Listen endpoint: unix:PATH or ADDRESS:PORT, for example 0.0.0.0:7000 or `[::]:7000`
     #[arg(long, value_name = "ENDPOINT")]
     pub(crate) listen: String,
-    /// JSON file that says where the other pools are, until this one is told:
-    /// {"peers": [{"pool": UUID, "endpoint": "host:port"}]}. Missing: no hints
+    /// JSON file with the peers to use until the control plane sends them; ignored if missing. Format:
+    /// {"peers": [{"pool": UUID, "endpoint": "host:port"}]}
     #[arg(long, value_name = "FILE")]
     pub(crate) peers: Option<PathBuf>,
-    /// Memory for recently written blocks; 0 for none [default: an eighth of the memory]
+    /// Cache for recently written blocks; 0 disables it [default: 1/8 of memory]
     #[arg(long, value_name = "SIZE", value_parser = parse_cache)]
     pub(crate) cache: Option<u64>,
-    /// Memory for maps that could be read back; a larger map reads more of its device
+    /// Cache for block maps; maps that do not fit are read from the devices
     #[arg(long, value_name = "SIZE", default_value = "64Mi")]
     pub(crate) map_memory: ByteSize,
-    /// Memory for log entries retained for lagging replicas [default: a quarter of the memory]
+    /// Memory for log entries retained for lagging replicas [default: 1/4 of memory]
     #[arg(long, value_name = "SIZE")]
     pub(crate) log_memory: Option<ByteSize>,
-    /// Bytes per second for all rebuilds that this pool sends
+    /// Combined rate limit of all rebuilds that this pool sends, in bytes per second
     #[arg(long, value_name = "SIZE", default_value = "128Mi", env = "BALLAST_REBUILD_RATE")]
     pub(crate) rebuild_rate: ByteSize,
-    /// Sparse files stop growing while less than this share of their file system is free
+    /// Stop growing sparse files while less than this percentage of their file system is free
     #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=90))]
     pub(crate) keep_free_percent: u8,
-    /// New writes are refused while more than this part of the pool is in use; 100: only when it is full
+    /// Refuse new writes while pool usage exceeds this percentage; 100 refuses them only when the pool is full
     #[arg(long, value_name = "PERCENT", default_value = "85", value_parser = clap::value_parser!(u8).range(1..=100))]
     pub(crate) read_only_percent: u8,
-    /// Days between the scrubs that begin by themselves; 0: none do
+    /// Days between automatic scrubs; 0 disables them
     #[arg(long, value_name = "DAYS", default_value = "14", value_parser = clap::value_parser!(u16).range(0..=3650))]
     pub(crate) scrub_every: u16,
-    /// The most that a scrub reads per second; 0 for no limit
+    /// Scrub rate limit in bytes per second; 0 means unlimited
     #[arg(long, value_name = "SIZE", default_value = "32Mi", value_parser = parse_cache)]
     pub(crate) scrub_rate: u64,
     #[command(flatten)]

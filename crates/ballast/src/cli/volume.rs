@@ -8,26 +8,26 @@ use super::common::{DataDirArg, ReadArgs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum VolumeCommand {
-    /// Make a volume
+    /// Create a volume
     Create(VolumeCreateArgs),
-    /// List the volumes
+    /// List volumes
     List(ReadArgs),
-    /// Show what takes room in the pools: each replica with its snapshots and its log
+    /// Show the space used by each replica, its snapshots and its log
     Usage(ReadArgs),
-    /// Make a volume larger, while it is in use
+    /// Expand a volume online
     Grow(VolumeGrowArgs),
     /// Replace the replicas whose pools are lost or down
     Repair(VolumeRepairArgs),
-    /// Change the number of replicas, while the volume is in use
+    /// Change a volume's replica count online
     Scale(VolumeScaleArgs),
-    /// Last resort: restart a volume from one replica after the majority is lost; may lose writes
+    /// Restart a volume from one replica after it lost its quorum (last resort; may lose writes)
     Salvage(VolumeSalvageArgs),
-    /// Take, list, delete and go back to snapshots
+    /// Create, list, delete or roll back to snapshots
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
-    /// Make a new volume of a snapshot; both share what neither has changed
+    /// Create a volume from a snapshot; unchanged blocks are shared
     Clone(VolumeCloneArgs),
-    /// Show how long I/O takes, stage by stage
+    /// Show I/O latency by stage
     Stats(VolumeStatsArgs),
     /// Delete a volume and all its data
     Delete(VolumeDeleteArgs),
@@ -35,23 +35,23 @@ pub(crate) enum VolumeCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {
-    /// Keep what a volume holds now; takes no time, and room only for what is overwritten later
+    /// Create a snapshot; it is instant and uses space only for blocks overwritten later
     Create(SnapshotArgs),
     /// List the snapshots of a volume
     List(SnapshotListArgs),
-    /// Delete a snapshot; the volume and clones keep their data
+    /// Delete a snapshot; the volume and its clones keep their data
     Delete(SnapshotArgs),
-    /// Make a volume what it was; everything written since is lost. No initiator may be connected
+    /// Roll a volume back to a snapshot, discarding later writes; all initiators must be logged out
     Rollback(RollbackArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct VolumeCreateArgs {
-    /// 1 to 63 of a-z, 0-9 and '-'
+    /// Volume name: 1 to 63 characters from a-z, 0-9 and '-'
     pub(crate) name: VolumeName,
-    /// For example 20Gi
+    /// Volume size, for example 20Gi
     pub(crate) size: ByteSize,
-    /// Copies, each in a pool of its own [default: 3, or as many as there are pools]
+    /// Number of replicas, each in a different pool [default: 3, or the number of pools if lower]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=5))]
     pub(crate) replicas: Option<u32>,
     #[command(flatten)]
@@ -60,9 +60,9 @@ pub(crate) struct VolumeCreateArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct VolumeGrowArgs {
-    /// The volume
+    /// Volume name
     pub(crate) name: VolumeName,
-    /// Its new size, for example 40Gi
+    /// New size, for example 40Gi
     pub(crate) size: ByteSize,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
@@ -70,7 +70,7 @@ pub(crate) struct VolumeGrowArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct VolumeRepairArgs {
-    /// The volume
+    /// Volume name
     pub(crate) name: VolumeName,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
@@ -78,7 +78,7 @@ pub(crate) struct VolumeRepairArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct VolumeScaleArgs {
-    /// The volume
+    /// Volume name
     pub(crate) name: VolumeName,
     /// Number of replicas, 1 to 5
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=5))]
@@ -89,12 +89,12 @@ pub(crate) struct VolumeScaleArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct VolumeSalvageArgs {
-    /// The volume
+    /// Volume name
     pub(crate) name: VolumeName,
-    /// The pool whose replica is kept
+    /// Pool whose replica is kept
     #[arg(long, value_name = "POOL")]
     pub(crate) from: String,
-    /// Carry it out; without this, only show what may be lost
+    /// Perform the salvage; without this flag, only show what may be lost
     #[arg(long, short)]
     pub(crate) yes: bool,
     #[command(flatten)]
@@ -103,9 +103,9 @@ pub(crate) struct VolumeSalvageArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct SnapshotArgs {
-    /// The volume
+    /// Volume name
     pub(crate) volume: VolumeName,
-    /// The snapshot's name
+    /// Snapshot name
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
@@ -113,7 +113,7 @@ pub(crate) struct SnapshotArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct SnapshotListArgs {
-    /// The volume
+    /// Volume name
     pub(crate) volume: VolumeName,
     #[command(flatten)]
     pub(crate) read: ReadArgs,
@@ -123,18 +123,18 @@ pub(crate) struct SnapshotListArgs {
 pub(crate) struct RollbackArgs {
     #[command(flatten)]
     pub(crate) snapshot: SnapshotArgs,
-    /// Delete the snapshots that were taken after this one
+    /// Delete snapshots newer than this one
     #[arg(long)]
     pub(crate) delete_newer: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct VolumeCloneArgs {
-    /// The volume that has the snapshot
+    /// Source volume
     pub(crate) volume: VolumeName,
-    /// The snapshot's name
+    /// Snapshot of the source volume
     pub(crate) snapshot: String,
-    /// The new volume: 1 to 63 of a-z, 0-9 and '-'
+    /// Name of the new volume: 1 to 63 characters from a-z, 0-9 and '-'
     pub(crate) name: VolumeName,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
@@ -142,12 +142,12 @@ pub(crate) struct VolumeCloneArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct VolumeStatsArgs {
-    /// Only this volume
+    /// Show only this volume
     pub(crate) name: Option<String>,
-    /// Print again and again what came since the last time, until Ctrl-C
+    /// Print the statistics of each interval of this length until interrupted
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) watch: Option<u64>,
-    /// Ask the target whose control service listens there (unix:PATH or ADDRESS:PORT) instead of that of the data directory
+    /// Query the target at this control endpoint (unix:PATH or ADDRESS:PORT) instead of the local cluster
     #[arg(long, value_name = "ENDPOINT")]
     pub(crate) target: Option<String>,
     #[command(flatten)]
@@ -156,9 +156,9 @@ pub(crate) struct VolumeStatsArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct VolumeDeleteArgs {
-    /// The volume
+    /// Volume name
     pub(crate) name: VolumeName,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long, short)]
     pub(crate) yes: bool,
     #[command(flatten)]

@@ -37,7 +37,7 @@ pub(super) fn address_block(report: &StatusReport, data_dir: &Path, default_dir:
     if let Some(volume) = example {
         line(format!("  qemu-img info iscsi://{portal}/{}/0", volume.iqn));
     }
-    line(format!("  iscsiadm --mode discovery --type sendtargets --portal {portal}      # as root, from here on"));
+    line(format!("  iscsiadm --mode discovery --type sendtargets --portal {portal}      # iscsiadm needs root"));
     if let Some(volume) = example {
         line(format!("  iscsiadm --mode node --targetname {} --portal {portal} --login", volume.iqn));
     }
@@ -45,7 +45,7 @@ pub(super) fn address_block(report: &StatusReport, data_dir: &Path, default_dir:
     line(format!("  {program} status{option}"));
     line(format!("  {program} volume create NAME SIZE{option}"));
     line(String::new());
-    line("Ctrl-C stops it; the data stays.".to_owned());
+    line("Ctrl-C stops Ballast; the data is kept.".to_owned());
     text
 }
 

@@ -28,7 +28,7 @@ const COMPONENT: &str = "app.kubernetes.io/component";
 
 #[derive(Debug, thiserror::Error)]
 enum CheckError {
-    #[error("{failed} of {all} checks failed; what to do stands behind each of them")]
+    #[error("{failed} of {all} checks failed; see the FAILED lines above")]
     Failed { failed: usize, all: usize },
 }
 
@@ -69,7 +69,7 @@ async fn look(client: &Client, args: &CheckArgs, now: Timestamp) -> Vec<Line> {
         }
         let leases: Api<Lease> = Api::namespaced(client.clone(), &own());
         lines.push(match leases.get_opt(name).await {
-            Ok(lease) => line(format!("the {part} works"), stale(lease.as_ref(), part, namespace, now)),
+            Ok(lease) => line(format!("the {part} is running"), stale(lease.as_ref(), part, namespace, now)),
             Err(error) => unknown(&format!("the {part}"), &error),
         });
     }
@@ -81,7 +81,7 @@ async fn look(client: &Client, args: &CheckArgs, now: Timestamp) -> Vec<Line> {
         });
         let devices: Api<BlockDevice> = Api::namespaced(client.clone(), &own());
         lines.push(match list(&devices, "").await {
-            Ok(found) => line(format!("{} block devices are known", found.len()), none(&found)),
+            Ok(found) => line(format!("{} block devices discovered", found.len()), none(&found)),
             Err(error) => unknown("block devices", &error),
         });
     }
@@ -141,7 +141,7 @@ where
 }
 
 fn unknown(what: &str, error: &kube::Error) -> Line {
-    line(what, Some(format!("not known, the API server does not tell: {}", with_causes(error))))
+    line(what, Some(format!("unknown, the API request failed: {}", with_causes(error))))
 }
 
 async fn list<K>(api: &Api<K>, selector: &str) -> kube::Result<Vec<K>>
@@ -159,12 +159,12 @@ async fn definitions(client: &Client) -> Line {
         match api.get_opt(name).await {
             Ok(Some(crd)) if super::crds::is_served(&crd) => {}
             Ok(_) => missing.push(name.clone()),
-            Err(error) => return unknown("definitions", &error),
+            Err(error) => return unknown("CRDs", &error),
         }
     }
-    let wrong =
-        (!missing.is_empty()).then(|| format!("{} are not served: run `ballast crds --apply`", missing.join(", ")));
-    line(format!("{} definitions are served", wanted.len()), wrong)
+    let wrong = (!missing.is_empty())
+        .then(|| format!("{} are not installed or not established: run `ballast crds --apply`", missing.join(", ")));
+    line(format!("{} CRDs are established", wanted.len()), wrong)
 }
 
 /// Why a Lease shows that nobody works.
@@ -172,27 +172,24 @@ fn stale(lease: Option<&Lease>, part: &str, namespace: &str, now: Timestamp) -> 
     let see = format!("see `kubectl -n {namespace} logs -l app.kubernetes.io/component={part}`");
     let spec = lease.and_then(|lease| lease.spec.clone()).unwrap_or_default();
     if spec.holder_identity.as_ref().is_none_or(String::is_empty) {
-        return Some(format!("nobody holds its lease: {see}"));
+        return Some(format!("its lease has no holder: {see}"));
     }
     let seconds = u64::try_from(spec.lease_duration_seconds.unwrap_or(15).saturating_mul(MISSED)).unwrap_or(0);
     let renewed = spec.renew_time.map(|time| time.0).unwrap_or(Timestamp::UNIX_EPOCH);
     let age = Duration::try_from(now.duration_since(renewed)).unwrap_or_default();
-    (age > Duration::from_secs(seconds))
-        .then(|| format!("its lease was renewed {} s ago for the last time: {see}", age.as_secs()))
+    (age > Duration::from_secs(seconds)).then(|| format!("its lease was last renewed {} s ago: {see}", age.as_secs()))
 }
 
 fn daemons(sets: &[DaemonSet], component: &str, setting: &str, namespace: &str) -> Option<String> {
     if sets.is_empty() {
-        return Some(format!(
-            "there is no DaemonSet in namespace {namespace}: is {setting} off, or the namespace another?"
-        ));
+        return Some(format!("no DaemonSet found in namespace {namespace}: check {setting} and the namespace"));
     }
     let status = |set: &DaemonSet| set.status.clone().unwrap_or_default();
     let wanted: i32 = sets.iter().map(|set| status(set).desired_number_scheduled).sum();
     let ready: i32 = sets.iter().map(|set| status(set).number_ready).sum();
     let see = format!("see `kubectl -n {namespace} get pods -l {COMPONENT}={component} -o wide`");
     match (wanted, ready) {
-        (0, _) => Some(format!("no node takes one: {see}")),
+        (0, _) => Some(format!("no pod is scheduled on any node: {see}")),
         (wanted, ready) if ready < wanted => Some(format!("{ready} of {wanted} are ready: {see}")),
         _ => None,
     }
@@ -201,7 +198,7 @@ fn daemons(sets: &[DaemonSet], component: &str, setting: &str, namespace: &str) 
 fn none(found: &[BlockDevice]) -> Option<String> {
     found
         .is_empty()
-        .then(|| String::from("no device can be used: see ndm.filters, or set ndm.sparse for files instead of disks"))
+        .then(|| String::from("no usable device: check ndm.filters, or set ndm.sparse to use files instead of disks"))
 }
 
 /// Whether all objects of a kind are in one of the good phases.

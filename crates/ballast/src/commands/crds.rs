@@ -29,18 +29,21 @@ const ASK_EVERY: Duration = Duration::from_millis(200);
 
 #[derive(Debug, thiserror::Error)]
 enum CrdsError {
-    #[error("{path}: {error}. Give a directory that exists and can be written")]
+    #[error("cannot write {path}: {error}; --dir must be an existing, writable directory")]
     Write { path: String, error: std::io::Error },
     #[error(
-        "the cluster has definitions of these names that Ballast did not make: {0}. Probably OpenEBS cStor runs here, and \
-         two of them cannot share a cluster: move its volumes away and uninstall it, then delete its definitions. If \
-         it is gone and only its definitions are left, `ballast crds --apply --take-over` (in the chart: \
-         crds.takeOver=true) replaces them"
+        "these CRDs exist but were not created by Ballast: {0}. OpenEBS cStor is probably installed, and it \
+         cannot share a cluster with Ballast. Migrate its volumes, uninstall it and delete its CRDs. If only \
+         its CRDs remain, replace them with `ballast crds --apply --take-over` (chart value: \
+         crds.takeOver=true)"
     )]
     Foreign(String),
-    #[error("the API server accepted {0} but does not serve it after {wait} s: `kubectl describe crd {0}` says why", wait = SERVED_WITHIN.as_secs())]
+    #[error(
+        "CRD {0} was accepted but is not established after {wait} s; see `kubectl describe crd {0}`",
+        wait = SERVED_WITHIN.as_secs()
+    )]
     NotServed(String),
-    #[error("the API server, {doing} {name}: {}", with_causes(.error))]
+    #[error("API error while {doing} {name}: {}", with_causes(.error))]
     Server { doing: &'static str, name: String, error: kube::Error },
 }
 

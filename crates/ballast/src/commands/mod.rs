@@ -101,7 +101,7 @@ where
     match lead(client.clone(), lease, shutdown, |stop| work(client, stop)).await {
         Ended::Done(result) => result,
         Ended::NeverLed => Ok(()),
-        Ended::Lost => anyhow::bail!("another process may lead now; this one ends and starts anew as a candidate"),
+        Ended::Lost => anyhow::bail!("lost the leader lease; exiting to restart as a candidate"),
     }
 }
 

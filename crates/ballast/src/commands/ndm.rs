@@ -1,6 +1,6 @@
 //! `ballast ndm`: the node disk manager.
 //!
-//! The JSON of `--once` is stable, like that of `report`:
+//! The JSON of `--once` is stable, like that of `ballast_local::report`:
 //! ```text
 //! {"node":"name","devices":[{"name":"blockdevice-..","offered":true,"message":null,"pool":null,"spec":{..BlockDevice's spec..}}],
 //!  "left_out":[{"path":"/dev/loop0","why":".."}]}
@@ -25,7 +25,8 @@ pub(super) fn run(args: NdmArgs) -> anyhow::Result<()> {
         let mut signals = StopSignals::new()?;
         let client = kube::Client::try_default().await.map_err(|error| {
             anyhow::anyhow!(
-                "no cluster: {error}. Run it in a pod with a service account, set KUBECONFIG, or use --once"
+                "cannot connect to Kubernetes: {error}. Run in a pod with a service account, set KUBECONFIG, \
+                 or use --once"
             )
         })?;
         let shutdown = Box::pin(async move {
@@ -57,14 +58,14 @@ fn text(report: &Report) -> String {
             device.name.clone(),
         ]
     });
-    let mut text = table::render(&["PATH", "TYPE", "SIZE", "OFFERED", "WHAT IS ON IT", "NAME"], &[2], rows);
+    let mut text = table::render(&["PATH", "TYPE", "SIZE", "OFFERED", "CONTENTS", "NAME"], &[2], rows);
     for device in &report.devices {
         if let Some(message) = &device.message {
             let _ = writeln!(text, "{}: {message}", device.spec.path);
         }
     }
     for left_out in &report.left_out {
-        let _ = writeln!(text, "{} is left out: {}", left_out.path, left_out.why);
+        let _ = writeln!(text, "{} is excluded: {}", left_out.path, left_out.why);
     }
     text
 }

@@ -28,7 +28,11 @@ pub(super) async fn run(args: PoolExportArgs) -> anyhow::Result<()> {
         other => other?,
     };
     for range in damaged {
-        progress(&format!("damaged, left as zeroes: {} bytes at offset {}", range.end - range.start, range.start));
+        progress(&format!(
+            "damaged range exported as zeroes: {} bytes at offset {}",
+            range.end - range.start,
+            range.start
+        ));
     }
     progress(&format!("exported volume {} as of log entry {} to {path}", args.volume, replica.applied_index()));
     Ok(())

@@ -19,17 +19,20 @@ pub(super) async fn run(args: PoolGrowArgs) -> anyhow::Result<()> {
         })
         .collect();
     let rpc = if let Ok(endpoint) = args.pool.parse::<ballast_rpc::Endpoint>() {
-        anyhow::ensure!(args.size.is_none(), "--size is for pools of `ballast up`: say --device PATH,size=SIZE");
+        anyhow::ensure!(
+            args.size.is_none(),
+            "--size applies only to pools of `ballast up`; use --device PATH,size=SIZE"
+        );
         Rpc::at(&args.pool, &endpoint)
     } else {
         anyhow::ensure!(
             devices.is_empty(),
-            "pools of `ballast up` have their devices in the data directory: say --size"
+            "pools of `ballast up` keep their devices in the data directory; use --size instead of --device"
         );
         let dir = DataDir::new(&args.dir.data_dir)?;
         let pools = dir.scan_pools()?;
         let pool = pools.iter().find(|pool| pool.name == args.pool);
-        let pool = pool.with_context(|| format!("there is no {}: see `ballast pool list`", args.pool))?;
+        let pool = pool.with_context(|| format!("there is no pool {}; see `ballast pool list`", args.pool))?;
         if let Some((size, first)) = args.size.zip(pool.devices.first()) {
             let path = first.with_file_name(format!("disk-{}.img", pool.devices.len()));
             devices.push(NewDevice { path: path.display().to_string(), bytes: size.0 });
@@ -40,9 +43,9 @@ pub(super) async fn run(args: PoolGrowArgs) -> anyhow::Result<()> {
     match rpc.pool_status().await {
         Ok(status) => {
             let size = ByteSize(status.capacity_bytes);
-            progress(&format!("{} has {} devices now, {size} for data", args.pool, status.devices.len()));
+            progress(&format!("{} now has {} devices and a capacity of {size}", args.pool, status.devices.len()));
         }
-        Err(_) => progress(&format!("{} has grown", args.pool)),
+        Err(_) => progress(&format!("{} was expanded", args.pool)),
     }
     Ok(())
 }

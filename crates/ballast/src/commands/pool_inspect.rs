@@ -1,6 +1,6 @@
 //! `ballast pool inspect`: a read-only look at the devices of a pool that does not run. Fails when something is wrong.
 //!
-//! The JSON is stable, like that of `report`:
+//! The JSON is stable, like that of `ballast_local::report`:
 //! ```text
 //! {"pool":"pool-0 (uuid)","version":2,"devices":[{"name":"/path","index":0,"bytes":1,"journal_bytes":1,"extent_bytes":1,
 //!   "prepared_bytes":1,"clean":true,"incarnation":1,"owner":"..","sides":["/path", ..]}],"checkpoint_batch":1,"last_batch":1,
@@ -94,14 +94,14 @@ pub(super) fn run(args: &PoolInspectArgs) -> anyhow::Result<()> {
     }
     match report.problems.len() {
         0 => Ok(()),
-        n => bail!("{n} problems found: keep a copy of the devices before you change anything (docs/operations.md)"),
+        n => bail!("{n} problems found; copy the devices before you change anything (see docs/operations.md)"),
     }
 }
 
 /// What a device says of itself, when the pool cannot be looked at as a whole.
 fn alone(path: &Path) -> String {
     match ballast_pool::inspect_device(path) {
-        Ok((pool, device)) => format!("of pool {pool}\n{device}"),
+        Ok((pool, device)) => format!("member of pool {pool}\n{device}"),
         Err(error) => format!("{error}\n"),
     }
 }

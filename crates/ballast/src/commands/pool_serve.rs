@@ -57,7 +57,7 @@ async fn replace(pool: Pool, config: PoolConfig, leaving: Vec<PathBuf>) {
             Ok(Ok(true)) => return,
             Ok(Ok(false)) => {}
             Ok(Err(PoolError::Closed | PoolError::Fenced { .. })) | Err(_) => return,
-            Ok(Err(error)) => tracing::warn!(%error, "devices are replaced later"),
+            Ok(Err(error)) => tracing::warn!(%error, "cannot replace devices; it will be retried"),
         }
         tokio::time::sleep(REPLACE).await;
     }

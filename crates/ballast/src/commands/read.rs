@@ -14,7 +14,7 @@ use crate::output::{show, table};
 pub(super) async fn report(dir: &DataDirArg) -> anyhow::Result<StatusReport> {
     match ask(&DataDir::new(&dir.data_dir)?, &Request::Status).await? {
         Response::Status(report) => Ok(*report),
-        other => bail!("the running ballast gave an answer to another question ({other:?}): use the same ballast"),
+        other => bail!("unexpected response from `ballast up` ({other:?}); use the same version for both"),
     }
 }
 
@@ -42,7 +42,7 @@ pub(super) async fn scrub(args: ScrubArgs) -> anyhow::Result<()> {
     let request = Request::Scrub { pool: args.pool, action: args.action.into() };
     match ask(&DataDir::new(&args.read.dir.data_dir)?, &request).await? {
         Response::Scrubs(scrubs) => show(&scrubs, args.read.output, |scrubs| table::scrubs(scrubs)),
-        other => bail!("the running ballast gave an answer to another question ({other:?}): use the same ballast"),
+        other => bail!("unexpected response from `ballast up` ({other:?}); use the same version for both"),
     }
 }
 

@@ -26,7 +26,7 @@ pub(super) async fn scale(args: VolumeScaleArgs) -> anyhow::Result<()> {
 pub(super) async fn drain(args: PoolDrainArgs) -> anyhow::Result<()> {
     change(&args.dir, Request::DrainPool { pool: args.pool.clone(), draining: !args.cancel }).await?;
     let outcome = match args.cancel {
-        true => "takes replicas again",
+        true => "accepts replicas again",
         false => "is drained; to remove it, stop `ballast up` and delete the pool's directory",
     };
     progress(&format!("{} {outcome}", args.pool));
@@ -36,7 +36,7 @@ pub(super) async fn drain(args: PoolDrainArgs) -> anyhow::Result<()> {
 async fn change(dir: &DataDirArg, request: Request) -> anyhow::Result<()> {
     let dir = DataDir::new(&dir.data_dir)?;
     let Response::Changing(volumes) = ask(&dir, &request).await? else {
-        bail!("unexpected response from `ballast up`: use the same version for both");
+        bail!("unexpected response from `ballast up`; use the same version for both");
     };
     for name in &volumes {
         follow(&dir, name).await?;
@@ -49,7 +49,7 @@ async fn follow(dir: &DataDir, name: &VolumeName) -> anyhow::Result<()> {
     let (mut shown, mut last_progress) = (String::new(), Instant::now());
     loop {
         let Response::Progress(state) = ask(dir, &Request::Advance { name: name.clone() }).await? else {
-            bail!("unexpected response from `ballast up`: use the same version for both");
+            bail!("unexpected response from `ballast up`; use the same version for both");
         };
         match state {
             RepairProgress::Done { replicas } => {
@@ -63,7 +63,7 @@ async fn follow(dir: &DataDir, name: &VolumeName) -> anyhow::Result<()> {
                 (shown, last_progress) = (text, Instant::now());
             }
             RepairProgress::Blocked(reason) if last_progress.elapsed() > BLOCKED_TIMEOUT => {
-                bail!("{reason}. `ballast up` resumes the change of volume {name} when it can");
+                bail!("{reason}. `ballast up` will resume the change to volume {name} when possible");
             }
             RepairProgress::Blocked(_) => {}
         }

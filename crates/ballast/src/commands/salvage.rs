@@ -11,11 +11,11 @@ pub(super) async fn run(args: VolumeSalvageArgs) -> anyhow::Result<()> {
     let VolumeSalvageArgs { name, from, yes, dir } = args;
     let request = Request::Salvage { name: name.clone(), pool: from.clone(), confirmed: yes };
     let Response::Salvage(report) = ask(&DataDir::new(&dir.data_dir)?, &request).await? else {
-        bail!("unexpected response from `ballast up`: use the same version for both");
+        bail!("unexpected response from `ballast up`; use the same version for both");
     };
     progress(&format!("{from} holds volume {name} up to log entry {}.", report.last_index));
     progress("Any later write is lost, even if it was acknowledged.");
-    progress("The other replicas are shut out, and deleted whenever their pools run:");
+    progress("The other replicas are excluded, and deleted when their pools are running:");
     for (pool, last_index) in &report.others {
         progress(&match last_index {
             Some(index) if *index > report.last_index => format!("  {pool}: NEWER, up to entry {index}"),
@@ -27,6 +27,6 @@ pub(super) async fn run(args: VolumeSalvageArgs) -> anyhow::Result<()> {
         bail!("nothing was changed; add --yes to salvage volume {name}");
     }
     progress(&format!("Volume {name} is salvaged. Check its file system before you mount it."));
-    progress(&format!("New replicas are being built; `ballast volume repair {name}` waits for them."));
+    progress(&format!("Replicas are being rebuilt; run `ballast volume repair {name}` to wait for them."));
     Ok(())
 }

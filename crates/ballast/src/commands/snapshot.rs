@@ -18,7 +18,7 @@ pub(super) async fn run(command: SnapshotCommand) -> anyhow::Result<()> {
         SnapshotCommand::Create(args) => {
             let request = Request::TakeSnapshot { volume: args.volume.clone(), name: args.name.clone() };
             done(&args.dir, &request).await?;
-            progress(&format!("snapshot {} of volume {} taken", args.name, args.volume));
+            progress(&format!("snapshot {} of volume {} created", args.name, args.volume));
         }
         SnapshotCommand::Delete(args) => {
             let request = Request::DeleteSnapshot { volume: args.volume.clone(), name: args.name.clone() };
@@ -28,8 +28,8 @@ pub(super) async fn run(command: SnapshotCommand) -> anyhow::Result<()> {
             };
             let clones: Vec<&str> = clones.iter().map(VolumeName::as_str).collect();
             let room = match clones.is_empty() {
-                true => String::from("its room comes back soon"),
-                false => format!("its room comes back when its clones are deleted ({})", clones.join(", ")),
+                true => String::from("its space is reclaimed in the background"),
+                false => format!("its space is reclaimed when its clones are deleted ({})", clones.join(", ")),
             };
             progress(&format!("snapshot {} of volume {} deleted; {room}", args.name, args.volume));
         }
@@ -41,7 +41,7 @@ pub(super) async fn run(command: SnapshotCommand) -> anyhow::Result<()> {
                 result = rollback => result?,
                 () = wait(&args.snapshot.volume) => {}
             }
-            progress(&format!("volume {} is what it was in snapshot {}", args.snapshot.volume, args.snapshot.name));
+            progress(&format!("volume {} rolled back to snapshot {}", args.snapshot.volume, args.snapshot.name));
         }
         SnapshotCommand::List(args) => {
             let dir = DataDir::new(&args.read.dir.data_dir)?;
@@ -62,14 +62,14 @@ pub(super) async fn clone(args: VolumeCloneArgs) -> anyhow::Result<()> {
     match ask(&dir, &Request::Clone { volume, snapshot, name }).await? {
         Response::Created { served } => {
             progress(&format!(
-                "volume {} made of {} as of {}: {}",
+                "volume {} cloned from volume {}, snapshot {}: {}",
                 args.name,
                 args.volume,
                 args.snapshot,
                 args.name.iqn()
             ));
             if !served {
-                progress("the target does not answer right now; it serves the volume as soon as it does");
+                progress("the target is not responding; it will serve the volume when it recovers");
             }
             Ok(())
         }
@@ -83,9 +83,7 @@ async fn wait(volume: &VolumeName) {
     loop {
         tokio::time::sleep(SILENCE).await;
         let seconds = began.elapsed().as_secs();
-        progress(&format!(
-            "volume {volume} is going back, for {seconds} s now; until it is done nobody can log in to it"
-        ));
+        progress(&format!("rolling back volume {volume} ({seconds} s elapsed); logins are refused until it finishes"));
     }
 }
 
@@ -97,5 +95,5 @@ async fn done(dir: &DataDirArg, request: &Request) -> anyhow::Result<()> {
 }
 
 fn unexpected(answer: &Response) -> anyhow::Result<()> {
-    bail!("the running ballast gave an answer to another question ({answer:?}): use the same ballast")
+    bail!("unexpected response from `ballast up` ({answer:?}); use the same version for both")
 }

@@ -19,10 +19,10 @@ use crate::stats::{Earlier, VolumeStats, merge, volumes};
 #[derive(Debug, thiserror::Error)]
 enum StatsError {
     /// An older program.
-    #[error("the target is older than this program and counts no times: restart it with this version")]
+    #[error("the target is too old to report latencies; restart it with this version")]
     Older,
     /// Another volume.
-    #[error("the target serves no volume {0}: see `ballast volume list`")]
+    #[error("the target is not serving volume {0}; see `ballast volume list`")]
     NoVolume(String),
     /// The argument.
     #[error("--target: {0}")]
@@ -116,7 +116,7 @@ pub(super) async fn run(args: VolumeStatsArgs) -> anyhow::Result<()> {
         match shown {
             Ok(stats) if show(&stats, &args)? => {}
             Ok(_) => return Ok(()),
-            Err(error) => tracing::warn!("{error}; trying again"),
+            Err(error) => tracing::warn!("{error}; retrying"),
         }
     }
 }

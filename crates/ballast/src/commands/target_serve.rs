@@ -25,7 +25,7 @@ pub(super) async fn run(args: TargetServeArgs) -> anyhow::Result<()> {
     let metrics = metrics.map(listen::address);
     anyhow::ensure!(
         standby.is_none_or(|address| !address.is_unspecified()),
-        "--standby names the address at which initiators reach this process, and {} is none",
+        "--standby must be an address at which initiators can reach this process, not {}",
         standby.map(|address| address.to_string()).unwrap_or_default()
     );
     let (io_wait, initiators) = (Duration::from_secs(rules.io_wait), rules.initiators);

@@ -39,7 +39,7 @@ const LOOK: Duration = Duration::from_secs(2);
 enum UninstallError {
     #[error("{0}")]
     Data(String),
-    #[error("the API server, {doing} {kind}: {}", with_causes(.error))]
+    #[error("API error while {doing} {kind}: {}", with_causes(.error))]
     Server { doing: &'static str, kind: String, error: kube::Error },
 }
 
@@ -76,7 +76,7 @@ impl Holders {
 
     /// What there is and what to do about it.
     fn refusal(&self) -> String {
-        let mut text = String::from("uninstalling would leave data behind that nobody serves:");
+        let mut text = String::from("cannot uninstall while volumes or pools exist:");
         for (what, names) in [
             ("CStorVolumes", &self.volumes),
             ("CStorPoolClusters", &self.clusters),
@@ -93,10 +93,10 @@ impl Holders {
         }
         if !self.volumes.is_empty() {
             text.push_str(
-                "\nDelete the PersistentVolumeClaims, which deletes their CStorVolumes and all data. Those of retained PersistentVolumes stay: \
-                 kubectl delete cstorvolume NAME",
+                "\nDelete the PersistentVolumeClaims, which deletes their CStorVolumes and all data. For a \
+                 retained PersistentVolume, also run: kubectl delete cstorvolume NAME",
             );
-            text.push_str("\nA CSI volume also stays until its last VolumeSnapshot is deleted.");
+            text.push_str("\nA CSI volume is kept until its last VolumeSnapshot is deleted.");
         }
         if !self.clusters.is_empty() {
             text.push_str("\nDelete the CStorPoolClusters, which deletes their pools.");
@@ -105,12 +105,12 @@ impl Holders {
             text.push_str("\nDelete the StoragePoolClaims, which deletes their CStorPools.");
         } else if !self.pools.is_empty() && self.clusters.is_empty() {
             text.push_str(
-                "\nThe CStorPools have no StoragePoolClaim: delete them, or wait until the operator has done it.",
+                "\nThe CStorPools have no StoragePoolClaim. Delete them, or wait for the operator to delete them.",
             );
         }
         text.push_str(
-            "\nThen uninstall again. To keep the data on its devices for a later installation under the same names: \
-             helm uninstall --no-hooks",
+            "\nThen uninstall again. To keep the data for a later installation with the same names, run: helm \
+             uninstall --no-hooks",
         );
         text
     }
@@ -138,9 +138,10 @@ async fn wait_for_wipes(client: &Client, namespace: &str) -> Result<(), Uninstal
         }
         if begun.elapsed() >= WIPED_WITHIN {
             return Err(UninstallError::Data(format!(
-                "devices of deleted pools are not wiped yet, and nobody would do it after the uninstallation:\n  {}\n\
-                 Uninstall again when they are Unclaimed: kubectl get blockdevices -n {namespace}. To leave one as it is, \
-                 for example on a node that does not come back: kubectl delete blockdevice NAME -n {namespace}",
+                "these devices of deleted pools are not wiped yet, and uninstalling would leave them \
+                 unwiped:\n  {}\nUninstall again when they are Unclaimed: kubectl get blockdevices -n \
+                 {namespace}. To skip one, for example on a lost node: kubectl delete blockdevice NAME -n \
+                 {namespace}",
                 devices.join("\n  ")
             )));
         }
@@ -201,7 +202,7 @@ async fn check_with(client: &Client, namespace: &str) -> Result<(), UninstallErr
         return Err(UninstallError::Data(holders.refusal()));
     }
     wait_for_wipes(client, namespace).await?;
-    progress("no volumes and no pools: nothing is lost by uninstalling");
+    progress("no volumes or pools exist; it is safe to uninstall");
     Ok(())
 }
 
@@ -211,7 +212,7 @@ pub(super) async fn clean(args: UninstallArgs) -> anyhow::Result<()> {
 
 async fn clean_with(client: &Client, namespace: &str) -> Result<(), UninstallError> {
     if !Holders::find(client, namespace).await?.is_empty() {
-        progress("there are volumes or pools: their devices and settings are kept for a later installation");
+        progress("volumes or pools exist; keeping their devices and settings for a later installation");
         return Ok(());
     }
     delete(&Api::<BlockDevice>::namespaced(client.clone(), namespace), "", |_| true).await?;

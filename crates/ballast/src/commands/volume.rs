@@ -18,11 +18,11 @@ pub(super) async fn create(args: VolumeCreateArgs) -> anyhow::Result<()> {
         Response::Created { served } => {
             progress(&format!("volume {} created, {}: {}", args.name, args.size, args.name.iqn()));
             if !served {
-                progress("the target does not answer right now; it serves the volume as soon as it does");
+                progress("the target is not responding; it will serve the volume when it recovers");
             }
             Ok(())
         }
-        other => bail!("the running ballast gave an answer to another question ({other:?}): use the same ballast"),
+        other => bail!("unexpected response from `ballast up` ({other:?}); use the same version for both"),
     }
 }
 
@@ -30,16 +30,17 @@ pub(super) async fn grow(args: VolumeGrowArgs) -> anyhow::Result<()> {
     let dir = DataDir::new(&args.dir.data_dir)?;
     match ask(&dir, &Request::GrowVolume { name: args.name.clone(), bytes: args.size.0 }).await? {
         Response::Grown { served } => {
-            progress(&format!("volume {} has {} now", args.name, args.size));
+            progress(&format!("volume {} resized to {}", args.name, args.size));
             progress(
-                "on its initiator: iscsiadm --mode session --rescan, then grow the file system (resize2fs, xfs_growfs)",
+                "on the initiator, run `iscsiadm --mode session --rescan`, then grow the file system \
+                 (resize2fs, xfs_growfs)",
             );
             if !served {
-                progress("the target does not answer right now; it tells initiators as soon as it does");
+                progress("the target is not responding; it will notify initiators when it recovers");
             }
             Ok(())
         }
-        other => bail!("the running ballast gave an answer to another question ({other:?}): use the same ballast"),
+        other => bail!("unexpected response from `ballast up` ({other:?}); use the same version for both"),
     }
 }
 
@@ -48,9 +49,9 @@ pub(super) async fn delete(args: VolumeDeleteArgs) -> anyhow::Result<()> {
     if !args.yes {
         let report = super::read::report(&args.dir).await?;
         let volume = report.volumes.iter().find(|volume| volume.name == args.name.as_str());
-        let Some(volume) = volume else { bail!("there is no volume {}: see `ballast volume list`", args.name) };
+        let Some(volume) = volume else { bail!("there is no volume {}; see `ballast volume list`", args.name) };
         if !io::stdin().is_terminal() {
-            bail!("deleting volume {} removes all its data: say --yes when nobody can be asked", args.name);
+            bail!("deleting volume {} destroys all its data; add --yes to confirm without a terminal", args.name);
         }
         let sessions = volume.sessions.unwrap_or(0);
         write!(
@@ -62,17 +63,17 @@ pub(super) async fn delete(args: VolumeDeleteArgs) -> anyhow::Result<()> {
         let mut answer = String::new();
         io::stdin().lock().read_line(&mut answer)?;
         if answer.trim() != args.name.as_str() {
-            bail!("not confirmed: nothing was deleted");
+            bail!("not confirmed; nothing was deleted");
         }
     }
     match ask(&dir, &Request::DeleteVolume { name: args.name.clone() }).await? {
         Response::Deleted { complete } => {
             progress(&format!("volume {} deleted", args.name));
             if !complete {
-                progress("some of its replicas are in pools that do not answer; they go when the pools come back");
+                progress("some of its pools are not responding; their replicas will be deleted when they recover");
             }
             Ok(())
         }
-        other => bail!("the running ballast gave an answer to another question ({other:?}): use the same ballast"),
+        other => bail!("unexpected response from `ballast up` ({other:?}); use the same version for both"),
     }
 }

@@ -11,9 +11,9 @@ use serde::Serialize;
 /// `--output`
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// For people.
+    /// Human-readable tables
     Table,
-    /// For scripts: stable, see `report`.
+    /// JSON with stable field names
     Json,
 }
 
@@ -34,7 +34,7 @@ pub(crate) fn try_print(text: &str) -> io::Result<()> {
 /// Prints one line of progress; whether somebody reads it does not matter to the work.
 pub(crate) fn progress(line: &str) {
     if let Err(error) = print(&format!("{line}\n")) {
-        tracing::debug!(%error, "nobody reads the progress");
+        tracing::debug!(%error, "cannot print progress");
     }
 }
 

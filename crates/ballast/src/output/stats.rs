@@ -13,7 +13,7 @@ pub(crate) fn stats(volumes: &[VolumeStats]) -> String {
         }
         let over = match volume.seconds {
             Some(seconds) => format!("in the last {seconds:.1} s"),
-            None => "since the target began to serve it".to_owned(),
+            None => "since the target started serving it".to_owned(),
         };
         let rows: Vec<_> = volume.kinds.iter().flat_map(rows).collect();
         if rows.is_empty() {
@@ -24,7 +24,7 @@ pub(crate) fn stats(volumes: &[VolumeStats]) -> String {
         let header = ["KIND", "STAGE", "COUNT", "MEAN", "P50", "P90", "P99", "P99.9", "MAX"];
         text += &render(&header, &[2, 3, 4, 5, 6, 7, 8], rows.into_iter());
     }
-    if text.is_empty() { "the target serves no volumes\n".to_owned() } else { text }
+    if text.is_empty() { "the target is serving no volumes\n".to_owned() } else { text }
 }
 
 fn rows(kind: &KindStats) -> impl Iterator<Item = Vec<String>> + '_ {
@@ -82,7 +82,7 @@ mod tests {
     fn each_stage_has_a_line_and_what_was_not_counted_has_none() {
         let text = stats(&volumes(&report(1, &[2000, 2000]), None, None));
         let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
-        assert!(text.starts_with("volume demo, since the target began to serve it\n"), "{text}");
+        assert!(text.starts_with("volume demo, since the target started serving it\n"), "{text}");
         assert_eq!(lines.len(), 4, "{text}");
         assert_eq!(lines[2][..5], ["write", "replicate", "2", "2.00", "ms"], "{text}");
         assert_eq!(lines[3][..2], ["total", "2"], "{text}");
@@ -94,6 +94,6 @@ mod tests {
         let old = report(1, &[5]);
         let earlier = Earlier { report: &old, seconds: 2.04 };
         assert_eq!(stats(&volumes(&old, Some(&earlier), None)), "volume demo, in the last 2.0 s: no commands\n");
-        assert_eq!(stats(&[]), "the target serves no volumes\n");
+        assert_eq!(stats(&[]), "the target is serving no volumes\n");
     }
 }

@@ -47,7 +47,7 @@ pub(crate) fn pools(pools: &[PoolReport]) -> String {
         ]
     });
     render(
-        &["POOL", "STATE", "ALLOCATED", "OF DELETED", "FREE", "CAPACITY", "REPLICAS", "DEVICES"],
+        &["POOL", "STATE", "ALLOCATED", "DELETED", "FREE", "CAPACITY", "REPLICAS", "DEVICES"],
         &[2, 3, 4, 5, 6],
         rows,
     )
@@ -56,7 +56,7 @@ pub(crate) fn pools(pools: &[PoolReport]) -> String {
 fn device(device: &DeviceReport) -> String {
     match device.bad_blocks.unwrap_or(0) {
         0 => device.path.clone(),
-        bad => format!("{} ({bad} bad blocks met)", device.path),
+        bad => format!("{} ({bad} bad blocks)", device.path),
     }
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn usage(volumes: &[VolumeReport]) -> String {
         let own = replica.mapped_bytes.zip(replica.shared_bytes).map(|(mapped, shared)| mapped.saturating_sub(shared));
         let known = own.zip(replica.snapshot_bytes).map(|(own, snapshots)| own + snapshots);
         let log = replica.allocated_bytes.zip(known).map(|(allocated, known)| allocated.saturating_sub(known));
-        let clears = replica.clearing_percent.map(|done| format!("deleted snapshots are given back, {done} %"));
+        let clears = replica.clearing_percent.map(|done| format!("reclaiming deleted snapshots, {done} %"));
         vec![
             volume.name.clone(),
             replica.pool.clone(),
@@ -80,7 +80,7 @@ pub(crate) fn usage(volumes: &[VolumeReport]) -> String {
             clears.unwrap_or_default(),
         ]
     });
-    let header = ["VOLUME", "POOL", "SIZE", "WRITTEN", "OF ORIGIN", "SNAPSHOTS", "LOG", "ALLOCATED", ""];
+    let header = ["VOLUME", "POOL", "SIZE", "WRITTEN", "SHARED", "SNAPSHOTS", "LOG", "ALLOCATED", ""];
     render(&header, &[2, 3, 4, 5, 6, 7], rows)
 }
 
@@ -116,7 +116,7 @@ pub(crate) fn scrubs(scrubs: &[ScrubReport]) -> String {
         let state = scrub.state.clone().unwrap_or_else(|| "unknown".to_owned());
         let runs = scrub.state.as_deref().is_some_and(|state| state != "idle");
         let progress = format!("{} of {}", ByteSize(scrub.done_bytes), ByteSize(scrub.total_bytes));
-        let found = |damaged: u64, left: u64| format!("{damaged} damaged, {left} not mended");
+        let found = |damaged: u64, left: u64| format!("{damaged} damaged, {left} not repaired");
         let last =
             scrub.last_damaged_blocks.zip(scrub.last_unrepaired_blocks).map(|(damaged, left)| found(damaged, left));
         vec![
@@ -129,7 +129,7 @@ pub(crate) fn scrubs(scrubs: &[ScrubReport]) -> String {
             or_dash(last),
         ]
     });
-    render(&["POOL", "SCRUB", "READ", "LEFT", "FOUND", "LAST COMPLETE", "ITS RESULT"], &[], rows)
+    render(&["POOL", "SCRUB", "READ", "LEFT", "FOUND", "LAST COMPLETE", "LAST RESULT"], &[], rows)
 }
 
 /// `ballast volume snapshot list`
@@ -143,7 +143,7 @@ pub(crate) fn snapshots(snapshots: &[SnapshotReport]) -> String {
             snapshot.unique_bytes.map_or(String::from("?"), |bytes| ByteSize(bytes).to_string()),
         ]
     });
-    render(&["SNAPSHOT", "TAKEN", "SIZE", "WRITTEN", "ONLY HERE"], &[2, 3, 4], rows)
+    render(&["SNAPSHOT", "TAKEN", "SIZE", "WRITTEN", "UNIQUE"], &[2, 3, 4], rows)
 }
 
 /// Plain columns; those in `right` are numbers.
@@ -181,13 +181,13 @@ mod tests {
     #[test]
     fn unknown_values_are_dashes() {
         let pool: PoolReport = serde_json::from_value(serde_json::json!({
-            "name": "pool-0", "state": "Unknown", "detail": "does not answer", "devices": []
+            "name": "pool-0", "state": "Unknown", "detail": "not responding", "devices": []
         }))
         .unwrap();
         assert_eq!(pool.state, PoolState::Unknown);
         let text = pools(&[pool]);
         let line = text.lines().nth(1).unwrap();
-        assert!(line.contains("Unknown (does not answer)"), "{text}");
+        assert!(line.contains("Unknown (not responding)"), "{text}");
         assert_eq!(line.split_whitespace().filter(|word| *word == "-").count(), 5, "{text}");
     }
 
@@ -224,7 +224,7 @@ mod tests {
         };
         let text = usage(std::slice::from_ref(&volume));
         let words = |line: usize| text.lines().nth(line).unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
-        assert_eq!(words(1), "demo pool-0 1 GiB 5 MiB 2 MiB 1 MiB 3 MiB 7 MiB deleted snapshots are given back, 40 %");
+        assert_eq!(words(1), "demo pool-0 1 GiB 5 MiB 2 MiB 1 MiB 3 MiB 7 MiB reclaiming deleted snapshots, 40 %");
         assert_eq!(words(2), "demo pool-1 1 GiB - - - - -");
         let text = volumes(&[volume]);
         assert!(text.contains("pool-0 leader @7") && text.contains("pool-1 unknown\n"), "{text}");

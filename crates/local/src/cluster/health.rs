@@ -97,12 +97,12 @@ pub(crate) fn volume_report(
         let pool = table.pool_name(member.pool);
         let (part, role, detail) = match answer {
             Answer::Down if !pools.contains_key(&member.pool) => {
-                (Part::Down, "unknown", "its pool is gone; see `ballast volume repair`".to_owned())
+                (Part::Down, "unknown", "pool was removed; see `ballast volume repair`".to_owned())
             }
-            Answer::Down => (Part::Down, "unknown", "its pool does not run".to_owned()),
-            Answer::Silent => (Part::Silent, "unknown", "its pool does not answer".to_owned()),
+            Answer::Down => (Part::Down, "unknown", "pool is not running".to_owned()),
+            Answer::Silent => (Part::Silent, "unknown", "pool is not responding".to_owned()),
             Answer::Said(None) if volume.phase == Phase::Creating => (Part::Impaired, "missing", String::new()),
-            Answer::Said(None) => (Part::Impaired, "missing", "its pool does not hold it any more".to_owned()),
+            Answer::Said(None) => (Part::Impaired, "missing", "replica is missing from its pool".to_owned()),
             Answer::Said(Some(status)) => {
                 judge(status, leader.map(|leader| replica_health(member.replica.0, status, leader)))
             }
@@ -196,7 +196,7 @@ fn with_full_pools((state, detail): (VolumeState, String), full: &[&str]) -> (Vo
     if full.is_empty() || !matches!(state, VolumeState::Healthy | VolumeState::Degraded) {
         return (state, detail);
     }
-    let refuses = format!("new writes are refused: no room in {}", full.join(", "));
+    let refuses = format!("new writes are refused: no free space in {}", full.join(", "));
     let detail = if detail.is_empty() { refuses } else { format!("{detail}; {refuses}") };
     (VolumeState::Degraded, detail)
 }
@@ -213,40 +213,47 @@ fn volume_state(
     let working = count(&[Part::Leads, Part::Follows, Part::Lags, Part::Elects]);
     let possible = total - count(&[Part::Down, Part::Impaired]);
     if volume.phase == Phase::Creating {
-        return (VolumeState::Offline, "not complete yet: waits for all of its pools".to_owned());
+        return (VolumeState::Offline, "creation is waiting for all of the volume's pools".to_owned());
     }
     if working < quorum {
         return if possible < quorum {
-            (VolumeState::Offline, format!("{possible} of {total} replicas can work, {quorum} are needed"))
+            (
+                VolumeState::Offline,
+                format!("no quorum: {possible} of {total} replicas are available, {quorum} are needed"),
+            )
         } else {
-            (VolumeState::Unknown, format!("only {working} of {total} replicas answer"))
+            (VolumeState::Unknown, format!("only {working} of {total} replicas are responding"))
         };
     }
     let serves = match target {
-        Answer::Down => return (VolumeState::Offline, "the target does not run".to_owned()),
-        Answer::Silent => return (VolumeState::Unknown, "the target does not answer".to_owned()),
-        Answer::Said(None) => return (VolumeState::Offline, "the target does not serve it".to_owned()),
+        Answer::Down => return (VolumeState::Offline, "the target is not running".to_owned()),
+        Answer::Silent => return (VolumeState::Unknown, "the target is not responding".to_owned()),
+        Answer::Said(None) => return (VolumeState::Offline, "the target is not serving this volume".to_owned()),
         Answer::Said(Some(status)) => status.state.as_str(),
     };
     match serves {
-        "fenced" => (VolumeState::Offline, "another target has taken it over".to_owned()),
+        "fenced" => (VolumeState::Offline, "the target was fenced by another target".to_owned()),
         // In a moment, when it is sure that the other one is gone.
-        "standby" => (VolumeState::Degraded, "the second target is about to take over".to_owned()),
+        "standby" => (VolumeState::Degraded, "the standby target is about to take over".to_owned()),
         "online" if redundancy.is_healthy() && count(&[Part::Leads]) == 1 => {
             (VolumeState::Healthy, redundancy.warning().unwrap_or_default().to_owned())
         }
         "online" if working == total && count(&[Part::Lags]) == 0 && count(&[Part::Leads]) != 1 => {
-            (VolumeState::Degraded, "its replicas have no agreed leader right now".to_owned())
+            (VolumeState::Degraded, "leader election in progress".to_owned())
         }
         "online" => {
             let current = redundancy.current - usize::from(witness == Some(Part::Follows));
             let wanted = redundancy.wanted.max(total) - usize::from(witness.is_some());
-            let note = if witness.is_some_and(|part| part != Part::Follows) { "; the witness is not" } else { "" };
+            let note = if witness.is_some_and(|part| part != Part::Follows) {
+                "; the witness is unavailable or behind"
+            } else {
+                ""
+            };
             (VolumeState::Degraded, format!("{current} of {wanted} replicas are current{note}"))
         }
         _ if witness == Some(Part::Follows) && working < total && count(&[Part::Leads]) == 0 => (
             VolumeState::Offline,
-            "no leader: if this lasts, the unavailable replica has writes that the other lacks".to_owned(),
+            "no leader: if this persists, the unavailable replica has writes that the other lacks".to_owned(),
         ),
         // Input and output wait for a leader, they do not fail.
         state => (VolumeState::Degraded, format!("the target is {state}")),

@@ -49,7 +49,7 @@ async fn keep_configured(cluster: Arc<Cluster>, index: usize) {
                 Ok(()) => {}
                 // Once: it is not listening for a moment after every start.
                 Err(error) if attempt == TELL => {
-                    tracing::warn!(process = node.name, %error, "not ready yet, still trying");
+                    tracing::warn!(process = node.name, %error, "not ready yet; retrying");
                 }
                 Err(_) => {}
             }
@@ -76,11 +76,11 @@ impl Cluster {
         let _change = self.changes.lock().await;
         for pool in self.pools().filter(|node| *node.configured.borrow() > 0 && node.runs()) {
             if let Err(error) = pool.rpc.set_peers(self.peers()).await {
-                tracing::debug!(pool = pool.name, %error, "cannot tell a pool about its peers");
+                tracing::debug!(pool = pool.name, %error, "cannot send the peer list to a pool");
             }
         }
         if let Err(error) = self.reconcile().await {
-            tracing::warn!(%error, "unfinished work cannot be done");
+            tracing::warn!(%error, "cannot complete pending changes");
             self.unfinished.notify_one();
         }
         self.push_volumes_or_retry().await;

@@ -100,7 +100,7 @@ pub enum ClusterError {
     #[error(transparent)]
     Registry(#[from] RegistryError),
     /// It answered with something that makes no sense.
-    #[error("{process} answered with {what}: it is not the version that this ballast started; restart `ballast up`")]
+    #[error("{process} responded with {what}, which suggests a version mismatch; restart `ballast up`")]
     Answer {
         /// Which process.
         process: String,
@@ -228,7 +228,7 @@ impl Cluster {
     async fn introduce(&self, new: &Node) {
         for other in self.pools().filter(|node| node.name != new.name && *node.configured.borrow() > 0 && node.runs()) {
             if let Err(error) = other.rpc.set_peers(self.peers()).await {
-                tracing::warn!(pool = other.name, %error, "cannot tell a pool about its peers");
+                tracing::warn!(pool = other.name, %error, "cannot send the peer list to a pool");
                 self.unfinished.notify_one();
             }
         }
@@ -285,7 +285,7 @@ impl Cluster {
             let Err(error) = target.rpc.set_volumes(volumes.clone()).await else { continue };
             if *target.configured.borrow() == target.status.borrow().starts {
                 let target = &target.name;
-                tracing::warn!(target, %error, "a target does not know the newest volumes yet; trying again");
+                tracing::warn!(target, %error, "cannot send the volume list to a target; retrying");
             }
             self.unfinished.notify_one();
             all = false;
@@ -331,7 +331,7 @@ impl Cluster {
                 }
             };
             if let Err(error) = done {
-                tracing::warn!(volume = %id, %error, "a volume's unfinished change is tried again");
+                tracing::warn!(volume = %id, %error, "volume change failed; it will be retried");
                 self.unfinished.notify_one();
             }
         }

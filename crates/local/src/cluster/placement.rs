@@ -24,12 +24,12 @@ pub(crate) struct Candidate {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlacementError {
     /// A volume needs at least one replica.
-    #[error("a volume needs at least 1 replica: use --replicas 1 or more")]
+    #[error("a volume needs at least 1 replica; use --replicas 1 or more")]
     None,
     /// Fewer pools than replicas.
     #[error(
-        "{wanted} replicas need {wanted} pools with free space, {found} can take one now: start more with \
-         `ballast up --pools {wanted}`, look at `ballast pool list`, or use --replicas {found}"
+        "{wanted} replicas need {wanted} pools with free space, but only {found} are available; check \
+         `ballast pool list`, add pools with `ballast up --pools {wanted}`, or use --replicas {found}"
     )]
     TooFew {
         /// Replicas asked for.

@@ -114,7 +114,10 @@ fn known_volume(volume: &Volume, replicas: &[(PoolId, &FoundReplica)], answered:
         }
         Phase::Creating => creating(volume, replicas, all_answered, plan),
         Phase::Ready if replicas.is_empty() && all_answered => {
-            plan.notes.push(format!("volume {} is on none of its pools any more; it is no longer listed", volume.name));
+            plan.notes.push(format!(
+                "volume {} no longer exists in any of its pools; removing it from the registry",
+                volume.name
+            ));
             plan.forgotten.push(volume.id);
         }
         Phase::Ready => {
@@ -169,7 +172,7 @@ fn new_volume(
     let Some(first) = newest(replicas) else { return };
     let name = free_name(&first.name, id, names);
     if name.as_str() != first.name {
-        plan.notes.push(format!("the name '{}' of volume {id} cannot be used; it is listed as {name}", first.name));
+        plan.notes.push(format!("the name '{}' of volume {id} is invalid or taken; listing it as {name}", first.name));
     }
     names.insert(name.clone());
     let blocks = blocks(replicas).unwrap_or(first.blocks);

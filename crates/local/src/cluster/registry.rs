@@ -89,7 +89,7 @@ fn tend_reserve(path: &Path) {
         let make = || Ok(rustix::fs::fallocate(File::create(&reserve)?, FallocateFlags::empty(), 0, RESERVE)?);
         let made: std::io::Result<()> = make();
         if let Err(error) = made {
-            tracing::debug!(%error, "no room is kept for the registry");
+            tracing::debug!(%error, "cannot reserve space for the registry");
             _ = std::fs::remove_file(&reserve);
         }
     }
@@ -119,7 +119,10 @@ impl Registry {
             _ => {}
         }
         std::fs::rename(path, &aside).map_err(io("move aside"))?;
-        let note = format!("the registry was damaged ({first}); moved to {}, rebuilding it", aside.display());
+        let note = format!(
+            "the registry was damaged ({first}); moved it to {} and rebuilding it from the pools",
+            aside.display()
+        );
         Ok((Self::try_open(path)?, Some(note)))
     }
 

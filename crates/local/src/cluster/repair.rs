@@ -24,13 +24,13 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// A request to change replicas was refused.
 #[derive(Debug, thiserror::Error)]
 pub enum RepairError {
-    #[error("there is no pool {0}: see `ballast pool list`")]
+    #[error("there is no pool {0}; see `ballast pool list`")]
     NoSuchPool(String),
-    #[error("a volume has 1 to {MAX_REPLICAS} replicas, not {0}")]
+    #[error("the replica count must be between 1 and {MAX_REPLICAS}, not {0}")]
     Count(usize),
-    #[error("volume {volume} needs {wanted} pools and would have {pools}: add one with `ballast up --pools N`")]
+    #[error("volume {volume} needs {wanted} pools and would have {pools}; add pools with `ballast up --pools N`")]
     TooFewPools { volume: VolumeName, wanted: usize, pools: usize },
-    #[error("volume {0} has no quorum: bring back a majority of its pools, or see `ballast volume salvage`")]
+    #[error("volume {0} has no quorum; restore a majority of its pools, or see `ballast volume salvage`")]
     NoQuorum(VolumeName),
     #[error("scaling would keep the leader's replica, which is damaged: {0}")]
     DamagedLeader(String),

@@ -114,7 +114,7 @@ impl<'a> Observed<'a> {
             (Some(Step::RemoveLearner { replica }), _) => Decision::Make(Change::RemoveLearner(replica)),
             (Some(Step::Drop { replica: STRAY }), Some(stray)) => Decision::Make(Change::Delete(stray)),
             (Some(Step::AddReplica), _) => Decision::Report(RepairProgress::Blocked(format!(
-                "no pool can take another replica of {}; free some space, or add a pool with `ballast up --pools N`",
+                "no pool can hold another replica of {}; free some space, or add a pool with `ballast up --pools N`",
                 ByteSize(self.data_bytes())
             ))),
             _ => Decision::Report(self.progress(table)),

@@ -13,13 +13,13 @@ use crate::report::SalvageReport;
 /// A salvage was refused.
 #[derive(Debug, thiserror::Error)]
 pub enum SalvageError {
-    #[error("{pool} runs no replica of volume {volume}: see `ballast status`, or use `ballast pool export`")]
+    #[error("{pool} runs no replica of volume {volume}; see `ballast status`, or use `ballast pool export`")]
     NoReplica { pool: String, volume: VolumeName },
     #[error(
-        "a majority of the replicas of volume {0} is running: use `ballast volume repair {0}`, which loses nothing"
+        "a majority of the replicas of volume {0} is running; use `ballast volume repair {0}`, which loses nothing"
     )]
     HasMajority(VolumeName),
-    #[error("volume {0} is being rolled back: wait until that has ended")]
+    #[error("volume {0} is being rolled back; wait for the rollback to finish")]
     Busy(VolumeName),
 }
 

@@ -25,7 +25,7 @@ const LAG: Duration = Duration::from_secs(10);
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// No such snapshot.
-    #[error("volume {volume} has no snapshot {name}: see `ballast volume snapshot list {volume}`")]
+    #[error("volume {volume} has no snapshot {name}; see `ballast volume snapshot list {volume}`")]
     NotFound {
         /// The volume.
         volume: VolumeName,
@@ -33,7 +33,7 @@ pub enum SnapshotError {
         name: String,
     },
     /// The name is taken.
-    #[error("volume {volume} has a snapshot {name} already: choose another name, or delete that one")]
+    #[error("snapshot {name} of volume {volume} already exists; choose another name or delete it")]
     Exists {
         /// The volume.
         volume: VolumeName,
@@ -42,7 +42,7 @@ pub enum SnapshotError {
     },
     /// Somebody uses the volume.
     #[error(
-        "{sessions} initiators are connected to volume {volume}, and its contents would change below them: log them out first"
+        "volume {volume} is in use by {sessions} initiators; log them out first, because its contents would change"
     )]
     InUse {
         /// The volume.
@@ -51,13 +51,18 @@ pub enum SnapshotError {
         sessions: u32,
     },
     /// The target did not say who uses the volume.
-    #[error("the target does not say whether volume {0} is in use, so it is left as it is: see `ballast status`")]
+    #[error(
+        "cannot determine whether volume {0} is in use, so nothing was changed; check the target in `ballast status`"
+    )]
     UseUnknown(VolumeName),
     /// It is being done.
-    #[error("volume {0} goes back to a snapshot already: wait until that is done")]
+    #[error("volume {0} is already being rolled back; wait for the rollback to finish")]
     GoesBack(VolumeName),
     /// They would be lost.
-    #[error("snapshots that were taken later would be deleted ({}): say --delete-newer, or clone {name} instead", newer.join(", "))]
+    #[error(
+        "rollback would delete newer snapshots ({}); add --delete-newer, or clone {name} instead",
+        newer.join(", ")
+    )]
     Newer {
         /// The snapshot to go back to.
         name: String,
@@ -66,7 +71,8 @@ pub enum SnapshotError {
     },
     /// A clone needs all pools of its origin.
     #[error(
-        "the snapshot is not in all pools that hold volume {0}: see `ballast status`, and try again when they all run"
+        "the snapshot is not available in every pool of volume {0}; check `ballast status` and retry when all \
+         pools are running"
     )]
     NotEverywhere(VolumeName),
 }

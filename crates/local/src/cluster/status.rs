@@ -101,7 +101,7 @@ fn node_report(node: &Node, answer: Answer<PoolStatus>, table: &Table) -> PoolRe
     let draining = table.pool_named(&node.name).is_some_and(|pool| pool.draining);
     let (state, detail) = match answer {
         Answer::Said(status) => return PoolReport { draining, ..pool_report(&node.name, &status) },
-        Answer::Silent => (PoolState::Unknown, "does not answer".to_owned()),
+        Answer::Silent => (PoolState::Unknown, "not responding".to_owned()),
         Answer::Down => {
             let exit = node.status.borrow().last_exit.clone();
             (PoolState::Offline, exit.unwrap_or_else(|| "not started".to_owned()))
@@ -131,7 +131,7 @@ pub fn pool_report(name: &str, status: &PoolStatus) -> PoolReport {
     let mut details: Vec<String> = sick.map(|device| format!("{}: {}", device.path, device.detail)).collect();
     let state = if details.is_empty() { PoolState::Online } else { PoolState::Degraded };
     if status.read_only {
-        details.push("no room for new writes".to_owned());
+        details.push("no free space for new writes".to_owned());
     } else if status.filling {
         details.push("nearly full".to_owned());
     }

@@ -29,7 +29,10 @@ const LARGEST: u64 = 1 << 50;
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
     /// The name is taken.
-    #[error("volume {name} exists already ({}): choose another name, or delete it with `ballast volume delete {name}`", ByteSize(*bytes))]
+    #[error(
+        "volume {name} already exists ({}); choose another name, or delete it with `ballast volume delete {name}`",
+        ByteSize(*bytes)
+    )]
     Exists {
         /// The name.
         name: VolumeName,
@@ -37,13 +40,13 @@ pub enum VolumeError {
         bytes: u64,
     },
     /// No such volume.
-    #[error("there is no volume {0}: see `ballast volume list`")]
+    #[error("there is no volume {0}; see `ballast volume list`")]
     NotFound(VolumeName),
     /// Not a size for a volume.
-    #[error("a volume cannot have {}: give a size from 4Ki to 1Pi", ByteSize(*.0))]
+    #[error("invalid volume size {}; use a size from 4Ki to 1Pi", ByteSize(*.0))]
     Size(u64),
     /// Smaller than it is.
-    #[error("volume {name} has {} and cannot be made smaller: what lies beyond would be lost", ByteSize(*bytes))]
+    #[error("volume {name} is {} and cannot be shrunk, because data would be lost", ByteSize(*bytes))]
     Smaller {
         /// The volume.
         name: VolumeName,
@@ -51,7 +54,7 @@ pub enum VolumeError {
         bytes: u64,
     },
     /// Nobody could take part in changing it.
-    #[error("volume {name} has no leader right now, so nothing was changed; see `ballast status`, then try again")]
+    #[error("volume {name} has no leader, so nothing was changed; check `ballast status` and retry")]
     NoLeader {
         /// The volume.
         name: VolumeName,
@@ -70,8 +73,8 @@ pub enum VolumeError {
     Placement(#[from] PlacementError),
     /// Too few pools answer for a deletion that lasts.
     #[error(
-        "only {answered} of the {total} pools that hold volume {name} answer; a majority must take part, or the volume \
-         could come back: start the missing pools (`ballast status` says which), then delete it"
+        "only {answered} of the {total} pools of volume {name} are responding; deletion needs a majority, or \
+         the volume could reappear. Start the missing pools (see `ballast status`) and retry"
     )]
     TooFewToDelete {
         /// The volume.
@@ -82,7 +85,7 @@ pub enum VolumeError {
         total: usize,
     },
     /// A pool did not do its part; nothing is left of the volume, or will be soon.
-    #[error("volume {name} was not made, it is removed again: {source}")]
+    #[error("cannot create volume {name}; its replicas are being removed: {source}")]
     NotCreated {
         /// The volume.
         name: VolumeName,
@@ -93,7 +96,7 @@ pub enum VolumeError {
     #[error(transparent)]
     Cluster(#[from] ClusterError),
     /// A pool that is needed is not known.
-    #[error("pool {0} has not answered since the start: see `ballast status`, and the logs of pools that do not run")]
+    #[error("pool {0} has not responded since startup; check `ballast status` and the logs of stopped pools")]
     UnknownPool(PoolId),
     /// A process failed.
     #[error(transparent)]
@@ -246,7 +249,7 @@ impl Cluster {
         let delete = volume.members.iter().map(async |member| {
             let deleted = self.delete_replica(volume.id, member.pool).await;
             if let Err(error) = &deleted {
-                tracing::warn!(volume = %volume.name, %error, "a replica of a deleted volume is deleted later");
+                tracing::warn!(volume = %volume.name, %error, "cannot delete a replica; will retry");
             }
             deleted.is_ok()
         });

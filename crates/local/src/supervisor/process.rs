@@ -79,7 +79,7 @@ impl Process {
     pub(crate) async fn stop(self, grace: Duration) {
         self.stop.send_replace(Some(grace));
         if let Err(error) = self.task.await {
-            tracing::error!(process = self.spec.name, %error, "its supervision failed");
+            tracing::error!(process = self.spec.name, %error, "process supervision failed");
         }
     }
 }
@@ -105,7 +105,7 @@ impl Keeper {
                         status.starts += 1;
                     });
                     tokio::select! {
-                        exit = child.wait() => exit.map_or_else(|error| format!("cannot be waited for: {error}"), describe),
+                        exit = child.wait() => exit.map_or_else(|error| format!("wait failed: {error}"), describe),
                         grace = wait_for_stop(&mut self.stopped) => {
                             let exit = terminate(&mut child, grace, &self.spec.name).await;
                             return self.publish_stopped(Some(exit));
@@ -120,7 +120,7 @@ impl Keeper {
                 exit,
                 restart_in_ms = wait.as_millis(),
                 log = %self.dir.log_file(&self.spec.name).display(),
-                "a process ended; it is started again"
+                "process exited; restarting it"
             );
             self.publish.send_modify(|status| {
                 status.state = ProcessState::Restarting;
@@ -175,7 +175,7 @@ async fn terminate(child: &mut Child, grace: Duration, name: &str) -> String {
     if let Some(pid) = pid
         && let Err(error) = kill_process(pid, Signal::TERM)
     {
-        tracing::warn!(process = name, %error, "cannot ask a process to stop");
+        tracing::warn!(process = name, %error, "cannot send SIGTERM to a process");
     }
     let exit = match tokio::time::timeout(grace, child.wait()).await {
         Ok(exit) => exit,
@@ -187,7 +187,7 @@ async fn terminate(child: &mut Child, grace: Duration, name: &str) -> String {
             child.wait().await
         }
     };
-    exit.map_or_else(|error| format!("cannot be waited for: {error}"), describe)
+    exit.map_or_else(|error| format!("wait failed: {error}"), describe)
 }
 
 fn describe(exit: ExitStatus) -> String {

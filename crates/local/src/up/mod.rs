@@ -79,15 +79,16 @@ pub enum UpError {
         source: io::Error,
     },
     /// Port 0.
-    #[error("--portal {0} needs a fixed port, initiators come back to it: for example 127.0.0.1:3260")]
+    #[error("--portal {0} needs a fixed port so that initiators can reconnect, for example 127.0.0.1:3260")]
     PortalPort(SocketAddr),
     /// Initiators could not be sent there.
     #[error(
-        "with --standby, --portal has to be an address that initiators can be sent to, and not {0}: for example 10.0.0.5:3260"
+        "with --standby, --portal must be an address that initiators can be redirected to (for example \
+         10.0.0.5:3260), not {0}"
     )]
     AnyAddress(SocketAddr),
     /// A pool cannot be made.
-    #[error("pool-{number} cannot be made: {detail}")]
+    #[error("cannot create pool-{number}: {detail}")]
     CreatePool {
         /// Which.
         number: u32,
@@ -95,7 +96,7 @@ pub enum UpError {
         detail: String,
     },
     /// More replicas than pools.
-    #[error("--replicas {replicas} needs as many pools, there are {pools}: add --pools {replicas}")]
+    #[error("--replicas {replicas} needs {replicas} pools, but there are {pools}; add --pools {replicas}")]
     TooFewPools {
         /// Asked for.
         replicas: u32,
@@ -178,7 +179,8 @@ impl Running {
         if let Some(note) = note {
             (options.progress)(&note);
         }
-        let listener = Listener::bind(dir).map_err(|source| UpError::Io { action: "listen for commands", source })?;
+        let listener =
+            Listener::bind(dir).map_err(|source| UpError::Io { action: "listen on the control socket", source })?;
         let share = options.cache / pools.len().max(1) as u64;
         let spec = |pool| supervisor::pool_spec(options.program.clone(), dir, pool, share, options.read_only_percent);
         let mut specs: Vec<_> = pools.iter().map(spec).collect();
@@ -220,12 +222,14 @@ impl Running {
             return Err(UpError::DoesNotStart(trouble.join("\n")));
         }
         for problem in &trouble {
-            self.progress(&format!("WARNING: {problem}\n  going on without it; it is started again and again"));
+            self.progress(&format!("WARNING: {problem}\n  continuing without it; restarts will be retried"));
         }
         self.create_volumes(initialized).await?;
         // On a full disk it has to go on: that is how room is made.
         if !initialized && let Err(error) = self.dir.set_initialized() {
-            self.progress(&format!("WARNING: {error}; the next start makes the first volume again if there is none"));
+            self.progress(&format!(
+                "WARNING: {error}; the next start recreates the default volume if no volume exists"
+            ));
         }
         Ok(())
     }
@@ -262,8 +266,8 @@ impl Running {
         }
         let log = self.dir.log_file(&node.name);
         let said = self.dir.last_log_line(&node.name).unwrap_or_else(|| "nothing".to_owned());
-        let exit = node.status.borrow().last_exit.clone().unwrap_or_else(|| "it does not answer".to_owned());
-        Err(format!("{} does not start: {exit}; its log {} ends with: {said}", node.name, log.display()))
+        let exit = node.status.borrow().last_exit.clone().unwrap_or_else(|| "not responding".to_owned());
+        Err(format!("{} failed to start: {exit}; its log {} ends with: {said}", node.name, log.display()))
     }
 
     async fn create_volumes(&self, initialized: bool) -> Result<(), UpError> {
@@ -278,14 +282,14 @@ impl Running {
                 let has = existing.blocks.saturating_mul(ballast_api::BLOCK_SIZE as u64);
                 if has != size.0.next_multiple_of(ballast_api::BLOCK_SIZE as u64) {
                     self.progress(&format!(
-                        "volume {} keeps its size of {}: --volume only makes volumes that do not exist",
+                        "volume {} keeps its size of {}; --volume only creates missing volumes",
                         name,
                         ByteSize(has)
                     ));
                 }
                 continue;
             }
-            self.progress(&format!("making volume {}, {}", name, size));
+            self.progress(&format!("creating volume {}, {}", name, size));
             let replicas = self.options.replicas.and_then(|replicas| usize::try_from(replicas).ok());
             let new = NewVolume { name: name.clone(), bytes: size.0, replicas };
             self.cluster
@@ -304,7 +308,7 @@ impl Running {
         for name in self.cluster.nodes().iter().map(|node| node.name.as_str()) {
             let path: PathBuf = self.dir.socket(name);
             if let Err(error) = crate::protocol::remove_socket(&path) {
-                tracing::debug!(%error, "a socket is left over");
+                tracing::debug!(%error, "cannot remove a socket");
             }
         }
     }

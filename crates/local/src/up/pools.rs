@@ -27,7 +27,7 @@ fn plan(existing: &[PoolDir], initialized: bool, wanted: Option<u32>, size: Opti
     let mut notes = Vec::new();
     let count = match wanted {
         Some(wanted) if wanted < have => {
-            notes.push(format!("--pools {wanted}: all {have} pools are kept, they may hold data"));
+            notes.push(format!("--pools {wanted}: keeping all {have} pools, because they may hold data"));
             have
         }
         Some(wanted) => wanted,
@@ -38,7 +38,8 @@ fn plan(existing: &[PoolDir], initialized: bool, wanted: Option<u32>, size: Opti
     if let Some(size) = size {
         for pool in existing.iter().filter(|pool| pool.bytes != size.0) {
             notes.push(format!(
-                "{0} keeps its size of {1}: --pool-size is for new pools; `ballast pool grow {0} --size SIZE` adds room to it",
+                "{0} keeps its size of {1}; --pool-size applies only to new pools. To add space, run `ballast \
+                 pool grow {0} --size SIZE`",
                 pool.name,
                 ByteSize(pool.bytes)
             ));
@@ -65,7 +66,7 @@ pub async fn prepare_pools(dir: &DataDir, initialized: bool, options: &UpOptions
     }
     let size = options.pool_size.unwrap_or(DEFAULT_SIZE);
     for number in plan.make {
-        (options.progress)(&format!("making pool-{number}, {size} (sparse)"));
+        (options.progress)(&format!("creating pool-{number}, {size} (sparse)"));
         create(&options.program, dir, number, size).await?;
     }
     Ok(dir.scan_pools()?)
@@ -85,7 +86,7 @@ async fn create(program: &Path, dir: &DataDir, number: u32, size: ByteSize) -> R
         .kill_on_drop(true)
         .output()
         .await
-        .map_err(|source| UpError::Io { action: "start the making of a pool", source })?;
+        .map_err(|source| UpError::Io { action: "run `ballast pool create`", source })?;
     if !output.status.success() {
         let said = String::from_utf8_lossy(&output.stderr);
         return Err(UpError::CreatePool { number, detail: format!("{} ({})", said.trim(), output.status) });

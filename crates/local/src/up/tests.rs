@@ -118,7 +118,7 @@ async fn a_pool_that_does_not_start_does_not_stop_the_others() {
     break_pool(0);
     break_pool(2);
     let refused = run(&world, options()).await.unwrap_err().to_string();
-    for part in ["pool-0 does not start", "exited with code 3", "log/pool-2.log", "the device is broken"] {
+    for part in ["pool-0 failed to start", "exited with code 3", "log/pool-2.log", "the device is broken"] {
         assert!(refused.contains(part), "{refused}");
     }
 }

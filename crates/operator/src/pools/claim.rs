@@ -83,15 +83,14 @@ pub(crate) async fn reconcile(claim: Arc<StoragePoolClaim>, context: Arc<Context
             })
             .await?;
             let names: Vec<&str> = growth.devices.iter().map(|device| device.name.as_str()).collect();
-            let note = format!("pool {} gets {} and restarts with it", growth.pool, names.join(", "));
+            let note = format!("restarting pool {} to add {}", growth.pool, names.join(", "));
             context.say(&*claim, false, "Growing", &note).await;
         }
     }
     for swap in &selection.swaps {
         let Some(pool) = own.iter().find(|pool| pool.name_any() == swap.pool) else { continue };
         if change(&all, pool, |spec| mirrors::swap(spec, swap)).await? {
-            let note =
-                format!("{} takes the place of {} in pool {}, which restarts", swap.new.name, swap.old, swap.pool);
+            let note = format!("{} replaces {} in pool {}; the pool will restart", swap.new.name, swap.old, swap.pool);
             context.say(&*claim, false, "ReplacingDevice", &note).await;
         }
     }
@@ -102,8 +101,10 @@ pub(crate) async fn reconcile(claim: Arc<StoragePoolClaim>, context: Arc<Context
         selection.missing.push(problem);
     } else if let Some(pool) = &retire {
         api::delete(&all, pool).await?;
-        let note =
-            format!("pool {pool} has devices that the claim does not list any more: its replicas move, then it goes");
+        let note = format!(
+            "pool {pool} has devices that the claim no longer lists; it will be deleted after its \
+                 replicas have moved"
+        );
         context.say(&*claim, false, "Replacing", &note).await;
     }
     let status = status(&claim, &own, &selection);
@@ -123,8 +124,8 @@ fn needed(pool: &str, own: &[&CStorPool], context: &Context) -> Option<String> {
     let others = own.iter().filter(is_open).count();
     (others < copies).then(|| {
         format!(
-            "pool {pool} has devices that the claim does not list any more, and stays: its volumes have {copies} replicas and there are \
-             {others} other pools. List a device of another node first"
+            "pool {pool} has devices that the claim no longer lists, but cannot be removed: its volumes have \
+             {copies} replicas and there are {others} other pools. List a device on another node first"
         )
     })
 }
@@ -196,7 +197,7 @@ async fn make(pools: &Api<CStorPool>, claim: &StoragePoolClaim, pick: &Pick) -> 
             return Ok(());
         }
     }
-    Err(Error::NotYet(format!("no free name for the pool on node {}", pick.host_name)))
+    Err(Error::NotYet(format!("cannot find an unused name for the pool on node {}", pick.host_name)))
 }
 
 fn condition(status: &str, reason: &str, message: &str) -> Condition {
@@ -232,8 +233,9 @@ async fn delete(claims: &Api<StoragePoolClaim>, claim: &StoragePoolClaim, contex
     budget::ensure(claim, &pools, context).await;
     if volumes > 0 && !forced {
         let note = format!(
-            "{volumes} volumes use the pools of this claim: delete their PersistentVolumeClaims first (and of retained ones the CStorVolumes), or \
-             lose their data by `kubectl annotate spc {name} {}=true`",
+            "{volumes} volumes use the pools of this claim; delete their PersistentVolumeClaims first (and \
+             the CStorVolumes of retained volumes), or destroy their data with `kubectl annotate spc {name} \
+             {}=true`",
             labels::FORCE_DELETE
         );
         context.say(claim, true, "InUse", &note).await;

@@ -45,8 +45,8 @@ pub(crate) fn conditions(
 
 const ORPHANED: &str = "OrphanedReplicas";
 const NEARLY_FULL: &str = "NearlyFull";
-const FILLING: &str = "its volumes will soon take no new writes: delete data or snapshots, or give the pool another device; \
-    spec.poolSpec.roThresholdLimit says when";
+const FILLING: &str = "the pool's volumes will refuse new writes when usage exceeds \
+    spec.poolSpec.roThresholdLimit; delete data or snapshots, or add a device";
 
 /// What to say when the pool has begun to be nearly full.
 pub(crate) fn begins_to_fill<'a>(old: &CStorPoolStatus, new: &'a CStorPoolStatus) -> Option<&'a str> {
@@ -61,12 +61,16 @@ fn schedulable(pool: &CStorPool, answer: Option<&PoolStatus>) -> Condition {
     }
     if !is_draining(pool) {
         let undo = format!("kubectl annotate csp {} {}-", pool.name_any(), labels::CORDON);
-        return say("False", "Cordoned", format!("it gets no new replicas; `{undo}` takes that back"));
+        return say("False", "Cordoned", format!("no new replicas are placed in this pool; to undo, run `{undo}`"));
     }
     match answer.map(|answer| answer.replicas.len()) {
-        Some(0) => say("False", "Drained", String::from("it is empty: its node can go, and the pool can be deleted")),
-        Some(left) => say("False", "Draining", format!("{left} replicas are still here; they move to other pools")),
-        None => say("False", "Draining", String::from("it does not answer, so what is left in it is not known")),
+        Some(0) => say("False", "Drained", String::from("the pool is empty; it can be deleted and its node removed")),
+        Some(left) => say("False", "Draining", format!("{left} replicas remain and are being moved to other pools")),
+        None => say(
+            "False",
+            "Draining",
+            String::from("the pool is not responding, so the number of remaining replicas is unknown"),
+        ),
     }
 }
 
@@ -92,8 +96,9 @@ fn orphaned(pool: &CStorPool, answer: &PoolStatus, known: &BTreeSet<VolumeId>, o
     };
     let named: Vec<String> = lasting.iter().take(NAMED).filter_map(describe).collect();
     let message = format!(
-        "{} replicas are of volumes that have no CStorVolume: {}{}. Create a CStorVolume of that name with the annotation \
-         openebs.io/adopt=ID, or delete the data for good: `kubectl annotate csp {} {}{first}=true`",
+        "{} replicas belong to volumes that have no CStorVolume: {}{}. To recover one, create a CStorVolume \
+         of that name with the annotation openebs.io/adopt=ID. To delete its data permanently, run `kubectl \
+         annotate csp {} {}{first}=true`",
         lasting.len(),
         named.join(", "),
         if lasting.len() > NAMED { ", ..." } else { "" },

@@ -31,13 +31,13 @@ pub(crate) fn same_disk(a: &BlockDevice, b: &BlockDevice) -> bool {
 pub(crate) fn unfit(device: &BlockDevice, sparse: bool, by_name: bool) -> Option<String> {
     let status = device.status.clone().unwrap_or_default();
     if is_sparse(device) != sparse && !by_name {
-        return Some(String::from("it is of the other type"));
+        return Some(String::from("its type does not match the claim"));
     }
     if device.metadata.deletion_timestamp.is_some() {
         return Some(String::from("it is being deleted"));
     }
     if status.state != "Active" {
-        return Some(format!("its state is {}", if status.state.is_empty() { "not known" } else { &status.state }));
+        return Some(format!("its state is {}", if status.state.is_empty() { "unknown" } else { &status.state }));
     }
     if device.spec.claim_ref.is_some() || !["", "Unclaimed"].contains(&status.claim_state.as_str()) {
         return Some(format!("it is {}", if status.claim_state.is_empty() { "claimed" } else { &status.claim_state }));
@@ -46,7 +46,7 @@ pub(crate) fn unfit(device: &BlockDevice, sparse: bool, by_name: bool) -> Option
         // The node disk manager knows whether wiping would help, and says how.
         let found = match device.spec.filesystem.fs_type.as_str() {
             "" => String::from("it has partitions"),
-            kind => format!("it carries {kind}"),
+            kind => format!("it contains {kind}"),
         };
         return Some(status.message.map_or_else(|| found.clone(), |message| format!("{found} ({message})")));
     }
@@ -56,7 +56,7 @@ pub(crate) fn unfit(device: &BlockDevice, sparse: bool, by_name: bool) -> Option
     if let Some(pool) = status.pool_id.filter(|id| !id.is_empty())
         && !(by_name && is_adopted(device))
     {
-        return Some(format!("it carries the label of pool {pool}"));
+        return Some(format!("it has the label of pool {pool}"));
     }
     // What refuses a device says so in the fields above as well; but for its health, this is for people.
     status.message.filter(|message| message.contains("it is failing") && !by_name)

@@ -37,7 +37,7 @@ pub(crate) async fn bind_devices(pool: &CStorPool, context: &Context) -> Result<
         let owner = claim.labels().get(labels::CSTOR_POOL).cloned().unwrap_or_default();
         if owner != pool.name_any() {
             return Err(Error::NotYet(format!(
-                "device {} belongs to pool {owner}: choose another device",
+                "device {} belongs to pool {owner}; choose another device",
                 device.name
             )));
         }

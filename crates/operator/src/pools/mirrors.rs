@@ -87,7 +87,8 @@ pub(super) fn swaps(
                 swaps.push(Swap { pool: pool.name_any(), old: old.name.clone(), new });
             }
             None => missing.push(format!(
-                "{} is a side of a mirror of pool {}: list another device of node {}, as large, to take its place",
+                "{} is a mirror leg of pool {}; to replace it, list another device of at least the same size \
+                 on node {}",
                 old.name,
                 pool.name_any(),
                 pool.spec.host_name

@@ -34,13 +34,14 @@ use crate::pending_deletion::pending_deletions;
 const ASK: Duration = Duration::from_secs(3);
 
 /// What to do about a pool without room.
-const READ_ONLY: &str = "more of the pool is in use than spec.poolSpec.roThresholdLimit allows, or it has no room left for metadata: its \
-    volumes are read, but new writes are refused until data or snapshots are deleted, or the pool gets another device";
+const READ_ONLY: &str = "pool usage exceeds spec.poolSpec.roThresholdLimit, or metadata space is exhausted; \
+    reads continue, but new writes are refused until you delete data or snapshots, or add a device";
 
 /// Why a pool is not deleted that no object needs.
-const NOT_HEARD: &str =
-    "this pool has not answered since the operator started, so nobody knows what it holds; when it does, it is deleted";
-const LOST_VOLUMES: &str = "this pool has replicas of volumes that have no CStorVolume: its condition OrphanedReplicas says what to do with them";
+const NOT_HEARD: &str = "this pool has not responded since the operator started, so its contents are unknown; \
+    deletion continues when it responds";
+const LOST_VOLUMES: &str =
+    "this pool holds replicas of volumes that have no CStorVolume; see its OrphanedReplicas condition";
 
 /// Looks at one pool.
 pub(crate) async fn reconcile(pool: Arc<CStorPool>, context: Arc<Context>) -> Result<Action, Error> {
@@ -70,7 +71,7 @@ pub(crate) async fn reconcile(pool: Arc<CStorPool>, context: Arc<Context>) -> Re
     if new.read_only != old.read_only {
         let (reason, note) = match new.read_only {
             true => ("ReadOnly", READ_ONLY),
-            false => ("Writable", "there is room again: new writes are taken"),
+            false => ("Writable", "free space is available again; new writes are accepted"),
         };
         context.say(&*pool, new.read_only, reason, note).await;
     }
@@ -137,7 +138,7 @@ async fn serve(pool: &CStorPool, context: &Context, old: &CStorPoolStatus) -> Re
         Answer::Said(id, answer) => {
             if new.pool_id.as_ref().is_some_and(|known| *known != id.to_string()) {
                 let note = format!(
-                    "the devices carry another pool now ({id}): it is empty, and the replicas of the old one are made anew"
+                    "the devices now hold a different, empty pool ({id}); the replicas of the old pool will be rebuilt"
                 );
                 context.say(pool, true, "PoolReplaced", &note).await;
             }
@@ -197,7 +198,7 @@ async fn tell(pool: &CStorPool, context: &Context, endpoint: &str, id: PoolId, k
         && !wanted.peers.is_empty()
         && let Err(error) = context.processes.set_peers(endpoint, wanted).await
     {
-        tracing::warn!(pool = pool.name_any(), %error, "the pool does not know its peers yet");
+        tracing::warn!(pool = pool.name_any(), %error, "cannot send the peer list to the pool");
     }
     let pools: Api<CStorPool> = Api::all(context.client.clone());
     for pending in pending_deletions(pool) {
@@ -214,12 +215,12 @@ async fn tell(pool: &CStorPool, context: &Context, endpoint: &str, id: PoolId, k
                 api::merge(&pools, &pool.name_any(), &json!({ "metadata": { "annotations": { key: null } } })).await
             }
             Err(error) => {
-                tracing::warn!(pool = pool.name_any(), %volume, %error, "a replica of a deleted volume is deleted later");
+                tracing::warn!(pool = pool.name_any(), %volume, %error, "cannot delete a replica; will retry");
                 continue;
             }
         };
         if let Err(error) = noted {
-            tracing::warn!(pool = pool.name_any(), %volume, %error, "a deletion is noted later");
+            tracing::warn!(pool = pool.name_any(), %volume, %error, "cannot record a deletion; will retry");
         }
     }
 }
@@ -322,11 +323,11 @@ fn needed_for(name: &str, context: &Context) -> Option<String> {
     let beside = replicas.iter().filter(|replica| volume_of(replica).is_some_and(|volume| here.contains(&volume)));
     let beside: BTreeSet<String> = beside.map(|replica| pool_of(replica)).filter(|pool| pool != name).collect();
     if let Some(silent) = beside.iter().find(|pool| context.observations.fresh(pool).is_none()) {
-        return Some(format!("the pool {silent} does not answer, which has replicas of the same volumes"));
+        return Some(format!("pool {silent}, which holds replicas of the same volumes, is not responding"));
     }
     let volumes = context.volumes.state();
     let mut here = volumes.iter().map(|volume| volume.name_any()).filter(|volume| here.contains(volume));
-    here.find(|volume| !context.is_healthy(volume)).map(|volume| format!("the volume {volume} is not Healthy"))
+    here.find(|volume| !context.is_healthy(volume)).map(|volume| format!("volume {volume} is not Healthy"))
 }
 
 /// A pool goes: first its replicas are made elsewhere (the volumes' controller does that), then its process, then its devices.
@@ -353,13 +354,16 @@ async fn delete(pools: &Api<CStorPool>, pool: &CStorPool, context: &Context) -> 
         0 if heard.is_none() && was_pool => was_asked.then(|| String::from(NOT_HEARD)),
         0 => heard.is_some_and(|heard| holds_unknown(pool, &heard)).then(|| String::from(LOST_VOLUMES)),
         _ => Some(format!(
-            "{replicas} replicas are still in this pool; they are moved to other pools where there are enough of them"
+            "{replicas} replicas remain in this pool; they will be moved if enough other pools are available"
         )),
     };
     let runs = context.own(&context.deployments, &name).is_some();
     if !forced && (kept.is_some() || ((runs || was_pool) && !was_asked)) {
         if let Some(what) = kept {
-            let note = format!("{what}. To lose them: `kubectl annotate csp {name} {}=true`", labels::FORCE_DELETE);
+            let note = format!(
+                "{what}. To delete the pool and destroy its data, run `kubectl annotate csp {name} {}=true`",
+                labels::FORCE_DELETE
+            );
             context.say(pool, true, "InUse", &note).await;
         }
         // It must serve until they are moved.

@@ -121,11 +121,11 @@ pub fn select(
             (None, _) if listed.is_none() && !sparse && lasting_path(device).is_none() => {
                 // After a restart of the node another disk may be there.
                 Some(format!(
-                    "{device_name}: it has no link in /dev/disk of its own: list it by name if its place never changes"
+                    "{device_name}: it has no unique link in /dev/disk; list it by name if its path is stable"
                 ))
             }
             (None, Some(pool)) if of_other_kind(device, pool, devices) => {
-                Some(format!("{device_name}: files and disks cannot be in one pool"))
+                Some(format!("{device_name}: sparse files and disks cannot be in one pool"))
             }
             (None, _) if !usable(&host) => Some(format!("node {host} is not ready or is cordoned")),
             (None, Some(pool)) => {
@@ -174,9 +174,7 @@ pub fn select(
         if !devices.is_empty() && sides > 1 && !(is_healthy && is_settled) {
             // They may be meant to replace others, and a pool gives none back that it has grown by.
             let name = pool.name_any();
-            selection
-                .missing
-                .push(format!("pool {name} gets more devices when its mirrors are whole and all of them listed"));
+            selection.missing.push(format!("pool {name} expands once all its mirrors are healthy and listed"));
         } else if !devices.is_empty() {
             selection.growths.push(Growth { pool: pool.name_any(), devices });
         }
@@ -185,7 +183,8 @@ pub fn select(
         let kind = if sparse { "sparse" } else { "disk" };
         let devices = if sides > 1 { format!("{sides} free {kind} devices") } else { format!("a free {kind} device") };
         selection.missing.push(format!(
-            "{lacking} more pools need as many nodes with {devices}, there are {}: see `kubectl get blockdevices -A`",
+            "{lacking} more pools each need a node with {devices}, but only {} such nodes are available; see \
+             `kubectl get blockdevices -A`",
             selection.picks.len()
         ));
     }

@@ -51,10 +51,10 @@ pub fn status(
                 .collect();
             let failed = pool.replicas.iter().filter(|replica| replica.role == "failed").count();
             (new.phase, new.message) = match (broken.is_empty(), failed) {
-                (false, _) => (String::from("Degraded"), format!("devices are not well: {}", broken.join("; "))),
+                (false, _) => (String::from("Degraded"), format!("unhealthy devices: {}", broken.join("; "))),
                 (true, 0) => (String::from("Healthy"), String::new()),
                 (true, failed) => {
-                    (String::from("Degraded"), format!("{failed} replicas do not start: see the pool's log"))
+                    (String::from("Degraded"), format!("{failed} replicas failed to start; see the pool's log"))
                 }
             };
             new.capacity = PoolCapacity {
@@ -69,8 +69,8 @@ pub fn status(
         Known::Silent { since, error, pod_ready } => {
             new.phase = String::from(if *pod_ready { "Unknown" } else { "Offline" });
             let minutes = since.as_secs() / 60;
-            let long = if minutes == 0 { String::from("for some seconds") } else { format!("for {minutes} min") };
-            new.message = format!("the pool has not answered {long} ({error}): look at its pod and its node");
+            let long = if minutes == 0 { String::from("for less than a minute") } else { format!("for {minutes} min") };
+            new.message = format!("the pool has not responded {long} ({error}); check its pod and node");
         }
         Known::Waiting | Known::Starting { .. } => {
             if new.phase.is_empty() {
@@ -81,7 +81,7 @@ pub fn status(
                 && since.as_secs() >= 120
             {
                 let minutes = since.as_secs() / 60;
-                new.message = format!("the pool has not started for {minutes} min ({error}): look at its pod");
+                new.message = format!("the pool has not started for {minutes} min ({error}); check its pod");
             }
         }
         Known::Broken(problem) => {

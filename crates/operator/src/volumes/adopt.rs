@@ -26,7 +26,7 @@ pub(super) async fn adopt(
         let heard = context
             .observations
             .fresh(&pool.name_any())
-            .ok_or_else(|| Error::NotYet(format!("adoption waits for pool {}", pool.name_any())))?;
+            .ok_or_else(|| Error::NotYet(format!("adoption is waiting for pool {}", pool.name_any())))?;
         found.extend(context.observations.replica(&pool.name_any(), id).map(|replica| (pool, heard.id, replica)));
     }
     let newest =

@@ -46,7 +46,7 @@ pub(crate) async fn form(
         for ((pool, pool_id), id) in chosen.iter().zip(first..) {
             let replica = objects::replica(volume, (pool, *pool_id), id, true);
             if !api::create(&api, &replica).await? {
-                return Err(Error::NotYet(format!("{} exists already; it is looked at again", replica.name_any())));
+                return Err(Error::NotYet(format!("{} already exists; retrying", replica.name_any())));
             }
             replicas.push(replica);
         }
@@ -97,7 +97,7 @@ fn check_name(volume: &CStorVolume, context: &Context) -> Result<(), Error> {
         let Some(heard) = context.observations.fresh(&pool.name_any()) else {
             let has_address = pool.status.as_ref().is_some_and(|status| status.endpoint.is_some());
             if has_address && context.observations.silence(&pool.name_any()).is_none() {
-                return Err(Error::NotYet(format!("the pool {} has not said yet what it has", pool.name_any())));
+                return Err(Error::NotYet(format!("pool {} has not reported its replicas yet", pool.name_any())));
             }
             continue;
         };
@@ -105,8 +105,8 @@ fn check_name(volume: &CStorVolume, context: &Context) -> Result<(), Error> {
         let own = heard.status.replicas.iter().find(|replica| replica.volume[..] == id.as_bytes()[..]);
         if own.is_some_and(|replica| replica.epoch > 0) {
             return Err(Error::NotYet(format!(
-                "the pool {} has data of this volume, of which the objects know nothing: they are older than it. Restore a newer backup of the API \
-                 server's own store",
+                "pool {} holds data of this volume that is newer than its Kubernetes objects. Restore a more \
+                 recent etcd backup",
                 pool.name_any()
             )));
         }
@@ -116,9 +116,9 @@ fn check_name(volume: &CStorVolume, context: &Context) -> Result<(), Error> {
         let is_kept = |other: &VolumeId| *other != id && !doomed.iter().any(|pending| pending.volume == *other);
         if let Some(other) = others.into_iter().find(is_kept) {
             return Err(Error::NotYet(format!(
-                "the pool {} has the data of another volume of this name, {other}, whose object is gone. To use that data, set the annotation \
-                 {ADOPT}={other}. To begin with an empty volume, delete the data first: the condition OrphanedReplicas of each \
-                 CStorPool says how",
+                "pool {} holds data of another volume with this name ({other}), whose CStorVolume no longer \
+                 exists. To use that data, set the annotation {ADOPT}={other}. To start with an empty volume, \
+                 delete the data first, as described in the OrphanedReplicas condition of each CStorPool",
                 pool.name_any()
             )));
         }
@@ -201,7 +201,9 @@ fn claim_of(volume: &CStorVolume) -> Result<String, Error> {
     let config = Config::parse(volume.annotations().get(labels::CONFIG).map_or("", String::as_str))?;
     let claim = config.text("StoragePoolClaim");
     claim.ok_or_else(|| {
-        Error::NotYet(String::from("spec.storagePoolClaim is empty: name the claim whose pools hold the volume"))
+        Error::NotYet(String::from(
+            "spec.storagePoolClaim is empty; set it to the claim whose pools should hold the volume",
+        ))
     })
 }
 
@@ -311,7 +313,7 @@ pub(crate) fn blocks(volume: &CStorVolume) -> Result<u64, Error> {
 pub(crate) fn in_blocks(capacity: &str) -> Result<u64, Error> {
     let bytes = quantity::parse_bytes(capacity).map_err(|error| Error::NotYet(error.to_string()))?;
     if bytes == 0 {
-        return Err(Error::NotYet(String::from("spec.capacity is 0: give the volume a size, for example 10Gi")));
+        return Err(Error::NotYet(String::from("spec.capacity is 0; set a size, for example 10Gi")));
     }
     Ok(bytes.div_ceil(BLOCK_SIZE as u64))
 }
@@ -329,7 +331,7 @@ pub(crate) async fn ask_again(context: &Context, pool: &str, endpoint: &str) -> 
 /// Where a replica's pool listens.
 pub(crate) fn endpoint_of(context: &Context, pool: &str) -> Result<String, Error> {
     let endpoint = context.pool(pool).and_then(|pool| pool.status.as_ref()?.endpoint.clone());
-    endpoint.ok_or_else(|| Error::NotYet(format!("the pool {pool} has no address yet")))
+    endpoint.ok_or_else(|| Error::NotYet(format!("pool {pool} has no address yet")))
 }
 
 /// Makes the replicas in their pools and the group of them.
@@ -342,13 +344,13 @@ async fn make(volume: &CStorVolume, replicas: &[CStorVolumeReplica], context: &C
     for replica in replicas {
         let pool: PoolId =
             replica.spec.pool_id.parse().map_err(|_| {
-                Error::NotYet(format!("the pool of replica {} has not answered yet", replica.name_any()))
+                Error::NotYet(format!("the pool of replica {} has not responded yet", replica.name_any()))
             })?;
         let number = replica
             .spec
             .replicaid
             .parse::<u64>()
-            .map_err(|_| Error::NotYet(format!("spec.replicaid of {} is no number", replica.name_any())))?;
+            .map_err(|_| Error::NotYet(format!("spec.replicaid of {} is not a number", replica.name_any())))?;
         members.push((
             pool_of(replica),
             endpoint_of(context, &pool_of(replica))?,
@@ -386,7 +388,7 @@ async fn make(volume: &CStorVolume, replicas: &[CStorVolumeReplica], context: &C
     // The member that forms the group usually leads it: a different one for each volume.
     let first = usize::from(id.as_bytes()[15]) % members.len().max(1);
     let Some((_, endpoint, member)) = members.get(first) else {
-        return Err(Error::NotYet(String::from("spec.replicationFactor is 0: give at least 1")));
+        return Err(Error::NotYet(String::from("spec.replicationFactor must be at least 1")));
     };
     let request = FormGroupRequest { volume: id.to_bytes(), members: group, pool: member.pool.clone() };
     context.processes.form_group(endpoint, request).await?;

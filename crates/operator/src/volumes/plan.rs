@@ -71,19 +71,20 @@ pub fn plan(view: &View, wanted: usize, grace: Duration) -> Plan {
         // Without a leader nothing can be changed. It comes back with a majority of the voters.
         let away = view.replicas.iter().filter(|replica| !replica.here()).count();
         return match away {
-            0 => waiting("the replicas elect a leader"),
+            0 => waiting("leader election in progress"),
             1 if view.replicas.iter().any(|replica| replica.is_witness() && replica.here()) => waiting(
-                "no leader: if this lasts, the unavailable replica has writes that the other lacks; bring its pool back",
+                "no leader: if this persists, the unavailable replica has writes that the other lacks; \
+                 restore its pool",
             ),
             _ => waiting(format!(
-                "{away} of {} replicas do not answer and the others are no majority: bring their pools back",
+                "no quorum: {away} of {} replicas are not responding; restore their pools",
                 view.replicas.len()
             )),
         };
     };
     // One that was cut off leads on for a while, in its own eyes. What it says of the others may be long out of date.
     if !group.has_quorum() {
-        return waiting("the leader has no contact with a majority of the replicas");
+        return waiting("the leader cannot reach a majority of the replicas");
     }
     let is_member = |id: u64| group.member(id).is_some();
     let voters: BTreeSet<u64> =
@@ -133,7 +134,7 @@ pub fn plan(view: &View, wanted: usize, grace: Duration) -> Plan {
         }
         return match new.state {
             State::Absent | State::Here { .. } => step(Step::Join { replica: new.id }),
-            _ => waiting(format!("the pool {} of a new replica does not answer yet", new.pool)),
+            _ => waiting(format!("waiting for pool {} of a new replica to respond", new.pool)),
         };
     }
 
@@ -185,7 +186,7 @@ pub fn plan(view: &View, wanted: usize, grace: Duration) -> Plan {
             Some(health @ (ReplicaHealth::Stalled(_) | ReplicaHealth::Unreachable)) => {
                 waiting(format!("replica {id}: {health}"))
             }
-            _ => waiting(format!("replica {id} is being filled")),
+            _ => waiting(format!("replica {id} is being rebuilt")),
         },
         None if witness.is_some_and(|witness| !group.caught_up(witness.id)) => {
             waiting("the witness is unavailable or behind")

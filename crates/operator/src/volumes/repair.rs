@@ -85,7 +85,7 @@ pub(crate) async fn add_witness(
 
 async fn change_voters(volume: &CStorVolume, seen: &View, voters: &[u64], context: &Context) -> Result<(), Error> {
     let (endpoint, pool) = leader(seen, context)?;
-    let note = format!("the voters become replicas {voters:?}");
+    let note = format!("changing the voters to replicas {voters:?}");
     context.say(volume, false, "ChangingReplicas", &note).await;
     let request = ChangeVotersRequest { volume: volume_id(volume)?.to_bytes(), pool, voters: voters.to_vec() };
     context.processes.change_voters(&endpoint, request).await?;
@@ -105,8 +105,7 @@ pub(crate) async fn grow(
         Err(error) => return Ok(Some(error.to_string())),
     };
     if wanted < group.blocks {
-        let text =
-            "spec.capacity is less than the volume has, and it is not made smaller: what lies beyond would be lost";
+        let text = "spec.capacity is less than the current size; a volume cannot be shrunk, because data would be lost";
         return Ok(Some(text.to_owned()));
     }
     if wanted == group.blocks {
@@ -115,20 +114,19 @@ pub(crate) async fn grow(
     // It cannot be taken back, so nothing is done by what was only watched.
     let fresh = volumes.get(&volume.name_any()).await?;
     if fresh.spec.capacity != volume.spec.capacity {
-        return Ok(Some(String::from("spec.capacity was edited again")));
+        return Ok(Some(String::from("spec.capacity changed again")));
     }
     let (endpoint, pool) = leader(seen, context)?;
-    context.say(volume, false, "Growing", &format!("the volume gets {}", volume.spec.capacity)).await;
+    context.say(volume, false, "Growing", &format!("expanding the volume to {}", volume.spec.capacity)).await;
     let request = GrowVolumeRequest { volume: volume_id(volume)?.to_bytes(), pool, blocks: wanted };
     context.processes.grow_volume(&endpoint, request).await?;
     refresh_leader(seen, context).await?;
-    Ok(Some(String::from("the target is told the new size")))
+    Ok(Some(String::from("sending the new size to the target")))
 }
 
 /// Address and identity of the pool that leads.
 fn leader(seen: &View, context: &Context) -> Result<(String, Bytes), Error> {
-    let group: &Group =
-        seen.group.as_ref().ok_or_else(|| Error::NotYet(String::from("the volume has no leader now")))?;
+    let group: &Group = seen.group.as_ref().ok_or_else(|| Error::NotYet(String::from("the volume has no leader")))?;
     let pool = seen.replicas.iter().find(|replica| replica.id == group.leader).and_then(|replica| replica.pool_id);
     Ok((endpoint_of(context, &group.pool)?, pool.map(|id| id.to_bytes()).unwrap_or_default()))
 }
@@ -159,10 +157,10 @@ async fn add(
     }
     let api: Api<CStorVolumeReplica> = api::namespaced(&context.client, &context.options.namespace);
     if !api::create(&api, &replica).await? {
-        return Err(Error::NotYet(format!("{} exists already; it is looked at again", replica.name_any())));
+        return Err(Error::NotYet(format!("{} already exists; retrying", replica.name_any())));
     }
     let kind = if ReplicaId(id).is_witness() { "witness" } else { "replica" };
-    let note = format!("{kind} {id} is made in pool {}", pool.name_any());
+    let note = format!("creating {kind} {id} in pool {}", pool.name_any());
     context.say(volume, false, "AddingReplica", &note).await;
     Ok(())
 }
@@ -239,7 +237,7 @@ pub(crate) async fn drop_replica(
             Ok(endpoint) if context.observations.fresh(&name).is_some() => {
                 context.processes.delete_replica(endpoint, request).await.map_err(Error::from)
             }
-            _ => Err(Error::NotYet(String::from("the pool does not answer"))),
+            _ => Err(Error::NotYet(String::from("the pool is not responding"))),
         };
         match deleted {
             Ok(()) => {
@@ -252,7 +250,7 @@ pub(crate) async fn drop_replica(
             // It holds data, so the volume's object is wrong. Nothing is given up because of that.
             Err(Error::Call(error)) if error.is(tonic::Code::PermissionDenied) => return Err(Error::Call(error)),
             Err(error) => {
-                tracing::warn!(volume = volume.name_any(), pool = name, %error, "its blocks are freed when the pool is back");
+                tracing::warn!(volume = volume.name_any(), pool = name, %error, "replica deletion deferred");
                 note_pending(&pool, &PendingDeletion { volume: id, replica: number, unused }, context).await?;
             }
         }

@@ -36,7 +36,7 @@ pub(super) async fn advance(
     }
     // A stale copy of the object would drop the replicas that were added after the salvage.
     if volumes.get(&volume.name_any()).await?.resource_version() != volume.resource_version() {
-        return Err(Error::NotYet(String::from("the volume has changed")));
+        return Err(Error::NotYet(String::from("the CStorVolume has changed")));
     }
     let request = Request { volumes, volume, seen, context };
     let text = match unfinished {
@@ -60,7 +60,9 @@ impl Request<'_> {
     async fn decide(&self, last: Option<Salvage>) -> Result<String, Error> {
         let (from, replicas) = (&self.volume.annotations()[SALVAGE_FROM], &self.seen.replicas);
         if self.seen.group.as_ref().is_some_and(Group::has_quorum) {
-            return self.refuse("the volume has a quorum and repairs itself without loss", last).await;
+            return self
+                .refuse("the volume has a quorum and will be repaired automatically without data loss", last)
+                .await;
         }
         if replicas.iter().any(|replica| replica.state == State::NotAsked) {
             return Ok(String::from("waiting for the pools' status"));
@@ -70,10 +72,12 @@ impl Request<'_> {
             return self.refuse(&format!("pool {from:?} runs no replica with this volume's data"), last).await;
         };
         let positions: Vec<_> = with_data().map(position).collect();
-        let loss =
-            format!("writes that {from} lacks are lost, and the other replicas are deleted ({})", positions.join("; "));
+        let loss = format!(
+            "writes that {from} lacks will be lost, and the other replicas will be deleted ({})",
+            positions.join("; ")
+        );
         if !is_set(self.volume, SALVAGE_CONFIRM) {
-            return Ok(format!("{loss}. To go on, set the annotation {SALVAGE_CONFIRM}=true"));
+            return Ok(format!("{loss}. To proceed, set the annotation {SALVAGE_CONFIRM}=true"));
         }
         if target::ask(self.volume, self.context)
             .await
@@ -120,7 +124,7 @@ impl Request<'_> {
         }
         _ = ask_again(context, &survivor.pool, &endpoint).await;
         self.record(done).await?;
-        let text = format!("the volume restarts from pool {}", survivor.pool);
+        let text = format!("restarting the volume from pool {}", survivor.pool);
         context.say(volume, true, "Salvaged", &text).await;
         Ok(text)
     }

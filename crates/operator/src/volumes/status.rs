@@ -40,7 +40,7 @@ pub fn volume_status(
         match (&view.group, away(volume, old, &view.target)) {
             // The target cannot serve without a quorum, so it is not the cause.
             (Some(group), Some(("Offline", _))) if !group.has_quorum() => {
-                ("Offline", format!("no quorum: {healthy} of {voters} replicas are healthy; bring their pools back"))
+                ("Offline", format!("no quorum: {healthy} of {voters} replicas are healthy; restore their pools"))
             }
             (Some(_), Some(away)) => away,
             (Some(_), None) if redundancy.is_healthy() => {
@@ -48,17 +48,17 @@ pub fn volume_status(
                 ("Healthy", notes.join("; "))
             }
             (Some(_), None) => {
-                let repair = plan.waiting.clone().unwrap_or_else(|| String::from("repair goes on by itself"));
+                let repair = plan.waiting.clone().unwrap_or_else(|| String::from("automatic repair is in progress"));
                 ("Degraded", format!("{healthy} of {wanted} replicas are healthy: {repair}"))
             }
-            (None, _) if unknown > 0 => ("Unknown", String::from("the pools have not been asked yet")),
-            (None, _) => ("Offline", plan.waiting.clone().unwrap_or_else(|| String::from("no replica leads"))),
+            (None, _) if unknown > 0 => ("Unknown", String::from("waiting for the pools' status")),
+            (None, _) => ("Offline", plan.waiting.clone().unwrap_or_else(|| String::from("the volume has no leader"))),
         }
     };
     // It stays what it is, Healthy for example: a pool must be able to restart with a higher threshold.
     let message = match (phase, view.full.is_empty()) {
         ("Healthy" | "Degraded", false) => {
-            let refuses = format!("new writes are refused: no room in {}", view.full.join(", "));
+            let refuses = format!("new writes are refused: no free space in {}", view.full.join(", "));
             if message.is_empty() { refuses } else { format!("{refuses}; {message}") }
         }
         _ => message,
@@ -85,7 +85,12 @@ pub fn volume_status(
             let message = format!("{healthy} of {wanted} replicas are healthy");
             Condition::new("Redundant", "False", "ReplicasMissing", message)
         }
-        None => Condition::new("Redundant", "Unknown", "NoLeader", "no replica leads, so the others are not known"),
+        None => Condition::new(
+            "Redundant",
+            "Unknown",
+            "NoLeader",
+            "replica health is unknown because the volume has no leader",
+        ),
     };
     let conditions = [Condition::ready(phase, &["Healthy", "Degraded"], &message), redundant];
     CStorVolumeStatus {
@@ -114,7 +119,7 @@ fn away(volume: &CStorVolume, old: &CStorVolumeStatus, target: &Target) -> Optio
     };
     let (namespace, name) = (volume.namespace().unwrap_or_default(), volume.name_any());
     let look = format!("kubectl -n {namespace} get pods -l {}={name}", labels::PERSISTENT_VOLUME);
-    Some((phase, format!("its target does not serve: {why}. See `{look}`")))
+    Some((phase, format!("the target is not serving: {why}. See `{look}`")))
 }
 
 /// The size that the volume has, as somebody wrote it where that is possible.
@@ -144,27 +149,27 @@ fn votes(group: &Group, id: u64) -> bool {
 fn mode(replica: &Replica, group: Option<&Group>) -> (&'static str, String) {
     let member = group.and_then(|group| group.member(replica.id));
     match &replica.state {
-        State::PoolGone => ("Offline", String::from("its pool was deleted; it is made anew elsewhere")),
+        State::PoolGone => ("Offline", String::from("its pool was deleted; it will be rebuilt in another pool")),
         State::PoolReplaced => {
-            ("Offline", String::from("its pool is a new one on other devices; it is made anew under a new id"))
+            ("Offline", String::from("its pool was recreated on other devices; it will be rebuilt with a new id"))
         }
         State::Silent { since, error } => (
             "Unknown",
-            format!("its pool has not answered for {} s ({error}): look at the pool's pod and node", round(*since)),
+            format!("its pool has not responded for {} s ({error}); check the pool's pod and node", round(*since)),
         ),
-        State::NotAsked => ("Unknown", String::from("its pool has not answered yet")),
-        State::Absent if replica.made => ("Error", String::from("its pool does not have it any more; it is made anew")),
+        State::NotAsked => ("Unknown", String::from("its pool has not responded yet")),
+        State::Absent if replica.made => ("Error", String::from("it is missing from its pool and will be rebuilt")),
         State::Absent => ("Init", String::new()),
         State::Here { role, detail, .. } if role == "failed" => {
-            ("Error", format!("{detail}; it is rebuilt unless it recovers"))
+            ("Error", format!("{detail}; it will be rebuilt unless it recovers"))
         }
         State::Here { detail, .. } if !detail.is_empty() => ("Degraded", detail.clone()),
         State::Here { .. } => match (group, member) {
-            (None, _) => ("Degraded", String::from("its group has no leader now")),
-            (Some(_), None) => ("Init", String::from("it is not in the volume's group yet")),
+            (None, _) => ("Degraded", String::from("its Raft group has no leader")),
+            (Some(_), None) => ("Init", String::from("it has not joined the volume's Raft group yet")),
             (Some(group), Some(member)) => match group.health(member) {
                 ReplicaHealth::Current if member.voter => ("Healthy", String::new()),
-                ReplicaHealth::Current => ("Rebuilding", String::from("it is current and does not vote yet")),
+                ReplicaHealth::Current => ("Rebuilding", String::from("it is up to date but not a voter yet")),
                 health @ (ReplicaHealth::Unreachable | ReplicaHealth::Stalled(_)) => ("Degraded", health.to_string()),
                 health => ("Rebuilding", health.to_string()),
             },

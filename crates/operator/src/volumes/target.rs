@@ -66,8 +66,9 @@ async fn warn_of_two_nodes(volume: &CStorVolume, status: &TargetStatus, context:
     let shared = status.volumes.iter().find(|served| served.initiators.len() > 1);
     if let Some(served) = shared.filter(|_| !is_set(volume, REQUIRE_ATTACHMENT)) {
         let note = format!(
-            "several initiators are logged in ({}); two nodes that mount one file system corrupt it. Power off the \
-             stale node, and move the volume to CSI, which fences: docs/csi-migration.md",
+            "several initiators are logged in ({}); mounting one file system on two nodes corrupts it. Power \
+             off the stale node, and migrate the volume to CSI, which fences stale nodes (see \
+             docs/csi-migration.md)",
             served.initiators.join(", ")
         );
         context.say(volume, true, "MultipleInitiators", &note).await;
@@ -107,7 +108,7 @@ async fn ensure_deployment(
                 evacuate::exclude(&mut wanted, &dead);
                 evacuates = true;
                 if !dead.is_empty() {
-                    let note = format!("the target moves off unresponsive node {}", Vec::from_iter(dead).join(", "));
+                    let note = format!("moving the target off unresponsive node {}", Vec::from_iter(dead).join(", "));
                     context.say(volume, true, "TargetMoved", &note).await;
                 }
             }
@@ -152,11 +153,11 @@ fn serving(
         Err(error) => Some(error.to_owned()),
         Ok(status) => {
             match status.volumes.iter().find(|served| table.volumes.iter().any(|v| v.volume == served.volume)) {
-                None => Some(String::from("it does not know the volume yet")),
+                None => Some(String::from("it has not received the volume's configuration yet")),
                 Some(served) => match served.state.as_str() {
-                    "opening" => Some(String::from("it has not found the replicas yet")),
-                    "waiting" => Some(String::from("it does not find the replicas' leader")),
-                    "fenced" => Some(String::from("a newer one has taken the volume from it")),
+                    "opening" => Some(String::from("it has not connected to the replicas yet")),
+                    "waiting" => Some(String::from("it cannot find the volume's leader")),
+                    "fenced" => Some(String::from("it was fenced by a newer target")),
                     // The Service leads to either of two: this one knows that the other serves, or takes over itself.
                     _ => None,
                 },
@@ -238,6 +239,6 @@ fn knows(status: &TargetStatus, table: &VolumeTable) -> bool {
 async fn tell(volume: &CStorVolume, table: VolumeTable, context: &Context) {
     let Some(endpoint) = endpoint(volume) else { return };
     if let Err(error) = context.processes.set_volumes(&endpoint, table).await {
-        tracing::info!(volume = volume.name_any(), %error, "the target is told about its replicas later");
+        tracing::info!(volume = volume.name_any(), %error, "cannot update the target's replicas; will retry");
     }
 }

@@ -144,7 +144,7 @@ pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
     if let Some(problem) = wrong {
         _ = next
             .waiting
-            .get_or_insert(format!("its target keeps the settings it has, because the new ones are wrong: {problem}"));
+            .get_or_insert(format!("the new target settings are invalid, so the current ones are kept: {problem}"));
     }
     if is_set(&volume, SNAPSHOTS_ONLY) {
         _ = next.waiting.get_or_insert(String::from("deleted; kept until its last VolumeSnapshot is deleted"));

@@ -265,7 +265,7 @@ async fn a_volume_grows_by_editing_its_object_and_never_shrinks() {
     cluster.until("it has grown", |c| c.world.blocks("pvc-1") == (grown, grown) && size(c) == "64Gi").await;
     set(&cluster, "1Gi");
     let message = |c: &Cluster| c.sim.get::<CStorVolume>(NAMESPACE, "pvc-1").unwrap().status.unwrap().message;
-    cluster.until("it says why it does not shrink", |c| message(c).contains("not made smaller")).await;
+    cluster.until("it says why it does not shrink", |c| message(c).contains("cannot be shrunk")).await;
     assert_eq!((cluster.world.blocks("pvc-1"), size(&cluster).as_str()), ((grown, grown), "64Gi"));
     // A replica that is made anew has the group's size, not the object's.
     let moved = cluster.replicas("pvc-1")[0].name_any();
@@ -346,7 +346,7 @@ async fn a_replica_whose_volume_is_lost_is_told_and_kept() {
     // A blank volume under its name would look like the same disk, and be formatted.
     cluster.volume("pvc-1", 3);
     let volume = |c: &Cluster| c.sim.get::<CStorVolume>(NAMESPACE, "pvc-1").unwrap().status.unwrap_or_default();
-    cluster.until("it is refused", |c| volume(c).message.contains("another volume of this name")).await;
+    cluster.until("it is refused", |c| volume(c).message.contains("another volume with this name")).await;
     // Nor is the data wiped with its pool.
     let going = cluster.pools()[1].name_any();
     cluster.sim.delete::<CStorPool>("", &going);
@@ -429,7 +429,7 @@ async fn objects_of_a_time_before_the_data_make_no_second_group() {
     let operator = cluster.start();
     let message =
         |c: &Cluster| c.sim.get::<CStorVolume>(NAMESPACE, "pvc-1").unwrap().status.unwrap_or_default().message;
-    cluster.until("it says why", |c| message(c).contains("has data of this volume")).await;
+    cluster.until("it says why", |c| message(c).contains("holds data of this volume")).await;
     tokio::time::sleep(Duration::from_secs(120)).await;
     assert_eq!((cluster.world.voters("pvc-1"), cluster.world.replica_count()), (voters, 3));
     assert_eq!(cluster.world.violations(), Vec::<String>::new());
@@ -466,7 +466,7 @@ async fn a_volume_whose_target_is_refused_is_repaired_all_the_same() {
     cluster.volume("pvc-1", 3);
     cluster.until("it has its replicas", |c| c.world.voters("pvc-1").len() == 3).await;
     let message = |c: &Cluster| c.sim.get::<CStorVolume>(NAMESPACE, "pvc-1").unwrap().status.unwrap().message;
-    cluster.until("it says what is wrong", |c| message(c).contains("the API server refuses")).await;
+    cluster.until("it says what is wrong", |c| message(c).contains("the API server rejected")).await;
     let lost = pools_of(&cluster, "pvc-1")[0].clone();
     cluster.world.stop(&lost);
     cluster.sim.fault(Fault::every(1).status(403).kind("configmaps").named("pvc-1-target").writes());

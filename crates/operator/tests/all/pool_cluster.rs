@@ -219,7 +219,7 @@ async fn bad_edits_are_explained_and_change_no_pool() {
         (&["node1 mirror a1+e1 c1+d1"], "e1 is too small to replace b1: 100 bytes"),
         (&["node3 stripe a3+typo"], "no BlockDevice \"typo\""),
         (&["node3 stripe a3+e1"], "e1: it is on node node1"),
-        (&["node3 stripe a3+f3"], "f3: it carries xfs"),
+        (&["node3 stripe a3+f3"], "f3: it contains xfs"),
         (&["node3 stripe a3+g3"], "sparse files and disks"),
     ];
     for (pools, expected) in cases {

@@ -79,7 +79,7 @@ async fn each_part_that_is_away_is_told() {
         path.ends_with("ballast-operator").then_some(lease)
     };
     let told = failures(not_held).await;
-    assert!(told.len() == 1 && told[0].contains("nobody holds its lease"), "{told:?}");
+    assert!(told.len() == 1 && told[0].contains("its lease has no holder"), "{told:?}");
 
     let two_of_three = |path: &str| {
         let mut sets = path.ends_with("daemonsets").then(|| good(path))??;
@@ -90,7 +90,7 @@ async fn each_part_that_is_away_is_told() {
     assert!(told.len() == 1 && told[0].contains("2 of 3 are ready"), "{told:?}");
 
     let told = failures(|path| path.ends_with("blockdevices").then(|| list_of(&[]))).await;
-    assert!(told.len() == 1 && told[0].contains("no device can be used"), "{told:?}");
+    assert!(told.len() == 1 && told[0].contains("no usable device"), "{told:?}");
 
     let degraded = |path: &str| {
         let mut volumes = path.ends_with("cstorvolumes").then(|| good(path))??;

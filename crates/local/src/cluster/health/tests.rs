@@ -140,5 +140,5 @@ fn a_volume_that_takes_no_writes_is_not_healthy() {
     }
     let report = report_of(&volume(), pools, &target("online"));
     assert_eq!(report.state, VolumeState::Degraded);
-    assert_eq!(report.detail, "new writes are refused: no room in pool-2");
+    assert_eq!(report.detail, "new writes are refused: no free space in pool-2");
 }

@@ -83,7 +83,7 @@ async fn apply(
         return Ok(Progress::Blocked("NameConflict", note));
     }
     if claim.as_ref().is_some_and(|claim| claim.metadata.deletion_timestamp.is_some()) {
-        let note = format!("the StoragePoolClaim {name} is being deleted; the pools are created again afterwards");
+        let note = format!("the StoragePoolClaim {name} is being deleted; the pools will be recreated afterwards");
         return Ok(Progress::Blocked("ClaimDeleted", note));
     }
     let layout = match translate::layout(cluster, &context.nodes.state(), pools) {

@@ -182,7 +182,7 @@ fn a_device_that_is_listed_newly_extends_its_nodes_pool() {
     // A file cannot join disks, and one that is not free cannot join anything.
     devices[1] = device("a1", "a", true);
     let selection = select(&listing(&["a0", "a1", "b0"]), &devices, &pools, ALL).unwrap();
-    assert_eq!(selection.missing, ["a1: files and disks cannot be in one pool"]);
+    assert_eq!(selection.missing, ["a1: sparse files and disks cannot be in one pool"]);
     assert!(selection.growths.is_empty());
     devices[1] = device("a1", "a", false);
     devices[1].spec.filesystem.fs_type = String::from("ext4");
@@ -276,7 +276,11 @@ fn mirrors_take_two_devices_of_a_node() {
     let selection = select(&mirrored(claim("disk", None)), &devices, &[], ALL).unwrap();
     assert_eq!(hosts(&selection), ["a", "c"]);
     assert_eq!(names(&selection.picks[0].devices), ["a0", "a1"]);
-    assert!(selection.missing[0].contains("nodes with 2 free disk devices, there are 2"), "{:?}", selection.missing);
+    assert!(
+        selection.missing[0].contains("a node with 2 free disk devices, but only 2 such"),
+        "{:?}",
+        selection.missing
+    );
     // All that are listed, in pairs of about the same size, and what is left over is told.
     devices[0].spec.capacity.storage = 9;
     devices[1].spec.capacity.storage = 5;
@@ -311,7 +315,11 @@ fn a_side_that_is_listed_no_more_is_replaced_in_its_mirror() {
     for list in [&["a1", "a2", "a3"][..], &["a1", "a2", "a3", "a4"]] {
         let selection = select(&mirrored(listing(list)), &devices, &pools, ALL).unwrap();
         assert!(!selection.changes(), "{selection:?}");
-        assert!(selection.missing[0].contains("list another device of node a, as large"), "{:?}", selection.missing);
+        assert!(
+            selection.missing[0].contains("list another device of at least the same size on node a"),
+            "{:?}",
+            selection.missing
+        );
     }
     devices[4].spec.capacity.storage = 10;
     let claim = mirrored(listing(&["a1", "a2", "a3", "a4"]));

@@ -167,7 +167,7 @@ fn a_deleted_object_is_a_wish_to_move_the_replica() {
 fn nothing_is_done_without_a_leader() {
     let mut view = healthy();
     view.group = None;
-    assert_eq!(plan(&view, 3, GRACE), waiting("the replicas elect a leader"));
+    assert_eq!(plan(&view, 3, GRACE), waiting("leader election in progress"));
     view.replicas[0].state = silent(9999);
     view.replicas[1].state = silent(9999);
     let plan = plan(&view, 3, GRACE);
