@@ -78,7 +78,7 @@ fn snapshots_and_clones() -> TestResult {
     initiator::expect_same(&images[1], &cluster.url("disk"), &scratch)?;
     let list = volume(&cluster, &["snapshot", "list", "disk"])?;
     ensure!(list.contains("day-2") && !list.contains("day-3"), "the wrong snapshots are left:\n{list}");
-    ensure!(list.contains("ONLY HERE") && !list.contains('?'), "it is not known what each of them holds:\n{list}");
+    ensure!(list.contains("UNIQUE") && !list.contains('?'), "it is not known what each of them holds:\n{list}");
 
     // What the clones need stays when their origins go.
     let said = volume(&cluster, &["snapshot", "delete", "disk", "day-1"])?;

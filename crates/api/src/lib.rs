@@ -1,6 +1,6 @@
 //! Names, ids and wire types of Ballast. No I/O.
 //!
-//! The words are those of the field, one meaning each: see `docs/ARCHITECTURE.md`, "Words".
+//! The words are those of the field, one meaning each: see `docs/ARCHITECTURE.md`, "Terms".
 
 pub mod health;
 mod ids;

@@ -164,10 +164,10 @@ fn a_pool_makes_itself_once_and_starts_without_good_hints() {
     let sized = format!("{device},size=256Mi");
     let create = ["--device", &sized, "--create", "--peers", &peers];
     let said = serve_for_a_moment(dir.path(), &create);
-    assert!(said.contains("pool made") && said.contains("no hints"), "{said}");
+    assert!(said.contains("pool created") && said.contains("no hints"), "{said}");
     std::fs::write(&peers, "{").unwrap();
     let said = serve_for_a_moment(dir.path(), &create);
-    assert!(!said.contains("pool made") && said.contains("malformed"), "{said}");
+    assert!(!said.contains("pool created") && said.contains("malformed"), "{said}");
     std::fs::write(&peers, r#"{"peers": []}"#).unwrap();
     let said = serve_for_a_moment(dir.path(), &["--device", &device, "--peers", &peers]);
     assert!(said.contains("starting with hints"), "{said}");
@@ -177,5 +177,5 @@ fn a_pool_makes_itself_once_and_starts_without_good_hints() {
     let listen = format!("unix:{}", path("pool.sock"));
     let args = ["pool", "serve", "--name", "a", "--listen", &listen, "--device", &other, "--create"];
     let said = refused(&mut ballast(&args, dir.path()));
-    assert!(said.contains("left alone"), "{said}");
+    assert!(said.contains("it was not changed"), "{said}");
 }

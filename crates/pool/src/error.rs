@@ -22,8 +22,8 @@ pub enum PoolError {
         /// What the system said.
         source: io::Error,
     },
-    /// The pool stopped itself after a device failed; nothing more is written by this process.
-    #[error("the pool is fenced: {reason}. Repair the device and restart the pool; its replicas then catch up")]
+    /// The pool is faulted: it stopped itself after a device failed, and writes nothing more.
+    #[error("the pool is faulted: {reason}. Repair the device and restart the pool; its replicas then catch up")]
     Fenced {
         /// Why.
         reason: String,
@@ -43,7 +43,7 @@ pub enum PoolError {
     },
     /// A device carries somebody's data.
     #[error(
-        "{device} carries data ({found}); it is left alone. To erase it for a pool, run `wipefs -a` on it and zero its first MiB"
+        "{device} carries data ({found}); it was not changed. To erase it for a pool, run `wipefs -a` on it and zero its first MiB"
     )]
     ForeignDevice {
         /// Which device.
@@ -70,7 +70,7 @@ pub enum PoolError {
         owner: String,
     },
     /// A device of the pool was not given.
-    #[error("pool {pool}: device {index} of {count} is missing. Give all devices of the pool when opening it")]
+    #[error("pool {pool}: device {index} of {count} is missing. Provide all devices of the pool")]
     DeviceMissing {
         /// The pool's id.
         pool: String,
@@ -80,7 +80,7 @@ pub enum PoolError {
         count: u8,
     },
     /// A side of a mirror was not given, and the other sides do not have it on record that they can do without it.
-    #[error("pool {pool}: side {side} of device {index}, a mirror, is missing. {advice}")]
+    #[error("pool {pool}: leg {side} of mirror {index} is missing. {advice}")]
     SideMissing {
         /// The pool's id.
         pool: String,
@@ -92,14 +92,14 @@ pub enum PoolError {
         advice: &'static str,
     },
     /// Devices that cannot be put together to mirrors.
-    #[error("{why}; nothing was changed. Give each mirror all of its sides")]
+    #[error("{why}; nothing was changed. Provide all legs of each mirror")]
     WrongSides {
         /// What does not fit.
         why: String,
     },
     /// More devices than a pool can have.
     #[error(
-        "a pool has at most {limit} devices, {given} were given; nothing was changed. Make another pool of the others"
+        "a pool has at most {limit} devices, {given} were given; nothing was changed. Create a second pool for the rest"
     )]
     TooManyDevices {
         /// How many were given.
@@ -117,7 +117,7 @@ pub enum PoolError {
     },
     /// A batch in the middle of the journal cannot be read: acknowledged data may be missing.
     #[error(
-        "{device}: journal batch {seq} is damaged, batch {later} behind it is not: acknowledged records are lost. Do not open this pool for writing; rebuild its replicas from their peers"
+        "{device}: journal batch {seq} is damaged, but the later batch {later} is intact: acknowledged records are lost. Do not open this pool for writing; rebuild its replicas from their peers"
     )]
     JournalDamaged {
         /// Which device.
@@ -163,7 +163,7 @@ pub enum PoolError {
     },
     /// The metadata of an earlier format version cannot be converted within their region.
     #[error(
-        "the pool's metadata need {needed} bytes in the new format, there is room for {room}; nothing was changed. Start the earlier version, delete snapshots or move replicas away, and upgrade then"
+        "the pool's metadata needs {needed} bytes in the new format, but only {room} are available; nothing was changed. Start the earlier version, delete snapshots or move replicas away, and then upgrade"
     )]
     TooFullToUpgrade {
         /// Bytes that they would take.
@@ -173,7 +173,7 @@ pub enum PoolError {
     },
     /// A payload handed in does not match its checksums.
     #[error(
-        "payload of lba {lba} does not match its checksum (volume {volume}); it was damaged on the way. Send it again"
+        "payload of lba {lba} does not match its checksum (volume {volume}); it was damaged in transit. Send it again"
     )]
     PayloadMismatch {
         /// The block's address in the volume.
@@ -199,7 +199,7 @@ pub enum PoolError {
     },
     /// No such snapshot here.
     #[error(
-        "volume {volume} has no snapshot {snapshot} in this pool. List its snapshots; a replica that lags has it soon"
+        "volume {volume} has no snapshot {snapshot} in this pool. List its snapshots; a lagging replica receives it later"
     )]
     UnknownSnapshot {
         /// The volume.
@@ -226,7 +226,7 @@ pub enum PoolError {
         hint: &'static str,
     },
     /// A request that cannot be meant.
-    #[error("invalid request: {why}. This is a fault in the caller")]
+    #[error("invalid request: {why}")]
     Invalid {
         /// What is wrong with it.
         why: String,
@@ -236,6 +236,10 @@ pub enum PoolError {
 impl PoolError {
     pub(crate) fn io(device: &str, op: &'static str, source: io::Error) -> Self {
         Self::Io { device: device.to_owned(), op, source }
+    }
+
+    pub(crate) fn faulted(reason: impl std::fmt::Display) -> Self {
+        Self::Fenced { reason: reason.to_string() }
     }
 
     pub(crate) fn no_space(needed: u64, free: u64) -> Self {
@@ -257,7 +261,7 @@ pub(crate) fn unless_damaged<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(error @ PoolError::BadMetadata { .. }) => {
-            tracing::error!(%error, "space that this value describes is not given back");
+            tracing::error!(%error, "the space that this value describes cannot be freed");
             Ok(None)
         }
         Err(error) => Err(error),

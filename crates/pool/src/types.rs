@@ -69,7 +69,7 @@ pub enum SpaceLimit {
     Threshold(u8),
     /// Room for maps and log entries.
     Metadata,
-    /// Nothing here; this pool, which has another replica of the volume, takes no new writes.
+    /// Nothing here; this pool, which has another replica of the volume, refuses new writes.
     Elsewhere(PoolId),
 }
 
@@ -78,10 +78,10 @@ impl fmt::Display for SpaceLimit {
         match self {
             Self::Blocks => Ok(()),
             Self::Threshold(percent) => {
-                write!(f, ", but the pool takes no new writes while more than {percent} % of it is in use")
+                write!(f, ", but the pool refuses new writes while more than {percent}% of it is in use")
             }
             Self::Metadata => f.write_str(", but the metadata region is full"),
-            Self::Elsewhere(pool) => write!(f, ", but pool {pool}, which has another replica, takes no new writes"),
+            Self::Elsewhere(pool) => write!(f, ", but pool {pool}, which has another replica, refuses new writes"),
         }
     }
 }
@@ -115,7 +115,7 @@ pub struct OpenOptions {
     pub scrub_rate: u64,
     /// A scrub begins by itself this long after the last one, or up to a quarter earlier; zero: never.
     pub scrub_every: std::time::Duration,
-    /// A device operation that takes longer than this fences the pool; zero: it may take for ever.
+    /// A device operation that takes longer than this faults the pool; zero disables the timeout.
     pub hung_after: std::time::Duration,
     /// No threads: every step runs on the calling thread, in an order that the caller's calls determine.
     pub manual: bool,
@@ -273,7 +273,7 @@ pub struct ExportChunk {
 pub struct DeviceStats {
     /// Its name.
     pub name: String,
-    /// Why it is fenced, when it is.
+    /// Why it is faulted, if it is.
     pub fenced: Option<String>,
     /// Bytes of extent area.
     pub capacity_bytes: u64,

@@ -76,7 +76,7 @@ fn a_device_that_hangs_fences_the_pool_and_keeps_nobody_waiting() {
             let (name, result) = rx.recv_timeout(PATIENCE).expect("somebody waits for ever");
             let error = result.unwrap_err();
             assert!(matches!(error, PoolError::Fenced { .. }), "{name}: {error}");
-            assert!(error.to_string().contains("sim0: an operation has not come back for 2s"), "{name}: {error}");
+            assert!(error.to_string().contains("sim0: an operation has not completed in 2s"), "{name}: {error}");
         }
         assert!(begun.elapsed() >= LIMIT);
         assert!(pool.stats().devices[0].fenced.is_some());
@@ -122,7 +122,7 @@ fn a_side_of_a_mirror_that_hangs_is_left_out_and_nobody_notices_more_than_a_paus
         let device = &pool.stats().devices[0];
         assert!(device.fenced.is_none() && device.sides[0].state == SideState::Online, "{device:?}");
         let state = &device.sides[1].state;
-        assert!(matches!(state, SideState::Out { reason } if reason.contains("has not answered for 2s")), "{state:?}");
+        assert!(matches!(state, SideState::Out { reason } if reason.contains("has not responded for 2s")), "{state:?}");
         drop(one);
         pool.close().unwrap();
         // What hangs may still be written: until it has come back nobody else gets the device.

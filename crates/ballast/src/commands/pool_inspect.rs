@@ -94,7 +94,7 @@ pub(super) fn run(args: &PoolInspectArgs) -> anyhow::Result<()> {
     }
     match report.problems.len() {
         0 => Ok(()),
-        n => bail!("{n} problems found; copy the devices before you change anything (see docs/operations.md)"),
+        n => bail!("{n} problems found; copy the devices before you change anything (see docs/runbook.md)"),
     }
 }
 

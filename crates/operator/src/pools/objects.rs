@@ -236,7 +236,7 @@ pub fn deployment(options: &Options, settings: &PoolSettings, pool: &CStorPool, 
         image: Some(options.image.clone()),
         image_pull_policy: Some(options.image_pull_policy.clone()),
         args: Some(args),
-        // glibc otherwise keeps free memory apart for each thread: a third more for large maps (docs/pool-scale.md).
+        // glibc otherwise keeps free memory apart for each thread: a third more for large maps (docs/performance.md).
         env: Some(vec![env("RUST_LOG", "info"), env("MALLOC_ARENA_MAX", "2")]),
         ports: Some(vec![container_port("pool-grpc", labels::POOL_PORT)]),
         resources: settings.resources.clone(),

@@ -1,659 +1,201 @@
-//! Which blocks of the extent areas are in use.
+//! Block allocation: which blocks are in use, when a freed block may be reused, and admission.
 //!
-//! Two bits per block, in memory:
-//! * `used`: the block belongs to somebody, or its release is not yet justified by something durable;
-//! * `volatile`: a checkpoint taken now must count it as free, because nothing that the checkpoint contains refers to
-//!   it: it is new and its log record is not durable yet, or it was freed and waits for a durable cause.
-//!
-//! So a checkpoint's bitmap is `used & !volatile`, and is exactly the set of blocks that its maps and log entries name.
-//! Allocation is next-fit inside the prepared part of a device, so that a batch lands sequentially.
-//!
-//! A *hole* is a piece of 1 MiB that was given back to the device (`discard.rs`). All its blocks are `used` and `volatile`:
-//! nobody gets them, and checkpoints count them as free. They do not count as used in the figures.
+//! A freed block is reused only after its *cause* is durable, so that recovery never finds it with
+//! two owners. The cause is either a journal batch or a checkpoint.
 
-mod bits;
+mod bitmap;
+mod threshold;
 
-use std::ops::Range;
+#[cfg(feature = "sim")]
+pub(crate) use bitmap::REGION_BLOCKS;
+pub(crate) use bitmap::{Bitmap, RegionImage, Run, Unallocated, decode_region, encode_region};
+pub(crate) use threshold::Threshold;
 
-mod pins;
+use crate::error::{PoolError, Result};
 
-use crate::format::{Extent, pool_block, split_block};
-use bits::Bits;
-use pins::Pins;
+/// Sparse files are preallocated in chunks of 64 MiB, and at least one chunk is kept ready.
+pub(crate) const PREALLOCATION_BLOCKS: u64 = 16384;
 
-/// Blocks in a region: the unit in which bitmaps are stored (64 MiB of data, 2 KiB of bitmap).
-pub(crate) const REGION_BLOCKS: u64 = 16384;
-const REGION_WORDS: usize = (REGION_BLOCKS / 64) as usize;
-/// Blocks in a piece (1 MiB): the unit in which space is given back to the device. A region has 64 of them, one bit each.
-pub(crate) const PIECE_BLOCKS: u64 = REGION_BLOCKS / 64;
-const PIECE_WORDS: usize = (PIECE_BLOCKS / 64) as usize;
-
-/// 64 MiB of a device.
-#[derive(Clone, Debug, Default)]
-struct Region {
-    used: Bits,
-    volatile: Bits,
-    /// The stored bitmap is out of date.
-    dirty: bool,
-    /// Pieces that are holes.
-    holes: u64,
-    /// Pieces where blocks became free since they were last discarded.
-    freed: u64,
-    /// Pieces that were free at the last look and have not been used since.
-    idle: u64,
-}
-
-impl Region {
-    /// Pieces without any block in use.
-    fn free_pieces(&self) -> u64 {
-        match u64::from(self.used.ones()) {
-            0 => return u64::MAX,
-            used if used > REGION_BLOCKS - PIECE_BLOCKS => return 0,
-            _ => {}
-        }
-        let is_free =
-            |piece: &usize| (piece * PIECE_WORDS..(piece + 1) * PIECE_WORDS).all(|at| self.used.word(at) == 0);
-        (0..64).filter(is_free).fold(0, |mask, piece| mask | 1 << piece)
-    }
-
-    fn image(&self) -> RegionImage {
-        RegionImage { used: self.used.clone(), volatile: self.volatile.clone() }
-    }
-}
-
-/// A region as a checkpoint stores it. Costs nothing to make, and memory only for what changes before it is gone.
-#[derive(Clone, Debug)]
-pub(crate) struct RegionImage {
-    used: Bits,
-    volatile: Bits,
-}
-
-impl RegionImage {
-    /// `words`: as many as a region has.
-    #[cfg(test)]
-    pub(crate) fn from_words(words: &[u64]) -> Self {
-        let words = std::array::from_fn(|at| words[at]);
-        Self { used: Bits::from_words(&words), volatile: Bits::default() }
-    }
-
-    pub(crate) fn words(&self) -> impl Iterator<Item = u64> {
-        (0..REGION_WORDS).map(|at| self.used.word(at) & !self.volatile.word(at))
-    }
-}
-
-/// One device's blocks. Addresses inside are counted from the start of its extent area.
-#[derive(Debug)]
-struct DeviceBlocks {
-    /// The device block where the extent area starts.
-    base: u64,
-    /// Blocks of the extent area.
-    size: u64,
-    /// So many more can be prepared: the file system below a sparse file may have no room for all. Whole pieces.
-    growth: u64,
-    prepared: u64,
-    cursor: u64,
-    /// Holes included.
-    used_count: u64,
-    hole_blocks: u64,
-    regions: Vec<Region>,
-}
-
-/// The blocks of all devices.
-#[derive(Debug, Default)]
-pub(crate) struct Allocator {
-    devices: Vec<DeviceBlocks>,
-    pins: Pins,
-}
-
-/// Pieces of one region in a row.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Run {
-    pub(crate) device: usize,
-    pub(crate) region: u32,
-    pub(crate) pieces: u64,
-}
-
-impl Run {
-    /// The first block of the extent area, and how many.
-    pub(crate) fn blocks(&self) -> (u64, u64) {
-        let first = u64::from(self.region) * REGION_BLOCKS + u64::from(self.pieces.trailing_zeros()) * PIECE_BLOCKS;
-        (first, u64::from(self.pieces.count_ones()) * PIECE_BLOCKS)
-    }
-}
-
-impl Run {
-    /// What is left of it when some pieces are gone.
-    pub(crate) fn split(self) -> impl Iterator<Item = Self> {
-        runs(self.pieces).map(move |pieces| Self { pieces, ..self })
-    }
-
-    /// At most so many blocks of it.
-    pub(crate) fn at_most(self, blocks: u64) -> Self {
-        let pieces = (0..64).filter(|piece| self.pieces & (1 << piece) != 0).take((blocks / PIECE_BLOCKS) as usize);
-        Self { pieces: pieces.fold(0, |mask, piece| mask | 1 << piece), ..self }
-    }
-}
-
-/// The runs of ones in a mask, as masks.
-fn runs(mut mask: u64) -> impl Iterator<Item = u64> {
-    std::iter::from_fn(move || {
-        let first = mask.trailing_zeros();
-        let len = (!(mask.checked_shr(first)?)).trailing_zeros();
-        let run = if len == 64 { u64::MAX } else { ((1 << len) - 1) << first };
-        mask &= !run;
-        Some(run)
-    })
-}
-
-impl DeviceBlocks {
-    /// Region, word in it and bit of a device's block.
-    fn find(&self, addr: u64) -> Option<(usize, usize, u64)> {
-        let block = addr.checked_sub(self.base).filter(|block| *block < self.size)?;
-        let word = (block / 64) as usize;
-        Some((word / REGION_WORDS, word % REGION_WORDS, 1 << (block % 64)))
-    }
-
-    /// Blocks that are ready for use or in use.
-    fn ready(&self) -> u64 {
-        self.prepared - self.hole_blocks
-    }
-
-    /// Blocks that can be had.
-    fn blocks(&self) -> u64 {
-        self.ready().saturating_add(self.growth).min(self.size)
-    }
-
-    /// `blocks` more are ready for use.
-    fn grew(&mut self, blocks: u64) {
-        if self.growth != u64::MAX {
-            self.growth = self.growth.saturating_sub(blocks) / PIECE_BLOCKS * PIECE_BLOCKS;
-        }
-    }
-
-    fn free_prepared(&self) -> u64 {
-        self.prepared - self.used_count.min(self.prepared)
-    }
-
-    /// Free blocks that should be ready for use: so many, or a quarter of what is in use.
-    fn wanted_ahead(&self, least: u64) -> u64 {
-        least.max((self.used_count - self.hole_blocks) / 4)
-    }
-
-    /// Takes up to `want` blocks in `from..to`; returns how many.
-    fn take(&mut self, device: usize, from: u64, to: u64, want: u64, out: &mut Vec<Extent>) -> u64 {
-        let (mut at, mut got) = (from, 0);
-        while at < to && got < want {
-            let number = at / REGION_BLOCKS;
-            let region = &mut self.regions[number as usize];
-            if region.used.is_full() {
-                at = (number + 1) * REGION_BLOCKS;
-                continue;
-            }
-            let word = at / 64;
-            let inside = (word % REGION_WORDS as u64) as usize;
-            let free = !region.used.word(inside) & (u64::MAX << (at % 64));
-            if free == 0 {
-                at = (word + 1) * 64;
-                continue;
-            }
-            let first = u64::from(free.trailing_zeros());
-            let run = u64::from((!(free >> first)).trailing_zeros()).min(64 - first);
-            let start = word * 64 + first;
-            if start >= to {
-                break;
-            }
-            let len = run.min(to - start).min(want - got);
-            let mask = if len == 64 { u64::MAX } else { ((1 << len) - 1) << first };
-            region.used.change(inside, mask, true);
-            region.volatile.change(inside, mask, true);
-            region.idle &= !(1 << (inside / PIECE_WORDS));
-            self.used_count += len;
-            let addr = pool_block(device, self.base + start);
-            match out.last_mut() {
-                Some(last) if last.addr + u64::from(last.len) == addr => last.len += len as u32,
-                _ => out.push(Extent { addr, len: len as u32 }),
-            }
-            got += len;
-            at = start + len;
-        }
-        self.cursor = at;
-        got
-    }
-}
-
-impl Allocator {
-    /// Adds a device; `base` is the device block where its extent area starts.
-    pub(crate) fn add_device(&mut self, base: u64, blocks: u64, prepared: u64) {
-        self.devices.push(DeviceBlocks {
-            base,
-            size: blocks,
-            growth: u64::MAX,
-            prepared: prepared.min(blocks),
-            cursor: 0,
-            used_count: 0,
-            hole_blocks: 0,
-            regions: vec![Region::default(); blocks.div_ceil(REGION_BLOCKS) as usize],
-        });
-    }
-
-    /// Blocks of all devices.
-    pub(crate) fn capacity(&self) -> u64 {
-        self.devices.iter().map(DeviceBlocks::blocks).sum()
-    }
-
-    pub(crate) fn used(&self) -> u64 {
-        self.devices.iter().map(|d| d.used_count - d.hole_blocks).sum()
-    }
-
-    /// Free blocks, prepared or not.
-    pub(crate) fn free(&self) -> u64 {
-        self.capacity().saturating_sub(self.used())
-    }
-
-    /// Free blocks that may be used at once.
-    pub(crate) fn free_prepared(&self) -> u64 {
-        self.devices.iter().map(DeviceBlocks::free_prepared).sum()
-    }
-
-    /// The same of one device.
-    pub(crate) fn free_prepared_on(&self, device: usize) -> u64 {
-        self.devices[device].free_prepared()
-    }
-
-    /// The device that should be prepared next, when space is short: its number.
-    pub(crate) fn wants_preparation(&self, ahead: u64) -> Option<usize> {
-        (0..self.devices.len())
-            .filter(|d| {
-                let d = &self.devices[*d];
-                d.ready() < d.blocks() && d.free_prepared() < d.wanted_ahead(ahead)
-            })
-            .min_by_key(|d| self.devices[*d].free_prepared())
-    }
-
-    /// Blocks prepared, without holes, and blocks in all, of a device.
-    pub(crate) fn prepared(&self, device: usize) -> (u64, u64) {
-        let d = &self.devices[device];
-        (d.ready(), d.blocks())
-    }
-
-    /// What should be prepared next of a device, at most so much: a hole, or else the blocks behind the prepared ones.
-    pub(crate) fn next_unprepared(&self, device: usize, most: u64) -> Unprepared {
-        let d = &self.devices[device];
-        let most = most.min(d.growth);
-        let hole = d.regions.iter().position(|region| d.hole_blocks > 0 && region.holes != 0);
-        let run = hole.and_then(|at| Some((at, runs(d.regions[at].holes).next()?)));
-        match run {
-            Some((at, pieces)) => Unprepared::Hole(Run { device, region: at as u32, pieces }.at_most(most)),
-            None => Unprepared::Behind { from: d.prepared, to: (d.prepared + most).min(d.size) },
-        }
-    }
-
-    pub(crate) fn set_prepared(&mut self, device: usize, prepared: u64) {
-        let d = &mut self.devices[device];
-        d.grew(prepared.saturating_sub(d.prepared));
-        d.prepared = prepared.min(d.size);
-    }
-
-    /// The file system below a sparse file has room for so many more blocks: the device ends there for now.
-    pub(crate) fn set_growth(&mut self, device: usize, more: u64) {
-        let d = &mut self.devices[device];
-        d.growth = if more == u64::MAX { more } else { more / PIECE_BLOCKS * PIECE_BLOCKS };
-    }
-
-    /// `count` blocks, preferably on one device; `None`, and nothing taken, when there are not enough.
-    pub(crate) fn allocate(&mut self, count: u64, prefer: usize) -> Option<Vec<Extent>> {
-        if self.free_prepared() < count {
-            return None;
-        }
-        let mut out = Vec::with_capacity(1);
-        let mut left = count;
-        for step in 0..self.devices.len() {
-            let device = (prefer + step) % self.devices.len();
-            let d = &mut self.devices[device];
-            let cursor = if d.cursor >= d.prepared { 0 } else { d.cursor };
-            let prepared = d.prepared;
-            left -= d.take(device, cursor, prepared, left, &mut out);
-            if left > 0 {
-                left -= d.take(device, 0, cursor, left, &mut out);
-            }
-            if left == 0 {
-                return Some(out);
-            }
-        }
-        // Not reached while the counts are right; give back rather than lose blocks.
-        for extent in out {
-            (0..u64::from(extent.len)).for_each(|i| self.release(extent.addr + i));
-        }
-        None
-    }
-
-    /// The first block of a device, at or behind this one, that is used.
-    pub(crate) fn next_used(&self, device: usize, from: u64) -> Option<u64> {
-        let d = &self.devices[device];
-        let first = from.saturating_sub(d.base);
-        (first / REGION_BLOCKS..d.regions.len() as u64).find_map(|number| {
-            let region = &d.regions[number as usize];
-            if region.used.ones() == 0 {
-                return None;
-            }
-            (0..REGION_WORDS).find_map(|at| {
-                let start = number * REGION_BLOCKS + at as u64 * 64;
-                let hole = region.holes & (1 << (at / PIECE_WORDS)) != 0;
-                if hole || start + 64 <= first {
-                    return None;
-                }
-                let used = region.used.word(at) & if start < first { u64::MAX << (first - start) } else { u64::MAX };
-                (used != 0).then(|| d.base + start + u64::from(used.trailing_zeros()))
-            })
-        })
-    }
-
-    /// Blocks from this one on that are prepared and in no hole, up to the end of their piece. From the start of the device, as
-    /// [`Self::next_used`].
-    pub(crate) fn next_prepared(&self, device: usize, from: u64) -> Option<Range<u64>> {
-        let d = &self.devices[device];
-        let mut first = from.saturating_sub(d.base);
-        while first < d.prepared {
-            let piece = first / PIECE_BLOCKS;
-            let end = (piece + 1) * PIECE_BLOCKS;
-            if d.regions[(piece / 64) as usize].holes & (1 << (piece % 64)) == 0 {
-                return Some(d.base + first..d.base + end.min(d.prepared));
-            }
-            first = end;
-        }
-        None
-    }
-
-    /// The first block behind all that was ever prepared, holes or not.
-    pub(crate) fn prepared_end(&self, device: usize) -> u64 {
-        self.devices[device].prepared
-    }
-
-    /// Whether any of these blocks is in use.
-    pub(crate) fn is_used(&self, device: usize, mut blocks: Range<u64>) -> bool {
-        blocks.any(|block| {
-            let region = &self.devices[device].regions[(block / REGION_BLOCKS) as usize];
-            region.used.word((block % REGION_BLOCKS / 64) as usize) & (1 << (block % 64)) != 0
-        })
-    }
-
-    /// The first block of a device behind all that are in use and all holes.
-    pub(crate) fn used_end(&self, device: usize) -> u64 {
-        let regions = self.devices[device].regions.iter().enumerate().rev();
-        let last = regions.filter(|(_, region)| region.used.ones() > 0).find_map(|(number, region)| {
-            let at = (0..REGION_WORDS).rev().find(|at| region.used.word(*at) != 0)?;
-            Some((number * REGION_WORDS + at) as u64 * 64 + 64 - u64::from(region.used.word(at).leading_zeros()))
-        });
-        last.unwrap_or(0)
-    }
-
-    fn region_of(&mut self, addr: u64) -> Option<(&mut Region, &mut u64, usize, u64)> {
-        let (device, block) = split_block(addr);
-        let d = self.devices.get_mut(device)?;
-        let (region, word, bit) = d.find(block)?;
-        Some((&mut d.regions[region], &mut d.used_count, word, bit))
-    }
-
-    /// Marks a block as used by something durable (recovery); `false` when it already is, or does not exist.
-    pub(crate) fn claim(&mut self, addr: u64) -> bool {
-        let Some((region, used_count, word, bit)) = self.region_of(addr) else { return false };
-        if region.used.change(word, bit, true) == 0 {
-            return false;
-        }
-        *used_count += 1;
-        region.dirty = true;
-        true
-    }
-
-    /// A used block: checkpoints count it as free from now on.
-    pub(crate) fn set_volatile(&mut self, addr: u64) {
-        if let Some((region, _, word, bit)) = self.region_of(addr) {
-            region.dirty |= region.volatile.change(word, bit, true) > 0;
-        }
-    }
-
-    /// A used block: checkpoints count it as used from now on.
-    pub(crate) fn clear_volatile(&mut self, addr: u64) {
-        if let Some((region, _, word, bit)) = self.region_of(addr) {
-            region.dirty |= region.volatile.change(word, bit, false) > 0;
-        }
-    }
-
-    /// Checkpoints count all of these blocks as used from now on.
-    pub(crate) fn count(&mut self, these: &Self) {
-        let devices = self.devices.iter_mut().zip(&these.devices);
-        for (region, these) in devices.flat_map(|(own, these)| own.regions.iter_mut().zip(&these.regions)) {
-            if these.used.ones() > 0 {
-                let changed = |at| region.volatile.change(at, these.used.word(at), false);
-                region.dirty |= (0..REGION_WORDS).map(changed).sum::<u32>() > 0;
-            }
-        }
-    }
-
-    /// Nobody else gets this block until it is unpinned, also when it is released.
-    pub(crate) fn pin(&mut self, addr: u64) {
-        self.pins.pin(addr);
-    }
-
-    pub(crate) fn unpin(&mut self, addr: u64) {
-        if self.pins.unpin(addr) {
-            self.release(addr);
-        }
-    }
-
-    /// Makes a block free for new writes.
-    pub(crate) fn release(&mut self, addr: u64) {
-        if self.pins.hold_back(addr) {
-            return;
-        }
-        let Some((region, used_count, word, bit)) = self.region_of(addr) else { return };
-        if region.used.change(word, bit, false) == 0 {
-            return;
-        }
-        region.dirty |= region.volatile.change(word, bit, false) == 0;
-        region.freed |= 1 << (word / PIECE_WORDS);
-        *used_count -= 1;
-    }
-
-    /// Makes a block free and the next one to be given out.
-    #[cfg(feature = "sim")]
-    pub(crate) fn release_and_offer(&mut self, addr: u64) {
-        self.release(addr);
-        self.offer(addr);
-    }
-
-    /// Makes a block the next one to be given out, if it is free.
-    #[cfg(feature = "sim")]
-    pub(crate) fn offer(&mut self, addr: u64) {
-        let (device, block) = split_block(addr);
-        if let Some(d) = self.devices.get_mut(device)
-            && d.find(block).is_some()
-        {
-            d.cursor = block - d.base;
-        }
-    }
-
-    /// The regions whose stored bitmap is out of date, with the bitmap to store; they count as stored then.
-    pub(crate) fn take_dirty(&mut self) -> Vec<(u8, u32, RegionImage)> {
-        let mut out = Vec::new();
-        for (device, d) in self.devices.iter_mut().enumerate() {
-            for (number, region) in d.regions.iter_mut().enumerate() {
-                if std::mem::take(&mut region.dirty) {
-                    out.push((device as u8, number as u32, region.image()));
-                }
-            }
-        }
-        out
-    }
-
-    /// The next checkpoint stores everything.
-    #[cfg(feature = "sim")]
-    pub(crate) fn store_all(&mut self) {
-        self.devices.iter_mut().for_each(|d| d.regions.iter_mut().for_each(|region| region.dirty = true));
-    }
-
-    #[cfg(test)]
-    pub(crate) fn is_dirty(&self) -> bool {
-        self.devices.iter().any(|d| d.regions.iter().any(|region| region.dirty))
-    }
-
-    /// Takes a stored bitmap over; `false` when it does not fit the device.
-    pub(crate) fn load_region(&mut self, device: u8, region: u32, image: &[u64]) -> bool {
-        let Some(d) = self.devices.get_mut(usize::from(device)) else { return false };
-        let (Some(region), Ok(image)) = (d.regions.get_mut(region as usize), image.try_into()) else { return false };
-        d.used_count -= u64::from(region.used.ones());
-        region.used = Bits::from_words(image);
-        d.used_count += u64::from(region.used.ones());
-        true
-    }
-
-    /// The same devices, nothing used.
-    pub(crate) fn empty_copy(&self) -> Self {
-        let mut copy = Self::default();
-        self.devices.iter().for_each(|d| copy.add_device(d.base, d.size, d.prepared));
-        copy
-    }
-
-    /// Blocks that are durably used here but not there (`true`), or the other way round.
-    pub(crate) fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (u64, bool)> + 'a {
-        self.devices.iter().zip(&other.devices).enumerate().flat_map(|(device, (here, there))| {
-            (0..here.regions.len() * REGION_WORDS).flat_map(move |word| {
-                let (region, inside) = (word / REGION_WORDS, word % REGION_WORDS);
-                let durable = here.regions[region].used.word(inside) & !here.regions[region].volatile.word(inside);
-                let different = durable ^ there.regions[region].used.word(inside);
-                (0..64)
-                    .filter(move |bit| different & (1 << bit) != 0)
-                    .map(move |bit| (pool_block(device, here.base + word as u64 * 64 + bit), durable & (1 << bit) != 0))
-            })
-        })
-    }
-}
-
-/// What a device has that is not ready for use.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Unprepared {
-    Hole(Run),
-    /// Blocks that were never written; none when `from == to`.
-    Behind {
-        from: u64,
-        to: u64,
+/// When requested blocks can be allocated.
+pub(crate) enum Availability {
+    Now,
+    /// After a batch, a checkpoint or a preallocation.
+    Later {
+        needs_checkpoint: bool,
     },
 }
 
-/// What `discard.rs` and `prepare.rs` need.
+/// The allocator's part of a checkpoint.
+pub(crate) struct FrozenAllocations {
+    /// Device, region number and contents of each changed region.
+    pub(crate) regions: Vec<(u8, u32, RegionImage)>,
+    frees: Vec<u64>,
+}
+
+/// The bitmap, the blocks that are about to be free, and the blocks that are promised.
+#[derive(Debug)]
+pub(crate) struct Allocator {
+    pub(crate) bitmap: Bitmap,
+    /// Freed by applying entries. Their cause is the Applied record that starts the next batch.
+    freed_by_apply: Vec<u64>,
+    /// Counts all freed blocks whose cause is a batch.
+    awaiting_batch: usize,
+    awaiting_checkpoint: Vec<u64>,
+    /// Counts the blocks that the checkpoint in progress frees.
+    in_checkpoint: usize,
+    /// Kept free for the operations that free space.
+    reserve: u64,
+    admitted: u64,
+    /// The largest request that is waiting.
+    demand: u64,
+    #[cfg(feature = "sim")]
+    early_reuse: bool,
+}
+
 impl Allocator {
-    /// Counts a device as prepared up to here. What is free of that, and was not prepared before, becomes holes, region by region.
-    pub(crate) fn prepare_with_holes(&mut self, device: usize, upto: u64) -> Vec<Run> {
-        let from = self.devices[device].prepared.div_ceil(PIECE_BLOCKS);
-        self.set_prepared(device, upto.next_multiple_of(PIECE_BLOCKS));
-        let upto = self.devices[device].prepared;
-        let runs = from / 64..upto.div_ceil(REGION_BLOCKS);
-        let runs = runs.map(|region| {
-            let there = (from.max(region * 64)..(upto / PIECE_BLOCKS).min((region + 1) * 64)).map(|piece| piece % 64);
-            let pieces = there.fold(0, |mask, piece| mask | 1 << piece);
-            self.make_holes(Run { device, region: region as u32, pieces })
-        });
-        runs.filter(|run| run.pieces != 0).collect()
-    }
-
-    /// How many regions a device has.
-    pub(crate) fn regions(&self, device: usize) -> u32 {
-        self.devices[device].regions.len() as u32
-    }
-
-    /// Free blocks that are ready for use beyond those that should be: so many can go without being wanted again at once.
-    pub(crate) fn surplus(&self, device: usize, ahead: u64) -> u64 {
-        let d = &self.devices[device];
-        d.free_prepared().saturating_sub(d.wanted_ahead(ahead) / 4 * 5)
-    }
-
-    /// Pieces of some regions that are free, were so at the last look, and have something to give back. Looks anew.
-    pub(crate) fn look_for_idle(&mut self, device: usize, regions: Range<u32>) -> Vec<Run> {
-        let d = &mut self.devices[device];
-        // The last region may be shorter, and what is not prepared has nothing.
-        let whole = d.prepared / PIECE_BLOCKS;
-        let mut out = Vec::new();
-        for number in regions {
-            let Some(region) = d.regions.get_mut(number as usize) else { break };
-            let there = whole.saturating_sub(u64::from(number) * 64).min(64);
-            let there = if there == 64 { u64::MAX } else { (1 << there) - 1 };
-            if region.freed & there == 0 {
-                continue;
-            }
-            let free = region.free_pieces() & there;
-            let idle = free & region.idle & region.freed;
-            region.idle = free;
-            out.extend(runs(idle).map(|pieces| Run { device, region: number, pieces }));
+    pub(crate) fn new(bitmap: Bitmap) -> Self {
+        Self {
+            reserve: reserve_for(&bitmap),
+            bitmap,
+            freed_by_apply: Vec::new(),
+            awaiting_batch: 0,
+            awaiting_checkpoint: Vec::new(),
+            in_checkpoint: 0,
+            admitted: 0,
+            demand: 0,
+            #[cfg(feature = "sim")]
+            early_reuse: false,
         }
-        out
     }
 
-    /// Everything that is free now may have something to give back: nobody knows what it was used for before.
-    pub(crate) fn forget_discards(&mut self, device: usize) {
-        self.devices[device].regions.iter_mut().for_each(|region| region.freed = !region.holes);
+    pub(crate) fn add_device(&mut self, first_block: u64, blocks: u64, preallocated: u64) {
+        self.bitmap.add_device(first_block, blocks, preallocated);
+        self.reserve = reserve_for(&self.bitmap);
     }
 
-    /// Makes the pieces of a run holes that are still idle; returns them. Nobody gets their blocks from now on.
-    pub(crate) fn make_holes(&mut self, run: Run) -> Run {
-        let d = &mut self.devices[run.device];
-        let region = &mut d.regions[run.region as usize];
-        let pieces = run.pieces & region.free_pieces();
-        for piece in (0..64).filter(|piece| pieces & (1 << piece) != 0) {
-            for word in piece * PIECE_WORDS..(piece + 1) * PIECE_WORDS {
-                region.used.change(word, u64::MAX, true);
-                region.volatile.change(word, u64::MAX, true);
-            }
+    /// Fails if the blocks will not become available by waiting.
+    pub(crate) fn availability(&self, blocks: u64) -> Result<Availability> {
+        let free = self.bitmap.free();
+        let after_checkpoint = free + self.pending_frees();
+        let suffices = |total: u64| total.saturating_sub(self.reserve) >= blocks;
+        if suffices(free) && self.bitmap.free_preallocated() >= blocks {
+            Ok(Availability::Now)
+        } else if suffices(free + self.awaiting_batch as u64) {
+            Ok(Availability::Later { needs_checkpoint: false })
+        } else if suffices(after_checkpoint) {
+            Ok(Availability::Later { needs_checkpoint: true })
+        } else {
+            Err(PoolError::no_space(blocks, after_checkpoint.saturating_sub(self.reserve)))
         }
-        region.holes |= pieces;
-        region.freed &= !pieces;
-        region.idle &= !pieces;
-        let blocks = u64::from(pieces.count_ones()) * PIECE_BLOCKS;
-        d.used_count += blocks;
-        d.hole_blocks += blocks;
-        d.growth = d.growth.saturating_add(blocks);
-        Run { pieces, ..run }
     }
 
-    /// The pieces may be used again.
-    pub(crate) fn fill_holes(&mut self, run: Run) {
-        let d = &mut self.devices[run.device];
-        let region = &mut d.regions[run.region as usize];
-        let pieces = run.pieces & region.holes;
-        for piece in (0..64).filter(|piece| pieces & (1 << piece) != 0) {
-            for word in piece * PIECE_WORDS..(piece + 1) * PIECE_WORDS {
-                region.used.change(word, u64::MAX, false);
-                region.volatile.change(word, u64::MAX, false);
+    /// Fails unless `blocks` fit in addition to those that are admitted.
+    pub(crate) fn check_unpromised(&self, blocks: u64) -> Result<()> {
+        match self.availability(blocks + self.admitted) {
+            Err(PoolError::NoSpace { free, .. }) => {
+                Err(PoolError::no_space(blocks, free.saturating_sub(self.admitted)))
             }
+            other => other.map(drop),
         }
-        region.holes &= !pieces;
-        let blocks = u64::from(pieces.count_ones()) * PIECE_BLOCKS;
-        d.used_count -= blocks;
-        d.hole_blocks -= blocks;
-        d.grew(blocks);
     }
 
-    /// The holes of a region.
-    pub(crate) fn holes(&self, device: usize, region: u32) -> u64 {
-        self.devices.get(device).and_then(|d| d.regions.get(region as usize)).map_or(0, |region| region.holes)
+    pub(crate) fn admit(&mut self, blocks: u64) {
+        self.admitted += blocks;
+    }
+
+    pub(crate) fn end_admission(&mut self, blocks: u64) {
+        self.admitted -= blocks;
+    }
+
+    /// Records that a request is waiting for this many blocks.
+    pub(crate) fn raise_demand(&mut self, blocks: u64) {
+        self.demand = self.demand.max(blocks);
+    }
+
+    pub(crate) fn clear_demand(&mut self) {
+        self.demand = 0;
+    }
+
+    /// Free blocks to keep preallocated on each device; a request may take all of its blocks from one.
+    pub(crate) fn preallocation_target(&self) -> u64 {
+        PREALLOCATION_BLOCKS.max(self.demand)
+    }
+
+    /// Whether preallocation on a device is far enough ahead to run slowly.
+    pub(crate) fn has_headroom(&self, device: usize) -> bool {
+        self.bitmap.free_preallocated_on(device) >= self.demand + PREALLOCATION_BLOCKS / 2
+    }
+
+    /// Blocks that are freed but not reusable yet.
+    pub(crate) fn pending_frees(&self) -> u64 {
+        (self.awaiting_batch + self.awaiting_checkpoint.len() + self.in_checkpoint) as u64
+    }
+
+    /// Frees blocks that the caller passes to [`Self::batch_durable`] later.
+    pub(crate) fn free_after_batch(&mut self, blocks: &[u64]) {
+        self.exclude_from_checkpoints(blocks);
+        self.awaiting_batch += blocks.len();
+    }
+
+    /// Frees blocks that applying entries released.
+    pub(crate) fn free_after_apply(&mut self, blocks: Vec<u64>) {
+        self.free_after_batch(&blocks);
+        #[cfg(feature = "sim")]
+        if self.early_reuse {
+            blocks.iter().for_each(|addr| self.bitmap.release_and_offer(*addr));
+            self.awaiting_batch -= blocks.len();
+            return;
+        }
+        self.freed_by_apply.extend(blocks);
+    }
+
+    /// Frees blocks that nothing in the next checkpoint refers to.
+    pub(crate) fn free_after_checkpoint(&mut self, blocks: Vec<u64>) {
+        self.exclude_from_checkpoints(&blocks);
+        self.awaiting_checkpoint.extend(blocks);
+    }
+
+    /// Makes checkpoints store these blocks as free, although they cannot be reused yet.
+    pub(crate) fn exclude_from_checkpoints(&mut self, blocks: &[u64]) {
+        blocks.iter().for_each(|addr| self.bitmap.set_volatile(*addr));
+    }
+
+    pub(crate) fn awaits_batch(&self) -> bool {
+        self.awaiting_batch > 0
+    }
+
+    pub(crate) fn has_applied_frees(&self) -> bool {
+        !self.freed_by_apply.is_empty()
+    }
+
+    /// The blocks to pass to [`Self::batch_durable`] after the batch that is being built.
+    pub(crate) fn take_applied_frees(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.freed_by_apply)
+    }
+
+    pub(crate) fn batch_durable(&mut self, freed: &[u64]) {
+        freed.iter().for_each(|addr| self.bitmap.release(*addr));
+        self.awaiting_batch -= freed.len();
+    }
+
+    pub(crate) fn freeze(&mut self) -> FrozenAllocations {
+        let frees = std::mem::take(&mut self.awaiting_checkpoint);
+        self.in_checkpoint = frees.len();
+        FrozenAllocations { regions: self.bitmap.take_dirty(), frees }
+    }
+
+    pub(crate) fn checkpoint_durable(&mut self, frozen: FrozenAllocations) {
+        frozen.frees.into_iter().for_each(|addr| self.bitmap.release(addr));
+        self.in_checkpoint = 0;
+    }
+
+    /// Plants a bug for the crash tests to find: freed blocks are reused immediately.
+    #[cfg(feature = "sim")]
+    pub(crate) fn break_reuse_rule(&mut self) {
+        self.early_reuse = true;
     }
 }
 
-/// A region's bitmap as it is stored.
-pub(crate) fn encode_region(image: &RegionImage) -> Vec<u8> {
-    let mut out = Vec::with_capacity(REGION_WORDS * 8 + 4);
-    image.words().for_each(|word| out.extend_from_slice(&word.to_le_bytes()));
-    crate::format::codec::seal(&mut out);
-    out
+fn reserve_for(bitmap: &Bitmap) -> u64 {
+    (bitmap.capacity() / 128).clamp(16, 16384)
 }
-
-/// The bitmap of a stored region.
-pub(crate) fn decode_region(bytes: &[u8]) -> Option<Vec<u64>> {
-    let body = crate::format::codec::unseal(bytes)?;
-    if body.len() != REGION_WORDS * 8 {
-        return None;
-    }
-    Some(body.chunks_exact(8).filter_map(|word| word.try_into().ok().map(u64::from_le_bytes)).collect())
-}
-
-#[cfg(test)]
-mod tests;

@@ -3,6 +3,9 @@
 
 use super::codec::{Reader, put_varint};
 
+/// Beyond this, deleting the snapshot that a receiver has reached makes it start over.
+const MAX_BOOKMARKS: usize = 256;
+
 /// A block range that has every change up to a log index. It starts where the previous one ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Segment {
@@ -38,6 +41,20 @@ impl Changes {
     /// For a map whose history up to `applied` was not recorded.
     pub(crate) fn unknown_until(applied: u64) -> Self {
         Self { exact_after: applied, rolled_back: applied, ..Self::default() }
+    }
+
+    /// Returns the index up to which a checkpoint may round births, at most `settled`. Running out
+    /// of metadata stops writes, so a pool that is short of it gives up tracking.
+    pub(crate) fn round_upto(&mut self, settled: u64, short_of_metadata: bool) -> u64 {
+        let upto = self.keep_after.filter(|_| !short_of_metadata).map_or(settled, |index| index.min(settled));
+        self.exact_after = self.exact_after.max(upto);
+        upto
+    }
+
+    pub(crate) fn snapshot_deleted(&mut self, taken: u64, deleted: u64) {
+        if self.keep_after.is_some() && self.bookmarks.len() < MAX_BOOKMARKS {
+            self.bookmarks.push(Bookmark { taken, deleted });
+        }
     }
 
     pub(crate) fn put(&self, out: &mut Vec<u8>) {

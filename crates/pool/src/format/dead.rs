@@ -1,4 +1,4 @@
-//! Blocks that left a volume's map while a snapshot still shows them, and the leaves that were changed in an epoch for the first
+//! Blocks that left a volume's map while a snapshot still shows them, and the leaves that were changed in a generation for the first
 //! time. Written by each checkpoint, as many pieces as it takes; read when a snapshot goes.
 //!
 //! ```text

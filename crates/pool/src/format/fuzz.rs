@@ -14,6 +14,7 @@ use std::fmt::Debug;
 use std::task::{Context, Poll, Waker};
 
 use ballast_api::{BLOCK_SIZE, BlockCount, Lba, SnapshotId, VolumeId};
+use ballast_test_support::Rng;
 use bytes::Bytes;
 
 use super::batch::{BatchHead, HEADER_BYTES, TagState, decode_batch, finish_batch, put_record};
@@ -28,9 +29,9 @@ use super::scrub::ScrubRecord;
 use super::superblock::{SUPERBLOCK_OFFSETS, Superblock};
 use super::tree::{HEAD_OFFSETS, Head, Node, Paged};
 use crate::alloc::{RegionImage, decode_region, encode_region};
-use crate::discard::{decode_holes, encode_holes};
+use crate::format::holes::{decode_holes, encode_holes};
 use crate::sim::SimDisks;
-use crate::testing::{Rng, run, setting, wait};
+use crate::testing::{run, setting, wait};
 use crate::types::{LogMark, LogOp, LogRecord, OpenOptions, PoolConfig, ReplicaConfig};
 use crate::{Pool, Replica};
 
@@ -205,7 +206,7 @@ fn written() -> Vec<Kind> {
     pool.start_scrub().unwrap();
     (0..3).for_each(|_| assert!(pool.scrub_step().unwrap()));
     ready(pool.delete_replica(three.volume())).unwrap();
-    let pairs = || pool.shared().meta.scan(&[], &[0xff], usize::MAX).unwrap();
+    let pairs = || pool.engine().meta.scan(&[], &[0xff], usize::MAX).unwrap();
     let mut stored = pairs();
     ready(pool.checkpoint()).unwrap();
     stored.extend(pairs());
@@ -268,12 +269,12 @@ fn written() -> Vec<Kind> {
 /// One change somewhere, more often near the start, where the counts and lengths are.
 fn bend(rng: &mut Rng, bytes: &mut Vec<u8>, other: &[u8]) {
     let len = bytes.len();
-    let at = if rng.below(2) == 0 { rng.below(len.min(100)) } else { rng.below(len) };
-    let end = (at + 1 + rng.below(9)).min(len);
-    match rng.below(10) {
-        _ if len == 0 => bytes.push(rng.next() as u8),
-        0 => bytes[at] ^= 1 << rng.below(8),
-        1 => bytes[at] = [0, 1, 2, 0x7f, 0x80, 0xff][rng.below(6)],
+    let at = if rng.index(2) == 0 { rng.index(len.min(100)) } else { rng.index(len) };
+    let end = (at + 1 + rng.index(9)).min(len);
+    match rng.index(10) {
+        _ if len == 0 => bytes.push(rng.next_u64() as u8),
+        0 => bytes[at] ^= 1 << rng.index(8),
+        1 => bytes[at] = [0, 1, 2, 0x7f, 0x80, 0xff][rng.index(6)],
         // The largest numbers, fixed and variable.
         2 => bytes[at..end].fill(0xff),
         3 => drop(bytes.drain(at..end)),
@@ -282,15 +283,15 @@ fn bend(rng: &mut Rng, bytes: &mut Vec<u8>, other: &[u8]) {
         // Lengths and counts that are possible.
         6 | 7 => {
             let mut number = Vec::new();
-            put_varint(&mut number, rng.below(600) as u64);
+            put_varint(&mut number, rng.index(600) as u64);
             drop(bytes.splice(at..=at, number));
         }
         8 => {
-            let from = rng.below(other.len());
+            let from = rng.index(other.len());
             let piece = &other[from..(from + end - at).min(other.len())];
             drop(bytes.splice(at..at, piece.iter().copied()));
         }
-        _ => bytes[at..end].iter_mut().for_each(|byte| *byte = rng.next() as u8),
+        _ => bytes[at..end].iter_mut().for_each(|byte| *byte = rng.next_u64() as u8),
     }
 }
 
@@ -307,19 +308,19 @@ fn no_bytes_make_a_decoder_panic_or_accept_what_no_encoder_writes() {
     println!("BALLAST_FUZZ_CASES={cases} BALLAST_FUZZ_SEED={first}");
     for seed in (0..cases).map(|case| first.wrapping_add(case)) {
         let case = Case(seed);
-        let mut rng = Rng(seed);
-        let number = rng.below(kinds.len());
+        let mut rng = Rng::new(seed);
+        let number = rng.index(kinds.len());
         let kind = &kinds[number];
-        let mut bytes = match rng.below(20) {
-            0 => (0..rng.below(300)).map(|_| rng.next() as u8).collect(),
-            _ => kind.written[rng.below(kind.written.len())].clone(),
+        let mut bytes = match rng.index(20) {
+            0 => (0..rng.index(300)).map(|_| rng.next_u64() as u8).collect(),
+            _ => kind.written[rng.index(kind.written.len())].clone(),
         };
-        for _ in 0..1 + rng.below(4) {
-            let other = rng.below(kind.written.len());
+        for _ in 0..1 + rng.index(4) {
+            let other = rng.index(kind.written.len());
             bend(&mut rng, &mut bytes, &kind.written[other]);
         }
         // Without the checksum it ends there; once in a while that is tried as well.
-        if rng.below(20) > 0 {
+        if rng.index(20) > 0 {
             (kind.seal)(&mut bytes);
         }
         tally[number][usize::from((kind.accepts)(&bytes))] += 1;

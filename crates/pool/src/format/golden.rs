@@ -272,7 +272,7 @@ fn replicas() {
     assert_eq!(replica.encode(), sealed(&[&parts]));
     let snapshot = Snapshot {
         id: SnapshotId::from_bytes([9; 16]),
-        epoch: 1,
+        generation: 1,
         birth: 2,
         mark: mark(3),
         blocks: 4,
@@ -282,11 +282,11 @@ fn replicas() {
     };
     replica.lineage = LineageRecord {
         base: 1,
-        epoch: 2,
+        generation: 2,
         pieces: 3,
         held: 4,
         inherited: 5,
-        origin: Some(Origin { slot: 6, epoch: 7 }),
+        origin: Some(Origin { slot: 6, generation: 7 }),
         snapshots: vec![snapshot],
         dropped: vec![8],
         revived: vec![Revived { from: 9, to: 10, birth: 11 }],

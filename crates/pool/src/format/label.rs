@@ -129,6 +129,13 @@ pub(crate) enum Found {
 }
 
 impl Label {
+    /// Identifies the pool in journal batches.
+    pub(crate) fn pool_hash(&self) -> u64 {
+        let bytes = self.pool.as_bytes();
+        let half = |at: usize| u64::from_le_bytes(std::array::from_fn(|i| bytes[at + i]));
+        half(0) ^ half(8).rotate_left(29)
+    }
+
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(BLOCK as usize);
         out.extend_from_slice(MAGIC);

@@ -1,10 +1,10 @@
-//! What a replica's record says about snapshots and clones (`state/lineage.rs` says what it means).
+//! What a replica's record says about snapshots and clones (`blockmap/lineage.rs` says what it means).
 //!
 //! ```text
-//! | base v | epoch v | pieces v | held v | inherited v
-//! | 0, or 1 and origin: slot v, epoch v
-//! | snapshots v | n x (id 16, epoch v, birth v, index v, tag 16, blocks v, mapped v, inherited v, hidden 1)
-//! | dropped v | n x epoch v | revived v | n x (from v, to v, birth v) | aside: from v, to v |
+//! | base v | generation v | pieces v | held v | inherited v
+//! | 0, or 1 and origin: slot v, generation v
+//! | snapshots v | n x (id 16, generation v, birth v, index v, tag 16, blocks v, mapped v, inherited v, hidden 1)
+//! | dropped v | n x generation v | revived v | n x (from v, to v, birth v) | aside: from v, to v |
 //! ```
 //! What is aside are the ranges of *revived* whose birth is 0: no block is so old, so these revive none. `aside` covers all of them, for
 //! earlier programs, which know only that.
@@ -18,7 +18,7 @@ use crate::types::LogMark;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Origin {
     pub(crate) slot: u32,
-    pub(crate) epoch: u32,
+    pub(crate) generation: u32,
 }
 
 /// Who needs a snapshot.
@@ -36,8 +36,8 @@ pub(crate) enum Standing {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Snapshot {
     pub(crate) id: SnapshotId,
-    /// The epoch that it ended: it shows the newest version of each leaf up to this one.
-    pub(crate) epoch: u32,
+    /// The generation that it ended: it shows the newest version of each leaf up to this one.
+    pub(crate) generation: u32,
     /// No block in it is younger.
     pub(crate) birth: u64,
     pub(crate) mark: LogMark,
@@ -56,11 +56,17 @@ pub(crate) struct Revived {
     pub(crate) birth: u64,
 }
 
+impl Revived {
+    pub(crate) fn covers(&self, death: u32, birth: u64) -> bool {
+        self.from < death && death <= self.to && birth <= self.birth
+    }
+}
+
 /// As it is stored.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct LineageRecord {
     pub(crate) base: u64,
-    pub(crate) epoch: u32,
+    pub(crate) generation: u32,
     pub(crate) pieces: u64,
     pub(crate) held: u64,
     pub(crate) inherited: u64,
@@ -76,12 +82,12 @@ fn list<T>(r: &mut Reader<'_>, mut get: impl FnMut(&mut Reader<'_>) -> Option<T>
     (0..count).map(|_| get(r)).collect()
 }
 
-fn epoch(r: &mut Reader<'_>) -> Option<u32> {
+fn generation(r: &mut Reader<'_>) -> Option<u32> {
     u32::try_from(r.varint()?).ok()
 }
 
 impl LineageRecord {
-    /// Snapshots of these epochs, from+1 to the second, are not what the head came from.
+    /// Snapshots of these generations, from+1 to the second, are not what the head came from.
     pub(crate) fn with_aside(mut self, ranges: &[(u32, u32)]) -> Self {
         self.revived.extend(ranges.iter().map(|(from, to)| Revived { from: *from, to: *to, birth: 0 }));
         let (from, to) = (ranges.iter().map(|range| range.0).min(), ranges.iter().map(|range| range.1).max());
@@ -97,18 +103,18 @@ impl LineageRecord {
         (if is_of_earlier_program { vec![self.aside] } else { aside }, revived)
     }
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
-        for field in [self.base, u64::from(self.epoch), self.pieces, self.held, self.inherited] {
+        for field in [self.base, u64::from(self.generation), self.pieces, self.held, self.inherited] {
             put_varint(out, field);
         }
         out.push(u8::from(self.origin.is_some()));
         if let Some(origin) = self.origin {
             put_varint(out, u64::from(origin.slot));
-            put_varint(out, u64::from(origin.epoch));
+            put_varint(out, u64::from(origin.generation));
         }
         put_varint(out, self.snapshots.len() as u64);
         for s in &self.snapshots {
             out.extend_from_slice(s.id.as_bytes());
-            put_varint(out, u64::from(s.epoch));
+            put_varint(out, u64::from(s.generation));
             put_varint(out, s.birth);
             put_varint(out, s.mark.index);
             out.extend_from_slice(&s.mark.tag);
@@ -116,7 +122,7 @@ impl LineageRecord {
             out.push(u8::from(s.standing != Standing::Visible));
         }
         put_varint(out, self.dropped.len() as u64);
-        self.dropped.iter().for_each(|epoch| put_varint(out, u64::from(*epoch)));
+        self.dropped.iter().for_each(|generation| put_varint(out, u64::from(*generation)));
         put_varint(out, self.revived.len() as u64);
         for revived in &self.revived {
             put_varint(out, u64::from(revived.from));
@@ -130,19 +136,19 @@ impl LineageRecord {
     pub(crate) fn get(r: &mut Reader<'_>) -> Option<Self> {
         Some(Self {
             base: r.varint()?,
-            epoch: epoch(r)?,
+            generation: generation(r)?,
             pieces: r.varint()?,
             held: r.varint()?,
             inherited: r.varint()?,
             origin: match r.u8()? {
                 0 => None,
-                1 => Some(Origin { slot: epoch(r)?, epoch: epoch(r)? }),
+                1 => Some(Origin { slot: generation(r)?, generation: generation(r)? }),
                 _ => return None,
             },
             snapshots: list(r, |r| {
                 Some(Snapshot {
                     id: SnapshotId::from_bytes(r.array()?),
-                    epoch: epoch(r)?,
+                    generation: generation(r)?,
                     birth: r.varint()?,
                     mark: LogMark { index: r.varint()?, tag: r.array()? },
                     blocks: r.varint()?,
@@ -155,9 +161,9 @@ impl LineageRecord {
                     },
                 })
             })?,
-            dropped: list(r, epoch)?,
-            revived: list(r, |r| Some(Revived { from: epoch(r)?, to: epoch(r)?, birth: r.varint()? }))?,
-            aside: (epoch(r)?, epoch(r)?),
+            dropped: list(r, generation)?,
+            revived: list(r, |r| Some(Revived { from: generation(r)?, to: generation(r)?, birth: r.varint()? }))?,
+            aside: (generation(r)?, generation(r)?),
         })
     }
 }

@@ -16,6 +16,7 @@ pub(crate) mod changes;
 pub(crate) mod codec;
 pub(crate) mod dead;
 pub(crate) mod delta;
+pub(crate) mod holes;
 pub(crate) mod label;
 pub(crate) mod leaf;
 pub(crate) mod lineage;
@@ -28,7 +29,7 @@ pub(crate) mod tree;
 /// The version of everything that is written.
 ///
 /// A program reads every version from [`OLDEST_VERSION`] to this one and refuses all others. Opening a pool begins with its labels,
-/// which then say the newest version (`members::settle`): only behind that is anything written that an older program would not
+/// which then say the newest version (`device::labels::settle`): only behind that is anything written that an older program would not
 /// understand. So a change of the format gets a number of its own, keeps the decoders of the versions before it, and an older
 /// program says "wrong version" instead of reading nonsense.
 ///

@@ -6,7 +6,7 @@
 //! V slot 4                         a replica
 //! L slot 4 leaf 8 [version 4]      a map leaf            (format/leaf/);  version 0 is not written
 //! O slot 4 leaf 8 version 4        an old version of one (format/delta.rs)
-//! D slot 4 epoch 4 number 8        blocks that only snapshots hold (format/dead.rs)
+//! D slot 4 generation 4 number 8        blocks that only snapshots hold (format/dead.rs)
 //! E slot 4 index/64 8              64 log entries        (format/log.rs)
 //! A device 1 region 4              used blocks of an allocation region, one bit each
 //! H device 1 region 4              pieces of an allocation region that are holes (discard.rs)
@@ -54,8 +54,8 @@ pub(crate) fn leaf_of_key(key: &[u8]) -> Option<(u64, u32)> {
     Some((key_number(key)?, version))
 }
 
-pub(crate) fn dead_key(slot: u32, epoch: u32, number: u64) -> Vec<u8> {
-    [b"D".as_slice(), &slot.to_be_bytes(), &epoch.to_be_bytes(), &number.to_be_bytes()].concat()
+pub(crate) fn dead_key(slot: u32, generation: u32, number: u64) -> Vec<u8> {
+    [b"D".as_slice(), &slot.to_be_bytes(), &generation.to_be_bytes(), &number.to_be_bytes()].concat()
 }
 
 pub(crate) fn chunk_key(slot: u32, chunk: u64) -> Vec<u8> {

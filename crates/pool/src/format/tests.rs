@@ -344,7 +344,7 @@ fn checkpoint_records_round_trip_and_notice_damage() {
     assert_eq!(ReplicaRecord::decode(&old).as_ref(), Some(&replica));
     let snapshot = Snapshot {
         id: SnapshotId::from_bytes([5; 16]),
-        epoch: 1,
+        generation: 1,
         birth: 2,
         mark: LogMark { index: 3, tag: [4; 16] },
         blocks: 5,
@@ -354,12 +354,12 @@ fn checkpoint_records_round_trip_and_notice_damage() {
     };
     let lineage = LineageRecord {
         base: 1,
-        epoch: 2,
+        generation: 2,
         pieces: 3,
         held: 4,
         inherited: 5,
-        origin: Some(Origin { slot: 6, epoch: 7 }),
-        snapshots: vec![snapshot, Snapshot { standing: Standing::Visible, epoch: 8, ..snapshot }],
+        origin: Some(Origin { slot: 6, generation: 7 }),
+        snapshots: vec![snapshot, Snapshot { standing: Standing::Visible, generation: 8, ..snapshot }],
         dropped: vec![9, 10],
         revived: vec![Revived { from: 11, to: 12, birth: 13 }],
         aside: (14, 15),

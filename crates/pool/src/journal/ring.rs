@@ -1,15 +1,15 @@
-//! Where the next batch goes, and which part of the rings is still needed. Pure bookkeeping.
+//! Space in the journal rings. No I/O.
 //!
 //! ```text
 //! |  free  | S+1 | S+3 | S+5 |   free            |  (device 1 of 2)
 //!          ^ tail (checkpoint at S)  ^ head
 //! ```
-//! A batch that does not fit before the end of the ring starts at block 0.
+//! A batch that does not fit before the end of a ring starts at block 0.
 
 use std::collections::VecDeque;
 
 use crate::format::BLOCK;
-use crate::format::batch::{HEADER_BYTES, MAX_BATCH_BLOCKS};
+use crate::format::batch::{BatchHead, HEADER_BYTES, MAX_BATCH_BLOCKS};
 use crate::types::{MAX_HARD_STATE_BYTES, MAX_HEADER_BYTES};
 
 /// The smallest ring of a device: four times the largest record.
@@ -24,46 +24,112 @@ struct Ring {
     used: u64,
 }
 
-/// Where a batch goes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Place {
-    pub(crate) device: usize,
-    pub(crate) block: u64,
-    /// Blocks of the ring it takes, with what is skipped at the end.
+struct Place {
+    device: usize,
+    block: u64,
+    /// Ring blocks that the batch takes, including any skipped at the end.
     cost: u64,
 }
 
-/// The state of the journal.
+/// The place and header of the batch in flight.
+pub(crate) struct Reservation {
+    pub(super) device: usize,
+    pub(super) block: u64,
+    pub(super) head: BatchHead,
+}
+
+impl Reservation {
+    pub(crate) fn seq(&self) -> u64 {
+        self.head.seq
+    }
+}
+
+/// The end of the last durable batch.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Position {
+    pub(crate) seq: u64,
+    pub(crate) crc: u32,
+    pub(crate) incarnation: u64,
+    /// The next block of each ring.
+    pub(crate) heads: Vec<u64>,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Journal {
     rings: Vec<Ring>,
+    /// Number, device and cost of each batch that no checkpoint covers.
     live: VecDeque<(u64, usize, u64)>,
-    /// The next batch's number.
-    pub(crate) next_seq: u64,
-    /// The last durable batch, its crc and incarnation, and the heads behind it.
-    pub(crate) durable_seq: u64,
-    pub(crate) durable_crc: u32,
-    pub(crate) durable_incarnation: u64,
-    pub(crate) durable_heads: Vec<u64>,
-    pub(crate) incarnation: u64,
-    pub(crate) pool_hash: u64,
+    pub(super) next_seq: u64,
+    pub(super) durable: Position,
+    incarnation: u64,
+    pub(super) pool_hash: u64,
+    paused: bool,
+    /// Batches and records written since the pool was opened.
+    written: (u64, u64),
 }
 
 impl Journal {
-    pub(crate) fn new(ring_bytes: &[u64], heads: &[u64], seq: u64, crc: u32, incarnation: u64, pool_hash: u64) -> Self {
-        let rings =
-            ring_bytes.iter().zip(heads).map(|(bytes, head)| Ring { blocks: bytes / BLOCK, head: *head, used: 0 });
+    pub(crate) fn new(ring_bytes: &[u64], durable: Position, pool_hash: u64) -> Self {
+        let ring = |(bytes, head): (&u64, &u64)| Ring { blocks: bytes / BLOCK, head: *head, used: 0 };
         Self {
-            rings: rings.collect(),
+            rings: ring_bytes.iter().zip(&durable.heads).map(ring).collect(),
             live: VecDeque::new(),
-            next_seq: seq + 1,
-            durable_seq: seq,
-            durable_crc: crc,
-            durable_incarnation: incarnation,
-            durable_heads: heads.to_vec(),
-            incarnation,
+            next_seq: durable.seq + 1,
+            incarnation: durable.incarnation,
+            durable,
             pool_hash,
+            paused: false,
+            written: (0, 0),
         }
+    }
+
+    /// Sets the incarnation of new batches, after the replay.
+    pub(crate) fn set_incarnation(&mut self, incarnation: u64) {
+        self.incarnation = incarnation;
+    }
+
+    pub(crate) fn durable(&self) -> &Position {
+        &self.durable
+    }
+
+    pub(crate) fn written(&self) -> (u64, u64) {
+        self.written
+    }
+
+    pub(crate) fn has_batch_in_flight(&self) -> bool {
+        self.durable.seq + 1 < self.next_seq
+    }
+
+    /// While a ring is being added, no batch may start.
+    pub(crate) fn set_paused(&mut self, paused: bool) {
+        self.paused = paused;
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.paused
+    }
+
+    /// Reserves space for the next batch. `None` if its ring needs a checkpoint first.
+    pub(crate) fn reserve(&mut self, blocks: u64, records: u32) -> Option<Reservation> {
+        let place = self.place(blocks)?;
+        let head = BatchHead {
+            pool_hash: self.pool_hash,
+            seq: self.next_seq,
+            durable_upto: self.durable.seq,
+            incarnation: self.incarnation,
+            prev_crc: self.durable.crc,
+            records,
+        };
+        self.advance(place, blocks);
+        Some(Reservation { device: place.device, block: place.block, head })
+    }
+
+    /// The batch in flight is durable.
+    pub(crate) fn complete(&mut self, batch: &Reservation, crc: u32) {
+        self.set_durable(crc, batch.head.incarnation);
+        self.written.0 += 1;
+        self.written.1 += u64::from(batch.head.records);
     }
 
     /// Adds the rings of new devices, empty. The numbers of all later batches lead to other devices then, so nothing may be
@@ -71,7 +137,7 @@ impl Journal {
     pub(crate) fn add_rings(&mut self, ring_bytes: impl IntoIterator<Item = u64>) {
         for bytes in ring_bytes {
             self.rings.push(Ring { blocks: bytes / BLOCK, head: 0, used: 0 });
-            self.durable_heads.push(0);
+            self.durable.heads.push(0);
         }
     }
 
@@ -86,7 +152,7 @@ impl Journal {
     }
 
     /// The place for the next batch of this many blocks; `None` when the ring is too full.
-    pub(crate) fn place(&self, blocks: u64) -> Option<Place> {
+    fn place(&self, blocks: u64) -> Option<Place> {
         let device = self.next_device();
         let ring = &self.rings[device];
         let place = if ring.head + blocks <= ring.blocks {
@@ -98,7 +164,7 @@ impl Journal {
     }
 
     /// The next batch was put there.
-    pub(crate) fn advance(&mut self, place: Place, blocks: u64) {
+    fn advance(&mut self, place: Place, blocks: u64) {
         let ring = &mut self.rings[place.device];
         ring.head = place.block + blocks;
         ring.used += place.cost;
@@ -107,11 +173,11 @@ impl Journal {
     }
 
     /// Everything that was placed is durable.
-    pub(crate) fn set_durable(&mut self, crc: u32, incarnation: u64) {
-        self.durable_seq = self.next_seq - 1;
-        self.durable_crc = crc;
-        self.durable_incarnation = incarnation;
-        for (head, ring) in self.durable_heads.iter_mut().zip(&self.rings) {
+    fn set_durable(&mut self, crc: u32, incarnation: u64) {
+        self.durable.seq = self.next_seq - 1;
+        self.durable.crc = crc;
+        self.durable.incarnation = incarnation;
+        for (head, ring) in self.durable.heads.iter_mut().zip(&self.rings) {
             *head = ring.head;
         }
     }
@@ -147,11 +213,11 @@ impl Journal {
         self.live.len() as u64
     }
 
-    pub(crate) fn ring_blocks(&self, device: usize) -> u64 {
+    pub(super) fn ring_blocks(&self, device: usize) -> u64 {
         self.rings[device].blocks
     }
 
-    pub(crate) fn head(&self, device: usize) -> u64 {
+    pub(super) fn head(&self, device: usize) -> u64 {
         self.rings[device].head
     }
 
@@ -160,7 +226,7 @@ impl Journal {
     }
 
     /// Recovery found the next batch there.
-    pub(crate) fn replay(&mut self, block: u64, blocks: u64, crc: u32, incarnation: u64) {
+    pub(super) fn replay(&mut self, block: u64, blocks: u64, crc: u32, incarnation: u64) {
         let device = self.next_device();
         let ring = &self.rings[device];
         let cost = if block == ring.head { blocks } else { ring.blocks - ring.head + blocks };
@@ -175,7 +241,7 @@ mod tests {
 
     #[test]
     fn wraps_and_frees() {
-        let mut journal = Journal::new(&[10 * BLOCK], &[0], 0, 0, 1, 7);
+        let mut journal = Journal::new(&[10 * BLOCK], Position { seq: 0, crc: 0, incarnation: 1, heads: vec![0] }, 7);
         for seq in 1..=3 {
             let place = journal.place(3).unwrap();
             assert_eq!((place.device, place.block), (0, (seq - 1) * 3));
@@ -186,16 +252,16 @@ mod tests {
         journal.release(1);
         assert_eq!(journal.place(3).unwrap().block, 0, "does not fit before the end");
         assert!(journal.place(4).is_none());
-        assert_eq!(journal.durable_heads, [9]);
+        assert_eq!(journal.durable.heads, [9]);
     }
 
     #[test]
     fn new_rings_take_part_behind_the_checkpoint() {
-        let mut journal = Journal::new(&[10 * BLOCK], &[8], 4, 0, 1, 7);
+        let mut journal = Journal::new(&[10 * BLOCK], Position { seq: 4, crc: 0, incarnation: 1, heads: vec![8] }, 7);
         // A batch that a recovery found, at the start since it did not fit before the end.
         journal.replay(0, 3, 1, 1);
         journal.add_rings([20 * BLOCK, 10 * BLOCK]);
-        assert_eq!((journal.devices(), journal.durable_heads.as_slice()), (3, [3, 0, 0].as_slice()));
+        assert_eq!((journal.devices(), journal.durable.heads.as_slice()), (3, [3, 0, 0].as_slice()));
         assert_eq!(journal.usage(), (5, 40));
         journal.release(5);
         assert_eq!(journal.usage(), (0, 40));
@@ -211,7 +277,8 @@ mod tests {
 
     #[test]
     fn batches_take_turns() {
-        let mut journal = Journal::new(&[10 * BLOCK, 10 * BLOCK], &[0, 0], 4, 0, 1, 7);
+        let mut journal =
+            Journal::new(&[10 * BLOCK, 10 * BLOCK], Position { seq: 4, crc: 0, incarnation: 1, heads: vec![0, 0] }, 7);
         let places: Vec<_> = (0..4)
             .map(|_| {
                 let place = journal.place(1).unwrap();

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use ballast_api::{BLOCK_SIZE, BlockCount, Lba, VolumeId};
+use ballast_test_support::Rng;
 
 use crate::format::leaf::LEAF_BLOCKS;
 use crate::sim::SimDisks;
-use crate::testing::{Rng, open, records, replica, run, setting, wait, writes};
+use crate::testing::{open, records, replica, run, setting, wait, writes};
 use crate::{LogOp, OpenOptions, Pool, PoolConfig};
 
 /// Of each of the two volumes.
@@ -73,10 +74,10 @@ fn blocks(disks: &SimDisks) -> Vec<(u64, usize)> {
 #[test]
 fn a_bit_that_turns_over_costs_a_mirror_nothing_and_a_stripe_one_replica_at_most() {
     for (sides, worst) in [(1, Loss::OneReplica), (2, Loss::Nothing)] {
-        let (disks, mut rng, mut tally) = (written(sides), Rng(1), BTreeMap::<Loss, u64>::new());
+        let (disks, mut rng, mut tally) = (written(sides), Rng::new(1), BTreeMap::<Loss, u64>::new());
         for (at, len) in blocks(&disks).into_iter().cycle().take(setting("FLIPS").unwrap_or(300) as usize) {
             let disks = disks.copy();
-            disks.damage(rng.below(sides.into()), at, |block| block[rng.below(len)] ^= 1 << rng.below(8));
+            disks.damage(rng.index(sides.into()), at, |block| block[rng.index(len)] ^= 1 << rng.index(8));
             *tally.entry(loss(&disks)).or_default() += 1;
         }
         println!("{sides} sides: {tally:?}");
@@ -94,7 +95,7 @@ fn a_bad_sector_keeps_nothing_from_being_deleted() {
         let pool = open(&disks);
         pool.replicas().into_iter().for_each(|volume| wait(pool.delete_replica(volume)).unwrap());
         (0..20).for_each(|_| wait(pool.checkpoint()).unwrap());
-        assert!(pool.shared().meta.keys(b"L", b"M", 1).unwrap().is_empty());
+        assert!(pool.engine().meta.keys(b"L", b"M", 1).unwrap().is_empty());
     }
 }
 

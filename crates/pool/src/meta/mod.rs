@@ -9,6 +9,7 @@
 //! ```
 
 mod bitmap;
+mod budget;
 #[cfg(test)]
 mod damage_tests;
 mod merge;
@@ -16,7 +17,6 @@ mod pace;
 mod pages;
 mod room;
 mod store;
-mod supers;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -24,11 +24,11 @@ mod upgrade;
 mod verify;
 mod writer;
 
+pub(crate) use budget::Budget;
 pub(crate) use pace::{Begun, Pace};
 pub(crate) use pages::Pages;
 pub(crate) use room::{MetaRoom, data_for, region_len, room_for};
 pub(crate) use store::TreeStore;
-pub(crate) use supers::SuperStore;
 pub(crate) use upgrade::OldStore;
 pub(crate) use verify::Scrubbed;
 
@@ -37,9 +37,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::alloc::{RegionImage, encode_region};
+use crate::device::PoolDevice;
 use crate::error::Result;
 use crate::format::leaf::{Births, Leaf};
-use crate::io::PoolDevice;
 
 /// One change.
 #[derive(Clone, Debug)]

@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use ballast_api::BLOCK_SIZE;
 
+use crate::device::mirror::Cause;
+use crate::device::{PoolDevice, Purpose};
 use crate::error::{PoolError, Result};
 use crate::format::BLOCK;
 use crate::format::label::{LABEL_OFFSETS, Layout};
 use crate::format::tree::Page;
-use crate::io::mirror::Cause;
-use crate::io::{PoolDevice, Purpose};
 
 const WHAT: &str = "a page of the metadata store";
 

@@ -19,9 +19,9 @@ use super::pages::Pages;
 use super::tree::{Nodes, Tree};
 use super::writer::{Reach, Writer};
 use super::{Change, MetaRead, MetaRoom, MetaStore, Pace, Pair, Scrubbed};
+use crate::device::PoolDevice;
 use crate::error::{PoolError, Result};
 use crate::format::tree::{Counts, HEAD_OFFSETS, Head, Paged};
-use crate::io::PoolDevice;
 
 /// How often it is looked whether readers have gone. They have had a whole checkpoint's time for that.
 const READERS: Duration = Duration::from_micros(200);

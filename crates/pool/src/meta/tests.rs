@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ballast_api::PoolId;
+use ballast_test_support::Rng;
 
 use super::pages::Region;
 use super::tree::Step;
@@ -12,7 +13,7 @@ use super::*;
 use crate::format::BLOCK;
 use crate::format::tree::{HEAD_OFFSETS, MAX_INLINE, MAX_KEY, NODE_ROOM};
 use crate::sim::{SimDisks, SimFault};
-use crate::testing::{Rng, setting};
+use crate::testing::setting;
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -65,20 +66,20 @@ fn any_key(number: usize) -> Vec<u8> {
 
 /// One commit, in a run of keys or all over, some of them twice.
 fn step(store: &TreeStore, model: &mut Model, rng: &mut Rng, keys: usize) {
-    let (count, first) = ([1, 5, keys / 20, keys][rng.below(4)], rng.below(keys));
-    let (is_run, deletes, sizes) = (rng.below(2) == 0, [0, 3, 9, 10][rng.below(4)], rng.below(3));
+    let (count, first) = ([1, 5, keys / 20, keys][rng.index(4)], rng.index(keys));
+    let (is_run, deletes, sizes) = (rng.index(2) == 0, [0, 3, 9, 10][rng.index(4)], rng.index(3));
     let change = |nth| {
-        let key = any_key(if is_run { (first + nth) % keys } else { rng.below(keys) });
-        if rng.below(10) < deletes {
+        let key = any_key(if is_run { (first + nth) % keys } else { rng.index(keys) });
+        if rng.index(10) < deletes {
             model.remove(&key);
             return Change::Delete(key);
         }
-        let len = match rng.below(300) {
-            0 => 65_535 + rng.below(3),
-            1..20 => [MAX_INLINE, 4095, 8192][rng.below(3)] + rng.below(3),
-            _ => rng.below([70, 600, 1500][sizes]),
+        let len = match rng.index(300) {
+            0 => 65_535 + rng.index(3),
+            1..20 => [MAX_INLINE, 4095, 8192][rng.index(3)] + rng.index(3),
+            _ => rng.index([70, 600, 1500][sizes]),
         };
-        let value: Vec<u8> = rng.next().to_le_bytes()[..7].iter().copied().cycle().take(len).collect();
+        let value: Vec<u8> = rng.next_u64().to_le_bytes()[..7].iter().copied().cycle().take(len).collect();
         model.insert(key.clone(), value.clone());
         Change::Put(key, value)
     };
@@ -107,17 +108,17 @@ fn it_is_an_ordered_map_and_gives_every_page_back() {
     for seed in 0..setting("TREE_SEEDS").unwrap_or(12) {
         println!("seed {seed}");
         let disks = SimDisks::new(&[3 * MIB, 99 * MIB]);
-        let (mut store, mut model, mut rng) = (create(&disks), Model::new(), Rng(seed));
+        let (mut store, mut model, mut rng) = (create(&disks), Model::new(), Rng::new(seed));
         let keys = [40, 500, 4000][seed as usize % 3];
         for _ in 0..80 {
             step(&store, &mut model, &mut rng, keys);
-            if rng.below(8) == 0 {
+            if rng.index(8) == 0 {
                 store = open(&disks).unwrap();
             }
             assert!(all(&store) == model);
             for _ in 0..30 {
-                let (first, limit) = (rng.below(keys), rng.below(30));
-                let (from, to) = (any_key(first), any_key(first + rng.below(60)));
+                let (first, limit) = (rng.index(keys), rng.index(30));
+                let (from, to) = (any_key(first), any_key(first + rng.index(60)));
                 let range = || model.range(from.clone()..to.clone()).map(|(key, value)| (key.clone(), value.clone()));
                 assert_eq!(store.get(&from).unwrap().as_ref(), model.get(&from));
                 assert_eq!(store.last(&from, &to).unwrap(), range().next_back());
@@ -139,7 +140,7 @@ fn it_is_an_ordered_map_and_gives_every_page_back() {
 fn a_crash_leaves_the_last_commit_or_the_one_under_way() {
     for seed in 0..setting("TREE_SEEDS").unwrap_or(12) {
         let disks = SimDisks::new(&[MIB + (200 << 10), 9 * MIB]);
-        let (mut store, mut model, mut rng) = (create(&disks), Model::new(), Rng(seed));
+        let (mut store, mut model, mut rng) = (create(&disks), Model::new(), Rng::new(seed));
         disks.set_own_fates();
         disks.record();
         let mut states = vec![(0, Model::new())];
@@ -155,7 +156,7 @@ fn a_crash_leaves_the_last_commit_or_the_one_under_way() {
             let done = states.partition_point(|(at, _)| *at <= point) - 1;
             assert!(states[done..].iter().take(2).any(|(_, model)| *model == found), "seed {seed}, point {point}");
         };
-        disks.crashes(|_| true, |n| rng.next() % n, recover);
+        disks.crashes(|_| true, |n| rng.next_u64() % n, recover);
     }
 }
 
@@ -289,13 +290,13 @@ fn a_full_region_is_noticed_before_a_commit_fails() {
         if case % 2 == 1 {
             disks.set_host_limit(MIB + bytes / 2);
         }
-        let (store, mut rng, [least, most]) = (create(&disks), Rng(case as u64), sizes[case / 3]);
+        let (store, mut rng, [least, most]) = (create(&disks), Rng::new(case as u64), sizes[case / 3]);
         let (mut keys, mut rounds) = (Vec::new(), 0);
         while store.room().stored <= store.room().usable {
             let from = if rounds % 2 == 0 { 0 } else { keys.len() };
-            let new = 1 + rng.below((store.room().step / room_for(most + 20)) as usize / 2);
-            keys.extend((0..new).map(|_| key(rng.below(1 << 32))));
-            let change = |key: &Vec<u8>| Change::Put(key.clone(), vec![7; least + rng.below(most - least + 1)]);
+            let new = 1 + rng.index((store.room().step / room_for(most + 20)) as usize / 2);
+            keys.extend((0..new).map(|_| key(rng.index(1 << 32))));
+            let change = |key: &Vec<u8>| Change::Put(key.clone(), vec![7; least + rng.index(most - least + 1)]);
             store.commit(keys[from..].iter().map(change).collect()).unwrap();
             rounds += 1;
         }

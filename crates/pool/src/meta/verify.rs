@@ -64,7 +64,7 @@ pub(super) fn check(tree: &Tree<'_>, head: &Head) -> Result<Vec<String>> {
     let mut claim = |pages: &[Page]| {
         for number in pages.iter().flat_map(Page::copies) {
             if seen.contains(number) || number >= head.end {
-                problems.push(format!("metadata store: page {number} is used twice, or lies behind its end"));
+                problems.push(format!("metadata store: page {number} is used twice, or lies beyond its end"));
             }
             seen.set(number, true);
         }
@@ -85,7 +85,7 @@ pub(super) fn check(tree: &Tree<'_>, head: &Head) -> Result<Vec<String>> {
     own.iter().flat_map(Page::copies).for_each(|number| seen.set(number, false));
     let stored = tree.resolve(head.bitmap.clone(), &mut Vec::new())?.unwrap_or_default();
     if !Bitmap(tree.bytes(&stored)?.unwrap_or_default()).iter().eq(seen.iter()) {
-        problems.push(String::from("metadata store: its bitmap says other pages than its tree has"));
+        problems.push(String::from("metadata store: its bitmap does not match its tree"));
     }
     if counts != head.counts {
         problems.push(format!("metadata store: says {:?}, has {counts:?}", head.counts));

@@ -18,9 +18,9 @@ use super::bitmap::{Bitmap, PER_PAGE};
 use super::pages::Pages;
 use super::room::to_prepare;
 use super::tree::Tree;
+use crate::device::{AlignedBuf, PoolDevice, Purpose, is_full};
 use crate::error::{PoolError, Result};
 use crate::format::tree::{Head, MAX_DIRECT, Page, Paged};
-use crate::io::{AlignedBuf, PoolDevice, Purpose, is_full};
 
 /// Pages that are gathered before they are written in the order of their numbers (1 MiB).
 const GATHER: usize = 256;
@@ -201,7 +201,7 @@ impl Writer {
             self.reach.prepared.store(piece.end, Ordering::SeqCst);
             let free = piece.clone().filter(|number| !self.taken.contains(*number));
             let writes: Vec<(u32, &[u8])> = free.map(|number| (number, zeroes.as_slice())).collect();
-            match self.write(&writes, Purpose::Prepare) {
+            match self.write(&writes, Purpose::Preallocation) {
                 Ok(()) => self.prepared = piece.end,
                 Err(PoolError::Io { device, source, .. }) if is_full(&source) => {
                     tracing::warn!(device, "the file system under the pool's metadata is full");

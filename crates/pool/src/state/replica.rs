@@ -1,165 +1,112 @@
-//! One replica in memory: its log index, its map, and the rules of when a block is free.
+//! One replica in memory: its log and its map.
 //!
-//! A block that a log entry wrote has up to two holders: the entry (its payload must stay readable until the entry is
-//! purged) and the map. It is free when both are gone:
-//! * overwritten or unmapped while the entry is in the log: *dead*, freed by the purge;
-//! * overwritten or unmapped after the purge: freed at once;
-//! * in a snapshot or a clone's origin: not free (see [`super::lineage`]);
-//! * truncated (never applied): freed at once.
+//! A written block has up to two owners: its log entry, whose payload stays readable until the entry is
+//! purged, and the map. It is free when both are gone:
+//! * overwritten or unmapped while the entry is in the log: *dead*, and freed by the purge;
+//! * overwritten or unmapped after the purge: freed immediately;
+//! * truncated, and so never applied: freed immediately;
+//! * shown by a snapshot or owned by a clone's origin: kept (see [`crate::blockmap`]).
 //!
-//! The functions here only say which blocks became free (`frees`); when they may be reused is decided in
-//! [`super::Core::free`].
+//! These methods only report freed blocks in `frees`. The allocator decides when they are reused.
 
-use std::collections::{HashMap, VecDeque};
-use std::sync::Arc;
+use std::collections::VecDeque;
+use std::ops::Range;
 
 use ballast_api::VolumeId;
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 
-use super::lineage::Lineage;
+use super::Entry;
+use crate::blockmap::BlockMap;
 use crate::error::{PoolError, Result};
-use crate::format::batch::{StoredEntry, StoredOp};
+use crate::format::batch::StoredOp;
 use crate::format::changes::Changes;
-use crate::format::leaf::{Births, LEAF_BLOCKS, Leaf, MapEntry};
-use crate::format::lineage::Snapshot;
 use crate::types::LogMark;
 
-/// The batch number of an entry that is in no batch yet.
-pub(crate) const PENDING: u64 = u64::MAX;
-
-/// What a slot is used for.
+/// What a slot holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
     Live,
-    /// Deleted or replaced; its mapped blocks are given back by checkpoints.
+    /// Deleted, or replaced by a rebuild.
     Deleted,
-    /// Being installed. `dropped`: the installer gave up.
-    Shadow {
-        dropped: bool,
-    },
+    /// Being filled by a full rebuild.
+    Staging,
+    /// Left by a full rebuild that did not finish.
+    Abandoned,
 }
 
-/// A log entry in memory.
-#[derive(Debug)]
-pub(crate) struct Entry {
-    pub(crate) stored: StoredEntry,
-    pub(crate) seq: u64,
-    pub(crate) payload: Option<Bytes>,
-    /// One bit per block that is no longer in the map.
-    dead: Option<Box<[u64; 4]>>,
-}
-
-impl Entry {
-    pub(crate) fn new(stored: StoredEntry, seq: u64, payload: Option<Bytes>) -> Self {
-        Self { stored, seq, payload, dead: None }
-    }
-
-    pub(crate) fn is_dead(&self, block: usize) -> bool {
-        self.dead.as_ref().is_some_and(|bits| bits[block / 64] & (1 << (block % 64)) != 0)
-    }
-
-    pub(crate) fn set_dead(&mut self, block: usize) {
-        self.dead.get_or_insert_with(Box::default)[block / 64] |= 1 << (block % 64);
-    }
-
-    pub(crate) fn has_dead(&self) -> bool {
-        self.dead.is_some()
-    }
-
-    /// Where it wrote a block, if that had this checksum.
-    pub(crate) fn place_of(&self, at: u64, crc: u32) -> Option<u64> {
-        let StoredOp::Write { lba, crcs, extents } = &self.stored.op else { return None };
-        let nth = usize::try_from(at.checked_sub(*lba)?).ok()?;
-        (crcs.get(nth) == Some(&crc)).then(|| extents.blocks().nth(nth)).flatten()
-    }
-
-    pub(crate) fn blocks(&self) -> u64 {
-        match &self.stored.op {
-            StoredOp::Write { crcs, .. } => crcs.len() as u64,
-            _ => 0,
-        }
+impl Kind {
+    /// Whether checkpoints tear the slot down.
+    pub(crate) fn is_gone(self) -> bool {
+        matches!(self, Self::Deleted | Self::Abandoned)
     }
 }
 
-/// A map leaf in memory.
-#[derive(Debug)]
-pub(crate) struct CachedLeaf {
-    pub(crate) leaf: Arc<Leaf>,
-    /// The epoch whose leaf this is.
-    pub(crate) version: u32,
-    /// Changed since the last freeze.
-    pub(crate) dirty: bool,
-    /// Being written by the checkpoint that runs.
-    pub(crate) frozen: bool,
-    /// Used since the cache last looked.
-    pub(crate) hot: bool,
-}
-
-/// A replica in memory.
 #[derive(Debug)]
 pub(crate) struct ReplicaState {
     pub(crate) slot: u32,
-    /// The first slot that it had in this process: an image gives it another one.
-    pub(crate) born: u32,
+    /// Its first slot since the pool was opened. This identifies it across rebuilds.
+    pub(crate) first_slot: u32,
     pub(crate) kind: Kind,
     pub(crate) volume: VolumeId,
     pub(crate) capacity: u64,
-    /// Blocks that an entry of the log may name: the capacity, or more while a growth in the log is not agreed on yet. Only in
-    /// memory; whoever reads the log when it is opened says it again.
+    /// The capacity for new entries, which is larger while a resize is uncommitted. It is not stored.
     pub(crate) log_capacity: u64,
     pub(crate) user: Bytes,
-    /// Consecutive entries; the first one has index `first`.
+    pub(crate) map: BlockMap,
+    /// The next checkpoint must store this replica.
+    pub(crate) dirty: bool,
+
+    /// Consecutive entries, starting at index `first`.
     pub(crate) log: VecDeque<Entry>,
     pub(crate) first: u64,
     pub(crate) purged: Option<LogMark>,
     pub(crate) durable: Option<u64>,
     pub(crate) committed: Option<LogMark>,
-    pub(crate) committed_dirty: bool,
+    pub(super) committed_dirty: bool,
     pub(crate) hard_state: Option<Bytes>,
-    pub(crate) applied: Option<LogMark>,
-    /// The last index for which an Applied record was written.
-    pub(crate) recorded: Option<u64>,
-    /// Entries without effect since then.
-    pub(crate) skips: Vec<u64>,
-    /// Blocks became free or dead since then: the next batch must carry an Applied record.
-    pub(crate) needs_applied: bool,
-    pub(crate) blob: Option<(LogMark, Bytes)>,
-    /// Blob of the last checkpoint.
-    pub(crate) saved_blob: Option<(LogMark, Bytes)>,
-    /// Up to here the log may be purged.
-    pub(crate) checkpointed: watch::Sender<Option<LogMark>>,
-    pub(crate) mapped: u64,
-    /// Blocks that only log entries hold (not applied yet, or dead).
+    /// Blocks that only the log keeps, because they are unapplied or dead.
     pub(crate) log_only: u64,
-    pub(crate) leaves: HashMap<u64, CachedLeaf>,
-    /// Log chunks in the metadata store.
-    pub(crate) stored_chunks: Option<(u64, u64)>,
-    /// Entries from here on are not in the metadata store.
-    pub(crate) unstored_from: u64,
-    /// Truncations that are on their way to the journal.
+    /// Truncations that are not durable yet.
     pub(crate) truncating: u32,
-    /// Something changed that the next checkpoint must write.
-    pub(crate) dirty: bool,
+    /// Entries from `tail_from` on keep their payload in memory, `tail_bytes` in all.
+    tail_bytes: usize,
+    pub(crate) tail_from: u64,
+    /// Callers that wait for an index to be durable.
+    pub(crate) waiters: Vec<(u64, oneshot::Sender<()>)>,
+
+    pub(crate) applied: Option<LogMark>,
+    /// Entries that were applied without effect since the last Applied record.
+    pub(crate) skips: Vec<u64>,
+    /// Blocks became free or dead since then, so the next batch must have an Applied record.
+    pub(crate) needs_applied: bool,
+    /// The caller's state, and the entry at which it is valid.
+    pub(crate) blob: Option<(LogMark, Bytes)>,
+    /// A large unmap or a rollback is half done. A replay knows only whole entries, so purges and
+    /// deletion wait for it.
+    pub(crate) bulk_apply: bool,
+    pub(crate) deferred_purge: Option<LogMark>,
+    pub(crate) bulk_waiters: Vec<oneshot::Sender<()>>,
+
+    /// The blob in the last checkpoint.
+    pub(crate) saved_blob: Option<(LogMark, Bytes)>,
+    /// The log may be purged up to here.
+    pub(crate) checkpointed: watch::Sender<Option<LogMark>>,
+    /// The first and last log chunk in the store.
+    pub(crate) stored_chunks: Option<(u64, u64)>,
+    /// Entries from this index on are not in the store.
+    pub(crate) unstored_from: u64,
     pub(crate) records_since_checkpoint: u64,
     pub(crate) blocks_since_checkpoint: u64,
-    pub(crate) tail_bytes: usize,
-    /// Entries before this index keep no payload in memory.
-    pub(crate) tail_from: u64,
-    pub(crate) waiters: Vec<(u64, oneshot::Sender<()>)>,
-    /// An install is being completed: nothing may be appended. The slot before it.
+
+    /// The slot that a rebuild replaced with this one. Appends are refused until that is durable.
     pub(crate) installing: Option<u32>,
-    /// A large unmap is half done: purges and deletion wait for its end, because a replay knows only whole entries.
-    pub(crate) unmapping: bool,
-    /// A shadow whose blocks this process allocated (not one found by recovery).
-    pub(crate) owns_shadow: bool,
-    pub(crate) purge_after_unmap: Option<LogMark>,
-    pub(crate) unmap_waiters: Vec<oneshot::Sender<()>>,
-    pub(crate) lineage: Lineage,
-    /// A scrub could not read a part of the map. Not stored.
+    /// This process allocated the blocks of this staging slot; recovery did not just find it.
+    pub(crate) staged_here: bool,
+    /// A scrub could not read part of the map. It is not stored.
     pub(crate) corrupt_map: Option<String>,
     pub(crate) changes: Changes,
-    /// Counts the rebuild passes that were started. Not stored.
+    /// Counts the rebuild passes that were started. It is not stored.
     pub(crate) rebuild_passes: u64,
 }
 
@@ -167,7 +114,7 @@ impl ReplicaState {
     pub(crate) fn new(slot: u32, kind: Kind, volume: VolumeId, capacity: u64, user: Bytes) -> Self {
         Self {
             slot,
-            born: slot,
+            first_slot: slot,
             kind,
             volume,
             capacity,
@@ -181,15 +128,13 @@ impl ReplicaState {
             committed_dirty: false,
             hard_state: None,
             applied: None,
-            recorded: None,
             skips: Vec::new(),
             needs_applied: false,
             blob: None,
             saved_blob: None,
             checkpointed: watch::Sender::new(None),
-            mapped: 0,
+            map: BlockMap::new(slot, volume),
             log_only: 0,
-            leaves: HashMap::new(),
             stored_chunks: None,
             unstored_from: 0,
             truncating: 0,
@@ -200,11 +145,10 @@ impl ReplicaState {
             tail_from: 0,
             waiters: Vec::new(),
             installing: None,
-            unmapping: false,
-            owns_shadow: false,
-            purge_after_unmap: None,
-            unmap_waiters: Vec::new(),
-            lineage: Lineage::default(),
+            bulk_apply: false,
+            staged_here: false,
+            deferred_purge: None,
+            bulk_waiters: Vec::new(),
             corrupt_map: None,
             changes: Changes::default(),
             rebuild_passes: 0,
@@ -219,47 +163,35 @@ impl ReplicaState {
         self.log.get_mut(usize::try_from(index.checked_sub(self.first)?).ok()?)
     }
 
-    /// Blocks of applied entries that nobody maps any more.
+    /// Dead blocks of applied entries.
     pub(crate) fn kept_for_followers(&self) -> u64 {
         let applied = self.applied_index();
         let ahead = self.log.iter().rev().take_while(|entry| Some(entry.stored.mark.index) > applied);
         self.log_only - ahead.map(Entry::blocks).sum::<u64>()
     }
 
-    /// Blocks that go away by themselves: of a copy that replaces another one, or waits to be given back.
-    pub(crate) fn passing(&self) -> u64 {
-        let is_passing = match self.kind {
+    /// Blocks that will be freed automatically: those of a rebuild's second copy, or of a deleted replica.
+    pub(super) fn transient_blocks(&self) -> u64 {
+        let lineage = self.map.lineage();
+        let is_transient = match self.kind {
             Kind::Live => false,
-            Kind::Shadow { .. } => true,
-            // Clones may need the rest for long.
-            Kind::Deleted => self.lineage.snapshots.is_empty(),
+            Kind::Staging | Kind::Abandoned => true,
+            // Clones may need it for a long time.
+            Kind::Deleted => lineage.snapshots.is_empty(),
         };
-        if is_passing { (self.mapped + self.lineage.held).saturating_sub(self.lineage.inherited) } else { 0 }
+        if is_transient { (self.map.mapped() + lineage.held).saturating_sub(lineage.inherited) } else { 0 }
     }
 
-    /// The epoch of the snapshot that a deleted replica is to be taken down to. It has to stay until that is done, also when a restart
-    /// comes between: half of the leaves would be what it shows, and the other half not. Also until that can begin: what a rollback that did
-    /// not get to its end has given back to the head is freed with the snapshot, and must not be freed with the head as well.
-    pub(crate) fn is_taken_down_to(&self) -> Option<u32> {
-        let shows_past_of_head = |s: &&Snapshot| !self.lineage.is_aside(s.epoch);
-        let last = self.lineage.snapshots.iter().rev().find(shows_past_of_head)?.epoch;
-        (self.kind != Kind::Live && self.lineage.stripped != Some(last)).then_some(last)
+    /// The indices that are in the log.
+    pub(crate) fn logged(&self) -> Range<u64> {
+        self.first..self.first + self.log.len() as u64
     }
 
-    /// What checkpoints store of the births in its map.
-    pub(crate) fn births(&mut self, short_of_metadata: bool) -> Births {
-        let lineage = &self.lineage;
-        let settled = self.purged.map(|mark| mark.index).min(self.applied_index());
-        let settled = settled.map(|index| self.changes.round_upto(index, short_of_metadata));
-        let bookmarks = self.changes.bookmarks.iter().map(|bookmark| lineage.base + bookmark.taken);
-        let snapshots = lineage.snapshots.iter().map(|s| s.birth).chain(bookmarks);
-        let revived = lineage.revived.iter().map(|revived| revived.birth);
-        // Below the base everything is the origin's.
-        let bounds = snapshots.chain(revived).chain(lineage.base.checked_sub(1));
-        Births::new(settled.map_or(0, |index| lineage.base + index), bounds.collect())
+    pub(crate) fn purged_index(&self) -> u64 {
+        self.purged.map_or(0, |mark| mark.index)
     }
 
-    /// The last entry, or what was purged.
+    /// The last entry, or the last purged one.
     pub(crate) fn last(&self) -> Option<LogMark> {
         self.log.back().map(|entry| entry.stored.mark).or(self.purged)
     }
@@ -302,7 +234,7 @@ impl ReplicaState {
         self.log.push_back(entry);
     }
 
-    /// Drops entries behind `after`.
+    /// Drops the entries after `after`.
     pub(crate) fn truncate(&mut self, after: Option<u64>, frees: &mut Vec<u64>) {
         let keep_from = after.map_or(0, |index| index + 1);
         while self.log.back().is_some_and(|entry| entry.stored.mark.index >= keep_from) {
@@ -345,89 +277,7 @@ impl ReplicaState {
         self.dirty = true;
     }
 
-    /// The leaves that applying an entry touches; `None` for an unmap of many leaves, which goes piece by piece.
-    pub(crate) fn leaves_of(op: &StoredOp) -> Option<std::ops::RangeInclusive<u64>> {
-        let (lba, count) = match op {
-            StoredOp::None | StoredOp::Snapshot(_) | StoredOp::DropSnapshot(_) | StoredOp::Rollback(_) => {
-                return Some(std::ops::RangeInclusive::new(1, 0));
-            }
-            StoredOp::Write { lba, crcs, .. } => (*lba, crcs.len() as u64),
-            StoredOp::Unmap { lba, count } => (*lba, *count),
-        };
-        let last = (lba + count.max(1) - 1) / LEAF_BLOCKS;
-        let first = lba / LEAF_BLOCKS;
-        (last - first < 4).then_some(first..=last)
-    }
-
-    /// Points the map at the blocks of a write. Its leaves are in memory.
-    pub(crate) fn map_entry(&mut self, index: u64, frees: &mut Vec<u64>) {
-        let Some(entry) = self.entry(index) else { return };
-        let StoredOp::Write { lba, crcs, extents } = entry.stored.op.clone() else { return };
-        let birth = self.lineage.base + index;
-        for (at, addr) in extents.blocks().enumerate() {
-            self.log_only -= 1;
-            self.map_block(lba + at as u64, MapEntry::new(addr, birth, crcs[at]), frees);
-        }
-    }
-
-    /// Maps one block; what was there becomes dead or free.
-    pub(crate) fn map_block(&mut self, lba: u64, new: MapEntry, frees: &mut Vec<u64>) {
-        let Some(cached) = self.leaf_to_change(lba / LEAF_BLOCKS) else { return };
-        let slot = &mut Arc::make_mut(&mut cached.leaf).entries[(lba % LEAF_BLOCKS) as usize];
-        let old = std::mem::replace(slot, new);
-        self.mapped += u64::from(new.is_some());
-        if old.is_some() {
-            self.let_go(lba, old, frees);
-        }
-    }
-
-    /// An entry without effect: its blocks are dead from the start.
-    pub(crate) fn skip_entry(&mut self, index: u64) {
-        let purged = self.purged.is_some_and(|mark| mark.index >= index);
-        if let (false, Some(entry)) = (purged, self.entry_mut(index)) {
-            let blocks = entry.blocks();
-            (0..blocks as usize).for_each(|block| entry.set_dead(block));
-            self.needs_applied |= blocks > 0;
-        }
-        self.skips.push(index);
-        self.dirty = true;
-    }
-
-    /// Unmaps what of a range lies in one leaf, which is in memory.
-    pub(crate) fn unmap_in_leaf(&mut self, leaf: u64, lba: u64, count: u64, frees: &mut Vec<u64>) {
-        let start = lba.max(leaf * LEAF_BLOCKS);
-        let end = (lba + count).min((leaf + 1) * LEAF_BLOCKS);
-        for at in start..end {
-            let there = self.leaves.get(&leaf).is_some_and(|c| c.leaf.entries[(at % LEAF_BLOCKS) as usize].is_some());
-            if there {
-                self.map_block(at, MapEntry::default(), frees);
-            }
-        }
-    }
-
-    /// A block left the map.
-    fn let_go(&mut self, lba: u64, old: MapEntry, frees: &mut Vec<u64>) {
-        self.mapped -= 1;
-        if self.others_have(old) {
-            return;
-        }
-        self.needs_applied = true;
-        let index =
-            self.lineage.index_of(old.birth()).filter(|index| Some(*index) > self.purged.map(|mark| mark.index));
-        if let Some(index) = index
-            && let Some(entry) = self.entry_mut(index)
-            && let StoredOp::Write { lba: start, extents, .. } = &entry.stored.op
-            && let Some(block) = lba.checked_sub(*start)
-            && extents.blocks().nth(block as usize) == Some(old.addr())
-        {
-            entry.set_dead(block as usize);
-            self.log_only += 1;
-        } else {
-            frees.push(old.addr());
-        }
-    }
-
-    /// All blocks that only the log holds (when the replica goes).
+    /// Drops all entries, and frees the blocks that only the log keeps.
     pub(crate) fn drop_log(&mut self, frees: &mut Vec<u64>) {
         let applied = self.applied_index();
         for entry in self.log.drain(..) {
@@ -442,17 +292,16 @@ impl ReplicaState {
                 );
             }
         }
-        // Nobody asks for entries any more.
-        self.lineage.dropped.values_mut().for_each(|when| when.purge = 0);
+        self.map.log_dropped();
         self.log_only = 0;
         self.tail_bytes = 0;
         self.dirty = true;
     }
 
-    /// Lets the log, which is empty, continue after `at`.
+    /// Makes an empty log continue after `at`.
     pub(crate) fn restart_log(&mut self, at: LogMark, state: Bytes) {
         (self.purged, self.applied, self.committed) = (Some(at), Some(at), Some(at));
-        (self.recorded, self.durable) = (Some(at.index), Some(at.index));
+        self.durable = Some(at.index);
         (self.unstored_from, self.first) = (at.index + 1, at.index + 1);
         self.blob = Some((at, state));
         self.dirty = true;
@@ -462,7 +311,7 @@ impl ReplicaState {
         if self.changes.rebuild.is_some() { Err(PoolError::invalid("the replica is being rebuilt")) } else { Ok(()) }
     }
 
-    /// Keeps the payload tail within its bounds: only durable entries lose theirs.
+    /// Drops the oldest payloads of durable entries while more than `limit` bytes are in memory.
     pub(crate) fn trim_tail(&mut self, limit: usize) {
         self.tail_from = self.tail_from.max(self.first);
         while self.tail_bytes > limit && self.durable.is_some_and(|durable| self.tail_from <= durable) {
@@ -474,14 +323,18 @@ impl ReplicaState {
         }
     }
 
-    /// Tells what a purge may drop: what the last checkpoint contains. The state blob stays valid until the caller gives
-    /// a newer one, so the entries between it and the applied index are not needed for it.
-    pub(crate) fn publish_checkpoint(&mut self) {
-        let mark = self.applied;
-        self.checkpointed.send_if_modified(|now| std::mem::replace(now, mark) != mark);
+    /// Allows purges up to the applied mark of a durable checkpoint. The blob stays valid until the caller
+    /// supplies a newer one, so it needs none of those entries.
+    pub(crate) fn publish_checkpoint(&mut self, applied: Option<LogMark>) {
+        self.checkpointed.send_if_modified(|now| std::mem::replace(now, applied) != applied);
     }
 
-    /// Wakes those who wait for durability.
+    pub(crate) fn end_bulk_apply(&mut self) {
+        self.bulk_apply = false;
+        self.bulk_waiters.clear();
+    }
+
+    /// Wakes the callers whose entries are durable.
     pub(crate) fn wake(&mut self) {
         let durable = self.durable;
         let (ready, waiting): (Vec<_>, Vec<_>) =

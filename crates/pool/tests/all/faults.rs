@@ -195,7 +195,7 @@ fn a_bad_spot_in_the_journal_matters_only_where_an_answered_batch_may_be() {
     }
     for block in [3, 6, 7] {
         let refused = with_bad_spots(block..block + 1).unwrap_err().to_string();
-        assert!(refused.contains("its next batch, which may have been answered, cannot be read"), "{refused}");
+        assert!(refused.contains("its next batch, which may have been acknowledged, cannot be read"), "{refused}");
     }
     // Closed in order, the pool needs nothing of it.
     pool.close().unwrap();
@@ -577,7 +577,7 @@ fn another_round_does_not_tell_that_a_volume_went_back() {
     step(vec![op(5, LogOp::Rollback(id))]);
     let went_back = |export: &mut Exporter| {
         let error = ready(export.next(9)).unwrap_err().to_string();
-        assert!(error.contains("went back to a snapshot"), "{error}");
+        assert!(error.contains("rolled back while it was exported"), "{error}");
     };
     went_back(&mut ready(one.begin_next_export(&export)).unwrap().unwrap());
     // Also when that is gone since.
@@ -594,7 +594,7 @@ fn an_image_does_not_take_the_place_of_what_is_newer() {
     let late = image();
     put(&pool, &one, vec![write(3, 2, &[7])]).unwrap();
     let refused = ready(late.finish()).unwrap_err().to_string();
-    assert!(refused.contains("an image of entry 2 came when there was entry 3"), "{refused}");
+    assert!(refused.contains("a full rebuild to entry 2 is older than entry 3"), "{refused}");
     ready(one.apply(3, &[], None)).unwrap();
     assert_eq!(get(&one, 2).unwrap(), block(7));
     // Applied, and no longer in the log.

@@ -430,7 +430,7 @@ fn over_its_threshold_a_pool_takes_only_what_is_in_a_log() {
         put(&pool, &one, vec![write(index, index * 10, &[index; 10])]).unwrap();
     };
     assert!(matches!(refused, PoolError::NoSpace { limit: SpaceLimit::Threshold(50), .. }), "{refused}");
-    assert!(refused.to_string().contains("more than 50 %"), "{refused}");
+    assert!(refused.to_string().contains("more than 50%"), "{refused}");
     assert_eq!(index, 51);
     let stats = pool.stats();
     assert!(stats.read_only);

@@ -64,7 +64,7 @@ fn wrong_devices_are_told_apart_and_not_written_to() {
     // A copy of one, as a snapshot of a disk is.
     let copy = disks.copy();
     let twice = vec![a.clone(), b.clone(), copy.devices().remove(1)];
-    says(&always_refused(&[&disks, &copy], twice), &["device 1, and so does another"]);
+    says(&always_refused(&[&disks, &copy], twice), &["two devices have the same position, 1"]);
 
     // Somebody's file system, and one that is blank.
     let strangers = SimDisks::new(&[24 * MIB, 24 * MIB]);
@@ -176,7 +176,7 @@ fn a_device_that_was_put_back_as_it_was_is_refused() {
     for (disks, old) in [&disks, &crashed].into_iter().flat_map(|disks| (0..3).map(move |old| (disks, old))) {
         let mut devices = disks.devices();
         devices[old] = before.devices().remove(old);
-        says(&always_refused(&[disks, &before], devices.clone()), &["as it was at opening", "bring back all"]);
+        says(&always_refused(&[disks, &before], devices.clone()), &["as it was at opening", "restore all"]);
         // Nor does the pool grow before that is found out.
         let blank = SimDisks::new(&[24 * MIB]);
         blank.record();
@@ -211,7 +211,7 @@ fn so_is_a_side_of_a_mirror() {
         let mut devices = now.devices();
         devices[old] = before.devices().remove(old);
         let error = always_refused(&[now, before], devices);
-        says(&error, &[&format!("sim{old}"), "as it was some time ago", "--lost-sides once"]);
+        says(&error, &[&format!("sim{old}"), "an outdated copy of a mirror leg", "--lost-sides once"]);
     }
     // As the message says.
     let options = OpenOptions { lost_sides: true, ..options() };

@@ -1,4 +1,4 @@
-//! The rules that openraft's log store must keep (`src/raft/log_store.rs`), each shown on a real pool.
+//! The rules that openraft's log store must keep (`src/storage/log_store.rs`), each shown on a real pool.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -13,10 +13,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ballast_api::BLOCK_SIZE;
 
+use crate::device::Purpose;
 use crate::error::Result;
 use crate::format::BLOCK;
 use crate::format::codec::{Reader, unseal};
-use crate::io::Purpose;
 use crate::meta::bitmap::Bitmap;
 use crate::meta::pages::{Pages, Region};
 

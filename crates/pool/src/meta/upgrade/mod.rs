@@ -17,12 +17,12 @@ use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableErro
 
 use super::room::has_ditto;
 use super::store::newest_head;
-use super::{Change, MetaRoom, MetaStore, Pages, SuperStore, TreeStore};
+use super::{Change, MetaRoom, MetaStore, Pages, TreeStore};
+use crate::device::{PoolDevice, SuperblockStore};
 use crate::error::{PoolError, Result};
 use crate::format::BLOCK;
 use crate::format::superblock::Superblock;
 use crate::format::tree::{Counts, Entry, MAX_INLINE};
-use crate::io::PoolDevice;
 use backend::Backend;
 
 /// No key is in both.
@@ -60,7 +60,7 @@ impl OldStore {
         if superblock.meta_len == 0 || newest_head(device, superblock.pool)?.is_some() {
             return Ok(None);
         }
-        tracing::info!("the pool's metadata are of an earlier version; they are converted, once");
+        tracing::info!("converting the pool's metadata from an earlier format");
         let backend = Backend::new(pages, superblock.meta_len);
         let open = || Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(backend.clone());
         let old = Self { db: guarded(|| open().map_err(error))?, backend };
@@ -84,7 +84,7 @@ impl OldStore {
     }
 
     /// Step 2, and the first head.
-    pub(crate) fn convert(self, supers: &SuperStore, pages: &Pages) -> Result<()> {
+    pub(crate) fn convert(self, supers: &SuperblockStore, pages: &Pages) -> Result<()> {
         self.backend.settle()?;
         let store = TreeStore::create(&supers.device, supers.get().pool, pages.clone())?;
         store.spare(&self.backend.needed());
@@ -97,7 +97,7 @@ impl OldStore {
     }
 
     /// The end of step 3, when the tree was opened.
-    pub(crate) fn forget(supers: &[Arc<SuperStore>]) -> Result<()> {
+    pub(crate) fn forget(supers: &[Arc<SuperblockStore>]) -> Result<()> {
         for store in supers.iter().filter(|store| store.get().meta_len > 0) {
             // In both slots.
             (0..2).try_for_each(|_| store.update(|superblock| superblock.meta_len = 0))?;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use ballast_api::BLOCK_SIZE;
+use ballast_test_support::Rng;
 
 use super::*;
 use crate::format::codec::seal;
@@ -12,7 +13,7 @@ use crate::format::tree::HEAD_OFFSETS;
 use crate::meta::damage_tests::{Loss, META_BYTES, loss, written};
 use crate::meta::tests::all;
 use crate::sim::SimDisks;
-use crate::testing::{Rng, open};
+use crate::testing::open;
 use crate::{OpenOptions, Pool, PoolConfig};
 
 type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -34,7 +35,7 @@ fn in_redb(pairs: &Pairs) -> Vec<u8> {
 /// With so many more values of this size, which the pool does not look at.
 fn old_pool(sides: u8, more: u32, size: usize) -> (SimDisks, Pairs) {
     let disks = written(sides);
-    let mut pairs = all(&*open(&disks.copy()).shared().meta);
+    let mut pairs = all(&*open(&disks.copy()).engine().meta);
     pairs.extend((0..more).map(|nth| ([b"L\xff".as_slice(), &nth.to_be_bytes()].concat(), vec![nth as u8; size])));
     let mut region = in_redb(&pairs);
     let meta_len = region.len() as u64;
@@ -67,12 +68,12 @@ fn refusal(disks: &SimDisks) -> PoolError {
 #[test]
 fn everything_is_there_wherever_the_conversion_is_interrupted() {
     for sides in [1, 2] {
-        let ((disks, pairs), mut rng) = (old_pool(sides, 2200, 90), Rng(1));
+        let ((disks, pairs), mut rng) = (old_pool(sides, 2200, 90), Rng::new(1));
         disks.set_own_fates();
         disks.record();
         drop(open(&disks));
-        let recover = |point, after: SimDisks| assert!(all(&*open(&after).shared().meta) == pairs, "point {point}");
-        disks.crashes(|_| true, |n| rng.next() % n, recover);
+        let recover = |point, after: SimDisks| assert!(all(&*open(&after).engine().meta) == pairs, "point {point}");
+        disks.crashes(|_| true, |n| rng.next_u64() % n, recover);
         assert_eq!(loss(&disks), Loss::Nothing);
     }
 }
@@ -81,14 +82,14 @@ fn everything_is_there_wherever_the_conversion_is_interrupted() {
 fn pages_come_from_the_side_that_has_them_right() {
     let (disks, pairs) = old_pool(2, 500, 3000);
     (0..2300).for_each(|nth| disks.damage(nth % 2, DATA_START + nth as u64 * BLOCK, |page| page[70] ^= 1));
-    assert!(all(&*open(&disks).shared().meta) == pairs);
+    assert!(all(&*open(&disks).engine().meta) == pairs);
 }
 
 #[test]
 fn a_store_that_is_as_full_as_it_may_be_is_converted_in_a_sparse_file() {
     let (disks, pairs) = old_pool(1, 500, 4000);
     disks.set_host_limit(u64::MAX);
-    assert!(all(&*open(&disks).shared().meta) == pairs);
+    assert!(all(&*open(&disks).engine().meta) == pairs);
 }
 
 #[test]

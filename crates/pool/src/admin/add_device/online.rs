@@ -1,0 +1,104 @@
+//! Adds devices to an open pool.
+//!
+//! The steps on the devices are those for a closed pool, so an opening completes an interrupted addition.
+//! After the labels are written:
+//!
+//! 1. A checkpoint runs while I/O continues, which keeps the next one short.
+//! 2. The journal pauses and gets the new ring. A second checkpoint records that and covers every batch.
+//! 3. The allocator gets the new blocks, and the journal resumes.
+//!
+//! The new device's metadata region is used from the next opening on.
+
+use std::sync::Arc;
+
+use super::{add, metadata_for};
+use crate::admin::create::{check_count, grouped, layout};
+use crate::device::labels::{Members, read_label, settle_labels};
+use crate::device::probe::{Probe, probe};
+use crate::device::{PoolDevice, SuperblockStore};
+use crate::engine::{Engine, checkpoint, commit, prealloc};
+use crate::error::{PoolError, Result};
+use crate::format::BLOCK;
+use crate::format::label::Layout;
+use crate::types::PoolConfig;
+
+/// The pool's devices as an opening finds them.
+fn members(engine: &Engine) -> Result<Members> {
+    Ok(Members {
+        devices: engine.devices.to_vec(),
+        labels: engine.devices.iter().map(|device| read_label(device)).collect::<Result<_>>()?,
+        supers: engine.devices.superblocks().map(|supers| supers.get()).collect(),
+    })
+}
+
+/// Only one thread may call this at a time.
+pub(crate) fn add_devices(engine: &Engine, new: &[Arc<PoolDevice>]) -> Result<()> {
+    engine.state().check()?;
+    if let Probe::Pool { device, label, .. } = probe(new)? {
+        return Err(PoolError::ForeignDevice { device, found: label });
+    }
+    let mut members = members(engine)?;
+    let added = grouped(new, members.labels[0].sides())?;
+    check_count(members.devices.len() + added.len())?;
+    let mut layouts: Vec<Layout> = members.labels.iter().map(|label| label.layout).collect();
+    for device in &added {
+        let config = PoolConfig::default();
+        layouts.push(layout(device, metadata_for(device, &layouts, &config), &config)?);
+    }
+    let layouts = layouts.split_off(members.devices.len());
+    for (device, layout) in added.into_iter().zip(layouts) {
+        add(&mut members, Arc::clone(&device), layout, engine.id)?;
+        let superblock = members.supers.last().cloned().ok_or(PoolError::Closed)?;
+        let supers = SuperblockStore::new(Arc::clone(&device), superblock);
+        // When this has begun, the pool does not open without it.
+        let taken = settle_labels(&mut members).and_then(|()| attach(engine, device, layout, supers));
+        if let Err(error) = taken {
+            engine.fault(&format!("a new device could not be added: {error}"));
+            return Err(error);
+        }
+    }
+    Ok(())
+}
+
+fn attach(engine: &Engine, device: Arc<PoolDevice>, layout: Layout, supers: SuperblockStore) -> Result<()> {
+    let now = engine.devices.superblock(0).get();
+    supers.update(|sb| {
+        sb.incarnation = now.incarnation;
+        sb.clean = false;
+        sb.owner = now.owner;
+    })?;
+    let prepared = supers.get().prepared;
+    let hung_after = engine.options.hung_after;
+    if let Some(mirror) = device.mirror().filter(|_| !engine.is_manual()) {
+        mirror.use_threads(hung_after);
+    }
+    checkpoint::run(engine)?;
+    commit::pause(engine)?;
+    engine.state().journal.add_rings([layout.journal_bytes]);
+    // Nothing but the checkpoint: appends wait for it.
+    let covered = {
+        let _one = engine.exclude_checkpoints();
+        checkpoint::write(engine)
+    };
+    if let Err(error) = &covered {
+        // Before the journal goes on: the store does not know of the new ring.
+        engine.fault(&format!("checkpoint failed: {error}"));
+    }
+    let mut state = engine.state();
+    state.journal.set_paused(false);
+    if covered.is_ok() {
+        // All of it under the lock: whoever meets the new number finds everything that belongs to it.
+        state.alloc.add_device(layout.extents_offset / BLOCK, layout.extent_blocks(), prepared);
+        if let Some(watchdog) = engine.devices[0].in_flight.watchdog() {
+            device.in_flight.watched_by(watchdog.clone());
+            // It sleeps until a device that it knows has something to do.
+            watchdog.unpark();
+        }
+        tracing::info!(pool = %engine.id, device = device.name, number = engine.devices.len(), "the pool has grown");
+        engine.devices.push(layout, Arc::new(supers));
+    }
+    drop(state);
+    prealloc::measure_free_space(engine);
+    engine.signals.wake_all();
+    covered
+}

@@ -1,0 +1,219 @@
+//! Checks that the bitmap matches the blocks that maps and logs refer to.
+//!
+//! Each used block has exactly one owner: the head, a dead list or the log. A block that a snapshot shows
+//! is owned by one of the first two, and an inherited block by the clone's origin.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+use ballast_api::BLOCK_SIZE;
+
+use crate::alloc::Bitmap;
+use crate::blockmap::HEAD;
+use crate::blockmap::gc::{decode_piece, generation_of, pieces_after};
+use crate::blockmap::versions::all_versions;
+use crate::blockmap::view::{LeafListing, leaf_of};
+use crate::device::DeviceSet;
+use crate::error::Result;
+use crate::format::batch::StoredOp;
+use crate::format::dead::DeadBlock;
+use crate::format::leaf::{LEAF_BLOCKS, Leaf};
+use crate::format::{BLOCK, split_block};
+use crate::meta::MetaStore;
+use crate::state::{Kind, PENDING, ReplicaState, State};
+
+/// What a check found.
+pub(crate) struct Check {
+    pub(crate) verified: u64,
+    pub(crate) problems: Vec<String>,
+}
+
+struct Checker<'a> {
+    state: &'a State,
+    meta: &'a dyn MetaStore,
+    devices: &'a DeviceSet,
+    verify: bool,
+    seen: Bitmap,
+    found: Check,
+}
+
+/// The blocks that all replicas own.
+pub(crate) fn owned(state: &State, meta: &dyn MetaStore, devices: &DeviceSet) -> Result<Bitmap> {
+    Checker::run(state, meta, devices, false).map(|checker| checker.seen)
+}
+
+/// Runs over a pool that does nothing else.
+pub(crate) fn check(state: &State, meta: &dyn MetaStore, devices: &DeviceSet, verify: bool) -> Result<Check> {
+    let Checker { seen, mut found, .. } = Checker::run(state, meta, devices, verify)?;
+    found.problems.extend(meta.check()?);
+    found.problems.extend(state.health.lost_replicas().iter().cloned());
+    for (addr, here) in state.alloc.bitmap.differences(&seen) {
+        found.problems.push(format!(
+            "block {addr:#x} is marked {}",
+            if here { "used, but nothing refers to it" } else { "free, but referred to" }
+        ));
+        if found.problems.len() > 100 {
+            break;
+        }
+    }
+    Ok(found)
+}
+
+impl<'a> Checker<'a> {
+    fn run(state: &'a State, meta: &'a dyn MetaStore, devices: &'a DeviceSet, verify: bool) -> Result<Self> {
+        let found = Check { verified: 0, problems: Vec::new() };
+        let mut checker = Self { state, meta, devices, verify, seen: state.alloc.bitmap.empty_copy(), found };
+        for rs in state.replicas.values().filter(|rs| !matches!(rs.kind, Kind::Staging | Kind::Abandoned)) {
+            checker.replica(rs)?;
+        }
+        Ok(checker)
+    }
+    fn claim(&mut self, who: &str, addr: u64, what: impl Fn() -> String) {
+        if !self.seen.claim(addr) {
+            let what = what();
+            self.found.problems.push(format!("{who}: block {addr:#x} of {what} has another owner, or is outside"));
+        }
+    }
+
+    fn verify(&mut self, who: &str, addr: u64, crc: u32, what: impl Fn() -> String) -> Result<()> {
+        if !self.verify {
+            return Ok(());
+        }
+        let (device, block) = split_block(addr);
+        self.found.verified += 1;
+        for copy in 0..self.devices[device].copies() {
+            let mut bytes = vec![0; BLOCK_SIZE];
+            self.devices[device].read_copy(copy, block * BLOCK, &mut bytes)?;
+            let got = crc32fast::hash(&bytes);
+            if got != crc {
+                let what = what();
+                let problem = format!("{who}: block {addr:#x} of {what}: checksum {got:08x}, expected {crc:08x}");
+                self.found.problems.push(problem);
+            }
+        }
+        Ok(())
+    }
+
+    fn replica(&mut self, rs: &ReplicaState) -> Result<()> {
+        let who = format!("volume {} (slot {})", rs.volume, rs.slot);
+        let (mapped, inherited, dead) = self.maps(rs, &who)?;
+        let log_only = self.log(rs, &who)?;
+        let pending: u64 = rs.log.iter().filter(|entry| entry.seq == PENDING).map(|entry| entry.blocks()).sum();
+        let found = (mapped, inherited, dead, log_only + pending);
+        let counted = (rs.map.mapped(), rs.map.lineage().inherited, rs.map.lineage().held, rs.log_only);
+        if rs.kind == Kind::Live && found != counted {
+            self.found.problems.push(format!(
+                "{who}: counts {counted:?} blocks mapped, inherited, held by snapshots and by the log, has {found:?}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// The head, what died behind snapshots, and what the snapshots show.
+    fn maps(&mut self, rs: &ReplicaState, who: &str) -> Result<(u64, u64, u64)> {
+        let (count, dead) = self.dead(rs)?;
+        let different = dead.len();
+        let mut dead: HashSet<u64> = dead.into_iter().collect();
+        if dead.len() != different {
+            self.found.problems.push(format!("{who}: a block died twice"));
+        }
+        // In the middle of going back to a snapshot, or of being taken down to one, the dead come back.
+        let next = rs.applied_index().and_then(|index| rs.entry(index + 1));
+        let goes_back = next.is_some_and(|entry| matches!(entry.stored.op, StoredOp::Rollback(_)));
+        let settled = rs.kind == Kind::Live && !rs.bulk_apply && !goes_back;
+        let (mut mapped, mut inherited) = (0, 0);
+        for number in LeafListing::from_memory(&self.state.replicas, rs.slot, 0..u64::MAX).with_stored(self.meta)? {
+            let (version, head) = leaf_of(&self.state.replicas, self.meta, (rs.slot, HEAD), number)?;
+            for (at, entry) in head.present() {
+                let what = || format!("lba {}", number * LEAF_BLOCKS + at as u64);
+                mapped += 1;
+                if rs.map.lineage().is_inherited(entry.birth()) {
+                    inherited += 1;
+                    continue;
+                }
+                self.claim(who, entry.addr(), what);
+                self.verify(who, entry.addr(), entry.crc, what)?;
+                if !settled {
+                    dead.remove(&entry.addr());
+                }
+            }
+            for (older, leaf) in self.older_leaves(rs, number, version)? {
+                self.older_leaf(rs, who, number, older, (&leaf, &head), &dead)?;
+            }
+        }
+        for addr in dead {
+            self.claim(who, addr, || String::from("a snapshot"));
+        }
+        Ok((mapped, inherited, count))
+    }
+
+    /// How many blocks are noted as dead, and those of them that have not come back to life.
+    fn dead(&self, rs: &ReplicaState) -> Result<(u64, Vec<u64>)> {
+        let mut dead: Vec<(u32, DeadBlock)> = rs.map.lineage().dead.clone();
+        let (from, to) = pieces_after(rs.slot, None);
+        let pieces = self.meta.scan(&from, &to, usize::MAX)?;
+        for (key, value) in pieces {
+            let blocks = decode_piece(rs.slot, &value)?.blocks;
+            dead.extend(blocks.into_iter().map(|block| (generation_of(&key), block)));
+        }
+        let count = dead.len() as u64;
+        dead.retain(|(generation, block)| {
+            !rs.map.lineage().revived.iter().any(|revived| revived.covers(*generation, block.birth))
+        });
+        Ok((count, dead.into_iter().map(|(_, block)| block.addr).collect()))
+    }
+
+    /// Versions of a leaf that snapshots show and the head does not.
+    fn older_leaves(&self, rs: &ReplicaState, number: u64, head: u32) -> Result<Vec<(u32, Arc<Leaf>)>> {
+        let stored = all_versions(self.meta, rs.volume, rs.slot, number)?;
+        let mut versions: BTreeMap<u32, Arc<Leaf>> =
+            stored.into_iter().map(|stored| (stored.version, stored.leaf)).collect();
+        let past = rs.map.lineage().past.range((number, 0)..(number + 1, 0));
+        versions.extend(past.map(|((_, version), leaf)| (*version, Arc::clone(leaf))));
+        versions.retain(|version, _| *version < head);
+        let next: Vec<u32> = versions.keys().copied().skip(1).chain([head]).collect();
+        let shown =
+            versions.into_iter().zip(next).filter(|((version, _), next)| rs.map.lineage().shows(*version, *next));
+        Ok(shown.map(|(version, _)| version).collect())
+    }
+
+    fn older_leaf(
+        &mut self,
+        rs: &ReplicaState,
+        who: &str,
+        number: u64,
+        version: u32,
+        (leaf, head): (&Leaf, &Leaf),
+        dead: &HashSet<u64>,
+    ) -> Result<()> {
+        for (at, entry) in leaf.present().filter(|(_, entry)| !rs.map.lineage().is_inherited(entry.birth())) {
+            let what = || format!("lba {} in generation {version}", number * LEAF_BLOCKS + at as u64);
+            if head.entries[at].addr() == entry.addr() {
+                continue;
+            }
+            if !dead.contains(&entry.addr()) {
+                let what = what();
+                self.found.problems.push(format!("{who}: block {:#x} of {what} has no owner", entry.addr()));
+            }
+            self.verify(who, entry.addr(), entry.crc, what)?;
+        }
+        Ok(())
+    }
+
+    fn log(&mut self, rs: &ReplicaState, who: &str) -> Result<u64> {
+        let mut log_only = 0;
+        for entry in rs.log.iter().filter(|entry| entry.seq != PENDING) {
+            let StoredOp::Write { crcs, extents, .. } = &entry.stored.op else { continue };
+            let applied = Some(entry.stored.mark.index) <= rs.applied_index();
+            for (at, addr) in extents.blocks().enumerate() {
+                if !applied || entry.is_dead(at) {
+                    let what = || format!("log index {}", entry.stored.mark.index);
+                    log_only += 1;
+                    self.claim(who, addr, what);
+                    self.verify(who, addr, crcs[at], what)?;
+                }
+            }
+        }
+        Ok(log_only)
+    }
+}

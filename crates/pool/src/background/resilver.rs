@@ -1,0 +1,155 @@
+//! Resilvering copies data to a new or outdated mirror leg while the pool is in use.
+//!
+//! The leg receives all new writes, so only older data is copied, from the start of the device to its
+//! end. Free blocks and unused metadata pages are skipped. The labels record the progress, so that an
+//! interrupted resilver resumes. The leg is read only after everything is flushed and the labels say
+//! that it is current.
+//!
+//! The copy is not verified. A block that is damaged on the only good leg is damaged on the new one too,
+//! until a read or a scrub repairs it from another replica.
+
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+use std::time::{Duration, Instant};
+
+use ballast_api::PoolId;
+
+use crate::device::labels::lock;
+use crate::device::probe::check_new_side;
+use crate::device::{Device, PoolDevice};
+use crate::engine::Engine;
+use crate::error::{PoolError, Result};
+use crate::format::BLOCK;
+use crate::format::label::{DATA_START, LABEL_OFFSETS, SideLabel};
+
+/// The most bytes that are copied in one go: writes to them wait as long.
+const PIECE: u64 = 1 << 20;
+
+/// The labels say how far a side is filled after so many bytes of a device of this size.
+fn note_every(size: u64) -> u64 {
+    (size / 16).clamp(PIECE, 4 << 30)
+}
+
+/// Copies one piece to a side that is behind, and says how many bytes that were; `None`: all sides are current.
+pub(crate) fn step(engine: &Engine) -> Result<Option<u64>> {
+    for (device, target) in engine.devices.iter().enumerate() {
+        let Some(mirror) = target.mirror() else { continue };
+        let Some((at, side, from)) = mirror.filling() else { continue };
+        let failed = |e| PoolError::io(&target.name, "resilver", e);
+        let Some(piece) = next_piece(engine, device, from) else {
+            mirror.filled(at, &side, SideLabel::CURRENT).map_err(failed)?;
+            return Ok(Some(0));
+        };
+        let every = note_every(engine.devices.layout(device).size);
+        mirror.copy(at, &side, piece.clone()).map_err(failed)?;
+        if from / every != piece.end / every {
+            mirror.filled(at, &side, piece.end).map_err(failed)?;
+        }
+        return Ok(Some(piece.end - piece.start));
+    }
+    Ok(None)
+}
+
+/// The first piece at or behind this place that holds something.
+fn next_piece(engine: &Engine, device: usize, from: u64) -> Option<Range<u64>> {
+    let layout = engine.devices.layout(device);
+    let [_, second] = LABEL_OFFSETS;
+    let store = engine.meta.written().into_iter().find(|(of, _)| Arc::ptr_eq(of, &engine.devices[device]));
+    let areas = [
+        (BLOCK, second),
+        (second + BLOCK, DATA_START),
+        store.map_or((0, 0), |(_, used)| (used.start, used.end)),
+        (layout.journal_offset, layout.journal_offset + layout.journal_bytes),
+    ];
+    if let Some((start, end)) = areas.into_iter().find(|(start, end)| from < *end && start < end) {
+        let start = start.max(from);
+        return Some(start..end.min(start + PIECE));
+    }
+    let state = engine.state();
+    let first = (from / BLOCK).max(layout.extents_offset / BLOCK);
+    if engine.devices[device].raw().needs_preparation() {
+        // A sparse file: all that is prepared must be there. A hole is prepared on all sides when it is needed.
+        let blocks = state.alloc.bitmap.next_preallocated(device, first)?;
+        return Some(blocks.start * BLOCK..blocks.end * BLOCK);
+    }
+    let first = state.alloc.bitmap.next_used(device, first)?;
+    Some(first * BLOCK..((first * BLOCK) + PIECE).min(layout.size))
+}
+
+pub(crate) fn replace_side(engine: &Engine, device: usize, side: usize, new: Arc<dyn Device>) -> Result<()> {
+    engine.state().check()?;
+    let mirror = engine.devices.get(device).and_then(|device| device.mirror());
+    let Some(mirror) = mirror.filter(|mirror| side < mirror.sides().len()) else {
+        return Err(PoolError::WrongSides { why: format!("device {device} is not a mirror with a leg {side}") });
+    };
+    // Perhaps it is the same device, which works again.
+    mirror.let_go(side);
+    let checked = Arc::new(PoolDevice::new(Arc::clone(&new)));
+    lock(&checked)?;
+    let checked_side = match mirror.label() {
+        Some(label) => check_new_side(&checked, engine.devices.layout(device), &label),
+        None => Ok(()),
+    };
+    let replaced = checked_side.and_then(|()| {
+        let replaced = mirror.replace(side, Arc::clone(&new), *PoolId::random().as_bytes());
+        replaced.map_err(|e| PoolError::io(&checked.name, "use as a mirror leg", e))
+    });
+    match replaced {
+        Ok(()) => {
+            tracing::info!(pool = %engine.id, device, side, new = checked.name, "a mirror leg was replaced");
+            engine.signals.resilver.notify_all();
+            Ok(())
+        }
+        Err(e) => {
+            let _ = new.unlock();
+            Err(e)
+        }
+    }
+}
+
+/// Measures how fast a side is filled.
+struct Meter {
+    since: Instant,
+    bytes: u64,
+}
+
+/// The resilverer; only pools with mirrors have one.
+pub(crate) fn thread(engine: &Engine) {
+    let mut meter = Meter { since: Instant::now(), bytes: 0 };
+    let mut next = Instant::now();
+    loop {
+        let copied = match step(engine) {
+            Ok(copied) => copied,
+            Err(e) => return engine.fault(&e.to_string()),
+        };
+        let state = engine.state();
+        if state.health.is_stopped() {
+            return;
+        }
+        let Some(bytes) = copied else {
+            drop(engine.wait(&engine.signals.resilver, state));
+            (meter, next) = (Meter { since: Instant::now(), bytes: 0 }, Instant::now());
+            continue;
+        };
+        meter.bytes += bytes;
+        if meter.since.elapsed() >= Duration::from_secs(1) {
+            let rate = (meter.bytes as f64 / meter.since.elapsed().as_secs_f64()) as u64;
+            let filling = engine.devices.iter().find_map(|device| device.mirror()?.filling());
+            if let Some((_, side, _)) = filling {
+                side.rate.store(rate, Ordering::Relaxed);
+            }
+            meter = Meter { since: Instant::now(), bytes: 0 };
+        }
+        let rate = engine.options.resilver_rate;
+        if rate > 0 {
+            next = next.max(Instant::now()) + Duration::from_secs_f64(bytes as f64 / rate as f64);
+        }
+        let mut state = state;
+        while let Some(rest) =
+            next.checked_duration_since(Instant::now()).filter(|rest| !rest.is_zero() && !state.health.is_stopped())
+        {
+            state = engine.signals.resilver.wait_timeout(state, rest).unwrap_or_else(PoisonError::into_inner).0;
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Reads blocks from the media and verifies their checksums.
+//!
+//! A block can be freed and reused while it is checked. So a mismatch is read again, and the map is
+//! consulted *afterwards*: the block is damaged only if the map still has the same address and checksum.
+//! Every leg of a mirror is read, because a good leg would hide a bad one.
+
+use std::collections::HashMap;
+
+use ballast_api::BLOCK_SIZE;
+
+use super::Scrubber;
+use super::state::Position;
+use crate::blockmap::versions::whole_versions;
+use crate::device::mirror::Cause;
+use crate::engine::paging;
+use crate::error::Result;
+use crate::format::batch::StoredOp;
+use crate::format::leaf::{LEAF_BLOCKS, MapEntry};
+use crate::format::{BLOCK, split_block};
+use crate::replica::repair;
+use crate::state::{Entry, Kind, ReplicaState, State};
+
+/// Blocks read at a time (256 KiB): more would keep others waiting.
+const RUN: usize = 64;
+/// Behind the leaves of a map comes the log: this number plus an index stands for the blocks that only this entry has.
+const LOG: u64 = 1 << 63;
+
+/// A deleted volume still has the blocks that clones of its snapshots need.
+fn is_checked(rs: &ReplicaState) -> bool {
+    rs.kind == Kind::Live || (rs.kind == Kind::Deleted && !rs.map.lineage().snapshots.is_empty())
+}
+
+/// A block and what it must hold.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Target {
+    pub(super) lba: u64,
+    pub(super) entry: MapEntry,
+}
+
+/// Whether a log entry is on the media and has blocks that no map shows.
+fn is_alone(state: &State, rs: &ReplicaState, entry: &Entry) -> bool {
+    let is_applied = Some(entry.stored.mark.index) <= rs.applied_index();
+    entry.blocks() > 0 && entry.seq <= state.journal.durable().seq && (entry.has_dead() || !is_applied)
+}
+
+/// The blocks that only this log entry has.
+fn log_targets(state: &State, slot: u32, index: u64) -> Vec<Target> {
+    let Some(rs) = state.replicas.get(slot) else { return Vec::new() };
+    let Some(entry) = rs.entry(index).filter(|entry| is_alone(state, rs, entry)) else { return Vec::new() };
+    let StoredOp::Write { lba, crcs, extents } = &entry.stored.op else { return Vec::new() };
+    let is_applied = Some(index) <= rs.applied_index();
+    let blocks = extents.blocks().zip(crcs.iter()).enumerate();
+    let alone = blocks.filter(|(at, _)| !is_applied || entry.is_dead(*at));
+    let birth = rs.map.lineage().base + index;
+    alone.map(|(at, (addr, crc))| Target { lba: lba + at as u64, entry: MapEntry::new(addr, birth, *crc) }).collect()
+}
+
+impl Scrubber<'_> {
+    /// What has to be checked of one leaf of one slot, as its head and its snapshots show it now, or of one log entry. All that a
+    /// scrub knows of maps is here. What a clone inherited is checked with its origin.
+    ///
+    /// The leaf is not kept in memory: a scrub would drive out those that are in use.
+    fn to_check(&self, slot: u32, number: u64) -> Result<Vec<Target>> {
+        if let Some(index) = number.checked_sub(LOG) {
+            return Ok(log_targets(&self.engine.state(), slot, index));
+        }
+        let targets = paging::with_views(self.engine, slot, number, |state, views| {
+            let Some(rs) = state.replicas.get(slot).filter(|rs| is_checked(rs)) else { return Vec::new() };
+            let mut targets: HashMap<u64, Target> = HashMap::new();
+            for (at, entry) in views.iter().flat_map(|leaf| leaf.present()) {
+                if !rs.map.lineage().is_inherited(entry.birth()) {
+                    targets.insert(entry.addr(), Target { lba: number * LEAF_BLOCKS + at as u64, entry: *entry });
+                }
+            }
+            targets.into_values().collect()
+        });
+        Ok(targets?.unwrap_or_default())
+    }
+
+    /// The first leaf or log entry at or behind a position: its slot and number.
+    pub(super) fn next_to_check(&self, mut slot: u32, mut leaf: u64, end: u32) -> Result<Option<(u32, u64)>> {
+        loop {
+            let (in_memory, in_log) = {
+                let state = self.engine.state();
+                state.check()?;
+                let live = state.replicas.values().filter(|rs| is_checked(rs) && (slot..end).contains(&rs.slot));
+                let Some(rs) = live.min_by_key(|rs| rs.slot) else { return Ok(None) };
+                if rs.slot != slot {
+                    (slot, leaf) = (rs.slot, 0);
+                }
+                let behind = leaf.saturating_sub(LOG);
+                let mut log =
+                    rs.log.iter().filter(|entry| entry.stored.mark.index >= behind && is_alone(&state, rs, entry));
+                let in_log = log.next().map(|entry| LOG + entry.stored.mark.index);
+                (rs.map.resident().filter(|number| *number >= leaf).min(), in_log)
+            };
+            let stored = if leaf < LOG { whole_versions(&*self.engine.meta, slot, leaf, LOG, 1)? } else { Vec::new() };
+            let stored = stored.into_iter().map(|(number, _)| number);
+            match in_memory.into_iter().chain(stored).min().or(in_log) {
+                Some(number) => return Ok(Some((slot, number))),
+                None => (slot, leaf) = (slot + 1, 0),
+            }
+        }
+    }
+
+    /// Reads the blocks of a leaf or log entry; returns how many there are, and the damaged ones. `None`: the scrub was paused or
+    /// ended.
+    pub(super) fn check_leaf(&self, at: Position) -> Result<Option<(u64, Vec<Target>)>> {
+        let mut targets = self.to_check(at.slot, at.leaf)?;
+        let checked = targets.len() as u64;
+        // In the order of the device, neighbours in one go.
+        targets.sort_unstable_by_key(|target| target.entry.addr());
+        let mut suspects = Vec::new();
+        let neighbours = targets.chunk_by(|a, b| a.entry.addr() + 1 == b.entry.addr());
+        for run in neighbours.flat_map(|run| run.chunks(RUN)) {
+            let (device, block) = split_block(run[0].entry.addr());
+            let Some(device) = self.engine.devices.get(device) else {
+                suspects.extend_from_slice(run);
+                continue;
+            };
+            let bytes = (run.len() * BLOCK_SIZE * device.copies()) as u64;
+            if !self.scrub.pace(at.run, bytes, || device.in_flight.any()) {
+                return Ok(None);
+            }
+            let good = |nth: usize, block: &[u8]| crc32fast::hash(block) == run[nth].entry.crc;
+            // When a read fails, one of them cannot be read; which one is found below.
+            suspects.extend(device.bad_copies(block * BLOCK, run.len(), &good).into_iter().map(|nth| run[nth]));
+        }
+        self.still_damaged(at.slot, at.leaf, suspects).map(|damaged| Some((checked, damaged)))
+    }
+
+    /// Those blocks of a leaf that are damaged now.
+    pub(super) fn still_damaged(&self, slot: u32, leaf: u64, mut suspects: Vec<Target>) -> Result<Vec<Target>> {
+        suspects.retain(|target| !repair::is_good(self.engine, target.entry.addr(), target.entry.crc));
+        if !suspects.is_empty() {
+            let wanted = self.to_check(slot, leaf)?;
+            suspects.retain(|target| wanted.contains(target));
+        }
+        Ok(suspects)
+    }
+
+    /// Puts a block back from another side of its mirror, or from this machine's memory, where a good copy of it may be.
+    pub(super) fn repair_locally(&self, slot: u32, target: &Target) -> bool {
+        let (device, block) = split_block(target.entry.addr());
+        let Some(device) = self.engine.devices.get(device) else { return false };
+        let mut buf = vec![0; BLOCK_SIZE];
+        let good = |bytes: &[u8]| crc32fast::hash(bytes) == target.entry.crc;
+        let mut wanted = [target.entry.addr()];
+        self.engine.cache.fill(slot, target.lba, &[target.entry], &mut wanted, &mut buf);
+        let found = wanted[0] == 0
+            || device.read_at(block * BLOCK, &mut buf).is_ok() && good(&buf)
+            || device.mirror().is_some_and(|mirror| {
+                let found = mirror.look(block * BLOCK, BLOCK_SIZE, &good, Cause::Damage);
+                found.map(|found| buf.copy_from_slice(&found.bytes)).is_some()
+            });
+        found && good(&buf) && repair::repair_now(self.engine, slot, target.lba, &buf).unwrap_or(false)
+    }
+}

@@ -1,0 +1,162 @@
+//! Drives a scrub: each leaf and log entry in turn, and then the metadata store.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use ballast_api::Lba;
+
+use super::Scrubber;
+use super::check::Target;
+use super::state::{Damage, Position, now};
+use crate::error::{PoolError, Result};
+use crate::format::scrub::{Round, SCRUB_KEY, ScrubRecord};
+use crate::format::{BLOCK, split_block};
+use crate::meta::Change;
+
+impl Scrubber<'_> {
+    /// The scrub thread.
+    pub(crate) fn run(&self) {
+        while self.scrub.wait_for_work(self.engine.id, || self.engine.state().replicas.next_slot()) {
+            match self.step() {
+                Ok(_) => {}
+                Err(PoolError::Closed | PoolError::Fenced { .. }) => return,
+                Err(error) => {
+                    // The store has failed, and the next checkpoint will fault the pool.
+                    tracing::error!(%error, "the scrub cannot continue until the pool is restarted");
+                    return self.scrub.close();
+                }
+            }
+        }
+    }
+
+    /// Saves the scrub's record when that is due, or now. A failure faults the pool, because the store's state is then unknown.
+    pub(crate) fn save(&self, now: bool) -> Result<()> {
+        let Some(record) = self.scrub.take_unsaved(now) else { return Ok(()) };
+        let saved = self.engine.meta.commit(vec![Change::Put(SCRUB_KEY.to_vec(), record.encode())]);
+        if let Err(error) = &saved {
+            self.engine.fault(&format!("the scrub's position could not be saved: {error}"));
+        }
+        saved
+    }
+
+    /// Checks one leaf, or looks what came of the damage in the last one; `false` when no scrub runs.
+    pub(crate) fn step(&self) -> Result<bool> {
+        self.save(false)?;
+        let Some(at) = self.scrub.position() else { return Ok(false) };
+        let (waiting, checked) = {
+            let state = self.scrub.state();
+            (state.waiting.clone(), state.waiting_of)
+        };
+        if !waiting.is_empty() {
+            self.scrub.wait_for_repairs(at.run);
+            let damaged = waiting.len() as u64;
+            let left = self.still_damaged(at.slot, at.leaf, waiting)?.len() as u64;
+            self.scrub.leaf_done(at, |round| {
+                round.checked += checked;
+                round.damaged += damaged;
+                round.repaired += damaged - left;
+            });
+            return Ok(true);
+        }
+        let Some((slot, leaf)) = self.next_to_check(at.slot, at.leaf, at.end)? else {
+            if self.scrub_store(at)? {
+                self.finish(at);
+            }
+            return self.save(true).map(|()| true);
+        };
+        let at = Position { slot, leaf, ..at };
+        match self.check_leaf(at) {
+            Ok(None) => {}
+            Ok(Some((checked, damaged))) if damaged.is_empty() => {
+                self.scrub.leaf_done(at, |round| round.checked += checked);
+            }
+            Ok(Some((checked, damaged))) => self.hand_out(at, checked, damaged),
+            Err(error @ PoolError::BadMetadata { .. }) => {
+                tracing::error!(%error, "a part of a volume's map cannot be read; its blocks are not scrubbed");
+                if let Some(replica) = self.engine.state().replicas.get_mut(slot) {
+                    replica.corrupt_map = Some(error.to_string());
+                }
+                self.scrub.leaf_done(at, |round| round.damaged += 1);
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(true)
+    }
+
+    /// Checks the pages of the metadata store, some 0.2 % of all; `false`: the scrub was paused or ended, and begins with them again.
+    fn scrub_store(&self, at: Position) -> Result<bool> {
+        let (mut from, mut lost) = (Vec::new(), 0);
+        loop {
+            let found = self.engine.meta.scrub(&from)?;
+            // Those of maps were counted when their blocks could not be checked.
+            lost += found.lost.iter().filter(|key| !matches!(key.first(), Some(b'L' | b'O'))).count() as u64;
+            let mut state = self.scrub.state();
+            if state.run == at.run
+                && let Some(round) = &mut state.record.round
+            {
+                round.damaged += found.repaired + if found.next.is_none() { lost } else { 0 };
+                round.repaired += found.repaired;
+            }
+            drop(state);
+            let Some(next) = found.next else { return Ok(true) };
+            let bytes = found.pages * BLOCK * self.engine.devices[0].copies() as u64;
+            if !self.scrub.pace(at.run, bytes, || self.engine.devices[0].in_flight.any()) {
+                return Ok(false);
+            }
+            from = next;
+        }
+    }
+
+    /// Tells of damaged blocks: once in the log, and to whoever repairs.
+    fn hand_out(&self, at: Position, checked: u64, damaged: Vec<Target>) {
+        let heirs = self.engine.state().replicas.users_of(at.slot);
+        let Some((_, volume)) = heirs.first().copied() else {
+            // Deleted meanwhile.
+            return self.scrub.leaf_done(at, |round| round.checked += checked);
+        };
+        let (repairer, batch) = {
+            let mut state = self.scrub.state();
+            if state.run != at.run {
+                return;
+            }
+            let Some(round) = &mut state.record.round else { return };
+            (round.slot, round.leaf) = (at.slot, at.leaf);
+            state.waiting.clone_from(&damaged);
+            state.waiting_of = checked;
+            state.batch += 1;
+            state.open = damaged.len();
+            state.progress = Instant::now();
+            (state.repairer.clone(), state.batch)
+        };
+        for target in damaged {
+            let (number, block) = split_block(target.entry.addr());
+            let device = self.engine.devices[number].name.clone();
+            self.engine.devices[number].bad_blocks.note(&device);
+            tracing::warn!(device, block, %volume, lba = target.lba, "the scrub found a damaged block");
+            let (lba, crc) = (Lba(target.lba), target.entry.crc);
+            let damage = Damage { volume, lba, crc, device, block, scrub: Arc::clone(self.scrub), batch };
+            if heirs.iter().any(|(slot, _)| self.repair_locally(*slot, &target)) {
+                tracing::info!(%volume, lba = target.lba, "the damaged block was repaired from a good copy on this machine");
+            } else if let Some(repairer) = &repairer {
+                // Not taken: it is dropped here, and counts as unrepaired.
+                drop(repairer.try_send(damage));
+            }
+        }
+    }
+
+    fn finish(&self, at: Position) {
+        let mut state = self.scrub.state();
+        let Some(round) = state.record.round.filter(|_| state.run == at.run) else { return };
+        let finished = now();
+        state.record = ScrubRecord { since: finished, round: None, paused: false, last: Some((round, finished)) };
+        state.changed();
+        drop(state);
+        let Round { checked, damaged, repaired, .. } = round;
+        let unrepaired = damaged - repaired;
+        if unrepaired > 0 {
+            tracing::error!(checked, damaged, unrepaired, "scrub complete; damaged blocks remain");
+        } else {
+            tracing::info!(checked, damaged, "scrub complete");
+        }
+    }
+}

@@ -1,0 +1,295 @@
+//! A scrub's position, schedule and rate limit.
+
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use ballast_api::{Lba, PoolId, VolumeId};
+use tokio::sync::mpsc;
+
+use super::check::Target;
+use crate::format::scrub::{Round, SCRUB_KEY, ScrubRecord};
+use crate::meta::MetaStore;
+use crate::types::OpenOptions;
+
+/// How often the position is saved.
+const SAVE_EVERY: Duration = Duration::from_secs(60);
+/// How long the scrub waits for repairs of which not one comes to an end.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The thread looks at the calendar at least this often: clocks are set, machines sleep.
+const LOOK_EVERY: Duration = Duration::from_secs(3600);
+
+/// A block that a scrub found damaged. Whoever takes it reads the block from another replica, calls
+/// [`Replica::mend`](crate::Replica::mend), and drops this: then the scrub looks whether it is good again.
+#[derive(Debug)]
+pub struct Damage {
+    /// The volume.
+    pub volume: VolumeId,
+    /// The block's address in the volume.
+    pub lba: Lba,
+    /// The checksum that it must have.
+    pub crc: u32,
+    /// The device it is on.
+    pub device: String,
+    /// The block on the device.
+    pub block: u64,
+    pub(super) scrub: Arc<Scrub>,
+    pub(super) batch: u64,
+}
+
+impl Drop for Damage {
+    fn drop(&mut self) {
+        let mut state = self.scrub.state();
+        if state.batch == self.batch {
+            state.open -= 1;
+            state.progress = Instant::now();
+            self.scrub.wake.notify_all();
+        }
+    }
+}
+
+/// What the pool's handles, the scrub's thread and those who repair share.
+#[derive(Debug)]
+pub(crate) struct Scrub {
+    pub(super) state: Mutex<State>,
+    pub(super) wake: Condvar,
+    pub(super) manual: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct State {
+    pub(super) record: ScrubRecord,
+    /// The store has an older record.
+    pub(super) unsaved: bool,
+    /// When it was saved last; `None`: it should be saved at once.
+    pub(super) saved: Option<Instant>,
+    pub(super) closed: bool,
+    /// Counts starts and cancellations: what a thread has read for an earlier one does not count.
+    pub(super) run: u64,
+    /// Bytes per second; 0 is no limit.
+    pub(super) limit: u64,
+    pub(super) every: Duration,
+    /// The next read may begin here.
+    pub(super) next_read: Instant,
+    /// Until then it may read although others want the device.
+    pub(super) share: Instant,
+    /// When it began or went on, and how many blocks it had checked then.
+    pub(super) measured: (Instant, u64),
+    /// Damaged blocks of the leaf at the position, which somebody may be repairing.
+    pub(super) waiting: Vec<Target>,
+    /// How many blocks that leaf has.
+    pub(super) waiting_of: u64,
+    pub(super) repairer: Option<mpsc::Sender<Damage>>,
+    /// Damages of this batch that were given out and not dropped yet.
+    pub(super) batch: u64,
+    pub(super) open: usize,
+    /// When the last of them was dropped.
+    pub(super) progress: Instant,
+}
+
+/// Where a thread works.
+#[derive(Clone, Copy)]
+pub(super) struct Position {
+    pub(super) run: u64,
+    pub(super) slot: u32,
+    pub(super) leaf: u64,
+    pub(super) end: u32,
+}
+
+pub(super) fn now() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
+}
+
+impl State {
+    pub(super) fn runs(&self) -> bool {
+        self.record.round.is_some() && !self.record.paused && !self.closed
+    }
+
+    /// Begins to measure the rate.
+    pub(super) fn measure(&mut self) {
+        let now = Instant::now();
+        self.measured = (now, self.record.round.map_or(0, |round| round.checked));
+        self.next_read = now;
+    }
+
+    pub(super) fn begin(&mut self, end: u32) {
+        self.record.round = Some(Round { started: now(), end, ..Round::default() });
+        self.record.paused = false;
+        self.changed();
+    }
+
+    /// Started, paused, cancelled ...: to be saved at once.
+    pub(super) fn changed(&mut self) {
+        self.run += 1;
+        self.waiting.clear();
+        self.measure();
+        self.unsaved = true;
+        self.saved = None;
+    }
+
+    pub(super) fn must_be_saved(&self) -> bool {
+        self.unsaved && self.saved.is_none_or(|saved| saved.elapsed() >= SAVE_EVERY)
+    }
+}
+
+impl Scrub {
+    /// As the store remembers it.
+    pub(crate) fn load(meta: &dyn MetaStore, options: &OpenOptions) -> Arc<Self> {
+        let stored = meta.get(SCRUB_KEY).ok().flatten().as_deref().and_then(ScrubRecord::decode);
+        let moment = Instant::now();
+        let mut state = State {
+            record: stored.unwrap_or_default(),
+            unsaved: false,
+            saved: Some(moment),
+            closed: false,
+            run: 0,
+            limit: options.scrub_rate,
+            every: options.scrub_every,
+            next_read: moment,
+            share: moment,
+            measured: (moment, 0),
+            waiting: Vec::new(),
+            waiting_of: 0,
+            repairer: None,
+            batch: 0,
+            open: 0,
+            progress: moment,
+        };
+        // A pool that was never scrubbed: its time counts from its first opening.
+        if !options.manual && state.record.since == 0 {
+            state.record.since = now();
+            state.unsaved = true;
+        }
+        state.measure();
+        Arc::new(Self { state: Mutex::new(state), wake: Condvar::new(), manual: options.manual })
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Ends the thread, and tells whoever repairs that there is nothing more to come.
+    pub(crate) fn close(&self) {
+        let repairer = {
+            let mut state = self.state();
+            state.closed = true;
+            state.repairer.take()
+        };
+        drop(repairer);
+        self.wake.notify_all();
+    }
+
+    /// The record, when the store has an older one; it counts as saved then.
+    pub(super) fn take_unsaved(&self, now: bool) -> Option<ScrubRecord> {
+        let mut state = self.state();
+        let due = state.must_be_saved() || (now && state.unsaved);
+        if !due {
+            return None;
+        }
+        state.unsaved = false;
+        state.saved = Some(Instant::now());
+        Some(state.record)
+    }
+
+    pub(super) fn position(&self) -> Option<Position> {
+        let state = self.state();
+        let round = state.record.round.filter(|_| state.runs())?;
+        Some(Position { run: state.run, slot: round.slot, leaf: round.leaf, end: round.end })
+    }
+
+    /// Waits until there is something to do; `false`: the pool closes. `end` tells the next slot.
+    pub(super) fn wait_for_work(&self, pool: PoolId, end: impl Fn() -> u32) -> bool {
+        loop {
+            // Before the lock: the pool's state has one of its own.
+            let end = end();
+            let mut state = self.state();
+            if state.closed {
+                return false;
+            }
+            if state.runs() || state.must_be_saved() {
+                return true;
+            }
+            let mut wait = if state.unsaved { SAVE_EVERY } else { LOOK_EVERY };
+            if state.record.round.is_none() && !state.every.is_zero() {
+                let due = state.record.since.saturating_add(spread(state.every, pool).as_secs());
+                match due.saturating_sub(now()) {
+                    0 => {
+                        state.begin(end);
+                        tracing::info!(%pool, "scheduled scrub started");
+                        return true;
+                    }
+                    left => wait = wait.min(Duration::from_secs(left)),
+                }
+            } else if !state.unsaved {
+                drop(self.wake.wait(state).unwrap_or_else(PoisonError::into_inner));
+                continue;
+            }
+            drop(self.wake.wait_timeout(state, wait).unwrap_or_else(PoisonError::into_inner));
+        }
+    }
+
+    /// Waits until `bytes` more may be read, by the limit and because others want the device. `false`: the scrub was paused
+    /// or ended meanwhile.
+    pub(super) fn pace(&self, run: u64, bytes: u64, busy: impl Fn() -> bool) -> bool {
+        /// While others use the device, the scrub lets them go first so often and so long; then it takes its share all the same.
+        const TURNS: u32 = 10;
+        const TURN: Duration = Duration::from_millis(5);
+        const SHARE: Duration = Duration::from_millis(20);
+        let mut state = self.state();
+        if self.manual {
+            return state.run == run;
+        }
+        let mut turns = 0;
+        loop {
+            if state.run != run || !state.runs() {
+                return false;
+            }
+            let now = Instant::now();
+            let wait = if now < state.next_read {
+                state.next_read - now
+            } else if now >= state.share && turns < TURNS && busy() {
+                turns += 1;
+                TURN
+            } else {
+                if turns == TURNS {
+                    state.share = now + SHARE;
+                }
+                if state.limit > 0 {
+                    state.next_read = now + Duration::from_secs_f64(bytes as f64 / state.limit as f64);
+                }
+                return true;
+            };
+            state = self.wake.wait_timeout(state, wait).unwrap_or_else(PoisonError::into_inner).0;
+        }
+    }
+
+    /// Waits until nobody repairs a block of the last leaf any more, or nothing comes of it.
+    pub(super) fn wait_for_repairs(&self, run: u64) {
+        let mut state = self.state();
+        while !self.manual && state.open > 0 && state.run == run && state.runs() {
+            let left = TIMEOUT.saturating_sub(state.progress.elapsed());
+            if left.is_zero() || state.repairer.as_ref().is_none_or(mpsc::Sender::is_closed) {
+                return;
+            }
+            state = self.wake.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+        }
+    }
+
+    /// Notes what came of a leaf and goes on behind it.
+    pub(super) fn leaf_done(&self, at: Position, change: impl FnOnce(&mut Round)) {
+        let mut state = self.state();
+        if state.run == at.run
+            && let Some(round) = &mut state.record.round
+        {
+            change(round);
+            (round.slot, round.leaf) = (at.slot, at.leaf + 1);
+            state.waiting.clear();
+            state.unsaved = true;
+        }
+    }
+}
+
+/// A scheduled scrub comes up to a quarter earlier, at another time in every pool: the replicas of a volume are not all
+/// busy with it at once.
+pub(super) fn spread(every: Duration, pool: PoolId) -> Duration {
+    every - every / 4 * u32::from(pool.as_bytes()[0]) / 255
+}

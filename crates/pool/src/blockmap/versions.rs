@@ -1,0 +1,227 @@
+//! The versions of a leaf in the metadata store.
+//!
+//! If every version were stored whole, a snapshot of a volume with scattered writes would need as much
+//! metadata as the volume. So an old version is stored as a delta against the next one
+//! (`format/delta.rs`). Deltas have their own key range, which keeps the path to whole versions short.
+//!
+//! Invariant: a delta refers to the next stored version, and that version never changes. The newest
+//! version may still change, so the two newest are whole. When a version is deleted, its predecessor is
+//! rewritten in the same checkpoint. One version in 32 stays whole, to bound the length of a chain.
+//!
+//! New versions are stored whole, and later checkpoints compact the third newest. The candidates are not
+//! stored: after a restart a leaf waits for its next version, unless metadata space is short.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use ballast_api::VolumeId;
+
+use crate::error::{PoolError, Result};
+use crate::format::delta::Delta;
+use crate::format::leaf::{LEAF_BLOCKS, Leaf};
+use crate::format::root::{behind_leaf, delta_key, leaf_key, leaf_of_key};
+use crate::meta::{Change, MetaRead, MetaStore, Pair};
+
+/// Versions that stay whole, the newest ones.
+pub(crate) const WHOLE: usize = 2;
+
+/// Whether a version is never a delta: one in 32, in no order that snapshots could be taken in.
+fn stays_whole(version: u32) -> bool {
+    version.wrapping_mul(0x9e37_79b1) >> 27 == 0
+}
+
+pub(crate) fn damaged(volume: VolumeId, leaf: u64) -> PoolError {
+    PoolError::metadata(format!("volume {volume}"), format!("the map leaf of block {} is damaged", leaf * LEAF_BLOCKS))
+}
+
+/// A version as it is stored, and what it stands for.
+pub(crate) struct Stored {
+    pub(crate) version: u32,
+    is_delta: bool,
+    /// Of the value.
+    bytes: usize,
+    pub(crate) leaf: Arc<Leaf>,
+}
+
+impl Stored {
+    fn key(&self, slot: u32, number: u64) -> Vec<u8> {
+        let key = if self.is_delta { delta_key } else { leaf_key };
+        key(slot, number, self.version)
+    }
+}
+
+fn version_of(pair: &Pair) -> Option<u32> {
+    leaf_of_key(&pair.0).map(|(_, version)| version)
+}
+
+/// What these values of a leaf stand for, the oldest first; `None`: one is damaged, or nothing whole follows a delta.
+fn assemble(whole: Vec<Pair>, deltas: Vec<Pair>) -> Option<Vec<Stored>> {
+    let whole = whole.into_iter().map(|pair| (pair, false));
+    let mut pairs: Vec<(Pair, bool)> = whole.chain(deltas.into_iter().map(|pair| (pair, true))).collect();
+    pairs.sort_by_key(|(pair, _)| Reverse(version_of(pair)));
+    let mut all: Vec<Stored> = Vec::with_capacity(pairs.len());
+    for (pair, is_delta) in pairs {
+        let leaf = match is_delta {
+            true => Delta::decode(&pair.1)?.before(&all.last()?.leaf),
+            false => Leaf::decode(&pair.1)?,
+        };
+        all.push(Stored { version: version_of(&pair)?, is_delta, bytes: pair.1.len(), leaf: Arc::new(leaf) });
+    }
+    all.reverse();
+    Some(all)
+}
+
+/// Number and version of those of the leaves `from..to` that are whole, in this order: the newest of each is among them.
+pub(crate) fn whole_versions(
+    meta: &dyn MetaStore,
+    slot: u32,
+    from: u64,
+    to: u64,
+    limit: usize,
+) -> Result<Vec<(u64, u32)>> {
+    let keys = meta.keys(&leaf_key(slot, from, 0), &leaf_key(slot, to, 0), limit)?;
+    Ok(keys.iter().filter_map(|key| leaf_of_key(key)).collect())
+}
+
+/// A version that is whole.
+pub(crate) fn whole_version(
+    meta: &dyn MetaStore,
+    volume: VolumeId,
+    slot: u32,
+    number: u64,
+    version: u32,
+) -> Result<Arc<Leaf>> {
+    let bytes = meta.get(&leaf_key(slot, number, version))?;
+    bytes.and_then(|bytes| Leaf::decode(&bytes)).map(Arc::new).ok_or_else(|| damaged(volume, number))
+}
+
+/// All versions of a leaf, the oldest first.
+pub(crate) fn all_versions(meta: &dyn MetaStore, volume: VolumeId, slot: u32, number: u64) -> Result<Vec<Stored>> {
+    let (mut whole, mut deltas) = (Vec::new(), Vec::new());
+    meta.at_once(&mut |meta| {
+        whole = meta.scan(&leaf_key(slot, number, 0), &leaf_key(slot, number + 1, 0), usize::MAX)?;
+        deltas = meta.scan(&delta_key(slot, number, 0), &delta_key(slot, number + 1, 0), usize::MAX)?;
+        Ok(())
+    })?;
+    assemble(whole, deltas).ok_or_else(|| damaged(volume, number))
+}
+
+/// The newest version of a leaf up to a generation.
+pub(crate) fn version_at(
+    meta: &dyn MetaRead,
+    volume: VolumeId,
+    slot: u32,
+    number: u64,
+    generation: u32,
+) -> Result<Option<(u32, Arc<Leaf>)>> {
+    let (mut whole, mut deltas) = (Vec::new(), Vec::new());
+    meta.at_once(&mut |meta| {
+        let newest = meta.last(&leaf_key(slot, number, 0), &behind_leaf(slot, number, generation))?;
+        let behind = [delta_key(slot, number, generation), vec![0]].concat();
+        let delta = meta.last(&delta_key(slot, number, 0), &behind)?.as_ref().and_then(version_of);
+        let Some(version) = delta.filter(|version| newest.as_ref().and_then(version_of) < Some(*version)) else {
+            whole = newest.into_iter().collect();
+            return Ok(());
+        };
+        whole = meta.scan(&leaf_key(slot, number, version), &leaf_key(slot, number + 1, 0), 1)?;
+        let end = whole.first().and_then(version_of).ok_or_else(|| damaged(volume, number))?;
+        deltas = meta.scan(&delta_key(slot, number, version), &delta_key(slot, number, end), usize::MAX)?;
+        Ok(())
+    })?;
+    let found = assemble(whole, deltas).ok_or_else(|| damaged(volume, number))?;
+    Ok(found.into_iter().next().map(|oldest| (oldest.version, oldest.leaf)))
+}
+
+/// What has to change so that of all versions only those stay that `keep` says, each as it is to be stored.
+pub(crate) fn relink(slot: u32, number: u64, all: &[Stored], keep: impl Fn(usize) -> bool) -> Vec<Change> {
+    let mut changes = Vec::new();
+    let mut kept: Vec<&Stored> = Vec::new();
+    let mut next_went = false;
+    for (at, stored) in all.iter().enumerate().rev() {
+        let key = stored.key(slot, number);
+        if !keep(at) {
+            changes.push(Change::Delete(key));
+            next_went = true;
+            continue;
+        }
+        let next = kept.last().filter(|_| kept.len() >= WHOLE && !stays_whole(stored.version));
+        match next {
+            Some(next) if !stored.is_delta || next_went => {
+                let delta = Delta::between(&stored.leaf, &next.leaf).encode();
+                if stored.is_delta {
+                    changes.push(Change::Put(key, delta));
+                } else if delta.len() < stored.bytes / 4 * 3 {
+                    // With most of it changed there would be nothing to gain.
+                    changes.push(Change::Delete(key));
+                    changes.push(Change::Put(delta_key(slot, number, stored.version), delta));
+                }
+            }
+            None if stored.is_delta => {
+                changes.push(Change::Delete(key));
+                let key = leaf_key(slot, number, stored.version);
+                changes.push(Change::PutLeaf(key, Arc::clone(&stored.leaf), Arc::default()));
+            }
+            _ => {}
+        }
+        next_went = false;
+        kept.push(stored);
+    }
+    changes
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::format::leaf::{Births, MapEntry};
+
+    fn leaf(version: u64) -> Arc<Leaf> {
+        let mut leaf = Leaf::default();
+        for at in 0..300_u64 {
+            // Each version changes three blocks, and unmaps one for the time being.
+            let newest = (1..=version).rev().find(|version| (at + version).is_multiple_of(100)).unwrap_or(0);
+            if !(at + version).is_multiple_of(301) {
+                leaf.entries[at as usize] = MapEntry::new(1 + at * 1000 + newest, newest, 5);
+            }
+        }
+        Arc::new(leaf)
+    }
+
+    /// Stores versions 1 to 12, as checkpoints do, and takes some out: each one left is what it was.
+    #[test]
+    fn versions_are_what_they_were_whichever_go() {
+        let read = |stored: &BTreeMap<Vec<u8>, Vec<u8>>| {
+            let pairs = stored.iter().map(|(key, value)| (key.clone(), value.clone()));
+            let (whole, deltas) = pairs.partition(|(key, _)| key[0] == b'L');
+            assemble(whole, deltas).unwrap()
+        };
+        for seed in 0..200_u32 {
+            let mut stored: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
+            let mut alive = Vec::new();
+            for version in 1..=12 {
+                stored.insert(leaf_key(1, 9, version), leaf(u64::from(version)).encode(&Births::default()));
+                alive.push(version);
+                let gone = seed.wrapping_mul(2_654_435_761).rotate_left(version * 5) % 24;
+                alive.retain(|other| *other != gone || *other == version);
+                let all = read(&stored);
+                for change in relink(1, 9, &all, |at| alive.contains(&all[at].version)) {
+                    match change {
+                        Change::Put(key, value) => drop(stored.insert(key, value)),
+                        Change::PutLeaf(key, leaf, births) => drop(stored.insert(key, leaf.encode(&births))),
+                        Change::Delete(key) => assert!(stored.remove(&key).is_some()),
+                        Change::PutRegion(..) => unreachable!(),
+                    }
+                }
+                let all = read(&stored);
+                assert_eq!(all.iter().map(|stored| stored.version).collect::<Vec<_>>(), alive);
+                assert!(all.iter().all(|stored| stored.leaf == leaf(u64::from(stored.version))), "seed {seed}");
+                let whole = all.iter().rev().take_while(|stored| !stored.is_delta).count();
+                assert!(whole >= all.len().min(WHOLE));
+                let old = all.iter().rev().skip(WHOLE).filter(|stored| !stays_whole(stored.version));
+                assert!(old.into_iter().all(|stored| stored.is_delta && stored.bytes < 200));
+                assert!(relink(1, 9, &all, |_| true).is_empty(), "nothing is left to do");
+            }
+        }
+    }
+}

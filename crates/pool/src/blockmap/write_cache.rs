@@ -1,0 +1,123 @@
+//! A cache of recently written blocks.
+//!
+//! Writes bypass the page cache, so without this a read soon after a write would go to the device. Only
+//! the replica that serves reads fills it, so three copies do not take three times the memory.
+//!
+//! Nothing is ever invalidated. A block is cached with its pool address and checksum, and a read uses
+//! it only if both match the map. The checksum matters because a block can return to the same address
+//! while another replica serves the reads.
+
+use std::sync::Arc;
+
+use ballast_api::BLOCK_SIZE;
+use bytes::Bytes;
+use quick_cache::sync::Cache;
+
+use crate::format::leaf::MapEntry;
+
+/// What a block takes beside its contents: the cache's own entry and the allocator's header, rounded up.
+const OVERHEAD: usize = 160;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Key {
+    slot: u32,
+    lba: u64,
+}
+
+#[derive(Clone, Debug)]
+struct Block {
+    entry: MapEntry,
+    data: Arc<[u8]>,
+}
+
+/// Recently written blocks of all replicas of a pool.
+#[derive(Debug)]
+pub(crate) struct WriteCache {
+    /// `None`: switched off.
+    blocks: Option<Cache<Key, Block>>,
+}
+
+impl WriteCache {
+    /// At most this much memory.
+    pub(crate) fn new(bytes: u64) -> Self {
+        let blocks = usize::try_from(bytes).unwrap_or(usize::MAX) / (BLOCK_SIZE + OVERHEAD);
+        Self { blocks: (blocks > 0).then(|| Cache::new(blocks)) }
+    }
+
+    /// The blocks of a write, for which the map has these entries or newer ones.
+    pub(crate) fn put(&self, slot: u32, lba: u64, entries: impl Iterator<Item = MapEntry>, payload: &Bytes) {
+        let Some(blocks) = &self.blocks else { return };
+        for ((lba, entry), block) in (lba..).zip(entries).zip(payload.chunks_exact(BLOCK_SIZE)) {
+            // A copy: a slice would keep the whole network buffer.
+            blocks.insert(Key { slot, lba }, Block { entry, data: block.into() });
+        }
+    }
+
+    /// Copies what is here into `buf` and sets its address in `wanted` to zero, so that only the rest is read.
+    pub(crate) fn fill(&self, slot: u32, lba: u64, entries: &[MapEntry], wanted: &mut [u64], buf: &mut [u8]) {
+        let Some(blocks) = &self.blocks else { return };
+        for (at, (entry, piece)) in entries.iter().zip(buf.chunks_exact_mut(BLOCK_SIZE)).enumerate() {
+            if wanted[at] == 0 {
+                continue;
+            }
+            let found = blocks.get(&Key { slot, lba: lba + at as u64 });
+            if let Some(block) = found.filter(|block| block.entry == *entry) {
+                piece.copy_from_slice(&block.data);
+                wanted[at] = 0;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Blocks whose checksums are 7, at these places.
+    fn entries(addrs: impl Iterator<Item = u64>) -> impl Iterator<Item = MapEntry> {
+        addrs.map(|addr| MapEntry::new(addr, 1, 7))
+    }
+
+    fn read(cache: &WriteCache, slot: u32, lba: u64, addrs: &[u64]) -> Vec<Option<u8>> {
+        read_entries(cache, slot, lba, &entries(addrs.iter().copied()).collect::<Vec<_>>())
+    }
+
+    fn read_entries(cache: &WriteCache, slot: u32, lba: u64, entries: &[MapEntry]) -> Vec<Option<u8>> {
+        let mut wanted: Vec<u64> = entries.iter().map(MapEntry::addr).collect();
+        let mut buf = vec![0xee; entries.len() * BLOCK_SIZE];
+        cache.fill(slot, lba, entries, &mut wanted, &mut buf);
+        let blocks = buf.chunks_exact(BLOCK_SIZE).zip(wanted);
+        blocks
+            .map(|(block, wanted)| {
+                assert!(block.iter().all(|byte| *byte == block[0]));
+                assert_eq!(wanted == 0, block[0] != 0xee);
+                (wanted == 0).then_some(block[0])
+            })
+            .collect()
+    }
+
+    #[test]
+    fn only_what_the_map_names_is_served() {
+        let cache = WriteCache::new(1 << 20);
+        cache.put(1, 10, entries(50..), &Bytes::from([[1; BLOCK_SIZE], [2; BLOCK_SIZE]].concat()));
+        assert_eq!(read(&cache, 1, 9, &[49, 50, 51, 52]), [None, Some(1), Some(2), None]);
+        assert_eq!(read(&cache, 1, 10, &[60, 51]), [None, Some(2)], "overwritten since");
+        assert_eq!(read(&cache, 2, 10, &[50, 51]), [None, None], "another replica");
+        let again = [MapEntry::new(50, 9, 8), MapEntry::new(51, 9, 7)];
+        assert_eq!(read_entries(&cache, 1, 10, &again), [None, Some(2)], "overwritten, and in the same place again");
+        cache.put(1, 10, entries(60..), &Bytes::from(vec![3; BLOCK_SIZE]));
+        assert_eq!(read(&cache, 1, 10, &[60, 51]), [Some(3), Some(2)]);
+        assert_eq!(read(&cache, 1, 10, &[50, 51]), [None, Some(2)], "a late reader of the old map finds nothing");
+    }
+
+    #[test]
+    fn it_stays_within_its_memory_and_may_be_switched_off() {
+        let cache = WriteCache::new(100 * (BLOCK_SIZE + OVERHEAD) as u64);
+        (0..10_000).for_each(|lba| cache.put(1, lba, entries(1..), &Bytes::from(vec![1; BLOCK_SIZE])));
+        let held = (0..10_000).filter(|lba| read(&cache, 1, *lba, &[1])[0].is_some()).count();
+        assert!((50..=100).contains(&held), "{held}");
+        let off = WriteCache::new(0);
+        off.put(1, 1, entries(1..), &Bytes::from(vec![1; BLOCK_SIZE]));
+        assert_eq!(read(&off, 1, 1, &[1]), [None]);
+    }
+}

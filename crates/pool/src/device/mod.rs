@@ -1,0 +1,406 @@
+//! Devices: the I/O trait, files and mirrors, labels and superblocks, and the threads that may block on them.
+//!
+//! All calls block. A crash may lose, reorder or tear any write that no [`Device::flush`] followed, at
+//! any 512-byte boundary.
+
+mod aligned;
+mod append_only;
+mod bad_blocks;
+mod file;
+mod flushes;
+mod in_flight;
+pub(crate) mod jobs;
+pub(crate) mod labels;
+pub(crate) mod mirror;
+mod overlay;
+pub(crate) mod probe;
+mod set;
+#[cfg(feature = "sim")]
+pub mod sim;
+mod superblock;
+mod system;
+pub(crate) mod threads;
+
+use std::fmt;
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use ballast_api::BLOCK_SIZE;
+
+pub(crate) use aligned::AlignedBuf;
+pub(crate) use file::FileDevice;
+pub(crate) use in_flight::Stuck;
+use mirror::{Cause, Mirror};
+pub(crate) use overlay::Overlay;
+pub(crate) use set::{DeviceSet, MAX_DEVICES};
+pub(crate) use superblock::SuperblockStore;
+
+use crate::error::{PoolError, Result};
+use bad_blocks::BadBlocks;
+use flushes::Flushes;
+use in_flight::InFlight;
+
+/// Whether the file system below a sparse file has no room for more.
+pub(crate) fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// A disk, a partition, a file, or something that plays one.
+#[allow(clippy::len_without_is_empty)]
+pub trait Device: Send + Sync + fmt::Debug {
+    /// What people call it (its path).
+    fn name(&self) -> String;
+    /// Its size in bytes.
+    fn len(&self) -> u64;
+    /// Reads exactly this; may come from a cache.
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()>;
+    /// Reads from the medium itself.
+    fn read_direct_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+        self.read_at(offset, buf)
+    }
+    /// Reads when that needs no waiting; `false` when it would.
+    fn try_read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<bool> {
+        let _ = (offset, buf);
+        Ok(false)
+    }
+    /// Asks for this to be brought into the cache, if there is one, and does not wait for it.
+    fn read_ahead(&self, offset: u64, len: u64) {
+        let _ = (offset, len);
+    }
+    /// Writes all of these; offsets and lengths are multiples of 4 KiB and do not overlap.
+    fn write_many(&self, writes: &[(u64, &[u8])]) -> io::Result<()>;
+    /// The same for what is read again soon: it stays in the cache, if there is one.
+    fn write_to_cache(&self, writes: &[(u64, &[u8])]) -> io::Result<()> {
+        self.write_many(writes)
+    }
+    /// Makes every completed write durable.
+    fn flush(&self) -> io::Result<()>;
+    /// Whether space must be written once before it may be used (a sparse file).
+    fn needs_preparation(&self) -> bool {
+        false
+    }
+    /// Gives space back to whoever is below; it reads as zeroes then, or as anything. An error of kind `Unsupported` when that
+    /// cannot be done here.
+    fn discard(&self, offset: u64, len: u64) -> io::Result<()> {
+        let _ = (offset, len);
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// How much a sparse file can still grow by; `None` when that is not known.
+    fn room_below(&self) -> io::Result<Option<u64>> {
+        Ok(None)
+    }
+    /// The size of the file system that holds a sparse file.
+    fn size_below(&self) -> Option<u64> {
+        None
+    }
+    /// Takes the exclusive lock; `false` when another has it.
+    fn lock(&self) -> io::Result<bool> {
+        Ok(true)
+    }
+    /// Gives the lock back.
+    fn unlock(&self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// How long somebody who has time waits for another's flush: the journal of a busy pool makes hundreds a second. No longer than a flush may
+/// take, because he may have no time any more meanwhile.
+const OTHERS: Duration = Duration::from_millis(10);
+
+/// What has been given back of some space.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Discarded {
+    All,
+    Nothing,
+    /// It failed in the middle.
+    Unknown,
+}
+
+/// What is written, for the counters.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Purpose {
+    Payload,
+    Journal,
+    Checkpoint,
+    Preallocation,
+    Superblock,
+}
+
+/// A device with counters, which refuses all I/O after the first failed write or flush.
+#[derive(Debug)]
+pub(crate) struct PoolDevice {
+    inner: Arc<dyn Device>,
+    /// The same, when it is a mirror.
+    mirror: Option<Arc<Mirror>>,
+    pub(crate) name: String,
+    pub(crate) written: [AtomicU64; 5],
+    pub(crate) flushes: AtomicU64,
+    shared_flushes: Flushes,
+    pub(crate) in_flight: InFlight,
+    pub(crate) bad_blocks: BadBlocks,
+    failed: OnceLock<String>,
+    /// It cannot give space back.
+    keeps_space: AtomicBool,
+}
+
+impl PoolDevice {
+    /// Writes zeroes, so that later writes change no file system metadata. `piece` returns the size of the
+    /// next write, at most 1 MiB.
+    pub(crate) fn preallocate(&self, offset: u64, len: u64, mut piece: impl FnMut() -> u64) -> Result<()> {
+        let zeroes = AlignedBuf::new(1 << 20);
+        let mut at = offset;
+        while at < offset + len {
+            let step = (offset + len - at).min(piece());
+            self.write_at(at, &zeroes.as_slice()[..step as usize], Purpose::Preallocation)?;
+            at += step;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn new(inner: Arc<dyn Device>) -> Self {
+        let name = inner.name();
+        Self {
+            inner,
+            mirror: None,
+            name,
+            written: std::array::from_fn(|_| AtomicU64::new(0)),
+            flushes: AtomicU64::new(0),
+            shared_flushes: Flushes::default(),
+            in_flight: InFlight::new(),
+            bad_blocks: BadBlocks::default(),
+            failed: OnceLock::new(),
+            keeps_space: AtomicBool::new(false),
+        }
+    }
+
+    pub(crate) fn mirrored(mirror: Arc<Mirror>) -> Self {
+        Self { mirror: Some(Arc::clone(&mirror)), ..Self::new(mirror) }
+    }
+
+    pub(crate) fn raw(&self) -> &dyn Device {
+        &*self.inner
+    }
+
+    pub(crate) fn inner(&self) -> Arc<dyn Device> {
+        Arc::clone(&self.inner)
+    }
+
+    pub(crate) fn mirror(&self) -> Option<&Arc<Mirror>> {
+        self.mirror.as_ref()
+    }
+
+    /// Reads for somebody who checks what he gets, and asks [`PoolDevice::restore`] when it is wrong. `false`: a side of a
+    /// mirror could not be read, and `buf` holds anything.
+    pub(crate) fn read_to_check(&self, offset: u64, buf: &mut [u8], direct: bool) -> Result<bool> {
+        match &self.mirror {
+            Some(mirror) => {
+                let _operation = self.in_flight.begin();
+                Ok(mirror.read_one(offset, buf, direct).is_ok())
+            }
+            None if direct => self.read_direct_at(offset, buf).map(|()| true),
+            None => self.read_at(offset, buf).map(|()| true),
+        }
+    }
+
+    /// How many copies there are of everything on it.
+    pub(crate) fn copies(&self) -> usize {
+        self.mirror.as_ref().map_or(1, |mirror| mirror.current())
+    }
+
+    /// Reads one of the copies.
+    pub(crate) fn read_copy(&self, copy: usize, offset: u64, buf: &mut [u8]) -> Result<()> {
+        match &self.mirror {
+            Some(mirror) => {
+                let _operation = self.in_flight.begin();
+                mirror.read_copy(copy, offset, buf, false).map_err(|e| PoolError::io(&self.name, "read", e))
+            }
+            None => self.read_at(offset, buf),
+        }
+    }
+
+    /// The device that has one of the copies.
+    pub(crate) fn copy_name(&self, copy: usize) -> String {
+        self.mirror.as_ref().map_or_else(|| self.name.clone(), |mirror| mirror.copy_name(copy))
+    }
+
+    /// Whether no copy of this block can be read.
+    pub(crate) fn is_unreadable(&self, offset: u64) -> bool {
+        let _operation = self.in_flight.begin();
+        let mut buf = vec![0; BLOCK_SIZE];
+        let mut read = |copy| match &self.mirror {
+            Some(mirror) => mirror.read_copy(copy, offset, &mut buf, true),
+            None => self.inner.read_direct_at(offset, &mut buf),
+        };
+        (0..self.copies()).all(|copy| read(copy).is_err())
+    }
+
+    /// Whether every copy of these blocks is on the medium as `good` says of each: (number, contents).
+    pub(crate) fn bad_copies(&self, offset: u64, blocks: usize, good: &dyn Fn(usize, &[u8]) -> bool) -> Vec<usize> {
+        let _operation = self.in_flight.begin();
+        let mut bad = Vec::new();
+        for copy in 0..self.copies() {
+            let mut buf = vec![0; blocks * BLOCK_SIZE];
+            let read = match &self.mirror {
+                Some(mirror) => mirror.read_copy(copy, offset, &mut buf, true),
+                None => self.inner.read_direct_at(offset, &mut buf),
+            };
+            let is_bad = |(at, block): (usize, &[u8])| (read.is_err() || !good(at, block)).then_some(at);
+            bad.extend(buf.chunks_exact(BLOCK_SIZE).enumerate().filter_map(is_bad));
+        }
+        bad.sort_unstable();
+        bad.dedup();
+        bad
+    }
+
+    /// Gets bytes that are `good` from any side of a mirror, and puts them back on those that have others; `false`: there
+    /// are none. Nobody else may write to that place meanwhile.
+    pub(crate) fn restore(
+        &self,
+        offset: u64,
+        buf: &mut [u8],
+        good: &dyn Fn(&[u8]) -> bool,
+        cause: Cause,
+        what: &str,
+    ) -> Result<bool> {
+        let Some(mirror) = &self.mirror else {
+            self.read_direct_at(offset, buf)?;
+            return Ok(good(buf));
+        };
+        let Some(found) = mirror.look(offset, buf.len(), good, cause) else { return Ok(false) };
+        buf.copy_from_slice(&found.bytes);
+        if !found.is_everywhere() {
+            mirror.put_back(offset, &found, cause, what).map_err(|e| self.fail("write", e))?;
+        }
+        Ok(true)
+    }
+
+    /// Why it is fenced, when it is.
+    pub(crate) fn failure(&self) -> Option<&str> {
+        self.failed.get().map(String::as_str)
+    }
+
+    pub(crate) fn written_total(&self) -> u64 {
+        self.written.iter().map(|n| n.load(Ordering::Relaxed)).sum()
+    }
+
+    pub(crate) fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<()> {
+        let _operation = self.in_flight.begin();
+        self.inner.read_at(offset, buf).map_err(|e| PoolError::io(&self.name, "read", e))
+    }
+
+    pub(crate) fn read_direct_at(&self, offset: u64, buf: &mut [u8]) -> Result<()> {
+        let _operation = self.in_flight.begin();
+        self.inner.read_direct_at(offset, buf).map_err(|e| PoolError::io(&self.name, "direct read", e))
+    }
+
+    /// Reads blocks whose checksums the caller knows. One that the device cannot read is damage like any other: it comes back
+    /// as zeroes, which do not have its checksum (and where they do, they are the right contents).
+    pub(crate) fn read_payload(&self, offset: u64, buf: &mut [u8], direct: bool) {
+        if self.mirror.is_some() {
+            let _ = self.read_to_check(offset, buf, direct);
+            return;
+        }
+        let read = |offset, buf: &mut [u8]| match direct {
+            true => self.read_direct_at(offset, buf),
+            false => self.read_at(offset, buf),
+        };
+        if read(offset, buf).is_ok() {
+            return;
+        }
+        // Which one it was, the device does not say.
+        for (nth, block) in buf.chunks_exact_mut(BLOCK_SIZE).enumerate() {
+            let at = offset + (nth * BLOCK_SIZE) as u64;
+            if let Err(error) = read(at, block) {
+                tracing::debug!(%error, block = at / BLOCK_SIZE as u64, "a block cannot be read");
+                block.fill(0);
+            }
+        }
+    }
+
+    /// Writes pieces of one or more purposes in one submission.
+    pub(crate) fn write_many(&self, writes: &[(u64, &[u8])], purpose: impl Fn(usize) -> Purpose) -> Result<()> {
+        self.check()?;
+        for (at, (_, bytes)) in writes.iter().enumerate() {
+            self.written[purpose(at) as usize].fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        }
+        // A sparse file on a full file system: what was not prepared does not exist, nothing is lost.
+        let are_all = |expected| (0..writes.len()).all(|at| purpose(at) == expected);
+        let (only_growth, is_checkpoint) = (are_all(Purpose::Preallocation), are_all(Purpose::Checkpoint));
+        let _operation = self.in_flight.begin();
+        let written = match &self.mirror {
+            Some(mirror) => mirror.write(writes, only_growth, is_checkpoint),
+            None if is_checkpoint => self.inner.write_to_cache(writes),
+            None => self.inner.write_many(writes),
+        };
+        written.map_err(|e| {
+            if only_growth && is_full(&e) {
+                return PoolError::io(&self.name, "prepare", e);
+            }
+            self.fail("write", e)
+        })
+    }
+
+    pub(crate) fn write_at(&self, offset: u64, bytes: &[u8], purpose: Purpose) -> Result<()> {
+        self.write_many(&[(offset, bytes)], |_| purpose)
+    }
+
+    pub(crate) fn flush(&self) -> Result<()> {
+        self.check()?;
+        self.flushes.fetch_add(1, Ordering::Relaxed);
+        let number = self.shared_flushes.begin();
+        let flushed = {
+            let _operation = self.in_flight.begin();
+            self.inner.flush().map_err(|e| self.fail("flush", e))
+        };
+        let are_good = self.shared_flushes.end(number, flushed.is_ok());
+        flushed?;
+        // What another one lost may be what this one was for.
+        if are_good { Ok(()) } else { self.check().and(Err(PoolError::Closed)) }
+    }
+
+    /// The same for somebody who has time: another's flush does it, if one begins and ends soon.
+    pub(crate) fn flush_with_others(&self) -> Result<()> {
+        if self.shared_flushes.await_next(OTHERS) { Ok(()) } else { self.flush() }
+    }
+
+    /// Gives space back. After the first error, which is logged, no more is tried.
+    pub(crate) fn discard(&self, offset: u64, len: u64) -> Discarded {
+        if !self.can_discard() {
+            return Discarded::Nothing;
+        }
+        let discarded = {
+            let _operation = self.in_flight.begin();
+            self.inner.discard(offset, len)
+        };
+        let Err(error) = discarded else { return Discarded::All };
+        if !self.keeps_space.swap(true, Ordering::Relaxed) {
+            tracing::info!(device = self.name, %error, "discard is disabled for this device");
+        }
+        if error.kind() == io::ErrorKind::Unsupported { Discarded::Nothing } else { Discarded::Unknown }
+    }
+
+    pub(crate) fn can_discard(&self) -> bool {
+        self.failed.get().is_none() && !self.keeps_space.load(Ordering::Relaxed)
+    }
+
+    /// It does not answer; nothing more is written to it.
+    pub(crate) fn give_up(&self, reason: &str) {
+        let _ = self.failed.set(reason.to_owned());
+    }
+
+    fn check(&self) -> Result<()> {
+        match self.failed.get() {
+            None => Ok(()),
+            Some(reason) => Err(PoolError::Fenced { reason: reason.clone() }),
+        }
+    }
+
+    /// After a failed write or flush nobody knows what is on the medium: never try again (the page cache would
+    /// report success for data it dropped).
+    fn fail(&self, op: &'static str, error: io::Error) -> PoolError {
+        let _ = self.failed.set(format!("{}: {op} failed: {error}", self.name));
+        PoolError::io(&self.name, op, error)
+    }
+}

@@ -1,0 +1,72 @@
+//! Blocks callers until a batch, a checkpoint or a preallocation has made space.
+
+use std::sync::MutexGuard;
+
+use super::{Engine, checkpoint, commit, prealloc};
+use crate::alloc::{Availability, PREALLOCATION_BLOCKS};
+use crate::error::Result;
+use crate::state::State;
+
+/// Returns with the lock held once `availability` allows `blocks` new blocks.
+pub(crate) fn wait_for_space(
+    engine: &Engine,
+    blocks: u64,
+    availability: fn(&State, u64) -> Result<Availability>,
+) -> Result<MutexGuard<'_, State>> {
+    let mut state = engine.state();
+    loop {
+        state.check()?;
+        let Availability::Later { needs_checkpoint } = availability(&state, blocks)? else {
+            state.alloc.clear_demand();
+            if !engine.is_manual() && state.alloc.bitmap.wants_preallocation(PREALLOCATION_BLOCKS).is_some() {
+                engine.signals.preallocator.notify_one();
+            }
+            return Ok(state);
+        };
+        if engine.is_manual() {
+            drop(state);
+            let wrote = commit::write_batch(engine, true)?;
+            let preallocated = prealloc::step(engine, true)?;
+            if needs_checkpoint || (!wrote && !preallocated) {
+                checkpoint::run(engine)?;
+            }
+            state = engine.state();
+            continue;
+        }
+        state.alloc.raise_demand(blocks);
+        if state.alloc.awaits_batch() {
+            state.queue.set_urgent(true);
+        }
+        if needs_checkpoint {
+            state.checkpoints.demand();
+        }
+        engine.signals.wake_all();
+        engine.meta.pace().hurry();
+        state = engine.wait(&engine.signals.space, state);
+    }
+}
+
+/// Lets checkpoints keep up with an operation that changes many leaves.
+pub(crate) fn wait_for_clean_leaves(engine: &Engine) -> Result<()> {
+    loop {
+        let state = engine.state();
+        if !state.leaves.is_full() {
+            return Ok(());
+        }
+        if engine.is_manual() {
+            drop(state);
+            checkpoint::run(engine)?;
+        } else {
+            state.check()?;
+            wait_for_checkpoint(engine, state);
+        }
+    }
+}
+
+/// Demands a checkpoint and waits once. The caller must check its condition again.
+pub(super) fn wait_for_checkpoint(engine: &Engine, mut state: MutexGuard<'_, State>) {
+    state.checkpoints.demand();
+    engine.signals.checkpointer.notify_all();
+    engine.meta.pace().hurry();
+    drop(engine.wait(&engine.signals.space, state));
+}

@@ -1,0 +1,186 @@
+//! Group commit: writes the queued records of all replicas as one batch, with one flush.
+//!
+//! The next batch accumulates while the current one is written.
+
+use tokio::sync::oneshot;
+
+use super::{Engine, PANICKED, backpressure, checkpoint};
+use crate::error::{PoolError, Result};
+use crate::format::batch::{MAX_BATCH_BLOCKS, Record};
+use crate::journal::{Done, EncodedBatch, Pending, Reservation};
+use crate::state::{NextBatch, State};
+
+/// The writer thread.
+pub(crate) fn thread(engine: &Engine) {
+    if !engine.survives(|| write_until_stopped(engine)) {
+        engine.writer.acknowledge(|| Err(PoolError::faulted(PANICKED)));
+    }
+}
+
+fn write_until_stopped(engine: &Engine) {
+    loop {
+        match write_batch(engine, false) {
+            Ok(true) => {}
+            Ok(false) => {
+                let state = engine.state();
+                if state.health.is_stopped() {
+                    return;
+                }
+                if !state.queue.is_urgent() {
+                    drop(engine.wait(&engine.signals.writer, state));
+                }
+            }
+            Err(error) => return engine.fault(&error.to_string()),
+        }
+    }
+}
+
+/// Writes one batch; `false` if there was nothing to write. With `force`, lazy records are enough.
+/// Only one thread calls this.
+pub(crate) fn write_batch(engine: &Engine, force: bool) -> Result<bool> {
+    let next = engine.state().next_batch(force);
+    let Some(NextBatch { applied, items, committed, frees }) = next else { return Ok(false) };
+    let mut batch = EncodedBatch::new(&applied, items, &committed);
+    let place = match reserve(engine, &batch) {
+        Ok(place) => place,
+        Err(error) => {
+            Pending::fail_all(batch.items, || PoolError::faulted(&error));
+            return Err(error);
+        }
+    };
+    let crc = engine.writer.write(&engine.devices, &mut batch, &place).inspect_err(|error| {
+        engine.fault(&error.to_string());
+        engine.writer.acknowledge(|| Err(PoolError::faulted(error)));
+    })?;
+    {
+        let mut state = engine.state();
+        state.batch_durable(&place, crc, &batch.items, &frees);
+        if state.checkpoints.is_requested() {
+            engine.signals.checkpointer.notify_all();
+        }
+        engine.meta.pace().note_used(state.checkpoint_pressure());
+    }
+    engine.signals.space.notify_all();
+    engine.writer.acknowledge(|| Ok(()));
+    Ok(true)
+}
+
+/// Finds space in the journal, after a checkpoint if the ring is full.
+fn reserve(engine: &Engine, batch: &EncodedBatch) -> Result<Reservation> {
+    let blocks = batch.blocks();
+    if blocks > MAX_BATCH_BLOCKS {
+        // Recovery would not recognise it as a batch.
+        let reason = format!("a batch of its journal would have {blocks} blocks");
+        engine.fault(&reason);
+        return Err(PoolError::faulted(reason));
+    }
+    loop {
+        let mut state = engine.state();
+        state.health.check_running()?;
+        if state.journal.is_paused() {
+            drop(engine.wait(&engine.signals.space, state));
+        } else if let Some(place) = state.journal.reserve(blocks, batch.records()) {
+            return Ok(place);
+        } else if engine.is_manual() {
+            drop(state);
+            checkpoint::run(engine)?;
+        } else {
+            backpressure::wait_for_checkpoint(engine, state);
+        }
+    }
+}
+
+/// Gets the queue written: wakes the writer, or in a manual pool does its work.
+pub(crate) fn drive(engine: &Engine) -> Result<()> {
+    if engine.is_manual() {
+        while write_batch(engine, false)? {}
+    } else {
+        engine.signals.writer.notify_one();
+    }
+    Ok(())
+}
+
+/// A callback for a queued record, and the receiver to pass to [`wait`].
+pub(crate) fn callback() -> (Done, oneshot::Receiver<Result<()>>) {
+    let (tx, rx) = oneshot::channel();
+    (Box::new(move |result| drop(tx.send(result))), rx)
+}
+
+pub(crate) async fn wait(engine: &Engine, result: oneshot::Receiver<Result<()>>) -> Result<()> {
+    drive(engine)?;
+    result.await.map_err(|_| PoolError::Closed)?
+}
+
+/// Makes a change, and waits until the record that it returns is durable.
+pub(crate) async fn record(engine: &Engine, change: impl FnOnce(&mut State) -> Result<Option<Record>>) -> Result<()> {
+    let (done, result) = callback();
+    {
+        let mut state = engine.state();
+        state.check()?;
+        let Some(record) = change(&mut state)? else { return Ok(()) };
+        state.push_record(record, done);
+    }
+    wait(engine, result).await
+}
+
+/// Waits until everything that is queued now is durable.
+pub(crate) async fn wait_written(engine: &Engine) -> Result<()> {
+    let (done, result) = callback();
+    {
+        let mut state = engine.state();
+        state.check()?;
+        state.queue.push_barrier(done);
+    }
+    drive(engine)?;
+    engine.receive(result).await
+}
+
+/// Waits until a log entry is durable.
+pub(crate) async fn wait_durable(engine: &Engine, slot: u32, index: u64) -> Result<()> {
+    let waiter = {
+        let mut state = engine.state();
+        state.check()?;
+        let rs = state.replicas.live_mut(slot)?;
+        if rs.durable >= Some(index) {
+            return Ok(());
+        }
+        if rs.last().is_none_or(|last| last.index < index) {
+            return Err(rs.gap(index, "Append the entry first"));
+        }
+        let (tx, rx) = oneshot::channel();
+        rs.waiters.push((index, tx));
+        rx
+    };
+    drive(engine)?;
+    if waiter.await.is_err() {
+        engine.state().check()?;
+        return Err(PoolError::Closed);
+    }
+    Ok(())
+}
+
+/// Refuses new operations, and blocks until the queue is durable.
+pub(crate) fn drain(engine: &Engine) -> Result<()> {
+    let (tx, rx) = std::sync::mpsc::channel();
+    {
+        let mut state = engine.state();
+        state.health.drain();
+        state.queue.push_barrier(Box::new(move |result| drop(tx.send(result))));
+    }
+    drive(engine)?;
+    rx.recv().map_err(|_| PoolError::Closed)?
+}
+
+/// Pauses the journal, and blocks until no batch is in flight. On success the caller must resume it.
+pub(crate) fn pause(engine: &Engine) -> Result<()> {
+    let mut state = engine.state();
+    state.journal.set_paused(true);
+    while state.journal.has_batch_in_flight() {
+        if let Err(error) = state.check() {
+            state.journal.set_paused(false);
+            return Err(error);
+        }
+        state = engine.wait(&engine.signals.space, state);
+    }
+    Ok(())
+}

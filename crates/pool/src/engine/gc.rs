@@ -1,0 +1,240 @@
+//! Runs one step of garbage collection before each checkpoint, which then stores the result.
+//!
+//! The decisions are in [`crate::blockmap::gc`]; this module does the store reads. Nothing else changes
+//! stored leaf versions meanwhile.
+
+use super::{Engine, teardown};
+use crate::blockmap::gc::{Compaction, Job, STEP_LEAVES, Work, decode_piece};
+use crate::blockmap::versions::{WHOLE, all_versions, relink, whole_versions};
+use crate::error::{Result, unless_damaged};
+use crate::meta::Begun;
+use crate::state::{Kind, State};
+
+/// Leaf versions in one scan for compaction candidates.
+const SCAN: usize = 4096;
+/// Leaves that a manual pool compacts in one step. Its checkpoints must not depend on time.
+const MANUAL_LEAVES: usize = 16;
+
+/// Takes a step for every slot. Returns whether work remains for the next checkpoint.
+pub(super) fn step(engine: &Engine) -> Result<bool> {
+    let slots: Vec<(u32, Kind)> = engine.state().replicas.values().map(|rs| (rs.slot, rs.kind)).collect();
+    // Simulations have small volumes, and need small steps to see the states in between.
+    let mut budget = if engine.is_manual() { 1 << (engine.state().checkpoints.count() % 14) } else { teardown::LEAVES };
+    let (begun, mut more, mut waits) = (engine.meta.pace().begin(), false, false);
+    for (slot, kind) in slots {
+        let work = {
+            let mut state = engine.state();
+            let checkpoints = state.checkpoints.count();
+            state
+                .replicas
+                .get_mut(slot)
+                .map_or(Work::Nothing, |rs| rs.map.begin_gc_step(checkpoints, rs.purged_index()))
+        };
+        // One kind of work per slot, because they change the same keys.
+        match work {
+            Work::Job(job) => {
+                collect(engine, slot, job)?;
+                more = true;
+            }
+            Work::AfterCheckpoint => waits = true,
+            Work::Nothing if kind.is_gone() => more |= !teardown::step(engine, slot, &mut budget)?,
+            Work::Nothing => more |= !compact(engine, slot, begun)?,
+        }
+    }
+    engine.state().budget.set_gc_unfinished(more);
+    Ok(more || waits)
+}
+
+fn collect(engine: &Engine, slot: u32, mut job: Job) -> Result<()> {
+    let meta = &*engine.meta;
+    let stored_pieces = engine.state().replicas.get(slot).map_or(0, |rs| rs.map.lineage().pieces);
+    job.measure(meta, stored_pieces)?;
+    // Decided first: the lists are not dropped in a step that has changed the same pieces.
+    let is_finishing = job.is_finishing();
+    for (key, value) in job.read_pieces(meta)? {
+        let Some(piece) = unless_damaged(decode_piece(slot, &value))? else { continue };
+        let state = &mut *engine.state();
+        let Some(rs) = state.replicas.get_mut(slot) else { continue };
+        let (change, freed) = rs.map.collect_piece(&mut job, (key, piece), rs.logged());
+        state.checkpoints.stage(change);
+        state.alloc.free_after_checkpoint(freed);
+    }
+    drop_unused_versions(engine, slot, &mut job)?;
+    if is_finishing {
+        let changes = job.drop_lists(meta)?;
+        engine.state().checkpoints.stage(changes);
+    }
+    if let Some(rs) = engine.state().replicas.get_mut(slot) {
+        rs.map.end_gc_step(job, rs.logged());
+    }
+    Ok(())
+}
+
+fn drop_unused_versions(engine: &Engine, slot: u32, job: &mut Job) -> Result<()> {
+    let pace = engine.meta.pace();
+    let begun = pace.begin();
+    for _ in 0..STEP_LEAVES {
+        if !engine.is_manual() && pace.worked_since(begun) > engine.state().budget.gc_time() {
+            break;
+        }
+        let Some(number) = job.next_leaf() else { break };
+        pace.rest();
+        let Some(volume) = engine.state().replicas.get(slot).map(|rs| rs.volume) else { break };
+        let all = unless_damaged(all_versions(&*engine.meta, volume, slot, number))?.unwrap_or_default();
+        let keep: Vec<bool> = {
+            let state = engine.state();
+            let Some(rs) = state.replicas.get(slot) else { break };
+            let is_shown =
+                |at: usize| all.get(at + 1).is_none_or(|next| rs.map.lineage().shows(all[at].version, next.version));
+            (0..all.len()).map(is_shown).collect()
+        };
+        let changes = relink(slot, number, &all, |at| keep[at]);
+        engine.state().checkpoints.stage(changes);
+    }
+    Ok(())
+}
+
+/// Turns old leaf versions into deltas. Returns whether no candidate is left.
+fn compact(engine: &Engine, slot: u32, begun: Begun) -> Result<bool> {
+    let (meta, mut visited) = (&*engine.meta, 0);
+    if let Some(rs) = engine.state().replicas.get_mut(slot).filter(|rs| !rs.map.has_deltas()) {
+        rs.map.clear_compaction();
+    }
+    loop {
+        let (next, volume) = {
+            let mut state = engine.state();
+            let must_stop =
+                if engine.is_manual() { visited == MANUAL_LEAVES } else { is_out_of_time(engine, &state, begun) };
+            let Some(rs) = state.replicas.get_mut(slot) else { return Ok(true) };
+            if must_stop {
+                return Ok(!rs.map.has_compaction_candidates());
+            }
+            (rs.map.next_compaction(), rs.volume)
+        };
+        match next {
+            None => return Ok(true),
+            Some(Compaction::Scan(from)) => {
+                let stored = whole_versions(meta, slot, from, u64::MAX, SCAN)?;
+                let next = stored.get(SCAN - 1).map(|(number, _)| number + 1);
+                if let Some(rs) = engine.state().replicas.get_mut(slot) {
+                    rs.map.add_compaction_candidates(stored.iter().map(|(number, _)| *number), next);
+                }
+            }
+            Some(Compaction::Leaf(number)) => {
+                visited += 1;
+                meta.pace().rest();
+                if whole_versions(meta, slot, number, number + 1, WHOLE + 1)?.len() > WHOLE {
+                    let all = unless_damaged(all_versions(meta, volume, slot, number))?.unwrap_or_default();
+                    let changes = relink(slot, number, &all, |_| true);
+                    engine.state().checkpoints.stage(changes);
+                }
+            }
+        }
+    }
+}
+
+fn is_out_of_time(engine: &Engine, state: &State, begun: Begun) -> bool {
+    // Yield to writes that are about to wait, but not once the region is half full.
+    let is_urgent = state.budget.pressure() > 0.75 && !state.budget.is_half_full();
+    is_urgent || engine.meta.pace().worked_since(begun) > state.budget.gc_time()
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_api::{SnapshotId, VolumeId};
+
+    use super::*;
+    use crate::LogOp;
+    use crate::format::root::leaf_key;
+    use crate::inspect_on;
+    use crate::meta::Change;
+    use crate::sim::SimDisks;
+    use crate::testing::{open, pool, replica, run, wait, writes};
+
+    /// Versions of leaves, and pieces of the dead.
+    fn stored(disks: &SimDisks) -> (u64, u64) {
+        let report = inspect_on(disks.devices(), false).unwrap();
+        assert_eq!(report.problems, Vec::<String>::new());
+        let count = |key| report.metadata.iter().find(|kind| kind.key == key).unwrap().count;
+        (count('L') + count('O'), count('D'))
+    }
+
+    #[test]
+    fn a_crash_anywhere_leaves_no_versions_that_nobody_needs() {
+        const MANY: u64 = STEP_LEAVES as u64 + 500;
+        let (disks, pool) = pool();
+        let one = replica(&pool, 1, MANY);
+        let snapshot = SnapshotId::random();
+        run(&pool, &one, writes(MANY, 1));
+        run(&pool, &one, [LogOp::Snapshot(snapshot)]);
+        run(&pool, &one, writes(MANY, 2));
+        assert_eq!(stored(&disks.copy()).0, 2 * MANY);
+        run(&pool, &one, [LogOp::DropSnapshot(snapshot)]);
+        let mut progress = vec![one.clearing().unwrap()];
+        for _ in 0..7 {
+            let crashed = disks.copy();
+            let again = open(&crashed);
+            (0..9).for_each(|_| wait(again.checkpoint()).unwrap());
+            again.close().unwrap();
+            assert_eq!(stored(&crashed), (MANY, 0));
+            wait(pool.checkpoint()).unwrap();
+            progress.extend(one.clearing());
+        }
+        assert_eq!(one.clearing(), None, "it is done");
+        assert!(
+            progress.is_sorted() && progress[0] == 0 && progress[1..].iter().any(|done| *done > 50),
+            "{progress:?}"
+        );
+    }
+
+    /// The rest of a deleted volume is what a clone needs; it is given back once, when the clone is gone as well.
+    #[test]
+    fn a_damaged_old_version_frees_nothing_twice() {
+        let (_disks, pool) = pool();
+        let (origin, other) = (replica(&pool, 1, 3), replica(&pool, 3, 3));
+        let (volume, clone, snapshot) = (origin.volume(), VolumeId::from_bytes([2; 16]), SnapshotId::random());
+        run(&pool, &origin, writes(3, 1));
+        run(&pool, &origin, [LogOp::Snapshot(snapshot)]);
+        run(&pool, &origin, writes(3, 2));
+        wait(pool.clone_replica(volume, snapshot, clone, origin.config())).unwrap();
+        let meta = &pool.engine().meta;
+        let (leaf, version) = whole_versions(&**meta, origin.slot(), 1, 2, 1).unwrap()[0];
+        meta.commit(vec![Change::Put(leaf_key(origin.slot(), leaf, version), vec![7; 99])]).unwrap();
+        wait(pool.delete_replica(volume)).unwrap();
+        (0..9).for_each(|_| wait(pool.checkpoint()).unwrap());
+        run(&pool, &other, writes(3, 3));
+        wait(pool.delete_replica(clone)).unwrap();
+        (0..9).for_each(|_| wait(pool.checkpoint()).unwrap());
+        run(&pool, &other, writes(3, 4));
+        let twice = |problem: &String| !problem.contains("nothing refers to it");
+        assert_eq!(pool.check(true).unwrap().into_iter().find(twice), None);
+    }
+
+    #[test]
+    fn damaged_leaves_of_deleted_volumes_and_dropped_snapshots_stop_nobody() {
+        let (disks, pool) = pool();
+        let (one, two, other) = (replica(&pool, 1, 3), replica(&pool, 2, 3), replica(&pool, 3, 3));
+        let snapshot = SnapshotId::random();
+        for replica in [&one, &two] {
+            run(&pool, replica, writes(3, 1));
+            run(&pool, replica, [LogOp::Snapshot(snapshot)]);
+            run(&pool, replica, writes(3, 2));
+        }
+        for slot in [one.slot(), two.slot()] {
+            let meta = &pool.engine().meta;
+            for (leaf, version) in whole_versions(&**meta, slot, 1, 2, usize::MAX).unwrap() {
+                meta.commit(vec![Change::Put(leaf_key(slot, leaf, version), vec![7; 99])]).unwrap();
+            }
+        }
+        drop((one, two, other, pool));
+        let pool = open(&disks);
+        wait(pool.delete_replica(VolumeId::from_bytes([1; 16]))).unwrap();
+        let two = pool.replica(VolumeId::from_bytes([2; 16])).unwrap();
+        run(&pool, &two, [LogOp::DropSnapshot(snapshot)]);
+        (0..9).for_each(|_| wait(pool.checkpoint()).unwrap());
+        drop((two, pool));
+        let pool = open(&disks);
+        assert_eq!(pool.replicas().len(), 2);
+        run(&pool, &pool.replica(VolumeId::from_bytes([3; 16])).unwrap(), writes(3, 3));
+    }
+}

@@ -1,0 +1,224 @@
+//! The engine: the state behind its lock, the devices, and the work that makes changes durable.
+//!
+//! [`Engine`] only holds what all operations share. Each module here runs one process on top of it:
+//!
+//! | module | process | thread |
+//! |---|---|---|
+//! | [`commit`] | group commit to the journal | `pool-writer` |
+//! | [`checkpoint`] | checkpoints, each preceded by a step of [`gc`] | `pool-checkpoint` |
+//! | [`prealloc`] | preallocation of sparse files | `pool-prepare` |
+//! | [`paging`] | loading map leaves | `pool-read` |
+//! | [`backpressure`] | making callers wait for the above | the caller's |
+//!
+//! A *manual* pool has no threads. Each step runs on the calling thread, so tests are deterministic.
+
+pub(crate) mod backpressure;
+pub(crate) mod checkpoint;
+pub(crate) mod commit;
+mod gc;
+pub(crate) mod holes;
+pub(crate) mod paging;
+pub(crate) mod prealloc;
+mod teardown;
+
+use std::panic::AssertUnwindSafe;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use ballast_api::PoolId;
+use tokio::sync::oneshot;
+
+use crate::blockmap::WriteCache;
+use crate::device::DeviceSet;
+use crate::device::jobs::Jobs;
+use crate::device::threads::Threads;
+use crate::error::{PoolError, Result};
+use crate::journal::{Pending, Writer};
+use crate::meta::MetaStore;
+use crate::state::State;
+use crate::types::OpenOptions;
+use prealloc::Preallocator;
+
+const READ_THREADS: usize = 16;
+const PANICKED: &str = "one of its threads panicked, please report this";
+
+/// Condition variables for the state's mutex, named after the thread that waits.
+#[derive(Default)]
+pub(crate) struct Signals {
+    pub(crate) writer: Condvar,
+    pub(crate) checkpointer: Condvar,
+    pub(crate) preallocator: Condvar,
+    pub(crate) resilver: Condvar,
+    /// For any thread that needs blocks, journal space or clean leaves.
+    pub(crate) space: Condvar,
+}
+
+impl Signals {
+    pub(crate) fn wake_all(&self) {
+        let all = [&self.writer, &self.checkpointer, &self.preallocator, &self.resilver, &self.space];
+        all.into_iter().for_each(Condvar::notify_all);
+    }
+}
+
+pub(crate) struct Engine {
+    pub(crate) id: PoolId,
+    pub(crate) options: OpenOptions,
+    pub(crate) devices: DeviceSet,
+    pub(crate) meta: Box<dyn MetaStore>,
+    pub(crate) cache: WriteCache,
+    pub(crate) preallocator: Preallocator,
+    pub(crate) signals: Signals,
+    pub(crate) threads: Arc<Threads>,
+    /// Counts the damaged blocks that were rewritten.
+    pub(crate) repaired_blocks: AtomicU64,
+    state: Mutex<State>,
+    writer: Writer,
+    readers: Jobs,
+    checkpointing: Mutex<()>,
+    on_stop: OnceLock<Box<dyn Fn() + Send + Sync>>,
+}
+
+impl Engine {
+    pub(crate) fn new(
+        id: PoolId,
+        options: OpenOptions,
+        devices: DeviceSet,
+        meta: Box<dyn MetaStore>,
+        state: State,
+    ) -> Self {
+        let threads = Arc::<Threads>::default();
+        Self {
+            id,
+            devices,
+            meta,
+            cache: WriteCache::new(options.cache),
+            preallocator: Preallocator::default(),
+            signals: Signals::default(),
+            repaired_blocks: AtomicU64::new(0),
+            state: Mutex::new(state),
+            writer: Writer::new(!options.manual),
+            readers: Jobs::new("pool-read", READ_THREADS, Arc::clone(&threads)),
+            checkpointing: Mutex::new(()),
+            on_stop: OnceLock::new(),
+            threads,
+            options,
+        }
+    }
+
+    pub(crate) fn is_manual(&self) -> bool {
+        self.options.manual
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// No other thread makes a checkpoint while the guard lives. Take it before the state's lock.
+    pub(crate) fn exclude_checkpoints(&self) -> MutexGuard<'_, ()> {
+        self.meta.pace().hurry_while(|| self.checkpointing.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Waits for a signal, for at most a second. The caller must check its condition again.
+    pub(crate) fn wait<'a>(&self, signal: &Condvar, state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
+        signal.wait_timeout(state, Duration::from_secs(1)).unwrap_or_else(PoisonError::into_inner).0
+    }
+
+    /// Starts a thread. If it panics the pool is faulted, because others would wait for it forever.
+    pub(crate) fn spawn(self: &Arc<Self>, name: &str, run: impl FnOnce(&Self) + Send + 'static) -> Result<()> {
+        let engine = Arc::clone(self);
+        let spawned = self.threads.spawn(name, move || _ = engine.survives(|| run(&engine)));
+        spawned.map(drop).map_err(|e| PoolError::io(name, "start thread", e))
+    }
+
+    /// Returns `false`, with the pool faulted, if `run` panics.
+    fn survives(&self, run: impl FnOnce()) -> bool {
+        std::panic::catch_unwind(AssertUnwindSafe(run)).inspect_err(|_| self.fault(PANICKED)).is_ok()
+    }
+
+    /// Runs blocking work on a reader thread, or on this one in a manual pool.
+    pub(crate) async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        if self.is_manual() {
+            return work(self);
+        }
+        let (tx, rx) = oneshot::channel();
+        let engine = Arc::clone(self);
+        self.readers.run(move || drop(tx.send(work(&engine))));
+        self.receive(rx).await
+    }
+
+    /// Waits for a pool thread's result, unless a device hangs.
+    async fn receive<T>(&self, result: oneshot::Receiver<Result<T>>) -> Result<T> {
+        if let Some(Ok(result)) = self.threads.unless_hung(result).await {
+            return result;
+        }
+        self.state().check()?;
+        Err(PoolError::Closed)
+    }
+
+    /// Registers the function that stops a background job which does not wait on [`Signals`].
+    pub(crate) fn on_stop(&self, stop: impl Fn() + Send + Sync + 'static) {
+        let _ = self.on_stop.set(Box::new(stop));
+    }
+
+    fn wake_threads_to_stop(&self) {
+        self.on_stop.get().inspect(|stop| stop());
+        self.signals.wake_all();
+    }
+
+    /// Stops all writing for good, and fails everything that is queued.
+    pub(crate) fn fault(&self, reason: &str) {
+        let (items, waiters) = {
+            let mut state = self.state();
+            if state.health.is_faulted() {
+                return;
+            }
+            tracing::error!(pool = %self.options.name, reason, "pool faulted");
+            state.health.set_faulted(reason);
+            for rs in state.replicas.values_mut() {
+                rs.waiters.clear();
+                rs.end_bulk_apply();
+            }
+            (state.queue.take_all(), state.checkpoints.take_waiters())
+        };
+        Pending::fail_all(items, || PoolError::faulted(reason));
+        waiters.into_iter().for_each(|waiter| drop(waiter.send(Err(PoolError::faulted(reason)))));
+        self.wake_threads_to_stop();
+    }
+
+    /// Faults the pool, and also fails the callers of threads that may never return.
+    pub(crate) fn fault_hung(&self, reason: &str) {
+        self.fault(reason);
+        self.threads.give_up();
+        self.writer.acknowledge(|| Err(PoolError::faulted(reason)));
+    }
+
+    /// Stops the threads. Returns `false` if some were abandoned because a device hangs.
+    pub(crate) fn stop_threads(&self) -> bool {
+        self.state().health.close();
+        self.meta.pace().hurry();
+        self.wake_threads_to_stop();
+        self.readers.close();
+        self.threads.join()
+    }
+
+    /// Fails the remaining operations, after [`Self::stop_threads`].
+    pub(crate) fn fail_waiting(&self) {
+        let items = {
+            let mut state = self.state();
+            state.replicas.values_mut().for_each(|rs| rs.waiters.clear());
+            state.checkpoints.take_waiters();
+            state.queue.take_all()
+        };
+        Pending::fail_all(items, || PoolError::Closed);
+    }
+
+    /// Lets another process open the pool. No thread may be left.
+    pub(crate) fn release_devices(&self) {
+        self.meta.close();
+        self.devices.iter().for_each(|device| drop(device.raw().unlock()));
+    }
+}

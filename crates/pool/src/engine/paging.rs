@@ -1,0 +1,134 @@
+//! Reads map leaves from the store while the pool runs. These functions block, unless they are async.
+//!
+//! The lock is not held during a store read, so a checkpoint can make the result stale. Readers detect
+//! that by the checkpoint count and try again.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::Engine;
+use crate::blockmap::gc::leaves_changed;
+use crate::blockmap::view::{self, LeafListing, Resident};
+use crate::blockmap::{HEAD, Version};
+use crate::error::{PoolError, Result};
+use crate::format::leaf::{LEAF_BLOCKS, Leaf, MapEntry};
+use crate::meta::MetaRead;
+use crate::state::{Kind, State};
+
+fn resident(engine: &Engine, slot: u32, generation: u32, number: u64) -> Result<Resident> {
+    let state = engine.state();
+    state.check()?;
+    view::resident(&state.replicas, slot, generation, number)
+}
+
+/// The leaf that a view shows. It is not cached.
+pub(crate) fn view_leaf(engine: &Engine, slot: u32, generation: u32, number: u64) -> Result<Version> {
+    view::leaf(&*engine.meta, (slot, generation), number, |slot, generation| resident(engine, slot, generation, number))
+}
+
+/// The leaves in a range that any view of a slot may use.
+pub(crate) fn leaves_of_view(engine: &Engine, slot: u32, range: Range<u64>) -> Result<BTreeSet<u64>> {
+    let listing = LeafListing::from_memory(&engine.state().replicas, slot, range);
+    listing.with_stored(&*engine.meta)
+}
+
+/// The leaves that changed after a generation. A snapshot of that generation must exist.
+pub(crate) fn leaves_since(engine: &Engine, slot: u32, generation: u32) -> Result<BTreeSet<u64>> {
+    let mut leaves = {
+        // What a checkpoint in progress has taken is neither in memory nor stored.
+        let _exclusive = engine.exclude_checkpoints();
+        engine.state().replicas.live(slot)?.map.recently_changed(generation)
+    };
+    leaves.extend(leaves_changed(&*engine.meta, slot, generation)?);
+    Ok(leaves)
+}
+
+/// Brings a leaf of the head into memory. It may be evicted again before the caller takes the lock.
+pub(crate) fn load_leaf(engine: &Engine, slot: u32, number: u64) -> Result<()> {
+    loop {
+        let checkpoints = {
+            let state = engine.state();
+            state.check()?;
+            if state.replicas.get(slot).ok_or(PoolError::Closed)?.map.has_leaf(number) {
+                return Ok(());
+            }
+            state.checkpoints.count()
+        };
+        let found = view_leaf(engine, slot, HEAD, number)?;
+        let state = &mut *engine.state();
+        // A teardown may have freed this leaf's blocks, and would free them again if it were in memory.
+        let rs = state.replicas.get(slot);
+        rs.filter(|rs| !rs.kind.is_gone() || rs.map.lineage().last_shows(found.0)).ok_or(PoolError::Closed)?;
+        if state.checkpoints.count() == checkpoints {
+            state.checkpoints.request_if(state.leaves.insert(&mut state.replicas, slot, number, found));
+            return Ok(());
+        }
+    }
+}
+
+pub(crate) async fn load_leaves(engine: &Arc<Engine>, slot: u32, leaves: Vec<u64>) -> Result<()> {
+    engine.blocking(move |engine| leaves.iter().try_for_each(|leaf| load_leaf(engine, slot, *leaf))).await
+}
+
+/// Records a read's miss. Returns whether it should [`peek`] rather than load the leaf.
+pub(crate) fn should_peek(engine: &Engine, slot: u32, lba: u64, count: u64) -> bool {
+    lba % LEAF_BLOCKS + count <= LEAF_BLOCKS && !engine.state().leaves.missed_again(slot, lba / LEAF_BLOCKS)
+}
+
+/// Reads entries of one leaf without caching it. `None` if the leaf changed or is unreadable, or if the
+/// read would block and `may_block` is false; the device has then started that read.
+pub(crate) fn peek(engine: &Engine, slot: u32, lba: u64, count: u64, may_block: bool) -> Option<Vec<MapEntry>> {
+    let (number, first) = (lba / LEAF_BLOCKS, (lba % LEAF_BLOCKS) as usize);
+    let checkpoints = engine.state().checkpoints.count();
+    let mut entries = None;
+    let mut read = |meta: &dyn MetaRead| {
+        let memory = |slot, generation| resident(engine, slot, generation, number);
+        entries = view::entries(meta, slot, number, first..first + count as usize, memory).ok();
+    };
+    if may_block {
+        read(&*engine.meta);
+    } else {
+        engine.meta.without_waiting(&mut read);
+    }
+    let (entries, state) = (entries?, engine.state());
+    let is_current = state.checkpoints.count() == checkpoints && !state.replicas.get(slot)?.map.has_leaf(number);
+    is_current.then_some(entries)
+}
+
+/// Calls `inspect`, under the lock, with each distinct version of a leaf in the head (first) and the
+/// snapshots. Meanwhile their blocks belong to this slot or its origin. The head of a deleted replica is
+/// omitted, because some of its blocks may be free. Returns `None` if the slot does not exist.
+pub(crate) fn with_views<T>(
+    engine: &Engine,
+    slot: u32,
+    number: u64,
+    inspect: impl FnOnce(&mut State, &[Arc<Leaf>]) -> T,
+) -> Result<Option<T>> {
+    loop {
+        let (checkpoints, generations) = {
+            let state = engine.state();
+            state.check()?;
+            let Some(rs) = state.replicas.get(slot) else { return Ok(None) };
+            let snapshots = rs.map.lineage().snapshots.iter().rev().map(|s| s.generation);
+            let head = (rs.kind != Kind::Deleted).then_some(HEAD);
+            (state.checkpoints.count(), head.into_iter().chain(snapshots).collect::<Vec<_>>())
+        };
+        let (mut leaves, mut shown) = (Vec::new(), None);
+        for generation in generations {
+            // All generations back to a leaf's version show the same leaf.
+            if shown.is_none_or(|version| generation < version) {
+                let (version, leaf) = view_leaf(engine, slot, generation, number)?;
+                leaves.push(leaf);
+                shown = Some(version);
+            }
+        }
+        let mut state = engine.state();
+        let Some(rs) = state.replicas.get(slot) else { return Ok(None) };
+        let is_current =
+            rs.kind == Kind::Deleted || rs.map.leaf(number).zip(leaves.first()).is_none_or(|(now, read)| now == read);
+        if is_current && state.checkpoints.count() == checkpoints {
+            return Ok(Some(inspect(&mut state, &leaves)));
+        }
+    }
+}

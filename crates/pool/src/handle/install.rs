@@ -1,0 +1,145 @@
+//! The receiving side of a full rebuild.
+
+use std::sync::Arc;
+
+use ballast_api::{BLOCK_SIZE, VolumeId};
+use bytes::Bytes;
+
+use super::Pool;
+use crate::engine::{backpressure, checkpoint, commit, paging};
+use crate::error::{PoolError, Result};
+use crate::format::leaf::{LEAF_BLOCKS, MapEntry};
+use crate::replica::{apply, install};
+use crate::state::State;
+use crate::types::{ExportChunk, History, LogMark, MAX_RECORD_BLOCKS};
+
+/// A chunk waits for at most this many checkpoints, because other volumes can keep them busy forever.
+const CHECKPOINTS: usize = 16;
+
+/// A replica being filled. Dropped before [`Installer::finish`], it leaves no trace.
+#[derive(Debug)]
+pub struct Installer {
+    pool: Pool,
+    volume: VolumeId,
+    /// Identifies the replica that it replaces.
+    first_slot: u32,
+    slot: u32,
+    at: LogMark,
+    state: Bytes,
+    /// The generations of the views that an export numbers: those of its snapshots, and the head's.
+    views: Vec<u32>,
+}
+
+impl Installer {
+    pub(crate) fn begin(pool: Pool, volume: VolumeId, at: LogMark, blob: Bytes, history: &History) -> Result<Self> {
+        let mut state = pool.engine().state();
+        state.check()?;
+        let first_slot = state.replicas.of(volume).ok_or(PoolError::UnknownReplica { volume })?.first_slot;
+        let (slot, views) = state.begin_staging(volume, history)?;
+        drop(state);
+        Ok(Self { pool, volume, first_slot, slot, at, state: blob, views })
+    }
+
+    /// Starts the next round ([`crate::Replica::begin_next_export`]), which brings the replica up to `at` and
+    /// to these snapshots.
+    pub fn go_on(&mut self, at: LogMark, state: Bytes, history: &History) -> Result<(), PoolError> {
+        self.views = self.pool.engine().state().replicas.staging_mut(self.slot)?.map.adopt_history(history)?;
+        (self.at, self.state) = (at, state);
+        Ok(())
+    }
+
+    /// Writes a run of blocks, as [`crate::Exporter::next`] gave them, and in that order.
+    pub async fn write(&mut self, chunk: ExportChunk) -> Result<(), PoolError> {
+        let ExportChunk { view, lba, holes, births, crcs, payload } = chunk;
+        let count = crcs.len() as u64 + u64::from(holes);
+        if births.len() != crcs.len() || payload.len() != crcs.len() * BLOCK_SIZE || (holes > 0 && !crcs.is_empty()) {
+            return Err(PoolError::invalid("births, checksums and payload differ in length"));
+        }
+        let Some(view) = self.views.get(view as usize).copied() else {
+            return Err(PoolError::invalid(format!("a block of view {view}, and there are {}", self.views.len())));
+        };
+        for (at, (block, crc)) in payload.chunks_exact(BLOCK_SIZE).zip(&crcs).enumerate() {
+            if crc32fast::hash(block) != *crc {
+                return Err(PoolError::PayloadMismatch { lba: lba.0 + at as u64, volume: self.volume });
+            }
+        }
+        let capacity = self.pool.engine().state().replicas.get(self.slot).map_or(0, |rs| rs.capacity);
+        if lba.0.checked_add(count).is_none_or(|end| end > capacity) {
+            return Err(PoolError::OutOfRange { lba: lba.0, count, capacity });
+        }
+        let engine = self.pool.engine();
+        for _ in 0..CHECKPOINTS {
+            if !engine.state().staging_needs_checkpoint(self.slot) {
+                break;
+            }
+            checkpoint::run_and_wait(engine).await?;
+        }
+        if count > 0 {
+            let leaves = lba.0 / LEAF_BLOCKS..=(lba.0 + count - 1) / LEAF_BLOCKS;
+            paging::load_leaves(engine, self.slot, leaves.collect()).await?;
+        }
+        let slot = self.slot;
+        engine
+            .blocking(move |engine| {
+                if holes > 0 {
+                    drop(backpressure::wait_for_space(engine, 0, State::availability)?);
+                    let blocks = (0..u64::from(holes)).map(|at| (lba.0 + at, MapEntry::default())).collect();
+                    return install::map_entries(engine, slot, view, blocks);
+                }
+                for start in (0..crcs.len()).step_by(MAX_RECORD_BLOCKS) {
+                    let end = (start + MAX_RECORD_BLOCKS).min(crcs.len());
+                    let bytes = &payload[start * BLOCK_SIZE..end * BLOCK_SIZE];
+                    let addrs = install::write_payload(engine, bytes)?;
+                    let entries = (start..end).zip(&addrs).map(|(at, addr)| {
+                        let entry = MapEntry::new(*addr, births[at], crcs[at]);
+                        (lba.0 + at as u64, entry)
+                    });
+                    if let Err(e) = install::map_entries(engine, slot, view, entries.collect()) {
+                        let mut state = engine.state();
+                        addrs.iter().for_each(|addr| state.alloc.bitmap.release(*addr));
+                        return Err(e);
+                    }
+                }
+                Ok(())
+            })
+            .await
+    }
+
+    /// Replaces the replica: new map, empty log, applied and purged at the mark. Durable on return.
+    pub async fn finish(self) -> Result<(), PoolError> {
+        let engine = self.pool.engine();
+        let (volume, slot, at) = (self.volume, self.slot, self.at);
+        // All leaves have to be read for the blocks they name. That takes long, and checkpoints, which all volumes need, go on meanwhile.
+        checkpoint::run_and_wait(engine).await?;
+        let blocks = Arc::new(engine.blocking(move |engine| install::stored_blocks(engine, slot)).await?);
+        loop {
+            let old = {
+                let state = engine.state();
+                let old = state.replicas.slot_of(volume)?;
+                if state.replicas.live(old)?.first_slot != self.first_slot {
+                    // It was deleted, and this one is a different replica.
+                    return Err(PoolError::UnknownReplica { volume });
+                }
+                old
+            };
+            if apply::wait_for_bulk_apply(engine, old).await {
+                continue;
+            }
+            // Entries on their way to the journal are written to blocks that the old replica is about to give back.
+            commit::wait_written(engine).await?;
+            let (state, blocks) = (self.state.clone(), Arc::clone(&blocks));
+            if engine.blocking(move |engine| install::swap(engine, old, slot, at, state, &blocks)).await? {
+                return Ok(());
+            }
+        }
+    }
+}
+
+impl Drop for Installer {
+    fn drop(&mut self) {
+        let engine = self.pool.engine();
+        if engine.state().abandon_staging(self.slot) {
+            engine.signals.checkpointer.notify_all();
+        }
+    }
+}

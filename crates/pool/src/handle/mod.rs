@@ -1,0 +1,26 @@
+//! The public handles. They validate arguments, find a volume's slot, and call the layers below.
+
+mod devices;
+mod export;
+mod install;
+mod log_size;
+mod manual;
+mod open;
+mod overwrite;
+mod pool;
+pub mod rebuild;
+mod replace;
+mod replica;
+#[cfg(feature = "sim")]
+mod scale;
+mod scrub;
+mod snapshot;
+mod stats;
+#[cfg(test)]
+pub(crate) mod testing;
+
+pub use export::Exporter;
+pub use install::Installer;
+pub use pool::{Admission, Pool};
+pub use replica::Replica;
+pub use snapshot::SnapshotView;

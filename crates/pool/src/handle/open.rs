@@ -1,0 +1,124 @@
+//! Creating and opening pools, from paths or from open devices.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use ballast_api::PoolId;
+
+use super::Pool;
+use crate::admin::{create, inspect, open};
+use crate::device::labels::has_mirrors;
+use crate::device::{Device, FileDevice, Overlay};
+use crate::error::PoolError;
+use crate::format::BLOCK;
+use crate::types::{OpenOptions, PoolConfig};
+
+impl Pool {
+    /// Makes a pool. Refuses devices that carry data; missing files are made, sparse.
+    pub fn create(config: &PoolConfig) -> Result<PoolId, PoolError> {
+        let mut devices: Vec<Arc<dyn Device>> = Vec::new();
+        for device in &config.devices {
+            let name = device.path.display().to_string();
+            create::make_file(device).map_err(|e| PoolError::io(&name, "create", e))?;
+            let file =
+                FileDevice::open(&device.path, Default::default()).map_err(|e| PoolError::io(&name, "open", e))?;
+            devices.push(Arc::new(file));
+        }
+        Self::create_on(&devices, config)
+    }
+
+    /// Makes a pool on these devices; the paths of `config` are not looked at.
+    pub fn create_on(devices: &[Arc<dyn Device>], config: &PoolConfig) -> Result<PoolId, PoolError> {
+        create::create_on(devices, config)
+    }
+
+    /// Opens the pool on the devices of `config`, or makes it there when all of them are blank or missing. A creation that
+    /// was interrupted begins again. When all devices of a pool are there and others are blank or missing, the pool grows by
+    /// those: they get the next numbers, in the order given, and belong to it from then on; what `config` says about
+    /// journal and metadata is for them. Anything else is the error of [`Pool::open`] or [`Pool::create`]; nothing is wiped.
+    pub fn open_or_create(config: &PoolConfig, options: OpenOptions) -> Result<Pool, PoolError> {
+        create::check_count(config.devices.len())?;
+        let paths: Vec<PathBuf> = config.devices.iter().map(|device| device.path.clone()).collect();
+        let file = |path: &PathBuf| -> Result<Arc<dyn Device>, PoolError> {
+            let failed = |error| PoolError::io(&path.display().to_string(), "open", error);
+            let device = FileDevice::open(path, options.io).map_err(failed)?;
+            // A dead disk may well be opened.
+            if device.len() >= BLOCK {
+                device.read_at(0, &mut [0; BLOCK as usize]).map_err(failed)?;
+            }
+            Ok(Arc::new(device))
+        };
+        let open = |paths: &[&PathBuf]| paths.iter().map(|path| file(path)).collect::<Result<Vec<_>, PoolError>>();
+        let (absent, present): (Vec<_>, Vec<_>) = config.devices.iter().partition(|device| create::is_absent(device));
+        let present: Vec<&PathBuf> = present.into_iter().map(|device| &device.path).collect();
+        let there = match open(&present) {
+            Ok(there) => there,
+            Err(failed) => {
+                // A pool of mirrors may do without a dead disk, and take new ones all the same.
+                let there: Vec<_> = present.into_iter().filter_map(|path| file(path).ok()).collect();
+                if !absent.is_empty() || !has_mirrors(&there) {
+                    return Self::open(&paths, options);
+                }
+                return match Self::open_or_create_on(there, config, options) {
+                    Err(PoolError::DeviceMissing { .. }) => Err(failed),
+                    result => result,
+                };
+            }
+        };
+        if !absent.is_empty() && !create::takes_new_files(&there, options.lost_sides)? {
+            return Self::open(&paths, options);
+        }
+        drop(there);
+        for device in absent {
+            let name = device.path.display().to_string();
+            create::make_file(device).map_err(|e| PoolError::io(&name, "create", e))?;
+        }
+        Self::open_or_create_on(open(&paths.iter().collect::<Vec<_>>())?, config, options)
+    }
+
+    /// The same on given devices; the paths of `config` are not looked at.
+    pub fn open_or_create_on(
+        devices: Vec<Arc<dyn Device>>,
+        config: &PoolConfig,
+        options: OpenOptions,
+    ) -> Result<Pool, PoolError> {
+        create::create_or_grow(&devices, config, options.lost_sides)?;
+        Self::open_on(devices, options)
+    }
+
+    /// Opens a pool: takes it over, recovers, starts its threads. The order of the paths does not matter. A device that cannot be
+    /// opened is no obstacle when it is a side of a mirror that can do without it.
+    pub fn open(paths: &[PathBuf], options: OpenOptions) -> Result<Pool, PoolError> {
+        let mut devices: Vec<Arc<dyn Device>> = Vec::new();
+        let mut failed = None;
+        for path in paths {
+            match FileDevice::open(path, options.io) {
+                Ok(device) => devices.push(Arc::new(device)),
+                Err(e) => failed = failed.or_else(|| Some(PoolError::io(&path.display().to_string(), "open", e))),
+            }
+        }
+        match failed {
+            Some(failed) if !has_mirrors(&devices) => Err(failed),
+            Some(failed) => {
+                tracing::warn!(%failed, "a device of a pool with mirrors is missing");
+                match Self::open_on(devices, options) {
+                    Err(PoolError::DeviceMissing { .. }) => Err(failed),
+                    result => result,
+                }
+            }
+            None => Self::open_on(devices, options),
+        }
+    }
+
+    /// Like [`Pool::open`], with open devices.
+    pub fn open_on(devices: Vec<Arc<dyn Device>>, options: OpenOptions) -> Result<Pool, PoolError> {
+        Self::start(open::open(devices, options)?)
+    }
+
+    /// Opens a stopped pool without writing to its devices. The pool is manual, and all changes,
+    /// including those of recovery, stay in memory.
+    pub fn open_in_memory(paths: &[PathBuf]) -> Result<Self, PoolError> {
+        let overlays = inspect::open_read_only(paths)?.into_iter().map(|device| Arc::new(Overlay::new(device)) as _);
+        Self::open_on(overlays.collect(), OpenOptions { manual: true, ..OpenOptions::default() })
+    }
+}

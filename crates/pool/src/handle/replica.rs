@@ -1,0 +1,432 @@
+//! The handle to one volume's replica.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use ballast_api::{BLOCK_SIZE, BlockCount, Lba, VolumeId};
+use bytes::Bytes;
+use tokio::sync::watch;
+
+use super::{Installer, Pool};
+use crate::alloc::Availability;
+use crate::engine::{backpressure, checkpoint, commit};
+use crate::error::{PoolError, Result};
+use crate::format::batch::{Record, StoredOp};
+use crate::format::leaf::MapEntry;
+use crate::replica::{apply, install, read, repair};
+use crate::state::{Entry, Kind, ReplicaState, State};
+use crate::types::{
+    BlockData, Extents, History, LogMark, LogOp, LogRecord, LogState, MAX_HARD_STATE_BYTES, MAX_HEADER_BYTES,
+    MAX_RECORD_BLOCKS, ReplicaConfig, Usage,
+};
+
+/// One volume's replica in a pool. Clones are the same replica.
+#[derive(Clone, Debug)]
+pub struct Replica {
+    pool: Pool,
+    volume: VolumeId,
+}
+
+impl Replica {
+    pub(crate) fn new(pool: Pool, volume: VolumeId) -> Self {
+        Self { pool, volume }
+    }
+
+    /// Looked up each time, because a rebuild moves the replica to a new slot.
+    pub(crate) fn slot(&self) -> u32 {
+        self.pool.engine().state().replicas.slot_of(self.volume).unwrap_or(u32::MAX)
+    }
+
+    /// Looks at the state; `None` when the replica is gone.
+    pub(crate) fn look<T>(&self, look: impl FnOnce(&ReplicaState) -> T) -> Option<T> {
+        let state = self.pool.engine().state();
+        state.replicas.of(self.volume).map(look)
+    }
+
+    /// Changes the state; the next checkpoint holds it.
+    pub(crate) fn change(&self, change: impl FnOnce(&mut ReplicaState)) {
+        let mut state = self.pool.engine().state();
+        if let Some(rs) = state.replicas.of_mut(self.volume) {
+            change(rs);
+            rs.dirty = true;
+        }
+    }
+
+    /// Whether a rebuild has replaced this slot meanwhile.
+    fn moved(&self, slot: u32) -> bool {
+        let now = self.slot();
+        now != slot && now != u32::MAX
+    }
+
+    fn unknown(&self, error: PoolError) -> PoolError {
+        match error {
+            PoolError::UnknownReplica { .. } => PoolError::UnknownReplica { volume: self.volume },
+            other => other,
+        }
+    }
+
+    /// The volume.
+    pub fn volume(&self) -> VolumeId {
+        self.volume
+    }
+
+    /// The pool.
+    pub fn pool(&self) -> &Pool {
+        &self.pool
+    }
+
+    /// What it was created with.
+    pub fn config(&self) -> ReplicaConfig {
+        self.look(|rs| ReplicaConfig { blocks: BlockCount(rs.capacity), user: rs.user.clone() })
+            .unwrap_or(ReplicaConfig { blocks: BlockCount(0), user: Bytes::new() })
+    }
+
+    fn check_record(&self, record: &LogRecord, capacity: u64) -> Result<u64> {
+        if record.header.len() > MAX_HEADER_BYTES {
+            return Err(PoolError::invalid(format!("a header of {} bytes", record.header.len())));
+        }
+        let (lba, count) = match &record.op {
+            LogOp::None | LogOp::Snapshot(_) | LogOp::DropSnapshot(_) | LogOp::Rollback(_) => return Ok(0),
+            LogOp::Unmap { lba, count } => (lba.0, count.0),
+            LogOp::Write { lba, crcs, .. } => (lba.0, crcs.len() as u64),
+        };
+        if count == 0 || lba.checked_add(count).is_none_or(|end| end > capacity) {
+            return Err(PoolError::OutOfRange { lba, count, capacity });
+        }
+        let LogOp::Write { lba, crcs, payload } = &record.op else { return Ok(0) };
+        if crcs.len() > MAX_RECORD_BLOCKS || payload.len() != crcs.len() * BLOCK_SIZE {
+            return Err(PoolError::invalid(format!("a write of {} blocks with {} bytes", crcs.len(), payload.len())));
+        }
+        for (at, (block, crc)) in payload.chunks_exact(BLOCK_SIZE).zip(crcs.iter()).enumerate() {
+            if crc32fast::hash(block) != *crc {
+                return Err(PoolError::PayloadMismatch { lba: lba.0 + at as u64, volume: self.volume });
+            }
+        }
+        Ok(count)
+    }
+
+    /// Appends entries with consecutive indices. They are readable at once; `done` is called on a pool thread when they
+    /// are durable, in the order of the appends, and with an error when that will never be. Payloads are checked
+    /// against their checksums. `done` must not block. Waits while space is being preallocated; a full pool is an error and changes nothing.
+    pub fn append(
+        &self,
+        records: Vec<LogRecord>,
+        done: Box<dyn FnOnce(Result<(), PoolError>) + Send>,
+    ) -> Result<(), PoolError> {
+        let capacity = self.look(|rs| rs.log_capacity).ok_or(PoolError::UnknownReplica { volume: self.volume })?;
+        let mut blocks = 0;
+        for pair in records.windows(2) {
+            if pair[0].mark.index.checked_add(1) != Some(pair[1].mark.index) {
+                return Err(PoolError::invalid("the indices of the records are not consecutive"));
+            }
+        }
+        for record in &records {
+            blocks += self.check_record(record, capacity)?;
+        }
+        let engine = self.pool.engine();
+        let mut state = backpressure::wait_for_space(engine, blocks, State::availability)?;
+        let slot = state.replicas.slot_of(self.volume)?;
+        let rs = state.replicas.live(slot).map_err(|e| self.unknown(e))?;
+        if rs.installing.is_some() {
+            return Err(PoolError::invalid("a full rebuild of this replica is being completed"));
+        }
+        rs.check_not_rebuilding()?;
+        if let Some(first) = records.first() {
+            rs.check_next(first.mark.index)?;
+        }
+        state.append(slot, records, done)?;
+        drop(state);
+        if !engine.is_manual() {
+            engine.signals.writer.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Whether [`Replica::append`] of that many blocks would return at once. Otherwise it waits, on the calling thread,
+    /// until space is preallocated or freed.
+    pub fn has_room_now(&self, blocks: u64) -> bool {
+        !matches!(self.pool.engine().state().availability(blocks), Ok(Availability::Later { .. }))
+    }
+
+    /// Whether the entry with index `next` must wait for a full rebuild that is in progress.
+    pub fn awaits_image(&self, next: u64) -> bool {
+        let state = self.pool.engine().state();
+        let Some(rs) = state.replicas.of(self.volume) else { return false };
+        let fills = |rs: &ReplicaState| rs.volume == self.volume && rs.kind == Kind::Staging;
+        let follows = rs.check_next(next).is_ok() && (next == 0 || rs.last().is_some());
+        rs.installing.is_some() || (!follows && state.replicas.values().any(fills))
+    }
+
+    /// The bounds of the log.
+    pub fn log_state(&self) -> LogState {
+        self.look(|rs| LogState {
+            purged: rs.purged,
+            last: rs.last(),
+            durable: rs.durable.or(rs.purged.map(|mark| mark.index)),
+        })
+        .unwrap_or_default()
+    }
+
+    /// Entries of `range`, as far as they exist: at least one if there is one, until `max_bytes` are passed.
+    pub async fn read_log(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<LogRecord>, PoolError> {
+        loop {
+            let slot = self.slot();
+            match read::read_log(self.pool.engine(), slot, range.clone(), max_bytes).await {
+                Err(PoolError::UnknownReplica { .. }) if self.moved(slot) => {}
+                result => return result.map_err(|e| self.unknown(e)),
+            }
+        }
+    }
+
+    /// The first index to keep so that what is kept up to `upto` has at most that many entries and blocks of payload.
+    pub fn first_of_tail(&self, upto: u64, entries: u64, blocks: u64) -> u64 {
+        self.look(|rs| {
+            let (mut first, mut held) = (upto + 1, 0);
+            while let Some(entry) = first.checked_sub(1).and_then(|index| rs.entry(index)) {
+                held += entry.blocks();
+                if held > blocks || upto + 1 - first >= entries {
+                    break;
+                }
+                first -= 1;
+            }
+            first
+        })
+        .unwrap_or(upto + 1)
+    }
+
+    /// The entries of a range that neither write nor unmap, without any I/O: what a state machine of the caller's own has
+    /// to go through after a restart.
+    pub fn records_without_data(&self, range: Range<u64>) -> Vec<LogRecord> {
+        self.look(|rs| {
+            let entries = (range.start.max(rs.first)..range.end).map_while(|index| rs.entry(index));
+            entries
+                .filter(|entry| !matches!(entry.stored.op, StoredOp::Write { .. } | StoredOp::Unmap { .. }))
+                .map(without_payload)
+                .collect()
+        })
+        .unwrap_or_default()
+    }
+
+    /// The first `count` entries of a range, as far as they exist, but for the payload of writes: without any I/O.
+    pub fn records_without_payload(&self, range: Range<u64>, count: usize) -> Vec<LogRecord> {
+        self.look(|rs| {
+            let entries = (range.start.max(rs.first)..range.end).map_while(|index| rs.entry(index));
+            entries.take(count).map(without_payload).collect()
+        })
+        .unwrap_or_default()
+    }
+
+    /// The mark of an entry, or of the last purged one.
+    pub fn log_mark(&self, index: u64) -> Option<LogMark> {
+        self.look(|rs| rs.entry(index).map(|entry| entry.stored.mark).or(rs.purged.filter(|mark| mark.index == index)))?
+    }
+
+    /// Drops the entries behind `index` (all, when `None`); durable on return. Applied entries cannot be dropped.
+    pub async fn truncate_after(&self, index: Option<u64>) -> Result<(), PoolError> {
+        let engine = self.pool.engine();
+        let (done, result) = commit::callback();
+        loop {
+            install::wait_until_durable(engine, self.volume).await?;
+            let mut state = engine.state();
+            state.check()?;
+            if state.replicas.is_installing(self.volume) {
+                continue;
+            }
+            let slot = state.replicas.slot_of(self.volume)?;
+            state.truncate(slot, index, done).map_err(|e| self.unknown(e))?;
+            break;
+        }
+        commit::wait(engine, result).await
+    }
+
+    /// Drops the entries up to `upto`, which a checkpoint must cover (see [`Replica::checkpointed`]). Durable lazily.
+    pub fn purge(&self, upto: LogMark) -> Result<(), PoolError> {
+        let mut state = self.pool.engine().state();
+        state.check()?;
+        let slot = state.replicas.slot_of(self.volume)?;
+        state.purge(slot, upto)
+    }
+
+    /// Keeps a small opaque value; durable on return, ordered with appends.
+    pub async fn save_hard_state(&self, state: Bytes) -> Result<(), PoolError> {
+        if state.len() > MAX_HARD_STATE_BYTES {
+            return Err(PoolError::invalid(format!("a hard state of {} bytes", state.len())));
+        }
+        let value = Bytes::copy_from_slice(&state);
+        let save = |state: &mut State| {
+            let rs = state.replicas.of_mut(self.volume).ok_or(PoolError::UnknownReplica { volume: self.volume })?;
+            rs.hard_state = Some(value.clone());
+            rs.dirty = true;
+            // Until a swap is durable, a replay knows only the old slot.
+            Ok(Some(Record::HardState { slot: rs.installing.unwrap_or(rs.slot), state: value }))
+        };
+        commit::record(self.pool.engine(), save).await
+    }
+
+    /// The value kept last.
+    pub fn hard_state(&self) -> Option<Bytes> {
+        self.look(|rs| rs.hard_state.clone())?
+    }
+
+    /// Remembers how far the log is committed; written along with the next batch.
+    pub fn note_committed(&self, mark: LogMark) {
+        let mut state = self.pool.engine().state();
+        if let Ok(slot) = state.replicas.slot_of(self.volume) {
+            state.note_committed(slot, mark);
+        }
+    }
+
+    /// The last committed mark that is known.
+    pub fn committed(&self) -> Option<LogMark> {
+        self.look(|rs| rs.committed)?
+    }
+
+    /// Applies the entries up to `upto` to the map, in order; those in `skip` without effect. Waits until they are
+    /// durable here. `state` is an opaque value that is valid at `upto` and goes into the next checkpoint.
+    pub async fn apply(&self, upto: u64, skip: &[u64], state: Option<Bytes>) -> Result<(), PoolError> {
+        apply::apply(self.pool.engine(), self.slot(), upto, skip, state).await.map_err(|e| self.unknown(e))
+    }
+
+    /// How far the log is applied.
+    pub fn applied(&self) -> Option<LogMark> {
+        self.look(|rs| rs.applied)?
+    }
+
+    /// The state in the last checkpoint, and where it was valid.
+    pub fn state_at_checkpoint(&self) -> (Option<LogMark>, Option<Bytes>) {
+        self.look(|rs| rs.saved_blob.clone()).flatten().unzip()
+    }
+
+    /// Reads blocks; unmapped ones are zeroes.
+    pub async fn read(&self, lba: Lba, count: BlockCount) -> Result<BlockData, PoolError> {
+        loop {
+            let slot = self.slot();
+            match read::read(self.pool.engine(), slot, lba, count).await {
+                Err(PoolError::UnknownReplica { .. }) if self.moved(slot) => {}
+                result => return result.map_err(|e| self.unknown(e)),
+            }
+        }
+    }
+
+    /// The checksum that a block has to have; that of zeroes when it is not mapped.
+    pub async fn checksum(&self, lba: Lba) -> Result<u32, PoolError> {
+        repair::checksum(self.pool.engine(), self.slot(), lba).await.map_err(|e| self.unknown(e))
+    }
+
+    /// A block as it is, or was when a snapshot was taken or a log entry written: the one with this checksum, for another replica
+    /// whose own is damaged. `None`: there is none here, or it is damaged as well.
+    pub async fn copy_of(&self, lba: Lba, crc: u32) -> Result<Option<Bytes>, PoolError> {
+        repair::copy_of(self.pool.engine(), self.slot(), lba, crc).await.map_err(|e| self.unknown(e))
+    }
+
+    /// Puts a block back that is damaged on its device, in the map, in snapshots and in the log. `data` is what another replica has; it
+    /// counts only where it has the checksum that is wanted. `false`: nowhere, because the block was overwritten.
+    pub async fn mend(&self, lba: Lba, data: Bytes) -> Result<bool, PoolError> {
+        repair::repair(self.pool.engine(), self.slot(), lba, data).await.map_err(|e| self.unknown(e))
+    }
+
+    /// Which blocks of a range are mapped; the range is held in memory meanwhile, so it should not be long.
+    pub async fn extents(&self, lba: Lba, count: BlockCount) -> Result<Extents, PoolError> {
+        loop {
+            let slot = self.slot();
+            match read::extents(self.pool.engine(), slot, lba, count).await {
+                Err(PoolError::UnknownReplica { .. }) if self.moved(slot) => {}
+                result => return result.map_err(|e| self.unknown(e)),
+            }
+        }
+    }
+
+    /// Keeps the payload of an applied entry in memory, for reads that come soon. For the replica that is read from.
+    pub fn remember(&self, lba: Lba, index: u64, payload: &Bytes) {
+        let written = self.look(|rs| match rs.entry(index).map(|entry| &entry.stored.op) {
+            Some(StoredOp::Write { lba: start, crcs, extents }) if *start == lba.0 => {
+                Some((Arc::clone(crcs), extents.clone()))
+            }
+            _ => None,
+        });
+        if let Some((crcs, extents)) = written.flatten() {
+            let entries = extents.blocks().zip(&*crcs).map(|(addr, crc)| MapEntry::new(addr, index, *crc));
+            self.pool.engine().cache.put(self.slot(), lba.0, entries, payload);
+        }
+    }
+
+    /// Waits until an entry is durable.
+    pub async fn wait_durable(&self, index: u64) -> Result<(), PoolError> {
+        commit::wait_durable(self.pool.engine(), self.slot(), index).await.map_err(|e| self.unknown(e))
+    }
+
+    /// What the last checkpoint covers: up to there the log may be purged.
+    pub fn checkpointed(&self) -> watch::Receiver<Option<LogMark>> {
+        self.look(|rs| rs.checkpointed.subscribe()).unwrap_or_else(|| watch::channel(None).1)
+    }
+
+    /// Asks for a checkpoint soon.
+    pub fn request_checkpoint(&self) {
+        let engine = self.pool.engine();
+        engine.state().checkpoints.request();
+        engine.signals.checkpointer.notify_all();
+    }
+
+    /// Makes a checkpoint; returns what it covers of this replica.
+    pub async fn checkpoint(&self) -> Result<Option<LogMark>, PoolError> {
+        checkpoint::run_and_wait(self.pool.engine()).await?;
+        self.look(|rs| *rs.checkpointed.borrow()).ok_or(PoolError::UnknownReplica { volume: self.volume })
+    }
+
+    /// Starts a full rebuild from another replica, as of entry `at` ([`crate::Exporter`]).
+    pub fn begin_install(&self, at: LogMark, state: Bytes, history: &History) -> Result<Installer, PoolError> {
+        Installer::begin(self.pool.clone(), self.volume, at, state, history)
+    }
+
+    /// From now on entries may name blocks up to here: the log holds a growth that may be agreed on. Never less than before.
+    pub fn expect_capacity(&self, blocks: BlockCount) {
+        self.change(|rs| rs.log_capacity = rs.log_capacity.max(blocks.0));
+    }
+
+    /// The volume has grown to this; less than it has changes nothing. Durable with the next checkpoint: until then the log has
+    /// the growth, and whoever applies it calls this again after a crash.
+    pub fn grow(&self, blocks: BlockCount) {
+        self.change(|rs| {
+            rs.capacity = rs.capacity.max(blocks.0);
+            rs.log_capacity = rs.log_capacity.max(blocks.0);
+        });
+    }
+
+    /// The error, if a scrub has found the map corrupt since the pool was opened. Only a rebuild repairs that.
+    pub fn corrupt_map(&self) -> Option<String> {
+        self.look(|rs| rs.corrupt_map.clone())?
+    }
+
+    /// What this replica holds.
+    pub fn usage(&self) -> Usage {
+        let usage = |rs: &ReplicaState| Usage {
+            logical: rs.capacity,
+            mapped: rs.map.mapped(),
+            inherited: rs.map.lineage().inherited,
+            snapshots: rs.map.lineage().held,
+            log: rs.log_only,
+        };
+        self.look(usage).unwrap_or_default()
+    }
+
+    /// How many blocks have been overwritten since the pool was opened that nobody needed any more but who reads at the moment, as an
+    /// [`Exporter`](crate::Exporter) does. It only grows.
+    pub fn held_for_readers(&self) -> u64 {
+        self.look(|rs| rs.map.lineage().held_for_readers).unwrap_or_default()
+    }
+
+    /// What deleted snapshots held is being given back: how much of that is done, in percent. `None`: there is nothing to do.
+    pub fn clearing(&self) -> Option<u8> {
+        self.look(|rs| rs.map.gc_progress(rs.purged_index())).flatten()
+    }
+
+    /// Blocks this replica holds: mapped, or kept for the log or for snapshots; without those that belong to the origin of a clone.
+    pub fn allocated_blocks(&self) -> u64 {
+        self.usage().allocated()
+    }
+}
+
+fn without_payload(entry: &Entry) -> LogRecord {
+    let stored = &entry.stored;
+    LogRecord { mark: stored.mark, header: stored.header.clone(), op: stored.op.without_payload() }
+}

@@ -1,0 +1,153 @@
+//! Reading snapshots. A *hold* is a temporary snapshot that only this process knows. While it lives,
+//! nothing that it or an older snapshot shows is freed.
+
+use std::sync::Arc;
+
+use ballast_api::{BlockCount, Lba, SnapshotId, VolumeId};
+
+use super::{Pool, Replica};
+use crate::engine::{Engine, paging};
+use crate::error::{PoolError, Result};
+use crate::format::leaf::{LEAF_BLOCKS, MapEntry};
+use crate::format::lineage::{Snapshot, Standing};
+use crate::format::zero_crc;
+use crate::replica::{accounting, apply, read};
+use crate::state::ReplicaState;
+use crate::types::{BlockData, LogMark, SnapshotInfo};
+
+/// Keeps everything readable that was there when it was taken.
+#[derive(Debug)]
+pub(crate) struct Hold {
+    pub(crate) pool: Pool,
+    pub(crate) slot: u32,
+    pub(crate) snapshot: Snapshot,
+}
+
+impl Hold {
+    /// Waits while a change of many leaves is half done.
+    pub(crate) async fn take(replica: &Replica) -> Result<Self> {
+        let engine = replica.pool().engine();
+        loop {
+            let slot = replica.slot();
+            if apply::wait_for_bulk_apply(engine, slot).await {
+                continue;
+            }
+            let mut state = engine.state();
+            state.check()?;
+            let rs =
+                state.replicas.live_mut(slot).map_err(|_| PoolError::UnknownReplica { volume: replica.volume() })?;
+            if rs.bulk_apply {
+                continue;
+            }
+            let mut mark = rs.applied.unwrap_or(LogMark { index: 0, tag: [0; 16] });
+            // An image is somewhat newer than it says, so there may be blocks that are younger than what was applied. After a restart only
+            // the log tells how much: whoever leads, and sends images, has all of it.
+            let youngest = rs.map.lineage().youngest.saturating_sub(rs.map.lineage().base);
+            mark.index = mark.index.max(youngest).max(rs.last().map_or(0, |last| last.index));
+            rs.map.take_snapshot(SnapshotId::random(), mark, rs.capacity, Standing::Held);
+            let Some(snapshot) = rs.map.lineage().snapshots.last().copied() else { continue };
+            return Ok(Self { pool: replica.pool().clone(), slot, snapshot });
+        }
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        let engine = self.pool.engine();
+        let mut state = engine.state();
+        let checkpoints = state.checkpoints.count();
+        let Some(rs) = state.replicas.get_mut(self.slot) else { return };
+        rs.map.retire(self.snapshot.generation, checkpoints);
+        rs.dirty = true;
+        state.checkpoints.request();
+        state.checkpoints.note_change();
+        drop(state);
+        engine.signals.checkpointer.notify_all();
+    }
+}
+
+/// A snapshot that is read. It stays readable while this lives, whoever drops it.
+#[derive(Debug)]
+pub struct SnapshotView {
+    hold: Arc<Hold>,
+    snapshot: Snapshot,
+}
+
+impl SnapshotView {
+    /// Size of the volume then.
+    pub fn blocks(&self) -> BlockCount {
+        BlockCount(self.snapshot.blocks)
+    }
+
+    /// Reads blocks as they were; unmapped ones are zeroes.
+    pub async fn read(&self, lba: Lba, count: BlockCount) -> Result<BlockData, PoolError> {
+        let capacity = self.snapshot.blocks;
+        if lba.0.checked_add(count.0).is_none_or(|end| end > capacity) {
+            return Err(PoolError::OutOfRange { lba: lba.0, count: count.0, capacity });
+        }
+        let (slot, generation) = (self.hold.slot, self.snapshot.generation);
+        // Whoever asked may be gone before this ends.
+        let hold = Arc::clone(&self.hold);
+        let read = move |engine: &Engine| {
+            let _hold = hold;
+            let mut entries: Vec<MapEntry> = Vec::with_capacity(count.0 as usize);
+            let mut at = lba.0;
+            while at < lba.0 + count.0 {
+                let end = ((at / LEAF_BLOCKS + 1) * LEAF_BLOCKS).min(lba.0 + count.0);
+                let (_, leaf) = paging::view_leaf(engine, slot, generation, at / LEAF_BLOCKS)?;
+                let from = (at % LEAF_BLOCKS) as usize;
+                entries.extend_from_slice(&leaf.entries[from..from + (end - at) as usize]);
+                at = end;
+            }
+            let payload = read::read_entries(engine, slot, lba.0, &entries)?;
+            let crcs = entries.iter().map(|entry| if entry.is_some() { entry.crc } else { zero_crc() }).collect();
+            Ok(BlockData { payload, crcs })
+        };
+        self.hold.pool.engine().blocking(read).await
+    }
+}
+
+impl Replica {
+    /// The volume's snapshots, the oldest first, as far as its log is applied here.
+    pub fn snapshots(&self) -> Vec<SnapshotInfo> {
+        self.look(|rs| rs.map.lineage().visible()).unwrap_or_default()
+    }
+
+    /// For each snapshot, oldest first, the blocks that only it shows. Deleting it frees those, unless a clone
+    /// uses them; deleting two adjacent snapshots frees more. This reads 12 bytes for each block that snapshots keep.
+    pub async fn unique_blocks(&self) -> Result<Vec<(SnapshotId, u64)>, PoolError> {
+        let slot = self.slot();
+        self.pool().engine().blocking(move |engine| accounting::unique_blocks(engine, slot)).await
+    }
+
+    /// Reads a snapshot.
+    pub async fn open_snapshot(&self, id: SnapshotId) -> Result<SnapshotView, PoolError> {
+        loop {
+            let hold = Hold::take(self).await?;
+            let find =
+                |rs: &ReplicaState| rs.map.lineage().find(id).filter(|s| s.standing == Standing::Visible).copied();
+            // Of the slot that is held, and older: the volume may have another one by now, or a newer snapshot.
+            let held = self.pool().engine().state().replicas.get(hold.slot).and_then(find);
+            if let Some(snapshot) = held.filter(|found| found.generation < hold.snapshot.generation) {
+                return Ok(SnapshotView { hold: Arc::new(hold), snapshot });
+            }
+            if self.look(find).flatten().is_none() {
+                return Err(PoolError::UnknownSnapshot { volume: self.volume(), snapshot: id });
+            }
+        }
+    }
+
+    /// Whether this one began as a clone: then its log does not tell all that it holds, however far it reaches back.
+    pub fn began_as_clone(&self) -> bool {
+        self.look(|rs| rs.map.lineage().base > 0).unwrap_or(false)
+    }
+
+    /// The volume and the snapshot that this one was cloned from, as long as something of them is kept for it.
+    pub fn origin(&self) -> Option<(VolumeId, SnapshotId)> {
+        let state = self.pool().engine().state();
+        let origin = state.replicas.of(self.volume())?.map.lineage().origin?;
+        let source = state.replicas.get(origin.slot)?;
+        let snapshot = source.map.lineage().snapshots.iter().find(|s| s.generation == origin.generation)?;
+        Some((source.volume, snapshot.id))
+    }
+}

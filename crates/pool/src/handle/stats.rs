@@ -1,0 +1,72 @@
+//! Pool statistics.
+
+use std::sync::atomic::Ordering;
+
+use super::Pool;
+use crate::device::Purpose;
+use crate::format::BLOCK;
+use crate::state::{Kind, ReplicaState};
+use crate::types::{DeviceStats, PoolStats};
+
+impl Pool {
+    /// Current usage, and counters since the pool was opened.
+    pub fn stats(&self) -> PoolStats {
+        let engine = self.engine();
+        let mut state = engine.state();
+        let (read_only, is_filling) = (state.exceeded_limit().is_some(), state.is_near_threshold());
+        let bitmap = &state.alloc.bitmap;
+        let live = || state.replicas.values().filter(|rs| rs.kind == Kind::Live);
+        let own = |rs: &ReplicaState| rs.map.mapped() - rs.map.lineage().inherited;
+        let present = state.replicas.values().filter(|rs| !rs.kind.is_gone());
+        let accounted: u64 = present.map(|rs| own(rs) + rs.log_only + rs.map.lineage().held).sum();
+        let written = |purpose: Purpose| -> u64 {
+            engine.devices.iter().map(|device| device.written[purpose as usize].load(Ordering::Relaxed)).sum()
+        };
+        let ((journal_used, journal), (batches, records)) = (state.journal.usage(), state.journal.written());
+        let devices = engine.devices.iter().enumerate().map(|(number, device)| {
+            let (preallocated, blocks) = bitmap.preallocated(number);
+            DeviceStats {
+                name: device.raw().name(),
+                fenced: device.failure().map(str::to_owned),
+                capacity_bytes: blocks * BLOCK,
+                prepared_bytes: preallocated * BLOCK,
+                written_bytes: device.written_total(),
+                flushes: device.flushes.load(Ordering::Relaxed),
+                bad_blocks: device.bad_blocks.count(),
+                sides: device.mirror().map(|mirror| mirror.stats()).unwrap_or_default(),
+            }
+        });
+        let devices: Vec<DeviceStats> = devices.collect();
+        PoolStats {
+            id: engine.id,
+            capacity_bytes: bitmap.capacity() * BLOCK,
+            allocated_bytes: bitmap.used() * BLOCK,
+            free_bytes: bitmap.free() * BLOCK,
+            logical_bytes: live().map(|rs| rs.capacity * BLOCK).sum(),
+            mapped_bytes: live().map(|rs| own(rs) * BLOCK).sum(),
+            log_bytes: live().map(|rs| rs.log_only * BLOCK).sum(),
+            log_entries: live().map(|rs| rs.log.len() as u64).sum(),
+            snapshot_bytes: live().map(|rs| rs.map.lineage().held * BLOCK).sum(),
+            deleted_bytes: bitmap.used().saturating_sub(accounted) * BLOCK,
+            is_filling,
+            read_only,
+            metadata_bytes: state.budget.room().usable,
+            metadata_used_bytes: state.budget.room().stored,
+            discarded_bytes: self.inner.background.discarder.discarded(),
+            journal_bytes: journal * BLOCK,
+            journal_used_bytes: journal_used * BLOCK,
+            payload_bytes_written: written(Purpose::Payload),
+            journal_bytes_written: written(Purpose::Journal),
+            checkpoint_bytes_written: written(Purpose::Checkpoint),
+            prepare_bytes_written: written(Purpose::Preallocation),
+            superblock_bytes_written: written(Purpose::Superblock),
+            device_flushes: devices.iter().map(|device| device.flushes).sum(),
+            mended_blocks: engine.repaired_blocks.load(Ordering::Relaxed),
+            batches,
+            records,
+            checkpoints: state.checkpoints.count(),
+            map_bytes: state.leaves.bytes(),
+            devices,
+        }
+    }
+}

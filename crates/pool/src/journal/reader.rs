@@ -1,0 +1,279 @@
+//! Reads the journal during recovery.
+//!
+//! Each batch is expected where the previous one on its device ends, or at block 0 if it would not fit
+//! there. The chain continues while sequence number, previous checksum and incarnation match. Later
+//! batches prove that earlier ones were flushed. The last batch has no such proof, so its payload is
+//! verified; if that fails, the batch was never acknowledged and is dropped. A valid batch beyond the
+//! end of the chain means damage in the middle, and the pool refuses to open.
+
+use crate::device::PoolDevice;
+use crate::device::mirror::Cause;
+use crate::error::{PoolError, Result};
+use crate::format::batch::{Batch, MAX_BATCH_BLOCKS, Record, StoredOp, decode_batch, peek_blocks, peek_seq};
+use crate::format::label::Layout;
+use crate::format::{BLOCK, split_block};
+use crate::journal::Journal;
+
+/// Reads batches from the devices.
+pub(crate) struct BatchReader<'a, D: std::ops::Deref<Target = PoolDevice>> {
+    pub(crate) devices: &'a [D],
+    pub(crate) layouts: &'a [Layout],
+}
+
+/// A batch and the ring block where it begins.
+pub(crate) type FoundBatch = (u64, Batch);
+
+impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
+    fn read(&self, device: usize, copy: usize, block: u64, blocks: u64) -> Result<Vec<u8>> {
+        let mut bytes = vec![0; (blocks * BLOCK) as usize];
+        self.devices[device].read_copy(copy, self.layouts[device].journal_offset + block * BLOCK, &mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn batch_of(&self, journal: &Journal, device: usize, copy: usize, block: u64) -> Result<Option<Batch>> {
+        let ring = journal.ring_blocks(device);
+        if block >= ring {
+            return Ok(None);
+        }
+        // The blocks behind it may be unreadable, and none of its own.
+        let first = self.read(device, copy, block, (ring - block).min(4));
+        let first = first.or_else(|_| self.read(device, copy, block, 1))?;
+        let Some(blocks) = peek_blocks(&first, journal.pool_hash).filter(|blocks| block + blocks <= ring) else {
+            return Ok(None);
+        };
+        if (blocks * BLOCK) as usize <= first.len() {
+            return Ok(decode_batch(&first, journal.pool_hash));
+        }
+        Ok(decode_batch(&self.read(device, copy, block, blocks)?, journal.pool_hash))
+    }
+
+    /// The batch at this place that is wanted, from any side that has it.
+    fn batch_at(
+        &self,
+        journal: &Journal,
+        device: usize,
+        block: u64,
+        wanted: &dyn Fn(&Batch) -> bool,
+    ) -> Result<Option<Batch>> {
+        let mut result = Ok(None);
+        for copy in 0..self.devices[device].copies() {
+            match self.batch_of(journal, device, copy, block) {
+                Ok(Some(batch)) if wanted(&batch) => return Ok(Some(batch)),
+                Ok(_) => result = Ok(None),
+                Err(e) if copy == 0 => {
+                    let why = format!("its next batch, which may have been acknowledged, cannot be read ({e})");
+                    result = Err(PoolError::metadata("the journal", why));
+                }
+                Err(_) => {}
+            }
+        }
+        result
+    }
+
+    /// Makes a batch that counts the same on all sides of a mirror. `durable`: it has been on all of them.
+    fn agree(&self, journal: &Journal, device: usize, block: u64, batch: &Batch, durable: bool) -> Result<()> {
+        let target = &self.devices[device];
+        if target.mirror().is_none() {
+            return Ok(());
+        }
+        // One that was flushed is on all sides. Where it was read from is good, and the others are looked at when they are
+        // read.
+        let first = if durable { self.batch_of(journal, device, 0, block).ok().flatten() } else { None };
+        if first.is_some_and(|first| first.crc == batch.crc) {
+            return Ok(());
+        }
+        let same = |bytes: &[u8]| decode_batch(bytes, journal.pool_hash).is_some_and(|found| found.crc == batch.crc);
+        let mut bytes = vec![0; (batch.blocks * BLOCK) as usize];
+        let offset = self.layouts[device].journal_offset + block * BLOCK;
+        let cause = if durable { Cause::Damage } else { Cause::Crash };
+        if target.restore(offset, &mut bytes, &same, cause, "a batch of the journal")? {
+            return Ok(());
+        }
+        Err(PoolError::metadata(format!("batch {}", batch.head.seq), "it cannot be read a second time"))
+    }
+
+    /// The batch that continues the chain, if there is one.
+    pub(crate) fn next(&self, journal: &Journal) -> Result<Option<FoundBatch>> {
+        let device = journal.next_device();
+        let head = journal.head(device);
+        let fits = |batch: &Batch| {
+            batch.head.seq == journal.next_seq
+                && batch.head.prev_crc == journal.durable.crc
+                && batch.head.incarnation >= journal.durable.incarnation
+        };
+        let here = self.batch_at(journal, device, head, &fits)?;
+        // Nothing is asked of block 0 when every batch fits here: it may have become unreadable.
+        let may_wrap = head > 0 && head + MAX_BATCH_BLOCKS > journal.ring_blocks(device);
+        let start = if may_wrap { self.batch_at(journal, device, 0, &fits)? } else { None };
+        let start = start.filter(|batch| head + batch.blocks > journal.ring_blocks(device));
+        // Both: one of them is what an earlier incarnation left and a recovery dropped.
+        Ok(match (here, start) {
+            (Some(here), Some(start)) if start.head.incarnation > here.head.incarnation => Some((0, start)),
+            (Some(here), _) => Some((head, here)),
+            (None, Some(start)) => Some((0, start)),
+            (None, None) => None,
+        })
+    }
+
+    /// Whether all payload of a batch may be on the devices.
+    pub(crate) fn payload_is_good(&self, batch: &Batch) -> Result<bool> {
+        let mut block = vec![0; BLOCK as usize];
+        for (nth, record) in batch.records.iter().enumerate() {
+            let Record::Append { slot, entry } = record else { continue };
+            let StoredOp::Write { crcs, extents, .. } = &entry.op else { continue };
+            // What the batch itself drops again was free as soon as it was durable, and may have been used since.
+            let drops = |later: &Record| match later {
+                Record::Delete { slot: gone } => gone == slot,
+                Record::Truncate { slot: cut, after } => {
+                    cut == slot && after.is_none_or(|after| entry.mark.index > after)
+                }
+                _ => false,
+            };
+            if batch.records[nth + 1..].iter().any(drops) {
+                continue;
+            }
+            for (addr, crc) in extents.blocks().zip(crcs.iter()) {
+                let (device, at) = split_block(addr);
+                if !self.layouts.get(device).is_some_and(|l| l.extent_range().contains(&at)) {
+                    return Ok(false);
+                }
+                let good = |block: &[u8]| crc32fast::hash(block) == *crc;
+                let target = &self.devices[device];
+                if target.mirror().is_some() {
+                    // When the batch is dropped after all, these blocks are free.
+                    if target.restore(at * BLOCK, &mut block, &good, Cause::Crash, "the last batch's payload")? {
+                        continue;
+                    }
+                    // As below: when it had been flushed, a side that can be read would have it.
+                    if !target.is_unreadable(at * BLOCK) {
+                        return Ok(false);
+                    }
+                    tracing::warn!(device = %target.name, block = at, "a block of the last batch cannot be read on any mirror leg");
+                    continue;
+                }
+                if target.read_at(at * BLOCK, &mut block).is_ok() && good(&block) {
+                    continue;
+                }
+                // A page that is older than a direct write must not make an answered batch a torn one.
+                match target.read_direct_at(at * BLOCK, &mut block) {
+                    Ok(()) if good(&block) => {}
+                    Ok(()) => return Ok(false),
+                    // It was being written when the power failed, or the batch was answered and the device has lost it since. So the batch
+                    // counts, and who reads the block gets it from another replica.
+                    Err(error) => {
+                        tracing::warn!(device = %target.name, block = at, %error, "a block of the last batch cannot be read")
+                    }
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// A side of a mirror that is being filled may have a batch that no current side has. It was not asked, so the batch does not
+    /// count; it must not come up when that side is the only one some day.
+    fn forget_rest(&self, journal: &Journal) -> Result<()> {
+        let device = journal.next_device();
+        let Some(mirror) = self.devices[device].mirror() else { return Ok(()) };
+        let is_left = |block: &[u8]| {
+            peek_blocks(block, journal.pool_hash).is_some()
+                && peek_seq(block).is_some_and(|seq| seq >= journal.next_seq)
+        };
+        for block in [journal.head(device), 0] {
+            if block < journal.ring_blocks(device) {
+                let offset = self.layouts[device].journal_offset + block * BLOCK;
+                let forgotten = mirror.forget_on_filling(offset, &is_left);
+                forgotten.map_err(|e| PoolError::io(&self.devices[device].name, "write", e))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether there is a good batch of a later opening than this.
+    pub(crate) fn has_since(&self, journal: &Journal, incarnation: u64) -> bool {
+        self.find(journal, &|batch| batch.head.incarnation > incarnation).is_some()
+    }
+
+    /// Looks through all rings for a good batch later than `seq`.
+    pub(crate) fn later_than(&self, journal: &Journal, seq: u64) -> Option<u64> {
+        self.find(journal, &|batch| batch.head.seq > seq && batch.head.durable_upto >= seq)
+    }
+
+    /// Looks through all rings for a good batch like that.
+    fn find(&self, journal: &Journal, wanted: &dyn Fn(&Batch) -> bool) -> Option<u64> {
+        const WINDOW: u64 = 256;
+        for device in 0..journal.devices() {
+            let ring = journal.ring_blocks(device);
+            for copy in 0..self.devices[device].copies() {
+                let mut windows = (0..ring).step_by(WINDOW as usize).map(|at| at..ring.min(at + WINDOW));
+                let found = windows.find_map(|window| self.find_in(journal, device, copy, window, wanted));
+                if found.is_some() {
+                    return found;
+                }
+            }
+        }
+        None
+    }
+
+    /// What cannot be read is no good batch. It may be long out of use, so it does not keep the pool from being opened.
+    fn find_in(
+        &self,
+        journal: &Journal,
+        device: usize,
+        copy: usize,
+        window: std::ops::Range<u64>,
+        wanted: &dyn Fn(&Batch) -> bool,
+    ) -> Option<u64> {
+        let Ok(bytes) = self.read(device, copy, window.start, window.end - window.start) else {
+            let blocks = (window.end - window.start > 1).then_some(window);
+            return blocks?.into_iter().find_map(|at| self.find_in(journal, device, copy, at..at + 1, wanted));
+        };
+        let blocks = window.zip(bytes.chunks_exact(BLOCK as usize));
+        let mut begins = blocks.filter(|(_, block)| peek_blocks(block, journal.pool_hash).is_some());
+        begins.find_map(|(at, _)| {
+            let batch = self.batch_of(journal, device, copy, at).ok().flatten().filter(wanted)?;
+            Some(batch.head.seq)
+        })
+    }
+
+    /// Goes through the chain; `replay` gets every batch that counts, in order.
+    pub(crate) fn replay(
+        &self,
+        journal: &mut Journal,
+        clean: bool,
+        replay: &mut dyn FnMut(Batch) -> Result<()>,
+    ) -> Result<()> {
+        let mut held = match self.next(journal) {
+            // Nothing came behind the last checkpoint.
+            Err(_) if clean => None,
+            found => found?,
+        };
+        while let Some((block, batch)) = held.take() {
+            let mut ahead = journal.clone();
+            ahead.replay(block, batch.blocks, batch.crc, batch.head.incarnation);
+            let next = self.next(&ahead)?;
+            let durable = next.as_ref().is_some_and(|(_, next)| next.head.durable_upto >= batch.head.seq);
+            if !durable && !self.payload_is_good(&batch)? {
+                break;
+            }
+            self.agree(journal, journal.next_device(), block, &batch, durable)?;
+            *journal = ahead;
+            replay(batch)?;
+            held = next;
+        }
+        self.forget_rest(journal)?;
+        for device in self.devices.iter().filter(|device| device.mirror().is_some()) {
+            device.flush()?;
+        }
+        if clean {
+            return Ok(());
+        }
+        match self.later_than(journal, journal.next_seq) {
+            Some(later) => Err(PoolError::JournalDamaged {
+                device: self.devices[journal.next_device()].name.clone(),
+                seq: journal.next_seq,
+                later,
+            }),
+            None => Ok(()),
+        }
+    }
+}

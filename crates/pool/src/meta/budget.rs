@@ -1,0 +1,175 @@
+//! The metadata budget, which ensures that every checkpoint fits in the metadata region.
+//!
+//! The store reports what it holds ([`MetaRoom`]), and the budget adds an upper bound for the next
+//! checkpoint. There are three limits:
+//!
+//! 1. New writes are refused well below the usable size. Entries that a leader has already logged
+//!    must still fit, because later entries may be the ones that free space.
+//! 2. At the usable size, those entries and new replicas are refused too.
+//! 3. One *step* above it, even admitted appends fail: one stopped replica is better than a stopped pool.
+//!
+//! Operations that free metadata are never refused. Garbage collection frees some with each
+//! checkpoint, and writes wait for it rather than fail while it is making progress.
+
+use std::time::Duration;
+
+use super::MetaRoom;
+use crate::error::{PoolError, Result};
+use crate::types::{LogOp, LogRecord, SpaceLimit};
+
+/// Larger record headers count as data when metadata is short.
+const SMALL_HEADER: usize = 4096;
+/// The least that a replica's log takes, in bytes.
+const REPLICA_BYTES: u64 = 1024;
+/// Garbage collection time per checkpoint when the region is empty.
+const GC_TIME: Duration = Duration::from_millis(200);
+/// At the first limit, each checkpoint admits this fraction of a step, which is less than it frees.
+const GC_SHARE: u64 = 4;
+
+#[derive(Debug, Default)]
+pub(crate) struct Budget {
+    /// As of the last checkpoint.
+    room: MetaRoom,
+    /// The most bytes that the next checkpoint adds.
+    pending: u64,
+    /// The same for the checkpoint in progress.
+    in_flight: u64,
+    gc_unfinished: bool,
+    /// The next checkpoint will free metadata.
+    will_shrink: bool,
+    reported_short: bool,
+}
+
+impl Budget {
+    pub(crate) fn new(room: MetaRoom) -> Self {
+        Self { room, ..Self::default() }
+    }
+
+    pub(crate) fn room(&self) -> MetaRoom {
+        self.room
+    }
+
+    /// Charges a log record. Its blocks grow the map by at most the same amount again.
+    pub(crate) fn charge_record(&mut self, bytes: usize) {
+        self.pending += 2 * bytes as u64;
+    }
+
+    pub(crate) fn charge(&mut self, bytes: u64) {
+        self.pending += bytes;
+    }
+
+    /// A checkpoint has taken everything except `queued` bytes of records.
+    pub(crate) fn freeze(&mut self, queued: usize) {
+        let rest = 2 * queued as u64;
+        self.in_flight = self.pending.saturating_sub(rest);
+        self.pending = rest;
+    }
+
+    /// `compactable`: the checkpoint stored leaf versions that can become deltas. Returns whether
+    /// writes need the next checkpoint soon.
+    pub(crate) fn checkpoint_durable(&mut self, room: MetaRoom, compactable: bool) -> bool {
+        self.room = room;
+        self.in_flight = 0;
+        self.will_shrink = self.gc_unfinished || compactable;
+        self.will_shrink && room.stored > room.enough()
+    }
+
+    pub(crate) fn set_gc_unfinished(&mut self, unfinished: bool) {
+        self.gc_unfinished = unfinished;
+    }
+
+    /// How long a checkpoint may collect garbage. It grows as the region fills.
+    pub(crate) fn gc_time(&self) -> Duration {
+        let enough = self.room.enough();
+        GC_TIME + (4 * GC_TIME).mul_f64(self.room.stored.min(enough) as f64 / enough.max(1) as f64)
+    }
+
+    /// The most bytes that may be added between two checkpoints. While garbage collection runs, that is
+    /// the distance to the first limit, less a margin for checkpoints that free little.
+    fn allowance(&self) -> u64 {
+        let stored = self.room.stored + self.in_flight;
+        let least = self.room.step / GC_SHARE;
+        if self.will_shrink {
+            return self.write_limit().saturating_sub(stored + least).max(least);
+        }
+        self.room.step + self.room.enough().saturating_sub(stored) / 2
+    }
+
+    /// The used fraction of the allowance.
+    pub(crate) fn pressure(&self) -> f64 {
+        self.pending as f64 / self.allowance().max(1) as f64
+    }
+
+    /// Whether a checkpoint should start now, so that no write has to wait for it.
+    pub(crate) fn wants_checkpoint(&self) -> bool {
+        self.pressure() > 0.5
+    }
+
+    /// Whether appends must wait for a checkpoint.
+    pub(crate) fn needs_checkpoint(&self) -> bool {
+        self.pressure() > 1.0
+    }
+
+    /// Whether metadata is within a quarter of the first limit.
+    pub(crate) fn is_nearly_short(&self) -> bool {
+        self.room.stored > self.room.enough() / 4 * 3
+    }
+
+    pub(crate) fn is_half_full(&self) -> bool {
+        self.room.stored > self.room.usable / 2
+    }
+
+    /// The first limit. It is higher while garbage collection runs, but always leaves a step for logs.
+    fn write_limit(&self) -> u64 {
+        if self.will_shrink { self.room.usable.saturating_sub(self.room.step) } else { self.room.enough() }
+    }
+
+    pub(crate) fn is_short(&self) -> bool {
+        self.room.stored > self.write_limit()
+    }
+
+    /// Logs when writes start or stop being refused for lack of metadata space.
+    pub(crate) fn report_short(&mut self, pool: &str, short: bool) {
+        let (bytes, of) = (self.room.stored, self.room.usable);
+        if short && !self.reported_short {
+            tracing::warn!(
+                pool,
+                bytes,
+                of,
+                "metadata space is low; new writes are refused. Delete snapshots or volumes"
+            );
+        } else if self.reported_short && !short {
+            tracing::warn!(pool, bytes, of, "metadata space is available again; the pool accepts writes");
+        }
+        self.reported_short = short;
+    }
+
+    /// Whether background work should wait for the next checkpoint.
+    pub(crate) fn should_wait(&self) -> bool {
+        self.needs_checkpoint() || (self.will_shrink && self.is_short())
+    }
+
+    /// Checks the second limit. `needed` and `free` are block counts for the error.
+    pub(crate) fn check_write(&self, needed: u64, free: u64) -> Result<()> {
+        if self.room.stored <= self.room.usable { Ok(()) } else { Err(full(needed, free)) }
+    }
+
+    /// Checks that a log for each of the existing `replicas` fits.
+    pub(crate) fn check_new_replica(&self, replicas: usize, free: u64) -> Result<()> {
+        let logs = REPLICA_BYTES * replicas as u64;
+        if self.room.stored + self.pending + logs <= self.room.usable { Ok(()) } else { Err(full(0, free)) }
+    }
+
+    /// Checks the third limit.
+    pub(crate) fn check_records(&self, records: &[LogRecord], free: u64) -> Result<()> {
+        let heavy = |record: &LogRecord| matches!(record.op, LogOp::Write { .. }) || record.header.len() > SMALL_HEADER;
+        if self.room.stored <= self.room.usable + self.room.step || !records.iter().any(heavy) {
+            return Ok(());
+        }
+        Err(full(0, free))
+    }
+}
+
+fn full(needed: u64, free: u64) -> PoolError {
+    PoolError::NoSpace { needed, free, limit: SpaceLimit::Metadata }
+}

@@ -1,0 +1,230 @@
+//! Applies the log to the map, loading leaves as needed.
+//!
+//! A large unmap or a rollback is a *bulk apply*. It changes one leaf at a time while checkpoints
+//! continue, and starts again after a crash.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use crate::engine::{Engine, backpressure, checkpoint, commit, paging};
+use crate::error::{PoolError, Result};
+use crate::format::leaf::LEAF_BLOCKS;
+use crate::format::lineage::Snapshot;
+use crate::state::{Applied, ReplicaState};
+use crate::types::LogMark;
+
+/// Entries applied each time the lock is held.
+const APPLY_AT_ONCE: u64 = 256;
+
+/// Applies entries up to `upto`, once they are durable.
+pub(crate) async fn apply(engine: &Arc<Engine>, slot: u32, upto: u64, skip: &[u64], blob: Option<Bytes>) -> Result<()> {
+    commit::wait_durable(engine, slot, upto).await?;
+    if engine.state().leaves.is_full() {
+        checkpoint::run_and_wait(engine).await?;
+    }
+    loop {
+        let step = {
+            let mut state = engine.state();
+            state.check()?;
+            let rs = state.replicas.live(slot)?;
+            if rs.applied_index() > Some(upto) {
+                return Err(PoolError::invalid(format!("apply up to {upto}, but {:?} is applied", rs.applied_index())));
+            }
+            let stop = upto.min(rs.next_to_apply().saturating_add(APPLY_AT_ONCE));
+            let mut frees = Vec::new();
+            let step = state.apply_resident(slot, stop, skip, &mut frees);
+            state.free_applied(slot, frees);
+            let step = step?;
+            if stop == upto && matches!(step, Applied::All) {
+                let rs = state.replicas.live_mut(slot)?;
+                if let Some(saved) = rs.applied.zip(blob) {
+                    rs.blob = Some(saved);
+                    rs.dirty = true;
+                }
+                return Ok(());
+            }
+            step
+        };
+        match step {
+            Applied::All => {}
+            Applied::Missing(leaves) => paging::load_leaves(engine, slot, leaves).await?,
+            Applied::LargeUnmap { mark, lba, count } => {
+                let work = move |engine: &Engine| {
+                    bulk_apply(engine, slot, mark, |frees| unmap(engine, slot, lba, count, frees))
+                };
+                engine.blocking(work).await?;
+            }
+            Applied::Rollback { mark, snapshot } => {
+                let work = move |engine: &Engine| {
+                    bulk_apply(engine, slot, mark, |frees| roll_back(engine, slot, &snapshot, frees))
+                };
+                engine.blocking(work).await?;
+            }
+        }
+    }
+}
+
+/// Waits for a bulk apply of this replica to end. Returns whether there was one.
+pub(crate) async fn wait_for_bulk_apply(engine: &Engine, slot: u32) -> bool {
+    let waiter = {
+        let mut state = engine.state();
+        let Some(rs) = state.replicas.get_mut(slot).filter(|rs| rs.bulk_apply) else { return false };
+        let (tx, rx) = oneshot::channel();
+        rs.bulk_waiters.push(tx);
+        rx
+    };
+    let _ = waiter.await;
+    true
+}
+
+/// The freed blocks are held back until the end: only this entry's Applied record allows their reuse.
+fn bulk_apply(
+    engine: &Engine,
+    slot: u32,
+    mark: LogMark,
+    change: impl FnOnce(&mut Vec<u64>) -> Result<()>,
+) -> Result<()> {
+    {
+        let mut state = engine.state();
+        let rs = state.replicas.live_mut(slot)?;
+        if rs.bulk_apply {
+            return Err(PoolError::invalid("apply was called while another apply of this replica runs"));
+        }
+        if rs.applied_index() >= Some(mark.index) {
+            // The worker of a member that was just stopped has applied it.
+            return Ok(());
+        }
+        rs.check_not_rebuilding()?;
+        rs.bulk_apply = true;
+    }
+    let mut frees = Vec::new();
+    let result = change(&mut frees);
+    if result.is_err() {
+        // A retry finds the changed leaves as they are now, and would not free these blocks. So a checkpoint
+        // must free them before anything else happens to this replica.
+        engine.state().alloc.free_after_checkpoint(std::mem::take(&mut frees));
+        let _ = checkpoint::run(engine);
+    }
+    let mut state = engine.state();
+    if let Some(rs) = state.replicas.get_mut(slot) {
+        rs.end_bulk_apply();
+        if result.is_ok() {
+            rs.applied = Some(mark);
+            rs.dirty = true;
+            // A batch may have taken the flag meanwhile, for an earlier index.
+            rs.needs_applied = true;
+        }
+    }
+    result?;
+    state.free_applied(slot, frees);
+    let purge = state.replicas.get_mut(slot).and_then(|rs| rs.deferred_purge.take());
+    purge.map_or(Ok(()), |upto| state.purge(slot, upto))
+}
+
+fn unmap(engine: &Engine, slot: u32, lba: u64, count: u64, frees: &mut Vec<u64>) -> Result<()> {
+    for number in paging::leaves_of_view(engine, slot, lba / LEAF_BLOCKS..(lba + count).div_ceil(LEAF_BLOCKS))? {
+        backpressure::wait_for_clean_leaves(engine)?;
+        change_leaf(engine, slot, number, frees, |rs, frees| rs.unmap_in_leaf(number, lba, count, frees))?;
+    }
+    Ok(())
+}
+
+fn roll_back(engine: &Engine, slot: u32, to: &Snapshot, frees: &mut Vec<u64>) -> Result<()> {
+    for number in paging::leaves_since(engine, slot, to.generation)? {
+        backpressure::wait_for_clean_leaves(engine)?;
+        let (_, then) = paging::view_leaf(engine, slot, to.generation, number)?;
+        change_leaf(engine, slot, number, frees, |rs, frees| rs.restore_leaf(number, &then, frees))?;
+    }
+    engine.state().replicas.live_mut(slot)?.map.finish_rollback(to);
+    Ok(())
+}
+
+fn change_leaf(
+    engine: &Engine,
+    slot: u32,
+    number: u64,
+    frees: &mut Vec<u64>,
+    change: impl FnOnce(&mut ReplicaState, &mut Vec<u64>),
+) -> Result<()> {
+    loop {
+        paging::load_leaf(engine, slot, number)?;
+        let mut state = engine.state();
+        state.check()?;
+        let rs = state.replicas.get_mut(slot).ok_or(PoolError::Closed)?;
+        if rs.map.has_leaf(number) {
+            let before = frees.len();
+            change(rs, frees);
+            // A checkpoint that stores the changed leaf must store these as free.
+            state.alloc.exclude_from_checkpoints(&frees[before..]);
+            return Ok(());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_api::{SnapshotId, VolumeId};
+
+    use super::*;
+    use crate::LogOp;
+    use crate::testing::{pool, records, replica, run, wait, writes};
+
+    /// A damaged leaf or a crash ends it half way, and then the volume is deleted. `goes_back`: there was another one before, to a snapshot
+    /// that is younger than one that a clone needs.
+    fn half_done(goes_back: bool) {
+        let (_disks, pool) = pool();
+        let (one, other) = (replica(&pool, 1, 3), replica(&pool, 3, 3));
+        let (volume, clone) = (one.volume(), VolumeId::from_bytes([2; 16]));
+        let [first, second, third] = [(); 3].map(|()| SnapshotId::random());
+        run(&pool, &one, writes(3, 1));
+        run(&pool, &one, [LogOp::Snapshot(first)]);
+        run(&pool, &one, writes(3, 2));
+        run(&pool, &one, [LogOp::Snapshot(second)]);
+        wait(pool.clone_replica(volume, second, clone, one.config())).unwrap();
+        run(&pool, &one, [LogOp::Rollback(first)]);
+        run(&pool, &one, writes(3, 3));
+        let (to, generation) = if goes_back { (third, 3) } else { (first, 0) };
+        if goes_back {
+            run(&pool, &one, [LogOp::Snapshot(third)]);
+            run(&pool, &one, writes(3, 4));
+            run(&pool, &one, [LogOp::Rollback(third)]);
+            run(&pool, &one, writes(3, 5));
+        }
+        let again = records(&one, [LogOp::Rollback(to)]);
+        one.append(again, Box::new(|result| result.unwrap())).unwrap();
+        let engine = pool.engine();
+        commit::drive(engine).unwrap();
+        let (_, then) = paging::view_leaf(engine, one.slot(), generation, 0).unwrap();
+        let (restored, mut frees) = (then.entries[0].addr(), Vec::new());
+        change_leaf(engine, one.slot(), 0, &mut frees, |rs, frees| rs.restore_leaf(0, &then, frees)).unwrap();
+        engine.state().alloc.free_after_checkpoint(frees);
+        wait(pool.checkpoint()).unwrap();
+        assert_eq!(pool.check(true).unwrap(), Vec::<String>::new());
+        drop(one);
+        wait(pool.delete_replica(volume)).unwrap();
+        for content in 6..40 {
+            if content == 20 {
+                wait(pool.delete_replica(clone)).unwrap();
+            }
+            // Whoever writes next gets the block as soon as it is free.
+            engine.state().alloc.bitmap.offer(restored);
+            run(&pool, &other, writes(3, content));
+            assert_eq!(pool.check(true).unwrap(), Vec::<String>::new());
+        }
+        wait(pool.delete_replica(other.volume())).unwrap();
+        (0..9).for_each(|_| wait(pool.checkpoint()).unwrap());
+        assert_eq!(pool.stats().allocated_bytes, 0);
+    }
+
+    #[test]
+    fn what_a_half_done_rollback_restored_is_freed_once() {
+        half_done(false);
+    }
+
+    #[test]
+    fn so_is_what_one_restored_that_was_not_the_first() {
+        half_done(true);
+    }
+}

@@ -1,0 +1,7 @@
+//! The operations on one replica that need I/O. They identify it by its slot.
+
+pub(crate) mod accounting;
+pub(crate) mod apply;
+pub(crate) mod install;
+pub(crate) mod read;
+pub(crate) mod repair;
