@@ -280,7 +280,7 @@ mod tests {
         assert_eq!(status(&view, false).phase, "Init");
         view.full = vec![String::from("p-2")];
         let full = status(&view, true);
-        assert_eq!((&*full.phase, &*full.message), ("Healthy", "new writes are refused: no room in p-2"));
+        assert_eq!((&*full.phase, &*full.message), ("Healthy", "new writes are refused: no free space in p-2"));
         view.full.clear();
         view.replicas[2].state = State::Silent { since: Duration::from_secs(25), error: String::from("refused") };
         view.group.as_mut().unwrap().members[2].in_contact = Some(false);
