@@ -11,7 +11,7 @@ readonly REPORT HELPER_IMAGE=docker.io/library/e2e-helper:test
 # data source" spec deploys a volume populator from images that are not built here.
 readonly SKIP="\[Disruptive\]|any volume data source${E2E_SKIP:+|$E2E_SKIP}"
 # These specs ignore the driver's node selector, so they run while the nodes without an initiator are cordoned.
-readonly UNSELECTED=read-write-once-pod
+readonly UNSELECTED='read-write-once-pod|unused volumes in a pod|restoring snapshot to larger size pvc'
 
 # Debian with agnhost. The storage specs use the nginx and DNS images only for a shell and dd.
 load_helper_image() {
@@ -62,7 +62,7 @@ run_suite() {
 
 # Prints verdict, name and reason for each storage spec in focus.
 spec_results() {
-  jq -r --arg unselected $UNSELECTED --arg focus "External.Storage.*(${E2E_FOCUS:-})" '
+  jq -r --arg unselected "$UNSELECTED" --arg focus "External.Storage.*(${E2E_FOCUS:-})" '
     .[].SpecReports[]
     | (.ContainerHierarchyTexts + [.LeafNodeText] | join(" ")) as $name
     | select($name | test($focus))
