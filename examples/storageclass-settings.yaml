@@ -22,6 +22,11 @@ metadata:
         value: ""
       - name: ReadOnly
         value: "false"
+      # Per volume; a claim may lower them, but not raise them
+      - name: MaxIOPS
+        value: "5000"
+      - name: MaxMiBPerSecond
+        value: "200"
       - name: TargetResourceRequests
         value: |-
             memory: 256Mi

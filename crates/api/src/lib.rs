@@ -6,10 +6,12 @@ pub mod health;
 mod ids;
 #[cfg(feature = "kubernetes")]
 pub mod k8s;
+mod limits;
 pub mod protocol;
 mod units;
 
 pub use ids::{Epoch, PoolId, ReplicaId, SnapshotId, TargetId, VolumeId};
+pub use limits::IoLimits;
 pub use units::{BLOCK_SIZE, BlockCount, Lba};
 
 /// The data path: target to leader, replica to replica (`proto/replica.proto`).

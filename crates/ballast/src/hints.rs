@@ -8,19 +8,22 @@
 //!               "replicas": [{"pool": "6f0c…-uuid", "endpoint": "pool-a.storage.svc:7000"}]}]}
 //! ```
 //! Ids are uuids, endpoints `host:port` or `unix:/path`, `blocks` counts 4 KiB. Fields that are not known are passed over: a
-//! newer control plane may write more.
+//! newer control plane may write more. A volume may also have the I/O limits `maxIOPS` and `maxMiBPerSecond`, which only this
+//! file sets.
 //!
 //! A hint is never needed and never the last word: a missing file is no hint, a malformed one is an error in the log, and the
 //! process starts either way and waits to be told.
 
+use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use ballast_api::control::{Peer as WirePeer, TargetVolume};
-use ballast_api::{PoolId, VolumeId};
+use ballast_api::{IoLimits, PoolId, VolumeId};
 use ballast_rpc::{Endpoint, EndpointError};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 /// A file that gives no hint.
 #[derive(Debug, thiserror::Error)]
@@ -49,6 +52,9 @@ enum HintError {
         /// What is wrong.
         source: EndpointError,
     },
+    /// An I/O limit is out of range or not a number.
+    #[error("{}: {key} of volume {volume} is {value}; write a number from 1 to {}", path.display(), IoLimits::MAX)]
+    Limit { path: PathBuf, volume: String, key: &'static str, value: String },
 }
 
 #[derive(Deserialize)]
@@ -76,6 +82,10 @@ struct Volume {
     replicas: Vec<Peer>,
     #[serde(default, rename = "readOnly")]
     read_only: bool,
+    #[serde(rename = "maxIOPS")]
+    max_iops: Option<Value>,
+    #[serde(rename = "maxMiBPerSecond")]
+    max_mib_per_second: Option<Value>,
 }
 
 /// The other pools.
@@ -101,12 +111,46 @@ pub(crate) fn volumes_now(path: &Path) -> Option<Vec<TargetVolume>> {
         .flatten()
 }
 
+/// The I/O limits of a target's volumes; `None` if the file is missing or invalid.
+pub(crate) fn limits(path: &Path) -> Option<HashMap<VolumeId, IoLimits>> {
+    read_limits(path)
+        .inspect_err(|error| tracing::warn!(%error, "cannot load the I/O limits; keeping the current ones"))
+        .ok()
+        .flatten()
+}
+
+fn read_limits(path: &Path) -> Result<Option<HashMap<VolumeId, IoLimits>>, HintError> {
+    let Some(file) = read::<VolumesFile>(path)? else { return Ok(None) };
+    file.volumes.iter().map(|volume| Ok((volume.volume, limits_of(path, volume)?))).collect::<Result<_, _>>().map(Some)
+}
+
+fn limits_of(path: &Path, volume: &Volume) -> Result<IoLimits, HintError> {
+    let limit = |key: &'static str, value: Option<&Value>| {
+        let Some(value) = value else { return Ok(None) };
+        match value.as_u64().and_then(|number| u32::try_from(number).ok()) {
+            Some(number @ 1..=IoLimits::MAX) => Ok(Some(number)),
+            _ => Err(HintError::Limit {
+                path: path.to_owned(),
+                volume: volume.name.clone(),
+                key,
+                value: value.to_string(),
+            }),
+        }
+    };
+    Ok(IoLimits::new(
+        limit(IoLimits::IOPS_KEY, volume.max_iops.as_ref())?,
+        limit(IoLimits::MIB_PER_SECOND_KEY, volume.max_mib_per_second.as_ref())?,
+    ))
+}
+
 fn read_volumes(path: &Path) -> Result<Option<Vec<TargetVolume>>, HintError> {
     let Some(file) = read::<VolumesFile>(path)? else { return Ok(None) };
     file.volumes.into_iter().map(|volume| wire(path, volume)).collect::<Result<_, _>>().map(Some)
 }
 
 fn wire(path: &Path, volume: Volume) -> Result<TargetVolume, HintError> {
+    // A volume with an invalid limit must not be served without one.
+    limits_of(path, &volume)?;
     let replica =
         |peer: &Peer| Ok(WirePeer { pool: peer.pool.to_bytes(), endpoint: endpoint(path, peer)?.to_string() });
     Ok(TargetVolume {
@@ -192,6 +236,24 @@ mod tests {
             }],
         };
         assert_eq!(volumes, [expected]);
+    }
+
+    #[test]
+    fn io_limits_are_read_and_a_bad_one_is_named() {
+        let with = |fields: &str| {
+            file(&format!(
+                r#"{{"volumes": [{{"volume": "{VOLUME}", "name": "db", "iqn": "iqn.a", "blocks": 1, "replicas": []{fields}}}]}}"#
+            ))
+        };
+        let loaded = |fields: &str| limits(with(fields).path()).unwrap()[&VOLUME.parse::<VolumeId>().unwrap()];
+        assert_eq!(loaded(""), IoLimits::default());
+        assert_eq!(loaded(r#", "maxIOPS": 500, "maxMiBPerSecond": 20"#), IoLimits::new(Some(500), Some(20)));
+        for (key, value) in [("maxIOPS", "0"), ("maxIOPS", "-1"), ("maxMiBPerSecond", r#""20Mi""#)] {
+            let file = with(&format!(r#", "{key}": {value}"#));
+            let error = read_volumes(file.path()).unwrap_err().to_string();
+            assert!(error.contains(&format!("{key} of volume db is {value}")), "{error}");
+            assert_eq!(limits(file.path()), None);
+        }
     }
 
     #[test]

@@ -10,6 +10,7 @@ mod all {
     mod control;
     mod io;
     mod latency;
+    mod limits;
     mod metrics;
     mod reservations;
     mod sessions;

@@ -22,6 +22,13 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use crate::IoLimits;
+
+/// The setting that limits a volume's commands per second.
+pub const MAX_IOPS: &str = "MaxIOPS";
+/// The setting that limits a volume's bandwidth.
+pub const MAX_MIB_PER_SECOND: &str = "MaxMiBPerSecond";
+
 /// A setting that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
@@ -145,6 +152,19 @@ impl Config {
         }
     }
 
+    /// A volume's I/O limits.
+    pub fn io_limits(&self) -> Result<IoLimits, ConfigError> {
+        Ok(IoLimits::new(self.limit(MAX_IOPS)?, self.limit(MAX_MIB_PER_SECOND)?))
+    }
+
+    fn limit(&self, name: &str) -> Result<Option<u32>, ConfigError> {
+        // `text` reads a list or a map as absent, which would lift the limit.
+        if self.entries.get(name).is_some_and(|value| value.is_array() || value.is_object()) {
+            return Err(self.wrong(name, "write a single number"));
+        }
+        self.number(name, 1, IoLimits::MAX)
+    }
+
     /// A setting that is YAML in itself: a block string, or the thing itself.
     fn nested<T: DeserializeOwned>(&self, name: &str, what: &str) -> Result<Option<T>, ConfigError> {
         let parsed = match self.entries.get(name) {
@@ -258,7 +278,7 @@ pub struct VolumeSettings {
 }
 
 impl VolumeSettings {
-    /// From the annotations of PVC and StorageClass, merged.
+    /// From the annotations of PVC and StorageClass, merged. Also validates [`Config::io_limits`].
     pub fn from_config(config: &Config) -> Result<Self, ConfigError> {
         let storage_pool_claim = config.text("StoragePoolClaim").ok_or(ConfigError::Missing {
             name: "StoragePoolClaim",
@@ -268,6 +288,7 @@ impl VolumeSettings {
         if !["ext4", "xfs", "ext3", "ext2", "btrfs"].contains(&fs_type.as_str()) {
             return Err(config.wrong("FSType", "write ext4 or xfs"));
         }
+        config.io_limits()?;
         Ok(Self {
             storage_pool_claim,
             replica_count: config.number("ReplicaCount", 1, 5)?.unwrap_or(3),
@@ -323,6 +344,21 @@ mod tests {
         assert_eq!((settings.target_replicas, settings.io_wait), (2, Some(30)));
         assert_eq!(settings.initiators, ["iqn.a", "iqn.b"]);
         assert_eq!(settings.chap_secret.as_deref(), Some("accounts"));
+    }
+
+    #[test]
+    fn io_limits_are_optional_positive_numbers() {
+        let config =
+            |entries: &str| Config::parse(&format!("[{{name: StoragePoolClaim, value: p}}, {entries}]")).unwrap();
+        let both = config("{name: MaxIOPS, value: '500'}, {name: MaxMiBPerSecond, value: 20}");
+        assert_eq!(both.io_limits(), Ok(IoLimits::new(Some(500), Some(20))));
+        assert_eq!(config("{name: MaxIOPS, value: none}").io_limits(), Ok(IoLimits::default()));
+        for name in [MAX_IOPS, MAX_MIB_PER_SECOND] {
+            for value in ["0", "-1", "1.5", "100Mi", "10000001", "[1]"] {
+                let error = VolumeSettings::from_config(&config(&format!("{{name: {name}, value: {value}}}")));
+                assert!(error.unwrap_err().to_string().contains(name), "{name}: {value}");
+            }
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_target::volume::serve::{Changes, TargetOptions, serve_attached_target, serve_target};
+use ballast_target::volume::serve::{Changes, Features, LimitSource, TargetOptions, serve_target_with};
 
 use super::{StopSignals, listen};
 use crate::cli::TargetServeArgs;
@@ -20,6 +20,9 @@ pub(super) async fn run(args: TargetServeArgs) -> anyhow::Result<()> {
     let volumes = hints::volumes(args.volumes.as_deref());
     let file = args.volumes.clone().filter(|_| args.standby.is_some());
     let changes = file.map(|file| Arc::new(move || hints::volumes_now(&file)) as Changes);
+    let mut features = Features::default();
+    features.require_attachment = args.require_attachment;
+    features.limits = args.volumes.clone().map(|file| Arc::new(move || hints::limits(&file)) as LimitSource);
     let TargetServeArgs { portals, advertise, chap, metrics, standby, rules, .. } = args;
     let portals: Vec<SocketAddr> = portals.into_iter().map(listen::address).collect();
     let metrics = metrics.map(listen::address);
@@ -30,8 +33,7 @@ pub(super) async fn run(args: TargetServeArgs) -> anyhow::Result<()> {
     );
     let (io_wait, initiators) = (Duration::from_secs(rules.io_wait), rules.initiators);
     let standby = standby.zip(portals.first()).map(|(address, portal)| SocketAddr::new(address, portal.port()));
-    let serve = if args.require_attachment { serve_attached_target } else { serve_target };
-    serve(TargetOptions {
+    let options = TargetOptions {
         portals,
         advertise,
         chap,
@@ -43,7 +45,7 @@ pub(super) async fn run(args: TargetServeArgs) -> anyhow::Result<()> {
         standby,
         metrics,
         shutdown,
-    })
-    .await?;
+    };
+    serve_target_with(options, features).await?;
     Ok(())
 }

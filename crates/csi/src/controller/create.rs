@@ -3,7 +3,7 @@
 //! The provisioner treats most error codes as "nothing was created". So everything that can be
 //! refused is checked first, and later failures are UNAVAILABLE, which it retries.
 
-use ballast_api::k8s::config::{Config, check, typed};
+use ballast_api::k8s::config::{Config, MAX_IOPS, MAX_MIB_PER_SECOND, check, typed};
 use ballast_api::k8s::policy::{CStorVolumePolicy, CStorVolumePolicySpec};
 use ballast_api::k8s::records::{Origin, Placement, REQUIRE_ATTACHMENT, Record as _, is_set};
 use ballast_api::k8s::{CStorPool, CStorVolume, StoragePoolClaim, labels};
@@ -286,6 +286,8 @@ fn config(parameters: &Parameters, policy: &CStorVolumePolicySpec) -> Config {
         ("FSType", json!(parameters.fs_type.map(FsType::name))),
         ("TargetReplicas", json!(parameters.target_replicas)),
         ("IOWaitSeconds", json!(parameters.io_wait)),
+        (MAX_IOPS, json!(parameters.limits.iops)),
+        (MAX_MIB_PER_SECOND, json!(parameters.limits.mib_per_second)),
         ("TargetResourceRequests", json!(resources.requests)),
         ("TargetResourceLimits", json!(resources.limits)),
         ("TargetTolerations", json!(target.tolerations)),

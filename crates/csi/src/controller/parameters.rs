@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use ballast_api::IoLimits;
 use tonic::Status;
 
 use super::records::is_object_name;
@@ -12,7 +13,7 @@ const MAX_BYTES: usize = 4096;
 /// Parameters that the sidecars add or consume.
 pub(super) const RESERVED: &str = "csi.storage.k8s.io/";
 /// For suggestions.
-pub(super) const KNOWN: [&str; 9] = [
+pub(super) const KNOWN: [&str; 11] = [
     "cas-type",
     "cstorPoolCluster",
     "storagePoolClaim",
@@ -21,6 +22,8 @@ pub(super) const KNOWN: [&str; 9] = [
     "fsType",
     "targetReplicas",
     "ioWaitSeconds",
+    IoLimits::IOPS_KEY,
+    IoLimits::MIB_PER_SECOND_KEY,
     ENCRYPTED,
 ];
 
@@ -35,6 +38,7 @@ pub(super) struct Parameters {
     pub(super) fs_type: Option<FsType>,
     pub(super) target_replicas: Option<u32>,
     pub(super) io_wait: Option<u32>,
+    pub(super) limits: IoLimits,
     pub(super) encrypted: bool,
     /// Namespace and name.
     pub(super) pvc: Option<(String, String)>,
@@ -111,6 +115,10 @@ impl Parameters {
             fs_type: FsType::parse(unread.text("fsType").unwrap_or_default())?,
             target_replicas: unread.number("targetReplicas", 2)?,
             io_wait: unread.number("ioWaitSeconds", 86_400)?,
+            limits: IoLimits::new(
+                unread.number(IoLimits::IOPS_KEY, IoLimits::MAX)?,
+                unread.number(IoLimits::MIB_PER_SECOND_KEY, IoLimits::MAX)?,
+            ),
             encrypted: unread.flag(ENCRYPTED)?,
             pvc: unread.object("csi.storage.k8s.io/pvc/namespace")?.zip(unread.object("csi.storage.k8s.io/pvc/name")?),
             unknown: unread

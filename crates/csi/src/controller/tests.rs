@@ -273,6 +273,16 @@ async fn a_copy_of_used_data_is_never_formatted_and_pins_its_source_until_it_exi
 }
 
 #[tokio::test(start_paused = true)]
+async fn io_limits_are_stored_on_the_volume() {
+    let world = World::new();
+    let mut request = request("v");
+    request.parameters.extend([("maxIops".into(), "500".into()), ("maxMiBPerSecond".into(), "20".into())]);
+    create::create(&world.controller(), request).await.unwrap();
+    let config = Config::parse(&world.volume("v").annotations()[labels::CONFIG]).unwrap();
+    assert_eq!(config.io_limits(), Ok(ballast_api::IoLimits::new(Some(500), Some(20))));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_bad_parameter_is_named_and_creates_nothing() {
     let world = World::new();
     for (name, value, code) in [
@@ -280,6 +290,8 @@ async fn a_bad_parameter_is_named_and_creates_nothing() {
         ("replicaCount", "0", Code::InvalidArgument),
         ("replicaCount", "2", Code::ResourceExhausted),
         ("REPLICACOUNT", "1", Code::InvalidArgument),
+        ("maxIOPS", "0", Code::InvalidArgument),
+        ("maxMiBPerSecond", "100Mi", Code::InvalidArgument),
         ("fsType", "ntfs", Code::InvalidArgument),
         ("cstorPoolCluster", "missing", Code::InvalidArgument),
         ("cstorPoolCluster", "plain", Code::InvalidArgument),

@@ -1,13 +1,14 @@
 //! The target of a volume: its ConfigMap, its Deployment, and telling it when the replicas have changed.
 
+use ballast_api::IoLimits;
 use ballast_api::control::{Peer, TargetStatus, TargetVolume, VolumeTable};
-use ballast_api::k8s::config::VolumeSettings;
+use ballast_api::k8s::config::{Config, VolumeSettings};
 use ballast_api::k8s::records::{REQUIRE_ATTACHMENT, SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::{CStorVolume, labels};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, ResourceExt as _};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::form::blocks;
 use super::view::{Target, View, volume_id};
@@ -35,10 +36,15 @@ pub(crate) async fn ensure(
         return Ok((Target::Serves, None));
     }
     let current = context.own(&context.config_maps, &name);
-    let read_only =
-        settings.map_or_else(|| current.as_deref().is_some_and(was_read_only), |settings| settings.read_only);
+    let (read_only, limits) = match settings {
+        Some(settings) => {
+            let config = Config::parse(volume.annotations().get(labels::CONFIG).map_or("", String::as_str))?;
+            (settings.read_only, config.io_limits()?)
+        }
+        None => current.as_deref().and_then(stored_settings).unwrap_or_default(),
+    };
     let table = table(volume, seen, read_only, context)?;
-    let wanted = objects::config_map(&context.options, volume, &text(&table)?);
+    let wanted = objects::config_map(&context.options, volume, &text(&table, limits)?);
     let changed = current.as_deref().is_some_and(|current| api::differs(&wanted, current));
     let mut refusal = None;
     if let Err(error) = api::ensure(&maps, &wanted, current.as_deref()).await.map_err(Error::from) {
@@ -129,11 +135,12 @@ async fn ensure_deployment(
     Ok(())
 }
 
-/// What the target's file says.
-fn was_read_only(map: &ConfigMap) -> bool {
-    let text = map.data.as_ref().and_then(|data| data.get(objects::VOLUMES_FILE));
-    let file: Option<serde_json::Value> = text.and_then(|text| serde_json::from_str(text).ok());
-    file.is_some_and(|file| file["volumes"][0]["readOnly"] == true)
+/// Whether the target's file makes the volume read-only, and its limits.
+fn stored_settings(map: &ConfigMap) -> Option<(bool, IoLimits)> {
+    let file: Value = serde_json::from_str(map.data.as_ref()?.get(objects::VOLUMES_FILE)?).ok()?;
+    let volume = &file["volumes"][0];
+    let limit = |key: &str| u32::try_from(volume[key].as_u64()?).ok();
+    Some((volume["readOnly"] == true, IoLimits::new(limit(IoLimits::IOPS_KEY), limit(IoLimits::MIB_PER_SECOND_KEY))))
 }
 
 pub(super) async fn ask(volume: &CStorVolume, context: &Context) -> Result<TargetStatus, String> {
@@ -190,8 +197,9 @@ fn table(volume: &CStorVolume, seen: &View, read_only: bool, context: &Context) 
     Ok(VolumeTable { volumes: vec![target] })
 }
 
-/// The table in the form of the target's file.
-fn text(table: &VolumeTable) -> Result<String, Error> {
+/// The table in the form of the target's file. Limits reach a target only through this file, which
+/// it reloads; a call to the Service would reach just one of two targets.
+fn text(table: &VolumeTable, limits: IoLimits) -> Result<String, Error> {
     let uuid = |bytes: &[u8]| {
         ballast_api::VolumeId::from_slice(bytes)
             .map(|id| id.to_string())
@@ -203,14 +211,20 @@ fn text(table: &VolumeTable) -> Result<String, Error> {
         for peer in &volume.replicas {
             replicas.push(json!({ "pool": uuid(&peer.pool)?, "endpoint": peer.endpoint }));
         }
-        volumes.push(json!({
+        let mut entry = json!({
             "volume": uuid(&volume.volume)?,
             "name": volume.name,
             "iqn": volume.iqn,
             "blocks": volume.blocks,
             "replicas": replicas,
             "readOnly": volume.read_only,
-        }));
+        });
+        for (key, limit) in [(IoLimits::IOPS_KEY, limits.iops), (IoLimits::MIB_PER_SECOND_KEY, limits.mib_per_second)] {
+            if let Some(limit) = limit {
+                entry[key] = json!(limit);
+            }
+        }
+        volumes.push(entry);
     }
     Ok(serde_json::to_string_pretty(&json!({ "volumes": volumes })).unwrap_or_default())
 }

@@ -106,6 +106,14 @@ const fn aborted(code: u16) -> Sense {
     Sense::new(SenseKey::CopyAborted, code)
 }
 
+/// The blocks that a parameter list copies if it is valid.
+pub(super) fn blocks(list: &[u8]) -> u64 {
+    let Some((header, descriptors)) = list.split_at_checked(HEADER) else { return 0 };
+    let (targets, segments) = (be16(header, 2), be16(header, 10));
+    let segments = descriptors.get(targets..targets + segments).unwrap_or_default();
+    segments.as_chunks::<SEGMENT>().0.iter().take(MAX_SEGMENTS).map(|segment| be16(segment, 10) as u64).sum()
+}
+
 /// Takes a parameter list apart; `naa` is the unit's own designator.
 pub(super) fn parse(list: &[u8], length: u32, naa: &[u8; 8], capacity: u64) -> Result<Copy, Sense> {
     if length == 0 {

@@ -18,6 +18,7 @@ pub mod sense;
 
 mod capacity;
 mod copy;
+mod cost;
 mod inquiry;
 mod log;
 mod mode;
@@ -27,6 +28,7 @@ mod unmap;
 mod vpd;
 
 pub use command::Command;
+pub(crate) use cost::io_bytes;
 pub use execute::execute;
 pub use nexus::{Attention, Nexus};
 pub use port::InitiatorPort;

@@ -24,6 +24,7 @@ use tokio::time::{Interval, MissedTickBehavior, Sleep, interval_at, sleep};
 use super::budget::Share;
 use super::connection::Ended;
 use super::registry::{Control, Portal, Registration, Shared, Target};
+use super::throttle::{Gate, Throttle};
 use super::writer::Writer;
 use crate::block_device::BlockDevice;
 use crate::iscsi::framing::Deframer;
@@ -49,6 +50,7 @@ pub(super) struct Engine<D> {
     writer: Writer,
     session: Session,
     memory: Share,
+    gate: Gate,
     place: Option<Registration<D>>,
     control: Option<mpsc::UnboundedReceiver<Control>>,
     ticks: Interval,
@@ -93,6 +95,7 @@ impl<D: BlockDevice> Engine<D> {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (place, control) = place.unzip();
         let memory = shared.budget.share();
+        let gate = Gate::new(place.as_ref().map_or_else(Throttle::unlimited, |place| place.target.throttle.clone()));
         Self {
             shared,
             stream,
@@ -101,6 +104,7 @@ impl<D: BlockDevice> Engine<D> {
             writer,
             session,
             memory,
+            gate,
             place,
             control,
             ticks,
@@ -157,8 +161,8 @@ pub(super) async fn run<D: BlockDevice>(mut engine: Engine<D>) -> Ended {
     })
     .await;
     // The initiator is told at once; its place stays taken until the device is done with its commands.
-    let Engine { stream, place, control, acks, writer, .. } = engine;
-    drop((stream, writer));
+    let Engine { stream, place, control, acks, writer, gate, .. } = engine;
+    drop((stream, writer, gate));
     // What only waits for those that it has preempted writes nothing any more. They may wait for us in turn.
     std::future::poll_fn(|cx| {
         while let Poll::Ready(Some(_)) = running.poll_next_unpin(cx) {}
@@ -200,7 +204,10 @@ impl<D: BlockDevice> Engine<D> {
             let mut started = None;
             self.take_events(); // one of them may be what commands wait for
             let may_begin = self.ending.is_none() && self.session.has_ready() && self.may_begin();
-            while may_begin && let Some(work) = self.session.next_work(self.writer.backlog()) {
+            if !may_begin {
+                self.gate.leave_queue();
+            }
+            while may_begin && let Some(work) = self.gate.next_work(cx, &mut self.session, self.writer.backlog()) {
                 running.extend(begin(*started.get_or_insert_with(Instant::now), work));
             }
             self.take_events(); // before the poll: a reset that just began has to know whom to wake

@@ -14,6 +14,7 @@ mod connection;
 mod engine;
 mod registry;
 pub mod secrets;
+mod throttle;
 mod writer;
 
 use std::future::Future;
@@ -22,6 +23,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::Poll;
 
+use ballast_api::IoLimits;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -140,6 +142,13 @@ impl<D: BlockDevice> TargetServer<D> {
     pub fn set_access(&self, iqn: &str, access: TargetAccess) {
         if let Some(target) = self.shared.find(iqn) {
             target.set_access(access);
+        }
+    }
+
+    /// Limits a target's I/O, including that of open sessions. A new target is unlimited.
+    pub fn set_limits(&self, iqn: &str, limits: IoLimits) {
+        if let Some(target) = self.shared.find(iqn) {
+            target.throttle.set_limits(limits);
         }
     }
 

@@ -14,6 +14,7 @@ use tokio::time::{Duration, sleep, timeout};
 
 use super::access::{self, TargetAccess};
 use super::budget::Budget;
+use super::throttle::Throttle;
 use super::{ServerConfig, ServerError};
 use crate::attachments::Attachments;
 use crate::block_device::BlockDevice;
@@ -76,6 +77,7 @@ impl Handle {
 pub(super) struct Target<D> {
     pub(super) unit: Arc<LogicalUnit<D>>,
     pub(super) latency: Latency,
+    pub(super) throttle: Arc<Throttle>,
     access: RwLock<TargetAccess>,
     sessions: Mutex<Sessions>,
 }
@@ -291,8 +293,8 @@ impl<D: BlockDevice> Shared<D> {
         if targets.contains_key(&iqn) {
             return Err(ServerError::Duplicate(iqn));
         }
-        let (access, latency) = (RwLock::new(access), Latency::default());
-        targets.insert(iqn, Arc::new(Target { unit, latency, access, sessions: Mutex::default() }));
+        let (access, latency, throttle) = (RwLock::new(access), Latency::default(), Throttle::unlimited());
+        targets.insert(iqn, Arc::new(Target { unit, latency, throttle, access, sessions: Mutex::default() }));
         Ok(())
     }
 

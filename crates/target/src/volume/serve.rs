@@ -13,6 +13,7 @@ mod observe;
 mod standby;
 mod volumes;
 
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::pin;
@@ -22,6 +23,7 @@ use std::time::Duration;
 use ballast_api::attachment::target_attachments_server::TargetAttachmentsServer;
 use ballast_api::control::TargetVolume;
 use ballast_api::control::target_control_server::TargetControlServer;
+use ballast_api::{IoLimits, VolumeId};
 use ballast_rpc::tls::{Role, only};
 use ballast_rpc::{Endpoint, EndpointError, Listener};
 use futures_util::future::BoxFuture;
@@ -53,11 +55,24 @@ const READY: &str = "ready";
 /// Open control streams are cut after this when the process stops.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// How often [`TargetOptions::changes`] is asked.
+/// How often [`TargetOptions::changes`] and [`Features::limits`] are asked.
 const CHANGES_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What the volumes are now, as far as somebody has written it down.
 pub type Changes = Arc<dyn Fn() -> Option<Vec<TargetVolume>> + Send + Sync>;
+
+/// Returns the current I/O limits by volume, or `None` to keep the previous ones. It may block.
+pub type LimitSource = Arc<dyn Fn() -> Option<HashMap<VolumeId, IoLimits>> + Send + Sync>;
+
+/// Options beyond [`TargetOptions`]. All are off by default.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct Features {
+    /// A volume refuses all logins until its first attachment.
+    pub require_attachment: bool,
+    /// Asked before any volume is served, and periodically afterwards.
+    pub limits: Option<LimitSource>,
+}
 
 /// What a target process needs.
 pub struct TargetOptions {
@@ -127,15 +142,24 @@ pub enum ServeTargetError {
 ///
 /// A boxed future is compiled here, once, and not in the crate of each caller.
 pub fn serve_target(options: TargetOptions) -> BoxFuture<'static, Result<(), ServeTargetError>> {
-    Box::pin(run(options, false))
+    serve_target_with(options, Features::default())
 }
 
 /// Like [`serve_target`], but a volume refuses all logins until its first attachment.
 pub fn serve_attached_target(options: TargetOptions) -> BoxFuture<'static, Result<(), ServeTargetError>> {
-    Box::pin(run(options, true))
+    serve_target_with(options, Features { require_attachment: true, ..Features::default() })
 }
 
-async fn run(options: TargetOptions, require_attachment: bool) -> Result<(), ServeTargetError> {
+/// Like [`serve_target`], with optional features.
+pub fn serve_target_with(
+    options: TargetOptions,
+    features: Features,
+) -> BoxFuture<'static, Result<(), ServeTargetError>> {
+    Box::pin(run(options, features))
+}
+
+async fn run(options: TargetOptions, features: Features) -> Result<(), ServeTargetError> {
+    let Features { require_attachment, limits } = features;
     let TargetOptions { portals, advertise, chap, control, volumes, metrics, mut shutdown, .. } = options;
     let TargetOptions { io_wait, initiators, standby, changes, .. } = options;
     let rules = Rules { io_wait, initiators, standby, require_attachment };
@@ -152,6 +176,9 @@ async fn run(options: TargetOptions, require_attachment: bool) -> Result<(), Ser
     let portals = server.local_addrs();
     tracing::info!(?portals, %control, "target is serving");
     let served = Volumes::new(server.clone(), accounts, rules);
+    if let Some(source) = &limits {
+        load_limits(source.clone(), &served).await;
+    }
     if let Some(volumes) = volumes.clone() {
         served.begin(volumes);
     }
@@ -177,6 +204,7 @@ async fn run(options: TargetOptions, require_attachment: bool) -> Result<(), Ser
     let mut look = tokio::time::interval(HEALTH_INTERVAL);
     let mut secrets = pin!(refresh(chap, &served));
     let mut changes = pin!(follow(changes, volumes, &served));
+    let mut limits = pin!(follow_limits(limits, &served));
     loop {
         tokio::select! {
             () = &mut shutdown => break,
@@ -184,6 +212,7 @@ async fn run(options: TargetOptions, require_attachment: bool) -> Result<(), Ser
             result = &mut grpc => return Ok(result.unwrap_or(Ok(()))?),
             () = &mut secrets => {}
             () = &mut changes => {}
+            () = &mut limits => {}
             () = &mut metrics => {}
             _ = look.tick() => health.set_service_status(READY, served.readiness()).await,
         }
@@ -223,5 +252,19 @@ async fn follow(changes: Option<Changes>, mut last: Option<Vec<TargetVolume>>, v
             volumes.begin(now.clone());
             last = Some(now);
         }
+    }
+}
+
+async fn follow_limits(source: Option<LimitSource>, volumes: &Volumes) {
+    let Some(source) = source else { return std::future::pending().await };
+    loop {
+        tokio::time::sleep(CHANGES_INTERVAL).await;
+        load_limits(source.clone(), volumes).await;
+    }
+}
+
+async fn load_limits(source: LimitSource, volumes: &Volumes) {
+    if let Ok(Some(limits)) = tokio::task::spawn_blocking(move || source()).await {
+        volumes.set_limits(limits);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::check::amounts;
 use super::typed::{ALLOWED_CLAIM_SETTINGS, MAX_TARGET_RESOURCES, fold};
-use super::{Config, ConfigError};
+use super::{Config, ConfigError, MAX_IOPS, MAX_MIB_PER_SECOND};
 
 /// In thousandths; applies to a resource that the class's `MaxTargetResources` does not name.
 const DEFAULT_MAX: [(&str, u128); 3] =
@@ -28,6 +28,11 @@ pub fn merge(mut claim: Config, class: Config) -> Result<Config, ConfigError> {
             }
             "ReadOnly" if class.yes(name)? && !claim.yes(name)? => Some(String::from("the StorageClass is read-only")),
             "TargetResourceRequests" | "TargetResourceLimits" => excess(&claim, &class, name)?,
+            MAX_IOPS | MAX_MIB_PER_SECOND => {
+                let wanted = claim.limit(name)?;
+                let exceeded = class.limit(name)?.filter(|most| wanted.is_none_or(|wanted| wanted > *most));
+                exceeded.map(|most| format!("a claim may only lower the limit of its StorageClass, which is {most}"))
+            }
             _ => None,
         };
         if let Some(problem) = problem {
@@ -100,6 +105,25 @@ mod tests {
             "{name: ReplicaCount, value: 1}",
         ] {
             assert_eq!(merged(claim, CLASS).unwrap().text("ChapSecret").as_deref(), Some("chap"), "{claim}");
+        }
+    }
+
+    #[test]
+    fn a_claim_can_only_lower_an_io_limit() {
+        for name in [MAX_IOPS, MAX_MIB_PER_SECOND] {
+            let class = format!("{{name: {name}, value: 100}}");
+            let claim = |value: &str| format!("{{name: {}, value: {value}}}", name.to_lowercase());
+            for value in ["101", "0", "none", "''", "off"] {
+                assert!(merged(&claim(value), &class).unwrap_err().to_string().contains(name), "{name}: {value}");
+            }
+            for (claim, class, limit) in [
+                (claim("99"), class.as_str(), 99),
+                (claim("100"), class.as_str(), 100),
+                (claim("null"), class.as_str(), 100),
+                (claim("500"), "", 500),
+            ] {
+                assert_eq!(merged(&claim, class).unwrap().limit(name), Ok(Some(limit)), "{claim}");
+            }
         }
     }
 

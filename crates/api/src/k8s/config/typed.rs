@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use super::{Config, ConfigError, PoolSettings, check, scalar};
+use super::{Config, ConfigError, MAX_IOPS, MAX_MIB_PER_SECOND, PoolSettings, check, scalar};
 
 /// Limits on one annotation. The size applies both before and after YAML aliases are expanded.
 const MAX_BYTES: usize = 32 << 10;
@@ -47,6 +47,8 @@ const VOLUME: &[(&str, Kind)] = &[
     ("IOWaitSeconds", Kind::Keyword),
     ("Initiators", Kind::Text),
     ("ChapSecret", Kind::Text),
+    (MAX_IOPS, Kind::Keyword),
+    (MAX_MIB_PER_SECOND, Kind::Keyword),
     (MAX_TARGET_RESOURCES, Kind::Resources),
     (ALLOWED_CLAIM_SETTINGS, Kind::Text),
 ];

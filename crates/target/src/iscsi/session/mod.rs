@@ -225,20 +225,37 @@ impl Session {
 
     /// The next command to run, if memory allows: `queued` is what waits in the socket's send queue.
     pub fn next_work(&mut self, queued: usize) -> Option<Work> {
-        // The first one, but for ORDERED tasks that wait for older ones.
-        let at = self.ready.iter().position(|itt| self.tasks.may_start(*itt))?;
-        let itt = self.ready[at];
-        let task = self.tasks.get_mut(itt)?;
-        let need = task.command.data_in();
+        self.next_work_if(queued, |_, _| true)
+    }
+
+    /// Like [`Self::next_work`], but skips the commands that `admit` refuses. It gets each with its
+    /// Data-Out, oldest first. A skipped command has not started, so an abort does not wait for it.
+    pub(crate) fn next_work_if(
+        &mut self,
+        queued: usize,
+        mut admit: impl FnMut(&Command, &[u8]) -> bool,
+    ) -> Option<Work> {
         let held = self.reading + queued;
-        if held > 0 && held + need > self.room {
-            return None;
+        for at in 0..self.ready.len() {
+            let itt = self.ready[at];
+            // ORDERED tasks wait for older ones.
+            if !self.tasks.may_start(itt) {
+                continue;
+            }
+            let task = self.tasks.get_mut(itt)?;
+            let need = task.command.data_in();
+            if held > 0 && held + need > self.room {
+                return None;
+            }
+            if admit(&task.command, &task.data) {
+                self.ready.remove(at);
+                self.reading += need;
+                task.start();
+                let read = task.complete().unwrap_or(self.now);
+                return Some(Work { itt, command: task.command, data: std::mem::take(&mut task.data), read });
+            }
         }
-        self.ready.remove(at);
-        self.reading += need;
-        task.start();
-        let read = task.complete().unwrap_or(self.now);
-        Some(Work { itt, command: task.command, data: std::mem::take(&mut task.data), read })
+        None
     }
 
     /// A command is done. Whether it is answered: then its PDUs are among those that [`Self::next_output`] gives now.

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ballast_api::control::{Peer, TargetVolume};
-use ballast_api::{BlockCount, Epoch, PoolId, TargetId, VolumeId};
+use ballast_api::{BlockCount, Epoch, IoLimits, PoolId, TargetId, VolumeId};
 use ballast_rpc::{Endpoint, EndpointError};
 use tokio::task::JoinSet;
 use tonic::Status;
@@ -50,6 +50,8 @@ pub(super) struct Volumes {
     pub(super) rules: Rules,
     table: Mutex<HashMap<VolumeId, Entry>>,
     accounts: Mutex<Option<Accounts>>,
+    /// Kept apart from the table, which SetVolumes replaces. Locked after it.
+    limits: Mutex<HashMap<VolumeId, IoLimits>>,
     /// Somebody has said which volumes these are.
     told: AtomicBool,
 }
@@ -74,6 +76,7 @@ impl Volumes {
             rules,
             table: Mutex::default(),
             accounts: Mutex::new(accounts),
+            limits: Mutex::default(),
             told: AtomicBool::default(),
         })
     }
@@ -100,6 +103,29 @@ impl Volumes {
             self.server.set_access(&entry.iqn, self.access());
         }
         tracing::info!("reloaded the CHAP accounts; they apply to new logins");
+    }
+
+    fn limits(&self) -> MutexGuard<'_, HashMap<VolumeId, IoLimits>> {
+        self.limits.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Replaces all limits. Volumes that are not listed become unlimited.
+    pub(super) fn set_limits(&self, new: HashMap<VolumeId, IoLimits>) {
+        let table = self.table();
+        let mut current = self.limits();
+        for (id, entry) in table.iter() {
+            let limits = new.get(id).copied().unwrap_or_default();
+            if limits != current.get(id).copied().unwrap_or_default() {
+                self.apply_limits(entry, limits);
+            }
+        }
+        *current = new;
+    }
+
+    fn apply_limits(&self, entry: &Entry, limits: IoLimits) {
+        let [iops, mib_per_second] = [limits.iops, limits.mib_per_second].map(|limit| limit.map(u32::from));
+        tracing::info!(volume = entry.name, iops, mib_per_second, "I/O limits set");
+        self.server.set_limits(&entry.iqn, limits);
     }
 
     /// Serves what a hint says; a volume that cannot be served keeps none of the others away.
@@ -201,6 +227,9 @@ impl Volumes {
         let device = Arc::new(device.requiring_attachment(self.rules.require_attachment));
         self.server.add_target(entry.iqn.clone(), device.clone(), self.access()).map_err(invalid)?;
         self.server.set_closed(&entry.iqn, entry.closed);
+        if let Some(limits) = self.limits().get(&id).filter(|limits| **limits != IoLimits::default()) {
+            self.apply_limits(entry, *limits);
+        }
         entry.device = Some(device.clone());
         Ok(device)
     }
