@@ -7,7 +7,8 @@ use ballast_api::control::pool_recovery_client::PoolRecoveryClient;
 use ballast_api::control::target_control_client::TargetControlClient;
 use ballast_api::control::{
     AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, Empty, FormGroupRequest, GrowVolumeRequest,
-    PeerTable, PoolStatus, RemoveLearnerRequest, SalvageRequest, TargetStatus, VolumeRef, VolumeTable,
+    PeerTable, PoolStatus, RemoveLearnerRequest, SalvageRequest, TargetStatus, TransferLeadershipRequest, VolumeRef,
+    VolumeTable,
 };
 use ballast_rpc::Endpoint;
 use ballast_rpc::tls::Role;
@@ -79,6 +80,14 @@ pub trait Processes: Send + Sync + 'static {
             endpoint: endpoint.to_owned(),
             code: Code::Unimplemented,
             message: String::from("salvage is not supported"),
+        })
+    }
+    /// Makes another replica the leader; the group's leader answers.
+    async fn transfer_leadership(&self, endpoint: &str, _request: TransferLeadershipRequest) -> CallResult<()> {
+        Err(CallError::Refused {
+            endpoint: endpoint.to_owned(),
+            code: Code::Unimplemented,
+            message: String::from("leadership transfer is not supported"),
         })
     }
     /// What a target says about itself.
@@ -187,6 +196,12 @@ impl Processes for Grpc {
 
     async fn grow_volume(&self, endpoint: &str, request: GrowVolumeRequest) -> CallResult<()> {
         let ask = async |channel| PoolControlClient::new(channel).grow_volume(request).await;
+        call((Role::Pool, endpoint), CHANGE_TIMEOUT, ask).await?;
+        Ok(())
+    }
+
+    async fn transfer_leadership(&self, endpoint: &str, request: TransferLeadershipRequest) -> CallResult<()> {
+        let ask = async |channel| PoolControlClient::new(channel).transfer_leadership(request).await;
         call((Role::Pool, endpoint), CHANGE_TIMEOUT, ask).await?;
         Ok(())
     }

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Settings as people type them, the bounds on a claim, CHAP with and without its Secret, and a standby target.
+# Settings as people type them, the bounds on a claim, CHAP with and without its Secret, I/O limits,
+# and a standby target with the leader on its node.
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"
@@ -17,11 +18,12 @@ objects() {
   class_and_claim misspelt 1Ti '{name: ReplicasCount, value: "1"}'
   class_and_claim quantity 64Mi '{name: TargetResourceLimits, value: "memory: 1GB"}'
   class_and_claim standby 256Mi '{name: TargetReplicas, value: "2"}' '{name: CHAPSecret, value: chap}' \
-    "{name: TargetNodeSelector, value: 'ballast.test/kind: machine'}"
+    "{name: TargetNodeSelector, value: 'ballast.test/kind: machine'}" '{name: maxIops, value: 2000}'
   in_tree_class parameters
   echo 'parameters: {fsType: xfs}'
   CLASS=parameters csi_claim parameters 64Mi
   CLASS=standby csi_claim weaker 64Mi | sed 's/^metadata: {/&annotations: {cas.openebs.io\/config: "[{name: ChapSecret, value: none}]"}, /'
+  CLASS=standby csi_claim faster 64Mi | sed 's/^metadata: {/&annotations: {cas.openebs.io\/config: "[{name: MaxIOPS, value: 2001}]"}, /'
 }
 untyped_pools() { pools_and_class "$CSI_POOLS" 3 3 | sed -e '/^---/,$d' -e 's/type: sparse, //'; }
 has_warning() { k get events --field-selector "involvedObject.name=$1,type=Warning" -o 'jsonpath={.items[*].message}' | grep -E "$2"; }
@@ -38,6 +40,21 @@ serving_node() {
     if node_exec "$node" curl --silent "http://$address:9500/metrics" | grep -qE '^ballast_volume_sessions.* 1$'; then echo "$node"; fi
   done < <(target_pods | jq -r '.items[] | "\(.status.podIP) \(.spec.nodeName)"')
 }
+both_targets_have_iops() { [ "$(kubectl -n "$SPACE" logs -l "$(targets)" --tail=-1 --prefix | grep "I/O limits set.*iops.*$1" | cut -d' ' -f1 | sort -u | wc -l)" = 2 ]; }
+set_iops() {
+  local volume config
+  volume=cstorvolume/$(volume_of standby)
+  config=$(kubectl -n "$SPACE" get "$volume" -o json |
+    jq -c --arg iops "$1" '.metadata.annotations["cas.openebs.io/config"] | fromjson | map(select(.name == "MaxIOPS").value = $iops)')
+  kubectl -n "$SPACE" annotate --overwrite "$volume" "cas.openebs.io/config=$config"
+}
+target_runs() { target_pods | jq -c '[.items[] | [.metadata.name, .status.containerStatuses[0].restartCount]] | sort'; }
+leader_is_beside_target() {
+  local pool node
+  pool=$(kubectl -n "$SPACE" get cstorvolume "$(volume_of standby)" -o 'jsonpath={.status.leader}')
+  node=$(kubectl get cstorpool "$pool" -o 'jsonpath={.metadata.labels.kubernetes\.io/hostname}')
+  [ -n "$node" ] && [ "$node" = "$(serving_node)" ]
+}
 
 check "the chart installs" install_ballast --set csi.enabled=false --set snapshotController.enabled=false
 eventually 60 "a device on each node" devices_are_there 3
@@ -53,7 +70,8 @@ eventually 30 "a misspelt name gets the nearest known one" has_warning misspelt 
 eventually 30 "a claim larger than its pools gets a warning" has_warning misspelt 'asks for 1T'
 eventually 30 "a bad quantity is named with its setting" has_warning quantity 'TargetResourceLimits.*1GB'
 eventually 30 "a claim cannot remove CHAP" has_warning weaker 'cannot change the CHAP secret'
-check "those claims are deleted" k delete pvc lowercase misspelt parameters quantity weaker
+eventually 30 "nor raise an I/O limit" has_warning faster 'MaxIOPS.*may only lower'
+check "those claims are deleted" k delete pvc lowercase misspelt parameters quantity weaker faster
 
 eventually 90 "the target reports its missing Secret" target_reports 'CHAP accounts'
 check "nobody logs in" nobody_logs_in
@@ -68,6 +86,11 @@ check "nor with a wrong password" eval '! logs_in user%wrong-password-here@'
 check "a pod" apply csi_pod writer standby
 eventually 180 "the kubelet logs in with CHAP" pod_is_ready $NS writer
 start_lines writer
+runs=$(target_runs)
+check "the I/O limit is changed" set_iops 1500
+eventually 150 "both targets apply it" both_targets_have_iops 1500
+expect "without a restart" "$runs" target_runs
+eventually 150 "the leader is on the serving target's node" leader_is_beside_target
 node=$(serving_node)
 check "$node, with the serving target, loses power" node_stop "$node"
 lines_continue writer "through the standby"

@@ -2,6 +2,7 @@
 
 mod node_leases;
 mod orphans;
+mod transfers;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,6 +22,8 @@ use tokio::time::Instant;
 
 use self::node_leases::NodeLeases;
 pub(crate) use self::orphans::Orphans;
+use self::transfers::Schedules;
+pub(crate) use self::transfers::Serving;
 use crate::api::{Object, event};
 use crate::observe::{Heartbeats, Observations};
 use crate::options::{Features, Options};
@@ -50,6 +53,8 @@ pub(crate) struct Context {
     /// Which targets serve.
     pub(crate) targets: Heartbeats,
     pub(crate) node_leases: NodeLeases,
+    /// When each volume's leader may be moved.
+    pub(crate) transfers: Schedules,
     /// Volumes that this process has found healthy, and not otherwise since. What their objects say may be its predecessor's.
     healthy: Mutex<BTreeSet<String>>,
     /// The way to events.
@@ -146,6 +151,7 @@ impl Context {
             orphans: Orphans::default(),
             targets: Heartbeats::default(),
             node_leases: NodeLeases::default(),
+            transfers: Schedules::default(),
             healthy: Mutex::default(),
             recorder,
             pools,

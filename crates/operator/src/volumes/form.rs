@@ -385,8 +385,13 @@ async fn make(volume: &CStorVolume, replicas: &[CStorVolumeReplica], context: &C
     for made in futures_util::future::join_all(make).await {
         made?;
     }
-    // The member that forms the group usually leads it: a different one for each volume.
-    let first = usize::from(id.as_bytes()[15]) % members.len().max(1);
+    // The member that forms the group usually leads it. That is the one on the node that the target
+    // prefers, or else a different one for each volume.
+    let is_preferred = |pool: &str| {
+        context.pool(pool).is_some_and(|pool| volume.spec.preferred_node.as_ref() == Some(&pool.spec.host_name))
+    };
+    let preferred = members.iter().position(|(pool, _, _)| is_preferred(pool));
+    let first = preferred.unwrap_or(usize::from(id.as_bytes()[15]) % members.len().max(1));
     let Some((_, endpoint, member)) = members.get(first) else {
         return Err(Error::NotYet(String::from("spec.replicationFactor must be at least 1")));
     };

@@ -1,11 +1,12 @@
 //! From a CStorVolume to its replicas and its target.
 //!
-//! `volume` is the controller; `form`, `repair` and `target` act for it; [`view`], [`plan`], [`status`], [`place`] and
+//! `volume` is the controller; `form`, `repair`, `target` and `locality` act for it; [`view`], [`plan`], [`status`], [`place`] and
 //! [`objects`] are pure.
 
 mod adopt;
 pub(crate) mod evacuate;
 pub(crate) mod form;
+mod locality;
 pub mod objects;
 mod origin;
 pub mod place;

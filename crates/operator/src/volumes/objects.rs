@@ -54,7 +54,8 @@ fn meta(options: &Options, volume: &CStorVolume, name: &str) -> ObjectMeta {
     metadata
 }
 
-fn selector(volume: &CStorVolume) -> BTreeMap<String, String> {
+/// The labels of the target's pods.
+pub(super) fn selector(volume: &CStorVolume) -> BTreeMap<String, String> {
     text_map([
         (labels::APP, "cstor-volume-manager"),
         (labels::TARGET, "cstor-target"),

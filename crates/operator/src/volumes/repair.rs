@@ -125,7 +125,7 @@ pub(crate) async fn grow(
 }
 
 /// Address and identity of the pool that leads.
-fn leader(seen: &View, context: &Context) -> Result<(String, Bytes), Error> {
+pub(super) fn leader(seen: &View, context: &Context) -> Result<(String, Bytes), Error> {
     let group: &Group = seen.group.as_ref().ok_or_else(|| Error::NotYet(String::from("the volume has no leader")))?;
     let pool = seen.replicas.iter().find(|replica| replica.id == group.leader).and_then(|replica| replica.pool_id);
     Ok((endpoint_of(context, &group.pool)?, pool.map(|id| id.to_bytes()).unwrap_or_default()))

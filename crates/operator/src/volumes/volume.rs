@@ -23,7 +23,7 @@ use super::objects;
 use super::plan::{Plan, Step, plan};
 use super::status::{replica_statuses, volume_status};
 use super::view::{Group, Replica, Target, View, view, volume_id};
-use super::{form, repair, salvage, target, witness};
+use super::{form, locality, repair, salvage, target, witness};
 use crate::api;
 use crate::clock;
 use crate::context::{Context, is_draining};
@@ -150,6 +150,7 @@ pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
         _ = next.waiting.get_or_insert(String::from("deleted; kept until its last VolumeSnapshot is deleted"));
     }
     report(&volumes, &volume, &old, &replicas, &seen, &next, &context).await?;
+    locality::improve(&volume, &seen, formed && next == Plan::default(), &context).await;
     Ok(Action::requeue(if formed && next.step.is_none() { LOOK } else { SOON }))
 }
 
@@ -279,6 +280,7 @@ async fn delete(volumes: &Api<CStorVolume>, volume: &CStorVolume, context: &Cont
     let services: Api<Service> = api::namespaced(&context.client, &context.options.namespace);
     api::delete(&services, &volume.name_any()).await?;
     context.targets.forget(&volume.name_any());
+    context.transfers.forget(&volume.name_any());
     context.found(&volume.name_any(), false);
     api::remove_finalizer(volumes, volume, labels::VOLUME_FINALIZER).await?;
     Ok(Action::await_change())

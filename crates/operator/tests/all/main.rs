@@ -5,6 +5,8 @@
 mod environment;
 mod killed;
 mod lifecycle;
+mod limits;
+mod locality;
 mod maintenance;
 mod pool_cluster;
 mod support;

@@ -7,7 +7,8 @@ use ballast_api::control::pool_recovery_server::PoolRecovery;
 use ballast_api::control::{
     AddDevicesRequest, AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, Empty, FormGroupRequest,
     GrowVolumeRequest, Member as WireMember, NewDevice, PeerTable, PoolStatus, RemoveLearnerRequest, ReplicaStatus,
-    SalvageRequest, ScrubRequest, ScrubStatus, SnapshotRequest, SnapshotUsage, SnapshotUsageReply, VolumeRef,
+    SalvageRequest, ScrubRequest, ScrubStatus, SnapshotRequest, SnapshotUsage, SnapshotUsageReply,
+    TransferLeadershipRequest, VolumeRef,
 };
 use ballast_api::{BlockCount, PoolId, ReplicaId, SnapshotId, VolumeId};
 use ballast_pool::{DeviceConfig, PoolError};
@@ -146,6 +147,21 @@ impl PoolControl for ControlService {
         self.check_pool(&request.pool)?;
         let member = self.member(&request.volume)?;
         change::remove_learner(&member, ReplicaId(request.replica)).await?;
+        Ok(Response::new(Empty {}))
+    }
+
+    async fn transfer_leadership(
+        &self,
+        request: Request<TransferLeadershipRequest>,
+    ) -> Result<Response<Empty>, Status> {
+        let request = request.into_inner();
+        self.check_pool(&request.pool)?;
+        let (member, members) = (self.member(&request.volume)?, self.members.clone());
+        // In its own task, so that a leader that has stepped down notifies its successor if the caller hangs up.
+        let transfer = tokio::spawn(async move {
+            change::transfer_leadership(&member, members.directory(), ReplicaId(request.replica)).await
+        });
+        transfer.await.map_err(|error| Status::internal(error.to_string()))??;
         Ok(Response::new(Empty {}))
     }
 

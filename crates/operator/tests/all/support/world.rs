@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard};
 use ballast_api::control::{
     AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, DeviceStatus, FormGroupRequest, GrowVolumeRequest,
     MemberStatus, Peer, PeerTable, PoolStatus, RemoveLearnerRequest, ReplicaStatus, SideStatus, TargetStatus,
-    TargetVolume, TargetVolumeStatus, VolumeRef, VolumeTable,
+    TargetVolume, TargetVolumeStatus, TransferLeadershipRequest, VolumeRef, VolumeTable,
 };
 use ballast_api::k8s::pool::CStorPool;
 use ballast_api::k8s::volume::CStorVolume;
@@ -52,6 +52,8 @@ struct Group {
     made: BTreeMap<u64, PoolId>,
     /// Capacity.
     blocks: u64,
+    /// It got the leadership by a transfer, and leads while it runs.
+    successor: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -278,7 +280,7 @@ impl World {
         let up: Vec<u64> =
             group.voters.iter().filter(|(id, pool)| self.up(state, volume, **id, **pool)).map(|(id, _)| *id).collect();
         let with_data = up.iter().copied().find(|id| !ballast_api::ReplicaId(*id).is_witness());
-        with_data.filter(|_| up.len() * 2 > group.voters.len())
+        group.successor.filter(|id| up.contains(id)).or(with_data).filter(|_| up.len() * 2 > group.voters.len())
     }
 
     fn up(&self, state: &State, volume: VolumeId, id: u64, pool: PoolId) -> bool {
@@ -542,6 +544,18 @@ impl Processes for World {
             return Err(refused(endpoint, Code::InvalidArgument, "it cannot be made smaller"));
         }
         group.blocks = request.blocks;
+        Ok(())
+    }
+
+    async fn transfer_leadership(&self, endpoint: &str, request: TransferLeadershipRequest) -> CallResult<()> {
+        let name = self.pool_at(endpoint)?;
+        let mut state = self.lock();
+        if !state.upgraded.contains(&name) {
+            return Err(refused(endpoint, Code::Unimplemented, ""));
+        }
+        Self::guard(&state, &name, endpoint, &request.pool)?;
+        self.leads(&state, endpoint, &name, id(&request.volume))?;
+        state.groups.get_mut(&id(&request.volume)).unwrap().successor = Some(request.replica);
         Ok(())
     }
 

@@ -1,0 +1,102 @@
+//! Moves a volume's leader to its target's node, which saves a network round trip per command.
+//!
+//! [`plan`] chooses the successor, and `context/transfers.rs` the time. The target is never moved.
+
+mod plan;
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use ballast_api::control::TransferLeadershipRequest;
+use ballast_api::k8s::{CStorVolume, labels};
+use k8s_openapi::api::core::v1::Pod;
+use kube::api::ListParams;
+use kube::{Api, ResourceExt as _};
+use tokio::time::{Instant, sleep};
+use tonic::Code;
+
+use self::plan::Site;
+use super::form::{ask_again, endpoint_of};
+use super::view::{Replica, View, volume_id};
+use super::{objects, repair};
+use crate::context::{Context, is_closed, is_cordoned};
+use crate::error::Error;
+
+/// A new leader needs a moment to learn its followers' positions. Before that they look degraded.
+const PROBING: Duration = Duration::from_secs(1);
+
+/// Transfers the leadership if that is due. `is_idle`: the operator has no other work for the volume.
+/// Failures are only logged, because the volume works either way.
+pub(super) async fn improve(volume: &CStorVolume, seen: &View, is_idle: bool, context: &Context) {
+    let name = volume.name_any();
+    let serving = plan::steady(seen).filter(|_| is_idle && seen.replicas.len() > 1);
+    if context.transfers.with(&name, |schedule| schedule.is_due(Instant::now(), serving))
+        && let Err(error) = check(volume, seen, context).await
+    {
+        tracing::info!(volume = name, %error, "cannot move the leader to the target's node; will retry later");
+    }
+}
+
+async fn check(volume: &CStorVolume, seen: &View, context: &Context) -> Result<(), Error> {
+    let Some(node) = target_node(volume, context).await? else { return Ok(()) };
+    let Some(successor) = plan::successor(seen, &node, |pool| site(pool, context)) else { return Ok(()) };
+    transfer(volume, seen, successor, context).await?;
+    let note = format!("moved the leader to pool {}, on the target's node {node}", successor.pool);
+    context.say(volume, false, "LeaderMoved", &note).await;
+    Ok(())
+}
+
+async fn transfer(volume: &CStorVolume, seen: &View, successor: &Replica, context: &Context) -> Result<(), Error> {
+    let (endpoint, pool) = repair::leader(seen, context)?;
+    let request = TransferLeadershipRequest { volume: volume_id(volume)?.to_bytes(), pool, replica: successor.id };
+    let result = context.processes.transfer_leadership(&endpoint, request).await;
+    let unchanged = [Code::Unimplemented, Code::FailedPrecondition, Code::Aborted];
+    if !result.as_ref().is_err_and(|error| unchanged.into_iter().any(|code| error.is(code))) {
+        context.transfers.with(&volume.name_any(), |schedule| schedule.record_transfer(Instant::now()));
+        // Otherwise the next status could combine reports from before and after, and show no leader.
+        sleep(PROBING).await;
+        for replica in &seen.replicas {
+            _ = ask_again(context, &replica.pool, &endpoint_of(context, &replica.pool)?).await;
+        }
+    }
+    Ok(result?)
+}
+
+fn site(name: &str, context: &Context) -> Option<Site> {
+    let pool = context.pool(name)?;
+    let node = context.node(&pool.spec.host_name)?;
+    let deployment = context.own(&context.deployments, name)?;
+    let containers = &deployment.spec.template.spec.as_ref()?.containers;
+    let is_upgraded = containers.iter().any(|container| container.image.as_ref() == Some(&context.options.image));
+    Some(Site { node: node.name_any(), in_maintenance: is_closed(&pool) || is_cordoned(&node) || !is_upgraded })
+}
+
+/// The node of the target that serves the volume; `None` while one of its pods starts or stops.
+async fn target_node(volume: &CStorVolume, context: &Context) -> Result<Option<String>, Error> {
+    let selector: Vec<String> = objects::selector(volume).iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let api: Api<Pod> = Api::namespaced(context.client.clone(), &context.options.namespace);
+    let mut pods = api.list(&ListParams::default().labels(&selector.join(","))).await?.items;
+    // An evicted pod stays listed until it is collected.
+    pods.retain(|pod| !matches!(phase(pod), Some("Failed" | "Succeeded")));
+    if pods.iter().any(|pod| pod.metadata.deletion_timestamp.is_some() || phase(pod) != Some("Running")) {
+        return Ok(None);
+    }
+    for pod in &pods {
+        if pods.len() == 1 || serves(pod, context).await {
+            return Ok(pod.spec.as_ref().and_then(|spec| spec.node_name.clone()));
+        }
+    }
+    Ok(None)
+}
+
+fn phase(pod: &Pod) -> Option<&str> {
+    pod.status.as_ref()?.phase.as_deref()
+}
+
+/// Asks the pod itself, because the Service leads to the standby as well.
+async fn serves(pod: &Pod, context: &Context) -> bool {
+    let Some(ip) = pod.status.as_ref().and_then(|status| status.pod_ip.as_ref()?.parse().ok()) else { return false };
+    let endpoint = SocketAddr::new(ip, labels::TARGET_CONTROL_PORT).to_string();
+    let status = context.processes.target_status(&endpoint).await;
+    status.is_ok_and(|status| status.volumes.iter().any(|served| served.state == "online"))
+}

@@ -1,0 +1,141 @@
+//! Which replica should lead a volume, given its target's node. No I/O.
+
+use super::super::view::{Replica, State, Target, View};
+use crate::context::Serving;
+
+/// What the decision needs to know about a replica's pool.
+#[derive(Clone, Debug)]
+pub(super) struct Site {
+    /// The name of its Node.
+    pub(super) node: String,
+    /// The pool or its node is cordoned or draining, or the pool is due for an upgrade.
+    pub(super) in_maintenance: bool,
+}
+
+/// Who serves the volume, if it is steady: every replica votes, is current and has no fault, and
+/// the target serves.
+pub(super) fn steady(view: &View) -> Option<Serving> {
+    let group = view.group.as_ref().filter(|group| !group.changing && group.members.len() == view.replicas.len())?;
+    let is_sound = |replica: &Replica| {
+        let runs = matches!(&replica.state, State::Here { role, detail, .. }
+            if (role == "leader" || role == "follower") && detail.is_empty());
+        let votes = group.member(replica.id).is_some_and(|member| member.voter);
+        runs && votes && !replica.deleting && group.caught_up(replica.id)
+    };
+    let is_steady = view.target == Target::Serves && view.full.is_empty() && view.replicas.iter().all(is_sound);
+    is_steady.then_some(Serving { leader: group.leader, epoch: group.epoch })
+}
+
+/// The replica that should take over from the leader, if any. `site` looks up a pool by name.
+pub(super) fn successor<'a>(
+    view: &'a View,
+    target_node: &str,
+    site: impl Fn(&str) -> Option<Site>,
+) -> Option<&'a Replica> {
+    let leader = steady(view)?.leader;
+    let mut local = Vec::new();
+    for replica in &view.replicas {
+        // Maintenance of any member may restart it during the election.
+        let site = site(&replica.pool).filter(|site| !site.in_maintenance)?;
+        if site.node == target_node && !replica.is_witness() {
+            local.push(replica);
+        }
+    }
+    if local.iter().any(|replica| replica.id == leader) { None } else { local.first().copied() }
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_api::ReplicaId;
+    use ballast_api::control::{Lag, MemberStatus};
+
+    use super::super::super::view::Group;
+    use super::*;
+
+    fn here(role: &str, detail: &str) -> State {
+        State::Here { role: role.to_owned(), allocated: 0, detail: detail.to_owned(), last_index: 100 }
+    }
+
+    /// Voters in the pools `a`, `b` and `c`. Replica 1 leads.
+    fn volume(ids: [u64; 3]) -> View {
+        let replica = |(id, pool): (u64, &str)| Replica {
+            name: format!("r{id}"),
+            pool: pool.to_owned(),
+            id,
+            pool_id: None,
+            founding: true,
+            made: true,
+            deleting: false,
+            state: here(if id == 1 { "leader" } else { "follower" }, ""),
+        };
+        let member = |replica| MemberStatus {
+            replica,
+            voter: true,
+            matched_index: Some(100),
+            in_contact: Some(true),
+            ..MemberStatus::default()
+        };
+        let group = Group { leader: 1, last_index: 100, members: ids.map(member).to_vec(), ..Group::default() };
+        let replicas = ids.into_iter().zip(["a", "b", "c"]).map(replica).collect();
+        View { replicas, group: Some(group), ..View::default() }
+    }
+
+    /// Each pool is on a node of the same name.
+    fn chosen(view: &View, target_node: &str) -> Option<u64> {
+        let site = |pool: &str| Some(Site { node: pool.to_owned(), in_maintenance: false });
+        successor(view, target_node, site).map(|replica| replica.id)
+    }
+
+    #[test]
+    fn the_replica_on_the_targets_node_takes_over() {
+        let view = volume([1, 2, 3]);
+        assert_eq!(["a", "b", "c", "d"].map(|node| chosen(&view, node)), [None, Some(2), Some(3), None]);
+    }
+
+    #[test]
+    fn a_local_leader_stays_beside_another_local_replica() {
+        let site = |_: &str| Some(Site { node: String::from("a"), in_maintenance: false });
+        assert!(successor(&volume([2, 1, 3]), "a", site).is_none());
+    }
+
+    #[test]
+    fn a_witness_never_takes_over() {
+        let view = volume([1, 2, ReplicaId::witness(3).0]);
+        assert_eq!((chosen(&view, "b"), chosen(&view, "c")), (Some(2), None));
+    }
+
+    #[test]
+    fn maintenance_of_any_pool_prevents_a_transfer() {
+        let view = volume([1, 2, 3]);
+        for busy in ["a", "b", "c"] {
+            let site = |pool: &str| Some(Site { node: pool.to_owned(), in_maintenance: pool == busy });
+            assert!(successor(&view, "b", site).is_none(), "{busy}");
+        }
+    }
+
+    #[test]
+    fn only_a_steady_volume_changes_its_leader() {
+        fn group(view: &mut View) -> &mut Group {
+            view.group.as_mut().unwrap()
+        }
+        let faults: [fn(&mut View); 12] = [
+            |view| view.group = None,
+            |view| view.target = Target::Late(String::new()),
+            |view| view.full.push(String::from("c")),
+            |view| view.replicas[1].deleting = true,
+            |view| view.replicas[1].state = here("failed", ""),
+            |view| view.replicas[1].state = here("follower", "its map is corrupt"),
+            |view| view.replicas[2].state = State::NotAsked,
+            |view| group(view).changing = true,
+            |view| group(view).members.push(MemberStatus::default()),
+            |view| group(view).members[1].voter = false,
+            |view| group(view).members[1].lag = Some(Lag { bypassed: true, ..Lag::default() }),
+            |view| group(view).members[2].in_contact = Some(false),
+        ];
+        for (index, fault) in faults.into_iter().enumerate() {
+            let mut view = volume([1, 2, 3]);
+            fault(&mut view);
+            assert_eq!(chosen(&view, "b"), None, "fault {index}");
+        }
+    }
+}
