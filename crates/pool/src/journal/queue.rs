@@ -1,6 +1,6 @@
 //! The records that wait for a batch.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
@@ -48,6 +48,14 @@ impl Pending {
         }
     }
 
+    /// The slot whose log this extends; `None` for a record or a barrier.
+    fn appends_to(&self) -> Option<u32> {
+        match self {
+            Self::Append { slot, entries, .. } if !entries.is_empty() => Some(*slot),
+            _ => None,
+        }
+    }
+
     fn is_urgent(&self) -> bool {
         !matches!(self, Self::Record { urgent: false, .. })
     }
@@ -80,6 +88,23 @@ pub(crate) fn entry_bytes(entry: &StoredEntry) -> usize {
             StoredOp::Write { crcs, extents, .. } => 4 * crcs.len() + 13 * extents.as_slice().len(),
             _ => 0,
         }
+}
+
+/// The bytes of a batch.
+#[derive(Clone, Copy)]
+struct Size {
+    header: usize,
+    payload: usize,
+}
+
+impl Size {
+    fn plus(self, item: &Pending) -> Self {
+        Self { header: self.header + item.header_bytes(), payload: self.payload + item.payload_bytes() }
+    }
+
+    fn fits(self, header_limit: usize) -> bool {
+        self.header <= header_limit && self.payload <= MAX_PAYLOAD
+    }
 }
 
 #[derive(Default)]
@@ -143,22 +168,149 @@ impl Queue {
     }
 
     /// Takes the items of one batch whose header already has `header` of `limit` bytes. The first
-    /// item is always taken.
-    pub(crate) fn take_batch(&mut self, mut header: usize, limit: usize) -> Vec<Pending> {
-        let (mut items, mut payload) = (Vec::new(), 0);
-        while let Some(next) = self.items.front() {
-            header += next.header_bytes();
-            payload += next.payload_bytes();
-            if !items.is_empty() && (header > limit || payload > MAX_PAYLOAD) {
+    /// item is always taken, so nothing waits for ever.
+    ///
+    /// An append may overtake appends of other replicas, but never a record or a barrier. Its blocks
+    /// were durably free when it was queued, so a replay does not depend on that order.
+    pub(crate) fn take_batch(&mut self, header: usize, limit: usize) -> Vec<Pending> {
+        let (mut items, mut size) = (Vec::new(), Size { header, payload: 0 });
+        while !self.items.is_empty() {
+            // Consecutive appends, or one other item.
+            let run = self.items.iter().map_while(Pending::appends_to).count().max(1);
+            let with_run = self.items.iter().take(run).fold(size, Size::plus);
+            if !with_run.fits(limit) {
+                let mut chosen = self.fair_share(run, size, limit, items.is_empty()).into_iter();
+                for item in std::mem::take(&mut self.items) {
+                    if chosen.next() == Some(true) { items.push(item) } else { self.items.push_back(item) }
+                }
                 break;
             }
-            items.extend(self.items.pop_front());
+            size = with_run;
+            items.extend(self.items.drain(..run));
         }
         self.urgent = self.items.iter().any(Pending::is_urgent);
         items
     }
 
+    /// Chooses which of the first `run` items join a batch of `size`, so that each replica gets
+    /// about the same number of bytes. A replica's items are chosen in order.
+    fn fair_share(&self, run: usize, mut size: Size, limit: usize, needs_first: bool) -> Vec<bool> {
+        // An item's rank is the bytes that its replica has queued up to and including it.
+        let mut queued: BTreeMap<Option<u32>, usize> = BTreeMap::new();
+        let rank = |(at, item): (usize, &Pending)| {
+            let bytes = queued.entry(item.appends_to()).or_default();
+            *bytes += item.header_bytes() + item.payload_bytes();
+            (if at == 0 { 0 } else { *bytes }, at)
+        };
+        let mut order: Vec<(usize, usize)> = self.items.iter().take(run).enumerate().map(rank).collect();
+        order.sort_unstable();
+        let mut chosen = vec![false; run];
+        for (_, at) in order {
+            size = size.plus(&self.items[at]);
+            chosen[at] = size.fits(limit) || (at == 0 && needs_first);
+            if !chosen[at] {
+                break;
+            }
+        }
+        chosen
+    }
+
     pub(crate) fn take_all(&mut self) -> VecDeque<Pending> {
         std::mem::take(&mut self.items)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::LogMark;
+
+    const LIMIT: usize = 1 << 20;
+    const LARGE: usize = 1 << 20;
+    const SMALL: usize = 4096;
+    /// The labels of a record and a barrier.
+    const OTHER: (u32, u64) = (u32::MAX, 0);
+
+    fn push(queue: &mut Queue, slot: u32, indexes: std::ops::Range<u64>, bytes: usize) {
+        let payload = Bytes::from(vec![0; bytes]);
+        for index in indexes {
+            let mark = LogMark { index, tag: Default::default() };
+            let entry = StoredEntry { mark, header: Bytes::new(), op: StoredOp::None };
+            queue.push(Pending::Append { slot, entries: vec![(entry, Some(payload.clone()))], done: None });
+        }
+    }
+
+    /// Empties the queue, and returns the slot and index of each item of each batch.
+    fn batches(queue: &mut Queue, limit: usize) -> Vec<Vec<(u32, u64)>> {
+        let label = |item: &Pending| match item {
+            Pending::Append { slot, entries, .. } if !entries.is_empty() => (*slot, entries[0].0.mark.index),
+            _ => OTHER,
+        };
+        let mut batches = Vec::new();
+        while queue.is_urgent() {
+            batches.push(queue.take_batch(0, limit).iter().map(label).collect());
+        }
+        assert!(queue.is_empty());
+        batches
+    }
+
+    fn indexes(items: &[(u32, u64)], slot: u32) -> Vec<u64> {
+        items.iter().filter(|item| item.0 == slot).map(|item| item.1).collect()
+    }
+
+    #[test]
+    fn a_queue_that_fits_keeps_its_order() {
+        let mut queue = Queue::default();
+        push(&mut queue, 1, 0..2, LARGE);
+        push(&mut queue, 2, 0..1, SMALL);
+        queue.push_barrier(Box::new(drop));
+        push(&mut queue, 1, 2..3, SMALL);
+        assert_eq!(batches(&mut queue, LIMIT), [[(1, 0), (1, 1), (2, 0), OTHER, (1, 2)]]);
+    }
+
+    #[test]
+    fn small_writes_overtake_another_replicas_backlog() {
+        let mut queue = Queue::default();
+        push(&mut queue, 1, 0..64, LARGE);
+        push(&mut queue, 1, 64..65, SMALL);
+        push(&mut queue, 2, 0..3, SMALL);
+        let batches = batches(&mut queue, LIMIT);
+        assert_eq!(indexes(&batches[0], 2), [0, 1, 2]);
+        assert_eq!(indexes(&batches[0], 1).len(), MAX_PAYLOAD / LARGE - 1);
+        assert_eq!(indexes(&batches.concat(), 1), (0..65).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn backlogs_share_a_batch_by_bytes() {
+        let mut queue = Queue::default();
+        push(&mut queue, 1, 0..16, LARGE);
+        push(&mut queue, 2, 0..64, LARGE / 4);
+        let first = &batches(&mut queue, LIMIT)[0];
+        assert_eq!([1, 2].map(|slot| indexes(first, slot).len()), [4, 16]);
+    }
+
+    #[test]
+    fn nothing_overtakes_a_record_or_a_barrier() {
+        let record = Pending::Record { record: Record::Delete { slot: 3 }, urgent: false, frees: vec![7], done: None };
+        for fence in [record, Pending::Append { slot: u32::MAX, entries: Vec::new(), done: None }] {
+            let mut queue = Queue::default();
+            push(&mut queue, 1, 0..20, LARGE);
+            queue.push(fence);
+            push(&mut queue, 2, 0..1, SMALL);
+            let expected: Vec<_> = (0..20).map(|index| (1, index)).chain([OTHER, (2, 0)]).collect();
+            assert_eq!(batches(&mut queue, LIMIT).concat(), expected);
+        }
+    }
+
+    #[test]
+    fn the_oldest_item_is_always_taken() {
+        let mut queue = Queue::default();
+        push(&mut queue, 1, 0..1, 2 * LARGE);
+        (2..20).for_each(|slot| push(&mut queue, slot, 0..1, LARGE));
+        assert_eq!(batches(&mut queue, LIMIT)[0][0], (1, 0));
+        // Even if it exceeds the header's limit alone.
+        push(&mut queue, 1, 0..1, LARGE);
+        push(&mut queue, 2, 0..1, SMALL);
+        assert_eq!(batches(&mut queue, 1), [[(1, 0)], [(2, 0)]]);
     }
 }
