@@ -10,8 +10,8 @@ use ballast_tests::runner::{self, Outcome, TestResult};
 
 const VOLUMES: usize = 50;
 const WINDOW: Duration = Duration::from_secs(20);
-/// Times a second that a thread of any process is woken: 1600, and nearly all of that are the heartbeats of 50 groups.
-const WAKINGS_BOUND: u64 = 2200;
+/// Times a second that a thread of any process is woken. With heartbeats, 50 groups cause 1600.
+const WAKINGS_BOUND: u64 = 800;
 const RESIDENT_BOUND: u64 = 400 << 20;
 
 fn main() -> ExitCode {
@@ -30,7 +30,7 @@ fn fifty_idle_volumes_cost_little() -> TestResult {
     let names: Vec<String> = (0..VOLUMES).map(|number| format!("idle-{number:02}")).collect();
     let volumes: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), "1Gi")).collect();
     let mut cluster = Cluster::start(Options::with_volumes(&volumes))?;
-    std::thread::sleep(Duration::from_secs(10)); // elections and first checkpoints are over
+    std::thread::sleep(Duration::from_secs(10)); // the first checkpoints are over, and the groups are quiet
     let pids = process::mentioning(&cluster.data_dir());
     ensure!(pids.len() >= 5, "three pools, a target and their supervisor expected: {pids:?}");
     let (begun, before, slept) = (Instant::now(), cpu(&pids)?, sleeps(&pids)?);

@@ -47,6 +47,7 @@ struct Load {
     volume: RaftVolume,
     history: Arc<Mutex<History>>,
     stopped: AtomicBool,
+    idle: AtomicBool,
 }
 
 impl Client {
@@ -65,7 +66,7 @@ impl Client {
             portal: String::new(),
         };
         let volume = host.runtime.block_on(async { RaftVolume::open(options) });
-        let load = Arc::new(Load { volume, history, stopped: AtomicBool::new(false) });
+        let load = Arc::new(Load { volume, history, stopped: AtomicBool::new(false), idle: AtomicBool::new(false) });
         let workers = (0..WORKERS)
             .map(|worker| host.runtime.spawn(load.clone().work(worker * REGION, Rng::new(random.next_u64()))))
             .collect();
@@ -76,6 +77,15 @@ impl Client {
         self.load.stopped.store(true, Ordering::Relaxed);
     }
 
+    /// An idle client keeps the volume open, and starts no I/O.
+    pub(crate) fn set_idle(&self, is_idle: bool) {
+        self.load.idle.store(is_idle, Ordering::Relaxed);
+    }
+
+    pub(crate) fn retries(&self) -> u64 {
+        self.load.volume.stats().retries
+    }
+
     pub(crate) fn has_stopped(&self) -> bool {
         self.workers.iter().all(JoinHandle::is_finished)
     }
@@ -84,6 +94,10 @@ impl Client {
 impl Load {
     async fn work(self: Arc<Self>, region: u64, mut random: Rng) {
         while !self.stopped.load(Ordering::Relaxed) {
+            if self.idle.load(Ordering::Relaxed) {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                continue;
+            }
             let (run, offset) = (region + RUNS[random.below(2) as usize], random.below(RUN));
             let (lba, count) = (run + offset, (1 + random.below(3)).min(RUN - offset));
             let result = match random.below(40) {

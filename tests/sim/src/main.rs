@@ -4,6 +4,7 @@
 //! ```text
 //! SIM_SEEDS=10000 cargo test -p ballast-sim          seeds from SIM_FIRST (0) on
 //! SIM_SEED=4711 RUST_LOG=info cargo test -p ballast-sim     replays one seed
+//! SIM_IDLE=1 SIM_SEED=3 cargo test -p ballast-sim           replays one seed of an idle group
 //! ```
 #![allow(clippy::unwrap_used)]
 
@@ -11,6 +12,7 @@ mod client;
 mod controller;
 mod history;
 mod host;
+mod idle;
 mod network;
 mod node;
 mod scenario;
@@ -27,6 +29,8 @@ use ballast_tests::{process, tools};
 
 /// Set in the process that runs a seed: the name of a planted bug, or empty.
 const CHILD: &str = "SIM_CHILD";
+/// If set, a seed runs the scenario of an idle group.
+const IDLE: &str = "SIM_IDLE";
 const BUGS: [Bug; 3] = [Bug::EarlyAck, Bug::StaleLeader, Bug::MissedTrim];
 
 fn main() -> ExitCode {
@@ -38,6 +42,7 @@ fn main() -> ExitCode {
             ("seeds_that_found_bugs_pass", seeds_that_found_bugs_pass),
             ("a_seed_replays_exactly", a_seed_replays_exactly),
             ("planted_bugs_are_caught", planted_bugs_are_caught),
+            ("idle_groups_go_quiet_and_fail_over", idle_groups_go_quiet_and_fail_over),
         ]),
     }
 }
@@ -56,7 +61,7 @@ fn simulate(seed: u64, bug: &str) -> ExitCode {
         tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).without_time().init();
     }
     BUGS.into_iter().filter(|known| format!("{known:?}") == bug).for_each(Bug::plant);
-    println!("{}", scenario::run(seed));
+    println!("{}", if env::var_os(IDLE).is_some() { idle::run(seed) } else { scenario::run(seed) });
     ExitCode::SUCCESS
 }
 
@@ -111,6 +116,18 @@ fn seeds_that_found_bugs_pass() -> TestResult {
     run(1738, None)?;
     // A leader started a second change of voters, which left it out, before the first was finished.
     run(3804, None)?;
+    Ok(Outcome::Passed)
+}
+
+fn idle_groups_go_quiet_and_fail_over() -> TestResult {
+    let mut summaries = String::new();
+    for seed in 0..12 {
+        let output = process::run_any(child(seed, None)?.env(IDLE, "1"), process::PATIENCE)?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        ensure!(output.status.success(), "{IDLE}=1 SIM_SEED={seed}: {text}");
+        summaries.push_str(&text);
+    }
+    ensure!(summaries.contains("witness: true") && summaries.contains("witness: false"), "{summaries}");
     Ok(Outcome::Passed)
 }
 

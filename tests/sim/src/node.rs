@@ -1,6 +1,6 @@
 //! A pool process on a simulated disk.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use ballast_api::PoolId;
 use ballast_api::control::pool_control_server::PoolControl as _;
@@ -35,6 +35,7 @@ pub(crate) struct Process {
     pub host: Host,
     pool: Pool,
     control: Arc<ControlService>,
+    members: Weak<Members>,
 }
 
 impl Node {
@@ -73,6 +74,7 @@ impl Node {
         let members = host.runtime.block_on(Members::start(pool.clone(), directory));
         assert_eq!(members.failed(), [], "a replica does not start");
         let control = Arc::new(ControlService::new(String::new(), members.clone()));
+        let weak = Arc::downgrade(&members);
         host.runtime.spawn(async move {
             let (_stop, stopped) = watch::channel(false);
             tokio::join!(
@@ -80,7 +82,7 @@ impl Node {
                 members.keep_running()
             )
         });
-        self.process = Some(Process { host, pool, control });
+        self.process = Some(Process { host, pool, control, members: weak });
     }
 
     /// Runs the process, and the work of the pool's threads.
@@ -104,6 +106,11 @@ impl Node {
 
     pub(crate) fn store(&self) -> Option<Replica> {
         self.process.as_ref()?.pool.replica(VOLUME).ok()
+    }
+
+    pub(crate) fn is_quiet(&self) -> bool {
+        let member = self.process.as_ref().and_then(|process| process.members.upgrade()?.get(VOLUME));
+        member.is_some_and(|member| member.is_quiet())
     }
 
     pub(crate) fn status(&self) -> Option<ReplicaStatus> {

@@ -17,7 +17,7 @@ use crate::world::World;
 const ROUNDS: usize = 7;
 const RECOVERY_MILLIS: u64 = 90_000;
 /// Includes the client's timeouts for a silent leader and for a connection to it.
-const FAILOVER_MILLIS: u64 = 20_000;
+pub(crate) const FAILOVER_MILLIS: u64 = 20_000;
 
 /// Panics at a violation. The summary is the same for each run of a seed.
 pub(crate) fn run(seed: u64) -> String {
@@ -55,14 +55,14 @@ fn rebuilding(world: &World) -> Option<usize> {
     (0..world.nodes.len()).find(|node| world.is_rebuilding(*node))
 }
 
-fn expect(world: &mut World, millis: u64, what: &str, goal: impl Fn(&World) -> bool) {
+pub(crate) fn expect(world: &mut World, millis: u64, what: &str, goal: impl Fn(&World) -> bool) {
     if !world.run(millis, goal) {
         let statuses: Vec<_> = world.nodes.iter().map(|node| format!("{:?}", node.status())).collect();
         panic!("{what} within {millis} ms\n{}", statuses.join("\n"));
     }
 }
 
-fn expect_writes(world: &mut World, millis: u64, what: &str) {
+pub(crate) fn expect_writes(world: &mut World, millis: u64, what: &str) {
     // More than can be in flight.
     let goal = world.history.lock().unwrap().acknowledged + 3;
     expect(world, millis, what, |world| world.history.lock().unwrap().acknowledged >= goal);
@@ -161,7 +161,7 @@ fn administer(world: &mut World) {
 }
 
 /// Ends all faults. The volume must take writes and become healthy under load.
-fn recover(world: &mut World) {
+pub(crate) fn recover(world: &mut World) {
     tracing::info!(world.now, "the faults end");
     world.network.cuts.take();
     world.outages.values_mut().for_each(|until| *until = 0);
@@ -181,7 +181,7 @@ fn replicas(world: &World) -> Vec<Replica> {
     with_data.filter_map(|node| node.store()).collect()
 }
 
-fn verify(world: &mut World) {
+pub(crate) fn verify(world: &mut World) {
     world.clients.iter().for_each(Client::stop);
     expect(world, RECOVERY_MILLIS, "the replicas did not converge", |world| {
         let replicas = replicas(world);

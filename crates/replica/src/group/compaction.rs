@@ -163,24 +163,22 @@ fn share(store: &Replica) -> (u64, u64) {
 
 /// Entries that every replica of the pool may retain. Half of the log memory is divided evenly; the
 /// rest is for the volumes whose followers are catching up.
-fn memory_share(store: &Replica) -> u64 {
-    store.pool().max_log_entries() / 2 / share(store).0
+fn memory_share(store: &Replica, replicas: u64) -> u64 {
+    store.pool().max_log_entries() / 2 / replicas
 }
 
 /// Entries that this replica may retain beside those that the others have now.
 fn memory_left(store: &Replica) -> u64 {
     let own = store.log_state().last.map_or(0, |last| last.index + 1).saturating_sub(first(store));
     let others = store.pool().stats().log_entries.saturating_sub(own);
-    store.pool().max_log_entries().saturating_sub(others).max(memory_share(store))
+    store.pool().max_log_entries().saturating_sub(others).max(memory_share(store, share(store).0))
 }
 
 /// The first entry to keep for replicas that were away for a moment.
 fn tail(store: &Replica, covered: u64) -> u64 {
-    store.first_of_tail(
-        covered,
-        settings::KEEP_ENTRIES.min(memory_share(store)),
-        share(store).1.min(settings::KEEP_BLOCKS),
-    )
+    let (replicas, blocks) = share(store);
+    let entries = settings::KEEP_ENTRIES.min(memory_share(store, replicas));
+    store.first_of_tail(covered, entries, blocks.min(settings::KEEP_BLOCKS))
 }
 
 /// The input for the retention policy, with no allowance for readers.

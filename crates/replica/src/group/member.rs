@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use super::compaction::{Signals, compact_log};
 use super::metrics::{group_view, has_settled};
 use super::owner::OwnerSlot;
+use super::quiet::Quiet;
 use super::salvage::generation;
 use crate::model::codec::decode_vote;
 use crate::model::lag::ReplicationErrors;
@@ -111,6 +112,7 @@ pub struct Member {
     witness: Arc<Feed>,
     owner: OwnerSlot,
     acks: Acks,
+    quiet: Arc<Quiet>,
     errors: ReplicationErrors,
     /// After a restart; see [`Member::is_bound`].
     votes_from: Option<tokio::time::Instant>,
@@ -169,6 +171,7 @@ impl Member {
         });
         let blocks = replica_config.blocks;
         let owner = OwnerSlot::default();
+        let quiet = Quiet::new(volume, raft.clone());
         let votes_from = may_have_followed.then(|| tokio::time::Instant::now() + READ_LEASE);
         Ok(Self {
             volume,
@@ -185,6 +188,7 @@ impl Member {
             witness,
             owner,
             acks,
+            quiet,
             errors,
             votes_from,
             withdrawn: OnceLock::new(),
@@ -226,6 +230,21 @@ impl Member {
     /// The group's Raft handle.
     pub fn raft(&self) -> &Raft {
         &self.raft
+    }
+
+    /// Call this before each proposal: a quiet leader's lease has expired, and openraft refuses
+    /// proposals without one. It takes one round trip after a quiet period, and none otherwise.
+    pub async fn wake(&self) {
+        self.quiet.wake().await;
+    }
+
+    /// Whether its Raft timers are stopped because the group is idle.
+    pub fn is_quiet(&self) -> bool {
+        self.quiet.is_quiet()
+    }
+
+    pub(crate) fn quiet(&self) -> &Arc<Quiet> {
+        &self.quiet
     }
 
     /// The volume's blocks on this pool.
@@ -304,6 +323,7 @@ impl Member {
     /// the newest epoch.
     pub async fn confirm_leadership(&self) -> bool {
         let asked = tokio::time::Instant::now();
+        self.quiet.note_request();
         {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -383,6 +403,7 @@ impl Member {
 
     pub(crate) async fn withdraw_because(&self, why: &str) {
         let since = tokio::time::Instant::now();
+        self.quiet.note_request();
         let is_spare = |metrics: &openraft::RaftMetrics<Config>| {
             group_view(metrics, since).is_some_and(|group| group.can_do_without(self.config.replica))
         };

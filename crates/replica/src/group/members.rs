@@ -9,11 +9,14 @@ use ballast_api::{BlockCount, ReplicaId, SnapshotId, VolumeId};
 use ballast_pool::{Damage, Pool};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::{Mutex, mpsc};
-use tokio::time::Instant;
+use tokio::time::{Instant, MissedTickBehavior};
 
 use super::member::{Member, MemberConfig, MemberError};
+use super::quiet;
 use super::salvage::{self, SalvageError};
-use crate::model::codec::log_id_of;
+use crate::model::codec::{DecodeError, log_id_of};
+use crate::model::idle::ROUND;
+use crate::replication::idle;
 use crate::transport::directory::Directory;
 use crate::transport::repair::repair;
 
@@ -62,6 +65,7 @@ impl Members {
             stopping: AtomicBool::new(false),
         });
         tokio::spawn(repair_scrub_findings(pool.damages(), Arc::downgrade(&members)));
+        tokio::spawn(check_idle_groups(Arc::downgrade(&members)));
         for volume in pool.replicas() {
             if let Err(error) = members.start_one(volume).await {
                 // One damaged replica must not keep the others from serving.
@@ -99,6 +103,14 @@ impl Members {
     pub fn failed(&self) -> Vec<(VolumeId, String)> {
         let failed = self.failed.read().unwrap_or_else(PoisonError::into_inner);
         failed.iter().map(|(volume, failure)| (*volume, failure.why.clone())).collect()
+    }
+
+    /// Responds to another pool's idle check. The followers that confirm it go quiet.
+    pub fn confirm_idle(&self, request: &[u8]) -> Result<Vec<u8>, DecodeError> {
+        let is_open = self.pool.check_open().is_ok();
+        idle::respond(request, |check| {
+            is_open && self.get(VolumeId::from_bytes(check.volume)).is_some_and(|member| member.quiet().confirm(check))
+        })
     }
 
     /// Creates and starts a replica, empty or cloned from another volume's snapshot. Idempotent.
@@ -279,6 +291,22 @@ impl Members {
         self.running.write().unwrap_or_else(PoisonError::into_inner).insert(volume, member.clone());
         self.failed.write().unwrap_or_else(PoisonError::into_inner).remove(&volume);
         Ok(member)
+    }
+}
+
+/// Runs until the members are dropped. Quiet followers depend on it to notice a silent leader.
+async fn check_idle_groups(members: Weak<Members>) {
+    let mut rounds = tokio::time::interval(ROUND);
+    rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        rounds.tick().await;
+        // A round must not keep the pool open while it waits for a peer.
+        let round = members.upgrade().map(|members| {
+            let all = members.all().iter().map(|member| member.quiet().clone()).collect();
+            quiet::run_round(all, members.directory.clone())
+        });
+        let Some(round) = round else { return };
+        round.await;
     }
 }
 

@@ -6,4 +6,5 @@ pub(crate) mod member;
 pub mod members;
 pub(crate) mod metrics;
 pub mod owner;
+pub(crate) mod quiet;
 pub mod salvage;

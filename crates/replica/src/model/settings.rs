@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
 
-/// How often a leader shows an idle follower that it lives. This is the whole cost of an idle volume: 50 volumes with
-/// three replicas on one machine send 200 such messages a second.
+/// The interval between a leader's heartbeats, until its group goes quiet (`model/idle.rs`).
 pub const HEARTBEAT_MS: u64 = 500;
 
 /// A follower that hears nothing for [`ELECTION_MAX_MS`] (the leader's lease) plus a random time in

@@ -2,6 +2,7 @@
 //! follower that is behind the log.
 
 pub(crate) mod acks;
+pub(crate) mod idle;
 pub mod network;
 pub mod pipeline;
 pub(crate) mod witness;

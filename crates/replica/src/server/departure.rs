@@ -3,6 +3,7 @@
 //! Followers would detect a dead leader by its silence. A broken connection is an earlier hint, so
 //! they request votes as soon as the leader's lease ends. If the leader is alive, the others still
 //! hear it and refuse the *pre-vote*. That changes no term, so a wrong guess is harmless.
+//! A quiet group has no lease, so its followers count from the last idle check instead.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +35,7 @@ pub async fn follow_up(members: &Members, gone: PoolId) {
         let pause = STEP / u32::try_from(led.len()).unwrap_or(u32::MAX);
         for member in &led {
             tokio::time::sleep(pause).await;
-            if member.is_bound() || member.config().replica.is_witness() {
+            if member.is_bound() || member.config().replica.is_witness() || !member.quiet().suspect_leader() {
                 continue;
             }
             _ = member.raft().trigger().elect(true).await;

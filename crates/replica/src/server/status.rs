@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::snapshots;
 use crate::group::member::{CONTACT, Member};
-use crate::group::metrics::{group_view, role};
+use crate::group::metrics::role;
 use crate::model::types::MemberNode;
 
 /// A mirror is healthy when all its legs are.
@@ -61,7 +61,7 @@ pub(super) fn replica_status(member: &Member) -> ReplicaStatus {
     let detail = metrics.running_state.as_ref().err().map(ToString::to_string).or(corrupt_map).unwrap_or_default();
     let membership = &metrics.membership_config;
     let now = Instant::now();
-    let view = group_view(&metrics, now.checked_sub(CONTACT).unwrap_or(now));
+    let view = member.quiet().group_view(&metrics, now.checked_sub(CONTACT).unwrap_or(now));
     let rebuilds = member.rebuilds();
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
     let applied_index = metrics.last_applied.map_or(0, |id| id.index);
