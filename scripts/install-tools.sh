@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Installs what Ballast needs and this machine lacks; does nothing when all of it is there.
 #
-#   scripts/install-tools.sh [--for run|test|bench|k8s]     (default: test, which includes the others)
+#   scripts/install-tools.sh [--for run|test|bench|bench-all|k8s]     (default: test, which includes all but bench-all)
 #
 # k8s is what tests/k8s needs beside Go and micromamba: the programs around Kubernetes, for a cluster in namespaces of this machine.
+# bench-all adds the optional parts of benches/compare.sh to bench: Ceph, and MariaDB with sysbench.
 # Needs Debian 12's apt-get, as root or with sudo. Elsewhere it lists what is missing and how it is called there.
 # Exit status 1: something that cannot be done without (cargo, a C linker) is missing. A missing test tool is
 # reported, not fatal: the test that needs it says SKIPPED and why.
@@ -22,9 +23,9 @@ readonly PRIVATE_QEMU=target/tools/qemu # used when the installed qemu-img and i
 purpose='test'
 while [ $# -gt 0 ]; do
   case $1 in
-    --for) purpose=${2:?--for needs run, test, bench or k8s}; shift 2 ;;
+    --for) purpose=${2:?--for needs run, test, bench, bench-all or k8s}; shift 2 ;;
     --for=*) purpose=${1#--for=}; shift ;;
-    -h | --help) sed -n '2,9s/^# \{0,1\}//p' "$0"; exit 0 ;;
+    -h | --help) sed -n '2,10s/^# \{0,1\}//p' "$0"; exit 0 ;;
     *) echo "unknown argument: $1 (try --help)" >&2; exit 2 ;;
   esac
 done
@@ -45,14 +46,17 @@ readonly MOUNTED="nbdfuse:libnbd-bin losetup:mount mariadbd:mariadb-server-core 
 readonly CLUSTER="etcd:etcd-server containerd:containerd runc:runc crun:crun /usr/lib/cni/bridge:containernetworking-plugins
   iptables:iptables conntrack:conntrack openssl:openssl nsenter:util-linux mount:mount sysctl:procps socat:socat jq:jq tgtd:tgt
   cryptsetup:cryptsetup-bin dmsetup:dmsetup smartctl:smartmontools"
+readonly CEPH="ceph-mon:ceph-mon ceph-osd:ceph-osd rbd:ceph-common"
+readonly BENCH="openssl:openssl python3:python3"
 readonly CHART="python3:python3"
 readonly LINT="shellcheck:shellcheck"
 case $purpose in
   run) wanted=$BUILD ;;
-  bench) wanted="$BUILD $LIBISCSI $PEERS" ;;
+  bench) wanted="$BUILD $LIBISCSI $PEERS $BENCH" ;;
+  bench-all) wanted="$BUILD $LIBISCSI $PEERS $BENCH $CEPH $MOUNTED mkfs.ext4:e2fsprogs" ;;
   test) wanted="$BUILD $LIBISCSI $PEERS $KERNEL $MOUNTED $CLUSTER $CHART $LINT" ;;
   k8s) wanted="$BUILD $KERNEL $CLUSTER" ;;
-  *) echo "unknown purpose: $purpose (run, test, bench or k8s)" >&2; exit 2 ;;
+  *) echo "unknown purpose: $purpose (run, test, bench, bench-all or k8s)" >&2; exit 2 ;;
 esac
 
 there() { case $1 in /*) [ -e "$1" ] ;; *) have "$1" ;; esac }
@@ -173,7 +177,7 @@ install_kubernetes_validate() {
   have python3 || return 0
   say "installing kubernetes-validate $KUBERNETES_VALIDATE into $venv"
   if ! python3 -m venv $venv >/dev/null 2>&1; then
-    can_install && apt_install python3-venv && python3 -m venv $venv >/dev/null || true
+    if can_install && apt_install python3-venv; then python3 -m venv $venv >/dev/null || true; fi
   fi
   if ! { [ -x $venv/bin/pip ] && $venv/bin/pip install --quiet "kubernetes-validate==$KUBERNETES_VALIDATE"; }; then
     rm -rf $venv
@@ -195,7 +199,10 @@ if [ "$purpose" = k8s ] || [ "$purpose" = test ]; then
   conda_client >/dev/null || say "no micromamba, mamba or conda: see tests/k8s/README.md for other ways to get Kubernetes"
   PATH=$PATH:/usr/local/go/bin have go || say "no Go toolchain: the CSI scenarios will be SKIPPED (https://go.dev/dl)"
 fi
-[ "$purpose" = k8s ] || check_rust || exit 1
+case $purpose in
+  run | test) check_rust || exit 1 ;;
+  bench-all) install_qemu ;;
+esac
 if [ "$purpose" = test ]; then
   install_qemu
   install_cargo_deny

@@ -1,19 +1,21 @@
 /*
- * iobench: measures one pattern of I/O on one iSCSI unit through one session, and prints one line of JSON.
+ * iobench: measures one pattern of I/O on iSCSI units, through one session each, and prints one line of JSON.
  *
  *   iobench --url iscsi://HOST:PORT/IQN/LUN --rw read|write|randread|randwrite [--bs 4k] [--depth 1] [--seconds 5]
  *           [--span 1G] [--warm 0.5] [--sync none|each|fua] [--pids PID,PID...] [--seed N]
  *   iobench --url URL --prefill [--span 1G]        writes the span once, front to back
  *   --ops N instead of --seconds: exactly so many commands, none before (for counting bytes)
  *
+ * --url may be repeated. --depth is then the total, divided among the units, with at least one command each.
  * --sync each: a SYNCHRONIZE CACHE(10) after every write, in the same slot; the latency is that of the pair.
- * --sync fua: every write carries FUA. The target's CPU time and bytes written are those of --pids (/proc/PID/stat, io).
+ * --sync fua: every write carries FUA. The target's CPU time and disk bytes are those of --pids (/proc/PID/stat, io).
  * Written data is random, so that nothing can shrink it. Exit status 0: no command failed and no connection was lost.
  */
 #define _GNU_SOURCE
 #include "initiator.h"
 
 #include <getopt.h>
+#include <poll.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -22,34 +24,41 @@
 #include <unistd.h>
 
 #define MAX_DEPTH 256u
-#define MAX_PIDS 64u
+#define MAX_UNITS 64u
+#define MAX_PIDS 128u
 
 /* Latencies in buckets of 1/64 of a power of two: percentiles are right to 1.6 per cent. */
 #define STEPS 64u
 #define BUCKETS (64u * STEPS)
 
+struct unit {
+	struct initiator session;
+	uint64_t position; /* of the next sequential command, in blocks of --bs */
+};
+
 struct slot {
 	struct io io;
+	struct unit *unit;
 	bool busy;
 	uint64_t begun;
 };
 
 struct cost {
 	double client, servers; /* seconds of CPU */
-	uint64_t written;       /* bytes that the servers gave to their disks */
+	uint64_t written, read; /* bytes that the servers sent to and fetched from their disks */
 };
 
 static struct {
 	uint64_t bs, span, seed, ops;
-	unsigned depth, pids;
+	unsigned depth, pids, units;
 	int pid[MAX_PIDS];
 	double seconds, warm;
 	bool random, write, sync_each, fua, prefill;
 } options = { .bs = 4096, .span = 1ull << 30, .seed = 1, .depth = 1, .seconds = 5, .warm = 0.5 };
 
-static struct initiator session;
+static struct unit units[MAX_UNITS];
 static struct slot slots[MAX_DEPTH];
-static uint64_t buckets[BUCKETS], measured, latency_sum, latency_max, issued, position, random_state, errors;
+static uint64_t buckets[BUCKETS], measured, latency_sum, latency_max, issued, random_state, errors;
 static unsigned in_flight;
 static bool measuring;
 
@@ -114,6 +123,9 @@ static struct cost cost_now(void)
 			at = strstr(text, "\nwrite_bytes: ");
 			if (at && sscanf(at, "\nwrite_bytes: %llu", &bytes) == 1)
 				cost.written += bytes;
+			at = strstr(text, "\nread_bytes: ");
+			if (at && sscanf(at, "\nread_bytes: %llu", &bytes) == 1)
+				cost.read += bytes;
 		}
 	}
 	return cost;
@@ -122,7 +134,7 @@ static struct cost cost_now(void)
 static void begin(struct slot *slot)
 {
 	uint64_t blocks = options.span / options.bs;
-	uint64_t block = options.random ? random_next(&random_state) % blocks : position++ % blocks;
+	uint64_t block = options.random ? random_next(&random_state) % blocks : slot->unit->position++ % blocks;
 	uint64_t *words;
 
 	slot->io.kind = options.write ? IO_WRITE : IO_READ;
@@ -139,20 +151,21 @@ static void begin(struct slot *slot)
 	slot->begun = now_ns();
 	in_flight++;
 	issued++;
-	initiator_submit(&session, &slot->io);
+	initiator_submit(&slot->unit->session, &slot->io);
 }
 
 static void on_done(struct io *io, enum io_result result)
 {
 	struct slot *slot = io->owner;
+	struct initiator *session = &slot->unit->session;
 	uint64_t latency;
 
 	if (result != IO_GOOD) {
 		if (!errors++)
-			fprintf(stderr, "%s: %s\n", result == IO_LOST ? "connection lost" : "command failed", session.last_error);
+			fprintf(stderr, "%s: %s\n", result == IO_LOST ? "connection lost" : "command failed", session->last_error);
 	} else if (options.sync_each && io->kind == IO_WRITE) {
 		io->kind = IO_SYNC;
-		initiator_submit(&session, io);
+		initiator_submit(session, io);
 		return;
 	}
 	latency = now_ns() - slot->begun;
@@ -166,6 +179,26 @@ static void on_done(struct io *io, enum io_result result)
 	}
 	slot->busy = false;
 	in_flight--;
+}
+
+/* Waits for any session, then serves those that have work. After a timeout it serves all, so that they notice a dead target. */
+static void serve_sessions(void)
+{
+	struct pollfd fds[MAX_UNITS];
+	int ready;
+
+	if (options.units == 1) {
+		initiator_poll(&units[0].session, -1, 100);
+		return;
+	}
+	for (unsigned i = 0; i < options.units; i++) {
+		struct iscsi_context *iscsi = units[i].session.iscsi;
+		fds[i] = (struct pollfd){ .fd = iscsi ? iscsi_get_fd(iscsi) : -1, .events = iscsi ? (short)iscsi_which_events(iscsi) : 0 };
+	}
+	ready = poll(fds, options.units, 100);
+	for (unsigned i = 0; i < options.units; i++)
+		if (ready <= 0 || fds[i].revents)
+			initiator_poll(&units[i].session, -1, 0);
 }
 
 /* Keeps the depth until the time is over or the number of commands is reached, then lets everything end. */
@@ -183,7 +216,7 @@ static void run(double seconds, uint64_t ops)
 			}
 		if (!in_flight)
 			return;
-		initiator_poll(&session, -1, 100);
+		serve_sessions();
 	}
 }
 
@@ -205,7 +238,11 @@ static void parse_options(int argc, char **argv)
 
 	while ((c = getopt_long(argc, argv, "", longs, NULL)) != -1) {
 		switch (c) {
-		case 'u': session.url = optarg; break;
+		case 'u':
+			good &= options.units < MAX_UNITS;
+			if (good)
+				units[options.units++].session.url = optarg;
+			break;
 		case 'r':
 			options.random = !strncmp(optarg, "rand", 4);
 			options.write = !strcmp(optarg + (options.random ? 4 : 0), "write");
@@ -232,9 +269,27 @@ static void parse_options(int argc, char **argv)
 		default: good = false;
 		}
 	}
-	if (!good || !session.url || !have_rw || options.depth < 1 || options.depth > MAX_DEPTH || options.bs % SECTOR ||
+	if (!good || !options.units || !have_rw || options.depth < 1 || options.depth > MAX_DEPTH || options.bs % SECTOR ||
 	    !options.bs || options.span < options.bs || optind != argc) {
 		fprintf(stderr, "usage: see the head of iobench.c\n");
+		exit(2);
+	}
+	if (options.prefill && options.units > 1) {
+		fprintf(stderr, "--prefill takes one --url\n");
+		exit(2);
+	}
+	if (options.depth < options.units)
+		options.depth = options.units;
+}
+
+static void log_in(struct initiator *session)
+{
+	if (!initiator_start(session, 30)) {
+		fprintf(stderr, "cannot log in to %s: %s\n", session->url, session->last_error);
+		exit(1);
+	}
+	if (options.span / SECTOR > session->capacity) {
+		fprintf(stderr, "the unit is smaller than the span\n");
 		exit(2);
 	}
 }
@@ -244,17 +299,12 @@ int main(int argc, char **argv)
 	struct cost before, after;
 	uint64_t from;
 	double elapsed, count;
+	bool reconnected = false;
 
 	signal(SIGPIPE, SIG_IGN);
 	parse_options(argc, argv);
-	if (!initiator_start(&session, 30)) {
-		fprintf(stderr, "cannot log in to %s: %s\n", session.url, session.last_error);
-		return 1;
-	}
-	if (options.span / SECTOR > session.capacity) {
-		fprintf(stderr, "the unit is smaller than the span\n");
-		return 2;
-	}
+	for (unsigned i = 0; i < options.units; i++)
+		log_in(&units[i].session);
 	/* Mixed: random_next() counts in equal steps, and other seeds are not to be other places of one sequence. */
 	random_state = options.seed;
 	random_state = random_next(&random_state);
@@ -265,6 +315,7 @@ int main(int argc, char **argv)
 			((uint64_t *)slots[i].io.buffer)[b] = random_next(&random_state);
 		slots[i].io.done = on_done;
 		slots[i].io.owner = &slots[i];
+		slots[i].unit = &units[i % options.units];
 	}
 	if (options.prefill)
 		options.ops = options.span / options.bs;
@@ -278,13 +329,16 @@ int main(int argc, char **argv)
 	after = cost_now();
 	count = measured ? (double)measured : 1;
 	printf("{\"iops\":%.1f,\"mb_per_s\":%.2f,\"mean_us\":%.1f,\"p50_us\":%.1f,\"p99_us\":%.1f,\"p999_us\":%.1f,\"max_us\":%.1f,"
-	       "\"client_cpu_us\":%.2f,\"server_cpu_us\":%.2f,\"server_bytes_written\":%llu,\"ops\":%llu,\"bytes\":%llu,"
-	       "\"seconds\":%.3f,\"errors\":%llu}\n",
+	       "\"client_cpu_us\":%.2f,\"server_cpu_us\":%.2f,\"server_bytes_written\":%llu,\"server_bytes_read\":%llu,"
+	       "\"ops\":%llu,\"bytes\":%llu,\"seconds\":%.3f,\"errors\":%llu}\n",
 	       (double)measured / elapsed, (double)(measured * options.bs) / elapsed / 1e6, (double)latency_sum / count / 1e3,
 	       percentile_us(0.5), percentile_us(0.99), percentile_us(0.999), (double)latency_max / 1e3,
 	       (after.client - before.client) * 1e6 / count, (after.servers - before.servers) * 1e6 / count,
-	       (unsigned long long)(after.written - before.written), (unsigned long long)measured,
-	       (unsigned long long)(measured * options.bs), elapsed, (unsigned long long)errors);
-	initiator_stop(&session);
-	return errors || session.logins != 1;
+	       (unsigned long long)(after.written - before.written), (unsigned long long)(after.read - before.read),
+	       (unsigned long long)measured, (unsigned long long)(measured * options.bs), elapsed, (unsigned long long)errors);
+	for (unsigned i = 0; i < options.units; i++) {
+		reconnected |= units[i].session.logins != 1;
+		initiator_stop(&units[i].session);
+	}
+	return errors || reconnected;
 }

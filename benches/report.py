@@ -1,0 +1,185 @@
+#!/usr/bin/env python3
+"""Turns the TSV of benches/compare.sh into Markdown tables and an SVG chart."""
+
+import argparse
+import csv
+import re
+from collections.abc import Callable, Iterable
+from html import escape
+from pathlib import Path
+from statistics import median
+
+Row = dict[str, str]
+
+# Okabe and Ito's palette, which stays distinct under colour blindness.
+COLOURS = ["#999999", "#e69f00", "#56b4e9", "#cc79a7", "#009e73", "#d55e00", "#f0e442", "#000000"]
+SUBJECT_COLOUR = "#0072b2"
+
+
+def unique(values: Iterable[str]) -> list[str]:
+    return list(dict.fromkeys(values))
+
+
+def read_rows(path: Path) -> list[Row]:
+    with path.open(newline="") as file:
+        return list(csv.DictReader(file, delimiter="\t"))
+
+
+def describe(pattern: str) -> str:
+    match = re.fullmatch(r"([rw])(\d+)k-q(\d+)", pattern)
+    if not match:
+        return "sysbench transactions" if pattern == "mysql" else pattern
+    direction, size, depth = match.groups()
+    order = "random " if int(size) < 128 else ""
+    return f"{size} KiB {order}{'read' if direction == 'r' else 'write'}, depth {depth}"
+
+
+def number(value: float | None, digits: int = 0) -> str:
+    return "" if value is None else f"{value:,.{digits}f}"
+
+
+def table(header: list[str], rows: Iterable[list[str]], text_columns: int = 1) -> str:
+    rule = ["---"] * text_columns + ["---:"] * (len(header) - text_columns)
+    return "".join(f"| {' | '.join(cells)} |\n" for cells in [header, rule, *rows])
+
+
+class Part:
+    """The measurements of one part. Only these were interleaved, so only these are compared."""
+
+    def __init__(self, rows: list[Row]) -> None:
+        self.rows = rows
+        self.patterns = unique(row["pattern"] for row in rows)
+        self.contenders = unique(row["contender"] for row in rows)
+
+    def rounds(self, pattern: str, contender: str) -> list[Row]:
+        return [row for row in self.rows if (row["pattern"], row["contender"]) == (pattern, contender)]
+
+    def value(self, pattern: str, contender: str, column: str) -> float | None:
+        values = [float(row[column]) for row in self.rounds(pattern, contender) if row.get(column)]
+        return median(values) if values else None
+
+    def tail(self, pattern: str, contender: str) -> float | None:
+        rounds = self.rounds(pattern, contender)
+        values = [float(row["p99_us"]) / float(row["p50_us"]) for row in rounds if row["p99_us"] and float(row["p50_us"] or 0)]
+        return median(values) if values else None
+
+    def ratio(self, pattern: str, contender: str, baseline: str) -> float | None:
+        """The median of the per-round ratios of IOPS, which cancels slow drift of the machine."""
+        base = {row["round"]: float(row["iops"]) for row in self.rounds(pattern, baseline)}
+        values = [float(row["iops"]) / base[row["round"]] for row in self.rounds(pattern, contender) if base.get(row["round"])]
+        return median(values) if values else None
+
+    def pairs(self) -> list[tuple[str, str]]:
+        """Pairs each variant with its plain contender, and the current build with its like."""
+        pairs = []
+        for name in self.contenders:
+            plain = name.partition("+")[0]
+            if plain != name and plain in self.contenders:
+                pairs.append((name, plain))
+            elif re.fullmatch(r"ballast-\d", name):
+                pairs += [(name, other) for other in self.contenders if other != name and copies(other) == copies(name)]
+        return pairs
+
+    def grid(self, corner: str, columns: list[str], cell: Callable[[str, int], str]) -> str:
+        rows = ([describe(pattern), *(cell(pattern, i) for i in range(len(columns)))] for pattern in self.patterns)
+        return table([corner, *columns], rows)
+
+    def summary(self) -> str:
+        names, pairs = self.contenders, self.pairs()
+        text = self.grid("IOPS", names, lambda pattern, i: number(self.value(pattern, names[i], "iops")))
+        if pairs:
+            labels = [f"{name} / {baseline}" for name, baseline in pairs]
+            text += "\n" + self.grid("Ratio", labels, lambda pattern, i: number(self.ratio(pattern, *pairs[i]), 2))
+        return text
+
+    def details(self) -> str:
+        def cells(pattern: str, name: str) -> list[str]:
+            def column(key: str, digits: int = 0) -> str:
+                return number(self.value(pattern, name, key) or None, digits)
+
+            latency = [column("p50_us"), column("p99_us"), number(self.tail(pattern, name), 1)]
+            cpu = [column("server_cpu_us"), column("client_cpu_us")]
+            amplification = [column(f"{key}_per_byte", 2) for key in ("written", "device", "disk", "read")]
+            return [pattern, name, column("iops"), column("MB/s"), *latency, *cpu, *amplification]
+
+        header = ["Pattern", "Contender", "IOPS", "MB/s", "p50, us", "p99, us", "p99/p50", "CPU, us", "Client, us"]
+        rows = (cells(pattern, name) for pattern in self.patterns for name in self.contenders if self.rounds(pattern, name))
+        return table([*header, "Written", "Device", "Disk", "Read"], rows, text_columns=2)
+
+    def chart(self) -> str:
+        """Draws a panel of bars per pattern, each on its own linear scale from zero."""
+        names = self.contenders
+        label_width, bar_width, line = 20 + 7 * max(map(len, names)), 230, 19
+        panel_width, panel_height = label_width + bar_width + 70, 44 + line * len(names)
+        columns = min(2, len(self.patterns))
+        width, height = columns * panel_width, -(-len(self.patterns) // columns) * panel_height
+        shapes = [f'<rect width="{width}" height="{height}" fill="#fff"/>']
+        for panel, pattern in enumerate(self.patterns):
+            left, top = panel % columns * panel_width + label_width, panel // columns * panel_height + 22
+            values = [self.value(pattern, name, "iops") for name in names]
+            longest = max(value or 0 for value in values) or 1
+            unit = "per second" if pattern == "mysql" else "IOPS"
+            shapes.append(f'<text x="{left}" y="{top}" font-weight="bold">{escape(describe(pattern))} ({unit})</text>')
+            for index, (name, value) in enumerate(zip(names, values, strict=True)):
+                y, length = top + line * (index + 1), (value or 0) / longest * bar_width
+                colour = SUBJECT_COLOUR if name == "ballast-3" else COLOURS[index % len(COLOURS)]
+                shapes += [
+                    f'<text x="{left - 6}" y="{y}" text-anchor="end">{escape(name)}</text>',
+                    f'<rect x="{left}" y="{y - 11}" width="{length:.1f}" height="14" fill="{colour}"/>',
+                    f'<text x="{left + length + 5:.1f}" y="{y}">{number(value) or "not measured"}</text>',
+                ]
+        root = (
+            f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" viewBox="0 0 {width} {height}"'
+            ' font-family="sans-serif" font-size="12" fill="#222" role="img">'
+        )
+        return "\n".join([root, "<title>IOPS by pattern and contender</title>", *shapes, "</svg>\n"])
+
+
+def copies(contender: str) -> int | None:
+    """How many copies a contender writes; hooks are taken to write three. None for a variant."""
+    if "+" in contender:
+        return None
+    if contender == "raw" or contender.startswith("tgt-"):
+        return 1
+    match = re.search(r"-(\d)$", contender)
+    return int(match[1]) if match else 3
+
+
+def idle_table(rows: list[Row]) -> str:
+    header = ["Contender", "Volumes", "Processes", "CPU, % of a core", "RSS, MiB", "PSS, MiB"]
+    return table(header, (list(row.values()) for row in rows))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("tsv", type=Path)
+    parser.add_argument("--only", metavar="NAME,...", help="contenders to show, in this order")
+    parser.add_argument("--brief", action="store_true", help="omit the tables of latency and cost")
+    parser.add_argument("--svg", type=Path, help="write a chart of the first part to this file")
+    args = parser.parse_args()
+    if not args.tsv.is_file():
+        parser.error(f"{args.tsv} is not a file")
+
+    rows = [row for row in read_rows(args.tsv) if row["errors"] == "0"]
+    parts = {}
+    for name in unique(row.get("part", "main") for row in rows):
+        part = Part([row for row in rows if row.get("part", "main") == name])
+        if args.only:
+            part.contenders = [contender for contender in args.only.split(",") if contender in part.contenders]
+        if part.contenders:
+            parts[name] = part
+    for name, part in parts.items():
+        print(f"### {name}\n\n{part.summary()}")
+        if not args.brief:
+            print(part.details())
+    idle = args.tsv.with_name(args.tsv.name.removesuffix(".tsv") + "-idle.tsv")
+    if idle.is_file():
+        print(f"### idle\n\n{idle_table(read_rows(idle))}")
+    if args.svg:
+        if not parts:
+            parser.error("there are no measurements to draw")
+        args.svg.write_text(next(iter(parts.values())).chart())
+
+
+if __name__ == "__main__":
+    main()
