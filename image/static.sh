@@ -3,8 +3,7 @@
 #
 #   image/static.sh [TARGET]      for example aarch64-unknown-linux-gnu; default: this machine's
 #
-# glibc and not musl, linked statically (a static-pie): musl's allocator has one lock for all threads, and pools and
-# targets allocate on all of them. What static glibc cannot do (load NSS modules, iconv, locales) Ballast does not use;
+# Links glibc statically (a static-pie). Ballast does not use what static glibc lacks (NSS modules, iconv, locales);
 # names are resolved by the files and DNS resolvers that glibc has built in since 2.34.
 set -euo pipefail
 cd "$(dirname "$0")/.."
