@@ -4,8 +4,10 @@
 //! member, message or log entry gets a new version, and is used only once the members support it.
 
 /// The version of this build. Pools that report none have version 0.
-pub const CURRENT: u32 = 1;
+pub const CURRENT: u32 = 2;
 /// The first version that serves `Rebuild`.
 pub const DELTA_REBUILD: u32 = 1;
 /// The first version that can be, or lead, a witness.
 pub const WITNESS: u32 = 1;
+/// The first version that responds to idle checks.
+pub const IDLE_CHECK: u32 = 2;

@@ -14,4 +14,5 @@ mod all {
     mod salvage;
     mod snapshots;
     mod standby;
+    mod transfer;
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use tonic::transport::Channel;
 
+use crate::framed::Socket;
 use crate::tls::{self, Role};
 
 /// Flow-control windows. The defaults of HTTP/2 (64 KiB) would stop a stream after half of one 128 KiB write.
@@ -103,6 +104,18 @@ impl Endpoint {
     /// Opens a connection to a pool.
     pub async fn connect(&self) -> Result<Channel, EndpointError> {
         Ok(self.connect_to(Role::Pool).await?)
+    }
+
+    /// Opens a byte stream to a pool.
+    pub(crate) async fn dial(&self) -> std::io::Result<Box<dyn Socket>> {
+        Ok(match self {
+            #[cfg(feature = "sim")]
+            Self::Tcp(address) if crate::sim::is_installed() => {
+                Box::new(crate::sim::dial(address.rsplit_once(':').map_or(address, |(host, _)| host))?)
+            }
+            Self::Tcp(address) => Box::new(tls::dial(address, Role::Pool).await?),
+            Self::Unix(path) => Box::new(tokio::net::UnixStream::connect(path).await?),
+        })
     }
 
     /// Opens a connection. With TLS, the server must prove that it has this role.

@@ -5,6 +5,7 @@
 
 pub mod busy_poll;
 mod endpoint;
+pub mod framed;
 mod listen;
 #[cfg(feature = "sim")]
 pub mod sim;

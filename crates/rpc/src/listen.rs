@@ -3,13 +3,16 @@
 use std::future::Future;
 use std::io::ErrorKind;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, UnixListener};
 use tokio_stream::wrappers::UnixListenerStream;
-use tonic::transport::server::{Router, Server, TcpIncoming};
+use tonic::transport::server::{Connected, Router, Server, TcpIncoming};
 
 use crate::endpoint::{CONNECTION_WINDOW, STREAM_WINDOW};
+use crate::framed::{Handler, route};
+use crate::tls::Caller;
 use crate::{Endpoint, EndpointError};
 
 /// Largest HTTP/2 frame we accept: a whole 128 KiB write with its headers, instead of nine frames of 16 KiB.
@@ -56,16 +59,28 @@ impl Listener {
         }
     }
 
-    /// Serves until `stop` resolves and the open streams have ended.
+    /// Serves gRPC until `stop` resolves and the open streams have ended.
     pub async fn serve(self, router: Router, stop: impl Future<Output = ()>) -> Result<(), tonic::transport::Error> {
+        self.serve_with(router, Arc::new(drop), stop).await
+    }
+
+    /// Like [`Self::serve`], and passes framed streams to `framed`. It does not wait for those.
+    pub async fn serve_with(
+        self,
+        router: Router,
+        framed: Handler,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), tonic::transport::Error> {
         match self {
             Self::Unix(listener, path) => {
-                let result = router.serve_with_incoming_shutdown(UnixListenerStream::new(listener), stop).await;
+                let incoming = route(UnixListenerStream::new(listener), |_| Caller::LOCAL, framed);
+                let result = router.serve_with_incoming_shutdown(incoming, stop).await;
                 _ = std::fs::remove_file(path);
                 result
             }
             Self::Tcp(listener) => {
-                router.serve_with_incoming_shutdown(crate::tls::incoming(incoming(listener)), stop).await
+                let incoming = route(crate::tls::incoming(incoming(listener)), Connected::connect_info, framed);
+                router.serve_with_incoming_shutdown(incoming, stop).await
             }
         }
     }

@@ -12,6 +12,9 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::server::Router;
 use tonic::transport::{Channel, Endpoint, Error, Uri};
 
+use crate::framed::{Handler, route};
+use crate::tls::Caller;
+
 /// A simulated network.
 pub trait Network {
     /// Opens a connection to a host.
@@ -32,14 +35,25 @@ pub async fn serve(router: Router, incoming: UnboundedReceiver<DuplexStream>) ->
     router.serve_with_incoming(UnboundedReceiverStream::new(incoming).map(io::Result::Ok)).await
 }
 
+/// Like [`serve`], and passes framed streams to `framed`.
+pub async fn serve_with(
+    router: Router,
+    framed: Handler,
+    incoming: UnboundedReceiver<DuplexStream>,
+) -> Result<(), Error> {
+    let incoming = UnboundedReceiverStream::new(incoming).map(io::Result::Ok);
+    router.serve_with_incoming(route(incoming, |_| Caller::LOCAL, framed)).await
+}
+
 pub(crate) fn is_installed() -> bool {
     NETWORK.with_borrow(Option::is_some)
 }
 
+pub(crate) fn dial(host: &str) -> io::Result<DuplexStream> {
+    NETWORK.with_borrow(Clone::clone).ok_or(io::ErrorKind::NetworkDown)?.connect(host)
+}
+
 pub(crate) async fn connect(endpoint: Endpoint) -> Result<Channel, Error> {
-    let dial = |uri: Uri| {
-        let network = NETWORK.with_borrow(Clone::clone).ok_or(io::ErrorKind::NetworkDown)?;
-        network.connect(uri.host().unwrap_or_default()).map(TokioIo::new)
-    };
-    endpoint.connect_with_connector(tower::service_fn(move |uri| std::future::ready(dial(uri)))).await
+    let connector = |uri: Uri| std::future::ready(dial(uri.host().unwrap_or_default()).map(TokioIo::new));
+    endpoint.connect_with_connector(tower::service_fn(connector)).await
 }

@@ -9,9 +9,10 @@ use ballast_pool::sim::SimDisks;
 use ballast_pool::{OpenOptions, Pool, PoolConfig, Replica};
 use ballast_replica::members::Members;
 use ballast_replica::peer::directory::Directory;
-use ballast_replica::serve::router;
+use ballast_replica::serve::{framed, router};
 use ballast_replica::service::control::ControlService;
 use ballast_rpc::Endpoint;
+use ballast_rpc::framed::Handler;
 use ballast_test_support::Rng;
 use futures_util::FutureExt as _;
 use tokio::io::DuplexStream;
@@ -75,10 +76,13 @@ impl Node {
         assert_eq!(members.failed(), [], "a replica does not start");
         let control = Arc::new(ControlService::new(String::new(), members.clone()));
         let weak = Arc::downgrade(&members);
+        // One node in four refuses framed streams, as an older release does.
+        let is_older = self.id.as_bytes()[0].is_multiple_of(4);
         host.runtime.spawn(async move {
             let (_stop, stopped) = watch::channel(false);
+            let framed: Handler = if is_older { Arc::new(drop) } else { framed(&members, stopped.clone()) };
             tokio::join!(
-                ballast_rpc::sim::serve(router(&members, String::new(), stopped), incoming),
+                ballast_rpc::sim::serve_with(router(&members, String::new(), stopped), framed, incoming),
                 members.keep_running()
             )
         });

@@ -4,7 +4,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use ballast_api::control::pool_control_server::PoolControl as _;
 use ballast_api::control::snapshot_request::Action;
-use ballast_api::control::{GrowVolumeRequest, SnapshotRequest};
+use ballast_api::control::{GrowVolumeRequest, SnapshotRequest, TransferLeadershipRequest};
 use ballast_api::{BlockCount, Lba, ReplicaId, SnapshotId};
 use ballast_pool::{Replica, SnapshotInfo, inspect_on};
 use futures_util::FutureExt as _;
@@ -141,6 +141,15 @@ fn administer(world: &mut World) {
             let request =
                 GrowVolumeRequest { volume: VOLUME.to_bytes(), blocks: status.blocks + 100, ..Default::default() };
             return world.nodes[node].call(|pool| async move { pool.grow_volume(Request::new(request)).await });
+        }
+        (22 | 23, _) => {
+            let Some(successor) = status.members.get(world.now as usize % status.members.len().max(1)) else { return };
+            let request = TransferLeadershipRequest {
+                volume: VOLUME.to_bytes(),
+                replica: successor.replica,
+                ..Default::default()
+            };
+            return world.nodes[node].call(|pool| async move { pool.transfer_leadership(Request::new(request)).await });
         }
         _ => return,
     };

@@ -1,18 +1,21 @@
 //! The idle check: one message between two pools that replaces the heartbeats of all their quiet groups.
 
+use ballast_api::replica::peer_request::Op;
+use ballast_api::{ReplicaId, VolumeId, protocol};
 use bytes::Bytes;
 
 use crate::model::codec::DecodeError;
 use crate::model::idle::{Check, ROUND};
 use crate::transport::link::{Link, LinkError};
 
-/// Whether the peer responds to idle checks. No protocol version has them yet.
-pub(crate) fn is_supported(_link: &Link) -> bool {
-    false
+/// Whether the peer responds to idle checks.
+pub(crate) fn is_supported(link: &Link) -> bool {
+    link.protocol().is_some_and(|version| version >= protocol::IDLE_CHECK)
 }
 
-async fn call(_link: &Link, _checks: Bytes) -> Result<Bytes, LinkError> {
-    Err(LinkError::Peer("idle checks are not supported".to_owned()))
+async fn call(link: &Link, checks: Bytes) -> Result<Bytes, LinkError> {
+    // The message is for the pool, so it names no member.
+    link.call(VolumeId::from_bytes([0; 16]), ReplicaId(0), Op::IdleCheck(checks)).await
 }
 
 /// Returns whether each check was confirmed; `None` without a valid response within a round.

@@ -222,6 +222,7 @@ pub(super) fn not_leader(member: &Member, leader: Option<PoolId>) -> Status {
 
 /// Proposes a change of the membership that was agreed on with entry `at`, and waits until the group has it.
 async fn propose(member: &Member, change: Change, retain: bool, at: Option<LogId>) -> Result<(), Status> {
+    member.wake().await;
     // A leader that has removed itself still leads for a moment, and openraft lets it change nothing.
     let own = member.config().replica.0;
     if member.raft().metrics().borrow_watched().membership_config.membership().get_node(&own).is_none() {

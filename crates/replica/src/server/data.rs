@@ -11,6 +11,7 @@ use ballast_api::replica::{
     VolumeRequest, VolumeResponse,
 };
 use ballast_api::{BlockCount, Lba, PoolId, ReplicaId, VolumeId};
+use ballast_rpc::framed::{Call, Service};
 use ballast_rpc::tls::{Caller, Role};
 use futures_util::{Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
@@ -41,31 +42,25 @@ impl DataService {
         Self { members, stopped }
     }
 
-    fn until_stopped<T>(&self, requests: Streaming<T>) -> impl Stream<Item = Result<T, Status>> + Unpin + use<T> {
-        let mut stopped = self.stopped.clone();
-        requests.take_until(Box::pin(async move { _ = stopped.wait_for(|stop| *stop).await }))
+    /// Serves a framed stream, if its caller is authorized.
+    pub(super) fn accept(&self, call: Call) {
+        match call.service() {
+            Service::Volume if call.caller().require(Role::Target).is_ok() => {
+                let ((out, responses), caller) = (mpsc::channel(QUEUE), call.caller().clone());
+                self.serve_volume(caller, call.accept(ReceiverStream::new(responses)), out);
+            }
+            Service::Peer(sender) if call.caller().require(Role::Pool).is_ok() => {
+                let (out, responses) = mpsc::channel(QUEUE);
+                self.serve_peer(Some(sender), call.accept(ReceiverStream::new(responses)), out);
+            }
+            // The client retries with gRPC, which reports the reason.
+            _ => {}
+        }
     }
-}
 
-/// A target may open and ask about its own volume only. A malformed ID matches no certificate.
-fn check_target(caller: &Caller, volume: &[u8]) -> Result<(), Status> {
-    caller
-        .require_target_of(&VolumeId::from_slice(volume).map_or_else(|_| String::from("invalid"), |id| id.to_string()))
-}
-
-type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-
-#[tonic::async_trait]
-impl ReplicaService for DataService {
-    type VolumeStream = Responses<VolumeResponse>;
-    type PeerStream = Responses<PeerResponse>;
-
-    async fn volume(&self, request: Request<Streaming<VolumeRequest>>) -> Result<Response<Self::VolumeStream>, Status> {
-        let caller = Caller::of(&request);
-        caller.require(Role::Target)?;
-        let (out, responses) = mpsc::channel(QUEUE);
+    fn serve_volume(&self, caller: Caller, requests: impl Requests<VolumeRequest>, out: Sender<VolumeResponse>) {
         let refusals = out.clone();
-        let requests = self.until_stopped(request.into_inner()).map(move |request| {
+        let requests = self.until_stopped(requests).map(move |request| {
             let request = request?;
             if let Some(Op::Open(open)) = &request.op {
                 check_target(&caller, &open.volume).inspect_err(|status| _ = refusals.try_send(Err(status.clone())))?;
@@ -73,6 +68,49 @@ impl ReplicaService for DataService {
             Ok(request)
         });
         tokio::spawn(session::serve(self.members.clone(), requests, out));
+    }
+
+    fn serve_peer(&self, sender: Option<PoolId>, requests: impl Requests<PeerRequest>, out: Sender<PeerResponse>) {
+        let (members, requests) = (self.members.clone(), self.until_stopped(requests));
+        tokio::spawn(async move {
+            peer::serve(members.clone(), requests, out).await;
+            if let Some(sender) = sender {
+                departure::follow_up(&members, sender).await;
+            }
+        });
+    }
+
+    /// Boxed, so that the code that serves a stream is compiled once for both transports.
+    fn until_stopped<T>(&self, requests: impl Requests<T>) -> Messages<T> {
+        let mut stopped = self.stopped.clone();
+        Box::pin(requests.take_until(async move { _ = stopped.wait_for(|stop| *stop).await }))
+    }
+}
+
+trait Requests<T>: Stream<Item = Result<T, Status>> + Send + 'static {}
+
+impl<T, S: Stream<Item = Result<T, Status>> + Send + 'static> Requests<T> for S {}
+
+type Sender<T> = mpsc::Sender<Result<T, Status>>;
+
+/// A target may open and ask about its own volume only. A malformed ID matches no certificate.
+fn check_target(caller: &Caller, volume: &[u8]) -> Result<(), Status> {
+    caller
+        .require_target_of(&VolumeId::from_slice(volume).map_or_else(|_| String::from("invalid"), |id| id.to_string()))
+}
+
+type Messages<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+
+#[tonic::async_trait]
+impl ReplicaService for DataService {
+    type VolumeStream = Messages<VolumeResponse>;
+    type PeerStream = Messages<PeerResponse>;
+
+    async fn volume(&self, request: Request<Streaming<VolumeRequest>>) -> Result<Response<Self::VolumeStream>, Status> {
+        let caller = Caller::of(&request);
+        caller.require(Role::Target)?;
+        let (out, responses) = mpsc::channel(QUEUE);
+        self.serve_volume(caller, request.into_inner(), out);
         Ok(Response::new(Box::pin(ReceiverStream::new(responses))))
     }
 
@@ -81,13 +119,7 @@ impl ReplicaService for DataService {
         let (out, responses) = mpsc::channel(QUEUE);
         let sender = request.metadata().get_bin(SENDER).and_then(|value| value.to_bytes().ok());
         let sender = sender.and_then(|bytes| PoolId::from_slice(&bytes).ok());
-        let (members, requests) = (self.members.clone(), self.until_stopped(request.into_inner()));
-        tokio::spawn(async move {
-            peer::serve(members.clone(), requests, out).await;
-            if let Some(sender) = sender {
-                departure::follow_up(&members, sender).await;
-            }
-        });
+        self.serve_peer(sender, request.into_inner(), out);
         let mut response: Response<Self::PeerStream> = Response::new(Box::pin(ReceiverStream::new(responses)));
         response.metadata_mut().insert(PROTOCOL, ballast_api::protocol::CURRENT.into());
         Ok(response)

@@ -281,12 +281,15 @@ fn new_blocks(request: &AppendEntriesRequest<Config>, log: &Replica) -> u64 {
 }
 
 async fn serve_single(members: &Members, reply: &Reply, op: Op) -> Result<Vec<u8>, Refusal> {
+    if let Op::IdleCheck(checks) = &op {
+        return Ok(members.confirm_idle(checks)?);
+    }
     let member = member(members, &reply.volume, reply.to)?;
     let sender = match &op {
         Op::Append(append) | Op::Heartbeat(append) => append.vote,
         Op::Vote(vote) | Op::PreVote(vote) => vote.vote,
         Op::TransferLeader(request) => request.from,
-        Op::CloseStream(_) => None,
+        Op::CloseStream(_) | Op::IdleCheck(_) => None,
     };
     check_generation(&member, sender)?;
     // What it knows of the group came with its first entries. Before those it could help a member that was removed long
@@ -325,7 +328,7 @@ async fn serve_single(members: &Members, reply: &Reply, op: Op) -> Result<Vec<u8
                 .map_err(|e| stopped(e.to_string()))?;
             Ok(Vec::new())
         }
-        Op::Append(_) | Op::CloseStream(_) => Ok(Vec::new()),
+        Op::Append(_) | Op::CloseStream(_) | Op::IdleCheck(_) => Ok(Vec::new()),
     }
 }
 

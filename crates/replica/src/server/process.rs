@@ -96,6 +96,12 @@ pub fn router(
         .add_service(PoolControlServer::with_interceptor(control(), only(&[Role::Control])))
 }
 
+/// The framed streams of a pool process. They end when `stopped` turns true.
+pub fn framed(members: &Arc<Members>, stopped: tokio::sync::watch::Receiver<bool>) -> ballast_rpc::framed::Handler {
+    let service = DataService::new(members.clone(), stopped);
+    Arc::new(move |call| service.accept(call))
+}
+
 async fn run(options: ServeOptions) -> Result<(), ServeError> {
     let ServeOptions { pool, name, listen, peers, mut shutdown } = options;
     let directory = Directory::new(pool.id());
@@ -110,7 +116,7 @@ async fn run(options: ServeOptions) -> Result<(), ServeError> {
     let mut signal = stopped.clone();
     let signal = async move { _ = signal.wait_for(|stop| *stop).await };
     let incoming = Listener::bind(&listen).await?;
-    let mut server = tokio::spawn(incoming.serve(router, signal));
+    let mut server = tokio::spawn(incoming.serve_with(router, framed(&members, stopped), signal));
 
     let mut look = tokio::time::interval(HEALTH_INTERVAL);
     let mut server_ended = false;

@@ -184,6 +184,7 @@ pub(super) async fn propose(member: &Arc<Member>, id: u64, command: Command, adm
         Command::Write { lba, payload, .. } => Some((*lba, payload.clone())),
         _ => None,
     };
+    member.wake().await;
     let (responder, result) = OneshotResponder::<Config, _>::new_pair();
     if let Err(fatal) = member.raft().client_write_ff(command, Some(responder)).await {
         return ready(failure(id, Code::Unavailable, fatal));

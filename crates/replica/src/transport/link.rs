@@ -1,4 +1,5 @@
-//! The client side of a connection to another pool process: one gRPC stream, shared by all groups.
+//! The client side of a connection to another pool process: one stream, shared by all groups. It is a
+//! framed stream, or gRPC for an older peer.
 //!
 //! Each caller registers a route under a unique number, and the reader task delivers each response
 //! to its route. When the connection ends, its routes are dropped and their owners see
@@ -15,11 +16,12 @@ use ballast_api::replica::peer_response;
 use ballast_api::replica::replica_client::ReplicaClient;
 use ballast_api::replica::{PeerRequest, PeerResponse};
 use ballast_api::{PoolId, ReplicaId, VolumeId};
-use futures_util::stream::{PollNext, select_with_strategy};
+use futures_util::stream::{BoxStream, PollNext, Stream, StreamExt, select_with_strategy};
 use tokio::sync::{Mutex as AsyncMutex, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
+use ballast_rpc::framed::{self, Service};
 use ballast_rpc::{Endpoint, EndpointError};
 
 /// Messages queued towards a peer before senders wait. Memory is bounded by this times the size of an append.
@@ -224,6 +226,10 @@ impl Link {
             Ok(result) => result,
             Err(_) => Err(EndpointError::TimedOut(CONNECT_TIMEOUT)),
         };
+        self.note_attempt(result)
+    }
+
+    fn note_attempt<T>(&self, result: Result<T, EndpointError>) -> Result<T, LinkError> {
         // All groups ask again and again; the log tells only of changes.
         let was_down = self.down.swap(result.is_err(), Ordering::Relaxed);
         match &result {
@@ -234,16 +240,18 @@ impl Link {
         result.map_err(|source| LinkError::Connect { endpoint: self.endpoint.to_string(), source })
     }
 
-    async fn connection(&self) -> Result<Arc<Connection>, LinkError> {
-        let mut slot = self.connection.lock().await;
-        if let Some(connection) = slot.as_ref().filter(|connection| connection.routes().is_some()) {
-            return Ok(connection.clone());
+    /// Returns the responses and the peer's protocol version.
+    async fn open(
+        &self,
+        requests: impl Stream<Item = PeerRequest> + Send + Unpin + 'static,
+    ) -> Result<(BoxStream<'static, Result<PeerResponse, tonic::Status>>, u32), LinkError> {
+        let framed = framed::Connection::open(&self.endpoint, Service::Peer(self.own), CONNECT_TIMEOUT).await;
+        if let Some(result) = framed.transpose() {
+            let connection = self.note_attempt(result)?;
+            let version = connection.protocol();
+            return Ok((connection.start(requests).boxed(), version));
         }
-        let channel = self.connect().await?;
-        let ((out, requests), (urgent, first)) = (mpsc::channel(QUEUE), mpsc::channel(URGENT));
-        let requests =
-            select_with_strategy(ReceiverStream::new(first), ReceiverStream::new(requests), |()| PollNext::Left);
-        let mut client = ReplicaClient::new(channel)
+        let mut client = ReplicaClient::new(self.connect().await?)
             .max_decoding_message_size(ballast_rpc::MAX_MESSAGE)
             .max_encoding_message_size(ballast_rpc::MAX_MESSAGE);
         let refused = |source| LinkError::Refused { endpoint: self.endpoint.to_string(), source: Box::new(source) };
@@ -251,14 +259,25 @@ impl Link {
         call.metadata_mut().insert_bin(SENDER, tonic::metadata::MetadataValue::from_bytes(self.own.as_bytes()));
         let response = client.peer(call).await.map_err(refused)?;
         let version = response.metadata().get(PROTOCOL).and_then(|value| value.to_str().ok()?.parse().ok());
-        *self.protocol.lock().unwrap_or_else(PoisonError::into_inner) = Some(version.unwrap_or(0));
-        let mut responses = response.into_inner();
+        Ok((response.into_inner().boxed(), version.unwrap_or(0)))
+    }
+
+    async fn connection(&self) -> Result<Arc<Connection>, LinkError> {
+        let mut slot = self.connection.lock().await;
+        if let Some(connection) = slot.as_ref().filter(|connection| connection.routes().is_some()) {
+            return Ok(connection.clone());
+        }
+        let ((out, requests), (urgent, first)) = (mpsc::channel(QUEUE), mpsc::channel(URGENT));
+        let requests =
+            select_with_strategy(ReceiverStream::new(first), ReceiverStream::new(requests), |()| PollNext::Left);
+        let (mut responses, version) = self.open(requests).await?;
+        *self.protocol.lock().unwrap_or_else(PoisonError::into_inner) = Some(version);
         let reader = Arc::new(Responses { routes: Mutex::new(Some(HashMap::new())), full: self.full.clone() });
         let connection = Arc::new(Connection { out, urgent, responses: reader.clone() });
         let endpoint = self.endpoint.to_string();
         tokio::spawn(async move {
             let why = loop {
-                match responses.message().await {
+                match responses.next().await.transpose() {
                     Ok(Some(response)) => reader.deliver(response),
                     Ok(None) => break "closed by the peer".to_owned(),
                     Err(status) => break status.message().to_owned(),

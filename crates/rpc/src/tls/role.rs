@@ -46,6 +46,7 @@ enum Identity {
 }
 
 impl Caller {
+    pub(crate) const LOCAL: Self = Self(Identity::Local);
     pub(super) const PLAINTEXT: Self = Self(Identity::Plaintext);
 
     pub(super) fn certified(certificate: Option<&CertificateDer<'_>>) -> Self {

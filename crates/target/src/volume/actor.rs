@@ -10,10 +10,12 @@ use ballast_api::replica::replica_client::ReplicaClient;
 use ballast_api::replica::{VolumeRequest, VolumeResponse};
 use ballast_rpc::Endpoint;
 use ballast_rpc::busy_poll::{self, Next};
+use ballast_rpc::framed::{Connection, Service};
+use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::Streaming;
 
 use super::core::{Action, Core, Op, OpResult};
 use super::device::{Shared, VolumeState};
@@ -22,6 +24,9 @@ use crate::latency::Exchange;
 
 /// How often deadlines are looked at. An idle volume with nothing unanswered is not woken at all.
 const TICK: Duration = Duration::from_millis(250);
+
+/// Longer than any reachable machine takes to accept a connection.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Operations taken from the channel in one go.
 const BATCH: usize = 64;
@@ -46,7 +51,7 @@ type Connected = Result<Stream, String>;
 
 struct Stream {
     out: mpsc::UnboundedSender<VolumeRequest>,
-    answers: Streaming<VolumeResponse>,
+    answers: BoxStream<'static, Result<VolumeResponse, tonic::Status>>,
 }
 
 /// Runs until all handles of the volume are gone.
@@ -170,7 +175,7 @@ fn publish(core: &Core<Ticket>, shared: &Shared) {
 
 async fn next_answer(stream: &mut Option<Stream>) -> Result<VolumeResponse, String> {
     match stream {
-        Some(stream) => match stream.answers.message().await {
+        Some(stream) => match stream.answers.next().await.transpose() {
             Ok(Some(response)) => Ok(response),
             Ok(None) => Err("closed by the replica".to_owned()),
             Err(status) => Err(status.message().to_owned()),
@@ -189,15 +194,14 @@ async fn poll_connecting(connecting: &mut Option<BoxFuture<'static, Connected>>)
 async fn connect(endpoint: Option<Endpoint>, pool: PoolId, pause: Duration) -> Connected {
     tokio::time::sleep(pause).await;
     let endpoint = endpoint.ok_or_else(|| format!("the address of pool {pool} is not known"))?;
-    let channel = endpoint.connect().await.map_err(|error| format!("{endpoint}: {error}"))?;
-    let mut client = ReplicaClient::new(channel)
+    let (out, requests) = mpsc::unbounded_channel();
+    let (requests, failed) = (UnboundedReceiverStream::new(requests), |error| format!("{endpoint}: {error}"));
+    if let Some(connection) = Connection::open(&endpoint, Service::Volume, DIAL_TIMEOUT).await.map_err(failed)? {
+        return Ok(Stream { out, answers: connection.start(requests).boxed() });
+    }
+    let mut client = ReplicaClient::new(endpoint.connect().await.map_err(failed)?)
         .max_decoding_message_size(ballast_rpc::MAX_MESSAGE)
         .max_encoding_message_size(ballast_rpc::MAX_MESSAGE);
-    let (out, requests) = mpsc::unbounded_channel();
-    let answers = client
-        .volume(UnboundedReceiverStream::new(requests))
-        .await
-        .map_err(|status| format!("{endpoint}: {}", status.message()))?
-        .into_inner();
-    Ok(Stream { out, answers })
+    let response = client.volume(requests).await.map_err(|status| format!("{endpoint}: {}", status.message()))?;
+    Ok(Stream { out, answers: response.into_inner().boxed() })
 }

@@ -29,8 +29,8 @@ const _: () = assert!(ATOMIC + BLOCK <= MAX_BLOCKS * BLOCK);
 /// Blocks in one question for extents: 64 MiB.
 const MAX_EXTENT_BLOCKS: u64 = 16_384;
 
-/// Blocks in one unmap request: 128 MiB, so that applying one never holds the log up for long.
-const MAX_UNMAP: u64 = 32 * 1024;
+/// Blocks in one unmap request: 512 MiB, so that applying one never holds the log up for long.
+const MAX_UNMAP: u64 = 128 * 1024;
 
 /// Times a block may arrive damaged before the read fails.
 const DAMAGED_RETRIES: u32 = 3;

@@ -1,0 +1,25 @@
+//! Leadership moves to the requested replica, and no write is lost.
+
+use ballast_api::TargetId;
+use ballast_api::control::TransferLeadershipRequest;
+
+use crate::support::{Group, block};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_successor_leads_and_the_old_leader_stops_serving_reads() {
+    let group = Group::with_pools(3, 200 << 20).await;
+    let target = TargetId::random();
+    let (old, mut client) = group.open(target, true).await;
+    client.write(1, block(1, 1)).await.unwrap();
+    let new = (old + 1) % 3;
+    let request =
+        |replica| TransferLeadershipRequest { volume: group.volume.to_bytes(), replica, ..Default::default() };
+    let mut control = group.nodes[old].control().await;
+    assert_eq!(control.transfer_leadership(request(99)).await.unwrap_err().code(), tonic::Code::FailedPrecondition);
+
+    control.transfer_leadership(request(group.status(new).await.unwrap().replica)).await.unwrap();
+    assert!(client.read(1, 1).await.is_err());
+    let (leader, mut client) = group.open(target, true).await;
+    assert_eq!((leader, client.read(1, 1).await.unwrap()), (new, block(1, 1)));
+    group.stop().await;
+}

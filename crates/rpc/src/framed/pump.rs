@@ -1,0 +1,162 @@
+//! Moves frames between a socket and streams of messages, and detects a silent peer.
+
+use std::io::{self, IoSlice};
+use std::marker::PhantomData;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures_util::{FutureExt, Stream, StreamExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::sync::oneshot;
+use tokio::time::{Interval, MissedTickBehavior};
+use tonic::Status;
+
+use super::codec::{Decoder, Encoder};
+use super::{Message, SILENCE_TIMEOUT, Socket};
+
+/// Both directions check for idleness this often. An idle sender pings at every check.
+const TICK: Duration = Duration::from_millis(SILENCE_TIMEOUT.as_millis() as u64 / SILENT_TICKS as u64);
+const SILENT_TICKS: u32 = 4;
+/// How long queued messages may still be sent after the incoming half has ended.
+const LINGER: Duration = Duration::from_secs(1);
+/// The sender stops taking messages at this size, so that urgent ones do not queue behind much data.
+const BATCH_BYTES: usize = 512 << 10;
+const MAX_SLICES: usize = 128;
+
+/// The messages from the other side. The connection closes shortly after this ends or is dropped.
+pub struct Incoming<M> {
+    socket: ReadHalf<Box<dyn Socket>>,
+    decoder: Decoder,
+    /// Ticks are counted rather than time, so that a pause of this process is not blamed on the peer.
+    ticks: Interval,
+    silent_ticks: u32,
+    /// `None` once the stream has ended.
+    open: Option<oneshot::Sender<()>>,
+    message: PhantomData<M>,
+}
+
+fn ticks() -> Interval {
+    let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + TICK, TICK);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
+}
+
+pub(super) fn start<In: Message, Out: Message>(
+    socket: Box<dyn Socket>,
+    greeting: Vec<u8>,
+    outgoing: impl Stream<Item = Result<Out, Status>> + Send + Unpin + 'static,
+) -> Incoming<In> {
+    let ((socket, writer), (open, closed)) = (tokio::io::split(socket), oneshot::channel());
+    tokio::spawn(async move {
+        let linger = async {
+            _ = closed.await;
+            tokio::time::sleep(LINGER).await;
+        };
+        // A failed write also fails the next read, which reports it.
+        tokio::select! {
+            biased;
+            _ = send(writer, greeting, outgoing) => {}
+            () = linger => {}
+        }
+    });
+    Incoming {
+        socket,
+        decoder: Decoder::default(),
+        ticks: ticks(),
+        silent_ticks: 0,
+        open: Some(open),
+        message: PhantomData,
+    }
+}
+
+async fn send<M: Message>(
+    mut socket: WriteHalf<Box<dyn Socket>>,
+    greeting: Vec<u8>,
+    mut outgoing: impl Stream<Item = Result<M, Status>> + Unpin,
+) -> io::Result<()> {
+    let (mut encoder, mut ticks, mut idle) = (Encoder::default(), ticks(), true);
+    encoder.raw(&greeting);
+    loop {
+        write(&mut socket, &mut encoder).await?;
+        let mut next = tokio::select! {
+            biased;
+            next = outgoing.next() => next,
+            _ = ticks.tick() => {
+                if std::mem::replace(&mut idle, true) {
+                    encoder.ping();
+                }
+                continue;
+            }
+        };
+        idle = false;
+        loop {
+            match next {
+                Some(Ok(message)) => encoder.message(message),
+                end => {
+                    end.and_then(Result::err).inspect(|status| encoder.error(status.message()));
+                    write(&mut socket, &mut encoder).await?;
+                    return socket.shutdown().await;
+                }
+            }
+            let ready = (encoder.len() < BATCH_BYTES).then(|| outgoing.next().now_or_never()).flatten();
+            let Some(ready) = ready else { break };
+            next = ready;
+        }
+    }
+}
+
+async fn write(socket: &mut WriteHalf<Box<dyn Socket>>, encoder: &mut Encoder) -> io::Result<()> {
+    while encoder.len() > 0 {
+        let written = std::future::poll_fn(|cx| {
+            let mut slices = [IoSlice::new(&[]); MAX_SLICES];
+            let used = encoder.slices(&mut slices);
+            tokio::io::AsyncWrite::poll_write_vectored(Pin::new(&mut *socket), cx, &slices[..used])
+        });
+        match written.await? {
+            0 => return Err(io::ErrorKind::WriteZero.into()),
+            bytes => encoder.advance(bytes),
+        }
+    }
+    socket.flush().await
+}
+
+impl<M: Message> Incoming<M> {
+    fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<M>, String>> {
+        loop {
+            if let Some(message) = self.decoder.next().map_err(|error| error.to_string())? {
+                return Poll::Ready(Ok(Some(message)));
+            }
+            let read = pin!(self.socket.read_buf(&mut self.decoder.space())).poll(cx);
+            match read.map_err(|error| error.to_string())? {
+                Poll::Ready(0) if self.decoder.is_between_frames() => return Poll::Ready(Ok(None)),
+                Poll::Ready(0) => {
+                    return Poll::Ready(Err(String::from("the connection closed in the middle of a frame")));
+                }
+                Poll::Ready(_) => self.silent_ticks = 0,
+                Poll::Pending => {
+                    ready!(self.ticks.poll_tick(cx));
+                    self.silent_ticks += 1;
+                    if self.silent_ticks > SILENT_TICKS {
+                        return Poll::Ready(Err(format!("nothing was received for {SILENCE_TIMEOUT:?}")));
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl<M: Message> Stream for Incoming<M> {
+    type Item = Result<M, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.open.is_none() {
+            return Poll::Ready(None);
+        }
+        let next = ready!(self.poll_message(cx)).map_err(Status::unavailable).transpose();
+        if !matches!(next, Some(Ok(_))) {
+            self.open = None;
+        }
+        Poll::Ready(next)
+    }
+}
