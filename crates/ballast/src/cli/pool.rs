@@ -218,9 +218,12 @@ pub(crate) struct PoolServeArgs {
     /// {"peers": [{"pool": UUID, "endpoint": "host:port"}]}
     #[arg(long, value_name = "FILE")]
     pub(crate) peers: Option<PathBuf>,
-    /// Cache for recently written blocks; 0 disables it [default: 1/8 of memory]
+    /// Cache for recently used blocks; 0 disables it [default: 1/8 of memory]
     #[arg(long, value_name = "SIZE", value_parser = parse_cache)]
     pub(crate) cache: Option<u64>,
+    /// Read through the kernel's page cache instead of directly. This costs CPU time, but can help slow disks
+    #[arg(long, env = "BALLAST_PAGE_CACHE")]
+    pub(crate) page_cache: bool,
     /// Cache for block maps; maps that do not fit are read from the devices
     #[arg(long, value_name = "SIZE", default_value = "64Mi")]
     pub(crate) map_memory: ByteSize,

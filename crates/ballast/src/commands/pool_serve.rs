@@ -31,6 +31,14 @@ pub(super) async fn run(args: PoolServeArgs) -> anyhow::Result<()> {
     // Recovery reads the journal and blocks.
     let (leaving, wanted) = (args.leaving.clone(), config.clone());
     let pool = tokio::task::spawn_blocking(move || open(&config, args.create, &args.leaving, &options)).await??;
+    if !args.page_cache {
+        match pool.read_directly() {
+            Ok(task) => drop(tokio::spawn(task)),
+            Err(error) => {
+                tracing::info!(%error, "asynchronous reads are not available; using threads and the page cache")
+            }
+        }
+    }
     pool.set_rebuild_rate(args.rebuild_rate.0);
     pool.set_keep_free_percent(args.keep_free_percent);
     pool.set_log_memory(args.log_memory.map_or_else(memory::default_log_memory, |size| size.0));

@@ -1,6 +1,6 @@
-//! A cache of recently written blocks.
+//! A cache of recently written blocks, and of small direct reads.
 //!
-//! Writes bypass the page cache, so without this a read soon after a write would go to the device. Only
+//! Both bypass the page cache, so without this every read of them would go to the device. Only
 //! the replica that serves reads fills it, so three copies do not take three times the memory.
 //!
 //! Nothing is ever invalidated. A block is cached with its pool address and checksum, and a read uses

@@ -18,6 +18,10 @@ impl AlignedBuf {
         Self { memory, start, len }
     }
 
+    pub(crate) fn into_bytes(self) -> bytes::Bytes {
+        bytes::Bytes::from(self.memory).slice(self.start..self.start + self.len)
+    }
+
     pub(crate) fn as_slice(&self) -> &[u8] {
         &self.memory[self.start..self.start + self.len]
     }

@@ -10,7 +10,7 @@
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::num::NonZeroU64;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{FileExt, FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -193,6 +193,10 @@ impl Device for FileDevice {
         self.direct.read_exact_at(aligned.as_mut_slice(), offset)?;
         buf.copy_from_slice(aligned.as_slice());
         Ok(())
+    }
+
+    fn direct_fd(&self) -> Option<BorrowedFd<'_>> {
+        self.is_direct.then(|| self.direct.as_fd())
     }
 
     fn try_read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<bool> {

@@ -21,6 +21,8 @@ pub(crate) struct InFlight {
     /// The next operation has to wake the watchdog.
     asleep: AtomicBool,
     watchdog: OnceLock<Thread>,
+    /// Asynchronous reads, which have their own timeout.
+    unwatched: AtomicU64,
 }
 
 /// What the watchdog saw in each place, and how many times in a row.
@@ -53,6 +55,7 @@ impl InFlight {
             places: std::array::from_fn(|_| AtomicU64::new(0)),
             asleep: AtomicBool::new(false),
             watchdog: OnceLock::new(),
+            unwatched: AtomicU64::new(0),
         }
     }
 
@@ -68,9 +71,18 @@ impl InFlight {
         operation
     }
 
-    /// Whether an operation is under way.
+    pub(super) fn begin_unwatched(&self) {
+        self.unwatched.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn end_unwatched(&self) {
+        self.unwatched.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    /// Whether an operation is in flight.
     pub(crate) fn any(&self) -> bool {
-        self.places.iter().any(|place| place.load(Ordering::SeqCst) % 2 == 1)
+        self.unwatched.load(Ordering::Relaxed) > 0
+            || self.places.iter().any(|place| place.load(Ordering::SeqCst) % 2 == 1)
     }
 
     /// Who is to be woken.

@@ -5,6 +5,7 @@
 
 mod aligned;
 mod append_only;
+pub(crate) mod async_read;
 mod bad_blocks;
 mod file;
 mod flushes;
@@ -23,6 +24,7 @@ pub(crate) mod threads;
 
 use std::fmt;
 use std::io;
+use std::os::fd::BorrowedFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -64,6 +66,10 @@ pub trait Device: Send + Sync + fmt::Debug {
     fn try_read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<bool> {
         let _ = (offset, buf);
         Ok(false)
+    }
+    /// A descriptor for direct I/O, if reading from it is the same as [`Device::read_direct_at`].
+    fn direct_fd(&self) -> Option<BorrowedFd<'_>> {
+        None
     }
     /// Asks for this to be brought into the cache, if there is one, and does not wait for it.
     fn read_ahead(&self, offset: u64, len: u64) {
@@ -143,6 +149,7 @@ pub(crate) struct PoolDevice {
     failed: OnceLock<String>,
     /// It cannot give space back.
     keeps_space: AtomicBool,
+    refuses_async_reads: AtomicBool,
 }
 
 impl PoolDevice {
@@ -172,6 +179,7 @@ impl PoolDevice {
             bad_blocks: BadBlocks::default(),
             failed: OnceLock::new(),
             keeps_space: AtomicBool::new(false),
+            refuses_async_reads: AtomicBool::new(false),
         }
     }
 
@@ -181,6 +189,20 @@ impl PoolDevice {
 
     pub(crate) fn raw(&self) -> &dyn Device {
         &*self.inner
+    }
+
+    /// The descriptor for asynchronous reads. A mirror has none, because it must notice a hung leg.
+    pub(crate) fn async_fd(&self) -> Option<BorrowedFd<'_>> {
+        self.inner.direct_fd().filter(|_| !self.refuses_async_reads.load(Ordering::Relaxed) && self.failure().is_none())
+    }
+
+    fn disable_async_reads(&self) {
+        if !self.refuses_async_reads.swap(true, Ordering::Relaxed) {
+            tracing::info!(
+                device = self.name,
+                "asynchronous reads are not supported; using threads and the page cache"
+            );
+        }
     }
 
     pub(crate) fn inner(&self) -> Arc<dyn Device> {

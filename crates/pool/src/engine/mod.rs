@@ -31,6 +31,7 @@ use tokio::sync::oneshot;
 
 use crate::blockmap::WriteCache;
 use crate::device::DeviceSet;
+use crate::device::async_read::AsyncReader;
 use crate::device::jobs::Jobs;
 use crate::device::threads::Threads;
 use crate::error::{PoolError, Result};
@@ -72,6 +73,8 @@ pub(crate) struct Engine {
     pub(crate) threads: Arc<Threads>,
     /// Counts the damaged blocks that were rewritten.
     pub(crate) repaired_blocks: AtomicU64,
+    /// Set if reads bypass the page cache and the reader threads.
+    pub(crate) async_reader: OnceLock<AsyncReader>,
     state: Mutex<State>,
     writer: Writer,
     readers: Jobs,
@@ -96,6 +99,7 @@ impl Engine {
             preallocator: Preallocator::default(),
             signals: Signals::default(),
             repaired_blocks: AtomicU64::new(0),
+            async_reader: OnceLock::new(),
             state: Mutex::new(state),
             writer: Writer::new(!options.manual),
             readers: Jobs::new("pool-read", READ_THREADS, Arc::clone(&threads)),

@@ -8,6 +8,7 @@ use ballast_api::{PoolId, SnapshotId, VolumeId};
 use super::Replica;
 use crate::admin::ownership;
 use crate::background::Background;
+use crate::device::async_read::AsyncReader;
 use crate::engine::{Engine, checkpoint, commit, prealloc};
 use crate::error::{PoolError, Result};
 use crate::format::batch::Record;
@@ -213,6 +214,17 @@ impl Pool {
     /// Whether the pool has space for new writes.
     pub fn takes_writes(&self) -> bool {
         self.engine().state().exceeded_limit().is_none()
+    }
+
+    /// Makes volume reads asynchronous and direct, so that they use neither a thread nor the page cache.
+    /// Small reads are kept in the block cache instead. Mirrors are still read on threads.
+    ///
+    /// Call this in a tokio runtime with I/O and timers, and spawn the returned task. It does not keep the
+    /// pool open. Without it, or after an error here, reads work as before.
+    pub fn read_directly(&self) -> std::io::Result<impl Future<Output = ()> + Send + use<>> {
+        let (reader, task) = AsyncReader::new()?;
+        self.engine().async_reader.set(reader).map_err(|_| std::io::ErrorKind::AlreadyExists)?;
+        Ok(task)
     }
 
     /// Stops sparse files from growing while less than this percentage of their file system is free.

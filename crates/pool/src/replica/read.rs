@@ -11,12 +11,16 @@ use ballast_api::{BLOCK_SIZE, BlockCount, Lba};
 use bytes::Bytes;
 
 use super::repair;
+use crate::device::AlignedBuf;
 use crate::engine::{Engine, paging};
 use crate::error::{PoolError, Result};
 use crate::format::batch::StoredOp;
 use crate::format::leaf::{LEAF_BLOCKS, MapEntry};
 use crate::format::{BLOCK, split_block, zero_crc};
 use crate::types::{BlockData, Extents, LogMark, LogOp, LogRecord};
+
+/// Direct reads up to this size, a database page, go into the block cache. Larger ones are usually scans.
+const CACHED_READ_BLOCKS: usize = 4;
 
 /// How a read is done.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -67,31 +71,53 @@ pub(crate) async fn lookup(engine: &Arc<Engine>, slot: u32, lba: u64, count: u64
     }
 }
 
+/// Device, byte offset and buffer range of each run of adjacent blocks. Address 0 is skipped.
+fn runs(addrs: &[u64]) -> impl Iterator<Item = (usize, u64, Range<usize>)> {
+    let mut end = 0;
+    addrs.chunk_by(|a, b| *a != 0 && a + 1 == *b).filter_map(move |run| {
+        let ((device, block), start) = (split_block(run[0]), end);
+        end += run.len() * BLOCK_SIZE;
+        (run[0] != 0).then_some((device, block * BLOCK, start..end))
+    })
+}
+
+/// Reads without a thread. `None` unless that is possible and every checksum matches.
+async fn read_async(engine: &Engine, slot: u32, lba: u64, entries: &[MapEntry]) -> Option<Bytes> {
+    let reader = engine.async_reader.get()?;
+    let mut wanted: Vec<u64> = entries.iter().map(MapEntry::addr).collect();
+    let device = |number| engine.devices.get(number).filter(|device| device.async_fd().is_some());
+    runs(&wanted).try_for_each(|(number, ..)| device(number).map(drop))?;
+    let mut buf = AlignedBuf::new(entries.len() * BLOCK_SIZE);
+    engine.cache.fill(slot, lba, entries, &mut wanted, buf.as_mut_slice());
+    let pieces = runs(&wanted).map(|(number, offset, range)| Some((Arc::clone(device(number)?), offset, range)));
+    let pieces: Vec<_> = pieces.collect::<Option<_>>()?;
+    let missed = !pieces.is_empty();
+    let data = if missed { reader.read(pieces, buf).await? } else { buf }.into_bytes();
+    let is_good = |(entry, block): (&MapEntry, &[u8])| !entry.is_some() || crc32fast::hash(block) == entry.crc;
+    if !entries.iter().zip(data.chunks_exact(BLOCK_SIZE)).all(is_good) {
+        return None;
+    }
+    if missed && entries.len() <= CACHED_READ_BLOCKS {
+        engine.cache.put(slot, lba, entries.iter().copied(), &data);
+    }
+    Some(data)
+}
+
 /// Reads blocks, merging adjacent ones and skipping holes. Returns `false` if [`Mode::Cached`] would block.
 fn fetch(engine: &Engine, addrs: &[u64], buf: &mut [u8], mode: Mode) -> Result<bool> {
-    let mut at = 0;
-    while at < addrs.len() {
-        let start = at;
-        at += 1;
-        if addrs[start] == 0 {
-            continue;
-        }
-        while at < addrs.len() && addrs[at] == addrs[start] + (at - start) as u64 {
-            at += 1;
-        }
-        let (device, block) = split_block(addrs[start]);
+    for (device, offset, range) in runs(addrs) {
         let Some(target) = engine.devices.get(device) else {
             return Err(PoolError::metadata("the map", format!("no device {device}")));
         };
-        let piece = &mut buf[start * BLOCK_SIZE..at * BLOCK_SIZE];
+        let piece = &mut buf[range];
         match mode {
             Mode::Cached => {
-                if !target.raw().try_read_at(block * BLOCK, piece).unwrap_or(false) {
+                if !target.raw().try_read_at(offset, piece).unwrap_or(false) {
                     return Ok(false);
                 }
             }
-            Mode::Normal => target.read_payload(block * BLOCK, piece, false),
-            Mode::Direct => target.read_payload(block * BLOCK, piece, true),
+            Mode::Normal => target.read_payload(offset, piece, false),
+            Mode::Direct => target.read_payload(offset, piece, true),
         }
     }
     Ok(true)
@@ -118,7 +144,7 @@ pub(crate) async fn read_mapped(
     slot: u32,
     lba: u64,
     count: u64,
-) -> Result<(Vec<MapEntry>, Vec<u8>)> {
+) -> Result<(Vec<MapEntry>, Bytes)> {
     let mut before: Option<Vec<MapEntry>> = None;
     loop {
         let (entries, peek) = match lookup_resident(engine, slot, lba, count)? {
@@ -134,11 +160,16 @@ pub(crate) async fn read_mapped(
             let addrs: Vec<u64> = read.0.iter().map(MapEntry::addr).collect();
             let crcs: Vec<u32> = read.0.iter().map(|entry| entry.crc).collect();
             if first_bad(&addrs, &crcs, &read.1).is_none() {
-                return Ok(read);
+                return Ok((read.0, read.1.into()));
             }
             before = Some(read.0);
             continue;
         };
+        if before.is_none()
+            && let Some(data) = read_async(engine, slot, lba, &entries).await
+        {
+            return Ok((entries, data));
+        }
         let addrs: Vec<u64> = entries.iter().map(MapEntry::addr).collect();
         let crcs: Vec<u32> = entries.iter().map(|entry| entry.crc).collect();
         let mode = if before.as_ref() == Some(&entries) { Mode::Direct } else { Mode::Normal };
@@ -152,7 +183,7 @@ pub(crate) async fn read_mapped(
             buf = engine.blocking(move |engine| fetch(engine, &wanted, &mut buf, mode).map(|_| buf)).await?;
         }
         match first_bad(&addrs, &crcs, &buf) {
-            None => return Ok((entries, buf)),
+            None => return Ok((entries, buf.into())),
             Some(_) if mode == Mode::Direct => {
                 // It may have been reused during the second read.
                 if lookup(engine, slot, lba, count).await? != entries {
@@ -160,7 +191,7 @@ pub(crate) async fn read_mapped(
                     continue;
                 }
                 let (entries, buf) = repair::from_mirror(engine, slot, lba, entries, buf).await?;
-                let Some((at, got)) = first_bad(&addrs, &crcs, &buf) else { return Ok((entries, buf)) };
+                let Some((at, got)) = first_bad(&addrs, &crcs, &buf) else { return Ok((entries, buf.into())) };
                 if lookup(engine, slot, lba, count).await? != entries {
                     before = None;
                     continue;
@@ -206,7 +237,7 @@ fn corrupt(engine: &Engine, slot: u32, addr: u64, lba: u64, expected: u32, got: 
 pub(crate) async fn read(engine: &Arc<Engine>, slot: u32, lba: Lba, count: BlockCount) -> Result<BlockData> {
     let (entries, buf) = read_mapped(engine, slot, lba.0, count.0).await?;
     let crcs = entries.iter().map(|entry| if entry.is_some() { entry.crc } else { zero_crc() }).collect();
-    Ok(BlockData { payload: Bytes::from(buf), crcs })
+    Ok(BlockData { payload: buf, crcs })
 }
 
 /// Which blocks of a range are mapped.

@@ -210,7 +210,7 @@ impl Pass {
             return Ok((entry, view.read(Lba(lba), BlockCount(1)).await?.payload));
         }
         let (entries, data) = read::read_mapped(self.engine(), self.scan.slot, lba, 1).await?;
-        Ok((entries[0], data.into()))
+        Ok((entries[0], data))
     }
 }
 

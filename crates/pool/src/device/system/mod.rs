@@ -8,6 +8,8 @@
 //! *BLKDISCARD*: a disk learns that blocks hold nothing any more.
 #![allow(unsafe_code)]
 
+pub(super) mod aio;
+
 use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::sync::{Mutex, PoisonError};
