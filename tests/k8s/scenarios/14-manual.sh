@@ -1,0 +1,41 @@
+#!/usr/bin/env bash
+# Runs the shell blocks of docs/kubernetes.md as written, and those of docs/getting-started.md on the
+# User-Mode Linux node, which has a kernel initiator. In place of the "Build" block, the guest uses the
+# binary in BALLAST_DIR (target/debug).
+source "$K8S_LIB/scenario.sh"
+
+ROOT=$(realpath "$K8S_DIR/../..")
+readonly ROOT
+
+blocks() { # page section-pattern
+  awk -v wanted="^## ($2)$" '/^## / { on = $0 ~ wanted } /^```$/ { code = 0 } code && on; /^```sh$/ { code = 1 }' "$ROOT/docs/$1"
+}
+run_section() { # section of kubernetes.md
+  local script
+  script=$(blocks kubernetes.md "$1") && [ -n "$script" ] && (cd "$ROOT" && bash -ex -c "$script")
+}
+
+# Gives the local images the names that the chart uses by default.
+tag_images() {
+  local name local_name node
+  for name in $(helm template "$ROOT/charts/ballast" | sed -n 's/^ *image: "\{0,1\}\([^"]*\)"\{0,1\}$/\1/p' | sort -u); do
+    local_name=${name##*/}
+    [[ $name == */* ]] || name=docker.io/library/$name
+    for node in $ALL_NODES; do
+      node_exec "$node" ctr --namespace k8s.io image tag --force "docker.io/library/${local_name%:*}:test" "$name" || return 1
+    done
+  done
+}
+getting_started() {
+  node_exec uml1 env PATH="${BALLAST_DIR:-$ROOT/target/debug}:$PATH" TMPDIR=/run/ballast-k8s/disk timeout 600 bash -ex -c \
+      "$(blocks getting-started.md 'Start|Write and read|Kill a pool|Snapshot and clone|Mount a volume|Stop')"
+}
+
+check "the images have the chart's default names" tag_images
+for section in Install 'Create a volume' Uninstall; do check "kubernetes.md: $section" run_section "$section"; done
+check "the namespace is deleted" kubectl delete namespace openebs --timeout=3m
+if [ -n "$UML_NODES" ]; then
+  check "getting-started.md" getting_started
+else
+  skipped getting-started.md "no User-Mode Linux node"
+fi
