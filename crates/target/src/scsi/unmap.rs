@@ -6,10 +6,8 @@
 
 use super::sense::{Sense, code};
 
-/// Most blocks of one UNMAP (2 GiB), reported in VPD B0h. Each command waits for a commit, so a low
-/// limit makes discarding an empty volume slow. A high one lets a queue of commands on a full volume
-/// exceed the initiator's timeout.
-pub(super) const MAX_BLOCKS: u32 = 4 * 1024 * 1024;
+/// Most blocks of one UNMAP (512 MiB), reported in VPD B0h. libiscsi's conformance tests allow no more.
+pub(super) const MAX_BLOCKS: u32 = 1024 * 1024;
 /// Most descriptors of one UNMAP, told in VPD B0h; one 4 KiB page of them.
 pub(super) const MAX_DESCRIPTORS: u32 = 255;
 
@@ -86,7 +84,6 @@ mod tests {
         assert_eq!(ranges(&list(&[(8, 8), (90, 1), (0, 8), (4, 2), (16, 1)]), 100), Ok(vec![(0, 17), (90, 1)]));
         assert_eq!(ranges(&list(&[(0, 8), (93, 8)]), 100), Err(Sense::illegal(code::OUT_OF_RANGE).at(93)));
         assert_eq!(ranges(&list(&[(u64::MAX, 1)]), 100), Err(Sense::illegal(code::OUT_OF_RANGE).at(u64::MAX)));
-        assert_eq!(ranges(&list(&[(0, 1 << 22)]), 1 << 40), Ok(vec![(0, 1 << 22)]), "2 GiB in one command");
         assert_eq!(ranges(&list(&[(0, MAX_BLOCKS), (0, 1)]), 1 << 40), Err(Sense::parameter(8)));
         let mut cut = list(&[(0, 8), (8, 8)]);
         cut.truncate(30);
