@@ -2,6 +2,9 @@
 
 use ballast_api::TargetId;
 use ballast_api::control::TransferLeadershipRequest;
+use ballast_api::replica as wire;
+use ballast_api::replica::failure::Code;
+use ballast_api::replica::volume_request::Op;
 
 use crate::support::{Group, block};
 
@@ -18,7 +21,9 @@ async fn the_successor_leads_and_the_old_leader_stops_serving_reads() {
     assert_eq!(control.transfer_leadership(request(99)).await.unwrap_err().code(), tonic::Code::FailedPrecondition);
 
     control.transfer_leadership(request(group.status(new).await.unwrap().replica)).await.unwrap();
-    assert!(client.read(1, 1).await.is_err());
+    // `Client::read` would follow the new leader.
+    let read = Op::Read(wire::Read { epoch: client.epoch, lba: 1, blocks: 1 });
+    assert_eq!(client.call(read).await.unwrap_err(), Some(Code::NotLeader));
     let (leader, mut client) = group.open(target, true).await;
     assert_eq!((leader, client.read(1, 1).await.unwrap()), (new, block(1, 1)));
     group.stop().await;
