@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the shell blocks of docs/kubernetes.md as written, and those of docs/getting-started.md on the
 # User-Mode Linux node, which has a kernel initiator. In place of the "Build" block, the guest uses the
-# binary in BALLAST_DIR (target/debug).
+# binary in BALLAST_DIR (target/debug). The guest cannot see the host's /tmp.
 source "$K8S_LIB/scenario.sh"
 
 ROOT=$(realpath "$K8S_DIR/../..")
@@ -18,6 +18,10 @@ run_section() { # section of kubernetes.md
 # Gives the local images the names that the chart uses by default.
 tag_images() {
   local name local_name node
+  # The defaults let the controller run on any node.
+  for name in $SIDECARS; do
+    for node in $UML_NODES; do image_load "$name" "$node" || return 1; done
+  done
   for name in $(helm template "$ROOT/charts/ballast" | sed -n 's/^ *image: "\{0,1\}\([^"]*\)"\{0,1\}$/\1/p' | sort -u); do
     local_name=${name##*/}
     [[ $name == */* ]] || name=docker.io/library/$name
@@ -28,7 +32,7 @@ tag_images() {
 }
 getting_started() {
   node_exec uml1 env PATH="${BALLAST_DIR:-$ROOT/target/debug}:$PATH" TMPDIR=/run/ballast-k8s/disk timeout 600 bash -ex -c \
-      "$(blocks getting-started.md 'Start|Write and read|Kill a pool|Snapshot and clone|Mount a volume|Stop')"
+      "ballast --version; $(blocks getting-started.md 'Start|Write and read|Kill a pool|Snapshot and clone|Mount a volume|Stop')"
 }
 
 check "the images have the chart's default names" tag_images
