@@ -1,6 +1,6 @@
 //! Children that do not outlive their supervisor.
 //!
-//! The supervisor sets [`SUPERVISOR_PID`] for each child. A child asks the kernel to be killed when its parent dies
+//! The supervisor sets `SUPERVISOR_PID` for each child. A child asks the kernel to be killed when its parent dies
 //! (PR_SET_PDEATHSIG) before it does anything else. The signal is SIGKILL: a pool survives it by design, and it cannot
 //! be held up. The parent may have died before the call; then the parent's pid is no longer the one in the variable.
 
