@@ -9,6 +9,7 @@ export LC_ALL=C
 umask 022
 
 readonly TOOLS=(blkid cryptsetup dmsetup dumpe2fs e2fsck losetup mkfs.ext4 mkfs.xfs resize2fs smartctl xfs_growfs)
+readonly CA_BUNDLE=/etc/ssl/certs/ca-certificates.crt
 
 if [ $# -lt 2 ] || [ $# -gt 3 ]; then
   sed -n '2,6s/^# \{0,1\}//p' "$0" >&2
@@ -87,6 +88,10 @@ for tool in "${TOOLS[@]}"; do
   copy "$path" "/usr/sbin/$tool"
 done
 install -D -m 644 "$(dirname "$0")/mke2fs.conf" "$root/etc/mke2fs.conf"
+# Backups verify HTTPS endpoints with these.
+[ -s "$sysroot$CA_BUNDLE" ] || die "$sysroot$CA_BUNDLE is missing; install ca-certificates"
+install -D -m 644 "$sysroot$CA_BUNDLE" "$root$CA_BUNDLE"
+copied+=(/usr/share/ca-certificates)
 # e2fsprogs and xfsprogs read this to find out whether a device is mounted.
 ln -sfn /proc/self/mounts "$root/etc/mtab"
 record_packages

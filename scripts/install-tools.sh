@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs what Ballast needs and this machine lacks; does nothing when all of it is there.
 #
-#   scripts/install-tools.sh [--for run|test|bench|bench-all|k8s]     (default: test, which includes all but bench-all)
+#   scripts/install-tools.sh [--for run|test|package|bench|bench-all|k8s]     (default: test, which includes all but bench-all)
 #
 # k8s is what tests/k8s needs beside Go and micromamba: the programs around Kubernetes, for a cluster in namespaces of this machine.
 # bench-all adds the optional parts of benches/compare.sh to bench: Ceph, and MariaDB with sysbench.
@@ -23,7 +23,7 @@ readonly PRIVATE_QEMU=target/tools/qemu # used when the installed qemu-img and i
 purpose='test'
 while [ $# -gt 0 ]; do
   case $1 in
-    --for) purpose=${2:?--for needs run, test, bench, bench-all or k8s}; shift 2 ;;
+    --for) purpose=${2:?--for needs run, test, package, bench, bench-all or k8s}; shift 2 ;;
     --for=*) purpose=${1#--for=}; shift ;;
     -h | --help) sed -n '2,10s/^# \{0,1\}//p' "$0"; exit 0 ;;
     *) echo "unknown argument: $1 (try --help)" >&2; exit 2 ;;
@@ -49,14 +49,18 @@ readonly CLUSTER="etcd:etcd-server containerd:containerd runc:runc crun:crun /us
 readonly CEPH="ceph-mon:ceph-mon ceph-osd:ceph-osd rbd:ceph-common"
 readonly BENCH="openssl:openssl python3:python3"
 readonly CHART="python3:python3"
+readonly IMAGE="cryptsetup:cryptsetup-bin dmsetup:dmsetup mkfs.ext4:e2fsprogs losetup:mount smartctl:smartmontools
+  mkfs.xfs:xfsprogs readelf:binutils /etc/ssl/certs/ca-certificates.crt:ca-certificates"
+readonly BROWSER="chromium:chromium chromedriver:chromium-driver"
 readonly LINT="shellcheck:shellcheck"
 case $purpose in
   run) wanted=$BUILD ;;
   bench) wanted="$BUILD $LIBISCSI $PEERS $BENCH" ;;
   bench-all) wanted="$BUILD $LIBISCSI $PEERS $BENCH $CEPH $MOUNTED mkfs.ext4:e2fsprogs" ;;
-  test) wanted="$BUILD $LIBISCSI $PEERS $KERNEL $MOUNTED $CLUSTER $CHART $LINT" ;;
+  test) wanted="$BUILD $LIBISCSI $PEERS $KERNEL $MOUNTED $CLUSTER $CHART $IMAGE $BROWSER $LINT" ;;
+  package) wanted="$BUILD $IMAGE" ;;
   k8s) wanted="$BUILD $KERNEL $CLUSTER" ;;
-  *) echo "unknown purpose: $purpose (run, test, bench, bench-all or k8s)" >&2; exit 2 ;;
+  *) echo "unknown purpose: $purpose (run, test, package, bench, bench-all or k8s)" >&2; exit 2 ;;
 esac
 
 there() { case $1 in /*) [ -e "$1" ] ;; *) have "$1" ;; esac }
@@ -93,10 +97,10 @@ install_packages() {
 
 # qemu loads its iSCSI driver from a module that must be of the same build. A backported qemu-utils with Debian's own
 # qemu-block-extra installs without complaint and then knows no iscsi:// at all, so the probe asks qemu itself.
-qemu_knows_iscsi() { # the qemu-img to ask; a refused connection (port 1) shows that the driver was loaded
+qemu_knows_iscsi() { # the qemu-img to ask; only the loaded driver complains about the URL, before it connects
   local answer
   have "$1" || return 1
-  answer=$(timeout 20 "$1" info iscsi://127.0.0.1:1/iqn.2016-09.com.openebs.cstor:probe/0 2>&1 || true)
+  answer=$(timeout 20 "$1" info iscsi:// 2>&1 || true)
   case $answer in *"Unknown protocol"*) return 1 ;; esac
 }
 private_qemu_works() {
@@ -162,6 +166,11 @@ install_cargo_deny() {
     cargo install --quiet --locked "cargo-deny@$CARGO_DENY" || say "could not install cargo-deny; licence and source checks will be SKIPPED"
 }
 
+install_prometheus() {
+  have prometheus && have promtool && return 0
+  install_prebuilt prometheus prometheus && ln -sf conda/prometheus/bin/promtool target/tools/promtool
+}
+
 install_helm() {
   have helm && return 0
   install_prebuilt helm kubernetes-helm=4 && return 0
@@ -201,6 +210,7 @@ if [ "$purpose" = k8s ] || [ "$purpose" = test ]; then
 fi
 case $purpose in
   run | test) check_rust || exit 1 ;;
+  package) check_rust || exit 1; install_helm ;;
   bench-all) install_qemu ;;
 esac
 if [ "$purpose" = test ]; then
@@ -209,6 +219,8 @@ if [ "$purpose" = test ]; then
   install_helm
   install_kubernetes_validate
   install_ruff
+  have weed || install_prebuilt weed seaweedfs || say "could not install SeaweedFS; the S3 tests will be SKIPPED"
+  install_prometheus || say "could not install Prometheus; the scrape and alert tests will be SKIPPED"
 fi
 left=$(missing_packages)
 if [ -n "$left" ]; then

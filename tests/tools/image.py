@@ -63,6 +63,7 @@ def main(path, tag):
     assert entries[program.lstrip("/")].mode == 0o755
     assert not any(name.endswith("bin/sh") for name in entries)
     assert entries["etc/mke2fs.conf"].isfile()
+    assert entries["etc/ssl/certs/ca-certificates.crt"].size > 0
     assert all((entry.uid, entry.gid, entry.mtime) == (0, 0, 0) for entry in entries.values())
     assert entry["platform"]["architecture"] == config["architecture"]
     if os.geteuid() == 0:

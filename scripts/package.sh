@@ -1,0 +1,63 @@
+#!/usr/bin/env bash
+# Builds the files of a release: the archive, the container image, the chart and their checksums.
+#
+#   scripts/package.sh [--output DIRECTORY] [--tag NAME:TAG] [--binary PROGRAM]
+#
+# DIRECTORY defaults to target/package, and the tag to ballast:VERSION. The packaged chart uses that
+# image by default. PROGRAM must be statically linked; without it, image/static.sh builds one.
+set -euo pipefail
+root=$(cd "$(dirname "$0")/.." && pwd)
+export LC_ALL=C PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin:$root/target/tools
+umask 022
+
+die() { echo "package.sh: $*" >&2; exit 2; }
+
+version=$(sed -n 's/^version = "\(.*\)"$/\1/p' "$root/Cargo.toml" | sed -n 1p)
+output=$root/target/package tag=ballast:$version binary=
+while [ $# -gt 0 ]; do
+  case $1 in
+    --output) output=${2:?--output needs a directory}; shift 2 ;;
+    --tag) tag=${2:?--tag needs NAME:TAG}; shift 2 ;;
+    --binary) binary=${2:?--binary needs a path}; shift 2 ;;
+    -h | --help) sed -n '2,7s/^# \{0,1\}//p' "$0"; exit 0 ;;
+    *) die "unknown argument: $1 (try --help)" ;;
+  esac
+done
+[[ $tag =~ ^[a-z0-9][a-z0-9._:/-]*:[A-Za-z0-9_][A-Za-z0-9._-]*$ ]] || die "--tag must be NAME:TAG, not '$tag'"
+grep -qxF "appVersion: $version" "$root/charts/ballast/Chart.yaml" ||
+  die "appVersion in charts/ballast/Chart.yaml is not $version, the version in Cargo.toml"
+
+if [ -z "$binary" ]; then
+  "$root/scripts/install-tools.sh" --for package >&2
+  binary=$(cd "$root" && realpath "$(image/static.sh)")
+fi
+command -v helm >/dev/null || die "helm is not installed; run scripts/install-tools.sh --for package"
+case $(readelf --file-header "$binary" | sed -n 's/^ *Machine: *//p') in
+  *X86-64) architecture=amd64 ;;
+  AArch64) architecture=arm64 ;;
+  *) die "$binary is not an x86-64 or AArch64 program" ;;
+esac
+
+work=$(mktemp -d "${TMPDIR:-/tmp}/ballast-package.XXXXXX")
+trap 'rm -rf "$work"' EXIT
+mkdir "$work/release"
+name=ballast-$version-linux-$architecture
+
+"$root/image/build.sh" --binary "$binary" --tag "$tag" --output "$work/release/$name-image.tar" >/dev/null
+
+install -D -m 755 "$binary" "$work/$name/bin/ballast"
+ln -s ballast "$work/$name/bin/kubectl-ballast"
+cp -r "$root"/{LICENSE,README.md,docs,examples} "$work/$name/"
+tar --create --directory "$work" --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner "$name" |
+  gzip --no-name >"$work/release/$name.tar.gz"
+
+cp -r "$root/charts/ballast" "$work/chart"
+sed -i -e "/^image:/,/^[a-z]/ { s|^  repository:.*|  repository: \"${tag%:*}\"|; s|^  tag:.*|  tag: \"${tag##*:}\"| }" \
+  "$work/chart/values.yaml"
+helm package "$work/chart" --destination "$work/release" >/dev/null
+
+(cd "$work/release" && sha256sum -- * >"$work/SHA256SUMS")
+mkdir -p "$output"
+mv "$work/release"/* "$work/SHA256SUMS" "$output/"
+echo "$output:"
+cat "$output/SHA256SUMS"

@@ -1,0 +1,62 @@
+#!/usr/bin/env bash
+# Checks that each way to install Ballast gives a program that serves a volume outside the checkout.
+# Both need a release build, so CI does not run this.
+#
+#   tests/install.sh [archive] [cargo]      default: both
+#
+# `archive` runs scripts/package.sh. `cargo` runs `cargo install --git` on the last commit.
+set -euo pipefail
+root=$(cd "$(dirname "$0")/.." && pwd)
+export PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin:$root/target/tools
+
+work=$(mktemp -d "${TMPDIR:-/tmp}/ballast-install.XXXXXX")
+up=
+stop() {
+  [ -z "$up" ] || { kill "$up" && wait "$up"; } || true
+  up=
+}
+trap 'stop; rm -rf "$work"' EXIT
+trap 'exit 130' INT TERM
+
+die() { echo "FAILED: $*" >&2; exit 1; }
+
+serves_a_volume() { # program
+  local address=127.$((RANDOM % 200 + 20)).$((RANDOM % 250 + 1)).1 deadline=$((SECONDS + 120))
+  cd "$(mktemp -d "$work/run.XXXXXX")"
+  "$1" up --portal "$address:3260" --dashboard "$address:9580" >up.log 2>&1 &
+  up=$!
+  until "$1" volume list 2>/dev/null | grep -q Healthy; do
+    if ! kill -0 "$up" || [ $SECONDS -gt $deadline ]; then die "no healthy volume: $(cat up.log)"; fi
+    sleep 0.5
+  done
+  iscsi-readcapacity16 "iscsi://$address:3260/iqn.2016-09.com.openebs.cstor:demo/0" >capacity
+  grep -q 'Total size:1073741824' capacity || die "the volume is not served: $(cat capacity)"
+  curl --silent --fail --noproxy '*' --output page "http://$address:9580/"
+  grep -q Ballast page || die "the dashboard is not served"
+  stop
+  cd "$root"
+}
+
+check_archive() {
+  "$root/scripts/package.sh" --output "$work/package"
+  (cd "$work/package" && sha256sum --check --quiet SHA256SUMS)
+  tar --extract --file "$work"/package/*.tar.gz --directory "$work"
+  local bin=("$work"/ballast-*/bin)
+  serves_a_volume "${bin[0]}/ballast"
+  "${bin[0]}/kubectl-ballast" doctor --help >/dev/null
+}
+
+check_cargo() {
+  (cd "$work" && cargo install --git "file://$root" --locked --root "$work/cargo" ballast)
+  serves_a_volume "$work/cargo/bin/ballast"
+}
+
+[ $# -gt 0 ] || set -- archive cargo
+for way in "$@"; do
+  case $way in
+    archive) check_archive ;;
+    cargo) check_cargo ;;
+    *) sed -n '2,7s/^# \{0,1\}//p' "$0" >&2; exit 2 ;;
+  esac
+  echo "ok $way"
+done
