@@ -16,6 +16,7 @@ PATH=$PATH:$PWD/target/tools
 readonly RUST_NEEDED=1.95.0
 readonly CARGO_DENY=0.20.2
 readonly RUFF=0.16.9
+readonly ESLINT=9.39.1
 readonly HELM=v4.1.4
 readonly KUBERNETES_VALIDATE=1.37.0
 readonly PRIVATE_QEMU=target/tools/qemu # used when the installed qemu-img and its iSCSI module do not match
@@ -166,9 +167,14 @@ install_cargo_deny() {
     cargo install --quiet --locked "cargo-deny@$CARGO_DENY" || say "could not install cargo-deny; licence and source checks will be SKIPPED"
 }
 
-install_prometheus() {
-  have prometheus && have promtool && return 0
-  install_prebuilt prometheus prometheus && ln -sf conda/prometheus/bin/promtool target/tools/promtool
+# conda-forge's Prometheus lacks promtool. Debian's is only unpacked, because installing it starts a server.
+install_promtool() {
+  local directory=target/tools/promtool-package
+  can_install || return 1
+  say "unpacking promtool from Debian's prometheus package"
+  [ -n "$lists_fresh" ] || "${as_root[@]}" apt-get update -qq || true
+  rm -rf $directory && mkdir -p $directory && (cd $directory && apt-get download -qq prometheus) &&
+    dpkg -x $directory/*.deb $directory && mv $directory/usr/bin/promtool target/tools/ && rm -r $directory
 }
 
 install_helm() {
@@ -201,6 +207,14 @@ install_ruff() { # into the environment of kubernetes-validate
     say "could not install ruff; the lint of Python scripts will be SKIPPED"
   fi
 }
+install_eslint() {
+  [ -x target/tools/eslint ] && return 0
+  if have npm && npm install --silent --no-audit --no-fund --ignore-scripts --prefix target/tools/npm "eslint@$ESLINT"; then
+    ln -sf npm/node_modules/.bin/eslint target/tools/eslint
+  else
+    say "could not install eslint (it needs npm); the lint of JavaScript will be SKIPPED"
+  fi
+}
 
 install_packages
 have gcc || { say "no C compiler: Rust needs it to link. Install gcc, then run this again."; exit 1; }
@@ -219,8 +233,10 @@ if [ "$purpose" = test ]; then
   install_helm
   install_kubernetes_validate
   install_ruff
+  install_eslint
   have weed || install_prebuilt weed seaweedfs || say "could not install SeaweedFS; the S3 tests will be SKIPPED"
-  install_prometheus || say "could not install Prometheus; the scrape and alert tests will be SKIPPED"
+  have prometheus || install_prebuilt prometheus prometheus || say "could not install Prometheus; the scrape test will be SKIPPED"
+  have promtool || install_promtool || say "could not get promtool; the alert tests will be SKIPPED"
 fi
 left=$(missing_packages)
 if [ -n "$left" ]; then

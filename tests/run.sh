@@ -101,7 +101,7 @@ scripts/install-tools.sh --for test || { failed=1; finish; }
 command -v jq >/dev/null || { echo "jq is not installed" >&2; failed=1; finish; }
 check "format" cargo fmt --all --check
 licences
-tests "shellcheck and ruff" tests/lint.sh
+tests "shellcheck, ruff and eslint" tests/lint.sh
 tests "module layers" tests/layers.py
 tests "chart, examples and image" tests/chart.sh
 [ "$failed" = 0 ] || finish
