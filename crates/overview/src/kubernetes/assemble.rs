@@ -1,0 +1,264 @@
+//! Turns the lists into an overview: a pure function.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use ballast_api::k8s::labels;
+
+use super::fetch::FetchError;
+use super::objects::{self, non_empty, short_bytes, time_ms};
+use super::{COMPONENT, Listed, advice, volumes};
+use crate::model::{Backup, BackupState, Component, Event, Gap, Node, Overview, Pool, State};
+
+const MAX_EVENTS: usize = 200;
+/// The operator counts as stopped when its Lease was not renewed for this many durations.
+const MISSED_LEASES: u64 = 2;
+
+/// The result of each list request.
+pub(super) struct Seen {
+    pub(super) volumes: Listed<objects::Volume>,
+    pub(super) replicas: Listed<objects::Replica>,
+    pub(super) persistent_volumes: Listed<objects::PersistentVolume>,
+    pub(super) pools: Listed<objects::Pool>,
+    pub(super) lease: Result<(Vec<objects::Lease>, Option<jiff::Timestamp>), FetchError>,
+    pub(super) deployments: Listed<objects::Workload>,
+    pub(super) daemon_sets: Listed<objects::Workload>,
+    pub(super) nodes: Listed<objects::Node>,
+    pub(super) backups: Listed<objects::Backup>,
+    pub(super) snapshots: Listed<objects::Snapshot>,
+    pub(super) contents: Listed<objects::Content>,
+    pub(super) events: Listed<objects::Event>,
+}
+
+#[derive(Default)]
+struct Gaps(Vec<Gap>);
+
+impl Gaps {
+    fn add(&mut self, what: &str, essential: bool, why: String) {
+        if !self.0.iter().any(|gap| gap.what == what) {
+            self.0.push(Gap { what: what.to_owned(), why, essential });
+        }
+    }
+
+    fn take<T>(&mut self, what: &str, essential: bool, listed: Listed<T>) -> Vec<T> {
+        listed.unwrap_or_else(|error| {
+            self.add(what, essential, error.to_string());
+            Vec::new()
+        })
+    }
+}
+
+pub(super) fn overview(seen: Seen, cluster: &str, namespace: &str, now_ms: u64) -> Overview {
+    let mut gaps = Gaps::default();
+    let listed_volumes = gaps.take("volumes", true, seen.volumes);
+    let listed_pools = gaps.take("pools", true, seen.pools);
+    let stale = match seen.lease {
+        Ok((leases, date)) => {
+            // The server's clock is closer to the operator's than this machine's.
+            let now_ms = date.and_then(|date| u64::try_from(date.as_millisecond()).ok()).unwrap_or(now_ms);
+            stopped(leases.first(), namespace, now_ms)
+        }
+        Err(error) => Some(format!("cannot tell whether the operator keeps the states current: {error}")),
+    };
+    if let Some(why) = &stale {
+        gaps.add("current states", true, why.clone());
+    }
+    let mut workloads = gaps.take("components", true, seen.deployments);
+    workloads.extend(gaps.take("components", true, seen.daemon_sets));
+    let mut components: Vec<Component> = workloads.iter().map(|workload| component(workload, namespace)).collect();
+    components.sort_by(|a, b| a.name.cmp(&b.name));
+
+    let nodes_listed = seen.nodes.is_ok();
+    let listed_nodes = gaps.take("nodes", true, seen.nodes);
+    let hosts: BTreeSet<&str> = listed_pools.iter().map(|pool| pool.spec.host_name.as_str()).collect();
+    let node_of = |host: &str| node(host, &listed_nodes, nodes_listed);
+    let nodes: Vec<Node> = hosts.into_iter().map(node_of).collect();
+    let mut pools: Vec<Pool> = listed_pools
+        .iter()
+        .map(|listed| {
+            let (mut pool, node) = (pool(listed), node_of(&listed.spec.host_name));
+            if stale.is_some() {
+                outdate(&mut pool.state, &mut pool.cause);
+            }
+            pool.next_step = advice::pool(&pool, &node, namespace).filter(|_| stale.is_none());
+            Pool { node: Some(node.name), ..pool }
+        })
+        .collect();
+    pools.sort_by(|a, b| a.name.cmp(&b.name));
+
+    let related = volumes::Related {
+        replicas: gaps.take("replicas", false, seen.replicas),
+        persistent_volumes: gaps.take("persistent volumes", false, seen.persistent_volumes),
+        contents: gaps.take("snapshots", false, seen.contents),
+        snapshots: gaps.take("snapshots", false, seen.snapshots),
+    };
+    let mut volumes = volumes::assemble(&listed_volumes, &related, &pools);
+    for volume in &mut volumes {
+        if stale.is_some() {
+            outdate(&mut volume.state, &mut volume.cause);
+            volume.since_ms = None;
+            for replica in &mut volume.replicas {
+                outdate(&mut replica.state, &mut replica.cause);
+                (replica.leader, replica.rebuild) = (false, None);
+            }
+        }
+        volume.next_step = match stale {
+            Some(_) => Some(advice::component("operator", namespace)),
+            None => advice::volume(volume, &pools, namespace),
+        };
+    }
+
+    // Without the CRD there are no backups, so none can have failed.
+    let essential = !matches!(seen.backups, Err(FetchError::NotFound));
+    let mut backups: Vec<Backup> = gaps.take("backups", essential, seen.backups).iter().map(backup).collect();
+    backups.sort_by_key(|backup| Reverse(backup.created_ms));
+    let mut events = events(gaps.take("events", false, seen.events));
+    events.truncate(MAX_EVENTS);
+
+    let mut overview = Overview {
+        cluster: cluster.to_owned(),
+        namespace: Some(namespace.to_owned()),
+        collected_ms: now_ms,
+        gaps: gaps.0,
+        components,
+        nodes,
+        pools,
+        volumes,
+        backups,
+        events,
+        ..Overview::default()
+    };
+    overview.judge();
+    overview
+}
+
+/// Why the operator's Lease shows that nobody updates the statuses.
+fn stopped(lease: Option<&objects::Lease>, namespace: &str, now_ms: u64) -> Option<String> {
+    let held =
+        lease.map(|lease| &lease.spec).filter(|spec| spec.holder_identity.as_ref().is_some_and(|h| !h.is_empty()));
+    let Some(spec) = held else {
+        return Some(format!("no operator is running in namespace {namespace}, so the states may be out of date"));
+    };
+    let silent = now_ms.saturating_sub(time_ms(spec.renew_time.as_ref()).unwrap_or(0)) / 1000;
+    (silent > spec.lease_duration_seconds.unwrap_or(15).saturating_mul(MISSED_LEASES))
+        .then(|| format!("the operator last renewed its Lease {silent} s ago, so the states may be out of date"))
+}
+
+/// Marks a state that nobody may have updated as unknown, and keeps it in the cause.
+fn outdate(state: &mut State, cause: &mut Option<String>) {
+    let detail = cause.as_ref().map(|cause| format!(" ({cause})")).unwrap_or_default();
+    *cause = Some(format!("last reported as {state}{detail}"));
+    *state = State::Unknown;
+}
+
+fn component(workload: &objects::Workload, namespace: &str) -> Component {
+    let name = workload.metadata.label(COMPONENT).unwrap_or(&workload.metadata.name).to_owned();
+    let status = workload.status.as_ref();
+    let ready = status.map_or(0, |status| status.ready_replicas);
+    let wanted = status.and_then(|status| status.desired_number_scheduled).or(workload.spec.replicas).unwrap_or(1);
+    let state = match ready {
+        0 => State::Offline,
+        _ if ready < wanted => State::Degraded,
+        _ => State::Healthy,
+    };
+    let cause = match wanted {
+        0 => String::from("it is scaled to zero, or no node matches it"),
+        _ => format!("{ready} of {wanted} pods are ready. {}", advice::component(&name, namespace)),
+    };
+    Component { name, state, ready, wanted, cause: (state != State::Healthy).then_some(cause) }
+}
+
+/// The node whose hostname label is `host`.
+fn node(host: &str, nodes: &[objects::Node], listed: bool) -> Node {
+    let is_host = |node: &&objects::Node| node.metadata.label(labels::HOSTNAME).unwrap_or(&node.metadata.name) == host;
+    let Some(node) = nodes.iter().find(is_host) else {
+        let state = if listed { State::Offline } else { State::Unknown };
+        let cause = listed.then(|| String::from("no Node has this hostname"));
+        return Node { name: host.to_owned(), state, cause, zone: None };
+    };
+    let ready = node.status.iter().flat_map(|status| &status.conditions).find(|condition| condition.type_ == "Ready");
+    let (state, cause) = match ready {
+        Some(ready) if ready.status == "True" => (State::Healthy, None),
+        _ => (State::Offline, ready.and_then(|ready| non_empty(&ready.message)).or(Some(String::from("not ready")))),
+    };
+    Node { name: node.metadata.name.clone(), state, cause, zone: node.metadata.label(labels::ZONE).map(str::to_owned) }
+}
+
+fn pool(pool: &objects::Pool) -> Pool {
+    let status = pool.status.clone().unwrap_or_default();
+    let state = volumes::state(&status.phase);
+    // A silent pool's status still has the last numbers that it reported.
+    let responds = matches!(state, State::Healthy | State::Degraded);
+    let condition = |name: &str, value: &str| {
+        status.conditions.iter().find(|condition| condition.type_ == name && condition.status == value)
+    };
+    let read_only = responds && status.read_only;
+    let nearly_full = responds && condition("NearlyFull", "True").is_some();
+    let causes = [
+        non_empty(&status.message),
+        read_only.then(|| String::from("it is full and refuses new writes")),
+        nearly_full.then(|| String::from("it is nearly full")),
+    ];
+    let notes = [condition("Schedulable", "False"), condition("OrphanedReplicas", "True")];
+    let mut notes: Vec<String> = notes.into_iter().flatten().map(|condition| condition.message.clone()).collect();
+    notes.extend(pool.metadata.deletion_timestamp.as_ref().map(|_| String::from("it is being deleted")));
+    Pool {
+        name: pool.metadata.name.clone(),
+        state,
+        cause: non_empty(&causes.into_iter().flatten().collect::<Vec<_>>().join("; ")),
+        notes,
+        read_only,
+        nearly_full,
+        capacity_bytes: short_bytes(&status.capacity.total),
+        used_bytes: short_bytes(&status.capacity.used).filter(|_| responds),
+        free_bytes: short_bytes(&status.capacity.free).filter(|_| responds),
+        replicas: u32::try_from(status.replicas).ok().filter(|_| responds),
+        devices: pool.spec.disks.disk_list.clone(),
+        ..Pool::default()
+    }
+}
+
+fn backup(backup: &objects::Backup) -> Backup {
+    let status = backup.status.clone().unwrap_or_default();
+    let state = match status.phase.as_str() {
+        "" | "Pending" => BackupState::Pending,
+        "Running" => BackupState::Running,
+        "Completed" => BackupState::Completed,
+        "Failed" => BackupState::Failed,
+        "Purging" => BackupState::Deleting,
+        _ => BackupState::Unknown,
+    };
+    Backup {
+        name: backup.metadata.name.clone(),
+        namespace: backup.metadata.namespace.clone(),
+        source: backup.spec.claim_name.clone(),
+        location: non_empty(&backup.spec.location),
+        state,
+        cause: non_empty(&status.message),
+        created_ms: time_ms(backup.metadata.creation_timestamp.as_ref()),
+        percent: u8::try_from(status.percent).ok().filter(|_| state == BackupState::Running),
+        size_bytes: u64::try_from(status.size_bytes).ok().filter(|bytes| *bytes > 0),
+        stored_bytes: u64::try_from(status.uploaded_bytes).ok().filter(|_| state == BackupState::Completed),
+    }
+}
+
+/// Newest first.
+pub(super) fn events(listed: Vec<objects::Event>) -> Vec<Event> {
+    let event = |event: objects::Event| {
+        let observed = event.series.as_ref().and_then(|series| series.last_observed_time.as_ref());
+        let times = [observed, event.last_timestamp.as_ref(), event.event_time.as_ref()];
+        Event {
+            time_ms: times.into_iter().find_map(time_ms).or(time_ms(event.metadata.creation_timestamp.as_ref())),
+            warning: event.type_ == "Warning",
+            count: event.series.as_ref().map(|series| series.count).or(event.count).unwrap_or(1).max(1),
+            kind: event.involved_object.kind,
+            namespace: event.involved_object.namespace,
+            object: event.involved_object.name,
+            reason: event.reason,
+            message: event.message,
+        }
+    };
+    let mut events: Vec<Event> = listed.into_iter().map(event).collect();
+    events.sort_by_key(|event| Reverse(event.time_ms));
+    events
+}

@@ -1,0 +1,179 @@
+//! Collects an [`Overview`] from the Kubernetes API. It only reads.
+
+mod advice;
+mod assemble;
+mod fetch;
+mod io;
+mod locate;
+mod objects;
+mod volumes;
+
+use ballast_api::k8s::labels;
+
+use self::assemble::Seen;
+pub use self::fetch::{FetchError, Fetcher, Query};
+pub use self::locate::{LocateError, is_namespace_name, locate};
+use crate::model::{Event, IoSample, Overview, now_ms};
+
+/// The name of Ballast's CSI driver.
+pub const DRIVER: &str = "cstor.csi.openebs.io";
+/// Selects the chart's objects.
+pub const PART_OF: &str = "app.kubernetes.io/part-of=ballast";
+/// The label that names one of the chart's workloads.
+pub const COMPONENT: &str = "app.kubernetes.io/component";
+/// The API version of VolumeSnapshots.
+pub const SNAPSHOT_API: &str = "snapshot.storage.k8s.io/v1";
+
+/// With more volumes than this, listing all replicas is no slower than selecting theirs.
+const MAX_SELECTED: usize = 25;
+
+/// The optional parts of an overview. Health does not depend on them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Detail {
+    /// The replicas and current claims of healthy volumes too. Those of other volumes are always read.
+    pub replicas: bool,
+    /// Snapshots.
+    pub snapshots: bool,
+    /// Events.
+    pub events: bool,
+}
+
+impl Detail {
+    /// Everything.
+    pub const ALL: Self = Self { replicas: true, snapshots: true, events: true };
+}
+
+/// Reads one installation of Ballast.
+#[derive(Clone)]
+pub struct Collector {
+    fetcher: Fetcher,
+    cluster: String,
+    namespace: String,
+}
+
+impl Collector {
+    /// `cluster` is a name for display, and `namespace` is where Ballast is installed; see [`locate`].
+    pub fn new(fetcher: Fetcher, cluster: &str, namespace: &str) -> Self {
+        Self { fetcher, cluster: cluster.to_owned(), namespace: namespace.to_owned() }
+    }
+
+    /// Ballast's namespace.
+    pub fn namespace(&self) -> &str {
+        &self.namespace
+    }
+
+    /// For reading other objects.
+    pub fn fetcher(&self) -> &Fetcher {
+        &self.fetcher
+    }
+
+    /// The whole overview. What cannot be read is listed in [`Overview::gaps`].
+    pub async fn overview(&self) -> Overview {
+        self.collect(Detail::ALL).await
+    }
+
+    /// An overview with only some of the optional parts.
+    pub async fn collect(&self, detail: Detail) -> Overview {
+        let fetcher = &self.fetcher;
+        let own = |query: Query| query.within(&self.namespace);
+        let lease = own(Query::new("coordination.k8s.io/v1", "leases")).fields("metadata.name=ballast-operator");
+        let snapshots = async {
+            if !detail.snapshots {
+                return (Ok(Vec::new()), Ok(Vec::new()));
+            }
+            tokio::join!(
+                fetcher.list(Query::new(SNAPSHOT_API, "volumesnapshots")),
+                fetcher.list(Query::new(SNAPSHOT_API, "volumesnapshotcontents")),
+            )
+        };
+        let events = async {
+            if !detail.events {
+                return Ok(Vec::new());
+            }
+            // Events of cluster-scoped objects and of backups are outside Ballast's namespace.
+            let (mut ours, warnings): (Vec<objects::Event>, Vec<objects::Event>) = tokio::try_join!(
+                fetcher.list(Query::new("v1", "events").fields("involvedObject.apiVersion=openebs.io/v1alpha1")),
+                fetcher.list(
+                    own(Query::new("v1", "events"))
+                        .fields("type=Warning,involvedObject.apiVersion!=openebs.io/v1alpha1")
+                ),
+            )?;
+            ours.extend(warnings);
+            Ok(ours)
+        };
+        let (volumes, pools, lease, deployments, daemon_sets, nodes, backups, snapshots, events) = tokio::join!(
+            self.volumes(detail.replicas),
+            fetcher.list(Query::ballast("cstorpools")),
+            fetcher.list_dated(lease),
+            fetcher.list(own(Query::new("apps/v1", "deployments")).labels(PART_OF)),
+            fetcher.list(own(Query::new("apps/v1", "daemonsets")).labels(PART_OF)),
+            fetcher.list(Query::new("v1", "nodes")),
+            fetcher.list(Query::ballast("volumebackups")),
+            snapshots,
+            events,
+        );
+        let ((volumes, replicas, persistent_volumes), (snapshots, contents)) = (volumes, snapshots);
+        let seen = Seen {
+            volumes,
+            replicas,
+            persistent_volumes,
+            pools,
+            lease,
+            deployments,
+            daemon_sets,
+            nodes,
+            backups,
+            snapshots,
+            contents,
+            events,
+        };
+        assemble::overview(seen, &self.cluster, &self.namespace, now_ms())
+    }
+
+    async fn volumes(
+        &self,
+        all: bool,
+    ) -> (Listed<objects::Volume>, Listed<objects::Replica>, Listed<objects::PersistentVolume>) {
+        let volumes = self.fetcher.list::<objects::Volume>(Query::ballast("cstorvolumes").within(&self.namespace));
+        let replicas = Query::ballast("cstorvolumereplicas").within(&self.namespace);
+        let persistent = Query::new("v1", "persistentvolumes");
+        if all {
+            return tokio::join!(volumes, self.fetcher.list(replicas), self.fetcher.list(persistent));
+        }
+        let volumes = volumes.await;
+        let troubled = volumes.iter().flatten().filter(|volume| volumes::is_troubled(volume));
+        let names: Vec<&str> = troubled.map(|volume| volume.metadata.name.as_str()).collect();
+        let replicas = match names.len() {
+            0 => return (volumes, Ok(Vec::new()), Ok(Vec::new())),
+            // A longer name is not a valid label value.
+            1..=MAX_SELECTED if names.iter().all(|name| name.len() <= 63) => {
+                replicas.labels(&format!("{} in ({})", labels::CSTOR_VOLUME, names.join(",")))
+            }
+            _ => replicas,
+        };
+        let (replicas, persistent) = tokio::join!(self.fetcher.list(replicas), self.fetcher.list(persistent));
+        (volumes, replicas, persistent)
+    }
+
+    /// The events that match a field selector, newest first. `None` searches all namespaces.
+    pub async fn events(&self, namespace: Option<&str>, fields: &str) -> Result<Vec<Event>, FetchError> {
+        let query = Query::new("v1", "events").fields(fields);
+        let query = match namespace {
+            Some(namespace) => query.within(namespace),
+            None => query,
+        };
+        Ok(assemble::events(self.fetcher.list(query).await?))
+    }
+
+    /// The I/O counters of all volumes, from their targets' metrics.
+    pub async fn io(&self) -> IoSample {
+        self.io_of(|_| true).await
+    }
+
+    /// The I/O counters of the volumes whose name is `wanted`.
+    pub async fn io_of(&self, wanted: impl Fn(&str) -> bool) -> IoSample {
+        io::sample(&self.fetcher, &self.namespace, wanted).await
+    }
+}
+
+type Listed<T> = Result<Vec<T>, FetchError>;

@@ -1,0 +1,183 @@
+//! Joins each CStorVolume with its claim, replicas and snapshots.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use ballast_api::k8s::backup::RESTORING;
+use ballast_api::k8s::records::{SNAPSHOTS_ONLY, WITNESS};
+use ballast_api::k8s::{labels, quantity};
+
+use super::DRIVER;
+use super::objects::{self, non_empty, short_bytes, time_ms};
+use crate::model::{Pool, Replica, Snapshot, State, Volume};
+use crate::progress;
+
+/// How the operator's message begins when a pool of the volume is full.
+const REFUSES_WRITES: &str = "new writes are refused";
+
+pub(super) struct Related {
+    pub(super) replicas: Vec<objects::Replica>,
+    pub(super) persistent_volumes: Vec<objects::PersistentVolume>,
+    pub(super) contents: Vec<objects::Content>,
+    pub(super) snapshots: Vec<objects::Snapshot>,
+}
+
+/// The state for the phase of a pool, volume or replica.
+pub(super) fn state(phase: &str) -> State {
+    match phase {
+        "Healthy" => State::Healthy,
+        "" | "Init" => State::Pending,
+        "Rebuilding" => State::Rebuilding,
+        "Degraded" => State::Degraded,
+        "Offline" | "Error" | "Invalid" => State::Offline,
+        "Deleting" => State::Deleting,
+        _ => State::Unknown,
+    }
+}
+
+/// Whether the volume will be named among the problems.
+pub(super) fn is_troubled(volume: &objects::Volume) -> bool {
+    volume.status.as_ref().is_none_or(|status| status.phase != "Healthy" || status.message.starts_with(REFUSES_WRITES))
+}
+
+/// Sorted by namespace and claim. `next_step` is left empty.
+pub(super) fn assemble(listed: &[objects::Volume], related: &Related, pools: &[Pool]) -> Vec<Volume> {
+    let replicas = by_volume(&related.replicas, |replica| replica.metadata.label(labels::CSTOR_VOLUME));
+    let persistent = by_volume(&related.persistent_volumes, |volume| match &volume.spec.csi {
+        Some(csi) => csi.volume_handle.as_deref().filter(|_| csi.driver == DRIVER),
+        None => Some(volume.metadata.name.as_str()),
+    });
+    let contents = by_volume(&related.contents, |content| {
+        let source = &content.spec.source;
+        let imported = || Some(source.snapshot_handle.as_deref()?.split_once('@')?.0);
+        source.volume_handle.as_deref().or_else(imported).filter(|_| content.spec.driver == DRIVER)
+    });
+    let mut volumes: Vec<Volume> = listed
+        .iter()
+        .map(|listed| {
+            let name = listed.metadata.name.as_str();
+            let bound = persistent.get(name).and_then(|found| found.first().copied());
+            let mut volume = volume(listed, bound);
+            let leader = listed.status.as_ref().and_then(|status| status.leader.as_deref());
+            volume.replicas = replicas.get(name).into_iter().flatten().map(|r| replica(r, leader, pools)).collect();
+            volume.replicas.sort_by(|a, b| (a.witness, &a.node, &a.pool).cmp(&(b.witness, &b.node, &b.pool)));
+            volume.used_bytes = volume.replicas.iter().filter_map(|replica| replica.used_bytes).max();
+            if volume.state == State::Degraded && volume.replicas.iter().any(|r| r.state == State::Rebuilding) {
+                volume.state = State::Rebuilding;
+            }
+            volume.snapshots = contents.get(name).into_iter().flatten().map(|content| snapshot(content)).collect();
+            let waiting = waiting_snapshots(&volume, related);
+            volume.snapshots.extend(waiting);
+            volume.snapshots.sort_by_key(|snapshot| Reverse(snapshot.created_ms.unwrap_or(u64::MAX)));
+            volume
+        })
+        .collect();
+    volumes.sort_by(|a, b| (&a.namespace, &a.pvc, &a.name).cmp(&(&b.namespace, &b.pvc, &b.name)));
+    volumes
+}
+
+fn by_volume<'a, T>(all: &'a [T], volume: impl Fn(&'a T) -> Option<&'a str>) -> BTreeMap<&'a str, Vec<&'a T>> {
+    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for object in all {
+        if let Some(name) = volume(object) {
+            groups.entry(name).or_default().push(object);
+        }
+    }
+    groups
+}
+
+fn volume(listed: &objects::Volume, persistent: Option<&objects::PersistentVolume>) -> Volume {
+    let (meta, none) = (&listed.metadata, objects::Phase::default());
+    let status = listed.status.as_ref().unwrap_or(&none);
+    // The annotations name the first claim. A retained volume may have been bound to another since.
+    let noted = |key| meta.annotation(key).or(meta.label(key)).map(str::to_owned);
+    let (namespace, pvc) = match persistent.and_then(|volume| volume.spec.claim_ref.as_ref()) {
+        Some(claim) => (claim.namespace.clone(), Some(claim.name.clone())),
+        None => (noted(labels::PVC_NAMESPACE), noted(labels::PERSISTENT_VOLUME_CLAIM)),
+    };
+    let phase = persistent.and_then(|volume| volume.status.as_ref()).map(|status| status.phase.as_str());
+    let kept = if meta.annotation(SNAPSHOTS_ONLY) == Some("true") {
+        Some("it is kept for its snapshots")
+    } else {
+        matches!(phase, Some("Released" | "Available" | "Failed")).then_some("its PersistentVolume is not bound")
+    };
+    let causes = [
+        non_empty(&status.message),
+        meta.annotation(RESTORING).map(|_| String::from("it is being restored from a backup")),
+        kept.map(|kept| match &pvc {
+            Some(pvc) => format!("{kept}; its claim was {pvc}"),
+            None => kept.to_owned(),
+        }),
+    ];
+    let size = |text: &str| quantity::parse_bytes(text).ok();
+    Volume {
+        name: meta.name.clone(),
+        // A new claim may have taken the name.
+        pvc: pvc.filter(|_| kept.is_none()),
+        namespace,
+        state: if meta.deletion_timestamp.is_some() { State::Deleting } else { state(&status.phase) },
+        cause: non_empty(&causes.into_iter().flatten().collect::<Vec<_>>().join("; ")),
+        read_only: status.message.starts_with(REFUSES_WRITES),
+        since_ms: time_ms(status.last_transition_time.as_ref()),
+        size_bytes: size(&status.capacity).or_else(|| size(&listed.spec.capacity)),
+        wanted_replicas: listed.spec.replication_factor,
+        ..Volume::default()
+    }
+}
+
+fn replica(listed: &objects::Replica, leader: Option<&str>, pools: &[Pool]) -> Replica {
+    let (meta, none) = (&listed.metadata, objects::ReplicaStatus::default());
+    let status = listed.status.as_ref().unwrap_or(&none);
+    let pool = meta.label(labels::REPLICA_POOL_NAME).unwrap_or_default();
+    let home = pools.iter().find(|candidate| candidate.name == pool);
+    let state = match (state(&status.phase), home.map(|pool| pool.state)) {
+        // The operator calls every replica of a silent pool Unknown, even if it knows that the pod is gone.
+        (State::Unknown, Some(State::Offline)) => State::Offline,
+        (state, _) => state,
+    };
+    let witness = meta.label(WITNESS) == Some("true");
+    let responds = !matches!(state, State::Offline | State::Unknown);
+    Replica {
+        pool: pool.to_owned(),
+        node: home.and_then(|pool| pool.node.clone()).or(meta.annotation(labels::REPLICA_HOSTNAME).map(str::to_owned)),
+        state,
+        cause: non_empty(&status.message),
+        leader: !witness && leader == Some(pool),
+        witness,
+        used_bytes: short_bytes(&status.capacity.used).filter(|_| responds),
+        rebuild: progress::parse(&status.message).filter(|_| state == State::Rebuilding),
+    }
+}
+
+fn snapshot(content: &objects::Content) -> Snapshot {
+    let none = objects::ContentStatus::default();
+    let status = content.status.as_ref().unwrap_or(&none);
+    Snapshot {
+        name: content.spec.volume_snapshot_ref.name.clone(),
+        created_ms: status.creation_time.map(|nanoseconds| nanoseconds / 1_000_000),
+        ready: status.ready_to_use == Some(true),
+        size_bytes: status.restore_size,
+        cause: status.error.as_ref().and_then(|error| non_empty(&error.message)),
+    }
+}
+
+/// The VolumeSnapshots of the volume's claim that have no content yet.
+fn waiting_snapshots(volume: &Volume, related: &Related) -> Vec<Snapshot> {
+    let is_waiting = |snapshot: &&objects::Snapshot| {
+        let meta = &snapshot.metadata;
+        let has_content = |content: &objects::Content| {
+            let owner = &content.spec.volume_snapshot_ref;
+            owner.name == meta.name && owner.namespace == meta.namespace
+        };
+        volume.pvc.is_some()
+            && (&meta.namespace, &snapshot.spec.source.persistent_volume_claim_name) == (&volume.namespace, &volume.pvc)
+            && snapshot.status.as_ref().is_none_or(|status| status.bound_volume_snapshot_content_name.is_none())
+            && !related.contents.iter().any(has_content)
+    };
+    let waiting = |snapshot: &objects::Snapshot| {
+        let error = snapshot.status.as_ref().and_then(|status| non_empty(&status.error.as_ref()?.message));
+        let cause = error.unwrap_or_else(|| String::from("waiting for the snapshot controller"));
+        Snapshot { name: snapshot.metadata.name.clone(), cause: Some(cause), ..Snapshot::default() }
+    };
+    related.snapshots.iter().filter(is_waiting).map(waiting).collect()
+}
