@@ -1,0 +1,31 @@
+//! Backup repositories in object storage or a directory.
+//!
+//! A backup is a manifest that lists *runs*: immutable sequences of packs, in which later runs
+//! override earlier ones. An incremental backup lists the runs of its base and adds its own, so no
+//! manifest depends on another. `docs/backup-format.md` describes the format.
+//!
+//! Each layer imports only from those before it: the public types, `format` (no I/O), `store`,
+//! `run`, `repository`, and `ops`, which holds the operations of [`Repository`].
+
+mod error;
+mod format;
+mod name;
+mod ops;
+mod report;
+mod repository;
+mod run;
+mod settings;
+mod store;
+#[cfg(test)]
+mod tests;
+pub mod volume;
+
+pub use error::{Error, Result};
+pub use format::FORMAT_VERSION;
+pub use name::BackupName;
+pub use ops::CreateRequest;
+pub use report::{
+    BackupInfo, Created, Damage, Deleted, Incomplete, Listing, OnProgress, Phase, Progress, Restored, Verification,
+};
+pub use repository::Repository;
+pub use settings::{Credentials, Location, Settings};

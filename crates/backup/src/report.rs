@@ -1,0 +1,160 @@
+//! What operations report. The field names are also those of the CLI's JSON output.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Error, Result};
+use crate::name::BackupName;
+use crate::volume::SnapshotInfo;
+
+/// Describes a complete backup. It is stored in the manifest, so its fields are part of the format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupInfo {
+    /// Unique in the repository.
+    pub name: BackupName,
+    /// The snapshot that it holds.
+    pub snapshot: SnapshotInfo,
+    /// Whatever its creator attached.
+    pub labels: BTreeMap<String, String>,
+    /// When it was completed, in milliseconds since 1970.
+    pub created_ms: u64,
+    /// The snapshot that its changes were computed from, or `None` if it was a full backup.
+    pub base_snapshot_id: Option<String>,
+    /// The changed data that it stored, before compression and without all-zero blocks.
+    pub data_bytes: u64,
+    /// The size of the packs that it uploaded.
+    pub uploaded_bytes: u64,
+}
+
+/// A backup that is in progress or was interrupted. It cannot be restored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Incomplete {
+    /// The name that it will have.
+    pub name: BackupName,
+    /// The snapshot that is needed to resume it.
+    pub snapshot: SnapshotInfo,
+    /// Whatever its creator attached.
+    pub labels: BTreeMap<String, String>,
+    /// When the latest attempt started, in milliseconds since 1970.
+    pub started_ms: u64,
+}
+
+/// A missing or corrupt object.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Damage {
+    /// Its path in the repository.
+    pub object: String,
+    /// `missing`, or the check that failed.
+    pub reason: String,
+}
+
+impl Damage {
+    /// Separates damage from errors that say nothing about the stored bytes, such as timeouts.
+    pub(crate) fn from_error(error: Error) -> Result<Self> {
+        match error {
+            Error::Missing { object } => Ok(Self { object, reason: "missing".to_owned() }),
+            Error::Corrupt { object, reason } => Ok(Self { object, reason }),
+            other => Err(other),
+        }
+    }
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.object, self.reason)
+    }
+}
+
+/// The contents of a repository.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Listing {
+    /// Complete backups, oldest snapshot first.
+    pub backups: Vec<BackupInfo>,
+    /// Backups that are in progress or were interrupted.
+    pub incomplete: Vec<Incomplete>,
+    /// Manifests that cannot be read. Packs are checked only by verification.
+    pub damaged: Vec<Damage>,
+}
+
+/// The result of creating a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Created {
+    /// The complete backup.
+    pub backup: BackupInfo,
+    /// Whether another call had completed it already.
+    pub existed: bool,
+    /// The part of `uploaded_bytes` that was kept from interrupted attempts.
+    pub resumed_bytes: u64,
+}
+
+/// The result of verifying one backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Verification {
+    /// The backup.
+    pub name: BackupName,
+    /// The number of objects that it consists of, including those shared with other backups.
+    pub objects: u64,
+    /// The size of its packs.
+    pub bytes: u64,
+    /// The objects that failed.
+    pub damage: Vec<Damage>,
+}
+
+impl Verification {
+    /// Whether every object is intact.
+    pub fn is_ok(&self) -> bool {
+        self.damage.is_empty()
+    }
+}
+
+/// The result of a complete restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct Restored {
+    /// The data written to the volume.
+    pub written_bytes: u64,
+}
+
+/// The result of deleting a backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Deleted {
+    /// Whether there was a backup of that name, complete or not.
+    pub existed: bool,
+    /// By how much the repository's packs shrank.
+    pub freed_bytes: u64,
+    /// Why some space was not reclaimed. The backup is gone, and a later deletion tries again.
+    pub deferred: Option<String>,
+}
+
+/// What an operation is doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Phase {
+    /// Waiting for another process's lock.
+    Waiting,
+    /// Backing up. Progress is the position in the volume.
+    Uploading,
+    /// Restoring. Progress is in bytes of packs.
+    Restoring,
+    /// Verifying. Progress is in bytes of packs.
+    Verifying,
+    /// Rewriting packs after a deletion. Progress is in bytes of packs.
+    Compacting,
+}
+
+/// How far an operation has got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct Progress {
+    /// Determines the unit of `done` and `total`.
+    pub phase: Phase,
+    /// At most `total`.
+    pub done: u64,
+    /// Zero if unknown.
+    pub total: u64,
+    /// Bytes uploaded or downloaded in this phase.
+    pub transferred_bytes: u64,
+}
+
+/// Receives progress, as often as once per MiB. It must not block.
+pub type OnProgress<'a> = &'a (dyn Fn(Progress) + Send + Sync);

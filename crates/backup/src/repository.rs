@@ -1,0 +1,229 @@
+//! Opens a repository, and reads its records.
+
+use std::fmt;
+use std::time::Duration;
+
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryStreamExt};
+
+use crate::error::{Error, Result};
+use crate::format::codec::{Codec, max_blob};
+use crate::format::config::{self, MAX_CONFIG};
+use crate::format::layout::{self, Id};
+use crate::format::records::{MAX_RECORD, Manifest, Pending, Record};
+use crate::name::BackupName;
+use crate::report::{BackupInfo, Damage, Incomplete, Listing, OnProgress};
+use crate::run::Packs;
+use crate::settings::{Settings, Tuning};
+use crate::store::lock::{Kind, Lease};
+use crate::store::{Store, blocking, connect};
+
+/// An open repository. Any number of processes may use one at the same time.
+#[derive(Clone)]
+pub struct Repository {
+    pub(crate) store: Store,
+    pub(crate) codec: Codec,
+    pub(crate) tuning: Tuning,
+    pub(crate) lock_wait: Duration,
+}
+
+/// The state of a record.
+pub(crate) enum Stored<T> {
+    Absent,
+    Damaged(Damage),
+    Found(T),
+}
+
+impl<T> Stored<T> {
+    pub(crate) fn map<U>(self, convert: impl FnOnce(T) -> U) -> Stored<U> {
+        match self {
+            Self::Absent => Stored::Absent,
+            Self::Damaged(damage) => Stored::Damaged(damage),
+            Self::Found(record) => Stored::Found(convert(record)),
+        }
+    }
+}
+
+impl Repository {
+    /// Opens an existing repository.
+    pub async fn open(settings: &Settings) -> Result<Self> {
+        Self::connect(settings, Tuning::default(), false).await
+    }
+
+    /// Opens a repository, or creates it if the location has none. A new one is encrypted if the
+    /// settings have a passphrase. A bucket must exist already.
+    pub async fn open_or_init(settings: &Settings) -> Result<Self> {
+        Self::connect(settings, Tuning::default(), true).await
+    }
+
+    pub(crate) async fn connect(settings: &Settings, tuning: Tuning, init: bool) -> Result<Self> {
+        if settings.trimmed_passphrase().is_some_and(|passphrase| !(1..=1024).contains(&passphrase.len())) {
+            return Err(Error::Invalid("a passphrase has 1 to 1024 bytes".to_owned()));
+        }
+        let copies = (settings.clone(), tuning.clone());
+        let store = blocking(move || connect(&copies.0, &copies.1, init)).await?;
+        Self::on(store, settings, tuning, init).await
+    }
+
+    pub(crate) async fn on(store: Store, settings: &Settings, tuning: Tuning, init: bool) -> Result<Self> {
+        let file = match store.get(layout::CONFIG, MAX_CONFIG).await {
+            Err(Error::Missing { .. }) => {
+                // If there are backups, the file is lost or has just been created. A new key must not
+                // take its place.
+                if store.list(layout::BACKUPS).try_next().await?.is_none() {
+                    if !init {
+                        return Err(Error::NoRepository(settings.location.to_string()));
+                    }
+                    let (passphrase, iterations) = (settings.trimmed_passphrase(), tuning.kdf_iterations);
+                    let file = blocking(move || config::create(passphrase.as_deref(), iterations)).await?;
+                    store.put_new(layout::CONFIG, file).await?;
+                }
+                store.get(layout::CONFIG, MAX_CONFIG).await?
+            }
+            result => result?,
+        };
+        let passphrase = settings.trimmed_passphrase();
+        let codec = blocking(move || config::open(&file, passphrase.as_deref())).await?;
+        Ok(Self { store, codec, tuning, lock_wait: settings.lock_wait })
+    }
+
+    /// Whether data and metadata are encrypted.
+    pub fn is_encrypted(&self) -> bool {
+        matches!(self.codec, Codec::Encrypted(_))
+    }
+
+    /// The sorted names of the complete backups, including damaged ones. It reads no manifest.
+    pub async fn names(&self) -> Result<Vec<BackupName>> {
+        self.names_in(layout::BACKUPS).await
+    }
+
+    /// Reads every manifest.
+    pub async fn list(&self) -> Result<Listing> {
+        let mut listing = Listing::default();
+        // In this order, a backup that completes meanwhile is seen at least once.
+        let mut records = self.records::<Pending>(layout::PENDING).await?;
+        while let Some(record) = records.try_next().await? {
+            match record {
+                Stored::Found(pending) => listing.incomplete.push(pending.backup),
+                Stored::Damaged(damage) => listing.damaged.push(damage),
+                Stored::Absent => {}
+            }
+        }
+        let mut records = self.records::<Manifest>(layout::BACKUPS).await?;
+        while let Some(record) = records.try_next().await? {
+            match record {
+                Stored::Found(manifest) => listing.backups.push(manifest.backup),
+                Stored::Damaged(damage) => listing.damaged.push(damage),
+                Stored::Absent => {}
+            }
+        }
+        listing.backups.sort_by_key(age);
+        listing.incomplete.retain(|pending| listing.backups.iter().all(|backup| backup.name != pending.name));
+        Ok(listing)
+    }
+
+    /// Describes a complete backup.
+    pub async fn describe(&self, name: &BackupName) -> Result<BackupInfo> {
+        Ok(self.manifest(name).await?.backup)
+    }
+
+    /// Describes a backup that is in progress or can be resumed.
+    pub async fn incomplete(&self, name: &BackupName) -> Result<Option<Incomplete>> {
+        let Stored::Found(pending) = self.record::<Pending>(&layout::pending(name)).await? else { return Ok(None) };
+        let manifest = self.record::<Manifest>(&layout::manifest(name)).await?;
+        Ok(matches!(manifest, Stored::Absent).then_some(pending.backup))
+    }
+
+    /// The newest backup of a volume. The next backup is incremental as long as its snapshot exists.
+    pub async fn next_base(&self, volume_id: &str) -> Result<Option<BackupInfo>> {
+        let (mut manifests, _) = self.manifests(self.codec.volume(volume_id)).await?;
+        Ok(manifests.pop().map(|manifest| manifest.backup))
+    }
+
+    pub(crate) async fn manifest(&self, name: &BackupName) -> Result<Manifest> {
+        match self.record(&layout::manifest(name)).await? {
+            Stored::Found(manifest) => Ok(manifest),
+            Stored::Damaged(Damage { object, reason }) => Err(Error::Corrupt { object, reason }),
+            Stored::Absent => Err(Error::NotFound(name.clone())),
+        }
+    }
+
+    /// The manifests of a volume, oldest first, and the damaged ones, which may belong to any volume.
+    pub(crate) async fn manifests(&self, volume: Id) -> Result<(Vec<Manifest>, Vec<Damage>)> {
+        let (mut manifests, mut damaged) = (Vec::new(), Vec::new());
+        let mut records = self.records::<Manifest>(layout::BACKUPS).await?;
+        while let Some(record) = records.try_next().await? {
+            match record {
+                Stored::Found(manifest) if self.codec.volume(&manifest.backup.snapshot.volume_id) == volume => {
+                    manifests.push(manifest);
+                }
+                Stored::Damaged(damage) => damaged.push(damage),
+                _ => {}
+            }
+        }
+        manifests.sort_by_key(|manifest| age(&manifest.backup));
+        Ok((manifests, damaged))
+    }
+
+    pub(crate) async fn record<T: Record>(&self, path: &str) -> Result<Stored<T>> {
+        let blob = self.store.get(path, max_blob(MAX_RECORD)).await;
+        match blob.and_then(|blob| T::decode(&self.codec, path, &blob).map_err(|why| Error::corrupt(path, why))) {
+            Ok(record) => Ok(Stored::Found(record)),
+            Err(Error::Missing { .. }) => Ok(Stored::Absent),
+            Err(error) => Damage::from_error(error).map(Stored::Damaged),
+        }
+    }
+
+    pub(crate) async fn put_record(&self, path: &str, record: &(impl Record + Sync)) -> Result<()> {
+        self.store.put(path, record.encode(&self.codec, path)?).await
+    }
+
+    /// The records in a folder, in the order of their names.
+    pub(crate) async fn records<T: Record>(&self, folder: &'static str) -> Result<BoxStream<'_, Result<Stored<T>>>> {
+        let names = stream::iter(self.names_in(folder).await?);
+        Ok(names.map(move |name| async move { self.record(&format!("{folder}/{name}")).await }).buffered(16).boxed())
+    }
+
+    /// Ignores objects that Ballast cannot have written, such as a file manager's.
+    async fn names_in(&self, folder: &str) -> Result<Vec<BackupName>> {
+        let mut names = Vec::new();
+        let mut entries = self.store.list(folder);
+        while let Some(entry) = entries.try_next().await? {
+            names.extend(entry.name.parse::<BackupName>().ok());
+        }
+        names.sort();
+        names.dedup();
+        Ok(names)
+    }
+
+    pub(crate) fn packs(&self, volume: Id) -> Packs {
+        Packs { store: self.store.clone(), codec: self.codec.clone(), volume }
+    }
+
+    pub(crate) async fn lock(&self, volume: Id, kind: Kind, wait: Duration, progress: OnProgress<'_>) -> Result<Lease> {
+        Lease::acquire(&self.store, volume, kind, self.tuning.lock_expiry, wait, progress).await
+    }
+
+    /// Keeps deletions away if the store is writable. Readers go on without a lock, so that read-only
+    /// keys and full disks do not prevent a restore: a deletion can then fail them, but not mislead them.
+    pub(crate) async fn lock_for_reading(&self, volume: Id, progress: OnProgress<'_>) -> Result<Option<Lease>> {
+        match self.lock(volume, Kind::Use, self.lock_wait, progress).await {
+            Ok(lease) => Ok(Some(lease)),
+            Err(error @ Error::Locked(_)) => Err(error),
+            Err(error) => {
+                tracing::info!(%error, "reading the repository without a lock");
+                Ok(None)
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Repository {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Repository").field("encrypted", &self.is_encrypted()).finish_non_exhaustive()
+    }
+}
+
+fn age(backup: &BackupInfo) -> (u64, u64) {
+    (backup.snapshot.taken_ms, backup.created_ms)
+}

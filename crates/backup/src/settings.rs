@@ -1,0 +1,180 @@
+//! Where a repository is, and how to reach it.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::error::{Error, Result};
+
+/// Leaves room for the repository's own paths in S3's limit of 1024 bytes.
+const MAX_PREFIX: usize = 700;
+
+/// A bucket and prefix, or a directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Location(pub(crate) Place);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Place {
+    S3 { bucket: String, prefix: String },
+    Directory(PathBuf),
+}
+
+impl Location {
+    /// Parses `s3://BUCKET[/PREFIX]`, `file:///DIRECTORY` or a path, which is made absolute.
+    /// Nothing is percent-decoded.
+    pub fn parse(url: &str) -> Result<Self> {
+        // The URL is not repeated, because a mistaken one may contain a key.
+        let invalid = |why: &str| Err(Error::Invalid(format!("invalid repository: {why}")));
+        if url.is_empty() || url.len() > 4096 || url.contains(char::is_control) {
+            return invalid("it must have 1 to 4096 bytes and no control characters");
+        }
+        match url.split_once(':') {
+            Some(("s3", rest)) if rest.starts_with("//") => {
+                let (bucket, prefix) = rest[2..].split_once('/').unwrap_or((&rest[2..], ""));
+                let prefix = prefix.trim_end_matches('/');
+                if !is_word(bucket, 255) {
+                    return invalid("a bucket name consists of letters, digits, '.', '_' and '-'");
+                }
+                if prefix.len() > MAX_PREFIX
+                    || prefix.starts_with('/')
+                    || object_store::path::Path::parse(prefix).is_err()
+                {
+                    return invalid("a prefix has at most 700 bytes and no empty, '.' or '..' parts");
+                }
+                Ok(Self(Place::S3 { bucket: bucket.to_owned(), prefix: prefix.to_owned() }))
+            }
+            Some(("file", rest)) if rest.starts_with("///") => Ok(Self(Place::Directory(rest[2..].into()))),
+            // A mistyped URL must not become a local directory.
+            Some((scheme, _)) if !scheme.contains('/') => {
+                invalid("expected s3://BUCKET[/PREFIX], file:///DIRECTORY or a path")
+            }
+            _ => match std::path::absolute(url) {
+                Ok(path) => Ok(Self(Place::Directory(path))),
+                Err(error) => invalid(&format!("cannot resolve the path: {error}")),
+            },
+        }
+    }
+
+    /// Whether this is a directory rather than a bucket.
+    pub fn is_directory(&self) -> bool {
+        matches!(self.0, Place::Directory(_))
+    }
+}
+
+/// Whether `text` can stand in a host name or URL path as it is.
+pub(crate) fn is_word(text: &str, max_len: usize) -> bool {
+    text.len() <= max_len
+        && text.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Place::S3 { bucket, prefix } if prefix.is_empty() => write!(f, "s3://{bucket}"),
+            Place::S3 { bucket, prefix } => write!(f, "s3://{bucket}/{prefix}"),
+            Place::Directory(path) => path.display().fmt(f),
+        }
+    }
+}
+
+/// S3 keys. They are the only kind of credentials: no metadata service is ever asked.
+#[derive(Clone)]
+pub struct Credentials {
+    /// As in `AWS_ACCESS_KEY_ID`.
+    pub access_key_id: String,
+    /// As in `AWS_SECRET_ACCESS_KEY`.
+    pub secret_access_key: String,
+    /// As in `AWS_SESSION_TOKEN`, for temporary keys.
+    pub session_token: Option<String>,
+}
+
+impl Credentials {
+    /// Reads the three variables. Returns `None` unless both keys are set.
+    pub fn from_env() -> Option<Self> {
+        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        Some(Self {
+            access_key_id: variable("AWS_ACCESS_KEY_ID")?,
+            secret_access_key: variable("AWS_SECRET_ACCESS_KEY")?,
+            session_token: variable("AWS_SESSION_TOKEN"),
+        })
+    }
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credentials").finish_non_exhaustive()
+    }
+}
+
+/// Everything that is needed to open a repository. A directory ignores the S3 settings.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The bucket or directory.
+    pub location: Location,
+    /// The S3 server's URL, with `https://` or `http://`. The default is AWS.
+    pub endpoint: Option<String>,
+    /// The S3 region. The default is `us-east-1`.
+    pub region: Option<String>,
+    /// Required for S3.
+    pub credentials: Option<Credentials>,
+    /// CA certificates in PEM format, which are trusted instead of the system's.
+    pub ca_pem: Option<Vec<u8>>,
+    /// Required for an encrypted repository, and refused for a plaintext one. Line breaks at its end
+    /// are ignored, so that a file, a variable and a Kubernetes Secret all give the same passphrase.
+    pub passphrase: Option<String>,
+    /// How long to wait for another process's lock.
+    pub lock_wait: Duration,
+}
+
+impl Settings {
+    /// Settings without credentials or a passphrase, which wait two minutes for a lock.
+    pub fn new(location: Location) -> Self {
+        Self {
+            location,
+            endpoint: None,
+            region: None,
+            credentials: None,
+            ca_pem: None,
+            passphrase: None,
+            lock_wait: Duration::from_secs(120),
+        }
+    }
+
+    pub(crate) fn trimmed_passphrase(&self) -> Option<String> {
+        self.passphrase.as_ref().map(|text| text.trim_end_matches(['\r', '\n']).to_owned())
+    }
+}
+
+impl fmt::Debug for Settings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Settings").field("location", &self.location).finish_non_exhaustive()
+    }
+}
+
+/// Constants that tests scale down.
+#[derive(Clone, Debug)]
+pub(crate) struct Tuning {
+    /// A pack is closed before it exceeds this size.
+    pub(crate) pack_bytes: usize,
+    /// Runs up to this size are rewritten for any amount of garbage.
+    pub(crate) cheap_rewrite_bytes: u64,
+    /// A lock that was not renewed for this long is void. All clients must agree on it.
+    pub(crate) lock_expiry: Duration,
+    pub(crate) kdf_iterations: u32,
+    /// Retries of one S3 request.
+    pub(crate) retries: usize,
+}
+
+impl Default for Tuning {
+    fn default() -> Self {
+        Self {
+            pack_bytes: 16 << 20,
+            cheap_rewrite_bytes: 64 << 20,
+            lock_expiry: Duration::from_secs(60),
+            kdf_iterations: 600_000,
+            retries: 10,
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Against a real SeaweedFS. `BALLAST_BACKUP_KILLS` sets how often the server is killed.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use ballast_test_support::{Rng, SeaweedFs};
+use futures_util::TryStreamExt;
+
+use super::faults::history;
+use super::volume::{Fill, Snapshot, Volume};
+use super::{assert_intact, create, delete, restore, settings, tuning};
+use crate::format::pack::ZONE_BLOCKS;
+use crate::settings::Tuning;
+use crate::{CreateRequest, Credentials, Error, OnProgress, Repository, Result};
+
+async fn open(server: &SeaweedFs, prefix: &str, secret: &str) -> Result<Repository> {
+    let mut settings = settings(&format!("s3://{}{prefix}", SeaweedFs::BUCKET), true);
+    settings.endpoint = Some(server.endpoint());
+    settings.credentials = Some(Credentials {
+        access_key_id: SeaweedFs::ACCESS_KEY.to_owned(),
+        secret_access_key: secret.to_owned(),
+        session_token: None,
+    });
+    Repository::connect(&settings, Tuning { retries: 2, ..tuning() }, true).await
+}
+
+async fn count(repository: &Repository, folder: &str) -> usize {
+    repository.store.list(folder).try_collect::<Vec<_>>().await.unwrap().len()
+}
+
+/// One test, because the server takes seconds to start.
+#[tokio::test]
+async fn seaweedfs() {
+    let Some(mut server) = SeaweedFs::start() else { return };
+    assert!(matches!(open(&server, "", "wrong").await, Err(Error::Denied { .. })));
+    semantics(&open(&server, "", SeaweedFs::SECRET_KEY).await.unwrap()).await;
+    long_listings(&open(&server, "/many objects/ä", SeaweedFs::SECRET_KEY).await.unwrap()).await;
+    let repository = open(&server, "/kills", SeaweedFs::SECRET_KEY).await.unwrap();
+    kills(&mut server, &repository).await;
+}
+
+/// What the format requires of a store, and how damage looks through S3.
+async fn semantics(repository: &Repository) {
+    let store = &repository.store;
+    let attempts = (0..8).map(|each| store.put_new("scratch/once", vec![each]));
+    let won = futures_util::future::try_join_all(attempts).await.unwrap();
+    assert_eq!(won.iter().filter(|won| **won).count(), 1);
+    assert!(won[usize::from(store.get("scratch/once", 1).await.unwrap()[0])]);
+
+    // Locks are renewed by rewriting them.
+    let modified = async || store.list("scratch").try_next().await.unwrap().unwrap().modified_ms;
+    let before = modified().await;
+    tokio::time::sleep(Duration::from_millis(1100)).await;
+    store.put("scratch/once", "x").await.unwrap();
+    assert!(modified().await > before);
+
+    let [snapshot, ..] = history();
+    create(repository, &snapshot).await.unwrap();
+    let path = format!("data/{}", store.list("data").try_next().await.unwrap().unwrap().name);
+    let bytes = store.get(&path, 1 << 20).await.unwrap();
+    for len in [0, 4, bytes.len() - 1] {
+        store.put(&path, bytes.slice(..len)).await.unwrap();
+        assert!(matches!(restore(repository, &snapshot).await, Err(Error::Corrupt { object, .. }) if object == path));
+    }
+    store.delete(&path).await.unwrap();
+    assert!(matches!(restore(repository, &snapshot).await, Err(Error::Missing { object }) if object == path));
+}
+
+async fn long_listings(repository: &Repository) {
+    const PACKS: u64 = 1030;
+    let zone = u64::from(ZONE_BLOCKS);
+    let mut volume = Volume::new("v", PACKS * zone);
+    let first = volume.write((0..PACKS).map(|each| each * zone), Fill::Compressible).snapshot();
+    let second = volume.write([1], Fill::Random).snapshot();
+    create(repository, &first).await.unwrap();
+    assert_eq!(count(repository, "data").await as u64, PACKS);
+    // The base is accepted only if the listing shows all of its packs.
+    assert!(create(repository, &second).await.unwrap().backup.base_snapshot_id.is_some());
+    restore(repository, &second).await.unwrap();
+    delete(repository, &second).await.unwrap();
+    assert_eq!(count(repository, "data").await as u64, PACKS);
+    delete(repository, &first).await.unwrap();
+    assert_eq!(count(repository, "data").await, 0);
+}
+
+/// Kills the server during backups and compactions in turn.
+async fn kills(server: &mut SeaweedFs, repository: &Repository) {
+    const BLOCKS: u64 = 12 * 256;
+    let rounds: u64 = std::env::var("BALLAST_BACKUP_KILLS").map_or(1, |count| count.parse().unwrap());
+    let mut rng = Rng::new(rounds);
+    let mut volume = Volume::new("v", BLOCKS);
+    let mut backups: Vec<Snapshot> = vec![volume.write(0..BLOCKS, Fill::Random).snapshot()];
+    create(repository, &backups[0]).await.unwrap();
+    for round in 0..rounds {
+        let victim = (round % 2 == 1).then(|| backups.remove(0));
+        let snapshot = volume.write((rng.below(256)..BLOCKS).step_by(2), Fill::Random).snapshot();
+        let operation = async |progress: OnProgress<'_>| match &victim {
+            Some(victim) => repository.delete(&victim.name(), progress).await.map(|deleted| deleted.deferred.is_none()),
+            None => repository.create(&CreateRequest::new(snapshot.name()), &snapshot, progress).await.map(|_| true),
+        };
+        // The kill follows a random progress report, so that it hits on a machine of any speed.
+        let (reports, wanted) = (AtomicU64::new(0), 1 + rng.below(if victim.is_some() { 18 } else { 7 }));
+        let delay = Duration::from_millis(rng.below(20));
+        let report = |_| _ = reports.fetch_add(1, Ordering::Relaxed);
+        let work = async {
+            let result = operation(&report).await;
+            reports.store(wanted, Ordering::Relaxed);
+            result
+        };
+        let (result, ()) = tokio::join!(work, async {
+            while reports.load(Ordering::Relaxed) < wanted {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            tokio::time::sleep(delay).await;
+            server.kill();
+        });
+        println!("round {round}: completed {:?}", result.as_ref().ok());
+        assert!(result.as_ref().map_or_else(Error::is_transient, |_| true), "{result:?}");
+
+        server.restart();
+        assert_intact(repository, &backups.iter().collect::<Vec<_>>()).await;
+        assert!(operation(&|_| {}).await.unwrap());
+        if victim.is_none() {
+            backups.push(snapshot);
+        }
+        assert_intact(repository, &backups.iter().collect::<Vec<_>>()).await;
+    }
+}
