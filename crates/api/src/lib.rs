@@ -31,3 +31,9 @@ pub mod control {
 pub mod attachment {
     tonic::include_proto!("ballast.attachment.v1");
 }
+
+/// Reading snapshots, for backups (`proto/snapshot.proto`).
+#[allow(missing_docs, clippy::all)]
+pub mod snapshot {
+    tonic::include_proto!("ballast.snapshot.v1");
+}

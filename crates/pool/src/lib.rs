@@ -47,7 +47,10 @@ pub use device::sim;
 pub use error::PoolError;
 #[cfg(test)]
 use handle::testing;
-pub use handle::{Admission, Exporter, Installer, Pool, Replica, SnapshotView, rebuild};
+pub use handle::{
+    Admission, ChangePage, ChangedRange, Exporter, Installer, Pool, Replica, SnapshotReadError, SnapshotReader,
+    SnapshotView, rebuild,
+};
 pub use types::{
     BlockData, DeviceConfig, DeviceStats, ExportChunk, Extents, History, IoBackend, LogMark, LogOp, LogRecord,
     LogState, MAX_HARD_STATE_BYTES, MAX_HEADER_BYTES, MAX_RECORD_BLOCKS, OpenOptions, PoolConfig, PoolStats,

@@ -18,6 +18,7 @@ mod all {
     mod model;
     mod resilver;
     mod scrub;
+    mod snapshot_reader;
     mod threads;
     mod wrong_devices;
 }

@@ -38,7 +38,7 @@ pub use group::{export, members, salvage};
 pub use model::planted;
 pub use model::{membership, volume};
 pub use server::process as serve;
-pub use server::process::{ServeError, ServeOptions, serve};
+pub use server::process::{ServeError, ServeOptions, serve, serve_with};
 
 /// One running member of a volume's Raft group.
 pub mod member {

@@ -15,6 +15,7 @@ mod replica;
 mod scale;
 mod scrub;
 mod snapshot;
+mod snapshot_reader;
 mod stats;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -24,3 +25,4 @@ pub use install::Installer;
 pub use pool::{Admission, Pool};
 pub use replica::Replica;
 pub use snapshot::SnapshotView;
+pub use snapshot_reader::{ChangePage, ChangedRange, SnapshotReadError, SnapshotReader};

@@ -26,6 +26,11 @@ pub(crate) struct Hold {
 impl Hold {
     /// Waits while a change of many leaves is half done.
     pub(crate) async fn take(replica: &Replica) -> Result<Self> {
+        Self::take_if(replica, |_| Ok(())).await
+    }
+
+    /// `check` runs under the same lock that takes the hold.
+    async fn take_if(replica: &Replica, check: fn(&ReplicaState) -> Result<()>) -> Result<Self> {
         let engine = replica.pool().engine();
         loop {
             let slot = replica.slot();
@@ -39,6 +44,7 @@ impl Hold {
             if rs.bulk_apply {
                 continue;
             }
+            check(rs)?;
             let mut mark = rs.applied.unwrap_or(LogMark { index: 0, tag: [0; 16] });
             // An image is somewhat newer than it says, so there may be blocks that are younger than what was applied. After a restart only
             // the log tells how much: whoever leads, and sends images, has all of it.
@@ -122,8 +128,16 @@ impl Replica {
 
     /// Reads a snapshot.
     pub async fn open_snapshot(&self, id: SnapshotId) -> Result<SnapshotView, PoolError> {
+        self.open_snapshot_if(id, |_| Ok(())).await
+    }
+
+    pub(super) async fn open_snapshot_if(
+        &self,
+        id: SnapshotId,
+        check: fn(&ReplicaState) -> Result<()>,
+    ) -> Result<SnapshotView> {
         loop {
-            let hold = Hold::take(self).await?;
+            let hold = Hold::take_if(self, check).await?;
             let find =
                 |rs: &ReplicaState| rs.map.lineage().find(id).filter(|s| s.standing == Standing::Visible).copied();
             // Of the slot that is held, and older: the volume may have another one by now, or a newer snapshot.

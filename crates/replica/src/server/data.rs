@@ -94,7 +94,7 @@ impl<T, S: Stream<Item = Result<T, Status>> + Send + 'static> Requests<T> for S 
 type Sender<T> = mpsc::Sender<Result<T, Status>>;
 
 /// A target may open and ask about its own volume only. A malformed ID matches no certificate.
-fn check_target(caller: &Caller, volume: &[u8]) -> Result<(), Status> {
+pub(super) fn check_target(caller: &Caller, volume: &[u8]) -> Result<(), Status> {
     caller
         .require_target_of(&VolumeId::from_slice(volume).map_or_else(|_| String::from("invalid"), |id| id.to_string()))
 }

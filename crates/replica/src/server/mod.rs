@@ -12,5 +12,6 @@ pub mod process;
 mod rebuild;
 mod scrub;
 mod session;
+mod snapshot_reader;
 mod snapshots;
 mod status;

@@ -5,7 +5,7 @@
 //! have started. They are NOT_SERVING once the pool faults or the process stops. A volume without a
 //! majority does not affect the health of the process.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ballast_api::PoolId;
@@ -13,6 +13,7 @@ use ballast_api::control::pool_control_server::PoolControlServer;
 use ballast_api::control::pool_recovery_server::PoolRecoveryServer;
 use ballast_api::replica::rebuild_server::RebuildServer;
 use ballast_api::replica::replica_server::ReplicaServer;
+use ballast_api::snapshot::snapshot_reader_server::SnapshotReaderServer;
 use ballast_pool::{Pool, PoolError};
 use ballast_rpc::tls::{Role, only};
 use ballast_rpc::{Endpoint, EndpointError, Listener};
@@ -24,6 +25,7 @@ use tonic_health::server::health_reporter;
 use super::control::ControlService;
 use super::data::DataService;
 use super::rebuild::RebuildService;
+use super::snapshot_reader::{MAX_REQUEST, SnapshotReaderService};
 use crate::group::members::Members;
 use crate::transport::directory::Directory;
 
@@ -73,7 +75,15 @@ pub enum ServeError {
 ///
 /// A boxed future is compiled here, once, and not in the crate of each caller.
 pub fn serve(options: ServeOptions) -> BoxFuture<'static, Result<(), ServeError>> {
-    Box::pin(run(options))
+    serve_with(options, Box::new(drop))
+}
+
+/// Like [`serve`]. `started` receives the members once they run, to report on them from this process.
+pub fn serve_with(
+    options: ServeOptions,
+    started: Box<dyn FnOnce(Weak<Members>) + Send>,
+) -> BoxFuture<'static, Result<(), ServeError>> {
+    Box::pin(run(options, started))
 }
 
 /// The gRPC services of a pool process. Its streams end when `stopped` turns true.
@@ -87,10 +97,13 @@ pub fn router(
         .max_encoding_message_size(ballast_rpc::MAX_MESSAGE);
     let rebuild =
         RebuildServer::new(RebuildService(members.clone())).max_decoding_message_size(ballast_rpc::MAX_MESSAGE);
+    let snapshots =
+        SnapshotReaderServer::new(SnapshotReaderService(members.clone())).max_decoding_message_size(MAX_REQUEST);
     let control = || ControlService::new(name.clone(), members.clone());
     ballast_rpc::server()
-        // Each of its methods narrows this further.
+        // Each method of these two narrows this further.
         .add_service(InterceptedService::new(data, only(&[Role::Pool, Role::Target])))
+        .add_service(InterceptedService::new(snapshots, only(&[Role::Target])))
         .add_service(InterceptedService::new(rebuild, only(&[Role::Pool])))
         .add_service(PoolRecoveryServer::with_interceptor(control(), only(&[Role::Control])))
         .add_service(PoolControlServer::with_interceptor(control(), only(&[Role::Control])))
@@ -102,11 +115,12 @@ pub fn framed(members: &Arc<Members>, stopped: tokio::sync::watch::Receiver<bool
     Arc::new(move |call| service.accept(call))
 }
 
-async fn run(options: ServeOptions) -> Result<(), ServeError> {
+async fn run(options: ServeOptions, started: Box<dyn FnOnce(Weak<Members>) + Send>) -> Result<(), ServeError> {
     let ServeOptions { pool, name, listen, peers, mut shutdown } = options;
     let directory = Directory::new(pool.id());
     directory.set(peers);
     let members = Members::start(pool.clone(), directory).await;
+    started(Arc::downgrade(&members));
     tracing::info!(pool = %pool.id(), name, %listen, replicas = members.all().len(), "pool is serving");
 
     let (health, health_service) = health_reporter();
