@@ -102,6 +102,8 @@ pub(super) struct Shared {
     pub(super) kept: watch::Sender<Option<Saved>>,
     reads: AtomicU64,
     writes: AtomicU64,
+    read_bytes: AtomicU64,
+    written_bytes: AtomicU64,
 }
 
 /// The client of one volume. Dropping it ends its task.
@@ -131,6 +133,8 @@ impl RaftVolume {
             kept: watch::Sender::new(None),
             reads: AtomicU64::new(0),
             writes: AtomicU64::new(0),
+            read_bytes: AtomicU64::new(0),
+            written_bytes: AtomicU64::new(0),
         });
         let io_wait = options.io_wait;
         let pools = options.replicas.iter().map(|(pool, _)| *pool).collect();
@@ -228,6 +232,11 @@ impl RaftVolume {
             writes: self.shared.writes.load(Ordering::Relaxed),
             retries: self.shared.retries.load(Ordering::Relaxed),
         }
+    }
+
+    /// Bytes read and bytes written, by the commands that [`Self::stats`] counts.
+    pub(crate) fn transferred(&self) -> (u64, u64) {
+        (self.shared.read_bytes.load(Ordering::Relaxed), self.shared.written_bytes.load(Ordering::Relaxed))
     }
 
     async fn submit(&self, op: Op) -> Result<Reply, DeviceError> {
@@ -363,6 +372,7 @@ impl BlockDevice for RaftVolume {
 
     async fn read(&self, offset: u64, len: u32) -> Result<Bytes, DeviceError> {
         self.shared.reads.fetch_add(1, Ordering::Relaxed);
+        self.shared.read_bytes.fetch_add(len.into(), Ordering::Relaxed);
         if len == 0 {
             return Ok(Bytes::new());
         }
@@ -373,6 +383,7 @@ impl BlockDevice for RaftVolume {
 
     async fn write(&self, offset: u64, data: Bytes, _fua: bool) -> Result<(), DeviceError> {
         self.shared.writes.fetch_add(1, Ordering::Relaxed);
+        self.shared.written_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
         if data.is_empty() {
             return Ok(());
         }
@@ -395,6 +406,7 @@ impl BlockDevice for RaftVolume {
             return Ok(());
         }
         self.shared.writes.fetch_add(1, Ordering::Relaxed);
+        self.shared.written_bytes.fetch_add(len.into(), Ordering::Relaxed);
         let (first, end) = cover(offset, u64::from(len));
         // Writes of this target wait at the lock. A write of another target took a newer epoch first, and then ours is
         // refused; so nothing comes between the read and the write, also when the write has to be sent again.

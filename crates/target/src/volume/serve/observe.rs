@@ -85,6 +85,8 @@ impl Volumes {
 
     /// All of it for a monitoring system.
     pub(super) fn metrics(&self) -> String {
-        crate::metrics::text::render(&self.status(), &self.latencies(None))
+        let of = |served: &Entry| (served.iqn.clone(), served.device.as_ref().map_or((0, 0), |d| d.transferred()));
+        let transferred = self.table().values().map(of).collect();
+        crate::metrics::text::render(&self.status(), &self.latencies(None), &transferred)
     }
 }
