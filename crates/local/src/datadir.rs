@@ -7,6 +7,7 @@
 //! DIR/pools/pool-N.new/        a pool being made; removed and made again when the maker was interrupted
 //! DIR/registry/                sled cache of what the pools know; may be deleted at any time while stopped
 //! DIR/registry.reserve         room for it on a full disk
+//! DIR/backups/, DIR/restores/  see `backups`
 //! DIR/run/*.sock               unix sockets of the supervisor, the pools and the target
 //! DIR/log/NAME.log             what each child said; NAME.log.1 is the part before
 //! ```

@@ -7,12 +7,14 @@
 //! protocol                  requests from the CLI to a running `ballast up`
 //! cluster                   the control plane: placement, membership, snapshots, status
 //! supervisor                starts, restarts and stops the pool and target processes
+//! backups                   the backup history, and the markers of incomplete restores
 //! datadir, rpc, parent      the data directory, gRPC clients, the parent-death signal
 //! report, names, size       plain data
 //! ```
 //!
 //! This crate parses no arguments and prints nothing. The `ballast` binary does both.
 
+pub mod backups;
 pub mod cluster;
 pub mod datadir;
 pub mod names;

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::{PoolId, VolumeId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -200,6 +201,33 @@ pub enum Response {
     },
 }
 
+/// The steps of a restore. They are apart from [`Request`], whose variants programs may match.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum RestoreRequest {
+    BeginRestore { name: VolumeName, bytes: u64, replicas: Option<usize>, backup: String },
+    FinishRestore { volume: VolumeId },
+}
+
+/// `Failed` has the same encoding as in [`Response`], which an older `ballast up` sends.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum RestoreResponse {
+    Restoring(RestoringVolume),
+    Restored { served: bool },
+    Failed { message: String },
+}
+
+/// An empty volume that is not served until [`finish_restore`].
+#[derive(Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RestoringVolume {
+    /// Its UUID.
+    pub id: VolumeId,
+    /// The id and name of each pool with a replica.
+    pub pools: Vec<(PoolId, String)>,
+}
+
 /// The conversation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ProtocolError {
@@ -233,6 +261,50 @@ pub enum ProtocolError {
 
 /// Asks the ballast that runs on `dir`.
 pub async fn ask(dir: &DataDir, request: &Request) -> Result<Response, ProtocolError> {
+    let limit = if matches!(request, Request::Rollback { .. }) { ROLLBACK_TIMEOUT } else { ANSWER_TIMEOUT };
+    match exchange(dir, request, limit).await? {
+        Response::Failed { message } => Err(ProtocolError::Failed(message)),
+        response => Ok(response),
+    }
+}
+
+/// Creates a volume for the restore of `backup`. It replaces an incomplete restore of the same name, so
+/// the caller must hold [`crate::backups::try_lock`].
+pub async fn begin_restore(
+    dir: &DataDir,
+    name: VolumeName,
+    bytes: u64,
+    replicas: Option<usize>,
+    backup: String,
+) -> Result<RestoringVolume, ProtocolError> {
+    match exchange(dir, &RestoreRequest::BeginRestore { name, bytes, replicas, backup }, ANSWER_TIMEOUT).await? {
+        RestoreResponse::Restoring(volume) => Ok(volume),
+        other => Err(other.into_error()),
+    }
+}
+
+/// Serves a volume whose restore is complete. Returns whether the target knows already.
+pub async fn finish_restore(dir: &DataDir, volume: VolumeId) -> Result<bool, ProtocolError> {
+    match exchange(dir, &RestoreRequest::FinishRestore { volume }, ANSWER_TIMEOUT).await? {
+        RestoreResponse::Restored { served } => Ok(served),
+        other => Err(other.into_error()),
+    }
+}
+
+impl RestoreResponse {
+    fn into_error(self) -> ProtocolError {
+        match self {
+            Self::Failed { message } => ProtocolError::Failed(message),
+            _ => ProtocolError::Garbled("the response does not match the request".to_owned()),
+        }
+    }
+}
+
+async fn exchange<T: DeserializeOwned>(
+    dir: &DataDir,
+    request: &impl Serialize,
+    limit: Duration,
+) -> Result<T, ProtocolError> {
     let io = |source| ProtocolError::Io { path: dir.root().to_owned(), source };
     let conversation = async {
         let stream = UnixStream::connect(dir.socket(SUPERVISOR)).await.map_err(|error| match error.kind() {
@@ -247,12 +319,7 @@ pub async fn ask(dir: &DataDir, request: &Request) -> Result<Response, ProtocolE
         BufReader::new(reader.take(LONGEST_ANSWER)).read_until(b'\n', &mut line).await.map_err(io)?;
         decode(&line)
     };
-    let limit = if matches!(request, Request::Rollback { .. }) { ROLLBACK_TIMEOUT } else { ANSWER_TIMEOUT };
-    match tokio::time::timeout(limit, conversation).await {
-        Ok(Ok(Response::Failed { message })) => Err(ProtocolError::Failed(message)),
-        Ok(result) => result,
-        Err(_) => Err(ProtocolError::Timeout(limit)),
-    }
+    tokio::time::timeout(limit, conversation).await.map_err(|_| ProtocolError::Timeout(limit))?
 }
 
 /// The supervisor's side; the socket is removed when it is dropped.
@@ -314,12 +381,13 @@ async fn answer(stream: UnixStream, cluster: Arc<Cluster>) {
     if !matches!(read, Ok(Ok(n)) if n > 0) {
         return;
     }
-    let response = match decode(&line) {
-        // A change goes on when the client hangs up: this task waits for nothing from it.
-        Ok(request) => handle(request, &cluster).await,
-        Err(error) => Response::Failed { message: error.to_string() },
+    // A change goes on when the client hangs up: this task waits for nothing from it.
+    let response = match (decode(&line), decode(&line)) {
+        (Ok(request), _) => encode(&handle(request, &cluster).await),
+        (_, Ok(request)) => encode(&handle_restore(request, &cluster).await),
+        (Err(error), Err(_)) => encode(&Response::Failed { message: error.to_string() }),
     };
-    let sent = match encode(&response) {
+    let sent = match response {
         Ok(line) => writer.write_all(&line).await,
         Err(error) => Err(io::Error::other(error)),
     };
@@ -378,6 +446,19 @@ async fn handle(request: Request, cluster: &Cluster) -> Response {
             cluster.delete_volume(&name).await.map_or_else(failed, |complete| Response::Deleted { complete })
         }
     }
+}
+
+async fn handle_restore(request: RestoreRequest, cluster: &Cluster) -> RestoreResponse {
+    let result = match request {
+        RestoreRequest::BeginRestore { name, bytes, replicas, backup } => {
+            let begun = cluster.begin_restore(NewVolume { name, bytes, replicas }, backup).await;
+            begun.map(|(id, pools)| RestoreResponse::Restoring(RestoringVolume { id, pools }))
+        }
+        RestoreRequest::FinishRestore { volume } => {
+            cluster.finish_restore(volume).await.map(|served| RestoreResponse::Restored { served })
+        }
+    };
+    result.unwrap_or_else(|error| RestoreResponse::Failed { message: error.to_string() })
 }
 
 fn encode<T: Serialize>(body: &T) -> Result<Vec<u8>, ProtocolError> {

@@ -11,6 +11,7 @@ mod reconcile;
 mod registry;
 mod repair;
 mod repair_plan;
+mod restore;
 mod salvage;
 mod scrub;
 mod snapshots;
@@ -265,7 +266,7 @@ impl Cluster {
                 .filter_map(|member| peers.iter().find(|peer| peer.pool[..] == member.pool.as_bytes()[..]).cloned())
                 .collect(),
         };
-        VolumeTable { volumes: table.served().map(volume).collect() }
+        VolumeTable { volumes: table.served().filter(|volume| !self.is_restoring(volume.id)).map(volume).collect() }
     }
 
     fn withheld(&self) -> std::sync::MutexGuard<'_, BTreeSet<VolumeId>> {

@@ -75,6 +75,9 @@ pub enum SnapshotError {
          pools are running"
     )]
     NotEverywhere(VolumeName),
+    /// A clone or backup of the snapshot would pass partial data off as whole.
+    #[error("the restore of volume {0} is incomplete; finish it before taking a snapshot")]
+    Restoring(VolumeName),
 }
 
 /// What only the leader of a volume's group does.
@@ -194,6 +197,9 @@ impl Cluster {
     pub(crate) async fn take_snapshot(&self, volume: &VolumeName, name: String) -> Result<(), VolumeError> {
         let _change = self.changes.lock().await;
         let known = self.snapshots(volume).await?;
+        if self.is_restoring(known.volume.id) {
+            return Err(SnapshotError::Restoring(volume.clone()).into());
+        }
         if known.find(&name).is_ok() {
             return Err(SnapshotError::Exists { volume: volume.clone(), name }.into());
         }

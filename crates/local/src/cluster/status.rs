@@ -7,7 +7,7 @@ use ballast_api::control::{DeviceStatus, PoolStatus, TargetStatus, TargetVolumeS
 use ballast_api::{PoolId, VolumeId};
 
 use super::health::{Answer, volume_report};
-use super::model::Table;
+use super::model::{Table, Volume};
 use super::{Cluster, Node};
 use crate::report::{DeviceReport, PoolReport, PoolState, ProcessReport, StatusReport};
 
@@ -27,8 +27,8 @@ impl Cluster {
                 by_id.insert(id, answer.clone());
             }
         }
-        let mut volumes: Vec<_> =
-            table.live().map(|volume| volume_report(volume, &table, &by_id, &served(&targets, volume.id))).collect();
+        let report = |volume: &Volume| volume_report(volume, &table, &by_id, &served(&targets, volume.id));
+        let mut volumes: Vec<_> = table.live().map(|volume| self.with_restore(volume.id, report(volume))).collect();
         volumes.sort_by(|a, b| a.name.cmp(&b.name));
         let portal = targets
             .first()

@@ -16,6 +16,7 @@ use super::model::{Member, Phase, RepairState, Volume};
 use super::placement::{Candidate, PlacementError, place};
 use super::snapshots::Change;
 use super::{Cluster, ClusterError, Location};
+use crate::backups::RestoreMarker;
 use crate::names::VolumeName;
 use crate::rpc::RpcError;
 use crate::size::ByteSize;
@@ -118,6 +119,11 @@ impl Cluster {
     /// Makes a volume. True when the target serves it already.
     pub(crate) async fn create_volume(&self, new: NewVolume) -> Result<bool, VolumeError> {
         let _change = self.changes.lock().await;
+        self.make(self.plan_volume(new).await?).await
+    }
+
+    /// Checks a new volume and chooses its pools. The caller holds the change lock.
+    pub(super) async fn plan_volume(&self, new: NewVolume) -> Result<Volume, VolumeError> {
         if let Some(known) = self.table.borrow().by_name(&new.name) {
             return Err(VolumeError::Exists { name: new.name, bytes: known.blocks.saturating_mul(BLOCK_SIZE as u64) });
         }
@@ -140,7 +146,7 @@ impl Cluster {
             let next = place(candidates, replicas + 1).ok().and_then(|mut all| all.pop());
             members.extend(next.map(|member| Member { replica: ReplicaId::witness(member.replica.0), ..member }));
         }
-        let volume = Volume {
+        Ok(Volume {
             id: VolumeId::random(),
             name: new.name,
             blocks: new.bytes.div_ceil(BLOCK_SIZE as u64),
@@ -148,8 +154,7 @@ impl Cluster {
             phase: Phase::Creating,
             origin: None,
             repair: RepairState::default(),
-        };
-        self.make(volume).await
+        })
     }
 
     /// Makes a new volume that is described; what cannot be made is removed again.
@@ -189,14 +194,18 @@ impl Cluster {
     pub(crate) async fn delete_volume(&self, name: &VolumeName) -> Result<bool, VolumeError> {
         let _change = self.changes.lock().await;
         let volume = self.table.borrow().by_name(name).cloned();
-        let volume = volume.ok_or_else(|| VolumeError::NotFound(name.clone()))?;
+        self.delete(volume.ok_or_else(|| VolumeError::NotFound(name.clone()))?).await
+    }
+
+    /// The caller holds the change lock.
+    pub(super) async fn delete(&self, volume: Volume) -> Result<bool, VolumeError> {
         let scans = self.scan().await;
         let answers = |member: &&Member| {
             matches!(self.locate(member.pool), Location::Gone) || scans.iter().any(|(scan, _)| scan.pool == member.pool)
         };
         let answered = volume.members.iter().filter(answers).count();
         if answered < volume.quorum() {
-            return Err(VolumeError::TooFewToDelete { name: name.clone(), answered, total: volume.members.len() });
+            return Err(VolumeError::TooFewToDelete { name: volume.name, answered, total: volume.members.len() });
         }
         self.begin_deletion(volume.clone()).await?;
         // First the target: its sessions end with an answer instead of errors from pools that know no such volume.
@@ -294,6 +303,9 @@ impl Cluster {
         self.table.send_modify(|table| {
             table.volumes.remove(&id);
         });
+        if let Err(error) = self.change_marker(id, RestoreMarker::clear).await {
+            tracing::debug!(volume = %id, %error, "cannot remove the restore marker of a deleted volume");
+        }
         Ok(())
     }
 }

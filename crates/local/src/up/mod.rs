@@ -175,6 +175,16 @@ impl Running {
     /// Call this on a thread that lives as long as the process: the kernel kills a child when the
     /// thread that started it ends.
     pub fn start(dir: &DataDir, pools: &[PoolDir], options: UpOptions) -> Result<Self, UpError> {
+        Self::start_with(dir, pools, options, &|_| Vec::new())
+    }
+
+    /// Like [`Self::start`]. `extra_args` returns more arguments for the child with the given name.
+    pub fn start_with(
+        dir: &DataDir,
+        pools: &[PoolDir],
+        options: UpOptions,
+        extra_args: &dyn Fn(&str) -> Vec<OsString>,
+    ) -> Result<Self, UpError> {
         let (registry, note) = Registry::open(&dir.registry())?;
         if let Some(note) = note {
             (options.progress)(&note);
@@ -187,6 +197,7 @@ impl Running {
         specs.extend(supervisor::target_specs(&options.program, dir, &options.target));
         for spec in &mut specs {
             spec.args.extend_from_slice(&options.child_args);
+            spec.args.extend(extra_args(&spec.name));
         }
         let supervisor = Supervisor::start(specs, dir);
         let nodes = supervisor.processes().iter().map(|process| {

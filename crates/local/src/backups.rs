@@ -1,0 +1,219 @@
+//! What the data directory records about backups and restores.
+//!
+//! ```text
+//! DIR/backups/history.json   completed backups, for display; the repository is the authority
+//! DIR/backups/NAME.lock      held while a command backs up or restores the volume NAME
+//! DIR/restores/UUID          exists while the volume's restore is incomplete; holds the backup's name
+//! ```
+//! The restore markers are not in the registry, because losing that must not expose a partial volume.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use ballast_api::VolumeId;
+use rustix::fs::{FlockOperation, flock};
+use serde::{Deserialize, Serialize};
+
+use crate::datadir::DataDir;
+use crate::names::VolumeName;
+
+/// The history keeps this many of the latest backups.
+const HISTORY: usize = 1000;
+
+/// A completed backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+#[serde(default)]
+pub struct BackupRecord {
+    /// Its name in the repository.
+    pub name: String,
+    /// The volume's name.
+    pub volume: String,
+    /// The volume's UUID.
+    pub volume_id: String,
+    /// The repository's URL, without credentials.
+    pub repository: String,
+    /// The snapshot's name.
+    pub snapshot: String,
+    /// When the snapshot was taken, in milliseconds since 1970.
+    pub taken_ms: u64,
+    /// When the backup completed, likewise.
+    pub completed_ms: u64,
+    /// The volume's size.
+    pub size_bytes: u64,
+    /// The data that it read from the volume, without blocks of zeroes.
+    pub data_bytes: u64,
+    /// What it stored, after compression.
+    pub uploaded_bytes: u64,
+    /// Whether it read only the changes since an earlier backup.
+    pub incremental: bool,
+}
+
+fn backups(dir: &DataDir) -> PathBuf {
+    dir.root().join("backups")
+}
+
+fn history_file(dir: &DataDir) -> PathBuf {
+    backups(dir).join("history.json")
+}
+
+/// The latest backups that were created and not deleted through this data directory, oldest first.
+pub fn history(dir: &DataDir) -> io::Result<Vec<BackupRecord>> {
+    match fs::read(history_file(dir)) {
+        Ok(text) => serde_json::from_slice(&text).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Adds a backup to the history, or replaces the record with the same repository and name.
+pub fn record(dir: &DataDir, backup: BackupRecord) -> io::Result<()> {
+    change_history(dir, |all| {
+        all.retain(|known| known.repository != backup.repository || known.name != backup.name);
+        all.push(backup);
+        all.drain(..all.len().saturating_sub(HISTORY));
+    })
+}
+
+/// Removes a backup from the history, if there is one.
+pub fn forget(dir: &DataDir, repository: &str, name: &str) -> io::Result<()> {
+    if !history_file(dir).exists() {
+        return Ok(());
+    }
+    change_history(dir, |all| all.retain(|known| known.repository != repository || known.name != name))
+}
+
+fn change_history(dir: &DataDir, change: impl FnOnce(&mut Vec<BackupRecord>)) -> io::Result<()> {
+    // No volume name has a dot.
+    let lock = open_lock(dir, "history.json")?;
+    flock(&lock, FlockOperation::LockExclusive)?;
+    let mut all = match history(dir) {
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            tracing::warn!(%error, "the backup history is damaged; starting a new one");
+            Vec::new()
+        }
+        read => read?,
+    };
+    change(&mut all);
+    let (path, new) = (history_file(dir), backups(dir).join("history.json.new"));
+    write_synced(&new, &serde_json::to_vec(&all)?)?;
+    fs::rename(new, path)
+}
+
+/// A short, stable tag for a repository's address, to tell its snapshots from those of others.
+pub fn repository_tag(address: &str) -> String {
+    format!("{:08x}", crc32fast::hash(address.as_bytes()))
+}
+
+/// Held while a volume is backed up or restored. The kernel releases it when the process ends.
+#[derive(Debug)]
+pub struct VolumeLock {
+    _file: File,
+}
+
+/// Locks a volume name. `None`: another command holds the lock.
+pub fn try_lock(dir: &DataDir, volume: &VolumeName) -> io::Result<Option<VolumeLock>> {
+    let file = open_lock(dir, volume.as_str())?;
+    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => Ok(Some(VolumeLock { _file: file })),
+        Err(rustix::io::Errno::WOULDBLOCK) => Ok(None),
+        Err(errno) => Err(errno.into()),
+    }
+}
+
+fn open_lock(dir: &DataDir, name: &str) -> io::Result<File> {
+    create_directory(&backups(dir))?;
+    OpenOptions::new().create(true).append(true).open(backups(dir).join(format!("{name}.lock")))
+}
+
+fn create_directory(path: &Path) -> io::Result<()> {
+    match fs::DirBuilder::new().mode(0o700).create(path) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+        _ => Ok(()),
+    }
+}
+
+fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = File::create(path)?;
+    file.write_all(bytes)?;
+    file.sync_all()
+}
+
+/// The file that keeps a volume from being served until its restore is complete.
+pub(crate) struct RestoreMarker {
+    root: PathBuf,
+    directory: PathBuf,
+    file: PathBuf,
+}
+
+impl RestoreMarker {
+    pub(crate) fn of(dir: &DataDir, volume: VolumeId) -> Self {
+        let directory = dir.root().join("restores");
+        Self { root: dir.root().to_owned(), file: directory.join(volume.to_string()), directory }
+    }
+
+    /// Durable on return.
+    pub(crate) fn set(&self, backup: &str) -> io::Result<()> {
+        create_directory(&self.directory)?;
+        write_synced(&self.file, backup.as_bytes())?;
+        File::open(&self.directory)?.sync_all()?;
+        File::open(&self.root)?.sync_all()
+    }
+
+    /// Durable on return. Succeeds if it was not set.
+    pub(crate) fn clear(&self) -> io::Result<()> {
+        match fs::remove_file(&self.file) {
+            Ok(()) => File::open(&self.directory)?.sync_all(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// An error means that nobody can tell, and then the volume must be neither served nor replaced.
+    pub(crate) fn is_set(&self) -> io::Result<bool> {
+        self.file.try_exists()
+    }
+
+    /// The name of the backup, for messages.
+    pub(crate) fn backup(&self) -> String {
+        fs::read_to_string(&self.file).unwrap_or_default().escape_debug().to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn backup(repository: &str, name: &str) -> BackupRecord {
+        BackupRecord { repository: repository.into(), name: name.into(), ..BackupRecord::default() }
+    }
+
+    #[test]
+    fn the_history_has_each_backup_once() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = DataDir::new(temp.path()).unwrap();
+        forget(&dir, "s3://a", "one").unwrap();
+        assert!(!backups(&dir).exists());
+        for (repository, name) in [("s3://a", "one"), ("s3://b", "one"), ("s3://a", "two"), ("s3://a", "two")] {
+            record(&dir, backup(repository, name)).unwrap();
+        }
+        forget(&dir, "s3://a", "one").unwrap();
+        assert_eq!(history(&dir).unwrap(), [backup("s3://b", "one"), backup("s3://a", "two")]);
+
+        fs::write(history_file(&dir), "[{").unwrap();
+        assert!(history(&dir).is_err());
+        record(&dir, backup("s3://a", "three")).unwrap();
+        assert_eq!(history(&dir).unwrap(), [backup("s3://a", "three")]);
+    }
+
+    #[test]
+    fn a_volume_has_one_lock() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = DataDir::new(temp.path()).unwrap();
+        let lock = |name: &str| try_lock(&dir, &name.parse().unwrap()).unwrap();
+        let held = lock("one");
+        assert!(held.is_some() && lock("one").is_none() && lock("two").is_some());
+    }
+}

@@ -1,0 +1,87 @@
+//! Volumes that a restore fills. The command writes them; this module keeps them from being served.
+//!
+//! ```text
+//! begin:  set the marker -> create the volume
+//! finish: clear the marker -> tell the target
+//! ```
+
+use std::io;
+
+use ballast_api::{PoolId, VolumeId};
+
+use super::model::Phase;
+use super::volumes::{NewVolume, VolumeError};
+use super::{Cluster, Location};
+use crate::backups::RestoreMarker;
+use crate::report::{VolumeReport, VolumeState};
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RestoreError {
+    #[error(transparent)]
+    Volume(#[from] VolumeError),
+    #[error("cannot record the state of the restore in the data directory: {0}; check free space and permissions")]
+    Marker(#[from] io::Error),
+    #[error("the volume was deleted during the restore")]
+    Deleted,
+}
+
+impl Cluster {
+    /// Creates a volume that is not served, replacing an incomplete restore of the same name.
+    /// Returns its id, and the id and name of each pool with a replica.
+    pub(crate) async fn begin_restore(
+        &self,
+        new: NewVolume,
+        backup: String,
+    ) -> Result<(VolumeId, Vec<(PoolId, String)>), RestoreError> {
+        let _change = self.changes.lock().await;
+        let earlier = self.table.borrow().by_name(&new.name).cloned();
+        if let Some(earlier) = earlier
+            && RestoreMarker::of(&self.dir, earlier.id).is_set()?
+        {
+            self.delete(earlier).await?;
+        }
+        let volume = self.plan_volume(new).await?;
+        self.change_marker(volume.id, move |marker| marker.set(&backup)).await?;
+        self.make(volume.clone()).await?;
+        let pools = volume.replicas().filter_map(|member| match self.locate(member.pool) {
+            Location::Here(node) => Some((member.pool, node.name.clone())),
+            Location::Gone | Location::Unknown => None,
+        });
+        Ok((volume.id, pools.collect()))
+    }
+
+    /// Serves a restored volume. Returns whether the target knows already. Idempotent.
+    pub(crate) async fn finish_restore(&self, id: VolumeId) -> Result<bool, RestoreError> {
+        let _change = self.changes.lock().await;
+        if self.table.borrow().volumes.get(&id).is_none_or(|volume| volume.phase == Phase::Deleting) {
+            return Err(RestoreError::Deleted);
+        }
+        self.change_marker(id, RestoreMarker::clear).await?;
+        Ok(self.push_volumes_or_retry().await)
+    }
+
+    /// Whether the volume may hold a partial restore.
+    pub(super) fn is_restoring(&self, id: VolumeId) -> bool {
+        RestoreMarker::of(&self.dir, id).is_set().unwrap_or(true)
+    }
+
+    /// Explains why a partially restored volume is offline.
+    pub(super) fn with_restore(&self, id: VolumeId, report: VolumeReport) -> VolumeReport {
+        if !self.is_restoring(id) {
+            return report;
+        }
+        let backup = RestoreMarker::of(&self.dir, id).backup();
+        let detail = format!("restore of backup {backup} is incomplete; if it has stopped, run it again");
+        VolumeReport { state: VolumeState::Offline, detail, ..report }
+    }
+
+    /// Off the supervisor's thread, because a flush may take long.
+    pub(super) async fn change_marker(
+        &self,
+        id: VolumeId,
+        change: impl FnOnce(&RestoreMarker) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<()> {
+        let marker = RestoreMarker::of(&self.dir, id);
+        tokio::task::spawn_blocking(move || change(&marker)).await?
+    }
+}
