@@ -1,0 +1,76 @@
+//! Arguments of `ballast backup`.
+
+use std::path::PathBuf;
+
+use ballast_backup::BackupName;
+use ballast_local::names::VolumeName;
+use clap::{Args, Subcommand};
+
+use super::common::{DataDirArg, ReadArgs};
+use super::repository::{DeleteArgs, ListArgs, RepositoryArgs, VerifyArgs};
+
+#[derive(Debug, Args)]
+pub(crate) struct BackupArgs {
+    #[command(subcommand)]
+    pub(crate) command: Box<BackupCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum BackupCommand {
+    /// Back up a volume while it is in use, or resume its interrupted backup
+    Create(CreateArgs),
+    /// List the backups in a repository
+    List(ListArgs),
+    /// Download backups and check their checksums
+    Verify(VerifyArgs),
+    /// Restore a backup to a new volume or a raw image
+    Restore(RestoreArgs),
+    /// Delete backups; the others stay restorable
+    Delete(LocalDeleteArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CreateArgs {
+    /// Volume name
+    pub(crate) volume: VolumeName,
+    /// Backup name [default: the volume's name and the time in UTC]
+    #[arg(long)]
+    pub(crate) name: Option<BackupName>,
+    /// Back up this existing snapshot instead of taking one
+    #[arg(long, value_name = "NAME")]
+    pub(crate) snapshot: Option<String>,
+    /// Upload all data, not only the changes since the last backup
+    #[arg(long)]
+    pub(crate) full: bool,
+    #[command(flatten)]
+    pub(crate) repository: RepositoryArgs,
+    #[command(flatten)]
+    pub(crate) read: ReadArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RestoreArgs {
+    /// Backup name
+    pub(crate) backup: BackupName,
+    /// Name of the new volume; an incomplete restore of this name is replaced
+    #[arg(required_unless_present = "to_file")]
+    pub(crate) volume: Option<VolumeName>,
+    /// Write a new sparse raw image instead of a volume; this needs no cluster
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["volume", "replicas"])]
+    pub(crate) to_file: Option<PathBuf>,
+    /// Number of replicas [default: 3, or the number of pools if lower]
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=5))]
+    pub(crate) replicas: Option<u8>,
+    #[command(flatten)]
+    pub(crate) repository: RepositoryArgs,
+    #[command(flatten)]
+    pub(crate) dir: DataDirArg,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct LocalDeleteArgs {
+    #[command(flatten)]
+    pub(crate) delete: DeleteArgs,
+    #[command(flatten)]
+    pub(crate) dir: DataDirArg,
+}

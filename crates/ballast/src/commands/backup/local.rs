@@ -1,0 +1,69 @@
+//! What backups and restores ask of the running `ballast up`.
+
+use anyhow::{anyhow, bail};
+use ballast_api::VolumeId;
+use ballast_local::backups::{self, VolumeLock};
+use ballast_local::datadir::DataDir;
+use ballast_local::names::VolumeName;
+use ballast_local::protocol::{Request, Response, ask};
+use ballast_local::report::{SnapshotReport, StatusReport};
+use ballast_rpc::Endpoint;
+
+/// A volume name in the local cluster, locked against other backups and restores.
+pub(super) struct LocalVolume {
+    pub(super) dir: DataDir,
+    pub(super) name: VolumeName,
+    status: Box<StatusReport>,
+    _lock: VolumeLock,
+}
+
+fn unexpected<T>(response: &Response) -> anyhow::Result<T> {
+    bail!("unexpected response from `ballast up` ({response:?}); use the same version for both")
+}
+
+impl LocalVolume {
+    /// Fails unless the cluster runs. The volume need not exist.
+    pub(super) async fn lock(dir: DataDir, name: VolumeName) -> anyhow::Result<Self> {
+        let status = match ask(&dir, &Request::Status).await? {
+            Response::Status(status) => status,
+            other => return unexpected(&other),
+        };
+        let lock = backups::try_lock(&dir, &name)
+            .map_err(|error| anyhow!("cannot lock volume {name} in {}: {error}", dir.root().display()))?
+            .ok_or_else(|| anyhow!("a backup or restore of volume {name} is already running; wait for it to end"))?;
+        Ok(Self { dir, name, status, _lock: lock })
+    }
+
+    /// The volume's id, and the pools with its replicas.
+    pub(super) fn locate(&self) -> anyhow::Result<(VolumeId, Vec<Endpoint>)> {
+        let volume = self.status.volumes.iter().find(|volume| volume.name == self.name.as_str());
+        let Some(volume) = volume else { bail!("there is no volume {}; see `ballast volume list`", self.name) };
+        Ok((volume.id.parse()?, volume.replicas.iter().map(|replica| self.endpoint(&replica.pool)).collect()))
+    }
+
+    pub(super) fn endpoint(&self, pool: &str) -> Endpoint {
+        Endpoint::Unix(self.dir.socket(pool))
+    }
+
+    /// Oldest first.
+    pub(super) async fn snapshots(&self) -> anyhow::Result<Vec<SnapshotReport>> {
+        match ask(&self.dir, &Request::ListSnapshots { volume: self.name.clone() }).await? {
+            Response::Snapshots(snapshots) => Ok(snapshots),
+            other => unexpected(&other),
+        }
+    }
+
+    pub(super) async fn take_snapshot(&self, name: &str) -> anyhow::Result<()> {
+        match ask(&self.dir, &Request::TakeSnapshot { volume: self.name.clone(), name: name.to_owned() }).await? {
+            Response::SnapshotDone => Ok(()),
+            other => unexpected(&other),
+        }
+    }
+
+    pub(super) async fn delete_snapshot(&self, name: &str) -> anyhow::Result<()> {
+        match ask(&self.dir, &Request::DeleteSnapshot { volume: self.name.clone(), name: name.to_owned() }).await? {
+            Response::SnapshotDeleted { .. } => Ok(()),
+            other => unexpected(&other),
+        }
+    }
+}

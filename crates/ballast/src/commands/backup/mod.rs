@@ -1,0 +1,52 @@
+//! `ballast backup`.
+
+mod create;
+mod delete;
+mod list;
+mod local;
+mod plan;
+mod progress;
+mod restore;
+mod verify;
+
+use ballast_backup::{BackupName, Error, Repository, Settings};
+use ballast_local::backups;
+use ballast_local::datadir::DataDir;
+
+use crate::cli::backup::{BackupArgs, BackupCommand, LocalDeleteArgs};
+
+/// Transfers and checksums run on these. More would only add to the memory use.
+const WORKER_THREADS: usize = 2;
+
+pub(super) fn run(args: BackupArgs) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build()?;
+    match *args.command {
+        BackupCommand::Create(args) => runtime.block_on(create::run(args)),
+        BackupCommand::List(args) => runtime.block_on(list::run(args)),
+        BackupCommand::Verify(args) => runtime.block_on(verify::run(args)),
+        BackupCommand::Restore(args) => runtime.block_on(restore::run(args)),
+        BackupCommand::Delete(args) => runtime.block_on(delete_and_forget(args)),
+    }
+}
+
+/// Also removes the backups from the data directory's history, if there is one.
+async fn delete_and_forget(args: LocalDeleteArgs) -> anyhow::Result<()> {
+    let dir = DataDir::new(&args.dir.data_dir)?;
+    let (settings, mut names) = (args.delete.repository.settings()?, args.delete.names.clone());
+    let (location, history) = (settings.location.to_string(), backups::history(&dir).unwrap_or_default());
+    names.retain(|name| history.iter().any(|known| known.repository == location && known.name == name.as_str()));
+    let result = delete::run(args.delete).await;
+    for name in names {
+        if (result.is_ok() || is_gone(&settings, &name).await)
+            && let Err(error) = backups::forget(&dir, &location, name.as_str())
+        {
+            tracing::warn!(%error, "cannot update the backup history in the data directory");
+        }
+    }
+    result
+}
+
+async fn is_gone(settings: &Settings, name: &BackupName) -> bool {
+    let Ok(repository) = Repository::open(settings).await else { return false };
+    matches!(repository.describe(name).await, Err(Error::NotFound(_)))
+}
