@@ -2,10 +2,10 @@
 
 use std::env;
 use std::fs;
+use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::OnceLock;
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
@@ -86,15 +86,27 @@ fn find_qemu_img() -> Option<(PathBuf, Option<PathBuf>)> {
     let candidates = [(find("qemu-img"), None), (Some(private.join("bin/qemu-img")).filter(|p| p.is_file()), modules)];
     candidates.into_iter().find_map(|(program, modules)| {
         let program = program?;
-        let mut probe = Command::new(&program);
-        // Nothing listens on port 1: the answer tells whether the driver was found at all.
-        probe.args(["info", "iscsi://127.0.0.1:1/iqn.2016-09.com.openebs.cstor:probe/0"]);
-        if let Some(modules) = &modules {
-            probe.env("QEMU_MODULE_DIR", modules);
-        }
-        let output = process::run_any(&mut probe, Duration::from_secs(30)).ok()?;
-        (!String::from_utf8_lossy(&output.stderr).contains("Unknown protocol")).then_some((program, modules))
+        has_iscsi_driver(&program, modules.as_deref()).ok()?.then_some((program, modules))
     })
+}
+
+/// Whether `qemu-img` connects to a listener of ours when it is given an iSCSI URL.
+fn has_iscsi_driver(program: &Path, modules: Option<&Path>) -> Result<bool> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    listener.set_nonblocking(true)?;
+    let url = format!("iscsi://{}/iqn.2016-09.com.openebs.cstor:probe/0", listener.local_addr()?);
+    let mut command = process::bound(program);
+    command.args(["info", &url]).envs(modules.map(|modules| ("QEMU_MODULE_DIR", modules)));
+    let mut probe = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    // Open until the probe has ended, so that it does not reconnect.
+    let mut connection = None;
+    process::wait_until(process::PATIENCE, || {
+        connection = listener.accept().ok();
+        connection.is_some() || !matches!(probe.try_wait(), Ok(None))
+    });
+    let _gone_is_fine = probe.kill();
+    probe.wait()?;
+    Ok(connection.is_some())
 }
 
 /// Why our own C tools cannot be built here, if they cannot.
