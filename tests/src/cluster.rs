@@ -160,11 +160,17 @@ impl Cluster {
 
     /// Starts `ballast up` (again) and waits until everything is whole.
     pub fn up(&mut self) -> Result<()> {
+        self.spawn()?;
+        self.wait_whole(PATIENCE).map(drop)
+    }
+
+    /// Starts `ballast up` without waiting for it.
+    pub fn spawn(&mut self) -> Result<()> {
         let log = File::options().create(true).append(true).open(self.home.path().join("up.log"))?;
         let mut command = self.up_command()?;
         let child = command.stdout(log.try_clone()?).stderr(log).spawn().context("cannot start ballast up")?;
         self.supervisor = Some(child);
-        self.wait_whole(PATIENCE).map(drop)
+        Ok(())
     }
 
     /// What `ballast status` says now.
