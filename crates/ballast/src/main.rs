@@ -2,6 +2,7 @@
 //!
 //! `ballast up` supervises processes of this same program: `ballast pool serve` for each pool and
 //! `ballast target serve`. The other commands talk to the running `ballast up` through a socket in its data directory.
+//! Under the name `kubectl-ballast` it is the kubectl plugin, and under `kubectl_complete-ballast` its completion.
 
 mod cli;
 mod commands;
@@ -12,9 +13,12 @@ mod output;
 mod stats;
 
 use std::io::Write as _;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::Parser as _;
+use clap::{CommandFactory as _, Parser as _};
+
+use crate::cli::kubectl::Plugin;
 
 /// Buffers are allocated on one thread and freed on another, which the system allocator does slowly.
 #[global_allocator]
@@ -24,7 +28,16 @@ fn main() -> ExitCode {
     let run = || -> anyhow::Result<()> {
         // Before anything that takes time: a supervisor that dies meanwhile would not be noticed.
         ballast_local::parent::die_with_supervisor()?;
-        commands::run(cli::Cli::parse())
+        let mut words = std::env::args_os();
+        let program = PathBuf::from(words.next().unwrap_or_default());
+        match program.file_name().and_then(|name| name.to_str()) {
+            Some("kubectl-ballast") => commands::run(Plugin::parse().into()),
+            Some("kubectl_complete-ballast") => {
+                let words: Vec<String> = words.map(|word| word.to_string_lossy().into_owned()).collect();
+                Ok(output::print(&ballast_kubectl::complete::reply(Plugin::command(), &words))?)
+            }
+            _ => commands::run(cli::Cli::parse()),
+        }
     };
     match run() {
         Ok(()) => ExitCode::SUCCESS,

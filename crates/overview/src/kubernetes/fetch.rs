@@ -151,7 +151,7 @@ impl Fetcher {
             let (head, body) = self.client.send(request.map(Body::from)).await?.into_parts();
             Ok::<_, kube::Error>((head, body.collect_bytes().await?))
         };
-        let result = tokio::time::timeout(self.timeout, exchange).await;
+        let result = tokio::time::timeout(self.timeout, Box::pin(exchange)).await;
         let (head, body) = result.map_err(|_| FetchError::Timeout(self.timeout))??;
         if !head.status.is_success() {
             let text = || String::from_utf8_lossy(&body).trim().chars().take(200).collect();

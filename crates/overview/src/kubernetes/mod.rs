@@ -74,6 +74,11 @@ impl Collector {
 
     /// An overview with only some of the optional parts.
     pub async fn collect(&self, detail: Detail) -> Overview {
+        // The future holds all the requests, and would be copied through the stack of every caller.
+        Box::pin(self.list_all(detail)).await
+    }
+
+    async fn list_all(&self, detail: Detail) -> Overview {
         let fetcher = &self.fetcher;
         let own = |query: Query| query.within(&self.namespace);
         let lease = own(Query::new("coordination.k8s.io/v1", "leases")).fields("metadata.name=ballast-operator");

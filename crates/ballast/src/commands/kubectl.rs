@@ -1,0 +1,51 @@
+//! `kubectl ballast`
+
+use std::io::{self, Write as _};
+use std::time::Duration;
+
+use ballast_dashboard::Dashboard;
+use ballast_kubectl::text::escape;
+use ballast_kubectl::{Command, Session};
+
+use crate::cli::kubectl::{KubectlArgs, KubectlCommand};
+use crate::output::{progress, try_print};
+
+/// Each refresh of the dashboard makes about 15 list requests.
+const REFRESH: Duration = Duration::from_secs(2);
+
+pub(super) fn run(args: KubectlArgs) -> anyhow::Result<()> {
+    // Errors quote names and the API server's messages.
+    super::small_runtime(Box::pin(execute(args))).map_err(|error| anyhow::anyhow!(escape(&error.to_string())))
+}
+
+async fn execute(args: KubectlArgs) -> anyhow::Result<()> {
+    let session = Session::connect(&args.options).await?;
+    match args.command {
+        KubectlCommand::Read(command) => read(&session, &command).await,
+        KubectlCommand::Dashboard(address) => {
+            let (dashboard, collector) = (Dashboard::bind(address.listen)?, session.collector());
+            progress(&format!("Dashboard: {}", dashboard.url()));
+            dashboard.serve(REFRESH, async || collector.overview().await, async || collector.io().await).await?;
+            Ok(())
+        }
+    }
+}
+
+async fn read(session: &Session, command: &Command) -> anyhow::Result<()> {
+    let watch = matches!(command, Command::Top { watch: true, .. });
+    loop {
+        let output = session.run(command).await?;
+        let printed = try_print(&format!("{}{}", output.text, if watch { "\n" } else { "" }));
+        let closed = printed.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::BrokenPipe);
+        if !closed {
+            printed?;
+        }
+        _ = io::stderr().write_all(output.remarks.as_bytes());
+        if let Some(failure) = output.failure {
+            anyhow::bail!(failure);
+        }
+        if closed || !watch {
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! The checks of the installation.
+
+use ballast_api::k8s::config::Config;
+use ballast_api::k8s::labels;
+use ballast_overview::kubernetes::{DRIVER, FetchError};
+use ballast_overview::model::{Health, State};
+use serde_json::Value;
+
+use super::{Check, Facts, Finding, Verdict, check, items, major_minor, name, string};
+
+const OLDEST_KUBERNETES: (u32, u32) = (1, 25);
+const IN_TREE: &str = "openebs.io/provisioner-iscsi";
+const DEFAULT_REPLICAS: usize = 3;
+
+pub(super) fn checks(facts: &Facts) -> Vec<Check> {
+    let mut checks = vec![
+        check("Kubernetes", facts.version.as_deref().map(version)),
+        check("CRDs", facts.missing_crds.as_deref().map(crds)),
+    ];
+    for component in &facts.overview.components {
+        let verdict = match component.state {
+            State::Healthy => Verdict::Ok,
+            State::Degraded => Verdict::Warning,
+            _ => Verdict::Failed,
+        };
+        let ready = || format!("{} of {} pods are ready", component.ready, component.wanted);
+        checks.push(check(&component.name, Ok((verdict, component.cause.clone().unwrap_or_else(ready)))));
+    }
+    if facts.without_csi() {
+        let detail = "not installed, so there are no snapshots or expansion; see the chart value csi.enabled";
+        checks.push(check("CSI driver", Ok((Verdict::Warning, detail.to_owned()))));
+    } else {
+        checks.push(check("CSI driver", facts.drivers.as_deref().map(driver)));
+        checks.push(check("snapshots", snapshots(facts)));
+    }
+    match facts.classes.as_deref().and_then(|classes| Ok((classes, facts.pools.as_deref()?))) {
+        Ok((classes, pools)) => {
+            let is_ours = |class: &&Value| [DRIVER, IN_TREE].contains(&string(&class["provisioner"]));
+            let ours: Vec<&Value> = classes.iter().filter(is_ours).collect();
+            if ours.is_empty() {
+                let detail = format!("no StorageClass uses Ballast; create one with the provisioner {DRIVER}");
+                checks.push(check("classes", Ok((Verdict::Warning, detail))));
+            }
+            checks.extend(ours.into_iter().map(|one| check(format!("class {}", name(one)), Ok(class(one, pools)))));
+        }
+        Err(error) => checks.push(check("classes", Err(error))),
+    }
+    let overview = &facts.overview;
+    let verdict = match overview.health {
+        Health::Healthy => Verdict::Ok,
+        Health::Degraded => Verdict::Warning,
+        Health::Unknown => Verdict::Unknown,
+        Health::Critical => Verdict::Failed,
+    };
+    let detail = match overview.problems.first() {
+        Some(first) => format!("{}: {}. See `kubectl ballast status`.", first.subject, first.message),
+        None => format!("{} pools and {} volumes are healthy", overview.pools.len(), overview.volumes.len()),
+    };
+    checks.push(check("health", Ok((verdict, detail))));
+    checks
+}
+
+fn version(response: &str) -> Finding {
+    let response: Value = serde_json::from_str(response).unwrap_or_default();
+    let version = string(&response["gitVersion"]);
+    match major_minor(version) {
+        Some(found) if found >= OLDEST_KUBERNETES => (Verdict::Ok, version.to_owned()),
+        Some(_) => (Verdict::Failed, format!("{version} is too old; Ballast needs 1.25 or newer")),
+        None => (Verdict::Unknown, format!("cannot read the version {version:?}")),
+    }
+}
+
+fn crds(missing: &[String]) -> Finding {
+    match missing {
+        [] => (Verdict::Ok, String::from("all are established")),
+        _ => (Verdict::Failed, format!("missing: {}. Run `ballast crds --apply`.", missing.join(", "))),
+    }
+}
+
+fn driver(drivers: &[Value]) -> Finding {
+    if drivers.iter().any(|driver| name(driver) == DRIVER) {
+        (Verdict::Ok, DRIVER.to_owned())
+    } else {
+        (Verdict::Failed, format!("the CSIDriver {DRIVER} is missing; run `helm upgrade` to restore it"))
+    }
+}
+
+fn snapshots(facts: &Facts) -> Result<Finding, &FetchError> {
+    let warning = |detail: &str| Ok((Verdict::Warning, detail.to_owned()));
+    let classes = match &facts.snapshot_classes {
+        Err(FetchError::NotFound) => return warning("the VolumeSnapshot CRDs are not installed; see docs/csi.md"),
+        listed => listed.as_deref()?,
+    };
+    let is_controller = |deployment: &&Value| {
+        let containers = items(&deployment["spec"]["template"]["spec"]["containers"]);
+        containers.iter().any(|container| string(&container["image"]).contains("snapshot-controller"))
+    };
+    let controllers: Vec<&Value> = facts.deployments.as_deref()?.iter().filter(is_controller).collect();
+    if controllers.is_empty() {
+        return warning(
+            "no snapshot controller was found. Unless your provider runs one, set the chart value \
+             snapshotController.enabled.",
+        );
+    }
+    if !controllers.iter().any(|controller| controller["status"]["readyReplicas"].as_u64() > Some(0)) {
+        return warning("the snapshot controller has no ready pod");
+    }
+    match classes.iter().find(|class| class["driver"] == DRIVER) {
+        Some(class) => Ok((Verdict::Ok, format!("the controller is ready; VolumeSnapshotClass {}", name(class)))),
+        None => warning(&format!("no VolumeSnapshotClass has the driver {DRIVER}; create one")),
+    }
+}
+
+/// Whether a StorageClass has enough healthy pools for a new volume.
+fn class(class: &Value, pools: &[Value]) -> Finding {
+    let (claim, replicas) = if class["provisioner"] == DRIVER {
+        // The driver reads parameter names without regard to case.
+        let parameter = |key: &str| {
+            let mut all = class["parameters"].as_object().into_iter().flatten();
+            all.find(|(name, _)| name.eq_ignore_ascii_case(key)).map(|(_, value)| string(value).to_owned())
+        };
+        (parameter("cstorPoolCluster").or_else(|| parameter("storagePoolClaim")), parameter("replicaCount"))
+    } else {
+        match Config::parse(string(&class["metadata"]["annotations"][labels::CONFIG])) {
+            Ok(config) => (config.text("StoragePoolClaim"), config.text("ReplicaCount")),
+            Err(error) => return (Verdict::Failed, error.to_string()),
+        }
+    };
+    let Some(claim) = claim else {
+        return (Verdict::Failed, String::from("it names no CStorPoolCluster or StoragePoolClaim"));
+    };
+    let replicas = replicas.map_or(Some(DEFAULT_REPLICAS), |text| text.trim().parse().ok());
+    let Some(replicas) = replicas.filter(|replicas| (1..=5).contains(replicas)) else {
+        return (Verdict::Failed, String::from("its replica count is not a number from 1 to 5"));
+    };
+    let own = || pools.iter().filter(|pool| pool["metadata"]["labels"][labels::STORAGE_POOL_CLAIM] == claim.as_str());
+    let healthy = own().filter(|pool| pool["status"]["phase"] == "Healthy").count();
+    let detail = format!("{replicas} replicas, and {healthy} of {} pools of {claim} are healthy", own().count());
+    match (own().count() < replicas, healthy < replicas) {
+        (true, _) => (Verdict::Failed, format!("{detail}. Add pools, or lower the replica count.")),
+        (false, true) => (Verdict::Warning, format!("{detail}. See `kubectl ballast pools`.")),
+        (false, false) => (Verdict::Ok, detail),
+    }
+}

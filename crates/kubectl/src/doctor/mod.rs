@@ -1,0 +1,163 @@
+//! `kubectl ballast doctor`: checks what the API server knows. Nothing runs on the nodes.
+
+mod cluster;
+mod nodes;
+
+use ballast_overview::Overview;
+use ballast_overview::kubernetes::{COMPONENT, Collector, Detail, FetchError, PART_OF, Query, SNAPSHOT_API};
+use ballast_overview::model::Event;
+use futures_util::future::try_join_all;
+use kube::ResourceExt as _;
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::text::Table;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Verdict {
+    Ok,
+    /// Volumes work, but a feature or a node may not.
+    Warning,
+    /// The facts could not be read.
+    Unknown,
+    Failed,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Check {
+    name: String,
+    result: Verdict,
+    /// What was found, and the next step if it is wrong.
+    detail: String,
+}
+
+type Finding = (Verdict, String);
+type Listed<T = Value> = Result<Vec<T>, FetchError>;
+
+/// Everything that the checks read.
+struct Facts {
+    overview: Overview,
+    namespace: String,
+    version: Result<String, FetchError>,
+    /// The names of the CRDs that are not established.
+    missing_crds: Listed<String>,
+    drivers: Listed,
+    classes: Listed,
+    pools: Listed,
+    snapshot_classes: Listed,
+    /// The Deployments of all namespaces that are not Ballast's pools or targets.
+    deployments: Listed,
+    nodes: Listed,
+    csi_nodes: Listed,
+    plugins: Listed,
+    iscsi_events: Listed<Event>,
+}
+
+impl Facts {
+    /// Whether the chart was installed without CSI. If that is unknown, the CSI checks run.
+    fn without_csi(&self) -> bool {
+        let overview = &self.overview;
+        overview.gaps.iter().all(|gap| gap.what != "components")
+            && !overview.components.iter().any(|component| component.name.starts_with("csi-"))
+    }
+}
+
+pub(crate) async fn run(collector: &Collector) -> Vec<Check> {
+    let fetcher = collector.fetcher();
+    let storage = |plural| fetcher.list(Query::new("storage.k8s.io/v1", plural));
+    let plugins = Query::new("v1", "pods").within(collector.namespace());
+    let others = Query::new("apps/v1", "deployments").labels("app.kubernetes.io/managed-by!=ballast-operator");
+    let (overview, version, missing_crds, drivers, classes, pools) = tokio::join!(
+        collector.collect(Detail::default()),
+        fetcher.text("/version"),
+        missing_crds(collector),
+        storage("csidrivers"),
+        storage("storageclasses"),
+        fetcher.list(Query::ballast("cstorpools")),
+    );
+    let (snapshot_classes, deployments, nodes, csi_nodes, plugins, iscsi_events) = tokio::join!(
+        fetcher.list(Query::new(SNAPSHOT_API, "volumesnapshotclasses")),
+        fetcher.list(others),
+        fetcher.list(Query::new("v1", "nodes")),
+        storage("csinodes"),
+        fetcher.list(plugins.labels(&format!("{PART_OF},{COMPONENT}=csi-node"))),
+        collector.events(None, "reason=ISCSIUnavailable"),
+    );
+    let facts = Facts {
+        overview,
+        namespace: collector.namespace().to_owned(),
+        version,
+        missing_crds,
+        drivers,
+        classes,
+        pools,
+        snapshot_classes,
+        deployments,
+        nodes,
+        csi_nodes,
+        plugins,
+        iscsi_events,
+    };
+    let mut checks = cluster::checks(&facts);
+    checks.extend(nodes::checks(&facts));
+    checks
+}
+
+async fn missing_crds(collector: &Collector) -> Listed<String> {
+    let look = async |name: String| {
+        let query = Query::new("apiextensions.k8s.io/v1", "customresourcedefinitions");
+        let found: Vec<Value> = collector.fetcher().list(query.fields(&format!("metadata.name={name}"))).await?;
+        Ok::<_, FetchError>((!found.iter().any(|crd| has_condition(crd, "Established"))).then_some(name))
+    };
+    let missing = try_join_all(ballast_api::k8s::crds().iter().map(|crd| look(crd.name_any()))).await?;
+    Ok(missing.into_iter().flatten().collect())
+}
+
+fn check(name: impl Into<String>, finding: Result<Finding, &FetchError>) -> Check {
+    let (result, detail) = finding.unwrap_or_else(|error| (Verdict::Unknown, error.to_string()));
+    Check { name: name.into(), result, detail }
+}
+
+fn string(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn name(object: &Value) -> &str {
+    string(&object["metadata"]["name"])
+}
+
+fn has_condition(object: &Value, condition: &str) -> bool {
+    items(&object["status"]["conditions"]).iter().any(|one| one["type"] == condition && one["status"] == "True")
+}
+
+/// The first two numbers of a version such as `v1.34.2` or `6.1.0-18-amd64`.
+fn major_minor(version: &str) -> Option<(u32, u32)> {
+    let mut numbers = version.trim_start_matches('v').split(|c: char| !c.is_ascii_digit());
+    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+}
+
+pub(crate) fn text(checks: &[Check]) -> String {
+    let mut table = Table::new(&["RESULT", "CHECK", "DETAIL"], &[]);
+    for check in checks {
+        let result = match check.result {
+            Verdict::Ok => "ok",
+            Verdict::Warning => "WARNING",
+            Verdict::Unknown => "UNKNOWN",
+            Verdict::Failed => "FAILED",
+        };
+        table.row([result, &check.name, &check.detail]);
+    }
+    format!("{table}\nNot visible from the API server: the iscsi_tcp module, and multipathd's blacklist.\n")
+}
+
+/// A check that could not be made is not a success.
+pub(crate) fn failure(checks: &[Check]) -> Option<String> {
+    let count = |verdict| checks.iter().filter(|check| check.result == verdict).count();
+    let (failed, unknown) = (count(Verdict::Failed), count(Verdict::Unknown));
+    (failed + unknown > 0).then(|| format!("of {} checks, {failed} failed and {unknown} are unknown", checks.len()))
+}

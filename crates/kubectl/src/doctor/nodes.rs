@@ -1,0 +1,61 @@
+//! The checks of each node: whether its pods can mount volumes.
+
+use ballast_overview::kubernetes::{DRIVER, FetchError};
+use serde_json::Value;
+
+use super::{Check, Facts, Finding, Verdict, check, has_condition, items, major_minor, name, string};
+use crate::text::units::age;
+
+const OLDEST_KERNEL: (u32, u32) = (4, 18);
+/// The node plugin repeats its warning about every five minutes while iscsid is missing.
+const EVENT_LIFETIME_MS: u64 = 7 * 60 * 1000;
+
+pub(super) fn checks(facts: &Facts) -> Vec<Check> {
+    match &facts.nodes {
+        Ok(nodes) => nodes.iter().map(|one| check(format!("node {}", name(one)), Ok(node(one, facts)))).collect(),
+        Err(error) => vec![check("nodes", Err(error))],
+    }
+}
+
+fn node(node: &Value, facts: &Facts) -> Finding {
+    let info = &node["status"]["nodeInfo"];
+    if !has_condition(node, "Ready") {
+        return (Verdict::Failed, format!("not ready; see `kubectl describe node {}`", name(node)));
+    }
+    if info["operatingSystem"] != "linux" {
+        return (Verdict::Warning, String::from("only Linux nodes can mount volumes"));
+    }
+    let release = string(&info["kernelVersion"]);
+    let kernel = match major_minor(release) {
+        Some(found) if found >= OLDEST_KERNEL => (Verdict::Ok, format!("Linux {release}")),
+        Some(_) => (Verdict::Failed, format!("Linux {release} is older than 4.18")),
+        None => (Verdict::Unknown, format!("cannot read the kernel version {release:?}")),
+    };
+    let plugin = plugin(name(node), facts).unwrap_or_else(|error| (Verdict::Unknown, error.to_string()));
+    (kernel.0.max(plugin.0), format!("{}; {}", kernel.1, plugin.1))
+}
+
+fn plugin<'a>(node: &str, facts: &'a Facts) -> Result<Finding, &'a FetchError> {
+    if facts.without_csi() {
+        return Ok((Verdict::Warning, String::from("iscsid cannot be checked without the CSI node plugin")));
+    }
+    let Some(pod) = facts.plugins.as_deref()?.iter().find(|pod| pod["spec"]["nodeName"] == node) else {
+        let detail = "no CSI node plugin, so its pods cannot mount volumes; see the chart value csiNode.tolerations";
+        return Ok((Verdict::Warning, detail.to_owned()));
+    };
+    let see = format!("see `kubectl -n {} logs {}`", facts.namespace, name(pod));
+    if !has_condition(pod, "Ready") {
+        return Ok((Verdict::Failed, format!("the CSI node plugin is not ready; {see}")));
+    }
+    let csi_nodes = facts.csi_nodes.as_deref()?.iter().filter(|csi_node| name(csi_node) == node);
+    if !csi_nodes.flat_map(|csi_node| items(&csi_node["spec"]["drivers"])).any(|driver| driver["name"] == DRIVER) {
+        let detail = format!("the kubelet has not registered the CSI node plugin; check csiNode.kubeletDir, and {see}");
+        return Ok((Verdict::Failed, detail));
+    }
+    let now_ms = facts.overview.collected_ms;
+    let newest = facts.iscsi_events.as_deref()?.iter().find(|event| event.kind == "Node" && event.object == node);
+    Ok(match newest.filter(|event| event.time_ms.is_none_or(|time| now_ms.saturating_sub(time) < EVENT_LIFETIME_MS)) {
+        Some(event) => (Verdict::Failed, format!("{} (reported {} ago)", event.message, age(event.time_ms, now_ms))),
+        None => (Verdict::Ok, String::from("the CSI node plugin is registered, and reports no iscsid fault")),
+    })
+}

@@ -1,0 +1,184 @@
+//! Runs one command: collects what it needs, and formats it.
+
+use std::time::Duration;
+
+use ballast_overview::Overview;
+use ballast_overview::kubernetes::{Collector, Detail, Fetcher, locate};
+use ballast_overview::model::Gap;
+use kube::Client;
+use serde::Serialize;
+
+use crate::args::{Command, Format, Options, Subject};
+use crate::error::Error;
+use crate::scope::Scope;
+use crate::text::{json, wrap};
+use crate::{bundle, describe, disks, doctor, lists, status, top};
+
+const REPLICAS: Detail = Detail { replicas: true, snapshots: false, events: false };
+
+/// The result of a command, escaped for a terminal.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Output {
+    /// For standard output.
+    pub text: String,
+    /// For standard error: what could not be read, or that nothing was found.
+    pub remarks: String,
+    /// Set if the exit status must report a failure, although there is output.
+    pub failure: Option<String>,
+}
+
+/// One installation of Ballast, and the user's choice of namespace and format.
+pub struct Session {
+    collector: Collector,
+    scope: Scope,
+    format: Format,
+}
+
+/// The JSON of every list.
+#[derive(Serialize)]
+struct List<'a, T> {
+    items: &'a [T],
+    gaps: &'a [Gap],
+}
+
+impl Session {
+    /// Connects with the kubeconfig, and finds Ballast.
+    pub async fn connect(options: &Options) -> Result<Self, Error> {
+        let (client, context) = crate::connect::connect(options).await?;
+        Self::new(client, &context, options).await
+    }
+
+    /// Finds Ballast through an existing client. `context` is only displayed.
+    pub async fn new(client: Client, context: &str, options: &Options) -> Result<Self, Error> {
+        let chosen = options.namespace.clone().unwrap_or_else(|| client.default_namespace().to_owned());
+        let fetcher = Fetcher::new(client, Duration::from_secs(options.request_timeout));
+        let namespace = match &options.ballast_namespace {
+            Some(namespace) => namespace.clone(),
+            None => locate(&fetcher).await?,
+        };
+        let scope = Scope((!options.all_namespaces).then_some(chosen));
+        Ok(Self { collector: Collector::new(fetcher, context, &namespace), scope, format: options.output })
+    }
+
+    /// For the dashboard.
+    pub fn collector(&self) -> &Collector {
+        &self.collector
+    }
+
+    /// Runs the command once.
+    pub async fn run(&self, command: &Command) -> Result<Output, Error> {
+        Box::pin(self.dispatch(command)).await
+    }
+
+    async fn dispatch(&self, command: &Command) -> Result<Output, Error> {
+        let (collector, scope) = (&self.collector, &self.scope);
+        match command {
+            Command::Status => {
+                let overview = collector.collect(Detail::default()).await;
+                // The essential ones are among the problems.
+                let gaps: Vec<Gap> = overview.gaps.iter().filter(|gap| !gap.essential).cloned().collect();
+                let mut output = self.show(&status::Summary::of(&overview), &gaps, status::text)?;
+                output.failure = readable(&overview, "volumes").err().map(|error| error.to_string());
+                Ok(output)
+            }
+            Command::Volumes { name } => {
+                let (overview, gaps) = self.read(REPLICAS, "volumes", &["replicas", "persistent volumes"]).await?;
+                let volumes = scope.select(&overview.volumes, name.as_deref())?;
+                self.list(&volumes, &gaps, &scope.nothing("volumes"), |volumes| lists::volumes(volumes, scope))
+            }
+            Command::Pools => {
+                let (overview, gaps) = self.read(Detail::default(), "pools", &["nodes"]).await?;
+                self.list(&overview.pools, &gaps, "No pools found. See `kubectl ballast disks`.", lists::pools)
+            }
+            Command::Disks { node } => {
+                let mut found = disks::collect(collector).await?;
+                found.retain(|disk| node.as_ref().is_none_or(|node| *node == disk.node));
+                self.list(&found, &[], "No disks found. See `kubectl ballast doctor`.", disks::text)
+            }
+            Command::Snapshots { name } => {
+                let detail = Detail { snapshots: true, ..REPLICAS };
+                let (overview, gaps) = self.read(detail, "volumes", &["persistent volumes"]).await?;
+                readable(&overview, "snapshots")?;
+                let found = lists::snapshots_of(&scope.select(&overview.volumes, name.as_deref())?);
+                let text = |found: &[_]| lists::snapshots(found, scope, overview.collected_ms);
+                self.list(&found, &gaps, &scope.nothing("snapshots"), text)
+            }
+            Command::Backups { name } => {
+                let (mut overview, gaps) = self.read(Detail::default(), "backups", &[]).await?;
+                overview.backups.retain(|backup| {
+                    scope.contains(backup.namespace.as_ref()) && name.as_ref().is_none_or(|name| *name == backup.source)
+                });
+                let text = |found: &[_]| lists::backups(found, scope, overview.collected_ms);
+                self.list(&overview.backups, &gaps, &scope.nothing("backups"), text)
+            }
+            Command::Describe(Subject::Volume { name }) => {
+                let related = ["replicas", "persistent volumes", "pools", "snapshots", "backups"];
+                let (overview, mut gaps) =
+                    self.read(Detail { snapshots: true, ..REPLICAS }, "volumes", &related).await?;
+                let found = describe::volume(collector, &overview, scope, name, &mut gaps).await?;
+                self.show(&found, &gaps, describe::volume_text)
+            }
+            Command::Describe(Subject::Pool { name }) => {
+                let (overview, mut gaps) = self.read(REPLICAS, "pools", &["volumes", "replicas", "nodes"]).await?;
+                let found = describe::pool(collector, &overview, name, &mut gaps).await?;
+                self.show(&found, &gaps, describe::pool_text)
+            }
+            Command::Top { interval, .. } => {
+                let (overview, mut gaps) = self.read(REPLICAS, "volumes", &["persistent volumes"]).await?;
+                let volumes = scope.select(&overview.volumes, None)?;
+                let loads = top::measure(collector, &volumes, Duration::from_secs(*interval), &mut gaps).await?;
+                self.list(&loads, &gaps, &scope.nothing("volumes"), |loads| top::text(loads, scope))
+            }
+            Command::Doctor => {
+                let checks = doctor::run(collector).await;
+                let output = self.list(&checks, &[], "", doctor::text)?;
+                Ok(Output { failure: doctor::failure(&checks), ..output })
+            }
+            Command::SupportBundle { file } => {
+                let written = bundle::write(collector, file.as_deref()).await?;
+                self.show(&written, &written.gaps, bundle::text)
+            }
+        }
+    }
+
+    /// An overview in which `needed` was readable, and its gaps that concern the command.
+    async fn read(&self, detail: Detail, needed: &str, related: &[&str]) -> Result<(Overview, Vec<Gap>), Error> {
+        let overview = self.collector.collect(detail).await;
+        readable(&overview, needed)?;
+        let concerns = |gap: &&Gap| gap.what == "current states" || related.contains(&gap.what.as_str());
+        let gaps = overview.gaps.iter().filter(concerns).cloned().collect();
+        Ok((overview, gaps))
+    }
+
+    fn list<T: Serialize>(
+        &self,
+        items: &[T],
+        gaps: &[Gap],
+        nothing: &str,
+        table: impl FnOnce(&[T]) -> String,
+    ) -> Result<Output, Error> {
+        let mut output = self.show(&List { items, gaps }, gaps, |_| table(items))?;
+        if items.is_empty() && self.format == Format::Table {
+            output.text.clear();
+            output.remarks += &wrap(0, nothing);
+        }
+        Ok(output)
+    }
+
+    fn show<T: Serialize>(&self, value: &T, gaps: &[Gap], table: impl FnOnce(&T) -> String) -> Result<Output, Error> {
+        let text = match self.format {
+            Format::Json => json(value)?,
+            Format::Table => table(value),
+        };
+        let remark = |gap: &Gap| wrap(0, &format!("Warning: cannot read {}: {}", gap.what, gap.why));
+        Ok(Output { text, remarks: gaps.iter().map(remark).collect(), failure: None })
+    }
+}
+
+fn readable(overview: &Overview, what: &str) -> Result<(), Error> {
+    match overview.gaps.iter().find(|gap| gap.what == what) {
+        Some(gap) => Err(Error::Unreadable { what: gap.what.clone(), why: gap.why.clone() }),
+        None => Ok(()),
+    }
+}

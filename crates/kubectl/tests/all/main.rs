@@ -1,0 +1,6 @@
+//! The plugin's commands against the simulated API server.
+
+mod bundle;
+mod cluster;
+mod doctor;
+mod views;
