@@ -41,7 +41,7 @@ pub(crate) fn progress(line: &str) {
 /// Prints `value` in the format asked for.
 pub(crate) fn show<T: Serialize>(value: &T, format: Format, table: impl FnOnce(&T) -> String) -> anyhow::Result<()> {
     let text = match format {
-        Format::Json => serde_json::to_string_pretty(value)? + "\n",
+        Format::Json => ballast_kubectl::text::json(value)?,
         Format::Table => table(value),
     };
     Ok(print(&text)?)

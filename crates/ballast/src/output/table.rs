@@ -1,21 +1,16 @@
-//! Tables for people. What is not known is a `-`, never an old value.
+//! Tables for people, at most 100 columns wide. What is not known is a `-`, never an old value.
+//! Text of unbounded length, such as a cause or a path, goes below its row.
 
+use ballast_kubectl::text::{Table, wrap};
 use ballast_local::report::{
     DeviceReport, PoolReport, ProcessReport, ScrubReport, SnapshotReport, StatusReport, VolumeReport,
 };
 use ballast_local::size::ByteSize;
-use comfy_table::{CellAlignment, Table};
 
 /// All of `ballast status`.
 pub(crate) fn status(report: &StatusReport) -> String {
-    format!(
-        "target {}   data {}\n\n{}\n{}\n{}",
-        report.portal,
-        report.data_dir,
-        processes(&report.processes),
-        pools(&report.pools),
-        volumes(&report.volumes)
-    )
+    let head = wrap(0, &format!("target {}   data {}", report.portal, report.data_dir));
+    format!("{head}\n{}\n{}\n{}", processes(&report.processes), pools(&report.pools), volumes(&report.volumes))
 }
 
 /// The children.
@@ -34,23 +29,24 @@ fn processes(processes: &[ProcessReport]) -> String {
 
 /// `ballast pool list`
 pub(crate) fn pools(pools: &[PoolReport]) -> String {
-    let rows = pools.iter().map(|pool| {
-        vec![
-            with_detail(&pool.name, if pool.draining { "draining" } else { "" }),
-            with_detail(&pool.state, &pool.detail),
+    let header = ["POOL", "STATE", "ALLOCATED", "DELETED", "FREE", "CAPACITY", "REPLICAS"];
+    let mut table = Table::new(&header, &[2, 3, 4, 5, 6]);
+    for pool in pools {
+        table.row([
+            if pool.draining { format!("{} (draining)", pool.name) } else { pool.name.clone() },
+            pool.state.to_string(),
             size(pool.allocated_bytes),
             size(pool.deleted_bytes),
             size(pool.free_bytes),
             size(pool.capacity_bytes),
             or_dash(pool.replicas),
-            pool.devices.iter().map(device).collect::<Vec<_>>().join("\n"),
-        ]
-    });
-    render(
-        &["POOL", "STATE", "ALLOCATED", "DELETED", "FREE", "CAPACITY", "REPLICAS", "DEVICES"],
-        &[2, 3, 4, 5, 6],
-        rows,
-    )
+        ]);
+        table.note(&pool.detail);
+        for one in &pool.devices {
+            table.note(&device(one));
+        }
+    }
+    table.to_string()
 }
 
 fn device(device: &DeviceReport) -> String {
@@ -62,13 +58,13 @@ fn device(device: &DeviceReport) -> String {
 
 /// `ballast volume usage`
 pub(crate) fn usage(volumes: &[VolumeReport]) -> String {
-    let rows = volumes.iter().flat_map(|volume| volume.replicas.iter().map(move |replica| (volume, replica)));
-    let rows = rows.map(|(volume, replica)| {
+    let header = ["VOLUME", "POOL", "SIZE", "WRITTEN", "SHARED", "SNAPSHOTS", "LOG", "ALLOCATED"];
+    let mut table = Table::new(&header, &[2, 3, 4, 5, 6, 7]);
+    for (volume, replica) in volumes.iter().flat_map(|volume| volume.replicas.iter().map(move |one| (volume, one))) {
         let own = replica.mapped_bytes.zip(replica.shared_bytes).map(|(mapped, shared)| mapped.saturating_sub(shared));
         let known = own.zip(replica.snapshot_bytes).map(|(own, snapshots)| own + snapshots);
         let log = replica.allocated_bytes.zip(known).map(|(allocated, known)| allocated.saturating_sub(known));
-        let clears = replica.clearing_percent.map(|done| format!("reclaiming deleted snapshots, {done} %"));
-        vec![
+        table.row([
             volume.name.clone(),
             replica.pool.clone(),
             ByteSize(volume.size_bytes).to_string(),
@@ -77,32 +73,41 @@ pub(crate) fn usage(volumes: &[VolumeReport]) -> String {
             size(replica.snapshot_bytes),
             size(log),
             size(replica.allocated_bytes),
-            clears.unwrap_or_default(),
-        ]
-    });
-    let header = ["VOLUME", "POOL", "SIZE", "WRITTEN", "SHARED", "SNAPSHOTS", "LOG", "ALLOCATED", ""];
-    render(&header, &[2, 3, 4, 5, 6, 7], rows)
+        ]);
+        if let Some(done) = replica.clearing_percent {
+            table.note(&format!("reclaiming deleted snapshots, {done} %"));
+        }
+    }
+    table.to_string()
 }
 
-/// `ballast volume list`: one line for each replica.
+/// `ballast volume list`: one line for each replica, and then the IQN and the causes.
 pub(crate) fn volumes(volumes: &[VolumeReport]) -> String {
-    let rows = volumes.iter().map(|volume| {
-        let replicas = volume.replicas.iter().chain(&volume.witness).map(|replica| {
+    let mut table = Table::new(&["VOLUME", "SIZE", "STATE", "TARGET", "SESSIONS", "REPLICAS"], &[1, 4]);
+    for volume in volumes {
+        let members = || volume.replicas.iter().chain(&volume.witness);
+        let mut replicas = members().map(|replica| {
             let index = replica.applied_index.map_or_else(String::new, |index| format!(" @{index}"));
-            let line = format!("{} {}{index}", replica.pool, replica.role);
-            with_detail(&line, &replica.detail)
+            format!("{} {}{index}", replica.pool, replica.role)
         });
-        vec![
+        table.row([
             volume.name.clone(),
             ByteSize(volume.size_bytes).to_string(),
-            with_detail(&volume.state, &volume.detail),
+            volume.state.to_string(),
             volume.target_state.clone(),
             or_dash(volume.sessions),
-            replicas.collect::<Vec<_>>().join("\n"),
-            volume.iqn.clone(),
-        ]
-    });
-    render(&["VOLUME", "SIZE", "STATE", "TARGET", "SESSIONS", "REPLICAS", "IQN"], &[1, 4], rows)
+            replicas.next().unwrap_or_default(),
+        ]);
+        for replica in replicas {
+            table.row(["", "", "", "", "", &replica]);
+        }
+        table.note(&volume.iqn);
+        table.note(&volume.detail);
+        for replica in members().filter(|replica| !replica.detail.is_empty()) {
+            table.note(&format!("{}: {}", replica.pool, replica.detail));
+        }
+    }
+    table.to_string()
 }
 
 fn time(milliseconds: u64) -> String {
@@ -112,24 +117,29 @@ fn time(milliseconds: u64) -> String {
 
 /// `ballast pool scrub`
 pub(crate) fn scrubs(scrubs: &[ScrubReport]) -> String {
-    let rows = scrubs.iter().map(|scrub| {
-        let state = scrub.state.clone().unwrap_or_else(|| "unknown".to_owned());
+    let mut table = Table::new(&["POOL", "SCRUB", "READ", "LEFT", "LAST COMPLETE"], &[]);
+    for scrub in scrubs {
         let runs = scrub.state.as_deref().is_some_and(|state| state != "idle");
         let progress = format!("{} of {}", ByteSize(scrub.done_bytes), ByteSize(scrub.total_bytes));
-        let found = |damaged: u64, left: u64| format!("{damaged} damaged, {left} not repaired");
-        let last =
-            scrub.last_damaged_blocks.zip(scrub.last_unrepaired_blocks).map(|(damaged, left)| found(damaged, left));
-        vec![
+        table.row([
             scrub.pool.clone(),
-            with_detail(&state, &scrub.detail),
-            if runs { progress } else { "-".to_owned() },
+            scrub.state.clone().unwrap_or_else(|| "unknown".to_owned()),
+            or_dash(runs.then_some(progress)),
             or_dash(scrub.remaining_s.map(|left| format!("{} min", left.div_ceil(60)))),
-            if runs { found(scrub.damaged_blocks, scrub.unrepaired_blocks) } else { "-".to_owned() },
             or_dash(scrub.last_finished_s.map(|finished| time(finished.saturating_mul(1000)))),
-            or_dash(last),
-        ]
-    });
-    render(&["POOL", "SCRUB", "READ", "LEFT", "FOUND", "LAST COMPLETE", "LAST RESULT"], &[], rows)
+        ]);
+        table.note(&scrub.detail);
+        let results = [
+            ("found so far", runs.then_some((scrub.damaged_blocks, scrub.unrepaired_blocks))),
+            ("last result", scrub.last_damaged_blocks.zip(scrub.last_unrepaired_blocks)),
+        ];
+        for (name, result) in results {
+            if let Some((damaged, left)) = result {
+                table.note(&format!("{name}: {damaged} damaged, {left} not repaired"));
+            }
+        }
+    }
+    table.to_string()
 }
 
 /// `ballast volume snapshot list`
@@ -148,21 +158,11 @@ pub(crate) fn snapshots(snapshots: &[SnapshotReport]) -> String {
 
 /// Plain columns; those in `right` are numbers.
 pub(crate) fn render(header: &[&str], right: &[usize], rows: impl Iterator<Item = Vec<String>>) -> String {
-    let mut table = Table::new();
-    table.load_style(comfy_table::presets::NOTHING);
-    table.set_header(header.to_vec());
-    table.add_rows(rows);
-    for column in right {
-        if let Some(column) = table.column_mut(*column) {
-            column.set_cell_alignment(CellAlignment::Right);
-        }
+    let mut table = Table::new(header, right);
+    for row in rows {
+        table.row(row);
     }
-    let text = table.to_string();
-    text.lines().map(|line| format!("{}\n", line.trim_end())).collect()
-}
-
-fn with_detail(value: &impl std::fmt::Display, detail: &str) -> String {
-    if detail.is_empty() { value.to_string() } else { format!("{value} ({detail})") }
+    table.to_string()
 }
 
 fn or_dash(value: Option<impl ToString>) -> String {
@@ -187,7 +187,7 @@ mod tests {
         assert_eq!(pool.state, PoolState::Unknown);
         let text = pools(&[pool]);
         let line = text.lines().nth(1).unwrap();
-        assert!(line.contains("Unknown (not responding)"), "{text}");
+        assert!(line.contains("Unknown") && text.ends_with("\n    not responding\n"), "{text}");
         assert_eq!(line.split_whitespace().filter(|word| *word == "-").count(), 5, "{text}");
     }
 
@@ -224,10 +224,39 @@ mod tests {
         };
         let text = usage(std::slice::from_ref(&volume));
         let words = |line: usize| text.lines().nth(line).unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
-        assert_eq!(words(1), "demo pool-0 1 GiB 5 MiB 2 MiB 1 MiB 3 MiB 7 MiB reclaiming deleted snapshots, 40 %");
-        assert_eq!(words(2), "demo pool-1 1 GiB - - - - -");
+        assert_eq!(words(1), "demo pool-0 1 GiB 5 MiB 2 MiB 1 MiB 3 MiB 7 MiB");
+        assert_eq!(words(2), "reclaiming deleted snapshots, 40 %");
+        assert_eq!(words(3), "demo pool-1 1 GiB - - - - -");
         let text = volumes(&[volume]);
         assert!(text.contains("pool-0 leader @7") && text.contains("pool-1 unknown\n"), "{text}");
         assert!(text.contains("1 GiB") && text.contains("iqn.x:demo"), "{text}");
+    }
+
+    #[test]
+    fn long_names_and_degraded_volumes_fit_100_columns() {
+        let (name, large) = ("n".repeat(63), (1023u64 << 30) + 4096);
+        let detail = format!("rebuild stalled: \x1b[2J{}", "no space ".repeat(20));
+        let replica = serde_json::json!({
+            "pool": "pool-10", "replica": 1, "role": "follower", "applied_index": u32::MAX, "detail": detail,
+            "allocated_bytes": large, "mapped_bytes": large, "shared_bytes": large, "snapshot_bytes": large,
+        });
+        let iqn = format!("iqn.2016-09.com.openebs.cstor:{name}");
+        let volume: VolumeReport = serde_json::from_value(serde_json::json!({
+            "name": name, "id": "", "iqn": iqn, "size_bytes": large, "state": "Degraded", "detail": detail,
+            "target_state": "online", "replicas": [replica, replica, replica],
+        }))
+        .unwrap();
+        let pool: PoolReport = serde_json::from_value(serde_json::json!({
+            "name": name, "state": "Unknown", "detail": detail, "draining": true, "devices": [], "free_bytes": large,
+        }))
+        .unwrap();
+        let listed = volumes(std::slice::from_ref(&volume));
+        assert!(
+            listed.contains(&iqn) && listed.contains(" Degraded ") && listed.contains("pool-10: rebuild"),
+            "{listed}"
+        );
+        for text in [listed, usage(&[volume]), pools(&[pool])] {
+            assert!(text.lines().all(|line| line.len() <= 100 && !line.contains(char::is_control)), "{text}");
+        }
     }
 }
