@@ -30,6 +30,10 @@ rules:
       - cstorpoolclusters.cstor.openebs.io
       - cstorpoolinstances.cstor.openebs.io
       - cstorvolumepolicies.cstor.openebs.io
+      - volumebackuplocations.openebs.io
+      - volumebackups.openebs.io
+      - volumerestores.openebs.io
+      - volumeschedules.openebs.io
     verbs: [get, create, patch]
 {{- end }}
 ---

@@ -7,6 +7,7 @@
 // Several printed columns of one kind: clippy compares their parts without the column they belong to.
 #![allow(clippy::duplicated_attributes)]
 
+pub mod backup;
 pub mod claim;
 pub mod config;
 pub mod device;
@@ -26,6 +27,7 @@ use kube::CustomResourceExt as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use backup::{VolumeBackup, VolumeBackupLocation, VolumeRestore, VolumeSchedule};
 pub use claim::StoragePoolClaim;
 pub use device::{BlockDevice, BlockDeviceClaim};
 pub use disk::Disk;
@@ -54,6 +56,10 @@ pub fn crds() -> Vec<CustomResourceDefinition> {
         CStorPoolCluster::crd(),
         CStorPoolInstance::crd(),
         CStorVolumePolicy::crd(),
+        VolumeBackupLocation::crd(),
+        VolumeBackup::crd(),
+        VolumeRestore::crd(),
+        VolumeSchedule::crd(),
     ]
 }
 
@@ -126,6 +132,10 @@ mod tests {
             ("cstorpoolclusters", "Namespaced"),
             ("cstorpoolinstances", "Namespaced"),
             ("cstorvolumepolicies", "Namespaced"),
+            ("volumebackuplocations", "Namespaced"),
+            ("volumebackups", "Namespaced"),
+            ("volumerestores", "Namespaced"),
+            ("volumeschedules", "Namespaced"),
         ];
         assert_eq!(names, expected.map(|(plural, scope)| (plural.to_owned(), scope.to_owned())));
     }

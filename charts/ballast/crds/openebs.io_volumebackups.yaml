@@ -1,0 +1,117 @@
+---
+# Written by `ballast crds`; changes belong into crates/api/src/k8s.
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  labels:
+    app.kubernetes.io/part-of: ballast
+  name: volumebackups.openebs.io
+spec:
+  group: openebs.io
+  names:
+    kind: VolumeBackup
+    plural: volumebackups
+    singular: volumebackup
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .spec.claimName
+      name: PVC
+      type: string
+    - jsonPath: .status.phase
+      name: Status
+      type: string
+    - jsonPath: .status.percent
+      name: Percent
+      type: integer
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    - jsonPath: .status.storedName
+      name: Stored as
+      type: string
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: One backup of a PVC. Deleting this object keeps the stored backup; see `purge`.
+        properties:
+          spec:
+            description: One backup of a PVC. Deleting this object keeps the stored backup; see `purge`.
+            properties:
+              claimName:
+                description: A PVC in this namespace.
+                maxLength: 253
+                pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                type: string
+              location:
+                description: A VolumeBackupLocation in Ballast's namespace.
+                maxLength: 253
+                pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                type: string
+              purge:
+                default: false
+                description: Set this to delete the stored backup, and then this object. It cannot be undone.
+                type: boolean
+            required:
+            - claimName
+            - location
+            type: object
+          status:
+            description: The progress and result of a backup.
+            nullable: true
+            properties:
+              completionTime:
+                description: When it completed or failed, RFC 3339.
+                nullable: true
+                type: string
+              message:
+                default: ""
+                description: What it waits for, or why it failed.
+                type: string
+              percent:
+                default: 0
+                description: Progress of the upload, 0 to 100.
+                format: int64
+                type: integer
+              phase:
+                default: ""
+                description: "\"Pending\", \"Running\", \"Completed\", \"Failed\" or \"Purging\"."
+                type: string
+              sizeBytes:
+                default: 0
+                description: The volume's size.
+                format: int64
+                type: integer
+              snapshotTime:
+                description: >-
+                  When the snapshot was taken, RFC 3339. The backup holds every write
+                  acknowledged before then.
+                nullable: true
+                type: string
+              storedName:
+                default: ""
+                description: The backup's name in the location, which a VolumeRestore refers to.
+                type: string
+              uploadedBytes:
+                default: 0
+                description: What this backup added to the location.
+                format: int64
+                type: integer
+              volume:
+                default: ""
+                description: The CStorVolume that is backed up.
+                type: string
+            type: object
+        required:
+        - spec
+        title: VolumeBackup
+        type: object
+        x-kubernetes-validations:
+        - message: spec.claimName and spec.location are immutable
+          rule: >-
+            self.spec.claimName == oldSelf.spec.claimName && self.spec.location ==
+            oldSelf.spec.location
+    served: true
+    storage: true
+    subresources:
+      status: {}

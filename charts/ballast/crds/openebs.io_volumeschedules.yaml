@@ -1,0 +1,161 @@
+---
+# Written by `ballast crds`; changes belong into crates/api/src/k8s.
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  labels:
+    app.kubernetes.io/part-of: ballast
+  name: volumeschedules.openebs.io
+spec:
+  group: openebs.io
+  names:
+    kind: VolumeSchedule
+    plural: volumeschedules
+    singular: volumeschedule
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .spec.schedule
+      name: Schedule
+      type: string
+    - jsonPath: .spec.keep
+      name: Keep
+      type: integer
+    - jsonPath: .status.phase
+      name: Status
+      type: string
+    - jsonPath: .status.lastScheduleTime
+      name: Last
+      type: date
+    - jsonPath: .status.nextScheduleTime
+      name: Next
+      type: string
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: >-
+          Creates VolumeBackups or VolumeSnapshots of the PVCs in its namespace, and
+          deletes old ones.
+        properties:
+          spec:
+            description: >-
+              Creates VolumeBackups or VolumeSnapshots of the PVCs in its namespace, and
+              deletes old ones.
+            properties:
+              backup:
+                description: Create VolumeBackups.
+                nullable: true
+                properties:
+                  location:
+                    description: A VolumeBackupLocation in Ballast's namespace.
+                    maxLength: 253
+                    pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                    type: string
+                required:
+                - location
+                type: object
+              keep:
+                description: How many successful backups or snapshots to keep of each PVC, 1 to 500.
+                format: int32
+                maximum: 500.0
+                minimum: 1.0
+                type: integer
+              schedule:
+                description: A cron expression with five fields, in UTC.
+                maxLength: 256
+                type: string
+              selector:
+                description: Selects PVCs by label. The default is all PVCs of Ballast in this namespace.
+                nullable: true
+                properties:
+                  matchExpressions:
+                    description: >-
+                      matchExpressions is a list of label selector requirements. The requirements are
+                      ANDed.
+                    items:
+                      description: >-
+                        A label selector requirement is a selector that contains values, a key, and an
+                        operator that relates the key and values.
+                      properties:
+                        key:
+                          description: key is the label key that the selector applies to.
+                          type: string
+                        operator:
+                          description: >-
+                            operator represents a key's relationship to a set of values. Valid operators
+                            are In, NotIn, Exists and DoesNotExist.
+                          type: string
+                        values:
+                          description: >-
+                            values is an array of string values. If the operator is In or NotIn, the values
+                            array must be non-empty. If the operator is Exists or DoesNotExist, the values
+                            array must be empty. This array is replaced during a strategic merge patch.
+                          items:
+                            type: string
+                          type: array
+                      required:
+                      - key
+                      - operator
+                      type: object
+                    type: array
+                  matchLabels:
+                    additionalProperties:
+                      type: string
+                    description: >-
+                      matchLabels is a map of {key,value} pairs. A single {key,value} in the
+                      matchLabels map is equivalent to an element of matchExpressions, whose key field is
+                      "key", the operator is "In", and the values array contains only "value". The
+                      requirements are ANDed.
+                    type: object
+                type: object
+              snapshot:
+                description: Create VolumeSnapshots. This needs CSI volumes.
+                nullable: true
+                properties:
+                  volumeSnapshotClassName:
+                    description: The default is the cluster's default class for Ballast's CSI driver.
+                    nullable: true
+                    type: string
+                type: object
+              suspend:
+                default: false
+                description: Stops creating and deleting.
+                type: boolean
+            required:
+            - keep
+            - schedule
+            type: object
+          status:
+            description: When a schedule runs.
+            nullable: true
+            properties:
+              lastScheduleTime:
+                description: The scheduled time of the last run, RFC 3339.
+                nullable: true
+                type: string
+              message:
+                default: ""
+                description: Why it is invalid, or what its last run skipped.
+                type: string
+              nextScheduleTime:
+                description: The time of the next run, RFC 3339.
+                nullable: true
+                type: string
+              phase:
+                default: ""
+                description: "\"Active\", \"Suspended\" or \"Invalid\"."
+                type: string
+            type: object
+        required:
+        - spec
+        title: VolumeSchedule
+        type: object
+        x-kubernetes-validations:
+        - message: set exactly one of spec.backup and spec.snapshot
+          rule: has(self.spec.backup) != has(self.spec.snapshot)
+        - message: the name has at most 63 characters
+          rule: size(self.metadata.name) <= 63
+    served: true
+    storage: true
+    subresources:
+      status: {}
