@@ -1,4 +1,4 @@
-//! `GET /metrics` over HTTP/1.1, for a monitoring system.
+//! `GET /metrics` over HTTP/1.1, for a monitoring system. The other Ballast processes use this server too.
 //!
 //! It shares its process with the I/O, so it is kept small: four connections at a time (others are closed at once), one request
 //! each, ten seconds for all of it, a header of at most 8 KiB. The text is made on a thread for blocking work, one at a
@@ -41,13 +41,13 @@ pub type Render = Arc<dyn Fn() -> String + Send + Sync>;
 struct Source {
     render: Render,
     /// One text at a time.
-    busy: Mutex<()>,
+    busy: Arc<Mutex<()>>,
 }
 
 /// Serves until it is dropped.
 pub async fn serve(address: SocketAddr, render: Render) {
     let listener = listen(address).await;
-    let source = Arc::new(Source { render, busy: Mutex::default() });
+    let source = Arc::new(Source { render, busy: Arc::default() });
     let places = Arc::new(Semaphore::new(CONNECTIONS));
     // Aborted when this is dropped.
     let mut connections = tokio::task::JoinSet::new();
@@ -118,13 +118,18 @@ async fn respond(request: &Request<Incoming>, source: &Source) -> Response<Full<
         response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
         return response;
     }
-    let _one_at_a_time = source.busy.lock().await;
+    let one_at_a_time = source.busy.clone().lock_owned().await;
     let render = source.render.clone();
-    match tokio::task::spawn_blocking(move || render()).await {
+    // The thread holds the lock: it outlives a request that times out, and such threads must not pile up.
+    let rendering = tokio::task::spawn_blocking(move || {
+        let _held = one_at_a_time;
+        render()
+    });
+    match rendering.await {
         Ok(text) => plain(StatusCode::OK, text),
         Err(error) => {
             tracing::error!(%error, "cannot render the metrics");
-            plain(StatusCode::INTERNAL_SERVER_ERROR, "See the target's log.\n".into())
+            plain(StatusCode::INTERNAL_SERVER_ERROR, "See the log of this process.\n".into())
         }
     }
 }

@@ -3,11 +3,13 @@
 //! Histograms have fewer buckets here than inside: a monitoring system keeps a series for each. Their bounds are powers of
 //! two in microseconds, which are bounds inside too, so that the counts are exact; `le` is in seconds.
 
+use std::collections::HashMap;
 use std::fmt::{self, Write as _};
 
 use ballast_api::control::{LatencyReport, TargetVolumeStatus, VolumeLatency};
 
-use crate::latency::Snapshot;
+use crate::block_device::LOGICAL_BLOCK;
+use crate::latency::{Kind, Snapshot, Stage};
 use crate::volume::VolumeState;
 
 /// Bounds: 16 us, 32 us ... 16.8 s.
@@ -15,6 +17,7 @@ const POWERS: std::ops::RangeInclusive<u32> = 4..=24;
 
 const MICROS: f64 = 1e6;
 const NANOS: f64 = 1e9;
+const GIB: f64 = (1u64 << 30) as f64;
 
 /// A number of a volume.
 type Number = fn(&TargetVolumeStatus) -> u64;
@@ -28,12 +31,78 @@ const NUMBERS: [(&str, &str, &str, Number); 6] = [
     ("retries_total", "counter", "Times the leader was lost.", |volume| volume.retries),
 ];
 
+/// Bytes read and bytes written, by IQN.
+pub(crate) type Transferred = HashMap<String, (u64, u64)>;
+
+/// What is known of one volume's I/O.
+struct Traffic<'a> {
+    volume: &'a TargetVolumeStatus,
+    read_bytes: u64,
+    written_bytes: u64,
+    latency: Option<&'a VolumeLatency>,
+}
+
+impl Traffic<'_> {
+    /// The summed time of all completed commands of a kind.
+    fn nanoseconds(&self, kind: Kind) -> f64 {
+        let stages = self.latency.iter().flat_map(|latency| &latency.stages);
+        let mut totals = stages.filter(|stage| stage.kind == kind.name() && stage.stage == Stage::Total.name());
+        totals.next().map_or(0.0, |stage| stage.sum_ns as f64)
+    }
+}
+
+type TrafficValue = fn(&Traffic<'_>) -> f64;
+
+/// The `openebs_` series have the names, types and units of cStor's exporter, for its dashboards.
+const TRAFFIC: [(&str, &str, &str, TrafficValue); 12] = [
+    ("ballast_volume_read_bytes_total", "counter", "Bytes of reads completed or in flight.", |t| t.read_bytes as f64),
+    ("ballast_volume_written_bytes_total", "counter", "Bytes of writes completed or in flight.", |t| {
+        t.written_bytes as f64
+    }),
+    ("openebs_reads", "gauge", "Reads.", |t| t.volume.reads as f64),
+    ("openebs_writes", "gauge", "Writes.", |t| t.volume.writes as f64),
+    ("openebs_total_read_bytes", "gauge", "Bytes read.", |t| t.read_bytes as f64),
+    ("openebs_total_write_bytes", "gauge", "Bytes written.", |t| t.written_bytes as f64),
+    ("openebs_read_block_count", "gauge", "Sectors read.", |t| (t.read_bytes / LOGICAL_BLOCK) as f64),
+    ("openebs_write_block_count", "gauge", "Sectors written.", |t| (t.written_bytes / LOGICAL_BLOCK) as f64),
+    ("openebs_read_time", "gauge", "Summed time of reads in nanoseconds.", |t| t.nanoseconds(Kind::Read)),
+    ("openebs_write_time", "gauge", "Summed time of writes in nanoseconds.", |t| t.nanoseconds(Kind::Write)),
+    ("openebs_sector_size", "gauge", "Sector size in bytes.", |_| LOGICAL_BLOCK as f64),
+    ("openebs_size_of_volume", "gauge", "Capacity in GiB.", |t| {
+        t.volume.blocks as f64 * ballast_api::BLOCK_SIZE as f64 / GIB
+    }),
+];
+
 /// The whole text.
-pub(crate) fn render(status: &[TargetVolumeStatus], latencies: &LatencyReport) -> String {
+pub(crate) fn render(status: &[TargetVolumeStatus], latencies: &LatencyReport, transferred: &Transferred) -> String {
     let mut text = String::new();
     // Writing to a String does not fail.
     _ = write_all(&mut text, status, &latencies.volumes);
+    _ = write_traffic(&mut text, status, &latencies.volumes, transferred);
     text
+}
+
+fn write_traffic(
+    text: &mut String,
+    status: &[TargetVolumeStatus],
+    latencies: &[VolumeLatency],
+    transferred: &Transferred,
+) -> fmt::Result {
+    let mut all = Vec::new();
+    for volume in status {
+        // A volume that was removed meanwhile must not look like a counter reset.
+        if let Some(&(read_bytes, written_bytes)) = transferred.get(&volume.iqn) {
+            let latency = latencies.iter().find(|latency| latency.iqn == volume.iqn);
+            all.push(Traffic { volume, read_bytes, written_bytes, latency });
+        }
+    }
+    for (name, kind, help, value) in TRAFFIC {
+        writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}")?;
+        for traffic in &all {
+            writeln!(text, "{name}{{volume=\"{}\"}} {}", Label(&traffic.volume.name), value(traffic))?;
+        }
+    }
+    Ok(())
 }
 
 fn write_all(text: &mut String, status: &[TargetVolumeStatus], latencies: &[VolumeLatency]) -> fmt::Result {
@@ -96,12 +165,13 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::latency::{Histogram, Kind, Stage};
+    use crate::latency::Histogram;
 
     fn text(name: &str, times: &[u64]) -> String {
         let histogram = Histogram::default();
         times.iter().for_each(|us| histogram.record(Duration::from_micros(*us)));
-        let stages = vec![histogram.snapshot().to_message(Kind::Write, Stage::Replicate)];
+        let stages = [Stage::Replicate, Stage::Total].map(|stage| histogram.snapshot().to_message(Kind::Write, stage));
+        let stages = stages.to_vec();
         let status = TargetVolumeStatus {
             name: name.to_owned(),
             state: "online".to_owned(),
@@ -111,7 +181,23 @@ mod tests {
             ..TargetVolumeStatus::default()
         };
         let latency = VolumeLatency { name: name.to_owned(), stages, ..VolumeLatency::default() };
-        render(&[status], &LatencyReport { volumes: vec![latency], ..LatencyReport::default() })
+        let transferred = Transferred::from([(String::new(), (1024, 4096))]);
+        render(&[status], &LatencyReport { volumes: vec![latency], ..LatencyReport::default() }, &transferred)
+    }
+
+    #[test]
+    fn cstor_series_have_cstor_units() {
+        let text = text("demo", &[10, 20]);
+        for line in [
+            "ballast_volume_written_bytes_total{volume=\"demo\"} 4096",
+            "openebs_total_read_bytes{volume=\"demo\"} 1024",
+            "openebs_write_block_count{volume=\"demo\"} 8",
+            "openebs_write_time{volume=\"demo\"} 30000",
+            "openebs_read_time{volume=\"demo\"} 0",
+            "openebs_size_of_volume{volume=\"demo\"} 0.00000762939453125",
+        ] {
+            assert!(text.lines().any(|l| l == line), "{line} is missing in\n{text}");
+        }
     }
 
     #[test]
