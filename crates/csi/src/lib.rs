@@ -4,6 +4,7 @@
 //! `openebs.io/provisioner-iscsi` classes, which get in-tree iSCSI volumes.
 
 mod attachment;
+pub mod calls;
 mod capability;
 mod content;
 pub mod controller;

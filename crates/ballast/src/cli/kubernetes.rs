@@ -1,5 +1,6 @@
 //! Arguments of the commands that run in or against a Kubernetes cluster.
 
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use ballast_operator::tls::TlsOptions;
@@ -7,6 +8,23 @@ use ballast_rpc::Endpoint;
 use clap::{Args, Subcommand};
 
 use crate::output::Format;
+
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct MetricsArg {
+    /// Serve Prometheus metrics at /metrics on this address, for example 0.0.0.0:9500 [default: disabled]
+    #[arg(long, env = "BALLAST_METRICS", value_name = "ADDRESS:PORT", value_parser = parse_metrics_address)]
+    pub(crate) metrics: Option<SocketAddr>,
+}
+
+/// Also accepts an IPv4 address in brackets, so that `[$(POD_IP)]:9500` works in either address family.
+pub(super) fn parse_metrics_address(text: &str) -> Result<SocketAddr, String> {
+    let bracketed = || {
+        let (host, port) = text.strip_prefix('[')?.split_once("]:")?;
+        Some(SocketAddr::from((host.parse::<Ipv4Addr>().ok()?, port.parse::<u16>().ok()?)))
+    };
+    let address = text.parse::<SocketAddr>().ok().or_else(bracketed).filter(|address| address.port() != 0);
+    address.ok_or_else(|| String::from("expected an IP address and a port other than 0, for example 127.0.0.1:9500"))
+}
 
 #[derive(Debug, Args)]
 pub(crate) struct OperatorArgs {
@@ -38,6 +56,8 @@ pub(crate) struct OperatorArgs {
     pub(crate) sparse_keep_free_percent: u8,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
+    #[command(flatten)]
+    pub(crate) metrics: MetricsArg,
     /// Unique name of this process, used in the Lease and in events
     #[arg(long, env = "POD_NAME", default_value_t = process_name(), value_name = "NAME")]
     pub(crate) identity: String,
@@ -51,6 +71,8 @@ pub(crate) struct ProvisionerArgs {
     /// Handle StorageClasses with this provisioner name
     #[arg(long, default_value = "openebs.io/provisioner-iscsi", value_name = "NAME")]
     pub(crate) provisioner: String,
+    #[command(flatten)]
+    pub(crate) metrics: MetricsArg,
     /// Unique name of this process, used in the Lease and in events
     #[arg(long, env = "POD_NAME", default_value_t = process_name(), value_name = "NAME")]
     pub(crate) identity: String,
@@ -60,6 +82,8 @@ pub(crate) struct ProvisionerArgs {
 pub(crate) struct NdmArgs {
     #[command(flatten)]
     pub(crate) options: ballast_ndm::Options,
+    #[command(flatten)]
+    pub(crate) metrics: MetricsArg,
     /// Print the device report and exit; needs no cluster and changes nothing
     #[arg(long)]
     pub(crate) once: bool,
@@ -128,6 +152,8 @@ pub(crate) struct CsiArgs {
     /// Namespace that Ballast is installed in
     #[arg(long, env = "NAMESPACE", default_value = "openebs")]
     pub(crate) namespace: String,
+    #[command(flatten)]
+    pub(crate) metrics: MetricsArg,
 }
 
 #[derive(Debug, Args)]
@@ -165,4 +191,19 @@ pub(crate) struct TlsArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = TlsOptions::default().propagation.as_secs(),
         value_parser = clap::value_parser!(u64).range(15..=86_400))]
     pub(crate) tls_propagation: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_metrics_address_may_be_bracketed_in_either_family() {
+        let parsed = |text| parse_metrics_address(text).ok().map(|address| address.to_string());
+        assert_eq!(parsed("[10.0.0.1]:9500").as_deref(), Some("10.0.0.1:9500"));
+        assert_eq!(parsed("[fd00::1]:9500").as_deref(), Some("[fd00::1]:9500"));
+        for bad in ["", "9500", "[]:9500", "[10.0.0.1]:", "[10.0.0.1]:65536", "127.0.0.1:0", "localhost:9500"] {
+            assert_eq!(parsed(bad), None, "{bad}");
+        }
+    }
 }

@@ -246,5 +246,7 @@ pub(crate) struct PoolServeArgs {
     #[arg(long, value_name = "SIZE", default_value = "32Mi", value_parser = parse_cache)]
     pub(crate) scrub_rate: u64,
     #[command(flatten)]
+    pub(crate) metrics: super::MetricsArg,
+    #[command(flatten)]
     pub(crate) runtime: RuntimeArgs,
 }

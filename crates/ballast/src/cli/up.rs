@@ -8,6 +8,7 @@ use ballast_local::size::ByteSize;
 use clap::Args;
 
 use super::common::{BusyPollArg, DataDirArg};
+use super::kubernetes::parse_metrics_address;
 use super::target::TargetRules;
 use crate::memory::parse_cache;
 
@@ -50,6 +51,14 @@ pub(crate) struct UpArgs {
     /// Refuse new writes while pool usage exceeds this percentage; 100 refuses them only when the pool is full
     #[arg(long, value_name = "PERCENT", default_value = "85", value_parser = clap::value_parser!(u8).range(1..=100))]
     pub(crate) read_only_percent: u8,
+    /// Serve Prometheus metrics: the target on this port, the standby target on the next, and pool N on
+    /// PORT + 10 + N [default without a value: 127.0.0.1:9500]
+    #[arg(long, value_name = "ADDRESS:PORT", num_args = 0..=1, default_missing_value = "127.0.0.1:9500",
+        value_parser = parse_metrics_address)]
+    pub(crate) metrics: Option<SocketAddr>,
+    /// Serve the read-only web dashboard on this address [default without a value: 127.0.0.1:8260]
+    #[arg(long, value_name = "ADDRESS:PORT", num_args = 0..=1, default_missing_value = ballast_dashboard::DEFAULT_ADDRESS)]
+    pub(crate) dashboard: Option<SocketAddr>,
     #[command(flatten)]
     pub(crate) busy_poll: BusyPollArg,
 }

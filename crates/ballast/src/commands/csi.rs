@@ -1,9 +1,13 @@
 //! `ballast csi`: the two halves of the CSI driver.
 
+use std::sync::Arc;
+
+use ballast_csi::calls::Observer;
 use ballast_csi::{controller, node};
+use ballast_metrics::calls::Calls;
 
 use super::StopSignals;
-use crate::cli::{CsiArgs, CsiCommand, CsiNodeArgs};
+use crate::cli::{CsiArgs, CsiCommand, CsiNodeArgs, MetricsArg};
 
 pub(super) fn run(command: CsiCommand) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -21,13 +25,21 @@ async fn serve(command: CsiCommand) -> anyhow::Result<()> {
         tracing::info!(signal, "stopping");
     };
     match command {
-        CsiCommand::Controller(args) => controller::run(client, &args.namespace, &args.endpoint, stop).await?,
+        CsiCommand::Controller(args) => {
+            let observer = observer("csi-controller", args.metrics);
+            controller::run_with(client, &args.namespace, &args.endpoint, observer, stop).await?;
+        }
         CsiCommand::Node(CsiNodeArgs { common, node_name, kubelet_dir, host_root, health_listen }) => {
-            let CsiArgs { endpoint, namespace } = common;
+            let CsiArgs { endpoint, namespace, metrics } = common;
             let health_listen = health_listen.map(super::listen::endpoint);
             let options = node::Options { endpoint, namespace, node_name, kubelet_dir, host_root, health_listen };
-            node::run(client, options, stop).await?;
+            node::run_with(client, options, observer("csi-node", metrics), stop).await?;
         }
     }
     Ok(())
+}
+
+fn observer(component: &'static str, arg: MetricsArg) -> Option<Observer> {
+    let calls = Calls::new(&super::exporter::start(component, arg)?);
+    Some(Arc::new(move |method, code, time| calls.record(method, &format!("{code:?}"), time)))
 }

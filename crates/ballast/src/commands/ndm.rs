@@ -23,6 +23,7 @@ pub(super) fn run(args: NdmArgs) -> anyhow::Result<()> {
             return show(&ballast_ndm::once(&args.options).await?, args.output, text);
         }
         let mut signals = StopSignals::new()?;
+        super::exporter::start("ndm", args.metrics);
         let client = kube::Client::try_default().await.map_err(|error| {
             anyhow::anyhow!(
                 "cannot connect to Kubernetes: {error}. Run in a pod with a service account, set KUBECONFIG, \

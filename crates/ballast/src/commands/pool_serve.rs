@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use ballast_local::datadir::{DataDirError, devices_in};
 use ballast_pool::{DeviceConfig, OpenOptions, Pool, PoolConfig, PoolError, label_of};
-use ballast_replica::{ServeOptions, serve};
+use ballast_replica::{ServeOptions, serve_with};
 
 use super::StopSignals;
 use crate::cli::{DeviceArg, PoolServeArgs};
@@ -15,6 +15,7 @@ pub(super) async fn run(args: PoolServeArgs) -> anyhow::Result<()> {
     // First of all: a stop that comes during recovery is an orderly one too.
     let mut signals = StopSignals::new()?;
     let listen = super::listen::endpoint(args.listen.parse()?);
+    let started = super::exporter::pool(args.metrics, &args.name);
     let cache = args.cache.unwrap_or_else(memory::default_cache);
     let options = OpenOptions {
         name: args.name.clone(),
@@ -50,7 +51,7 @@ pub(super) async fn run(args: PoolServeArgs) -> anyhow::Result<()> {
         let signal = signals.next().await;
         tracing::info!(signal, "stopping");
     });
-    serve(ServeOptions { pool, name: args.name, listen, peers, shutdown }).await?;
+    serve_with(ServeOptions { pool, name: args.name, listen, peers, shutdown }, started).await?;
     Ok(())
 }
 

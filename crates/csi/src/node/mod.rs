@@ -33,6 +33,7 @@ use self::linux::Linux;
 use self::paths::KubeletDir;
 use self::runner::Runner;
 use self::service::NodeService;
+use crate::calls::{Observed, Observer};
 use crate::identity::{DRIVER, IdentityService};
 use crate::proto::identity_server::IdentityServer;
 use crate::proto::node_server::NodeServer;
@@ -76,6 +77,16 @@ pub enum Error {
 
 /// Serves until `stop` resolves and the calls in flight have ended. Volumes stay mounted.
 pub async fn run(client: Client, options: Options, stop: impl Future<Output = ()>) -> Result<(), Error> {
+    run_with(client, options, None, stop).await
+}
+
+/// Like [`run`], and reports each call to `observer`.
+pub async fn run_with(
+    client: Client,
+    options: Options,
+    observer: Option<Observer>,
+    stop: impl Future<Output = ()>,
+) -> Result<(), Error> {
     let Options { endpoint, namespace, node_name, kubelet_dir, host_root, health_listen } = options;
     let Endpoint::Unix(socket) = &endpoint else { return Err(Error::NotUnix(endpoint)) };
     let socket_on_host = kubelet_dir.join("plugins").join(DRIVER).join(socket.file_name().unwrap_or_default());
@@ -86,7 +97,8 @@ pub async fn run(client: Client, options: Options, stop: impl Future<Output = ()
     let catalog = Api::<CStorVolume>::namespaced(client.clone(), &namespace);
     let runner = Arc::new(Runner::new(Arc::new(host), Arc::new(catalog)));
     let node = NodeService { node_name: node_name.clone(), kubelet, runner: runner.clone() };
-    let csi = Server::builder().add_service(IdentityServer::new(IdentityService)).add_service(NodeServer::new(node));
+    let node = Observed::new(NodeServer::new(node), observer);
+    let csi = Server::builder().add_service(IdentityServer::new(IdentityService)).add_service(node);
     let listener = Listener::bind(&endpoint).await?;
 
     let (health, health_service) = tonic_health::server::health_reporter();

@@ -236,9 +236,17 @@ pub fn deployment(options: &Options, settings: &PoolSettings, pool: &CStorPool, 
         image: Some(options.image.clone()),
         image_pull_policy: Some(options.image_pull_policy.clone()),
         args: Some(args),
-        // glibc otherwise keeps free memory apart for each thread: a third more for large maps (docs/performance.md).
-        env: Some(vec![env("RUST_LOG", "info"), env("MALLOC_ARENA_MAX", "2")]),
-        ports: Some(vec![container_port("pool-grpc", labels::POOL_PORT)]),
+        env: Some(vec![
+            env("RUST_LOG", "info"),
+            // glibc otherwise keeps free memory apart for each thread: a third more for large maps (docs/performance.md).
+            env("MALLOC_ARENA_MAX", "2"),
+            // Not a flag, which an older image would refuse.
+            env("BALLAST_METRICS", &format!("[::]:{}", labels::METRICS_PORT)),
+        ]),
+        ports: Some(vec![
+            container_port("pool-grpc", labels::POOL_PORT),
+            container_port("exporter", labels::METRICS_PORT),
+        ]),
         resources: settings.resources.clone(),
         startup_probe: Some(grpc_probe(labels::POOL_PORT, "", 1, START_LIMIT_S)),
         liveness_probe: Some(grpc_probe(labels::POOL_PORT, "", 10, 6)),

@@ -1,0 +1,111 @@
+//! Backups, restores, schedules and backup locations.
+
+use std::collections::{BTreeMap, HashSet};
+
+use ballast_api::k8s::backup::SCHEDULE;
+use ballast_api::k8s::{VolumeBackup, VolumeBackupLocation, VolumeRestore, VolumeSchedule};
+use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
+
+use super::{Objects, phase_or};
+use crate::Samples;
+
+fn namespace(object: &impl ResourceExt) -> &str {
+    object.meta().namespace.as_deref().unwrap_or_default()
+}
+
+/// Unix time of an RFC 3339 field.
+fn seconds(time: Option<&String>) -> Option<i64> {
+    Some(time?.parse::<Timestamp>().ok()?.as_second())
+}
+
+fn created(backup: &VolumeBackup) -> Option<i64> {
+    backup.metadata.creation_timestamp.as_ref().map(|time| time.0.as_second())
+}
+
+fn phase(backup: &VolumeBackup) -> &str {
+    phase_or(backup.status.as_ref().map(|status| &status.phase), "Pending")
+}
+
+/// One set of series for each PVC and location, however many backups there are. `now` is Unix time.
+pub(crate) fn backups(
+    samples: &mut Samples,
+    all: &Objects<VolumeBackup>,
+    schedules: &Objects<VolumeSchedule>,
+    now: i64,
+) {
+    let active = schedules.iter().filter(|schedule| !schedule.spec.suspend);
+    let active: HashSet<_> = active.map(|schedule| (namespace(&**schedule), schedule.name_any())).collect();
+    let is_scheduled = |backup: &VolumeBackup| {
+        backup.labels().get(SCHEDULE).is_some_and(|name| active.contains(&(namespace(backup), name.clone())))
+    };
+    let mut groups = BTreeMap::<_, Vec<&VolumeBackup>>::new();
+    for backup in all {
+        let spec = &backup.spec;
+        let labels =
+            [("pvc", &*spec.claim_name), ("pvc_namespace", namespace(&**backup)), ("location", &spec.location)];
+        groups.entry(labels).or_default().push(backup);
+    }
+    for (labels, group) in groups {
+        let scheduled = group.iter().copied().any(is_scheduled);
+        samples.with(&labels).set("ballast_backup_scheduled", "1 if a schedule backs the PVC up.", scheduled);
+        history(samples, &labels, &group, now);
+    }
+}
+
+fn history(samples: &mut Samples, labels: &[(&'static str, &str)], group: &[&VolumeBackup], now: i64) {
+    let in_phase =
+        |phases: &'static [&str]| group.iter().copied().filter(move |backup| phases.contains(&phase(backup)));
+    let completed = in_phase(&["Completed"]).filter_map(|backup| backup.status.as_ref());
+    let newest = completed.filter_map(|status| Some((seconds(status.snapshot_time.as_ref())?, status.uploaded_bytes)));
+    let (taken, uploaded) = newest.max().unzip();
+    // Creation times are whole seconds. In a tie, the failure counts.
+    let finished = in_phase(&["Completed", "Failed"]).map(|backup| (created(backup), phase(backup) == "Failed"));
+    let failed = finished.max().is_some_and(|(_, failed)| failed);
+    let since = |time: i64| now.saturating_sub(time).max(0);
+    let waiting = in_phase(&["Pending", "Running"]).filter_map(created).min().map_or(0, since);
+    samples
+        .with(labels)
+        .set("ballast_backup_last_timestamp_seconds", "Snapshot time of the newest complete backup.", taken)
+        .set("ballast_backup_age_seconds", "Time since that snapshot.", taken.map(since))
+        .set("ballast_backup_last_uploaded_bytes", "What the newest complete backup uploaded.", uploaded)
+        .set("ballast_backup_last_failed", "1 if the newest finished backup failed.", failed)
+        .set("ballast_backup_unfinished_seconds", "Age of the oldest pending or running backup.", waiting);
+    for name in ["Pending", "Running", "Completed", "Failed", "Purging"] {
+        let count = group.iter().filter(|backup| phase(backup) == name).count();
+        samples.with(labels).and(&[("phase", name)]).set("ballast_backups", "Number of VolumeBackups.", count);
+    }
+}
+
+pub(crate) fn schedules(samples: &mut Samples, schedules: &Objects<VolumeSchedule>) {
+    for schedule in schedules {
+        let status = schedule.status.as_ref();
+        let phase = phase_or(status.map(|status| &status.phase), "");
+        let next = status.filter(|_| phase == "Active").and_then(|status| seconds(status.next_schedule_time.as_ref()));
+        let phases = ["Active", "Suspended", "Invalid"];
+        samples
+            .with(&[("schedule", &schedule.name_any()), ("pvc_namespace", namespace(&**schedule))])
+            .one_of("ballast_schedule_phase", "1 for the VolumeSchedule's phase.", ("phase", &phases), phase)
+            .set("ballast_schedule_next_timestamp_seconds", "When an active schedule runs next.", next);
+    }
+}
+
+pub(crate) fn restores(samples: &mut Samples, restores: &Objects<VolumeRestore>) {
+    for restore in restores {
+        let phase = phase_or(restore.status.as_ref().map(|status| &status.phase), "Pending");
+        let phases = ["Pending", "Running", "Completed", "Failed"];
+        samples
+            .with(&[("pvc", &restore.spec.claim_name), ("pvc_namespace", namespace(&**restore))])
+            .and(&[("restore", &restore.name_any())])
+            .one_of("ballast_restore_phase", "1 for the VolumeRestore's phase.", ("phase", &phases), phase);
+    }
+}
+
+pub(crate) fn locations(samples: &mut Samples, locations: &Objects<VolumeBackupLocation>) {
+    for location in locations {
+        let checked = location.status.as_ref().filter(|status| !status.phase.is_empty());
+        let available = checked.map(|status| status.phase == "Available");
+        let help = "1 if the last check of the bucket succeeded.";
+        samples.with(&[("location", &location.name_any())]).set("ballast_backup_location_available", help, available);
+    }
+}

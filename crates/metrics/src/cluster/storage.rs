@@ -1,0 +1,115 @@
+//! The health of volumes, replicas, pools and block devices.
+
+use std::collections::{BTreeMap, HashMap};
+
+use ballast_api::k8s::backup::RESTORING;
+use ballast_api::k8s::records::WITNESS;
+use ballast_api::k8s::{BlockDevice, CStorPool, CStorVolume, CStorVolumeReplica, labels};
+use kube::ResourceExt;
+
+use super::{Objects, phase_or};
+use crate::Samples;
+
+const VOLUME_PHASES: [&str; 7] = ["Init", "Healthy", "Degraded", "Offline", "Unknown", "Deleting", "Invalid"];
+const POOL_PHASES: [&str; 6] = ["Init", "Healthy", "Degraded", "Offline", "Unknown", "Error"];
+
+/// The annotation holds a whole name; the label only 63 characters.
+fn named<'a>(object: &'a impl ResourceExt, key: &str) -> &'a str {
+    object.annotations().get(key).or(object.labels().get(key)).map_or("", String::as_str)
+}
+
+fn volume_labels(volume: &CStorVolume) -> [(&'static str, &str); 3] {
+    [
+        ("volume", volume.metadata.name.as_deref().unwrap_or_default()),
+        ("pvc", named(volume, labels::PERSISTENT_VOLUME_CLAIM)),
+        ("pvc_namespace", named(volume, labels::PVC_NAMESPACE)),
+    ]
+}
+
+pub(crate) fn volumes(samples: &mut Samples, volumes: &Objects<CStorVolume>, replicas: &Objects<CStorVolumeReplica>) {
+    for volume in volumes {
+        volume_health(samples, volume);
+    }
+    let by_name: HashMap<_, _> = volumes.iter().map(|volume| (volume.name_any(), volume)).collect();
+    for replica in replicas.iter().filter(|replica| !replica.labels().contains_key(WITNESS)) {
+        if let Some(volume) = by_name.get(named(&**replica, labels::CSTOR_VOLUME)) {
+            replica_health(samples, volume, replica);
+        }
+    }
+}
+
+fn volume_health(samples: &mut Samples, volume: &CStorVolume) {
+    let status = volume.status.as_ref();
+    let phase = phase_or(status.map(|status| &status.phase), "Init");
+    let replicas = status.map(|status| status.replica_statuses.as_slice()).unwrap_or_default();
+    let count = |modes: &[&str]| replicas.iter().filter(|replica| modes.contains(&replica.mode.as_str())).count();
+    let (healthy, degraded) = (count(&["Healthy"]), count(&["Degraded", "Rebuilding"]));
+    let restoring = volume.annotations().contains_key(RESTORING);
+    let code = match phase {
+        "Offline" => 1,
+        "Degraded" => 2,
+        "Healthy" => 3,
+        _ => 4,
+    };
+    samples
+        .with(&volume_labels(volume))
+        .one_of("ballast_volume_phase", "1 for the CStorVolume's phase.", ("phase", &VOLUME_PHASES), phase)
+        .set("ballast_volume_desired_replicas", "The configured replica count.", volume.spec.replication_factor)
+        .set("ballast_volume_healthy_replicas", "Replicas that are healthy.", healthy)
+        .set("ballast_volume_restoring", "1 while a backup is restored into the volume.", restoring)
+        .set("openebs_volume_status", "1 Offline, 2 Degraded, 3 Healthy, 4 Unknown.", code)
+        .set("openebs_healthy_replica_count", "Replicas that are healthy.", healthy)
+        .set("openebs_degraded_replica_count", "Replicas that are degraded or rebuilding.", degraded)
+        .set("openebs_total_replica_count", "Replicas that are running.", healthy + degraded)
+        .and(&[("storage_class", named(volume, labels::STORAGE_CLASS))])
+        .set("ballast_volume_info", "Always 1. Maps a volume to its PVC.", 1);
+}
+
+fn replica_health(samples: &mut Samples, volume: &CStorVolume, replica: &CStorVolumeReplica) {
+    let phase = phase_or(replica.status.as_ref().map(|status| &status.phase), "Init");
+    let pool = ("pool", named(replica, labels::REPLICA_POOL_NAME));
+    let code = match phase {
+        "Healthy" => 1,
+        "Degraded" => 2,
+        "Rebuilding" => 3,
+        _ => 0,
+    };
+    samples
+        .with(&volume_labels(volume))
+        .and(&[pool, ("node", named(replica, labels::REPLICA_HOSTNAME))])
+        .and(&[("replica", &replica.spec.replicaid), ("phase", phase)])
+        .set("ballast_replica_info", "Always 1. Where a replica is, and its phase.", 1);
+    let help = "0 Offline, 1 Healthy, 2 Degraded, 3 Rebuilding.";
+    samples.with(&volume_labels(volume)).and(&[pool, ("vol", &volume.name_any())]).set(
+        "openebs_replica_status",
+        help,
+        code,
+    );
+}
+
+pub(crate) fn pools(samples: &mut Samples, pools: &Objects<CStorPool>) {
+    for pool in pools {
+        let phase = phase_or(pool.status.as_ref().map(|status| &status.phase), "Init");
+        let labels = [("pool", &*pool.name_any()), ("node", &pool.spec.host_name)];
+        samples.with(&labels).one_of(
+            "ballast_pool_phase",
+            "1 for the CStorPool's phase.",
+            ("phase", &POOL_PHASES),
+            phase,
+        );
+    }
+}
+
+pub(crate) fn devices(samples: &mut Samples, devices: &Objects<BlockDevice>) {
+    let mut counts = BTreeMap::<_, usize>::new();
+    for device in devices {
+        let status = device.status.as_ref();
+        let state = phase_or(status.map(|status| &status.state), "Unknown");
+        let claim_state = phase_or(status.map(|status| &status.claim_state), "Unclaimed");
+        let labels = [("node", named(&**device, labels::HOSTNAME)), ("state", state), ("claim_state", claim_state)];
+        *counts.entry(labels).or_default() += 1;
+    }
+    for (labels, count) in counts {
+        samples.with(&labels).set("ballast_block_devices", "Number of BlockDevices.", count);
+    }
+}

@@ -1,0 +1,241 @@
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ballast_api::control::{
+    DeviceStatus, Lag, MemberStatus, PoolStatus, ReplicaStatus, ScrubResult, ScrubStatus, SideStatus, SnapshotProgress,
+};
+use k8s_openapi::serde::de::DeserializeOwned;
+use k8s_openapi::serde_json::{self, Value, json};
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use crate::calls::Calls;
+use crate::cluster::{backups, storage};
+use crate::{Exporter, Samples, pool};
+
+/// 1970-01-01T10:00:00Z
+const NOW: i64 = 36_000;
+
+fn render(source: impl Fn(&mut Samples) + Send + Sync + 'static) -> String {
+    let exporter = Exporter::new("test");
+    exporter.collect(source);
+    exporter.render()
+}
+
+/// The value of the one series called `name` that has all of `labels`.
+fn value(text: &str, name: &str, labels: &[&str]) -> Option<f64> {
+    let named = text.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
+    let found: Vec<_> = named.filter(|line| labels.iter().all(|label| line.contains(label))).collect();
+    assert!(found.len() <= 1, "{found:?}");
+    Some(found.first()?.rsplit(' ').next()?.parse().unwrap())
+}
+
+fn objects<K: DeserializeOwned>(values: impl IntoIterator<Item = Value>) -> Vec<Arc<K>> {
+    values.into_iter().map(|value| Arc::new(serde_json::from_value(value).unwrap())).collect()
+}
+
+fn pool_text() -> String {
+    let member = |replica| MemberStatus {
+        replica,
+        voter: true,
+        matched_index: Some(50),
+        in_contact: Some(true),
+        ..MemberStatus::default()
+    };
+    let rebuilding = MemberStatus {
+        matched_index: Some(8),
+        snapshot: Some(SnapshotProgress { blocks_sent: 1, blocks_total: 4 }),
+        lag: Some(Lag { bytes: 12_288, millis: 1500, eta_seconds: Some(7), ..Lag::default() }),
+        ..member(3)
+    };
+    let leader = ReplicaStatus {
+        name: "db".into(),
+        role: "leader".into(),
+        replica: 1,
+        last_index: 50,
+        mapped_bytes: 1 << 29,
+        members: vec![member(1), member(2), rebuilding],
+        ..ReplicaStatus::default()
+    };
+    let follower = ReplicaStatus { name: "web".into(), role: "follower".into(), ..leader.clone() };
+    let failed = ReplicaStatus { volume: vec![0xab; 16].into(), role: "failed".into(), ..ReplicaStatus::default() };
+    let leg = SideStatus { path: "/dev/b".into(), detail: "out".into(), damaged: 5, repaired: 4 };
+    let device = DeviceStatus { path: "mirror".into(), bad_blocks: 2, sides: vec![leg], ..DeviceStatus::default() };
+    let status = PoolStatus {
+        name: "p".into(),
+        capacity_bytes: 1000,
+        allocated_bytes: 250,
+        devices: vec![device],
+        replicas: vec![leader, follower, failed],
+        ..PoolStatus::default()
+    };
+    let last = ScrubResult { finished_s: 99, checked: 9, damaged: 3, unrepaired: 1 };
+    let scrub = ScrubStatus { state: "paused".into(), last: Some(last), ..ScrubStatus::default() };
+    render(move |samples| pool::collect(samples, &status, &scrub))
+}
+
+#[test]
+fn a_pool_reports_space_devices_and_scrub() {
+    let text = pool_text();
+    assert_eq!(value(&text, "openebs_used_pool_capacity_percent", &[]), Some(25.0));
+    assert_eq!(value(&text, "openebs_pool_status", &[]), Some(2.0));
+    assert_eq!(value(&text, "ballast_device_bad_blocks_total", &["device=\"mirror\""]), Some(2.0));
+    assert!(text.contains("# TYPE ballast_device_bad_blocks_total counter\n"), "{text}");
+    assert_eq!(value(&text, "ballast_mirror_leg_healthy", &["leg=\"/dev/b\""]), Some(0.0));
+    assert_eq!(value(&text, "ballast_scrub_state", &["paused"]), Some(1.0));
+    assert_eq!(value(&text, "ballast_scrub_last_unrepaired_blocks", &[]), Some(1.0));
+    assert_eq!(value(&text, "ballast_replica_failed", &["volume=\"abababab"]), Some(1.0));
+    assert_eq!(value(&text, "ballast_replica_allocated_bytes", &["volume=\"abababab"]), None);
+}
+
+#[test]
+fn only_the_leader_reports_lag_and_rebuilds() {
+    let text = pool_text();
+    for (name, expected) in [
+        ("ballast_replica_lag_entries", 42.0),
+        ("ballast_replica_lag_seconds", 1.5),
+        ("ballast_rebuild_sent_bytes", 4096.0),
+        ("ballast_rebuild_size_bytes", 16_384.0),
+        ("ballast_rebuild_remaining_seconds", 7.0),
+    ] {
+        assert_eq!(value(&text, name, &["replica=\"3\""]), Some(expected), "{name}");
+    }
+    assert_eq!(value(&text, "ballast_replica_state", &["replica=\"3\"", "rebuilding"]), Some(1.0));
+    assert_eq!(value(&text, "ballast_rebuild_sent_bytes", &["replica=\"2\""]), None);
+    assert_eq!(value(&text, "ballast_volume_current_voters", &[]), Some(2.0));
+    assert_eq!(value(&text, "ballast_volume_tolerated_losses", &["db"]), Some(0.0));
+    assert_eq!(value(&text, "openebs_actual_used", &[]), Some(0.5));
+}
+
+fn storage_text() -> String {
+    let modes = ["Healthy", "Rebuilding", "Unknown"]
+        .map(|mode| json!({"replicaId": "1", "mode": mode, "checkpointedIOSeq": "", "quorum": "1"}));
+    let spec = json!({"capacity": "1Gi", "replicationFactor": 3, "consistencyFactor": 2, "storagePoolClaim": "c"});
+    let metadata = json!({
+        "name": "pvc-1",
+        "labels": {"openebs.io/persistent-volume-claim": "shortened", "openebs.io/pvc-namespace": "shop"},
+        "annotations": {"openebs.io/persistent-volume-claim": "data"},
+    });
+    let volumes = objects([
+        json!({"metadata": metadata, "spec": spec, "status": {"phase": "Degraded", "replicaStatuses": modes}}),
+        json!({"metadata": {"name": "new"}, "spec": spec}),
+    ]);
+    let mut replica = ballast_api::k8s::CStorVolumeReplica::new("r", Default::default());
+    replica.metadata.labels = Some([("cstorvolume.openebs.io/name".into(), "pvc-1".into())].into());
+    replica.status.get_or_insert_default().phase = "Rebuilding".into();
+    let replicas = [Arc::new(replica)];
+    let pools = [Arc::new(ballast_api::k8s::CStorPool::new("p", Default::default()))];
+    let devices = ["a", "b"].map(|name| Arc::new(ballast_api::k8s::BlockDevice::new(name, Default::default())));
+    render(move |samples| {
+        storage::volumes(samples, &volumes, &replicas);
+        storage::pools(samples, &pools);
+        storage::devices(samples, &devices);
+    })
+}
+
+#[test]
+fn volume_series_name_the_whole_pvc() {
+    let text = storage_text();
+    for (name, expected) in [
+        ("ballast_volume_info", 1.0),
+        ("ballast_volume_healthy_replicas", 1.0),
+        ("openebs_volume_status", 2.0),
+        ("openebs_total_replica_count", 2.0),
+        ("openebs_replica_status", 3.0),
+    ] {
+        assert_eq!(value(&text, name, &["pvc=\"data\"", "pvc_namespace=\"shop\""]), Some(expected), "{name}");
+    }
+    assert_eq!(value(&text, "ballast_volume_phase", &["volume=\"new\"", "Init"]), Some(1.0));
+    assert_eq!(value(&text, "ballast_block_devices", &[]), Some(2.0));
+}
+
+fn backup_text() -> String {
+    let backup = |namespace: &str, hour: u32, phase: &str| {
+        let time = format!("1970-01-01T0{hour}:00:00Z");
+        let labels = json!({"openebs.io/schedule": "nightly"});
+        json!({
+            "metadata": {"name": hour.to_string(), "namespace": namespace, "creationTimestamp": time, "labels": labels},
+            "spec": {"claimName": "data", "location": "s3"},
+            "status": {"phase": phase, "snapshotTime": time, "uploadedBytes": hour},
+        })
+    };
+    let all = objects([
+        backup("shop", 2, "Completed"),
+        backup("shop", 1, "Completed"),
+        backup("shop", 3, "Failed"),
+        backup("shop", 4, "Running"),
+        backup("blog", 1, "Failed"),
+        backup("blog", 2, "Completed"),
+        backup("blog", 3, "Purging"),
+        backup("wiki", 1, "Failed"),
+    ]);
+    let schedules = objects([json!({
+        "metadata": {"name": "nightly", "namespace": "shop"},
+        "spec": {"schedule": "0 * * * *", "keep": 1},
+        "status": {"phase": "Active", "nextScheduleTime": "1970-01-01T11:00:00Z"},
+    })]);
+    let restores = [Arc::new(ballast_api::k8s::VolumeRestore::new("r", Default::default()))];
+    let mut location = ballast_api::k8s::VolumeBackupLocation::new("s3", Default::default());
+    location.status.get_or_insert_default().phase = "Unavailable".into();
+    let locations = [Arc::new(location)];
+    render(move |samples| {
+        backups::backups(samples, &all, &schedules, NOW);
+        backups::schedules(samples, &schedules);
+        backups::restores(samples, &restores);
+        backups::locations(samples, &locations);
+    })
+}
+
+#[test]
+fn only_complete_backups_count_for_the_age() {
+    let text = backup_text();
+    let of = |name| ["shop", "blog", "wiki"].map(|namespace| value(&text, name, &[namespace]));
+    assert_eq!(of("ballast_backup_age_seconds"), [Some(28_800.0), Some(28_800.0), None]);
+    assert_eq!(of("ballast_backup_last_uploaded_bytes"), [Some(2.0), Some(2.0), None]);
+    assert_eq!(of("ballast_backup_last_failed"), [1.0, 0.0, 1.0].map(Some));
+    assert_eq!(of("ballast_backup_unfinished_seconds"), [21_600.0, 0.0, 0.0].map(Some));
+    assert_eq!(of("ballast_backup_scheduled"), [1.0, 0.0, 0.0].map(Some));
+    assert_eq!(value(&text, "ballast_schedule_next_timestamp_seconds", &[]), Some(39_600.0));
+    assert_eq!(value(&text, "ballast_backup_location_available", &[]), Some(0.0));
+}
+
+#[test]
+fn a_standby_becomes_the_leader() {
+    let exporter = Exporter::new("operator");
+    let leadership = exporter.leadership();
+    assert_eq!(value(&exporter.render(), "ballast_leader", &[]), Some(0.0));
+    leadership.acquired();
+    assert_eq!(value(&exporter.render(), "ballast_leader", &[]), Some(1.0));
+}
+
+/// The chart's queries are checked against the manual, so the manual must be exact.
+#[test]
+fn the_manual_lists_exactly_the_series_that_exist() {
+    let exporter = Exporter::new("test");
+    exporter.leadership().acquired();
+    Calls::new(&exporter).record("Probe", "Ok", Duration::ZERO);
+    let text = [exporter.render(), pool_text(), storage_text(), backup_text()].concat();
+    let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
+    // This one needs an API server.
+    let exported: BTreeSet<_> = types.chain(["ballast_watch_errors_total"]).collect();
+    let manual = include_str!("../../../docs/monitoring.md");
+    let sections = manual.split("\n### ").filter(|section| !section.starts_with("Target series"));
+    let cells = sections.flat_map(str::lines).filter_map(|line| line.strip_prefix("| ")?.split('|').next());
+    let words = cells.flat_map(|cell| cell.split('`'));
+    let listed: BTreeSet<_> =
+        words.filter(|word| word.starts_with("ballast_") || word.starts_with("openebs_")).collect();
+    assert_eq!(listed.symmetric_difference(&exported).collect::<Vec<_>>(), Vec::<&&str>::new());
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Default::default() })]
+
+    #[test]
+    fn a_label_value_stays_inside_its_quotes(name in "[a\\\\\"\n{},= é#]{0,12}") {
+        let escaped = name.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+        let text = render(move |samples| _ = samples.with(&[("pool", &name)]).set("x", "Help.", 1));
+        let expected = format!("x{{pool=\"{escaped}\"}} 1.0");
+        prop_assert_eq!(text.lines().last(), Some(expected.as_str()));
+    }
+}
