@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::config::Config;
 use ballast_api::k8s::labels;
 use ballast_api::k8s::volume::{AntiAffinity, CStorVolume, CStorVolumeSpec};
@@ -73,6 +74,9 @@ fn add_claim(volume: &mut CStorVolume, claim: &PersistentVolumeClaim) {
         // A label may hold only the start of a name; the annotation has all of it.
         volume.labels_mut().insert(key.to_owned(), label_value(&name));
         volume.annotations_mut().insert(key.to_owned(), name);
+    }
+    if let Some(restore) = claim.annotations().get(RESTORING) {
+        volume.annotations_mut().insert(RESTORING.to_owned(), restore.clone());
     }
     if let Some(class) = class_name(claim) {
         volume.labels_mut().insert(labels::STORAGE_CLASS.to_owned(), label_value(class));

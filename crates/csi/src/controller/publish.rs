@@ -11,7 +11,7 @@ use kube::Api;
 use tonic::{Code, Status};
 
 use super::cluster::{Cluster, get, no_volume, retry, waiting};
-use super::records::{Publication, Published, is_live, read, read_or_empty, volume_id};
+use super::records::{Publication, Published, check_restored, is_live, read, read_or_empty, volume_id};
 use crate::attachment::{Attachment, CHAP_USER_PREFIX};
 use crate::capability::{Capability, required};
 use crate::proto::{ControllerPublishVolumeRequest, ControllerUnpublishVolumeRequest};
@@ -51,6 +51,7 @@ fn admit(volume: &mut CStorVolume, name: &str, node: &str, wanted: &Publication)
     if !is_live(volume) {
         return Err(no_volume(name));
     }
+    check_restored(volume)?;
     let mut published: Published = read_or_empty(volume)?;
     if let Some(existing) = published.0.get(node) {
         if (existing.multi_node, existing.read_only) != (wanted.multi_node, wanted.read_only) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::records::{Record, SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::{CStorVolume, quantity};
 use ballast_api::{SnapshotId, VolumeId};
@@ -64,6 +65,15 @@ pub(super) fn read_or_empty<R: Record + Default>(volume: &CStorVolume) -> Result
 /// Whether the volume still exists from the caller's point of view.
 pub(super) fn is_live(volume: &CStorVolume) -> bool {
     volume.metadata.deletion_timestamp.is_none() && !is_set(volume, SNAPSHOTS_ONLY)
+}
+
+/// Refuses a volume that holds only part of a backup.
+pub(super) fn check_restored(volume: &CStorVolume) -> Result<(), Status> {
+    if volume.annotations().contains_key(RESTORING) {
+        let name = volume.name_any();
+        return Err(Status::failed_precondition(format!("the VolumeRestore of volume {name} has not completed")));
+    }
+    Ok(())
 }
 
 pub(super) fn is_formed(volume: &CStorVolume) -> bool {

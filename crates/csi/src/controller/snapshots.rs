@@ -10,8 +10,8 @@ use tonic::Status;
 use super::cluster::{Cluster, no_volume, retry};
 use super::parameters::RESERVED;
 use super::records::{
-    CLONE_PREFIX, SnapshotRecord, SnapshotState, Snapshots, Taken, check_name, is_formed, is_live, read, read_or_empty,
-    volume_id,
+    CLONE_PREFIX, SnapshotRecord, SnapshotState, Snapshots, Taken, check_name, check_restored, is_formed, is_live,
+    read, read_or_empty, volume_id,
 };
 use crate::capability::required;
 use crate::content::Content;
@@ -62,6 +62,7 @@ pub(super) async fn take(cluster: &Cluster, source: &str, name: &str) -> Result<
         if !is_live(volume) {
             return Err(no_volume(source));
         }
+        check_restored(volume)?;
         if snapshots.0.len() >= MAX_SNAPSHOTS {
             return Err(Status::resource_exhausted(format!("volume {source} already has {MAX_SNAPSHOTS} snapshots")));
         }

@@ -7,12 +7,13 @@ use std::time::Duration;
 use ballast_api::attachment::{ReplaceRequest, VersionRequest};
 use ballast_api::control::snapshot_request::Action;
 use ballast_api::control::{PoolStatus, ReplicaStatus, SnapshotRequest, SnapshotStatus};
+use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::config::{Config, VolumeSettings};
 use ballast_api::k8s::policy::CStorVolumePolicy;
 use ballast_api::k8s::records::{Placement, Record as _};
 use ballast_api::k8s::{CStorPool, CStorVolume, StoragePoolClaim, labels};
 use ballast_apisim::{ApiSim, Fault};
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
 use k8s_openapi::api::events::v1::Event;
 use kube::ResourceExt as _;
 use proptest::prelude::*;
@@ -187,6 +188,24 @@ async fn persist<T>(call: impl AsyncFn() -> Result<T, Status>) -> T {
         Ok(result) => result.unwrap(),
         Err(_) => call().await.unwrap(),
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_partly_restored_volume_is_not_published_snapshotted_or_cloned() {
+    let world = World::new();
+    let claim = json!({ "metadata": { "name": "db", "namespace": NS, "annotations": { RESTORING: "uid" } } });
+    world.sim.insert::<PersistentVolumeClaim>(&from_value(claim).unwrap()).unwrap();
+    let mut request = request("v");
+    request.parameters.insert("csi.storage.k8s.io/pvc/namespace".into(), NS.into());
+    request.parameters.insert("csi.storage.k8s.io/pvc/name".into(), "db".into());
+    create::create(&world.controller(), request).await.unwrap();
+    assert_eq!(world.publish("a", Mode::SingleNodeWriter).await.unwrap_err().code(), Code::FailedPrecondition);
+    assert_eq!(world.snapshot("s").await.unwrap_err().code(), Code::FailedPrecondition);
+    assert_eq!(world.create("clone", from_volume("v")).await.unwrap_err().code(), Code::FailedPrecondition);
+    world.unpublish("a").await.unwrap();
+
+    world.sim.edit(NS, "v", |volume: &mut CStorVolume| _ = volume.annotations_mut().remove(RESTORING)).unwrap();
+    world.publish("a", Mode::SingleNodeWriter).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

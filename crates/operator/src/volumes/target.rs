@@ -2,6 +2,7 @@
 
 use ballast_api::IoLimits;
 use ballast_api::control::{Peer, TargetStatus, TargetVolume, VolumeTable};
+use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::config::{Config, VolumeSettings};
 use ballast_api::k8s::records::{REQUIRE_ATTACHMENT, SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::{CStorVolume, labels};
@@ -33,6 +34,13 @@ pub(crate) async fn ensure(
             api::delete(&deployments, &name).await?;
         }
         // No target is wanted, so its absence must not count against the volume's health.
+        return Ok((Target::Serves, None));
+    }
+    // A restore writes to the replicas directly, with the target's certificate. A target would fence it.
+    if volume.annotations().contains_key(RESTORING) && context.own(&context.deployments, &name).is_none() {
+        if let Some(tls) = &context.tls {
+            tls.issue_for(volume).await?;
+        }
         return Ok((Target::Serves, None));
     }
     let current = context.own(&context.config_maps, &name);

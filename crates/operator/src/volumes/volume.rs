@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::config::{Config, VolumeSettings};
 use ballast_api::k8s::records::{Origin, Record as _, SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels};
@@ -148,6 +149,9 @@ pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
     }
     if is_set(&volume, SNAPSHOTS_ONLY) {
         _ = next.waiting.get_or_insert(String::from("deleted; kept until its last VolumeSnapshot is deleted"));
+    }
+    if volume.annotations().contains_key(RESTORING) {
+        _ = next.waiting.get_or_insert(String::from("not served until its VolumeRestore has completed"));
     }
     report(&volumes, &volume, &old, &replicas, &seen, &next, &context).await?;
     locality::improve(&volume, &seen, formed && next == Plan::default(), &context).await;

@@ -9,5 +9,6 @@ mod limits;
 mod locality;
 mod maintenance;
 mod pool_cluster;
+mod restoring;
 mod support;
 mod witness;

@@ -126,6 +126,10 @@ impl Cluster {
     }
 
     pub(crate) fn volume(&self, name: &str, replicas: i32) {
+        self.annotated_volume(name, replicas, &[]);
+    }
+
+    pub(crate) fn annotated_volume(&self, name: &str, replicas: i32, annotations: &[(&str, &str)]) {
         let spec = CStorVolumeSpec {
             capacity: String::from("1Gi"),
             replication_factor: replicas,
@@ -136,6 +140,7 @@ impl Cluster {
         volume.metadata.namespace = Some(NAMESPACE.to_owned());
         let config = "[{name: StoragePoolClaim, value: cstor-pool}]";
         volume.annotations_mut().insert(labels::CONFIG.to_owned(), config.to_owned());
+        volume.annotations_mut().extend(annotations.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())));
         self.sim.insert(&volume).unwrap();
     }
 
