@@ -21,8 +21,13 @@ spec:
       from:
         - podSelector:
             matchExpressions:
-              - {key: app, operator: In, values: [cstor-pool, cstor-volume-manager]}
+              - {key: app, operator: In, values: [cstor-pool, cstor-volume-manager, ballast-backup]}
         {{- toYaml $control | nindent 8 }}
+    - ports: [{port: 9500}]
+      {{- with $values.metricsFrom }}
+      from:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

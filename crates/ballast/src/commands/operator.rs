@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_backup_k8s::services::Network;
 use ballast_kubeutil::lease::LeaseOptions;
 use ballast_operator::tls::{TlsOptions, Wanted};
 use ballast_operator::{Features, Grpc, Options};
@@ -11,6 +12,7 @@ use super::leading;
 use crate::cli::{OperatorArgs, TlsArgs};
 
 pub(super) async fn run(args: OperatorArgs) -> anyhow::Result<()> {
+    let report = super::exporter::operator(args.metrics, &args.namespace);
     let mut features = Features::default();
     features.tls = tls_options(args.tls)?;
     features.sparse_keep_free_percent = args.sparse_keep_free_percent;
@@ -26,9 +28,23 @@ pub(super) async fn run(args: OperatorArgs) -> anyhow::Result<()> {
         identity: args.identity,
     };
     leading(&lease, async |client, stop| {
-        Ok(ballast_operator::run_with(client, options, features, Arc::new(Grpc), Box::pin(stop.requested())).await?)
+        let _watches = report(&client);
+        let backups = ballast_backup_k8s::run(client.clone(), backup_options(&options), Arc::new(Network));
+        let storage = ballast_operator::run_with(client, options, features, Arc::new(Grpc), Box::pin(stop.requested()));
+        tokio::select! {
+            result = storage => Ok(result?),
+            () = backups => anyhow::bail!("the backup controllers have stopped"),
+        }
     })
     .await
+}
+
+fn backup_options(operator: &Options) -> ballast_backup_k8s::Options {
+    let mut options = ballast_backup_k8s::Options::new(&operator.namespace, &operator.image);
+    options.image_pull_policy.clone_from(&operator.image_pull_policy);
+    options.service_account.clone_from(&operator.service_account);
+    options.identity.clone_from(&operator.identity);
+    options
 }
 
 fn tls_options(args: TlsArgs) -> anyhow::Result<Option<TlsOptions>> {

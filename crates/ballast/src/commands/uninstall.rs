@@ -9,6 +9,7 @@ use std::fmt::{Debug, Write as _};
 use std::time::Duration;
 
 use ballast_api::k8s::{BlockDevice, CStorPool, CStorPoolCluster, CStorVolume, Disk, StoragePoolClaim, labels};
+use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -182,7 +183,7 @@ where
     let kind = || K::plural(&()).into_owned();
     let mut deleted = 0;
     for object in list(api, selector).await?.iter().filter(|object| which(object)) {
-        match api.delete(&object.name_any(), &DeleteParams::default()).await {
+        match api.delete(&object.name_any(), &DeleteParams::background()).await {
             Ok(_) => deleted += 1,
             Err(kube::Error::Api(status)) if status.is_not_found() => {}
             Err(error) => return Err(UninstallError::Server { doing: "deleting", kind: kind(), error }),
@@ -220,6 +221,8 @@ async fn clean_with(client: &Client, namespace: &str) -> Result<(), UninstallErr
     delete(&Api::<ConfigMap>::namespaced(client.clone(), namespace), MADE_BY_US, |_| true).await?;
     delete(&Api::<Secret>::namespaced(client.clone(), namespace), MADE_BY_US, |_| true).await?;
     delete(&Api::<PodDisruptionBudget>::namespaced(client.clone(), namespace), MADE_BY_US, |_| true).await?;
+    // The Jobs of failed backups and restores, which were kept for their logs.
+    delete(&Api::<Job>::namespaced(client.clone(), namespace), MADE_BY_US, |_| true).await?;
     let ours = |lease: &Lease| lease.name_any().starts_with(OUR_LEASES) || lease.name_any().ends_with(SIDECAR_LEASES);
     delete(&Api::<Lease>::namespaced(client.clone(), namespace), "", ours).await
 }

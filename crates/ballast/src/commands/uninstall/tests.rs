@@ -92,6 +92,7 @@ async fn what_the_parts_wrote_is_deleted_and_nothing_else() {
             listed(&[lease("ballast-operator"), lease("somebody-else"), lease("cstor-csi-openebs-io")])
         }
         ("GET", "configmaps") => listed(&[json!({"metadata": {"name": "ballast-peers"}})]),
+        ("GET", "jobs") => listed(&[json!({"metadata": {"name": "backup-1"}})]),
         ("GET", _) => listed(&[]),
         // One is gone by itself meanwhile.
         ("DELETE", "disk-1") => None,
@@ -99,7 +100,8 @@ async fn what_the_parts_wrote_is_deleted_and_nothing_else() {
     });
     clean_with(&client, "openebs").await.unwrap();
     let names: Vec<_> = calls.of("DELETE").iter().map(|path| plural(path).to_owned()).collect();
-    assert_eq!(names, ["blockdevice-1", "disk-1", "ballast-peers", "ballast-operator", "cstor-csi-openebs-io"]);
+    let wanted = ["blockdevice-1", "disk-1", "ballast-peers", "backup-1", "ballast-operator", "cstor-csi-openebs-io"];
+    assert_eq!(names, wanted);
 }
 
 /// A cluster with one device of a deleted pool, which is wiped at the look of this number.

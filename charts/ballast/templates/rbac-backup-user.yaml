@@ -1,0 +1,13 @@
+{{- if .Values.rbac.create }}
+# For a RoleBinding in each namespace whose users manage their own backups.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ include "ballast.fullname" . }}-backup-user
+  labels:
+    {{- include "ballast.labels" . | nindent 4 }}
+rules:
+  - apiGroups: [openebs.io]
+    resources: [volumebackups, volumerestores, volumeschedules]
+    verbs: [get, list, watch, create, update, patch, delete]
+{{- end }}

@@ -1,0 +1,250 @@
+//! The controller of VolumeBackups.
+//!
+//! ```text
+//! record the volume -> take the snapshot -> record its time -> Job -> find it in the bucket -> Completed
+//! spec.purge: record Purging -> Job -> delete the object
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ballast_api::control::snapshot_request::Action;
+use ballast_api::k8s::backup::{RESTORING, VolumeBackupStatus};
+use ballast_api::k8s::{CStorVolume, VolumeBackup};
+use ballast_api::{BLOCK_SIZE, SnapshotId};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
+use kube::api::{DeleteParams, ListParams, Preconditions};
+
+use super::context::Context;
+use super::error::Error;
+use super::jobs::{self, Observed};
+use super::volumes::{self, Bound};
+use super::{LATER, Next, SOON};
+use crate::job::object::{Kind, NewJob};
+use crate::job::state::State;
+use crate::job::{Task, Work};
+use crate::model::{
+    COMPLETED, FAILED, PENDING, PURGING, RUNNING, access, claim, created, is_finished, is_in_progress, is_purged,
+    names, rfc3339,
+};
+
+/// A backup fails if its snapshot cannot be taken within this time.
+const SNAPSHOT_DEADLINE: SignedDuration = SignedDuration::from_hours(1);
+
+pub(super) async fn reconcile(watched: Arc<VolumeBackup>, context: Arc<Context>) -> Result<Next, Error> {
+    let has_work = |backup: &VolumeBackup| is_in_progress(backup) || is_purged(backup);
+    let fresh = if has_work(&watched) { context.fresh(&*watched).await? } else { None };
+    let Some(mut backup) = fresh.filter(has_work) else { return Ok(None) };
+    let mut status = backup.status.clone().unwrap_or_default();
+    if is_purged(&backup) {
+        return reconcile_purge(&context, backup, status).await;
+    }
+    if status.phase.is_empty() {
+        PENDING.clone_into(&mut status.phase);
+    }
+    let result = advance(&context, &mut backup, &mut status).await;
+    let now = context.services.now();
+    let overdue = status.snapshot_time.is_none() && now.duration_since(created(&backup)) > SNAPSHOT_DEADLINE;
+    let delay = if result.is_ok() { SOON } else { LATER };
+    match result {
+        Ok(()) => {}
+        Err(error @ Error::Api(_)) => return Err(error),
+        Err(Error::Waiting(reason) | Error::Blocked(reason)) if overdue => {
+            (status.phase, status.message) = (FAILED.to_owned(), format!("no snapshot within an hour: {reason}"));
+        }
+        Err(Error::Waiting(reason)) => status.message = reason,
+        Err(Error::Blocked(reason)) => {
+            context.events.warning(&backup, "Blocked", &reason).await;
+            status.message = reason;
+        }
+        Err(Error::Failed(reason)) => (status.phase, status.message) = (FAILED.to_owned(), reason),
+    }
+    status.completion_time = is_finished(&status.phase).then(|| rfc3339(now));
+    context.save(&mut backup, &status).await?;
+    match status.phase.as_str() {
+        COMPLETED => context.events.normal(&backup, COMPLETED, &format!("stored as {}", status.stored_name)).await,
+        FAILED => context.events.warning(&backup, FAILED, &status.message).await,
+        _ => return Ok(Some(delay)),
+    }
+    context.sweep.notify_one();
+    Ok(None)
+}
+
+async fn advance(context: &Context, backup: &mut VolumeBackup, status: &mut VolumeBackupStatus) -> Result<(), Error> {
+    let uid = backup.uid().unwrap_or_default();
+    if let Some(observed) = jobs::observe(context, Kind::Backup, &uid).await? {
+        return follow(context, backup, status, observed).await;
+    }
+    PENDING.clone_into(&mut status.phase);
+    let snapshot: SnapshotId = uid.parse().map_err(|_| Error::Failed(format!("uid {uid} is not a UUID")))?;
+    if status.snapshot_time.is_none() {
+        context.location(&backup.spec.location, &*backup).await?;
+        let (_, Bound { volume, .. }) = source(context, backup, status).await?;
+        status.volume = volume.name_any();
+        context.save(backup, &*status).await?;
+        take_snapshot(context, &volume, snapshot, status).await?;
+        let namespace = backup.namespace().unwrap_or_default();
+        status.stored_name = names::stored(&namespace, &backup.spec.claim_name, created(&*backup), &uid);
+        context.save(backup, &*status).await?;
+    }
+    jobs::check_queue(context, Kind::Backup, &status.volume).await?;
+    check_order(context, backup, status).await?;
+    let location = context.location(&backup.spec.location, &*backup).await?;
+    // Without its Secret the pod would never start.
+    context.bucket(&location).await?;
+    let (claim, Bound { persistent, volume }) = source(context, backup, status).await?;
+    let labels = claim::describe(&claim, &persistent, &volume);
+    let work = Work::Backup { volume: volumes::replicas(context, &volume).await?, snapshot, labels };
+    let job = NewJob {
+        task: Task { address: (&location.spec).into(), name: status.stored_name.clone(), work },
+        owner: &uid,
+        volume: &status.volume,
+        secret: &location.spec.secret_name,
+        tls: jobs::uses_tls(context).await?,
+    };
+    jobs::start(context, job, BTreeMap::new()).await?;
+    (status.phase, status.message) = (RUNNING.to_owned(), String::new());
+    Ok(())
+}
+
+/// The PVC and its volume, which must be the recorded one if there is one.
+async fn source(
+    context: &Context,
+    backup: &VolumeBackup,
+    status: &VolumeBackupStatus,
+) -> Result<(PersistentVolumeClaim, Bound), Error> {
+    let name = &backup.spec.claim_name;
+    let gone = || Error::Failed(format!("PVC {name} was deleted before the backup completed"));
+    let claim = match context.beside::<PersistentVolumeClaim>(backup).get_opt(name).await? {
+        Some(claim) => claim,
+        None if status.volume.is_empty() => return Err(Error::Blocked(format!("PVC {name} does not exist"))),
+        None => return Err(gone()),
+    };
+    let bound = volumes::bound(context, &claim).await?;
+    if !status.volume.is_empty() && status.volume != bound.volume.name_any() {
+        return Err(gone());
+    }
+    if bound.volume.annotations().contains_key(RESTORING) {
+        return Err(Error::Waiting(format!("PVC {name} has not been restored completely")));
+    }
+    Ok((claim, bound))
+}
+
+async fn take_snapshot(
+    context: &Context,
+    volume: &CStorVolume,
+    snapshot: SnapshotId,
+    status: &mut VolumeBackupStatus,
+) -> Result<(), Error> {
+    let (leader, id) = (volumes::leader(context, volume).await?, volumes::id(volume)?);
+    context.services.change_snapshot(&leader, volumes::snapshot_request(Action::Take, id, snapshot)).await?;
+    let replicas = context.services.pool_status(&leader).await?.replicas;
+    let own = replicas.into_iter().filter(|replica| replica.volume == id.to_bytes());
+    let held =
+        own.flat_map(|replica| replica.snapshots).find(|held| held.snapshot == snapshot.to_bytes() && held.blocks > 0);
+    let held = held.ok_or_else(|| Error::Waiting(String::from("the leader does not list the snapshot yet")))?;
+    status.size_bytes = (held.blocks * BLOCK_SIZE as u64).cast_signed();
+    status.snapshot_time = Some(rfc3339(Timestamp::from_millisecond(held.taken_ms.cast_signed()).unwrap_or_default()));
+    Ok(())
+}
+
+/// Snapshots are uploaded oldest first, so that each is the base of the next.
+async fn check_order(context: &Context, backup: &VolumeBackup, status: &VolumeBackupStatus) -> Result<(), Error> {
+    let all = context.beside::<VolumeBackup>(backup).list(&ListParams::default()).await?;
+    let is_earlier = |other: &&VolumeBackup| {
+        let theirs = other.status.as_ref().filter(|theirs| theirs.volume == status.volume);
+        let time = theirs.and_then(|theirs| theirs.snapshot_time.as_ref());
+        is_in_progress(other)
+            && other.spec.location == backup.spec.location
+            && time.is_some()
+            && (time, other.name_any()) < (status.snapshot_time.as_ref(), backup.name_any())
+    };
+    match all.iter().find(is_earlier) {
+        Some(earlier) => Err(Error::Waiting(format!("waiting for VolumeBackup {}", earlier.name_any()))),
+        None => Ok(()),
+    }
+}
+
+async fn follow(
+    context: &Context,
+    backup: &VolumeBackup,
+    status: &mut VolumeBackupStatus,
+    observed: Observed,
+) -> Result<(), Error> {
+    match observed.state {
+        State::Active(note) => {
+            (status.phase, status.message) = (RUNNING.to_owned(), note);
+            status.percent = observed.percent.unwrap_or(status.percent);
+        }
+        State::Failed(reason) => return Err(Error::Failed(reason)),
+        State::Succeeded => {
+            let location = context.location(&backup.spec.location, backup).await?;
+            let stored = context.services.describe(&context.bucket(&location).await?, &status.stored_name).await?;
+            (status.phase, status.message, status.percent) = (COMPLETED.to_owned(), String::new(), 100);
+            status.uploaded_bytes = stored.uploaded.cast_signed();
+        }
+    }
+    Ok(())
+}
+
+async fn reconcile_purge(
+    context: &Context,
+    mut backup: VolumeBackup,
+    mut status: VolumeBackupStatus,
+) -> Result<Next, Error> {
+    if status.phase != PURGING {
+        (status.phase, status.message) = (PURGING.to_owned(), String::new());
+        context.save(&mut backup, &status).await?;
+        context.sweep.notify_one();
+    }
+    let delay = match purge(context, &backup, &status).await {
+        Ok(None) => {
+            let same =
+                DeleteParams::default().preconditions(Preconditions { uid: backup.uid(), resource_version: None });
+            context.beside::<VolumeBackup>(&backup).delete(&backup.name_any(), &same).await?;
+            context.sweep.notify_one();
+            return Ok(None);
+        }
+        Ok(Some(note)) => {
+            status.message = note;
+            SOON
+        }
+        Err(error @ Error::Api(_)) => return Err(error),
+        Err(Error::Waiting(reason)) => {
+            status.message = reason;
+            LATER
+        }
+        Err(Error::Blocked(reason) | Error::Failed(reason)) => {
+            context.events.warning(&backup, "PurgeFailed", &reason).await;
+            status.message = reason;
+            LATER
+        }
+    };
+    context.save(&mut backup, &status).await?;
+    Ok(Some(delay))
+}
+
+/// Returns a message for the status while the Job runs, and `None` once nothing is stored.
+async fn purge(context: &Context, backup: &VolumeBackup, status: &VolumeBackupStatus) -> Result<Option<String>, Error> {
+    let (uid, name) = (backup.uid().unwrap_or_default(), &status.stored_name);
+    if name.is_empty() {
+        return Ok(None);
+    }
+    let location = context.location(&backup.spec.location, backup).await?;
+    match jobs::observe(context, Kind::Purge, &uid).await?.map(|observed| observed.state) {
+        Some(State::Active(note)) => return Ok(Some(note)),
+        Some(State::Failed(reason)) => return Err(Error::Blocked(reason)),
+        Some(State::Succeeded) => return Ok(None),
+        None => {}
+    }
+    if !access::may_purge(&location.spec, &backup.namespace().unwrap_or_default(), name) {
+        return Err(Error::Blocked(format!("backup {name} belongs to another namespace")));
+    }
+    context.bucket(&location).await?;
+    let task = Task { address: (&location.spec).into(), name: name.clone(), work: Work::Purge };
+    let job = NewJob { task, owner: &uid, volume: &status.volume, secret: &location.spec.secret_name, tls: false };
+    jobs::start(context, job, BTreeMap::new()).await?;
+    Ok(Some(String::new()))
+}

@@ -1,0 +1,117 @@
+//! What the controllers share.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use ballast_api::k8s::VolumeBackupLocation;
+use ballast_kubeutil::Reporter;
+use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::api::core::v1::Secret;
+use kube::api::{Patch, PatchParams};
+use kube::{Api, Client, Resource, ResourceExt as _};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tokio::sync::Notify;
+
+use super::error::Error;
+use crate::model::{Options, access};
+use crate::services::{Bucket, Services};
+
+/// A namespaced kind.
+pub(super) trait Object:
+    Resource<DynamicType = (), Scope = NamespaceResourceScope>
+    + Serialize
+    + DeserializeOwned
+    + Clone
+    + Debug
+    + Send
+    + Sync
+    + 'static
+{
+}
+
+impl<K> Object for K where
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
+        + Serialize
+        + DeserializeOwned
+        + Clone
+        + Debug
+        + Send
+        + Sync
+        + 'static
+{
+}
+
+pub(super) struct Context {
+    pub(super) client: Client,
+    pub(super) options: Options,
+    pub(super) services: Arc<dyn Services>,
+    pub(super) events: Reporter,
+    /// Held while Jobs are counted and one is created.
+    pub(super) admission: tokio::sync::Mutex<()>,
+    /// Wakes the sweeper early.
+    pub(super) sweep: Notify,
+}
+
+impl Context {
+    pub(super) fn new(client: Client, options: Options, services: Arc<dyn Services>) -> Self {
+        let events = Reporter::new(client.clone(), "ballast-operator", &options.identity);
+        let admission = tokio::sync::Mutex::default();
+        Self { client, options, services, events, admission, sweep: Notify::new() }
+    }
+
+    /// A kind in Ballast's namespace.
+    pub(super) fn own<K: Object>(&self) -> Api<K> {
+        Api::namespaced(self.client.clone(), &self.options.namespace)
+    }
+
+    /// A kind in the namespace of `object`.
+    pub(super) fn beside<K: Object>(&self, object: &impl Object) -> Api<K> {
+        Api::namespaced(self.client.clone(), &object.namespace().unwrap_or_default())
+    }
+
+    /// The current version of a watched object, unless it is gone or being deleted.
+    pub(super) async fn fresh<K: Object>(&self, watched: &K) -> Result<Option<K>, Error> {
+        let fresh = self.beside::<K>(watched).get_opt(&watched.name_any()).await?;
+        Ok(fresh.filter(|fresh| fresh.meta().deletion_timestamp.is_none()))
+    }
+
+    /// Replaces the status if it differs. Fails if the object has changed since it was read.
+    pub(super) async fn save<K: Object>(&self, object: &mut K, status: &(impl Serialize + Sync)) -> Result<(), Error> {
+        let (old, mut new) = (json!(&*object)["status"].take(), json!(status));
+        if old == new {
+            return Ok(());
+        }
+        if let (Value::Object(old), Value::Object(new)) = (old, &mut new) {
+            for (key, _) in old {
+                new.entry(key).or_insert(Value::Null);
+            }
+        }
+        let patch = Patch::Merge(json!({"metadata": {"resourceVersion": object.resource_version()}, "status": new}));
+        let api = self.beside::<K>(&*object);
+        *object = api.patch_status(&object.name_any(), &PatchParams::default(), &patch).await?;
+        Ok(())
+    }
+
+    /// A location that the namespace of `user` may use.
+    pub(super) async fn location(&self, name: &str, user: &impl Object) -> Result<VolumeBackupLocation, Error> {
+        let (own, namespace) = (&self.options.namespace, user.namespace().unwrap_or_default());
+        match self.own::<VolumeBackupLocation>().get_opt(name).await? {
+            Some(location) if access::may_use(&location.spec, &namespace) => Ok(location),
+            Some(_) => Err(Error::Blocked(format!(
+                "VolumeBackupLocation {name} does not list namespace {namespace} in spec.namespaces"
+            ))),
+            None => Err(Error::Blocked(format!("VolumeBackupLocation {name} does not exist in namespace {own}"))),
+        }
+    }
+
+    pub(super) async fn bucket(&self, location: &VolumeBackupLocation) -> Result<Bucket, Error> {
+        let (name, namespace) = (&location.spec.secret_name, &self.options.namespace);
+        let secret = self.own::<Secret>().get_opt(name).await?;
+        let secret =
+            secret.ok_or_else(|| Error::Blocked(format!("Secret {name} does not exist in namespace {namespace}")))?;
+        let data = secret.data.into_iter().flatten().map(|(key, value)| (key, value.0));
+        Ok(Bucket::new((&location.spec).into(), data.collect()))
+    }
+}

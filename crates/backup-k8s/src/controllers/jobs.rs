@@ -1,0 +1,69 @@
+//! Starting and observing Jobs.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ballast_rpc::tls::Mode;
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::{Pod, Secret};
+use kube::ResourceExt as _;
+use kube::api::{ListParams, LogParams, PostParams};
+
+use super::context::Context;
+use super::error::Error;
+use crate::job::object::{KIND, Kind, NewJob, OWNER, SELECTOR};
+use crate::job::state::{self, State};
+
+/// The operator records the cluster's TLS mode in its own certificate's Secret.
+const CONTROL_SECRET: &str = "ballast-tls-control";
+const LOG_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) struct Observed {
+    pub(super) job: Job,
+    pub(super) state: State,
+    pub(super) percent: Option<i64>,
+}
+
+pub(super) async fn all(context: &Context) -> Result<Vec<Job>, Error> {
+    Ok(context.own::<Job>().list(&ListParams::default().labels(SELECTOR)).await?.items)
+}
+
+pub(super) async fn observe(context: &Context, kind: Kind, owner: &str) -> Result<Option<Observed>, Error> {
+    let Some(job) = context.own::<Job>().get_opt(&kind.job_name(owner)).await? else { return Ok(None) };
+    let api = context.own::<Pod>();
+    let pods =
+        api.list(&ListParams::default().labels(&format!("{OWNER}={owner},{KIND}={}", kind.as_str()))).await?.items;
+    let mut percent = None;
+    if let Some(pod) = pods.iter().find(|pod| state::phase(pod) == "Running") {
+        // Progress is optional: the kubelet may be unreachable.
+        let tail = LogParams { tail_lines: Some(5), ..LogParams::default() };
+        if let Ok(Ok(log)) = tokio::time::timeout(LOG_TIMEOUT, api.logs(&pod.name_any(), &tail)).await {
+            percent = state::percent(&log);
+        }
+    }
+    Ok(Some(Observed { state: state::state(&job, &pods), job, percent }))
+}
+
+/// `Waiting` unless a Job of this kind could start now.
+pub(super) async fn check_queue(context: &Context, kind: Kind, volume: &str) -> Result<(), Error> {
+    state::queued(kind, volume, &all(context).await?).map_or(Ok(()), |reason| Err(Error::Waiting(reason)))
+}
+
+pub(super) async fn uses_tls(context: &Context) -> Result<bool, Error> {
+    let secret = context.own::<Secret>().get_opt(CONTROL_SECRET).await?;
+    let mode = secret.and_then(|secret| String::from_utf8(secret.data?.remove("mode")?.0).ok());
+    Ok(mode.is_some_and(|mode| mode != Mode::Off.to_string()))
+}
+
+pub(super) async fn start(
+    context: &Context,
+    new: NewJob<'_>,
+    annotations: BTreeMap<String, String>,
+) -> Result<(), Error> {
+    let mut job = new.build(&context.options).map_err(|error| Error::Blocked(format!("invalid Job: {error}")))?;
+    job.annotations_mut().extend(annotations);
+    let _admission = context.admission.lock().await;
+    check_queue(context, Kind::of(&new.task.work), new.volume).await?;
+    context.own::<Job>().create(&PostParams::default(), &job).await?;
+    Ok(())
+}

@@ -1,0 +1,189 @@
+//! The controller of VolumeRestores.
+//!
+//! ```text
+//! create the PVC -> record it -> wait for its volume -> Job -> release the volume -> Completed
+//! ```
+//! The volume is created with the annotation [`RESTORING`], so it has no target. A Job starts only
+//! while the annotation is there, and the annotation is removed only after a Job has succeeded.
+
+use std::sync::Arc;
+
+use ballast_api::k8s::backup::{RESTORING, VolumeRestoreStatus};
+use ballast_api::k8s::{CStorVolume, VolumeBackupLocation, VolumeRestore};
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::api::{Patch, PatchParams, PostParams};
+use kube::{Api, ResourceExt as _};
+use serde_json::json;
+
+use super::context::{Context, Object};
+use super::error::Error;
+use super::{LATER, Next, SOON, jobs, volumes};
+use crate::job::object::{Kind, NewJob};
+use crate::job::state::State;
+use crate::job::{Task, Work};
+use crate::model::claim::{self, CONTENT, Stored};
+use crate::model::{COMPLETED, FAILED, PENDING, RUNNING, access, is_finished, rfc3339};
+
+pub(super) async fn reconcile(watched: Arc<VolumeRestore>, context: Arc<Context>) -> Result<Next, Error> {
+    let has_work = |restore: &VolumeRestore| !restore.status.as_ref().is_some_and(|status| is_finished(&status.phase));
+    let fresh = if has_work(&watched) { context.fresh(&*watched).await? } else { None };
+    let Some(mut restore) = fresh.filter(has_work) else { return Ok(None) };
+    let mut status = restore.status.clone().unwrap_or_default();
+    if status.phase.is_empty() {
+        PENDING.clone_into(&mut status.phase);
+    }
+    let mut delay = SOON;
+    match advance(&context, &mut restore, &mut status).await {
+        Ok(()) => {}
+        Err(error @ Error::Api(_)) => return Err(error),
+        Err(Error::Waiting(reason)) => status.message = reason,
+        Err(Error::Blocked(reason)) => {
+            context.events.warning(&restore, "Blocked", &reason).await;
+            (status.message, delay) = (reason, LATER);
+        }
+        Err(Error::Failed(reason)) => (status.phase, status.message) = (FAILED.to_owned(), reason),
+    }
+    status.completion_time = is_finished(&status.phase).then(|| rfc3339(context.services.now()));
+    context.save(&mut restore, &status).await?;
+    match status.phase.as_str() {
+        COMPLETED => {
+            context.events.normal(&restore, COMPLETED, &format!("PVC {} is ready", restore.spec.claim_name)).await
+        }
+        FAILED => context.events.warning(&restore, FAILED, &status.message).await,
+        _ => return Ok(Some(delay)),
+    }
+    context.sweep.notify_one();
+    Ok(None)
+}
+
+fn is_held(object: &impl Object, restore: &VolumeRestore) -> bool {
+    object.annotations().get(RESTORING).is_some_and(|holder| Some(holder) == restore.metadata.uid.as_ref())
+}
+
+async fn advance(
+    context: &Context,
+    restore: &mut VolumeRestore,
+    status: &mut VolumeRestoreStatus,
+) -> Result<(), Error> {
+    let claim = ensure_claim(context, restore, status).await?;
+    let name = claim.name_any();
+    let volume = match volumes::bound(context, &claim).await {
+        Err(Error::Waiting(reason)) => return Err(Error::Waiting(format!("{reason}; see its events"))),
+        bound => bound?.volume,
+    };
+    status.volume = volume.name_any();
+    let observed = jobs::observe(context, Kind::Restore, &restore.uid().unwrap_or_default()).await?;
+    match observed.map(|observed| (observed.state, observed.job, observed.percent)) {
+        Some((State::Succeeded, job, _)) => {
+            release(context, restore, (&claim, &volume), &job).await?;
+            (status.phase, status.message, status.percent) = (COMPLETED.to_owned(), String::new(), 100);
+        }
+        _ if !is_held(&volume, restore) => {
+            return Err(Error::Failed(format!(
+                "PVC {name} does NOT hold the backup: its volume {} lacks the annotation {RESTORING}. It was an \
+                 existing PersistentVolume, or its provisioner is older than the operator",
+                status.volume
+            )));
+        }
+        Some((State::Failed(reason), ..)) => {
+            return Err(Error::Failed(format!("{reason}. PVC {name} is incomplete and cannot be used; delete it")));
+        }
+        Some((State::Active(note), _, percent)) => {
+            (status.phase, status.message) = (RUNNING.to_owned(), note);
+            status.percent = percent.unwrap_or(status.percent);
+        }
+        None => {
+            start(context, restore, &volume).await?;
+            (status.phase, status.message) = (RUNNING.to_owned(), String::new());
+        }
+    }
+    Ok(())
+}
+
+/// The PVC that this restore has created, now or earlier.
+async fn ensure_claim(
+    context: &Context,
+    restore: &mut VolumeRestore,
+    status: &mut VolumeRestoreStatus,
+) -> Result<PersistentVolumeClaim, Error> {
+    let (claims, name) = (context.beside::<PersistentVolumeClaim>(&*restore), restore.spec.claim_name.clone());
+    let existing = claims.get_opt(&name).await?;
+    if !status.claim_uid.is_empty() {
+        let own = existing.filter(|claim| claim.metadata.uid.as_ref() == Some(&status.claim_uid));
+        return own.ok_or_else(|| Error::Failed(format!("PVC {name} was deleted before the restore completed")));
+    }
+    let claim = match existing {
+        Some(claim) if is_held(&claim, restore) => claim,
+        Some(claim) if claim.metadata.deletion_timestamp.is_some() => {
+            return Err(Error::Waiting(format!("an earlier PVC {name} is still being deleted")));
+        }
+        Some(_) => return Err(Error::Failed(format!("PVC {name} already exists; a restore never overwrites one"))),
+        None => {
+            let (_, stored) = find(context, restore).await?;
+            let class_name = claim::class_name(restore, &stored)?;
+            // Listing keeps a name from the bucket out of the request's path.
+            let classes = Api::<StorageClass>::all(context.client.clone()).list(&Default::default()).await?;
+            let class = classes.iter().find(|class| class.name_any() == class_name);
+            let class = class.ok_or_else(|| Error::Blocked(format!("StorageClass {class_name} does not exist")))?;
+            claims.create(&PostParams::default(), &claim::for_restore(restore, &stored, class)?).await?
+        }
+    };
+    status.claim_uid = claim.uid().unwrap_or_default();
+    context.save(restore, &*status).await?;
+    Ok(claim)
+}
+
+/// Checks the permission first, so that the result tells nothing about other namespaces' backups.
+async fn find(context: &Context, restore: &VolumeRestore) -> Result<(VolumeBackupLocation, Stored), Error> {
+    let (location, name) = (context.location(&restore.spec.location, restore).await?, &restore.spec.stored_name);
+    if !access::may_restore(&location.spec, &restore.namespace().unwrap_or_default(), name) {
+        return Err(Error::Blocked(format!(
+            "{name:?} is not the stored name of a backup of this namespace, and spec.sharedRestores of \
+             VolumeBackupLocation {} does not allow it",
+            location.name_any()
+        )));
+    }
+    let stored = context.services.describe(&context.bucket(&location).await?, name).await?;
+    Ok((location, stored))
+}
+
+async fn start(context: &Context, restore: &VolumeRestore, volume: &CStorVolume) -> Result<(), Error> {
+    let name = volume.name_any();
+    jobs::check_queue(context, Kind::Restore, &name).await?;
+    let work = Work::Restore { volume: volumes::replicas(context, volume).await? };
+    let (location, stored) = find(context, restore).await?;
+    let job = NewJob {
+        task: Task { address: (&location.spec).into(), name: restore.spec.stored_name.clone(), work },
+        owner: &restore.uid().unwrap_or_default(),
+        volume: &name,
+        secret: &location.spec.secret_name,
+        tls: jobs::uses_tls(context).await?,
+    };
+    jobs::start(context, job, [(CONTENT.to_owned(), stored.content().to_owned())].into()).await
+}
+
+/// Lets the operator start the target. The same write stops the node plugin from formatting the volume.
+async fn release(
+    context: &Context,
+    restore: &VolumeRestore,
+    (claim, volume): (&PersistentVolumeClaim, &CStorVolume),
+    job: &Job,
+) -> Result<(), Error> {
+    if is_held(volume, restore) {
+        let mut annotations = json!({RESTORING: null});
+        if volume.annotations().contains_key(CONTENT) {
+            annotations[CONTENT] = json!(job.annotations().get(CONTENT).map_or("used", String::as_str));
+        }
+        let patch = Patch::Merge(json!({"metadata": {"uid": volume.uid(), "annotations": annotations}}));
+        context.own::<CStorVolume>().patch(&volume.name_any(), &PatchParams::default(), &patch).await?;
+    }
+    // A copy of the PVC's manifest would otherwise get a volume that waits for ever.
+    if is_held(claim, restore) {
+        let patch = Patch::Merge(json!({"metadata": {"uid": claim.uid(), "annotations": {RESTORING: null}}}));
+        let claims = context.beside::<PersistentVolumeClaim>(claim);
+        claims.patch(&claim.name_any(), &PatchParams::default(), &patch).await?;
+    }
+    Ok(())
+}

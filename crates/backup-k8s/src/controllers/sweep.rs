@@ -1,0 +1,100 @@
+//! Deletes the Jobs and snapshots that no VolumeBackup or VolumeRestore needs.
+//!
+//! Jobs and snapshots are read before their owners, so the owner of each is seen if it exists.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ballast_api::VolumeId;
+use ballast_api::control::ReplicaStatus;
+use ballast_api::control::snapshot_request::Action;
+use ballast_api::k8s::{CStorPool, VolumeBackup, VolumeRestore};
+use futures_util::future::join_all;
+use k8s_openapi::api::batch::v1::Job;
+use kube::api::{DeleteParams, ListParams};
+use kube::{Api, ResourceExt as _};
+
+use super::context::{Context, Object};
+use super::error::Error;
+use super::{RECONCILE_TIMEOUT, jobs, volumes};
+use crate::job::object::{KIND, Kind, OWNER};
+use crate::job::state::has_failed;
+use crate::model::{FAILED, is_finished, is_in_progress, is_purged, phase_of, snapshots};
+
+const INTERVAL: Duration = Duration::from_secs(30);
+const MIN_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(super) async fn run(context: Arc<Context>) {
+    loop {
+        tokio::time::sleep(MIN_INTERVAL).await;
+        if let Ok(Err(error)) = tokio::time::timeout(RECONCILE_TIMEOUT, sweep(&context)).await {
+            tracing::warn!(%error, "cannot clean up after backups; will retry");
+        }
+        _ = tokio::time::timeout(INTERVAL, context.sweep.notified()).await;
+    }
+}
+
+async fn sweep(context: &Context) -> Result<(), Error> {
+    let (jobs, leaders) = (jobs::all(context).await?, leaders_with_snapshots(context).await?);
+    if jobs.is_empty() && leaders.is_empty() {
+        return Ok(());
+    }
+    let (backups, restores) = (by_uid(context).await?, by_uid(context).await?);
+    for job in &jobs {
+        if job.metadata.deletion_timestamp.is_none() && !is_needed(job, &backups, &restores) {
+            // In the foreground, the Job holds its place in the queue until its pods are gone.
+            context.own::<Job>().delete(&job.name_any(), &DeleteParams::foreground()).await?;
+        }
+    }
+    for (endpoint, replica) in leaders {
+        let Ok(volume) = VolumeId::from_slice(&replica.volume) else { continue };
+        for snapshot in snapshots::obsolete(&replica.snapshots, &backups) {
+            let request = volumes::snapshot_request(Action::Delete, volume, snapshot);
+            if let Err(error) = context.services.change_snapshot(&endpoint, request).await {
+                tracing::warn!(volume = replica.name, %snapshot, %error, "cannot delete a backup's snapshot; will retry");
+                break;
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn by_uid<K: Object>(context: &Context) -> Result<HashMap<String, K>, Error> {
+    let all = Api::<K>::all(context.client.clone()).list(&ListParams::default()).await?;
+    Ok(all.into_iter().filter_map(|object| Some((object.uid()?, object))).collect())
+}
+
+/// The leading replicas that hold snapshots of backups, with their pools' endpoints.
+async fn leaders_with_snapshots(context: &Context) -> Result<Vec<(String, ReplicaStatus)>, Error> {
+    let pools = Api::<CStorPool>::all(context.client.clone()).list(&ListParams::default()).await?;
+    let endpoints: Vec<String> = pools.into_iter().filter_map(|pool| pool.status?.endpoint).collect();
+    let mut calls = Vec::new();
+    for endpoint in &endpoints {
+        calls.push(context.services.pool_status(endpoint));
+    }
+    let mut leaders = Vec::new();
+    for (status, endpoint) in join_all(calls).await.into_iter().zip(&endpoints) {
+        for replica in status.map(|status| status.replicas).unwrap_or_default() {
+            if replica.role == "leader" && replica.snapshots.iter().any(|held| snapshots::automatic(held).is_some()) {
+                leaders.push((endpoint.clone(), replica));
+            }
+        }
+    }
+    Ok(leaders)
+}
+
+/// A failed Job stays as long as its owner, for its logs.
+fn is_needed(job: &Job, backups: &HashMap<String, VolumeBackup>, restores: &HashMap<String, VolumeRestore>) -> bool {
+    let Some(owner) = job.labels().get(OWNER) else { return true };
+    if let Some(restore) = restores.get(owner) {
+        return has_failed(job) || !restore.status.as_ref().is_some_and(|status| is_finished(&status.phase));
+    }
+    backups.get(owner).is_some_and(|backup| {
+        if job.labels().get(KIND).is_some_and(|kind| kind == Kind::Purge.as_str()) {
+            is_purged(backup)
+        } else {
+            is_in_progress(backup) || (has_failed(job) && phase_of(backup) == FAILED)
+        }
+    })
+}

@@ -1,0 +1,220 @@
+//! A simulated cluster: an API server, one pool, one bucket, a provisioner and a Job controller.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use ballast_api::control::snapshot_request::Action;
+use ballast_api::control::{PoolStatus, ReplicaStatus, SnapshotRequest, SnapshotStatus};
+use ballast_api::k8s::backup::RESTORING;
+use ballast_api::k8s::records::volume_id;
+use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, VolumeBackupLocation, labels};
+use ballast_api::{PoolId, VolumeId};
+use ballast_apisim::ApiSim;
+use jiff::Timestamp;
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Secret};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::ResourceExt as _;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, from_value, json};
+use tokio::task::JoinSet;
+
+use crate::job::{Task, Work};
+use crate::model::Options;
+use crate::services::{Bucket, CallError, Services, Stored};
+
+pub(super) const OWN: &str = "openebs";
+pub(super) const SHOP: &str = "shop";
+
+#[derive(Default)]
+pub(super) struct Data {
+    pub(super) snapshots: HashMap<VolumeId, Vec<SnapshotStatus>>,
+    pub(super) bucket: BTreeMap<String, Stored>,
+    /// The backup that each volume was filled from.
+    pub(super) restored: HashMap<VolumeId, String>,
+    pub(super) jobs_fail: bool,
+    pub(super) jobs_hang: bool,
+    /// As a provisioner from before backups would.
+    pub(super) drops_annotation: bool,
+}
+
+pub(super) struct World {
+    pub(super) sim: ApiSim,
+    data: Mutex<Data>,
+}
+
+#[tonic::async_trait]
+impl Services for World {
+    fn now(&self) -> Timestamp {
+        self.sim.now()
+    }
+
+    async fn pool_status(&self, _: &str) -> Result<PoolStatus, CallError> {
+        let replica = |(volume, held): (&VolumeId, &Vec<SnapshotStatus>)| ReplicaStatus {
+            volume: volume.to_bytes(),
+            role: String::from("leader"),
+            snapshots: held.clone(),
+            ..ReplicaStatus::default()
+        };
+        Ok(PoolStatus { replicas: self.data().snapshots.iter().map(replica).collect(), ..PoolStatus::default() })
+    }
+
+    async fn change_snapshot(&self, _: &str, request: SnapshotRequest) -> Result<(), CallError> {
+        let mut data = self.data();
+        let held = data.snapshots.entry(VolumeId::from_slice(&request.volume).unwrap()).or_default();
+        if request.action() == Action::Delete {
+            held.retain(|held| held.snapshot != request.snapshot);
+        } else if held.iter().all(|held| held.snapshot != request.snapshot) {
+            let (SnapshotRequest { snapshot, name, .. }, taken_ms) = (request, self.now().as_millisecond() as u64);
+            held.push(SnapshotStatus { snapshot, name, taken_ms, blocks: 1 << 18, mapped_blocks: 1 });
+        }
+        Ok(())
+    }
+
+    async fn list(&self, _: &Bucket) -> Result<Vec<String>, CallError> {
+        Ok(self.stored())
+    }
+
+    async fn describe(&self, _: &Bucket, name: &str) -> Result<Stored, CallError> {
+        self.data().bucket.get(name).cloned().ok_or_else(|| CallError::Permanent(format!("no backup {name}")))
+    }
+}
+
+impl World {
+    /// The tasks end when the set is dropped. A frozen operator is replaced by a new one.
+    pub(super) fn start() -> (Arc<Self>, JoinSet<()>) {
+        let world = Arc::new(Self { sim: ApiSim::new(1), data: Mutex::default() });
+        for namespace in [OWN, SHOP, "blog"] {
+            world.sim.namespace(namespace).unwrap();
+        }
+        world.add::<CStorPool>("", "pool", json!({"spec": {}, "status": {"endpoint": "pool:1"}}));
+        world.add::<StorageClass>("", "fast", json!({"provisioner": "cstor.csi.openebs.io"}));
+        world.add::<Secret>(OWN, "keys", json!({}));
+        let spec = json!({"url": "s3://b", "secretName": "keys", "namespaces": [SHOP, "blog"]});
+        world.add::<VolumeBackupLocation>(OWN, "s3", json!({"spec": spec}));
+        world.add::<PersistentVolumeClaim>(SHOP, "db", json!({"spec": {"storageClassName": "fast"}}));
+        world.tick();
+        let (mut tasks, cluster, operator) = (JoinSet::new(), world.clone(), world.clone());
+        tasks.spawn(async move {
+            loop {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                cluster.tick();
+            }
+        });
+        tasks.spawn(async move {
+            for run in 0..2 {
+                let connection = operator.sim.connect(&format!("operator-{run}"));
+                tokio::select! {
+                    () = crate::run(connection.client(), Options::new(OWN, "ballast:1"), operator.clone()) => {}
+                    _ = connection.frozen(Duration::from_secs(86_400)) => {}
+                }
+            }
+        });
+        (world, tasks)
+    }
+
+    pub(super) fn data(&self) -> MutexGuard<'_, Data> {
+        self.data.lock().unwrap()
+    }
+
+    pub(super) fn stored(&self) -> Vec<String> {
+        self.data().bucket.keys().cloned().collect()
+    }
+
+    pub(super) fn snapshot_count(&self) -> usize {
+        self.data().snapshots.values().map(Vec::len).sum()
+    }
+
+    pub(super) fn add<K>(&self, namespace: &str, name: &str, mut object: Value) -> K
+    where
+        K: kube::Resource<DynamicType = ()> + Serialize + DeserializeOwned,
+    {
+        object["metadata"]["name"] = json!(name);
+        object["metadata"]["namespace"] = json!(Some(namespace).filter(|namespace| !namespace.is_empty()));
+        self.sim.insert(&from_value::<K>(object).unwrap()).unwrap()
+    }
+
+    pub(super) fn status<K>(&self, namespace: &str, name: &str) -> Value
+    where
+        K: kube::Resource<DynamicType = ()> + Serialize + DeserializeOwned,
+    {
+        json!(self.sim.get::<K>(namespace, name))["status"].clone()
+    }
+
+    pub(super) fn volume_of(&self, claim: &str) -> CStorVolume {
+        self.sim.get(OWN, &format!("pvc-{claim}")).unwrap()
+    }
+
+    pub(super) async fn until(&self, what: &str, holds: impl Fn() -> bool) {
+        for _ in 0..600 {
+            if holds() {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+        panic!("not in five minutes: {what}\n{:#}", json!(self.sim.snapshot(&["volumebackups", "volumerestores"])));
+    }
+
+    fn tick(&self) {
+        self.sim
+            .list::<PersistentVolumeClaim>()
+            .iter()
+            .filter(|claim| json!(claim)["spec"]["volumeName"].is_null())
+            .for_each(|claim| self.provision(claim));
+        if !self.data().jobs_hang {
+            self.sim
+                .list::<Job>()
+                .iter()
+                .filter(|job| json!(job)["status"]["conditions"].is_null())
+                .for_each(|job| self.run(job));
+        }
+    }
+
+    fn provision(&self, claim: &PersistentVolumeClaim) {
+        let name = format!("pvc-{}", claim.name_any());
+        let mut annotations = json!({"openebs.io/content": if claim.name_any() == "db" { "used" } else { "blank" }});
+        if let Some(restore) = claim.annotations().get(RESTORING).filter(|_| !self.data().drops_annotation) {
+            annotations[RESTORING] = json!(restore);
+        }
+        let spec = json!({"capacity": "1Gi", "replicationFactor": 1});
+        let volume = json!({"metadata": {"annotations": annotations}, "spec": spec, "status": {"leader": "pool"}});
+        self.add::<CStorVolume>(OWN, &name, volume);
+        let labels = json!({labels::CSTOR_VOLUME: name, labels::REPLICA_POOL_NAME: "pool"});
+        let replica = json!({"metadata": {"labels": labels}, "spec": {"poolID": PoolId::from_bytes([1; 16])}});
+        self.add::<CStorVolumeReplica>(OWN, &name, replica);
+        let csi = json!({"driver": "cstor.csi.openebs.io", "volumeHandle": name});
+        let spec = json!({"csi": csi, "claimRef": {"uid": claim.uid()}, "storageClassName": "fast"});
+        self.add::<PersistentVolume>("", &name, json!({"spec": spec}));
+        let bind = |claim: &mut PersistentVolumeClaim| {
+            claim.spec.as_mut().unwrap().volume_name = Some(name);
+            claim.status = from_value(json!({"phase": "Bound"})).ok();
+        };
+        self.sim.edit(&claim.namespace().unwrap(), &claim.name_any(), bind).unwrap();
+    }
+
+    fn run(&self, job: &Job) {
+        let argument = &json!(job)["spec"]["template"]["spec"]["containers"][0]["args"][4];
+        let task: Task = serde_json::from_str(argument.as_str().unwrap()).unwrap();
+        let mut data = self.data();
+        match task.work {
+            _ if data.jobs_fail => {}
+            Work::Backup { volume, snapshot, labels } => {
+                assert!(data.snapshots[&volume.id].iter().any(|held| held.snapshot == snapshot.to_bytes()));
+                assert_eq!(volume.pools.len(), 1);
+                data.bucket.insert(task.name, Stored { size: 1 << 30, uploaded: 7, labels });
+            }
+            Work::Restore { volume } => {
+                let object =
+                    self.sim.list::<CStorVolume>().into_iter().find(|object| volume_id(object) == Some(volume.id));
+                assert!(object.unwrap().annotations().contains_key(RESTORING), "a served volume was erased");
+                data.restored.insert(volume.id, task.name);
+            }
+            Work::Purge => _ = data.bucket.remove(&task.name),
+        }
+        let condition = json!({"type": if data.jobs_fail { "Failed" } else { "Complete" }, "status": "True", "message": "bad luck"});
+        let finish = |job: &mut Job| job.status = from_value(json!({"conditions": [condition]})).ok();
+        self.sim.edit(OWN, &job.name_any(), finish).unwrap();
+    }
+}

@@ -1,0 +1,64 @@
+//! The Jobs that move data. They have no access to the Kubernetes API.
+//!
+//! A Job gets its [`Task`] as an argument and its credentials as files. It reports progress on
+//! standard output, and an error as its termination message.
+
+pub(crate) mod object;
+mod process;
+pub(crate) mod state;
+
+use std::collections::BTreeMap;
+
+use ballast_api::{PoolId, SnapshotId, VolumeId};
+pub use process::{Failure, run};
+use serde::{Deserialize, Serialize};
+
+use crate::services::Address;
+
+/// The exit code after an error that a retry cannot fix.
+pub const PERMANENT_FAILURE: i32 = 3;
+
+/// Starts a line of output that ends with a percentage.
+const PROGRESS: &str = "progress: ";
+
+/// What one Job does.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Task {
+    /// The location.
+    pub address: Address,
+    /// The backup's name in the location.
+    pub name: String,
+    /// What to do with that backup.
+    pub work: Work,
+}
+
+/// The kinds of [`Task`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Work {
+    /// Uploads a snapshot.
+    Backup {
+        /// The snapshot's volume.
+        volume: Replicas,
+        /// The snapshot, which the operator has taken.
+        snapshot: SnapshotId,
+        /// Stored with the backup.
+        labels: BTreeMap<String, String>,
+    },
+    /// Erases a volume and fills it.
+    Restore {
+        /// A volume that has never been served.
+        volume: Replicas,
+    },
+    /// Deletes the backup.
+    Purge,
+}
+
+/// Where a volume is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replicas {
+    /// The volume's id in the pools.
+    pub id: VolumeId,
+    /// The pools that hold its data, with their endpoints.
+    pub pools: Vec<(PoolId, String)>,
+}

@@ -1,0 +1,19 @@
+//! Backups, restores and schedules on Kubernetes. See `docs/kubernetes-backups.md`.
+//!
+//! Each layer imports only from those before it:
+//!
+//! * `model`: names, permissions, retention and other decisions, without I/O;
+//! * [`services`]: calls to pools and buckets;
+//! * [`job`]: the Jobs that move data, and the program that runs in them;
+//! * `controllers`: one per kind, and a sweeper for Jobs and snapshots that nothing needs.
+//!
+//! The controllers may be killed between any two requests. They use no finalizers, so they never
+//! block the deletion of a PVC or a namespace.
+
+mod controllers;
+pub mod job;
+mod model;
+pub mod services;
+
+pub use controllers::run;
+pub use model::Options;

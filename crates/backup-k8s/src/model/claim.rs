@@ -1,0 +1,243 @@
+//! What a backup records about its PVC, and the PVC that a restore creates from that.
+
+use std::collections::BTreeMap;
+
+use ballast_api::k8s::backup::RESTORING;
+use ballast_api::k8s::records::is_set;
+use ballast_api::k8s::{CStorVolume, VolumeRestore, labels, quantity};
+use k8s_openapi::api::core::v1::{
+    PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec, VolumeResourceRequirements,
+};
+use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kube::ResourceExt as _;
+use kube::api::ObjectMeta;
+
+const CSI_DRIVER: &str = "cstor.csi.openebs.io";
+const IN_TREE_PROVISIONER: &str = "openebs.io/provisioner-iscsi";
+const DEFAULT_FILE_SYSTEM: &str = "ext4";
+const FILESYSTEM: &str = "Filesystem";
+const BLOCK: &str = "Block";
+
+/// The CSI driver's annotations on a CStorVolume: whether it may be formatted, and whether it uses LUKS.
+pub(crate) const CONTENT: &str = "openebs.io/content";
+const LUKS: &str = "openebs.io/encrypted";
+
+/// The labels of a stored backup. Backups outlive releases, so these never change.
+mod key {
+    pub(super) const NAMESPACE: &str = "namespace";
+    pub(super) const CLAIM: &str = "pvc";
+    pub(super) const CLASS: &str = "storageClass";
+    pub(super) const MODE: &str = "volumeMode";
+    pub(super) const ACCESS: &str = "accessModes";
+    pub(super) const FILE_SYSTEM: &str = "fsType";
+    pub(super) const LUKS: &str = "luks";
+    pub(super) const UNUSED: &str = "unused";
+}
+
+/// A complete backup in a location.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Stored {
+    /// The volume's size in bytes.
+    pub size: u64,
+    /// The bytes that it added to the location.
+    pub uploaded: u64,
+    /// Describes its PVC. Empty if Kubernetes did not create the backup.
+    pub labels: BTreeMap<String, String>,
+}
+
+impl Stored {
+    fn label(&self, key: &str) -> Option<&str> {
+        self.labels.get(key).map(String::as_str)
+    }
+
+    /// The restored volume's [`CONTENT`]. Only one that no pod ever had may be formatted.
+    pub(crate) fn content(&self) -> &'static str {
+        if self.label(key::UNUSED) == Some("true") { "formatting" } else { "used" }
+    }
+}
+
+/// Why a backup cannot be restored as requested.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Mismatch {
+    #[error("the backup names no StorageClass; set spec.storageClassName")]
+    NoClass,
+    #[error("StorageClass {0} does not belong to Ballast; set spec.storageClassName")]
+    ForeignClass(String),
+    #[error("the StorageClass must have encrypted: \"{0}\", like the volume that was backed up")]
+    Encryption(bool),
+    #[error("the backup holds {stored}, but the StorageClass has fsType {class}")]
+    FileSystem { stored: String, class: String },
+    #[error("spec.size: {0}")]
+    Size(#[from] quantity::QuantityError),
+    #[error("spec.size must be at least the backup's {0} bytes")]
+    TooSmall(u64),
+    #[error("spec.volumeMode must be Filesystem or Block")]
+    Mode,
+}
+
+/// The name of the CStorVolume behind a PersistentVolume of either driver.
+pub(crate) fn volume_name(persistent: &PersistentVolume) -> Option<&str> {
+    let spec = persistent.spec.as_ref()?;
+    match &spec.csi {
+        Some(csi) => (csi.driver == CSI_DRIVER).then_some(csi.volume_handle.as_str()),
+        None => spec.iscsi.as_ref()?.iqn.strip_prefix(labels::IQN_PREFIX),
+    }
+}
+
+/// The labels to store with a backup. `volume` must have been read after the snapshot was taken.
+pub(crate) fn describe(
+    claim: &PersistentVolumeClaim,
+    persistent: &PersistentVolume,
+    volume: &CStorVolume,
+) -> BTreeMap<String, String> {
+    let spec = persistent.spec.clone().unwrap_or_default();
+    let wanted = claim.spec.clone().unwrap_or_default();
+    let mode = spec.volume_mode.unwrap_or_else(|| FILESYSTEM.to_owned());
+    let file_system =
+        spec.csi.and_then(|csi| csi.fs_type).or_else(|| spec.iscsi?.fs_type).filter(|name| !name.is_empty());
+    let file_system = (mode == FILESYSTEM).then(|| file_system.unwrap_or_else(|| DEFAULT_FILE_SYSTEM.to_owned()));
+    let unused = volume.annotations().get(CONTENT).is_some_and(|content| content == "blank" || content == "formatting");
+    let labels = [
+        (key::NAMESPACE, claim.namespace()),
+        (key::CLAIM, Some(claim.name_any())),
+        (key::CLASS, spec.storage_class_name.filter(|name| !name.is_empty())),
+        (key::ACCESS, wanted.access_modes.map(|modes| modes.join(","))),
+        (key::MODE, Some(mode)),
+        (key::FILE_SYSTEM, file_system),
+        (key::LUKS, Some(is_set(volume, LUKS).to_string())),
+        (key::UNUSED, Some(unused.to_string())),
+    ];
+    labels.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect()
+}
+
+pub(crate) fn class_name<'a>(restore: &'a VolumeRestore, stored: &'a Stored) -> Result<&'a str, Mismatch> {
+    restore.spec.storage_class_name.as_deref().or(stored.label(key::CLASS)).ok_or(Mismatch::NoClass)
+}
+
+/// The PVC for a restore. Its annotation makes the provisioners create a volume without a target.
+pub(crate) fn for_restore(
+    restore: &VolumeRestore,
+    stored: &Stored,
+    class: &StorageClass,
+) -> Result<PersistentVolumeClaim, Mismatch> {
+    let spec = &restore.spec;
+    let mode = spec.volume_mode.as_deref().or(stored.label(key::MODE)).unwrap_or(FILESYSTEM);
+    if mode != FILESYSTEM && mode != BLOCK {
+        return Err(Mismatch::Mode);
+    }
+    check_class(class, stored, mode)?;
+    let size = match &spec.size {
+        Some(size) if quantity::parse_bytes(size)? < stored.size => return Err(Mismatch::TooSmall(stored.size)),
+        Some(size) => size.trim().to_owned(),
+        None => binary_quantity(stored.size),
+    };
+    // The shared modes are valid only for raw block volumes of the CSI driver.
+    let keeps_access = stored.label(key::MODE) == Some(mode) && class.provisioner == CSI_DRIVER;
+    let access = stored.label(key::ACCESS).filter(|_| keeps_access).unwrap_or("ReadWriteOnce");
+    Ok(PersistentVolumeClaim {
+        metadata: ObjectMeta {
+            name: Some(spec.claim_name.clone()),
+            namespace: restore.namespace(),
+            labels: Some(spec.claim_labels.clone()),
+            annotations: Some([(RESTORING.to_owned(), restore.uid().unwrap_or_default())].into()),
+            ..ObjectMeta::default()
+        },
+        spec: Some(PersistentVolumeClaimSpec {
+            access_modes: Some(access.split(',').map(str::to_owned).collect()),
+            resources: Some(VolumeResourceRequirements {
+                requests: Some([(String::from("storage"), Quantity(size))].into()),
+                limits: None,
+            }),
+            storage_class_name: Some(class.name_any()),
+            volume_mode: Some(mode.to_owned()),
+            ..PersistentVolumeClaimSpec::default()
+        }),
+        status: None,
+    })
+}
+
+/// Refuses a class whose volumes could not be mounted after the restore.
+fn check_class(class: &StorageClass, stored: &Stored, mode: &str) -> Result<(), Mismatch> {
+    let is_csi = class.provisioner == CSI_DRIVER;
+    if !is_csi && class.provisioner != IN_TREE_PROVISIONER {
+        return Err(Mismatch::ForeignClass(class.name_any()));
+    }
+    let parameter = |name: &str| {
+        let (_, value) = class.parameters.iter().flatten().find(|(key, _)| key.trim().eq_ignore_ascii_case(name))?;
+        Some(value.trim().to_ascii_lowercase()).filter(|value| !value.is_empty())
+    };
+    let encrypts = parameter("encrypted").is_some_and(|value| value == "true");
+    if stored.label(key::LUKS).is_some_and(|luks| (luks == "true") != encrypts) {
+        return Err(Mismatch::Encryption(!encrypts));
+    }
+    let class = parameter("csi.storage.k8s.io/fstype").or_else(|| parameter("fsType"));
+    let class = class.unwrap_or_else(|| DEFAULT_FILE_SYSTEM.to_owned());
+    match stored.label(key::FILE_SYSTEM) {
+        Some(stored) if is_csi && mode == FILESYSTEM && !stored.eq_ignore_ascii_case(&class) => {
+            Err(Mismatch::FileSystem { stored: stored.to_owned(), class })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Exact, in the largest binary unit.
+fn binary_quantity(bytes: u64) -> String {
+    let units = [("Ti", 40), ("Gi", 30), ("Mi", 20), ("Ki", 10)];
+    let unit = units.into_iter().find(|(_, shift)| bytes.trailing_zeros() >= *shift);
+    unit.map_or_else(|| bytes.to_string(), |(unit, shift)| format!("{}{unit}", bytes >> shift))
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_api::k8s::backup::VolumeRestoreSpec;
+    use ballast_api::k8s::volume::CStorVolumeSpec;
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    fn backup(mode: &str, file_system: &str, annotations: Value) -> Stored {
+        let claim =
+            json!({"metadata": {"name": "db", "namespace": "shop"}, "spec": {"accessModes": ["ReadWriteOncePod"]}});
+        let csi = json!({"driver": CSI_DRIVER, "volumeHandle": "pvc-1", "fsType": file_system});
+        let persistent = json!({"metadata": {}, "spec": {"csi": csi, "volumeMode": mode, "storageClassName": "fast"}});
+        let mut volume = CStorVolume::new("pvc-1", CStorVolumeSpec::default());
+        volume.metadata.annotations = from_value(annotations).unwrap();
+        let labels = describe(&from_value(claim).unwrap(), &from_value(persistent).unwrap(), &volume);
+        Stored { size: 3 << 30, uploaded: 0, labels }
+    }
+
+    fn restore(stored: &Stored, size: Option<&str>, parameters: Value) -> Result<Value, Mismatch> {
+        let spec = VolumeRestoreSpec { size: size.map(str::to_owned), ..VolumeRestoreSpec::default() };
+        let class = json!({"metadata": {"name": "fast"}, "provisioner": CSI_DRIVER, "parameters": parameters});
+        for_restore(&VolumeRestore::new("r", spec), stored, &from_value(class).unwrap()).map(|claim| json!(claim.spec))
+    }
+
+    #[test]
+    fn the_new_claim_is_like_the_old_one() {
+        let wanted = json!({
+            "accessModes": ["ReadWriteOncePod"], "resources": {"requests": {"storage": "3Gi"}},
+            "storageClassName": "fast", "volumeMode": "Block",
+        });
+        assert_eq!(restore(&backup("Block", "", json!({})), None, json!({"fsType": "xfs"})), Ok(wanted));
+    }
+
+    #[test]
+    fn a_class_that_could_not_mount_the_data_is_refused() {
+        let xfs = backup("Filesystem", "xfs", json!({}));
+        assert!(matches!(restore(&xfs, None, json!({})), Err(Mismatch::FileSystem { .. })));
+        assert!(restore(&xfs, Some("4Gi"), json!({"csi.storage.k8s.io/fstype": "xfs"})).is_ok());
+        assert_eq!(restore(&xfs, Some("3G"), json!({"fsType": "xfs"})), Err(Mismatch::TooSmall(3 << 30)));
+        assert_eq!(restore(&xfs, None, json!({"encrypted": "true"})), Err(Mismatch::Encryption(false)));
+        let luks = backup("Filesystem", "", json!({LUKS: "true"}));
+        assert_eq!(restore(&luks, None, json!({})), Err(Mismatch::Encryption(true)));
+        assert!(restore(&luks, None, json!({"Encrypted": "True"})).is_ok());
+    }
+
+    #[test]
+    fn only_a_volume_that_was_never_used_may_be_formatted() {
+        let content = |annotations| backup("Filesystem", "", annotations).content();
+        assert_eq!([content(json!({})), content(json!({CONTENT: "used"})), Stored::default().content()], ["used"; 3]);
+        assert_eq!(content(json!({CONTENT: "blank"})), "formatting");
+    }
+}

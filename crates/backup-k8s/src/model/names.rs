@@ -1,0 +1,72 @@
+//! Names that are derived from objects, so that a repeated step finds its earlier result.
+
+use ballast_api::SnapshotId;
+use jiff::Timestamp;
+
+const STORED_PREFIX: &str = "k8s.";
+
+/// `k8s.NAMESPACE.PVC.TIME.HASH`, at most 200 bytes. A namespace has no dot, so the name shows its owner.
+pub(crate) fn stored(namespace: &str, claim: &str, created: Timestamp, uid: &str) -> String {
+    let (claim, time) = (start(claim, 100), created.strftime("%Y%m%d-%H%M%S"));
+    format!("{STORED_PREFIX}{namespace}.{claim}.{time}.{}", hash(uid))
+}
+
+/// The namespace that a stored backup came from; `None` if Kubernetes did not create it.
+pub(crate) fn owner(stored: &str) -> Option<&str> {
+    Some(stored.strip_prefix(STORED_PREFIX)?.split_once('.')?.0)
+}
+
+/// The time in a stored name, which sorts as text; `None` if Kubernetes did not create the backup.
+pub(crate) fn time(stored: &str) -> Option<&str> {
+    stored.strip_prefix(STORED_PREFIX)?.rsplit('.').nth(1)
+}
+
+/// The name of a backup's snapshot in the pools. Its id is the VolumeBackup's uid.
+pub(crate) fn snapshot(id: SnapshotId) -> String {
+    format!("k8s-backup-{id}")
+}
+
+/// What a schedule creates for one PVC in one run, at most 63 bytes.
+pub(crate) fn scheduled(schedule: &str, claim: &str, time: Timestamp) -> String {
+    let hash = hash(&format!("{schedule}/{claim}"));
+    format!("{}-{}-{}-{hash}", start(schedule, 16), start(claim, 23), time.strftime("%Y%m%d-%H%M"))
+}
+
+fn start(name: &str, bytes: usize) -> &str {
+    name[..name.floor_char_boundary(bytes)].trim_end_matches(['-', '.'])
+}
+
+/// FNV-1a, which is stable across releases.
+fn hash(text: &str) -> String {
+    let hash = text.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+    format!("{hash:08x}")
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 64, rng_seed: RngSeed::Fixed(29), ..ProptestConfig::default() })]
+
+        #[test]
+        fn names_are_valid_and_show_their_owner(namespace in "[a-z][a-z0-9-]{0,62}", claim in "[a-z][a-z0-9.-]{0,252}") {
+            let name = stored(&namespace, &claim, Timestamp::UNIX_EPOCH, "uid");
+            prop_assert!(name.parse::<ballast_backup::BackupName>().is_ok());
+            prop_assert_eq!(owner(&name), Some(namespace.as_str()));
+            prop_assert_eq!(time(&name), Some("19700101-000000"));
+            prop_assert!(scheduled(&namespace, &claim, Timestamp::UNIX_EPOCH).len() <= 63);
+        }
+    }
+
+    #[test]
+    fn truncated_names_stay_distinct() {
+        let name = |claim: &str| scheduled("nightly", claim, Timestamp::UNIX_EPOCH);
+        assert_ne!(name("data-of-a-long-named-database-0"), name("data-of-a-long-named-database-1"));
+        assert!(name("db").starts_with("nightly-db-19700101-0000-"));
+        assert_eq!([owner("db.2026"), owner("k8s.shop")], [None, None]);
+    }
+}

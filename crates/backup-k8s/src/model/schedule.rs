@@ -1,0 +1,129 @@
+//! When a schedule runs, and what its retention deletes.
+
+use std::collections::HashMap;
+
+use chrono::{DateTime, Utc};
+use croner::Cron;
+use croner::parser::{CronParser, Seconds, Year};
+use jiff::Timestamp;
+
+/// Failed runs that are kept of each PVC, to show what went wrong.
+const FAILURES_KEPT: usize = 3;
+
+#[derive(Debug, thiserror::Error)]
+#[error("spec.schedule must be a cron expression with five fields that matches some time: {0}")]
+pub(crate) struct InvalidCron(String);
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Times {
+    /// The newest scheduled time that has passed without a run. Older ones are skipped.
+    pub(crate) due: Option<Timestamp>,
+    pub(crate) next: Timestamp,
+}
+
+/// `since` is the last run, or else the schedule's creation.
+pub(crate) fn times(expression: &str, since: Timestamp, now: Timestamp) -> Result<Times, InvalidCron> {
+    let invalid = |error: croner::CronError| InvalidCron(error.to_string());
+    let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).sloppy_ranges(true).build();
+    let cron: Cron = parser.parse(expression).map_err(invalid)?;
+    let now = DateTime::<Utc>::from_timestamp(now.as_second(), 0).unwrap_or_default();
+    let convert = |time: DateTime<Utc>| Timestamp::from_second(time.timestamp()).unwrap_or_default();
+    let next = convert(cron.find_next_occurrence(&now, false).map_err(invalid)?);
+    let previous = cron.find_previous_occurrence(&now, true).ok().map(convert);
+    Ok(Times { due: previous.filter(|previous| *previous > since), next })
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Outcome {
+    InProgress,
+    Succeeded,
+    Failed,
+}
+
+/// A backup or snapshot that a schedule created, and that is not being deleted.
+#[derive(Clone, Debug)]
+pub(crate) struct Run {
+    pub(crate) name: String,
+    pub(crate) uid: String,
+    pub(crate) claim: String,
+    pub(crate) created: Timestamp,
+    pub(crate) outcome: Outcome,
+}
+
+/// The runs to delete. Only a newer success displaces a success, and the newest always stays.
+pub(crate) fn expired(runs: &[Run], keep: usize) -> Vec<&Run> {
+    let mut newest_first: Vec<&Run> = runs.iter().collect();
+    newest_first.sort_by(|a, b| (b.created, &b.name).cmp(&(a.created, &a.name)));
+    let mut counts = HashMap::new();
+    newest_first.retain(|run| {
+        let count = counts.entry((run.claim.clone(), run.outcome)).or_insert(0_usize);
+        *count += 1;
+        match run.outcome {
+            Outcome::InProgress => false,
+            Outcome::Succeeded => *count > keep.max(1),
+            Outcome::Failed => *count > FAILURES_KEPT,
+        }
+    });
+    newest_first
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    fn at(text: &str) -> Timestamp {
+        format!("2026-03-{text}Z").parse().unwrap()
+    }
+
+    #[test]
+    fn missed_runs_are_made_up_once() {
+        let nightly = |since, now| times("30 2 * * *", at(since), at(now)).unwrap();
+        assert_eq!(nightly("01T12:00:00", "02T02:29:59"), Times { due: None, next: at("02T02:30:00") });
+        assert_eq!(
+            nightly("01T12:00:00", "02T02:30:00"),
+            Times { due: Some(at("02T02:30:00")), next: at("03T02:30:00") }
+        );
+        assert_eq!(nightly("02T02:30:00", "02T02:30:01").due, None);
+        assert_eq!(nightly("02T02:30:00", "09T01:00:00").due, Some(at("08T02:30:00")));
+        assert_eq!(times("@hourly", at("01T00:10:00"), at("01T00:20:00")).unwrap().next, at("01T01:00:00"));
+    }
+
+    #[test]
+    fn expressions_that_never_match_or_have_seconds_are_refused() {
+        for expression in ["", "daily", "* * * * * *", "61 * * * *", "0 0 30 2 *"] {
+            assert!(times(expression, at("01T00:00:00"), at("02T00:00:00")).is_err(), "{expression}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 64, rng_seed: RngSeed::Fixed(29), ..ProptestConfig::default() })]
+
+        #[test]
+        fn retention_keeps_the_newest_successes_of_each_claim(
+            history in prop::collection::vec((0..2_u8, 0..3_usize), 0..30),
+            keep in 1..4_usize,
+        ) {
+            let run = |(index, &(claim, outcome)): (usize, &(u8, usize))| Run {
+                name: index.to_string(),
+                uid: String::new(),
+                claim: claim.to_string(),
+                created: Timestamp::from_second(index as i64).unwrap(),
+                outcome: [Outcome::InProgress, Outcome::Succeeded, Outcome::Failed][outcome],
+            };
+            let runs: Vec<Run> = history.iter().enumerate().map(run).collect();
+            let expired = expired(&runs, keep);
+            for (index, run) in runs.iter().enumerate() {
+                let newer = runs[index + 1..].iter().filter(|new| new.claim == run.claim && new.outcome == run.outcome);
+                let limit = match run.outcome {
+                    Outcome::InProgress => usize::MAX,
+                    Outcome::Succeeded => keep,
+                    Outcome::Failed => 3,
+                };
+                prop_assert_eq!(expired.iter().any(|old| old.name == run.name), newer.count() >= limit);
+            }
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! Calls to pools and buckets, behind a trait so that the controllers run in tests without them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ballast_api::control::pool_control_client::PoolControlClient;
+use ballast_api::control::{Empty, PoolStatus, SnapshotRequest};
+use ballast_api::k8s::backup::VolumeBackupLocationSpec;
+use ballast_backup::{Credentials, Error, Location, Repository, Settings};
+use ballast_rpc::Endpoint;
+use ballast_rpc::tls::Role;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use tonic::transport::Channel;
+
+pub use crate::model::claim::Stored;
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(25);
+const BUCKET_TIMEOUT: Duration = Duration::from_secs(60);
+
+const ACCESS_KEY: &str = "AWS_ACCESS_KEY_ID";
+const SECRET_KEY: &str = "AWS_SECRET_ACCESS_KEY";
+const SESSION_TOKEN: &str = "AWS_SESSION_TOKEN";
+const PASSPHRASE: &str = "passphrase";
+const CA: &str = "ca.crt";
+
+/// The keys of a location's Secret.
+pub(crate) const SECRET_KEYS: [&str; 5] = [ACCESS_KEY, SECRET_KEY, SESSION_TOKEN, PASSPHRASE, CA];
+
+/// A failed call. The text contains no credentials.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CallError {
+    /// It may succeed later, possibly after an administrator has fixed a setting.
+    #[error("{0}")]
+    Unavailable(String),
+    /// It will not succeed.
+    #[error("{0}")]
+    Permanent(String),
+}
+
+/// The address of a location.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Address {
+    url: String,
+    endpoint: Option<String>,
+    region: Option<String>,
+}
+
+impl From<&VolumeBackupLocationSpec> for Address {
+    fn from(spec: &VolumeBackupLocationSpec) -> Self {
+        let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
+        Self { url: spec.url.clone(), endpoint: given(&spec.endpoint), region: given(&spec.region) }
+    }
+}
+
+/// A location with the contents of its Secret.
+pub struct Bucket {
+    address: Address,
+    secret: BTreeMap<String, Vec<u8>>,
+}
+
+impl Bucket {
+    pub(crate) fn new(address: Address, secret: BTreeMap<String, Vec<u8>>) -> Self {
+        Self { address, secret }
+    }
+
+    /// A value without the line end that `kubectl create secret --from-file` keeps.
+    fn text(&self, key: &str) -> Result<Option<&str>, Error> {
+        let Some(bytes) = self.secret.get(key) else { return Ok(None) };
+        match std::str::from_utf8(bytes).map(|text| text.trim_end_matches(['\r', '\n'])) {
+            Ok(text) if !text.is_empty() => Ok(Some(text)),
+            _ => Err(Error::Invalid(format!("key {key} of the location's Secret is empty or not UTF-8"))),
+        }
+    }
+
+    pub(crate) fn settings(&self) -> Result<Settings, Error> {
+        let required = |key: &str| {
+            let missing = || Error::Invalid(format!("the location's Secret has no key {key}"));
+            self.text(key)?.map(str::to_owned).ok_or_else(missing)
+        };
+        if !self.address.url.starts_with("s3://") {
+            return Err(Error::Invalid(String::from("the location's URL must start with s3://")));
+        }
+        let mut settings = Settings::new(Location::parse(&self.address.url)?);
+        settings.endpoint.clone_from(&self.address.endpoint);
+        settings.region.clone_from(&self.address.region);
+        settings.credentials = Some(Credentials {
+            access_key_id: required(ACCESS_KEY)?,
+            secret_access_key: required(SECRET_KEY)?,
+            session_token: self.text(SESSION_TOKEN)?.map(str::to_owned),
+        });
+        settings.passphrase = self.text(PASSPHRASE)?.map(str::to_owned);
+        settings.ca_pem = self.secret.get(CA).cloned();
+        Ok(settings)
+    }
+
+    /// S3 servers quote the access key in some errors, and users can read these in a status.
+    pub(crate) fn redact(&self, error: &impl ToString) -> String {
+        let secrets = [SECRET_KEY, SESSION_TOKEN, ACCESS_KEY].into_iter().filter_map(|key| self.text(key).ok()?);
+        secrets.fold(error.to_string(), |text, secret| text.replace(secret, "[redacted]"))
+    }
+
+    async fn call<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, CallError> {
+        match tokio::time::timeout(BUCKET_TIMEOUT, call).await {
+            Ok(Ok(value)) => Ok(value),
+            Ok(Err(error @ (Error::NotFound(_) | Error::Missing { .. } | Error::Corrupt { .. }))) => {
+                Err(CallError::Permanent(self.redact(&error)))
+            }
+            Ok(Err(error)) => Err(CallError::Unavailable(self.redact(&error))),
+            Err(_) => {
+                Err(CallError::Unavailable(format!("no response from {} in {BUCKET_TIMEOUT:?}", self.address.url)))
+            }
+        }
+    }
+}
+
+/// Everything that the controllers use besides the Kubernetes API.
+#[tonic::async_trait]
+pub trait Services: Send + Sync + 'static {
+    /// The wall clock.
+    fn now(&self) -> Timestamp;
+    /// A pool's replicas and their snapshots.
+    async fn pool_status(&self, endpoint: &str) -> Result<PoolStatus, CallError>;
+    /// Takes or deletes a snapshot on a volume's leader. Repeating it has no effect.
+    async fn change_snapshot(&self, endpoint: &str, request: SnapshotRequest) -> Result<(), CallError>;
+    /// The names of a location's complete backups. One that was never written to is empty.
+    async fn list(&self, bucket: &Bucket) -> Result<Vec<String>, CallError>;
+    /// Describes a complete backup.
+    async fn describe(&self, bucket: &Bucket, name: &str) -> Result<Stored, CallError>;
+}
+
+/// The real pools, buckets and clock.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Network;
+
+async fn call_pool<T>(
+    endpoint: &str,
+    limit: Duration,
+    rpc: impl AsyncFnOnce(PoolControlClient<Channel>) -> Result<tonic::Response<T>, tonic::Status>,
+) -> Result<T, CallError> {
+    let exchange = async {
+        let address = endpoint.parse::<Endpoint>().map_err(|error| error.to_string())?;
+        let channel = address.connect_to(Role::Pool).await.map_err(|error| format!("cannot connect ({error})"))?;
+        let client = PoolControlClient::new(channel).max_decoding_message_size(ballast_rpc::MAX_MESSAGE);
+        rpc(client).await.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
+    };
+    let result =
+        tokio::time::timeout(limit, exchange).await.unwrap_or_else(|_| Err(format!("no response in {limit:?}")));
+    result.map_err(|problem| CallError::Unavailable(format!("pool {endpoint}: {problem}")))
+}
+
+#[tonic::async_trait]
+impl Services for Network {
+    fn now(&self) -> Timestamp {
+        Timestamp::now()
+    }
+
+    async fn pool_status(&self, endpoint: &str) -> Result<PoolStatus, CallError> {
+        call_pool(endpoint, STATUS_TIMEOUT, async |mut pool| pool.status(Empty {}).await).await
+    }
+
+    async fn change_snapshot(&self, endpoint: &str, request: SnapshotRequest) -> Result<(), CallError> {
+        call_pool(endpoint, CHANGE_TIMEOUT, async |mut pool| pool.change_snapshot(request).await).await.map(drop)
+    }
+
+    async fn list(&self, bucket: &Bucket) -> Result<Vec<String>, CallError> {
+        let list = async {
+            match Repository::open(&bucket.settings()?).await {
+                Err(Error::NoRepository(_)) => Ok(Vec::new()),
+                repository => Ok(repository?.names().await?.iter().map(ToString::to_string).collect()),
+            }
+        };
+        bucket.call(list).await
+    }
+
+    async fn describe(&self, bucket: &Bucket, name: &str) -> Result<Stored, CallError> {
+        let name = name.parse().map_err(|error: Error| CallError::Permanent(error.to_string()))?;
+        let describe = async { Repository::open(&bucket.settings()?).await?.describe(&name).await };
+        let backup = bucket.call(describe).await?;
+        Ok(Stored { size: backup.snapshot.size, uploaded: backup.uploaded_bytes, labels: backup.labels })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn bucket(secret: &[(&str, &str)]) -> Bucket {
+        let address = Address { url: String::from("s3://backups/cluster"), endpoint: None, region: None };
+        Bucket::new(address, secret.iter().map(|&(key, value)| (key.to_owned(), value.into())).collect())
+    }
+
+    #[test]
+    fn keys_are_required_and_stay_out_of_messages() {
+        let complete = bucket(&[(ACCESS_KEY, "AKIA1\n"), (SECRET_KEY, "s3cr3t"), (PASSPHRASE, " open sesame\n")]);
+        assert_eq!(complete.settings().unwrap().passphrase.as_deref(), Some(" open sesame"));
+        assert_eq!(complete.redact(&"<Key>AKIA1</Key> s3cr3t"), "<Key>[redacted]</Key> [redacted]");
+        assert!(bucket(&[(ACCESS_KEY, "AKIA1")]).settings().unwrap_err().to_string().contains(SECRET_KEY));
+        // An empty passphrase must not silently turn encryption off.
+        assert!(bucket(&[(ACCESS_KEY, "a"), (SECRET_KEY, "s"), (PASSPHRASE, "")]).settings().is_err());
+    }
+}
