@@ -23,6 +23,7 @@ use std::sync::Arc;
 
 use ballast_rpc::{Endpoint, EndpointError, Listener};
 
+use crate::calls::{Observed, Observer};
 use crate::identity::IdentityService;
 use crate::proto::controller_server::ControllerServer;
 use crate::proto::identity_server::IdentityServer;
@@ -46,10 +47,21 @@ pub async fn run(
     endpoint: &Endpoint,
     stop: impl Future<Output = ()>,
 ) -> Result<(), ControllerError> {
+    run_with(client, namespace, endpoint, None, stop).await
+}
+
+/// Like [`run`], and reports each call to `observer`.
+pub async fn run_with(
+    client: kube::Client,
+    namespace: &str,
+    endpoint: &Endpoint,
+    observer: Option<Observer>,
+    stop: impl Future<Output = ()>,
+) -> Result<(), ControllerError> {
     let cluster = cluster::Cluster::new(client, namespace, Arc::new(data_plane::Grpc));
     let router = tonic::transport::Server::builder()
         .add_service(IdentityServer::new(IdentityService))
-        .add_service(ControllerServer::new(service::ControllerService(cluster)));
+        .add_service(Observed::new(ControllerServer::new(service::ControllerService(cluster)), observer));
     let listener = Listener::bind(endpoint).await?;
     tracing::info!(%endpoint, namespace, "CSI controller is serving");
     // Every call is safe to interrupt, so there is nothing to drain.
