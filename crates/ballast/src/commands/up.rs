@@ -9,7 +9,7 @@ use ballast_local::supervisor::TargetOptions;
 use ballast_local::up::{Running, UpError, UpOptions, check_portals, prepare_pools};
 use ballast_target::server::secrets::read_accounts;
 
-use super::{StopSignals, address};
+use super::{StopSignals, address, dashboard};
 use crate::cli::UpArgs;
 use crate::memory;
 use crate::output::{print, progress};
@@ -52,11 +52,18 @@ pub(super) async fn run(args: UpArgs, child_args: Vec<OsString>) -> anyhow::Resu
             return Ok(());
         }
     };
-    let running = Running::start(&dir, &pools, options)?;
+    let metrics = super::exporter::local_addresses(args.metrics, &pools, options.target.standby.is_some())?;
+    for (name, address) in &metrics {
+        progress(&format!("metrics of {name}: http://{address}/metrics"));
+    }
+    let running = Running::start_with(&dir, &pools, options, &|name| super::exporter::child_args(&metrics, name))?;
     let bring_up = async {
         running.bring_up(initialized).await?;
         let block = address::address_block(&running.status().await, dir.root(), default_dir);
         print(&block).unwrap_or_else(|error| tracing::debug!(%error, "cannot print the addresses"));
+        if let Some(address) = args.dashboard {
+            dashboard::start_beside_up(address, &dir);
+        }
         Ok::<(), UpError>(())
     };
     let started = tokio::select! {

@@ -1,0 +1,144 @@
+// Polls the server, follows the address, and draws the page.
+
+import { patch } from "./dom.js";
+import { frame } from "./frame.js";
+import { backupsView, snapshotsView } from "./views/backups.js";
+import { eventsView } from "./views/events.js";
+import { overviewView } from "./views/overview.js";
+import { poolsView } from "./views/pools.js";
+import { volumeView } from "./views/volume.js";
+import { volumesView } from "./views/volumes.js";
+import { empty } from "./widgets.js";
+
+const POLL_MS = 1000;
+const REQUEST_TIMEOUT_MS = 10_000;
+/** Older data is stale even if nothing has failed. */
+const STALE_MS = 15_000;
+
+const VIEWS = new Map([
+  ["", overviewView],
+  ["volumes", volumesView],
+  ["pools", poolsView],
+  ["backups", backupsView],
+  ["snapshots", snapshotsView],
+  ["events", eventsView],
+]);
+
+const prefersDark = matchMedia("(prefers-color-scheme: dark)");
+
+/** What the user has chosen. */
+const ui = { ...route(), filter: "", pointer: null, theme: storage((store) => store.getItem("theme")) };
+/** The last response, when it arrived, and for which volume. */
+let last = null;
+/** Why the last request failed. */
+let failure = null;
+let polling = false;
+
+/** Local storage throws if the browser blocks it. The theme then lasts until the page is closed. */
+function storage(use) {
+  try {
+    return use(localStorage);
+  } catch {
+    return null;
+  }
+}
+
+function route() {
+  const [, section = "", name] = location.hash.split("/");
+  let volume = section === "volumes" && name ? name : null;
+  try {
+    volume &&= decodeURIComponent(volume);
+  } catch {
+    // A malformed name is shown as a volume that does not exist.
+  }
+  return { section: VIEWS.has(section) ? section : "", volume: volume?.slice(0, 253) ?? null };
+}
+
+function update(changes) {
+  Object.assign(ui, changes);
+  draw();
+}
+
+function isDark() {
+  return ui.theme ? ui.theme === "dark" : prefersDark.matches;
+}
+
+function toggleTheme() {
+  update({ theme: isDark() ? "light" : "dark" });
+  storage((store) => store.setItem("theme", ui.theme));
+}
+
+/** Why the data on the page is not current, or null if it is. */
+function staleness(ageMs) {
+  if (failure)
+    return { heading: "The dashboard server is not responding.", detail: `Check that it still runs (${failure}).` };
+  if (last?.state.error) return { heading: "The cluster is unreachable.", detail: last.state.error };
+  if (ageMs > STALE_MS) return { heading: "The data is out of date.", detail: "Waiting for the cluster to respond." };
+  return null;
+}
+
+function draw() {
+  const elapsedMs = last ? Date.now() - last.receivedMs : 0;
+  const ageMs = (last?.state.age_ms ?? 0) + Math.abs(elapsedMs);
+  const io = last?.state.io;
+  const page = {
+    ...ui,
+    overview: last?.state.overview,
+    io: last?.volume === ui.volume ? io : { ...io, points: [] },
+    now: (last?.state.now_ms ?? 0) + elapsedMs,
+    stale: staleness(ageMs),
+    dark: isDark(),
+    ageMs,
+    update,
+    toggleTheme,
+  };
+  const view = page.volume === null ? VIEWS.get(page.section) : volumeView;
+  const content = page.overview
+    ? view(page)
+    : empty(page.stale ? "No data" : "Connecting…", "This page updates by itself.");
+  document.documentElement.dataset.theme = page.dark ? "dark" : "light";
+  // A hidden page does not poll, so its tab makes no claim.
+  const health = page.stale ? "Not live" : page.overview?.health;
+  document.title = health && !document.hidden ? `${health} · Ballast` : "Ballast";
+  patch(document.getElementById("app"), frame(page, content));
+}
+
+async function poll() {
+  if (polling || document.hidden) return;
+  polling = true;
+  const { volume } = ui;
+  try {
+    const query = volume === null ? "" : `?${new URLSearchParams({ volume })}`;
+    const response = await fetch(`api/state${query}`, { signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) });
+    if (!response.ok) throw new Error(`HTTP ${response.status}`);
+    last = { state: await response.json(), receivedMs: Date.now(), volume };
+    failure = null;
+  } catch (error) {
+    failure = error.message;
+  }
+  polling = false;
+  draw();
+}
+
+/** Draws first, so that data ages on the page while a request hangs. */
+function refresh() {
+  poll();
+  draw();
+}
+
+addEventListener("hashchange", () => {
+  Object.assign(ui, route(), { filter: "", pointer: null });
+  refresh();
+  scrollTo(0, 0);
+});
+addEventListener("keydown", (event) => {
+  const box = document.getElementById("filter");
+  if (event.key === "/" && box && event.target !== box) {
+    event.preventDefault();
+    box.focus();
+  }
+});
+document.addEventListener("visibilitychange", refresh);
+prefersDark.addEventListener("change", draw);
+setInterval(() => document.hidden || refresh(), POLL_MS);
+refresh();

@@ -1,0 +1,91 @@
+// One volume, and the progress of rebuilds.
+
+import { charts } from "../chart.js";
+import { h } from "../dom.js";
+import * as format from "../format.js";
+import { badge, card, empty, meter, role, table, volumeLink } from "../widgets.js";
+import { backupTable, noBackups, noSnapshots, snapshotTable, snapshotsOf } from "./backups.js";
+import { eventList, noEvents } from "./events.js";
+import { volumeBadges } from "./volumes.js";
+
+export function volumeView(page) {
+  const back = h("a", { href: "#/volumes" }, "All volumes");
+  const volume = page.overview.volumes.find((one) => one.name === page.volume);
+  if (!volume) return empty(`There is no volume “${page.volume}”`, back);
+
+  const isClaim = (namespace, name) => namespace === volume.namespace && name === (volume.pvc ?? volume.name);
+  const backups = page.overview.backups.filter((backup) => isClaim(backup.namespace, backup.source));
+  const events = page.overview.events.filter(
+    (event) => event.object === volume.name || isClaim(event.namespace, event.object),
+  );
+  const snapshots = snapshotsOf([volume]);
+  const facts = [
+    volume.pvc && volume.name,
+    `${format.bytes(volume.used_bytes)} of ${format.bytes(volume.size_bytes)} allocated`,
+  ];
+  return [
+    h(
+      "div.toolbar",
+      h(
+        "div",
+        h("div.heading", h("h1", format.title(volume)), volumeBadges(volume)),
+        h("p.muted", facts.filter(Boolean).join(" · ")),
+      ),
+      back,
+    ),
+    volume.cause && h("section.card.cause", h("p", volume.cause), volume.next_step && h("p.muted", volume.next_step)),
+    rebuilds([volume], Infinity),
+    charts(page),
+    card("Replicas", null, replicaTable(volume)),
+    card("Snapshots", null, snapshots.length > 0 ? snapshotTable(page, snapshots) : noSnapshots(page)),
+    card("Backups", null, backups.length > 0 ? backupTable(page, backups) : noBackups(page)),
+    card("Events", null, events.length > 0 ? eventList(page, events) : noEvents(page)),
+  ];
+}
+
+function replicaTable({ replicas }) {
+  const hasNodes = replicas.some((replica) => replica.node);
+  const row = (replica) =>
+    h(
+      "tr",
+      h("td.name", replica.pool),
+      hasNodes && h("td", replica.node ?? format.UNKNOWN),
+      h("td", badge(replica.state), replica.cause && h("div.muted.small", replica.cause)),
+      h("td", role(replica) ?? format.UNKNOWN),
+      h("td.number", format.bytes(replica.used_bytes)),
+    );
+  return table(["Pool", hasNodes && "Node", "State", "Role", ">Allocated"].filter(Boolean), replicas, row);
+}
+
+/** A card with up to `limit` replicas that are being rebuilt; nothing if there is none. */
+export function rebuilds(volumes, limit) {
+  const all = volumes.flatMap((volume) =>
+    volume.replicas.filter((replica) => replica.state === "Rebuilding").map((replica) => ({ volume, replica })),
+  );
+  const row = ({ volume, replica }) => {
+    const { percent = null, remaining_bytes: remaining = null, eta_seconds: eta = null } = replica.rebuild ?? {};
+    const left = [
+      remaining !== null && format.bytes(remaining),
+      eta !== null && `about ${format.duration(eta)}`,
+    ].filter(Boolean);
+    return h(
+      "li.rebuild",
+      { key: `${volume.name} ${replica.pool}` },
+      h(
+        "div",
+        volumeLink(volume),
+        h("span.muted", " to "),
+        replica.pool,
+        replica.node && h("span.muted", ` on ${replica.node}`),
+      ),
+      meter(percent, `Rebuild of ${format.title(volume)}`),
+      h(
+        "div.number",
+        h("strong", percent === null ? "Catching up" : `${percent}%`),
+        left.length > 0 && h("span.muted", ` · ${left.join(", ")} left`),
+      ),
+    );
+  };
+  const rest = all.length > limit && h("a", { href: "#/volumes" }, `${all.length - limit} more`);
+  return all.length > 0 && card("Rebuilds", rest, h("ul.rows", all.slice(0, limit).map(row)));
+}

@@ -1,0 +1,56 @@
+// The list of volumes, with the place of each replica.
+
+import { isCurrent } from "../chart.js";
+import { h } from "../dom.js";
+import * as format from "../format.js";
+import { badge, filterBar, filtered, nothing, replicaChip, table, usage, volumeLink, worstFirst } from "../widgets.js";
+
+export function volumesView(page) {
+  const volumes = worstFirst(page.overview.volumes, format.title);
+  const texts = (volume) => [
+    [format.title(volume), volume.name, volume.state],
+    volume.replicas.flatMap((replica) => [replica.pool, replica.node]),
+  ];
+  return [
+    filterBar(page, "Volumes", "Filter by name, state, pool or node"),
+    h(
+      "section.card",
+      volumes.length > 0 ? filtered(page, volumes, texts, (found) => volumeTable(page, found)) : noVolumes(page),
+    ),
+  ];
+}
+
+export function noVolumes(page) {
+  const hint = page.overview.namespace
+    ? "Create a PersistentVolumeClaim with a Ballast StorageClass."
+    : ["Create one with ", h("code", "ballast volume create NAME SIZE"), "."];
+  return nothing(page, "volumes", hint);
+}
+
+export function volumeBadges(volume) {
+  return [badge(volume.state), volume.read_only && h("span.badge.bad", "Refuses writes")];
+}
+
+export function volumeTable(page, volumes) {
+  const row = (volume) => {
+    const latest = page.io.latest[volume.name];
+    const place = (replica) => replica.node ?? replica.pool;
+    const replicas = [...volume.replicas].sort((a, b) => place(a).localeCompare(place(b), "en", { numeric: true }));
+    return h(
+      "tr",
+      { key: volume.name, "data-volume": volume.name },
+      h("td", volumeLink(volume), volume.cause && h("div.muted.small", volume.cause)),
+      h("td", volumeBadges(volume)),
+      h(
+        "td",
+        h(
+          "ul.chips",
+          replicas.map((replica) => replicaChip(replica, place(replica))),
+        ),
+      ),
+      h("td", usage(volume.used_bytes, volume.size_bytes)),
+      h("td.number", format.iops(isCurrent(page, latest) ? latest.read.iops + latest.write.iops : null)),
+    );
+  };
+  return table(["Volume", "State", "Replicas", "Allocated", ">IOPS"], volumes, row);
+}

@@ -1,0 +1,213 @@
+//! One poll of the cluster, shared by all open pages. Requests read the last result and cause no poll of their own.
+
+use std::convert::Infallible;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use ballast_overview::model::now_ms;
+use ballast_overview::{IoSample, Overview};
+use serde::Serialize;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::history::{Charts, History};
+
+/// A page counts as open for this long after its last request.
+const WATCHED_FOR: Duration = Duration::from_secs(10);
+/// The extra pause between overviews while no page is open. Local events come from their differences.
+const IDLE_PAUSE: Duration = Duration::from_secs(10);
+/// A poll that takes longer is abandoned.
+const POLL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the first request after an idle time waits for a new overview.
+const WAKE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The response of `/api/state`.
+#[derive(Debug, Serialize)]
+pub(crate) struct PageState {
+    /// The server's clock, which the other times are compared with.
+    now_ms: u64,
+    /// The last overview of a reachable cluster.
+    overview: Option<Overview>,
+    /// Time since `overview` arrived, by a monotonic clock.
+    age_ms: Option<u128>,
+    /// Why the last poll failed.
+    error: Option<String>,
+    io: Charts,
+}
+
+#[derive(Default)]
+struct Latest {
+    overview: Option<(Overview, Instant)>,
+    error: Option<String>,
+    history: History,
+    requested: Option<Instant>,
+}
+
+impl Latest {
+    fn is_watched(&self) -> bool {
+        self.requested.is_some_and(|at| at.elapsed() < WATCHED_FOR)
+    }
+}
+
+/// The last results of the polls.
+#[derive(Default)]
+pub(crate) struct Feed {
+    latest: Mutex<Latest>,
+    /// A page was opened while none was open.
+    opened: Notify,
+    /// A poll for an overview ended.
+    polled: Notify,
+}
+
+impl Feed {
+    fn latest(&self) -> MutexGuard<'_, Latest> {
+        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The current state, with the charts of `volume` or of the whole cluster.
+    pub(crate) async fn state(&self, volume: Option<&str>) -> PageState {
+        let polled = self.polled.notified();
+        let was_watched = {
+            let mut latest = self.latest();
+            let was_watched = latest.is_watched();
+            latest.requested = Some(Instant::now());
+            was_watched
+        };
+        if !was_watched {
+            self.opened.notify_waiters();
+            // After a timeout the page gets the old overview, and its age.
+            let _elapsed = timeout(WAKE_TIMEOUT, polled).await;
+        }
+        let latest = self.latest();
+        PageState {
+            now_ms: now_ms(),
+            overview: latest.overview.as_ref().map(|(overview, _)| overview.clone()),
+            age_ms: latest.overview.as_ref().map(|(_, at)| at.elapsed().as_millis()),
+            error: latest.error.clone(),
+            io: latest.history.charts(volume),
+        }
+    }
+
+    /// Keeps the overview current.
+    pub(crate) async fn poll_overview(
+        &self,
+        interval: Duration,
+        mut collect: impl AsyncFnMut() -> Overview,
+    ) -> Infallible {
+        loop {
+            let begun = Instant::now();
+            let result = match timeout(POLL_TIMEOUT, collect()).await {
+                Ok(overview) => reachable(overview),
+                Err(_) => Err(format!("no response within {} s", POLL_TIMEOUT.as_secs())),
+            };
+            {
+                let mut latest = self.latest();
+                latest.error = result.as_ref().err().cloned();
+                if let Ok(overview) = result {
+                    latest.overview = Some((overview, Instant::now()));
+                }
+            }
+            self.polled.notify_waiters();
+            sleep(pause(interval, begun.elapsed())).await;
+            let _elapsed = timeout(IDLE_PAUSE, self.watched()).await;
+        }
+    }
+
+    /// Samples the I/O counters while a page is open.
+    pub(crate) async fn poll_io(&self, interval: Duration, mut collect: impl AsyncFnMut() -> IoSample) -> Infallible {
+        loop {
+            if !self.latest().is_watched() {
+                self.latest().history.pause();
+                self.watched().await;
+            }
+            let begun = Instant::now();
+            let sample = timeout(POLL_TIMEOUT, collect()).await.unwrap_or_default();
+            self.latest().history.record(now_ms(), sample);
+            sleep(pause(interval, begun.elapsed())).await;
+        }
+    }
+
+    /// Waits until a page is open.
+    async fn watched(&self) {
+        // Created first: it sees every `notify_waiters` from here on.
+        let opened = self.opened.notified();
+        if !self.latest().is_watched() {
+            opened.await;
+        }
+    }
+}
+
+/// Keeps polls `interval` apart, and gives a slow cluster at least half of it to rest.
+fn pause(interval: Duration, poll: Duration) -> Duration {
+    interval.saturating_sub(poll).max(interval / 2)
+}
+
+/// Tells an empty cluster from one that could not be read.
+fn reachable(overview: Overview) -> Result<Overview, String> {
+    match overview.gaps.iter().find(|gap| gap.essential) {
+        Some(gap) if overview.pools.is_empty() && overview.volumes.is_empty() => {
+            Err(format!("{}: {}", gap.what, gap.why))
+        }
+        _ => Ok(overview),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use ballast_overview::model::Gap;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn pages_share_one_poll() {
+        let (feed, overviews, samples) = (Feed::default(), Cell::new(0), Cell::new(0));
+        let hour = Duration::from_secs(3600);
+        let overview = async || {
+            overviews.set(overviews.get() + 1);
+            Overview::default()
+        };
+        let io = async || {
+            samples.set(samples.get() + 1);
+            IoSample::default()
+        };
+        let pages = async {
+            for _ in 0..100 {
+                assert!(feed.state(None).await.overview.is_some());
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = pages => {}
+            never = feed.poll_overview(hour, overview) => match never {},
+            never = feed.poll_io(hour, io) => match never {},
+        }
+        assert_eq!((overviews.get(), samples.get()), (1, 1));
+    }
+
+    #[tokio::test]
+    async fn an_unreachable_cluster_keeps_its_last_overview_beside_the_error() {
+        let (feed, reached) = (Feed::default(), Cell::new(true));
+        let overview = async || {
+            let gap = Gap { what: "pools".to_owned(), why: "refused".to_owned(), essential: !reached.get() };
+            Overview { cluster: format!("reached: {}", reached.get()), gaps: vec![gap], ..Overview::default() }
+        };
+        let page = async {
+            for now_reached in [true, false, true] {
+                reached.set(now_reached);
+                feed.polled.notified().await;
+                let state = feed.state(None).await;
+                assert_eq!(state.overview.unwrap().cluster, "reached: true");
+                assert_eq!(state.error.as_deref(), (!now_reached).then_some("pools: refused"));
+            }
+        };
+        feed.latest().requested = Some(Instant::now());
+        tokio::select! {
+            biased;
+            () = page => {}
+            never = feed.poll_overview(Duration::from_millis(2), overview) => match never {},
+        }
+    }
+}

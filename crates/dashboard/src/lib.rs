@@ -1,0 +1,101 @@
+//! The read-only web dashboard.
+//!
+//! Each module imports only from the rows below its own.
+//!
+//! ```text
+//! local             the collector for `ballast up`
+//! routes            the embedded files and `/api/state`
+//! feed              one poll of the cluster, shared by all pages
+//! history           I/O rates for the charts
+//! guard, listener   checks on requests, and the connection limit
+//! ```
+//!
+//! The page in `assets/` is plain JavaScript modules, with no build step.
+
+mod feed;
+mod guard;
+mod history;
+mod listener;
+mod local;
+mod routes;
+
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ballast_local::datadir::DataDir;
+use ballast_overview::{IoSample, Overview};
+
+use crate::feed::Feed;
+use crate::listener::LimitedListener;
+
+/// The default listen address.
+pub const DEFAULT_ADDRESS: &str = "127.0.0.1:8260";
+
+/// The dashboard cannot be served.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot serve the dashboard on {address}: {cause}")]
+pub struct DashboardError {
+    address: SocketAddr,
+    cause: io::Error,
+}
+
+/// A dashboard whose port is open.
+#[derive(Debug)]
+pub struct Dashboard {
+    listener: TcpListener,
+    address: SocketAddr,
+}
+
+impl Dashboard {
+    /// Opens the port, and logs a warning if other machines can reach it. Port 0 picks a free one.
+    pub fn bind(address: SocketAddr) -> Result<Self, DashboardError> {
+        let failed = |cause| DashboardError { address, cause };
+        let listener = TcpListener::bind(address).map_err(failed)?;
+        listener.set_nonblocking(true).map_err(failed)?;
+        let address = listener.local_addr().map_err(failed)?;
+        if !address.ip().to_canonical().is_loopback() {
+            tracing::warn!(%address, "the dashboard has no authentication; anyone who reaches this address can read it");
+        }
+        Ok(Self { listener, address })
+    }
+
+    /// The address to open in a browser on this machine.
+    pub fn url(&self) -> String {
+        let mut address = self.address;
+        if address.ip().is_unspecified() {
+            address.set_ip(if address.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
+        }
+        format!("http://{address}/")
+    }
+
+    /// Serves a cluster until the future is dropped.
+    ///
+    /// While a page is open, `overview` and `io` are each called at most once per `interval`. Otherwise
+    /// `overview` is called rarely and `io` never. An overview with an essential gap and neither pools
+    /// nor volumes means that the cluster is unreachable.
+    pub async fn serve(
+        self,
+        interval: Duration,
+        overview: impl AsyncFnMut() -> Overview,
+        io: impl AsyncFnMut() -> IoSample,
+    ) -> Result<(), DashboardError> {
+        let address = self.address;
+        let failed = |cause| DashboardError { address, cause };
+        let listener = LimitedListener::new(tokio::net::TcpListener::from_std(self.listener).map_err(failed)?);
+        let feed = Arc::new(Feed::default());
+        let server = axum::serve(listener, routes::router(Arc::clone(&feed)));
+        tokio::select! {
+            served = server.into_future() => served.map_err(failed),
+            never = feed.poll_overview(interval, overview) => match never {},
+            never = feed.poll_io(interval, io) => match never {},
+        }
+    }
+
+    /// Serves the `ballast up` that runs in `dir`, also across its restarts, until the future is dropped.
+    pub async fn serve_local(self, dir: DataDir) -> Result<(), DashboardError> {
+        let mut collector = local::Collector::new(dir.clone());
+        self.serve(Duration::from_secs(1), async || collector.overview().await, async || local::io(&dir).await).await
+    }
+}

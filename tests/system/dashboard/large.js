@@ -1,0 +1,95 @@
+// Runs in the page. Turns each real response into one of a Kubernetes cluster with 100 volumes.
+// The test changes `mock`: `suffix` is appended to every string that a user can influence.
+
+const mock = (window.mock = { suffix: "", cause: "2 of 3 replicas are current", ageMs: 0 });
+const GIB = 2 ** 30;
+const range = (count) => [...Array(count).keys()];
+
+function enlarge(real, now) {
+  const text = (value) => value + mock.suffix;
+  const place = (index) => ({ pool: text(`fast-${index % 4}`), node: text(`node-${index % 4}`) });
+  const advice = { cause: text(mock.cause), next_step: text("Check the pool's pod.") };
+  const volumes = range(100).map((index) => ({
+    ...real.volumes[0],
+    name: text(`pvc-${index}`),
+    pvc: text(`data-${index}`),
+    namespace: text(index % 2 ? "analytics" : "shop"),
+    cause: null,
+    size_bytes: 20 * GIB,
+    used_bytes: (index % 19) * GIB,
+    replicas: range(3).map((n) => ({ ...real.volumes[0].replicas[0], ...place(index + n), leader: n === 0 })),
+    snapshots: [
+      {
+        name: text("daily"),
+        created_ms: now - index * 600_000,
+        ready: index > 0,
+        size_bytes: 20 * GIB,
+        cause: index > 0 ? null : text("waiting"),
+      },
+    ],
+  }));
+  const rebuild = { percent: 62, remaining_bytes: 3 * GIB, eta_seconds: 140 };
+  for (const [index, state, replica] of [
+    [50, "Rebuilding", { rebuild }],
+    [70, "Degraded", { state: "Offline" }],
+    [90, "Offline", {}],
+  ]) {
+    Object.assign(volumes[index], advice, { state });
+    Object.assign(volumes[index].replicas[1], { state, cause: advice.cause }, replica);
+  }
+  const pools = range(4).map((index) => ({
+    ...real.pools[0],
+    name: place(index).pool,
+    node: place(index).node,
+    capacity_bytes: 1000 * GIB,
+    used_bytes: (550 + 90 * index) * GIB,
+    devices: [text("/dev/nvme0n1")],
+    ...(index === 3 && { ...advice, cause: text("nearly full"), nearly_full: true, notes: [text("cordoned")] }),
+  }));
+  const backup = (state, index) => ({
+    name: text(`nightly-${index}`),
+    namespace: text("shop"),
+    source: text("data-70"),
+    location: text("s3://backups/shop"),
+    state,
+    cause: state === "Failed" ? text("access denied") : null,
+    created_ms: now - index * 86_400_000,
+    percent: 40,
+    size_bytes: 20 * GIB,
+    stored_bytes: state === "Completed" ? GIB : null,
+  });
+  const problem = (index) => ({
+    severity: index === 90 ? "Critical" : "Degraded",
+    subject: text(`volume shop/data-${index}`),
+    message: text(volumes[index].state),
+    next_step: advice.next_step,
+  });
+  const event = (index) => ({
+    time_ms: now - index * 60_000,
+    warning: index === 0,
+    kind: text("CStorVolume"),
+    namespace: null,
+    object: volumes[70 - index].name,
+    reason: text(index === 0 ? "Degraded" : "Healthy"),
+    message: text(index === 0 ? mock.cause : "all replicas are current"),
+    count: 1 + (index % 2),
+  });
+  return {
+    ...real,
+    cluster: text("production"),
+    namespace: "ballast",
+    health: "Critical",
+    problems: [90, 70, 50].map(problem),
+    nodes: pools.map((pool) => ({ name: pool.node, state: "Healthy", cause: null, zone: text("zone-a") })),
+    backups: ["Running", "Completed", "Failed"].map(backup),
+    events: range(8).map(event),
+    pools,
+    volumes,
+  };
+}
+
+const realFetch = window.fetch;
+window.fetch = async (...request) => {
+  const state = await (await realFetch(...request)).json();
+  return Response.json({ ...state, age_ms: mock.ageMs, overview: enlarge(state.overview, state.now_ms) });
+};
