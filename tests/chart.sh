@@ -3,7 +3,7 @@
 #
 #   tests/chart.sh
 #
-# Needs what scripts/install-tools.sh installs (helm, kubernetes-validate); what is missing is SKIPPED. Ends with a line
+# Needs what scripts/install-tools.sh installs (helm, kubernetes-validate, promtool); what is missing is SKIPPED. Ends with a line
 # in the form of `cargo test`, which tests/run.sh adds up.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
@@ -48,7 +48,8 @@ render() { # values file: as for each version of Kubernetes, which decides about
   done
 }
 no_wildcard() { # file...: also without Python, so that a rule with all rights never slips through
-  ! grep -nE "(^|[^*])\*([]\"', ]|$)" -- "$@"
+  awk '/^kind: / { role = /Role$/ } role { print FILENAME ": " $0 }' "$@" >"$work/roles" &&
+    [ -s "$work/roles" ] && ! grep -E "[^*]\*([]\"', ]|$)" "$work/roles"
 }
 same() { # file file
   cmp "$1" "$2" && [ -s "$1" ]
@@ -60,12 +61,23 @@ omits() { # text [helm option...]
   helm template demo $CHART "${@:2}" >"$work/text" && ! grep -F -- "$1" "$work/text"
 }
 # `helm upgrade --reuse-values` replaces values.yaml with that of the installed release.
-same_without_csi_values() {
+same_without_csi_values() { # [helm option...]
   local options=("$SNAPSHOT_API" --set snapshotController.enabled=true --set csiController.resizer.image=mirror/resizer:1)
+  options+=("$@")
+  rm -rf "$work/reused"
   cp -r $CHART "$work/reused"
-  awk '/^[a-z]/ { drop = /^(csi|snapshotController|volumeSnapshotClass|tls|networkPolicy)/ } !drop && !/^ *keepFreePercent/' $CHART/values.yaml >"$work/reused/values.yaml"
+  awk '/^[a-z]/ { drop = /^(csi|snapshotController|volumeSnapshotClass|tls|networkPolicy|metrics)/ } !drop && !/^ *keepFreePercent/' $CHART/values.yaml >"$work/reused/values.yaml"
   helm template demo $CHART "${options[@]}" >"$work/fresh.yaml" &&
     helm template demo "$work/reused" "${options[@]}" | diff "$work/fresh.yaml" -
+}
+check_monitoring() { # sed script that spoils the rendered chart first
+  mkdir -p "$work/monitoring" &&
+    sed "$1" "$work/rendered/${KUBERNETES##* }/monitoring.yaml" >"$work/monitoring/chart.yaml" &&
+    cp tests/monitoring/alerts.yaml "$work/monitoring/tests.yaml" &&
+    $PYTHON tests/tools/monitoring.py "$work/monitoring/chart.yaml" "$work/monitoring"
+}
+package_is_whole() { # directory image
+  (cd "$1" && sha256sum --check SHA256SUMS) && helm template demo "$1"/*.tgz >"$work/text" && grep -qF "image: $2" "$work/text"
 }
 
 if command -v helm >/dev/null; then
@@ -88,13 +100,30 @@ if command -v helm >/dev/null; then
   ok "an empty list overrides a CSI default" omits tolerationSeconds --set-json 'csiController.tolerations=[]'
   ok "a snapshot class when its CRD exists" renders "kind: VolumeSnapshotClass" "$SNAPSHOT_API"
   ok "no snapshot class otherwise" omits "kind: VolumeSnapshotClass"
+  ok "no metrics by default" omits BALLAST_METRICS
+  ok "no monitoring objects by default" omits monitoring.coreos.com --set metrics.enabled=true
+  ok "reused values get the monitoring defaults" same_without_csi_values --set 'metrics.podMonitors.enabled=true,metrics.rules.enabled=true,metrics.dashboard.enabled=true'
+  ok "an alert can be left out" omits BallastScrubOverdue --set 'metrics.rules.enabled=true,metrics.rules.disabled={BallastScrubOverdue}'
+  ok "an unknown alert is refused" refused "no alert Typo" helm template demo $CHART --set 'metrics.rules.enabled=true,metrics.rules.disabled={Typo}'
+  ok "the backup age can be set" renders "vector(7200)" --set metrics.rules.enabled=true,metrics.rules.backupMaxAgeHours=2
+  ok "equal host ports are refused" refused "must differ" helm template demo $CHART --set metrics.enabled=true,metrics.hostPorts.ndm=9501
   ok "no rule has a wildcard" no_wildcard "$work"/rendered/*/*.yaml
   if [ -x $PYTHON ]; then
     for version in $KUBERNETES; do
       ok "manifests against Kubernetes $version" $PYTHON tests/tools/manifests.py "$version" $CHART/crds examples "$work/rendered/$version"
     done
+    ok "an alert without a test is noticed" refused "has no test" check_monitoring s/BallastPoolFull/BallastUntested/
+    ok "a missing runbook section is noticed" refused "no section" check_monitoring 's/#scrub$/#nowhere/'
+    ok "an unknown series is noticed" refused "unknown series free_bytes" check_monitoring s/ballast_pool_free_bytes/free_bytes/
+    ok "alerts, dashboard and monitors agree with the manual" check_monitoring ''
+    if command -v promtool >/dev/null; then
+      ok "alert and dashboard queries parse" promtool check rules "$work/monitoring/rules.yaml" "$work/monitoring/queries.yaml"
+      ok "every alert fires in its test" promtool test rules "$work/monitoring/tests.yaml"
+    else
+      skip "alert rules" "promtool is not installed (scripts/install-tools.sh)"
+    fi
   else
-    skip "manifests against Kubernetes' schemas" "kubernetes-validate is not installed (scripts/install-tools.sh)"
+    skip "manifests against Kubernetes' schemas, and monitoring" "kubernetes-validate is not installed (scripts/install-tools.sh)"
   fi
 else
   skip "chart" "helm is not installed (scripts/install-tools.sh)"
@@ -107,6 +136,12 @@ if echo 'int main(void) { return 0; }' | gcc -static -x c -o "$work/static" - 2>
   ok "an image is made again" image/build.sh --binary "$work/static" --tag example.com/ballast:1 --output "$work/2.tar"
   ok "the same program gives the same image" same "$work/1.tar" "$work/2.tar"
   ok "the image is whole" python3 tests/tools/image.py "$work/1.tar" example.com/ballast:1
+  if command -v helm >/dev/null; then
+    ok "a release is packaged" scripts/package.sh --binary "$work/static" --tag example.com/ballast:1 --output "$work/package"
+    ok "its checksums hold and its chart names the image" package_is_whole "$work/package" example.com/ballast:1
+  else
+    skip "package" "helm is not installed (scripts/install-tools.sh)"
+  fi
   gcc -x c -o "$work/dynamic" - <<<'int main(void) { return 0; }'
   ok "a program that needs a loader is refused" refused "dynamic loader" image/build.sh --binary "$work/dynamic" --output "$work/3.tar"
 else

@@ -69,8 +69,38 @@ networkPolicy:
   enabled: false
   # NetworkPolicy peers that may reach iSCSI; list your nodes' addresses as ipBlocks. Empty admits everyone.
   iscsiFrom: []
-  # Peers that may scrape the targets' metrics. Empty admits everyone.
+  # Peers that may scrape the metrics of pools and targets. Empty admits everyone.
   metricsFrom: []
+
+# Prometheus and Grafana: docs/monitoring.md. Pools and targets always serve metrics on port 9500.
+metrics:
+  # Also serve them from the operator, the provisioner, the CSI driver and the node disk manager.
+  enabled: false
+  # These two use the host network.
+  hostPorts: {csiNode: 9501, ndm: 9502}
+  # Needs the Prometheus Operator's CRDs. Implies metrics.enabled.
+  podMonitors:
+    enabled: false
+    interval: 30s
+    # Labels that your Prometheus selects monitors by.
+    labels: {}
+  # A PrometheusRule with the alerts in files/alerts.yaml.
+  rules:
+    enabled: false
+    labels: {}
+    # Where your team can read docs/runbook.md. Each alert links to a section of it.
+    runbookUrl: docs/runbook.md
+    # Alert when the newest scheduled backup of a PVC is older. The default suits daily backups.
+    backupMaxAgeHours: 26
+    # Names of alerts to leave out.
+    disabled: []
+  # A ConfigMap with files/dashboard.json, for Grafana's dashboard sidecar.
+  dashboard:
+    enabled: false
+    # The release's namespace when empty.
+    namespace: ""
+    # grafana_dashboard: "1" when empty.
+    labels: {}
 
 # Level of the logs of all parts of the chart: error, warn, info.
 logLevel: info

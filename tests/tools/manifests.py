@@ -15,6 +15,10 @@ import yaml
 GROUPS = ("openebs.io", "cstor.openebs.io")
 # Its definitions are not in this repository. The scenario 50-manifests checks these objects.
 SNAPSHOT_API = "snapshot.storage.k8s.io/v1"
+# Nor are these. monitoring.py and promtool check their contents.
+MONITORING_API = "monitoring.coreos.com/v1"
+# Namespaced kinds that users create in their own namespaces, so that only a ClusterRole reaches them all.
+IN_ANY_NAMESPACE = ("volumebackups", "volumerestores", "volumeschedules")
 FAULTS = []
 
 
@@ -54,7 +58,7 @@ def validate(where, document, version, schemas):
     try:
         if document["apiVersion"].split("/")[0] in GROUPS:
             jsonschema.validate(document, schemas[document["kind"]])
-        elif document["apiVersion"] != SNAPSHOT_API:
+        elif document["apiVersion"] not in (SNAPSHOT_API, MONITORING_API):
             kubernetes_validate.validate(document, version, strict=True)
     except (jsonschema.ValidationError, kubernetes_validate.ValidationError) as error:
         fault(name, f"{error.message} at {'/'.join(map(str, error.path))}")
@@ -121,7 +125,10 @@ def check_installation(where, all_documents, crds):
                 if rule["apiGroups"][0] not in GROUPS:
                     continue
                 for resource in rule["resources"]:
-                    scope = plurals.get(resource.split("/")[0])
+                    plural = resource.split("/")[0]
+                    scope = plurals.get(plural)
+                    if scope and plural in IN_ANY_NAMESPACE:
+                        continue
                     if scope != ("Namespaced" if kind == "Role" else "Cluster"):
                         fault(where, f"{kind} {name} names {resource}, whose scope is {scope}")
     for kind in ("RoleBinding", "ClusterRoleBinding"):

@@ -43,8 +43,14 @@ spec:
             {{- with $values.extraArgs }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+          {{- with include "ballast.metricsPorts" . }}
+          {{- . | nindent 10 }}
+          {{- end }}
           env:
             {{- include "ballast.env" . | nindent 12 }}
+            {{- with include "ballast.metricsEnv" . }}
+            {{- . | nindent 12 }}
+            {{- end }}
             {{- with $values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

@@ -62,6 +62,9 @@ spec:
             {{- end }}
           env:
             {{- include "ballast.env" . | nindent 12 }}
+            {{- with include "ballast.hostMetricsEnv" (list . "csiNode") }}
+            {{- . | nindent 12 }}
+            {{- end }}
             {{- with $values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

@@ -73,6 +73,9 @@ spec:
             {{- end }}
           env:
             {{- include "ballast.env" . | nindent 12 }}
+            {{- with include "ballast.hostMetricsEnv" (list . "ndm") }}
+            {{- . | nindent 12 }}
+            {{- end }}
             - name: SPARSE_FILE_DIR
               value: {{ $values.sparse.path | quote }}
             - name: SPARSE_FILE_SIZE

@@ -61,8 +61,14 @@ spec:
             {{- with $values.extraArgs }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+          {{- with include "ballast.metricsPorts" . }}
+          {{- . | nindent 10 }}
+          {{- end }}
           env:
             {{- include "ballast.env" . | nindent 12 }}
+            {{- with include "ballast.metricsEnv" . }}
+            {{- . | nindent 12 }}
+            {{- end }}
             # For `kubectl exec ... ballast`.
             - name: BALLAST_TLS_DIR
               value: /etc/ballast/tls

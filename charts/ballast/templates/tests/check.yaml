@@ -28,6 +28,10 @@ rules:
       - cstorpoolclusters.cstor.openebs.io
       - cstorpoolinstances.cstor.openebs.io
       - cstorvolumepolicies.cstor.openebs.io
+      - volumebackuplocations.openebs.io
+      - volumebackups.openebs.io
+      - volumerestores.openebs.io
+      - volumeschedules.openebs.io
     verbs: [get]
   - apiGroups: [openebs.io]
     resources: [storagepoolclaims, cstorpools]
