@@ -90,6 +90,14 @@ pub enum Error {
     Internal(String),
 }
 
+impl std::str::FromStr for BackupName {
+    type Err = Error;
+
+    fn from_str(name: &str) -> Result<Self> {
+        Self::try_from(name.to_owned()).map_err(|error| Error::Invalid(error.to_string()))
+    }
+}
+
 impl Error {
     /// Whether the same call may succeed later without any change by the user.
     pub fn is_transient(&self) -> bool {

@@ -22,7 +22,7 @@ pub mod volume;
 
 pub use error::{Error, Result};
 pub use format::FORMAT_VERSION;
-pub use name::BackupName;
+pub use name::{BackupName, InvalidName};
 pub use ops::CreateRequest;
 pub use report::{
     BackupInfo, Created, Damage, Deleted, Incomplete, Listing, OnProgress, Phase, Progress, Restored, Verification,

@@ -1,13 +1,15 @@
 //! Backup names.
 
 use std::fmt;
-use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::Error;
-
 const MAX_LEN: usize = 200;
+
+/// The text is not a [`BackupName`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a backup name has 1 to {MAX_LEN} letters, digits, '.', '_' and '-', and starts with a letter or digit")]
+pub struct InvalidName;
 
 /// The name of a backup, unique in its repository: 1 to 200 letters, digits, `.`, `_` and `-`,
 /// starting with a letter or digit. It is part of an object's path, so it is never encrypted.
@@ -22,27 +24,14 @@ impl BackupName {
     }
 }
 
-impl FromStr for BackupName {
-    type Err = Error;
+impl TryFrom<String> for BackupName {
+    type Error = InvalidName;
 
-    fn from_str(name: &str) -> Result<Self, Error> {
+    fn try_from(name: String) -> Result<Self, InvalidName> {
         let valid = name.len() <= MAX_LEN
             && name.starts_with(|first: char| first.is_ascii_alphanumeric())
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
-        if !valid {
-            return Err(Error::Invalid(format!(
-                "a backup name has 1 to {MAX_LEN} letters, digits, '.', '_' and '-', and starts with a letter or digit"
-            )));
-        }
-        Ok(Self(name.to_owned()))
-    }
-}
-
-impl TryFrom<String> for BackupName {
-    type Error = Error;
-
-    fn try_from(name: String) -> Result<Self, Error> {
-        name.parse()
+        if valid { Ok(Self(name)) } else { Err(InvalidName) }
     }
 }
 

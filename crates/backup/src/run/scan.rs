@@ -105,10 +105,14 @@ impl Packs {
     /// do not time out while the caller is busy.
     pub(crate) fn open_from(&self, run: Run, from: u32) -> BoxStream<'static, Result<Pack>> {
         let packs = self.clone();
-        let tasks = stream::iter(from..run.packs).map(move |number| {
+        let open = move |number| {
             let packs = packs.clone();
             tokio::spawn(async move { packs.open(run.id, number).await })
-        });
-        tasks.buffered(READ_AHEAD).map(|joined| joined.map_err(Error::internal)?).boxed()
+        };
+        // A sparse run has one pack per zone, and a scan would drop what was read ahead.
+        let split = run.packs.min(from + 2);
+        let first = stream::iter(from..split).then(open.clone());
+        let rest = stream::iter(split..run.packs).map(open).buffered(READ_AHEAD);
+        first.chain(rest).map(|joined| joined.map_err(Error::internal)?).boxed()
     }
 }

@@ -33,6 +33,8 @@ pub(super) enum Fault {
         crash: bool,
     },
     ReadOnly,
+    /// Writes to paths with this ending fail.
+    Refuse(&'static str),
     /// Every request takes up to this many milliseconds.
     Slow(u64),
     /// Writes to this folder take ten minutes.
@@ -137,6 +139,7 @@ impl Faulty {
                 return injected();
             }
             Fault::ReadOnly if written.is_some() => return injected(),
+            Fault::Refuse(end) if written.is_some_and(|path| path.as_ref().ends_with(end)) => return injected(),
             Fault::Slow(limit) => tokio::time::sleep(Duration::from_millis(dice % limit)).await,
             Fault::Stall(folder) if written.is_some_and(|path| path.as_ref().starts_with(folder)) => {
                 tokio::time::sleep(Duration::from_secs(600)).await;

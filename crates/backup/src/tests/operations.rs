@@ -92,17 +92,17 @@ async fn a_resumed_backup_reads_only_the_rest_and_reuses_no_key() {
     create(&repository, &old).await.unwrap();
     let snapshot = volume.write(0..10 * 256, Fill::Compressible).snapshot();
     let mut salts = HashSet::new();
-    for at in [12, 26] {
+    for _ in 0..2 {
         let client = bucket.client(0);
         let flaky = client.open().await;
-        client.inject(Fault::Fail { at, applied: true, crash: true });
+        client.inject(Fault::Refuse("-00000003"));
         create(&flaky, &snapshot).await.unwrap_err();
         // A deletion must leave the packs alone.
         delete(&repository, &old).await.unwrap();
     }
     snapshot.take_read();
     let created = create(&repository, &snapshot).await.unwrap();
-    assert!(created.resumed_bytes > 0 && snapshot.take_read() < 8 << 20, "{created:?}");
+    assert!(created.resumed_bytes > 0 && snapshot.take_read() == 4 << 20, "{created:?}");
     assert_eq!(created.backup.data_bytes, 10 << 20);
     assert!(bucket.contents("data/").await.values().all(|bytes| salts.insert(bytes.slice(bytes.len() - 16..))));
     assert_intact(&repository, &[&snapshot]).await;
