@@ -1,0 +1,37 @@
+//! `ballast backup verify`
+
+use anyhow::ensure;
+use ballast_backup::{Repository, Verification};
+use ballast_local::size::ByteSize;
+
+use super::progress::Bar;
+use crate::cli::repository::VerifyArgs;
+use crate::output::show;
+
+pub(super) async fn run(args: VerifyArgs) -> anyhow::Result<()> {
+    let repository = Repository::open(&args.repository.settings()?).await?;
+    let names = if args.names.is_empty() { repository.names().await? } else { args.names };
+    let bar = Bar::new();
+    let results = repository.verify(&names, &|progress| bar.update(progress)).await?;
+    drop(bar);
+    show(&results, args.output, |results| match results.is_empty() {
+        true => "the repository has no complete backups\n".to_owned(),
+        false => results.iter().map(describe).collect(),
+    })?;
+    let damaged = results.iter().filter(|result| !result.is_ok()).count();
+    ensure!(
+        damaged == 0,
+        "{damaged} of {} backups are damaged; use `ballast backup create --full` for one that shares nothing with them",
+        results.len()
+    );
+    Ok(())
+}
+
+fn describe(result: &Verification) -> String {
+    if result.is_ok() {
+        return format!("{}: ok ({} objects, {})\n", result.name, result.objects, ByteSize(result.bytes));
+    }
+    let objects: String =
+        result.damage.iter().map(|damage| format!("  {}\n    {}\n", damage.object, damage.reason)).collect();
+    format!("{}: DAMAGED\n{objects}", result.name)
+}
