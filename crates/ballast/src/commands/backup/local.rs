@@ -1,5 +1,7 @@
 //! What backups and restores ask of the running `ballast up`.
 
+use std::time::{Duration, Instant};
+
 use anyhow::{anyhow, bail};
 use ballast_api::VolumeId;
 use ballast_local::backups::{self, VolumeLock};
@@ -8,6 +10,9 @@ use ballast_local::names::VolumeName;
 use ballast_local::protocol::{Request, Response, ask};
 use ballast_local::report::{SnapshotReport, StatusReport};
 use ballast_rpc::Endpoint;
+
+/// A standby target waits 2 s before it takes over a volume that has had an owner.
+const SERVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A volume name in the local cluster, locked against other backups and restores.
 pub(super) struct LocalVolume {
@@ -43,6 +48,20 @@ impl LocalVolume {
 
     pub(super) fn endpoint(&self, pool: &str) -> Endpoint {
         Endpoint::Unix(self.dir.socket(pool))
+    }
+
+    /// Waits until initiators can log in. Returns `false` after a timeout.
+    pub(super) async fn wait_until_served(&self) -> bool {
+        let began = Instant::now();
+        while began.elapsed() < SERVE_TIMEOUT {
+            let Ok(Response::Status(status)) = ask(&self.dir, &Request::Status).await else { break };
+            if status.volumes.iter().any(|volume| volume.name == self.name.as_str() && volume.target_state == "online")
+            {
+                return true;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        false
     }
 
     /// Oldest first.

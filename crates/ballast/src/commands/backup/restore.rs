@@ -57,10 +57,10 @@ async fn to_volume(
              `ballast volume delete {name}`"
         )
     })?;
-    let served = finish_restore(&volume.dir, new.id).await?;
+    let served = finish_restore(&volume.dir, new.id).await? && volume.wait_until_served().await;
     progress(&format!("backup {} restored to volume {name}, {written} of data: {}", backup.name, name.iqn()));
     if !served {
-        progress("the target is not responding; it will serve the volume when it recovers");
+        progress("the target does not serve the volume yet; see `ballast status`");
     }
     Ok(())
 }
