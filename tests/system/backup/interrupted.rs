@@ -3,24 +3,31 @@
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use ballast_tests::cluster::{Cluster, Options};
 use ballast_tests::process::PATIENCE;
-use ballast_tests::runner::{self, Outcome, TestResult};
+use ballast_tests::runner::{self, TestResult};
 use ballast_tests::skip_if;
 
-use crate::rig::{MIB, Model, NO_S3, S3, kill, missing_initiator, setting, snapshots};
+use crate::rig::{MIB, Model, S3, kill, setting, snapshots, with_s3};
 
 const SIZE: usize = 128 * MIB;
 /// More than a backup reads before its first pack is stored.
 const READ_AHEAD: usize = 80 * MIB;
 
 pub(crate) fn damages_nothing_and_resumes() -> TestResult {
-    skip_if!(missing_initiator());
-    let Some(mut s3) = S3::start()? else { return Ok(Outcome::Skipped(NO_S3.to_owned())) };
-    let rounds = setting("BALLAST_BACKUP_ROUNDS", 1)?;
+    with_s3(|s3| interrupt(s3, "killed", 1, false))
+}
+
+pub(crate) fn survives_kills_of_the_server() -> TestResult {
+    let rounds = setting("BALLAST_BACKUP_ROUNDS", 0)?;
+    skip_if!((rounds == 0).then(|| "set BALLAST_BACKUP_ROUNDS; each restart of SeaweedFS takes 15 s".to_owned()));
+    with_s3(|s3| interrupt(s3, "server-killed", rounds, true))
+}
+
+fn interrupt(s3: &mut S3<'_>, prefix: &str, rounds: u64, kills_server: bool) -> Result<()> {
     runner::allow(PATIENCE * u32::try_from(rounds)?);
-    let repository = s3.repository();
+    let repository = s3.repository(prefix);
     let mut cluster = Cluster::start(Options::with_volumes(&[("disk", "128Mi")]))?;
     let mut model = Model::new(SIZE)?;
     model.scatter(&cluster)?;
@@ -49,12 +56,17 @@ pub(crate) fn damages_nothing_and_resumes() -> TestResult {
         let expected = model.clone();
         model.scatter(&cluster)?;
         let mut backup = s3.stall(create(&cluster)?, MIB + model.rng.index(SIZE / 8), cluster.scratch())?;
-        s3.server.kill();
-        s3.gate.open();
-        // Long enough for its requests to fail. It would retry until the server is back.
-        thread::sleep(Duration::from_millis(300));
+        if kills_server {
+            s3.server.kill();
+            s3.gate.open();
+            // Long enough for its requests to fail. It would retry until the server is back.
+            thread::sleep(Duration::from_millis(300));
+        }
         kill(&mut backup)?;
-        s3.server.restart();
+        s3.gate.open();
+        if kills_server {
+            s3.server.restart();
+        }
         repository.run(&cluster, &["verify"])?;
 
         let created = repository.json(&cluster, &["create", "disk"])?;
@@ -67,5 +79,5 @@ pub(crate) fn damages_nothing_and_resumes() -> TestResult {
     model.expect_backup(&cluster, &repository, &name)?;
     let kept = snapshots(&cluster)?;
     ensure!(kept.len() == 1, "{kept:?}");
-    Ok(Outcome::Passed)
+    Ok(())
 }

@@ -1,6 +1,6 @@
 //! `ballast backup` against real pools and a real S3 server, with data written over iSCSI.
 //!
-//! `BALLAST_BACKUP_ROUNDS` sets the number of interrupted backups, and `BALLAST_BACKUP_SEED` the seed.
+//! `BALLAST_BACKUP_ROUNDS` sets how often the S3 server is killed, and `BALLAST_BACKUP_SEED` the seed.
 
 mod gate;
 mod interrupted;
@@ -10,10 +10,16 @@ mod roundtrip;
 
 use std::process::ExitCode;
 
+use rig::with_s3;
+
 fn main() -> ExitCode {
-    ballast_tests::runner::main(&[
-        ("backups_outlive_their_cluster", roundtrip::backups_outlive_their_cluster),
+    let code = ballast_tests::runner::main(&[
+        // First, because it has work to do while the server warms up.
+        ("a_partial_restore_is_never_served", || with_s3(restore::a_partial_restore_is_never_served)),
+        ("backups_outlive_their_cluster", || with_s3(roundtrip::backups_outlive_their_cluster)),
         ("an_interrupted_backup_damages_nothing_and_resumes", interrupted::damages_nothing_and_resumes),
-        ("a_partial_restore_is_never_served", restore::a_partial_restore_is_never_served),
-    ])
+        ("a_killed_s3_server_damages_nothing", interrupted::survives_kills_of_the_server),
+    ]);
+    rig::stop_s3();
+    code
 }

@@ -5,11 +5,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use ballast_tests::cluster::{Cluster, Options};
+use ballast_tests::initiator;
 use ballast_tests::process::{self, PATIENCE};
-use ballast_tests::runner::{Outcome, TestResult};
-use ballast_tests::{initiator, skip_if};
 
-use crate::rig::{MIB, Model, NO_S3, Repository, S3, kill, missing_initiator, volume};
+use crate::rig::{MIB, Model, Repository, S3, kill, volume};
 
 const SIZE: usize = 24 * MIB;
 
@@ -59,15 +58,13 @@ fn with_damaged_objects(cluster: &Cluster, model: &Model) -> Result<()> {
     model.expect_backup(cluster, &repository, "one")
 }
 
-pub(crate) fn a_partial_restore_is_never_served() -> TestResult {
-    skip_if!(missing_initiator());
-    let Some(s3) = S3::start()? else { return Ok(Outcome::Skipped(NO_S3.to_owned())) };
+pub(crate) fn a_partial_restore_is_never_served(s3: &mut S3<'_>) -> Result<()> {
     let mut cluster = Cluster::start(Options::with_volumes(&[("disk", "24Mi")]))?;
     let mut model = Model::new(SIZE)?;
     model.fill(&cluster, SIZE)?;
     with_damaged_objects(&cluster, &model)?;
 
-    let repository = s3.repository();
+    let repository = s3.repository("restore");
     repository.run(&cluster, &["create", "disk", "--name", "one"])?;
     let command = repository.command(&cluster, &["restore", "one", "copy"])?;
     let mut restore = s3.stall(command, SIZE * 3 / 4, cluster.scratch())?;
@@ -93,5 +90,5 @@ pub(crate) fn a_partial_restore_is_never_served() -> TestResult {
     cluster.wait_whole(PATIENCE)?;
     model.expect(&cluster, "copy")?;
     repository.refuses(&cluster, &["restore", "one", "copy"], "volume copy already exists")?;
-    Ok(Outcome::Passed)
+    Ok(())
 }

@@ -1,5 +1,6 @@
 //! A repository, the commands that use it, and a model of a volume's contents.
 
+use std::cell::RefCell;
 use std::fs::{self, File};
 use std::ops::Range;
 use std::path::Path;
@@ -9,7 +10,8 @@ use anyhow::{Context, Result, bail, ensure};
 use ballast_test_support::{Rng, SeaweedFs};
 use ballast_tests::cluster::Cluster;
 use ballast_tests::process::{self, PATIENCE};
-use ballast_tests::{initiator, tools};
+use ballast_tests::runner::{Outcome, TestResult};
+use ballast_tests::{initiator, skip_if, tools};
 use serde_json::Value;
 
 use crate::gate::Gate;
@@ -23,28 +25,41 @@ pub(crate) fn setting(name: &str, default: u64) -> Result<u64> {
     std::env::var(name).map_or(Ok(default), |value| value.parse().with_context(|| format!("{name} is not a number")))
 }
 
-pub(crate) fn missing_initiator() -> Option<String> {
+fn missing_initiator() -> Option<String> {
     tools::qemu_img().is_none().then(|| "no qemu-img that knows iSCSI (scripts/install-tools.sh)".to_owned())
 }
 
-pub(crate) const NO_S3: &str = "weed not installed (scripts/install-tools.sh)";
-
-/// SeaweedFS behind a [`Gate`].
-pub(crate) struct S3 {
-    pub(crate) gate: Gate,
-    pub(crate) server: SeaweedFs,
+thread_local! {
+    /// One for all tests, because SeaweedFS accepts no data in its first 15 s.
+    static SERVER: RefCell<Option<SeaweedFs>> = const { RefCell::new(None) };
 }
 
-impl S3 {
-    pub(crate) fn start() -> Result<Option<Self>> {
-        let Some(server) = SeaweedFs::start() else { return Ok(None) };
-        let gate = Gate::start(server.endpoint().trim_start_matches("http://").parse()?)?;
-        Ok(Some(Self { gate, server }))
-    }
+/// Runs a test with the shared server, or skips it.
+pub(crate) fn with_s3(test: impl FnOnce(&mut S3<'_>) -> Result<()>) -> TestResult {
+    skip_if!(missing_initiator());
+    let Some(mut server) = SERVER.take().or_else(SeaweedFs::start) else {
+        return Ok(Outcome::Skipped("weed not installed (scripts/install-tools.sh)".to_owned()));
+    };
+    let gate = Gate::start(server.endpoint().trim_start_matches("http://").parse()?)?;
+    test(&mut S3 { gate, server: &mut server })?;
+    SERVER.set(Some(server));
+    Ok(Outcome::Passed)
+}
 
-    pub(crate) fn repository(&self) -> Repository {
+pub(crate) fn stop_s3() {
+    SERVER.take();
+}
+
+/// SeaweedFS behind a [`Gate`].
+pub(crate) struct S3<'a> {
+    pub(crate) gate: Gate,
+    pub(crate) server: &'a mut SeaweedFs,
+}
+
+impl S3<'_> {
+    pub(crate) fn repository(&self, prefix: &str) -> Repository {
         Repository(vec![
-            ("BALLAST_BACKUP_REPOSITORY", format!("s3://{}/backups", SeaweedFs::BUCKET)),
+            ("BALLAST_BACKUP_REPOSITORY", format!("s3://{}/{prefix}", SeaweedFs::BUCKET)),
             ("AWS_ENDPOINT_URL", self.gate.endpoint()),
             ("AWS_ACCESS_KEY_ID", SeaweedFs::ACCESS_KEY.to_owned()),
             ("AWS_SECRET_ACCESS_KEY", SeaweedFs::SECRET_KEY.to_owned()),

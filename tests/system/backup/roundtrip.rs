@@ -2,17 +2,13 @@
 
 use std::fs;
 
-use anyhow::ensure;
+use anyhow::{Result, ensure};
 use ballast_tests::cluster::{Cluster, Options};
-use ballast_tests::runner::{Outcome, TestResult};
-use ballast_tests::skip_if;
 
-use crate::rig::{MIB, Model, NO_S3, S3, missing_initiator, names, snapshots, volume};
+use crate::rig::{MIB, Model, Repository, S3, names, snapshots, volume};
 
-pub(crate) fn backups_outlive_their_cluster() -> TestResult {
-    skip_if!(missing_initiator());
-    let Some(s3) = S3::start()? else { return Ok(Outcome::Skipped(NO_S3.to_owned())) };
-    let repository = s3.repository().encrypted();
+pub(crate) fn backups_outlive_their_cluster(s3: &mut S3<'_>) -> Result<()> {
+    let repository = s3.repository("roundtrip");
     // Two replicas, so that one pool has only a witness.
     let cluster = Cluster::start(Options { replicas: 2, ..Options::with_volumes(&[("disk", "24Mi")]) })?;
     let mut model = Model::new(24 * MIB)?;
@@ -53,5 +49,12 @@ pub(crate) fn backups_outlive_their_cluster() -> TestResult {
     first.expect_backup(&cluster, &repository, "one")?;
     cluster.up()?;
     model.expect(&cluster, "disk")?;
-    Ok(Outcome::Passed)
+
+    // Only two commands have the passphrase, because deriving the key is slow in a debug build.
+    let directory = cluster.scratch().join("encrypted");
+    let encrypted = Repository::directory(&directory).encrypted();
+    encrypted.run(&cluster, &["create", "disk", "--name", "again"])?;
+    Repository::directory(&directory).refuses(&cluster, &["restore", "again", "copy"], "passphrase")?;
+    model.expect_backup(&cluster, &encrypted, "again")?;
+    Ok(())
 }
