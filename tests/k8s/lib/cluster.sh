@@ -88,6 +88,20 @@ cluster_down() {
   rm -rf "$STATE" "$K8S_CACHE/running/$ID"
 }
 
+# Destroys every machine with its disk, etcd and the CA, and starts an empty cluster with the same addresses.
+# Only the programs, the image archives, the logs and the scenarios' scratch directories remain.
+cluster_replace() {
+  local name
+  for name in $ALL_NODES control; do
+    machine_kill "$name" || return 1
+    rm -rf "${STATE:?}/$name"/{disk,config}
+  done
+  network_down
+  cgroups_remove
+  rm -rf "${STATE:?}"/{pki,helm}
+  cluster_up
+}
+
 # Takes down what runs left that were killed before they could do it.
 cluster_sweep() {
   local note owner state
