@@ -1,0 +1,20 @@
+# Nightly backups and hourly snapshots of all of Ballast's claims in the namespace. Times are in UTC.
+apiVersion: openebs.io/v1alpha1
+kind: VolumeSchedule
+metadata:
+  name: nightly
+spec:
+  schedule: "30 2 * * *"
+  keep: 14
+  backup:
+    location: offsite
+---
+apiVersion: openebs.io/v1alpha1
+kind: VolumeSchedule
+metadata:
+  name: hourly
+spec:
+  schedule: "0 * * * *"
+  keep: 24
+  snapshot:
+    volumeSnapshotClassName: csi-cstor-snapshotclass
