@@ -1,7 +1,7 @@
 // ESLint's rules for the dashboard and its tests. It imports nothing, so ESLint may be installed anywhere.
 
 const BROWSER = `AbortSignal Node Response URLSearchParams addEventListener document fetch localStorage location
-  matchMedia scrollTo setInterval window`;
+  matchMedia reportError scrollTo setInterval window`;
 
 const RULES = `array-callback-return eqeqeq no-cond-assign no-const-assign no-constant-binary-expression
   no-constant-condition no-dupe-else-if no-dupe-keys no-duplicate-imports no-empty no-eval no-implied-eval

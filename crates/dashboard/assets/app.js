@@ -77,6 +77,17 @@ function staleness(ageMs) {
   return null;
 }
 
+function content(page) {
+  if (!page.overview) return empty(page.stale ? "No data" : "Connecting…", "This page updates by itself.");
+  try {
+    return page.volume === null ? VIEWS.get(page.section)(page) : volumeView(page);
+  } catch (error) {
+    // Otherwise the last picture would stay, and look current.
+    reportError(error);
+    return empty("Cannot display the data", "Reload the page; Ballast may have been upgraded.");
+  }
+}
+
 function draw() {
   const elapsedMs = last ? Date.now() - last.receivedMs : 0;
   const ageMs = (last?.state.age_ms ?? 0) + Math.abs(elapsedMs);
@@ -92,15 +103,11 @@ function draw() {
     update,
     toggleTheme,
   };
-  const view = page.volume === null ? VIEWS.get(page.section) : volumeView;
-  const content = page.overview
-    ? view(page)
-    : empty(page.stale ? "No data" : "Connecting…", "This page updates by itself.");
   document.documentElement.dataset.theme = page.dark ? "dark" : "light";
   // A hidden page does not poll, so its tab makes no claim.
   const health = page.stale ? "Not live" : page.overview?.health;
   document.title = health && !document.hidden ? `${health} · Ballast` : "Ballast";
-  patch(document.getElementById("app"), frame(page, content));
+  patch(document.getElementById("app"), frame(page, content(page)));
 }
 
 async function poll() {

@@ -46,11 +46,13 @@ function runs(points, value) {
 function chart(page, { heading, field, text, note }) {
   const newest = page.io.points.at(-1);
   const end = isCurrent(page, newest) ? newest.to_ms : page.now;
-  const recorded = end - (page.io.points[0]?.to_ms ?? end);
-  const minutes = [1, 2].find((count) => recorded <= count * MINUTE_MS) ?? 5;
-  const start = end - minutes * MINUTE_MS;
+  // The time axis grows with the history.
+  const recorded = end - (page.io.points[0]?.from_ms ?? end);
+  const spanMs = Math.min(Math.max(recorded, MINUTE_MS), 5 * MINUTE_MS);
+  const start = end - spanMs;
   const points = page.io.points.filter((point) => point.to_ms >= start);
-  const top = ceiling(Math.max(0, ...points.flatMap((point) => KINDS.map(([kind]) => point[kind][field] ?? 0))));
+  const highest = Math.max(0, ...points.flatMap((point) => KINDS.map(([kind]) => point[kind][field] ?? 0)));
+  const top = ceiling(highest);
   const x = (time) => Math.max(0, (100 * (time - start)) / (end - start)).toFixed(2);
 
   const lines = KINDS.map(([kind]) => {
@@ -77,7 +79,8 @@ function chart(page, { heading, field, text, note }) {
     const box = event.currentTarget.getBoundingClientRect();
     page.update({ pointer: (event.clientX - box.left) / box.width });
   };
-  const label = `${heading} in the last ${format.counted(minutes, "minute")}`;
+  const span = format.minutes(spanMs / 1000);
+  const label = `${heading} in the last ${span}`;
   const plot = h(
     "div.plot",
     { onpointermove, onpointerleave: () => page.update({ pointer: null }) },
@@ -90,11 +93,8 @@ function chart(page, { heading, field, text, note }) {
     ),
     placeholder(page, points),
   );
-  const yAxis = h(
-    "div.y-axis",
-    [text(top), text(top / 2), "0"].map((tick) => h("span", tick)),
-  );
-  const xAxis = h("div.x-axis", h("span", `${minutes} min ago`), note && h("span", note), h("span", "now"));
+  const yAxis = h("div.y-axis", highest > 0 && [text(top), text(top / 2), "0"].map((tick) => h("span", tick)));
+  const xAxis = h("div.x-axis", h("span", `${span} ago`), note && h("span", note), h("span", "now"));
   return card(heading, legend, h("div.chart", yAxis, plot, xAxis));
 }
 

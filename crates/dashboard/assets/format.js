@@ -29,6 +29,12 @@ export const duration = known((time) => {
   return `${Math.round(seconds / 86400)} days`;
 });
 
+/** Whole minutes and the remaining seconds. */
+export function minutes(time) {
+  const seconds = Math.round(time);
+  return `${Math.floor(seconds / 60)} min${seconds % 60 > 0 ? ` ${seconds % 60} s` : ""}`;
+}
+
 export function counted(count, noun) {
   return `${count} ${noun}${count === 1 ? "" : "s"}`;
 }

@@ -24,7 +24,9 @@ const TONES = new Map([
   ["Critical", "bad"],
   ["Offline", "bad"],
   ["Failed", "bad"],
+  ["Full", "bad"],
   ["Degraded", "warn"],
+  ["Nearly full", "warn"],
   ["Unknown", "unknown"],
   ["Rebuilding", "busy"],
   ["Running", "busy"],
@@ -39,10 +41,16 @@ export function tone(state) {
   return TONES.get(state) ?? "unknown";
 }
 
+/** The state of an object, unless a lack of free space is the worse news. */
+export function condition({ state, read_only: isFull, nearly_full: isNearlyFull }) {
+  if (isFull && state !== "Offline") return "Full";
+  return isNearlyFull && state === "Healthy" ? "Nearly full" : state;
+}
+
 /** Problems first, then by name. */
 export function worstFirst(objects, name = (object) => object.name) {
   const states = [...TONES.keys()];
-  const rank = (object) => (object.read_only ? -1 : states.indexOf(object.state) - (object.nearly_full ? 0.5 : 0));
+  const rank = (object) => states.indexOf(condition(object));
   const collator = new Intl.Collator("en", { numeric: true });
   return [...objects].sort((a, b) => rank(a) - rank(b) || collator.compare(name(a), name(b)));
 }
@@ -68,8 +76,20 @@ export function meter(percent, label, shade = "") {
 
 /** Used and total space, as text above a bar. */
 export function usage(used, total, shade) {
+  if (used === null && total === null) return h("div.muted", "Capacity unknown");
   const text = h("div.nowrap", format.bytes(used), h("span.muted", ` of ${format.bytes(total)}`));
   return h("div.usage", text, used !== null && total > 0 && meter((100 * used) / total, "Space used", shade));
+}
+
+/** Advice, with what is between backticks set as code. */
+export function advice(text) {
+  return (
+    text &&
+    h(
+      "div.muted",
+      text.split("`").map((part, index) => (index % 2 ? h("code", part) : part)),
+    )
+  );
 }
 
 export function card(heading, aside, ...body) {

@@ -73,6 +73,11 @@ pub(crate) fn markup_stays_text_and_stale_data_is_marked() -> TestResult {
     page.wait_text("td", MARKUP)?;
     ensure!(page.texts(".injected")?.is_empty(), "a name became markup");
 
+    page.go("backups")?;
+    let mut backup = cluster.ballast(&["backup", "create", "v", "--name", "first"])?;
+    process::run(backup.arg("--repository").arg(cluster.scratch().join("repository")), PATIENCE)?;
+    page.wait("tbody tr", |rows| rows.len() == 1 && rows[0].starts_with("first") && rows[0].contains("Completed"))?;
+
     page.go("")?;
     cluster.stop()?;
     page.wait_text("#banner", MARKUP)?;

@@ -14,10 +14,11 @@ use tempfile::TempDir;
 use crate::background::Background;
 
 /// No name resolves, and Chromium's own network services are off. With a pipe it ends when chromedriver does.
-const FLAGS: [&str; 11] = [
+const FLAGS: [&str; 12] = [
     "--headless=new",
     "--remote-debugging-pipe",
     "--disable-gpu",
+    "--hide-scrollbars",
     "--disable-dev-shm-usage",
     "--disable-background-networking",
     "--disable-component-update",

@@ -1,7 +1,7 @@
 // Runs in the page. Turns each real response into one of a Kubernetes cluster with 100 volumes.
 // The test changes `mock`: `suffix` is appended to every string that a user can influence.
 
-const mock = (window.mock = { suffix: "", cause: "2 of 3 replicas are current", ageMs: 0 });
+const mock = (window.mock = { suffix: "", cause: "2 of 3 replicas are current", ageMs: 0, overrides: {} });
 const GIB = 2 ** 30;
 const range = (count) => [...Array(count).keys()];
 
@@ -85,6 +85,7 @@ function enlarge(real, now) {
     events: range(8).map(event),
     pools,
     volumes,
+    ...mock.overrides,
   };
 }
 

@@ -23,6 +23,7 @@ pub(crate) fn a_hundred_volumes_are_usable() -> TestResult {
         page.go(section)?;
         page.screenshot(&format!("large-{}", if section.is_empty() { "overview" } else { section }))?;
     }
+    page.wait_text(".pool-row .badge", "Nearly full")?;
 
     page.go("volumes")?;
     let states = page.texts("tbody .badge")?;
@@ -66,5 +67,8 @@ pub(crate) fn a_hundred_volumes_are_usable() -> TestResult {
     page.run("mock.ageMs = 60000", &[])?;
     expect_stale(&page, "The data is out of date")?;
     page.expect_clean()?;
+
+    page.run("Object.assign(mock, {ageMs: 0, overrides: {volumes: null}})", &[])?;
+    page.wait_text("main", "Cannot display the data")?;
     Ok(Outcome::Passed)
 }

@@ -5,14 +5,14 @@ use std::time::Duration;
 use anyhow::ensure;
 use ballast_tests::cluster::{Cluster, Options};
 use ballast_tests::load::{CheckedLoad, LoadOptions};
-use ballast_tests::process::PATIENCE;
+use ballast_tests::process::{self, PATIENCE};
 use ballast_tests::runner::{Outcome, TestResult};
 use ballast_tests::{bench, skip_if, tools};
 use serde_json::Value;
 
 use crate::background::Background;
 use crate::browser::{self, Browser};
-use crate::support::{ballast, plug_in, unplug, wait_status};
+use crate::support::{plug_in, unplug, wait_status};
 
 const POOL: &str = "pool-2";
 /// With [`REBUILD_RATE`], the rebuild lasts at least 12 s. The page refreshes every second.
@@ -37,7 +37,8 @@ pub(crate) fn a_volume_goes_degraded_rebuilding_and_healthy() -> TestResult {
     page.wait(".legend b", |rates| rates.len() == 4 && rates.iter().all(is_positive))?;
     page.wait(".chart .line[d*=L]", |lines| lines.len() == 4)?;
     if browser::screenshots().is_some() {
-        ballast(&cluster, "volume snapshot create orders nightly")?;
+        let mut backup = cluster.ballast(&["backup", "create", "orders"])?;
+        process::run(backup.arg("--repository").arg(cluster.scratch().join("repository")), PATIENCE)?;
         // Fills the charts.
         std::thread::sleep(Duration::from_secs(40));
         page.screenshot("healthy")?;
@@ -72,9 +73,12 @@ pub(crate) fn a_volume_goes_degraded_rebuilding_and_healthy() -> TestResult {
     page.wait_text("#health", "Healthy")?;
     ensure!(page.texts(".rebuild")?.is_empty(), "a finished rebuild is still shown");
     page.go("events")?;
-    for event in ["pool-2 Offline", "orders Degraded", "orders Rebuilding", "orders Healthy"] {
+    for event in ["pool-2 Offline", "orders Degraded", "orders Rebuilding"] {
         page.wait_text(".event", event)?;
     }
+    page.wait(".event", |rows| {
+        rows.iter().find(|row| row.contains("orders")).is_some_and(|row| row.contains("Healthy"))
+    })?;
     page.screenshot("events")?;
     page.expect_clean()?;
     Ok(Outcome::Passed)

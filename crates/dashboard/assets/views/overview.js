@@ -3,7 +3,19 @@
 import { charts, isCurrent } from "../chart.js";
 import { h } from "../dom.js";
 import * as format from "../format.js";
-import { ago, card, gapOf, icon, meter, nothing, tone, unavailable, worstFirst } from "../widgets.js";
+import {
+  advice,
+  ago,
+  card,
+  condition,
+  gapOf,
+  icon,
+  meter,
+  nothing,
+  tone,
+  unavailable,
+  worstFirst,
+} from "../widgets.js";
 import { eventList, noEvents } from "./events.js";
 import { poolSummary } from "./pools.js";
 import { rebuilds } from "./volume.js";
@@ -23,7 +35,8 @@ export function overviewView(page) {
   const { volumes, pools, events } = page.overview;
   const reporting = Object.values(page.io.latest).filter((point) => isCurrent(page, point)).length;
   const partial = reporting > 0 && reporting < volumes.length && `${reporting} of ${volumes.length} volumes report`;
-  const all = (section, list) => list.length > 0 && h("a", { href: `#/${section}` }, `View all ${list.length}`);
+  const all = (section, list) =>
+    list.length > 0 && h("a", { href: `#/${section}` }, list.length > ROWS ? `View all ${list.length}` : "View all");
   const worstVolumes = worstFirst(volumes, format.title).slice(0, ROWS);
   const worstPools = worstFirst(pools).slice(0, ROWS);
   return [
@@ -51,7 +64,7 @@ function health({ overview, stale }) {
   const state = stale ? "Unknown" : overview.health;
   const problems = stale ? [] : overview.problems;
   const problem = ({ severity, subject, message, next_step: next }) =>
-    h("li", icon(tone(severity)), h("div", h("strong", subject), " ", message, next && h("div.muted", next)));
+    h("li", icon(tone(severity)), h("div", h("strong", subject), " · ", message, advice(next)));
   const rest = problems.slice(ROWS);
   return h(
     "section.card.health",
@@ -88,7 +101,7 @@ function tiles(page) {
   };
   const total = (list, field) => list.reduce((sum, object) => sum + (object[field] ?? 0), 0);
   const healthy = (list) => [
-    list.filter((one) => one.state === "Healthy").length,
+    list.filter((one) => condition(one) === "Healthy").length,
     h("small", ` of ${list.length} healthy`),
   ];
 

@@ -2,7 +2,18 @@
 
 import { h } from "../dom.js";
 import * as format from "../format.js";
-import { badge, filterBar, filtered, nothing, replicaChip, usage, volumeHref, worstFirst } from "../widgets.js";
+import {
+  advice,
+  badge,
+  condition,
+  filterBar,
+  filtered,
+  nothing,
+  replicaChip,
+  usage,
+  volumeHref,
+  worstFirst,
+} from "../widgets.js";
 
 /** Replicas listed in a pool's card, problems first. */
 const MAX_CHIPS = 12;
@@ -11,7 +22,12 @@ export function poolsView(page) {
   const { pools, volumes, nodes } = page.overview;
   const placed = volumes.flatMap((volume) => volume.replicas.map((replica) => ({ ...replica, volume })));
   const held = (pool) => placed.filter((replica) => replica.pool === pool.name);
-  const texts = (pool) => [pool.name, pool.node, pool.state, held(pool).map((replica) => format.title(replica.volume))];
+  const texts = (pool) => [
+    pool.name,
+    pool.node,
+    condition(pool),
+    held(pool).map((replica) => format.title(replica.volume)),
+  ];
   const cards = (found) =>
     h(
       "div.cards",
@@ -49,8 +65,12 @@ function poolCard(pool, node, replicas) {
   return h(
     "section.card.pool",
     { key: pool.name },
-    h("header", h("div", h("h2", pool.name), place.length > 0 && h("p.muted", place.join(" · "))), badge(pool.state)),
-    pool.cause && h("p", pool.cause, pool.next_step && h("span.muted.block", pool.next_step)),
+    h(
+      "header",
+      h("div", h("h2", pool.name), place.length > 0 && h("p.muted", place.join(" · "))),
+      badge(condition(pool)),
+    ),
+    pool.cause && h("div", pool.cause, advice(pool.next_step)),
     poolUsage(pool),
     h(
       "div",
@@ -73,7 +93,7 @@ export function poolSummary(pools) {
     h(
       "li.pool-row",
       h("div", h("span.name", pool.name), pool.node && h("div.muted.small", pool.node)),
-      h("div", badge(pool.state)),
+      h("div", badge(condition(pool))),
       poolUsage(pool),
     );
   return h("ul.rows", pools.map(row));

@@ -3,10 +3,9 @@
 import { charts } from "../chart.js";
 import { h } from "../dom.js";
 import * as format from "../format.js";
-import { badge, card, empty, meter, role, table, volumeLink } from "../widgets.js";
+import { advice, badge, card, condition, empty, meter, role, table, volumeLink } from "../widgets.js";
 import { backupTable, noBackups, noSnapshots, snapshotTable, snapshotsOf } from "./backups.js";
 import { eventList, noEvents } from "./events.js";
-import { volumeBadges } from "./volumes.js";
 
 export function volumeView(page) {
   const back = h("a", { href: "#/volumes" }, "All volumes");
@@ -28,12 +27,12 @@ export function volumeView(page) {
       "div.toolbar",
       h(
         "div",
-        h("div.heading", h("h1", format.title(volume)), volumeBadges(volume)),
+        h("div.heading", h("h1", format.title(volume)), badge(condition(volume))),
         h("p.muted", facts.filter(Boolean).join(" · ")),
       ),
       back,
     ),
-    volume.cause && h("section.card.cause", h("p", volume.cause), volume.next_step && h("p.muted", volume.next_step)),
+    volume.cause && h("section.card.cause", h("p", volume.cause), advice(volume.next_step)),
     rebuilds([volume], Infinity),
     charts(page),
     card("Replicas", null, replicaTable(volume)),
@@ -44,6 +43,7 @@ export function volumeView(page) {
 }
 
 function replicaTable({ replicas }) {
+  const hasLeader = replicas.some((replica) => replica.leader);
   const hasNodes = replicas.some((replica) => replica.node);
   const row = (replica) =>
     h(
@@ -51,7 +51,7 @@ function replicaTable({ replicas }) {
       h("td.name", replica.pool),
       hasNodes && h("td", replica.node ?? format.UNKNOWN),
       h("td", badge(replica.state), replica.cause && h("div.muted.small", replica.cause)),
-      h("td", role(replica) ?? format.UNKNOWN),
+      h("td", role(replica) ?? (hasLeader && replica.state === "Healthy" ? "follower" : format.UNKNOWN)),
       h("td.number", format.bytes(replica.used_bytes)),
     );
   return table(["Pool", hasNodes && "Node", "State", "Role", ">Allocated"].filter(Boolean), replicas, row);

@@ -3,12 +3,23 @@
 import { isCurrent } from "../chart.js";
 import { h } from "../dom.js";
 import * as format from "../format.js";
-import { badge, filterBar, filtered, nothing, replicaChip, table, usage, volumeLink, worstFirst } from "../widgets.js";
+import {
+  badge,
+  condition,
+  filterBar,
+  filtered,
+  nothing,
+  replicaChip,
+  table,
+  usage,
+  volumeLink,
+  worstFirst,
+} from "../widgets.js";
 
 export function volumesView(page) {
   const volumes = worstFirst(page.overview.volumes, format.title);
   const texts = (volume) => [
-    [format.title(volume), volume.name, volume.state],
+    [format.title(volume), volume.name, volume.state, condition(volume)],
     volume.replicas.flatMap((replica) => [replica.pool, replica.node]),
   ];
   return [
@@ -27,10 +38,6 @@ export function noVolumes(page) {
   return nothing(page, "volumes", hint);
 }
 
-export function volumeBadges(volume) {
-  return [badge(volume.state), volume.read_only && h("span.badge.bad", "Refuses writes")];
-}
-
 export function volumeTable(page, volumes) {
   const row = (volume) => {
     const latest = page.io.latest[volume.name];
@@ -40,7 +47,7 @@ export function volumeTable(page, volumes) {
       "tr",
       { key: volume.name, "data-volume": volume.name },
       h("td", volumeLink(volume), volume.cause && h("div.muted.small", volume.cause)),
-      h("td", volumeBadges(volume)),
+      h("td", badge(condition(volume))),
       h(
         "td",
         h(

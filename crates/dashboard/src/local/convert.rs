@@ -94,9 +94,12 @@ fn volume(report: &VolumeReport, pools: &[Pool]) -> Volume {
         VolumeState::Offline => State::Offline,
         VolumeState::Unknown => State::Unknown,
     };
+    let has_lost_replica = state == State::Degraded && replicas.iter().any(|replica| replica.state == State::Offline);
+    let repair = || format!("If the replica does not return, replace it with `ballast volume repair {}`.", report.name);
     Volume {
         name: report.name.clone(),
         state,
+        next_step: has_lost_replica.then(repair),
         cause: text(&report.detail),
         read_only: report.replicas.iter().filter_map(pool_of).any(|pool| pool.read_only),
         size_bytes: Some(report.size_bytes),

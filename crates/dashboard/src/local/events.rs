@@ -8,6 +8,8 @@ use ballast_overview::model::{Event, State};
 
 /// Older events are dropped.
 const MAX_EVENTS: usize = 200;
+/// An event that recurs this soon is counted instead of added, so that a crash loop does not displace the others.
+const REPEAT_MS: u64 = 60_000;
 
 /// The kind and name of an object.
 type Key = (&'static str, String);
@@ -43,7 +45,7 @@ impl EventLog {
         let mut add = |kind: &str, object: &str, reason: &str, message: String, warning| {
             let (kind, object, reason) = (kind.to_owned(), object.to_owned(), reason.to_owned());
             let event = Event { kind, object, reason, message, warning, ..Event::default() };
-            self.events.push_front(Event { time_ms: Some(time_ms), count: 1, ..event });
+            self.record(time_ms, event);
         };
 
         // A crash between two polls changes no state.
@@ -66,6 +68,15 @@ impl EventLog {
         for (kind, name) in before.states.keys() {
             add(kind, name, "Deleted", String::new(), false);
         }
+    }
+
+    fn record(&mut self, time_ms: u64, event: Event) {
+        let repeated = self.events.iter().position(|old| {
+            let is_recent = old.time_ms.is_some_and(|old_ms| time_ms.abs_diff(old_ms) < REPEAT_MS);
+            is_recent && Event { time_ms: None, count: 0, ..old.clone() } == event
+        });
+        let count = repeated.and_then(|index| self.events.remove(index)).map_or(1, |old| old.count.saturating_add(1));
+        self.events.push_front(Event { time_ms: Some(time_ms), count, ..event });
         self.events.truncate(MAX_EVENTS);
     }
 
@@ -114,9 +125,11 @@ mod tests {
     }
 
     #[test]
-    fn the_log_is_bounded() {
+    fn repeats_are_counted_and_the_log_is_bounded() {
         let mut log = EventLog::default();
         (0..1000).for_each(|restarts| observe(&mut log, &[], restarts));
+        assert_eq!(log.events().iter().map(|event| event.count).collect::<Vec<_>>(), [999]);
+        (1..=300).for_each(|minute| log.record(minute * REPEAT_MS, Event::default()));
         assert_eq!(log.events().len(), MAX_EVENTS);
     }
 }
