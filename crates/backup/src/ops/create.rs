@@ -144,6 +144,8 @@ impl Repository {
             uploaded_bytes: total_bytes(&own),
         };
         runs.extend(own);
+        // An earlier attempt may have been killed before it synced its last pack's name.
+        self.store.sync(&layout::packs(packs.volume)).await?;
         let (path, manifest) = (layout::manifest(name), Manifest { backup, runs });
         if self.store.put_new(&path, manifest.encode(&self.codec, &path)?).await? {
             return Ok(Created { backup: manifest.backup, existed: false, resumed_bytes });
@@ -159,6 +161,7 @@ impl Repository {
             return Err(Error::NameTaken(name.clone()));
         }
         packs.check_present(&manifest.runs).await?;
+        self.store.sync(layout::BACKUPS).await?;
         Ok(Created { backup: manifest.backup, existed: true, resumed_bytes: 0 })
     }
 

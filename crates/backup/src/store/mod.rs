@@ -200,7 +200,14 @@ fn failed(action: &'static str, path: &str, error: object_store::Error) -> Error
     if !reason.contains(&cause) {
         reason = format!("{reason}: {cause}");
     }
-    // It includes the server's response, which may be long and contain anything.
+    // An S3 error document says it better than the text around it.
+    let element = |name: &str| Some(reason.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
+    match (element("Code"), element("Message")) {
+        (Some("NoSuchBucket"), _) => return Error::Invalid("the bucket does not exist; create it first".to_owned()),
+        (Some(code), Some(message)) => reason = format!("{code}: {message}"),
+        _ => {}
+    }
+    // The server's response may be long and contain anything.
     let reason = reason.chars().take(1000).map(|each| if each.is_control() { ' ' } else { each }).collect();
     match error {
         object_store::Error::PermissionDenied { .. } | object_store::Error::Unauthenticated { .. } => {

@@ -1,5 +1,6 @@
 //! Tests of whole operations, on model volumes. `BALLAST_BACKUP_SEEDS` raises the number of seeds.
 
+mod bucket;
 mod concurrency;
 mod damage;
 mod faults;
@@ -8,7 +9,6 @@ mod fixture;
 mod model;
 mod operations;
 mod parsers;
-mod s3;
 mod volume;
 
 use std::time::Duration;

@@ -28,11 +28,14 @@ async fn count(repository: &Repository, folder: &str) -> usize {
     repository.store.list(folder).try_collect::<Vec<_>>().await.unwrap().len()
 }
 
-/// One test, because the server takes seconds to start.
+/// One test, because the server blocks writes for 15 s after each start. Its module sorts first, so
+/// that the other tests run meanwhile.
 #[tokio::test]
 async fn seaweedfs() {
     let Some(mut server) = SeaweedFs::start() else { return };
-    assert!(matches!(open(&server, "", "wrong").await, Err(Error::Denied { .. })));
+    let denied = open(&server, "", "wrong").await;
+    assert!(matches!(denied, Err(Error::Denied { reason, .. }) if reason.starts_with("SignatureDoesNotMatch: ")));
+    assert!(matches!(open(&server, "-unknown", SeaweedFs::SECRET_KEY).await, Err(Error::Invalid(_))));
     semantics(&open(&server, "", SeaweedFs::SECRET_KEY).await.unwrap()).await;
     long_listings(&open(&server, "/many objects/ä", SeaweedFs::SECRET_KEY).await.unwrap()).await;
     let repository = open(&server, "/kills", SeaweedFs::SECRET_KEY).await.unwrap();
