@@ -13,7 +13,7 @@ from pathlib import Path
 
 CRATES = Path(__file__).resolve().parent.parent / "crates"
 LAYERED = ("pool", "replica")
-ACYCLIC = (*LAYERED, "ballast", "local", "operator")
+ACYCLIC = (*LAYERED, "ballast", "local", "operator", "backup", "backup-k8s", "dashboard", "kubectl", "overview")
 
 NOT_CODE = re.compile(r"""//[^\n]*|'"'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
 TEST_MODULE = re.compile(r"^#\[cfg\(test\)\]\n(?:pub\(crate\) )?mod (\w+)(;| \{.*?^\})", re.DOTALL | re.MULTILINE)

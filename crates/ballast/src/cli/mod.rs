@@ -1,8 +1,14 @@
 //! Command-line definitions. Doc comments on commands and arguments are the `--help` text.
 
+pub(crate) mod backup;
+pub(crate) mod backup_job;
 mod common;
+pub(crate) mod completions;
+pub(crate) mod dashboard;
+pub(crate) mod kubectl;
 mod kubernetes;
 mod pool;
+pub(crate) mod repository;
 mod target;
 mod up;
 mod volume;
@@ -50,6 +56,14 @@ pub(crate) enum Command {
     /// Manage volumes and snapshots
     #[command(subcommand)]
     Volume(VolumeCommand),
+    /// Back up volumes to S3 or a directory, and restore them
+    Backup(backup::BackupArgs),
+    /// Serve a read-only web dashboard for the local cluster
+    Dashboard(dashboard::DashboardArgs),
+    /// Inspect a Kubernetes installation; the same as `kubectl ballast`
+    Kubectl(kubectl::KubectlArgs),
+    /// Print a shell completion script
+    Completions(completions::CompletionsArgs),
     /// Run the iSCSI target
     #[command(subcommand)]
     Target(TargetCommand),
@@ -62,6 +76,9 @@ pub(crate) enum Command {
     Csi(CsiCommand),
     /// Run the node disk manager, which reports this node's disks to Kubernetes
     Ndm(NdmArgs),
+    /// Run one backup or restore on Kubernetes (started by the operator)
+    #[command(hide = true)]
+    BackupJob(backup_job::BackupJobArgs),
     /// Print or install the CustomResourceDefinitions (CRDs)
     Crds(CrdsArgs),
     /// Check each component of a Kubernetes installation (used by `helm test`)

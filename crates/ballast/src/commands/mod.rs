@@ -1,12 +1,18 @@
 //! One module per command.
 
 mod address;
+mod backup;
+mod backup_job;
 mod causes;
 mod check;
+mod completions;
 mod crds;
 mod csi;
+mod dashboard;
+mod exporter;
 #[cfg(test)]
 mod fake_server;
+mod kubectl;
 mod listen;
 mod ndm;
 mod operator;
@@ -43,8 +49,10 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Up(_) | Command::Pool(PoolCommand::Serve(_)) | Command::Target(TargetCommand::Serve(_)) => {
             "info,openraft=error"
         }
-        Command::Operator(_) | Command::Provisioner(_) | Command::Csi(_) => "info",
+        Command::Operator(_) | Command::Provisioner(_) | Command::Csi(_) | Command::BackupJob(_) => "info",
         Command::Ndm(args) if !args.once => "info",
+        // The plugin reports failed requests itself.
+        Command::Kubectl(_) => "warn,kube_client=off",
         _ => "warn",
     };
     logging::start(cli.log_level.as_deref(), cli.log_format, default)?;
@@ -83,6 +91,11 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Check(args) => small_runtime(check::run(args)),
         Command::UninstallCheck(args) => small_runtime(uninstall::check(args)),
         Command::UninstallClean(args) => small_runtime(uninstall::clean(args)),
+        Command::Backup(args) => backup::run(args),
+        Command::BackupJob(args) => backup_job::run(args),
+        Command::Dashboard(args) => dashboard::run(args),
+        Command::Kubectl(args) => kubectl::run(args),
+        Command::Completions(args) => completions::run(args),
         Command::Ndm(args) => ndm::run(args),
     }
 }
