@@ -48,7 +48,7 @@ tests:
     input_series:
       - {series: 'ballast_volume_info{volume="a", pvc="data", pvc_namespace="shop"}', values: '1+0x90'}
       - {series: 'ballast_volume_state{volume="a", state="waiting"}', values: '1+0x90'}
-      - {series: 'ballast_volume_state{volume="b", state="waiting"}', values: '1+0x90'}
+      - {series: 'ballast_volume_state{volume="b", state="opening"}', values: '1+0x90'}
       - {series: 'ballast_volume_state{volume="c", state="waiting"}', values: '0+0x90'}
     promql_expr_test:
       - expr: sum without (alertname, alertstate) (ALERTS{alertname="BallastVolumeIOBlocked", alertstate="firing"})
@@ -121,6 +121,16 @@ tests:
         eval_time: 6m
         exp_samples:
           - {labels: '{pool="a", node="n", severity="warning"}', value: 1}
+  - name: "BallastPoolRestarting: one restart is silent"
+    interval: 1m
+    input_series:
+      - {series: 'ballast_start_time_seconds{component="pool", pod="a"}', values: '1 1 100 100 200 200'}
+      - {series: 'ballast_start_time_seconds{component="pool", pod="b"}', values: '1 1 100 100 100 100'}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="BallastPoolRestarting", alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{pod="a", severity="warning"}', value: 1}
   - name: "BallastPoolNearlyFull: a full pool has its own alert"
     interval: 1m
     input_series:
@@ -280,6 +290,16 @@ tests:
         eval_time: 11m
         exp_samples:
           - {labels: '{job="ballast-pool", pod="a", severity="warning"}', value: 1}
+  - name: "BallastWatchFailing: a short outage is silent"
+    interval: 1m
+    input_series:
+      - {series: 'ballast_watch_errors_total{kind="a"}', values: '0+2x90'}
+      - {series: 'ballast_watch_errors_total{kind="b"}', values: '0 3+0x90'}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="BallastWatchFailing", alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - {labels: '{kind="a", severity="warning"}', value: 1}
   - name: "BallastCSICallsFailing: a few retries are silent"
     interval: 1m
     input_series:

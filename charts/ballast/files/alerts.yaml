@@ -36,7 +36,7 @@ groups:
           runbook_url: docs/runbook.md#kubernetes-events-and-conditions
       - alert: BallastVolumeIOBlocked
         expr: |
-          (max by (volume) (ballast_volume_state{state="waiting"}) == 1)
+          (max by (volume) (ballast_volume_state{state=~"opening|waiting"}) == 1)
           * on (volume) group_left (pvc, pvc_namespace) ballast:volume_pvc:info
         for: 2m
         labels: {severity: critical}
@@ -91,6 +91,13 @@ groups:
         annotations:
           summary: Pool {{ $labels.pool }} on {{ $labels.node }} is not serving.
           runbook_url: docs/runbook.md#a-pool-does-not-start
+      - alert: BallastPoolRestarting
+        expr: |
+          max by (pod) (changes(ballast_start_time_seconds{component="pool"}[1h])) >= 2
+        labels: {severity: warning}
+        annotations:
+          summary: The pool in pod {{ $labels.pod }} has restarted repeatedly in the last hour.
+          runbook_url: docs/runbook.md#a-pool-is-faulted
       - alert: BallastPoolNearlyFull
         expr: |
           max by (pool) (ballast_pool_nearly_full) == 1 unless on (pool) ballast_pool_full == 1
@@ -211,6 +218,14 @@ groups:
         annotations:
           summary: Prometheus cannot scrape {{ $labels.job }} pod {{ $labels.pod }}.
           runbook_url: docs/runbook.md#a-component-is-down
+      - alert: BallastWatchFailing
+        expr: |
+          sum by (kind) (increase(ballast_watch_errors_total[5m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The operator cannot watch {{ $labels.kind }} objects, so their alerts cannot fire.
+          runbook_url: docs/runbook.md#a-watch-fails
       - alert: BallastCSICallsFailing
         expr: |
           sum by (job, pod, method) (increase(ballast_csi_calls_total{code!="Ok"}[10m])) > 0
