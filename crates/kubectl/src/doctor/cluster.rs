@@ -54,7 +54,7 @@ pub(super) fn checks(facts: &Facts) -> Vec<Check> {
     };
     let detail = match overview.problems.first() {
         Some(first) => format!("{}: {}. See `kubectl ballast status`.", first.subject, first.message),
-        None => format!("{} pools and {} volumes are healthy", overview.pools.len(), overview.volumes.len()),
+        None => String::from("no pool or volume has a problem"),
     };
     checks.push(check("health", Ok((verdict, detail))));
     checks

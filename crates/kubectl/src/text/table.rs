@@ -92,8 +92,12 @@ fn limited(text: &str) -> String {
 }
 
 fn layout(cells: &[String], widths: &[u16], right: &[usize]) -> String {
+    // A command that starts its own line is less likely to be split, so it can be copied.
+    let arranged = |(cell, width): (&String, &u16)| {
+        if cell.len() > usize::from(*width) { cell.replace(" `kubectl ", "\n`kubectl ") } else { cell.clone() }
+    };
     let mut table = comfy_table::Table::new();
-    table.load_style(comfy_table::presets::NOTHING).add_row(cells.to_vec());
+    table.load_style(comfy_table::presets::NOTHING).add_row(cells.iter().zip(widths).map(arranged));
     for (index, (column, width)) in table.column_iter_mut().zip(widths).enumerate() {
         column.set_padding((0, GAP)).set_constraint(ColumnConstraint::Absolute(Width::Fixed(width + GAP)));
         if right.contains(&index) {
@@ -124,6 +128,12 @@ mod tests {
         let mut table = Table::new(&[], &[]);
         table.row(["x".repeat(120), String::from("a short one")]);
         assert_eq!(table.to_string(), format!("{}  a short one\n{}\n", "x".repeat(87), "x".repeat(33)));
+    }
+
+    #[test]
+    fn a_command_stays_on_one_line() {
+        let cause = "x".repeat(80);
+        assert_eq!(wrap(0, &format!("{cause} See `kubectl get pods`.")), format!("{cause} See\n`kubectl get pods`.\n"));
     }
 
     proptest! {
