@@ -23,6 +23,9 @@ pub enum Error {
         /// The size of the snapshot in the backup.
         needed: u64,
     },
+    /// The volume holds data that is not from an unfinished restore.
+    #[error("the volume already holds data and was left unchanged; delete it, or restore to a new one")]
+    NotEmpty,
     /// An image is never overwritten.
     #[error("{} already exists; choose another file", .0.display())]
     Exists(PathBuf),

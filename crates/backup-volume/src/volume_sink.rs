@@ -1,4 +1,8 @@
 //! A volume that no target serves yet, as the destination of a restore.
+//!
+//! While a restore is incomplete, the volume's log holds [`INCOMPLETE`] as the target's saved state.
+//! Only such a volume is ever erased, so an attempt that starts late cannot destroy a volume that is
+//! in use. Targets of all versions refuse I/O to a volume whose saved state they cannot decode.
 
 use std::time::Duration;
 
@@ -11,6 +15,8 @@ use bytes::Bytes;
 
 use crate::error::{Error, check_range};
 
+/// The saved state of a partly restored volume.
+const INCOMPLETE: &[u8] = b"\xa7RESTORE1";
 /// How long each operation waits for a leader.
 const IO_WAIT: Duration = Duration::from_secs(60);
 /// Bytes erased by one call, which has a single deadline.
@@ -24,8 +30,8 @@ pub struct VolumeSink {
 }
 
 impl VolumeSink {
-    /// Takes the volume over, which fences any target, and **erases** what an earlier attempt wrote.
-    /// The volume must have been created empty, with at least `size` bytes.
+    /// Takes the volume over, which fences any target, and erases what an unfinished attempt wrote.
+    /// Otherwise the volume must be empty. It needs at least `size` bytes.
     pub async fn open(volume: VolumeId, size: u64, pools: Vec<(PoolId, Endpoint)>) -> Result<Self, Error> {
         let volume = RaftVolume::open(VolumeOptions {
             volume,
@@ -45,14 +51,35 @@ impl VolumeSink {
         if actual < size {
             return Err(Error::TooSmall { actual, needed: size });
         }
-        // Nobody can have written before the first epoch.
-        if volume.stats().epoch != Epoch(1) {
+        let state = volume.load_state().await.map_err(Error::Volume)?;
+        if state == INCOMPLETE {
             for offset in (0..actual).step_by(ERASE_STEP as usize) {
                 volume.unmap(offset, ERASE_STEP.min(actual - offset)).await.map_err(Error::Volume)?;
             }
+        } else if state.is_empty() && is_empty(&volume).await? {
+            volume.save_state(Bytes::from_static(INCOMPLETE)).await.map_err(Error::Volume)?;
+        } else {
+            return Err(Error::NotEmpty);
         }
         Ok(Self { volume, size })
     }
+}
+
+async fn is_empty(volume: &RaftVolume) -> Result<bool, Error> {
+    // Nobody can have written before the first epoch.
+    if volume.stats().epoch == Epoch(1) {
+        return Ok(true);
+    }
+    let (mut offset, size) = (0, volume.blocks().bytes());
+    while offset < size {
+        for extent in volume.extents(offset, size - offset).await.map_err(Error::Volume)? {
+            if extent.mapped {
+                return Ok(false);
+            }
+            offset += extent.len;
+        }
+    }
+    Ok(true)
 }
 
 impl Sink for VolumeSink {
@@ -62,8 +89,7 @@ impl Sink for VolumeSink {
     }
 
     async fn finish(&self) -> Result<(), VolumeError> {
-        // The leader checks the epoch of a read, so this fails if another attempt has taken over.
-        self.volume.read(0, 512).await.map_err(Error::Volume)?;
-        Ok(())
+        // This fails if another attempt has taken over.
+        Ok(self.volume.save_state(Bytes::new()).await.map_err(Error::Volume)?)
     }
 }

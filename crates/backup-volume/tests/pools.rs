@@ -138,6 +138,18 @@ async fn a_second_restore_erases_and_fences_the_first() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_late_attempt_leaves_a_restored_volume_unchanged() {
+    let group = Group::start().await;
+    let sink = group.sink(SIZE).await.unwrap();
+    sink.write(SIZE - BLOCK, blocks(&[1]).into()).await.unwrap();
+    sink.finish().await.unwrap();
+
+    assert!(matches!(group.sink(SIZE).await, Err(Error::NotEmpty)));
+    let page = group.snapshot().await.changes(None, 0).await.unwrap();
+    assert_eq!(page.changes, [Change::Data(SIZE - BLOCK..SIZE)]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_fails_only_for_a_block_that_is_corrupt_on_every_replica() {
     let group = Group::start().await;
     group.sink(SIZE).await.unwrap().write(0, blocks(&[0xa1, 0xa2, 0xa3]).into()).await.unwrap();
