@@ -60,6 +60,10 @@ for values in "$CHART"/ci/*-values.yaml; do
   name=$(basename "$values" -values.yaml)
   check "helm lint, $name" helm lint --strict "$CHART" --namespace $RELEASE_SPACE --values "$values"
   check "helm template, $name" render "$values" "$SCRATCH/$name.yaml"
+  if grep -q '^apiVersion: monitoring.coreos.com' "$SCRATCH/$name.yaml"; then
+    skipped "the API server accepts the chart, $name" "the Prometheus Operator's definitions are not installed"
+    continue
+  fi
   check "the API server accepts the chart, $name" server_accepts "$SCRATCH/$name.yaml"
   check "helm would install it, $name" helm_would_install "$values"
 done
@@ -68,7 +72,9 @@ for example in "$EXAMPLES"/*.yaml; do
     skipped "$(basename "$example")" "the snapshot definitions have not been built"
     continue
   fi
-  check "the API server accepts $(basename "$example")" server_accepts "$example"
+  # kubectl refuses objects of another namespace than the one that it is given.
+  sed "s/namespace: default/namespace: $RELEASE_SPACE/" "$example" >"$SCRATCH/example.yaml"
+  check "the API server accepts $(basename "$example")" server_accepts "$SCRATCH/example.yaml"
 done
 
 # The checks above can fail.
