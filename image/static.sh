@@ -11,8 +11,10 @@ cd "$(dirname "$0")/.."
 target=${1:-$(rustc -vV | sed -n 's/^host: //p')}
 # --target also on the machine itself: without it the flags would reach build scripts and procedural macros, which
 # cannot be static.
+# The package has a profile override of its own, which does not inherit `strip`.
 RUSTFLAGS="${RUSTFLAGS:-} -C target-feature=+crt-static" CARGO_PROFILE_RELEASE_STRIP=debuginfo \
-  cargo build --release --locked --package ballast --target "$target" >&2
+  cargo build --release --locked --package ballast --target "$target" \
+  --config 'profile.release.package.ballast.strip="debuginfo"' >&2
 program=${CARGO_TARGET_DIR:-target}/$target/release/ballast
 if readelf --program-headers "$program" | grep -q INTERP; then
   echo "$program needs a dynamic loader, but the image takes a static program" >&2

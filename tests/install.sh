@@ -42,6 +42,8 @@ check_archive() {
   (cd "$work/package" && sha256sum --check --quiet SHA256SUMS)
   tar --extract --file "$work"/package/*.tar.gz --directory "$work"
   local bin=("$work"/ballast-*/bin)
+  readelf --sections --wide "${bin[0]}/ballast" >"$work/sections"
+  if grep -qF .debug_info "$work/sections"; then die "the program was not stripped"; fi
   serves_a_volume "${bin[0]}/ballast"
   "${bin[0]}/kubectl-ballast" doctor --help >/dev/null
 }
