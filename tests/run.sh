@@ -110,7 +110,9 @@ check "documentation" env RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-
 # With all targets: otherwise the programs are built without the features that tests need of libraries (tokio's test-util), and half of
 # everything is built a second time for the tests.
 check "build" cargo build --workspace --all-targets
-mapfile -t system_targets < <(test_targets true)
+# These whole-system tests follow the unit tests, so that both lanes below end at about the same time.
+late_targets=(--test={metrics,replication,restart,snapshots,tools,volume_roundtrip})
+mapfile -t system_targets < <(test_targets true | grep -vxFf <(printf '%s\n' "${late_targets[@]}"))
 mapfile -t other_targets < <(test_targets false)
 # The whole-system tests mostly wait, for processes that come back and for guests that start, so the others run beside them, and give way.
 if [ -z "$quick" ]; then
@@ -121,6 +123,7 @@ fi
 tests "unit and integration tests" nice cargo test --workspace --lib --bins "${other_targets[@]}" --no-fail-fast
 tests "documentation tests" nice cargo test --workspace --doc --no-fail-fast
 if [ -n "$system" ]; then
+  tests "whole-system tests, second lane" nice cargo test --workspace "${late_targets[@]}" --no-fail-fast
   echo "== whole-system tests, which began $((SECONDS - began)) s ago"
   tail --lines +1 --follow --pid "$system" "$logs/system"
   wait "$system"
