@@ -1,7 +1,8 @@
 //! Generates the gRPC code from `proto/*.proto`. protox compiles the files in Rust, so no `protoc` is needed.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    compile(&["proto/replica.proto", "proto/rebuild.proto", "proto/attachment.proto", "proto/snapshot.proto"], false)?;
+    let data_path = ["proto/replica.proto", "proto/rebuild.proto", "proto/integrity.proto"];
+    compile(&[data_path.as_slice(), &["proto/attachment.proto", "proto/snapshot.proto"]].concat(), false)?;
     // With default methods, a new RPC does not break existing implementations of a service's trait.
     // They would change the signatures of streaming RPCs, which this file does not have.
     compile(&["proto/control.proto"], true)

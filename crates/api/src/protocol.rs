@@ -4,10 +4,12 @@
 //! member, message or log entry gets a new version, and is used only once the members support it.
 
 /// The version of this build. Pools that report none have version 0.
-pub const CURRENT: u32 = 2;
+pub const CURRENT: u32 = 3;
 /// The first version that serves `Rebuild`.
 pub const DELTA_REBUILD: u32 = 1;
 /// The first version that can be, or lead, a witness.
 pub const WITNESS: u32 = 1;
 /// The first version that responds to idle checks.
 pub const IDLE_CHECK: u32 = 2;
+/// The first version that serves `Integrity`.
+pub const INTEGRITY: u32 = 3;

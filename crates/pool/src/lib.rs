@@ -51,6 +51,7 @@ pub use handle::{
     Admission, ChangePage, ChangedRange, Exporter, Installer, Pool, Replica, SnapshotReadError, SnapshotReader,
     SnapshotView, rebuild,
 };
+pub use replica::version::BlockVersion;
 pub use types::{
     BlockData, DeviceConfig, DeviceStats, ExportChunk, Extents, History, IoBackend, LogMark, LogOp, LogRecord,
     LogState, MAX_HARD_STATE_BYTES, MAX_HEADER_BYTES, MAX_RECORD_BLOCKS, OpenOptions, PoolConfig, PoolStats,

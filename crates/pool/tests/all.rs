@@ -9,6 +9,7 @@ mod all {
     mod crash;
     mod create;
     mod discard;
+    mod equal_crcs;
     mod faults;
     mod files;
     mod full;

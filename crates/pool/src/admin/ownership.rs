@@ -17,6 +17,7 @@ use crate::device::DeviceSet;
 use crate::error::Result;
 use crate::format::batch::StoredOp;
 use crate::format::dead::DeadBlock;
+use crate::format::leaf::MapEntry;
 use crate::format::leaf::{LEAF_BLOCKS, Leaf};
 use crate::format::{BLOCK, split_block};
 use crate::meta::MetaStore;
@@ -75,10 +76,11 @@ impl<'a> Checker<'a> {
         }
     }
 
-    fn verify(&mut self, who: &str, addr: u64, crc: u32, what: impl Fn() -> String) -> Result<()> {
+    fn verify(&mut self, who: &str, entry: MapEntry, what: impl Fn() -> String) -> Result<()> {
         if !self.verify {
             return Ok(());
         }
+        let (addr, crc) = (entry.addr(), entry.crc);
         let (device, block) = split_block(addr);
         self.found.verified += 1;
         for copy in 0..self.devices[device].copies() {
@@ -89,6 +91,10 @@ impl<'a> Checker<'a> {
                 let what = what();
                 let problem = format!("{who}: block {addr:#x} of {what}: checksum {got:08x}, expected {crc:08x}");
                 self.found.problems.push(problem);
+            } else if !entry.matches(&bytes) {
+                self.found
+                    .problems
+                    .push(format!("{who}: block {addr:#x} of {} has another version's contents", what()));
             }
         }
         Ok(())
@@ -132,7 +138,7 @@ impl<'a> Checker<'a> {
                     continue;
                 }
                 self.claim(who, entry.addr(), what);
-                self.verify(who, entry.addr(), entry.crc, what)?;
+                self.verify(who, *entry, what)?;
                 if !settled {
                     dead.remove(&entry.addr());
                 }
@@ -195,7 +201,7 @@ impl<'a> Checker<'a> {
                 let what = what();
                 self.found.problems.push(format!("{who}: block {:#x} of {what} has no owner", entry.addr()));
             }
-            self.verify(who, entry.addr(), entry.crc, what)?;
+            self.verify(who, *entry, what)?;
         }
         Ok(())
     }
@@ -203,14 +209,13 @@ impl<'a> Checker<'a> {
     fn log(&mut self, rs: &ReplicaState, who: &str) -> Result<u64> {
         let mut log_only = 0;
         for entry in rs.log.iter().filter(|entry| entry.seq != PENDING) {
-            let StoredOp::Write { crcs, extents, .. } = &entry.stored.op else { continue };
             let applied = Some(entry.stored.mark.index) <= rs.applied_index();
-            for (at, addr) in extents.blocks().enumerate() {
+            for (at, (_, block)) in entry.stored.op.blocks(0).enumerate() {
                 if !applied || entry.is_dead(at) {
                     let what = || format!("log index {}", entry.stored.mark.index);
                     log_only += 1;
-                    self.claim(who, addr, what);
-                    self.verify(who, addr, crcs[at], what)?;
+                    self.claim(who, block.addr(), what);
+                    self.verify(who, block, what)?;
                 }
             }
         }

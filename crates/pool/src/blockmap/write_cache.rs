@@ -3,11 +3,13 @@
 //! Both bypass the page cache, so without this every read of them would go to the device. Only
 //! the replica that serves reads fills it, so three copies do not take three times the memory.
 //!
-//! Nothing is ever invalidated. A block is cached with its pool address and checksum, and a read uses
-//! it only if both match the map. The checksum matters because a block can return to the same address
-//! while another replica serves the reads.
+//! A block is cached with its map entry, and a read uses it only if the map has the same address.
+//! An address can return with other contents and the same CRC, and births are rounded, so every
+//! write also evicts the blocks that it replaces. A caller of [`WriteCache::put`] must check
+//! afterwards that the address was not freed meanwhile, and evict the block if it was.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use ballast_api::BLOCK_SIZE;
 use bytes::Bytes;
@@ -35,18 +37,29 @@ struct Block {
 pub(crate) struct WriteCache {
     /// `None`: switched off.
     blocks: Option<Cache<Key, Block>>,
+    /// Lets a pool that never served a read skip evictions.
+    was_used: AtomicBool,
 }
 
 impl WriteCache {
     /// At most this much memory.
     pub(crate) fn new(bytes: u64) -> Self {
         let blocks = usize::try_from(bytes).unwrap_or(usize::MAX) / (BLOCK_SIZE + OVERHEAD);
-        Self { blocks: (blocks > 0).then(|| Cache::new(blocks)) }
+        Self { blocks: (blocks > 0).then(|| Cache::new(blocks)), was_used: AtomicBool::new(false) }
+    }
+
+    pub(crate) fn evict(&self, slot: u32, lbas: impl Iterator<Item = u64>) {
+        if let Some(blocks) = self.blocks.as_ref().filter(|_| self.was_used.load(Ordering::SeqCst)) {
+            lbas.for_each(|lba| drop(blocks.remove(&Key { slot, lba })));
+        }
     }
 
     /// The blocks of a write, for which the map has these entries or newer ones.
     pub(crate) fn put(&self, slot: u32, lba: u64, entries: impl Iterator<Item = MapEntry>, payload: &Bytes) {
         let Some(blocks) = &self.blocks else { return };
+        if !self.was_used.load(Ordering::SeqCst) {
+            self.was_used.store(true, Ordering::SeqCst);
+        }
         for ((lba, entry), block) in (lba..).zip(entries).zip(payload.chunks_exact(BLOCK_SIZE)) {
             // A copy: a slice would keep the whole network buffer.
             blocks.insert(Key { slot, lba }, Block { entry, data: block.into() });
@@ -61,7 +74,8 @@ impl WriteCache {
                 continue;
             }
             let found = blocks.get(&Key { slot, lba: lba + at as u64 });
-            if let Some(block) = found.filter(|block| block.entry == *entry) {
+            // Rounding only lowers a birth, so a higher one is a later write.
+            if let Some(block) = found.filter(|block| block.entry == *entry && entry.birth() <= block.entry.birth()) {
                 piece.copy_from_slice(&block.data);
                 wanted[at] = 0;
             }
@@ -104,10 +118,12 @@ mod tests {
         assert_eq!(read(&cache, 1, 10, &[60, 51]), [None, Some(2)], "overwritten since");
         assert_eq!(read(&cache, 2, 10, &[50, 51]), [None, None], "another replica");
         let again = [MapEntry::new(50, 9, 8), MapEntry::new(51, 9, 7)];
-        assert_eq!(read_entries(&cache, 1, 10, &again), [None, Some(2)], "overwritten, and in the same place again");
+        assert_eq!(read_entries(&cache, 1, 10, &again), [None, None], "overwritten, and in the same place again");
         cache.put(1, 10, entries(60..), &Bytes::from(vec![3; BLOCK_SIZE]));
         assert_eq!(read(&cache, 1, 10, &[60, 51]), [Some(3), Some(2)]);
         assert_eq!(read(&cache, 1, 10, &[50, 51]), [None, Some(2)], "a late reader of the old map finds nothing");
+        cache.evict(1, 11..12);
+        assert_eq!(read(&cache, 1, 10, &[60, 51]), [Some(3), None]);
     }
 
     #[test]

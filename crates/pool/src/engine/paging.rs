@@ -96,14 +96,14 @@ pub(crate) fn peek(engine: &Engine, slot: u32, lba: u64, count: u64, may_block: 
     is_current.then_some(entries)
 }
 
-/// Calls `inspect`, under the lock, with each distinct version of a leaf in the head (first) and the
-/// snapshots. Meanwhile their blocks belong to this slot or its origin. The head of a deleted replica is
+/// Calls `inspect`, under the lock, with the generation and the leaf of the head (first) and of each
+/// snapshot. Views that show the same version share its `Arc`. Meanwhile their blocks belong to this slot or its origin. The head of a deleted replica is
 /// omitted, because some of its blocks may be free. Returns `None` if the slot does not exist.
 pub(crate) fn with_views<T>(
     engine: &Engine,
     slot: u32,
     number: u64,
-    inspect: impl FnOnce(&mut State, &[Arc<Leaf>]) -> T,
+    inspect: impl FnOnce(&mut State, &[(u32, Arc<Leaf>)]) -> T,
 ) -> Result<Option<T>> {
     loop {
         let (checkpoints, generations) = {
@@ -114,19 +114,22 @@ pub(crate) fn with_views<T>(
             let head = (rs.kind != Kind::Deleted).then_some(HEAD);
             (state.checkpoints.count(), head.into_iter().chain(snapshots).collect::<Vec<_>>())
         };
-        let (mut leaves, mut shown) = (Vec::new(), None);
+        let (mut leaves, mut shown) = (Vec::new(), None::<Version>);
         for generation in generations {
             // All generations back to a leaf's version show the same leaf.
-            if shown.is_none_or(|version| generation < version) {
-                let (version, leaf) = view_leaf(engine, slot, generation, number)?;
-                leaves.push(leaf);
-                shown = Some(version);
-            }
+            let found = match shown.take().filter(|(version, _)| generation >= *version) {
+                Some(found) => found,
+                None => view_leaf(engine, slot, generation, number)?,
+            };
+            leaves.push((generation, Arc::clone(&found.1)));
+            shown = Some(found);
         }
         let mut state = engine.state();
         let Some(rs) = state.replicas.get(slot) else { return Ok(None) };
-        let is_current =
-            rs.kind == Kind::Deleted || rs.map.leaf(number).zip(leaves.first()).is_none_or(|(now, read)| now == read);
+        let is_same = |(now, (_, read)): (&Arc<Leaf>, &(u32, Arc<Leaf>))| {
+            now.entries.iter().zip(&read.entries).all(|(now, read)| now.is_identical(read))
+        };
+        let is_current = rs.kind == Kind::Deleted || rs.map.leaf(number).zip(leaves.first()).is_none_or(is_same);
         if is_current && state.checkpoints.count() == checkpoints {
             return Ok(Some(inspect(&mut state, &leaves)));
         }

@@ -7,11 +7,11 @@
 //! A batch fills whole 4 KiB blocks. Its crc covers all of them (with the crc field as zero); `prev crc` is the crc of
 //! the batch before it, so that a stale batch of an earlier life never continues a newer chain.
 //!
-//! A record begins with its kind. A 4 KiB write costs about 30 bytes plus its opaque header:
+//! A record begins with its kind. A 4 KiB write costs about 35 bytes plus its opaque header:
 //! ```text
 //! 1 append:   slot v | index v | tag 16, absent when "same tag" | header v+n | op
 //!             op 0 nothing | 1 write: lba v, blocks v, n x (addr v, len v) until blocks are covered, crc 4 each | 2 unmap: lba v, count v
-//!                | 3 take, 4 drop, 5 go back to a snapshot: id 16
+//!                | 3 take, 4 drop, 5 go back to a snapshot: id 16 | 6 write: as 1, then content hash 4 each
 //! 2 truncate: slot v | last kept index + 1, or 0      3 purge: slot v | mark         4 hard state: slot v | bytes
 //! 5 committed: slot v | mark                          6 applied: slot v | upto v | skips
 //! 7 create: slot v | volume 16 | blocks v | user      8 delete: slot v
@@ -23,7 +23,9 @@ use std::sync::Arc;
 use ballast_api::{BlockCount, Lba, SnapshotId, VolumeId};
 use bytes::Bytes;
 
+use super::checksum::NO_HASH;
 use super::codec::{Reader, put_bytes, put_varint};
+use super::leaf::MapEntry;
 use super::{BLOCK, Extent, FORMAT_VERSION, is_readable};
 use crate::types::{LogMark, LogOp, MAX_RECORD_BLOCKS};
 
@@ -39,14 +41,37 @@ const SAME_TAG: u8 = 0x80;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum StoredOp {
     None,
-    Write { lba: u64, crcs: Arc<[u32]>, extents: Extents },
-    Unmap { lba: u64, count: u64 },
+    /// `hashes` is `None` in entries of format versions 1 to 6.
+    Write {
+        lba: u64,
+        crcs: Arc<[u32]>,
+        hashes: Option<Arc<[u32]>>,
+        extents: Extents,
+    },
+    Unmap {
+        lba: u64,
+        count: u64,
+    },
     Snapshot(SnapshotId),
     DropSnapshot(SnapshotId),
     Rollback(SnapshotId),
 }
 
 impl StoredOp {
+    /// The blocks of a write, with their addresses in the volume and this birth.
+    pub(crate) fn blocks(&self, birth: u64) -> impl Iterator<Item = (u64, MapEntry)> {
+        let write = match self {
+            Self::Write { lba, crcs, hashes, extents } => Some((*lba, crcs, hashes, extents)),
+            _ => None,
+        };
+        write.into_iter().flat_map(move |(lba, crcs, hashes, extents)| {
+            extents.blocks().enumerate().map(move |(nth, addr)| {
+                let hash = hashes.as_ref().map_or(NO_HASH, |hashes| hashes[nth]);
+                (lba + nth as u64, MapEntry::new(addr, birth, crcs[nth]).with_hash(hash))
+            })
+        })
+    }
+
     /// What the caller handed in; a write without its blocks.
     pub(crate) fn without_payload(&self) -> LogOp {
         match self {
@@ -142,16 +167,16 @@ pub(crate) fn put_entry(out: &mut Vec<u8>, slot: u32, entry: &StoredEntry, tags:
     put_bytes(out, &entry.header);
     match &entry.op {
         StoredOp::None => out.push(0),
-        StoredOp::Write { lba, crcs, extents } => {
-            out.push(1);
+        StoredOp::Write { lba, crcs, hashes, extents } => {
+            out.push(if hashes.is_some() { 6 } else { 1 });
             put_varint(out, *lba);
             put_varint(out, crcs.len() as u64);
             for extent in extents.as_slice() {
                 put_varint(out, extent.addr);
                 put_varint(out, u64::from(extent.len));
             }
-            for crc in crcs.iter() {
-                out.extend_from_slice(&crc.to_le_bytes());
+            for sum in crcs.iter().chain(hashes.as_deref().unwrap_or_default()) {
+                out.extend_from_slice(&sum.to_le_bytes());
             }
         }
         StoredOp::Unmap { lba, count } => {
@@ -178,7 +203,7 @@ fn get_entry(r: &mut Reader<'_>, kind: u8, tags: &mut TagState) -> Option<(u32, 
     let header = Bytes::copy_from_slice(r.bytes()?);
     let op = match r.u8()? {
         0 => StoredOp::None,
-        1 => {
+        code @ (1 | 6) => {
             let lba = r.varint()?;
             let blocks = usize::try_from(r.varint()?).ok()?;
             if blocks == 0 || blocks > MAX_RECORD_BLOCKS {
@@ -197,8 +222,10 @@ fn get_entry(r: &mut Reader<'_>, kind: u8, tags: &mut TagState) -> Option<(u32, 
             if covered != blocks {
                 return None;
             }
-            let crcs = (0..blocks).map(|_| r.u32()).collect::<Option<Arc<[u32]>>>()?;
-            StoredOp::Write { lba, crcs, extents: Extents::from_vec(extents) }
+            let mut sums = || (0..blocks).map(|_| r.u32()).collect::<Option<Arc<[u32]>>>();
+            let (crcs, hashes) = (sums()?, if code == 6 { Some(sums()?) } else { None });
+            lba.checked_add(blocks as u64)?;
+            StoredOp::Write { lba, crcs, hashes, extents: Extents::from_vec(extents) }
         }
         2 => StoredOp::Unmap { lba: r.varint()?, count: r.varint()? },
         3 => StoredOp::Snapshot(SnapshotId::from_bytes(r.array()?)),

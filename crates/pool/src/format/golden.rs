@@ -67,7 +67,7 @@ fn labels() {
         mirror: None,
     };
     let fields = le8(&[mib(64), mib(1), mib(8), mib(9), mib(4), mib(13)]);
-    let start: [&[u8]; 8] = [b"BLSTLABL", &[6, 0], &[1; 16], &[2; 16], &[1, 3], &fields, b"\x04tank", &[1, 2, 3, 4]];
+    let start: [&[u8]; 8] = [b"BLSTLABL", &[7, 0], &[1; 16], &[2; 16], &[1, 3], &fields, b"\x04tank", &[1, 2, 3, 4]];
     assert_eq!(label.encode(), block(&start));
     let side = |id, copied| SideLabel { id, copied };
     let sides = vec![side([2; 16], u64::MAX), side([7; 16], 4096)];
@@ -88,7 +88,7 @@ fn superblocks() {
         owner: Owner { pid: 6, boot: String::from("boot"), host: String::from("h") },
     };
     let parts: [&[u8]; 7] =
-        [b"BLSTSUPR\x06\x00", &[1; 16], &le8(&[2, 3]), &[1], &le8(&[4, 5]), &[6, 0, 0, 0], b"\x04boot\x01h"];
+        [b"BLSTSUPR\x07\x00", &[1; 16], &le8(&[2, 3]), &[1], &le8(&[4, 5]), &[6, 0, 0, 0], b"\x04boot\x01h"];
     assert_eq!(superblock.encode(), block(&parts));
 }
 
@@ -104,7 +104,7 @@ fn journal() {
     let cases: Vec<(Record, Vec<u8>)> = vec![
         // The address of a block on device 1 has bit 40 set: five full groups of seven bits, and bit 5 of the sixth.
         (
-            append(1, StoredOp::Write { lba: 130, crcs: Arc::new([0x0403_0201, 5]), extents }),
+            append(1, StoredOp::Write { lba: 130, crcs: Arc::new([0x0403_0201, 5]), hashes: None, extents }),
             [
                 &[1, 0xac, 2, 1][..],
                 &TAG,
@@ -113,6 +113,18 @@ fn journal() {
                 &[1, 2, 3, 4, 5, 0, 0, 0],
             ]
             .concat(),
+        ),
+        (
+            append(
+                2,
+                StoredOp::Write {
+                    lba: 3,
+                    crcs: Arc::new([4]),
+                    hashes: Some(Arc::new([5])),
+                    extents: Extents::One(extent(7, 1)),
+                },
+            ),
+            b"\x81\xac\x02\x02\x02hd\x06\x03\x01\x07\x01\x04\0\0\0\x05\0\0\0".to_vec(),
         ),
         (append(2, StoredOp::None), b"\x81\xac\x02\x02\x02hd\x00".to_vec()),
         (append(3, StoredOp::Unmap { lba: 8, count: 9 }), b"\x81\xac\x02\x03\x02hd\x02\x08\x09".to_vec()),
@@ -142,11 +154,11 @@ fn journal() {
         assert_eq!(out[from..], *expected, "{record:?}");
     }
     let records = out[HEADER_BYTES..].to_vec();
-    let head = BatchHead { pool_hash: 11, seq: 12, durable_upto: 10, incarnation: 13, prev_crc: 14, records: 15 };
+    let head = BatchHead { pool_hash: 11, seq: 12, durable_upto: 10, incarnation: 13, prev_crc: 14, records: 16 };
     finish_batch(&mut out, &head);
     let length = u32::try_from(records.len()).unwrap().to_le_bytes();
     let head: [&[u8]; 6] =
-        [b"BLSTJRNL\x06\x00\x01\x00", &[15, 0, 0, 0], &le8(&[11, 12, 10, 13]), &length, &[14, 0, 0, 0], &[0; 4]];
+        [b"BLSTJRNL\x07\x00\x01\x00", &[16, 0, 0, 0], &le8(&[11, 12, 10, 13]), &length, &[14, 0, 0, 0], &[0; 4]];
     let mut expected = [head.concat(), records].concat();
     expected.resize(BLOCK as usize, 0);
     let crc = crc32fast::hash(&expected).to_le_bytes();
@@ -335,4 +347,17 @@ fn metadata_store() {
     let sector = sealed(&[b"BLSTHEAD", &[1; 16], &[2, 3, 4, 5, 6, 7], &root, &bitmap, &[0; 460]]);
     assert_eq!(head.encode(), [sector, vec![0; 3584]].concat());
     assert_eq!(head.offsets(), [128 << 10, 384 << 10]);
+}
+
+#[test]
+fn a_leaf_with_content_hashes() {
+    let mut leaf = Leaf::default();
+    for (at, hash) in [(1, 9), (2, 0), (3, 9), (4, 8)] {
+        leaf.entries[at] = MapEntry::new(50, 7, 6).with_hash(hash);
+    }
+    let places = [4, 1, 0, 2, 0, 3, 0, 4, 0];
+    let hashes = [8, 0, 0, 0, 1, 3, 9, 0, 0, 0, 2, 0, 2];
+    let bytes = sealed(&[&[0x2f, 1, 0, 50, 0, 1, 7], &places, &[6, 0, 0, 0].repeat(4), &hashes]);
+    assert_eq!(leaf.encode(&Births::default()), bytes);
+    assert_eq!(Leaf::decode(&bytes).unwrap().entries.map(|entry| entry.hash), leaf.entries.map(|entry| entry.hash));
 }

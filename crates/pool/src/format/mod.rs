@@ -13,6 +13,7 @@
 
 pub(crate) mod batch;
 pub(crate) mod changes;
+pub(crate) mod checksum;
 pub(crate) mod codec;
 pub(crate) mod dead;
 pub(crate) mod delta;
@@ -35,7 +36,8 @@ pub(crate) mod tree;
 ///
 /// 1: the first one. 2: snapshots, clones and mirrors. 3: old versions of map leaves as deltas. 4: map leaves
 /// take half the room. 5: the metadata store is a tree of checked pages. 6: change tracking and unfinished rebuilds.
-pub(crate) const FORMAT_VERSION: u16 = 6;
+/// 7: content hashes.
+pub(crate) const FORMAT_VERSION: u16 = 7;
 /// The oldest version that is read.
 pub(crate) const OLDEST_VERSION: u16 = 1;
 

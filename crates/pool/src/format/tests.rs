@@ -34,7 +34,8 @@ fn op() -> impl Strategy<Value = StoredOp> {
     let write = (0..1u64 << 40, vec((1..1u64 << 40, 1..4u32, any::<[u32; 4]>()), 1..4)).prop_map(|(lba, parts)| {
         let crcs: Vec<u32> = parts.iter().flat_map(|(_, len, crcs)| crcs[..*len as usize].to_vec()).collect();
         let extents = parts.iter().map(|(addr, len, _)| Extent { addr: *addr, len: *len }).collect();
-        StoredOp::Write { lba, crcs: Arc::from(crcs), extents: Extents::from_vec(extents) }
+        let hashes = lba.is_multiple_of(2).then(|| crcs.iter().map(|crc| !crc).collect());
+        StoredOp::Write { lba, crcs: Arc::from(crcs), hashes, extents: Extents::from_vec(extents) }
     });
     prop_oneof![
         Just(StoredOp::None),
@@ -230,7 +231,7 @@ proptest! {
 fn map_entries_keep_their_parts() {
     let entry = MapEntry::new((1 << 48) - 2, (1 << 48) - 3, 7);
     assert_eq!((entry.addr(), entry.birth(), entry.crc), ((1 << 48) - 2, (1 << 48) - 3, 7));
-    assert_eq!(size_of::<MapEntry>(), 16);
+    assert_eq!(size_of::<MapEntry>(), 20);
 }
 
 /// That it takes one page of the metadata store, and not two, halves the metadata of large volumes.
@@ -255,7 +256,12 @@ fn small_writes_are_small() {
         entry: StoredEntry {
             mark: LogMark { index, tag: [9; 16] },
             header: Bytes::from_static(&[1; 20]),
-            op: StoredOp::Write { lba: 1 << 28, crcs: Arc::new([5]), extents: Extents::One(Extent { addr, len: 1 }) },
+            op: StoredOp::Write {
+                lba: 1 << 28,
+                crcs: Arc::new([5]),
+                hashes: Some(Arc::new([6])),
+                extents: Extents::One(Extent { addr, len: 1 }),
+            },
         },
     };
     let records: Vec<Record> = (0..70).map(|at| write((1 << 30) + at, (1 << 40) + at)).collect();

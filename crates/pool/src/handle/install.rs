@@ -89,14 +89,15 @@ impl Installer {
                 for start in (0..crcs.len()).step_by(MAX_RECORD_BLOCKS) {
                     let end = (start + MAX_RECORD_BLOCKS).min(crcs.len());
                     let bytes = &payload[start * BLOCK_SIZE..end * BLOCK_SIZE];
-                    let addrs = install::write_payload(engine, bytes)?;
-                    let entries = (start..end).zip(&addrs).map(|(at, addr)| {
-                        let entry = MapEntry::new(*addr, births[at], crcs[at]);
-                        (lba.0 + at as u64, entry)
+                    let sums = (start..end).map(|at| (lba.0 + at as u64, births[at], crcs[at]));
+                    let written = install::write_blocks(engine, sums, bytes)?;
+                    let nth = |at: usize| written.get(at).map(|(_, entry)| *entry);
+                    let entries = written.iter().enumerate().map(|(at, (lba, entry))| {
+                        (*lba, entry.for_map(MapEntry::default(), [at.checked_sub(1).and_then(nth), nth(at + 1)]))
                     });
                     if let Err(e) = install::map_entries(engine, slot, view, entries.collect()) {
                         let mut state = engine.state();
-                        addrs.iter().for_each(|addr| state.alloc.bitmap.release(*addr));
+                        written.iter().for_each(|(_, entry)| state.alloc.bitmap.release(entry.addr()));
                         return Err(e);
                     }
                 }

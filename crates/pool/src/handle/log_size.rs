@@ -9,7 +9,7 @@ use super::Replica;
 use crate::state::{Entry, ReplicaState};
 
 /// Memory of a log entry without its checksums, including spare capacity of the queue.
-const ENTRY_BYTES: u64 = 300;
+const ENTRY_BYTES: u64 = 350;
 
 /// Payload blocks of the retained entries in `range`, from at most `samples` of them.
 fn payload_blocks(replica: &ReplicaState, range: Range<u64>, samples: u64) -> u64 {
@@ -42,7 +42,7 @@ impl Pool {
         let state = self.engine().state();
         let entries: u64 = state.replicas.values().map(|replica| replica.log.len() as u64).sum();
         let blocks: u64 = state.replicas.values().map(|replica| payload_blocks(replica, 0..u64::MAX, 16)).sum();
-        let checksum_bytes = blocks * size_of::<u32>() as u64 / entries.max(1);
+        let checksum_bytes = 2 * blocks * size_of::<u32>() as u64 / entries.max(1);
         self.inner.log_memory.load(Ordering::Relaxed) / (ENTRY_BYTES + checksum_bytes)
     }
 }

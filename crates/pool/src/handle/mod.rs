@@ -9,6 +9,7 @@ mod open;
 mod overwrite;
 mod pool;
 pub mod rebuild;
+mod repair;
 mod replace;
 mod replica;
 #[cfg(feature = "sim")]

@@ -12,8 +12,8 @@ use crate::alloc::Availability;
 use crate::engine::{backpressure, checkpoint, commit};
 use crate::error::{PoolError, Result};
 use crate::format::batch::{Record, StoredOp};
-use crate::format::leaf::MapEntry;
-use crate::replica::{apply, install, read, repair};
+use crate::format::checksum::content_hash;
+use crate::replica::{apply, install, read};
 use crate::state::{Entry, Kind, ReplicaState, State};
 use crate::types::{
     BlockData, Extents, History, LogMark, LogOp, LogRecord, LogState, MAX_HARD_STATE_BYTES, MAX_HEADER_BYTES,
@@ -58,7 +58,7 @@ impl Replica {
         now != slot && now != u32::MAX
     }
 
-    fn unknown(&self, error: PoolError) -> PoolError {
+    pub(super) fn unknown(&self, error: PoolError) -> PoolError {
         match error {
             PoolError::UnknownReplica { .. } => PoolError::UnknownReplica { volume: self.volume },
             other => other,
@@ -81,19 +81,20 @@ impl Replica {
             .unwrap_or(ReplicaConfig { blocks: BlockCount(0), user: Bytes::new() })
     }
 
-    fn check_record(&self, record: &LogRecord, capacity: u64) -> Result<u64> {
+    /// Returns the content hashes of a write.
+    fn check_record(&self, record: &LogRecord, capacity: u64) -> Result<Option<Arc<[u32]>>> {
         if record.header.len() > MAX_HEADER_BYTES {
             return Err(PoolError::invalid(format!("a header of {} bytes", record.header.len())));
         }
         let (lba, count) = match &record.op {
-            LogOp::None | LogOp::Snapshot(_) | LogOp::DropSnapshot(_) | LogOp::Rollback(_) => return Ok(0),
+            LogOp::None | LogOp::Snapshot(_) | LogOp::DropSnapshot(_) | LogOp::Rollback(_) => return Ok(None),
             LogOp::Unmap { lba, count } => (lba.0, count.0),
             LogOp::Write { lba, crcs, .. } => (lba.0, crcs.len() as u64),
         };
         if count == 0 || lba.checked_add(count).is_none_or(|end| end > capacity) {
             return Err(PoolError::OutOfRange { lba, count, capacity });
         }
-        let LogOp::Write { lba, crcs, payload } = &record.op else { return Ok(0) };
+        let LogOp::Write { lba, crcs, payload } = &record.op else { return Ok(None) };
         if crcs.len() > MAX_RECORD_BLOCKS || payload.len() != crcs.len() * BLOCK_SIZE {
             return Err(PoolError::invalid(format!("a write of {} blocks with {} bytes", crcs.len(), payload.len())));
         }
@@ -102,7 +103,7 @@ impl Replica {
                 return Err(PoolError::PayloadMismatch { lba: lba.0 + at as u64, volume: self.volume });
             }
         }
-        Ok(count)
+        Ok(Some(payload.chunks_exact(BLOCK_SIZE).map(content_hash).collect()))
     }
 
     /// Appends entries with consecutive indices. They are readable at once; `done` is called on a pool thread when they
@@ -114,15 +115,14 @@ impl Replica {
         done: Box<dyn FnOnce(Result<(), PoolError>) + Send>,
     ) -> Result<(), PoolError> {
         let capacity = self.look(|rs| rs.log_capacity).ok_or(PoolError::UnknownReplica { volume: self.volume })?;
-        let mut blocks = 0;
         for pair in records.windows(2) {
             if pair[0].mark.index.checked_add(1) != Some(pair[1].mark.index) {
                 return Err(PoolError::invalid("the indices of the records are not consecutive"));
             }
         }
-        for record in &records {
-            blocks += self.check_record(record, capacity)?;
-        }
+        let hashes = records.iter().map(|record| self.check_record(record, capacity)).collect::<Result<Vec<_>>>()?;
+        let blocks = hashes.iter().flatten().map(|hashes| hashes.len() as u64).sum();
+        let written: Vec<Range<u64>> = records.iter().filter_map(written_range).collect();
         let engine = self.pool.engine();
         let mut state = backpressure::wait_for_space(engine, blocks, State::availability)?;
         let slot = state.replicas.slot_of(self.volume)?;
@@ -134,11 +134,13 @@ impl Replica {
         if let Some(first) = records.first() {
             rs.check_next(first.mark.index)?;
         }
-        state.append(slot, records, done)?;
+        state.append(slot, records, hashes, done)?;
         drop(state);
         if !engine.is_manual() {
             engine.signals.writer.notify_one();
         }
+        // After the allocation: whatever was cached for these addresses before is there by now.
+        engine.cache.evict(slot, written.into_iter().flatten());
         Ok(())
     }
 
@@ -308,23 +310,6 @@ impl Replica {
         }
     }
 
-    /// The checksum that a block has to have; that of zeroes when it is not mapped.
-    pub async fn checksum(&self, lba: Lba) -> Result<u32, PoolError> {
-        repair::checksum(self.pool.engine(), self.slot(), lba).await.map_err(|e| self.unknown(e))
-    }
-
-    /// A block as it is, or was when a snapshot was taken or a log entry written: the one with this checksum, for another replica
-    /// whose own is damaged. `None`: there is none here, or it is damaged as well.
-    pub async fn copy_of(&self, lba: Lba, crc: u32) -> Result<Option<Bytes>, PoolError> {
-        repair::copy_of(self.pool.engine(), self.slot(), lba, crc).await.map_err(|e| self.unknown(e))
-    }
-
-    /// Puts a block back that is damaged on its device, in the map, in snapshots and in the log. `data` is what another replica has; it
-    /// counts only where it has the checksum that is wanted. `false`: nowhere, because the block was overwritten.
-    pub async fn mend(&self, lba: Lba, data: Bytes) -> Result<bool, PoolError> {
-        repair::repair(self.pool.engine(), self.slot(), lba, data).await.map_err(|e| self.unknown(e))
-    }
-
     /// Which blocks of a range are mapped; the range is held in memory meanwhile, so it should not be long.
     pub async fn extents(&self, lba: Lba, count: BlockCount) -> Result<Extents, PoolError> {
         loop {
@@ -338,15 +323,17 @@ impl Replica {
 
     /// Keeps the payload of an applied entry in memory, for reads that come soon. For the replica that is read from.
     pub fn remember(&self, lba: Lba, index: u64, payload: &Bytes) {
-        let written = self.look(|rs| match rs.entry(index).map(|entry| &entry.stored.op) {
-            Some(StoredOp::Write { lba: start, crcs, extents }) if *start == lba.0 => {
-                Some((Arc::clone(crcs), extents.clone()))
-            }
-            _ => None,
-        });
-        if let Some((crcs, extents)) = written.flatten() {
-            let entries = extents.blocks().zip(&*crcs).map(|(addr, crc)| MapEntry::new(addr, index, *crc));
-            self.pool.engine().cache.put(self.slot(), lba.0, entries, payload);
+        let op =
+            |rs: &ReplicaState| rs.entry(index).map(|entry| (rs.slot, rs.map.lineage().base, entry.stored.op.clone()));
+        let Some((slot, base, written)) = self.look(op).flatten() else { return };
+        if written.blocks(0).next().is_none_or(|(first, _)| first != lba.0) {
+            return;
+        }
+        let cache = &self.pool.engine().cache;
+        cache.put(slot, lba.0, written.blocks(base + index).map(|(_, block)| block), payload);
+        // The log keeps the blocks allocated only for as long as it has the entry.
+        if self.look(|rs| rs.entry(index).is_some_and(|entry| entry.stored.op == written)) != Some(true) {
+            cache.evict(slot, written.blocks(0).map(|(lba, _)| lba));
         }
     }
 
@@ -423,6 +410,13 @@ impl Replica {
     /// Blocks this replica holds: mapped, or kept for the log or for snapshots; without those that belong to the origin of a clone.
     pub fn allocated_blocks(&self) -> u64 {
         self.usage().allocated()
+    }
+}
+
+fn written_range(record: &LogRecord) -> Option<Range<u64>> {
+    match &record.op {
+        LogOp::Write { lba, crcs, .. } => Some(lba.0..lba.0 + crcs.len() as u64),
+        _ => None,
     }
 }
 

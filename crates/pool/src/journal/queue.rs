@@ -85,7 +85,7 @@ pub(crate) fn record_bytes(record: &Record) -> usize {
 pub(crate) fn entry_bytes(entry: &StoredEntry) -> usize {
     64 + entry.header.len()
         + match &entry.op {
-            StoredOp::Write { crcs, extents, .. } => 4 * crcs.len() + 13 * extents.as_slice().len(),
+            StoredOp::Write { crcs, extents, .. } => 8 * crcs.len() + 13 * extents.as_slice().len(),
             _ => 0,
         }
 }

@@ -9,7 +9,7 @@
 use crate::device::PoolDevice;
 use crate::device::mirror::Cause;
 use crate::error::{PoolError, Result};
-use crate::format::batch::{Batch, MAX_BATCH_BLOCKS, Record, StoredOp, decode_batch, peek_blocks, peek_seq};
+use crate::format::batch::{Batch, MAX_BATCH_BLOCKS, Record, decode_batch, peek_blocks, peek_seq};
 use crate::format::label::Layout;
 use crate::format::{BLOCK, split_block};
 use crate::journal::Journal;
@@ -120,7 +120,6 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
         let mut block = vec![0; BLOCK as usize];
         for (nth, record) in batch.records.iter().enumerate() {
             let Record::Append { slot, entry } = record else { continue };
-            let StoredOp::Write { crcs, extents, .. } = &entry.op else { continue };
             // What the batch itself drops again was free as soon as it was durable, and may have been used since.
             let drops = |later: &Record| match later {
                 Record::Delete { slot: gone } => gone == slot,
@@ -132,12 +131,12 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
             if batch.records[nth + 1..].iter().any(drops) {
                 continue;
             }
-            for (addr, crc) in extents.blocks().zip(crcs.iter()) {
-                let (device, at) = split_block(addr);
+            for (_, written) in entry.op.blocks(0) {
+                let (device, at) = split_block(written.addr());
                 if !self.layouts.get(device).is_some_and(|l| l.extent_range().contains(&at)) {
                     return Ok(false);
                 }
-                let good = |block: &[u8]| crc32fast::hash(block) == *crc;
+                let good = |block: &[u8]| written.matches(block);
                 let target = &self.devices[device];
                 if target.mirror().is_some() {
                     // When the batch is dropped after all, these blocks are free.

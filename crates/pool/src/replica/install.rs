@@ -16,13 +16,26 @@ use crate::blockmap::versions::{all_versions, whole_version, whole_versions};
 use crate::device::Purpose;
 use crate::engine::{Engine, backpressure, paging};
 use crate::error::{PoolError, Result};
+use crate::format::checksum::content_hash;
 use crate::format::leaf::{LEAF_BLOCKS, Leaf, MapEntry};
 use crate::format::{BLOCK, split_block};
 use crate::state::State;
 use crate::types::LogMark;
 
-/// Writes blocks that nothing refers to yet, and returns their addresses.
-pub(crate) fn write_payload(engine: &Engine, payload: &[u8]) -> Result<Vec<u64>> {
+/// Writes blocks that nothing refers to yet, and returns their entries. `blocks` has the address in the
+/// volume, the birth and the CRC of each.
+pub(crate) fn write_blocks(
+    engine: &Engine,
+    blocks: impl Iterator<Item = (u64, u64, u32)>,
+    payload: &[u8],
+) -> Result<Vec<(u64, MapEntry)>> {
+    let placed = blocks.zip(write_payload(engine, payload)?).zip(payload.chunks_exact(BLOCK_SIZE));
+    let entry =
+        |(((lba, birth, crc), addr), data)| (lba, MapEntry::new(addr, birth, crc).with_hash(content_hash(data)));
+    Ok(placed.map(entry).collect())
+}
+
+fn write_payload(engine: &Engine, payload: &[u8]) -> Result<Vec<u64>> {
     let count = (payload.len() / BLOCK_SIZE) as u64;
     let extents = {
         let mut state = backpressure::wait_for_space(engine, count, State::unpromised_availability)?;

@@ -5,3 +5,4 @@ pub(crate) mod apply;
 pub(crate) mod install;
 pub(crate) mod read;
 pub(crate) mod repair;
+pub(crate) mod version;

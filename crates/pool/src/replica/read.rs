@@ -1,8 +1,8 @@
 //! Reads and verifies blocks and log entries.
 //!
-//! A block can be freed and reused between the map lookup and the read. Its checksum then fails, and
-//! the map has a different entry. If the map is unchanged, the block is read again with direct I/O, and
-//! only a second failure makes it corrupt.
+//! A block can be freed and reused between the map lookup and the read, and its new contents may have
+//! the same CRC. So a read checks afterwards that the map has not changed. If it has, or if a block
+//! fails its checksum, the read is repeated with its blocks pinned.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,13 +10,14 @@ use std::sync::Arc;
 use ballast_api::{BLOCK_SIZE, BlockCount, Lba};
 use bytes::Bytes;
 
-use super::repair;
+use super::repair::{self, Pinned};
 use crate::device::AlignedBuf;
 use crate::engine::{Engine, paging};
 use crate::error::{PoolError, Result};
 use crate::format::batch::StoredOp;
 use crate::format::leaf::{LEAF_BLOCKS, MapEntry};
 use crate::format::{BLOCK, split_block, zero_crc};
+use crate::state::State;
 use crate::types::{BlockData, Extents, LogMark, LogOp, LogRecord};
 
 /// Direct reads up to this size, a database page, go into the block cache. Larger ones are usually scans.
@@ -37,8 +38,7 @@ enum Lookup {
     Missing(Vec<u64>),
 }
 
-fn lookup_resident(engine: &Engine, slot: u32, lba: u64, count: u64) -> Result<Lookup> {
-    let mut state = engine.state();
+fn lookup_resident(state: &mut State, slot: u32, lba: u64, count: u64) -> Result<Lookup> {
     state.check()?;
     let rs = state.replicas.live_mut(slot)?;
     if lba.checked_add(count).is_none_or(|end| end > rs.capacity) {
@@ -64,7 +64,8 @@ fn lookup_resident(engine: &Engine, slot: u32, lba: u64, count: u64) -> Result<L
 
 pub(crate) async fn lookup(engine: &Arc<Engine>, slot: u32, lba: u64, count: u64) -> Result<Vec<MapEntry>> {
     loop {
-        match lookup_resident(engine, slot, lba, count)? {
+        let found = lookup_resident(&mut engine.state(), slot, lba, count)?;
+        match found {
             Lookup::Entries(entries) => return Ok(entries),
             Lookup::Missing(leaves) => paging::load_leaves(engine, slot, leaves).await?,
         }
@@ -81,8 +82,8 @@ fn runs(addrs: &[u64]) -> impl Iterator<Item = (usize, u64, Range<usize>)> {
     })
 }
 
-/// Reads without a thread. `None` unless that is possible and every checksum matches.
-async fn read_async(engine: &Engine, slot: u32, lba: u64, entries: &[MapEntry]) -> Option<Bytes> {
+/// Reads without a thread, if that is possible. Also returns whether a device was read.
+async fn read_async(engine: &Engine, slot: u32, lba: u64, entries: &[MapEntry]) -> Option<(Bytes, bool)> {
     let reader = engine.async_reader.get()?;
     let mut wanted: Vec<u64> = entries.iter().map(MapEntry::addr).collect();
     let device = |number| engine.devices.get(number).filter(|device| device.async_fd().is_some());
@@ -92,15 +93,7 @@ async fn read_async(engine: &Engine, slot: u32, lba: u64, entries: &[MapEntry]) 
     let pieces = runs(&wanted).map(|(number, offset, range)| Some((Arc::clone(device(number)?), offset, range)));
     let pieces: Vec<_> = pieces.collect::<Option<_>>()?;
     let missed = !pieces.is_empty();
-    let data = if missed { reader.read(pieces, buf).await? } else { buf }.into_bytes();
-    let is_good = |(entry, block): (&MapEntry, &[u8])| !entry.is_some() || crc32fast::hash(block) == entry.crc;
-    if !entries.iter().zip(data.chunks_exact(BLOCK_SIZE)).all(is_good) {
-        return None;
-    }
-    if missed && entries.len() <= CACHED_READ_BLOCKS {
-        engine.cache.put(slot, lba, entries.iter().copied(), &data);
-    }
-    Some(data)
+    Some((if missed { reader.read(pieces, buf).await? } else { buf }.into_bytes(), missed))
 }
 
 /// Reads blocks, merging adjacent ones and skipping holes. Returns `false` if [`Mode::Cached`] would block.
@@ -130,12 +123,25 @@ pub(crate) fn read_unchecked(engine: &Engine, addrs: &[u64]) -> Result<Bytes> {
     Ok(buf.into())
 }
 
-/// The first block that does not have its checksum.
-fn first_bad(addrs: &[u64], crcs: &[u32], buf: &[u8]) -> Option<(usize, u32)> {
-    buf.chunks_exact(BLOCK_SIZE).enumerate().find_map(|(at, block)| {
-        let got = if addrs[at] == 0 { return None } else { crc32fast::hash(block) };
-        (got != crcs[at]).then_some((at, got))
-    })
+/// The position of the first block that does not match its entry.
+fn first_bad(entries: &[MapEntry], buf: &[u8]) -> Option<usize> {
+    entries.iter().zip(buf.chunks_exact(BLOCK_SIZE)).position(|(entry, block)| entry.is_some() && !entry.matches(block))
+}
+
+/// Whether the map has had these entries ever since `checkpoints` were complete. Between two
+/// checkpoints, a changed leaf stays in memory and no birth is rounded.
+fn is_unchanged(engine: &Engine, slot: u32, lba: u64, entries: &[MapEntry], checkpoints: u64) -> bool {
+    let state = engine.state();
+    let Ok(rs) = state.replicas.live(slot) else { return false };
+    let mut leaves = lba / LEAF_BLOCKS..(lba + entries.len() as u64).div_ceil(LEAF_BLOCKS);
+    state.checkpoints.count() == checkpoints
+        && leaves.all(|number| {
+            let first = lba.max(number * LEAF_BLOCKS);
+            rs.map.leaf(number).is_none_or(|leaf| {
+                let (now, then) = (&leaf.entries[(first % LEAF_BLOCKS) as usize..], &entries[(first - lba) as usize..]);
+                now.iter().zip(then).all(|(now, then)| now.is_identical(then))
+            })
+        })
 }
 
 /// Blocks with their map entries.
@@ -145,68 +151,59 @@ pub(crate) async fn read_mapped(
     lba: u64,
     count: u64,
 ) -> Result<(Vec<MapEntry>, Bytes)> {
-    let mut before: Option<Vec<MapEntry>> = None;
-    loop {
-        let (entries, peek) = match lookup_resident(engine, slot, lba, count)? {
-            Lookup::Entries(entries) => (Some(entries), false),
-            Lookup::Missing(_) if paging::should_peek(engine, slot, lba, count) => {
-                (paging::peek(engine, slot, lba, count, false), true)
+    let (found, checkpoints) = {
+        let mut state = engine.state();
+        (lookup_resident(&mut state, slot, lba, count)?, state.checkpoints.count())
+    };
+    let (entries, peek) = match found {
+        Lookup::Entries(entries) => (Some(entries), false),
+        Lookup::Missing(_) if paging::should_peek(engine, slot, lba, count) => {
+            (paging::peek(engine, slot, lba, count, false), true)
+        }
+        Lookup::Missing(_) => (None, false),
+    };
+    let (entries, data, was_direct) = match entries {
+        Some(entries) => match read_async(engine, slot, lba, &entries).await {
+            Some((data, was_direct)) => (entries, data, was_direct),
+            None => {
+                let data = read_buffered(engine, slot, lba, &entries).await?;
+                (entries, data, false)
             }
-            Lookup::Missing(_) => (None, false),
-        };
-        let Some(entries) = entries else {
-            // The map has to be read first, and then most likely the blocks: do both on one thread.
-            let read = engine.blocking(move |engine| read_all(engine, slot, lba, count, peek)).await?;
-            let addrs: Vec<u64> = read.0.iter().map(MapEntry::addr).collect();
-            let crcs: Vec<u32> = read.0.iter().map(|entry| entry.crc).collect();
-            if first_bad(&addrs, &crcs, &read.1).is_none() {
-                return Ok((read.0, read.1.into()));
-            }
-            before = Some(read.0);
-            continue;
-        };
-        if before.is_none()
-            && let Some(data) = read_async(engine, slot, lba, &entries).await
-        {
+        },
+        // The map has to be read first, and then most likely the blocks: do both on one thread.
+        None => {
+            let (entries, data) = engine.blocking(move |engine| read_all(engine, slot, lba, count, peek)).await?;
+            (entries, data.into(), false)
+        }
+    };
+    if first_bad(&entries, &data).is_none() {
+        if was_direct && entries.len() <= CACHED_READ_BLOCKS {
+            engine.cache.put(slot, lba, entries.iter().copied(), &data);
+        }
+        if is_unchanged(engine, slot, lba, &entries, checkpoints) {
             return Ok((entries, data));
         }
-        let addrs: Vec<u64> = entries.iter().map(MapEntry::addr).collect();
-        let crcs: Vec<u32> = entries.iter().map(|entry| entry.crc).collect();
-        let mode = if before.as_ref() == Some(&entries) { Mode::Direct } else { Mode::Normal };
-        let mut buf = vec![0; count as usize * BLOCK_SIZE];
-        let mut wanted = addrs.clone();
-        if mode == Mode::Normal {
-            engine.cache.fill(slot, lba, &entries, &mut wanted, &mut buf);
-        }
-        let hit = mode == Mode::Normal && fetch(engine, &wanted, &mut buf, Mode::Cached)?;
-        if !hit {
-            buf = engine.blocking(move |engine| fetch(engine, &wanted, &mut buf, mode).map(|_| buf)).await?;
-        }
-        match first_bad(&addrs, &crcs, &buf) {
-            None => return Ok((entries, buf.into())),
-            Some(_) if mode == Mode::Direct => {
-                // It may have been reused during the second read.
-                if lookup(engine, slot, lba, count).await? != entries {
-                    before = None;
-                    continue;
-                }
-                let (entries, buf) = repair::from_mirror(engine, slot, lba, entries, buf).await?;
-                let Some((at, got)) = first_bad(&addrs, &crcs, &buf) else { return Ok((entries, buf.into())) };
-                if lookup(engine, slot, lba, count).await? != entries {
-                    before = None;
-                    continue;
-                }
-                return Err(corrupt(engine, slot, addrs[at], lba + at as u64, crcs[at], got));
-            }
-            Some(_) => before = Some(entries),
-        }
     }
+    engine.cache.evict(slot, lba..lba + count);
+    engine.blocking(move |engine| read_pinned(engine, slot, lba, count)).await
+}
+
+/// Reads from the block cache and through the page cache, on a thread if that would block.
+async fn read_buffered(engine: &Arc<Engine>, slot: u32, lba: u64, entries: &[MapEntry]) -> Result<Bytes> {
+    let mut wanted: Vec<u64> = entries.iter().map(MapEntry::addr).collect();
+    let mut buf = vec![0; entries.len() * BLOCK_SIZE];
+    engine.cache.fill(slot, lba, entries, &mut wanted, &mut buf);
+    if !fetch(engine, &wanted, &mut buf, Mode::Cached)? {
+        buf = engine.blocking(move |engine| fetch(engine, &wanted, &mut buf, Mode::Normal).map(|_| buf)).await?;
+    }
+    Ok(buf.into())
 }
 
 /// Reads the map and the blocks it names, on this thread. With `peek`, the leaf is cached only if it changes meanwhile.
 fn read_all(engine: &Engine, slot: u32, lba: u64, count: u64, peek: bool) -> Result<(Vec<MapEntry>, Vec<u8>)> {
     loop {
-        let entries = match lookup_resident(engine, slot, lba, count)? {
+        let found = lookup_resident(&mut engine.state(), slot, lba, count)?;
+        let entries = match found {
             Lookup::Entries(entries) => entries,
             Lookup::Missing(leaves) => match peek.then(|| paging::peek(engine, slot, lba, count, true)).flatten() {
                 Some(entries) => entries,
@@ -221,6 +218,24 @@ fn read_all(engine: &Engine, slot: u32, lba: u64, count: u64, peek: bool) -> Res
         engine.cache.fill(slot, lba, &entries, &mut wanted, &mut buf);
         fetch(engine, &wanted, &mut buf, Mode::Normal)?;
         return Ok((entries, buf));
+    }
+}
+
+/// Reads blocks that cannot be reused meanwhile, so that a mismatch is damage. Blocks.
+fn read_pinned(engine: &Engine, slot: u32, lba: u64, count: u64) -> Result<(Vec<MapEntry>, Bytes)> {
+    loop {
+        let mut state = engine.state();
+        match lookup_resident(&mut state, slot, lba, count)? {
+            Lookup::Entries(entries) => {
+                let _pinned = Pinned::new(engine, &mut state, entries.iter().map(MapEntry::addr));
+                drop(state);
+                return read_entries(engine, slot, lba, &entries).map(|data| (entries, data));
+            }
+            Lookup::Missing(leaves) => {
+                drop(state);
+                leaves.iter().try_for_each(|leaf| paging::load_leaf(engine, slot, *leaf))?;
+            }
+        }
     }
 }
 
@@ -252,15 +267,17 @@ pub(crate) async fn extents(engine: &Arc<Engine>, slot: u32, lba: Lba, count: Bl
 /// The blocks of map entries that nothing can free meanwhile. Blocks.
 pub(crate) fn read_entries(engine: &Engine, slot: u32, lba: u64, entries: &[MapEntry]) -> Result<Bytes> {
     let addrs: Vec<u64> = entries.iter().map(MapEntry::addr).collect();
-    let crcs: Vec<u32> = entries.iter().map(|entry| entry.crc).collect();
     let mut buf = vec![0; entries.len() * BLOCK_SIZE];
     fetch(engine, &addrs, &mut buf, Mode::Normal)?;
-    if first_bad(&addrs, &crcs, &buf).is_some() {
+    if first_bad(entries, &buf).is_some() {
         fetch(engine, &addrs, &mut buf, Mode::Direct)?;
-        repair::view_from_mirror(engine, slot, lba, entries, &mut buf)?;
+        repair::from_mirror(engine, slot, lba, entries, &mut buf)?;
     }
-    match first_bad(&addrs, &crcs, &buf) {
-        Some((at, got)) => Err(corrupt(engine, slot, addrs[at], lba + at as u64, crcs[at], got)),
+    match first_bad(entries, &buf) {
+        Some(at) => {
+            let got = crc32fast::hash(&buf[at * BLOCK_SIZE..][..BLOCK_SIZE]);
+            Err(corrupt(engine, slot, addrs[at], lba + at as u64, entries[at].crc, got))
+        }
         None => Ok(Bytes::from(buf)),
     }
 }
@@ -303,17 +320,11 @@ fn collect_log(
         let Some(entry) = rs.entry(index) else { break };
         let stored = &entry.stored;
         let op = match &stored.op {
-            StoredOp::Write { lba, crcs, extents } => {
+            StoredOp::Write { lba, crcs, .. } => {
                 bytes += crcs.len() * BLOCK_SIZE;
                 if entry.payload.is_none() {
-                    let addrs = extents.blocks().collect();
-                    absent.push(AbsentPayload {
-                        at: records.len(),
-                        mark: stored.mark,
-                        lba: *lba,
-                        addrs,
-                        crcs: Arc::clone(crcs),
-                    });
+                    let blocks = stored.op.blocks(0).map(|(_, block)| block).collect();
+                    absent.push(AbsentPayload { at: records.len(), mark: stored.mark, lba: *lba, blocks });
                 }
                 let payload = entry.payload.clone().unwrap_or_default();
                 LogOp::Write { lba: Lba(*lba), crcs: Arc::clone(crcs), payload }
@@ -331,14 +342,14 @@ fn collect_log(
 
 /// Reads them together: entries written together are adjacent, and a lagging follower must catch up.
 fn read_payloads(engine: &Engine, slot: u32, absent: Vec<AbsentPayload>) -> Result<Vec<(usize, Bytes)>> {
-    let addrs: Vec<u64> = absent.iter().flat_map(|entry| &entry.addrs).copied().collect();
+    let addrs: Vec<u64> = absent.iter().flat_map(|entry| &entry.blocks).map(MapEntry::addr).collect();
     let mut all = vec![0; addrs.len() * BLOCK_SIZE];
     fetch(engine, &addrs, &mut all, Mode::Normal)?;
     let mut all = Bytes::from(all);
     let mut out = Vec::with_capacity(absent.len());
     for entry in absent {
-        let payload = all.split_to(entry.addrs.len() * BLOCK_SIZE);
-        let payload = match first_bad(&entry.addrs, &entry.crcs, &payload) {
+        let payload = all.split_to(entry.blocks.len() * BLOCK_SIZE);
+        let payload = match first_bad(&entry.blocks, &payload) {
             None => payload,
             Some(_) => read_damaged(engine, slot, &entry)?,
         };
@@ -349,18 +360,17 @@ fn read_payloads(engine: &Engine, slot: u32, absent: Vec<AbsentPayload>) -> Resu
 
 /// Rereads a payload that failed its checksum.
 fn read_damaged(engine: &Engine, slot: u32, entry: &AbsentPayload) -> Result<Bytes> {
-    let mut buf = vec![0; entry.addrs.len() * BLOCK_SIZE];
-    fetch(engine, &entry.addrs, &mut buf, Mode::Direct)?;
-    repair::entry_from_mirror(engine, slot, entry.mark, &entry.addrs, &entry.crcs, &mut buf)?;
-    let Some((at, got)) = first_bad(&entry.addrs, &entry.crcs, &buf) else { return Ok(Bytes::from(buf)) };
-    {
-        let state = engine.state();
+    let _pinned = {
+        let mut state = engine.state();
         let rs = state.replicas.live(slot)?;
-        if rs.entry(entry.mark.index).is_none_or(|now| now.stored.mark != entry.mark) {
+        let blocks = || entry.blocks.iter().map(MapEntry::addr);
+        let now = rs.entry(entry.mark.index).filter(|now| now.stored.mark == entry.mark);
+        if now.is_none_or(|now| !now.stored.op.blocks(0).map(|(_, block)| block.addr()).eq(blocks())) {
             return Err(rs.gap(entry.mark.index, "The entry was dropped while it was read"));
         }
-    }
-    Err(corrupt(engine, slot, entry.addrs[at], entry.lba + at as u64, entry.crcs[at], got))
+        Pinned::new(engine, &mut state, blocks())
+    };
+    read_entries(engine, slot, entry.lba, &entry.blocks)
 }
 
 /// A log entry whose payload must be read.
@@ -368,6 +378,5 @@ struct AbsentPayload {
     at: usize,
     mark: LogMark,
     lba: u64,
-    addrs: Vec<u64>,
-    crcs: Arc<[u32]>,
+    blocks: Vec<MapEntry>,
 }

@@ -1,32 +1,37 @@
 //! Repairs a damaged block in place. No other payload is ever overwritten.
 //!
-//! The good copy comes from another mirror leg or, failing that, another replica; the local checksum
-//! proves that it is the right one. Every place that should hold those contents is checked: the map, the
-//! snapshots and the log. Each is pinned under the lock until the write completes, so that it cannot be
-//! reallocated meanwhile.
+//! The good copy comes from another mirror leg or, failing that, another replica, which finds it by
+//! its [`BlockVersion`]. A block is pinned under the lock until the write completes, so that it cannot
+//! be reallocated meanwhile.
 //!
 //! A repair is not flushed. If a crash brings the damage back, it is repaired again.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard};
 
-use ballast_api::{BLOCK_SIZE, Lba};
+use ballast_api::BLOCK_SIZE;
 use bytes::Bytes;
 
-use super::read;
+use super::version::{self, BlockVersion, Place};
 use crate::device::mirror::Cause;
 use crate::device::{AlignedBuf, Purpose};
 use crate::engine::{Engine, paging};
 use crate::error::{PoolError, Result};
 use crate::format::leaf::{LEAF_BLOCKS, MapEntry};
-use crate::format::{BLOCK, split_block, zero_crc};
+use crate::format::{BLOCK, split_block};
 use crate::state::{Kind, State};
-use crate::types::LogMark;
 
 /// Blocks that are not reallocated while this lives.
-struct Pinned<'a> {
+pub(crate) struct Pinned<'a> {
     engine: &'a Engine,
     blocks: Vec<u64>,
+}
+
+impl<'a> Pinned<'a> {
+    pub(crate) fn new(engine: &'a Engine, state: &mut State, blocks: impl Iterator<Item = u64>) -> Self {
+        let blocks: Vec<u64> = blocks.filter(|addr| *addr != 0).collect();
+        blocks.iter().for_each(|addr| state.alloc.bitmap.pin(*addr));
+        Self { engine, blocks }
+    }
 }
 
 impl Drop for Pinned<'_> {
@@ -36,202 +41,109 @@ impl Drop for Pinned<'_> {
     }
 }
 
-/// The checksum that a block has by the map.
-pub(crate) async fn checksum(engine: &Arc<Engine>, slot: u32, lba: Lba) -> Result<u32> {
-    let entries = read::lookup(engine, slot, lba.0, 1).await?;
-    Ok(entries.first().filter(|entry| entry.is_some()).map_or(zero_crc(), |entry| entry.crc))
-}
-
-/// Rewrites every damaged copy of these contents. Returns `false` if the replica no longer has the block.
-pub(crate) async fn repair(engine: &Arc<Engine>, slot: u32, lba: Lba, data: Bytes) -> Result<bool> {
-    if data.len() != BLOCK_SIZE {
-        return Err(PoolError::invalid(format!("a block of {} bytes", data.len())));
-    }
-    engine.blocking(move |engine| repair_now(engine, slot, lba.0, &data)).await
-}
-
-pub(crate) fn repair_now(engine: &Engine, slot: u32, lba: u64, data: &[u8]) -> Result<bool> {
-    let crc = crc32fast::hash(data);
-    let mut aligned = AlignedBuf::new(BLOCK_SIZE);
-    aligned.as_mut_slice().copy_from_slice(data);
-    let places = pin_places(engine, slot, lba, crc)?;
-    let repaired: Result<()> = places.blocks.iter().try_for_each(|addr| {
-        let (device, block) = split_block(*addr);
-        if is_good(engine, *addr, crc) {
-            return Ok(());
-        }
-        // A mirror repairs the bad leg alone, if another one is good.
-        let good = |bytes: &[u8]| crc32fast::hash(bytes) == crc;
-        let mut buf = vec![0; BLOCK_SIZE];
-        if let Ok(true) = engine.devices[device].restore(block * BLOCK, &mut buf, &good, Cause::Damage, "a block") {
-            return Ok(());
-        }
-        engine.devices[device].write_at(block * BLOCK, aligned.as_slice(), Purpose::Payload)?;
-        engine.repaired_blocks.fetch_add(1, Ordering::Relaxed);
-        let (device, volume) = (&engine.devices[device].name, engine.state().replicas.get(slot).map(|rs| rs.volume));
-        tracing::warn!(device, block, ?volume, lba, "a damaged block was rewritten");
-        Ok(())
-    });
-    if let Err(error) = repaired {
-        engine.fault(&error.to_string());
-        return Err(error);
-    }
-    Ok(!places.blocks.is_empty())
-}
-
-/// A block with this checksum, to repair another replica with.
-pub(crate) async fn copy_of(engine: &Arc<Engine>, slot: u32, lba: Lba, crc: u32) -> Result<Option<Bytes>> {
-    engine
-        .blocking(move |engine| {
-            let places = pin_places(engine, slot, lba.0, crc)?;
-            let read = |addr: &u64| {
-                let (device, block) = split_block(*addr);
-                let mut buf = vec![0; BLOCK_SIZE];
-                let good = |bytes: &[u8]| crc32fast::hash(bytes) == crc;
-                let restored = engine.devices[device].restore(block * BLOCK, &mut buf, &good, Cause::Damage, "a block");
-                matches!(restored, Ok(true)).then(|| Bytes::from(buf))
-            };
-            Ok(places.blocks.iter().find_map(read))
-        })
-        .await
-}
-
-/// Whether a block has this checksum on every medium where it should be.
-pub(crate) fn is_good(engine: &Engine, addr: u64, crc: u32) -> bool {
-    let (device, block) = split_block(addr);
-    let good = |_: usize, bytes: &[u8]| crc32fast::hash(bytes) == crc;
-    engine.devices.get(device).is_some_and(|device| device.bad_copies(block * BLOCK, 1, &good).is_empty())
-}
-
-/// Where this replica has, or should have, a block with these contents: in its map, in snapshots, in its log.
-fn pin_places(engine: &Engine, slot: u32, lba: u64, crc: u32) -> Result<Pinned<'_>> {
+/// The versions of a block with this CRC that the map, the snapshots or the log hold, and their pins.
+pub(crate) fn pin_places(engine: &Engine, slot: u32, lba: u64, crc: u32) -> Result<(Vec<Place>, Pinned<'_>)> {
     let capacity = engine.state().replicas.live(slot)?.log_capacity;
     if lba >= capacity {
         return Err(PoolError::OutOfRange { lba, count: 1, capacity });
     }
-    let places = paging::with_views(engine, slot, lba / LEAF_BLOCKS, |state, views| {
+    let found = paging::with_views(engine, slot, lba / LEAF_BLOCKS, |state, views| {
+        let views = views.iter().map(|(generation, leaf)| (*generation, leaf.entries[(lba % LEAF_BLOCKS) as usize]));
         // The blocks of a deleted replica may have been reused.
-        let Some(rs) = state.replicas.get(slot).filter(|rs| rs.kind == Kind::Live) else { return Vec::new() };
-        let mapped = views.iter().map(|leaf| leaf.entries[(lba % LEAF_BLOCKS) as usize]);
-        let mapped = mapped.filter(|entry| entry.is_some() && entry.crc == crc).map(|entry| entry.addr());
-        let mut places: Vec<u64> = mapped.chain(rs.log.iter().filter_map(|entry| entry.place_of(lba, crc))).collect();
-        places.sort_unstable();
-        places.dedup();
-        places.iter().for_each(|addr| state.alloc.bitmap.pin(*addr));
-        places
+        let rs = state.replicas.get(slot).filter(|rs| rs.kind == Kind::Live);
+        let places = rs.map(|rs| version::places(rs, lba, crc, views)).unwrap_or_default();
+        let pinned = Pinned::new(engine, state, places.iter().map(|place| place.addr));
+        (places, pinned)
     });
-    let blocks = places?.ok_or(PoolError::Closed)?;
-    Ok(Pinned { engine, blocks })
+    found?.ok_or(PoolError::Closed)
 }
 
-/// A block's map entry, which stays valid while the lock is held or the block is pinned.
-fn entry_now(engine: &Engine, slot: u32, lba: u64) -> Result<(MutexGuard<'_, State>, MapEntry)> {
-    loop {
-        let state = engine.state();
-        state.check()?;
-        let rs = state.replicas.live(slot)?;
-        if lba >= rs.capacity {
-            return Err(PoolError::OutOfRange { lba, count: 1, capacity: rs.capacity });
+/// Whether every copy of a block on the media is `good`.
+pub(crate) fn is_good(engine: &Engine, addr: u64, good: impl Fn(&[u8]) -> bool) -> bool {
+    let (device, block) = split_block(addr);
+    engine
+        .devices
+        .get(device)
+        .is_some_and(|device| device.bad_copies(block * BLOCK, 1, &|_, bytes| good(bytes)).is_empty())
+}
+
+/// Reads a pinned block from any mirror leg that has it, and repairs the other legs.
+pub(crate) fn read_place(engine: &Engine, place: &Place) -> Option<Bytes> {
+    let ((device, block), mut buf) = (split_block(place.addr), vec![0; BLOCK_SIZE]);
+    let good = |bytes: &[u8]| place.version.matches(bytes);
+    let restored = engine.devices.get(device)?.restore(block * BLOCK, &mut buf, &good, Cause::Damage, "a block");
+    matches!(restored, Ok(true)).then(|| buf.into())
+}
+
+/// An intact copy of `wanted`, to repair another replica with.
+pub(crate) fn copy_of(engine: &Engine, slot: u32, wanted: &BlockVersion) -> Result<Option<Bytes>> {
+    let (places, _pinned) = pin_places(engine, slot, wanted.lba().0, wanted.crc())?;
+    let (same, others): (Vec<_>, Vec<_>) = places.iter().partition(|place| wanted.is_held_by(&place.version));
+    // With a hash, any version that has the same contents will do.
+    let candidates = same.into_iter().chain(others.into_iter().filter(|_| wanted.has_hash()));
+    Ok(candidates.filter_map(|place| read_place(engine, place)).find(|copy| wanted.matches(copy)))
+}
+
+/// The contents with this CRC, for a caller that cannot name a version. `None` if versions differ.
+pub(crate) fn only_copy(engine: &Engine, slot: u32, lba: u64, crc: u32) -> Result<Option<Bytes>> {
+    let (places, _pinned) = pin_places(engine, slot, lba, crc)?;
+    let mut copies = places.iter().filter_map(|place| read_place(engine, place));
+    Ok(copies.next().filter(|first| copies.all(|other| other == first)))
+}
+
+/// Writes `data` over the damaged versions that it matches and that `is_meant` selects. Returns `false`
+/// if the replica no longer has such a version.
+pub(crate) fn rewrite(
+    engine: &Engine,
+    slot: u32,
+    lba: u64,
+    data: &[u8],
+    is_meant: impl Fn(&Place) -> bool,
+) -> Result<bool> {
+    if data.len() != BLOCK_SIZE {
+        return Err(PoolError::invalid(format!("a block of {} bytes", data.len())));
+    }
+    let mut aligned = AlignedBuf::new(BLOCK_SIZE);
+    aligned.as_mut_slice().copy_from_slice(data);
+    let (mut places, _pinned) = pin_places(engine, slot, lba, crc32fast::hash(data))?;
+    places.retain(|place| is_meant(place) && place.version.matches(data));
+    for place in &places {
+        // A mirror repairs the bad leg alone, if another one is good.
+        if is_good(engine, place.addr, |bytes| place.version.matches(bytes)) || read_place(engine, place).is_some() {
+            continue;
         }
-        let Some(entry) = rs.map.entry(lba) else {
-            drop(state);
-            paging::load_leaf(engine, slot, lba / LEAF_BLOCKS)?;
+        let (device, block) = split_block(place.addr);
+        let written = engine.devices[device].write_at(block * BLOCK, aligned.as_slice(), Purpose::Payload);
+        written.inspect_err(|error| engine.fault(&error.to_string()))?;
+        engine.repaired_blocks.fetch_add(1, Ordering::Relaxed);
+        let (device, volume) = (&engine.devices[device].name, engine.state().replicas.get(slot).map(|rs| rs.volume));
+        tracing::warn!(device, block, ?volume, lba, "a damaged block was rewritten");
+    }
+    Ok(!places.is_empty())
+}
+
+/// Replaces the damaged blocks in `buf` with good copies from other mirror legs, and rewrites the bad
+/// legs. The blocks start at `lba`, and a pin or a hold must keep them allocated.
+pub(crate) fn from_mirror(engine: &Engine, slot: u32, lba: u64, entries: &[MapEntry], buf: &mut [u8]) -> Result<()> {
+    for ((lba, entry), contents) in (lba..).zip(entries).zip(buf.chunks_exact_mut(BLOCK_SIZE)) {
+        let (device, block) = split_block(entry.addr());
+        let Some(mirror) = engine.devices[device].mirror().filter(|_| entry.is_some() && !entry.matches(contents))
+        else {
             continue;
         };
-        return Ok((state, entry));
-    }
-}
-
-/// Replaces the damaged blocks in `buf` with good copies from other mirror legs.
-pub(crate) async fn from_mirror(
-    engine: &Arc<Engine>,
-    slot: u32,
-    lba: u64,
-    entries: Vec<MapEntry>,
-    mut buf: Vec<u8>,
-) -> Result<(Vec<MapEntry>, Vec<u8>)> {
-    engine
-        .blocking(move |engine| {
-            for (at, (entry, block)) in entries.iter().zip(buf.chunks_exact_mut(BLOCK_SIZE)).enumerate() {
-                if entry.is_some() && crc32fast::hash(block) != entry.crc {
-                    let at = lba + at as u64;
-                    block_from_mirror(engine, slot, Some(at), entry.addr(), entry.crc, block, || {
-                        let (state, now) = entry_now(engine, slot, at)?;
-                        Ok((now == *entry).then_some(state))
-                    })?;
-                }
-            }
-            Ok((entries, buf))
-        })
-        .await
-}
-
-/// The same for the payload of a log entry.
-pub(crate) fn entry_from_mirror(
-    engine: &Engine,
-    slot: u32,
-    mark: LogMark,
-    addrs: &[u64],
-    crcs: &[u32],
-    buf: &mut [u8],
-) -> Result<()> {
-    for ((addr, crc), block) in addrs.iter().zip(crcs).zip(buf.chunks_exact_mut(BLOCK_SIZE)) {
-        if crc32fast::hash(block) != *crc {
-            block_from_mirror(engine, slot, None, *addr, *crc, block, || {
-                let state = engine.state();
-                let is_there = state.replicas.live(slot)?.entry(mark.index).is_some_and(|now| now.stored.mark == mark);
-                Ok(is_there.then_some(state))
-            })?;
+        let Some(found) = mirror.look(block * BLOCK, BLOCK_SIZE, &|bytes| entry.matches(bytes), Cause::Damage) else {
+            continue;
+        };
+        contents.copy_from_slice(&found.bytes);
+        let (volume, _pinned) = {
+            let mut state = engine.state();
+            (state.replicas.live(slot)?.volume, Pinned::new(engine, &mut state, [entry.addr()].into_iter()))
+        };
+        if let Err(error) =
+            mirror.put_back(block * BLOCK, &found, Cause::Damage, &format!("volume {volume}, lba {lba}"))
+        {
+            tracing::warn!(device = engine.devices[device].name, %error, "a damaged block could not be rewritten");
         }
-    }
-    Ok(())
-}
-
-/// The same for blocks that a hold keeps allocated.
-pub(crate) fn view_from_mirror(
-    engine: &Engine,
-    slot: u32,
-    lba: u64,
-    entries: &[MapEntry],
-    buf: &mut [u8],
-) -> Result<()> {
-    for (at, (entry, block)) in entries.iter().zip(buf.chunks_exact_mut(BLOCK_SIZE)).enumerate() {
-        if entry.is_some() && crc32fast::hash(block) != entry.crc {
-            let lba = Some(lba + at as u64);
-            block_from_mirror(engine, slot, lba, entry.addr(), entry.crc, block, || Ok(Some(engine.state())))?;
-        }
-    }
-    Ok(())
-}
-
-/// Reads a block from any good leg, and rewrites the bad ones if `owned` returns the lock, which means that
-/// the block still has the same owner.
-fn block_from_mirror<'a>(
-    engine: &Engine,
-    slot: u32,
-    lba: Option<u64>,
-    addr: u64,
-    crc: u32,
-    buf: &mut [u8],
-    owned: impl FnOnce() -> Result<Option<MutexGuard<'a, State>>>,
-) -> Result<()> {
-    let (device, block) = split_block(addr);
-    let Some(mirror) = engine.devices[device].mirror() else { return Ok(()) };
-    let good = |bytes: &[u8]| crc32fast::hash(bytes) == crc;
-    let Some(found) = mirror.look(block * BLOCK, BLOCK_SIZE, &good, Cause::Damage) else { return Ok(()) };
-    buf.copy_from_slice(&found.bytes);
-    let volume = engine.state().replicas.live(slot)?.volume;
-    let what = match lba {
-        Some(lba) => format!("volume {volume}, lba {lba}"),
-        None => format!("the log of volume {volume}"),
-    };
-    let Some(mut state) = owned()? else { return Ok(()) };
-    state.alloc.bitmap.pin(addr);
-    drop(state);
-    let put_back = mirror.put_back(block * BLOCK, &found, Cause::Damage, &what);
-    engine.state().alloc.bitmap.unpin(addr);
-    if let Err(error) = put_back {
-        tracing::warn!(device = engine.devices[device].name, %error, "a damaged block could not be rewritten");
     }
     Ok(())
 }

@@ -121,11 +121,17 @@ impl ReplicaState {
 
     fn map_entry(&mut self, index: u64, frees: &mut Vec<u64>) {
         let Some(entry) = self.entry(index) else { return };
-        let StoredOp::Write { lba, crcs, extents } = entry.stored.op.clone() else { return };
-        let birth = self.map.lineage().base + index;
-        for (at, addr) in extents.blocks().enumerate() {
-            self.log_only -= 1;
-            self.map_block(lba + at as u64, MapEntry::new(addr, birth, crcs[at]), frees);
+        let op = entry.stored.op.clone();
+        self.log_only -= entry.blocks();
+        self.map_written(op.blocks(self.map.lineage().base + index), frees);
+    }
+
+    /// Maps newly written blocks, and keeps the hashes that are needed. Their leaves must be in memory.
+    pub(crate) fn map_written(&mut self, blocks: impl Iterator<Item = (u64, MapEntry)>, frees: &mut Vec<u64>) {
+        let (mut blocks, mut previous) = (blocks.peekable(), None);
+        while let Some((lba, new)) = blocks.next() {
+            let neighbours = [previous.replace(new), blocks.peek().map(|(_, next)| *next)];
+            self.map_block(lba, new.for_map(self.map.entry(lba).unwrap_or_default(), neighbours), frees);
         }
     }
 

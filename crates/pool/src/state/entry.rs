@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::format::batch::{StoredEntry, StoredOp};
+use crate::format::leaf::MapEntry;
 
 /// The batch number of an entry that is not durable yet.
 pub(crate) const PENDING: u64 = u64::MAX;
@@ -33,11 +34,11 @@ impl Entry {
         self.dead.is_some()
     }
 
-    /// The pool address of block `at`, if this entry wrote it with this checksum.
-    pub(crate) fn place_of(&self, at: u64, crc: u32) -> Option<u64> {
-        let StoredOp::Write { lba, crcs, extents } = &self.stored.op else { return None };
-        let nth = usize::try_from(at.checked_sub(*lba)?).ok()?;
-        (crcs.get(nth) == Some(&crc)).then(|| extents.blocks().nth(nth)).flatten()
+    /// Block `at` of the volume, if this entry writes it. Its birth is the index plus `base`.
+    pub(crate) fn block_at(&self, at: u64, base: u64) -> Option<MapEntry> {
+        let StoredOp::Write { lba, .. } = &self.stored.op else { return None };
+        let nth = at.checked_sub(*lba).filter(|nth| *nth < self.blocks())?;
+        self.stored.op.blocks(base + self.stored.mark.index).nth(nth as usize).map(|(_, block)| block)
     }
 
     pub(crate) fn blocks(&self) -> u64 {

@@ -1,5 +1,7 @@
 //! Changes to a replica's log. Each one takes effect in memory and queues its journal record.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::{Entry, PENDING, State};
@@ -12,15 +14,21 @@ use crate::types::{LogMark, LogOp, LogRecord};
 const SPLIT_PAYLOAD: usize = 2 << 20;
 
 impl State {
-    /// Appends validated entries for which blocks are available.
-    pub(crate) fn append(&mut self, slot: u32, records: Vec<LogRecord>, done: Done) -> Result<()> {
+    /// Appends validated entries for which blocks are available. `hashes` has the content hashes of each.
+    pub(crate) fn append(
+        &mut self,
+        slot: u32,
+        records: Vec<LogRecord>,
+        hashes: Vec<Option<Arc<[u32]>>>,
+        done: Done,
+    ) -> Result<()> {
         self.budget.check_records(&records, self.alloc.bitmap.free())?;
         // The writer adds other records to an item, so leave half of the header for those.
         let max_header = self.journal.max_header_bytes() / 2;
         let (mut full, mut entries): (Vec<PendingEntries>, PendingEntries) = (Vec::new(), Vec::new());
         let (mut header, mut bytes) = (0, 0);
-        for record in records {
-            let (stored, payload) = self.place(record)?;
+        for (record, hashes) in records.into_iter().zip(hashes) {
+            let (stored, payload) = self.place(record, hashes)?;
             let size = (entry_bytes(&stored), payload.as_ref().map_or(0, Bytes::len));
             self.budget.charge_record(size.0);
             (header, bytes) = (header + size.0, bytes + size.1);
@@ -39,7 +47,7 @@ impl State {
     }
 
     /// Allocates a record's blocks, preferably on the device of the next batch.
-    fn place(&mut self, record: LogRecord) -> Result<(StoredEntry, Option<Bytes>)> {
+    fn place(&mut self, record: LogRecord, hashes: Option<Arc<[u32]>>) -> Result<(StoredEntry, Option<Bytes>)> {
         let (op, payload) = match record.op {
             LogOp::None => (StoredOp::None, None),
             LogOp::Unmap { lba, count } => (StoredOp::Unmap { lba: lba.0, count: count.0 }, None),
@@ -50,7 +58,7 @@ impl State {
                 let (bitmap, count) = (&mut self.alloc.bitmap, crcs.len() as u64);
                 let extents = bitmap.allocate(count, self.journal.next_device());
                 let extents = extents.ok_or_else(|| PoolError::no_space(count, bitmap.free()))?;
-                (StoredOp::Write { lba: lba.0, crcs, extents: Extents::from_vec(extents) }, Some(payload))
+                (StoredOp::Write { lba: lba.0, crcs, hashes, extents: Extents::from_vec(extents) }, Some(payload))
             }
         };
         // Copied, because the header may be a slice of a large network buffer.

@@ -143,11 +143,11 @@ fn unknown_versions_are_refused_and_older_ones_are_brought_up_to_date() {
     let paths = make(dir.path(), &[64 * MIB]);
     set_version(&paths[0], 9);
     let refused = Pool::open(&paths, OpenOptions::default()).unwrap_err();
-    assert!(matches!(refused, PoolError::WrongVersion { found: 9, supported: 6, .. }), "{refused}");
+    assert!(matches!(refused, PoolError::WrongVersion { found: 9, supported: 7, .. }), "{refused}");
     set_version(&paths[0], 1);
     Pool::open(&paths, OpenOptions::default()).unwrap().close().unwrap();
     let head = std::fs::read(&paths[0]).unwrap();
-    assert_eq!((head[8], head[(64 << 10) + 8]), (6, 6), "older programs are told not to read what comes now");
+    assert_eq!((head[8], head[(64 << 10) + 8]), (7, 7), "older programs are told not to read what comes now");
 }
 
 #[test]

@@ -6,6 +6,7 @@ pub mod control;
 pub mod data;
 pub mod departure;
 mod grow;
+mod integrity;
 mod open;
 pub mod peer;
 pub mod process;

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! checksum mismatch or device read error
-//!   -> ReadCopy on each other pool, until one has a block with the expected checksum
+//!   -> ReadVersion on the other pools, until one has an intact copy of that version
 //!   -> the pool overwrites the corrupt block -> the read is retried
 //! ```
-//! The local checksum identifies the right copy. How much the other replicas have applied does not
-//! matter, and the block may be one that only a snapshot or the log still holds.
+//! A [`BlockVersion`] identifies the right copy, because versions can share a CRC. The block may be
+//! one that only a snapshot or the log still holds.
 //!
 //! Repair covers reads by initiators, data sent to lagging followers, and blocks that a scrub finds
 //! on leaders and followers. One bad block must stop neither a rebuild nor its source.
@@ -14,11 +14,15 @@
 use std::future::Future;
 use std::sync::Arc;
 
-use ballast_api::replica::CopyRequest;
+use ballast_api::replica::integrity_client::IntegrityClient;
+use ballast_api::replica::rebuild_client::RebuildClient;
 use ballast_api::replica::replica_client::ReplicaClient;
+use ballast_api::replica::{CopyRequest, PositionRequest, VersionRequest};
 use ballast_api::{BLOCK_SIZE, BlockCount, Lba};
-use ballast_pool::{BlockData, PoolError, Replica};
+use ballast_pool::{BlockData, BlockVersion, PoolError, Replica};
 use bytes::Bytes;
+use tonic::Code;
+use tonic::transport::Channel;
 
 use super::directory::Directory;
 use super::link::Link;
@@ -70,37 +74,72 @@ pub(crate) async fn read_blocks(
     }
 }
 
-/// Repairs the block that should have checksum `crc`. Returns `false` if no replica has a copy.
+/// Repairs the damaged versions of a block that should have this CRC. Returns `false` if one remains.
 pub(crate) async fn repair(store: &Replica, directory: &Directory, lba: Lba, crc: u32) -> Result<bool, PoolError> {
     let (volume, others) = (store.volume(), directory.links());
-    let mut copy = from_others(store, &others, lba, crc).await;
-    if copy.is_none() {
-        // What was written a moment ago the others have in their logs, perhaps not on the medium yet.
-        tokio::time::sleep(2 * COMMIT_DELAY).await;
-        copy = from_others(store, &others, lba, crc).await;
+    for attempt in 0..2 {
+        // The others may not have stored or applied what was written a moment ago.
+        tokio::time::sleep(attempt * 2 * COMMIT_DELAY).await;
+        let mut is_repaired = true;
+        for version in store.damaged_versions(lba, crc).await? {
+            let Some((payload, from)) = from_others(store, &others, &version).await else {
+                is_repaired = false;
+                continue;
+            };
+            if store.repair_version(version, payload).await? {
+                tracing::warn!(%volume, lba = lba.0, from, "corrupt block repaired from another replica");
+            }
+        }
+        if is_repaired {
+            return Ok(true);
+        }
     }
-    let Some((payload, from)) = copy else {
-        tracing::error!(%volume, lba = lba.0, "cannot repair a corrupt block: no reachable replica has a good copy");
-        return Ok(false);
-    };
-    // Otherwise it was overwritten meanwhile, and the new one is elsewhere.
-    if store.mend(lba, payload).await? {
-        tracing::warn!(%volume, lba = lba.0, from, "corrupt block repaired from another replica");
-    }
-    Ok(true)
+    tracing::error!(%volume, lba = lba.0, "cannot repair a corrupt block: no reachable replica has a good copy");
+    Ok(false)
 }
 
-/// The block with this checksum, and who had it. Pools without a replica of the volume say so at once.
-async fn from_others(store: &Replica, others: &[Arc<Link>], lba: Lba, crc: u32) -> Option<(Bytes, String)> {
+/// An intact copy, and who had it. Pools without a replica of the volume say so at once.
+async fn from_others(store: &Replica, others: &[Arc<Link>], version: &BlockVersion) -> Option<(Bytes, String)> {
     for link in others {
-        let Ok(channel) = link.bulk_channel().await else { continue };
-        let request = CopyRequest { volume: store.volume().to_bytes(), lba: lba.0, blocks: 1, crc: Some(crc) };
-        let mut client = ReplicaClient::new(channel).max_decoding_message_size(ballast_rpc::MAX_MESSAGE);
-        let Ok(copy) = client.read_copy(request).await else { continue };
-        let payload = copy.into_inner().payload;
-        if payload.len() == BLOCK_SIZE && crc32fast::hash(&payload) == crc {
+        if let Some(payload) = fetch(store, link, version).await {
             return Some((payload, link.endpoint().to_string()));
         }
     }
     None
+}
+
+async fn fetch(store: &Replica, link: &Link, version: &BlockVersion) -> Option<Bytes> {
+    let channel = link.bulk_channel().await.ok()?;
+    let request = VersionRequest { volume: store.volume().to_bytes(), version: version.encode() };
+    let payload = match IntegrityClient::new(channel.clone()).read_version(request).await {
+        Ok(reply) => reply.into_inner().payload,
+        Err(status) if status.code() == Code::Unimplemented => fetch_from_older(store, channel, version).await?,
+        Err(_) => return None,
+    };
+    (payload.len() == BLOCK_SIZE && version.matches(&payload)).then_some(payload)
+}
+
+/// An older pool cannot find a version. Its current block counts if the content hash proves it right,
+/// or if the volume showed this version at every index that the pool may have applied.
+async fn fetch_from_older(store: &Replica, channel: Channel, version: &BlockVersion) -> Option<Bytes> {
+    let (volume, lba) = (store.volume().to_bytes(), version.lba());
+    let position = async || {
+        let request = PositionRequest { volume: volume.clone(), to: 0 };
+        let position = RebuildClient::new(channel.clone()).position(request).await.ok()?.into_inner();
+        (!position.rebuilding).then_some(position)
+    };
+    let before = position().await;
+    let request = CopyRequest { volume: volume.clone(), lba: lba.0, blocks: 1, crc: None };
+    let payload = ReplicaClient::new(channel.clone()).read_copy(request).await.ok()?.into_inner().payload;
+    if version.has_hash() {
+        return Some(payload);
+    }
+    let after = position().await?;
+    let applied = before?.checkpointed..=after.last.max(after.newest);
+    // This replica has applied more by now.
+    tokio::time::sleep(COMMIT_DELAY).await;
+    let now = store.damaged_versions(lba, crc32fast::hash(&payload)).await.ok()?;
+    let start = *applied.start()..=*applied.start();
+    (version.was_shown_throughout(&start) && now.iter().any(|now| now.was_shown_throughout(&applied)))
+        .then_some(payload)
 }

@@ -5,6 +5,7 @@
 //! Every leg of a mirror is read, because a good leg would hide a bad one.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use ballast_api::BLOCK_SIZE;
 
@@ -14,7 +15,6 @@ use crate::blockmap::versions::whole_versions;
 use crate::device::mirror::Cause;
 use crate::engine::paging;
 use crate::error::Result;
-use crate::format::batch::StoredOp;
 use crate::format::leaf::{LEAF_BLOCKS, MapEntry};
 use crate::format::{BLOCK, split_block};
 use crate::replica::repair;
@@ -47,12 +47,10 @@ fn is_alone(state: &State, rs: &ReplicaState, entry: &Entry) -> bool {
 fn log_targets(state: &State, slot: u32, index: u64) -> Vec<Target> {
     let Some(rs) = state.replicas.get(slot) else { return Vec::new() };
     let Some(entry) = rs.entry(index).filter(|entry| is_alone(state, rs, entry)) else { return Vec::new() };
-    let StoredOp::Write { lba, crcs, extents } = &entry.stored.op else { return Vec::new() };
     let is_applied = Some(index) <= rs.applied_index();
-    let blocks = extents.blocks().zip(crcs.iter()).enumerate();
+    let blocks = entry.stored.op.blocks(rs.map.lineage().base + index).enumerate();
     let alone = blocks.filter(|(at, _)| !is_applied || entry.is_dead(*at));
-    let birth = rs.map.lineage().base + index;
-    alone.map(|(at, (addr, crc))| Target { lba: lba + at as u64, entry: MapEntry::new(addr, birth, *crc) }).collect()
+    alone.map(|(_, (lba, entry))| Target { lba, entry }).collect()
 }
 
 impl Scrubber<'_> {
@@ -67,7 +65,8 @@ impl Scrubber<'_> {
         let targets = paging::with_views(self.engine, slot, number, |state, views| {
             let Some(rs) = state.replicas.get(slot).filter(|rs| is_checked(rs)) else { return Vec::new() };
             let mut targets: HashMap<u64, Target> = HashMap::new();
-            for (at, entry) in views.iter().flat_map(|leaf| leaf.present()) {
+            let versions = views.chunk_by(|a, b| Arc::ptr_eq(&a.1, &b.1));
+            for (at, entry) in versions.flat_map(|same| same[0].1.present()) {
                 if !rs.map.lineage().is_inherited(entry.birth()) {
                     targets.insert(entry.addr(), Target { lba: number * LEAF_BLOCKS + at as u64, entry: *entry });
                 }
@@ -122,7 +121,7 @@ impl Scrubber<'_> {
             if !self.scrub.pace(at.run, bytes, || device.in_flight.any()) {
                 return Ok(None);
             }
-            let good = |nth: usize, block: &[u8]| crc32fast::hash(block) == run[nth].entry.crc;
+            let good = |nth: usize, block: &[u8]| run[nth].entry.matches(block);
             // When a read fails, one of them cannot be read; which one is found below.
             suspects.extend(device.bad_copies(block * BLOCK, run.len(), &good).into_iter().map(|nth| run[nth]));
         }
@@ -131,7 +130,8 @@ impl Scrubber<'_> {
 
     /// Those blocks of a leaf that are damaged now.
     pub(super) fn still_damaged(&self, slot: u32, leaf: u64, mut suspects: Vec<Target>) -> Result<Vec<Target>> {
-        suspects.retain(|target| !repair::is_good(self.engine, target.entry.addr(), target.entry.crc));
+        suspects
+            .retain(|target| !repair::is_good(self.engine, target.entry.addr(), |bytes| target.entry.matches(bytes)));
         if !suspects.is_empty() {
             let wanted = self.to_check(slot, leaf)?;
             suspects.retain(|target| wanted.contains(target));
@@ -144,7 +144,7 @@ impl Scrubber<'_> {
         let (device, block) = split_block(target.entry.addr());
         let Some(device) = self.engine.devices.get(device) else { return false };
         let mut buf = vec![0; BLOCK_SIZE];
-        let good = |bytes: &[u8]| crc32fast::hash(bytes) == target.entry.crc;
+        let good = |bytes: &[u8]| target.entry.matches(bytes);
         let mut wanted = [target.entry.addr()];
         self.engine.cache.fill(slot, target.lba, &[target.entry], &mut wanted, &mut buf);
         let found = wanted[0] == 0
@@ -153,6 +153,8 @@ impl Scrubber<'_> {
                 let found = mirror.look(block * BLOCK, BLOCK_SIZE, &good, Cause::Damage);
                 found.map(|found| buf.copy_from_slice(&found.bytes)).is_some()
             });
-        found && good(&buf) && repair::repair_now(self.engine, slot, target.lba, &buf).unwrap_or(false)
+        let rewrite =
+            || repair::rewrite(self.engine, slot, target.lba, &buf, |place| place.addr == target.entry.addr());
+        found && good(&buf) && rewrite().unwrap_or(false)
     }
 }

@@ -1,6 +1,6 @@
 //! A map leaf: 512 blocks (2 MiB) of a volume's address space.
 //!
-//! In memory every entry has 16 bytes. `packed.rs` says how a leaf is stored, `bytes.rs` how earlier programs did it.
+//! In memory every entry has 20 bytes. `packed.rs` says how a leaf is stored, `bytes.rs` how earlier programs did it.
 
 mod births;
 pub(super) mod bytes;
@@ -10,6 +10,7 @@ pub(crate) use births::Births;
 
 use std::ops::Range;
 
+use super::checksum::{self, NO_HASH};
 use super::codec::{Reader, unseal};
 
 /// Blocks in a leaf.
@@ -22,24 +23,50 @@ const LIST_BELOW: usize = 32;
 /// Where a volume's block is, and what is in it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct MapEntry {
-    /// Pool block address in the low 48 bits, low 16 bits of the birth above.
-    word: u64,
-    birth_high: u32,
+    addr_low: u32,
+    addr_high: u16,
+    birth_high: u16,
+    birth_low: u32,
     pub(crate) crc: u32,
+    /// See [`checksum`]; [`NO_HASH`] if only the CRC is known.
+    pub(crate) hash: u32,
 }
 
 impl MapEntry {
     pub(crate) fn new(addr: u64, birth: u64, crc: u32) -> Self {
-        Self { word: (addr & MAX48) | (birth << 48), birth_high: (birth >> 16) as u32, crc }
+        let (addr_high, birth_high) = ((addr >> 32) as u16, (birth >> 32) as u16);
+        Self { addr_low: addr as u32, addr_high, birth_high, birth_low: birth as u32, crc, hash: NO_HASH }
+    }
+
+    pub(crate) fn with_hash(self, hash: u32) -> Self {
+        Self { hash, ..self }
+    }
+
+    /// Drops the hash unless the CRC is ambiguous. `neighbours` are of the same write.
+    pub(crate) fn for_map(self, replaced: Self, neighbours: [Option<Self>; 2]) -> Self {
+        let neighbours = neighbours.into_iter().flatten().filter(|other| other.hash != self.hash);
+        let others = Some(replaced).filter(Self::is_some).into_iter().chain(neighbours).map(|other| other.crc);
+        if checksum::is_ambiguous(self.crc, self.hash, others) { self } else { self.with_hash(NO_HASH) }
+    }
+
+    /// Whether `block` has the contents that this entry describes.
+    pub(crate) fn matches(&self, block: &[u8]) -> bool {
+        checksum::matches(block, self.crc, self.hash)
+    }
+
+    /// Unlike `==`, this tells a block from a later one with the same address and CRC. It is also
+    /// `false` if only one of the births was rounded.
+    pub(crate) fn is_identical(&self, other: &Self) -> bool {
+        self == other && self.birth() == other.birth()
     }
 
     pub(crate) fn addr(&self) -> u64 {
-        self.word & MAX48
+        u64::from(self.addr_high) << 32 | u64::from(self.addr_low)
     }
 
     /// The log index that wrote the block, plus what births of this volume count from, or what stands for it ([`Births`]).
     pub(crate) fn birth(&self) -> u64 {
-        (self.word >> 48) | (u64::from(self.birth_high) << 16)
+        u64::from(self.birth_high) << 32 | u64::from(self.birth_low)
     }
 
     pub(crate) fn is_some(&self) -> bool {
@@ -47,8 +74,8 @@ impl MapEntry {
     }
 }
 
-/// Entries are the same when they name the same contents in the same place. Births may differ then: one is exact, the other came from the store
-/// ([`Births`]).
+/// Compares addresses and CRCs, because a birth may have been rounded ([`Births`]). That identifies a
+/// block only while both entries are in use: a freed address can return with the same CRC.
 impl PartialEq for MapEntry {
     fn eq(&self, other: &Self) -> bool {
         self.addr() == other.addr() && self.crc == other.crc

@@ -3,12 +3,14 @@
 //! ```text
 //! | places: 0x0f all, 0x1f bitmap, 0x2f list | devices 1, n x device 1 | lowest block (var), bits of a block 1
 //! | births (var), the first (var), n-1 x difference (var) | places: none; 64 bytes; or their number 1 and 2 bytes each
-//! | n x (block - lowest, which device, which birth), without gaps between the bits | n x crc 4 | crc |
+//! | n x (block - lowest, which device, which birth), without gaps between the bits | n x crc 4
+//! | for each content hash, ascending: hash 4, count (var), count x distance to the previous entry (var) | crc |
 //! ```
 //! A leaf whose blocks are all over a pool of a TiB or two takes 3.9 KiB, so that it has one page of the metadata store and not two. That needs both:
 //! fields of bits instead of bytes, and births that are hardly ever different ([`super::Births`]).
 
 use super::{Births, Leaf, MAX48, MapEntry, Places, word_at};
+use crate::format::checksum::NO_HASH;
 use crate::format::codec::{Reader, put_varint, seal};
 use crate::format::{pool_block, split_block};
 
@@ -97,8 +99,36 @@ pub(super) fn encode(leaf: &Leaf, births: &Births) -> Vec<u8> {
     }
     out.truncate(start + widths.bytes(count));
     leaf.present().for_each(|(_, entry)| out.extend_from_slice(&entry.crc.to_le_bytes()));
+    put_hashes(&mut out, leaf);
     seal(&mut out);
     out
+}
+
+/// Entries are grouped by hash, so that a leaf of identical blocks costs one byte for each.
+fn put_hashes(out: &mut Vec<u8>, leaf: &Leaf) {
+    let hashes = leaf.present().zip(0..).map(|((_, entry), nth)| (entry.hash, nth));
+    let mut hashes: Vec<(u32, u64)> = hashes.filter(|(hash, _)| *hash != NO_HASH).collect();
+    hashes.sort_unstable();
+    for group in hashes.chunk_by(|a, b| a.0 == b.0) {
+        out.extend_from_slice(&group[0].0.to_le_bytes());
+        put_varint(out, group.len() as u64);
+        let mut previous = 0;
+        group.iter().for_each(|(_, nth)| put_varint(out, nth - std::mem::replace(&mut previous, *nth)));
+    }
+}
+
+/// The hash of each of `count` entries; empty if none has one.
+fn get_hashes(r: &mut Reader<'_>, count: usize) -> Option<Vec<u32>> {
+    let mut hashes = Vec::new();
+    while !r.is_empty() {
+        hashes.resize(count, NO_HASH);
+        let (hash, mut nth) = (r.u32().filter(|hash| *hash != NO_HASH)?, 0_usize);
+        for _ in 0..r.varint().filter(|entries| *entries > 0)? {
+            nth = nth.checked_add(usize::try_from(r.varint()?).ok()?)?;
+            *hashes.get_mut(nth).filter(|known| **known == NO_HASH)? = hash;
+        }
+    }
+    Some(hashes)
 }
 
 /// Bits of the fields of an entry: together at most 57, so that they fit into a word wherever in a byte they begin.
@@ -133,6 +163,7 @@ pub(super) struct Stored<'a> {
     widths: Widths,
     fields: &'a [u8],
     crcs: &'a [u8],
+    hashes: Vec<u32>,
 }
 
 impl<'a> Stored<'a> {
@@ -162,8 +193,8 @@ impl<'a> Stored<'a> {
         let count = places.count();
         let is_sound = block <= BLOCK_BITS && (count == 0 || !devices.is_empty() && !births.is_empty());
         let fields = if is_sound { r.take(widths.bytes(count))? } else { return None };
-        let crcs = r.rest();
-        (crcs.len() == count * CRC).then_some(Self { places, devices, births, lowest, widths, fields, crcs })
+        let (crcs, hashes) = (r.take(count * CRC)?, get_hashes(&mut r, count)?);
+        Some(Self { places, devices, births, lowest, widths, fields, crcs, hashes })
     }
 
     /// The entry that is stored in this place.
@@ -176,6 +207,7 @@ impl<'a> Stored<'a> {
         let device = *self.devices.get(part(block, device) as usize)?;
         let birth = *self.births.get(part(block + self.widths.device, birth) as usize)?;
         let addr = pool_block(usize::from(device), number);
-        (addr != 0).then(|| MapEntry::new(addr, birth, word_at(self.crcs, nth * CRC) as u32))
+        let (crc, hash) = (word_at(self.crcs, nth * CRC) as u32, self.hashes.get(nth).copied().unwrap_or(NO_HASH));
+        (addr != 0).then(|| MapEntry::new(addr, birth, crc).with_hash(hash))
     }
 }

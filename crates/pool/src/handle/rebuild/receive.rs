@@ -252,9 +252,9 @@ fn write_piece(engine: &Engine, pass: PassId, piece: &Piece) -> Result<()> {
     for (blocks, data) in
         piece.blocks.chunks(MAX_RECORD_BLOCKS).zip(piece.payload.chunks(MAX_RECORD_BLOCKS * BLOCK_SIZE))
     {
-        let placed = blocks.iter().zip(install::write_payload(engine, data)?);
-        let entries: Vec<_> =
-            placed.map(|(block, addr)| (block.lba, MapEntry::new(addr, block.birth, block.crc))).collect();
+        let sums = blocks.iter().map(|block| (block.lba, block.birth, block.crc));
+        let entries = install::write_blocks(engine, sums, data)?;
+        engine.cache.evict(pass.slot, blocks.iter().map(|block| block.lba));
         let mut mapped = 0;
         for in_leaf in entries.chunk_by(|a, b| a.0 / LEAF_BLOCKS == b.0 / LEAF_BLOCKS) {
             if let Err(error) = map_in_leaf(engine, pass, in_leaf) {
@@ -294,7 +294,7 @@ fn map_in_leaf(engine: &Engine, pass: PassId, entries: &[(u64, MapEntry)]) -> Re
             continue;
         }
         let mut frees = Vec::new();
-        entries.iter().for_each(|(lba, entry)| rs.map_block(*lba, *entry, &mut frees));
+        rs.map_written(entries.iter().copied(), &mut frees);
         rs.needs_applied = false;
         rs.blocks_since_checkpoint += entries.len() as u64;
         let growth = rs.map.take_growth();

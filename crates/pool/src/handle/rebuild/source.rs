@@ -254,8 +254,7 @@ impl Scan {
             let (_, leaf) = paging::view_leaf(engine, self.slot, self.generation, in_leaf[0].0 / LEAF_BLOCKS)?;
             for (lba, entry) in in_leaf {
                 let block = data.split_to(BLOCK_SIZE);
-                let intact =
-                    leaf.entries[(lba % LEAF_BLOCKS) as usize] == *entry && crc32fast::hash(&block) == entry.crc;
+                let intact = leaf.entries[(lba % LEAF_BLOCKS) as usize].is_identical(entry) && entry.matches(&block);
                 contents.push(intact.then_some(block));
             }
         }

@@ -1,0 +1,69 @@
+//! Repairing a replica's damaged blocks with copies from other replicas.
+
+use ballast_api::Lba;
+use bytes::Bytes;
+
+use super::Replica;
+use crate::engine::Engine;
+use crate::error::{PoolError, Result};
+use crate::format::zero_crc;
+use crate::replica::version::BlockVersion;
+use crate::replica::{read, repair};
+
+impl Replica {
+    /// Runs blocking `work` with the replica's slot.
+    pub(super) async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Engine, u32) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let slot = self.slot();
+        self.pool().engine().blocking(move |engine| work(engine, slot)).await.map_err(|error| self.unknown(error))
+    }
+
+    /// The CRC that a block must have; that of zeroes if it is not mapped.
+    pub async fn checksum(&self, lba: Lba) -> Result<u32, PoolError> {
+        let entries = read::lookup(self.pool().engine(), self.slot(), lba.0, 1).await.map_err(|e| self.unknown(e))?;
+        Ok(entries.first().filter(|entry| entry.is_some()).map_or(zero_crc(), |entry| entry.crc))
+    }
+
+    /// The versions of a block that should have this CRC and are damaged, in the map, the snapshots
+    /// or the log. A version that another mirror leg has is repaired instead.
+    pub async fn damaged_versions(&self, lba: Lba, crc: u32) -> Result<Vec<BlockVersion>, PoolError> {
+        self.blocking(move |engine, slot| {
+            let (places, _pinned) = repair::pin_places(engine, slot, lba.0, crc)?;
+            let damaged = places.into_iter().filter(|place| repair::read_place(engine, place).is_none());
+            Ok(damaged.map(|place| place.version).collect())
+        })
+        .await
+    }
+
+    /// An intact copy of a version that another replica has asked for.
+    pub async fn copy_of_version(&self, version: BlockVersion) -> Result<Option<Bytes>, PoolError> {
+        self.blocking(move |engine, slot| repair::copy_of(engine, slot, &version)).await
+    }
+
+    /// Repairs one of [`Replica::damaged_versions`]. Returns `false` if the replica no longer has it.
+    pub async fn repair_version(&self, version: BlockVersion, data: Bytes) -> Result<bool, PoolError> {
+        self.blocking(move |engine, slot| {
+            let is_meant = |place: &crate::replica::version::Place| {
+                place.version == version
+                    || place.version.is_held_by(&version)
+                    || (place.version.has_hash() && version.has_hash())
+            };
+            repair::rewrite(engine, slot, version.lba().0, &data, is_meant)
+        })
+        .await
+    }
+
+    /// The block with this CRC in the map, a snapshot or the log. `None` if there is no intact one, or
+    /// if several versions have that CRC. Prefer [`Replica::copy_of_version`].
+    pub async fn copy_of(&self, lba: Lba, crc: u32) -> Result<Option<Bytes>, PoolError> {
+        self.blocking(move |engine, slot| repair::only_copy(engine, slot, lba.0, crc)).await
+    }
+
+    /// Writes `data` over every damaged version of a block that has its checksums. Returns `false` if
+    /// there is no such version. Prefer [`Replica::repair_version`], because versions can share a CRC.
+    pub async fn mend(&self, lba: Lba, data: Bytes) -> Result<bool, PoolError> {
+        self.blocking(move |engine, slot| repair::rewrite(engine, slot, lba.0, &data, |_| true)).await
+    }
+}
