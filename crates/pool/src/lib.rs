@@ -8,6 +8,8 @@
 //! Start with [`Pool::create`] and [`Pool::open`]; a [`Replica`] is a handle to one volume's copy.
 
 // The layers, lowest first. Each imports only from those above it in this list.
+mod planted;
+
 mod types;
 
 mod error;
@@ -42,15 +44,20 @@ pub use admin::inspect::{
 pub use admin::wipe::{DeviceLabel, Wiped, label_of, wipe};
 pub use background::scrub::{Damage, ScrubResult, ScrubState, ScrubStatus};
 pub use device::Device;
+pub use device::latency::DiskLatency;
 #[cfg(feature = "sim")]
 pub use device::sim;
 pub use error::PoolError;
+pub use format::checksum::is_lost_block;
+pub use format::integrity::{LostTail, Stamp};
 #[cfg(test)]
 use handle::testing;
 pub use handle::{
-    Admission, ChangePage, ChangedRange, Exporter, Installer, Pool, Replica, SnapshotReadError, SnapshotReader,
-    SnapshotView, rebuild,
+    Admission, ChangePage, ChangedRange, Exporter, Installer, MapDigest, Pool, Replica, SnapshotReadError,
+    SnapshotReader, SnapshotView, rebuild,
 };
+#[cfg(feature = "sim")]
+pub use planted::PoolBug;
 pub use replica::version::BlockVersion;
 pub use types::{
     BlockData, DeviceConfig, DeviceStats, ExportChunk, Extents, History, IoBackend, LogMark, LogOp, LogRecord,

@@ -202,7 +202,7 @@ fn sleeps(name: &str) -> u64 {
 }
 
 #[test]
-fn watchdog_and_scrub_sleep_while_nothing_happens_and_no_busy_device_seems_to_hang() {
+fn the_scrub_sleeps_while_nothing_happens_and_no_busy_device_seems_to_hang() {
     let _alone = alone();
     let disks = make_on(&[64 * MIB]);
     let options = OpenOptions { hung_after: LIMIT, ..OpenOptions::default() };
@@ -222,19 +222,16 @@ fn watchdog_and_scrub_sleep_while_nothing_happens_and_no_busy_device_seems_to_ha
     }
     pool.check_open().unwrap();
     wait(pool.checkpoint()).unwrap();
-    for name in ["pool-watchdog", "pool-scrub"] {
-        let begun = Instant::now();
-        // It looks a last time or two.
-        while {
-            let before = sleeps(name);
-            assert!(before > 0, "there is a {name}");
-            std::thread::sleep(LIMIT / 2);
-            sleeps(name) > before
-        } {
-            assert!(begun.elapsed() < PATIENCE, "{name} goes on and on");
-        }
+    let begun = Instant::now();
+    // It looks a last time or two.
+    while {
+        let before = sleeps("pool-scrub");
+        assert!(before > 0, "there is a scrub thread");
+        std::thread::sleep(LIMIT / 2);
+        sleeps("pool-scrub") > before
+    } {
+        assert!(begun.elapsed() < PATIENCE, "the scrub thread never sleeps");
     }
-    // It wakes when there is something to watch.
     disks.set_fault(SimFault::Hang);
     assert!(matches!(append(&one, vec![nothing(index + 1)]), Err(PoolError::Fenced { .. })));
     disks.set_fault(SimFault::None);

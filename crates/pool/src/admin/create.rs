@@ -56,6 +56,7 @@ pub(crate) fn layout(device: &PoolDevice, meta_bytes: u64, config: &PoolConfig) 
     let meta_bytes = meta_bytes / BLOCK * BLOCK;
     let journal_offset = DATA_START + meta_bytes;
     let layout = Layout {
+        annexes: Default::default(),
         size: size / BLOCK * BLOCK,
         meta_offset: DATA_START,
         meta_bytes,

@@ -5,6 +5,7 @@ use crate::device::DeviceSet;
 use crate::error::{PoolError, Result};
 use crate::format::BLOCK;
 use crate::format::changes::Changes;
+use crate::format::integrity::{STAMPS_KEY, decode_stamps};
 use crate::format::log::{CHUNK, decode_chunk};
 use crate::format::root::{self, ROOT_KEY, ReplicaRecord, Root, SlotKind};
 use crate::journal::{Journal, Position};
@@ -35,9 +36,11 @@ pub(super) fn load(meta: &dyn MetaStore, devices: &DeviceSet, options: &OpenOpti
         };
         if bitmap.load_region(device, region, &image) { Ok(()) } else { Err(bad("the allocator")) }
     })?;
+    super::resize::claim_annexes(&mut bitmap, devices);
     let rings: Vec<u64> = (0..devices.len()).map(|number| devices.layout(number).journal_bytes).collect();
     let position = Position { seq: root.seq, crc: root.crc, incarnation: root.incarnation, heads: root.heads.clone() };
     let mut state = State::new(options, &root, bitmap, Journal::new(&rings, position, pool_hash), meta.room());
+    state.stamps.load(meta.get(STAMPS_KEY)?.as_deref().and_then(decode_stamps).unwrap_or_default());
     for (key, value) in meta.scan(b"V", b"W", usize::MAX)? {
         let slot = key.get(1..5).and_then(|slot| slot.try_into().ok()).map(u32::from_be_bytes);
         let (Some(slot), Some(record)) = (slot, ReplicaRecord::decode(&value)) else { return Err(bad("a replica")) };
@@ -58,6 +61,7 @@ fn load_replica(meta: &dyn MetaStore, state: &mut State, slot: u32, record: Repl
     rs.applied = record.applied;
     rs.committed = record.committed;
     rs.hard_state = record.hard_state;
+    rs.integrity = record.integrity;
     rs.blob.clone_from(&record.blob);
     rs.saved_blob = record.blob;
     rs.changes = record.changes.unwrap_or_else(|| Changes::unknown_until(rs.applied_index().unwrap_or(0)));

@@ -94,13 +94,15 @@ fn open_locked(devices: Vec<Arc<PoolDevice>>, options: OpenOptions) -> Result<En
     let mut journal = state.journal.clone();
     let mut replay = Replay::new(&mut state, &meta);
     let reader = BatchReader { devices: &members.devices, layouts: &layouts };
-    reader.replay(&mut journal, clean, &mut |batch| replay.batch(batch))?;
+    let tail = reader.replay(&mut journal, clean, &mut |batch| replay.batch(batch))?;
+    replay.cut_tail(&tail);
     replay.finish(&devices)?;
     holes::load(&mut state.alloc.bitmap, &meta, &devices)?;
     holes::cover_used_blocks(&mut state.alloc.bitmap, &meta, &devices)?;
     let (replayed, known) = (journal.live_batches(), journal.devices());
     journal.set_incarnation(incarnation);
     journal.add_rings(layouts[known..].iter().map(|layout| layout.journal_bytes));
+    state.stamps.open_at(journal.durable().seq);
     state.journal = journal;
     if replayed > 0 {
         state.checkpoints.note_change();
@@ -113,6 +115,9 @@ fn open_locked(devices: Vec<Arc<PoolDevice>>, options: OpenOptions) -> Result<En
         // Before anything is written to the new devices; see `Journal::add_rings`.
         checkpoint::run(&engine)?;
         tracing::info!(pool = %name, from = known, to = layouts.len(), "devices were added to the pool");
+    } else if tail.is_unknown {
+        // Before a new batch overwrites the evidence.
+        checkpoint::write(&engine)?;
     } else if has_lost {
         // Before the lost replica's blocks are reused, because the next recovery might be able to read its map.
         checkpoint::run(&engine)?;

@@ -64,6 +64,7 @@ impl<'a> Checker<'a> {
     fn run(state: &'a State, meta: &'a dyn MetaStore, devices: &'a DeviceSet, verify: bool) -> Result<Self> {
         let found = Check { verified: 0, problems: Vec::new() };
         let mut checker = Self { state, meta, devices, verify, seen: state.alloc.bitmap.empty_copy(), found };
+        super::resize::claim_annexes(&mut checker.seen, devices);
         for rs in state.replicas.values().filter(|rs| !matches!(rs.kind, Kind::Staging | Kind::Abandoned)) {
             checker.replica(rs)?;
         }

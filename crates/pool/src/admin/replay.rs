@@ -13,8 +13,10 @@ use crate::blockmap::view::{LeafListing, leaf_of};
 use crate::device::DeviceSet;
 use crate::error::{PoolError, Result};
 use crate::format::batch::{Batch, Record, StoredEntry, StoredOp};
+use crate::format::integrity::LostTail;
 use crate::format::leaf::LEAF_BLOCKS;
 use crate::format::lineage::{Snapshot, Standing};
+use crate::journal::Tail;
 use crate::meta::MetaStore;
 use crate::state::{Applied, Entry, Kind, ReplicaState, State};
 
@@ -41,6 +43,27 @@ impl<'a> Replay<'a> {
             self.frees.drain(..).for_each(|addr| self.state.alloc.bitmap.release(addr));
         }
         Ok(())
+    }
+
+    /// Drops the entries whose payload is damaged, and records what each replica may have lost.
+    pub(super) fn cut_tail(&mut self, tail: &Tail) {
+        for (slot, index) in &tail.damaged_from {
+            let Ok(rs) = self.state.replicas.live_mut(*slot) else { continue };
+            let Some(last) = rs.last().filter(|_| rs.entry(*index).is_some()) else { continue };
+            tracing::warn!(volume = %rs.volume, from = index, to = last.index, "log entries of the last batch are torn or corrupt");
+            rs.truncate(index.checked_sub(1), &mut self.frees);
+            if rs.committed.is_some_and(|mark| mark.index >= *index) {
+                rs.committed = rs.last();
+            }
+            rs.lose_tail(LostTail::Upto(last));
+        }
+        self.frees.drain(..).for_each(|addr| self.state.alloc.bitmap.release(addr));
+        if tail.is_unknown {
+            tracing::warn!(
+                "the last batch of the journal is torn or corrupt; every replica must check its log with its group"
+            );
+            self.state.lose_all_tails();
+        }
     }
 
     /// The checkpoint may already include a record's effect, or a later deletion of its replica.

@@ -4,6 +4,7 @@ pub(crate) mod discard;
 mod readahead;
 pub(crate) mod resilver;
 pub(crate) mod scrub;
+pub(crate) mod sentinel;
 mod watchdog;
 
 use std::sync::Arc;
@@ -44,6 +45,7 @@ impl Background {
         engine.spawn("pool-checkpoint", checkpoint::thread)?;
         let scrub = Arc::clone(&self.scrub);
         engine.spawn("pool-scrub", move |engine| scrub.on(engine).run())?;
+        engine.spawn("pool-sentinel", sentinel::thread)?;
         engine.spawn("pool-ahead", readahead::thread)?;
         self.start_space_thread(engine)?;
         if engine.devices.iter().any(|device| device.mirror().is_some()) {

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use quick_cache::sync::Cache;
 
 use crate::format::leaf::MapEntry;
+use crate::planted::PoolBug;
 
 /// What a block takes beside its contents: the cache's own entry and the allocator's header, rounded up.
 const OVERHEAD: usize = 160;
@@ -49,7 +50,9 @@ impl WriteCache {
     }
 
     pub(crate) fn evict(&self, slot: u32, lbas: impl Iterator<Item = u64>) {
-        if let Some(blocks) = self.blocks.as_ref().filter(|_| self.was_used.load(Ordering::SeqCst)) {
+        if let Some(blocks) =
+            self.blocks.as_ref().filter(|_| self.was_used.load(Ordering::SeqCst) && !PoolBug::CacheByCrc.is_planted())
+        {
             lbas.for_each(|lba| drop(blocks.remove(&Key { slot, lba })));
         }
     }
@@ -75,7 +78,8 @@ impl WriteCache {
             }
             let found = blocks.get(&Key { slot, lba: lba + at as u64 });
             // Rounding only lowers a birth, so a higher one is a later write.
-            if let Some(block) = found.filter(|block| block.entry == *entry && entry.birth() <= block.entry.birth()) {
+            let is_current = |block: &Block| entry.birth() <= block.entry.birth() || PoolBug::CacheByCrc.is_planted();
+            if let Some(block) = found.filter(|block| block.entry == *entry && is_current(block)) {
                 piece.copy_from_slice(&block.data);
                 wanted[at] = 0;
             }

@@ -245,6 +245,10 @@ impl Device for FileDevice {
         self.direct.sync_data()
     }
 
+    fn is_deleted(&self) -> bool {
+        !self.block_device && self.cached.metadata().is_ok_and(|file| std::os::unix::fs::MetadataExt::nlink(&file) == 0)
+    }
+
     fn needs_preparation(&self) -> bool {
         !self.block_device
     }

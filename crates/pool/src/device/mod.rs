@@ -12,6 +12,7 @@ mod flushes;
 mod in_flight;
 pub(crate) mod jobs;
 pub(crate) mod labels;
+pub(crate) mod latency;
 pub(crate) mod mirror;
 mod overlay;
 pub(crate) mod probe;
@@ -100,6 +101,10 @@ pub trait Device: Send + Sync + fmt::Debug {
     /// The size of the file system that holds a sparse file.
     fn size_below(&self) -> Option<u64> {
         None
+    }
+    /// Whether it is a file that has been deleted, so that its contents end with this process.
+    fn is_deleted(&self) -> bool {
+        false
     }
     /// Takes the exclusive lock; `false` when another has it.
     fn lock(&self) -> io::Result<bool> {

@@ -2,6 +2,9 @@
 //!
 //! The next batch accumulates while the current one is written.
 
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
 use tokio::sync::oneshot;
 
 use super::{Engine, PANICKED, backpressure, checkpoint};
@@ -9,6 +12,10 @@ use crate::error::{PoolError, Result};
 use crate::format::batch::{MAX_BATCH_BLOCKS, Record};
 use crate::journal::{Done, EncodedBatch, Pending, Reservation};
 use crate::state::{NextBatch, State};
+
+/// After this long without a batch, the journal is sealed and its lazy records are written. Blocks
+/// that a trim or a purge has freed wait for those.
+const IDLE: Duration = Duration::from_secs(1);
 
 /// The writer thread.
 pub(crate) fn thread(engine: &Engine) {
@@ -18,9 +25,16 @@ pub(crate) fn thread(engine: &Engine) {
 }
 
 fn write_until_stopped(engine: &Engine) {
+    let mut busy_at = Instant::now();
     loop {
-        match write_batch(engine, false) {
-            Ok(true) => {}
+        let written = if busy_at.elapsed() < IDLE {
+            write_batch(engine, false)
+        } else {
+            busy_at = Instant::now();
+            write_idle(engine)
+        };
+        match written {
+            Ok(true) => busy_at = Instant::now(),
             Ok(false) => {
                 let state = engine.state();
                 if state.health.is_stopped() {
@@ -33,6 +47,16 @@ fn write_until_stopped(engine: &Engine) {
             Err(error) => return engine.fault(&error.to_string()),
         }
     }
+}
+
+/// Writes what no caller waits for.
+pub(crate) fn write_idle(engine: &Engine) -> Result<bool> {
+    let is_open = {
+        let mut state = engine.state();
+        state.seal();
+        state.check().is_ok()
+    };
+    write_batch(engine, is_open)
 }
 
 /// Writes one batch; `false` if there was nothing to write. With `force`, lazy records are enough.
@@ -48,7 +72,9 @@ pub(crate) fn write_batch(engine: &Engine, force: bool) -> Result<bool> {
             return Err(error);
         }
     };
-    let crc = engine.writer.write(&engine.devices, &mut batch, &place).inspect_err(|error| {
+    let written =
+        engine.latency.write(batch.payload_blocks(), || engine.writer.write(&engine.devices, &mut batch, &place));
+    let crc = written.inspect_err(|error| {
         engine.fault(&error.to_string());
         engine.writer.acknowledge(|| Err(PoolError::faulted(error)));
     })?;
@@ -93,7 +119,7 @@ fn reserve(engine: &Engine, batch: &EncodedBatch) -> Result<Reservation> {
 /// Gets the queue written: wakes the writer, or in a manual pool does its work.
 pub(crate) fn drive(engine: &Engine) -> Result<()> {
     if engine.is_manual() {
-        while write_batch(engine, false)? {}
+        while !engine.is_stalled.load(Ordering::Relaxed) && write_batch(engine, false)? {}
     } else {
         engine.signals.writer.notify_one();
     }

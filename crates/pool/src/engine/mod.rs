@@ -22,7 +22,7 @@ pub(crate) mod prealloc;
 mod teardown;
 
 use std::panic::AssertUnwindSafe;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -33,6 +33,7 @@ use crate::blockmap::WriteCache;
 use crate::device::DeviceSet;
 use crate::device::async_read::AsyncReader;
 use crate::device::jobs::Jobs;
+use crate::device::latency::Meter;
 use crate::device::threads::Threads;
 use crate::error::{PoolError, Result};
 use crate::journal::{Pending, Writer};
@@ -53,6 +54,8 @@ pub(crate) struct Signals {
     pub(crate) resilver: Condvar,
     /// For any thread that needs blocks, journal space or clean leaves.
     pub(crate) space: Condvar,
+    /// For a thread that only sleeps between its rounds.
+    pub(crate) stop: Condvar,
 }
 
 impl Signals {
@@ -70,6 +73,9 @@ pub(crate) struct Engine {
     pub(crate) cache: WriteCache,
     pub(crate) preallocator: Preallocator,
     pub(crate) signals: Signals,
+    pub(crate) latency: Meter,
+    /// The journal of this manual pool is written only by explicit steps, as if its disk were slow.
+    pub(crate) is_stalled: AtomicBool,
     pub(crate) threads: Arc<Threads>,
     /// Counts the damaged blocks that were rewritten.
     pub(crate) repaired_blocks: AtomicU64,
@@ -98,6 +104,8 @@ impl Engine {
             cache: WriteCache::new(options.cache),
             preallocator: Preallocator::default(),
             signals: Signals::default(),
+            latency: Meter::default(),
+            is_stalled: AtomicBool::new(false),
             repaired_blocks: AtomicU64::new(0),
             async_reader: OnceLock::new(),
             state: Mutex::new(state),
@@ -171,6 +179,7 @@ impl Engine {
     fn wake_threads_to_stop(&self) {
         self.on_stop.get().inspect(|stop| stop());
         self.signals.wake_all();
+        self.signals.stop.notify_all();
     }
 
     /// Stops all writing for good, and fails everything that is queued.

@@ -137,6 +137,13 @@ pub(crate) enum Record {
     Clone { slot: u32, volume: VolumeId, blocks: u64, user: Bytes, source: u32, snapshot: SnapshotId },
 }
 
+impl Record {
+    /// Whether a caller was told that it is durable. Other records can be lost without harm.
+    pub(crate) fn is_acknowledged(&self) -> bool {
+        !matches!(self, Self::Purge { .. } | Self::Committed { .. } | Self::Applied { .. })
+    }
+}
+
 fn put_mark(out: &mut Vec<u8>, mark: &LogMark) {
     put_varint(out, mark.index);
     out.extend_from_slice(&mark.tag);
@@ -376,6 +383,15 @@ pub(crate) fn peek_blocks(bytes: &[u8], pool_hash: u64) -> Option<u64> {
 /// The number of the batch that begins here, as far as its first bytes tell.
 pub(crate) fn peek_seq(bytes: &[u8]) -> Option<u64> {
     Reader::new(bytes.get(24..)?).u64()
+}
+
+/// Whether a block that is no valid batch is what remains of batch `seq`, which follows one with CRC
+/// `previous`. A stale batch has other numbers, and damage rarely reaches several fields.
+pub(crate) fn is_remnant(block: &[u8], pool_hash: u64, seq: u64, previous: u32) -> bool {
+    let has = |at: usize, field: &[u8]| usize::from(block.get(at..at + field.len()) == Some(field));
+    let identity = has(0, MAGIC) + has(16, &pool_hash.to_le_bytes());
+    let position = has(24, &seq.to_le_bytes()) + has(32, &(seq - 1).to_le_bytes()) + has(52, &previous.to_le_bytes());
+    identity >= 1 && position >= 2
 }
 
 /// Reads a batch that fills `bytes` from the start; what follows it is not looked at.

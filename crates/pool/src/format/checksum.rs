@@ -12,6 +12,8 @@ use std::sync::LazyLock;
 use ballast_api::BLOCK_SIZE;
 use twox_hash::XxHash3_64;
 
+use crate::planted::PoolBug;
+
 /// Stands for a hash that is not stored.
 pub(crate) const NO_HASH: u32 = 0;
 
@@ -23,6 +25,27 @@ pub(crate) fn content_hash(block: &[u8]) -> u32 {
 /// Whether `block` has this CRC and, if one is stored, this hash.
 pub(crate) fn matches(block: &[u8], crc: u32, hash: u32) -> bool {
     crc32fast::hash(block) == crc && (hash == NO_HASH || content_hash(block) == hash)
+}
+
+const LOST_MAGIC: &[u8; 16] = b"BALLAST LOST BLK";
+
+/// The placeholder for a block that no replica could read. It is stored and sent under the lost
+/// block's CRC, which it never has. So reads of it fail, and a good copy can still replace it.
+pub(crate) fn lost_block(crc: u32) -> Vec<u8> {
+    let mut block = [LOST_MAGIC.as_slice(), &crc.to_le_bytes()].concat();
+    block.resize(BLOCK_SIZE, 0);
+    block[BLOCK_SIZE - 1] = u8::from(crc32fast::hash(&block) == crc);
+    block
+}
+
+/// Whether `block` is the placeholder for a lost block with this CRC.
+pub fn is_lost_block(block: &[u8], crc: u32) -> bool {
+    block.starts_with(LOST_MAGIC) && block == lost_block(crc)
+}
+
+/// The hash to store for a block that has arrived; `None` if it was corrupted on the way.
+pub(crate) fn verify_received(block: &[u8], crc: u32) -> Option<u32> {
+    if crc32fast::hash(block) == crc { Some(content_hash(block)) } else { is_lost_block(block, crc).then_some(NO_HASH) }
 }
 
 /// The seed and the final XOR of common trailing CRC-32s: zlib, JAMCRC, Linux's `crc32_le(0)`, F2FS.
@@ -44,7 +67,9 @@ fn self_checksummed(fill: u8, (seed, xor): (u32, u32)) -> Vec<u8> {
 /// Whether the map must keep a block's hash. `others` are the CRCs of the block that it replaces and
 /// of its neighbours with other contents, which reveal shared CRCs that are not known in advance.
 pub(crate) fn is_ambiguous(crc: u32, hash: u32, mut others: impl Iterator<Item = u32>) -> bool {
-    hash != *ZERO_HASH && (SHARED_CRCS.contains(&crc) || others.any(|other| other == crc))
+    hash != *ZERO_HASH
+        && !PoolBug::CacheByCrc.is_planted()
+        && (SHARED_CRCS.contains(&crc) || others.any(|other| other == crc))
 }
 
 #[cfg(test)]
@@ -71,6 +96,14 @@ mod tests {
         assert!(is_ambiguous(crc, hash, [crc].into_iter()));
         let zero = crc32fast::hash(&[0; BLOCK_SIZE]);
         assert!(!is_ambiguous(zero, *ZERO_HASH, [zero].into_iter()));
+    }
+
+    #[test]
+    fn a_placeholder_is_accepted_only_under_its_own_crc_and_never_matches_it() {
+        let block = lost_block(7);
+        assert_eq!((verify_received(&block, 7), verify_received(&block, 8)), (Some(NO_HASH), None));
+        assert!(!matches(&block, 7, NO_HASH));
+        assert_eq!(verify_received(&block, crc32fast::hash(&block)), Some(content_hash(&block)), "as a user's data");
     }
 
     #[test]

@@ -10,7 +10,7 @@ use super::batch::*;
 use super::changes::{Bookmark, Changes, Segment};
 use super::dead::{DeadBlock, DeadPiece};
 use super::delta::Delta;
-use super::label::{Label, Layout, MirrorLabel, SideLabel};
+use super::label::{Annexes, Label, Layout, MirrorLabel, SideLabel};
 use super::leaf::{Births, Leaf, MapEntry};
 use super::lineage::{LineageRecord, Origin, Revived, Snapshot, Standing};
 use super::log::encode_chunk;
@@ -49,6 +49,7 @@ fn mark(index: u64) -> LogMark {
 fn labels() {
     let mib = |count: u64| count << 20;
     let layout = Layout {
+        annexes: Annexes::default(),
         size: mib(64),
         meta_offset: mib(1),
         meta_bytes: mib(8),
@@ -251,6 +252,7 @@ fn leaves_of_earlier_versions() {
 #[test]
 fn replicas() {
     let mut replica = ReplicaRecord {
+        integrity: Default::default(),
         kind: SlotKind::Live,
         volume: VolumeId::from_bytes([4; 16]),
         blocks: 5,

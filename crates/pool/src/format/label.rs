@@ -2,9 +2,10 @@
 //!
 //! ```text
 //! 0   8        10       26         42     43      44    52       60          68         76            84          92   name
-//! |magic|version|pool id|device id|index|devices|size|meta off|meta len|journal off|journal len|extents off|len+name|roster 4|mirror|..crc|
+//! |magic|version|pool id|device id|index|devices|size|meta off|meta len|journal off|journal len|extents off|len+name|roster 4|mirror|annexes|..crc|
 //!
 //! mirror:  | sides 1 | side 1 | mirror id 16 | generation 8 | of each side: device id 16, copied 8 |      (sides 0: no mirror)
+//! annexes: | count 1 | of each: devices 1, serial 2, offset 8, length 8 |
 //! ```
 //! Two copies (at 0 and 64 KiB), so that a damaged first block does not lose the pool. One of them is good at any time: a
 //! label is changed copy by copy, with a flush between.
@@ -43,9 +44,71 @@ pub(crate) struct Layout {
     pub(crate) journal_offset: u64,
     pub(crate) journal_bytes: u64,
     pub(crate) extents_offset: u64,
+    pub(crate) annexes: Annexes,
+}
+
+/// A further metadata region, which was set aside in the extent area when the device grew.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Annex {
+    /// The pool's devices at that time. Its pages follow those of their first regions.
+    pub(crate) devices: u8,
+    /// The pool's annexes before it.
+    pub(crate) serial: u16,
+    pub(crate) offset: u64,
+    pub(crate) bytes: u64,
+}
+
+/// The annexes of one device.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Annexes {
+    count: usize,
+    all: [Annex; 24],
+}
+
+impl Annexes {
+    pub(crate) fn as_slice(&self) -> &[Annex] {
+        &self.all[..self.count]
+    }
+
+    /// `None` if the label has no space for another.
+    pub(crate) fn with(mut self, annex: Annex) -> Option<Self> {
+        *self.all.get_mut(self.count)? = annex;
+        self.count += 1;
+        Some(self)
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.as_slice().iter().map(|annex| annex.bytes).sum()
+    }
+
+    /// The device's blocks that they occupy.
+    pub(crate) fn blocks(&self) -> impl Iterator<Item = u64> {
+        self.as_slice().iter().flat_map(|annex| annex.offset / BLOCK..(annex.offset + annex.bytes) / BLOCK)
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        out.push(self.count as u8);
+        for annex in self.as_slice() {
+            out.push(annex.devices);
+            out.extend_from_slice(&annex.serial.to_le_bytes());
+            out.extend_from_slice(&annex.offset.to_le_bytes());
+            out.extend_from_slice(&annex.bytes.to_le_bytes());
+        }
+    }
+
+    fn get(r: &mut Reader<'_>) -> Option<Self> {
+        (0..r.u8()?).try_fold(Self::default(), |annexes, _| {
+            annexes.with(Annex { devices: r.u8()?, serial: r.u16()?, offset: r.u64()?, bytes: r.u64()? })
+        })
+    }
 }
 
 impl Layout {
+    /// Bytes of all its metadata regions.
+    pub(crate) fn all_meta_bytes(&self) -> u64 {
+        self.meta_bytes + self.annexes.bytes()
+    }
+
     /// Blocks in the extent area.
     pub(crate) fn extent_blocks(&self) -> u64 {
         self.size.saturating_sub(self.extents_offset) / BLOCK
@@ -64,6 +127,10 @@ impl Layout {
             && self.journal_bytes >= BLOCK
             && self.journal_offset.checked_add(self.journal_bytes).is_some_and(|end| end <= self.extents_offset)
             && self.extents_offset <= self.size
+            && self.annexes.as_slice().iter().all(|annex| {
+                let fits = annex.offset.checked_add(annex.bytes).is_some_and(|end| end <= self.size);
+                fits && annex.offset >= self.extents_offset && (annex.offset | annex.bytes) % BLOCK == 0
+            })
             && self.size / BLOCK < 1 << 40
     }
 }
@@ -163,7 +230,10 @@ impl Label {
                 out.extend_from_slice(&side.id);
                 out.extend_from_slice(&side.copied.to_le_bytes());
             }
+        } else {
+            out.push(0);
         }
+        l.annexes.put(&mut out);
         seal_block(out)
     }
 
@@ -206,7 +276,8 @@ impl Label {
         let pool = PoolId::from_bytes(r.array()?);
         let device = r.array()?;
         let (index, devices) = (r.u8()?, r.u8()?);
-        let layout = Layout {
+        let mut layout = Layout {
+            annexes: Annexes::default(),
             size: r.u64()?,
             meta_offset: r.u64()?,
             meta_bytes: r.u64()?,
@@ -221,6 +292,7 @@ impl Label {
             sides if (2..=MAX_SIDES as u8).contains(&sides) => Some(MirrorLabel::decode(&mut r, sides)?),
             _ => return None,
         };
+        layout.annexes = Annexes::get(&mut r)?;
         let fits = mirror.as_ref().is_none_or(|mirror| mirror.sides[usize::from(mirror.side)].id == device);
         (index < devices && layout.valid() && fits).then_some(Found::Label(Label {
             pool,

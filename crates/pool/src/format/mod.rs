@@ -18,6 +18,7 @@ pub(crate) mod codec;
 pub(crate) mod dead;
 pub(crate) mod delta;
 pub(crate) mod holes;
+pub(crate) mod integrity;
 pub(crate) mod label;
 pub(crate) mod leaf;
 pub(crate) mod lineage;
@@ -36,7 +37,7 @@ pub(crate) mod tree;
 ///
 /// 1: the first one. 2: snapshots, clones and mirrors. 3: old versions of map leaves as deltas. 4: map leaves
 /// take half the room. 5: the metadata store is a tree of checked pages. 6: change tracking and unfinished rebuilds.
-/// 7: content hashes.
+/// 7: content hashes, known damage, peers' stamps, and metadata regions in the extent area.
 pub(crate) const FORMAT_VERSION: u16 = 7;
 /// The oldest version that is read.
 pub(crate) const OLDEST_VERSION: u16 = 1;

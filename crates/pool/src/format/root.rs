@@ -9,6 +9,7 @@
 //! D slot 4 generation 4 number 8        blocks that only snapshots hold (format/dead.rs)
 //! E slot 4 index/64 8              64 log entries        (format/log.rs)
 //! A device 1 region 4              used blocks of an allocation region, one bit each
+//! P                                the stamps of other pools (format/integrity.rs)
 //! H device 1 region 4              pieces of an allocation region that are holes (discard.rs)
 //! ```
 
@@ -17,6 +18,7 @@ use bytes::Bytes;
 
 use super::changes::Changes;
 use super::codec::{Reader, put_bytes, put_varint, seal, unseal};
+use super::integrity::Integrity;
 use super::lineage::LineageRecord;
 use crate::types::LogMark;
 
@@ -158,6 +160,8 @@ pub(crate) struct ReplicaRecord {
     pub(crate) lineage: LineageRecord,
     /// Absent before version 6.
     pub(crate) changes: Option<Changes>,
+    /// Stored only beside `changes`, and only if there is something to say.
+    pub(crate) integrity: Integrity,
 }
 
 fn put_opt(out: &mut Vec<u8>, some: bool) {
@@ -227,6 +231,9 @@ impl ReplicaRecord {
         }
         if let Some(changes) = &self.changes {
             changes.put(&mut out);
+            if self.integrity != Integrity::default() {
+                self.integrity.put(&mut out);
+            }
         }
         seal(&mut out);
         out
@@ -265,6 +272,7 @@ impl ReplicaRecord {
             },
             lineage: if r.is_empty() { LineageRecord::default() } else { LineageRecord::get(&mut r)? },
             changes: if r.is_empty() { None } else { Some(Changes::get(&mut r)?) },
+            integrity: if r.is_empty() { Integrity::default() } else { Integrity::get(&mut r)? },
         };
         r.is_empty().then_some(record)
     }

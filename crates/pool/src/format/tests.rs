@@ -11,7 +11,7 @@ use super::batch::*;
 use super::codec::{Reader, put_varint};
 use super::dead::{DeadBlock, DeadPiece};
 use super::delta::Delta;
-use super::label::{DATA_START, Found, Label, Layout, MirrorLabel, SideLabel};
+use super::label::{Annexes, DATA_START, Found, Label, Layout, MirrorLabel, SideLabel};
 use super::leaf::{Births, Leaf, MapEntry};
 use super::lineage::{LineageRecord, Origin, Revived, Snapshot, Standing};
 use super::log::{decode_chunk, encode_chunk};
@@ -270,6 +270,7 @@ fn small_writes_are_small() {
 
 fn label() -> Label {
     let layout = Layout {
+        annexes: Annexes::default(),
         size: 1 << 30,
         meta_offset: DATA_START,
         meta_bytes: 8 << 20,
@@ -331,6 +332,7 @@ fn checkpoint_records_round_trip_and_notice_damage() {
     every_flip_is_noticed(&bytes, 1, |bytes| Root::decode(bytes).is_some());
     let at = |index| Some(LogMark { index, tag: [3; 16] });
     let replica = ReplicaRecord {
+        integrity: Default::default(),
         kind: SlotKind::Deleted,
         volume: VolumeId::from_bytes([4; 16]),
         blocks: 5,

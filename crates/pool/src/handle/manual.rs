@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::Pool;
 use crate::background::resilver;
+use crate::background::sentinel::Sentinel;
 use crate::engine::{Engine, commit};
 use crate::error::{PoolError, Result};
 
@@ -29,6 +30,42 @@ impl Pool {
     /// Writes one batch of a manual pool, including lazy records. Returns `false` if there was nothing to write.
     pub fn write_batch(&self) -> Result<bool, PoolError> {
         commit::write_batch(self.manual_engine("write_batch")?, true)
+    }
+
+    /// Writes the batch with which an idle pool seals its journal. Returns `false` if none was needed.
+    pub fn seal_journal(&self) -> Result<bool, PoolError> {
+        commit::write_idle(self.manual_engine("seal_journal")?)
+    }
+
+    /// Checks once that no device of a manual pool was wiped, deleted or reverted.
+    pub fn verify_devices(&self) -> Result<(), PoolError> {
+        Sentinel::default().step(self.manual_engine("verify_devices")?)
+    }
+
+    /// Makes a manual pool report this latency. With `is_stalled`, callers wait for [`Pool::write_batch`].
+    #[cfg(feature = "sim")]
+    pub fn simulate_disk(&self, latency: crate::DiskLatency, is_stalled: bool) {
+        self.engine().latency.simulate(latency);
+        self.engine().is_stalled.store(is_stalled, std::sync::atomic::Ordering::Relaxed);
+    }
+
+    /// Makes the next allocation take the lowest free blocks, as it does after a wrap-around.
+    #[cfg(feature = "sim")]
+    pub fn rewind_allocator(&self) {
+        let first = self.engine().devices.layout(0).extent_range().start;
+        self.engine().state().alloc.bitmap.offer(first);
+    }
+
+    /// The device and byte offset of each block that a replica's log holds, with the entry's index.
+    #[cfg(feature = "sim")]
+    pub fn logged_blocks(&self, volume: ballast_api::VolumeId) -> Vec<(u64, usize, u64)> {
+        let state = self.engine().state();
+        let entries = state.replicas.of(volume).into_iter().flat_map(|rs| &rs.log).map(|entry| &entry.stored);
+        let blocks = entries.flat_map(|entry| entry.op.blocks(entry.mark.index)).map(|(_, block)| {
+            let (device, at) = crate::format::split_block(block.addr());
+            (block.birth(), device, at * crate::format::BLOCK)
+        });
+        blocks.collect()
     }
 
     /// Discards the space of a manual pool that has been free since the previous call. Returns the bytes.

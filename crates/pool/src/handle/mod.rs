@@ -1,6 +1,7 @@
 //! The public handles. They validate arguments, find a volume's slot, and call the layers below.
 
 mod devices;
+mod digest;
 mod export;
 mod install;
 mod log_size;
@@ -9,6 +10,7 @@ mod open;
 mod overwrite;
 mod pool;
 pub mod rebuild;
+mod recovery;
 mod repair;
 mod replace;
 mod replica;
@@ -21,6 +23,7 @@ mod stats;
 #[cfg(test)]
 pub(crate) mod testing;
 
+pub use digest::MapDigest;
 pub use export::Exporter;
 pub use install::Installer;
 pub use pool::{Admission, Pool};

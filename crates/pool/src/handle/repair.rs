@@ -1,11 +1,13 @@
 //! Repairing a replica's damaged blocks with copies from other replicas.
 
-use ballast_api::Lba;
+use ballast_api::{Lba, SnapshotId};
 use bytes::Bytes;
 
 use super::Replica;
+use crate::blockmap::HEAD;
 use crate::engine::Engine;
 use crate::error::{PoolError, Result};
+use crate::format::lineage::Standing;
 use crate::format::zero_crc;
 use crate::replica::version::BlockVersion;
 use crate::replica::{read, repair};
@@ -35,6 +37,43 @@ impl Replica {
             Ok(damaged.map(|place| place.version).collect())
         })
         .await
+    }
+
+    /// The views in which a block with this CRC is damaged: snapshots, and `None` for the volume
+    /// itself or for a write that is not applied yet.
+    pub async fn damaged_views(&self, lba: Lba, crc: u32) -> Result<Vec<Option<SnapshotId>>, PoolError> {
+        self.blocking(move |engine, slot| {
+            let (mut places, _pinned) = repair::pin_places(engine, slot, lba.0, crc)?;
+            places.retain(|place| repair::read_place(engine, place).is_none());
+            let state = engine.state();
+            let snapshots = &state.replicas.live(slot)?.map.lineage().snapshots;
+            let name = |generation: &u32| match *generation {
+                HEAD => Some(None),
+                _ => snapshots
+                    .iter()
+                    .find(|s| s.generation == *generation && s.standing == Standing::Visible)
+                    .map(|s| Some(s.id)),
+            };
+            let unapplied = places.iter().any(|place| !place.version.is_applied()).then_some(None);
+            Ok(places.iter().flat_map(|place| &place.views).filter_map(name).chain(unapplied).collect())
+        })
+        .await
+    }
+
+    /// The address and CRC of up to 1024 blocks that could not be repaired. Checkpoints store the list.
+    pub fn known_damage(&self) -> Vec<(Lba, u32)> {
+        self.look(|rs| rs.integrity.damaged.iter().map(|(lba, crc)| (Lba(*lba), *crc)).collect()).unwrap_or_default()
+    }
+
+    /// Adds a block to [`Replica::known_damage`].
+    pub fn note_damage(&self, lba: Lba, crc: u32) {
+        self.change(|rs| rs.integrity.note_damaged(lba.0, crc));
+        self.pool().engine().state().checkpoints.note_change();
+    }
+
+    /// Removes a block from [`Replica::known_damage`].
+    pub fn forget_damage(&self, lba: Lba, crc: u32) {
+        self.change(|rs| _ = rs.integrity.damaged.remove(&(lba.0, crc)));
     }
 
     /// An intact copy of a version that another replica has asked for.

@@ -12,7 +12,8 @@ use crate::alloc::Availability;
 use crate::engine::{backpressure, checkpoint, commit};
 use crate::error::{PoolError, Result};
 use crate::format::batch::{Record, StoredOp};
-use crate::format::checksum::content_hash;
+use crate::format::checksum::verify_received;
+use crate::replica::read::OnDamage;
 use crate::replica::{apply, install, read};
 use crate::state::{Entry, Kind, ReplicaState, State};
 use crate::types::{
@@ -98,12 +99,10 @@ impl Replica {
         if crcs.len() > MAX_RECORD_BLOCKS || payload.len() != crcs.len() * BLOCK_SIZE {
             return Err(PoolError::invalid(format!("a write of {} blocks with {} bytes", crcs.len(), payload.len())));
         }
-        for (at, (block, crc)) in payload.chunks_exact(BLOCK_SIZE).zip(crcs.iter()).enumerate() {
-            if crc32fast::hash(block) != *crc {
-                return Err(PoolError::PayloadMismatch { lba: lba.0 + at as u64, volume: self.volume });
-            }
-        }
-        Ok(Some(payload.chunks_exact(BLOCK_SIZE).map(content_hash).collect()))
+        let hashes = (lba.0..).zip(payload.chunks_exact(BLOCK_SIZE).zip(crcs.iter())).map(|(lba, (block, crc))| {
+            verify_received(block, *crc).ok_or(PoolError::PayloadMismatch { lba, volume: self.volume })
+        });
+        hashes.collect::<Result<_>>().map(Some)
     }
 
     /// Appends entries with consecutive indices. They are readable at once; `done` is called on a pool thread when they
@@ -171,9 +170,18 @@ impl Replica {
 
     /// Entries of `range`, as far as they exist: at least one if there is one, until `max_bytes` are passed.
     pub async fn read_log(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<LogRecord>, PoolError> {
+        self.read_log_or(range, max_bytes, OnDamage::Fail).await
+    }
+
+    /// One entry, with a placeholder ([`crate::is_lost_block`]) for each damaged block.
+    pub async fn read_damaged_entry(&self, index: u64) -> Result<Vec<LogRecord>, PoolError> {
+        self.read_log_or(index..index + 1, 0, OnDamage::Placeholder).await
+    }
+
+    async fn read_log_or(&self, range: Range<u64>, max_bytes: usize, on_damage: OnDamage) -> Result<Vec<LogRecord>> {
         loop {
             let slot = self.slot();
-            match read::read_log(self.pool.engine(), slot, range.clone(), max_bytes).await {
+            match read::read_log(self.pool.engine(), slot, range.clone(), max_bytes, on_damage).await {
                 Err(PoolError::UnknownReplica { .. }) if self.moved(slot) => {}
                 result => return result.map_err(|e| self.unknown(e)),
             }
@@ -379,9 +387,10 @@ impl Replica {
         });
     }
 
-    /// The error, if a scrub has found the map corrupt since the pool was opened. Only a rebuild repairs that.
+    /// The error, if a scrub has found the map corrupt since the pool was opened, or if the map has
+    /// diverged. Only a rebuild repairs that.
     pub fn corrupt_map(&self) -> Option<String> {
-        self.look(|rs| rs.corrupt_map.clone())?
+        self.look(ReplicaState::map_fault)?
     }
 
     /// What this replica holds.

@@ -9,6 +9,11 @@ use crate::state::{Kind, ReplicaState};
 use crate::types::{DeviceStats, PoolStats};
 
 impl Pool {
+    /// How long the devices have recently taken.
+    pub fn latency(&self) -> crate::DiskLatency {
+        self.engine().latency.recent()
+    }
+
     /// Current usage, and counters since the pool was opened.
     pub fn stats(&self) -> PoolStats {
         let engine = self.engine();
@@ -37,17 +42,18 @@ impl Pool {
             }
         });
         let devices: Vec<DeviceStats> = devices.collect();
+        let annexes: u64 = (0..devices.len()).map(|number| engine.devices.layout(number).annexes.bytes()).sum();
         PoolStats {
             id: engine.id,
-            capacity_bytes: bitmap.capacity() * BLOCK,
-            allocated_bytes: bitmap.used() * BLOCK,
+            capacity_bytes: (bitmap.capacity() * BLOCK).saturating_sub(annexes),
+            allocated_bytes: bitmap.used() * BLOCK - annexes,
             free_bytes: bitmap.free() * BLOCK,
             logical_bytes: live().map(|rs| rs.capacity * BLOCK).sum(),
             mapped_bytes: live().map(|rs| own(rs) * BLOCK).sum(),
             log_bytes: live().map(|rs| rs.log_only * BLOCK).sum(),
             log_entries: live().map(|rs| rs.log.len() as u64).sum(),
             snapshot_bytes: live().map(|rs| rs.map.lineage().held * BLOCK).sum(),
-            deleted_bytes: bitmap.used().saturating_sub(accounted) * BLOCK,
+            deleted_bytes: bitmap.used().saturating_sub(accounted + annexes / BLOCK) * BLOCK,
             is_filling,
             read_only,
             metadata_bytes: state.budget.room().usable,

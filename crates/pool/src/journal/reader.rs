@@ -3,14 +3,19 @@
 //! Each batch is expected where the previous one on its device ends, or at block 0 if it would not fit
 //! there. The chain continues while sequence number, previous checksum and incarnation match. Later
 //! batches prove that earlier ones were flushed. The last batch has no such proof, so its payload is
-//! verified; if that fails, the batch was never acknowledged and is dropped. A valid batch beyond the
-//! end of the chain means damage in the middle, and the pool refuses to open.
+//! verified. Damage there may be a torn write that nobody acknowledged, or corruption of one that was.
+//! The pool cannot tell, so it reports a [`Tail`], and the replicas ask their groups. Acknowledged
+//! records beyond the end of the chain mean damage in the middle, and the pool refuses to open.
+
+use std::collections::BTreeMap;
 
 use crate::device::PoolDevice;
 use crate::device::mirror::Cause;
 use crate::error::{PoolError, Result};
-use crate::format::batch::{Batch, MAX_BATCH_BLOCKS, Record, decode_batch, peek_blocks, peek_seq};
+use crate::format::batch::{Batch, MAX_BATCH_BLOCKS, Record, decode_batch, is_remnant, peek_blocks, peek_seq};
+use crate::format::checksum::is_lost_block;
 use crate::format::label::Layout;
+use crate::format::leaf::MapEntry;
 use crate::format::{BLOCK, split_block};
 use crate::journal::Journal;
 
@@ -18,6 +23,15 @@ use crate::journal::Journal;
 pub(crate) struct BatchReader<'a, D: std::ops::Deref<Target = PoolDevice>> {
     pub(crate) devices: &'a [D],
     pub(crate) layouts: &'a [Layout],
+}
+
+/// The damage at the end of a journal.
+#[derive(Debug, Default)]
+pub(crate) struct Tail {
+    /// For each slot, the first entry of the last batch whose payload is damaged.
+    pub(crate) damaged_from: BTreeMap<u32, u64>,
+    /// One more batch was written, and its records cannot be read.
+    pub(crate) is_unknown: bool,
 }
 
 /// A batch and the ring block where it begins.
@@ -115,9 +129,9 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
         })
     }
 
-    /// Whether all payload of a batch may be on the devices.
-    pub(crate) fn payload_is_good(&self, batch: &Batch) -> Result<bool> {
-        let mut block = vec![0; BLOCK as usize];
+    /// For each slot, the first entry of a batch whose payload is not on the devices.
+    fn damaged_entries(&self, batch: &Batch) -> Result<BTreeMap<u32, u64>> {
+        let mut damaged = BTreeMap::new();
         for (nth, record) in batch.records.iter().enumerate() {
             let Record::Append { slot, entry } = record else { continue };
             // What the batch itself drops again was free as soon as it was durable, and may have been used since.
@@ -128,44 +142,55 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
                 }
                 _ => false,
             };
-            if batch.records[nth + 1..].iter().any(drops) {
+            if damaged.contains_key(slot) || batch.records[nth + 1..].iter().any(drops) {
                 continue;
             }
             for (_, written) in entry.op.blocks(0) {
-                let (device, at) = split_block(written.addr());
-                if !self.layouts.get(device).is_some_and(|l| l.extent_range().contains(&at)) {
-                    return Ok(false);
-                }
-                let good = |block: &[u8]| written.matches(block);
-                let target = &self.devices[device];
-                if target.mirror().is_some() {
-                    // When the batch is dropped after all, these blocks are free.
-                    if target.restore(at * BLOCK, &mut block, &good, Cause::Crash, "the last batch's payload")? {
-                        continue;
-                    }
-                    // As below: when it had been flushed, a side that can be read would have it.
-                    if !target.is_unreadable(at * BLOCK) {
-                        return Ok(false);
-                    }
-                    tracing::warn!(device = %target.name, block = at, "a block of the last batch cannot be read on any mirror leg");
-                    continue;
-                }
-                if target.read_at(at * BLOCK, &mut block).is_ok() && good(&block) {
-                    continue;
-                }
-                // A page that is older than a direct write must not make an answered batch a torn one.
-                match target.read_direct_at(at * BLOCK, &mut block) {
-                    Ok(()) if good(&block) => {}
-                    Ok(()) => return Ok(false),
-                    // It was being written when the power failed, or the batch was answered and the device has lost it since. So the batch
-                    // counts, and who reads the block gets it from another replica.
-                    Err(error) => {
-                        tracing::warn!(device = %target.name, block = at, %error, "a block of the last batch cannot be read")
-                    }
+                if !self.may_be_written(written)? {
+                    damaged.insert(*slot, entry.mark.index);
+                    break;
                 }
             }
         }
-        Ok(true)
+        Ok(damaged)
+    }
+
+    /// A block that cannot be read counts as written: its reader gets it from another replica.
+    fn may_be_written(&self, written: MapEntry) -> Result<bool> {
+        let ((device, at), mut block) = (split_block(written.addr()), vec![0; BLOCK as usize]);
+        if !self.layouts.get(device).is_some_and(|layout| layout.extent_range().contains(&at)) {
+            return Err(PoolError::metadata("the journal", "its last batch names a block outside the pool"));
+        }
+        let good = |block: &[u8]| written.matches(block) || is_lost_block(block, written.crc);
+        let target = &self.devices[device];
+        let is_unreadable = if target.mirror().is_some() {
+            // If the entry is dropped after all, these blocks are free.
+            if target.restore(at * BLOCK, &mut block, &good, Cause::Crash, "the last batch's payload")? {
+                return Ok(true);
+            }
+            target.is_unreadable(at * BLOCK)
+        } else if target.read_at(at * BLOCK, &mut block).is_ok() && good(&block) {
+            return Ok(true);
+        } else if target.read_direct_at(at * BLOCK, &mut block).is_ok() {
+            // The page cache may be older than a direct write.
+            return Ok(good(&block));
+        } else {
+            true
+        };
+        if is_unreadable {
+            tracing::warn!(device = %target.name, block = at, "a block of the last batch cannot be read");
+        }
+        Ok(is_unreadable)
+    }
+
+    /// Whether the next batch was written, but is damaged. A flushed batch is on every mirror leg.
+    fn has_remnant(&self, journal: &Journal) -> bool {
+        let device = journal.next_device();
+        let is_there = |copy: usize, block: u64| {
+            let is_next = |bytes: Vec<u8>| is_remnant(&bytes, journal.pool_hash, journal.next_seq, journal.durable.crc);
+            block < journal.ring_blocks(device) && self.read(device, copy, block, 1).is_ok_and(is_next)
+        };
+        (0..self.devices[device].copies()).all(|copy| is_there(copy, journal.head(device)) || is_there(copy, 0))
     }
 
     /// A side of a mirror that is being filled may have a batch that no current side has. It was not asked, so the batch does not
@@ -192,9 +217,9 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
         self.find(journal, &|batch| batch.head.incarnation > incarnation).is_some()
     }
 
-    /// Looks through all rings for a good batch later than `seq`.
-    pub(crate) fn later_than(&self, journal: &Journal, seq: u64) -> Option<u64> {
-        self.find(journal, &|batch| batch.head.seq > seq && batch.head.durable_upto >= seq)
+    /// Looks through all rings for a good batch that proves batch `seq` durable, and is `wanted`.
+    fn later_than(&self, journal: &Journal, seq: u64, wanted: impl Fn(&Batch) -> bool) -> Option<u64> {
+        self.find(journal, &|batch| batch.head.seq > seq && batch.head.durable_upto >= seq && wanted(batch))
     }
 
     /// Looks through all rings for a good batch like that.
@@ -240,7 +265,8 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
         journal: &mut Journal,
         clean: bool,
         replay: &mut dyn FnMut(Batch) -> Result<()>,
-    ) -> Result<()> {
+    ) -> Result<Tail> {
+        let mut tail = Tail::default();
         let mut held = match self.next(journal) {
             // Nothing came behind the last checkpoint.
             Err(_) if clean => None,
@@ -251,28 +277,32 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
             ahead.replay(block, batch.blocks, batch.crc, batch.head.incarnation);
             let next = self.next(&ahead)?;
             let durable = next.as_ref().is_some_and(|(_, next)| next.head.durable_upto >= batch.head.seq);
-            if !durable && !self.payload_is_good(&batch)? {
-                break;
+            if !durable {
+                tail.damaged_from = self.damaged_entries(&batch)?;
             }
             self.agree(journal, journal.next_device(), block, &batch, durable)?;
             *journal = ahead;
             replay(batch)?;
-            held = next;
+            held = next.filter(|_| tail.damaged_from.is_empty());
         }
         self.forget_rest(journal)?;
         for device in self.devices.iter().filter(|device| device.mirror().is_some()) {
             device.flush()?;
         }
         if clean {
-            return Ok(());
+            return Ok(tail);
         }
-        match self.later_than(journal, journal.next_seq) {
+        let is_proven = self.later_than(journal, journal.next_seq, |_| true).is_some();
+        tail.is_unknown = is_proven || self.has_remnant(journal);
+        // A batch that only seals the journal does not put the damage in the middle.
+        let matters = |batch: &Batch| batch.records.iter().any(Record::is_acknowledged);
+        match is_proven.then(|| self.later_than(journal, journal.next_seq, matters)).flatten() {
             Some(later) => Err(PoolError::JournalDamaged {
                 device: self.devices[journal.next_device()].name.clone(),
                 seq: journal.next_seq,
                 later,
             }),
-            None => Ok(()),
+            None => Ok(tail),
         }
     }
 }

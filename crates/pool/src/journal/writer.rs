@@ -46,6 +46,14 @@ impl EncodedBatch {
         (self.bytes.len() as u64).div_ceil(BLOCK)
     }
 
+    pub(crate) fn payload_blocks(&self) -> u64 {
+        let entries = self.items.iter().flat_map(|item| match item {
+            Pending::Append { entries, .. } => entries.as_slice(),
+            Pending::Record { .. } => &[],
+        });
+        entries.filter_map(|(_, payload)| payload.as_ref()).map(|payload| payload.len() as u64 / BLOCK).sum()
+    }
+
     pub(crate) fn records(&self) -> u32 {
         self.records
     }

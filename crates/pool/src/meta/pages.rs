@@ -1,4 +1,4 @@
-//! The metadata regions, one behind the other, as numbered pages. Device 0 has the first region; a device that the pool grew by may add another one.
+//! The metadata regions, one behind the other, as numbered pages. Device 0 has the first region; a device that was added or has grown may add another one.
 //!
 //! No page leaves here unless it has the checksum that was asked for. One that has not is taken from its ditto or from another side of the
 //! mirror, and put back. That is safe because whoever reads holds a state of the store, whose pages nobody else is given meanwhile (`store.rs`).
@@ -51,13 +51,24 @@ pub(crate) struct Pages {
 impl Pages {
     /// Those of a pool's devices.
     pub(crate) fn of<'a>(devices: &[Arc<PoolDevice>], layouts: impl IntoIterator<Item = &'a Layout>) -> Self {
+        // In the order in which the pool got them, so that a page keeps its number.
+        let mut parts = Vec::new();
+        for (number, (device, layout)) in devices.iter().zip(layouts).enumerate() {
+            parts.push(((number + 1, None), device, layout.meta_offset, layout.meta_bytes));
+            let annexes = layout.annexes.as_slice().iter();
+            parts.extend(
+                annexes.map(|annex| ((annex.devices.into(), Some(annex.serial)), device, annex.offset, annex.bytes)),
+            );
+        }
+        parts.retain(|(.., bytes)| *bytes > 0);
+        parts.sort_by_key(|(order, ..)| *order);
         let mut end = 0_u32;
-        let region = |(device, layout): (&Arc<PoolDevice>, &Layout)| {
+        let regions = parts.into_iter().map(|(_, device, offset, bytes)| {
             let start = end;
-            end = end.saturating_add(u32::try_from(layout.meta_bytes / BLOCK).unwrap_or(u32::MAX));
-            Region { device: Arc::clone(device), offset: layout.meta_offset, pages: start..end }
-        };
-        Self { regions: devices.iter().zip(layouts).filter(|(_, layout)| layout.meta_bytes > 0).map(region).collect() }
+            end = end.saturating_add(u32::try_from(bytes / BLOCK).unwrap_or(u32::MAX));
+            Region { device: Arc::clone(device), offset, pages: start..end }
+        });
+        Self { regions: regions.collect() }
     }
 
     pub(super) fn count(&self) -> u32 {

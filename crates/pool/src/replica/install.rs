@@ -16,7 +16,7 @@ use crate::blockmap::versions::{all_versions, whole_version, whole_versions};
 use crate::device::Purpose;
 use crate::engine::{Engine, backpressure, paging};
 use crate::error::{PoolError, Result};
-use crate::format::checksum::content_hash;
+use crate::format::checksum::{NO_HASH, content_hash, is_lost_block};
 use crate::format::leaf::{LEAF_BLOCKS, Leaf, MapEntry};
 use crate::format::{BLOCK, split_block};
 use crate::state::State;
@@ -30,8 +30,16 @@ pub(crate) fn write_blocks(
     payload: &[u8],
 ) -> Result<Vec<(u64, MapEntry)>> {
     let placed = blocks.zip(write_payload(engine, payload)?).zip(payload.chunks_exact(BLOCK_SIZE));
-    let entry =
-        |(((lba, birth, crc), addr), data)| (lba, MapEntry::new(addr, birth, crc).with_hash(content_hash(data)));
+    let entry = |(((lba, birth, crc), addr), data)| {
+        (
+            lba,
+            MapEntry::new(addr, birth, crc).with_hash(if is_lost_block(data, crc) {
+                NO_HASH
+            } else {
+                content_hash(data)
+            }),
+        )
+    };
     Ok(placed.map(entry).collect())
 }
 

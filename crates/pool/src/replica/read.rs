@@ -15,6 +15,7 @@ use crate::device::AlignedBuf;
 use crate::engine::{Engine, paging};
 use crate::error::{PoolError, Result};
 use crate::format::batch::StoredOp;
+use crate::format::checksum::lost_block;
 use crate::format::leaf::{LEAF_BLOCKS, MapEntry};
 use crate::format::{BLOCK, split_block, zero_crc};
 use crate::state::State;
@@ -93,7 +94,11 @@ async fn read_async(engine: &Engine, slot: u32, lba: u64, entries: &[MapEntry]) 
     let pieces = runs(&wanted).map(|(number, offset, range)| Some((Arc::clone(device(number)?), offset, range)));
     let pieces: Vec<_> = pieces.collect::<Option<_>>()?;
     let missed = !pieces.is_empty();
-    Some((if missed { reader.read(pieces, buf).await? } else { buf }.into_bytes(), missed))
+    if missed {
+        let _timed = engine.latency.begin_read(entries.len());
+        buf = reader.read(pieces, buf).await?;
+    }
+    Some((buf.into_bytes(), missed))
 }
 
 /// Reads blocks, merging adjacent ones and skipping holes. Returns `false` if [`Mode::Cached`] would block.
@@ -194,6 +199,7 @@ async fn read_buffered(engine: &Arc<Engine>, slot: u32, lba: u64, entries: &[Map
     let mut buf = vec![0; entries.len() * BLOCK_SIZE];
     engine.cache.fill(slot, lba, entries, &mut wanted, &mut buf);
     if !fetch(engine, &wanted, &mut buf, Mode::Cached)? {
+        let _timed = engine.latency.begin_read(entries.len());
         buf = engine.blocking(move |engine| fetch(engine, &wanted, &mut buf, Mode::Normal).map(|_| buf)).await?;
     }
     Ok(buf.into())
@@ -266,12 +272,30 @@ pub(crate) async fn extents(engine: &Arc<Engine>, slot: u32, lba: Lba, count: Bl
 
 /// The blocks of map entries that nothing can free meanwhile. Blocks.
 pub(crate) fn read_entries(engine: &Engine, slot: u32, lba: u64, entries: &[MapEntry]) -> Result<Bytes> {
+    read_allocated(engine, slot, lba, entries, OnDamage::Fail)
+}
+
+/// What a read does with a block that no mirror leg has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnDamage {
+    Fail,
+    Placeholder,
+}
+
+fn read_allocated(engine: &Engine, slot: u32, lba: u64, entries: &[MapEntry], on_damage: OnDamage) -> Result<Bytes> {
     let addrs: Vec<u64> = entries.iter().map(MapEntry::addr).collect();
     let mut buf = vec![0; entries.len() * BLOCK_SIZE];
     fetch(engine, &addrs, &mut buf, Mode::Normal)?;
     if first_bad(entries, &buf).is_some() {
         fetch(engine, &addrs, &mut buf, Mode::Direct)?;
         repair::from_mirror(engine, slot, lba, entries, &mut buf)?;
+    }
+    if on_damage == OnDamage::Placeholder {
+        let blocks = entries.iter().zip(buf.chunks_exact_mut(BLOCK_SIZE));
+        blocks
+            .filter(|(entry, block)| !entry.matches(block))
+            .for_each(|(entry, block)| block.copy_from_slice(&lost_block(entry.crc)));
+        return Ok(buf.into());
     }
     match first_bad(entries, &buf) {
         Some(at) => {
@@ -288,12 +312,13 @@ pub(crate) async fn read_log(
     slot: u32,
     range: Range<u64>,
     max_bytes: usize,
+    on_damage: OnDamage,
 ) -> Result<Vec<LogRecord>> {
     let (mut records, absent) = collect_log(engine, slot, &range, max_bytes)?;
     if absent.is_empty() {
         return Ok(records);
     }
-    let found = engine.blocking(move |engine| read_payloads(engine, slot, absent)).await?;
+    let found = engine.blocking(move |engine| read_payloads(engine, slot, absent, on_damage)).await?;
     for (at, bytes) in found {
         if let Some(LogRecord { op: LogOp::Write { payload, .. }, .. }) = records.get_mut(at) {
             *payload = bytes;
@@ -341,7 +366,12 @@ fn collect_log(
 }
 
 /// Reads them together: entries written together are adjacent, and a lagging follower must catch up.
-fn read_payloads(engine: &Engine, slot: u32, absent: Vec<AbsentPayload>) -> Result<Vec<(usize, Bytes)>> {
+fn read_payloads(
+    engine: &Engine,
+    slot: u32,
+    absent: Vec<AbsentPayload>,
+    on_damage: OnDamage,
+) -> Result<Vec<(usize, Bytes)>> {
     let addrs: Vec<u64> = absent.iter().flat_map(|entry| &entry.blocks).map(MapEntry::addr).collect();
     let mut all = vec![0; addrs.len() * BLOCK_SIZE];
     fetch(engine, &addrs, &mut all, Mode::Normal)?;
@@ -351,7 +381,7 @@ fn read_payloads(engine: &Engine, slot: u32, absent: Vec<AbsentPayload>) -> Resu
         let payload = all.split_to(entry.blocks.len() * BLOCK_SIZE);
         let payload = match first_bad(&entry.blocks, &payload) {
             None => payload,
-            Some(_) => read_damaged(engine, slot, &entry)?,
+            Some(_) => read_damaged(engine, slot, &entry, on_damage)?,
         };
         out.push((entry.at, payload));
     }
@@ -359,7 +389,7 @@ fn read_payloads(engine: &Engine, slot: u32, absent: Vec<AbsentPayload>) -> Resu
 }
 
 /// Rereads a payload that failed its checksum.
-fn read_damaged(engine: &Engine, slot: u32, entry: &AbsentPayload) -> Result<Bytes> {
+fn read_damaged(engine: &Engine, slot: u32, entry: &AbsentPayload, on_damage: OnDamage) -> Result<Bytes> {
     let _pinned = {
         let mut state = engine.state();
         let rs = state.replicas.live(slot)?;
@@ -370,7 +400,7 @@ fn read_damaged(engine: &Engine, slot: u32, entry: &AbsentPayload) -> Result<Byt
         }
         Pinned::new(engine, &mut state, blocks())
     };
-    read_entries(engine, slot, entry.lba, &entry.blocks)
+    read_allocated(engine, slot, entry.lba, &entry.blocks, on_damage)
 }
 
 /// A log entry whose payload must be read.

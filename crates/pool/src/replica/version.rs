@@ -14,6 +14,7 @@ use crate::format::checksum::{self, NO_HASH};
 use crate::format::codec::{Reader, put_varint};
 use crate::format::leaf::MapEntry;
 use crate::format::lineage::Standing;
+use crate::planted::PoolBug;
 use crate::state::ReplicaState;
 
 /// One index in common is enough, so further snapshots are left out.
@@ -42,7 +43,7 @@ impl BlockVersion {
 
     /// Whether `block` has this version's checksums.
     pub fn matches(&self, block: &[u8]) -> bool {
-        checksum::matches(block, self.crc, self.hash)
+        checksum::matches(block, self.crc, if PoolBug::RepairByCrc.is_planted() { NO_HASH } else { self.hash })
     }
 
     /// Whether [`Self::matches`] is enough to tell this version from the others.
@@ -62,7 +63,13 @@ impl BlockVersion {
             && (source.is_applied || self.tag == source.tag);
         let meet = |a: &RangeInclusive<u64>, b: &RangeInclusive<u64>| a.start() <= b.end() && b.start() <= a.end();
         (self.lba, self.crc) == (source.lba, source.crc)
-            && (same_entry || self.shown.iter().any(|own| source.shown.iter().any(|other| meet(own, other))))
+            && (same_entry
+                || PoolBug::RepairByCrc.is_planted()
+                || self.shown.iter().any(|own| source.shown.iter().any(|other| meet(own, other))))
+    }
+
+    pub(crate) fn is_applied(&self) -> bool {
+        self.is_applied
     }
 
     pub(crate) fn crc(&self) -> u32 {

@@ -33,6 +33,14 @@ impl State {
         Some(NextBatch { applied, items, committed, frees })
     }
 
+    /// Queues an empty batch, unless the last one needs none. Once it is durable, recovery knows that
+    /// damage to the batch before it is not a torn write.
+    pub(crate) fn seal(&mut self) {
+        if std::mem::take(&mut self.is_unsealed) && self.check().is_ok() {
+            self.queue.push_barrier(Box::new(drop));
+        }
+    }
+
     fn applied_record(&mut self, slot: u32) -> Option<Record> {
         let rs = self.replicas.get_mut(slot)?;
         rs.needs_applied = false;
@@ -48,6 +56,10 @@ impl State {
 
     pub(crate) fn batch_durable(&mut self, at: &Reservation, crc: u32, items: &[Pending], frees: &[u64]) {
         self.journal.complete(at, crc);
+        self.is_unsealed = items.iter().any(|item| match item {
+            Pending::Append { entries, .. } => !entries.is_empty(),
+            Pending::Record { record, .. } => record.is_acknowledged(),
+        });
         self.alloc.batch_durable(frees);
         for item in items {
             match item {

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::{Kind, ReplicaState, State};
 use crate::alloc::FrozenAllocations;
 use crate::blockmap::FrozenLeaf;
+use crate::format::integrity::STAMPS_KEY;
 use crate::format::leaf::Births;
 use crate::format::lineage::{Origin, Snapshot, Standing};
 use crate::format::log::{CHUNK, encode_chunk};
@@ -97,6 +98,7 @@ impl State {
             checkpoint: self.checkpoints.count() + 1,
         };
         frozen.changes.push(Change::Put(ROOT_KEY.to_vec(), root.encode()));
+        frozen.changes.extend(self.stamps.freeze().map(|stamps| Change::Put(STAMPS_KEY.to_vec(), stamps)));
         self.budget.freeze(self.queue.header_bytes());
         frozen
     }
@@ -198,6 +200,7 @@ impl ReplicaState {
             dead,
             lineage: self.map.freeze_lineage(retired, changes),
             changes: Some(self.changes.clone()),
+            integrity: self.integrity.clone(),
         };
         changes.push(Change::Put(replica_key(self.slot), record.encode()));
         self.dirty = false;

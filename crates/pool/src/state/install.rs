@@ -78,6 +78,7 @@ impl State {
         }
         let rs = self.replicas.live_mut(old)?;
         let (hard_state, first_slot, keep_after) = (rs.hard_state.clone(), rs.first_slot, rs.changes.keep_after);
+        let lost_tail = rs.integrity.lost_tail;
         let subscribers = std::mem::replace(&mut rs.checkpointed, watch::Sender::new(None));
         let mut frees = Vec::new();
         self.replicas.delete(old, &mut frees);
@@ -87,6 +88,7 @@ impl State {
         rs.first_slot = first_slot;
         rs.installing = Some(old);
         rs.hard_state = hard_state;
+        rs.integrity.lost_tail = lost_tail;
         rs.checkpointed = subscribers;
         rs.restart_log(at, blob);
         rs.changes = Changes { keep_after, ..Changes::unknown_until(at.index) };

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::{Entry, PENDING, State};
 use crate::error::{PoolError, Result};
 use crate::format::batch::{Extents, Record, StoredEntry, StoredOp};
+use crate::format::checksum::NO_HASH;
 use crate::journal::{Done, Pending, PendingEntries, entry_bytes};
 use crate::types::{LogMark, LogOp, LogRecord};
 
@@ -36,7 +37,11 @@ impl State {
                 full.push(std::mem::take(&mut entries));
                 (header, bytes) = size;
             }
-            self.replicas.live_mut(slot)?.push(Entry::new(stored.clone(), PENDING, payload.clone()));
+            let rs = self.replicas.live_mut(slot)?;
+            // Only a placeholder arrives without a hash.
+            let lost = stored.op.blocks(0).filter(|(_, block)| block.hash == NO_HASH);
+            lost.for_each(|(lba, block)| rs.integrity.note_damaged(lba, block.crc));
+            rs.push(Entry::new(stored.clone(), PENDING, payload.clone()));
             entries.push((stored, payload));
         }
         full.into_iter().for_each(|entries| self.queue.push(Pending::Append { slot, entries, done: None }));

@@ -15,6 +15,7 @@ mod install;
 mod log;
 mod replica;
 mod replicas;
+mod stamps;
 
 pub(crate) use apply::Applied;
 pub(crate) use batch::NextBatch;
@@ -28,6 +29,7 @@ pub(crate) use replicas::Replicas;
 use crate::alloc::{Allocator, Bitmap, Threshold};
 use crate::blockmap::LeafCache;
 use crate::error::Result;
+use crate::format::integrity::LostTail;
 use crate::format::root::Root;
 use crate::journal::{Journal, Queue};
 use crate::meta::{Budget, MetaRoom};
@@ -42,6 +44,9 @@ pub(crate) struct State {
     pub(crate) journal: Journal,
     pub(crate) leaves: LeafCache,
     pub(crate) checkpoints: Checkpoints,
+    pub(crate) stamps: stamps::Stamps,
+    /// The last batch has acknowledged records, and no later one proves that it was flushed.
+    is_unsealed: bool,
     threshold: Threshold,
     options: OpenOptions,
 }
@@ -58,9 +63,17 @@ impl State {
             journal,
             leaves: LeafCache::new(options.map_memory),
             checkpoints: Checkpoints::new(root.checkpoint, (!options.manual).then_some(options.checkpoint_after)),
+            stamps: stamps::Stamps::new(),
+            is_unsealed: false,
             threshold: Threshold::new(options.name.clone(), options.read_only_percent),
             options: options.clone(),
         }
+    }
+
+    /// Records that any replica may have lost anything. A checkpoint must follow.
+    pub(crate) fn lose_all_tails(&mut self) {
+        let live = self.replicas.values_mut().filter(|rs| rs.kind == Kind::Live);
+        live.for_each(|rs| rs.lose_tail(LostTail::Unknown));
     }
 
     /// Fails if the pool accepts no more operations.

@@ -21,6 +21,8 @@ use crate::blockmap::BlockMap;
 use crate::error::{PoolError, Result};
 use crate::format::batch::StoredOp;
 use crate::format::changes::Changes;
+use crate::format::integrity::{Integrity, LostTail};
+use crate::planted::PoolBug;
 use crate::types::LogMark;
 
 /// What a slot holds.
@@ -106,6 +108,7 @@ pub(crate) struct ReplicaState {
     /// A scrub could not read part of the map. It is not stored.
     pub(crate) corrupt_map: Option<String>,
     pub(crate) changes: Changes,
+    pub(crate) integrity: Integrity,
     /// Counts the rebuild passes that were started. It is not stored.
     pub(crate) rebuild_passes: u64,
 }
@@ -151,6 +154,7 @@ impl ReplicaState {
             bulk_waiters: Vec::new(),
             corrupt_map: None,
             changes: Changes::default(),
+            integrity: Integrity::default(),
             rebuild_passes: 0,
         }
     }
@@ -305,6 +309,19 @@ impl ReplicaState {
         (self.unstored_from, self.first) = (at.index + 1, at.index + 1);
         self.blob = Some((at, state));
         self.dirty = true;
+    }
+
+    pub(crate) fn lose_tail(&mut self, lost: LostTail) {
+        if !PoolBug::ForgottenTail.is_planted() {
+            self.integrity.lose_tail(lost);
+            self.dirty = true;
+        }
+    }
+
+    /// Why only a rebuild from an empty map can repair the replica, if that is so.
+    pub(crate) fn map_fault(&self) -> Option<String> {
+        let diverged = |index| format!("its block map differs from those of the other replicas at log index {index}");
+        self.corrupt_map.clone().or_else(|| self.integrity.diverged_at.map(diverged))
     }
 
     pub(crate) fn check_not_rebuilding(&self) -> Result<()> {

@@ -155,11 +155,22 @@ fn a_device_that_shrank_is_refused_and_one_that_grew_is_used() {
     let short = larger.resized(&SIZES);
     says(&refused(&[&short], short.devices()), &["its label says 104857600"]);
 
-    // More than the metadata could describe is left alone.
-    let huge = disks.resized(&[SIZES[0], 1 << 40, SIZES[2]]);
-    let used = capacity(&huge);
-    assert!(used > before + 76 * MIB && used < 384 * MIB, "{used}");
-    is_whole(&huge);
+    // The metadata space grows too, and keeps its pages through further growth.
+    let (mut grown, mut metadata) = (larger, 0);
+    for (first, second) in [(SIZES[0], 4 << 30), (8 << 30, 4 << 30), (8 << 30, 64 << 30)] {
+        grown = grown.resized(&[first, second, SIZES[2]]);
+        let pool = Pool::open_on(grown.devices(), options()).unwrap();
+        let stats = pool.stats();
+        assert!(stats.capacity_bytes > (first + second) / 10 * 9 && stats.metadata_bytes > metadata, "{stats:?}");
+        assert_eq!(stats.deleted_bytes, 0);
+        metadata = stats.metadata_bytes;
+        // One leaf for each block, until the first region is too small.
+        let sparse = replica(&pool, 50 + (first >> 33) as u8 + (second >> 35) as u8, 1 << 30);
+        (0..1500).for_each(|leaf| put(&pool, &sparse, leaf * 512, &tags[..200]));
+        drop(sparse);
+        pool.close().unwrap();
+        assert_eq!(Pool::open_on(grown.devices(), options()).unwrap().check(false).unwrap(), Vec::<String>::new());
+    }
 }
 
 /// Each of them was closed cleanly at that time, so nothing seems to be missing.

@@ -256,8 +256,15 @@ impl Life {
         let logs = possible(&era.logs, point);
         let expected =
             |v: &Version<Rc<Log>>| v.value.range(first..).map(|(index, op)| (*index, op.clone())).collect::<Log>();
-        if !logs.iter().any(|v| expected(v) == log) {
-            let all: Vec<Log> = logs.iter().map(expected).collect();
+        let all: Vec<Log> = logs.iter().map(expected).collect();
+        // A torn batch is cut at its first damaged entry. The cut is recorded, and spares what was durable.
+        let is_cut = |nth: usize| {
+            let is_recorded =
+                matches!(replica.lost_tail(), Some(LostTail::Upto(mark)) if all[nth].contains_key(&mark.index));
+            let durable = all[0].iter().take_while(|(index, op)| all[..=nth].iter().all(|v| v.get(index) == Some(op)));
+            is_recorded && log.iter().eq(all[nth].iter().take(log.len())) && log.len() >= durable.count()
+        };
+        if !all.contains(&log) && !(0..all.len()).any(is_cut) {
             return fail(format!("log {log:?}\nexpected one of {all:?}"));
         }
         self.compare(era, replica, applied, blocks)?;

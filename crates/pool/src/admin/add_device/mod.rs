@@ -135,7 +135,7 @@ fn is_begun(one: &Contents, all: &[Contents]) -> bool {
 /// of a small device beside large ones.
 fn metadata_for(device: &PoolDevice, old: &[Layout], config: &PoolConfig) -> u64 {
     let size = device.raw().len();
-    let has: u64 = old.iter().map(|layout| layout.meta_bytes).sum();
+    let has: u64 = old.iter().map(Layout::all_meta_bytes).sum();
     let total = old.iter().map(|layout| layout.size).sum::<u64>() + size;
     match config.meta_bytes {
         Some(wanted) => wanted.saturating_sub(has),

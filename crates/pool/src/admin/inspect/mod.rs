@@ -24,7 +24,7 @@ use crate::state::{Kind, ReplicaState};
 use crate::types::{OpenOptions, SideState, SideStats};
 
 /// What the keys of the metadata store begin with (`format/root.rs`).
-const KINDS: [(char, &str); 9] = [
+const KINDS: [(char, &str); 10] = [
     ('R', "the root of the last checkpoint"),
     ('V', "replicas: size, marks, vote, snapshots"),
     ('L', "leaves of maps: 512 blocks of a volume each, with addresses, births and checksums"),
@@ -33,6 +33,7 @@ const KINDS: [(char, &str); 9] = [
     ('E', "log entries, in chunks of 64, without their payload"),
     ('A', "used blocks, one bit each, in regions of 64 MiB"),
     ('H', "discarded free space"),
+    ('P', "how far the journals of other pools had got"),
     ('s', "the scrub's record"),
 ];
 

@@ -8,6 +8,9 @@ use super::{Mirror, Side, Status};
 use crate::device::AlignedBuf;
 use crate::format::BLOCK;
 
+/// Reads from one medium, past the caches.
+pub(crate) type DirectRead<'a> = dyn Fn(u64, &mut [u8]) -> io::Result<()> + 'a;
+
 /// Why the sides may differ.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Cause {
@@ -57,6 +60,21 @@ impl Mirror {
             lacking.append(&mut behind);
         }
         right.map(|bytes| Found { bytes, lacking })
+    }
+
+    /// Leaves out each current leg in which `examine` finds a fault. Fails if that is the last one.
+    /// `examine` learns whether the leg's file is deleted, and can read from its medium.
+    pub(crate) fn examine_legs(
+        &self,
+        mut examine: impl FnMut(bool, &DirectRead<'_>) -> Option<String>,
+    ) -> io::Result<()> {
+        let sides = self.sides();
+        let faults = sides.iter().enumerate().filter_map(|(at, side)| {
+            let read = |offset: u64, buf: &mut [u8]| self.read_side(&sides, at, offset, buf, true);
+            Some((at, examine(side.readable()?.is_deleted(), &read)?))
+        });
+        let faults: Vec<_> = faults.collect();
+        if faults.is_empty() { Ok(()) } else { self.leave_out(&sides, faults) }
     }
 
     /// Clears a block on sides that are being filled, where they have something that the others do not know.

@@ -29,7 +29,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 pub(crate) use join::join;
-pub(crate) use look::Cause;
+pub(crate) use look::{Cause, DirectRead};
 
 use super::{AlignedBuf, Device, is_full};
 use crate::format::BLOCK;

@@ -14,6 +14,7 @@ use super::{Offer, Piece, RebuildError, Request, Segment};
 use crate::blockmap::HEAD;
 use crate::engine::{Engine, backpressure, checkpoint, commit, paging};
 use crate::error::{PoolError, Result};
+use crate::format::checksum::{NO_HASH, is_lost_block};
 use crate::format::leaf::{LEAF_BLOCKS, MapEntry};
 use crate::format::lineage::Standing;
 use crate::handle::Replica;
@@ -120,7 +121,11 @@ impl Receiver {
         if !well_formed {
             return Err(PoolError::invalid("a piece of a rebuild is malformed or out of order"));
         }
-        match blocks.iter().zip(payload.chunks(BLOCK_SIZE)).find(|(block, data)| crc32fast::hash(data) != block.crc) {
+        match blocks
+            .iter()
+            .zip(payload.chunks(BLOCK_SIZE))
+            .find(|(block, data)| crc32fast::hash(data) != block.crc && !is_lost_block(data, block.crc))
+        {
             Some((block, _)) => Err(PoolError::PayloadMismatch { lba: block.lba, volume: self.replica.volume() }),
             None => Ok(()),
         }
@@ -160,7 +165,7 @@ fn freeze(state: &mut State, replica: &Replica, offer: &Offer) -> Result<(PassId
     let segments = rs.changes.rebuild.clone().or_else(whole);
     let newest = rs.changes.newest.max(rs.applied_index().unwrap_or(0));
     // Without a segment, the map may still be the one that a crash kept from being emptied.
-    let usable = segments.as_ref().filter(|segments| !segments.is_empty() && rs.corrupt_map.is_none());
+    let usable = segments.as_ref().filter(|segments| !segments.is_empty() && rs.map_fault().is_none());
     let request = usable.and_then(|segments| next_pass(offer, &own, segments, newest));
 
     let lost = if request.is_some() { 0 } else { rs.map.lineage().inherited };
@@ -203,6 +208,7 @@ fn empty(state: &mut State, pass: PassId, base: u64) -> Result<u32> {
     (new.changes, new.rebuild_passes) = (old.changes.clone(), old.rebuild_passes);
     new.checkpointed = std::mem::replace(&mut old.checkpointed, watch::Sender::new(None));
     new.installing = Some(old.slot);
+    new.integrity.lost_tail = old.integrity.lost_tail;
     new.map.set_base(base);
     old.log.drain(..).for_each(|entry| new.push(entry));
     state.replicas.delete(pass.slot, &mut Vec::new());
@@ -295,6 +301,9 @@ fn map_in_leaf(engine: &Engine, pass: PassId, entries: &[(u64, MapEntry)]) -> Re
         }
         let mut frees = Vec::new();
         rs.map_written(entries.iter().copied(), &mut frees);
+        // Only a placeholder arrives without a hash.
+        let lost = entries.iter().filter(|(_, entry)| entry.is_some() && entry.hash == NO_HASH);
+        lost.for_each(|(lba, entry)| rs.integrity.note_damaged(*lba, entry.crc));
         rs.needs_applied = false;
         rs.blocks_since_checkpoint += entries.len() as u64;
         let growth = rs.map.take_growth();

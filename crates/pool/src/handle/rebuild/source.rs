@@ -12,6 +12,7 @@ use super::{ChangedBlock, Offer, Piece, RebuildError, Request, Segment};
 use crate::blockmap::HEAD;
 use crate::engine::{Engine, paging};
 use crate::error::{PoolError, Result};
+use crate::format::checksum::lost_block;
 use crate::format::leaf::{LEAF_BLOCKS, MapEntry};
 use crate::format::lineage::{Snapshot, Standing};
 use crate::handle::Replica;
@@ -42,6 +43,7 @@ pub struct Pass {
     scan: Arc<Scan>,
     /// The first block of the next piece.
     next: u64,
+    carries_lost_blocks: bool,
 }
 
 /// The blocks to look for.
@@ -122,7 +124,7 @@ impl Source {
             segments: request.segments,
             leaves: self.replica.pool().engine().blocking(list).await?.into_iter().collect(),
         };
-        Ok(Pass { source: self, snapshot, scan: Arc::new(scan), next: 0 })
+        Ok(Pass { source: self, snapshot, scan: Arc::new(scan), next: 0, carries_lost_blocks: false })
     }
 }
 
@@ -135,6 +137,16 @@ impl Pass {
             (from, blocks) = (found.end, blocks + found.blocks.len() as u64);
         }
         Ok(blocks)
+    }
+
+    /// From now on, a damaged block is no error. Its piece has a placeholder ([`crate::is_lost_block`]).
+    pub fn carry_lost_blocks(&mut self) {
+        self.carries_lost_blocks = true;
+    }
+
+    /// Makes the next piece start where `piece` did.
+    pub fn rewind(&mut self, piece: &Piece) {
+        self.next = self.next.min(piece.range.start);
     }
 
     /// The next piece, or `None` at the end. After an error the same range is read again.
@@ -191,7 +203,12 @@ impl Pass {
         for ((lba, entry), data) in blocks.into_iter().zip(contents) {
             let (entry, data) = match data {
                 Some(data) => (entry, data),
-                None => self.read_again(lba, entry).await?,
+                None => match self.read_again(lba, entry).await {
+                    Err(PoolError::Corrupt { expected, .. }) if self.carries_lost_blocks && expected == entry.crc => {
+                        (entry, lost_block(entry.crc).into())
+                    }
+                    read => read?,
+                },
             };
             if entry.is_some() {
                 changed.push(ChangedBlock { lba, birth: entry.birth(), crc: entry.crc });

@@ -1,0 +1,60 @@
+//! What a replica may have lost, and the stamps by which pools detect that their disks were reverted.
+
+use ballast_api::PoolId;
+
+use super::{Pool, Replica};
+use crate::error::PoolError;
+use crate::format::integrity::{LostTail, Stamp};
+
+impl Replica {
+    /// What the replica may have acknowledged and no longer has. The pool only records this. The caller
+    /// must keep the replica from vouching for its log until the loss is made good.
+    pub fn lost_tail(&self) -> Option<LostTail> {
+        self.look(|rs| rs.integrity.lost_tail)?
+    }
+
+    /// Replaces [`Replica::lost_tail`] with a smaller loss, if it still is `known`. That is durable with
+    /// the next checkpoint.
+    pub fn narrow_lost_tail(&self, known: LostTail, remaining: Option<LostTail>) {
+        self.change(|rs| {
+            if rs.integrity.lost_tail == Some(known) {
+                rs.integrity.lost_tail = remaining;
+            }
+        });
+        self.request_checkpoint();
+    }
+}
+
+impl Pool {
+    /// How far this pool's journal has got.
+    pub fn stamp(&self) -> Stamp {
+        let state = self.engine().state();
+        state.stamps.own(state.journal.durable().seq)
+    }
+
+    /// The latest stamp that was seen of another pool.
+    pub fn stamp_of(&self, peer: PoolId) -> Option<Stamp> {
+        self.engine().state().stamps.of(peer)
+    }
+
+    /// Remembers another pool's stamp with the next checkpoint. Up to 1024 pools are remembered; beyond
+    /// that, those that are not `known` are forgotten.
+    pub fn note_stamp(&self, peer: PoolId, stamp: Stamp, known: &[PoolId]) {
+        let stamps = &mut self.engine().state().stamps;
+        stamps.prune(|pool| known.contains(pool));
+        stamps.note(peer, stamp);
+    }
+
+    /// Compares what another pool has seen of this one with what recovery found. If batches are
+    /// missing, every replica gets [`LostTail::Unknown`], durably, and the result is `true`.
+    pub async fn check_stamp(&self, seen: Stamp) -> Result<bool, PoolError> {
+        {
+            let mut state = self.engine().state();
+            if !state.stamps.shows_reversion(seen) {
+                return Ok(false);
+            }
+            state.lose_all_tails();
+        }
+        self.checkpoint().await.map(|()| true)
+    }
+}
