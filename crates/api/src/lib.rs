@@ -2,6 +2,7 @@
 //!
 //! The words are those of the field, one meaning each: see `docs/ARCHITECTURE.md`, "Terms".
 
+pub mod findings;
 pub mod health;
 mod ids;
 #[cfg(feature = "kubernetes")]

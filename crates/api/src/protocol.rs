@@ -11,5 +11,5 @@ pub const DELTA_REBUILD: u32 = 1;
 pub const WITNESS: u32 = 1;
 /// The first version that responds to idle checks.
 pub const IDLE_CHECK: u32 = 2;
-/// The first version that serves `Integrity`.
+/// The first version that serves `Integrity` and `Detour`, responds to probes, and accepts lost blocks.
 pub const INTEGRITY: u32 = 3;

@@ -15,4 +15,5 @@ mod all {
     mod snapshots;
     mod standby;
     mod transfer;
+    mod verify;
 }

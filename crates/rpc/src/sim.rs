@@ -23,6 +23,17 @@ pub trait Network {
 
 thread_local! {
     static NETWORK: RefCell<Option<Rc<dyn Network>>> = const { RefCell::new(None) };
+    static BLOCKS_FOR_EVER: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
+/// Plants a bug on this thread, which the simulator must catch: a blocked send has no deadline.
+pub fn plant_blocked_send() {
+    BLOCKS_FOR_EVER.set(true);
+}
+
+/// Whether [`plant_blocked_send`] was called.
+pub fn blocks_for_ever() -> bool {
+    BLOCKS_FOR_EVER.get()
 }
 
 /// Routes the connections that this thread opens through `network`.

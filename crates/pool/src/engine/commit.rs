@@ -119,7 +119,8 @@ fn reserve(engine: &Engine, batch: &EncodedBatch) -> Result<Reservation> {
 /// Gets the queue written: wakes the writer, or in a manual pool does its work.
 pub(crate) fn drive(engine: &Engine) -> Result<()> {
     if engine.is_manual() {
-        while !engine.is_stalled.load(Ordering::Relaxed) && write_batch(engine, false)? {}
+        let is_stalled = engine.is_stalled.load(Ordering::Relaxed);
+        while !is_stalled && write_batch(engine, false)? {}
     } else {
         engine.signals.writer.notify_one();
     }

@@ -189,6 +189,7 @@ pub(crate) fn roster(ids: &[[u8; 16]]) -> u32 {
 
 /// What was found where a label may be.
 #[derive(Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "it is matched at once, and never stored")]
 pub(crate) enum Found {
     Label(Label),
     OtherVersion(u16),

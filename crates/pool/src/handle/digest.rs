@@ -39,6 +39,11 @@ impl Replica {
         Ok(Some(MapDigest { hold, views }))
     }
 
+    /// Whether [`Replica::mark_diverged`] was called.
+    pub fn has_diverged(&self) -> bool {
+        self.look(|rs| rs.integrity.diverged_at.is_some()).unwrap_or(false)
+    }
+
     /// Records, durably, that the map differed from those of the other replicas at `index`.
     pub async fn mark_diverged(&self, index: u64) -> Result<(), PoolError> {
         self.change(|rs| rs.integrity.diverged_at = Some(index));

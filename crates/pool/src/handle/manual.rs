@@ -49,6 +49,13 @@ impl Pool {
         self.engine().is_stalled.store(is_stalled, std::sync::atomic::Ordering::Relaxed);
     }
 
+    /// Makes the pool refuse new writes, as if it were over its threshold, or ends that.
+    #[cfg(feature = "sim")]
+    pub fn simulate_full(&self, is_full: bool) {
+        let percent = if is_full { 0 } else { crate::OpenOptions::default().read_only_percent };
+        self.engine().state().set_threshold(percent);
+    }
+
     /// Makes the next allocation take the lowest free blocks, as it does after a wrap-around.
     #[cfg(feature = "sim")]
     pub fn rewind_allocator(&self) {

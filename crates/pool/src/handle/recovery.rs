@@ -55,6 +55,8 @@ impl Pool {
             }
             state.lose_all_tails();
         }
-        self.checkpoint().await.map(|()| true)
+        self.checkpoint().await?;
+        self.engine().state().stamps.accept_reversion();
+        Ok(true)
     }
 }

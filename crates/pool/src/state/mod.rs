@@ -52,6 +52,11 @@ pub(crate) struct State {
 }
 
 impl State {
+    #[cfg(feature = "sim")]
+    pub(crate) fn set_threshold(&mut self, percent: u8) {
+        self.threshold = Threshold::new(String::new(), percent);
+    }
+
     /// The state at a checkpoint, without its replicas.
     pub(crate) fn new(options: &OpenOptions, root: &Root, bitmap: Bitmap, journal: Journal, room: MetaRoom) -> Self {
         Self {

@@ -39,6 +39,11 @@ impl Stamps {
         seen.opening != self.opening && seen.batch > self.opened_at
     }
 
+    /// Every replica has a durable record of an unknown loss, which covers whatever else is revealed.
+    pub(crate) fn accept_reversion(&mut self) {
+        self.opened_at = u64::MAX;
+    }
+
     pub(crate) fn of(&self, peer: PoolId) -> Option<Stamp> {
         self.peers.get(&peer).copied()
     }

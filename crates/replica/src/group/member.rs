@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use ballast_api::control::Lag;
+use ballast_api::control::{DamagedRange, Lag, Slowness};
+use ballast_api::health::{MAX_LAG_BYTES, MAX_LAG_ENTRIES, MAX_LAG_MILLIS};
 use ballast_api::{BLOCK_SIZE, BlockCount, Lba, PoolId, ReplicaId, VolumeId};
 use ballast_pool::{Admission, BlockData, Pool, PoolError, Replica, ReplicaConfig, SpaceLimit};
 use bytes::Bytes;
@@ -15,10 +16,13 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::compaction::{Signals, compact_log};
+use super::damage::Damage;
+use super::handover::Handover;
 use super::metrics::{group_view, has_settled};
 use super::owner::OwnerSlot;
 use super::quiet::Quiet;
 use super::salvage::generation;
+use super::verify::Verifier;
 use crate::model::codec::decode_vote;
 use crate::model::lag::ReplicationErrors;
 use crate::model::membership::{CAUGHT_UP, GroupView, MemberView, check_voters};
@@ -30,13 +34,17 @@ use crate::rebuild::rounds::PartialRebuild;
 use crate::rebuild::transfers::Transfers;
 use crate::replication::acks::{Acks, Message};
 use crate::replication::network::{Cloned, Network};
+use crate::replication::pacer::Pacer;
 use crate::replication::witness::Feed;
 use crate::storage::Raft;
+use crate::storage::digests::{Digest, Digests};
+use crate::storage::early_ack::EarlyAcks;
 use crate::storage::log_store::LogStore;
 use crate::storage::state_machine::{StateMachine, VolumeView};
 use crate::transport::directory::Directory;
 use crate::transport::link::LinkError;
 use crate::transport::repair::read_blocks;
+use crate::transport::throttle::Escalation;
 
 /// The leader serves a read locally if a quorum confirmed its leadership within this time. No other
 /// leader can exist before the lease ends; this is shorter, to allow for a fast clock.
@@ -51,6 +59,8 @@ const CONFIRM_WAIT: Duration = Duration::from_secs(6);
 /// timeout for a silent leader.
 const WITHDRAW_WAIT: Duration = Duration::from_secs(2);
 
+/// How long a read waits for the leader's disk to store a write that the followers have committed.
+const APPLY_WAIT: Duration = Duration::from_secs(30);
 /// The delay before asking the core again when the acknowledgements do not support its response.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(5);
 
@@ -114,6 +124,13 @@ pub struct Member {
     acks: Acks,
     quiet: Arc<Quiet>,
     errors: ReplicationErrors,
+    early: Arc<EarlyAcks>,
+    pacer: Arc<Pacer>,
+    escalation: Arc<Escalation>,
+    handover: Handover,
+    damage: Damage,
+    digests: Digests,
+    verifier: Verifier,
     /// After a restart; see [`Member::is_bound`].
     votes_from: Option<tokio::time::Instant>,
     /// Why it stepped down for good; see [`Member::withdraw`].
@@ -131,7 +148,7 @@ impl MemberConfig {
 impl Member {
     /// Starts the member whose replica is in `pool`.
     pub async fn start(pool: Pool, volume: VolumeId, directory: Directory) -> Result<Self, MemberError> {
-        let store = pool.replica(volume)?;
+        let (store, directory) = (pool.replica(volume)?, directory.for_group());
         let may_have_followed = store.hard_state().is_some();
         let replica_config = store.config();
         let config: MemberConfig = postcard::from_bytes(&replica_config.user)?;
@@ -144,17 +161,21 @@ impl Member {
         let acks = network.answered();
         let errors = network.errors();
         let witness = network.witness();
+        let (early, pacer, escalation) = (log.early_acks(), network.pacer(), network.escalation());
+        let handover = Handover::new(network.mute_switch());
         let is_witness = config.replica.is_witness();
         store.track_changes_after(0);
         let signals = Signals { asked: purge, unreadable: log.unreadable(), purging: network.purging() };
         let machine = StateMachine::open(store.clone()).await.map_err(|e| MemberError::Start(e.to_string()))?;
-        let view = machine.view();
+        let machine = machine.reporting_to(early.clone());
+        let (view, digests) = (machine.view(), machine.digests());
         let mut settings = settings::config();
         Arc::make_mut(&mut settings).enable_elect = !is_witness;
         let raft = Raft::new(config.replica.0, settings, network, log, machine)
             .await
             .map_err(|e| MemberError::Start(e.to_string()))?;
         witness.attach(raft.metrics());
+        directory.attach_group(raft.metrics());
         let watch = Watch {
             store: store.clone(),
             raft: raft.clone(),
@@ -190,6 +211,13 @@ impl Member {
             acks,
             quiet,
             errors,
+            early,
+            pacer,
+            escalation,
+            handover,
+            damage: Damage::default(),
+            digests,
+            verifier: Verifier::default(),
             votes_from,
             withdrawn: OnceLock::new(),
             background,
@@ -234,7 +262,9 @@ impl Member {
 
     /// Call this before each proposal: a quiet leader's lease has expired, and openraft refuses
     /// proposals without one. It takes one round trip after a quiet period, and none otherwise.
+    /// It also waits while a leadership transfer holds writes.
     pub async fn wake(&self) {
+        self.handover.admit_write().await;
         self.quiet.wake().await;
     }
 
@@ -245,6 +275,66 @@ impl Member {
 
     pub(crate) fn quiet(&self) -> &Arc<Quiet> {
         &self.quiet
+    }
+
+    pub(crate) fn directory(&self) -> &Directory {
+        &self.directory
+    }
+
+    pub(crate) fn early_acks(&self) -> &EarlyAcks {
+        &self.early
+    }
+
+    pub(crate) fn pacer(&self) -> &Pacer {
+        &self.pacer
+    }
+
+    pub(crate) fn handover(&self) -> &Handover {
+        &self.handover
+    }
+
+    pub(crate) fn verifier(&self) -> &Verifier {
+        &self.verifier
+    }
+
+    pub(super) fn damage(&self) -> &Damage {
+        &self.damage
+    }
+
+    /// The first ranges that cannot be read or repaired, and the number of such blocks.
+    pub(crate) fn damaged_ranges(&self) -> (Vec<DamagedRange>, u64) {
+        self.damage.report()
+    }
+
+    /// The hash of the maps at verification entry `index`.
+    pub(crate) fn digest(&self, index: u64) -> Digest {
+        let applied = self.raft.metrics().borrow_watched().last_applied.map_or(0, |id| id.index);
+        if self.store.is_rebuilding() { Digest::Missing } else { self.digests.get(index, applied) }
+    }
+
+    /// Tells the pacer which follower, if any, writes should wait for.
+    pub(super) fn update_pace(&self) {
+        let leading = (!self.is_quiet()).then(|| {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let group = group_view(&metrics, tokio::time::Instant::now())?;
+            Some((group, metrics.current_term, metrics.last_applied?.index))
+        });
+        let laggard = leading.flatten().and_then(|(group, term, applied)| {
+            let followers =
+                group.members.iter().filter(|(id, other)| other.voter && !id.is_witness() && other.matched < applied);
+            let lagging = followers.filter_map(|(id, other)| {
+                let lag = self.lag(*id, &group, term, applied)?;
+                let is_far = applied - other.matched > MAX_LAG_ENTRIES
+                    || lag.bytes > MAX_LAG_BYTES
+                    || lag.millis > MAX_LAG_MILLIS;
+                let is_worth_it = lag.bypassed || (is_far && self.directory.slowness(other.pool) == Slowness::None);
+                // A rebuild has its own rate limit, and slows writes only if they outran the last one.
+                (is_worth_it && (!lag.needs_rebuild || self.escalation.is_repeat(*id))).then_some((*id, lag.bypassed))
+            });
+            lagging.max_by_key(|(_, is_bypassed)| *is_bypassed)
+        });
+        self.pacer.update(laggard);
     }
 
     /// The volume's blocks on this pool.
@@ -427,8 +517,23 @@ impl Member {
         self.votes_from.is_some_and(|from| tokio::time::Instant::now() < from)
     }
 
+    /// Waits until the map shows every acknowledged write to a range. Fails if the disk takes too long.
+    pub(crate) async fn await_writes(&self, lba: Lba, count: BlockCount) -> Result<(), PoolError> {
+        let mut visible = std::pin::pin!(self.early.wait_until_visible(lba.0..lba.0.saturating_add(count.0)));
+        if futures_util::FutureExt::now_or_never(&mut visible).is_some() {
+            return Ok(());
+        }
+        let late = |_| PoolError::Io {
+            device: String::from("the journal"),
+            op: "flush",
+            source: std::io::ErrorKind::TimedOut.into(),
+        };
+        tokio::time::timeout(APPLY_WAIT, visible).await.map_err(late)
+    }
+
     /// Reads blocks, repairing corrupt ones from other replicas.
     pub async fn read(&self, lba: Lba, count: BlockCount) -> Result<BlockData, PoolError> {
+        self.await_writes(lba, count).await?;
         read_blocks(&self.store, &self.directory, lba, count).await
     }
 

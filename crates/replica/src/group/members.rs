@@ -6,7 +6,7 @@ use std::sync::{Arc, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use ballast_api::{BlockCount, ReplicaId, SnapshotId, VolumeId};
-use ballast_pool::{Damage, Pool};
+use ballast_pool::{Damage, Pool, PoolError};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, MissedTickBehavior};
@@ -14,10 +14,12 @@ use tokio::time::{Instant, MissedTickBehavior};
 use super::member::{Member, MemberConfig, MemberError};
 use super::quiet;
 use super::salvage::{self, SalvageError};
+use super::steward::Steward;
 use crate::model::codec::{DecodeError, log_id_of};
 use crate::model::idle::ROUND;
 use crate::replication::idle;
 use crate::transport::directory::Directory;
+use crate::transport::probe::Probe;
 use crate::transport::repair::repair;
 
 /// The polling interval of [`Members::keep_running`].
@@ -43,7 +45,9 @@ struct Failure {
 
 /// The members of a pool process.
 pub struct Members {
-    pool: Pool,
+    /// The directory has a weak reference, so that it does not keep the pool open.
+    pool: Arc<Pool>,
+    steward: std::sync::Mutex<Steward>,
     directory: Directory,
     running: RwLock<HashMap<VolumeId, Arc<Member>>>,
     /// Replicas that could not be started, and why. They stay in the pool and are shown in the status.
@@ -57,13 +61,16 @@ impl Members {
     /// Starts a member for each replica of the pool.
     pub async fn start(pool: Pool, directory: Directory) -> Arc<Self> {
         let members = Arc::new(Self {
-            pool: pool.clone(),
+            pool: Arc::new(pool.clone()),
+            steward: std::sync::Mutex::new(Steward::new(&pool)),
             directory,
             running: RwLock::default(),
             failed: RwLock::default(),
             changing: Mutex::new(()),
             stopping: AtomicBool::new(false),
         });
+        members.directory.prober().attach(&members.pool);
+        tokio::spawn(run_steward(Arc::downgrade(&members)));
         tokio::spawn(repair_scrub_findings(pool.damages(), Arc::downgrade(&members)));
         tokio::spawn(check_idle_groups(Arc::downgrade(&members)));
         for volume in pool.replicas() {
@@ -111,6 +118,30 @@ impl Members {
         idle::respond(request, |check| {
             is_open && self.get(VolumeId::from_bytes(check.volume)).is_some_and(|member| member.quiet().confirm(check))
         })
+    }
+
+    /// Responds to another pool's probe.
+    pub(crate) async fn respond_to_probe(&self, request: &Probe) -> Result<Probe, PoolError> {
+        let (prober, sender) = (self.directory.prober(), request.pool());
+        prober.check(request).await?;
+        // A copy of a pool has another opening than the one at that pool's address.
+        let is_other = |opening: u64| opening != request.stamp().opening;
+        let suspect = self
+            .directory
+            .link(sender)
+            .ok()
+            .filter(|link| link.health().report().is_some_and(|last| is_other(last.stamp().opening)));
+        let is_duplicate = match suspect {
+            Some(link) => link.current_opening().await.is_some_and(is_other),
+            None => false,
+        };
+        let mut response = prober.compose(sender).ok_or(PoolError::Closed)?;
+        response.is_duplicate = is_duplicate;
+        Ok(response)
+    }
+
+    fn steward(&self) -> std::sync::MutexGuard<'_, Steward> {
+        self.steward.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Creates and starts a replica, empty or cloned from another volume's snapshot. Idempotent.
@@ -194,6 +225,7 @@ impl Members {
     /// Stops all members.
     pub async fn stop(&self) {
         self.stopping.store(true, Ordering::SeqCst);
+        self.steward().stop();
         let members: Vec<_> =
             self.running.write().unwrap_or_else(PoisonError::into_inner).drain().map(|(_, member)| member).collect();
         for member in members {
@@ -287,7 +319,7 @@ impl Members {
         if let Some(last) = log.last.filter(|last| Some(last.index) > log.durable) {
             store.wait_durable(last.index).await?;
         }
-        let member = Arc::new(Member::start(self.pool.clone(), volume, self.directory.clone()).await?);
+        let member = Arc::new(Member::start(Pool::clone(&self.pool), volume, self.directory.clone()).await?);
         self.running.write().unwrap_or_else(PoisonError::into_inner).insert(volume, member.clone());
         self.failed.write().unwrap_or_else(PoisonError::into_inner).remove(&volume);
         Ok(member)
@@ -310,12 +342,27 @@ async fn check_idle_groups(members: Weak<Members>) {
     }
 }
 
+/// Runs until the members are stopped or dropped.
+async fn run_steward(members: Weak<Members>) {
+    loop {
+        tokio::time::sleep(ROUND).await;
+        let Some(members) = members.upgrade() else { return };
+        let mut steward = members.steward();
+        if members.is_stopping() {
+            return;
+        }
+        steward.run_round(&members.pool, &members.directory, &members.all());
+    }
+}
+
 /// Repairs the blocks that scrubs report, until the pool closes. The scrub verifies the result.
 async fn repair_scrub_findings(mut damages: mpsc::Receiver<Damage>, members: Weak<Members>) {
     while let Some(damage) = damages.recv().await {
         let Some(members) = members.upgrade() else { return };
         if let Ok(store) = members.pool().replica(damage.volume) {
-            let _ = repair(&store, members.directory(), damage.lba, damage.crc).await;
+            let member = members.get(damage.volume);
+            let directory = member.as_ref().map_or(members.directory(), |member| member.directory());
+            let _ = repair(&store, directory, damage.lba, damage.crc).await;
         }
     }
 }

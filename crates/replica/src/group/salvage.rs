@@ -66,5 +66,8 @@ pub(crate) async fn force_sole_member(store: &Replica, id: ReplicaId, generation
     append.await.map_err(|_| PoolError::Closed)??;
     store.wait_durable(log_id.index).await?;
     store.note_committed(mark_of(&log_id));
+    if let Some(lost) = store.lost_tail() {
+        store.narrow_lost_tail(lost, None);
+    }
     Ok(())
 }

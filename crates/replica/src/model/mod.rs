@@ -4,9 +4,13 @@ pub mod codec;
 pub(crate) mod idle;
 pub(crate) mod lag;
 pub mod membership;
+pub(crate) mod pacing;
 #[cfg(feature = "sim")]
 pub mod planted;
+pub(crate) mod recovery;
 pub(crate) mod retention;
 pub mod settings;
+pub(crate) mod slowness;
 pub(crate) mod types;
+pub(crate) mod verdict;
 pub mod volume;

@@ -15,6 +15,8 @@ pub enum Bug {
     StaleLeader,
     /// A delta rebuild leaves out trims.
     MissedTrim,
+    /// Pools ignore that a peer has seen batches which they lack.
+    UnnoticedReversion,
 }
 
 thread_local! {

@@ -48,6 +48,9 @@ pub static REBUILD_ENTRIES: AtomicU64 = AtomicU64::new(HOLD_ENTRIES / 2);
 
 pub use self::REBUILD_ENTRIES as IMAGE_ENTRIES;
 
+/// Blocks of one volume that a leader acknowledges before its own disk has them: 16 MiB.
+pub(crate) const AHEAD_BLOCKS: u64 = 4096;
+
 /// The configuration of every group.
 pub fn config() -> Arc<Config> {
     Arc::new(Config {
@@ -65,6 +68,10 @@ pub fn config() -> Arc<Config> {
         // A follower is served from the log for as long as the log has what it needs.
         replication_lag_threshold: u64::MAX / 2,
         install_snapshot_timeout: 3_600_000,
+        // A follower may have lost entries that it had acknowledged (model/recovery.rs).
+        allow_log_reversion: Some(true),
+        // The core must not block on a slow disk while writes are acknowledged ahead of it.
+        state_machine_channel_size: Some(2 * AHEAD_BLOCKS),
         enable_pre_vote: Some(true),
         // A leader that restarts must win an election: its lease may have gone to another one meanwhile.
         enable_leader_restore: Some(false),

@@ -77,6 +77,12 @@ pub enum Command {
     },
 }
 
+impl Command {
+    /// Makes every replica hash its maps (`group/verify.rs`). It is a growth to no blocks, which older
+    /// versions apply without effect.
+    pub(crate) const VERIFY: Self = Self::Grow { blocks: BlockCount(0) };
+}
+
 /// A snapshot's user-visible metadata; the pool holds its contents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotNote {

@@ -4,5 +4,6 @@
 pub(crate) mod acks;
 pub(crate) mod idle;
 pub mod network;
+pub(crate) mod pacer;
 pub mod pipeline;
 pub(crate) mod witness;

@@ -4,10 +4,12 @@
 mod catch_up;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ballast_api::replica::peer_request::Op;
 use ballast_api::{PoolId, ReplicaId, VolumeId, replica as wire};
+use ballast_pool::Replica;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use openraft::OptionalSend;
@@ -19,6 +21,7 @@ use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, TransferLeader
 use tokio::sync::{Notify, watch};
 
 use super::acks::Acks;
+use super::pacer::Pacer;
 use super::pipeline::{self, AppendResult, Parts, Purge, append_to_wire, bad_response, follows, message, rpc_error};
 use super::witness::Feed;
 use crate::model::codec::{log_id_to_wire, vote_to_wire};
@@ -26,6 +29,7 @@ use crate::model::lag::ReplicationErrors;
 use crate::model::types::{Config, MemberNode};
 use crate::rebuild::transfers::Transfers;
 use crate::storage::log_store::LogStore;
+use crate::storage::loss::loss_of;
 use crate::transport::directory::Directory;
 use crate::transport::link::{Link, LinkError};
 use crate::transport::response;
@@ -45,6 +49,9 @@ pub struct Network {
     cloned: Option<Cloned>,
     purging: watch::Sender<Purge>,
     unreadable: watch::Receiver<u64>,
+    store: Replica,
+    pacer: Arc<Pacer>,
+    is_muted: Arc<AtomicBool>,
 }
 
 /// Replication state for a cloned volume. Its log lacks the initial contents, so new members need a
@@ -81,7 +88,23 @@ impl Network {
             cloned,
             purging,
             unreadable,
+            store: log.replica().clone(),
+            pacer: Arc::default(),
+            is_muted: Arc::default(),
         }
+    }
+
+    pub(crate) fn pacer(&self) -> Arc<Pacer> {
+        self.pacer.clone()
+    }
+
+    pub(crate) fn escalation(&self) -> Arc<Escalation> {
+        self.escalation.clone()
+    }
+
+    /// While this is set, the leader sends no heartbeats and opens no streams.
+    pub(crate) fn mute_switch(&self) -> Arc<AtomicBool> {
+        self.is_muted.clone()
     }
 
     pub(crate) fn witness(&self) -> Arc<Feed> {
@@ -113,6 +136,20 @@ struct NoConnection(ReplicaId);
 #[derive(Debug, thiserror::Error)]
 #[error("the volume is a clone; replica {0} will be rebuilt once the first log entries are purged")]
 struct NeedsRebuild(ReplicaId);
+
+#[derive(Debug, thiserror::Error)]
+enum Withheld {
+    #[error("this replica does not campaign until it is repaired")]
+    Campaign,
+    #[error("this leader is giving way to another")]
+    Muted,
+}
+
+impl From<Withheld> for RPCError<Config> {
+    fn from(why: Withheld) -> Self {
+        Self::Unreachable(Unreachable::new(&why))
+    }
+}
 
 impl RaftNetworkFactory<Config> for Network {
     type Network = Client;
@@ -153,6 +190,19 @@ impl Client {
         self.network.directory.link(self.pool)
     }
 
+    fn check_not_muted(&self) -> Result<(), Withheld> {
+        if self.network.is_muted.load(Ordering::Relaxed) { Err(Withheld::Muted) } else { Ok(()) }
+    }
+
+    async fn ask_for_vote(&self, op: Op) -> Result<VoteResponse<Config>, RPCError<Config>> {
+        // A new connection's probe may reveal a loss, so it comes first.
+        self.link().map_err(rpc_error)?.reach().await.map_err(rpc_error)?;
+        if loss_of(&self.network.store).is_some() || self.network.store.has_diverged() {
+            return Err(Withheld::Campaign.into());
+        }
+        response::decode_vote(&self.call(op).await?).map_err(bad_response)
+    }
+
     async fn call(&self, op: Op) -> Result<bytes::Bytes, RPCError<Config>> {
         #[cfg(feature = "sim")]
         let op = crate::model::planted::hide_stale_log(op, self.to);
@@ -174,6 +224,7 @@ impl NetStreamAppend<Config> for Client {
             if self.heartbeat {
                 // A single message; it must not wait behind a pipeline of payloads.
                 let Some(request) = input.next().await else { return Ok(stream::empty().boxed()) };
+                self.check_not_muted()?;
                 let message = message(&request);
                 let bytes = self.call(Op::Heartbeat(append_to_wire(request))).await?;
                 let response = response::decode_append(&bytes).map_err(bad_response)?;
@@ -195,6 +246,7 @@ impl NetStreamAppend<Config> for Client {
                 }
             };
             let Some(first) = first else { return Ok(stream::empty().boxed()) };
+            self.check_not_muted()?;
             let is_first = first.prev_log_id.is_none() && !first.entries.is_empty();
             if is_first
                 && let Some(cloned) = self.network.cloned.as_ref().filter(|cloned| !cloned.first.contains(&self.to))
@@ -217,6 +269,7 @@ impl NetStreamAppend<Config> for Client {
                 sender,
                 receiver,
                 acks: network.acks.clone(),
+                pacer: network.pacer.clone(),
                 errors: network.errors.clone(),
                 appended: network.appended.clone(),
                 purging: network.purging.subscribe(),
@@ -232,8 +285,7 @@ impl NetVote<Config> for Client {
         rpc: VoteRequest<Config>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
-        let bytes = self.call(Op::Vote(vote_request_to_wire(&rpc))).await?;
-        response::decode_vote(&bytes).map_err(bad_response)
+        self.ask_for_vote(Op::Vote(vote_request_to_wire(&rpc))).await
     }
 
     async fn pre_vote(
@@ -241,8 +293,7 @@ impl NetVote<Config> for Client {
         rpc: VoteRequest<Config>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
-        let bytes = self.call(Op::PreVote(vote_request_to_wire(&rpc))).await?;
-        response::decode_vote(&bytes).map_err(bad_response)
+        self.ask_for_vote(Op::PreVote(vote_request_to_wire(&rpc))).await
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::{ReplicaId, VolumeId, replica as wire};
@@ -13,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, Sleep};
 
 use super::acks::{Acks, Message};
+use super::pacer::Pacer;
 use crate::model::codec::{DecodeError, entry_to_wire, log_id_to_wire, vote_to_wire};
 use crate::model::lag::ReplicationErrors;
 use crate::model::settings::COMMIT_DELAY;
@@ -62,6 +64,7 @@ pub(super) struct Parts<S> {
     pub sender: StreamSender,
     pub receiver: StreamReceiver,
     pub acks: Acks,
+    pub pacer: Arc<Pacer>,
     pub errors: ReplicationErrors,
     /// The last entry of our own log.
     pub appended: watch::Receiver<u64>,
@@ -79,7 +82,9 @@ struct Pipeline<S> {
     input: Option<S>,
     sender: Option<StreamSender>,
     receiver: StreamReceiver,
-    in_flight: VecDeque<Message>,
+    /// With the blocks of payload in each.
+    in_flight: VecDeque<(Message, u64)>,
+    pacer: Arc<Pacer>,
     /// When the last response arrived.
     heard: Instant,
     acks: Acks,
@@ -101,7 +106,8 @@ pub(super) fn responses<S>(parts: Parts<S>) -> BoxStream<'static, AppendResult>
 where
     S: Stream<Item = AppendEntriesRequest<Config>> + Unpin + Send + 'static,
 {
-    let Parts { volume, to, first, input, sender, receiver, acks, errors, appended, purging, unreadable } = parts;
+    let Parts { volume, to, first, input, sender, receiver, acks, pacer, errors, appended, purging, unreadable } =
+        parts;
     let pipeline = Pipeline {
         volume,
         to,
@@ -111,6 +117,7 @@ where
         sender: Some(sender),
         receiver,
         in_flight: VecDeque::with_capacity(IN_FLIGHT),
+        pacer,
         heard: Instant::now(),
         acks,
         errors,
@@ -144,7 +151,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin + Send> Pipeline<S> 
             tokio::select! {
                 biased;
                 response = self.receiver.next(), if !self.in_flight.is_empty() => {
-                    let message = self.in_flight.pop_front();
+                    let (message, blocks) = self.in_flight.pop_front().unzip();
                     self.heard = Instant::now();
                     if let Err(LinkError::Peer(refusal)) = &response {
                         self.errors.record(self.to, refusal.clone());
@@ -158,6 +165,8 @@ impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin + Send> Pipeline<S> 
                     }
                     if let (Some(matched), Ok(Ok(Some(last)))) = (self.matched.as_mut(), &response) {
                         *matched = last.index;
+                        let is_current = last.index >= *self.appended.borrow();
+                        self.pacer.delivered(self.to, blocks.unwrap_or(0), is_current);
                     }
                     return Some(response);
                 }
@@ -198,12 +207,13 @@ impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin + Send> Pipeline<S> 
             self.matched.get_or_insert(request.prev_log_id.map_or(0, |prev| prev.index));
             self.delay.as_mut().reset(Instant::now() + COMMIT_DELAY);
         }
-        self.in_flight.push_back(message(&request));
+        let (message, append) = (message(&request), append_to_wire(request));
+        self.in_flight.push_back((message, append.entries.iter().map(|entry| entry.crcs.len() as u64).sum()));
         let silent = silent_since(&self.in_flight, self.heard);
         // One that hangs takes nothing any more.
         tokio::select! {
             biased;
-            sent = sender.send(append_to_wire(request)) => sent.map_err(rpc_error),
+            sent = sender.send(append) => sent.map_err(rpc_error),
             () = given_up(&mut self.purging, self.matched, silent) => Err(self.too_far_behind()),
         }
     }
@@ -237,8 +247,8 @@ pub(super) async fn must_end(unreadable: &mut watch::Receiver<u64>, matched: Opt
 }
 
 /// Since when a response has been due.
-fn silent_since(in_flight: &VecDeque<Message>, heard: Instant) -> Instant {
-    in_flight.front().map_or(heard, |oldest| oldest.sent.max(heard))
+fn silent_since(in_flight: &VecDeque<(Message, u64)>, heard: Instant) -> Instant {
+    in_flight.front().map_or(heard, |(oldest, _)| oldest.sent.max(heard))
 }
 
 /// Returns when the log must be purged before a follower at `matched` can read it. A response has

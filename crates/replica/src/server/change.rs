@@ -8,32 +8,26 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ballast_api::replica::TransferLeader;
-use ballast_api::replica::peer_request::Op;
 use ballast_api::{PoolId, ReplicaId};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, ForwardToLeader, RaftError};
-use openraft::raft::{Precondition, VoteRequest};
+use openraft::raft::Precondition;
 use openraft::{ChangeMembers, ServerState};
 use tokio::time::{Instant, timeout_at};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
+use crate::group::handover::{self, Reason};
 use crate::group::member::{CONTACT, Member};
 use crate::group::metrics::group_view;
-use crate::model::codec::{log_id_to_wire, vote_to_wire};
 use crate::model::membership::{GroupView, Plan, Refusal, check_voters};
-use crate::model::types::{Config, LogId, MemberNode, Vote};
-use crate::transport::directory::Directory;
+use crate::model::types::{Config, LogId, MemberNode};
 
 /// The trailer that names the leader's pool: its 16 bytes.
 pub const LEADER: &str = "ballast-leader-bin";
 
 /// The caller gets a response within this time, even if the majority is lost meanwhile.
 const TIMEOUT: Duration = Duration::from_secs(10);
-
-/// A transfer waits this long for a moment at which the successor has the whole log.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
 type Change = ChangeMembers<u64, MemberNode>;
 
@@ -110,78 +104,13 @@ pub(super) async fn remove_learner(member: &Member, replica: ReplicaId) -> Resul
 }
 
 /// Makes `to` the leader.
-///
-/// The successor is elected without waiting for the lease, so this member must stop serving reads
-/// first. openraft's own transfer does not ensure that: the old leader keeps its role, and with it
-/// the lease of [`Member::confirm_leadership`], until it hears of the new term.
-pub(super) async fn transfer_leadership(member: &Member, directory: &Directory, to: ReplicaId) -> Result<(), Status> {
-    let asked = Instant::now();
-    let (view, _) = leaders_view(member, asked)?;
-    if to == member.config().replica {
-        return Ok(());
-    }
-    let link = directory.link(check_successor(&view, to)?);
-    let link = link.map_err(|error| Status::failed_precondition(error.to_string()))?;
-    let request = step_down_for(member, to, asked).await?;
-    tracing::info!(volume = %member.volume(), %to, "stepped down to transfer the leadership");
-    let wait = member.raft().wait(Some(TIMEOUT));
-    let handover = async {
-        // Reads check the metrics, which lag behind the vote.
-        wait.metrics(|metrics| metrics.state != ServerState::Leader, "stepped down").await.ok()?;
-        link.call(member.volume(), to, Op::TransferLeader(request)).await.ok()?;
-        wait.metrics(|metrics| metrics.current_leader == Some(to.0), "the successor leads").await.ok().map(drop)
-    };
-    let done = timeout_at(asked + TIMEOUT, handover).await.ok().flatten();
-    done.ok_or_else(|| Status::unavailable(format!("replica {to} did not take over; the group elects a leader")))
-}
-
-/// The pool of `to`, if the group's membership lets it lead.
-fn check_successor(view: &GroupView, to: ReplicaId) -> Result<PoolId, Status> {
-    if view.joint || !view.committed {
-        return Err(Status::failed_precondition("a membership change is in progress"));
-    }
-    match view.members.get(&to) {
-        Some(successor) if successor.voter && !to.is_witness() => Ok(successor.pool),
-        _ => Err(Status::failed_precondition(format!("replica {to} is not a voter with data, so it cannot lead"))),
-    }
-}
-
-/// Steps down by voting for `to` in the next term, and returns the message that starts its election.
-///
-/// Raft grants that vote only if the successor has the whole log, so writes need not be held: while
-/// one is in flight the vote is refused, and nothing changes.
-async fn step_down_for(member: &Member, to: ReplicaId, asked: Instant) -> Result<TransferLeader, Status> {
-    member.wake().await;
-    _ = member.raft().trigger().heartbeat().await;
-    let mut metrics = member.raft().metrics();
-    let deadline = asked + CATCH_UP_TIMEOUT;
-    loop {
-        let (term, matched) = {
-            let now = metrics.borrow_watched();
-            (now.current_term, now.replication.as_ref().and_then(|matched| *matched.get(&to.0)?))
-        };
-        let (view, _) = leaders_view(member, asked)?;
-        check_successor(&view, to)?;
-        let silent = view.members.iter().find(|(_, other)| other.voter && !other.in_contact).map(|(id, _)| *id);
-        if let Some(last) = matched.filter(|last| silent.is_none() && last.index >= view.last) {
-            let mut vote = VoteRequest::new(Vote::new(term + 1, to.0), Some(last));
-            vote.leadership_transfer = true;
-            if member.raft().vote(vote).await.map_err(|_| stopped())?.vote_granted {
-                let from = vote_to_wire(&Vote::new_committed(term, member.config().replica.0));
-                return Ok(TransferLeader { from: Some(from), to: to.0, last_log: Some(log_id_to_wire(&last)) });
-            }
-        }
-        match timeout_at(deadline, metrics.changed()).await {
-            Ok(Err(_)) => return Err(stopped()),
-            Ok(Ok(())) if Instant::now() < deadline => {}
-            _ => {
-                return Err(match silent {
-                    Some(id) => Status::failed_precondition(format!("replica {id} is not responding to the leader")),
-                    None => Status::aborted(format!("replica {to} did not catch up with the writes; retry")),
-                });
-            }
-        }
-    }
+pub(super) async fn transfer_leadership(member: &Member, to: ReplicaId, reason: Reason) -> Result<(), Status> {
+    handover::transfer(member, to, reason).await.map_err(|error| match error {
+        handover::Error::NotLeader => not_leader(member, member.leader_pool()),
+        handover::Error::Behind(_) | handover::Error::Busy => Status::aborted(error.to_string()),
+        handover::Error::Stopped | handover::Error::NotTakenOver(_) => Status::unavailable(error.to_string()),
+        _ => Status::failed_precondition(error.to_string()),
+    })
 }
 
 /// This leader's view of the group, and the membership entry it is based on. A member is in contact

@@ -8,14 +8,15 @@ use ballast_api::control::{
     AddDevicesRequest, AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, Empty, FormGroupRequest,
     GrowVolumeRequest, Member as WireMember, NewDevice, PeerTable, PoolStatus, RemoveLearnerRequest, ReplicaStatus,
     SalvageRequest, ScrubRequest, ScrubStatus, SnapshotRequest, SnapshotUsage, SnapshotUsageReply,
-    TransferLeadershipRequest, VolumeRef,
+    TransferLeadershipRequest, Verification, VolumeRef,
 };
 use ballast_api::{BlockCount, PoolId, ReplicaId, SnapshotId, VolumeId};
 use ballast_pool::{DeviceConfig, PoolError};
 use tonic::{Request, Response, Status};
 
 use super::status::{device_status, replica_status, wire_peer};
-use super::{change, grow, scrub, snapshots};
+use super::{change, grow, integrity, scrub, snapshots};
+use crate::group::handover::Reason;
 use crate::group::member::{Member, MemberConfig, MemberError};
 use crate::group::members::{Members, Only};
 use crate::group::salvage::SalvageError;
@@ -156,13 +157,19 @@ impl PoolControl for ControlService {
     ) -> Result<Response<Empty>, Status> {
         let request = request.into_inner();
         self.check_pool(&request.pool)?;
-        let (member, members) = (self.member(&request.volume)?, self.members.clone());
+        let member = self.member(&request.volume)?;
         // In its own task, so that a leader that has stepped down notifies its successor if the caller hangs up.
         let transfer = tokio::spawn(async move {
-            change::transfer_leadership(&member, members.directory(), ReplicaId(request.replica)).await
+            change::transfer_leadership(&member, ReplicaId(request.replica), Reason::Requested).await
         });
         transfer.await.map_err(|error| Status::internal(error.to_string()))??;
         Ok(Response::new(Empty {}))
+    }
+
+    async fn verify_volume(&self, request: Request<VolumeRef>) -> Result<Response<Verification>, Status> {
+        let request = request.into_inner();
+        self.check_pool(&request.pool)?;
+        integrity::verify(self.member(&request.volume)?).await.map(Response::new)
     }
 
     async fn grow_volume(&self, request: Request<GrowVolumeRequest>) -> Result<Response<Empty>, Status> {
@@ -236,7 +243,14 @@ impl PoolControl for ControlService {
         let stats = pool.stats();
         let devices = stats.devices.iter().map(device_status).collect();
         let mirrored = stats.devices.iter().any(|device| !device.sides.is_empty());
+        let (directory, latency) = (self.members.directory(), pool.latency());
+        let micros = |time: Option<std::time::Duration>| time.map(|time| time.as_micros() as u64);
         Ok(Response::new(PoolStatus {
+            slow: directory.prober().slowness().into(),
+            write_latency_us: micros(latency.write),
+            read_latency_us: micros(latency.read),
+            slow_links: directory.slow_links().into_iter().map(PoolId::to_bytes).collect(),
+            duplicate: directory.prober().is_duplicate(),
             pool: pool.id().to_bytes(),
             name: self.name.clone(),
             capacity_bytes: stats.capacity_bytes,

@@ -5,6 +5,7 @@ pub mod change;
 pub mod control;
 pub mod data;
 pub mod departure;
+mod detour;
 mod grow;
 mod integrity;
 mod open;

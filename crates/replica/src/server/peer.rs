@@ -7,17 +7,19 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use ballast_api::replica::peer_request::Op;
 use ballast_api::replica::peer_response::Answer;
 use ballast_api::replica::{Append, PeerRequest, PeerResponse, RaftVote};
 use ballast_api::{BLOCK_SIZE, ReplicaId, VolumeId};
-use ballast_pool::{Pool, Replica};
+use ballast_pool::{Pool, Replica, is_lost_block};
 use ballast_rpc::busy_poll::{self, Next};
 use futures_util::{Stream, StreamExt};
 use openraft::EntryPayload;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, StreamAppendResult, TransferLeaderRequest, VoteRequest};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio_stream::wrappers::ReceiverStream;
@@ -26,14 +28,20 @@ use crate::group::member::Member;
 use crate::group::members::Members;
 use crate::group::salvage::generation;
 use crate::model::codec::{DecodeError, entry_from_wire, log_id_from_wire, mark_of, vote_from_wire};
+use crate::model::recovery::Loss;
 use crate::model::types::Config;
 use crate::model::volume::Command;
 use crate::replication::pipeline::IN_FLIGHT;
 use crate::replication::witness;
+use crate::storage::loss::loss_of;
+use crate::transport::probe::{self, Probe};
 use crate::transport::response;
 
 /// Appends of one sequence waiting for the Raft core. It holds a leader's whole window.
 const QUEUE: usize = IN_FLIGHT;
+
+/// How long a heartbeat waits for the appends before it to be flushed.
+const FLUSH_WAIT: Duration = Duration::from_millis(100);
 
 /// Why a message gets an error response.
 #[derive(Debug, thiserror::Error)]
@@ -52,6 +60,10 @@ pub(crate) enum Refusal {
     Overrun,
     #[error("the replica accepts no entries until its rebuild finishes")]
     Rebuilding,
+    #[error("this replica may have lost acknowledged writes, and waits for the other replicas")]
+    Recovering,
+    #[error("malformed probe")]
+    Probe,
     #[error("a witness cannot lead")]
     Witness,
     #[error(transparent)]
@@ -139,10 +151,11 @@ pub(crate) fn member(members: &Members, volume: &[u8], to: ReplicaId) -> Result<
     }
 }
 
-/// Refuses a sender that a salvage has shut out.
+/// Refuses a sender that a salvage has shut out, and everyone while the member cannot tell whom to follow.
 pub(crate) fn check_generation(member: &Member, sender: Option<RaftVote>) -> Result<(), Refusal> {
     match sender {
         Some(vote) if generation(vote.term) < member.generation() => Err(Refusal::Salvaged),
+        _ if loss_of(member.store()) == Some(Loss::Unknown) => Err(Refusal::Recovering),
         _ => Ok(()),
     }
 }
@@ -251,7 +264,7 @@ fn decode_append(append: Append) -> Result<AppendEntriesRequest<Config>, Refusal
             return Err(Refusal::Lengths { index, blocks: entry.crcs.len(), bytes: entry.payload.len() });
         }
         for (block, (data, expected)) in entry.payload.chunks_exact(BLOCK_SIZE).zip(&entry.crcs).enumerate() {
-            if crc32fast::hash(data) != *expected {
+            if crc32fast::hash(data) != *expected && !is_lost_block(data, *expected) {
                 return Err(Refusal::Damaged { index, block });
             }
         }
@@ -282,6 +295,10 @@ fn new_blocks(request: &AppendEntriesRequest<Config>, log: &Replica) -> u64 {
 
 async fn serve_single(members: &Members, reply: &Reply, op: Op) -> Result<Vec<u8>, Refusal> {
     if let Op::IdleCheck(checks) = &op {
+        if reply.volume[..] == probe::ADDRESS.as_bytes()[..] {
+            let response = members.respond_to_probe(&Probe::decode(checks).ok_or(Refusal::Probe)?).await;
+            return response.map(|probe| probe.encode()).map_err(|error| Refusal::Stopped(error.to_string()));
+        }
         return Ok(members.confirm_idle(checks)?);
     }
     let member = member(members, &reply.volume, reply.to)?;
@@ -300,15 +317,18 @@ async fn serve_single(members: &Members, reply: &Reply, op: Op) -> Result<Vec<u8
     if matches!(&op, Op::Vote(vote) | Op::PreVote(vote) if !vote.leadership_transfer) && member.is_bound() {
         return Err(Refusal::Bound);
     }
+    let is_allowed = |loss: Loss| match &op {
+        Op::Vote(vote) | Op::PreVote(vote) => loss.allows_vote(vote.last_log.map(log_id_from_wire)),
+        _ => !matches!(op, Op::TransferLeader(_)),
+    };
+    if !loss_of(member.store()).is_none_or(is_allowed) {
+        return Err(Refusal::Recovering);
+    }
     let raft = member.raft();
     let stopped = |error: String| Refusal::Stopped(error);
     match op {
         Op::Heartbeat(append) => {
-            let request = restrict(&member, decode_append(append)?)?;
-            let prev = request.prev_log_id;
-            let last = request.entries.last().map(RaftEntry::log_id).or(prev);
-            let response = raft.append_entries(request).await.map_err(|e| stopped(e.to_string()))?;
-            Ok(response::encode_append(response.into_stream_result(prev, last)))
+            heartbeat(&member, restrict(&member, decode_append(append)?)?).await.map(response::encode_append)
         }
         Op::Vote(vote) => {
             let response = raft.vote(vote_request(vote)?).await.map_err(|e| stopped(e.to_string()))?;
@@ -329,6 +349,34 @@ async fn serve_single(members: &Members, reply: &Reply, op: Op) -> Result<Vec<u8
             Ok(Vec::new())
         }
         Op::Append(_) | Op::CloseStream(_) | Op::IdleCheck(_) => Ok(Vec::new()),
+    }
+}
+
+/// openraft responds to a heartbeat only when all earlier appends are durable. A slow disk would then
+/// look like a dead member, and cost its leader the lease. A heartbeat claims only entries that were
+/// acknowledged before, so it is enough that the core has seen it and that the vote is durable.
+async fn heartbeat(
+    member: &Member,
+    request: AppendEntriesRequest<Config>,
+) -> Result<StreamAppendResult<Config>, Refusal> {
+    let (raft, vote, prev) = (member.raft(), request.vote, request.prev_log_id);
+    let (last, is_empty) = (request.entries.last().map(RaftEntry::log_id).or(prev), request.entries.is_empty());
+    let follows = async {
+        tokio::time::sleep(FLUSH_WAIT).await;
+        let is_stored = raft.metrics().borrow_watched().vote == vote;
+        let is_there = prev.is_none_or(|prev| member.store().log_mark(prev.index) == Some(mark_of(&prev)));
+        // The core takes its messages in order.
+        is_empty
+            && is_stored
+            && is_there
+            && raft.with_raft_state(move |state| *state.vote_ref() == vote).await.unwrap_or(false)
+    };
+    tokio::select! {
+        biased;
+        response = raft.append_entries(request) => {
+            Ok(response.map_err(|error| Refusal::Stopped(error.to_string()))?.into_stream_result(prev, last))
+        }
+        true = follows => Ok(Ok(prev)),
     }
 }
 

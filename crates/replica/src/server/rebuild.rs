@@ -22,7 +22,7 @@ impl RebuildService {
 }
 
 /// Completes a step even if the leader hangs up, so that steps never overlap.
-async fn detached<T: Send + 'static>(
+pub(super) async fn detached<T: Send + 'static>(
     step: impl Future<Output = Result<T, Status>> + Send + 'static,
 ) -> Result<Response<T>, Status> {
     tokio::spawn(step).await.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)

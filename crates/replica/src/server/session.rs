@@ -4,6 +4,7 @@
 //! keep their order in the log. They then complete concurrently.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ballast_api::replica::failure::Code;
 use ballast_api::replica::volume_request::Op;
@@ -35,6 +36,9 @@ pub(super) const MAX_BLOCKS: u64 = 256;
 /// Blocks in one question for extents: a few hundred KiB of map.
 const MAX_EXTENT_BLOCKS: u32 = 16_384;
 
+/// A target that takes no response for this long has stopped, and must not keep a standby waiting.
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+
 pub(super) type Pending = BoxFuture<'static, VolumeResponse>;
 
 /// Serves a stream until it ends.
@@ -53,7 +57,7 @@ pub(super) async fn serve<S>(
         tokio::select! {
             Some(response) = pending.next() => {
                 busy_poll::message(if pending.is_empty() { Next::Request } else { Next::Answer });
-                if out.send(Ok(response)).await.is_err() {
+                if !send(&out, response).await {
                     break;
                 }
             }
@@ -75,6 +79,18 @@ pub(super) async fn serve<S>(
     // space until then.
     if !pending.is_empty() {
         tokio::spawn(async move { while pending.next().await.is_some() {} });
+    }
+}
+
+/// Returns `false` if the target is gone.
+async fn send(out: &mpsc::Sender<Result<VolumeResponse, tonic::Status>>, response: VolumeResponse) -> bool {
+    #[cfg(feature = "sim")]
+    if ballast_rpc::sim::blocks_for_ever() {
+        return out.send(Ok(response)).await.is_ok();
+    }
+    match out.try_send(Ok(response)) {
+        Err(mpsc::error::TrySendError::Full(response)) => out.send_timeout(response, SEND_TIMEOUT).await.is_ok(),
+        sent => sent.is_ok(),
     }
 }
 
@@ -180,17 +196,20 @@ async fn check_write(member: &Member, write: wire::Write) -> Result<(Command, Ad
 }
 
 pub(super) async fn propose(member: &Arc<Member>, id: u64, command: Command, admission: Option<Admission>) -> Pending {
-    let written = match &command {
-        Command::Write { lba, payload, .. } => Some((*lba, payload.clone())),
-        _ => None,
-    };
     member.wake().await;
+    let (written, early) = match &command {
+        Command::Write { lba, crcs, payload, .. } => {
+            (Some((*lba, payload.clone())), Some(member.early_acks().register(crcs)))
+        }
+        _ => (None, None),
+    };
+    let blocks = written.as_ref().map_or(0, |(_, payload)| (payload.len() / BLOCK_SIZE) as u64);
     let (responder, result) = OneshotResponder::<Config, _>::new_pair();
     if let Err(fatal) = member.raft().client_write_ff(command, Some(responder)).await {
         return ready(failure(id, Code::Unavailable, fatal));
     }
-    let member = member.clone();
-    Box::pin(async move {
+    let (pacing, member) = (member.clone(), member.clone());
+    let mut applied: Pending = Box::pin(async move {
         let result = result.await;
         drop(admission);
         match result {
@@ -216,6 +235,21 @@ pub(super) async fn propose(member: &Arc<Member>, id: u64, command: Command, adm
             Ok(Err(other)) => failure(id, Code::Unavailable, other),
             Err(_) => failure(id, Code::Unavailable, "the replica has stopped"),
         }
+    });
+    let Some(early) = early else { return applied };
+    Box::pin(async move {
+        let response = tokio::select! {
+            biased;
+            response = &mut applied => response,
+            Ok(()) = early => {
+                tokio::spawn(applied);
+                VolumeResponse { id, result: Some(Reply::Done(Done {})) }
+            }
+        };
+        if matches!(response.result, Some(Reply::Done(_))) {
+            pacing.pacer().pace(blocks).await;
+        }
+        response
     })
 }
 
@@ -240,7 +274,11 @@ async fn extents(member: &Member, id: u64, asked: wire::Extents) -> VolumeRespon
     }
     let count = BlockCount(u64::from(asked.blocks.min(MAX_EXTENT_BLOCKS)));
     let rollbacks = member.view().rollbacks();
-    let found = match member.store().extents(Lba(asked.lba), count).await {
+    let found = async {
+        member.await_writes(Lba(asked.lba), count).await?;
+        member.store().extents(Lba(asked.lba), count).await
+    };
+    let found = match found.await {
         Ok(found) => found,
         Err(error) => return Box::pin(read_failure(member, id, &error)).await,
     };

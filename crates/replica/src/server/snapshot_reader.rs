@@ -96,7 +96,7 @@ impl snapshot_reader_server::SnapshotReader for SnapshotReaderService {
                 return Err(status(error));
             };
             let is_new = repaired.replace(lba) != Some(lba);
-            if !is_new || !repair(member.store(), self.0.directory(), Lba(lba), expected).await.unwrap_or(false) {
+            if !is_new || !repair(member.store(), member.directory(), Lba(lba), expected).await.unwrap_or(false) {
                 return Err(status(error));
             }
         }

@@ -14,6 +14,9 @@ use super::snapshots;
 use crate::group::member::{CONTACT, Member};
 use crate::group::metrics::role;
 use crate::model::types::MemberNode;
+use crate::storage::loss::loss_of;
+
+const RECOVERING: &str = "it may have lost acknowledged writes, and waits for the other replicas";
 
 /// A mirror is healthy when all its legs are.
 pub(super) fn device_status(device: &DeviceStats) -> DeviceStatus {
@@ -58,7 +61,10 @@ pub(super) fn replica_status(member: &Member) -> ReplicaStatus {
         "follower" if corrupt_map.is_some() => "failed",
         role => role,
     };
-    let detail = metrics.running_state.as_ref().err().map(ToString::to_string).or(corrupt_map).unwrap_or_default();
+    let recovering = loss_of(member.store()).is_some();
+    let detail = metrics.running_state.as_ref().err().map(ToString::to_string).or(corrupt_map);
+    let detail = detail.or_else(|| recovering.then(|| RECOVERING.to_owned())).unwrap_or_default();
+    let (damage, damaged_blocks) = member.damaged_ranges();
     let membership = &metrics.membership_config;
     let now = Instant::now();
     let view = member.quiet().group_view(&metrics, now.checked_sub(CONTACT).unwrap_or(now));
@@ -77,6 +83,7 @@ pub(super) fn replica_status(member: &Member) -> ReplicaStatus {
             in_contact: seen.map(|seen| seen.in_contact),
             snapshot: rebuild.map(|(sent, total)| SnapshotProgress { blocks_sent: *sent, blocks_total: *total }),
             lag: view.as_ref().and_then(|view| member.lag(ReplicaId(*id), view, metrics.current_term, applied_index)),
+            slow: member.directory().slowness(node.pool).into(),
             error: seen.and_then(|_| member.replication_error(ReplicaId(*id))).unwrap_or_default(),
         }
     };
@@ -107,6 +114,10 @@ pub(super) fn replica_status(member: &Member) -> ReplicaStatus {
         epoch: member.view().epoch().0,
         members,
         detail,
+        recovering,
+        damage,
+        damaged_blocks,
+        verification: member.verifier().last(),
         changing: membership.membership().get_joint_config().len() > 1
             || metrics.committed_membership_config != *membership,
         snapshots: snapshots::list(member),

@@ -25,6 +25,7 @@ use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::watch;
 
+use super::early_ack::EarlyAcks;
 use crate::model::codec::{decode_vote, encode_vote, entry_of, growth_in, log_id_of, mark_of, record_of};
 use crate::model::types::{Config, Entry, LogId, Vote};
 use crate::transport::directory::Directory;
@@ -47,6 +48,11 @@ const INSTALL_POLL: Duration = Duration::from_millis(10);
 /// How long a reader waits for an unreadable entry to be purged.
 const GONE_WAIT: Duration = Duration::from_secs(60);
 
+/// How long an unapplied entry with a damaged block waits for a replica that has it. It is then sent
+/// with that block marked as lost, because nothing after it can commit meanwhile.
+const REPAIR_WAIT: Duration = Duration::from_secs(10);
+const REPAIR_POLL: Duration = Duration::from_millis(500);
+
 /// The log of one volume on this pool. Cloned for each reader.
 #[derive(Clone)]
 pub struct LogStore {
@@ -56,6 +62,7 @@ pub struct LogStore {
     appended: Arc<watch::Sender<u64>>,
     /// See [`LogStore::unreadable`].
     unreadable: watch::Sender<u64>,
+    early: Arc<EarlyAcks>,
 }
 
 impl LogStore {
@@ -69,7 +76,21 @@ impl LogStore {
             expect_growth(&replica, &record);
         }
         let directory = Directory::new(replica.pool().id());
-        Self { replica, directory, appended: Arc::new(watch::Sender::new(last)), unreadable: watch::Sender::default() }
+        Self {
+            replica,
+            directory,
+            appended: Arc::new(watch::Sender::new(last)),
+            unreadable: watch::Sender::default(),
+            early: Arc::new(EarlyAcks::new(last)),
+        }
+    }
+
+    pub(crate) fn early_acks(&self) -> Arc<EarlyAcks> {
+        self.early.clone()
+    }
+
+    pub(crate) fn replica(&self) -> &Replica {
+        &self.replica
     }
 
     /// Sets the peers used for read repair.
@@ -119,17 +140,24 @@ impl LogStore {
                 result => return result,
             }
         }
-        match with_repair(&self.replica, &self.directory, || read(end)).await {
-            Err(error @ PoolError::Corrupt { .. })
-                if self.replica.applied().is_some_and(|mark| mark.index >= start) =>
-            {
-                tracing::warn!(volume = %self.replica.volume(), entry = start, %error, "log entry unreadable; lagging followers will be rebuilt");
-                self.unreadable.send_replace(start);
-                // Whoever waits for this gives up.
-                tokio::time::sleep(GONE_WAIT).await;
-                Err(error)
+        let deadline = tokio::time::Instant::now() + REPAIR_WAIT;
+        loop {
+            match with_repair(&self.replica, &self.directory, || read(end)).await {
+                Err(error @ PoolError::Corrupt { .. })
+                    if self.replica.applied().is_some_and(|mark| mark.index >= start) =>
+                {
+                    tracing::warn!(volume = %self.replica.volume(), entry = start, %error, "log entry unreadable; lagging followers will be rebuilt");
+                    self.unreadable.send_replace(start);
+                    // Whoever waits for this gives up.
+                    tokio::time::sleep(GONE_WAIT).await;
+                    return Err(error);
+                }
+                Err(PoolError::Corrupt { .. }) if tokio::time::Instant::now() < deadline => {
+                    tokio::time::sleep(REPAIR_POLL).await
+                }
+                Err(PoolError::Corrupt { .. }) => return self.replica.read_damaged_entry(start).await,
+                result => return result,
             }
-            result => result,
         }
     }
 
@@ -229,6 +257,7 @@ impl RaftLogStorage<Config> for LogStore {
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         if let Some(committed) = committed {
             self.replica.note_committed(mark_of(&committed));
+            self.early.committed(committed, || self.replica.log_state().durable.unwrap_or(0));
         }
         Ok(())
     }
@@ -251,6 +280,8 @@ impl RaftLogStorage<Config> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        let entries: Vec<Entry> = entries.into_iter().collect();
+        self.early.appending(&entries);
         let records: Vec<LogRecord> = entries.into_iter().map(record_of).collect();
         records.iter().for_each(|record| expect_growth(&self.replica, record));
         let last = records.last().map(|record| record.mark.index);
@@ -283,6 +314,7 @@ impl RaftLogStorage<Config> for LogStore {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
+        self.early.truncated();
         self.replica.truncate_after(last.map(|id| id.index)).await.map_err(to_io)
     }
 

@@ -1,6 +1,9 @@
 //! openraft's storage traits, implemented on a pool: the log store and the state machine.
 
+pub(crate) mod digests;
+pub(crate) mod early_ack;
 pub mod log_store;
+pub(crate) mod loss;
 pub(crate) mod raft_snapshot;
 pub mod state_machine;
 

@@ -4,7 +4,8 @@
 //! Invariants:
 //! * Only entries that are durable on this pool are applied, so the map never points to a block
 //!   that a power loss could take back.
-//! * A read sees every acknowledged write, because the map is updated before the acknowledgement is sent.
+//! * A read sees every acknowledged write, because the map is updated before the acknowledgement is
+//!   sent. `early_ack.rs` has the one exception, for which reads wait.
 //! * A Raft snapshot is a marker, not a copy. It states that the pool's newest checkpoint holds
 //!   everything up to an index, so the log before it may be purged. Contents are sent only when a
 //!   replica needs a rebuild.
@@ -22,6 +23,8 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, Raf
 use openraft::{EntryPayload, OptionalSend};
 use tokio::time::Instant;
 
+use super::digests::{Digests, Job};
+use super::early_ack::EarlyAcks;
 use super::log_store::to_io;
 use super::raft_snapshot::{RebuildData, Snapshot};
 use crate::model::codec::{decode_state, encode_state, entry_of, log_id_of, mark_of};
@@ -124,6 +127,9 @@ pub struct StateMachine {
     /// ago ends what it had begun. Then the pool refuses to apply that again, and the member starts
     /// once more.
     applied: Option<LogId>,
+    early: Arc<EarlyAcks>,
+    digests: Digests,
+    hashing: Option<Job>,
 }
 
 impl StateMachine {
@@ -168,7 +174,17 @@ impl StateMachine {
             replica.apply(applied.index, &[], Some(state)).await.map_err(to_io)?;
         }
         grow(&replica, version.volume.blocks).await?;
-        Ok(Self { replica, view, applied: applied.as_ref().map(log_id_of) })
+        let (applied, early) = (applied.as_ref().map(log_id_of), Arc::default());
+        Ok(Self { replica, view, applied, early, digests: Digests::default(), hashing: None })
+    }
+
+    /// Reports its progress to the log store's [`EarlyAcks`].
+    pub(crate) fn reporting_to(self, early: Arc<EarlyAcks>) -> Self {
+        Self { early, ..self }
+    }
+
+    pub(crate) fn digests(&self) -> Digests {
+        self.digests.clone()
     }
 
     /// What the services read.
@@ -194,6 +210,7 @@ impl StateMachine {
             let forget = self.replica.checkpointed().borrow().map_or(0, |mark| mark.index);
             self.view.push(batch.version.clone(), forget);
         }
+        self.early.applied(last.index, self.view.epoch());
         for (responder, outcome) in batch.responses.drain(..) {
             responder.send(outcome);
         }
@@ -278,6 +295,9 @@ impl RaftStateMachine<Config> for StateMachine {
             if batch.changed || batch.entries.is_multiple_of(APPLY_BATCH) {
                 self.apply_batch(&mut batch).await?;
             }
+            if matches!(&entry.payload, EntryPayload::Normal(command) if *command == Command::VERIFY) {
+                self.hashing = self.digests.start(&self.replica, index).await.map_err(to_io)?;
+            }
         }
         self.apply_batch(&mut batch).await
     }
@@ -303,6 +323,7 @@ impl RaftStateMachine<Config> for StateMachine {
         self.view.versions().clear();
         self.view.push(Version { index, volume, membership }, index);
         self.applied = meta.last_log_id;
+        self.early.applied(index, self.view.epoch());
         Ok(())
     }
 

@@ -1,13 +1,21 @@
 //! The addresses of the other pools. The control plane sets them, and may change them while groups run.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use ballast_api::PoolId;
+use ballast_api::control::Slowness;
+use ballast_api::{PoolId, ReplicaId};
 use ballast_rpc::Endpoint;
+use openraft::RaftMetrics;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::type_config::alias::WatchReceiverOf;
 
 use super::link::{Link, LinkError};
+use super::probe::Prober;
 use super::throttle::Throttle;
+use crate::model::types::Config;
+
+type Metrics = WatchReceiverOf<Config, RaftMetrics<Config>>;
 
 /// The address book of a pool process.
 #[derive(Clone)]
@@ -15,12 +23,51 @@ pub struct Directory {
     own: PoolId,
     links: Arc<Mutex<HashMap<PoolId, Arc<Link>>>>,
     throttle: Arc<Throttle>,
+    prober: Arc<Prober>,
+    /// Set in the copy that one group uses.
+    group: Arc<OnceLock<Metrics>>,
 }
 
 impl Directory {
     /// An empty one, for the pool `own`.
     pub fn new(own: PoolId) -> Self {
-        Self { own, links: Arc::default(), throttle: Arc::default() }
+        Self { own, links: Arc::default(), throttle: Arc::default(), prober: Arc::default(), group: Arc::default() }
+    }
+
+    /// A copy with the same links, for [`Self::attach_group`].
+    pub(crate) fn for_group(&self) -> Self {
+        Self { group: Arc::default(), ..self.clone() }
+    }
+
+    pub(crate) fn attach_group(&self, metrics: Metrics) {
+        _ = self.group.set(metrics);
+    }
+
+    /// The links to the group's other members that store data. Without a membership, all links.
+    pub(crate) fn data_members(&self) -> Vec<Arc<Link>> {
+        let membership = self.group.get().map(|metrics| metrics.borrow_watched().membership_config.clone());
+        let Some(membership) = membership.filter(|stored| stored.log_id().is_some()) else { return self.links() };
+        let others = membership.nodes().filter(|(id, node)| node.pool != self.own && !ReplicaId(**id).is_witness());
+        others.filter_map(|(_, node)| self.link(node.pool).ok()).collect()
+    }
+
+    pub(crate) fn prober(&self) -> &Prober {
+        &self.prober
+    }
+
+    /// In what a pool, or the link to it, is slow.
+    pub(crate) fn slowness(&self, pool: PoolId) -> Slowness {
+        if pool == self.own {
+            return self.prober.slowness();
+        }
+        self.link(pool).map_or(Slowness::None, |link| link.health().slowness())
+    }
+
+    /// The pools to which the link is slow, in order.
+    pub(crate) fn slow_links(&self) -> Vec<PoolId> {
+        let mut pools: Vec<PoolId> = self.table().into_iter().map(|(pool, _)| pool).collect();
+        pools.retain(|pool| self.link(*pool).is_ok_and(|link| link.health().is_link_slow()));
+        pools
     }
 
     pub(crate) fn throttle(&self) -> &Throttle {
@@ -33,8 +80,12 @@ impl Directory {
         let mut new = HashMap::new();
         for (pool, endpoint) in peers {
             let kept = links.remove(&pool).filter(|link| *link.endpoint() == endpoint);
-            new.insert(pool, kept.unwrap_or_else(|| Link::new(self.own, endpoint)));
+            new.insert(
+                pool,
+                kept.unwrap_or_else(|| Link::to_peer(self.own, endpoint, Some((pool, self.prober.clone())))),
+            );
         }
+        self.prober.set_peers(new.keys().copied().collect());
         *links = new;
     }
 

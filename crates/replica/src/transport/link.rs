@@ -1,5 +1,6 @@
-//! The client side of a connection to another pool process: one stream, shared by all groups. It is a
-//! framed stream, or gRPC for an older peer.
+//! The client side of the connections to another pool process, which all groups share. One carries
+//! appends. Heartbeats, votes and probes have their own, so that they never wait behind payload in a
+//! socket buffer. Each is a framed stream, or gRPC for an older peer.
 //!
 //! Each caller registers a route under a unique number, and the reader task delivers each response
 //! to its route. When the connection ends, its routes are dropped and their owners see
@@ -7,7 +8,7 @@
 //! so a response can never reach a later request.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -15,21 +16,26 @@ use ballast_api::replica::peer_request::Op;
 use ballast_api::replica::peer_response;
 use ballast_api::replica::replica_client::ReplicaClient;
 use ballast_api::replica::{PeerRequest, PeerResponse};
-use ballast_api::{PoolId, ReplicaId, VolumeId};
-use futures_util::stream::{BoxStream, PollNext, Stream, StreamExt, select_with_strategy};
+use ballast_api::{PoolId, ReplicaId, VolumeId, protocol};
+use futures_util::stream::{BoxStream, Stream, StreamExt};
 use tokio::sync::{Mutex as AsyncMutex, mpsc, oneshot};
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 use ballast_rpc::framed::{self, Service};
 use ballast_rpc::{Endpoint, EndpointError};
 
+use super::probe::{self, PeerHealth, Probe, Prober};
+
 /// Messages queued towards a peer before senders wait. Memory is bounded by this times the size of an append.
 const QUEUE: usize = 32;
 
-/// The same for heartbeats and votes. They overtake what waits in the other queue: payloads of some volumes must not
-/// cost the others their leaders.
+/// The same for heartbeats, votes and probes.
 const URGENT: usize = 256;
+/// Appends that get no response for this many probes are stalled.
+const STALLED_PROBES: u32 = 3;
 
 /// A connection that is not up after this time is not coming up soon; openraft backs off and asks again.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -78,8 +84,8 @@ enum Route {
 /// The peer ends its side when nobody holds this any more.
 struct Connection {
     out: mpsc::Sender<PeerRequest>,
-    urgent: mpsc::Sender<PeerRequest>,
     responses: Arc<Responses>,
+    reader: AbortHandle,
 }
 
 /// Routes responses to their callers. The reader task holds only this.
@@ -87,9 +93,32 @@ struct Responses {
     routes: Mutex<Option<HashMap<u64, Route>>>,
     /// See [`Link::is_full`]; shared with it.
     full: Arc<AtomicBool>,
+    /// 0 after a response. An append makes it 1, and each probe then adds 1.
+    unanswered: AtomicU32,
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.close();
+    }
 }
 
 impl Connection {
+    fn close(&self) {
+        self.reader.abort();
+        self.responses.full.store(false, Ordering::Relaxed);
+        *self.routes() = None;
+    }
+
+    async fn call(&self, stream: u64, volume: VolumeId, to: ReplicaId, op: Op) -> Result<bytes::Bytes, LinkError> {
+        let (route, wait) = oneshot::channel();
+        self.register(stream, Route::Once(route))?;
+        let _guard = Forget { connection: self, stream };
+        let request = PeerRequest { volume: volume.to_bytes(), to: to.0, stream, seq: 0, op: Some(op) };
+        self.out.send(request).await.map_err(|_| LinkError::Lost)?;
+        result_of(wait.await.map_err(|_| LinkError::Lost)?)
+    }
+
     fn routes(&self) -> MutexGuard<'_, Option<HashMap<u64, Route>>> {
         self.responses.routes()
     }
@@ -115,6 +144,7 @@ impl Responses {
 
     fn deliver(&self, response: PeerResponse) {
         self.full.store(response.full, Ordering::Relaxed);
+        self.unanswered.store(0, Ordering::Relaxed);
         let mut routes = self.routes();
         let Some(routes) = routes.as_mut() else { return };
         match routes.get(&response.stream) {
@@ -130,6 +160,13 @@ impl Responses {
     }
 }
 
+type Slot = AsyncMutex<Option<Arc<Connection>>>;
+
+/// The connection in a slot, if it is up.
+fn established(slot: &Slot) -> Option<Arc<Connection>> {
+    slot.try_lock().ok()?.clone().filter(|connection| connection.routes().is_some())
+}
+
 /// The link to one peer. Connects on first use and again after each loss.
 pub struct Link {
     /// Who we are, told to the peer.
@@ -140,13 +177,22 @@ pub struct Link {
     down: AtomicBool,
     full: Arc<AtomicBool>,
     protocol: Mutex<Option<u32>>,
-    connection: AsyncMutex<Option<Arc<Connection>>>,
+    /// The peer, if it is known, and this pool's side of the probes.
+    probes: Option<(PoolId, Arc<Prober>)>,
+    health: Mutex<PeerHealth>,
+    is_probing: AsyncMutex<()>,
+    appends: Slot,
+    control: Slot,
     channel: AsyncMutex<Option<Channel>>,
 }
 
 impl Link {
     /// A link from pool `own` to `endpoint`, not yet connected.
     pub fn new(own: PoolId, endpoint: Endpoint) -> Arc<Self> {
+        Self::to_peer(own, endpoint, None)
+    }
+
+    pub(super) fn to_peer(own: PoolId, endpoint: Endpoint, probes: Option<(PoolId, Arc<Prober>)>) -> Arc<Self> {
         Arc::new(Self {
             own,
             endpoint,
@@ -154,7 +200,11 @@ impl Link {
             down: AtomicBool::new(false),
             full: Arc::default(),
             protocol: Mutex::default(),
-            connection: AsyncMutex::new(None),
+            probes,
+            health: Mutex::default(),
+            is_probing: AsyncMutex::new(()),
+            appends: Slot::default(),
+            control: Slot::default(),
             channel: AsyncMutex::new(None),
         })
     }
@@ -188,23 +238,70 @@ impl Link {
 
     /// Returns when the peer accepts a connection.
     pub async fn reach(&self) -> Result<(), LinkError> {
-        self.connection().await.map(drop)
+        self.connection(&self.control, URGENT).await.map(drop)
+    }
+
+    pub(crate) fn health(&self) -> MutexGuard<'_, PeerHealth> {
+        self.health.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sends one probe, unless one is in flight, and records the result in [`Link::health`].
+    pub(crate) async fn probe(&self) {
+        let Ok(_one_at_a_time) = self.is_probing.try_lock() else { return };
+        let probed = match self.connection(&self.control, URGENT).await {
+            Ok(connection) => self.exchange(&connection).await,
+            Err(error) => Err(error),
+        };
+        if probed.is_err() {
+            self.health().failed();
+        }
+        // Small messages get through, and appends do not: typically a wrong MTU.
+        let count = |probes: u32| (probes > 0).then(|| probes.saturating_add(1));
+        let waiting = established(&self.appends).and_then(|appends| {
+            appends.responses.unanswered.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count).ok()
+        });
+        let mut health = self.health();
+        let has_fast_disks = health.report().is_some_and(|report| report.latency().write < Some(probe::TIMEOUT / 10));
+        health.observe_link(has_fast_disks && waiting.is_some_and(|probes| probes > STALLED_PROBES));
+    }
+
+    /// The opening of the pool that responds right now on the existing connection.
+    pub(crate) async fn current_opening(&self) -> Option<u64> {
+        let connection = established(&self.control)?;
+        let response = timeout(CONNECT_TIMEOUT, self.exchange(&connection)).await.ok()?.ok()??;
+        Some(response.stamp().opening)
+    }
+
+    /// `None` if this pool or the peer does not do probes. After an error, the connection is closed.
+    async fn exchange(&self, connection: &Connection) -> Result<Option<Probe>, LinkError> {
+        let Some((peer, prober)) = self.probes.as_ref().filter(|_| self.protocol() >= Some(protocol::INTEGRITY)) else {
+            return Ok(None);
+        };
+        let Some(request) = prober.compose(*peer) else { return Ok(None) };
+        let (stream, sent) = (self.next_stream.fetch_add(1, Ordering::Relaxed), Instant::now());
+        let call = connection.call(stream, probe::ADDRESS, ReplicaId(0), Op::IdleCheck(request.encode().into()));
+        let exchange = async {
+            let response = timeout(probe::TIMEOUT, call).await.map_err(|_| LinkError::Lost)??;
+            let refused = |why: &str| LinkError::Peer(why.to_owned());
+            let response = Probe::decode(&response).ok_or_else(|| refused("malformed probe"))?;
+            if response.pool() != *peer {
+                return Err(refused("another pool listens at this address"));
+            }
+            self.health().responded(response, sent);
+            prober.note_response(&response);
+            if response.is_duplicate {
+                return Err(refused("another running pool has this pool's id"));
+            }
+            prober.check(&response).await.map_err(|error| refused(&error.to_string()))?;
+            Ok(Some(response))
+        };
+        exchange.await.inspect_err(|_| connection.close())
     }
 
     /// Sends one message to member `to` of a group and waits for the response.
     pub async fn call(&self, volume: VolumeId, to: ReplicaId, op: Op) -> Result<bytes::Bytes, LinkError> {
-        let connection = self.connection().await?;
-        let stream = self.next_stream.fetch_add(1, Ordering::Relaxed);
-        let (route, wait) = oneshot::channel();
-        connection.register(stream, Route::Once(route))?;
-        // Who is to lead needs the entries that were sent before.
-        let way = if matches!(op, Op::TransferLeader(_)) { &connection.out } else { &connection.urgent };
-        let request = PeerRequest { volume: volume.to_bytes(), to: to.0, stream, seq: 0, op: Some(op) };
-        let guard = Forget { connection: &connection, stream };
-        way.send(request).await.map_err(|_| LinkError::Lost)?;
-        let response = wait.await.map_err(|_| LinkError::Lost)?;
-        drop(guard);
-        result_of(response)
+        let connection = self.connection(&self.control, URGENT).await?;
+        connection.call(self.next_stream.fetch_add(1, Ordering::Relaxed), volume, to, op).await
     }
 
     /// Opens an ordered sequence of appends to member `to` of a group.
@@ -213,7 +310,7 @@ impl Link {
         volume: VolumeId,
         to: ReplicaId,
     ) -> Result<(StreamSender, StreamReceiver), LinkError> {
-        let connection = self.connection().await?;
+        let connection = self.connection(&self.appends, QUEUE).await?;
         let stream = self.next_stream.fetch_add(1, Ordering::Relaxed);
         let (route, responses) = mpsc::unbounded_channel();
         connection.register(stream, Route::Many(route))?;
@@ -262,20 +359,18 @@ impl Link {
         Ok((response.into_inner().boxed(), version.unwrap_or(0)))
     }
 
-    async fn connection(&self) -> Result<Arc<Connection>, LinkError> {
-        let mut slot = self.connection.lock().await;
+    async fn connection(&self, slot: &Slot, queue: usize) -> Result<Arc<Connection>, LinkError> {
+        let mut slot = slot.lock().await;
         if let Some(connection) = slot.as_ref().filter(|connection| connection.routes().is_some()) {
             return Ok(connection.clone());
         }
-        let ((out, requests), (urgent, first)) = (mpsc::channel(QUEUE), mpsc::channel(URGENT));
-        let requests =
-            select_with_strategy(ReceiverStream::new(first), ReceiverStream::new(requests), |()| PollNext::Left);
-        let (mut responses, version) = self.open(requests).await?;
+        let (out, requests) = mpsc::channel(queue);
+        let (mut responses, version) = self.open(ReceiverStream::new(requests)).await?;
         *self.protocol.lock().unwrap_or_else(PoisonError::into_inner) = Some(version);
-        let reader = Arc::new(Responses { routes: Mutex::new(Some(HashMap::new())), full: self.full.clone() });
-        let connection = Arc::new(Connection { out, urgent, responses: reader.clone() });
-        let endpoint = self.endpoint.to_string();
-        tokio::spawn(async move {
+        let routes = Mutex::new(Some(HashMap::new()));
+        let shared = Arc::new(Responses { routes, full: self.full.clone(), unanswered: AtomicU32::new(0) });
+        let (reader, endpoint) = (shared.clone(), self.endpoint.to_string());
+        let task = tokio::spawn(async move {
             let why = loop {
                 match responses.next().await.transpose() {
                     Ok(Some(response)) => reader.deliver(response),
@@ -288,6 +383,8 @@ impl Link {
             *reader.routes() = None;
             reader.full.store(false, Ordering::Relaxed);
         });
+        let connection = Arc::new(Connection { out, responses: shared, reader: task.abort_handle() });
+        self.exchange(&connection).await?;
         *slot = Some(connection.clone());
         Ok(connection)
     }
@@ -332,6 +429,7 @@ impl StreamSender {
             op: Some(Op::Append(append)),
         };
         self.seq += 1;
+        self.connection.responses.unanswered.fetch_max(1, Ordering::Relaxed);
         self.connection.out.send(request).await.map_err(|_| LinkError::Lost)
     }
 }

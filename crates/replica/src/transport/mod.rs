@@ -1,9 +1,10 @@
 //! Connections to other pool processes, and read repair over them.
 //!
-//! One gRPC stream for each pair of pools and each direction carries the Raft messages of all groups.
+//! Two streams for each pair of pools and each direction carry the Raft messages of all groups.
 
 pub mod directory;
 pub mod link;
+pub(crate) mod probe;
 pub(crate) mod repair;
 pub mod response;
 pub(crate) mod throttle;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! checksum mismatch or device read error
-//!   -> ReadVersion on the other pools, until one has an intact copy of that version
+//!   -> ReadVersion on all other members at once, until one has an intact copy of that version
 //!   -> the pool overwrites the corrupt block -> the read is retried
 //! ```
 //! A [`BlockVersion`] identifies the right copy, because versions can share a CRC. The block may be
@@ -13,6 +13,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ballast_api::replica::integrity_client::IntegrityClient;
 use ballast_api::replica::rebuild_client::RebuildClient;
@@ -21,12 +22,16 @@ use ballast_api::replica::{CopyRequest, PositionRequest, VersionRequest};
 use ballast_api::{BLOCK_SIZE, BlockCount, Lba};
 use ballast_pool::{BlockData, BlockVersion, PoolError, Replica};
 use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use tonic::Code;
 use tonic::transport::Channel;
 
 use super::directory::Directory;
 use super::link::Link;
 use crate::model::settings::COMMIT_DELAY;
+
+/// How long a member may take to return a block. This matters only if no other one has it.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Runs `read`, and retries it after each repaired block. Fails if a block cannot be repaired.
 pub(crate) async fn with_repair<T, F>(
@@ -74,15 +79,16 @@ pub(crate) async fn read_blocks(
     }
 }
 
-/// Repairs the damaged versions of a block that should have this CRC. Returns `false` if one remains.
+/// Repairs the damaged versions of a block that should have this CRC. Returns `false` if one remains,
+/// which is then added to the replica's known damage.
 pub(crate) async fn repair(store: &Replica, directory: &Directory, lba: Lba, crc: u32) -> Result<bool, PoolError> {
-    let (volume, others) = (store.volume(), directory.links());
+    let (volume, mut others) = (store.volume(), directory.data_members());
     for attempt in 0..2 {
         // The others may not have stored or applied what was written a moment ago.
         tokio::time::sleep(attempt * 2 * COMMIT_DELAY).await;
         let mut is_repaired = true;
         for version in store.damaged_versions(lba, crc).await? {
-            let Some((payload, from)) = from_others(store, &others, &version).await else {
+            let Some((payload, from)) = from_others(store, &mut others, &version).await else {
                 is_repaired = false;
                 continue;
             };
@@ -94,15 +100,26 @@ pub(crate) async fn repair(store: &Replica, directory: &Directory, lba: Lba, crc
             return Ok(true);
         }
     }
-    tracing::error!(%volume, lba = lba.0, "cannot repair a corrupt block: no reachable replica has a good copy");
+    if !store.known_damage().contains(&(lba, crc)) {
+        tracing::error!(%volume, lba = lba.0, "cannot repair a corrupt block: no reachable replica has a good copy");
+        store.note_damage(lba, crc);
+    }
     Ok(false)
 }
 
-/// An intact copy, and who had it. Pools without a replica of the volume say so at once.
-async fn from_others(store: &Replica, others: &[Arc<Link>], version: &BlockVersion) -> Option<(Bytes, String)> {
-    for link in others {
-        if let Some(payload) = fetch(store, link, version).await {
-            return Some((payload, link.endpoint().to_string()));
+/// The first intact copy that arrives, and who had it. Members that time out are removed from `others`.
+async fn from_others(store: &Replica, others: &mut Vec<Arc<Link>>, version: &BlockVersion) -> Option<(Bytes, String)> {
+    let ask = |link: Arc<Link>| async move {
+        // A member that ignores its probes would cost every read of a lost block the whole timeout.
+        let timeout = if link.health().is_silent() { FETCH_TIMEOUT / 16 } else { FETCH_TIMEOUT };
+        (tokio::time::timeout(timeout, fetch(store, &link, version)).await, link)
+    };
+    let mut asked: FuturesUnordered<_> = others.iter().cloned().map(ask).collect();
+    while let Some((response, link)) = asked.next().await {
+        match response {
+            Ok(Some(payload)) => return Some((payload, link.endpoint().to_string())),
+            Ok(None) => {}
+            Err(_) => others.retain(|other| !Arc::ptr_eq(other, &link)),
         }
     }
     None
@@ -123,10 +140,10 @@ async fn fetch(store: &Replica, link: &Link, version: &BlockVersion) -> Option<B
 /// or if the volume showed this version at every index that the pool may have applied.
 async fn fetch_from_older(store: &Replica, channel: Channel, version: &BlockVersion) -> Option<Bytes> {
     let (volume, lba) = (store.volume().to_bytes(), version.lba());
-    let position = async || {
-        let request = PositionRequest { volume: volume.clone(), to: 0 };
-        let position = RebuildClient::new(channel.clone()).position(request).await.ok()?.into_inner();
-        (!position.rebuilding).then_some(position)
+    let position = || {
+        let (mut client, request) =
+            (RebuildClient::new(channel.clone()), PositionRequest { volume: volume.clone(), to: 0 });
+        async move { Some(client.position(request).await.ok()?.into_inner()).filter(|position| !position.rebuilding) }
     };
     let before = position().await;
     let request = CopyRequest { volume: volume.clone(), lba: lba.0, blocks: 1, crc: None };

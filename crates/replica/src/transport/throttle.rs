@@ -45,6 +45,12 @@ impl Escalation {
         ended.get(&replica).map_or(configured, |(_, rate)| rate.saturating_mul(2))
     }
 
+    /// Whether another rebuild of this replica would directly follow the last one.
+    pub(crate) fn is_repeat(&self, replica: ReplicaId) -> bool {
+        let ended = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        ended.get(&replica).is_some_and(|(at, _)| at.elapsed() < REPEAT_WITHIN)
+    }
+
     pub(crate) fn ended(&self, replica: ReplicaId, rate: u64) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(replica, (Instant::now(), rate));
     }

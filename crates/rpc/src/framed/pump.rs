@@ -1,4 +1,5 @@
-//! Moves frames between a socket and streams of messages, and detects a silent peer.
+//! Moves frames between a socket and streams of messages, and detects a peer that has stopped
+//! sending or reading.
 
 use std::io::{self, IoSlice};
 use std::marker::PhantomData;
@@ -6,6 +7,7 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_util::future::Fuse;
 use futures_util::{FutureExt, Stream, StreamExt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::oneshot;
@@ -33,6 +35,8 @@ pub struct Incoming<M> {
     silent_ticks: u32,
     /// `None` once the stream has ended.
     open: Option<oneshot::Sender<()>>,
+    /// Fires when the peer has stopped reading. It may well go on sending pings.
+    blocked: Fuse<oneshot::Receiver<()>>,
     message: PhantomData<M>,
 }
 
@@ -48,15 +52,20 @@ pub(super) fn start<In: Message, Out: Message>(
     outgoing: impl Stream<Item = Result<Out, Status>> + Send + Unpin + 'static,
 ) -> Incoming<In> {
     let ((socket, writer), (open, closed)) = (tokio::io::split(socket), oneshot::channel());
+    let (report_blocked, blocked) = oneshot::channel();
     tokio::spawn(async move {
         let linger = async {
             _ = closed.await;
             tokio::time::sleep(LINGER).await;
         };
-        // A failed write also fails the next read, which reports it.
+        // Any other failed write also fails the next read, which reports it.
         tokio::select! {
             biased;
-            _ = send(writer, greeting, outgoing) => {}
+            sent = send(writer, greeting, outgoing) => {
+                if sent.is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {
+                    _ = report_blocked.send(());
+                }
+            }
             () = linger => {}
         }
     });
@@ -66,6 +75,7 @@ pub(super) fn start<In: Message, Out: Message>(
         ticks: ticks(),
         silent_ticks: 0,
         open: Some(open),
+        blocked: blocked.fuse(),
         message: PhantomData,
     }
 }
@@ -78,7 +88,7 @@ async fn send<M: Message>(
     let (mut encoder, mut ticks, mut idle) = (Encoder::default(), ticks(), true);
     encoder.raw(&greeting);
     loop {
-        write(&mut socket, &mut encoder).await?;
+        write(&mut socket, &mut encoder, &mut ticks).await?;
         let mut next = tokio::select! {
             biased;
             next = outgoing.next() => next,
@@ -95,8 +105,8 @@ async fn send<M: Message>(
                 Some(Ok(message)) => encoder.message(message),
                 end => {
                     end.and_then(Result::err).inspect(|status| encoder.error(status.message()));
-                    write(&mut socket, &mut encoder).await?;
-                    return socket.shutdown().await;
+                    write(&mut socket, &mut encoder, &mut ticks).await?;
+                    return tokio::time::timeout(SILENCE_TIMEOUT, socket.shutdown()).await?;
                 }
             }
             let ready = (encoder.len() < BATCH_BYTES).then(|| outgoing.next().now_or_never()).flatten();
@@ -106,9 +116,34 @@ async fn send<M: Message>(
     }
 }
 
-async fn write(socket: &mut WriteHalf<Box<dyn Socket>>, encoder: &mut Encoder) -> io::Result<()> {
+/// Polls `step` until it is ready, or fails once it has been blocked for [`SILENCE_TIMEOUT`].
+async fn unless_blocked<T>(
+    ticks: &mut Interval,
+    mut step: impl FnMut(&mut Context<'_>) -> Poll<io::Result<T>>,
+) -> io::Result<T> {
+    let mut blocked_ticks = 0;
+    std::future::poll_fn(|cx| {
+        loop {
+            if let Poll::Ready(result) = step(cx) {
+                return Poll::Ready(result);
+            }
+            ready!(ticks.poll_tick(cx));
+            blocked_ticks += 1;
+            #[cfg(feature = "sim")]
+            if crate::sim::blocks_for_ever() {
+                continue;
+            }
+            if blocked_ticks > SILENT_TICKS {
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            }
+        }
+    })
+    .await
+}
+
+async fn write(socket: &mut WriteHalf<Box<dyn Socket>>, encoder: &mut Encoder, ticks: &mut Interval) -> io::Result<()> {
     while encoder.len() > 0 {
-        let written = std::future::poll_fn(|cx| {
+        let written = unless_blocked(ticks, |cx| {
             let mut slices = [IoSlice::new(&[]); MAX_SLICES];
             let used = encoder.slices(&mut slices);
             tokio::io::AsyncWrite::poll_write_vectored(Pin::new(&mut *socket), cx, &slices[..used])
@@ -118,7 +153,7 @@ async fn write(socket: &mut WriteHalf<Box<dyn Socket>>, encoder: &mut Encoder) -
             bytes => encoder.advance(bytes),
         }
     }
-    socket.flush().await
+    unless_blocked(ticks, |cx| tokio::io::AsyncWrite::poll_flush(Pin::new(&mut *socket), cx)).await
 }
 
 impl<M: Message> Incoming<M> {
@@ -134,6 +169,9 @@ impl<M: Message> Incoming<M> {
                     return Poll::Ready(Err(String::from("the connection closed in the middle of a frame")));
                 }
                 Poll::Ready(_) => self.silent_ticks = 0,
+                Poll::Pending if self.blocked.poll_unpin(cx) == Poll::Ready(Ok(())) => {
+                    return Poll::Ready(Err(format!("nothing could be sent for {SILENCE_TIMEOUT:?}")));
+                }
                 Poll::Pending => {
                     ready!(self.ticks.poll_tick(cx));
                     self.silent_ticks += 1;

@@ -6,8 +6,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use ballast_api::PoolId;
+use ballast_api::replica::detour_client::DetourClient;
 use ballast_api::replica::replica_client::ReplicaClient;
-use ballast_api::replica::{VolumeRequest, VolumeResponse};
+use ballast_api::replica::{TakeLeadRequest, VolumeRequest, VolumeResponse};
 use ballast_rpc::Endpoint;
 use ballast_rpc::busy_poll::{self, Next};
 use ballast_rpc::framed::{Connection, Service};
@@ -17,7 +18,7 @@ use futures_util::stream::BoxStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
-use super::core::{Action, Core, Op, OpResult};
+use super::core::{Action, Core, LEAD_TIMEOUT, Op, OpResult};
 use super::device::{Shared, VolumeState};
 use super::saved::Saved;
 use crate::latency::Exchange;
@@ -49,6 +50,12 @@ pub(super) enum Command {
 
 type Connected = Result<Stream, String>;
 
+/// How a step towards the leader has ended.
+enum Step {
+    Connected(Connected),
+    Detoured,
+}
+
 struct Stream {
     out: mpsc::UnboundedSender<VolumeRequest>,
     answers: BoxStream<'static, Result<VolumeResponse, tonic::Status>>,
@@ -62,7 +69,7 @@ pub(super) async fn run(
     shared: Arc<Shared>,
 ) {
     let mut stream: Option<Stream> = None;
-    let mut connecting: Option<BoxFuture<'static, Connected>> = None;
+    let mut connecting: Option<BoxFuture<'static, Step>> = None;
     let mut batch = Vec::with_capacity(BATCH);
     let mut timer = tokio::time::interval(TICK);
     timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -91,7 +98,17 @@ pub(super) async fn run(
                     // Where our own list has it, it is tried when its turn comes.
                     let said = at.as_deref().and_then(|at| at.parse().ok());
                     let endpoint = said.or_else(|| replicas.get(&pool).cloned());
-                    connecting = Some(Box::pin(connect(endpoint, pool, pause)));
+                    connecting = Some(Box::pin(async move { Step::Connected(connect(endpoint, pool, pause).await) }));
+                }
+                Action::Detour { pool, request } => {
+                    stream = None;
+                    let (endpoint, volume) = (replicas.get(&pool).cloned(), shared.name.clone());
+                    connecting = Some(Box::pin(async move {
+                        let result = tokio::time::timeout(LEAD_TIMEOUT, ask_to_lead(endpoint, request)).await;
+                        let refusal = result.unwrap_or_else(|_| Err(String::from("no response"))).err();
+                        tracing::info!(%volume, %pool, refusal, "no progress through the leader; asked another pool to lead");
+                        Step::Detoured
+                    }));
                 }
             }
         }
@@ -131,11 +148,12 @@ pub(super) async fn run(
             result = poll_connecting(&mut connecting), if connecting.is_some() => {
                 connecting = None;
                 match result {
-                    Ok(new) => {
+                    Step::Detoured => actions = core.detoured(clock()),
+                    Step::Connected(Ok(new)) => {
                         stream = Some(new);
                         actions.push(core.connected());
                     }
-                    Err(why) => {
+                    Step::Connected(Err(why)) => {
                         tracing::debug!(volume = %shared.name, why, "no stream");
                         actions = core.lost(clock());
                     }
@@ -184,7 +202,13 @@ async fn next_answer(stream: &mut Option<Stream>) -> Result<VolumeResponse, Stri
     }
 }
 
-async fn poll_connecting(connecting: &mut Option<BoxFuture<'static, Connected>>) -> Connected {
+async fn ask_to_lead(endpoint: Option<Endpoint>, request: TakeLeadRequest) -> Result<(), String> {
+    let endpoint = endpoint.ok_or("its address is not known")?;
+    let channel = endpoint.connect().await.map_err(|error| error.to_string())?;
+    DetourClient::new(channel).take_lead(request).await.map(drop).map_err(|status| status.message().to_owned())
+}
+
+async fn poll_connecting(connecting: &mut Option<BoxFuture<'static, Step>>) -> Step {
     match connecting {
         Some(connecting) => connecting.await,
         None => std::future::pending().await,

@@ -12,6 +12,7 @@
 //! * Online means: one stream, one epoch, every operation of `ops` sent on it under that epoch, in order of its id.
 //! * Every replica of the list is tried again and again, whatever the others say: a hint at the leader is followed, but at
 //!   most [`MAX_HINTS`] in a row, because replicas that were removed from the group name leaders of long ago.
+//! * A leader through which nothing succeeds is replaced, with the help of a follower (`detour.rs`).
 //! * The list may be out of date. A hint that says where the leader listens leads to it although it is not in the list.
 //! * The volume is taken over only once, at the first open; a reconnect asks for a new epoch as the owner. If somebody
 //!   else owns the volume by then, this client is fenced for good. An operation that is refused for its epoch says less: the newer one
@@ -29,6 +30,7 @@ use ballast_api::replica::{self as wire, Failure, VolumeRequest, VolumeResponse}
 use ballast_api::{BlockCount, Epoch, PoolId, TargetId, VolumeId};
 use bytes::Bytes;
 
+use super::detour::Detours;
 use crate::block_device::DeviceError;
 
 /// An attempt to connect and open that takes longer is given up for the next replica. To open takes a log entry, behind all that the leader's
@@ -36,9 +38,11 @@ use crate::block_device::DeviceError;
 pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// When operations wait and the leader answers none for this long, the client looks for another one.
 pub(super) const STALL: Duration = Duration::from_secs(3);
-/// Upper bound of the stall time, which doubles each time a new leader did not help (a slow disk is not a dead one). A single operation waits
-/// no longer for a leader that answers others.
+/// The upper bound of the stall time, which doubles each time a new stream did not help: a slow disk is
+/// not a dead one. Also the longest that one operation stays the oldest while others complete.
 pub(super) const STALL_MAX: Duration = Duration::from_secs(24);
+/// How long a follower may take to become the leader.
+pub(super) const LEAD_TIMEOUT: Duration = Duration::from_secs(6);
 /// Pause between attempts.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Hints followed before the next replica of the list has its turn.
@@ -71,6 +75,8 @@ pub(super) type OpResult = Result<Reply, DeviceError>;
 pub(super) enum Action<T> {
     /// Drop the stream, if any; wait; connect to this pool, listed or said to be `at`; report `connected` or `lost`.
     Connect { pool: PoolId, at: Option<String>, pause: Duration },
+    /// Like `Connect`, after asking that pool to take the lead.
+    Detour { pool: PoolId, request: wire::TakeLeadRequest },
     /// Send on the stream.
     Send(VolumeRequest),
     /// Answer the asker; when a leader answered, with the time at which it was asked.
@@ -131,6 +137,9 @@ pub(super) struct Core<T> {
     asked: bool,
     io_wait: Duration,
     retries: u64,
+    detours: Detours,
+    /// When the oldest operation last completed.
+    advanced: Instant,
 }
 
 impl<T> Core<T> {
@@ -156,6 +165,8 @@ impl<T> Core<T> {
             asked: false,
             io_wait,
             retries: 0,
+            detours: Detours::default(),
+            advanced: Instant::now(),
         }
     }
 
@@ -262,7 +273,38 @@ impl<T> Core<T> {
         if self.phase == Phase::Fenced {
             return Vec::new();
         }
+        // A stream that breaks says nothing about the next one.
+        if !self.is_online() {
+            self.note_failure();
+        }
         self.seek(now, None)
+    }
+
+    /// Counts a failure through the candidate, and returns how many there were.
+    fn note_failure(&mut self) -> u32 {
+        self.candidate.map_or(0, |pool| self.detours.note_failure(pool))
+    }
+
+    /// The candidate has refused to open the volume, because it does not lead.
+    fn redirect(&mut self, now: Instant, hint: Option<Hint>) -> Vec<Action<T>> {
+        let Some((pool, leader)) = self.candidate.zip(hint.as_ref().map(|hint| hint.pool)) else {
+            return self.seek(now, hint);
+        };
+        if pool != leader && self.replicas.contains(&pool) && self.detours.should_ask(pool, leader, now) {
+            // The time to connect and open starts when the request has ended.
+            (self.phase, self.asked) = (Phase::Seeking { since: now + LEAD_TIMEOUT }, false);
+            let target = if self.took_over { self.target.to_bytes() } else { Bytes::new() };
+            let request =
+                wire::TakeLeadRequest { volume: self.volume.to_bytes(), leader_pool: leader.to_bytes(), target };
+            return vec![Action::Detour { pool, request }];
+        }
+        self.seek(now, hint.filter(|_| !self.detours.prefers_others(leader, &self.replicas)))
+    }
+
+    /// The request of [`Action::Detour`] has ended.
+    pub(super) fn detoured(&mut self, now: Instant) -> Vec<Action<T>> {
+        self.phase = Phase::Seeking { since: now };
+        self.connect(None, Duration::ZERO)
     }
 
     /// Goes on to another replica: the one that leads, if somebody said which, or the next of the list.
@@ -317,6 +359,10 @@ impl<T> Core<T> {
             }
         };
         self.answered = now;
+        self.detours.note_progress();
+        if self.ops.first_key_value().is_some_and(|(oldest, _)| *oldest == id) {
+            self.advanced = now;
+        }
         match self.ops.remove(&id) {
             Some(pending) => {
                 if now.duration_since(pending.sent) < STALL {
@@ -335,6 +381,9 @@ impl<T> Core<T> {
                 self.phase = Phase::Online;
                 (self.answered, self.patience) = (now, OPEN_TIMEOUT);
                 self.hints = 0;
+                if self.ops.is_empty() {
+                    self.detours.note_progress();
+                }
                 self.turn = self.replicas.iter().position(|pool| Some(*pool) == self.candidate).unwrap_or(self.turn);
                 self.epoch = Epoch(opened.epoch);
                 let ids: Vec<u64> = self.ops.keys().copied().collect();
@@ -354,7 +403,7 @@ impl<T> Core<T> {
             }
             Some(WireResult::Failure(failure)) => match failure.code() {
                 Code::Fenced => self.fence(),
-                Code::NotLeader => self.seek(now, Hint::of(failure)),
+                Code::NotLeader => self.redirect(now, Hint::of(failure)),
                 // Somebody else has stepped in, and one is enough.
                 Code::Superseded if !self.portal.is_empty() => self.fence(),
                 Code::Superseded if failure.epoch > self.heard.0 => {
@@ -371,6 +420,7 @@ impl<T> Core<T> {
         match failure.code() {
             Code::NotLeader => Verdict::Act(self.seek(now, Hint::of(failure))),
             Code::Unavailable | Code::UnknownVolume | Code::Unspecified | Code::Superseded => {
+                self.note_failure();
                 Verdict::Act(self.seek(now, None))
             }
             Code::Fenced => {
@@ -428,13 +478,18 @@ impl<T> Core<T> {
                 if self.asked {
                     self.patience = (self.patience * 2).min(STALL_MAX);
                 }
+                self.note_failure();
                 actions.extend(self.seek(now, None));
             }
             Phase::Online => {
                 let oldest = self.ops.values().map(|pending| pending.sent).min();
                 let is_silent = |sent: Instant| now.duration_since(sent.max(self.answered)) > self.stall;
-                if oldest.is_some_and(|sent| is_silent(sent) || now.duration_since(sent) > STALL_MAX) {
-                    self.stall = (self.stall * 2).min(STALL_MAX);
+                if oldest.is_some_and(|sent| is_silent(sent) || now.duration_since(sent.max(self.advanced)) > STALL_MAX)
+                {
+                    // The second try is as short as the first, so that another leader is asked for soon.
+                    if self.note_failure() > 1 {
+                        self.stall = (self.stall * 2).min(STALL_MAX);
+                    }
                     actions.extend(self.seek(now, None));
                 }
             }

@@ -16,6 +16,7 @@ mod actor;
 mod core;
 #[cfg(test)]
 mod core_tests;
+mod detour;
 mod device;
 mod locks;
 mod owner;

@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use ballast_api::replica::OwnerRequest;
+use ballast_api::replica::detour_client::DetourClient;
 use ballast_api::replica::replica_client::ReplicaClient;
+use ballast_api::replica::{OwnerReply, OwnerRequest};
 use ballast_api::{Epoch, VolumeId};
 use ballast_rpc::Endpoint;
 use tonic::Code;
@@ -22,6 +23,12 @@ pub(super) struct Owner {
     pub(super) present: bool,
     /// Where initiators reach it, if it said so.
     pub(super) portal: Option<SocketAddr>,
+}
+
+impl From<OwnerReply> for Owner {
+    fn from(reply: OwnerReply) -> Self {
+        Self { epoch: Epoch(reply.epoch), present: reply.present, portal: reply.portal.parse().ok() }
+    }
 }
 
 /// Remembers who leads from one question to the next.
@@ -49,11 +56,22 @@ impl Inquiry {
         {
             return Some(owner);
         }
+        let mut followers = Vec::new();
         for endpoint in replicas {
             let client = tokio::time::timeout(PATIENCE, endpoint.connect()).await;
             let Ok(Ok(channel)) = client else { continue };
-            if let Some(owner) = self.question(ReplicaClient::new(channel)).await {
+            if let Some(owner) = self.question(ReplicaClient::new(channel.clone())).await {
                 return Some(owner);
+            }
+            followers.push(DetourClient::new(channel));
+        }
+        // The group may have a leader that only this target cannot reach.
+        for mut follower in followers {
+            let asked = follower.find_owner(OwnerRequest { volume: self.volume.to_bytes() });
+            if let Ok(Ok(reply)) = tokio::time::timeout(PATIENCE, asked).await
+                && reply.get_ref().failure.is_none()
+            {
+                return Some(reply.into_inner().into());
             }
         }
         None
@@ -77,6 +95,6 @@ impl Inquiry {
             return None;
         }
         self.leader = Some(client);
-        Some(Owner { epoch: Epoch(reply.epoch), present: reply.present, portal: reply.portal.parse().ok() })
+        Some(reply.into())
     }
 }

@@ -37,6 +37,9 @@ use crate::metrics;
 use crate::server::secrets::{SecretsError, read_accounts};
 use crate::server::{ServerConfig, ServerError, TargetServer};
 
+#[cfg(feature = "sim")]
+pub use standby::stand_by;
+
 /// Default of [`TargetOptions::io_wait`]: Linux' initiator gives a session up after 120 s.
 pub const IO_WAIT: Duration = Duration::from_secs(100);
 

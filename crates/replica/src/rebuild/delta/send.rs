@@ -1,11 +1,14 @@
 //! The leader's side of a delta rebuild.
 
+use std::time::Duration;
+
 use ballast_api::replica::rebuild_client::RebuildClient;
 use ballast_api::replica::{BeginPassRequest, SnapshotHeader, WritePieceRequest};
-use ballast_api::{Lba, SnapshotId};
+use ballast_api::{BLOCK_SIZE, Lba, SnapshotId};
 use ballast_pool::rebuild::{Pass, Piece, RebuildError, Request, Segment, Source};
-use ballast_pool::{PoolError, Replica};
+use ballast_pool::{Replica, is_lost_block};
 use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -15,6 +18,15 @@ use crate::model::types::{LogId, Vote};
 use crate::rebuild::transfers::Transfer;
 use crate::transport::directory::Directory;
 use crate::transport::repair::repair;
+
+/// How long the receiver may take for one call, which includes its checkpoints.
+const CALL_TIMEOUT: Duration = Duration::from_secs(300);
+const PARALLEL_REPAIRS: usize = 16;
+
+async fn within_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    let late = |_| Status::deadline_exceeded(format!("the receiver did not respond within {CALL_TIMEOUT:?}"));
+    tokio::time::timeout(CALL_TIMEOUT, call).await.map_err(late)?
+}
 
 /// Why a rebuild stopped. openraft retries, and the receiver keeps what it has.
 #[derive(Debug, thiserror::Error)]
@@ -45,6 +57,8 @@ pub(crate) struct Rebuild<'a> {
     pub needed: Option<LogId>,
     /// Bytes per second; 0 is no limit.
     pub rate: u64,
+    /// Is told the blocks of each piece that has arrived.
+    pub delivered: &'a (dyn Fn(u64) + Sync),
 }
 
 impl Rebuild<'_> {
@@ -55,7 +69,7 @@ impl Rebuild<'_> {
         let mut sent = 0;
         loop {
             let (source, id) = (Source::new(self.replica)?, SnapshotId::random().to_bytes());
-            let reply = client.begin_pass(self.offer(&source, id.clone())).await?.into_inner();
+            let reply = within_timeout(client.begin_pass(self.offer(&source, id.clone()))).await?.into_inner();
             if let Ok(vote) = vote_from_wire(reply.done) {
                 return Ok(vote);
             }
@@ -65,18 +79,21 @@ impl Rebuild<'_> {
             let segments =
                 reply.segments.iter().map(|segment| Segment { end: segment.end, index: segment.index }).collect();
             let mut pass = source.pass(Request { view: reply.view as usize, segments }).await?;
+            pass.carry_lost_blocks();
             let total = sent + pass.count().await?.max(missing);
             let mut next = self.read(&mut pass).await?;
             while let Some(piece) = next {
                 self.transfer.note(sent, total.max(sent + piece.blocks.len() as u64));
-                sent += piece.blocks.len() as u64;
+                let blocks = piece.blocks.len() as u64;
+                sent += blocks;
                 self.directory.throttle().wait(piece.payload.len(), self.rate).await;
                 let request = WritePieceRequest { volume: volume.clone(), to, pass: id.clone(), ..encode_piece(piece) };
-                let (reply, read) = tokio::join!(client.write_piece(request), self.read(&mut pass));
+                let (reply, read) = tokio::join!(within_timeout(client.write_piece(request)), self.read(&mut pass));
                 if let Ok(vote) = vote_from_wire(reply?.into_inner().done) {
                     tracing::info!(volume = %self.replica.volume(), replica = to, blocks = sent, "rebuild sent");
                     return Ok(vote);
                 }
+                (self.delivered)(blocks);
                 next = read?;
             }
         }
@@ -97,23 +114,22 @@ impl Rebuild<'_> {
         }
     }
 
-    /// The next piece. Damaged blocks are repaired from other replicas first.
+    /// The next piece. Damaged blocks are repaired from other replicas first, or else sent as lost.
     async fn read(&self, pass: &mut Pass) -> Result<Option<Piece>, RebuildError> {
-        let mut repaired = None;
-        loop {
-            match pass.next().await {
-                Err(RebuildError::Pool(PoolError::Corrupt { lba, expected, .. }))
-                    if repaired != Some((lba, expected)) =>
-                {
-                    repair(self.replica, self.directory, Lba(lba), expected).await?;
-                    repaired = Some((lba, expected));
-                }
-                #[cfg(feature = "sim")]
-                Ok(Some(piece)) if crate::model::planted::Bug::MissedTrim.is_planted() => {
-                    return Ok(Some(Piece { holes: Vec::new(), ..piece }));
-                }
-                next => return next,
-            }
+        let Some(piece) = pass.next().await? else { return Ok(None) };
+        #[cfg(feature = "sim")]
+        if crate::model::planted::Bug::MissedTrim.is_planted() {
+            return Ok(Some(Piece { holes: Vec::new(), ..piece }));
         }
+        let blocks = piece.blocks.iter().zip(piece.payload.chunks(BLOCK_SIZE));
+        let damaged = blocks.filter(|(block, data)| is_lost_block(data, block.crc));
+        let repairs: Vec<_> =
+            damaged.map(|(block, _)| repair(self.replica, self.directory, Lba(block.lba), block.crc)).collect();
+        let repaired: Vec<bool> = stream::iter(repairs).buffer_unordered(PARALLEL_REPAIRS).try_collect().await?;
+        if !repaired.contains(&true) {
+            return Ok(Some(piece));
+        }
+        pass.rewind(&piece);
+        pass.next().await
     }
 }

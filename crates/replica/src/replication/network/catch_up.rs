@@ -95,7 +95,9 @@ impl Client {
         }
         let channel = link.bulk_channel().await.map_err(SendError::from)?;
         let rate = network.escalation.rate(self.to, replica.pool().rebuild_rate());
-        let vote = Rebuild { replica, directory, channel, transfer: &transfer, vote, needed, rate }.run().await?;
+        let delivered = &|blocks| network.pacer.delivered(self.to, blocks, false);
+        let vote =
+            Rebuild { replica, directory, channel, transfer: &transfer, vote, needed, rate, delivered }.run().await?;
         network.escalation.ended(self.to, rate);
         Ok(vote)
     }

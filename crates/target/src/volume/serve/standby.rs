@@ -7,10 +7,13 @@
 //! The group's leader says who serves ([`crate::volume::owner`]); the volume's log says who may. So a wrong decision here costs
 //! initiators a reconnect, and nobody any data: when two step in at the same time, one of them gives way and stands by again. Nothing but the pools is asked: it works while the Kubernetes API is down.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ballast_api::{Epoch, VolumeId};
+use ballast_rpc::Endpoint;
+use tokio::time::Instant;
 
 use super::super::owner::{Inquiry, Owner};
 use super::super::{RaftVolume, VolumeState};
@@ -55,7 +58,8 @@ impl Vacancy {
 pub(super) async fn keep_role(volumes: Arc<Volumes>, id: VolumeId) {
     let mut inquiry = Inquiry::new(id);
     loop {
-        let Some(epoch) = wait_for_vacancy(&volumes, id, &mut inquiry).await else { return };
+        let vacancy = wait_for_vacancy(&mut inquiry, || volumes.endpoints(id), |portal| volumes.point_to(id, portal));
+        let Some(epoch) = vacancy.await else { return };
         let Some(device) = volumes.step_in(id, epoch) else { return };
         tokio::select! {
             () = device.fenced() => {}
@@ -65,17 +69,27 @@ pub(super) async fn keep_role(volumes: Arc<Volumes>, id: VolumeId) {
     }
 }
 
+/// Returns the newest epoch when no target serves the volume.
+#[cfg(feature = "sim")]
+pub async fn stand_by(id: VolumeId, replicas: Vec<Endpoint>) -> Option<Epoch> {
+    wait_for_vacancy(&mut Inquiry::new(id), || Some(replicas.clone()), |_| {}).await
+}
+
 /// Stands by; returns the newest epoch when somebody should step in.
-async fn wait_for_vacancy(volumes: &Volumes, id: VolumeId, inquiry: &mut Inquiry) -> Option<Epoch> {
+async fn wait_for_vacancy(
+    inquiry: &mut Inquiry,
+    replicas: impl Fn() -> Option<Vec<Endpoint>>,
+    point_to: impl Fn(Option<SocketAddr>),
+) -> Option<Epoch> {
     let mut vacancy = Vacancy::default();
     let mut pause = tokio::time::interval(INTERVAL);
     loop {
         pause.tick().await;
-        let owner = inquiry.ask(&volumes.endpoints(id)?).await;
+        let owner = inquiry.ask(&replicas()?).await;
         if vacancy.heard(Instant::now(), owner.as_ref()) {
             return owner.map(|owner| owner.epoch);
         }
-        volumes.point_to(id, owner.filter(|owner| owner.present).and_then(|owner| owner.portal));
+        point_to(owner.filter(|owner| owner.present).and_then(|owner| owner.portal));
     }
 }
 

@@ -1,0 +1,252 @@
+//! Leadership transfers: on request, off a slow pool, and off a pool that the target cannot use.
+//!
+//! The successor is elected without waiting for the lease, so the old leader must stop serving reads
+//! first. openraft's own transfer does not ensure that: the old leader keeps its role, and with it the
+//! lease of [`Member::confirm_leadership`], until it hears of the new term. So the leader steps down by
+//! voting for its successor.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use ballast_api::control::Slowness;
+use ballast_api::replica::TransferLeader;
+use ballast_api::replica::peer_request::Op;
+use ballast_api::{PoolId, ReplicaId};
+use ballast_pool::DiskLatency;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::VoteRequest;
+use tokio::time::{Instant, timeout_at};
+
+use super::member::{CONTACT, Member};
+use super::metrics::group_view;
+use crate::model::codec::{log_id_to_wire, vote_to_wire};
+use crate::model::membership::{CAUGHT_UP, GroupView};
+use crate::model::slowness::{self, MoveBackoff};
+use crate::model::types::Vote;
+use crate::transport::link::LinkError;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a requested transfer waits for a moment at which the successor has the whole log.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long an urgent one holds new writes for that.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longer than an election takes after the last heartbeat.
+const ABDICATION: Duration = Duration::from_secs(4);
+/// How long a pool that the target could not use is refused as a successor.
+const SHUN: Duration = Duration::from_secs(600);
+
+/// Why the leadership did not move.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("this replica is not the leader")]
+    NotLeader,
+    #[error("a membership change is in progress")]
+    Changing,
+    #[error("another leadership transfer is in progress")]
+    Busy,
+    #[error("replica {0} is not a voter with data, so it cannot lead")]
+    CannotLead(ReplicaId),
+    #[error("the pool of replica {0} is slow, or the target recently made no progress through it")]
+    Unfit(ReplicaId),
+    #[error(transparent)]
+    Link(#[from] LinkError),
+    #[error("replica {0} is not responding to the leader")]
+    Silent(ReplicaId),
+    #[error("replica {0} did not catch up with the writes; retry")]
+    Behind(ReplicaId),
+    #[error("the replica has stopped; retry on the group's new leader")]
+    Stopped,
+    #[error("replica {0} did not take over; the group elects a leader")]
+    NotTakenOver(ReplicaId),
+}
+
+/// Why the leadership should move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reason {
+    /// It is only an improvement, so it disturbs nothing: writes continue, and all voters must respond.
+    Requested,
+    SlowPool,
+    NoProgress,
+}
+
+/// One member's transfers.
+pub(crate) struct Handover {
+    running: tokio::sync::Mutex<()>,
+    holds_writes: AtomicBool,
+    is_muted: Arc<AtomicBool>,
+    history: Mutex<History>,
+}
+
+#[derive(Default)]
+struct History {
+    backoff: MoveBackoff,
+    shunned: BTreeMap<PoolId, Instant>,
+}
+
+/// Clears a flag when it is dropped.
+struct Raised<'a>(&'a AtomicBool);
+
+impl<'a> Raised<'a> {
+    fn new(flag: &'a AtomicBool) -> Self {
+        flag.store(true, Ordering::SeqCst);
+        Self(flag)
+    }
+}
+
+impl Drop for Raised<'_> {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::SeqCst);
+    }
+}
+
+impl Handover {
+    pub(super) fn new(is_muted: Arc<AtomicBool>) -> Self {
+        Self { running: Default::default(), holds_writes: AtomicBool::new(false), is_muted, history: Mutex::default() }
+    }
+
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns when no transfer holds writes.
+    pub(crate) async fn admit_write(&self) {
+        if self.holds_writes.load(Ordering::SeqCst) {
+            drop(self.running.lock().await);
+        }
+    }
+
+    /// Records that the target made no progress through `pool`.
+    pub(crate) fn shun(&self, pool: PoolId) {
+        let shunned = &mut self.history().shunned;
+        shunned.retain(|_, since| since.elapsed() < SHUN);
+        shunned.insert(pool, Instant::now());
+    }
+
+    fn is_shunned(&self, pool: PoolId) -> bool {
+        self.history().shunned.get(&pool).is_some_and(|since| since.elapsed() < SHUN)
+    }
+}
+
+fn view(member: &Member, since: Instant) -> Result<GroupView, Error> {
+    group_view(&member.raft().metrics().borrow_watched(), since).ok_or(Error::NotLeader)
+}
+
+/// The pool of `to`, if the group's membership lets it lead.
+fn check_successor(view: &GroupView, to: ReplicaId) -> Result<PoolId, Error> {
+    if view.joint || !view.committed {
+        return Err(Error::Changing);
+    }
+    let successor = view.members.get(&to).filter(|successor| successor.voter && !to.is_witness());
+    successor.map(|successor| successor.pool).ok_or(Error::CannotLead(to))
+}
+
+/// The voter that should take over because this leader's disks are slow, if any. A result counts as a move.
+pub(super) fn choose_faster(member: &Member, own: DiskLatency) -> Option<ReplicaId> {
+    let (now, handover) = (Instant::now(), member.handover());
+    let group = view(member, now.checked_sub(CONTACT)?).ok().filter(|_| handover.history().backoff.allows(now))?;
+    let candidates = group.members.iter().filter_map(|(id, other)| {
+        let is_ready = other.in_contact && other.matched.saturating_add(CAUGHT_UP) >= group.last;
+        let pool = check_successor(&group, *id).ok().filter(|pool| is_ready && !handover.is_shunned(*pool))?;
+        let theirs = member.directory().link(pool).ok()?.health().report()?.latency();
+        let is_better =
+            slowness::compare(own, theirs) != Slowness::None && slowness::compare(theirs, own) == Slowness::None;
+        is_better.then(|| (member.directory().slowness(pool) != Slowness::None, theirs.write, *id))
+    });
+    let (.., successor) = candidates.min()?;
+    handover.history().backoff.record(now);
+    Some(successor)
+}
+
+/// Makes `to` the leader.
+pub(crate) async fn transfer(member: &Member, to: ReplicaId, reason: Reason) -> Result<(), Error> {
+    let (asked, handover) = (Instant::now(), member.handover());
+    let before = view(member, asked)?;
+    if to == member.config().replica {
+        return Ok(());
+    }
+    let pool = check_successor(&before, to)?;
+    if reason == Reason::Requested && (handover.is_shunned(pool) || member.directory().slowness(pool) != Slowness::None)
+    {
+        return Err(Error::Unfit(to));
+    }
+    let link = member.directory().link(pool)?;
+    let _running = handover.running.try_lock().map_err(|_| Error::Busy)?;
+    let _held = (reason != Reason::Requested).then(|| Raised::new(&handover.holds_writes));
+    let request = match step_down_for(member, to, asked, reason).await {
+        Err(Error::Behind(_) | Error::Silent(_)) if reason == Reason::NoProgress && is_stuck(member, &before) => {
+            return abdicate(member, to).await;
+        }
+        request => request?,
+    };
+    tracing::info!(volume = %member.volume(), %to, ?reason, "stepped down to transfer the leadership");
+    let wait = member.raft().wait(Some(TIMEOUT));
+    let notify = async {
+        // Reads check the metrics, which lag behind the vote.
+        wait.metrics(|metrics| !metrics.state.is_leader(), "stepped down").await.ok()?;
+        link.call(member.volume(), to, Op::TransferLeader(request)).await.ok()?;
+        wait.metrics(|metrics| metrics.current_leader == Some(to.0), "the successor leads").await.ok().map(drop)
+    };
+    timeout_at(asked + TIMEOUT, notify).await.ok().flatten().ok_or(Error::NotTakenOver(to))
+}
+
+/// Steps down by voting for `to` in the next term, and returns the message that starts its election.
+///
+/// Raft grants that vote only if the successor has the whole log. While a write is in flight the vote
+/// is refused, and nothing changes.
+async fn step_down_for(
+    member: &Member,
+    to: ReplicaId,
+    asked: Instant,
+    reason: Reason,
+) -> Result<TransferLeader, Error> {
+    member.quiet().wake().await;
+    _ = member.raft().trigger().heartbeat().await;
+    let mut metrics = member.raft().metrics();
+    let deadline = asked + if reason == Reason::Requested { CATCH_UP_TIMEOUT } else { HOLD_TIMEOUT };
+    loop {
+        let (term, matched) = {
+            let now = metrics.borrow_watched();
+            (now.current_term, now.replication.as_ref().and_then(|matched| *matched.get(&to.0)?))
+        };
+        let group = view(member, asked)?;
+        check_successor(&group, to)?;
+        let mut needed =
+            group.members.iter().filter(|(id, other)| **id == to || (other.voter && reason == Reason::Requested));
+        let silent = needed.find(|(_, other)| !other.in_contact).map(|(id, _)| *id);
+        if let Some(last) = matched.filter(|last| silent.is_none() && last.index >= group.last) {
+            let mut vote = VoteRequest::new(Vote::new(term + 1, to.0), Some(last));
+            vote.leadership_transfer = true;
+            if member.raft().vote(vote).await.map_err(|_| Error::Stopped)?.vote_granted {
+                let from = vote_to_wire(&Vote::new_committed(term, member.config().replica.0));
+                return Ok(TransferLeader { from: Some(from), to: to.0, last_log: Some(log_id_to_wire(&last)) });
+            }
+        }
+        match timeout_at(deadline, metrics.changed()).await {
+            Ok(Err(_)) => return Err(Error::Stopped),
+            Ok(Ok(())) if Instant::now() < deadline => {}
+            _ => return Err(silent.map_or(Error::Behind(to), Error::Silent)),
+        }
+    }
+}
+
+/// Whether the entries of `before` have reached no other voter since, and the others could elect a leader.
+fn is_stuck(member: &Member, before: &GroupView) -> bool {
+    let Ok(now) = view(member, Instant::now()) else { return false };
+    let own = member.config().replica;
+    let mut others = now.members.iter().filter(|(id, other)| **id != own && other.voter);
+    now.voters.len() >= 3
+        && others.all(|(id, other)| {
+            other.matched < before.last && before.members.get(id).is_some_and(|was| was.matched == other.matched)
+        })
+}
+
+/// Stops the heartbeats of a leader whose entries do not get through, so that the others elect one of
+/// themselves. The entries were never acknowledged.
+async fn abdicate(member: &Member, to: ReplicaId) -> Result<(), Error> {
+    tracing::warn!(volume = %member.volume(), "appends reach no follower; giving up the leadership");
+    let _muted = Raised::new(&member.handover().is_muted);
+    let wait = member.raft().wait(Some(ABDICATION));
+    wait.metrics(|metrics| !metrics.state.is_leader(), "deposed").await.map(drop).map_err(|_| Error::NotTakenOver(to))
+}

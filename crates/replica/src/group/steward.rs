@@ -1,0 +1,140 @@
+//! The periodic work of a pool's members: probes, pacing, moving leaders off slow disks, surveys after
+//! a loss, reviews of damage, and verification when a scrub starts.
+//!
+//! A round only starts jobs, at most one of each kind for each volume, so no peer can hold it up.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use ballast_api::control::Slowness;
+use ballast_api::{PoolId, VolumeId};
+use ballast_pool::Pool;
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::task::JoinHandle;
+
+use super::handover::{self, Reason};
+use super::member::Member;
+use super::{recovery, verify};
+use crate::model::slowness;
+use crate::storage::loss::loss_of;
+use crate::transport::directory::Directory;
+
+/// Rounds between two probes.
+const PROBE_ROUNDS: u64 = 2;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Job {
+    Probe(PoolId),
+    Survey(VolumeId),
+    Review(VolumeId),
+    Move(VolumeId),
+    Verify,
+}
+
+/// Dropping it stops its jobs.
+pub(super) struct Steward {
+    rounds: u64,
+    jobs: BTreeMap<Job, JoinHandle<()>>,
+    /// The start of the last scrub for which the volumes were verified.
+    verified_for: Option<SystemTime>,
+}
+
+impl Drop for Steward {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+fn last_scrub(pool: &Pool) -> Option<SystemTime> {
+    let status = pool.scrub_status();
+    status.started.or(status.last.map(|last| last.started))
+}
+
+impl Steward {
+    pub(super) fn new(pool: &Pool) -> Self {
+        Self { rounds: 0, jobs: BTreeMap::new(), verified_for: pool.scrub_status().last.map(|last| last.started) }
+    }
+
+    pub(super) fn stop(&mut self) {
+        std::mem::take(&mut self.jobs).values().for_each(JoinHandle::abort);
+    }
+
+    fn start(&mut self, job: Job, work: impl Future<Output = ()> + Send + 'static) {
+        self.jobs.entry(job).or_insert_with(|| tokio::spawn(work));
+    }
+
+    pub(super) fn run_round(&mut self, pool: &Pool, directory: &Directory, members: &[Arc<Member>]) {
+        self.jobs.retain(|_, job| !job.is_finished());
+        if self.rounds.is_multiple_of(PROBE_ROUNDS) {
+            self.probe(pool, directory, members);
+        }
+        self.rounds += 1;
+        let slow = (directory.prober().slowness() != Slowness::None).then(|| pool.latency());
+        for member in members {
+            let volume = member.volume();
+            member.update_pace();
+            if loss_of(member.store()).is_some() {
+                let member = member.clone();
+                self.start(Job::Survey(volume), async move { recovery::survey(&member).await });
+            }
+            if member.damage().needs_review(member.store()) {
+                let member = member.clone();
+                self.start(Job::Review(volume), async move {
+                    member.damage().review(member.store(), member.view(), member.directory()).await;
+                });
+            }
+            // A quiet group has nothing to gain.
+            if let Some(to) = slow.filter(|_| !member.is_quiet()).and_then(|own| handover::choose_faster(member, own)) {
+                let member = member.clone();
+                self.start(Job::Move(volume), async move {
+                    if let Err(error) = handover::transfer(&member, to, Reason::SlowPool).await {
+                        tracing::warn!(%volume, %error, "cannot move the leader off this slow pool");
+                    }
+                });
+            }
+        }
+        let scrub = last_scrub(pool);
+        if scrub > self.verified_for && !self.jobs.contains_key(&Job::Verify) {
+            self.verified_for = scrub;
+            let members: Vec<_> =
+                members.iter().filter(|member| !member.config().replica.is_witness()).map(Arc::downgrade).collect();
+            self.start(Job::Verify, async move {
+                for member in members {
+                    let Some(member) = member.upgrade() else { continue };
+                    verify::request(&member).await;
+                }
+            });
+        }
+    }
+
+    /// Judges this pool and its links by the last probes, and sends the next to every pool that shares a group.
+    fn probe(&mut self, pool: &Pool, directory: &Directory, members: &[Arc<Member>]) {
+        let mut peers = BTreeSet::new();
+        for member in members {
+            peers.extend(member.raft().metrics().borrow_watched().membership_config.nodes().map(|(_, node)| node.pool));
+        }
+        peers.remove(&pool.id());
+        let links: Vec<_> = peers.into_iter().filter_map(|peer| Some((peer, directory.link(peer).ok()?))).collect();
+        let (own, was) = (pool.latency(), directory.prober().slowness());
+        let best = links.iter().filter_map(|(_, link)| link.health().round_trip()).min();
+        for (peer, link) in links {
+            {
+                let mut health = link.health();
+                let is_slow = slowness::is_slow_link(health.round_trip(), best);
+                health.observe_link(is_slow);
+                directory
+                    .prober()
+                    .observe(health.report().map_or(Slowness::None, |other| slowness::compare(own, other.latency())));
+            }
+            self.start(Job::Probe(peer), async move { link.probe().await });
+        }
+        match directory.prober().slowness() {
+            now if now == was => {}
+            Slowness::None => tracing::info!("this pool is no longer slow"),
+            cause => {
+                tracing::warn!(?cause, write = ?own.write, read = ?own.read, "this pool is much slower than its peers")
+            }
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Decides which pools and links are slow, and how often leadership may move because of that. No I/O.
+//!
+//! Slow always means slower than a peer. If every disk is slow, moving a leader gains nothing.
+
+use std::time::Duration;
+
+use ballast_api::control::Slowness;
+use ballast_pool::DiskLatency;
+use tokio::time::Instant;
+
+const FACTOR: u32 = 10;
+/// Below these, a difference is noise.
+const DISK_FLOOR: Duration = Duration::from_millis(2);
+const LINK_FLOOR: Duration = Duration::from_millis(50);
+/// A pool stays slow for this long after its last slow sample, because it has less to do once it
+/// leads nothing, and may then look better than it is.
+const LINGER: Duration = Duration::from_secs(30);
+const FIRST_PAUSE: Duration = Duration::from_secs(10);
+const MAX_PAUSE: Duration = Duration::from_secs(600);
+
+fn exceeds(own: Option<Duration>, other: Option<Duration>, floor: Duration) -> bool {
+    own.zip(other).is_some_and(|(own, other)| own >= floor && own >= other * FACTOR)
+}
+
+/// In what a pool is slow, compared with another one.
+pub(crate) fn compare(own: DiskLatency, other: DiskLatency) -> Slowness {
+    if exceeds(own.write, other.write, DISK_FLOOR) {
+        Slowness::Writes
+    } else if exceeds(own.read, other.read, DISK_FLOOR) {
+        Slowness::Reads
+    } else {
+        Slowness::None
+    }
+}
+
+/// Whether a link is slow, compared with the pool's best one.
+pub(crate) fn is_slow_link(round_trip: Option<Duration>, best: Option<Duration>) -> bool {
+    exceeds(round_trip, best, LINK_FLOOR)
+}
+
+/// A verdict that outlasts its last sample by [`LINGER`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Lingering(Option<(Slowness, Instant)>);
+
+impl Lingering {
+    pub(crate) fn observe(&mut self, slowness: Slowness, now: Instant) {
+        if slowness != Slowness::None {
+            self.0 = Some((slowness, now));
+        }
+    }
+
+    pub(crate) fn get(self, now: Instant) -> Slowness {
+        self.0.filter(|(_, at)| now - *at < LINGER).map_or(Slowness::None, |(slowness, _)| slowness)
+    }
+}
+
+/// Doubles the pause between one member's moves, in case slowness follows the leader.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct MoveBackoff(Option<(Instant, Duration)>);
+
+impl MoveBackoff {
+    pub(crate) fn allows(self, now: Instant) -> bool {
+        self.0.is_none_or(|(moved, pause)| now - moved >= pause)
+    }
+
+    pub(crate) fn record(&mut self, now: Instant) {
+        let recent = self.0.filter(|(moved, _)| now - *moved < 2 * MAX_PAUSE);
+        self.0 = Some((now, recent.map_or(FIRST_PAUSE, |(_, pause)| (2 * pause).min(MAX_PAUSE))));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn micros(write: u64, read: u64) -> DiskLatency {
+        DiskLatency::new(Some(Duration::from_micros(write)), Some(Duration::from_micros(read)))
+    }
+
+    #[test]
+    fn a_pool_is_slow_only_beside_a_much_faster_one() {
+        assert_eq!(compare(micros(30_000, 100), micros(300, 100)), Slowness::Writes);
+        assert_eq!(compare(micros(300, 10_000), micros(300, 100)), Slowness::Reads);
+        assert_eq!(compare(micros(30_000, 9000), micros(8000, 8000)), Slowness::None, "hard disks");
+        assert_eq!(compare(micros(1500, 900), micros(30, 10)), Slowness::None, "below the floor");
+        assert_eq!(compare(micros(30_000, 9000), DiskLatency::default()), Slowness::None, "an idle peer");
+    }
+
+    #[test]
+    fn slowness_that_follows_the_leader_moves_it_rarely() {
+        let (mut backoff, start) = (MoveBackoff::default(), Instant::now());
+        let mut moves = Vec::new();
+        for second in 0..3600 {
+            let now = start + Duration::from_secs(second);
+            if backoff.allows(now) {
+                backoff.record(now);
+                moves.push(second);
+            }
+        }
+        assert_eq!(moves, [0, 10, 30, 70, 150, 310, 630, 1230, 1830, 2430, 3030]);
+    }
+}

@@ -1,0 +1,27 @@
+//! A replica's [`Loss`], which the pool stores.
+
+use ballast_pool::{LostTail, Replica};
+
+use crate::model::codec::{log_id_of, mark_of};
+use crate::model::recovery::Loss;
+
+/// What the replica may have acknowledged and lacks. A loss that the log has made good is cleared here.
+pub(crate) fn loss_of(store: &Replica) -> Option<Loss> {
+    let LostTail::Upto(mark) = store.lost_tail()? else { return Some(Loss::Unknown) };
+    let durable = store.log_state().durable.and_then(|index| store.log_mark(index));
+    if durable.as_ref().map(log_id_of) < Some(log_id_of(&mark)) {
+        return Some(Loss::Upto(log_id_of(&mark)));
+    }
+    store.narrow_lost_tail(LostTail::Upto(mark), None);
+    tracing::info!(volume = %store.volume(), "the replica has regained the log entries that it may have lost");
+    None
+}
+
+/// Replaces the loss, if it still is `known`.
+pub(crate) fn narrow(store: &Replica, known: Loss, remaining: Option<Loss>) {
+    let stored = |loss| match loss {
+        Loss::Upto(id) => LostTail::Upto(mark_of(&id)),
+        Loss::Unknown => LostTail::Unknown,
+    };
+    store.narrow_lost_tail(stored(known), remaining.map(stored));
+}

@@ -1,0 +1,218 @@
+//! The probe: the first message on every connection between pools, and then one each second.
+//!
+//! Each side tells the other what it last saw of its journal, so that a pool whose disks were reverted
+//! learns so before it votes or acknowledges anything. The probe also carries disk latency, and
+//! measures the link. A pool responds without waiting for its disk.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Duration;
+
+use ballast_api::control::Slowness;
+use ballast_api::{PoolId, VolumeId};
+use ballast_pool::{DiskLatency, Pool, PoolError, Stamp};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::model::slowness::Lingering;
+
+/// In place of a volume, this marks an idle check as a probe.
+pub(crate) const ADDRESS: VolumeId = VolumeId::from_bytes([0xff; 16]);
+/// A connection whose probe takes longer is closed. A leader that hears nothing then stops its
+/// heartbeats too, so the others can elect a new one.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a refused duplicate is reported.
+const DUPLICATE_LIFETIME: Duration = Duration::from_secs(30);
+const ROUND_TRIPS: usize = 3;
+
+/// A request or its response. Part of the wire format; later fields go at the end.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Probe {
+    pool: [u8; 16],
+    /// The sender's opening and last batch.
+    stamp: (u64, u64),
+    /// The same of the receiver, as the sender last saw them.
+    seen: Option<(u64, u64)>,
+    write_latency: Option<Duration>,
+    read_latency: Option<Duration>,
+    slowness: i32,
+    /// In a response: another running pool has the requester's id.
+    pub is_duplicate: bool,
+}
+
+impl Probe {
+    pub(crate) fn pool(&self) -> PoolId {
+        PoolId::from_bytes(self.pool)
+    }
+
+    pub(crate) fn stamp(&self) -> Stamp {
+        Stamp::new(self.stamp.0, self.stamp.1)
+    }
+
+    pub(crate) fn latency(&self) -> DiskLatency {
+        DiskLatency::new(self.write_latency, self.read_latency)
+    }
+
+    pub(crate) fn slowness(&self) -> Slowness {
+        Slowness::try_from(self.slowness).unwrap_or(Slowness::None)
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        // Plain fields into a Vec cannot fail.
+        postcard::to_stdvec(self).unwrap_or_default()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        postcard::from_bytes(bytes).ok()
+    }
+}
+
+/// This pool's side of all probes.
+#[derive(Default)]
+pub(crate) struct Prober {
+    pool: OnceLock<Weak<Pool>>,
+    state: Mutex<Own>,
+}
+
+#[derive(Default)]
+struct Own {
+    slowness: Lingering,
+    refused_at: Option<Instant>,
+    peers: Vec<PoolId>,
+}
+
+impl Prober {
+    /// Until this is called, no probes are sent.
+    pub(crate) fn attach(&self, pool: &Arc<Pool>) {
+        _ = self.pool.set(Arc::downgrade(pool));
+    }
+
+    fn own(&self) -> MutexGuard<'_, Own> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn pool(&self) -> Option<Arc<Pool>> {
+        self.pool.get()?.upgrade()
+    }
+
+    pub(super) fn set_peers(&self, peers: Vec<PoolId>) {
+        self.own().peers = peers;
+    }
+
+    pub(crate) fn slowness(&self) -> Slowness {
+        self.own().slowness.get(Instant::now())
+    }
+
+    pub(crate) fn observe(&self, slowness: Slowness) {
+        self.own().slowness.observe(slowness, Instant::now());
+    }
+
+    /// Whether a peer has recently refused this pool as a duplicate.
+    pub(crate) fn is_duplicate(&self) -> bool {
+        self.own().refused_at.is_some_and(|at| at.elapsed() < DUPLICATE_LIFETIME)
+    }
+
+    /// The message for `peer`.
+    pub(crate) fn compose(&self, peer: PoolId) -> Option<Probe> {
+        let pool = self.pool()?;
+        let (fields, latency) = (|stamp: Stamp| (stamp.opening, stamp.batch), pool.latency());
+        Some(Probe {
+            pool: *pool.id().as_bytes(),
+            stamp: fields(pool.stamp()),
+            seen: pool.stamp_of(peer).map(fields),
+            write_latency: latency.write,
+            read_latency: latency.read,
+            slowness: self.slowness().into(),
+            is_duplicate: false,
+        })
+    }
+
+    /// Checks what a peer has seen of this pool. Any loss is on record when this returns.
+    pub(crate) async fn check(&self, probe: &Probe) -> Result<(), PoolError> {
+        #[cfg(feature = "sim")]
+        if crate::model::planted::Bug::UnnoticedReversion.is_planted() {
+            return Ok(());
+        }
+        let (Some(pool), Some((opening, batch))) = (self.pool(), probe.seen) else { return Ok(()) };
+        if pool.check_stamp(Stamp::new(opening, batch)).await? {
+            tracing::error!(
+                seen_by = %probe.pool(),
+                "this pool has lost writes that it had acknowledged: its disks were reverted or copied; its replicas will be repaired"
+            );
+        }
+        Ok(())
+    }
+
+    /// Takes note of a response. Only a response may replace a peer's stamp, because only then has the
+    /// peer checked the previous one.
+    pub(super) fn note_response(&self, response: &Probe) {
+        let was_duplicate = self.is_duplicate();
+        let own = &mut *self.own();
+        if response.is_duplicate {
+            own.refused_at = Some(Instant::now());
+            if !was_duplicate {
+                tracing::error!("another running pool has this pool's id; stop the copy, and wipe its disks");
+            }
+        } else if let Some(pool) = self.pool() {
+            pool.note_stamp(response.pool(), response.stamp(), &own.peers);
+        }
+    }
+}
+
+/// What the probes of one link have shown.
+#[derive(Debug, Default)]
+pub(crate) struct PeerHealth {
+    last: Option<(Probe, Instant)>,
+    round_trips: VecDeque<Duration>,
+    /// The last probe failed.
+    is_silent: bool,
+    link: Lingering,
+}
+
+impl PeerHealth {
+    pub(super) fn responded(&mut self, response: Probe, sent: Instant) {
+        (self.last, self.is_silent) = (Some((response, Instant::now())), false);
+        self.round_trips.push_back(sent.elapsed());
+        self.round_trips.drain(..self.round_trips.len().saturating_sub(ROUND_TRIPS));
+    }
+
+    pub(super) fn failed(&mut self) {
+        self.is_silent = true;
+    }
+
+    pub(crate) fn is_silent(&self) -> bool {
+        self.is_silent
+    }
+
+    pub(crate) fn has_responded_within(&self, time: Duration) -> bool {
+        self.last.is_some_and(|(_, at)| !self.is_silent && at.elapsed() < time)
+    }
+
+    /// The last response, unless it is out of date.
+    pub(crate) fn report(&self) -> Option<Probe> {
+        self.last.filter(|_| self.has_responded_within(TIMEOUT)).map(|(probe, _)| probe)
+    }
+
+    /// The shortest of the last few, so that one late response does not count.
+    pub(crate) fn round_trip(&self) -> Option<Duration> {
+        self.round_trips
+            .iter()
+            .min()
+            .copied()
+            .filter(|_| self.round_trips.len() == ROUND_TRIPS && self.report().is_some())
+    }
+
+    pub(crate) fn observe_link(&mut self, is_slow: bool) {
+        self.link.observe(if is_slow { Slowness::Link } else { Slowness::None }, Instant::now());
+    }
+
+    pub(crate) fn is_link_slow(&self) -> bool {
+        self.link.get(Instant::now()) != Slowness::None
+    }
+
+    /// The peer's own verdict on its disks, or else this pool's on the link.
+    pub(crate) fn slowness(&self) -> Slowness {
+        let disks = self.report().map(|report| report.slowness()).filter(|slowness| *slowness != Slowness::None);
+        disks.unwrap_or(self.link.get(Instant::now()))
+    }
+}
