@@ -175,6 +175,56 @@ tests:
         exp_samples:
           - {labels: '{pool="p", device="a", severity="warning"}', value: 1}
           - {labels: '{pool="p", device="c", severity="warning"}', value: 1}
+  - name: "BallastPoolSlow: a short spell is silent"
+    interval: 1m
+    input_series:
+      - {series: 'ballast_pool_slow{pool="a"}', values: '1+0x9'}
+      - {series: 'ballast_pool_slow{pool="b"}', values: '0+0x4 1+0x4'}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="BallastPoolSlow", alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{pool="a", severity="warning"}', value: 1}
+  - name: "BallastLinkSlow: a short spell is silent"
+    interval: 1m
+    input_series:
+      - {series: 'ballast_link_slow{pool="a", peer_pool_id="x"}', values: '1+0x9'}
+      - {series: 'ballast_link_slow{pool="b", peer_pool_id="x"}', values: '_x5 1+0x4'}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="BallastLinkSlow", alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{pool="a", peer_pool_id="x", severity="warning"}', value: 1}
+  - name: "BallastReplicaRecovering: a quick repair is silent"
+    interval: 1m
+    input_series:
+      - {series: 'ballast_replica_recovering{pool="a", volume="v"}', values: '1+0x12'}
+      - {series: 'ballast_replica_recovering{pool="b", volume="v"}', values: '1 1 0+0x10'}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="BallastReplicaRecovering", alertstate="firing"})
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{pool="a", volume="v", severity="warning"}', value: 1}
+  - name: "BallastBlocksLost: a repair clears it"
+    interval: 1m
+    input_series:
+      - {series: 'ballast_replica_lost_blocks{pool="a", volume="v"}', values: '2+0x5'}
+      - {series: 'ballast_replica_lost_blocks{pool="a", volume="w"}', values: '2 0+0x4'}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="BallastBlocksLost", alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{volume="v", severity="critical"}', value: 1}
+  - name: "BallastReplicasDiffer: agreement is silent"
+    interval: 1m
+    input_series:
+      - {series: 'ballast_volume_differing_replicas{pool="a", volume="v"}', values: '1+0x5'}
+      - {series: 'ballast_volume_differing_replicas{pool="a", volume="w"}', values: '0+0x5'}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="BallastReplicasDiffer", alertstate="firing"})
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{volume="v", severity="critical"}', value: 1}
   - name: "BallastScrubFoundDataLoss: a clean scrub is silent"
     interval: 1m
     input_series:

@@ -114,6 +114,45 @@ groups:
         annotations:
           summary: Pool {{ $labels.pool }} refuses new writes.
           runbook_url: docs/runbook.md#a-pool-is-full
+      - alert: BallastPoolSlow
+        expr: |
+          max by (pool) (ballast_pool_slow) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The disks of pool {{ $labels.pool }} are much slower than those of its peers.
+          runbook_url: docs/runbook.md#a-pool-or-link-is-slow
+      - alert: BallastLinkSlow
+        expr: |
+          max by (pool, peer_pool_id) (ballast_link_slow) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The link from pool {{ $labels.pool }} to the pool with id {{ $labels.peer_pool_id }} is slow or drops large packets.
+          runbook_url: docs/runbook.md#a-pool-or-link-is-slow
+      - alert: BallastReplicaRecovering
+        expr: |
+          max by (pool, volume) (ballast_replica_recovering) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The replica of {{ $labels.volume }} in pool {{ $labels.pool }} may have lost writes, and is not repaired yet.
+          runbook_url: docs/runbook.md#a-replica-is-recovering
+      - alert: BallastBlocksLost
+        expr: |
+          max by (volume) (ballast_replica_lost_blocks) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Volume {{ $labels.volume }} has blocks that cannot be read or repaired.
+          runbook_url: docs/runbook.md#a-block-is-corrupt
+      - alert: BallastReplicasDiffer
+        expr: |
+          max by (volume) (ballast_volume_differing_replicas) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: The replicas of volume {{ $labels.volume }} differ.
+          runbook_url: docs/runbook.md#replicas-differ
       - alert: BallastDeviceUnhealthy
         expr: |
           min by (pool, device) (ballast_device_healthy) == 0

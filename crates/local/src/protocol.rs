@@ -22,7 +22,10 @@ use tokio::net::{UnixListener, UnixStream};
 use crate::cluster::{Cluster, NewVolume};
 use crate::datadir::DataDir;
 use crate::names::VolumeName;
-use crate::report::{RepairProgress, SalvageReport, ScrubAction, ScrubReport, SnapshotReport, StatusReport};
+use crate::report::{
+    RepairProgress, SalvageReport, ScrubAction, ScrubReport, SnapshotReport, StatusReport, VerificationReport,
+};
+use crate::rpc::VERIFY_TIMEOUT;
 
 const VERSION: u32 = 1;
 /// Name of the supervisor's own socket.
@@ -201,20 +204,22 @@ pub enum Response {
     },
 }
 
-/// The steps of a restore. They are apart from [`Request`], whose variants programs may match.
+/// Further requests. They are apart from [`Request`], whose variants programs may match.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum RestoreRequest {
+enum PrivateRequest {
     BeginRestore { name: VolumeName, bytes: u64, replicas: Option<usize>, backup: String },
     FinishRestore { volume: VolumeId },
+    VerifyVolume { name: VolumeName },
 }
 
 /// `Failed` has the same encoding as in [`Response`], which an older `ballast up` sends.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum RestoreResponse {
+enum PrivateResponse {
     Restoring(RestoringVolume),
     Restored { served: bool },
+    Verified(VerificationReport),
     Failed { message: String },
 }
 
@@ -277,21 +282,29 @@ pub async fn begin_restore(
     replicas: Option<usize>,
     backup: String,
 ) -> Result<RestoringVolume, ProtocolError> {
-    match exchange(dir, &RestoreRequest::BeginRestore { name, bytes, replicas, backup }, ANSWER_TIMEOUT).await? {
-        RestoreResponse::Restoring(volume) => Ok(volume),
+    match exchange(dir, &PrivateRequest::BeginRestore { name, bytes, replicas, backup }, ANSWER_TIMEOUT).await? {
+        PrivateResponse::Restoring(volume) => Ok(volume),
         other => Err(other.into_error()),
     }
 }
 
 /// Serves a volume whose restore is complete. Returns whether the target knows already.
 pub async fn finish_restore(dir: &DataDir, volume: VolumeId) -> Result<bool, ProtocolError> {
-    match exchange(dir, &RestoreRequest::FinishRestore { volume }, ANSWER_TIMEOUT).await? {
-        RestoreResponse::Restored { served } => Ok(served),
+    match exchange(dir, &PrivateRequest::FinishRestore { volume }, ANSWER_TIMEOUT).await? {
+        PrivateResponse::Restored { served } => Ok(served),
         other => Err(other.into_error()),
     }
 }
 
-impl RestoreResponse {
+/// Compares the block maps of a volume's replicas.
+pub async fn verify_volume(dir: &DataDir, name: VolumeName) -> Result<VerificationReport, ProtocolError> {
+    match exchange(dir, &PrivateRequest::VerifyVolume { name }, VERIFY_TIMEOUT + ANSWER_TIMEOUT).await? {
+        PrivateResponse::Verified(report) => Ok(report),
+        other => Err(other.into_error()),
+    }
+}
+
+impl PrivateResponse {
     fn into_error(self) -> ProtocolError {
         match self {
             Self::Failed { message } => ProtocolError::Failed(message),
@@ -384,7 +397,7 @@ async fn answer(stream: UnixStream, cluster: Arc<Cluster>) {
     // A change goes on when the client hangs up: this task waits for nothing from it.
     let response = match (decode(&line), decode(&line)) {
         (Ok(request), _) => encode(&handle(request, &cluster).await),
-        (_, Ok(request)) => encode(&handle_restore(request, &cluster).await),
+        (_, Ok(request)) => encode(&handle_private(request, &cluster).await),
         (Err(error), Err(_)) => encode(&Response::Failed { message: error.to_string() }),
     };
     let sent = match response {
@@ -448,17 +461,20 @@ async fn handle(request: Request, cluster: &Cluster) -> Response {
     }
 }
 
-async fn handle_restore(request: RestoreRequest, cluster: &Cluster) -> RestoreResponse {
+async fn handle_private(request: PrivateRequest, cluster: &Cluster) -> PrivateResponse {
     let result = match request {
-        RestoreRequest::BeginRestore { name, bytes, replicas, backup } => {
+        PrivateRequest::BeginRestore { name, bytes, replicas, backup } => {
             let begun = cluster.begin_restore(NewVolume { name, bytes, replicas }, backup).await;
-            begun.map(|(id, pools)| RestoreResponse::Restoring(RestoringVolume { id, pools }))
+            begun.map(|(id, pools)| PrivateResponse::Restoring(RestoringVolume { id, pools }))
         }
-        RestoreRequest::FinishRestore { volume } => {
-            cluster.finish_restore(volume).await.map(|served| RestoreResponse::Restored { served })
+        PrivateRequest::VerifyVolume { name } => {
+            cluster.verify_volume(&name).await.map(PrivateResponse::Verified).map_err(Into::into)
+        }
+        PrivateRequest::FinishRestore { volume } => {
+            cluster.finish_restore(volume).await.map(|served| PrivateResponse::Restored { served })
         }
     };
-    result.unwrap_or_else(|error| RestoreResponse::Failed { message: error.to_string() })
+    result.unwrap_or_else(|error| PrivateResponse::Failed { message: error.to_string() })
 }
 
 fn encode<T: Serialize>(body: &T) -> Result<Vec<u8>, ProtocolError> {

@@ -304,6 +304,20 @@ pub struct PoolReport {
     pub draining: bool,
 }
 
+/// How the block maps of a volume's replicas compare. The lists have pool names.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct VerificationReport {
+    /// The log entry at which they were compared.
+    pub index: u64,
+    /// The majority. Empty if the replicas differ and there is none.
+    pub agreeing: Vec<String>,
+    /// These are rebuilt, if there is a majority.
+    pub differing: Vec<String>,
+    /// Unreachable, being rebuilt, or of an older version.
+    pub unchecked: Vec<String>,
+}
+
 /// What a salvage keeps and what it gives up.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SalvageReport {

@@ -13,7 +13,7 @@ use ballast_api::control::target_control_client::TargetControlClient;
 use ballast_api::control::{
     AddDevicesRequest, AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, Empty, FormGroupRequest,
     GrowVolumeRequest, LatencyReport, LatencyRequest, PeerTable, PoolStatus, RemoveLearnerRequest, SalvageRequest,
-    ScrubRequest, ScrubStatus, SnapshotRequest, SnapshotUsageReply, TargetStatus, VolumeRef, VolumeTable,
+    ScrubRequest, ScrubStatus, SnapshotRequest, SnapshotUsageReply, TargetStatus, Verification, VolumeRef, VolumeTable,
 };
 use ballast_rpc::Endpoint;
 use ballast_rpc::tls::Role;
@@ -29,6 +29,9 @@ const GROWTH_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Every leaf of the map that was changed since the snapshot is changed back. The leader answers earlier when its group cannot do it.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
+/// The leader waits up to ten minutes for the replicas' hashes, and compares twice if they differ.
+pub(crate) const VERIFY_TIMEOUT: Duration = Duration::from_secs(1300);
 
 /// Nothing is written for this: a pool that takes longer is told again when it has recovered.
 const PEERS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -135,6 +138,11 @@ impl Rpc {
         self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).remove_learner(request).await)
             .await?;
         Ok(())
+    }
+
+    /// Asks the leader to compare the replicas' maps.
+    pub(crate) async fn verify_volume(&self, request: VolumeRef) -> Result<Verification, RpcError> {
+        self.call(VERIFY_TIMEOUT, async |channel| PoolControlClient::new(channel).verify_volume(request).await).await
     }
 
     /// Makes the pool's replica the only member of its group.

@@ -1,6 +1,8 @@
 //! The series of a pool process: the pool, its devices, its scrub and its replicas.
 
-use ballast_api::control::{DeviceStatus, MemberStatus, PoolStatus, ReplicaStatus, ScrubStatus};
+use ballast_api::control::{
+    DeviceStatus, MemberStatus, PoolStatus, ReplicaStatus, ScrubStatus, Slowness, Verification,
+};
 use ballast_api::health::{Redundancy, ReplicaHealth};
 use ballast_api::{BLOCK_SIZE, PoolId, ReplicaId, VolumeId};
 
@@ -11,6 +13,7 @@ const GIB: f64 = (1u64 << 30) as f64;
 /// Adds every series of a pool.
 pub fn collect(samples: &mut Samples, status: &PoolStatus, scrub: &ScrubStatus) {
     space(samples, status);
+    speed(samples, status);
     scrubbing(samples, &status.name, scrub);
     for device in &status.devices {
         device_health(samples, &status.name, device);
@@ -52,6 +55,20 @@ fn space(samples: &mut Samples, pool: &PoolStatus) {
         .set("ballast_pool_info", "Always 1.", 1);
 }
 
+fn speed(samples: &mut Samples, pool: &PoolStatus) {
+    let seconds = |micros: Option<u64>| micros.map(|micros| micros as f64 / 1e6);
+    samples
+        .with(&[("pool", &pool.name)])
+        .set("ballast_pool_slow", "1 if its disks are much slower than its peers'.", pool.slow() != Slowness::None)
+        .set("ballast_pool_write_seconds", "Typical time of a journal write.", seconds(pool.write_latency_us))
+        .set("ballast_pool_read_seconds", "Typical time of a read.", seconds(pool.read_latency_us))
+        .set("ballast_pool_duplicate", "1 if another running pool has its id.", pool.duplicate);
+    for peer in &pool.slow_links {
+        let labels = [("pool", pool.name.as_str()), ("peer_pool_id", &pool_id(peer))];
+        samples.with(&labels).set("ballast_link_slow", "1 while the link is slow or drops large packets.", 1);
+    }
+}
+
 fn scrubbing(samples: &mut Samples, pool: &str, scrub: &ScrubStatus) {
     let last = scrub.last.as_ref();
     let states = ["idle", "running", "paused"];
@@ -89,6 +106,8 @@ fn own_replica(samples: &mut Samples, pool: &str, replica: &ReplicaStatus) {
     let series = samples
         .with(&[("pool", pool), ("volume", if started { &replica.name } else { &id })])
         .set("ballast_replica_failed", "1 if the replica has failed.", replica.role == "failed")
+        .set("ballast_replica_recovering", "1 if it may have lost acknowledged writes.", replica.recovering)
+        .set("ballast_replica_lost_blocks", "Blocks that cannot be read or repaired.", replica.damaged_blocks)
         .set("ballast_replica_leader", "1 if the replica leads its volume.", replica.role == "leader");
     if started && !ReplicaId(replica.replica).is_witness() {
         series.set("ballast_replica_allocated_bytes", "Space that the replica takes.", replica.allocated_bytes).set(
@@ -106,12 +125,21 @@ fn group(samples: &mut Samples, pool: &str, leader: &ReplicaStatus) {
     let voters = leader.members.iter().filter(|member| member.voter);
     let current = voters.clone().filter(|member| health(member) == ReplicaHealth::Current).count();
     let redundancy = Redundancy { wanted: 0, voters: voters.count(), current };
+    let verified = leader.verification.as_ref();
+    let differing =
+        |last: &Verification| leader.members.iter().filter(|member| last.differing.contains(&member.replica)).count();
     samples
         .with(&labels)
         .set("ballast_volume_voters", "Voting members, including a witness.", redundancy.voters)
         .set("ballast_volume_current_voters", "Voting members that are current.", current)
         .set("ballast_volume_tolerated_losses", "Members that can fail.", redundancy.tolerated_losses())
         .set("ballast_volume_used_bytes", "Data in the volume, without snapshots.", leader.mapped_bytes)
+        .set(
+            "ballast_volume_verified_timestamp_seconds",
+            "When the replicas were last compared.",
+            verified.map(|last| last.finished_s),
+        )
+        .set("ballast_volume_differing_replicas", "Members whose maps differed then.", verified.map(differing))
         .set("ballast_volume_snapshots", "Number of snapshots.", leader.snapshots.len())
         .set("openebs_actual_used", "Data in the volume in GiB.", leader.mapped_bytes as f64 / GIB);
     for member in &leader.members {

@@ -3,7 +3,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::control::{
-    DeviceStatus, Lag, MemberStatus, PoolStatus, ReplicaStatus, ScrubResult, ScrubStatus, SideStatus, SnapshotProgress,
+    DeviceStatus, Lag, MemberStatus, PoolStatus, ReplicaStatus, ScrubResult, ScrubStatus, SideStatus, Slowness,
+    SnapshotProgress, Verification,
 };
 use k8s_openapi::serde::de::DeserializeOwned;
 use k8s_openapi::serde_json::{self, Value, json};
@@ -56,6 +57,8 @@ fn pool_text() -> String {
         last_index: 50,
         mapped_bytes: 1 << 29,
         members: vec![member(1), member(2), rebuilding],
+        damaged_blocks: 6,
+        verification: Some(Verification { differing: vec![2, 9], ..Verification::default() }),
         ..ReplicaStatus::default()
     };
     let follower = ReplicaStatus { name: "web".into(), role: "follower".into(), ..leader.clone() };
@@ -66,6 +69,10 @@ fn pool_text() -> String {
         name: "p".into(),
         capacity_bytes: 1000,
         allocated_bytes: 250,
+        slow: Slowness::Reads.into(),
+        write_latency_us: Some(500),
+        read_latency_us: Some(20_000),
+        slow_links: vec![vec![0xcd; 16].into()],
         devices: vec![device],
         replicas: vec![leader, follower, failed],
         ..PoolStatus::default()
@@ -87,6 +94,17 @@ fn a_pool_reports_space_devices_and_scrub() {
     assert_eq!(value(&text, "ballast_scrub_last_unrepaired_blocks", &[]), Some(1.0));
     assert_eq!(value(&text, "ballast_replica_failed", &["volume=\"abababab"]), Some(1.0));
     assert_eq!(value(&text, "ballast_replica_allocated_bytes", &["volume=\"abababab"]), None);
+}
+
+#[test]
+fn a_pool_reports_slowness_and_damage() {
+    let text = pool_text();
+    assert_eq!(value(&text, "ballast_pool_slow", &[]), Some(1.0));
+    assert_eq!(value(&text, "ballast_pool_read_seconds", &[]), Some(0.02));
+    assert_eq!(value(&text, "ballast_pool_write_seconds", &[]), Some(0.0005));
+    assert_eq!(value(&text, "ballast_link_slow", &["peer_pool_id=\"cdcdcdcd"]), Some(1.0));
+    assert_eq!(value(&text, "ballast_replica_lost_blocks", &["volume=\"db\""]), Some(6.0));
+    assert_eq!(value(&text, "ballast_volume_differing_replicas", &[]), Some(1.0), "replica 9 has been replaced");
 }
 
 #[test]

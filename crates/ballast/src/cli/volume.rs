@@ -18,6 +18,8 @@ pub(crate) enum VolumeCommand {
     Grow(VolumeGrowArgs),
     /// Replace the replicas whose pools are lost or down
     Repair(VolumeRepairArgs),
+    /// Compare the block maps of a volume's replicas, and rebuild one that differs
+    Verify(VolumeRepairArgs),
     /// Change a volume's replica count online
     Scale(VolumeScaleArgs),
     /// Restart a volume from one replica after it lost its quorum (last resort; may lose writes)

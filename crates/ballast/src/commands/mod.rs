@@ -30,6 +30,7 @@ mod stats;
 mod target_serve;
 mod uninstall;
 mod up;
+mod verify;
 mod volume;
 
 use std::ffi::OsString;
@@ -78,6 +79,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Volume(VolumeCommand::Grow(args)) => small_runtime(volume::grow(args)),
         Command::Volume(VolumeCommand::Repair(args)) => small_runtime(repair::repair(args)),
         Command::Volume(VolumeCommand::Scale(args)) => small_runtime(repair::scale(args)),
+        Command::Volume(VolumeCommand::Verify(args)) => small_runtime(verify::run(args)),
         Command::Volume(VolumeCommand::Salvage(args)) => small_runtime(salvage::run(args)),
         Command::Volume(VolumeCommand::Snapshot(command)) => small_runtime(snapshot::run(command)),
         Command::Volume(VolumeCommand::Clone(args)) => small_runtime(snapshot::clone(args)),

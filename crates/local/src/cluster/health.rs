@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use ballast_api::PoolId;
 use ballast_api::control::{MemberStatus, PoolStatus, ReplicaStatus, TargetVolumeStatus};
+use ballast_api::findings;
 use ballast_api::health::{Redundancy, ReplicaHealth};
 
 use super::model::{Phase, Table, Volume, quorum};
@@ -145,6 +146,13 @@ pub(crate) fn volume_report(
     let wanted = volume.repair.wanted.map_or(parts.len(), |wanted| wanted + usize::from(witness_part.is_some()));
     let redundancy = Redundancy { wanted, voters: parts.len(), current };
     let (state, detail) = with_full_pools(volume_state(volume, &parts, witness_part, redundancy, target), &full);
+    let pool_of = |id| {
+        replicas
+            .iter()
+            .find(|report| report.replica == id)
+            .map_or_else(|| format!("replica {id}"), |report| report.pool.clone())
+    };
+    let detail = findings::append(detail, &findings::of_volume(leader, statuses(), pool_of));
     let (mut witnesses, replicas): (Vec<_>, Vec<_>) =
         replicas.into_iter().partition(|report| ballast_api::ReplicaId(report.replica).is_witness());
     VolumeReport {
@@ -178,6 +186,7 @@ fn replica_health(id: u64, status: &ReplicaStatus, leader: &ReplicaStatus) -> Re
 fn judge(status: &ReplicaStatus, health: Option<ReplicaHealth>) -> (Part, &str, String) {
     let (role, detail) = (status.role.as_str(), status.detail.clone());
     let (part, detail) = match (role, health) {
+        ("leader" | "follower" | "candidate", _) if status.recovering => (Part::Lags, detail),
         ("leader", _) if detail.is_empty() => (Part::Leads, detail),
         ("leader", _) | ("failed", Some(ReplicaHealth::Current)) if !detail.is_empty() => (Part::Lags, detail),
         ("follower", None | Some(ReplicaHealth::Current)) => (Part::Follows, detail),

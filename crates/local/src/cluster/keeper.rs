@@ -74,7 +74,7 @@ impl Cluster {
     /// Tries again what could not be done before.
     async fn retry(&self) {
         let _change = self.changes.lock().await;
-        for pool in self.pools().filter(|node| *node.configured.borrow() > 0 && node.runs()) {
+        for pool in self.pools().filter(|node| node.takes_peers()) {
             if let Err(error) = pool.rpc.set_peers(self.peers()).await {
                 tracing::debug!(pool = pool.name, %error, "cannot send the peer list to a pool");
             }

@@ -3,6 +3,7 @@
 //! `Cluster` does the I/O. The decisions are pure functions in `reconcile`, `placement`,
 //! `repair_plan` and `health`. One change runs at a time; a status request never waits for a change.
 
+mod duplicates;
 mod health;
 mod keeper;
 mod model;
@@ -16,6 +17,7 @@ mod salvage;
 mod scrub;
 mod snapshots;
 mod status;
+mod verify;
 mod volumes;
 
 use std::collections::BTreeSet;
@@ -55,6 +57,8 @@ pub(crate) struct Node {
     pub(crate) status: watch::Receiver<ProcessStatus>,
     /// The number of the start that answered and got its configuration.
     configured: watch::Sender<u32>,
+    /// The pool that this one is a copy of.
+    original: watch::Sender<Option<String>>,
     rpc: Rpc,
 }
 
@@ -68,12 +72,29 @@ impl Node {
         status: watch::Receiver<ProcessStatus>,
     ) -> Self {
         let rpc = Rpc::new(name, dir.socket(name));
-        Self { name: name.to_owned(), kind, devices, status, configured: watch::Sender::new(0), rpc }
+        Self {
+            name: name.to_owned(),
+            kind,
+            devices,
+            status,
+            configured: watch::Sender::new(0),
+            original: watch::Sender::new(None),
+            rpc,
+        }
     }
 
     /// Changes when the process has answered and got its configuration.
     pub(crate) fn configured(&self) -> watch::Receiver<u32> {
         self.configured.subscribe()
+    }
+
+    fn original(&self) -> Option<String> {
+        self.original.borrow().clone()
+    }
+
+    /// Whether the pool runs, has been configured, and may talk to the others.
+    fn takes_peers(&self) -> bool {
+        *self.configured.borrow() > 0 && self.runs() && self.original().is_none()
     }
 
     fn runs(&self) -> bool {
@@ -180,7 +201,8 @@ impl Cluster {
 
     /// The pools that are not being drained.
     fn open_pools(&self) -> impl Iterator<Item = &Node> {
-        self.pools().filter(|node| !self.table.borrow().pool_named(&node.name).is_some_and(|pool| pool.draining))
+        let is_draining = |node: &Node| self.table.borrow().pool_named(&node.name).is_some_and(|pool| pool.draining);
+        self.pools().filter(move |node| !is_draining(node) && node.original().is_none())
     }
 
     /// The process of a pool.
@@ -207,6 +229,11 @@ impl Cluster {
                 let id = PoolId::from_slice(&status.pool)
                     .map_err(|_| ClusterError::Answer { process: node.name.clone(), what: "an invalid pool id" })?;
                 let _change = self.changes.lock().await;
+                let original = self.find_original(node, id).await?;
+                node.original.send_replace(original.clone());
+                if let Some(original) = original {
+                    return self.refuse(node, &original).await;
+                }
                 let draining = self.table.borrow().is_draining(id);
                 let record = PoolRecord { id, name: node.name.clone(), devices: node.devices.clone(), draining };
                 let new = self.table.send_if_modified(|table| table.saw_pool(record));
@@ -227,7 +254,7 @@ impl Cluster {
 
     /// Tells all other pools about a new one. Those that cannot be reached now are told when they have come back.
     async fn introduce(&self, new: &Node) {
-        for other in self.pools().filter(|node| node.name != new.name && *node.configured.borrow() > 0 && node.runs()) {
+        for other in self.pools().filter(|node| node.name != new.name && node.takes_peers()) {
             if let Err(error) = other.rpc.set_peers(self.peers()).await {
                 tracing::warn!(pool = other.name, %error, "cannot send the peer list to a pool");
                 self.unfinished.notify_one();

@@ -69,11 +69,8 @@ pub enum SnapshotError {
         /// Those after it.
         newer: Vec<String>,
     },
-    /// A clone needs all pools of its origin.
-    #[error(
-        "the snapshot is not available in every pool of volume {0}; check `ballast status` and retry when all \
-         pools are running"
-    )]
+    /// No pool that responds has the snapshot.
+    #[error("the snapshot is not available in any pool of volume {0}; check `ballast status` and retry")]
     NotEverywhere(VolumeName),
     /// A clone or backup of the snapshot would pass partial data off as whole.
     #[error("the restore of volume {0} is incomplete; finish it before taking a snapshot")]
@@ -278,8 +275,10 @@ impl Cluster {
         }
         let known = self.snapshots(source).await?;
         let (at, id) = known.find(snapshot)?;
-        self.wait_for_snapshot(&known.volume, id).await?;
-        let members = known.volume.replicas().zip(1..);
+        let holders = self.find_holders(&known.volume, id).await?;
+        // Repair adds the replicas that cannot start as clones.
+        let wanted = known.volume.repair.wanted.unwrap_or(known.volume.replicas().count());
+        let members = holders.iter().zip(1..);
         let volume = Volume {
             id: VolumeId::random(),
             name,
@@ -289,7 +288,7 @@ impl Cluster {
                 .collect(),
             phase: Phase::Creating,
             origin: Some(Origin { volume: known.volume.id, snapshot: id }),
-            repair: RepairState::default(),
+            repair: RepairState { wanted: (wanted != holders.len()).then_some(wanted), ..RepairState::default() },
         };
         let made = self.make(volume).await;
         // A clone with two replicas needs its witness.
@@ -297,21 +296,22 @@ impl Cluster {
         made
     }
 
-    /// Until every pool of the volume has the snapshot.
-    async fn wait_for_snapshot(&self, volume: &Volume, id: SnapshotId) -> Result<(), VolumeError> {
+    /// The members that have the snapshot; at least one. Waits a while for those that run and lack it.
+    async fn find_holders(&self, volume: &Volume, id: SnapshotId) -> Result<Vec<Member>, VolumeError> {
         let deadline = tokio::time::Instant::now() + LAG;
         loop {
             let scans = self.scan().await;
-            let has = |member: &Member| {
-                let status = scans.iter().find(|(scan, _)| scan.pool == member.pool).map(|(_, status)| status);
-                let replica = status.and_then(|status| replica_of(&status.replicas, volume.id));
-                replica.is_some_and(|replica| replica.snapshots.iter().any(|s| s.snapshot.as_ref() == id.as_bytes()))
-            };
-            if volume.replicas().all(has) {
-                return Ok(());
-            }
-            if tokio::time::Instant::now() >= deadline {
-                return Err(SnapshotError::NotEverywhere(volume.name.clone()).into());
+            let running = volume.replicas().filter_map(|member| {
+                let (_, pool) = scans.iter().find(|(scan, _)| scan.pool == member.pool)?;
+                Some((*member, replica_of(&pool.replicas, volume.id).filter(|replica| replica.role != "failed")?))
+            });
+            let (holders, others): (Vec<_>, Vec<_>) = running
+                .partition(|(_, replica)| replica.snapshots.iter().any(|held| held.snapshot.as_ref() == id.as_bytes()));
+            if others.is_empty() || tokio::time::Instant::now() >= deadline {
+                if holders.is_empty() {
+                    return Err(SnapshotError::NotEverywhere(volume.name.clone()).into());
+                }
+                return Ok(holders.into_iter().map(|(member, _)| member).collect());
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }

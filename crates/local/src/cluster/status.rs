@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use ballast_api::control::{DeviceStatus, PoolStatus, TargetStatus, TargetVolumeStatus};
 use ballast_api::{PoolId, VolumeId};
 
+use super::duplicates::refusal;
 use super::health::{Answer, volume_report};
 use super::model::{Table, Volume};
 use super::{Cluster, Node};
@@ -20,7 +21,7 @@ impl Cluster {
         let (pools, targets) = futures_util::future::join(ask_pools, ask_targets).await;
 
         let mut by_id: BTreeMap<PoolId, Answer<PoolStatus>> = BTreeMap::new();
-        for (node, answer) in &pools {
+        for (node, answer) in pools.iter().filter(|(node, _)| node.original().is_none()) {
             // A pool that answers says who it is; of one that does not, the name tells who it was.
             let id = answer.said().and_then(|status| PoolId::from_slice(&status.pool).ok());
             if let Some(id) = id.or_else(|| table.pool_named(&node.name).map(|pool| pool.id)) {
@@ -99,10 +100,11 @@ fn process_report(node: &Node) -> ProcessReport {
 
 fn node_report(node: &Node, answer: Answer<PoolStatus>, table: &Table) -> PoolReport {
     let draining = table.pool_named(&node.name).is_some_and(|pool| pool.draining);
-    let (state, detail) = match answer {
-        Answer::Said(status) => return PoolReport { draining, ..pool_report(&node.name, &status) },
-        Answer::Silent => (PoolState::Unknown, "not responding".to_owned()),
-        Answer::Down => {
+    let (state, detail) = match (answer, node.original()) {
+        (_, Some(original)) => (PoolState::Offline, refusal(&node.name, &original)),
+        (Answer::Said(status), _) => return PoolReport { draining, ..pool_report(&node.name, &status) },
+        (Answer::Silent, _) => (PoolState::Unknown, "not responding".to_owned()),
+        (Answer::Down, _) => {
             let exit = node.status.borrow().last_exit.clone();
             (PoolState::Offline, exit.unwrap_or_else(|| "not started".to_owned()))
         }
@@ -129,7 +131,8 @@ fn node_report(node: &Node, answer: Answer<PoolStatus>, table: &Table) -> PoolRe
 pub fn pool_report(name: &str, status: &PoolStatus) -> PoolReport {
     let sick = status.devices.iter().filter(|device| !device.healthy);
     let mut details: Vec<String> = sick.map(|device| format!("{}: {}", device.path, device.detail)).collect();
-    let state = if details.is_empty() { PoolState::Online } else { PoolState::Degraded };
+    let state = if details.is_empty() && !status.duplicate { PoolState::Online } else { PoolState::Degraded };
+    details.extend(ballast_api::findings::of_pool(status).map(str::to_owned));
     if status.read_only {
         details.push("no free space for new writes".to_owned());
     } else if status.filling {

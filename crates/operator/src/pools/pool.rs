@@ -135,6 +135,9 @@ async fn serve(pool: &CStorPool, context: &Context, old: &CStorPoolStatus) -> Re
 
     let Some(endpoint) = &new.endpoint else { return Ok((Known::Waiting, new)) };
     match answer {
+        Answer::CopyOf(original) => {
+            Ok((Known::Broken(format!("its devices are a copy of pool {original}; wipe them")), new))
+        }
         Answer::Said(id, answer) => {
             if new.pool_id.as_ref().is_some_and(|known| *known != id.to_string()) {
                 let note = format!(
@@ -164,6 +167,8 @@ async fn serve(pool: &CStorPool, context: &Context, old: &CStorPoolStatus) -> Re
 enum Answer {
     Said(PoolId, Box<PoolStatus>),
     None,
+    /// It has the id of this other pool, which runs.
+    CopyOf(String),
     /// Another pool has this address by now.
     Other,
 }
@@ -179,6 +184,10 @@ async fn ask(name: &str, context: &Context, endpoint: &str, known: Option<&str>)
     match said {
         Ok((id, _)) if known.is_some_and(|known| known != id.to_string()) => Answer::Other,
         Ok((id, answer)) => {
+            if let Some(original) = original_of(name, id, context).filter(|_| known.is_none()) {
+                context.observations.silent(name, format!("it is a copy of pool {original}"));
+                return Answer::CopyOf(original);
+            }
             context.observations.answered(name, id, answer.clone(), asked);
             Answer::Said(id, Box::new(answer))
         }
@@ -187,6 +196,12 @@ async fn ask(name: &str, context: &Context, endpoint: &str, known: Option<&str>)
             Answer::None
         }
     }
+}
+
+/// Another pool that responds with this id. Both would vote as the same replicas.
+fn original_of(name: &str, id: PoolId, context: &Context) -> Option<String> {
+    let mut others = context.pools.state().into_iter().map(|pool| pool.name_any()).filter(|other| other != name);
+    others.find(|other| context.observations.fresh(other).is_some_and(|heard| heard.id == id))
 }
 
 /// What the pool must know and do: its peers; replicas that were deleted while it was away.

@@ -57,6 +57,13 @@ pub fn status(
                     (String::from("Degraded"), format!("{failed} replicas failed to start; see the pool's log"))
                 }
             };
+            if let Some(finding) = ballast_api::findings::of_pool(pool) {
+                new.message =
+                    if new.message.is_empty() { finding.to_owned() } else { format!("{}; {finding}", new.message) };
+            }
+            if pool.duplicate {
+                new.phase = String::from("Degraded");
+            }
             new.capacity = PoolCapacity {
                 total: short(pool.capacity_bytes),
                 free: short(pool.free_bytes),

@@ -229,6 +229,13 @@ pub(crate) async fn drop_replica(
     if let Some(pool) = context.pool(&name)
         && (!succeeded || going)
     {
+        // A disk that was reverted holds one of this replica's predecessors, which has long left the group.
+        let is_earlier = |held: &u64| {
+            let has_object = all.iter().any(|other| other.spec.replicaid == held.to_string());
+            *held != 0 && number != u64::MAX && !has_object && ReplicaId(*held).number() < ReplicaId(number).number()
+        };
+        let number =
+            context.observations.replica(&name, id).map(|held| held.replica).filter(is_earlier).unwrap_or(number);
         // By its number: in its place there may be another one by now, of which the objects that were read know nothing.
         let (pool_id, unused) = (pool_bytes(replica), !formed && !going);
         let request = VolumeRef { volume: id.to_bytes(), pool: pool_id, replica: number, unused };

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::findings::{self, Finding};
 use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::config::{Config, VolumeSettings};
 use ballast_api::k8s::records::{Origin, Record as _, SNAPSHOTS_ONLY, is_set};
@@ -240,6 +241,18 @@ async fn invalid(volumes: &Api<CStorVolume>, volume: &CStorVolume, problem: &str
     Ok(Action::requeue(Duration::from_secs(30)))
 }
 
+/// Slow members, lost blocks and replicas that differ.
+fn findings_of(volume: &CStorVolume, seen: &View, context: &Context) -> Vec<Finding> {
+    let Ok(id) = volume_id(volume) else { return Vec::new() };
+    let statuses: Vec<_> =
+        seen.replicas.iter().filter_map(|replica| context.observations.replica(&replica.pool, id)).collect();
+    let leader = statuses.iter().find(|status| seen.group.as_ref().is_some_and(|group| group.leader == status.replica));
+    findings::of_volume(leader, &statuses, |id| {
+        let replica = seen.replicas.iter().find(|replica| replica.id == id);
+        replica.map_or_else(|| format!("replica {id}"), |replica| format!("pool {}", replica.pool))
+    })
+}
+
 /// Writes what is known.
 async fn report(
     volumes: &Api<CStorVolume>,
@@ -251,7 +264,8 @@ async fn report(
     context: &Context,
 ) -> Result<(), Error> {
     let now = volume.status.clone().unwrap_or_default();
-    let new = volume_status(volume, &now, seen, next, &clock::now, &clock::this_minute);
+    let mut new = volume_status(volume, &now, seen, next, &clock::now, &clock::this_minute);
+    new.message = findings::append(new.message, &findings_of(volume, seen, context));
     if new.phase != old.phase && !old.phase.is_empty() && new.phase != "Unknown" {
         let note = format!("{} -> {} {}", old.phase, new.phase, new.message);
         context.say(volume, new.phase != "Healthy", &new.phase, note.trim()).await;

@@ -1,0 +1,38 @@
+//! Refuses a pool whose disks are a copy of another pool's.
+//!
+//! Two processes with one pool id would vote and acknowledge as the same replicas. The pool that the
+//! registry knows keeps the id. The copy learns of no peers, and holds no replica for any volume.
+
+use ballast_api::PoolId;
+
+use super::{Cluster, ClusterError, Node};
+
+/// What the user is told about the copy `name`.
+pub(super) fn refusal(name: &str, original: &str) -> String {
+    format!("refused as a duplicate of {original}; stop ballast and remove pools/{name}")
+}
+
+impl Cluster {
+    /// The name of another pool here that has `id`. Fails while that one is still starting.
+    pub(super) async fn find_original(&self, node: &Node, id: PoolId) -> Result<Option<String>, ClusterError> {
+        let known = self.table.borrow().pools.get(&id).map(|pool| pool.name.clone());
+        let Some(other) = self.pools().find(|other| Some(&other.name) == known.as_ref() && other.name != node.name)
+        else {
+            return Ok(None);
+        };
+        let has_id = match other.rpc.pool_status().await {
+            // Otherwise the directories were renamed.
+            Ok(status) => status.pool[..] == id.as_bytes()[..],
+            Err(_) if other.status.borrow().last_exit.is_some() => true,
+            Err(error) => return Err(error.into()),
+        };
+        Ok(has_id.then(|| other.name.clone()))
+    }
+
+    /// Forgets any pool that had the copy's name. The caller holds the change lock.
+    pub(super) async fn refuse(&self, copy: &Node, original: &str) -> Result<(), ClusterError> {
+        tracing::error!("{} is {}", copy.name, refusal(&copy.name, original));
+        self.table.send_modify(|table| table.pools.retain(|_, pool| pool.name != copy.name));
+        Ok(self.registry.save_pools(&self.table()).await?)
+    }
+}
