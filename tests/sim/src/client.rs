@@ -1,20 +1,22 @@
 //! A target's volume client under load. Each worker has its own region, as a file system would.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use ballast_api::{BLOCK_SIZE, BlockCount, Epoch, PoolId, TargetId, VolumeId};
 use ballast_rpc::Endpoint;
+use ballast_target::volume::serve::stand_by;
 use ballast_target::volume::{RaftVolume, VolumeOptions, VolumeState};
 use ballast_target::{BlockDevice as _, DeviceError};
 use ballast_test_support::Rng;
+use futures_util::future::join_all;
 use tokio::task::JoinHandle;
 
+use crate::block;
 use crate::history::History;
 use crate::host::Host;
 
-pub(crate) const VOLUME: VolumeId = VolumeId::from_bytes([1; 16]);
 const WORKERS: u64 = 2;
 /// Six map leaves, so that trimming a region takes the pool's path for large trims.
 const REGION: u64 = 6 * 512;
@@ -23,6 +25,7 @@ pub(crate) const BLOCKS: u64 = WORKERS * REGION;
 const RUNS: [u64; 2] = [509, 2900];
 pub(crate) const RUN: u64 = 6;
 const BLOCK: u64 = BLOCK_SIZE as u64;
+const FLOOD: usize = 500;
 
 /// The first block of every run.
 pub(crate) fn runs() -> impl Iterator<Item = u64> {
@@ -33,48 +36,67 @@ pub(crate) fn blocks() -> impl Iterator<Item = u64> {
     runs().flat_map(|start| start..start + RUN)
 }
 
-pub(crate) fn values(data: &[u8]) -> impl Iterator<Item = u64> {
-    data.chunks(BLOCK_SIZE).map(|block| u64::from_le_bytes(block[..8].try_into().unwrap()))
+/// What all clients of a seed have in common.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Workload {
+    /// All blocks have the same CRC.
+    pub shares_crcs: bool,
+    /// A read may fail while the only intact copy is out of reach.
+    pub expects_rot: bool,
 }
 
 pub(crate) struct Client {
     pub host: Host,
+    pub volume: VolumeId,
     load: Arc<Load>,
-    workers: Vec<JoinHandle<()>>,
+    task: JoinHandle<()>,
 }
 
 struct Load {
-    volume: RaftVolume,
+    /// Empty while the client stands by.
+    volume: OnceLock<RaftVolume>,
+    workload: Workload,
     history: Arc<Mutex<History>>,
     stopped: AtomicBool,
     idle: AtomicBool,
 }
 
 impl Client {
-    /// Takes the volume over from any earlier client.
-    pub(crate) fn start(replicas: Vec<(PoolId, Endpoint)>, history: Arc<Mutex<History>>, random: &mut Rng) -> Self {
-        let host = Host::new();
-        let options = VolumeOptions {
-            volume: VOLUME,
-            name: String::new(),
-            blocks: BlockCount(BLOCKS),
-            target: TargetId::random(),
-            replicas,
-            io_wait: Duration::from_secs(3600),
-            read_only: false,
-            heard: Epoch(0),
-            portal: String::new(),
-        };
-        let volume = host.runtime.block_on(async { RaftVolume::open(options) });
-        let load = Arc::new(Load { volume, history, stopped: AtomicBool::new(false), idle: AtomicBool::new(false) });
-        let workers = (0..WORKERS)
-            .map(|worker| host.runtime.spawn(load.clone().work(worker * REGION, Rng::new(random.next_u64()))))
-            .collect();
-        Self { host, load, workers }
+    /// Takes the volume over from any earlier client. A standby first waits until none serves it.
+    pub(crate) fn start(
+        (volume, history): (VolumeId, Arc<Mutex<History>>),
+        replicas: Vec<(PoolId, Endpoint)>,
+        (workload, is_standby): (Workload, bool),
+        mut random: Rng,
+    ) -> Self {
+        let (host, (stopped, idle)) = (Host::new(), Default::default());
+        let load = Arc::new(Load { volume: OnceLock::new(), workload, history, stopped, idle });
+        let shared = load.clone();
+        let task = host.runtime.spawn(async move {
+            let endpoints = replicas.iter().map(|(_, endpoint)| endpoint.clone()).collect();
+            let heard = if is_standby { stand_by(volume, endpoints).await.unwrap() } else { Epoch(0) };
+            let options = VolumeOptions {
+                volume,
+                name: String::new(),
+                blocks: BlockCount(BLOCKS),
+                target: TargetId::random(),
+                replicas,
+                io_wait: Duration::from_secs(3600),
+                read_only: false,
+                heard,
+                portal: String::new(),
+            };
+            shared.volume.get_or_init(|| RaftVolume::open(options));
+            join_all((0..WORKERS).map(|worker| shared.work(worker * REGION, Rng::new(random.next_u64())))).await;
+        });
+        Self { host, volume, load, task }
     }
 
     pub(crate) fn stop(&self) {
         self.load.stopped.store(true, Ordering::Relaxed);
+        if self.load.volume.get().is_none() {
+            self.task.abort();
+        }
     }
 
     /// An idle client keeps the volume open, and starts no I/O.
@@ -82,17 +104,35 @@ impl Client {
         self.load.idle.store(is_idle, Ordering::Relaxed);
     }
 
+    /// Starts more reads than the buffers on the way back can hold.
+    pub(crate) fn flood(&self) {
+        for _ in 0..FLOOD {
+            let load = self.load.clone();
+            self.host
+                .runtime
+                .spawn(async move { load.device().read(RUNS[0] * BLOCK, (RUN * BLOCK) as u32).await.map(drop) });
+        }
+    }
+
+    pub(crate) fn is_online(&self) -> bool {
+        self.load.volume.get().is_some_and(|volume| volume.stats().state == VolumeState::Online)
+    }
+
     pub(crate) fn retries(&self) -> u64 {
-        self.load.volume.stats().retries
+        self.load.device().stats().retries
     }
 
     pub(crate) fn has_stopped(&self) -> bool {
-        self.workers.iter().all(JoinHandle::is_finished)
+        self.task.is_finished()
     }
 }
 
 impl Load {
-    async fn work(self: Arc<Self>, region: u64, mut random: Rng) {
+    fn device(&self) -> &RaftVolume {
+        self.volume.get().unwrap()
+    }
+
+    async fn work(&self, region: u64, mut random: Rng) {
         while !self.stopped.load(Ordering::Relaxed) {
             if self.idle.load(Ordering::Relaxed) {
                 tokio::time::sleep(Duration::from_millis(100)).await;
@@ -106,8 +146,12 @@ impl Load {
                 7..28 => self.change(lba, count, false).await,
                 _ => self.read(run).await,
             };
-            if let Err(error) = result {
-                return assert_eq!(self.volume.stats().state, VolumeState::Fenced, "I/O error: {error}");
+            match result {
+                Ok(()) | Err(DeviceError::NoSpace) => {}
+                Err(DeviceError::Corrupt { .. }) if self.workload.expects_rot => {}
+                Err(error) => {
+                    return assert_eq!(self.device().stats().state, VolumeState::Fenced, "I/O error: {error}");
+                }
             }
             tokio::time::sleep(Duration::from_millis(random.below(300))).await;
         }
@@ -120,11 +164,11 @@ impl Load {
             self.history.lock().unwrap().write(block, value(block), start);
         }
         if is_trim {
-            self.volume.unmap(lba * BLOCK, count * BLOCK).await?;
+            self.device().unmap(lba * BLOCK, count * BLOCK).await?;
         } else {
             let data: Vec<_> =
-                (lba..lba + count).map(|block| value(block).to_le_bytes().repeat(BLOCK_SIZE / 8)).collect();
-            self.volume.write(lba * BLOCK, data.concat().into(), false).await?;
+                (lba..lba + count).map(|lba| block::encode(value(lba), self.workload.shares_crcs)).collect();
+            self.device().write(lba * BLOCK, data.concat().into(), false).await?;
         }
         self.history.lock().unwrap().acknowledge(start);
         Ok(())
@@ -132,8 +176,8 @@ impl Load {
 
     async fn read(&self, run: u64) -> Result<(), DeviceError> {
         let start = self.history.lock().unwrap().tick();
-        let data = self.volume.read(run * BLOCK, (RUN * BLOCK) as u32).await?;
-        (run..).zip(values(&data)).for_each(|(lba, value)| self.history.lock().unwrap().read(lba, value, start));
+        let data = self.device().read(run * BLOCK, (RUN * BLOCK) as u32).await?;
+        (run..).zip(block::values(&data)).for_each(|(lba, value)| self.history.lock().unwrap().read(lba, value, start));
         Ok(())
     }
 }

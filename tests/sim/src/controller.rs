@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use ballast_api::ReplicaId;
 use ballast_api::control::pool_control_server::PoolControl as _;
 use ballast_api::control::{
     AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, FormGroupRequest, Member, RemoveLearnerRequest,
-    ReplicaStatus, VolumeRef,
+    ReplicaStatus, SnapshotRef, VolumeRef,
 };
+use ballast_api::{ReplicaId, VolumeId};
 use ballast_operator::volumes::plan::{Plan, Step, plan, rebuild_in_place};
 use ballast_operator::volumes::view::{Group, Replica, State, View};
 use ballast_operator::volumes::witness;
 use tonic::Request;
 
-use crate::client::{BLOCKS, VOLUME};
+use crate::client::BLOCKS;
 use crate::node::Node;
 
 /// What a CStorVolumeReplica records.
@@ -24,6 +24,7 @@ struct Object {
 }
 
 pub(crate) struct Controller {
+    volume: VolumeId,
     pub wanted: usize,
     pub draining: Option<usize>,
     /// At the last look, every member was current and nothing was left to do.
@@ -34,43 +35,52 @@ pub(crate) struct Controller {
 }
 
 /// The node with the leader of the highest term.
-pub(crate) fn leader(nodes: &[Node]) -> Option<(usize, ReplicaStatus)> {
-    let statuses = nodes.iter().enumerate().filter_map(|(at, node)| Some((at, node.status()?)));
+pub(crate) fn leader(nodes: &[Node], volume: VolumeId) -> Option<(usize, ReplicaStatus)> {
+    let statuses: Vec<_> = nodes.iter().map(|node| node.status(volume)).collect();
+    leader_among(&statuses).map(|(at, status)| (at, status.clone()))
+}
+
+pub(crate) fn leader_among(statuses: &[Option<ReplicaStatus>]) -> Option<(usize, &ReplicaStatus)> {
+    let statuses = statuses.iter().enumerate().filter_map(|(at, status)| Some((at, status.as_ref()?)));
     statuses.filter(|(_, status)| status.role == "leader").max_by_key(|(_, status)| status.term)
 }
 
-fn creation(replica: u64, members: Vec<Member>) -> Request<CreateReplicaRequest> {
-    Request::new(CreateReplicaRequest {
-        volume: VOLUME.to_bytes(),
-        blocks: BLOCKS,
-        replica,
-        members,
-        ..Default::default()
-    })
+fn creation(volume: VolumeId, replica: u64) -> CreateReplicaRequest {
+    CreateReplicaRequest { volume: volume.to_bytes(), blocks: BLOCKS, replica, ..Default::default() }
 }
 
 impl Controller {
-    pub(crate) fn create(nodes: &[Node], wanted: usize, grace: Duration) -> Self {
-        let objects: Vec<_> = (0..wanted).map(|node| Object { id: node as u64 + 1, node, heard_at: 0 }).collect();
+    /// Forms a group on the nodes `founders`. A clone has an `origin`, and its size.
+    pub(crate) fn create(
+        (volume, origin): (VolumeId, Option<(SnapshotRef, u64)>),
+        nodes: &[Node],
+        founders: &[usize],
+        grace: Duration,
+    ) -> Self {
+        let objects: Vec<_> = (1..).zip(founders).map(|(id, node)| Object { id, node: *node, heard_at: 0 }).collect();
         let members: Vec<_> = objects
             .iter()
             .map(|object| Member { replica: object.id, pool: nodes[object.node].id.to_bytes() })
             .collect();
+        let (origin, blocks) = origin.unzip();
         for &Object { id, node, .. } in &objects {
-            let form = FormGroupRequest { volume: VOLUME.to_bytes(), members: members.clone(), ..Default::default() };
+            let form = FormGroupRequest { volume: volume.to_bytes(), members: members.clone(), ..Default::default() };
+            let (members, origin, blocks) = (members.clone(), origin.clone(), blocks.unwrap_or(BLOCKS));
+            let request = CreateReplicaRequest { members, origin, blocks, ..creation(volume, id) };
             nodes[node].call(|pool| async move {
-                let created = pool.create_replica(creation(id, form.members.clone())).await;
-                if node == 0 { pool.form_group(Request::new(form)).await } else { created }
+                let created = pool.create_replica(Request::new(request)).await;
+                if id == 1 { pool.form_group(Request::new(form)).await } else { created }
             });
         }
-        Self { wanted, draining: None, is_settled: false, grace, objects, last_id: wanted as u64 }
+        let wanted = founders.len();
+        Self { volume, wanted, draining: None, is_settled: false, grace, objects, last_id: wanted as u64 }
     }
 
-    pub(crate) fn reconcile(&mut self, nodes: &[Node], now: u64) {
-        let statuses: Vec<_> = nodes.iter().map(Node::status).collect();
-        let leader = leader(nodes);
-        let view = self.view(nodes, &statuses, leader.as_ref().map(|(_, status)| status), now);
-        let has_strays = self.delete_strays(nodes, &statuses);
+    /// `statuses` has this volume's replica on each node.
+    pub(crate) fn reconcile(&mut self, nodes: &[Node], statuses: &[Option<ReplicaStatus>], now: u64) {
+        let leader = leader_among(statuses);
+        let view = self.view(nodes, statuses, leader.map(|(_, status)| status), now);
+        let has_strays = self.delete_strays(nodes, statuses);
         let is_free = |at: &usize| {
             nodes[*at].process.is_some()
                 && statuses[*at].is_none()
@@ -79,7 +89,8 @@ impl Controller {
         };
         let (free, next) = ((0..nodes.len()).find(is_free), plan(&view, self.wanted, self.grace));
         let needs_witness = witness::is_missing(&view, self.wanted);
-        self.is_settled = next == Plan::default() && !needs_witness && !has_strays;
+        let is_recovering = statuses.iter().flatten().any(|status| status.recovering);
+        self.is_settled = next == Plan::default() && !needs_witness && !has_strays && !is_recovering;
         tracing::debug!(now, ?next, ?statuses);
         let step = match (next.step, free) {
             (Some(Step::AddReplica), Some(node)) => Some(self.add(ReplicaId, node, now)),
@@ -104,7 +115,7 @@ impl Controller {
         let replica = |object: &mut Object| {
             let runs = nodes[object.node].process.is_some();
             object.heard_at = if runs { now } else { object.heard_at };
-            let state = match statuses[object.node].clone() {
+            let state = match statuses[object.node].clone().filter(|status| status.replica == object.id) {
                 Some(ReplicaStatus { role, detail, last_index, .. }) => {
                     State::Here { role, detail, last_index, allocated: 0 }
                 }
@@ -138,7 +149,8 @@ impl Controller {
             if let Some(status) = status
                 && self.objects.iter().all(|object| object.node != at)
             {
-                let request = VolumeRef { volume: VOLUME.to_bytes(), replica: status.replica, ..Default::default() };
+                let request =
+                    VolumeRef { volume: self.volume.to_bytes(), replica: status.replica, ..Default::default() };
                 nodes[at].call(|pool| async move { pool.delete_replica(Request::new(request)).await });
                 found = true;
             }
@@ -153,19 +165,20 @@ impl Controller {
     }
 
     fn take(&mut self, step: Step, leader: &Node, nodes: &[Node]) {
-        let (volume, pool) = (VOLUME.to_bytes(), leader.id.to_bytes());
+        let (volume, pool) = (self.volume.to_bytes(), leader.id.to_bytes());
         match step {
             Step::Join { replica } => {
                 let node = &nodes[self.objects.iter().find(|object| object.id == replica).unwrap().node];
                 let request =
                     AddLearnerRequest { volume, pool, member: Some(Member { replica, pool: node.id.to_bytes() }) };
-                match node.status().filter(|status| status.replica != replica) {
+                match node.status(self.volume).filter(|status| status.replica != replica) {
                     // The creation of an earlier replica was held up in a paused process.
                     Some(ReplicaStatus { volume, replica, .. }) => node.call(|pool| async move {
                         pool.delete_replica(Request::new(VolumeRef { volume, replica, ..Default::default() })).await
                     }),
-                    None if node.store().is_none() => {
-                        node.call(|pool| async move { pool.create_replica(creation(replica, Vec::new())).await })
+                    None if node.store(self.volume).is_none() => {
+                        let request = Request::new(creation(self.volume, replica));
+                        node.call(|pool| async move { pool.create_replica(request).await })
                     }
                     None => leader.call(|pool| async move { pool.add_learner(Request::new(request)).await }),
                 }

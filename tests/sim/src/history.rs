@@ -1,9 +1,12 @@
 //! Checks reads against the writes before them, block by block.
 //!
 //! A read must return the value of a write that no other operation has visibly replaced. That covers
-//! lost writes, stale reads, and a value that disappears after it was read.
+//! lost writes, stale reads, and a value that disappears after it was read. A snapshot is a read at the
+//! time when it was taken, and a rollback writes exactly what that read returned.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+
+use ballast_api::SnapshotId;
 
 /// The end of a write whose outcome is unknown. It may take effect at any later time.
 const NEVER: u64 = u64::MAX;
@@ -20,7 +23,16 @@ struct Operation {
 pub(crate) struct History {
     clock: u64,
     blocks: BTreeMap<u64, Vec<Operation>>,
+    snapshots: BTreeMap<SnapshotId, Snapshot>,
     pub acknowledged: u64,
+}
+
+#[derive(Hash)]
+struct Snapshot {
+    start: u64,
+    end: u64,
+    /// What each block was first seen to hold.
+    values: BTreeMap<u64, u64>,
 }
 
 impl History {
@@ -38,14 +50,40 @@ impl History {
         self.block(lba).push(Operation { is_write: true, value, start, end: NEVER });
     }
 
-    /// A rollback may bring back any earlier value. Returns its start.
-    pub(crate) fn roll_back(&mut self, blocks: impl Iterator<Item = u64>) -> u64 {
+    /// Starts a rollback, or fills a clone. Returns its start.
+    pub(crate) fn write_all(&mut self, values: &[(u64, u64)]) -> u64 {
         let start = self.tick();
-        for lba in blocks {
-            let values: BTreeSet<u64> = self.block(lba).iter().map(|operation| operation.value).collect();
-            values.into_iter().for_each(|value| self.write(lba, value, start));
-        }
+        values.iter().for_each(|(lba, value)| self.write(*lba, *value, start));
         start
+    }
+
+    pub(crate) fn begin_snapshot(&mut self, id: SnapshotId) {
+        let start = self.tick();
+        self.snapshots.insert(id, Snapshot { start, end: NEVER, values: BTreeMap::new() });
+    }
+
+    pub(crate) fn acknowledge_snapshot(&mut self, id: SnapshotId) {
+        self.snapshots.get_mut(&id).unwrap().end = self.tick();
+    }
+
+    pub(crate) fn read_snapshot(&mut self, id: SnapshotId, lba: u64, value: u64) {
+        let Snapshot { start, end, values } = self.snapshots.get_mut(&id).unwrap();
+        assert_eq!(*values.entry(lba).or_insert(value), value, "wrong data: block {lba} of snapshot {id} has changed");
+        let (start, end) = (*start, *end);
+        self.sources(lba, value, start, end);
+    }
+
+    /// The writes that a read from `start` to `end` may have got `value` from; at least one.
+    fn sources(&mut self, lba: u64, value: u64, start: u64, end: u64) -> Vec<usize> {
+        let all = self.block(lba);
+        let replaced_at =
+            all.iter().filter(|other| other.value != value && other.end < start).map(|other| other.start).max();
+        let is_source = |write: &Operation| {
+            write.is_write && write.value == value && write.start < end && Some(write.end) >= replaced_at
+        };
+        let sources: Vec<usize> = (0..all.len()).filter(|at| is_source(&all[*at])).collect();
+        assert!(!sources.is_empty(), "wrong data: block {lba} read {value} at {start}..{end} after {all:?}");
+        sources
     }
 
     pub(crate) fn acknowledge(&mut self, start: u64) {
@@ -56,13 +94,8 @@ impl History {
 
     pub(crate) fn read(&mut self, lba: u64, value: u64, start: u64) {
         let end = self.tick();
+        let sources = self.sources(lba, value, start, end);
         let all = self.block(lba);
-        let replaced_at =
-            all.iter().filter(|other| other.value != value && other.end < start).map(|other| other.start).max();
-        let sources: Vec<usize> = (0..all.len())
-            .filter(|at| all[*at].is_write && all[*at].value == value && Some(all[*at].end) >= replaced_at)
-            .collect();
-        assert!(!sources.is_empty(), "wrong data: block {lba} read {value} at {start}..{end} after {all:?}");
         if let [only] = sources[..] {
             all[only].end = all[only].end.min(end);
         }

@@ -8,21 +8,32 @@
 //! ```
 #![allow(clippy::unwrap_used)]
 
+mod admin;
+mod block;
 mod client;
 mod controller;
+mod damage;
+mod drills;
+mod faults;
 mod history;
 mod host;
 mod idle;
+mod liveness;
 mod network;
 mod node;
 mod scenario;
+mod verify;
+mod volume;
 mod world;
 
 use std::env;
 use std::process::{Command, ExitCode};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use anyhow::{Result, bail, ensure};
+use ballast_pool::PoolBug;
 use ballast_replica::planted::Bug;
 use ballast_tests::runner::{self, Outcome, TestResult};
 use ballast_tests::{process, tools};
@@ -31,7 +42,20 @@ use ballast_tests::{process, tools};
 const CHILD: &str = "SIM_CHILD";
 /// If set, a seed runs the scenario of an idle group.
 const IDLE: &str = "SIM_IDLE";
-const BUGS: [Bug; 3] = [Bug::EarlyAck, Bug::StaleLeader, Bug::MissedTrim];
+/// The name of each bug that can be planted, how to plant it, and the violation that counts as a catch.
+/// An assertion that a release build leaves out does not count.
+const BUGS: [(&str, fn(), &str); 8] = [
+    ("EarlyAck", || Bug::EarlyAck.plant(), "wrong data"),
+    ("StaleLeader", || Bug::StaleLeader.plant(), "wrong data"),
+    ("MissedTrim", || Bug::MissedTrim.plant(), "wrong data"),
+    ("CacheByCrc", || PoolBug::CacheByCrc.plant(), "wrong data"),
+    ("RepairByCrc", || PoolBug::RepairByCrc.plant(), "wrong data"),
+    ("ForgottenTail", || PoolBug::ForgottenTail.plant(), "wrong data"),
+    ("UnnoticedReversion", || Bug::UnnoticedReversion.plant(), "wrong data"),
+    ("BlockedSend", ballast_rpc::sim::plant_blocked_send, "the standby did not take over"),
+];
+/// Tried first, to save time. A change to the scenario gives these seeds other runs.
+const LIKELY_CATCHES: [u64; 7] = [2, 6, 8, 11, 30, 97, 230];
 
 fn main() -> ExitCode {
     match (number("SIM_SEED"), env::var(CHILD)) {
@@ -39,7 +63,6 @@ fn main() -> ExitCode {
         (Some(seed), Err(_)) => ExitCode::from(u8::from(!child(seed, None).unwrap().status().unwrap().success())),
         (None, _) => runner::main(&[
             ("no_seed_has_a_violation", no_seed_has_a_violation),
-            ("seeds_that_found_bugs_pass", seeds_that_found_bugs_pass),
             ("a_seed_replays_exactly", a_seed_replays_exactly),
             ("planted_bugs_are_caught", planted_bugs_are_caught),
             ("idle_groups_go_quiet_and_fail_over", idle_groups_go_quiet_and_fail_over),
@@ -60,20 +83,20 @@ fn simulate(seed: u64, bug: &str) -> ExitCode {
     if let Ok(filter) = tracing_subscriber::EnvFilter::try_from_default_env() {
         tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).without_time().init();
     }
-    BUGS.into_iter().filter(|known| format!("{known:?}") == bug).for_each(Bug::plant);
+    BUGS.into_iter().filter(|(name, ..)| *name == bug).for_each(|(_, plant, _)| plant());
     println!("{}", if env::var_os(IDLE).is_some() { idle::run(seed) } else { scenario::run(seed) });
     ExitCode::SUCCESS
 }
 
-fn child(seed: u64, bug: Option<Bug>) -> Result<Command> {
+fn child(seed: u64, bug: Option<&str>) -> Result<Command> {
     let mut command = Command::new(env::current_exe()?);
     command.env("LD_PRELOAD", tools::own_library("seededrandom")?).env("SIM_SEED", seed.to_string());
-    command.env(CHILD, bug.map(|bug| format!("{bug:?}")).unwrap_or_default());
+    command.env(CHILD, bug.unwrap_or_default());
     Ok(command)
 }
 
 /// The summary of a seed, or its violation.
-fn run(seed: u64, bug: Option<Bug>) -> Result<String> {
+fn run(seed: u64, bug: Option<&str>) -> Result<String> {
     let output = process::run_any(&mut child(seed, bug)?, process::PATIENCE)?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     ensure!(output.status.success(), "{text}");
@@ -84,13 +107,20 @@ fn no_seed_has_a_violation() -> TestResult {
     let (first, count) = (number("SIM_FIRST").unwrap_or(0), number("SIM_SEEDS").unwrap_or(100));
     runner::allow(std::time::Duration::from_secs(2 * count));
     tools::own_library("seededrandom")?;
-    let [next, failed, rebuilt] = [first, 0, 0].map(AtomicU64::new);
+    let ([next, failed, rebuilt, lost], started) = ([first, 0, 0, 0].map(AtomicU64::new), Instant::now());
+    let pauses = Mutex::new(Vec::new());
     let work = || {
         for seed in
             std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(|seed| *seed < first + count)
         {
             match run(seed, None) {
-                Ok(summary) => rebuilt.fetch_add(summary.contains("rebuilt: true").into(), Ordering::Relaxed),
+                Ok(summary) => {
+                    let pause =
+                        summary.split(", ").find_map(|field| field.strip_prefix("pause: ")?.parse::<u64>().ok());
+                    pauses.lock().unwrap().extend(pause.filter(|millis| *millis > 0).map(|millis| (millis, seed)));
+                    lost.fetch_add(summary.contains("lost: true").into(), Ordering::Relaxed);
+                    rebuilt.fetch_add(summary.contains("rebuilt: true").into(), Ordering::Relaxed)
+                }
                 Err(error) => {
                     println!("SIM_SEED={seed}: {error:#}");
                     failed.fetch_add(1, Ordering::Relaxed)
@@ -100,22 +130,18 @@ fn no_seed_has_a_violation() -> TestResult {
     };
     let threads = std::thread::available_parallelism()?.get();
     std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
-    println!("seeds: {count}, with a rebuild: {rebuilt:?}, with a violation: {failed:?}");
+    let (rate, mut pauses) = (count as f64 / started.elapsed().as_secs_f64(), pauses.into_inner()?);
+    println!(
+        "seeds: {count}, per second: {rate:.1}, with a rebuild: {rebuilt:?}, with a lost block: {lost:?}, with a violation: {failed:?}"
+    );
+    pauses.sort_unstable();
+    if let Some((longest, seed)) = pauses.last() {
+        let (all, long) = (pauses.len(), pauses.iter().filter(|(millis, _)| *millis > 10_000).count());
+        println!("lasting faults: {all}, with a pause over 10 s: {long}, longest pause: {longest} ms (seed {seed})");
+    }
+    ensure!(lost.into_inner() <= 1 + count / 50, "too many seeds lost a block");
     ensure!(failed.into_inner() == 0, "there were violations");
     ensure!(rebuilt.into_inner() >= count / 10, "too few seeds had a rebuild");
-    Ok(Outcome::Passed)
-}
-
-/// A change to the scenario gives these seeds other runs.
-fn seeds_that_found_bugs_pass() -> TestResult {
-    // A leader that had removed itself was asked to add a member.
-    run(563, None)?;
-    // The planner tried to add a replica for ever, instead of finishing an interrupted change of voters.
-    run(2619, None)?;
-    // A witness got a snapshot that its log had already passed.
-    run(1738, None)?;
-    // A leader started a second change of voters, which left it out, before the first was finished.
-    run(3804, None)?;
     Ok(Outcome::Passed)
 }
 
@@ -139,13 +165,14 @@ fn a_seed_replays_exactly() -> TestResult {
     Ok(Outcome::Passed)
 }
 
-/// Only wrong data counts as a catch, not an assertion that a release build leaves out.
 fn planted_bugs_are_caught() -> TestResult {
-    for bug in BUGS {
-        let is_caught = |seed: &u64| run(*seed, Some(bug)).is_err_and(|error| error.to_string().contains("wrong data"));
-        let Some(seed) = (0..300).find(is_caught) else { bail!("{bug:?} was not caught") };
+    for (bug, _, violation) in BUGS {
+        let is_caught = |seed: &u64| run(*seed, Some(bug)).is_err_and(|error| error.to_string().contains(violation));
+        let Some(seed) = LIKELY_CATCHES.into_iter().chain(0..1000).find(is_caught) else {
+            bail!("{bug} was not caught")
+        };
         run(seed, None)?;
-        println!("{bug:?} is caught by seed {seed}");
+        println!("{bug} is caught by seed {seed}");
     }
     Ok(Outcome::Passed)
 }

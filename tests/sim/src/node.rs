@@ -1,12 +1,13 @@
 //! A pool process on a simulated disk.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-use ballast_api::PoolId;
 use ballast_api::control::pool_control_server::PoolControl as _;
 use ballast_api::control::{Empty, ReplicaStatus};
+use ballast_api::{PoolId, VolumeId};
 use ballast_pool::sim::SimDisks;
-use ballast_pool::{OpenOptions, Pool, PoolConfig, Replica};
+use ballast_pool::{DiskLatency, OpenOptions, Pool, PoolConfig, Replica};
 use ballast_replica::members::Members;
 use ballast_replica::peer::directory::Directory;
 use ballast_replica::serve::{framed, router};
@@ -19,8 +20,9 @@ use tokio::io::DuplexStream;
 use tokio::sync::{mpsc, watch};
 use tonic::{Request, Response, Status};
 
-use crate::client::VOLUME;
 use crate::host::Host;
+
+const FAST: Duration = Duration::from_micros(300);
 
 pub(crate) struct Node {
     pub id: PoolId,
@@ -28,13 +30,19 @@ pub(crate) struct Node {
     pub process: Option<Process>,
     /// The journal writer makes no progress by itself before this time.
     pub stalled_until: u64,
+    /// The milliseconds that a slow disk takes for each batch; otherwise 0.
+    pub batch_millis: u64,
+    pub is_full: bool,
+    /// When the last batch was written.
+    written_at: u64,
     /// The first disk event whose effects nobody has seen yet.
     unseen: usize,
 }
 
 pub(crate) struct Process {
     pub host: Host,
-    pool: Pool,
+    pub pool: Pool,
+    is_full: bool,
     control: Arc<ControlService>,
     members: Weak<Members>,
 }
@@ -49,7 +57,7 @@ impl Node {
             ..PoolConfig::default()
         };
         let id = Pool::create_on(&disks.devices(), &config).unwrap();
-        Self { id, disks, process: None, stalled_until: 0, unseen: 0 }
+        Self { id, disks, process: None, stalled_until: 0, batch_millis: 0, is_full: false, written_at: 0, unseen: 0 }
     }
 
     pub(crate) fn start(
@@ -86,18 +94,33 @@ impl Node {
                 members.keep_running()
             )
         });
-        self.process = Some(Process { host, pool, control, members: weak });
+        self.process = Some(Process { host, pool, is_full: false, control, members: weak });
     }
 
     /// Runs the process, and the work of the pool's threads.
     pub(crate) fn run(&mut self, now: u64, millis: u64, random: &mut Rng) {
         self.unseen = self.disks.events();
-        let Some(Process { host, pool, .. }) = &mut self.process else { return };
-        if host.run(now, millis) && now >= self.stalled_until && random.below(4) > 0 {
-            pool.write_batch().unwrap();
-            if random.below(if pool.wants_checkpoint() { 300 } else { 1200 }) < millis {
-                pool.checkpoint().now_or_never().unwrap().unwrap();
-            }
+        let Some(Process { host, pool, is_full, .. }) = &mut self.process else { return };
+        if std::mem::replace(is_full, self.is_full) != self.is_full {
+            pool.simulate_full(self.is_full);
+        }
+        let is_stalled = now < self.stalled_until;
+        let latency = Duration::from_millis(if is_stalled { now - self.written_at } else { self.batch_millis });
+        pool.simulate_disk(DiskLatency::new(Some(latency.max(FAST)), Some(FAST)), is_stalled || self.batch_millis > 0);
+        let is_due = !is_stalled && now >= self.written_at + self.batch_millis;
+        if !(host.run(now, millis) && is_due && random.below(4) > 0) {
+            return;
+        }
+        self.written_at = now;
+        if random.below(8) == 0 {
+            pool.rewind_allocator();
+        }
+        if !pool.write_batch().unwrap() && random.below(1000) < millis {
+            pool.seal_journal().unwrap();
+        }
+        if random.below(if pool.wants_checkpoint() { 300 } else { 1200 }) < millis.max(self.batch_millis) {
+            pool.simulate_disk(pool.latency(), false);
+            pool.checkpoint().now_or_never().unwrap().unwrap();
         }
     }
 
@@ -108,25 +131,31 @@ impl Node {
         self.process = None;
     }
 
-    pub(crate) fn store(&self) -> Option<Replica> {
-        self.process.as_ref()?.pool.replica(VOLUME).ok()
+    /// Cuts the power after the last run, so that everything that was flushed survives.
+    pub(crate) fn switch_off(&mut self) {
+        (self.disks, self.process) = (self.disks.copy(), None);
     }
 
-    pub(crate) fn is_quiet(&self) -> bool {
-        let member = self.process.as_ref().and_then(|process| process.members.upgrade()?.get(VOLUME));
+    pub(crate) fn store(&self, volume: VolumeId) -> Option<Replica> {
+        self.process.as_ref()?.pool.replica(volume).ok()
+    }
+
+    pub(crate) fn is_quiet(&self, volume: VolumeId) -> bool {
+        let member = self.process.as_ref().and_then(|process| process.members.upgrade()?.get(volume));
         member.is_some_and(|member| member.is_quiet())
     }
 
-    pub(crate) fn status(&self) -> Option<ReplicaStatus> {
+    pub(crate) fn status(&self, volume: VolumeId) -> Option<ReplicaStatus> {
         let process = self.process.as_ref()?;
         let _clock = process.host.runtime.enter();
-        process.control.status(Request::new(Empty {})).now_or_never()?.ok()?.into_inner().replicas.pop()
+        let replicas = process.control.status(Request::new(Empty {})).now_or_never()?.ok()?.into_inner().replicas;
+        replicas.into_iter().find(|replica| replica.volume == volume.to_bytes())
     }
 
     /// Starts a control call. Its caller learns the outcome from the status.
-    pub(crate) fn call<F>(&self, call: impl FnOnce(Arc<ControlService>) -> F)
+    pub(crate) fn call<F, T: Send + 'static>(&self, call: impl FnOnce(Arc<ControlService>) -> F)
     where
-        F: Future<Output = Result<Response<Empty>, Status>> + Send + 'static,
+        F: Future<Output = Result<Response<T>, Status>> + Send + 'static,
     {
         if let Some(process) = &self.process {
             process.host.runtime.spawn(call(process.control.clone()).boxed());

@@ -2,20 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ballast_api::{PoolId, ReplicaId};
+use ballast_api::control::{ReplicaStatus, SnapshotRef};
+use ballast_api::{PoolId, ReplicaId, VolumeId};
 use ballast_rpc::Endpoint;
 use ballast_test_support::Rng;
 
-use crate::client::Client;
-use crate::controller::Controller;
-use crate::history::History;
+use crate::client::{Client, Workload};
+use crate::controller::{Controller, leader};
 use crate::network::{Network, endpoint};
 use crate::node::Node;
+use crate::volume::{MAIN, Volume};
 
 const RECONCILE_MILLIS: u64 = 250;
+const RECOVERY_MILLIS: u64 = 90_000;
 
 pub(crate) struct World {
     /// Milliseconds.
@@ -25,13 +26,15 @@ pub(crate) struct World {
     pub nodes: Vec<Node>,
     /// Their host numbers follow those of the nodes.
     pub clients: Vec<Client>,
-    pub controller: Controller,
-    pub history: Arc<Mutex<History>>,
+    /// The first is [`MAIN`].
+    pub volumes: Vec<Volume>,
     /// Nodes that are down or crash in the next step, and when they start again.
     pub outages: BTreeMap<usize, u64>,
+    /// The one node whose disk damages flushed data. Every volume then has three replicas.
+    pub bad_disk: Option<usize>,
     pub has_rebuilt: bool,
-    /// The highest applied index, and the highest term in any log at that time.
-    committed: (u64, u64),
+    workload: Workload,
+    grace: Duration,
 }
 
 fn peers(nodes: &[Node]) -> Vec<(PoolId, Endpoint)> {
@@ -39,34 +42,73 @@ fn peers(nodes: &[Node]) -> Vec<(PoolId, Endpoint)> {
 }
 
 impl World {
+    /// A world with the main volume under load.
     pub(crate) fn new(seed: u64) -> Self {
-        let (mut random, network) = (Rng::new(seed), Rc::new(Network::default()));
+        let mut random = Rng::new(seed);
+        let network = Rc::new(Network::new(*random.pick(&[16 << 10, 64 << 10, 4 << 20])));
         ballast_rpc::sim::install(network.clone());
         let mut nodes: Vec<_> = (0..3 + random.below(2)).map(|_| Node::new()).collect();
         let peers = peers(&nodes);
         nodes.iter_mut().enumerate().for_each(|(at, node)| node.start(peers.clone(), network.listen(at), &mut random));
         let grace = Duration::from_secs(if random.below(3) == 0 { 2 } else { 300 });
-        let controller = Controller::create(&nodes, 2 + random.below(2) as usize, grace);
-        Self {
+        let bad_disk = random.percent(35).then(|| random.index(3));
+        let replicas = if bad_disk.is_some() || random.percent(40) { 3 } else { 2 };
+        let workload = Workload { shares_crcs: random.percent(50), expects_rot: bad_disk.is_some() };
+        let (clients, volumes, outages) = Default::default();
+        let mut world = Self {
             now: 0,
             random,
             network,
             nodes,
-            clients: Vec::new(),
-            controller,
-            history: Arc::default(),
-            outages: BTreeMap::new(),
+            clients,
+            volumes,
+            outages,
+            bad_disk,
             has_rebuilt: false,
-            committed: (0, 0),
-        }
+            workload,
+            grace,
+        };
+        world.add_volume(&[0, 1, 2][..replicas], None);
+        world.start_client(0, false);
+        world
     }
 
-    pub(crate) fn start_client(&mut self) {
-        self.clients.push(Client::start(peers(&self.nodes), self.history.clone(), &mut self.random));
+    /// Returns its position in `volumes`.
+    pub(crate) fn add_volume(&mut self, founders: &[usize], origin: Option<(SnapshotRef, u64)>) -> usize {
+        let id = VolumeId::from_bytes([1 + self.volumes.len() as u8; 16]);
+        self.volumes.push(Volume::new(id, Controller::create((id, origin), &self.nodes, founders, self.grace)));
+        self.volumes.len() - 1
     }
 
-    pub(crate) fn is_rebuilding(&self, node: usize) -> bool {
-        self.nodes[node].store().is_some_and(|store| store.is_rebuilding())
+    pub(crate) fn start_client(&mut self, volume: usize, is_standby: bool) {
+        let (Volume { id, history, .. }, random) = (&self.volumes[volume], Rng::new(self.random.next_u64()));
+        self.clients.push(Client::start(
+            (*id, history.clone()),
+            peers(&self.nodes),
+            (self.workload, is_standby),
+            random,
+        ));
+    }
+
+    pub(crate) fn set_idle(&self, is_idle: bool) {
+        self.clients.iter().for_each(|client| client.set_idle(is_idle));
+    }
+
+    /// The leader of the main volume.
+    pub(crate) fn leader(&self) -> Option<(usize, ReplicaStatus)> {
+        leader(&self.nodes, MAIN)
+    }
+
+    /// The running nodes that store a volume's data.
+    pub(crate) fn holders(&self, volume: VolumeId) -> Vec<usize> {
+        let holds =
+            |at: &usize| self.nodes[*at].status(volume).is_some_and(|status| !ReplicaId(status.replica).is_witness());
+        (0..self.nodes.len()).filter(holds).collect()
+    }
+
+    /// A node on which the main volume is being rebuilt.
+    pub(crate) fn rebuilding(&self) -> Option<usize> {
+        self.nodes.iter().position(|node| node.store(MAIN).is_some_and(|store| store.is_rebuilding()))
     }
 
     /// Runs for at most `millis`, and returns whether the goal was reached.
@@ -81,6 +123,52 @@ impl World {
         false
     }
 
+    pub(crate) fn wait(&mut self, millis: u64) {
+        self.run(millis, |_| false);
+    }
+
+    pub(crate) fn expect(&mut self, millis: u64, what: &str, goal: impl Fn(&Self) -> bool) {
+        if !self.run(millis, goal) {
+            let of = |volume: &Volume| {
+                self.nodes.iter().map(|node| format!("{:?}\n", node.status(volume.id))).collect::<String>()
+            };
+            panic!("{what} within {millis} ms, at {}\n{}", self.now, self.volumes.iter().map(of).collect::<String>());
+        }
+    }
+
+    /// Every volume must acknowledge more writes than can be in flight.
+    pub(crate) fn expect_writes(&mut self, millis: u64, what: &str) {
+        let goals: Vec<u64> = self.volumes.iter().map(|volume| volume.acknowledged() + 3).collect();
+        self.expect(millis, what, |world| {
+            world.volumes.iter().zip(&goals).all(|(volume, goal)| volume.acknowledged() >= *goal)
+        });
+    }
+
+    /// Ends all faults. The volumes must take writes and become healthy under load.
+    pub(crate) fn recover(&mut self) {
+        tracing::info!(self.now, "the faults end");
+        self.network.faults.take();
+        self.outages.values_mut().for_each(|until| *until = 0);
+        for node in &mut self.nodes {
+            (node.stalled_until, node.batch_millis, node.is_full) = (0, 0, false);
+            node.process.iter_mut().for_each(|process| process.host.paused_until = 0);
+        }
+        self.clients.iter_mut().for_each(|client| client.host.paused_until = 0);
+        self.set_idle(false);
+        self.volumes.iter_mut().for_each(|volume| volume.controller.draining = None);
+        self.expect_writes(RECOVERY_MILLIS, "no write completed");
+        self.volumes.iter_mut().for_each(|volume| volume.controller.is_settled = false);
+        let is_settled = |world: &Self| world.volumes.iter().all(|volume| volume.controller.is_settled);
+        self.expect(RECOVERY_MILLIS, "a volume did not become healthy", is_settled);
+    }
+
+    /// Cuts a node's power between two steps. It starts again at `until`.
+    pub(crate) fn switch_off(&mut self, node: usize, until: u64) {
+        self.nodes[node].switch_off();
+        self.network.reset(node);
+        self.outages.insert(node, until);
+    }
+
     fn step(&mut self) {
         let millis = 2 + self.random.below(50);
         self.now += millis;
@@ -92,20 +180,21 @@ impl World {
                 None => self.step_node(host, millis),
             };
             if is_up {
-                self.check_leader_completeness();
-                self.network.deliver(host, || self.random.below(8) == 0);
+                self.network.deliver(host, millis, || self.random.below(8) == 0);
             }
         }
+        self.has_rebuilt |= self.rebuilding().is_some();
         if self.now % RECONCILE_MILLIS < millis {
-            self.controller.reconcile(&self.nodes, self.now);
-            self.check_roles();
+            self.volumes.iter_mut().for_each(|volume| volume.review(&self.nodes, self.now));
         }
     }
 
     fn step_node(&mut self, at: usize, millis: u64) -> bool {
         self.nodes[at].run(self.now, millis, &mut self.random);
-        self.has_rebuilt |= self.is_rebuilding(at);
-        let Some(&until) = self.outages.get(&at) else { return true };
+        let Some(&until) = self.outages.get(&at) else {
+            self.volumes.iter_mut().for_each(|volume| volume.check_leader_completeness(&self.nodes));
+            return true;
+        };
         if self.nodes[at].process.is_some() {
             self.nodes[at].crash(&mut self.random);
             if self.random.below(2) == 0 { self.network.reset(at) } else { self.network.silence(at) }
@@ -115,29 +204,5 @@ impl World {
             self.outages.remove(&at);
         }
         false
-    }
-
-    /// An entry of a later term must come after every committed one.
-    fn check_leader_completeness(&mut self) {
-        let (mut applied, mut newest) = (0, self.committed.1);
-        for store in self.nodes.iter().filter_map(Node::store) {
-            applied = applied.max(store.applied().map_or(0, |mark| mark.index));
-            let Some(last) = store.log_state().last else { continue };
-            let term = u64::from_le_bytes(*last.tag.first_chunk().unwrap());
-            let (index, before) = self.committed;
-            assert!(term <= before || last.index > index, "wrong data: term {term} replaces committed entry {index}");
-            newest = newest.max(term);
-        }
-        if applied > self.committed.0 {
-            self.committed = (applied, newest);
-        }
-    }
-
-    fn check_roles(&self) {
-        for (status, store) in self.nodes.iter().filter_map(|node| node.status().zip(node.store())) {
-            let is_witness = ReplicaId(status.replica).is_witness();
-            assert!(!is_witness || store.allocated_blocks() == 0, "the witness stores data");
-            assert!(status.role != "leader" || (store.is_consistent() && !is_witness), "it must not lead: {status:?}");
-        }
     }
 }

@@ -1,0 +1,114 @@
+//! Faults that must line up to do harm, which random ones rarely do. Each starts from a healthy volume.
+
+use ballast_api::control::TransferLeadershipRequest;
+use ballast_api::control::pool_control_server::PoolControl as _;
+use ballast_pool::sim::SimDisks;
+use tonic::Request;
+
+use crate::damage;
+use crate::network::LinkFault;
+use crate::volume::MAIN;
+use crate::world::World;
+
+/// Long enough for the others to elect a leader, if they wrongly may.
+const LEADER_AWAY_MILLIS: u64 = 6000;
+/// Pools learn each other's progress once a second.
+const PROBED_MILLIS: u64 = 2500;
+
+fn until_the_next_write(world: &mut World) {
+    let goal = world.volumes[0].acknowledged() + 1 + world.random.below(2);
+    world.run(1000, |world| world.volumes[0].acknowledged() >= goal);
+}
+
+/// Makes `node` lead the main volume.
+fn lead_on(world: &mut World, node: usize) {
+    let replica = world.nodes[node].status(MAIN).unwrap().replica;
+    for _ in 0..5 {
+        let Some((leader, _)) = world.leader().filter(|(leader, _)| *leader != node) else { break };
+        let request = TransferLeadershipRequest { volume: MAIN.to_bytes(), replica, ..Default::default() };
+        world.nodes[leader].call(|pool| async move { pool.transfer_leadership(Request::new(request)).await });
+        world.run(4000, |world| world.leader().is_some_and(|(leader, _)| leader == node));
+    }
+    world.recover();
+}
+
+/// The leader and the third of three replicas, such that `follower` is neither.
+fn cast_around(world: &mut World, follower: usize) -> (usize, usize) {
+    let (leader, absent) = ((follower + 1) % 3, (follower + 2) % 3);
+    lead_on(world, leader);
+    (leader, absent)
+}
+
+/// One member is down while the leader writes with another, whose disk may be stalled. Both lose power
+/// just as a write is acknowledged, and the leader returns last.
+pub(crate) fn lose_the_only_durable_copy(world: &mut World) {
+    let Some((leader, _)) = world.leader() else { return };
+    let mut others: Vec<usize> = (0..world.nodes.len()).filter(|node| *node != leader).collect();
+    others.retain(|node| world.nodes[*node].status(MAIN).is_some());
+    others.rotate_left(world.random.index(2));
+    let [absent, partner] = others[..] else { return };
+    world.outages.insert(absent, u64::MAX);
+    world.wait(4000);
+    if world.random.below(4) > 0 {
+        world.nodes[partner].stalled_until = world.now + 1000;
+    }
+    until_the_next_write(world);
+    world.outages.extend([(absent, 0), (partner, 0), (leader, world.now + LEADER_AWAY_MILLIS)]);
+    world.wait(LEADER_AWAY_MILLIS);
+}
+
+/// The same, but the partner has flushed the write, and its last batch then rots.
+pub(crate) fn damage_the_last_batch(world: &mut World, partner: usize) {
+    let (leader, absent) = cast_around(world, partner);
+    world.outages.insert(absent, u64::MAX);
+    world.wait(1000);
+    until_the_next_write(world);
+    let newest = damage::payload(&world.nodes[partner], MAIN).pop();
+    world.switch_off(partner, 0);
+    world.switch_off(leader, world.now + LEADER_AWAY_MILLIS);
+    match newest.filter(|_| world.random.percent(60)) {
+        Some(offset) => damage::spoil_payload(&world.nodes[partner].disks, offset, &mut world.random),
+        None => damage::spoil_last_header(&world.nodes[partner].disks, &mut world.random),
+    }
+    world.outages.insert(absent, 0);
+    world.wait(LEADER_AWAY_MILLIS);
+    world.recover();
+}
+
+/// The leader writes with one follower only. That one's disk is then reverted, while the leader is down.
+pub(crate) fn revert_the_only_other_copy(world: &mut World, partner: usize) {
+    let (leader, absent) = cast_around(world, partner);
+    world.network.disturb(leader, [absent], LinkFault::Cut);
+    let image = world.nodes[partner].disks.copy();
+    world.wait(PROBED_MILLIS);
+    world.switch_off(leader, world.now + LEADER_AWAY_MILLIS);
+    world.switch_off(partner, 0);
+    world.nodes[partner].disks = image;
+    world.wait(LEADER_AWAY_MILLIS);
+    world.recover();
+}
+
+/// A node returns with its disk as it was long ago.
+pub(crate) fn restore_an_old_image(world: &mut World, node: usize, image: SimDisks) {
+    world.wait(PROBED_MILLIS);
+    tracing::info!(world.now, node, "reverted");
+    world.switch_off(node, 0);
+    world.nodes[node].disks = image;
+    world.wait(PROBED_MILLIS);
+    world.recover();
+}
+
+/// The leader's blocks rot while one follower has only their older versions.
+pub(crate) fn rot_beside_a_stale_copy(world: &mut World, leader: usize) {
+    lead_on(world, leader);
+    world.wait(2000);
+    world.network.faults.borrow_mut().insert((leader, (leader + 1) % 3), LinkFault::DropsLarge);
+    world.wait(1000);
+    for _ in 0..4 {
+        world.wait(500);
+        for offset in damage::payload(&world.nodes[leader], MAIN) {
+            damage::spoil_payload(&world.nodes[leader].disks, offset, &mut world.random);
+        }
+    }
+    world.recover();
+}
