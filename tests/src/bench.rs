@@ -33,6 +33,12 @@ pub fn prefill(url: &str, span: u64) -> Result<Measured> {
     run(url, &["--prefill", "--span", &span.to_string()], 4 * PATIENCE)
 }
 
+/// Random I/O of 4 KiB within the first `span` bytes. `kind` is `randread` or `randwrite`.
+pub fn random_io(url: &str, kind: &str, span: u64, depth: u32, seconds: u32) -> Result<Measured> {
+    let (span, depth, seconds) = (span.to_string(), depth.to_string(), seconds.to_string());
+    run(url, &["--rw", kind, "--span", &span, "--depth", &depth, "--seconds", &seconds], 4 * PATIENCE)
+}
+
 /// Exactly `ops` random writes of 4 KiB within the first `span` bytes.
 pub fn random_writes(url: &str, span: u64, depth: u32, ops: u64) -> Result<Measured> {
     let (span, depth, ops) = (span.to_string(), depth.to_string(), ops.to_string());

@@ -1,6 +1,7 @@
 //! The outer test harness: runs the real `ballast` binary, real initiators and `kill -9`.
 //!
 //! * [`cluster`] - `ballast up` in a directory of its own, its processes by name, and how to kill them
+//! * [`lan`] - standalone pools and a target in network namespaces, with faulty links and slow disks
 //! * [`load`] - the checked load (`tools/checkload.c`) that knows what every sector must hold
 //! * [`mod@bench`] - the measuring load (`tools/iobench.c`)
 //! * [`initiator`] - qemu-img, iscsi-ls and the like
@@ -23,6 +24,7 @@ pub mod conformance;
 pub mod data_digest;
 pub mod disk;
 pub mod initiator;
+pub mod lan;
 pub mod load;
 pub mod mariadb;
 pub mod mounted;

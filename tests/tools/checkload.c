@@ -11,7 +11,9 @@
  *     0        8       16       24      28      32                                 512
  *     | magic  | seed  | lba    | gen   | 0     | pseudo-random bytes of the three  |
  *
- * where the generation counts the writes and unmaps of that sector. A read is right when each of its sectors is of a
+ * In every second MiB each sector ends in its own CRC-32, so that all blocks there have the same CRC-32.
+ *
+ * The generation counts the writes and unmaps of that sector. A read is right when each of its sectors is of a
  * generation between the oldest that may still be seen when it was issued (the last answered one, or a later one that
  * some read has already returned) and the newest issued before it ended. Anything older is LOST, a mixture of such
  * generations TORN (a fault, unless --allow-torn is given: a target over a page cache cannot help it), anything else WRONG.
@@ -25,6 +27,7 @@
 #define _GNU_SOURCE
 #include "initiator.h"
 
+#include <endian.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <getopt.h>
@@ -85,6 +88,22 @@ static bool is_zero_generation(const struct sector *s, uint32_t generation)
 	return s->zeroes >> (generation % 32) & 1;
 }
 
+static uint32_t crc32(const unsigned char *bytes, size_t length)
+{
+	static uint32_t table[256];
+	uint32_t crc = ~0u;
+
+	if (!table[1])
+		for (uint32_t i = 0; i < 256; i++) {
+			table[i] = i;
+			for (int bit = 0; bit < 8; bit++)
+				table[i] = table[i] >> 1 ^ (table[i] & 1 ? 0xedb88320u : 0);
+		}
+	while (length--)
+		crc = crc >> 8 ^ table[(crc ^ *bytes++) & 0xff];
+	return ~crc;
+}
+
 static void fill_sector(unsigned char *to, uint64_t lba, uint32_t generation)
 {
 	uint64_t words[SECTOR / 8] = { MAGIC, options.seed, lba, generation };
@@ -93,6 +112,11 @@ static void fill_sector(unsigned char *to, uint64_t lba, uint32_t generation)
 	for (unsigned i = 4; i < SECTOR / 8; i++)
 		words[i] = random_next(&state);
 	memcpy(to, words, SECTOR);
+	if (lba * SECTOR >> 20 & 1) {
+		uint32_t crc = htole32(crc32(to, SECTOR - sizeof crc));
+
+		memcpy(to + SECTOR - sizeof crc, &crc, sizeof crc);
+	}
 }
 
 static void report_fault(const char *what, uint64_t lba, uint32_t from, uint32_t to, const char *found)

@@ -1,5 +1,6 @@
 //! Lost disks, full pools and the commands that recover from them, under `ballast up`.
 
+mod damage;
 mod delta;
 mod full;
 mod health;
@@ -22,6 +23,14 @@ fn main() -> ExitCode {
         ("a_stale_replica_does_not_serve", witness::a_stale_replica_does_not_serve),
         ("the_witness_makes_way_for_a_lost_replica", witness::the_witness_makes_way_for_a_lost_replica),
         ("pools_of_format_5_open", upgrade::pools_of_format_5_open),
+        ("pools_of_format_6_open", upgrade::pools_of_format_6_open),
+        ("a_reverted_disk_is_brought_up_to_date", damage::a_reverted_disk_is_brought_up_to_date),
+        ("a_copied_pool_is_refused", damage::a_copied_pool_is_refused),
+        (
+            "a_lost_block_is_named_and_survives_a_rebuild_as_lost",
+            damage::a_lost_block_is_named_and_survives_a_rebuild_as_lost,
+        ),
+        ("a_clone_starts_without_a_pool_and_gains_it_later", damage::a_clone_starts_without_a_pool_and_gains_it_later),
         ("a_full_pool_accepts_overwrites", full::a_full_pool_accepts_overwrites),
         ("a_replaced_disk_gets_its_replica_back", repair::a_replaced_disk_gets_its_replica_back),
         ("a_replaced_replica_is_deleted_when_it_returns", repair::a_replaced_replica_is_deleted_when_it_returns),

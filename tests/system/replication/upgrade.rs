@@ -17,11 +17,19 @@ fn expect(image: &str, patterns: &[u8]) -> Result<()> {
 }
 
 pub(crate) fn pools_of_format_5_open() -> TestResult {
+    pools_open(5)
+}
+
+pub(crate) fn pools_of_format_6_open() -> TestResult {
+    pools_open(6)
+}
+
+fn pools_open(format: u8) -> TestResult {
     skip_if!(no_qemu());
     let mut cluster = Cluster::stopped(Options::default())?;
     fs::create_dir(cluster.data_dir())?;
-    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/format-5.tar.xz");
-    process::run(Command::new("tar").args(["-xf", archive, "-C"]).arg(cluster.data_dir()), PATIENCE)?;
+    let archive = format!("{}/fixtures/format-{format}.tar.xz", env!("CARGO_MANIFEST_DIR"));
+    process::run(Command::new("tar").args(["-xf", &archive, "-C"]).arg(cluster.data_dir()), PATIENCE)?;
     cluster.up()?;
     ballast(&cluster, "volume clone v first later")?;
     for (volume, patterns) in
@@ -34,13 +42,14 @@ pub(crate) fn pools_of_format_5_open() -> TestResult {
     })?;
     ensure!(status["volumes"].as_array().map(Vec::len) == Some(4));
 
-    // A delta rebuild of a replica whose changes the old release did not track.
+    // A delta rebuild of a replica that the old release wrote.
     unplug(&cluster, "pool-2")?;
     for _ in 0..16 {
         io(&cluster.url("v"), "write -P 5", 3..7)?;
     }
     plug_in(&cluster, "pool-2")?;
     cluster.wait_whole(PATIENCE)?;
+    ballast(&cluster, "volume verify v")?;
     expect(&image_in(&mut cluster, "pool-2", "v")?, &[1, 2, 0, 5, 5, 5, 5, 0])?;
     cluster.inspect_pools()?;
     Ok(Outcome::Passed)
