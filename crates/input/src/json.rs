@@ -1,0 +1,82 @@
+//! JSON documents and their values.
+
+use std::fmt;
+
+use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde_json::{Map, Value};
+
+use crate::{quoted, text};
+
+/// Parses a [document](text::document). A repeated key is an error, because one value would be lost.
+pub fn parse(document: &str) -> serde_json::Result<Value> {
+    serde_json::from_str::<Unique>(&text::document(document)).map(|unique| unique.0)
+}
+
+/// The items of the list under `key`, if there is one.
+pub fn items<'a>(object: &'a mut Value, key: &str) -> impl Iterator<Item = &'a mut Value> + use<'a> {
+    object.get_mut(key).and_then(Value::as_array_mut).into_iter().flatten()
+}
+
+/// A boolean, which may be quoted.
+pub fn flag(value: &Value) -> Option<bool> {
+    value.as_bool().or_else(|| text::flag(value.as_str()?))
+}
+
+/// A whole number, which may be quoted or end in `.0`.
+pub fn number(value: &Value) -> Option<u64> {
+    let exact = |float: &f64| float.fract() == 0.0 && (0.0..(1u64 << f64::MANTISSA_DIGITS) as f64).contains(float);
+    let float = || value.as_f64().filter(exact).map(|float| float as u64);
+    value.as_u64().or_else(float).or_else(|| text::trim(value.as_str()?).parse().ok())
+}
+
+/// A value in which no object repeats a key.
+struct Unique(Value);
+
+impl<'de> Deserialize<'de> for Unique {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(UniqueVisitor).map(Self)
+    }
+}
+
+struct UniqueVisitor;
+
+macro_rules! scalars {
+    ($($method:ident: $type:ty),*) => {
+        $(fn $method<E>(self, value: $type) -> Result<Value, E> {
+            Ok(value.into())
+        })*
+    };
+}
+
+impl<'de> Visitor<'de> for UniqueVisitor {
+    type Value = Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a JSON value")
+    }
+
+    scalars!(visit_bool: bool, visit_i64: i64, visit_u64: u64, visit_f64: f64, visit_str: &str);
+
+    fn visit_unit<E>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut sequence: A) -> Result<Value, A::Error> {
+        let mut items = Vec::new();
+        while let Some(Unique(item)) = sequence.next_element()? {
+            items.push(item);
+        }
+        Ok(items.into())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
+        let mut fields = Map::new();
+        while let Some((key, Unique(value))) = map.next_entry::<String, _>()? {
+            if fields.contains_key(&key) {
+                return Err(de::Error::custom(format!("duplicate key {}", quoted(&key))));
+            }
+            fields.insert(key, value);
+        }
+        Ok(fields.into())
+    }
+}
