@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::{PoolId, VolumeId};
+use ballast_rpc::accept::{Acceptor, Limits, Slot};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -335,9 +336,12 @@ async fn exchange<T: DeserializeOwned>(
     tokio::time::timeout(limit, conversation).await.map_err(|_| ProtocolError::Timeout(limit))?
 }
 
+/// Commands that are served at a time.
+const MAX_CLIENTS: usize = 1024;
+
 /// The supervisor's side; the socket is removed when it is dropped.
 pub(crate) struct Listener {
-    listener: UnixListener,
+    acceptor: Acceptor<UnixListener>,
     path: PathBuf,
 }
 
@@ -346,24 +350,18 @@ impl Listener {
     pub(crate) fn bind(dir: &DataDir) -> io::Result<Self> {
         let path = dir.socket(SUPERVISOR);
         remove_socket(&path)?;
-        Ok(Self { listener: UnixListener::bind(&path)?, path })
+        let limits = Limits::auxiliary("control", MAX_CLIENTS, REQUEST_TIMEOUT);
+        Ok(Self { acceptor: Acceptor::new(UnixListener::bind(&path)?, limits), path })
     }
 
     /// Answers, each connection for itself, until dropped.
-    pub(crate) async fn serve(self, cluster: Arc<Cluster>) {
+    pub(crate) async fn serve(mut self, cluster: Arc<Cluster>) {
         let mut clients = tokio::task::JoinSet::new();
         loop {
             tokio::select! {
-                accepted = self.listener.accept() => match accepted {
-                    Ok((stream, _)) => {
-                        clients.spawn(answer(stream, Arc::clone(&cluster)));
-                    }
-                    Err(error) => {
-                        // Out of file descriptors, for example: not a reason to spin.
-                        tracing::warn!(%error, "cannot accept a control connection");
-                        tokio::time::sleep(Duration::from_millis(100)).await;
-                    }
-                },
+                (stream, slot) = self.acceptor.accept() => {
+                    clients.spawn(answer(stream, slot, Arc::clone(&cluster)));
+                }
                 Some(_) = clients.join_next() => {}
             }
         }
@@ -386,14 +384,15 @@ pub(crate) fn remove_socket(path: &Path) -> io::Result<()> {
     }
 }
 
-async fn answer(stream: UnixStream, cluster: Arc<Cluster>) {
+async fn answer(stream: UnixStream, mut slot: Slot, cluster: Arc<Cluster>) {
     let (reader, mut writer) = stream.into_split();
     let mut line = Vec::new();
     let mut reader = BufReader::new(reader.take(LONGEST_REQUEST));
-    let read = tokio::time::timeout(REQUEST_TIMEOUT, reader.read_until(b'\n', &mut line)).await;
+    let read = slot.guard(reader.read_until(b'\n', &mut line)).await;
     if !matches!(read, Ok(Ok(n)) if n > 0) {
         return;
     }
+    slot.set_trusted();
     // A change goes on when the client hangs up: this task waits for nothing from it.
     let response = match (decode(&line), decode(&line)) {
         (Ok(request), _) => encode(&handle(request, &cluster).await),

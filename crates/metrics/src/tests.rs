@@ -172,10 +172,12 @@ fn backup_text() -> String {
     let backup = |namespace: &str, hour: u32, phase: &str| {
         let time = format!("1970-01-01T0{hour}:00:00Z");
         let labels = json!({"openebs.io/schedule": "nightly"});
+        let verification =
+            json!({"time": time, "result": if (namespace, hour) == ("shop", 2) { "Damaged" } else { "Intact" }});
         json!({
             "metadata": {"name": hour.to_string(), "namespace": namespace, "creationTimestamp": time, "labels": labels},
             "spec": {"claimName": "data", "location": "s3"},
-            "status": {"phase": phase, "snapshotTime": time, "uploadedBytes": hour},
+            "status": {"phase": phase, "snapshotTime": time, "uploadedBytes": hour, "verification": verification},
         })
     };
     let all = objects([
@@ -193,9 +195,10 @@ fn backup_text() -> String {
         "spec": {"schedule": "0 * * * *", "keep": 1},
         "status": {"phase": "Active", "nextScheduleTime": "1970-01-01T11:00:00Z"},
     })]);
-    let restores = [Arc::new(ballast_api::k8s::VolumeRestore::new("r", Default::default()))];
-    let mut location = ballast_api::k8s::VolumeBackupLocation::new("s3", Default::default());
+    let restores = [Arc::new(ballast_api::k8s::backup::extended::VolumeRestore::new("r", Default::default()))];
+    let mut location = ballast_api::k8s::backup::extended::VolumeBackupLocation::new("s3", Default::default());
     location.status.get_or_insert_default().phase = "Unavailable".into();
+    location.status.get_or_insert_default().damaged_backups.push("k8s.shop.data".into());
     let locations = [Arc::new(location)];
     render(move |samples| {
         backups::backups(samples, &all, &schedules, NOW);
@@ -213,6 +216,9 @@ fn only_complete_backups_count_for_the_age() {
     assert_eq!(of("ballast_backup_last_uploaded_bytes"), [Some(2.0), Some(2.0), None]);
     assert_eq!(of("ballast_backup_last_failed"), [1.0, 0.0, 1.0].map(Some));
     assert_eq!(of("ballast_backup_unfinished_seconds"), [21_600.0, 0.0, 0.0].map(Some));
+    assert_eq!(of("ballast_backup_last_verified_timestamp_seconds"), [Some(3600.0), Some(7200.0), None]);
+    assert_eq!(of("ballast_backup_last_verification_failed"), [Some(1.0), Some(0.0), None]);
+    assert_eq!(value(&text, "ballast_backup_location_damaged_backups", &[]), Some(1.0));
     assert_eq!(of("ballast_backup_scheduled"), [1.0, 0.0, 0.0].map(Some));
     assert_eq!(value(&text, "ballast_schedule_next_timestamp_seconds", &[]), Some(39_600.0));
     assert_eq!(value(&text, "ballast_backup_location_available", &[]), Some(0.0));

@@ -6,10 +6,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use tokio::net::{TcpListener, UnixListener};
-use tokio_stream::wrappers::UnixListenerStream;
-use tonic::transport::server::{Connected, Router, Server, TcpIncoming};
+use tonic::transport::server::{Connected, Router, Server};
 
+use crate::accept::{Acceptor, Connection, Limits};
 use crate::endpoint::{CONNECTION_WINDOW, STREAM_WINDOW};
 use crate::framed::{Handler, route};
 use crate::tls::Caller;
@@ -23,12 +24,21 @@ const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// ... and let go when it has not answered after this.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// A pool has a connection from each target that it leads, and a few from each peer.
+const DATA_CONNECTIONS: usize = 16_384;
+const CONTROL_CONNECTIONS: usize = 256;
+/// For TLS, and then the HTTP/2 preface or the greeting of a framed stream.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Calls in flight on one connection. Further ones wait.
+const MAX_STREAMS: u32 = 1024;
+
 /// A gRPC server with windows and frames fit for blocks.
 pub fn server() -> Server {
     Server::builder()
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(MAX_FRAME)
+        .max_concurrent_streams(MAX_STREAMS)
         .http2_keepalive_interval(Some(PING_INTERVAL))
         .http2_keepalive_timeout(Some(PING_TIMEOUT))
         .tcp_nodelay(true)
@@ -61,35 +71,42 @@ impl Listener {
 
     /// Serves gRPC until `stop` resolves and the open streams have ended.
     pub async fn serve(self, router: Router, stop: impl Future<Output = ()>) -> Result<(), tonic::transport::Error> {
-        self.serve_with(router, Arc::new(drop), stop).await
+        self.run(Limits::auxiliary("gRPC", CONTROL_CONNECTIONS, HANDSHAKE_TIMEOUT), router, Arc::new(drop), stop).await
     }
 
-    /// Like [`Self::serve`], and passes framed streams to `framed`. It does not wait for those.
+    /// Like [`Self::serve`], for a port that carries I/O. It passes framed streams to `framed`, and does
+    /// not wait for those.
     pub async fn serve_with(
         self,
         router: Router,
         framed: Handler,
         stop: impl Future<Output = ()>,
     ) -> Result<(), tonic::transport::Error> {
+        self.run(Limits::data("pool", DATA_CONNECTIONS, HANDSHAKE_TIMEOUT), router, framed, stop).await
+    }
+
+    async fn run(
+        self,
+        limits: Limits,
+        router: Router,
+        framed: Handler,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), tonic::transport::Error> {
         match self {
             Self::Unix(listener, path) => {
-                let incoming = route(UnixListenerStream::new(listener), |_| Caller::LOCAL, framed);
-                let result = router.serve_with_incoming_shutdown(incoming, stop).await;
+                let sockets = Acceptor::new(listener, limits).into_stream();
+                let sockets = sockets.map(|(socket, slot)| Ok(Connection::rpc(socket, slot, true)));
+                let result = router.serve_with_incoming_shutdown(route(sockets, |_| Caller::LOCAL, framed), stop).await;
                 _ = std::fs::remove_file(path);
                 result
             }
             Self::Tcp(listener) => {
-                let incoming = route(crate::tls::incoming(incoming(listener)), Connected::connect_info, framed);
+                let sockets = crate::tls::incoming(Acceptor::new(listener, limits).into_stream()).map(Ok);
+                let incoming = route(sockets, |connection| connection.socket().connect_info(), framed);
                 router.serve_with_incoming_shutdown(incoming, stop).await
             }
         }
     }
-}
-
-/// tonic ignores `Server::tcp_nodelay` for connections that it does not accept itself. With Nagle's
-/// algorithm on, a small response waits for the peer's delayed ACK.
-fn incoming(listener: TcpListener) -> TcpIncoming {
-    TcpIncoming::from(listener).with_nodelay(Some(true))
 }
 
 #[cfg(test)]
@@ -100,14 +117,6 @@ mod tests {
 
     fn free_port(ip: IpAddr) -> std::io::Result<u16> {
         Ok(std::net::TcpListener::bind(SocketAddr::new(ip, 0))?.local_addr()?.port())
-    }
-
-    #[tokio::test]
-    async fn accepted_connections_have_nagle_disabled() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let _client = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let accepted = tokio_stream::StreamExt::next(&mut incoming(listener)).await.unwrap().unwrap();
-        assert!(accepted.nodelay().unwrap());
     }
 
     #[tokio::test]

@@ -104,7 +104,7 @@ pub async fn run_with(
     let (health, health_service) = tonic_health::server::health_reporter();
     let serve_health = async {
         let Some(address) = health_listen else { return future::pending().await };
-        let router = Server::builder().add_service(health_service);
+        let router = ballast_rpc::server().add_service(health_service);
         Ok(Listener::bind(&address).await?.serve(router, future::pending()).await?)
     };
     tokio::select! {

@@ -1,30 +1,26 @@
 //! The server's side of a handshake.
 
 use std::io;
-use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
 use super::stream::{Stream, buffered};
+use crate::accept::{Connection, Slot};
 
 /// The first byte of a TLS handshake record (RFC 8446, section 5.1). HTTP/2 starts with `P`.
 const HANDSHAKE: u8 = 0x16;
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Handshakes run concurrently, so a silent client delays nobody else.
+/// Handshakes run concurrently, so a silent client delays nobody else. Their slots bound their number.
 pub(crate) fn incoming(
-    sockets: impl futures_util::Stream<Item = io::Result<TcpStream>>,
-) -> impl futures_util::Stream<Item = io::Result<Stream>> {
-    let accepted = sockets.map(async |socket| {
-        let socket = match socket {
-            Ok(socket) => socket,
-            Err(error) => return Some(Err(error)),
-        };
-        let peer = socket.peer_addr().ok();
-        let result = tokio::time::timeout(HANDSHAKE_TIMEOUT, accept(socket)).await.ok()?;
-        result.inspect_err(|error| tracing::debug!(?peer, %error, "TLS handshake failed")).ok().map(Ok)
+    sockets: impl futures_util::Stream<Item = ((TcpStream, std::net::SocketAddr), Slot)>,
+) -> impl futures_util::Stream<Item = Connection<Stream>> {
+    let accepted = sockets.map(async |((socket, peer), mut slot)| {
+        let result = slot.guard(accept(socket)).await.ok()?;
+        let stream = result.inspect_err(|error| tracing::debug!(%peer, %error, "TLS handshake failed")).ok()?;
+        let authorized = !matches!(stream, Stream::Plain { trusted: false, .. });
+        Some(Connection::rpc(stream, slot, authorized))
     });
     accepted.buffer_unordered(usize::MAX).filter_map(std::future::ready)
 }

@@ -1,7 +1,7 @@
 //! A certificate, its key and the trusted authorities, as files and as rustls configurations.
 
 use std::fmt;
-use std::io::{self, Read as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 /// The most that a Kubernetes Secret can hold.
-const MAX_FILE: u64 = 1 << 20;
+const MAX_FILE: usize = 1 << 20;
 
 /// How a process treats plaintext.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,12 +103,7 @@ impl Files {
 
 fn read(directory: &Path, name: &str) -> Result<String, TlsError> {
     let path = directory.join(name);
-    let mut text = String::new();
-    match std::fs::File::open(&path).and_then(|file| file.take(MAX_FILE + 1).read_to_string(&mut text)) {
-        Ok(len) if len as u64 <= MAX_FILE => Ok(text),
-        Ok(_) => Err(TlsError::Read { path, source: io::ErrorKind::FileTooLarge.into() }),
-        Err(source) => Err(TlsError::Read { path, source }),
-    }
+    ballast_input::text::read(&path, MAX_FILE).map_err(|source| TlsError::Read { path, source })
 }
 
 /// Parsed credentials.

@@ -1,8 +1,8 @@
 //! `GET /metrics` over HTTP/1.1, for a monitoring system. The other Ballast processes use this server too.
 //!
-//! It shares its process with the I/O, so it is kept small: four connections at a time (others are closed at once), one request
-//! each, ten seconds for all of it, a header of at most 8 KiB. The text is made on a thread for blocking work, one at a
-//! time. An address that cannot be listened on keeps no volume from being served: it is logged and tried again.
+//! It shares its process with the I/O, so it is kept small: 64 connections, one request each, ten seconds for all of it, and a
+//! header of at most 8 KiB. The text is rendered on a blocking thread, one at a time. An address that cannot be bound does not
+//! stop volumes from being served: it is logged and tried again.
 
 pub(crate) mod text;
 
@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_rpc::accept::{Acceptor, Limits};
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::body::Incoming;
@@ -20,18 +21,17 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
-/// Connections at a time: two monitoring systems and somebody who looks.
-const CONNECTIONS: usize = 4;
+const CONNECTIONS: usize = 64;
 /// For a request and its answer.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// For the header of the request.
 const HEADER: Duration = Duration::from_secs(5);
 /// hyper takes no less.
 const BUFFER: usize = 8 * 1024;
-/// Between attempts to listen, and after a failed accept.
+/// Between attempts to listen.
 const PAUSE: Duration = Duration::from_secs(5);
 
 /// Makes the text.
@@ -46,29 +46,22 @@ struct Source {
 
 /// Serves until it is dropped.
 pub async fn serve(address: SocketAddr, render: Render) {
-    let listener = listen(address).await;
+    let mut acceptor = Acceptor::new(listen(address).await, Limits::auxiliary("metrics", CONNECTIONS, HEADER));
     let source = Arc::new(Source { render, busy: Arc::default() });
-    let places = Arc::new(Semaphore::new(CONNECTIONS));
     // Aborted when this is dropped.
     let mut connections = tokio::task::JoinSet::new();
     loop {
         tokio::select! {
-            accepted = listener.accept() => match accepted {
-                Ok((stream, peer)) => match places.clone().try_acquire_owned() {
-                    Ok(place) => {
-                        let source = source.clone();
-                        connections.spawn(async move {
-                            _ = timeout(PATIENCE, answer(stream, source)).await;
-                            drop(place);
-                        });
+            ((stream, _), mut slot) = acceptor.accept() => {
+                let source = source.clone();
+                connections.spawn(async move {
+                    // Once a request arrives, idle sockets must not evict it while it waits for the text.
+                    if slot.guard(stream.readable()).await.is_ok() {
+                        slot.set_anonymous();
+                        _ = slot.guard(timeout(PATIENCE, answer(stream, source))).await;
                     }
-                    Err(_) => tracing::debug!(%peer, "too many concurrent metrics requests"),
-                },
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection for metrics");
-                    sleep(PAUSE).await;
-                }
-            },
+                });
+            }
             Some(_) = connections.join_next() => {}
         }
     }

@@ -30,7 +30,7 @@ pub struct ServerConfig {
     pub logout_grace: Duration,
     /// Time for commands in flight to finish when a session is replaced or the server stops.
     pub drain_timeout: Duration,
-    /// Connections of all targets, those in login included: bounds memory and file descriptors.
+    /// Connections of all targets, including those in login. It is capped at half of the file descriptors.
     pub max_connections: usize,
     /// Sessions per target.
     pub max_sessions: usize,

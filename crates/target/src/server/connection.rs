@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use ballast_rpc::accept::{Expired, Slot};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
@@ -37,6 +38,8 @@ pub(super) enum Ended {
     #[error("not an iSCSI login")]
     NotLogin,
     #[error(transparent)]
+    Expired(#[from] Expired),
+    #[error(transparent)]
     Frame(#[from] FrameError),
     #[error(transparent)]
     Session(#[from] SessionError),
@@ -52,17 +55,11 @@ pub(super) async fn serve<D: BlockDevice>(
     shared: Arc<Shared<D>>,
     mut stream: TcpStream,
     peer: SocketAddr,
+    mut slot: Slot,
     mut stop: watch::Receiver<bool>,
 ) {
-    // Answers are gathered here; the kernel must not wait for more.
-    let _ = stream.set_nodelay(true);
     let mut deframer = Deframer::new(DEFAULT_RECV_DATA as usize);
-    let login = async {
-        match timeout(shared.config.login_timeout, login(&shared, &mut stream, &mut deframer, peer)).await {
-            Ok(done) => done,
-            Err(_) => Err(Ended::Told("login timed out")),
-        }
-    };
+    let login = async { slot.guard(login(&shared, &mut stream, &mut deframer, peer)).await? };
     let done = tokio::select! {
         done = login => done,
         () = super::stopped(&mut stop) => return,
@@ -83,9 +80,16 @@ pub(super) async fn serve<D: BlockDevice>(
     let session = Session::new(&outcome, attention);
     let ends = Ends { local: stream.local_addr().unwrap_or(peer), initiator: outcome.initiator.clone() };
     let discovery = place.is_none();
+    // Discovery often needs no credentials, so such sessions must not be able to use up the slots.
+    if discovery {
+        slot.set_anonymous()
+    } else {
+        slot.set_trusted()
+    }
     let engine = Engine::new(shared, stream, ends, deframer, writer, session, place);
     let reason = tokio::select! {
         reason = engine::run(engine) => reason,
+        expired = slot.expired(), if discovery => expired.into(),
         // Sessions are asked to log out by their control messages; a discovery session has no state to save.
         () = super::stopped(&mut stop), if discovery => Ended::Told("the target is shutting down"),
     };

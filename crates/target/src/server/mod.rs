@@ -21,13 +21,13 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::task::Poll;
 
 use ballast_api::IoLimits;
-use tokio::net::{TcpListener, TcpStream};
+use ballast_rpc::accept::{Acceptor, Limits};
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 pub use access::TargetAccess;
 pub use config::ServerConfig;
@@ -210,21 +210,16 @@ impl<D: BlockDevice> TargetServer<D> {
 }
 
 async fn serve<D: BlockDevice>(shared: Arc<Shared<D>>, listeners: Vec<TcpListener>, mut stop: watch::Receiver<bool>) {
+    let mut limits = Limits::data("iSCSI", shared.config.max_connections, shared.config.login_timeout);
+    limits.backoff = shared.config.accept_backoff;
+    let mut acceptor = Acceptor::new(listeners, limits);
     let mut connections = JoinSet::new();
     let for_connections = stop.clone();
     loop {
         tokio::select! {
-            accepted = accept(&listeners) => match accepted {
-                Ok((stream, peer)) if connections.len() < shared.config.max_connections => {
-                    connections.spawn(connection::serve(shared.clone(), stream, peer, for_connections.clone()));
-                }
-                Ok((_, peer)) => tracing::warn!(%peer, "connection refused: too many connections"),
-                Err(error) => {
-                    // Out of file descriptors or memory: wait for others to end instead of spinning.
-                    tracing::warn!(%error, "accept failed");
-                    sleep(shared.config.accept_backoff).await;
-                }
-            },
+            ((stream, peer), slot) = acceptor.accept() => {
+                connections.spawn(connection::serve(shared.clone(), stream, peer, slot, for_connections.clone()));
+            }
             Some(ended) = connections.join_next(), if !connections.is_empty() => {
                 if let Err(error) = ended {
                     tracing::error!(%error, "a connection task failed");
@@ -233,7 +228,7 @@ async fn serve<D: BlockDevice>(shared: Arc<Shared<D>>, listeners: Vec<TcpListene
             () = stopped(&mut stop) => break,
         }
     }
-    drop(listeners);
+    drop(acceptor);
     shared.request_logout();
     let bound = shared.config.logout_grace + shared.config.drain_timeout;
     let all = async { while connections.join_next().await.is_some() {} };
@@ -245,16 +240,4 @@ async fn serve<D: BlockDevice>(shared: Arc<Shared<D>>, listeners: Vec<TcpListene
 /// Returns when the server is told to stop, or is gone.
 async fn stopped(stop: &mut watch::Receiver<bool>) {
     let _ = stop.wait_for(|s| *s).await;
-}
-
-async fn accept(listeners: &[TcpListener]) -> io::Result<(TcpStream, SocketAddr)> {
-    std::future::poll_fn(|cx| {
-        for listener in listeners {
-            if let Poll::Ready(accepted) = listener.poll_accept(cx) {
-                return Poll::Ready(accepted);
-            }
-        }
-        Poll::Pending
-    })
-    .await
 }

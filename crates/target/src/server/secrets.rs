@@ -7,16 +7,37 @@
 //! | `node.session.auth.username_in`, `.password_in` | the target's (mutual CHAP) | the same |
 //! | `discovery.sendtargets.auth.username`, ... `_in` | both | discovery sessions |
 //!
-//! The names are those of open-iscsi's configuration. A line feed at the end of a file does not count.
+//! The names are those of open-iscsi's configuration. A byte order mark, and blanks around a value, do not count.
 
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use ballast_input::{Keys, WarningLog, Warnings, text};
 
 use crate::iscsi::login::{ChapAccount, Credentials, CredentialsError};
 
 const SESSION: &str = "node.session.auth";
 const DISCOVERY: &str = "discovery.sendtargets.auth";
+const MAX_FILE: usize = 4096;
+const FILES: Keys = Keys::new(
+    "file",
+    &[
+        "node.session.auth.username",
+        "node.session.auth.password",
+        "node.session.auth.username_in",
+        "node.session.auth.password_in",
+        "discovery.sendtargets.auth.username",
+        "discovery.sendtargets.auth.password",
+        "discovery.sendtargets.auth.username_in",
+        "discovery.sendtargets.auth.password_in",
+    ],
+)
+.safety(&["username", "password"]);
+
+/// The directory is read again every few seconds.
+static WARNINGS: WarningLog = WarningLog::new();
 
 /// The accounts of a target process.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,41 +75,66 @@ pub enum SecretsError {
     },
 }
 
-/// Reads a directory. The account for sessions must be there: whoever names a directory wants nobody let in without.
+/// Reads a directory. It must have the account for sessions, so that a mistake cannot turn CHAP off.
 pub fn read_accounts(directory: &Path) -> Result<Accounts, SecretsError> {
-    let session = account(directory, SESSION)?;
+    let unreadable = |source| SecretsError::Read { path: directory.to_owned(), source };
+    let names = text::file_names(directory).map_err(unreadable)?;
+    let mut warnings = Warnings::default();
+    let names = FILES.select(&names.iter().map(String::as_str).collect::<Vec<_>>(), &mut warnings);
+    WARNINGS.report(directory, warnings);
+    let names = names.map_err(|error| unreadable(io::Error::new(ErrorKind::InvalidInput, error)))?;
+    let files = Files { directory, names };
+    let session = files.account(SESSION)?;
     let session = session.ok_or_else(|| SecretsError::Missing(directory.join(format!("{SESSION}.username"))))?;
-    Ok(Accounts { session, discovery: account(directory, DISCOVERY)? })
+    Ok(Accounts { session, discovery: files.account(DISCOVERY)? })
 }
 
-fn account(directory: &Path, prefix: &str) -> Result<Option<Arc<ChapAccount>>, SecretsError> {
-    let Some(initiator) = credentials(directory, prefix, "")? else { return Ok(None) };
-    let target = credentials(directory, prefix, "_in")?;
-    let unusable = |source| SecretsError::Credentials { directory: directory.to_owned(), source };
-    ChapAccount::new(initiator, target).map(|account| Some(Arc::new(account))).map_err(unusable)
+struct Files<'a> {
+    directory: &'a Path,
+    /// The file of each key.
+    names: BTreeMap<&'static str, &'a str>,
 }
 
-fn credentials(directory: &Path, prefix: &str, side: &str) -> Result<Option<Credentials>, SecretsError> {
-    let [name_file, secret_file] = ["username", "password"].map(|key| directory.join(format!("{prefix}.{key}{side}")));
-    match (text(&name_file)?, text(&secret_file)?) {
-        (None, None) => Ok(None),
-        (None, Some(_)) => Err(SecretsError::Missing(name_file)),
-        (Some(_), None) => Err(SecretsError::Missing(secret_file)),
-        (Some(name), Some(secret)) => {
-            let unusable = |source| SecretsError::Credentials { directory: directory.to_owned(), source };
-            Credentials::new(name, secret).map(Some).map_err(unusable)
+impl Files<'_> {
+    fn account(&self, prefix: &str) -> Result<Option<Arc<ChapAccount>>, SecretsError> {
+        let (initiator, target) = (self.pair(prefix, "")?, self.pair(prefix, "_in")?);
+        let Some([name, secret]) = initiator else {
+            let missing = SecretsError::Missing(self.directory.join(format!("{prefix}.username")));
+            return if target.is_some() { Err(missing) } else { Ok(None) };
+        };
+        // A secret that is long enough only with its spaces has them on purpose.
+        let clean = |name: &str, secret: &str| {
+            Credentials::new(text::trim(name), text::trim(secret)).or_else(|_| Credentials::new(name, secret))
+        };
+        let account = || {
+            let target = target.map(|[name, secret]| clean(&name, &secret)).transpose()?;
+            let account = ChapAccount::new(clean(&name, &secret)?, target)?;
+            // An initiator that reads the same Secret may keep the spaces.
+            Ok(account.also(Credentials::new(name, secret).ok()))
+        };
+        let unusable = |source| SecretsError::Credentials { directory: self.directory.to_owned(), source };
+        account().map(|account| Some(Arc::new(account))).map_err(unusable)
+    }
+
+    /// A name and its secret.
+    fn pair(&self, prefix: &str, side: &str) -> Result<Option<[String; 2]>, SecretsError> {
+        let [name_key, secret_key] = ["username", "password"].map(|key| format!("{prefix}.{key}{side}"));
+        match (self.text(&name_key)?, self.text(&secret_key)?) {
+            (None, None) => Ok(None),
+            (None, Some(_)) => Err(SecretsError::Missing(self.directory.join(name_key))),
+            (Some(_), None) => Err(SecretsError::Missing(self.directory.join(secret_key))),
+            (Some(name), Some(secret)) => Ok(Some([name, secret])),
         }
     }
-}
 
-fn text(path: &Path) -> Result<Option<String>, SecretsError> {
-    let mut text = match std::fs::read(path) {
-        Ok(bytes) => String::from_utf8(bytes).map_err(|_| SecretsError::Text(path.to_owned()))?,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(source) => return Err(SecretsError::Read { path: path.to_owned(), source }),
-    };
-    text.truncate(text.trim_end_matches(['\n', '\r']).len());
-    Ok(Some(text))
+    fn text(&self, key: &str) -> Result<Option<String>, SecretsError> {
+        let Some(path) = self.names.get(key).map(|name| self.directory.join(name)) else { return Ok(None) };
+        match text::read(&path, MAX_FILE) {
+            Ok(text) => Ok(Some(text.trim_end_matches(['\n', '\r']).to_owned())),
+            Err(error) if error.kind() == ErrorKind::InvalidData => Err(SecretsError::Text(path)),
+            Err(source) => Err(SecretsError::Read { path, source }),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -123,6 +169,31 @@ mod tests {
         let accounts = read_accounts(directory(&[&files[..2], &discovery[..]].concat()).path()).unwrap();
         let wanted = ChapAccount::new(account("finder", "discovery-secret"), None).unwrap();
         assert_eq!(accounts.discovery, Some(Arc::new(wanted)));
+    }
+
+    #[test]
+    fn a_byte_order_mark_and_stray_spaces_give_the_clean_account() {
+        let read = |name, secret| {
+            let files = [("Node.Session.Auth.Username", name), ("node.session.auth.password", secret)];
+            ChapAccount::clone(&read_accounts(directory(&files).path()).unwrap().session)
+        };
+        let credentials = |name: &str, secret: &str| Credentials::new(name, secret).unwrap();
+        let clean = ChapAccount::new(credentials("user", "initiator-secret"), None).unwrap();
+        assert_eq!(read("\u{feff}user\r\n", "\u{feff}initiator-secret\r\n"), clean);
+        let as_written = credentials("user ", "initiator-secret  ");
+        assert_eq!(read("user \n", "initiator-secret  \n"), clean.also(Some(as_written)));
+    }
+
+    #[test]
+    fn a_misspelt_file_does_not_leave_discovery_open() {
+        let files = [
+            ("node.session.auth.username", "user"),
+            ("node.session.auth.password", "initiator-secret"),
+            ("discovery.sendtarget.auth.username", "finder"),
+            ("discovery.sendtarget.auth.password", "discovery-secret"),
+        ];
+        let error = read_accounts(directory(&files).path()).unwrap_err().to_string();
+        assert!(error.contains("nearest known name is discovery.sendtargets.auth.password"), "{error}");
     }
 
     #[test]

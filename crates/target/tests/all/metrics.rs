@@ -134,19 +134,12 @@ async fn whoever_asks_badly_is_refused_and_keeps_nobody_else_away() {
             "{answer}"
         );
     }
-    // As many as may connect and say nothing: the next one is closed at once, and has its turn when one has gone.
     let mut silent = Vec::new();
-    for _ in 0..4 {
+    for _ in 0..100 {
         silent.push(connect(address).await);
     }
-    assert_eq!(get(address).await, "");
-    silent.pop();
-    let served = async {
-        while get(address).await.is_empty() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), served).await.unwrap();
+    assert!(get(address).await.starts_with("HTTP/1.1 200"));
+    assert_eq!(silent[0].read(&mut [0]).await.unwrap(), 0, "the oldest idle socket is closed");
 }
 
 #[tokio::test]

@@ -395,3 +395,15 @@ async fn garbage_hurts_nobody_else() {
         assert_eq!(good.read(u64::from(round), 512).await, [round; 512]);
     }
 }
+
+#[tokio::test]
+async fn idle_sockets_neither_block_a_login_nor_end_a_session() {
+    let (_server, address, _) = serve(|c| (c.max_connections, c.login_timeout) = (8, Duration::from_secs(3600))).await;
+    let mut early = Initiator::ready(address, "iqn.early", 1, "").await;
+    let mut idle = Vec::new();
+    for _ in 0..24 {
+        idle.push(tokio::net::TcpStream::connect(address).await.unwrap());
+    }
+    Initiator::ready(address, "iqn.late", 2, "").await.write(0, &[7; 512]).await;
+    assert_eq!(early.read(0, 512).await, [7; 512]);
+}

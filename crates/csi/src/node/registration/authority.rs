@@ -6,7 +6,6 @@
 use std::io;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
-use tokio::net::UnixStream;
 
 // RFC 9113, sections 3.4, 4.1, 4.2 and 6.2.
 const PREFACE_BYTES: usize = 24;
@@ -21,10 +20,10 @@ const AUTHORITY: usize = 1;
 const REPLACEMENT: [u8; 2] = [1, b'k'];
 
 /// Returns the server's end of the connection. The relay ends when either side closes.
-pub(super) fn relay(mut client: UnixStream) -> DuplexStream {
+pub(super) fn relay(client: impl AsyncRead + AsyncWrite + Send + 'static) -> DuplexStream {
     let (near, far) = tokio::io::duplex(MAX_FRAME_BYTES);
     tokio::spawn(async move {
-        let (requests, mut to_client) = client.split();
+        let (requests, mut to_client) = tokio::io::split(client);
         let (mut responses, to_server) = tokio::io::split(near);
         tokio::select! {
             _ = forward(requests, to_server) => {}

@@ -7,7 +7,8 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
+use ballast_rpc::accept::{Acceptor, Connection, Limits};
+use futures_util::StreamExt;
 use tokio::net::UnixListener;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
@@ -19,6 +20,8 @@ use crate::proto::registration::registration_server::{Registration, Registration
 use crate::proto::registration::{InfoRequest, PluginInfo, RegistrationStatus, RegistrationStatusResponse};
 
 const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_CONNECTIONS: usize = 16;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn socket_path(kubelet_dir: &Path) -> PathBuf {
     kubelet_dir.join(format!("plugins_registry/{DRIVER}-reg.sock"))
@@ -33,8 +36,10 @@ pub(super) async fn serve(path: &Path, endpoint: PathBuf, health: HealthReporter
     }
     let listener = UnixListener::bind(path)?;
     let _socket = RemoveOnDrop(path);
-    let connections = stream::poll_fn(|context| listener.poll_accept(context).map(Some))
-        .map(|accepted| accepted.map(|(stream, _)| authority::relay(stream)));
+    let sockets = Acceptor::new(listener, Limits::auxiliary("registration", MAX_CONNECTIONS, HANDSHAKE_TIMEOUT));
+    let connections = sockets
+        .into_stream()
+        .map(|(socket, slot)| io::Result::Ok(authority::relay(Connection::rpc(socket, slot, true))));
     let router = Server::builder().add_service(RegistrationServer::new(Registrar { endpoint, health }));
     tokio::select! {
         result = router.serve_with_incoming(connections) => result.map_err(io::Error::other),

@@ -96,6 +96,14 @@ impl ChapAccount {
         }
     }
 
+    /// Also admits another spelling of the initiator's credentials.
+    pub(crate) fn also(mut self, other: Option<Credentials>) -> Self {
+        let is_target = |other: &Credentials| self.target.as_ref().is_some_and(|target| target.secret == other.secret);
+        let other = other.filter(|other| !self.initiators.contains(other) && !is_target(other));
+        self.initiators.extend(other);
+        self
+    }
+
     /// One-way CHAP for any of these users.
     pub(crate) fn any_of(initiators: Vec<Credentials>) -> Self {
         Self { initiators, target: None }
