@@ -254,6 +254,9 @@ pub(super) async fn propose(member: &Arc<Member>, id: u64, command: Command, adm
 }
 
 async fn read(member: &Member, id: u64, read: wire::Read) -> VolumeResponse {
+    if u64::from(read.blocks) > MAX_BLOCKS {
+        return failure(id, Code::OutOfRange, format!("cannot read {} blocks; the limit is {MAX_BLOCKS}", read.blocks));
+    }
     if let Err((code, message)) = check_range(member, read.lba, u64::from(read.blocks)) {
         return failure(id, code, message);
     }

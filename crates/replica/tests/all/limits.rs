@@ -77,3 +77,12 @@ async fn the_log_for_an_absent_replica_stays_within_its_memory() {
     tokio::time::timeout(TIMEOUT, fill(&mut client, 1)).await.expect("the replica is rebuilt");
     group.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_of_more_than_one_mebibyte_is_refused() {
+    let group = Group::with_pools(1, 200 << 20).await;
+    let (_, mut client) = group.open(TargetId::random(), true).await;
+    assert_eq!(client.read(0, 256).await.unwrap().len(), 1 << 20);
+    assert_eq!(client.read(0, 257).await, Err(Some(ballast_api::replica::failure::Code::OutOfRange)));
+    group.stop().await;
+}
