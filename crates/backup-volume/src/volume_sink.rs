@@ -1,13 +1,13 @@
 //! A volume that no target serves yet, as the destination of a restore.
 //!
-//! While a restore is incomplete, the volume's log holds [`INCOMPLETE`] as the target's saved state.
-//! Only such a volume is ever erased, so an attempt that starts late cannot destroy a volume that is
+//! While a restore is incomplete, the volume's log holds [`INCOMPLETE`] and an optional checkpoint as
+//! the target's saved state. Only such a volume is ever erased, so an attempt that starts late cannot destroy a volume that is
 //! in use. Targets of all versions refuse I/O to a volume whose saved state they cannot decode.
 
 use std::time::Duration;
 
 use ballast_api::{BlockCount, Epoch, PoolId, TargetId, VolumeId};
-use ballast_backup::volume::{Sink, VolumeError};
+use ballast_backup::volume::{Checkpoint, Sink, SnapshotInfo, VolumeError};
 use ballast_rpc::Endpoint;
 use ballast_target::BlockDevice as _;
 use ballast_target::volume::{RaftVolume, VolumeOptions};
@@ -27,12 +27,31 @@ const ERASE_STEP: u64 = 8 << 30;
 pub struct VolumeSink {
     volume: RaftVolume,
     size: u64,
+    checkpoint: Option<Checkpoint>,
 }
 
 impl VolumeSink {
     /// Takes the volume over, which fences any target, and erases what an unfinished attempt wrote.
     /// Otherwise the volume must be empty. It needs at least `size` bytes.
     pub async fn open(volume: VolumeId, size: u64, pools: Vec<(PoolId, Endpoint)>) -> Result<Self, Error> {
+        Self::take_over(volume, size, pools, None).await
+    }
+
+    /// Like [`Self::open`], but keeps what an unfinished restore of the same snapshot wrote.
+    pub async fn resume(
+        volume: VolumeId,
+        snapshot: &SnapshotInfo,
+        pools: Vec<(PoolId, Endpoint)>,
+    ) -> Result<Self, Error> {
+        Self::take_over(volume, snapshot.size, pools, Some(snapshot)).await
+    }
+
+    async fn take_over(
+        volume: VolumeId,
+        size: u64,
+        pools: Vec<(PoolId, Endpoint)>,
+        snapshot: Option<&SnapshotInfo>,
+    ) -> Result<Self, Error> {
         let volume = RaftVolume::open(VolumeOptions {
             volume,
             name: volume.to_string(),
@@ -52,7 +71,14 @@ impl VolumeSink {
             return Err(Error::TooSmall { actual, needed: size });
         }
         let state = volume.load_state().await.map_err(Error::Volume)?;
-        if state == INCOMPLETE {
+        if let Some(rest) = state.strip_prefix(INCOMPLETE) {
+            let checkpoint =
+                Checkpoint::from_bytes(rest).filter(|at| snapshot.is_some_and(|snapshot| at.is_of(snapshot)));
+            if checkpoint.is_some() {
+                return Ok(Self { volume, size, checkpoint });
+            }
+            // First, because the erasing may be interrupted.
+            volume.save_state(Bytes::from_static(INCOMPLETE)).await.map_err(Error::Volume)?;
             for offset in (0..actual).step_by(ERASE_STEP as usize) {
                 volume.unmap(offset, ERASE_STEP.min(actual - offset)).await.map_err(Error::Volume)?;
             }
@@ -61,7 +87,7 @@ impl VolumeSink {
         } else {
             return Err(Error::NotEmpty);
         }
-        Ok(Self { volume, size })
+        Ok(Self { volume, size, checkpoint: None })
     }
 }
 
@@ -86,6 +112,15 @@ impl Sink for VolumeSink {
     async fn write(&self, offset: u64, data: Bytes) -> Result<(), VolumeError> {
         check_range(offset, data.len() as u64, self.size)?;
         Ok(self.volume.write(offset, data, true).await.map_err(Error::Volume)?)
+    }
+
+    fn checkpoint(&self) -> Option<Checkpoint> {
+        self.checkpoint
+    }
+
+    async fn save_checkpoint(&self, checkpoint: Option<Checkpoint>) -> Result<(), VolumeError> {
+        let state = [INCOMPLETE, &checkpoint.as_ref().map_or_else(Vec::new, Checkpoint::to_bytes)].concat();
+        Ok(self.volume.save_state(state.into()).await.map_err(Error::Volume)?)
     }
 
     async fn finish(&self) -> Result<(), VolumeError> {

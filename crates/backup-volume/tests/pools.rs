@@ -161,3 +161,20 @@ async fn a_read_fails_only_for_a_block_that_is_corrupt_on_every_replica() {
     let error = source.read(&[0..BLOCK, 2 * BLOCK..3 * BLOCK]).await.unwrap_err().to_string();
     assert_eq!(error.matches("lba 2").count(), 2, "{error}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_block_that_is_replaced_by_one_with_the_same_crc_has_changed() {
+    let [old, new] = [1, 2].map(|content| {
+        let bytes = [content; BLOCK_SIZE - 4];
+        [&bytes[..], &crc32fast::hash(&bytes).to_le_bytes()].concat()
+    });
+    assert_eq!(crc32fast::hash(&old), crc32fast::hash(&new));
+    let group = Group::start().await;
+    let sink = group.sink(SIZE).await.unwrap();
+    sink.write(0, old.into()).await.unwrap();
+    let base = group.snapshot().await;
+    sink.write(0, new.clone().into()).await.unwrap();
+    let source = group.snapshot().await;
+    assert_eq!(source.changes(Some(&base.info().snapshot_id), 0).await.unwrap().changes, [Change::Data(0..BLOCK)]);
+    assert_eq!(source.read(std::slice::from_ref(&(0..BLOCK))).await.unwrap(), new);
+}

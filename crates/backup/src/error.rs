@@ -72,6 +72,14 @@ pub enum Error {
         /// The store's response.
         reason: String,
     },
+    /// The store has no free space, or the bucket has reached its quota.
+    #[error("the repository is full: cannot write {object}: {reason}")]
+    Full {
+        /// Its path in the repository.
+        object: String,
+        /// The store's response.
+        reason: String,
+    },
     /// A request to the store failed.
     #[error("cannot {action} {object}: {reason}")]
     Store {
@@ -102,6 +110,11 @@ impl Error {
     /// Whether the same call may succeed later without any change by the user.
     pub fn is_transient(&self) -> bool {
         matches!(self, Self::Locked(_) | Self::LockLost | Self::Store { .. } | Self::Volume(_))
+    }
+
+    /// Whether an object of the repository is missing or corrupt.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Missing { .. } | Self::Corrupt { .. })
     }
 
     pub(crate) fn corrupt(object: &str, reason: impl ToString) -> Self {

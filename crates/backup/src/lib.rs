@@ -5,10 +5,11 @@
 //! manifest depends on another. `docs/backup-format.md` describes the format.
 //!
 //! Each layer imports only from those before it: the public types, `format` (no I/O), `store`,
-//! `run`, `repository`, and `ops`, which holds the operations of [`Repository`].
+//! `run`, `repository`, `inventory`, and `ops`, which holds the operations of [`Repository`].
 
 mod error;
 mod format;
+mod inventory;
 mod name;
 mod ops;
 mod report;
@@ -23,9 +24,10 @@ pub mod volume;
 pub use error::{Error, Result};
 pub use format::FORMAT_VERSION;
 pub use name::{BackupName, InvalidName};
-pub use ops::CreateRequest;
+pub use ops::{CreateRequest, RestoreOptions};
 pub use report::{
-    BackupInfo, Created, Damage, Deleted, Incomplete, Listing, OnProgress, Phase, Progress, Restored, Verification,
+    BackupInfo, Created, Damage, Deleted, Incomplete, KnownBackup, Listing, OnProgress, Phase, Progress, RestoreReport,
+    Restored, Verification,
 };
 pub use repository::Repository;
-pub use settings::{Credentials, Location, Settings};
+pub use settings::{Addressing, Credentials, Location, Settings};

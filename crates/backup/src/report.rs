@@ -2,12 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 use crate::name::BackupName;
 use crate::volume::SnapshotInfo;
+
+/// The documented [`Damage::reason`] of an object that does not exist.
+const MISSING: &str = "missing";
 
 /// Describes a complete backup. It is stored in the manifest, so its fields are part of the format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,10 +58,15 @@ impl Damage {
     /// Separates damage from errors that say nothing about the stored bytes, such as timeouts.
     pub(crate) fn from_error(error: Error) -> Result<Self> {
         match error {
-            Error::Missing { object } => Ok(Self { object, reason: "missing".to_owned() }),
+            Error::Missing { object } => Ok(Self { object, reason: MISSING.to_owned() }),
             Error::Corrupt { object, reason } => Ok(Self { object, reason }),
             other => Err(other),
         }
+    }
+
+    pub(crate) fn into_error(self) -> Error {
+        let Self { object, reason } = self;
+        if reason == MISSING { Error::Missing { object } } else { Error::Corrupt { object, reason } }
     }
 }
 
@@ -116,12 +125,39 @@ pub struct Restored {
     pub written_bytes: u64,
 }
 
+/// The result of a restore, in detail.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct RestoreReport {
+    /// The data that this attempt wrote.
+    pub written_bytes: u64,
+    /// The data that was kept from earlier attempts.
+    pub resumed_bytes: u64,
+    /// The sorted byte ranges that may differ from the snapshot. They hold zeroes or older data. Beyond
+    /// 10,000 ranges, the nearest ones are joined.
+    pub damaged_ranges: Vec<Range<u64>>,
+    /// The objects that were skipped in whole or in part.
+    pub damage: Vec<Damage>,
+}
+
+/// A backup in the repository, as seen from one volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KnownBackup {
+    /// Its name.
+    pub name: BackupName,
+    /// Whether it can be restored.
+    pub is_complete: bool,
+    /// The UUID of its snapshot, or `None` if it is a backup of another volume.
+    pub snapshot_id: Option<String>,
+}
+
 /// The result of deleting a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Deleted {
     /// Whether there was a backup of that name, complete or not.
     pub existed: bool,
-    /// By how much the repository's packs shrank.
+    /// By how much the repository's packs shrank. It is 0 in a bucket that keeps deleted versions.
     pub freed_bytes: u64,
     /// Why some space was not reclaimed. The backup is gone, and a later deletion tries again.
     pub deferred: Option<String>,

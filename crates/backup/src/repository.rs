@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 
@@ -10,12 +11,12 @@ use crate::error::{Error, Result};
 use crate::format::codec::{Codec, max_blob};
 use crate::format::config::{self, MAX_CONFIG};
 use crate::format::layout::{self, Id};
-use crate::format::records::{MAX_RECORD, Manifest, Pending, Record};
+use crate::format::records::{Manifest, Pending, Record};
 use crate::name::BackupName;
 use crate::report::{BackupInfo, Damage, Incomplete, Listing, OnProgress};
 use crate::run::Packs;
 use crate::settings::{Settings, Tuning};
-use crate::store::lock::{Kind, Lease};
+use crate::store::lock::{Kind, Lease, put_once};
 use crate::store::{Store, blocking, connect};
 
 /// An open repository. Any number of processes may use one at the same time.
@@ -23,6 +24,8 @@ use crate::store::{Store, blocking, connect};
 pub struct Repository {
     pub(crate) store: Store,
     pub(crate) codec: Codec,
+    /// `repository.json` as it was when the key was read from it.
+    config: Bytes,
     pub(crate) tuning: Tuning,
     pub(crate) lock_wait: Duration,
 }
@@ -57,7 +60,7 @@ impl Repository {
     }
 
     pub(crate) async fn connect(settings: &Settings, tuning: Tuning, init: bool) -> Result<Self> {
-        if settings.trimmed_passphrase().is_some_and(|passphrase| !(1..=1024).contains(&passphrase.len())) {
+        if settings.passphrases().first().is_some_and(|passphrase| !(1..=1024).contains(&passphrase.len())) {
             return Err(Error::Invalid("a passphrase has 1 to 1024 bytes".to_owned()));
         }
         let copies = (settings.clone(), tuning.clone());
@@ -74,22 +77,27 @@ impl Repository {
                     if !init {
                         return Err(Error::NoRepository(settings.location.to_string()));
                     }
-                    let (passphrase, iterations) = (settings.trimmed_passphrase(), tuning.kdf_iterations);
+                    let (passphrase, iterations) = (settings.passphrases().into_iter().next(), tuning.kdf_iterations);
                     let file = blocking(move || config::create(passphrase.as_deref(), iterations)).await?;
-                    store.put_new(layout::CONFIG, file).await?;
+                    put_once(&store, layout::CONFIG, file.into(), tuning.lock_expiry).await?;
                 }
                 store.get(layout::CONFIG, MAX_CONFIG).await?
             }
             result => result?,
         };
-        let passphrase = settings.trimmed_passphrase();
-        let codec = blocking(move || config::open(&file, passphrase.as_deref())).await?;
-        Ok(Self { store, codec, tuning, lock_wait: settings.lock_wait })
+        let (config, passphrases) = (file.clone(), settings.passphrases());
+        let codec = blocking(move || unlock(&file, &passphrases)).await?;
+        Ok(Self { store, codec, config, tuning, lock_wait: settings.lock_wait })
     }
 
     /// Whether data and metadata are encrypted.
     pub fn is_encrypted(&self) -> bool {
         matches!(self.codec, Codec::Encrypted(_))
+    }
+
+    /// Whether a deletion has shown that the bucket keeps deleted objects as older versions.
+    pub fn keeps_versions(&self) -> bool {
+        self.store.keeps_versions()
     }
 
     /// The sorted names of the complete backups, including damaged ones. It reads no manifest.
@@ -134,12 +142,6 @@ impl Repository {
         Ok(matches!(manifest, Stored::Absent).then_some(pending.backup))
     }
 
-    /// The newest backup of a volume. The next backup is incremental as long as its snapshot exists.
-    pub async fn next_base(&self, volume_id: &str) -> Result<Option<BackupInfo>> {
-        let (mut manifests, _) = self.manifests(self.codec.volume(volume_id)).await?;
-        Ok(manifests.pop().map(|manifest| manifest.backup))
-    }
-
     pub(crate) async fn manifest(&self, name: &BackupName) -> Result<Manifest> {
         match self.record(&layout::manifest(name)).await? {
             Stored::Found(manifest) => Ok(manifest),
@@ -148,25 +150,16 @@ impl Repository {
         }
     }
 
-    /// The manifests of a volume, oldest first, and the damaged ones, which may belong to any volume.
-    pub(crate) async fn manifests(&self, volume: Id) -> Result<(Vec<Manifest>, Vec<Damage>)> {
-        let (mut manifests, mut damaged) = (Vec::new(), Vec::new());
-        let mut records = self.records::<Manifest>(layout::BACKUPS).await?;
-        while let Some(record) = records.try_next().await? {
-            match record {
-                Stored::Found(manifest) if self.codec.volume(&manifest.backup.snapshot.volume_id) == volume => {
-                    manifests.push(manifest);
-                }
-                Stored::Damaged(damage) => damaged.push(damage),
-                _ => {}
-            }
+    /// Fails if the repository's key has been lost or replaced since it was opened.
+    pub(crate) async fn check_key(&self) -> Result<()> {
+        match self.store.get(layout::CONFIG, MAX_CONFIG).await? == self.config {
+            true => Ok(()),
+            false => Err(Error::corrupt(layout::CONFIG, "another process has replaced it; run the command again")),
         }
-        manifests.sort_by_key(|manifest| age(&manifest.backup));
-        Ok((manifests, damaged))
     }
 
     pub(crate) async fn record<T: Record>(&self, path: &str) -> Result<Stored<T>> {
-        let blob = self.store.get(path, max_blob(MAX_RECORD)).await;
+        let blob = self.store.get(path, max_blob(T::MAX_JSON)).await;
         match blob.and_then(|blob| T::decode(&self.codec, path, &blob).map_err(|why| Error::corrupt(path, why))) {
             Ok(record) => Ok(Stored::Found(record)),
             Err(Error::Missing { .. }) => Ok(Stored::Absent),
@@ -179,7 +172,7 @@ impl Repository {
     }
 
     /// The records in a folder, in the order of their names.
-    pub(crate) async fn records<T: Record>(&self, folder: &'static str) -> Result<BoxStream<'_, Result<Stored<T>>>> {
+    async fn records<T: Record>(&self, folder: &'static str) -> Result<BoxStream<'_, Result<Stored<T>>>> {
         let names = stream::iter(self.names_in(folder).await?);
         Ok(names.map(move |name| async move { self.record(&format!("{folder}/{name}")).await }).buffered(16).boxed())
     }
@@ -197,7 +190,7 @@ impl Repository {
     }
 
     pub(crate) fn packs(&self, volume: Id) -> Packs {
-        Packs { store: self.store.clone(), codec: self.codec.clone(), volume }
+        Packs::new(self.store.clone(), self.codec.clone(), volume)
     }
 
     pub(crate) async fn lock(&self, volume: Id, kind: Kind, wait: Duration, progress: OnProgress<'_>) -> Result<Lease> {
@@ -221,6 +214,15 @@ impl Repository {
 impl fmt::Debug for Repository {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Repository").field("encrypted", &self.is_encrypted()).finish_non_exhaustive()
+    }
+}
+
+fn unlock(file: &[u8], passphrases: &[String]) -> Result<Codec> {
+    let mut attempts = passphrases.iter().map(|passphrase| config::open(file, Some(passphrase)));
+    match attempts.find(|result| !matches!(result, Err(Error::WrongPassphrase))) {
+        Some(result) => result,
+        None if passphrases.is_empty() => config::open(file, None),
+        None => Err(Error::WrongPassphrase),
     }
 }
 

@@ -1,8 +1,11 @@
 //! Where a repository is, and how to reach it.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use ballast_input::text;
+use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 
@@ -21,15 +24,17 @@ pub(crate) enum Place {
 
 impl Location {
     /// Parses `s3://BUCKET[/PREFIX]`, `file:///DIRECTORY` or a path, which is made absolute.
-    /// Nothing is percent-decoded.
+    /// Nothing is percent-decoded. Blanks around the text do not count, so a name that ends with a space
+    /// needs a slash after it.
     pub fn parse(url: &str) -> Result<Self> {
+        let url = text::trim(url);
         // The URL is not repeated, because a mistaken one may contain a key.
         let invalid = |why: &str| Err(Error::Invalid(format!("invalid repository: {why}")));
         if url.is_empty() || url.len() > 4096 || url.contains(char::is_control) {
             return invalid("it must have 1 to 4096 bytes and no control characters");
         }
         match url.split_once(':') {
-            Some(("s3", rest)) if rest.starts_with("//") => {
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("s3") && rest.starts_with("//") => {
                 let (bucket, prefix) = rest[2..].split_once('/').unwrap_or((&rest[2..], ""));
                 let prefix = prefix.trim_end_matches('/');
                 if !is_word(bucket, 255) {
@@ -43,15 +48,30 @@ impl Location {
                 }
                 Ok(Self(Place::S3 { bucket: bucket.to_owned(), prefix: prefix.to_owned() }))
             }
-            Some(("file", rest)) if rest.starts_with("///") => Ok(Self(Place::Directory(rest[2..].into()))),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("file") && rest.starts_with("///") => {
+                Ok(Self::directory(Path::new(&rest[2..])))
+            }
             // A mistyped URL must not become a local directory.
             Some((scheme, _)) if !scheme.contains('/') => {
                 invalid("expected s3://BUCKET[/PREFIX], file:///DIRECTORY or a path")
             }
             _ => match std::path::absolute(url) {
-                Ok(path) => Ok(Self(Place::Directory(path))),
+                Ok(path) => Ok(Self::directory(&path)),
                 Err(error) => invalid(&format!("cannot resolve the path: {error}")),
             },
+        }
+    }
+
+    /// Without repeated and trailing slashes, so that one directory has one spelling.
+    fn directory(path: &Path) -> Self {
+        Self(Place::Directory(path.components().collect()))
+    }
+
+    /// The directory, unless this is a bucket.
+    pub fn path(&self) -> Option<&Path> {
+        match &self.0 {
+            Place::Directory(path) => Some(path),
+            Place::S3 { .. } => None,
         }
     }
 
@@ -70,10 +90,34 @@ pub(crate) fn is_word(text: &str, max_len: usize) -> bool {
 
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0 {
-            Place::S3 { bucket, prefix } if prefix.is_empty() => write!(f, "s3://{bucket}"),
-            Place::S3 { bucket, prefix } => write!(f, "s3://{bucket}/{prefix}"),
-            Place::Directory(path) => path.display().fmt(f),
+        let url = match &self.0 {
+            Place::S3 { bucket, prefix } if prefix.is_empty() => format!("s3://{bucket}"),
+            Place::S3 { bucket, prefix } => format!("s3://{bucket}/{prefix}"),
+            Place::Directory(path) => path.display().to_string(),
+        };
+        write!(f, "{url}{}", if url.ends_with(text::is_blank) { "/" } else { "" })
+    }
+}
+
+/// Where the bucket's name goes in a request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Addressing {
+    /// `https://HOST/BUCKET/KEY`
+    #[default]
+    Path,
+    /// `https://BUCKET.HOST/KEY`
+    VirtualHost,
+}
+
+impl std::str::FromStr for Addressing {
+    type Err = Error;
+
+    fn from_str(style: &str) -> Result<Self> {
+        match ballast_input::fold(style).as_str() {
+            "path" => Ok(Self::Path),
+            "virtual" | "virtualhost" | "virtualhosted" => Ok(Self::VirtualHost),
+            _ => Err(Error::Invalid("the addressing style must be path or virtual-host".to_owned())),
         }
     }
 }
@@ -119,13 +163,20 @@ pub struct Settings {
     pub region: Option<String>,
     /// Required for S3.
     pub credentials: Option<Credentials>,
-    /// CA certificates in PEM format, which are trusted instead of the system's.
+    /// CA certificates in PEM format, or the server's own. They are trusted instead of the system's.
     pub ca_pem: Option<Vec<u8>>,
     /// Required for an encrypted repository, and refused for a plaintext one. Line breaks at its end
     /// are ignored, so that a file, a variable and a Kubernetes Secret all give the same passphrase.
     pub passphrase: Option<String>,
     /// How long to wait for another process's lock.
     pub lock_wait: Duration,
+    /// Where the bucket's name goes in a request.
+    pub addressing: Addressing,
+    /// The URL of an HTTP proxy. The default comes from `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`.
+    pub proxy: Option<String>,
+    /// How long to retry while the S3 server is unavailable. The default is ten minutes, or 20 s as long
+    /// as no connection to it has been made.
+    pub retry_for: Option<Duration>,
 }
 
 impl Settings {
@@ -139,11 +190,20 @@ impl Settings {
             ca_pem: None,
             passphrase: None,
             lock_wait: Duration::from_secs(120),
+            addressing: Addressing::Path,
+            proxy: None,
+            retry_for: None,
         }
     }
 
-    pub(crate) fn trimmed_passphrase(&self) -> Option<String> {
-        self.passphrase.as_ref().map(|text| text.trim_end_matches(['\r', '\n']).to_owned())
+    /// The passphrase of a new repository, and then the other spellings that an existing one may have been
+    /// created with. It is empty without a passphrase.
+    pub(crate) fn passphrases(&self) -> Vec<String> {
+        let Some(written) = &self.passphrase else { return Vec::new() };
+        let clean = written.trim_start_matches(text::BOM).trim_end_matches(['\r', '\n']);
+        let mut all = vec![clean.to_owned(), text::trim(clean).to_owned(), format!("{}{clean}", text::BOM)];
+        all.dedup();
+        all
     }
 }
 
@@ -163,8 +223,8 @@ pub(crate) struct Tuning {
     /// A lock that was not renewed for this long is void. All clients must agree on it.
     pub(crate) lock_expiry: Duration,
     pub(crate) kdf_iterations: u32,
-    /// Retries of one S3 request.
-    pub(crate) retries: usize,
+    /// An S3 request is repeated after this time without progress.
+    pub(crate) stall_timeout: Duration,
 }
 
 impl Default for Tuning {
@@ -174,7 +234,7 @@ impl Default for Tuning {
             cheap_rewrite_bytes: 64 << 20,
             lock_expiry: Duration::from_secs(60),
             kdf_iterations: 600_000,
-            retries: 10,
+            stall_timeout: Duration::from_secs(60),
         }
     }
 }

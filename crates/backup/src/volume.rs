@@ -65,6 +65,51 @@ pub trait Source: Send + Sync {
     fn read(&self, ranges: &[Range<u64>]) -> impl Future<Output = Result<Bytes, VolumeError>> + Send;
 }
 
+/// How far a restore has got. A [`Sink`] that stores it lets an interrupted restore continue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Checkpoint {
+    snapshot: [u8; 16],
+    /// Identifies the runs, which determine the order of the frames.
+    pub(crate) order: [u8; 16],
+    /// The number of live frames that have been written.
+    pub(crate) frames: u64,
+}
+
+impl Checkpoint {
+    /// The length of the stored form.
+    pub const LEN: usize = 48;
+
+    pub(crate) fn start(snapshot: &SnapshotInfo, order: [u8; 16]) -> Self {
+        let identity = format!("{:?}", (&snapshot.volume_id, &snapshot.snapshot_id, snapshot.size));
+        Self { snapshot: digest(identity.as_bytes()), order, frames: 0 }
+    }
+
+    /// Whether a restore of this snapshot may keep what the destination holds.
+    pub fn is_of(&self, snapshot: &SnapshotInfo) -> bool {
+        *self == Self { frames: self.frames, ..Self::start(snapshot, self.order) }
+    }
+
+    /// The stored form, which ends with a checksum.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let fields = [&self.snapshot[..], &self.order, &self.frames.to_le_bytes()].concat();
+        [&fields[..], &digest::<8>(&fields)].concat()
+    }
+
+    /// `None` unless the bytes are an intact stored form.
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let (snapshot, rest) = bytes.split_first_chunk()?;
+        let (order, rest) = rest.split_first_chunk()?;
+        let checkpoint = Self { snapshot: *snapshot, order: *order, frames: u64::from_le_bytes(*rest.first_chunk()?) };
+        (checkpoint.to_bytes() == bytes).then_some(checkpoint)
+    }
+}
+
+/// The start of a SHA-256 digest.
+fn digest<const N: usize>(bytes: &[u8]) -> [u8; N] {
+    let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
+    std::array::from_fn(|index| digest.as_ref()[index])
+}
+
 /// A new volume that a restore fills. It reads as zeroes where nothing is written. Writes may run
 /// concurrently, and concurrent writes never overlap.
 pub trait Sink: Send + Sync {
@@ -73,4 +118,15 @@ pub trait Sink: Send + Sync {
 
     /// Makes all writes durable. It is called only after a complete restore.
     fn finish(&self) -> impl Future<Output = Result<(), VolumeError>> + Send;
+
+    /// The last checkpoint of an earlier attempt, if the sink has kept that attempt's writes.
+    fn checkpoint(&self) -> Option<Checkpoint> {
+        None
+    }
+
+    /// Makes the completed writes durable, and then stores the checkpoint durably. After `None`, a later
+    /// attempt must start from an empty volume. By default, nothing is stored.
+    fn save_checkpoint(&self, _checkpoint: Option<Checkpoint>) -> impl Future<Output = Result<(), VolumeError>> + Send {
+        async { Ok(()) }
+    }
 }

@@ -82,7 +82,11 @@ pub fn forget(dir: &DataDir, repository: &str, name: &str) -> io::Result<()> {
     if !history_file(dir).exists() {
         return Ok(());
     }
-    change_history(dir, |all| all.retain(|known| known.repository != repository || known.name != name))
+    change_history(dir, |all| {
+        all.retain(|known| {
+            known.repository.trim_end_matches('/') != repository.trim_end_matches('/') || known.name != name
+        })
+    })
 }
 
 fn change_history(dir: &DataDir, change: impl FnOnce(&mut Vec<BackupRecord>)) -> io::Result<()> {
@@ -139,6 +143,11 @@ fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = File::create(path)?;
     file.write_all(bytes)?;
     file.sync_all()
+}
+
+/// Whether the volume holds an incomplete restore of the backup with this name.
+pub fn is_restoring(dir: &DataDir, volume: VolumeId, backup: &str) -> bool {
+    fs::read(RestoreMarker::of(dir, volume).file).is_ok_and(|name| name == backup.as_bytes())
 }
 
 /// The file that keeps a volume from being served until its restore is complete.

@@ -1,18 +1,18 @@
 //! A private S3 server on loopback.
 
 use std::fs::{self, File};
-use std::io::Write;
-use std::net::{Ipv4Addr, TcpListener};
-use std::path::{Path, PathBuf};
+use std::net::TcpListener;
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
+use crate::s3;
+
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Each has an HTTP port and a gRPC port.
 const SERVICES: [&str; 4] = ["s3", "master", "volume", "filer"];
-const PORTS: u16 = 2 * SERVICES.len() as u16;
 
 /// A SeaweedFS process with one empty bucket. Its methods block, and panic on failure.
 ///
@@ -31,25 +31,18 @@ impl SeaweedFs {
     /// The bucket that exists from the start.
     pub const BUCKET: &str = "backups";
     /// The only access key that the server accepts.
-    pub const ACCESS_KEY: &str = "test-access-key";
+    pub const ACCESS_KEY: &str = s3::ACCESS_KEY;
     /// The secret of that key.
-    pub const SECRET_KEY: &str = "test-secret-key";
+    pub const SECRET_KEY: &str = s3::SECRET_KEY;
 
     /// Starts `weed` from `target/tools` or `PATH`. Without one, it prints SKIPPED and returns `None`.
     pub fn start() -> Option<Self> {
-        let tools = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tools");
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let mut candidates = std::iter::once(tools).chain(std::env::split_paths(&path)).map(|dir| dir.join("weed"));
-        let Some(program) = candidates.find(|program| program.is_file()) else {
-            // Unlike `eprintln!`, this is not captured by the test harness.
-            writeln!(std::io::stderr(), "SKIPPED: no SeaweedFS (`weed`); run scripts/install-tools.sh").ok();
-            return None;
-        };
+        let program = s3::find_program("weed")?;
         let directory = tempfile::Builder::new().prefix("seaweedfs-").tempdir().expect("a temporary directory");
         let keys = format!(r#"{{"accessKey": "{}", "secretKey": "{}"}}"#, Self::ACCESS_KEY, Self::SECRET_KEY);
         let identity = format!(r#"{{"name": "test", "credentials": [{keys}], "actions": ["Admin"]}}"#);
         fs::write(directory.path().join("s3.json"), format!(r#"{{"identities": [{identity}]}}"#)).expect("s3.json");
-        let (port, _reservation) = reserve_ports();
+        let (port, _reservation) = s3::reserve_ports();
         let mut server = Self { program, directory, port, _reservation, child: None };
         server.restart();
         Some(server)
@@ -128,16 +121,8 @@ impl SeaweedFs {
 
     /// Returns the HTTP status.
     fn request(&self, method: &str, path: &str) -> String {
-        let mut curl = Command::new("curl");
-        curl.args(["--disable", "--silent", "--noproxy", "*", "--max-time", "20", "--output", "/dev/null"])
-            .args(["--write-out", "%{http_code}", "--request", method, "--aws-sigv4", "aws:amz:us-east-1:s3"])
-            .args(["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"])
-            .args(["--user", &format!("{}:{}", Self::ACCESS_KEY, Self::SECRET_KEY)])
-            .arg(format!("{}/{path}", self.endpoint()));
-        if method == "PUT" && path.contains('/') {
-            curl.args(["--data-binary", "ready"]);
-        }
-        String::from_utf8_lossy(&curl.output().expect("curl is installed").stdout).into_owned()
+        let body: &[&str] = if method == "PUT" && path.contains('/') { &["--data-binary", "ready"] } else { &[] };
+        s3::request(method, &format!("{}/{path}", self.endpoint()), body)
     }
 }
 
@@ -145,16 +130,4 @@ impl Drop for SeaweedFs {
     fn drop(&mut self) {
         self.kill();
     }
-}
-
-/// Finds free ports below the ephemeral range, where no outgoing connection can take them. Returns the
-/// first one, and a listener on the port before it.
-fn reserve_ports() -> (u16, TcpListener) {
-    let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok();
-    let mut blocks = (0..500).map(|step| 20_000 + (std::process::id() + step) as u16 % 500 * (PORTS + 2));
-    let reserve = |base: u16| {
-        let reservation = bind(base)?;
-        (base + 1..=base + PORTS).all(|port| bind(port).is_some()).then_some((base + 1, reservation))
-    };
-    blocks.find_map(reserve).expect("free ports")
 }

@@ -73,6 +73,11 @@ fn interrupt(s3: &mut S3<'_>, prefix: &str, rounds: u64, kills_server: bool) -> 
         ensure!(created["name"] == *name && created["resumed_bytes"].as_u64() > Some(0), "round {round}: {created}");
         ensure!(repository.names(&cluster, "incomplete")?.is_empty());
         expected.expect_backup(&cluster, &repository, name)?;
+        model.expect_backup(
+            &cluster,
+            &repository,
+            created["followed_by"]["name"].as_str().context("no new backup")?,
+        )?;
     }
     earlier.expect_backup(&cluster, &repository, "earlier")?;
     let name = repository.json(&cluster, &["create", "disk"])?["name"].as_str().context("no name")?.to_owned();

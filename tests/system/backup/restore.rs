@@ -11,6 +11,8 @@ use ballast_tests::process::{self, PATIENCE};
 use crate::rig::{MIB, Model, Repository, S3, kill, volume};
 
 const SIZE: usize = 24 * MIB;
+/// The data in a full pack.
+const PACK: usize = 15 * MIB;
 
 /// The volume `copy` exists, and nothing can get at its contents.
 fn expect_withheld(cluster: &Cluster) -> Result<()> {
@@ -52,10 +54,24 @@ fn with_damaged_objects(cluster: &Cluster, model: &Model) -> Result<()> {
         repository.refuses(cluster, &["restore", "one", "--to-file", &image.to_string_lossy()], &object)?;
         ensure!(!image.exists(), "a partial image is left");
     }
+    let salvaged = cluster.scratch().join("salvaged.img");
+    let output =
+        repository.output(cluster, &["restore", "one", "--skip-damaged", "--to-file", &salvaged.to_string_lossy()])?;
+    ensure!(output.contains(&format!("{PACK} bytes at offset 0")), "{output}");
+    ensure!(fs::read(&salvaged)? == [&vec![0; PACK], &model.bytes[PACK..]].concat(), "{output}");
+    repository.run(cluster, &["create", "disk", "--name", "two"])?;
+    model.expect_backup(cluster, &repository, "two")?;
+
+    fs::write(&pack, intact)?;
+    for destination in [&["copy"][..], &["--to-file", &image.to_string_lossy()]] {
+        let output = repository.output(cluster, &[&["restore", "one"], destination].concat())?;
+        ensure!(output.contains("resumed"), "{output}");
+    }
+    ensure!(fs::read(&image)? == model.bytes, "the resumed image differs");
+    model.expect(cluster, "copy")?;
     volume(cluster, &["delete", "--yes", "copy"])?;
     ensure!(files(&cluster.data_dir().join("restores"))?.is_empty(), "markers of deleted volumes are left");
-    fs::write(&pack, intact)?;
-    model.expect_backup(cluster, &repository, "one")
+    Ok(())
 }
 
 pub(crate) fn a_partial_restore_is_never_served(s3: &mut S3<'_>) -> Result<()> {

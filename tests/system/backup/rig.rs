@@ -118,6 +118,14 @@ impl Repository {
         process::run(&mut self.command(cluster, arguments)?, PATIENCE)
     }
 
+    /// Both output streams of a command that must succeed.
+    pub(crate) fn output(&self, cluster: &Cluster, arguments: &[&str]) -> Result<String> {
+        let output = process::run_any(&mut self.command(cluster, arguments)?, PATIENCE)?;
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        ensure!(output.status.success(), "{arguments:?}: {text}");
+        Ok(text)
+    }
+
     pub(crate) fn json(&self, cluster: &Cluster, arguments: &[&str]) -> Result<Value> {
         Ok(serde_json::from_str(&self.run(cluster, &[arguments, &["--output", "json"]].concat())?)?)
     }

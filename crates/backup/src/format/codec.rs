@@ -4,7 +4,7 @@
 //! is refused too.
 
 use ring::rand::{SecureRandom, SystemRandom};
-use ring::{aead, digest, hkdf, hmac};
+use ring::{aead, hkdf, hmac};
 use zstd::zstd_safe::CParameter;
 
 use super::Malformed;
@@ -107,7 +107,7 @@ impl Codec {
     pub(crate) fn volume(&self, volume_id: &str) -> Id {
         let text = format!("ballast volume {volume_id}");
         match self {
-            Self::Plain => Id::from_digest(digest::digest(&digest::SHA256, text.as_bytes()).as_ref()),
+            Self::Plain => Id::of(text.as_bytes()),
             Self::Encrypted(key) => {
                 Id::from_digest(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key.0), text.as_bytes()).as_ref())
             }

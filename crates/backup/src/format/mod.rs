@@ -1,5 +1,6 @@
 //! Encoders and decoders of the repository format, without I/O. Decoders treat their input as untrusted.
 
+pub(crate) mod catalog;
 pub(crate) mod codec;
 pub(crate) mod config;
 pub(crate) mod layout;

@@ -93,6 +93,11 @@ impl Index {
         self.frames.iter().map(|frame| u64::from(frame.stored)).sum()
     }
 
+    /// The bytes of the volume for which it has data or a hole, in any order.
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = Range<u64>> {
+        self.frames.iter().flat_map(|frame| &frame.extents).chain(&self.holes).map(|extent| extent.range(self.zone))
+    }
+
     /// The offset in the volume at which its last data block ends.
     pub(crate) fn data_end(&self) -> u64 {
         let extents = self.frames.iter().flat_map(|frame| &frame.extents);

@@ -1,20 +1,20 @@
 //! The small objects: each is one blob of JSON, whose context is its path.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::Malformed;
 use super::codec::Codec;
-use super::layout::{self, Id};
+use super::layout::{self, Id, PackId};
 use super::pack::MAX_VOLUME;
 use crate::error::{Error, Result};
 use crate::report::{BackupInfo, Incomplete};
 use crate::volume::BLOCK;
 
-/// The longest JSON text.
-pub(crate) const MAX_RECORD: usize = 1 << 20;
+/// The most packs that one backup skips.
+pub(crate) const MAX_SKIPPED: usize = 1000;
 /// The most runs in one backup.
 pub(crate) const MAX_RUNS: usize = 1024;
 /// The most packs in one run.
@@ -55,19 +55,22 @@ pub(crate) fn valid_size(size: u64) -> bool {
 }
 
 pub(crate) trait Record: Serialize + DeserializeOwned + Send + 'static {
+    /// The longest JSON text.
+    const MAX_JSON: usize = 1 << 20;
+
     /// Whether the record is within the format's limits and belongs at `path`.
     fn is_valid(&self, path: &str) -> bool;
 
     fn encode(&self, codec: &Codec, path: &str) -> Result<Vec<u8>> {
         let json = serde_json::to_vec(self).map_err(Error::internal)?;
-        if json.len() > MAX_RECORD || !self.is_valid(path) {
+        if json.len() > Self::MAX_JSON || !self.is_valid(path) {
             return Err(Error::internal(format!("{path} would exceed the limits of the format")));
         }
         codec.encode(path, &json)
     }
 
     fn decode(codec: &Codec, path: &str, blob: &[u8]) -> Result<Self, Malformed> {
-        let json = codec.decode(path, blob, MAX_RECORD)?;
+        let json = codec.decode(path, blob, Self::MAX_JSON)?;
         serde_json::from_slice::<Self>(&json)
             .ok()
             .filter(|record| record.is_valid(path))
@@ -81,11 +84,36 @@ pub(crate) struct Manifest {
     pub(crate) backup: BackupInfo,
     /// Oldest first. A block has the content that the last run to mention it gives it.
     pub(crate) runs: Vec<Run>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) skipped: Vec<Skipped>,
+}
+
+/// Damaged packs of one run that a backup does not need, because its later runs override all their
+/// blocks. A reader that opens them anyway gets the same content or an error.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Skipped {
+    pub(crate) run: Id,
+    pub(crate) packs: BTreeSet<u32>,
+    /// The total size of the run's other packs.
+    pub(crate) other_bytes: u64,
+}
+
+pub(crate) fn is_skipped(skipped: &[Skipped], run: Id, number: u32) -> bool {
+    skipped.iter().any(|skipped| skipped.run == run && skipped.packs.contains(&number))
+}
+
+impl Manifest {
+    pub(crate) fn needs(&self, PackId { run: id, number }: PackId) -> bool {
+        self.runs.iter().any(|run| run.id == id && number < run.packs) && !is_skipped(&self.skipped, id, number)
+    }
 }
 
 impl Record for Manifest {
     fn is_valid(&self, path: &str) -> bool {
-        path == layout::manifest(&self.backup.name) && valid_size(self.backup.snapshot.size) && valid_runs(&self.runs)
+        path == layout::manifest(&self.backup.name)
+            && valid_size(self.backup.snapshot.size)
+            && valid_runs(&self.runs)
+            && self.skipped.len() <= MAX_SKIPPED
     }
 }
 
@@ -99,6 +127,9 @@ pub(crate) struct Pending {
     pub(crate) from: u64,
     /// The run of the latest attempt.
     pub(crate) run: Id,
+    /// The damaged packs of the base whose blocks these runs include.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) repaired: BTreeSet<PackId>,
 }
 
 impl Record for Pending {
@@ -129,6 +160,11 @@ pub(crate) struct Replacement {
 }
 
 impl Replacement {
+    /// Whether the new run has new packs. Otherwise the replacement only drops an overridden run.
+    pub(crate) fn is_merge(&self) -> bool {
+        !self.old.contains(&self.new)
+    }
+
     /// Returns whether `runs` changed.
     pub(crate) fn apply(&self, runs: &mut Vec<Run>) -> bool {
         match runs.windows(self.old.len()).position(|window| window == self.old) {

@@ -1,8 +1,8 @@
 //! Merges runs into one that holds only their live blocks.
 
 use super::plan::{Group, Usage, merge_from};
-use crate::error::Result;
-use crate::format::layout::Id;
+use crate::error::{Error, Result};
+use crate::format::layout::{self, Id};
 use crate::format::pack::Extent;
 use crate::format::records::{Replacement, Run, total_bytes};
 use crate::report::{OnProgress, Phase, Progress};
@@ -13,36 +13,56 @@ use crate::run::writer::RunWriter;
 use crate::settings::Tuning;
 use crate::store::blocking;
 
-/// Uploads a replacement for the end of a group, if that is worthwhile. It changes no manifest.
+/// Finds replacements for a group, and uploads a merged run if that is worthwhile. It changes no manifest.
+/// After an error, what it has added to `found` is still valid.
 pub(super) async fn compact(
     packs: &Packs,
     group: &Group,
     tuning: &Tuning,
+    found: &mut Vec<Replacement>,
     progress: OnProgress<'_>,
-) -> Result<Option<Replacement>> {
+) -> Result<()> {
     let mut usage: Vec<Usage> = group.runs.iter().map(|run| Usage { bytes: run.bytes, dead: 0 }).collect();
-    let mut scan = Scan::new(packs.clone(), &group.runs, false);
+    let mut is_live = vec![false; usage.len()];
+    let mut scan = Scan::new(packs.clone(), &group.runs, true);
     while let Some(live) = scan.next().await? {
         usage[live.position].dead += live.dead_bytes;
+        is_live[live.position] |= !live.spans.is_empty() || !live.holes.is_empty();
     }
-    let Some(from) = merge_from(&usage, tuning.cheap_rewrite_bytes) else { return Ok(None) };
-    let (old, first) = (group.runs[from..].to_vec(), group.first && from == 0);
-    let new = merge(packs, &old, !first, tuning, progress).await?;
-    Ok(Some(Replacement { old, new, first }))
+    // Dropping a run that is overridden completely needs no free space.
+    let mut kept = Vec::new();
+    for (position, run) in group.runs.iter().enumerate() {
+        match group.runs.get(position + 1).filter(|_| !is_live[position]) {
+            Some(next) => found.push(Replacement { old: vec![*run, *next], new: *next, first: false }),
+            None => kept.push((*run, usage[position])),
+        }
+    }
+    let (runs, usage): (Vec<Run>, Vec<Usage>) = kept.into_iter().unzip();
+    let Some(from) = merge_from(&usage, tuning.cheap_rewrite_bytes) else { return Ok(()) };
+    let needed: u64 = usage[from..].iter().map(|run| run.bytes.saturating_sub(run.dead)).sum();
+    if packs.store.free_bytes().await.is_some_and(|free| free < needed) {
+        let reason = format!("merging the remaining backups needs {needed} bytes");
+        return Err(Error::Full { object: layout::packs(packs.volume), reason });
+    }
+
+    let (old, first, id) = (runs[from..].to_vec(), group.first && from == 0, Id::random());
+    let writer = RunWriter::new(packs.clone(), id, tuning.pack_bytes);
+    let mut output = Output { packs, id, keep_holes: !first, writer, batch: Batch::default(), content: Vec::new() };
+    match merge(&old, &mut output, progress).await {
+        Ok(new) => found.push(Replacement { old, new, first }),
+        Err(error) => {
+            if let Err(error) = output.writer.discard().await {
+                tracing::debug!(%error, "the next sweep will remove the partial merge");
+            }
+            return Err(error);
+        }
+    }
+    Ok(())
 }
 
-async fn merge(
-    packs: &Packs,
-    runs: &[Run],
-    keep_holes: bool,
-    tuning: &Tuning,
-    progress: OnProgress<'_>,
-) -> Result<Run> {
-    let id = Id::random();
-    let writer = RunWriter::new(packs.clone(), id, tuning.pack_bytes);
-    let mut output = Output { packs, id, keep_holes, writer, batch: Batch::default(), content: Vec::new() };
-    let (mut done, total) = (0, total_bytes(runs));
-    let mut scan = Scan::new(packs.clone(), runs, keep_holes);
+async fn merge(runs: &[Run], output: &mut Output<'_>, progress: OnProgress<'_>) -> Result<Run> {
+    let (packs, mut done, total) = (output.packs, 0, total_bytes(runs));
+    let mut scan = Scan::new(packs.clone(), runs, output.keep_holes);
     while let Some(live) = scan.next().await? {
         for span in &live.spans {
             let fetched = packs.fetch(span).await?;

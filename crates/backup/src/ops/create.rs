@@ -1,13 +1,16 @@
 //! Creates and resumes backups.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 
+use super::base::Base;
 use super::changes::Batches;
-use super::now_ms;
+use super::{ATTEMPTS, now_ms};
 use crate::error::{Error, Result};
 use crate::format::layout::{self, Id};
 use crate::format::pack::count_blocks;
@@ -19,13 +22,11 @@ use crate::run::Packs;
 use crate::run::batch::{Batch, Encoded};
 use crate::run::writer::RunWriter;
 use crate::store::blocking;
-use crate::store::lock::Kind;
+use crate::store::lock::{Kind, put_once};
 use crate::volume::{BLOCK, SnapshotInfo, Source};
 
 /// Batches that are being read, compressed or queued.
 const IN_FLIGHT: usize = 8;
-/// How many of a volume's newest backups are considered as the base.
-const BASE_CANDIDATES: usize = 32;
 
 /// What to call a new backup, and what to store with it.
 #[derive(Clone, Debug)]
@@ -65,7 +66,7 @@ impl CreateRequest {
 
 impl Repository {
     /// Backs up a snapshot. The backup is incremental if the snapshot of an earlier backup of the
-    /// volume still exists. Repeating the call with the same name and snapshot resumes the backup,
+    /// volume still exists. Data whose earlier copy is known to be damaged is uploaded again. Repeating the call with the same name and snapshot resumes the backup,
     /// or succeeds at once if it is complete.
     pub async fn create(
         &self,
@@ -75,12 +76,46 @@ impl Repository {
     ) -> Result<Created> {
         request.check(source.info())?;
         let packs = self.packs(self.codec.volume(&source.info().volume_id));
+        let (mut fruitless, mut damaged) = (0, 0);
+        loop {
+            let has_uploaded = AtomicBool::new(false);
+            let watch = |at: Progress| {
+                has_uploaded.fetch_or(at.transferred_bytes > 0, Ordering::Relaxed);
+                progress(at);
+            };
+            let result = self.attempt(&packs, request, source, &watch).await;
+            match &result {
+                Err(Error::LockLost) if self.store.retries() => {
+                    fruitless = if has_uploaded.into_inner() { 0 } else { fruitless + 1 };
+                }
+                // The next attempt uploads what the check before the commit has missed.
+                Err(error) if error.is_damage() => damaged += 1,
+                _ => return result,
+            }
+            if fruitless == ATTEMPTS || damaged == ATTEMPTS {
+                return result;
+            }
+        }
+    }
+
+    async fn attempt(
+        &self,
+        packs: &Packs,
+        request: &CreateRequest,
+        source: &impl Source,
+        progress: OnProgress<'_>,
+    ) -> Result<Created> {
         let lease = self.lock(packs.volume, Kind::Use, self.lock_wait, progress).await?;
-        let result = lease.guard(Box::pin(self.create_locked(&packs, request, source, progress))).await;
+        let result = lease.guard(Box::pin(self.create_locked(packs, request, source, progress))).await;
+        let tidy = async {
+            self.store.delete(&layout::pending(&request.name)).await?;
+            self.inventory().await
+        };
+        // The backup is complete, so an outage must not hold the result back.
         if result.is_ok()
-            && let Err(error) = self.store.delete(&layout::pending(&request.name)).await
+            && let Err(error) = lease.guard(Box::pin(tidy)).await
         {
-            tracing::debug!(%error, "the next deletion will remove the pending record");
+            tracing::debug!(%error, "a later operation will remove the pending record and update the catalog");
         }
         lease.release().await;
         result
@@ -105,13 +140,14 @@ impl Repository {
         };
         let same = earlier.as_ref().filter(|pending| is_same(&pending.backup.snapshot, snapshot));
         let base = match request.full {
-            true => None,
+            true => Base::default(),
             false => self.choose_base(packs, source, same).await?,
         };
-        let base_snapshot_id = base.as_ref().map(|base| base.backup.snapshot.snapshot_id.clone());
-        let mut runs = base.map_or_else(Vec::new, |base| base.runs);
+        let Base { snapshot_id: base_snapshot_id, mut runs, skipped, repaired, repair_ranges } = base;
 
-        let (mut kept, mut from) = match same.filter(|pending| pending.base_snapshot_id == base_snapshot_id) {
+        let resumable =
+            same.filter(|pending| pending.base_snapshot_id == base_snapshot_id && pending.repaired == repaired);
+        let (mut kept, mut from) = match resumable {
             Some(pending) => uploaded_so_far(packs, pending).await?,
             None => (Vec::new(), 0),
         };
@@ -124,13 +160,10 @@ impl Repository {
         let labels = request.labels.clone();
         let backup = Incomplete { name: name.clone(), snapshot: snapshot.clone(), labels, started_ms: now_ms() };
         // Each attempt has its own run, so no pack is ever replaced, not even by a late request.
-        let pending = Pending { backup, base_snapshot_id, kept, from, run: Id::random() };
+        let pending = Pending { backup, base_snapshot_id, kept, from, run: Id::random(), repaired };
         self.put_record(&layout::pending(name), &pending).await?;
 
-        let run = match pending.base_snapshot_id.as_ref() == Some(&snapshot.snapshot_id) {
-            true => Run::empty(pending.run),
-            false => self.upload(packs, source, &pending, progress).await?,
-        };
+        let run = self.upload(packs, source, &pending, &repair_ranges, progress).await?;
         let resumed_bytes = total_bytes(&pending.kept);
         let mut own = pending.kept;
         own.extend((run.packs > 0).then_some(run));
@@ -146,8 +179,11 @@ impl Repository {
         runs.extend(own);
         // An earlier attempt may have been killed before it synced its last pack's name.
         self.store.sync(&layout::packs(packs.volume)).await?;
-        let (path, manifest) = (layout::manifest(name), Manifest { backup, runs });
-        if self.store.put_new(&path, manifest.encode(&self.codec, &path)?).await? {
+        let (path, manifest) = (layout::manifest(name), Manifest { backup, runs, skipped });
+        // The store may have lost objects during the upload, or a verification may have found damage.
+        self.check_key().await?;
+        self.check_restorable(packs, &manifest).await?;
+        if put_once(&self.store, &path, manifest.encode(&self.codec, &path)?.into(), self.tuning.lock_expiry).await? {
             return Ok(Created { backup: manifest.backup, existed: false, resumed_bytes });
         }
         self.mark_for_cleanup(packs.volume).await?;
@@ -160,43 +196,14 @@ impl Repository {
         if !is_same(&manifest.backup.snapshot, snapshot) {
             return Err(Error::NameTaken(name.clone()));
         }
-        packs.check_present(&manifest.runs).await?;
+        self.check_restorable(packs, &manifest).await?;
         self.store.sync(layout::BACKUPS).await?;
         Ok(Created { backup: manifest.backup, existed: true, resumed_bytes: 0 })
     }
 
-    /// The newest backup whose snapshot and packs exist. The base of an interrupted attempt comes first.
-    async fn choose_base(
-        &self,
-        packs: &Packs,
-        source: &impl Source,
-        earlier: Option<&Pending>,
-    ) -> Result<Option<Manifest>> {
-        let snapshot = source.info();
-        let (mut candidates, _) = self.manifests(packs.volume).await?;
-        candidates.retain(|candidate| {
-            let base = &candidate.backup.snapshot;
-            base.size <= snapshot.size && base.taken_ms <= snapshot.taken_ms
-        });
-        let preferred = earlier.and_then(|pending| pending.base_snapshot_id.as_ref());
-        candidates.sort_by_key(|candidate| Some(&candidate.backup.snapshot.snapshot_id) == preferred);
-        for candidate in candidates.into_iter().rev().take(BASE_CANDIDATES) {
-            if candidate.runs.len() >= MAX_RUNS {
-                break;
-            }
-            let id = &candidate.backup.snapshot.snapshot_id;
-            if *id != snapshot.snapshot_id && !source.has_base(id).await.map_err(Error::Volume)? {
-                continue;
-            }
-            match packs.check_present(&candidate.runs).await {
-                Ok(()) => return Ok(Some(candidate)),
-                Err(error) => {
-                    let damage = Damage::from_error(error)?;
-                    tracing::warn!(backup = %candidate.backup.name, %damage, "a damaged backup cannot be the base");
-                }
-            }
-        }
-        Ok(None)
+    /// Fails if a pack that the manifest needs is missing, or known to be damaged.
+    async fn check_restorable(&self, packs: &Packs, manifest: &Manifest) -> Result<()> {
+        self.known_damage(packs, manifest).await?.into_values().next().map_or(Ok(()), |damage| Err(damage.into_error()))
     }
 
     async fn upload(
@@ -204,13 +211,14 @@ impl Repository {
         packs: &Packs,
         source: &impl Source,
         pending: &Pending,
+        repairs: &[Range<u64>],
         progress: OnProgress<'_>,
     ) -> Result<Run> {
         let total = source.info().size;
         let report =
             |done, transferred_bytes| progress(Progress { phase: Phase::Uploading, done, total, transferred_bytes });
         report(pending.from.min(total), 0);
-        let mut batches = Batches::new(source, pending.base_snapshot_id.as_deref(), pending.from);
+        let mut batches = Batches::new(source, pending.base_snapshot_id.as_deref(), repairs, pending.from);
         let mut writer = RunWriter::new(packs.clone(), pending.run, self.tuning.pack_bytes);
         let mut reading = FuturesOrdered::new();
         let mut encoded: VecDeque<Encoded> = VecDeque::new();
@@ -257,12 +265,12 @@ async fn read(packs: &Packs, source: &impl Source, pending: &Pending, batch: Bat
 /// The runs that earlier attempts left, and the offset up to which they are complete. Packs are
 /// uploaded concurrently, so the last run counts only up to its first gap.
 async fn uploaded_so_far(packs: &Packs, pending: &Pending) -> Result<(Vec<Run>, u64)> {
-    if let Err(error) = packs.check_present(&pending.kept).await {
-        return Damage::from_error(error).map(|_| (Vec::new(), 0));
+    if !packs.find_missing(&pending.kept).await?.is_empty() {
+        return Ok((Vec::new(), 0));
     }
     let (mut run, mut from) = (Run::empty(pending.run), pending.from);
     let mut opened = packs.open_from(Run { packs: MAX_PACKS, ..run }, 0);
-    while let Some(result) = opened.next().await {
+    while let Some((_, result)) = opened.next().await {
         match result {
             Ok(pack) => {
                 run.packs += 1;

@@ -3,14 +3,14 @@
 //! Every step leaves all remaining manifests complete: a merged run is durable before a manifest
 //! refers to it, and a pack is removed only after no manifest does.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
 
+use super::ATTEMPTS;
 use super::compact::compact;
-use super::now_ms;
-use super::plan::groups;
+use super::plan::{groups, skipped_by_all};
 use crate::error::{Error, Result};
 use crate::format::layout::{self, Id};
 use crate::format::records::{Cleanup, Manifest, Pending, Record, Run};
@@ -18,10 +18,7 @@ use crate::name::BackupName;
 use crate::report::{Damage, Deleted, OnProgress};
 use crate::repository::{Repository, Stored};
 use crate::run::Packs;
-use crate::store::lock::Kind;
-
-/// An interrupted backup can be resumed for at least this long.
-const PENDING_LIFETIME_MS: u64 = 7 * 24 * 3600 * 1000;
+use crate::store::lock::{Kind, wait_until_unlocked};
 
 /// The state of one volume's cleanup.
 struct Job<'a> {
@@ -34,6 +31,12 @@ struct Job<'a> {
     added_bytes: u64,
 }
 
+/// What a manifest or pending record refers to.
+struct Owner {
+    volume: Id,
+    runs: Vec<Id>,
+}
+
 impl Repository {
     /// Deletes a complete, incomplete or damaged backup. Other backups stay restorable. Data that
     /// they still need may be rewritten, so this can take as long as a full backup.
@@ -41,16 +44,17 @@ impl Repository {
     /// It also finishes the cleanup of interrupted deletions, even if the name is unknown.
     pub async fn delete(&self, name: &BackupName, progress: OnProgress<'_>) -> Result<Deleted> {
         let mut deleted = Deleted::default();
-        let mut volumes = BTreeSet::new();
+        let (mut volumes, mut marked) = (BTreeSet::new(), BTreeSet::new());
         for (path, owner) in self.owners(name).await? {
             deleted.existed |= !matches!(owner, Stored::Absent);
             match owner {
-                Stored::Found(volume) => volumes.extend([volume]),
+                Stored::Found(owner) => volumes.extend([owner.volume]),
                 Stored::Damaged(_) => {
                     // Its packs may be anywhere.
                     for folder in self.store.folders(layout::DATA).await? {
                         if let Some(volume) = Id::parse(&folder) {
-                            self.mark_for_cleanup(volume).await?;
+                            self.try_mark_for_cleanup(volume).await?;
+                            marked.insert(volume);
                         }
                     }
                     self.store.delete(&path).await?;
@@ -62,15 +66,11 @@ impl Repository {
             self.clean(*volume, Some(name), &mut deleted, progress).await?;
         }
         match self.store.list(layout::CLEANUP).try_collect::<Vec<_>>().await {
-            Ok(marks) => {
-                let marked: Vec<Id> = marks.iter().filter_map(|mark| Id::parse(&mark.name)).collect();
-                for volume in marked {
-                    if !volumes.contains(&volume) {
-                        self.clean(volume, None, &mut deleted, progress).await?;
-                    }
-                }
-            }
+            Ok(marks) => marked.extend(marks.iter().filter_map(|mark| Id::parse(&mark.name))),
             Err(error) => deleted.deferred = deleted.deferred.or(Some(error.to_string())),
+        }
+        for volume in marked.difference(&volumes) {
+            self.clean(*volume, None, &mut deleted, progress).await?;
         }
         Ok(deleted)
     }
@@ -78,15 +78,28 @@ impl Repository {
     /// Makes a later deletion look for garbage in this volume.
     pub(super) async fn mark_for_cleanup(&self, volume: Id) -> Result<()> {
         let path = layout::cleanup(volume);
-        self.store.put_new(&path, Cleanup::default().encode(&self.codec, &path)?).await.map(drop)
+        self.store.put_if_absent(&path, Cleanup::default().encode(&self.codec, &path)?.into()).await
     }
 
-    /// The paths of the records with this name, and the volumes that they belong to.
-    async fn owners(&self, name: &BackupName) -> Result<[(String, Stored<Id>); 2]> {
+    /// A full repository has no space for the mark. Its deletion must go on all the same.
+    async fn try_mark_for_cleanup(&self, volume: Id) -> Result<()> {
+        match self.mark_for_cleanup(volume).await {
+            Err(Error::Full { .. }) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// The paths of the records with this name, and what they refer to.
+    async fn owners(&self, name: &BackupName) -> Result<[(String, Stored<Owner>); 2]> {
+        let owner = |volume_id: &str, runs: &[Run], more: Option<Id>| Owner {
+            volume: self.codec.volume(volume_id),
+            runs: runs.iter().map(|run| run.id).chain(more).collect(),
+        };
         let (pending, manifest) = (layout::pending(name), layout::manifest(name));
-        let first = self.record::<Pending>(&pending).await?.map(|it| self.codec.volume(&it.backup.snapshot.volume_id));
-        let second =
-            self.record::<Manifest>(&manifest).await?.map(|it| self.codec.volume(&it.backup.snapshot.volume_id));
+        let first = self.record::<Pending>(&pending).await?;
+        let first = first.map(|it| owner(&it.backup.snapshot.volume_id, &it.kept, Some(it.run)));
+        let second = self.record::<Manifest>(&manifest).await?;
+        let second = second.map(|it| owner(&it.backup.snapshot.volume_id, &it.runs, None));
         Ok([(pending, first), (manifest, second)])
     }
 
@@ -100,15 +113,16 @@ impl Repository {
     ) -> Result<()> {
         let wait = if target.is_some() { self.lock_wait } else { Duration::ZERO };
         let mut job = Job { packs: self.packs(volume), target, wait, progress, removed_bytes: 0, added_bytes: 0 };
-        let result = match self.lock(volume, Kind::Delete, wait, progress).await {
-            Ok(lease) => {
-                let result = lease.guard(Box::pin(self.clean_locked(&mut job))).await;
-                lease.release().await;
-                result
+        let mut result = self.clean_with_retries(&mut job).await;
+        if job.target.is_some() && matches!(result, Err(Error::Full { .. } | Error::Denied { .. })) {
+            result = Box::pin(self.delete_without_writing(&mut job)).await;
+            if result.is_ok() {
+                result = self.clean_with_retries(&mut job).await;
             }
-            Err(error) => Err(error),
-        };
-        deleted.freed_bytes += job.removed_bytes.saturating_sub(job.added_bytes);
+        }
+        if !self.store.keeps_versions() {
+            deleted.freed_bytes += job.removed_bytes.saturating_sub(job.added_bytes);
+        }
         match result {
             Err(error) if job.target.is_some() => return Err(error),
             Err(Error::Locked(_)) if target.is_none() => {}
@@ -118,140 +132,102 @@ impl Repository {
         Ok(())
     }
 
+    async fn clean_with_retries(&self, job: &mut Job<'_>) -> Result<()> {
+        let mut attempts = if self.store.retries() { ATTEMPTS } else { 1 };
+        loop {
+            let lease = self.lock(job.packs.volume, Kind::Delete, job.wait, job.progress).await?;
+            let result = lease.guard(Box::pin(self.clean_locked(job))).await;
+            lease.release().await;
+            attempts -= 1;
+            if attempts == 0 || !matches!(result, Err(Error::LockLost)) {
+                return result;
+            }
+        }
+    }
+
     async fn clean_locked(&self, job: &mut Job<'_>) -> Result<()> {
-        let manifests = self.sweep(job).await?;
+        let manifests = self.lock_and_sweep(job).await?;
         // Backups and restores go on during the merges. A backup that starts now takes over the runs
         // of an existing one, so the groups stay inseparable.
         let path = layout::cleanup(job.packs.volume);
-        let (mut cleanup, mut damage) = (Cleanup::default(), None);
-        for group in groups(&manifests) {
-            match compact(&job.packs, &group, &self.tuning, job.progress).await {
-                Ok(None) => {}
-                Ok(Some(replacement)) => {
-                    job.added_bytes += replacement.new.bytes;
-                    cleanup.replacements.push(replacement);
-                    self.put_record(&path, &cleanup).await?;
+        let (mut cleanup, mut obstacle) = (Cleanup::default(), None);
+        for group in groups(&manifests.iter().map(|manifest| manifest.runs.clone()).collect::<Vec<_>>()) {
+            let (packs, mut found) = (job.packs.skipping(&skipped_by_all(&group, &manifests)), Vec::new());
+            let mut result = compact(&packs, &group, &self.tuning, &mut found, job.progress).await;
+            if !found.is_empty() {
+                job.added_bytes += found.iter().filter(|each| each.is_merge()).map(|each| each.new.bytes).sum::<u64>();
+                cleanup.replacements.append(&mut found);
+                result = self.put_record(&path, &cleanup).await.and(result);
+            }
+            match result {
+                Ok(()) => {}
+                Err(error @ Error::Full { .. }) => obstacle = Some(error),
+                Err(error) => {
+                    let damage = Damage::from_error(error)?;
+                    self.record_damage(std::slice::from_ref(&damage)).await;
+                    obstacle = Some(damage.into_error());
                 }
-                Err(error @ (Error::Missing { .. } | Error::Corrupt { .. })) => damage = Some(error),
-                Err(error) => return Err(error),
             }
         }
-        if !cleanup.replacements.is_empty() || damage.is_some() {
-            self.sweep(job).await?;
+        if !cleanup.replacements.is_empty() || obstacle.is_some() {
+            self.lock_and_sweep(job).await?;
         }
-        // Damage does not heal, so only a deletion in this volume should try again.
+        // Damage and a lack of space persist, so only a deletion in this volume should try again.
         self.store.delete(&path).await?;
-        damage.map_or(Ok(()), Err)
+        obstacle.map_or(Ok(()), Err)
     }
 
-    /// Returns the runs of the remaining manifests.
-    async fn sweep(&self, job: &mut Job<'_>) -> Result<Vec<Vec<Run>>> {
+    /// Deletes the target if it is still there, and returns the remaining manifests.
+    async fn lock_and_sweep(&self, job: &mut Job<'_>) -> Result<Vec<Manifest>> {
         let lease = self.lock(job.packs.volume, Kind::Sweep, job.wait, job.progress).await?;
-        let result = lease.guard(Box::pin(self.sweep_locked(job))).await;
+        let work = async {
+            if job.target.is_some() {
+                self.try_mark_for_cleanup(job.packs.volume).await?;
+            }
+            self.delete_records(job).await?;
+            self.sweep(&job.packs, &mut job.removed_bytes).await
+        };
+        let result = lease.guard(Box::pin(work)).await;
         lease.release().await;
         result
     }
 
-    async fn sweep_locked(&self, job: &mut Job<'_>) -> Result<Vec<Vec<Run>>> {
-        let volume = job.packs.volume;
+    /// Returns the ids of the runs that the target had.
+    async fn delete_records(&self, job: &mut Job<'_>) -> Result<HashSet<Id>> {
+        let mut runs = HashSet::new();
         if let Some(name) = job.target {
-            self.mark_for_cleanup(volume).await?;
             for (path, owner) in self.owners(name).await? {
-                if matches!(owner, Stored::Found(owner) if owner == volume) {
+                if let Stored::Found(owner) = owner
+                    && owner.volume == job.packs.volume
+                {
                     self.store.delete(&path).await?;
+                    runs.extend(owner.runs);
                 }
             }
         }
         // A deleted manifest must not come back after its packs are gone.
         self.store.sync(layout::BACKUPS).await?;
         job.target = None;
-
-        let (mut manifests, damaged) = self.manifests(volume).await?;
-        if let Some(Damage { object, reason }) = damaged.into_iter().next() {
-            let reason = format!("{reason}; no space is reclaimed until that backup is repaired or deleted");
-            return Err(Error::Corrupt { object, reason });
-        }
-        self.replace_runs(&job.packs, &mut manifests).await?;
-        let needed = self.needed_packs(volume, &manifests).await?;
-
-        let folder = layout::packs(volume);
-        let mut entries = self.store.list(&folder);
-        let (mut garbage, mut bytes) = (Vec::new(), 0);
-        loop {
-            let entry = entries.try_next().await?;
-            if let Some(entry) = &entry
-                && let Some((run, number)) = layout::parse_pack(&entry.name)
-                && needed.get(&run).is_none_or(|packs| number >= *packs)
-            {
-                garbage.push(job.packs.path(run, number));
-                bytes += entry.size;
-            }
-            if entry.is_none() || garbage.len() == 1000 {
-                self.store.delete_all(std::mem::take(&mut garbage)).await?;
-                job.removed_bytes += std::mem::take(&mut bytes);
-            }
-            if entry.is_none() {
-                break;
-            }
-        }
-        self.store.remove_temporary_files(&folder).await?;
-        Ok(manifests.into_iter().map(|manifest| manifest.runs).collect())
+        Ok(runs)
     }
 
-    /// Applies the recorded replacements. They are recorded so that after a crash, the manifests
-    /// that were not yet rewritten come to share the new runs too.
-    async fn replace_runs(&self, packs: &Packs, manifests: &mut [Manifest]) -> Result<()> {
-        let path = layout::cleanup(packs.volume);
-        let Stored::Found(cleanup) = self.record::<Cleanup>(&path).await? else { return Ok(()) };
-        if cleanup.replacements.is_empty() {
-            return Ok(());
+    /// For a store that is too full to take a lock: removes the target and the runs that only it had.
+    ///
+    /// A process that read the target's records before they were deleted still has its lock afterwards.
+    /// Any later one cannot learn of those runs, so they are safe to remove once no lock is seen.
+    async fn delete_without_writing(&self, job: &mut Job<'_>) -> Result<()> {
+        let (volume, expiry) = (job.packs.volume, self.tuning.lock_expiry);
+        wait_until_unlocked(&self.store, volume, expiry, job.wait).await?;
+        let mut runs = self.delete_records(job).await?;
+        wait_until_unlocked(&self.store, volume, expiry, job.wait).await?;
+        // A merged run in this record may yet be put into other manifests.
+        if let Stored::Found(cleanup) = self.record::<Cleanup>(&layout::cleanup(volume)).await? {
+            runs.retain(|id| cleanup.replacements.iter().all(|replacement| replacement.new.id != *id));
         }
-        let new: Vec<Run> = cleanup.replacements.iter().map(|replacement| replacement.new).collect();
-        match packs.check_present(&new).await {
-            Ok(()) => {
-                for manifest in manifests {
-                    let mut changed = false;
-                    for replacement in &cleanup.replacements {
-                        changed |= replacement.apply(&mut manifest.runs);
-                    }
-                    if changed {
-                        self.put_record(&layout::manifest(&manifest.backup.name), &*manifest).await?;
-                    }
-                }
-            }
-            Err(error) => {
-                let damage = Damage::from_error(error)?;
-                tracing::warn!(%damage, "discarding a compaction");
-            }
-        }
-        self.put_record(&path, &Cleanup::default()).await
-    }
-
-    /// How many packs of each run to keep. Removes the pending records that are of no more use.
-    async fn needed_packs(&self, volume: Id, manifests: &[Manifest]) -> Result<HashMap<Id, u32>> {
-        let mut needed: HashMap<Id, u32> = HashMap::new();
-        let mut keep = |id, packs: u32| {
-            let count = needed.entry(id).or_default();
-            *count = packs.max(*count);
-        };
-        for run in manifests.iter().flat_map(|manifest| &manifest.runs) {
-            keep(run.id, run.packs);
-        }
-        let mut records = self.records::<Pending>(layout::PENDING).await?;
-        while let Some(record) = records.try_next().await? {
-            // A damaged record cannot be resumed, so it needs no packs.
-            let Stored::Found(Pending { backup, kept, run, .. }) = record else { continue };
-            if self.codec.volume(&backup.snapshot.volume_id) != volume {
-                continue;
-            }
-            let complete = manifests.iter().any(|manifest| manifest.backup.name == backup.name);
-            if complete || now_ms().saturating_sub(backup.started_ms) > PENDING_LIFETIME_MS {
-                self.store.delete(&layout::pending(&backup.name)).await?;
-            } else {
-                kept.iter().for_each(|run| keep(run.id, run.packs));
-                keep(run, u32::MAX);
-            }
-        }
-        Ok(needed)
+        let inventory = self.inventory().await?;
+        let manifests = self.all_manifests(&inventory, volume).await?;
+        let needed = self.needed_packs(&inventory, volume, &manifests).await?;
+        let is_garbage = |run, _| runs.contains(&run) && !needed.contains_key(&run);
+        self.remove_packs(&job.packs, is_garbage, &mut job.removed_bytes).await
     }
 }

@@ -1,14 +1,21 @@
 //! The operations on a repository.
 
+mod base;
 mod changes;
 mod compact;
 mod create;
+mod damage;
 mod delete;
 pub(crate) mod plan;
 mod restore;
+mod sweep;
 mod verify;
 
 pub use create::CreateRequest;
+pub use restore::RestoreOptions;
+
+/// An operation that has lost its lock in an outage starts again, until this many attempts have achieved nothing.
+const ATTEMPTS: u32 = 4;
 
 fn now_ms() -> u64 {
     std::time::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64)

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::format::records::Run;
+use crate::format::records::{Manifest, Run, Skipped, is_skipped};
 
 /// Runs that are rewritten must be at least one part in this many garbage.
 const GARBAGE_DIVISOR: u64 = 10;
@@ -37,6 +37,18 @@ pub(crate) fn groups(manifests: &[Vec<Run>]) -> Vec<Group> {
         .filter(|runs| runs.len() > 1 && seen.insert(runs[0]))
         .map(|runs| Group { runs: runs.to_vec(), first: starts.get(&runs[0]) == uses.get(&runs[0]) })
         .collect()
+}
+
+/// The packs of a group that every manifest with the group skips. A merge may leave them out.
+pub(crate) fn skipped_by_all(group: &Group, manifests: &[Manifest]) -> Vec<Skipped> {
+    let mut users = manifests.iter().filter(|manifest| manifest.runs.contains(&group.runs[0]));
+    let mut common = users.next().map(|manifest| manifest.skipped.clone()).unwrap_or_default();
+    for manifest in users {
+        for Skipped { run, packs, .. } in &mut common {
+            packs.retain(|number| is_skipped(&manifest.skipped, *run, *number));
+        }
+    }
+    common
 }
 
 /// The size of a run, and how much of it later runs of its group override.

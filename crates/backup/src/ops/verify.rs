@@ -1,12 +1,13 @@
 //! Reads and checks every byte that backups refer to.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use futures_util::{StreamExt, stream};
 
+use super::ATTEMPTS;
 use crate::error::{Error, Result};
-use crate::format::layout::Id;
-use crate::format::records::{Manifest, Run, total_bytes};
+use crate::format::layout::{self, Id, PackId};
+use crate::format::records::{MAX_SKIPPED, Manifest, Run, Skipped};
 use crate::name::BackupName;
 use crate::report::{Damage, OnProgress, Phase, Progress, Verification};
 use crate::repository::Repository;
@@ -14,91 +15,149 @@ use crate::run::Packs;
 use crate::run::reader::Pack;
 
 const PACKS_IN_FLIGHT: usize = 8;
-/// After this many damaged packs, the rest of a run is not read.
-const MAX_DAMAGE: usize = 1000;
 
 impl Repository {
     /// Downloads and checks all objects of the named backups, and returns a result for each name, in
-    /// order. Shared objects are read once. Damage is reported in the results and is not an error.
+    /// order. Shared objects are read once. Damage is reported in the results and is not an error. It is
+    /// also recorded in the repository, so that the next backup uploads that data again.
     pub async fn verify(&self, names: &[BackupName], progress: OnProgress<'_>) -> Result<Vec<Verification>> {
-        let mut results = Vec::new();
+        let results = self.verify_existing(names, progress).await?;
+        let found: HashSet<&BackupName> = results.iter().map(|result| &result.name).collect();
+        match names.iter().find(|name| !found.contains(name)) {
+            Some(name) => Err(Error::NotFound(name.clone())),
+            None => Ok(results),
+        }
+    }
+
+    /// Like [`Self::verify`], but leaves out the backups that do not exist or are deleted meanwhile.
+    pub async fn verify_existing(&self, names: &[BackupName], progress: OnProgress<'_>) -> Result<Vec<Verification>> {
+        let mut results = vec![None; names.len()];
         let mut volumes: BTreeMap<Id, Vec<usize>> = BTreeMap::new();
         let mut sizes = HashMap::new();
         for (position, name) in names.iter().enumerate() {
-            let mut result = Verification { name: name.clone(), objects: 1, bytes: 0, damage: Vec::new() };
             match self.manifest(name).await {
                 Ok(manifest) => {
                     volumes.entry(self.codec.volume(&manifest.backup.snapshot.volume_id)).or_default().push(position);
                     sizes.extend(manifest.runs.iter().map(|run| (run.id, run.bytes)));
                 }
-                Err(error) => result.damage.push(Damage::from_error(error)?),
+                Err(error) => results[position] = unreadable(name, error)?,
             }
-            results.push(result);
         }
         let total = sizes.into_values().fold(0, u64::saturating_add);
-        let mut verifier = Verifier { checked: HashMap::new(), read: 0, total, progress };
+        let mut verifier = Verifier { checked: HashMap::new(), intact: HashSet::new(), read: 0, total, progress };
         for (volume, positions) in volumes {
             let packs = self.packs(volume);
             let lease = self.lock_for_reading(volume, progress).await?;
             let outcome = async {
+                let recorded = self.recorded_damage(volume).await?;
                 for position in positions {
-                    let result = &mut results[position];
-                    // A compaction may have changed it before the lock was taken.
-                    let manifest = self.manifest(&result.name).await?;
-                    if self.codec.volume(&manifest.backup.snapshot.volume_id) != volume {
-                        return Err(Error::NameTaken(result.name.clone()));
-                    }
-                    verifier.backup(&packs, &manifest, result).await?;
+                    results[position] = self.verify_one(&packs, &names[position], &recorded, &mut verifier).await?;
                 }
-                Ok(())
-            }
-            .await;
+                // The pack has been put back, or the earlier read was wrong.
+                let markers = verifier.intact.drain().map(|pack| layout::damaged_pack(volume, pack));
+                if let Err(error) = self.store.delete_all(markers.collect()).await {
+                    tracing::debug!(%error, "cannot remove the damage marker of an intact pack");
+                }
+                Ok::<_, Error>(())
+            };
+            let outcome = Box::pin(outcome).await;
             if let Some(lease) = lease {
                 lease.release().await;
             }
             outcome?;
         }
-        Ok(results)
+        Ok(results.into_iter().flatten().collect())
+    }
+
+    /// `None` if the backup has been deleted.
+    async fn verify_one(
+        &self,
+        packs: &Packs,
+        name: &BackupName,
+        recorded: &BTreeSet<PackId>,
+        verifier: &mut Verifier<'_>,
+    ) -> Result<Option<Verification>> {
+        // Without a lock, a deletion may replace the packs while they are read. That is no damage.
+        let mut damaged: Option<(Manifest, Verification)> = None;
+        for _ in 0..=ATTEMPTS {
+            let manifest = match self.manifest(name).await {
+                Ok(manifest) if self.codec.volume(&manifest.backup.snapshot.volume_id) == packs.volume => manifest,
+                Ok(_) => return Ok(None),
+                Err(error) => return unreadable(name, error),
+            };
+            if let Some((_, result)) = damaged.take().filter(|(earlier, _)| *earlier == manifest) {
+                self.record_damage(&result.damage).await;
+                return Ok(Some(result));
+            }
+            let result = verifier.backup(&packs.skipping(&manifest.skipped), &manifest, recorded).await?;
+            if result.is_ok() {
+                return Ok(Some(result));
+            }
+            damaged = Some((manifest, result));
+        }
+        Err(Error::Locked(layout::manifest(name)))
     }
 }
 
+/// The result for a backup whose manifest cannot be read.
+fn unreadable(name: &BackupName, error: Error) -> Result<Option<Verification>> {
+    if matches!(error, Error::NotFound(_)) {
+        return Ok(None);
+    }
+    Ok(Some(Verification { name: name.clone(), objects: 1, bytes: 0, damage: vec![Damage::from_error(error)?] }))
+}
+
 struct Verifier<'a> {
-    /// For each volume and run that was read: where its data ends, and its damage.
-    checked: HashMap<(Id, Run), (u64, Vec<Damage>)>,
+    /// For each volume, run and set of skipped packs that was read: where its data ends, and its damage.
+    checked: HashMap<(Id, Run, Option<Skipped>), Checked>,
+    /// Packs that were recorded as damaged and have passed.
+    intact: HashSet<PackId>,
     read: u64,
     total: u64,
     progress: OnProgress<'a>,
 }
 
+type Checked = (u64, Vec<Damage>);
+
 impl Verifier<'_> {
-    async fn backup(&mut self, packs: &Packs, manifest: &Manifest, result: &mut Verification) -> Result<()> {
-        let size = manifest.backup.snapshot.size;
-        result.bytes = total_bytes(&manifest.runs);
+    async fn backup(
+        &mut self,
+        packs: &Packs,
+        manifest: &Manifest,
+        recorded: &BTreeSet<PackId>,
+    ) -> Result<Verification> {
+        let (name, size) = (manifest.backup.name.clone(), manifest.backup.snapshot.size);
+        let mut result = Verification { name, objects: 1, bytes: 0, damage: Vec::new() };
         for run in &manifest.runs {
-            result.objects += u64::from(run.packs);
-            let key = (packs.volume, *run);
+            let skipped = manifest.skipped.iter().find(|skipped| skipped.run == run.id);
+            result.objects += u64::from(run.packs).saturating_sub(skipped.map_or(0, |it| it.packs.len() as u64));
+            result.bytes += skipped.map_or(run.bytes, |skipped| skipped.other_bytes.min(run.bytes));
+            let key = (packs.volume, *run, skipped.cloned());
             let (end, damage) = match self.checked.get(&key) {
                 Some((end, damage)) if *end <= size => (*end, damage.clone()),
-                _ => self.run(packs, *run, size).await?,
+                _ => self.run(packs, *run, size, recorded).await?,
             };
             result.damage.extend(damage.iter().cloned());
             self.checked.insert(key, (end, damage));
         }
-        Ok(())
+        Ok(result)
     }
 
     /// Returns the offset at which the run's intact data ends, and its damage.
-    async fn run(&mut self, packs: &Packs, run: Run, size: u64) -> Result<(u64, Vec<Damage>)> {
+    async fn run(&mut self, packs: &Packs, run: Run, size: u64, recorded: &BTreeSet<PackId>) -> Result<Checked> {
         let (mut zone, mut end, mut damage) = (0, 0, Vec::new());
-        let reads = stream::iter(0..run.packs).map(|number| read_pack(packs, run.id, number));
+        let numbers = (0..run.packs).filter(move |number| !packs.skips(run.id, *number));
+        let reads = stream::iter(numbers).map(|number| async move { (number, read_pack(packs, run.id, number).await) });
         let mut reads = reads.buffered(PACKS_IN_FLIGHT).boxed();
-        while damage.len() < MAX_DAMAGE
-            && let Some(result) = reads.next().await
+        // With more damage than a backup can skip, the next one is full, so the rest does not matter.
+        while damage.len() <= MAX_SKIPPED
+            && let Some((number, result)) = reads.next().await
         {
             match result.and_then(|pack| pack.check_within(size).and(pack.check_follows(zone)).map(|()| pack)) {
                 Ok(pack) => {
                     (zone, end) = (pack.index.zone, end.max(pack.index.data_end()));
                     self.read += pack.size;
+                    self.intact.extend(recorded.get(&PackId { run: run.id, number }));
                 }
                 Err(error) => damage.push(Damage::from_error(error)?),
             }

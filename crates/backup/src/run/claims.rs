@@ -11,19 +11,24 @@ impl Claims {
     }
 
     /// Claims `extent`, and passes the parts that were unclaimed to `won`, in order.
-    pub(crate) fn claim(&mut self, extent: Extent, mut won: impl FnMut(Extent)) {
-        let end = extent.end();
-        let mut at = self.find(extent.start, end, false);
-        while at < end {
-            let stop = self.find(at, end, true);
-            won(Extent { start: at, blocks: stop - at });
-            at = self.find(stop, end, false);
-        }
-        let mut at = extent.start;
+    pub(crate) fn claim(&mut self, extent: Extent, won: impl FnMut(Extent)) {
+        self.unclaimed(extent, won);
+        let (mut at, end) = (extent.start, extent.end());
         while at < end {
             let count = (64 - at % 64).min(end - at);
             self.0[at as usize / 64] |= (u64::MAX >> (64 - count)) << (at % 64);
             at += count;
+        }
+    }
+
+    /// Passes the parts of `extent` that are unclaimed to `found`, in order.
+    pub(crate) fn unclaimed(&self, extent: Extent, mut found: impl FnMut(Extent)) {
+        let end = extent.end();
+        let mut at = self.find(extent.start, end, false);
+        while at < end {
+            let stop = self.find(at, end, true);
+            found(Extent { start: at, blocks: stop - at });
+            at = self.find(stop, end, false);
         }
     }
 

@@ -51,6 +51,12 @@ pub(crate) struct Span {
     pub(crate) frames: Vec<Wanted>,
 }
 
+impl Wanted {
+    pub(crate) fn live_bytes(&self) -> u64 {
+        self.parts.iter().map(|part| part.extent.byte_len() as u64).sum()
+    }
+}
+
 impl Span {
     pub(crate) fn byte_len(&self) -> u64 {
         self.range.end - self.range.start

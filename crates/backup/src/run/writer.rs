@@ -1,8 +1,10 @@
 //! Collects frames into packs and uploads them.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use object_store::PutPayload;
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
+use tokio::time::Instant;
 
 use super::Packs;
 use super::batch::Encoded;
@@ -10,20 +12,27 @@ use crate::error::{Error, Result};
 use crate::format::layout::Id;
 use crate::format::pack::{Frame, Index, MAX_EXTENTS, MAX_FRAMES};
 use crate::format::records::Run;
+use crate::store::backend::Payload;
 
 /// With the pack that is being filled, this bounds the writer's memory.
 const UPLOADS: usize = 3;
+/// After a slower upload, packs are sized to take about twice this long and are sent one at a time. An
+/// interruption then loses little, and the renewals of the lock get through.
+const SLOW_UPLOAD: Duration = Duration::from_secs(10);
+const MIN_PACK_BYTES: usize = 1 << 20;
 
 /// Dropping it cancels its uploads.
 pub(crate) struct RunWriter {
     packs: Packs,
+    max_pack_bytes: usize,
     pack_bytes: usize,
+    concurrency: usize,
     run: Run,
     index: Index,
     frames: Vec<Bytes>,
     frame_bytes: usize,
     extents: usize,
-    uploads: JoinSet<Result<u64>>,
+    uploads: JoinSet<Result<(u64, Duration)>>,
     uploaded: u64,
 }
 
@@ -31,7 +40,9 @@ impl RunWriter {
     pub(crate) fn new(packs: Packs, id: Id, pack_bytes: usize) -> Self {
         Self {
             packs,
+            max_pack_bytes: pack_bytes,
             pack_bytes,
+            concurrency: 1,
             run: Run::empty(id),
             index: Index::default(),
             frames: Vec::new(),
@@ -50,9 +61,14 @@ impl RunWriter {
     /// Waits until [`Self::push`] may be called once. It is safe to cancel.
     pub(crate) async fn ready(&mut self) -> Result<()> {
         while let Some(result) = self.uploads.try_join_next() {
-            self.uploaded += result.map_err(Error::internal)??;
+            self.account(result)?;
         }
-        self.wait_for_uploads(UPLOADS - 1).await
+        while self.uploads.len() >= self.concurrency
+            && let Some(result) = self.uploads.join_next().await
+        {
+            self.account(result)?;
+        }
+        Ok(())
     }
 
     /// Batches must come in the order of their zones.
@@ -82,10 +98,21 @@ impl RunWriter {
     }
 
     /// Returns once every pack is durable.
-    pub(crate) async fn finish(mut self) -> Result<Run> {
+    pub(crate) async fn finish(&mut self) -> Result<Run> {
         self.close_pack()?;
-        self.wait_for_uploads(0).await?;
+        while let Some(result) = self.uploads.join_next().await {
+            self.account(result)?;
+        }
         Ok(self.run)
+    }
+
+    /// Removes what has been uploaded. Nothing may refer to the run.
+    pub(crate) async fn discard(mut self) -> Result<()> {
+        while self.uploads.join_next().await.is_some() {}
+        self.packs
+            .store
+            .delete_all((0..self.run.packs).map(|number| self.packs.path(self.run.id, number)).collect())
+            .await
     }
 
     fn close_pack(&mut self) -> Result<()> {
@@ -95,23 +122,27 @@ impl RunWriter {
         let index = std::mem::take(&mut self.index);
         let path = self.packs.path(self.run.id, self.run.packs);
         let head = Bytes::from(index.encode(&self.packs.codec, &path)?);
-        let payload: PutPayload = std::iter::once(head).chain(self.frames.drain(..)).collect();
-        let size = payload.content_length() as u64;
+        let payload = Payload(std::iter::once(head).chain(self.frames.drain(..)).collect());
+        let size = payload.len() as u64;
         (self.frame_bytes, self.extents) = (0, 0);
         self.run.packs += 1;
         self.run.bytes += size;
         self.run.blocks += index.data_blocks();
         let store = self.packs.store.clone();
-        self.uploads.spawn(async move { store.put(&path, payload).await.map(|()| size) });
+        let began = Instant::now();
+        self.uploads.spawn(async move { store.put(&path, payload).await.map(|()| (size, began.elapsed())) });
         Ok(())
     }
 
-    async fn wait_for_uploads(&mut self, leave: usize) -> Result<()> {
-        while self.uploads.len() > leave
-            && let Some(result) = self.uploads.join_next().await
-        {
-            self.uploaded += result.map_err(Error::internal)??;
-        }
+    fn account(&mut self, upload: Result<Result<(u64, Duration)>, JoinError>) -> Result<()> {
+        let (size, took) = upload.map_err(Error::internal)??;
+        self.uploaded += size;
+        let pack_bytes = match took < SLOW_UPLOAD {
+            true => 2 * self.pack_bytes,
+            false => (size as f64 * 2.0 * SLOW_UPLOAD.div_duration_f64(took)) as usize,
+        };
+        self.pack_bytes = pack_bytes.max(MIN_PACK_BYTES).min(self.max_pack_bytes);
+        self.concurrency = if took < SLOW_UPLOAD { UPLOADS } else { 1 };
         Ok(())
     }
 }

@@ -6,20 +6,22 @@
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::pin::pin;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::task::Poll;
 use std::time::{Duration, SystemTime};
 
+use bytes::Bytes;
 use futures_util::TryStreamExt;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::{Entry, Store};
+use super::{Entry, Store, jittered, locked};
 use crate::error::{Error, Result};
 use crate::format::layout::{Id, LOCKS};
 use crate::report::{OnProgress, Phase, Progress};
 
-const BODY: &str = "Ballast backup lock\n";
+/// S3 refuses requests from a client whose clock is further off than this.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(15 * 60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -29,6 +31,8 @@ pub(crate) enum Kind {
     Delete,
     /// Held by a deletion while it changes manifests and removes packs.
     Sweep,
+    /// Held while an object is written that must not be replaced. It locks a path instead of a volume.
+    Commit,
 }
 
 impl Kind {
@@ -37,13 +41,17 @@ impl Kind {
             Self::Use => "use",
             Self::Delete => "delete",
             Self::Sweep => "sweep",
+            Self::Commit => "commit",
         }
     }
 
     fn conflicts_with(self, other: Self) -> bool {
         matches!(
             (self, other),
-            (Self::Use, Self::Sweep) | (Self::Sweep, Self::Use | Self::Sweep) | (Self::Delete, Self::Delete)
+            (Self::Use, Self::Sweep)
+                | (Self::Sweep, Self::Use | Self::Sweep)
+                | (Self::Delete, Self::Delete)
+                | (Self::Commit, Self::Commit)
         )
     }
 }
@@ -58,7 +66,7 @@ static HOST: LazyLock<Id> = LazyLock::new(|| {
         let namespace = std::fs::read_link("/proc/self/ns/pid").ok()?;
         let user = std::fs::metadata("/proc/self").ok()?.uid();
         let text = format!("{boot} {name} {} {user}", namespace.display());
-        visible.then(|| Id::from_digest(ring::digest::digest(&ring::digest::SHA256, text.as_bytes()).as_ref()))
+        visible.then(|| Id::of(text.as_bytes()))
     };
     identify().unwrap_or_else(Id::random)
 });
@@ -66,11 +74,7 @@ static HOST: LazyLock<Id> = LazyLock::new(|| {
 /// The locks that this process holds.
 static HELD: Mutex<BTreeSet<Id>> = Mutex::new(BTreeSet::new());
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Everything about a lock is in its name.
+/// Everything about a lock is in its name. The object is empty, so that it fits in a full repository.
 #[derive(Clone, Copy)]
 struct Name {
     volume: Id,
@@ -89,7 +93,7 @@ impl Name {
         let [volume, kind, host, pid, id] = file.split('.').collect::<Vec<_>>()[..] else { return None };
         Some(Self {
             volume: Id::parse(volume)?,
-            kind: [Kind::Use, Kind::Delete, Kind::Sweep].into_iter().find(|each| each.name() == kind)?,
+            kind: [Kind::Use, Kind::Delete, Kind::Sweep, Kind::Commit].into_iter().find(|each| each.name() == kind)?,
             host: Id::parse(host)?,
             pid: pid.parse().ok()?,
             id: Id::parse(id)?,
@@ -168,7 +172,7 @@ impl Lease {
                 return Err(Error::Locked(rival));
             }
             progress(Progress { phase: Phase::Waiting, done: 0, total: 0, transferred_bytes: 0 });
-            tokio::time::sleep(pause.mul_f64(0.5 + f64::from(Id::random().0[0]) / 255.0)).await;
+            tokio::time::sleep(jittered(pause)).await;
             pause = (pause * 2).min(expiry / 30);
         }
     }
@@ -178,8 +182,13 @@ impl Lease {
         locked(&HELD).insert(name.id);
         let renewed = Arc::new(Mutex::new(Renewed::now()));
         let mut lease = Self { store: store.clone(), name, expiry, renewed: renewed.clone(), renewer: None };
-        store.put(&name.path(), BODY).await?;
-        lease.renewer = Some(tokio::spawn(renew(store.clone(), name.path(), expiry, renewed)));
+        store.put(&name.path(), Bytes::new()).await?;
+        // A write that has waited for the end of an outage is too old to count.
+        if !locked(&renewed).is_valid(expiry / 2) {
+            *locked(&renewed) = Renewed::now();
+            store.put(&name.path(), Bytes::new()).await?;
+        }
+        lease.renewer = Some(tokio::spawn(renew(store.clone(), name, expiry, renewed)));
         Ok(lease)
     }
 
@@ -251,18 +260,61 @@ impl Drop for Lease {
     }
 }
 
-async fn renew(store: Store, path: String, expiry: Duration, renewed: Arc<Mutex<Renewed>>) {
+async fn renew(store: Store, name: Name, expiry: Duration, renewed: Arc<Mutex<Renewed>>) {
     loop {
         tokio::time::sleep(expiry / 12).await;
         let began = Renewed::now();
-        if !locked(&renewed).is_valid(expiry) {
+        // A restore goes on after a lapse, and still wants to keep deletions away.
+        if name.kind != Kind::Use && !locked(&renewed).is_valid(expiry) {
             return;
         }
-        let written = matches!(tokio::time::timeout(expiry / 3, store.put(&path, BODY)).await, Ok(Ok(())));
+        let written =
+            matches!(tokio::time::timeout(expiry / 3, store.put(&name.path(), Bytes::new())).await, Ok(Ok(())));
         let mut last = locked(&renewed);
-        // After a lapse, somebody else may have acted, so the lease stays lost.
+        // After a lapse, another process may have acted, so the lease stays lost.
         if written && last.is_valid(expiry) {
             *last = began;
+        }
+    }
+}
+
+/// Writes an object that must never be replaced, and reads it back. Returns `false` if another object has
+/// the path. A lock keeps other writers out, because not every store has conditional writes.
+pub(crate) async fn put_once(store: &Store, path: &str, bytes: Bytes, expiry: Duration) -> Result<bool> {
+    let lease = Lease::acquire(store, Id::of(path.as_bytes()), Kind::Commit, expiry, 2 * expiry, &|_| {}).await?;
+    let written = lease.guard(store.put_if_absent(path, bytes.clone())).await;
+    lease.release().await;
+    written?;
+    match store.get_range(path, 0..bytes.len() as u64).await {
+        Ok((stored, size)) => Ok(stored == bytes && size == bytes.len() as u64),
+        Err(Error::Missing { object }) => {
+            Err(Error::Store { action: "write", object, reason: "the store acknowledged it, but lacks it".to_owned() })
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Waits for at most `wait` until no process holds a lock on the volume, without writing anything.
+pub(crate) async fn wait_until_unlocked(store: &Store, volume: Id, expiry: Duration, wait: Duration) -> Result<()> {
+    let (mut seen, mut since, began) = (Vec::new(), Instant::now(), Instant::now());
+    loop {
+        let oldest_ms = (SystemTime::now() - expiry - MAX_CLOCK_SKEW).duration_since(SystemTime::UNIX_EPOCH);
+        let oldest_ms = oldest_ms.map_or(0, |time| time.as_millis() as i64);
+        let mut locks: Vec<Entry> = store.list(LOCKS).try_collect().await?;
+        locks.retain(|entry| {
+            let name = Name::parse(&entry.name).filter(|name| name.volume == volume);
+            entry.modified_ms >= oldest_ms && name.is_some_and(|name| !name.is_abandoned())
+        });
+        if locks != seen {
+            (seen, since) = (locks, Instant::now());
+        }
+        match seen.first() {
+            // Without a timestamp of our own, a lock has expired once it has been seen unchanged for long enough.
+            Some(lock) if since.elapsed() <= expiry && began.elapsed() >= wait => {
+                return Err(Error::Locked(format!("{LOCKS}/{}", lock.name)));
+            }
+            Some(_) if since.elapsed() <= expiry => tokio::time::sleep(expiry / 30).await,
+            _ => return Ok(()),
         }
     }
 }

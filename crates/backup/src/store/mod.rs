@@ -1,91 +1,105 @@
-//! Objects in a bucket or directory, with size limits and errors that name the object.
+//! Objects in a bucket or directory, with retries, size limits and errors that name the object.
 
-mod connect;
+pub(crate) mod backend;
+mod directory;
 pub(crate) mod lock;
+mod retry;
+pub(crate) mod s3;
 
 use std::ops::Range;
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
-use object_store::path::Path;
-use object_store::{GetOptions, GetResult, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use tokio::time::Instant;
 
+pub(crate) use self::backend::Entry;
+use self::backend::{Backend, Cause, Cursor, Failure, Listed, Payload, Reply};
+use self::directory::Directory;
+use self::retry::Outage;
+use self::s3::S3;
 use crate::error::{Error, Result};
+use crate::format::layout::Id;
+use crate::settings::{Place, Settings, Tuning};
 
-pub(crate) use connect::connect;
+/// The only action for which "not found" means that an object is missing.
+const READ: &str = "read";
+/// Ends a listing whose pages go in a circle. Real ones have up to 1000 objects on a page.
+const MAX_PAGES: u32 = 100_000;
 
-/// An object in a listing.
-#[derive(Clone, Debug)]
-pub(crate) struct Entry {
-    /// Its path without the listed folder.
-    pub(crate) name: String,
-    pub(crate) size: u64,
-    /// By the store's clock.
-    pub(crate) modified_ms: i64,
+/// Blocks on the file system, but sends no request. `create` creates a missing directory.
+pub(crate) fn connect(settings: &Settings, tuning: &Tuning, create: bool) -> Result<Store> {
+    let backend: Arc<dyn Backend> = match &settings.location.0 {
+        Place::S3 { bucket, prefix } => Arc::new(S3::new(settings, tuning, bucket, prefix)?),
+        Place::Directory(path) => Arc::new(Directory::open(path, create)?),
+    };
+    Ok(Store::new(backend, settings.retry_for))
 }
 
 #[derive(Clone)]
 pub(crate) struct Store {
-    objects: Arc<dyn ObjectStore>,
-    /// Set for a directory, which needs some care that `object_store` does not take.
-    directory: Option<PathBuf>,
+    backend: Arc<dyn Backend>,
+    outage: Arc<Mutex<Outage>>,
 }
 
 impl Store {
-    pub(crate) fn new(objects: Arc<dyn ObjectStore>, directory: Option<PathBuf>) -> Self {
-        Self { objects, directory }
+    pub(crate) fn new(backend: Arc<dyn Backend>, retry_for: Option<Duration>) -> Self {
+        Self { backend, outage: Arc::new(Mutex::new(Outage::new(retry_for))) }
+    }
+
+    /// Whether the user wants operations to outlast outages.
+    pub(crate) fn retries(&self) -> bool {
+        locked(&self.outage).is_retried()
+    }
+
+    pub(crate) fn keeps_versions(&self) -> bool {
+        self.backend.keeps_versions()
     }
 
     /// Reads a whole object of at most `limit` bytes.
     pub(crate) async fn get(&self, path: &str, limit: usize) -> Result<Bytes> {
-        let response = self.objects.get(&Path::from(path)).await.map_err(|error| read_error(path, error))?;
-        body(path, response, limit).await
+        match self.retry(|| self.backend.get(path, None, limit)).await.map_err(failed(READ, path))? {
+            (bytes, size) if size <= limit as u64 => Ok(bytes),
+            _ => Err(Error::corrupt(path, format!("larger than {limit} bytes"))),
+        }
     }
 
     /// Reads the part of `range` that exists, and returns it with the object's size.
     pub(crate) async fn get_range(&self, path: &str, range: Range<u64>) -> Result<(Bytes, u64)> {
-        let location = Path::from(path);
-        let options = GetOptions { range: Some(range.clone().into()), ..GetOptions::default() };
-        match self.objects.get_opts(&location, options).await.map_err(|error| read_error(path, error)) {
-            Ok(response) => {
-                let size = response.meta.size;
-                Ok((body(path, response, (range.end - range.start) as usize).await?, size))
-            }
-            // A range beyond the end has no error of its own.
-            Err(error @ Error::Store { .. }) => match self.objects.head(&location).await {
-                Ok(meta) if meta.size <= range.start => Ok((Bytes::new(), meta.size)),
-                _ => Err(error),
-            },
-            Err(error) => Err(error),
+        let len = (range.end - range.start) as usize;
+        match self.retry(|| self.backend.get(path, Some(range.start), len)).await {
+            Err(Failure { cause: Cause::OutOfRange, .. }) => Ok((Bytes::new(), range.start)),
+            result => result.map_err(failed(READ, path)),
         }
     }
 
     /// Creates or replaces an object atomically and durably.
-    pub(crate) async fn put(&self, path: &str, payload: impl Into<PutPayload> + Send) -> Result<()> {
-        self.objects
-            .put(&Path::from(path), payload.into())
-            .await
-            .map(drop)
-            .map_err(|error| failed("write", path, error))
+    pub(crate) async fn put(&self, path: &str, payload: impl Into<Payload> + Send) -> Result<()> {
+        let payload = payload.into();
+        self.retry(|| self.backend.put(path, &payload, false)).await.map_err(failed("write", path))
     }
 
-    /// Returns false if the object exists. That may be the result of a retry of this very request.
-    pub(crate) async fn put_new(&self, path: &str, bytes: Vec<u8>) -> Result<bool> {
-        match self.objects.put_opts(&Path::from(path), bytes.into(), PutMode::Create.into()).await {
-            Ok(_) => Ok(true),
-            Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
-            Err(error) => Err(failed("write", path, error)),
+    /// Writes an object unless it exists. Some stores ignore the condition, so without a lock this can
+    /// still overwrite a concurrent write.
+    pub(crate) async fn put_if_absent(&self, path: &str, bytes: Bytes) -> Result<()> {
+        match self.get_range(path, 0..1).await {
+            Err(Error::Missing { .. }) => {}
+            result => return result.map(drop),
+        }
+        let payload = bytes.into();
+        match self.retry(|| self.backend.put(path, &payload, true)).await {
+            Err(Failure { cause: Cause::Exists, .. }) => Ok(()),
+            result => result.map_err(failed("write", path)),
         }
     }
 
     /// Succeeds if the object does not exist.
     pub(crate) async fn delete(&self, path: &str) -> Result<()> {
-        match self.objects.delete(&Path::from(path)).await {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(failed("delete", path, error)),
+        match self.retry(|| self.backend.delete(path)).await {
+            Err(Failure { cause: Cause::Missing, .. }) => Ok(()),
+            result => result.map_err(failed("delete", path)),
         }
     }
 
@@ -94,63 +108,65 @@ impl Store {
         deletions.buffer_unordered(16).try_collect().await
     }
 
-    /// Lists everything below `folder`, in any order.
+    /// Lists everything below `folder`, in any order. A listing that may be incomplete ends with an error.
     pub(crate) fn list(&self, folder: &str) -> BoxStream<'static, Result<Entry>> {
-        let prefix = format!("{folder}/");
-        let entries = self.objects.list(Some(&Path::from(folder))).map(move |entry| match entry {
-            Ok(meta) => Ok(Entry {
-                name: meta.location.as_ref().strip_prefix(&prefix).unwrap_or_default().to_owned(),
-                size: meta.size,
-                modified_ms: meta.last_modified.timestamp_millis(),
-            }),
-            Err(error) => Err(failed("list", &prefix, error)),
-        });
-        entries.boxed()
+        self.pages(folder, Listed::Objects)
     }
 
     /// The names of the folders in `folder`.
     pub(crate) async fn folders(&self, folder: &str) -> Result<Vec<String>> {
-        let listing = self.objects.list_with_delimiter(Some(&Path::from(folder))).await;
-        let folders = listing.map_err(|error| failed("list", folder, error))?.common_prefixes;
-        Ok(folders.iter().filter_map(|path| path.filename().map(str::to_owned)).collect())
+        self.pages(folder, Listed::Folders).map_ok(|entry| entry.name).try_collect().await
     }
 
-    /// Makes the deletions and renames in `folder` durable, also those of a process that was killed.
+    /// See [`Backend::sync`].
     pub(crate) async fn sync(&self, folder: &str) -> Result<()> {
-        self.in_directory("sync", folder, |path| std::fs::File::open(path)?.sync_all()).await
+        self.backend.sync(folder).await.map_err(failed("sync", folder))
     }
 
-    /// Removes the temporary files, named `NAME#N`, that killed writers left in `folder` and that
-    /// listings hide. Nobody may be writing there.
+    /// See [`Backend::remove_temporary_files`].
     pub(crate) async fn remove_temporary_files(&self, folder: &str) -> Result<()> {
-        self.in_directory("clean", folder, |path| {
-            for entry in std::fs::read_dir(&path)? {
-                let entry = entry?;
-                let name = entry.file_name();
-                let parts = name.to_str().and_then(|name| name.split_once('#'));
-                if parts.is_some_and(|(_, number)| number.parse::<u32>().is_ok()) {
-                    std::fs::remove_file(entry.path())?;
-                }
-            }
-            // This succeeds only if the folder is empty.
-            std::fs::remove_dir(&path).ok();
-            Ok(())
-        })
-        .await
+        self.backend.remove_temporary_files(folder).await.map_err(failed("clean", folder))
     }
 
-    async fn in_directory(
-        &self,
-        action: &'static str,
-        folder: &str,
-        work: fn(PathBuf) -> std::io::Result<()>,
-    ) -> Result<()> {
-        let Some(path) = self.directory.as_ref().map(|root| root.join(folder)) else { return Ok(()) };
-        match blocking(move || Ok(work(path))).await? {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(Error::Store { action, object: folder.to_owned(), reason: error.to_string() })
+    pub(crate) async fn free_bytes(&self) -> Option<u64> {
+        self.backend.free_bytes().await.ok()?
+    }
+
+    fn pages(&self, folder: &str, what: Listed) -> BoxStream<'static, Result<Entry>> {
+        let (store, folder) = (self.clone(), folder.to_owned());
+        let pages = stream::try_unfold(Some((None::<Cursor>, 0)), move |next| {
+            let (store, folder) = (store.clone(), folder.clone());
+            async move {
+                let Some((cursor, number)) = next else { return Ok(None) };
+                let page = match number < MAX_PAGES {
+                    true => store.retry(|| store.backend.list(&folder, what, cursor.as_ref())).await,
+                    false => Err(Cause::Other.because("the listing does not end")),
+                };
+                let page = page.map_err(failed("list", &folder))?;
+                Ok(Some((stream::iter(page.entries).map(Ok), page.next.map(|next| (Some(next), number + 1)))))
             }
-            _ => Ok(()),
+        });
+        pages.try_flatten().boxed()
+    }
+
+    async fn retry<'a, T>(&self, request: impl Fn() -> Reply<'a, T>) -> Result<T, Failure> {
+        let mut since = None;
+        loop {
+            let failure = match request().await {
+                Ok(value) => {
+                    locked(&self.outage).on_success();
+                    return Ok(value);
+                }
+                Err(failure) => failure,
+            };
+            let now = Instant::now();
+            let retry = locked(&self.outage).on_failure(failure.cause, *since.get_or_insert(now), now);
+            let Some(retry) = retry else { return Err(failure) };
+            if let Some(left) = retry.warning {
+                let reason = printable(&failure.reason);
+                tracing::warn!(reason, "the repository is unavailable; retrying for up to {} s", left.as_secs());
+            }
+            tokio::time::sleep(jittered(retry.pause)).await;
         }
     }
 }
@@ -160,59 +176,29 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T>
     tokio::task::spawn_blocking(work).await.map_err(Error::internal)?
 }
 
-async fn body(path: &str, response: GetResult, limit: usize) -> Result<Bytes> {
-    let too_large = || Error::corrupt(path, format!("larger than {limit} bytes"));
-    let expected = response.range.end.saturating_sub(response.range.start);
-    if expected > limit as u64 {
-        return Err(too_large());
-    }
-    if matches!(response.payload, object_store::GetResultPayload::File(..)) {
-        return response.bytes().await.map_err(|error| read_error(path, error));
-    }
-    let mut bytes = Vec::with_capacity(expected as usize);
-    let mut chunks = response.into_stream();
-    while let Some(chunk) = chunks.try_next().await.map_err(|error| read_error(path, error))? {
-        if bytes.len() + chunk.len() > limit {
-            return Err(too_large());
-        }
-        bytes.extend_from_slice(&chunk);
-    }
-    if bytes.len() as u64 != expected {
-        return Err(Error::Store { action: "read", object: path.to_owned(), reason: "incomplete response".to_owned() });
-    }
-    Ok(bytes.into())
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn read_error(path: &str, error: object_store::Error) -> Error {
-    match error {
-        object_store::Error::NotFound { .. } => Error::Missing { object: path.to_owned() },
-        error => failed("read", path, error),
-    }
+/// Between half and one and a half times `pause`.
+fn jittered(pause: Duration) -> Duration {
+    pause.mul_f64(0.5 + f64::from(Id::random().0[0]) / 255.0)
 }
 
-fn failed(action: &'static str, path: &str, error: object_store::Error) -> Error {
-    // The innermost cause, such as "Connection refused", is often missing from the outer message.
-    let mut cause: &dyn std::error::Error = &error;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
-    let (mut reason, cause) = (error.to_string(), cause.to_string());
-    if !reason.contains(&cause) {
-        reason = format!("{reason}: {cause}");
-    }
-    // An S3 error document says it better than the text around it.
-    let element = |name: &str| Some(reason.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
-    match (element("Code"), element("Message")) {
-        (Some("NoSuchBucket"), _) => return Error::Invalid("the bucket does not exist; create it first".to_owned()),
-        (Some(code), Some(message)) => reason = format!("{code}: {message}"),
-        _ => {}
-    }
-    // The server's response may be long and contain anything.
-    let reason = reason.chars().take(1000).map(|each| if each.is_control() { ' ' } else { each }).collect();
-    match error {
-        object_store::Error::PermissionDenied { .. } | object_store::Error::Unauthenticated { .. } => {
-            Error::Denied { object: path.to_owned(), reason }
+/// A server's response may be long and contain anything.
+fn printable(reason: &str) -> String {
+    reason.chars().take(1000).map(|each| if each.is_control() { ' ' } else { each }).collect()
+}
+
+fn failed(action: &'static str, path: &str) -> impl FnOnce(Failure) -> Error {
+    move |Failure { cause, reason }| {
+        let (object, reason) = (path.to_owned(), printable(&reason));
+        match cause {
+            Cause::Missing if action == READ => Error::Missing { object },
+            Cause::NoBucket => Error::Invalid("the bucket does not exist; create it first".to_owned()),
+            Cause::Denied => Error::Denied { object, reason },
+            Cause::Full => Error::Full { object, reason },
+            _ => Error::Store { action, object, reason },
         }
-        _ => Error::Store { action, object: path.to_owned(), reason },
     }
 }

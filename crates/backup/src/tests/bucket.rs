@@ -1,27 +1,31 @@
-//! Against a real SeaweedFS. `BALLAST_BACKUP_KILLS` sets how often the server is killed.
+//! Against a real SeaweedFS and MinIO. `BALLAST_BACKUP_KILLS` sets how often SeaweedFS is killed.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use ballast_test_support::{Rng, SeaweedFs};
+use ballast_test_support::{Minio, Rng, SeaweedFs};
 use futures_util::TryStreamExt;
 
 use super::faults::history;
 use super::volume::{Fill, Snapshot, Volume};
-use super::{assert_intact, create, delete, restore, settings, tuning};
+use super::{assert_intact, create, delete, name, restore, settings, tuning};
 use crate::format::pack::ZONE_BLOCKS;
-use crate::settings::Tuning;
+use crate::store::lock::put_once;
 use crate::{CreateRequest, Credentials, Error, OnProgress, Repository, Result};
 
 async fn open(server: &SeaweedFs, prefix: &str, secret: &str) -> Result<Repository> {
-    let mut settings = settings(&format!("s3://{}{prefix}", SeaweedFs::BUCKET), true);
-    settings.endpoint = Some(server.endpoint());
+    open_at(server.endpoint(), &format!("{}{prefix}", SeaweedFs::BUCKET), secret).await
+}
+
+async fn open_at(endpoint: String, place: &str, secret: &str) -> Result<Repository> {
+    let mut settings = settings(&format!("s3://{place}"), true);
+    (settings.endpoint, settings.retry_for) = (Some(endpoint), Some(Duration::from_secs(2)));
     settings.credentials = Some(Credentials {
         access_key_id: SeaweedFs::ACCESS_KEY.to_owned(),
         secret_access_key: secret.to_owned(),
         session_token: None,
     });
-    Repository::connect(&settings, Tuning { retries: 2, ..tuning() }, true).await
+    Repository::connect(&settings, tuning(), true).await
 }
 
 async fn count(repository: &Repository, folder: &str) -> usize {
@@ -42,19 +46,50 @@ async fn seaweedfs() {
     kills(&mut server, &repository).await;
 }
 
+#[tokio::test]
+async fn minio() {
+    let Some(server) = Minio::start() else { return };
+    let open = async |place: String| open_at(server.endpoint(), &place, SeaweedFs::SECRET_KEY).await.unwrap();
+    semantics(&open(format!("{}/a b+ä", Minio::BUCKET)).await).await;
+
+    for round in 0..5 {
+        let back_up = async |volume| {
+            let snapshot = Volume::new(volume, 8).write(0..4, Fill::Random).snapshot();
+            create(&open(format!("{}/race-{round}", Minio::BUCKET)).await, &snapshot).await.unwrap();
+            snapshot
+        };
+        let (one, other) = tokio::join!(back_up("a"), back_up("b"));
+        assert_intact(&open(format!("{}/race-{round}", Minio::BUCKET)).await, &[&one, &other]).await;
+    }
+
+    for (bucket, is_versioned) in [(Minio::BUCKET, false), (Minio::LOCKED_BUCKET, true)] {
+        let (repository, [first, second, ..]) = (open(format!("{bucket}/chain")).await, history());
+        for snapshot in [&first, &second] {
+            create(&repository, snapshot).await.unwrap();
+        }
+        let deleted = repository.delete(&name("v-1"), &|_| {}).await.unwrap();
+        assert_eq!(
+            (deleted.freed_bytes == 0, repository.keeps_versions(), deleted.deferred),
+            (is_versioned, is_versioned, None)
+        );
+        assert_intact(&repository, &[&second]).await;
+    }
+}
+
 /// What the format requires of a store, and how damage looks through S3.
 async fn semantics(repository: &Repository) {
     let store = &repository.store;
-    let attempts = (0..8).map(|each| store.put_new("scratch/once", vec![each]));
+    let attempts = (0..8).map(|each| put_once(store, "scratch/once", vec![each].into(), Duration::from_secs(60)));
     let won = futures_util::future::try_join_all(attempts).await.unwrap();
     assert_eq!(won.iter().filter(|won| **won).count(), 1);
     assert!(won[usize::from(store.get("scratch/once", 1).await.unwrap()[0])]);
 
-    // Locks are renewed by rewriting them.
+    // Locks are empty, and are renewed by rewriting them.
+    store.put("scratch/once", "").await.unwrap();
     let modified = async || store.list("scratch").try_next().await.unwrap().unwrap().modified_ms;
     let before = modified().await;
     tokio::time::sleep(Duration::from_millis(1100)).await;
-    store.put("scratch/once", "x").await.unwrap();
+    store.put("scratch/once", "").await.unwrap();
     assert!(modified().await > before);
 
     let [snapshot, ..] = history();

@@ -51,7 +51,7 @@ async fn concurrent_operations_all_succeed() {
         delete(&repository, &snapshots[kept]).await.unwrap();
         assert_intact(&repository, &[&snapshots[3]]).await;
         delete(&repository, &snapshots[3]).await.unwrap();
-        bucket.assert_empty().await;
+        bucket.assert_empty();
     }
 }
 

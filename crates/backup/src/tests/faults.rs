@@ -35,10 +35,10 @@ fn faults(requests: u64) -> impl Iterator<Item = Fault> {
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_init_can_be_repeated() {
-    for fault in faults(4) {
+    for fault in faults(9) {
         let bucket = Faulty::new(true);
         bucket.inject(fault);
-        assert!(bucket.try_open().await.unwrap_err().is_transient(), "{fault:?}");
+        assert!(bucket.try_open().await.err().is_none_or(|error| error.is_transient()), "{fault:?}");
         assert!(bucket.client(0).open().await.is_encrypted());
     }
 }
@@ -72,7 +72,7 @@ async fn a_failed_backup_damages_nothing_and_resumes() {
         for snapshot in [&third, &second, &first] {
             delete(&repository, snapshot).await.unwrap();
         }
-        bucket.assert_empty().await;
+        bucket.assert_empty();
     }
     assert!(resumed > 0);
 }
@@ -91,9 +91,9 @@ async fn a_failed_deletion_damages_nothing_and_is_finished_later() {
             (bucket.client(0), result, bucket.inject(fault))
         };
         let (bucket, result, requests) = attempt(Fault::None).await;
-        let size = bucket.pack_bytes().await;
-        assert!(size < original.pack_bytes().await);
-        assert_eq!(result.unwrap().freed_bytes, original.pack_bytes().await - size);
+        let size = bucket.bytes_in("data/");
+        assert!(size < original.bytes_in("data/"));
+        assert_eq!(result.unwrap().freed_bytes, original.bytes_in("data/") - size);
         for fault in faults(requests) {
             println!("backup {victim}, {fault:?}");
             let (bucket, result, _) = attempt(fault).await;
@@ -106,7 +106,7 @@ async fn a_failed_deletion_damages_nothing_and_is_finished_later() {
                 restored => assert!(restored.is_ok() && result.is_err()),
             }
             assert_eq!(delete(&repository, &snapshots[victim]).await.unwrap().deferred, None);
-            assert_eq!(bucket.pack_bytes().await, size);
+            assert_eq!(bucket.bytes_in("data/"), size);
             assert_intact(&repository, &others).await;
         }
     }

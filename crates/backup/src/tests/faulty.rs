@@ -1,26 +1,19 @@
 //! An object store in memory that injects faults.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use ballast_test_support::Rng;
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use futures_util::stream::{self, BoxStream};
-use futures_util::{StreamExt, TryStreamExt};
-use object_store::memory::InMemory;
-use object_store::path::Path;
-use object_store::{
-    CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt,
-    PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
-};
+use tokio::time::Instant;
 
 use super::{settings, tuning};
 use crate::Repository;
+use crate::format::layout::Id;
 use crate::store::Store;
+use crate::store::backend::{Backend, Cause, Cursor, Entry, Failure, Listed, Page, Payload, Reply};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) enum Fault {
@@ -35,23 +28,43 @@ pub(super) enum Fault {
     ReadOnly,
     /// Writes to paths with this ending fail.
     Refuse(&'static str),
+    /// Writes to paths with this ending are acknowledged and lost.
+    Lose(&'static str),
+    /// Listings leave out paths with this ending.
+    Unlisted(&'static str),
+    /// Paths with this ending are listed, but not found.
+    Unreadable(&'static str),
     /// Every request takes up to this many milliseconds.
     Slow(u64),
+    /// Reads take 10 ms, and writes fail.
+    SlowReader,
+    /// Writes take as long as at this many bytes per second.
+    Rate(u64),
     /// Writes to this folder take ten minutes.
     Stall(&'static str),
+    /// The server is unavailable for this many seconds, starting with request number `at`.
+    Outage {
+        at: u64,
+        seconds: u64,
+    },
+    /// Writes fail if the bucket would exceed this size.
+    Quota(u64),
 }
 
 #[derive(Debug)]
 struct State {
     fault: Fault,
     requests: u64,
+    down_since: Option<Instant>,
     rng: Rng,
 }
 
-/// One client's connection to a bucket.
+type Objects = BTreeMap<String, (Bytes, Entry)>;
+
+/// One client's connection to a bucket that ignores the conditions of writes.
 #[derive(Clone, Debug)]
 pub(super) struct Faulty {
-    objects: Arc<InMemory>,
+    objects: Arc<Mutex<Objects>>,
     encrypted: bool,
     state: Arc<Mutex<State>>,
     uploaded: Arc<AtomicU64>,
@@ -62,8 +75,8 @@ impl Faulty {
         Self::on(Arc::default(), encrypted, 0)
     }
 
-    fn on(objects: Arc<InMemory>, encrypted: bool, seed: u64) -> Self {
-        let state = State { fault: Fault::None, requests: 0, rng: Rng::new(seed) };
+    fn on(objects: Arc<Mutex<Objects>>, encrypted: bool, seed: u64) -> Self {
+        let state = State { fault: Fault::None, requests: 0, down_since: None, rng: Rng::new(seed) };
         Self { objects, encrypted, state: Arc::new(Mutex::new(state)), uploaded: Arc::default() }
     }
 
@@ -74,11 +87,12 @@ impl Faulty {
 
     /// A copy of the bucket.
     pub(super) fn fork(&self) -> Self {
-        Self::on(Arc::new(self.objects.fork()), self.encrypted, 0)
+        Self::on(Arc::new(Mutex::new(self.objects.lock().unwrap().clone())), self.encrypted, 0)
     }
 
+    /// It does not retry.
     pub(super) fn store(&self) -> Store {
-        Store::new(Arc::new(self.clone()), None)
+        Store::new(Arc::new(self.clone()), Some(Duration::ZERO))
     }
 
     pub(super) async fn try_open(&self) -> crate::Result<Repository> {
@@ -89,10 +103,16 @@ impl Faulty {
         self.try_open().await.unwrap()
     }
 
+    /// With the default retries.
+    pub(super) async fn open_retrying(&self) -> Repository {
+        let store = Store::new(Arc::new(self.clone()), None);
+        Repository::on(store, &settings("s3://test", self.encrypted), tuning(), true).await.unwrap()
+    }
+
     /// Returns the number of requests since the last call.
     pub(super) fn inject(&self, fault: Fault) -> u64 {
         let mut state = self.state.lock().unwrap();
-        state.fault = fault;
+        (state.fault, state.down_since) = (fault, None);
         std::mem::take(&mut state.requests)
     }
 
@@ -102,116 +122,116 @@ impl Faulty {
     }
 
     /// The objects whose paths start with `prefix`.
-    pub(super) async fn contents(&self, prefix: &str) -> BTreeMap<String, Bytes> {
-        let mut contents = BTreeMap::new();
-        for meta in self.objects.list(None).try_collect::<Vec<_>>().await.unwrap() {
-            if meta.location.as_ref().starts_with(prefix) {
-                let bytes = self.objects.get(&meta.location).await.unwrap().bytes().await.unwrap();
-                contents.insert(meta.location.to_string(), bytes);
-            }
-        }
-        contents
+    pub(super) fn contents(&self, prefix: &str) -> BTreeMap<String, Bytes> {
+        let objects = self.objects.lock().unwrap();
+        objects
+            .iter()
+            .filter(|(path, _)| path.starts_with(prefix))
+            .map(|(path, it)| (path.clone(), it.0.clone()))
+            .collect()
     }
 
-    pub(super) async fn pack_bytes(&self) -> u64 {
-        self.contents("data/").await.values().map(|bytes| bytes.len() as u64).sum()
+    pub(super) fn bytes_in(&self, prefix: &str) -> u64 {
+        self.contents(prefix).values().map(|bytes| bytes.len() as u64).sum()
     }
 
-    pub(super) async fn assert_empty(&self) {
-        let mut paths: Vec<String> = self.contents("").await.into_keys().collect();
+    pub(super) fn assert_empty(&self) {
+        let mut paths: Vec<String> = self.contents("").into_keys().collect();
         // A lock that a fault left behind expires.
         paths.retain(|path| !path.starts_with("locks/"));
         assert_eq!(paths, ["repository.json"]);
     }
 
-    async fn request<T>(&self, written: Option<&Path>, work: impl Future<Output = Result<T>>) -> Result<T> {
+    /// `written` has the path and size of a write or deletion.
+    async fn request<T>(
+        &self,
+        written: Option<(&str, u64)>,
+        work: impl FnOnce(&mut Objects, Fault) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
         let (fault, number, dice) = {
             let mut state = self.state.lock().unwrap();
             state.requests += 1;
             (state.fault, state.requests - 1, state.rng.next_u64())
         };
-        let injected = || Err(object_store::Error::Generic { store: "test", source: "injected fault".into() });
-        match fault {
-            Fault::Fail { at, applied, crash } if number == at || (crash && number > at) => {
+        let work = || work(&mut self.objects.lock().unwrap(), fault);
+        let injected = || Err(Cause::Other.because("injected fault"));
+        match (fault, written) {
+            (Fault::Fail { at, applied, crash }, _) if number == at || (crash && number > at) => {
                 if applied && number == at {
-                    work.await.ok();
+                    work().ok();
                 }
                 return injected();
             }
-            Fault::ReadOnly if written.is_some() => return injected(),
-            Fault::Refuse(end) if written.is_some_and(|path| path.as_ref().ends_with(end)) => return injected(),
-            Fault::Slow(limit) => tokio::time::sleep(Duration::from_millis(dice % limit)).await,
-            Fault::Stall(folder) if written.is_some_and(|path| path.as_ref().starts_with(folder)) => {
+            (Fault::Outage { at, seconds }, _) if number >= at => {
+                let since = *self.state.lock().unwrap().down_since.get_or_insert_with(Instant::now);
+                if since.elapsed().as_secs() < seconds {
+                    return Err(Cause::Unavailable.because("injected outage"));
+                }
+            }
+            (Fault::ReadOnly | Fault::SlowReader, Some(_)) => return injected(),
+            (Fault::SlowReader, None) => tokio::time::sleep(Duration::from_millis(10)).await,
+            (Fault::Refuse(end), Some((path, _))) if path.ends_with(end) => return injected(),
+            (Fault::Slow(limit), _) => tokio::time::sleep(Duration::from_millis(dice % limit)).await,
+            (Fault::Rate(rate), Some((_, size))) => tokio::time::sleep(Duration::from_millis(size * 1000 / rate)).await,
+            (Fault::Stall(folder), Some((path, _))) if path.starts_with(folder) => {
                 tokio::time::sleep(Duration::from_secs(600)).await;
             }
             _ => {}
         }
-        work.await
+        work()
     }
 }
 
-impl fmt::Display for Faulty {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("faulty store")
-    }
-}
-
-// The signatures are those that `async_trait` generates.
-impl ObjectStore for Faulty {
-    fn put_opts<'a: 'f, 'b: 'f, 'f>(
-        &'a self,
-        path: &'b Path,
-        payload: PutPayload,
-        options: PutOptions,
-    ) -> BoxFuture<'f, Result<PutResult>> {
-        self.uploaded.fetch_add(payload.content_length() as u64, Ordering::Relaxed);
-        Box::pin(self.request(Some(path), self.objects.put_opts(path, payload, options)))
+impl Backend for Faulty {
+    fn get<'a>(&'a self, path: &'a str, offset: Option<u64>, len: usize) -> Reply<'a, (Bytes, u64)> {
+        Box::pin(self.request(None, move |objects, fault| {
+            let found = objects.get(path).filter(|_| !matches!(fault, Fault::Unreadable(end) if path.ends_with(end)));
+            let (bytes, _) = found.ok_or_else(|| Cause::Missing.because("no such key"))?;
+            let start = bytes.len().min(offset.unwrap_or(0) as usize);
+            Ok((bytes.slice(start..bytes.len().min(start + len)), bytes.len() as u64))
+        }))
     }
 
-    fn get_opts<'a: 'f, 'b: 'f, 'f>(&'a self, path: &'b Path, options: GetOptions) -> BoxFuture<'f, Result<GetResult>> {
-        Box::pin(self.request(None, self.objects.get_opts(path, options)))
-    }
-
-    fn delete_stream(&self, paths: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
-        let this = self.clone();
-        let deletions = paths.and_then(move |path| {
-            let this = this.clone();
-            async move {
-                this.request(Some(&path), this.objects.delete(&path)).await?;
-                Ok(path)
+    fn put<'a>(&'a self, path: &'a str, payload: &'a Payload, _: bool) -> Reply<'a, ()> {
+        let size = payload.len() as u64;
+        self.uploaded.fetch_add(size, Ordering::Relaxed);
+        Box::pin(self.request(Some((path, size)), move |objects, fault| {
+            match fault {
+                Fault::Lose(end) if path.ends_with(end) => return Ok(()),
+                Fault::Quota(quota) if objects.values().map(|it| it.1.size).sum::<u64>() + size > quota => {
+                    return Err(Cause::Full.because("injected quota"));
+                }
+                _ => {}
             }
-        });
-        deletions.boxed()
+            let modified_ms = UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
+            let entry = Entry { name: String::new(), size, modified_ms, tag: Id::random().to_string() };
+            objects.insert(path.to_owned(), (payload.0.concat().into(), entry));
+            Ok(())
+        }))
     }
 
-    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (this, prefix) = (self.clone(), prefix.cloned());
-        stream::once(async move { this.request(None, async { Ok(this.objects.list(prefix.as_ref())) }).await })
-            .try_flatten()
-            .boxed()
+    fn delete<'a>(&'a self, path: &'a str) -> Reply<'a, ()> {
+        Box::pin(self.request(Some((path, 0)), move |objects, _| {
+            objects.remove(path);
+            Ok(())
+        }))
     }
 
-    fn list_with_delimiter<'a: 'f, 'b: 'f, 'f>(
-        &'a self,
-        prefix: Option<&'b Path>,
-    ) -> BoxFuture<'f, Result<ListResult>> {
-        Box::pin(self.request(None, self.objects.list_with_delimiter(prefix)))
-    }
-
-    fn put_multipart_opts<'a: 'f, 'b: 'f, 'f>(
-        &'a self,
-        _: &'b Path,
-        _: PutMultipartOptions,
-    ) -> BoxFuture<'f, Result<Box<dyn MultipartUpload>>> {
-        panic!("repositories use no multipart uploads")
-    }
-
-    fn copy_opts<'a: 'f, 'b: 'f, 'c: 'f, 'f>(
-        &'a self,
-        _: &'b Path,
-        _: &'c Path,
-        _: CopyOptions,
-    ) -> BoxFuture<'f, Result<()>> {
-        panic!("repositories use no copies")
+    fn list<'a>(&'a self, folder: &'a str, what: Listed, _: Option<&'a Cursor>) -> Reply<'a, Page> {
+        Box::pin(self.request(None, move |objects, fault| {
+            let prefix = format!("{folder}/");
+            let listed = |(path, (_, entry)): (&String, &(Bytes, Entry))| {
+                let name = path
+                    .strip_prefix(&prefix)
+                    .filter(|_| !matches!(fault, Fault::Unlisted(end) if path.ends_with(end)))?;
+                Some(match what {
+                    Listed::Objects => Entry { name: name.to_owned(), ..entry.clone() },
+                    Listed::Folders => Entry { name: name.split_once('/')?.0.to_owned(), ..Entry::default() },
+                })
+            };
+            let mut entries: Vec<Entry> = objects.iter().filter_map(listed).collect();
+            entries.dedup();
+            Ok(Page { entries, next: None })
+        }))
     }
 }

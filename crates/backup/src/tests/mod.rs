@@ -9,6 +9,10 @@ mod fixture;
 mod model;
 mod operations;
 mod parsers;
+mod quirks;
+mod repair;
+mod server;
+mod stores;
 mod volume;
 
 use std::time::Duration;
@@ -23,7 +27,7 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
 
 /// Every frame gets its own pack, and keys are cheap.
 fn tuning() -> Tuning {
-    Tuning { pack_bytes: 1, kdf_iterations: 10, retries: 1, ..Tuning::default() }
+    Tuning { pack_bytes: 1, kdf_iterations: 10, ..Tuning::default() }
 }
 
 fn settings(location: &str, encrypted: bool) -> Settings {

@@ -78,6 +78,6 @@ async fn random_histories_restore_exactly() {
             assert_eq!(delete(&repository, backup).await.unwrap().deferred, None);
         }
         repository.delete(&super::name("unknown"), &|_| {}).await.unwrap();
-        bucket.assert_empty().await;
+        bucket.assert_empty();
     }
 }

@@ -42,13 +42,13 @@ async fn packs_are_large_and_large_indexes_are_split() {
     let mut volume = Volume::new("v", 1 << 20);
     let dense = volume.write(0..5000, Fill::Random).snapshot();
     create(&repository, &dense).await.unwrap();
-    assert_eq!(bucket.contents("data/").await.len(), 2);
+    assert_eq!(bucket.contents("data/").len(), 2);
 
     let mut rng = Rng::new(1);
     let blocks = (0..20_000).map(|each| 5000 + each * 50 + rng.below(49));
     let fragmented = volume.unmap(0..5000).write(blocks, Fill::Compressible).snapshot();
     create(&repository, &fragmented).await.unwrap();
-    assert_eq!(bucket.contents("data/").await.len(), 4);
+    assert_eq!(bucket.contents("data/").len(), 4);
     restore(&repository, &dense).await.unwrap();
     restore(&repository, &fragmented).await.unwrap();
 }
@@ -72,7 +72,7 @@ async fn retention_bounds_space_runs_and_rewriting() {
                 delete(&repository, &kept.pop_front().unwrap()).await.unwrap();
             }
             let needed = (if overwrite { 306 } else { 303 + 3 * day }) * BLOCK;
-            assert!(bucket.pack_bytes().await <= needed * 115 / 100, "day {day}");
+            assert!(bucket.bytes_in("data/") <= needed * 115 / 100, "day {day}");
             assert!(repository.manifest(&kept[0].name()).await.unwrap().runs.len() <= 10, "day {day}");
         }
         let (uploaded, written) = (bucket.take_uploaded(), (300 + 3 * DAYS) * BLOCK);
@@ -104,7 +104,7 @@ async fn a_resumed_backup_reads_only_the_rest_and_reuses_no_key() {
     let created = create(&repository, &snapshot).await.unwrap();
     assert!(created.resumed_bytes > 0 && snapshot.take_read() == 4 << 20, "{created:?}");
     assert_eq!(created.backup.data_bytes, 10 << 20);
-    assert!(bucket.contents("data/").await.values().all(|bytes| salts.insert(bytes.slice(bytes.len() - 16..))));
+    assert!(bucket.contents("data/").values().all(|bytes| salts.insert(bytes.slice(bytes.len() - 16..))));
     assert_intact(&repository, &[&snapshot]).await;
 }
 
@@ -160,9 +160,9 @@ async fn encryption_covers_data_and_metadata() {
     let block = crate::volume::Source::read(&snapshot, std::slice::from_ref(&(0..BLOCK))).await.unwrap();
     for encrypted in [false, true] {
         let bucket = bucket_with(std::slice::from_ref(&snapshot), encrypted).await;
-        let packs = bucket.contents("data/").await;
+        let packs = bucket.contents("data/");
         assert_eq!(packs.values().any(|bytes| bytes.windows(16).any(|window| window == &block[..16])), !encrypted);
-        let manifest = bucket.contents("backups/").await.pop_first().unwrap().1;
+        let manifest = bucket.contents("backups/").pop_first().unwrap().1;
         assert_eq!(zstd::bulk::decompress(&manifest[..manifest.len() - 4], 1 << 20).is_ok(), !encrypted);
 
         let open = async |passphrase: Option<&str>| {
@@ -173,7 +173,7 @@ async fn encryption_covers_data_and_metadata() {
         if encrypted {
             assert!(matches!(open(None).await, Err(Error::PassphraseRequired)));
             assert!(matches!(open(Some("wrong")).await, Err(Error::WrongPassphrase)));
-            assert_intact(&open(Some("correct horse\n")).await.unwrap(), &[&snapshot]).await;
+            assert_intact(&open(Some("\u{feff}correct horse \r\n")).await.unwrap(), &[&snapshot]).await;
         } else {
             assert!(matches!(open(Some("correct horse")).await, Err(Error::NotEncrypted)));
         }
@@ -241,11 +241,26 @@ fn bad_s3_settings_are_refused() {
 
 #[test]
 fn locations() {
-    for (text, shown) in [("s3://b", "s3://b"), ("s3://b/x/y/", "s3://b/x/y"), ("file:///x", "/x"), ("/a:b", "/a:b")] {
+    for (text, shown) in [
+        ("s3://b", "s3://b"),
+        ("s3://b/x/y/", "s3://b/x/y"),
+        ("file:///x", "/x"),
+        ("/a:b", "/a:b"),
+        (" S3://b/x \n", "s3://b/x"),
+        ("/x//y/", "/x/y"),
+        ("/x /", "/x /"),
+    ] {
         assert_eq!(Location::parse(text).unwrap().to_string(), shown);
     }
-    for text in ["", "s3://", "s3:/b", "S3://b", "s3://k:s@b", "s3://b//x", "s3://b/../x", "gs://b", "file://x", "a\nb"]
-    {
+    for text in ["", "s3://", "s3:/b", "s3://k:s@b", "s3://b//x", "s3://b/../x", "gs://b", "file://x", "a\nb"] {
         assert!(Location::parse(text).is_err(), "{text}");
     }
+}
+
+#[tokio::test]
+async fn a_repository_whose_passphrase_had_a_byte_order_mark_still_opens() {
+    let bucket = Faulty::new(true);
+    let config = crate::format::config::create(Some("\u{feff}correct horse"), 10).unwrap();
+    bucket.store().put("repository.json", config).await.unwrap();
+    assert!(bucket.open().await.is_encrypted());
 }

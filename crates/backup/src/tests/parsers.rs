@@ -4,6 +4,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 
+use crate::format::catalog::Catalog;
 use crate::format::codec::{Codec, Key};
 use crate::format::layout::{self, Id};
 use crate::format::pack::{Extent, Frame, Index, ZONE_BLOCKS, count_blocks, head_len};
@@ -11,6 +12,10 @@ use crate::format::records::{Cleanup, Manifest, Pending, Record, Replacement, Ru
 use crate::format::{Malformed, config};
 use crate::ops::plan::{Group, Usage, groups, merge_from};
 use crate::run::claims::Claims;
+use crate::run::ranges::RangeSet;
+use crate::store::backend::Listed;
+use crate::store::s3::documents;
+use crate::volume::Checkpoint;
 use crate::{BackupName, Location};
 
 fn extent(limit: u32) -> impl Strategy<Value = Extent> {
@@ -75,6 +80,7 @@ proptest! {
             prop_assert!(Manifest::decode(&codec, "backups/a", &blob).is_err());
             prop_assert!(Pending::decode(&codec, "backups/a", &blob).is_err());
             prop_assert!(Cleanup::decode(&codec, "backups/a", &blob).is_err());
+            prop_assert!(Catalog::decode(&codec, "backups/a", &blob).is_err());
         }
     }
 
@@ -98,6 +104,36 @@ proptest! {
     fn pack_names_round_trip(id: [u8; 16], number: u32) {
         let path = layout::pack(Id([0; 16]), Id(id), number);
         prop_assert_eq!(layout::parse_pack(path.rsplit('/').next().unwrap()), Some((Id(id), number)));
+    }
+
+    #[test]
+    fn a_range_set_keeps_every_byte_within_its_limit(ranges in vec((0..200u64, 0..9u64), 0..40), limit in 1..30usize) {
+        let mut set = RangeSet::new(limit);
+        set.extend(ranges.iter().map(|&(start, len)| start..start + len));
+        let sorted = set.into_sorted();
+        prop_assert!(sorted.len() <= limit && sorted.windows(2).all(|pair| pair[0].end < pair[1].start));
+        for byte in 0..210 {
+            let was_inserted = ranges.iter().any(|&(start, len)| (start..start + len).contains(&byte));
+            let is_kept = sorted.iter().any(|range| range.contains(&byte));
+            prop_assert!(is_kept == was_inserted || (is_kept && ranges.len() > limit));
+        }
+    }
+
+    #[test]
+    fn a_changed_checkpoint_is_refused(bit in 0..8 * Checkpoint::LEN, order: [u8; 16]) {
+        let checkpoint = Checkpoint::start(&super::faults::history()[0].info, order);
+        let mut bytes = checkpoint.to_bytes();
+        prop_assert_eq!(Checkpoint::from_bytes(&bytes), Some(checkpoint));
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        prop_assert_eq!(Checkpoint::from_bytes(&bytes), None);
+    }
+
+    #[test]
+    fn a_cut_listing_is_never_complete(len in 0..165usize) {
+        let object = "<Key>p/a</Key><Size>1</Size><LastModified>2026-01-01T00:00:00Z</LastModified>";
+        let document = format!("<ListBucketResult><IsTruncated>false</IsTruncated><Contents>{object}</Contents></ListBucketResult>");
+        prop_assert!(documents::page(document.as_bytes(), "p/", Listed::Objects, None).is_ok());
+        prop_assert!(documents::page(&document.as_bytes()[..len], "p/", Listed::Objects, None).is_err());
     }
 
     #[test]

@@ -9,39 +9,51 @@ use ballast_test_support::Rng;
 use bytes::Bytes;
 
 use crate::BackupName;
-use crate::volume::{BLOCK, Change, Changes, MAX_IO, Sink, SnapshotInfo, Source, VolumeError};
+use crate::volume::{BLOCK, Change, Changes, Checkpoint, MAX_IO, Sink, SnapshotInfo, Source, VolumeError};
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Fill {
     Random,
     Compressible,
     Zeroes,
+    /// Random, with the CRC-32 of a block of zeroes.
+    ZeroCrc,
 }
 
 /// For each mapped block, its kind of content and the seed of that content.
-type Image = BTreeMap<u64, (Fill, u64)>;
+type Blocks = BTreeMap<u64, (Fill, u64)>;
 
 fn content((fill, seed): (Fill, u64)) -> Vec<u8> {
     match fill {
         Fill::Random => Rng::new(seed).bytes(BLOCK as usize),
         Fill::Compressible => Rng::new(seed).bytes(8).repeat(BLOCK as usize / 8),
         Fill::Zeroes => vec![0; BLOCK as usize],
+        Fill::ZeroCrc => {
+            // CRC-32 is linear, so two blocks that end in their own CRC differ by one that has the CRC of zeroes.
+            let [one, other] = [seed, !seed].map(|seed| {
+                let bytes = Rng::new(seed).bytes(BLOCK as usize - 4);
+                [&bytes[..], &crc32fast::hash(&bytes).to_le_bytes()].concat()
+            });
+            let block: Vec<u8> = one.iter().zip(other).map(|(one, other)| one ^ other).collect();
+            assert_eq!(crc32fast::hash(&block), crc32fast::hash(&[0; BLOCK as usize]));
+            block
+        }
     }
 }
 
 pub(super) struct Volume {
     name: String,
     pub(super) blocks: u64,
-    image: Image,
+    image: Blocks,
     rng: Rng,
     taken: u64,
-    snapshots: Arc<Mutex<HashMap<String, Arc<Image>>>>,
+    snapshots: Arc<Mutex<HashMap<String, Arc<Blocks>>>>,
 }
 
 impl Volume {
     pub(super) fn new(name: &str, blocks: u64) -> Self {
         let rng = Rng::new(name.bytes().map(u64::from).sum());
-        Self { name: name.to_owned(), blocks, image: Image::new(), rng, taken: 0, snapshots: Arc::default() }
+        Self { name: name.to_owned(), blocks, image: Blocks::new(), rng, taken: 0, snapshots: Arc::default() }
     }
 
     pub(super) fn write(&mut self, blocks: impl IntoIterator<Item = u64>, fill: Fill) -> &mut Self {
@@ -82,8 +94,8 @@ impl Volume {
 #[derive(Clone)]
 pub(super) struct Snapshot {
     pub(super) info: SnapshotInfo,
-    image: Arc<Image>,
-    others: Arc<Mutex<HashMap<String, Arc<Image>>>>,
+    image: Arc<Blocks>,
+    others: Arc<Mutex<HashMap<String, Arc<Blocks>>>>,
     read: Arc<AtomicU64>,
     /// Reads fail from this block on.
     pub(super) fail_from: u64,
@@ -113,7 +125,7 @@ impl Source for Snapshot {
         const PAGE: usize = 333;
         let base = base.map_or_else(Arc::default, |id| self.others.lock().unwrap()[id].clone());
         let mapped =
-            |image: &Image| image.range(from / BLOCK..).take(PAGE).map(|(block, _)| *block).collect::<Vec<_>>();
+            |image: &Blocks| image.range(from / BLOCK..).take(PAGE).map(|(block, _)| *block).collect::<Vec<_>>();
         let blocks: BTreeSet<u64> = mapped(&base).into_iter().chain(mapped(&self.image)).collect();
         let end = blocks.iter().nth(PAGE - 1).map_or(self.info.size, |block| (block + 1) * BLOCK);
         let mut changes = Vec::new();
@@ -192,6 +204,45 @@ impl Sink for Disk {
 
     async fn finish(&self) -> Result<(), VolumeError> {
         assert!(!self.finished.swap(true, Ordering::Relaxed));
+        Ok(())
+    }
+}
+
+/// A destination that survives a failed restore.
+#[derive(Default)]
+pub(super) struct Image {
+    blocks: Mutex<BTreeMap<u64, Bytes>>,
+    checkpoint: Mutex<Option<Vec<u8>>>,
+}
+
+impl Image {
+    pub(super) fn assert_holds_except(&self, snapshot: &Snapshot, damaged: &[Range<u64>]) {
+        let (blocks, zeroes) = (self.blocks.lock().unwrap(), (Fill::Zeroes, 0));
+        for block in blocks.keys().chain(snapshot.image.keys()) {
+            let found = blocks.get(block).map_or_else(|| content(zeroes), |bytes| bytes.to_vec());
+            let is_right = found == content(*snapshot.image.get(block).unwrap_or(&zeroes));
+            assert!(is_right || damaged.iter().any(|range| range.contains(&(block * BLOCK))), "block {block}");
+        }
+    }
+}
+
+impl Sink for Image {
+    async fn write(&self, offset: u64, data: Bytes) -> Result<(), VolumeError> {
+        let blocks = data.chunks(BLOCK as usize).map(|bytes| data.slice_ref(bytes));
+        self.blocks.lock().unwrap().extend((offset / BLOCK..).zip(blocks));
+        Ok(())
+    }
+
+    async fn finish(&self) -> Result<(), VolumeError> {
+        Ok(())
+    }
+
+    fn checkpoint(&self) -> Option<Checkpoint> {
+        Checkpoint::from_bytes(self.checkpoint.lock().unwrap().as_ref()?)
+    }
+
+    async fn save_checkpoint(&self, checkpoint: Option<Checkpoint>) -> Result<(), VolumeError> {
+        *self.checkpoint.lock().unwrap() = checkpoint.as_ref().map(Checkpoint::to_bytes);
         Ok(())
     }
 }

@@ -52,7 +52,7 @@ pub(crate) struct CreateArgs {
 pub(crate) struct RestoreArgs {
     /// Backup name
     pub(crate) backup: BackupName,
-    /// Name of the new volume; an incomplete restore of this name is replaced
+    /// Name of the new volume; an incomplete restore of this name is resumed or replaced
     #[arg(required_unless_present = "to_file")]
     pub(crate) volume: Option<VolumeName>,
     /// Write a new sparse raw image instead of a volume; this needs no cluster
@@ -61,6 +61,9 @@ pub(crate) struct RestoreArgs {
     /// Number of replicas [default: 3, or the number of pools if lower]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=5))]
     pub(crate) replicas: Option<u8>,
+    /// Restore what is readable and list the damaged ranges, instead of failing
+    #[arg(long)]
+    pub(crate) skip_damaged: bool,
     #[command(flatten)]
     pub(crate) repository: RepositoryArgs,
     #[command(flatten)]

@@ -1,18 +1,17 @@
 //! Arguments that select a backup repository, and the commands that need nothing else.
 
 use std::env::{self, VarError};
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail, ensure};
-use ballast_backup::{BackupName, Credentials, Location, Settings};
+use anyhow::{anyhow, bail, ensure};
+use ballast_backup::{Addressing, BackupName, Credentials, Location, Settings};
+use ballast_input::text;
 use clap::Args;
 
 use crate::output::Format;
 
-const PASSPHRASE_VARIABLE: &str = "BALLAST_BACKUP_PASSPHRASE";
+pub(crate) const PASSPHRASE_VARIABLE: &str = "BALLAST_BACKUP_PASSPHRASE";
 
 /// Selects a repository. Secrets come from files and the environment, never from the command line.
 #[derive(Clone, Debug, Args)]
@@ -21,15 +20,21 @@ pub(crate) struct RepositoryArgs {
     /// AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN
     #[arg(long, short = 'r', env = "BALLAST_BACKUP_REPOSITORY", hide_env_values = true, value_name = "URL")]
     pub(crate) repository: String,
-    /// S3 server, with https:// or http:// [default: AWS]
-    #[arg(long, env = "AWS_ENDPOINT_URL", hide_env_values = true, value_name = "URL")]
+    /// S3 server, with https:// or http:// [env: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL] [default: AWS]
+    #[arg(long, value_name = "URL")]
     pub(crate) endpoint: Option<String>,
-    /// S3 region [default: us-east-1]
-    #[arg(long, env = "AWS_REGION")]
+    /// S3 region [env: AWS_REGION, AWS_DEFAULT_REGION] [default: us-east-1]
+    #[arg(long)]
     pub(crate) region: Option<String>,
-    /// CA certificates (PEM) to trust for the S3 server, instead of the system's
-    #[arg(long, env = "AWS_CA_BUNDLE", value_name = "FILE")]
+    /// Where requests name the bucket: path or virtual-host
+    #[arg(long, env = "BALLAST_BACKUP_ADDRESSING", value_name = "STYLE", default_value = "path")]
+    pub(crate) addressing: Addressing,
+    /// Certificates (PEM) to trust for the S3 server instead of the system's: its CA's, or its own [env: AWS_CA_BUNDLE]
+    #[arg(long, value_name = "FILE")]
     pub(crate) ca_file: Option<PathBuf>,
+    /// How long to retry while the S3 server is unavailable [default: 600, or 20 until it has been reached]
+    #[arg(long, env = "BALLAST_BACKUP_RETRY_FOR", value_name = "SECONDS")]
+    pub(crate) retry_for: Option<u32>,
     /// File with the passphrase of an encrypted repository; without it, BALLAST_BACKUP_PASSPHRASE is used if set
     #[arg(long, env = "BALLAST_BACKUP_PASSPHRASE_FILE", value_name = "FILE")]
     pub(crate) passphrase_file: Option<PathBuf>,
@@ -41,35 +46,59 @@ pub(crate) struct RepositoryArgs {
 impl RepositoryArgs {
     /// Reads the files and variables that hold the secrets.
     pub(crate) fn settings(&self) -> anyhow::Result<Settings> {
+        self.settings_with(|name| env::var(name).ok().filter(|value| !text::trim(value).is_empty()))
+    }
+
+    fn settings_with(&self, variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<Settings> {
         let mut settings = Settings::new(Location::parse(&self.repository)?);
         settings.lock_wait = Duration::from_secs(self.lock_wait.into());
-        if !settings.location.is_directory() {
-            settings.endpoint = self.endpoint.clone();
-            settings.region = self.region.clone();
+        settings.retry_for = self.retry_for.map(|seconds| Duration::from_secs(seconds.into()));
+        let given = |option: &Option<String>, names: [&str; 2]| {
+            option.clone().or_else(|| names.into_iter().find_map(&variable))
+        };
+        let endpoint = given(&self.endpoint, ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
+        if let Some(directory) = settings.location.path() {
+            self.check_directory(directory, endpoint.is_some())?;
+        } else {
+            settings.endpoint = endpoint;
+            settings.region = given(&self.region, ["AWS_REGION", "AWS_DEFAULT_REGION"]);
+            settings.addressing = self.addressing;
             settings.credentials = Credentials::from_env();
-            settings.ca_pem = self.ca_file.as_deref().map(|path| read(path, 4 << 20)).transpose()?;
+            let ca_file = self.ca_file.clone().or_else(|| variable("AWS_CA_BUNDLE").map(PathBuf::from));
+            settings.ca_pem =
+                ca_file.map(|path| text::read_bytes(&path, 4 << 20).map_err(unreadable(&path))).transpose()?;
         }
         // An empty passphrase is passed on and refused: it must not mean "no encryption".
         settings.passphrase = match (&self.passphrase_file, env::var(PASSPHRASE_VARIABLE)) {
-            (Some(path), _) => {
-                let text = String::from_utf8(read(path, 4096)?).ok();
-                Some(text.with_context(|| format!("{} is not UTF-8 text", path.display()))?)
-            }
+            (Some(path), _) => Some(text::read(path, 4096).map_err(unreadable(path))?),
             (None, Ok(passphrase)) => Some(passphrase),
             (None, Err(VarError::NotPresent)) => None,
             (None, Err(VarError::NotUnicode(_))) => bail!("{PASSPHRASE_VARIABLE} is not UTF-8 text"),
         };
         Ok(settings)
     }
+
+    /// A bucket without `s3://` must not become a new directory on this machine.
+    fn check_directory(&self, directory: &Path, has_endpoint: bool) -> anyhow::Result<()> {
+        let written = text::trim(&self.repository).to_lowercase();
+        let has_options = self.endpoint.is_some() || self.region.is_some() || self.ca_file.is_some();
+        // The environment may be meant for other programs, so it counts only against a name like `bucket/prefix`.
+        let is_suspect = has_options || (has_endpoint && !written.starts_with(['/', '.']));
+        let is_deliberate = written.starts_with("file:") || directory.join("repository.json").exists();
+        ensure!(
+            !is_suspect || is_deliberate,
+            "S3 settings are given, but the repository is the directory {0}; write s3://BUCKET/PREFIX, or file://{0}",
+            directory.display()
+        );
+        if has_options {
+            tracing::warn!("--endpoint, --region and --ca-file have no effect on a directory");
+        }
+        Ok(())
+    }
 }
 
-fn read(path: &Path, limit: usize) -> anyhow::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(limit as u64 + 1).read_to_end(&mut bytes))
-        .map_err(|error| anyhow!("cannot read {}: {error}", path.display()))?;
-    ensure!(bytes.len() <= limit, "{} is larger than {limit} bytes", path.display());
-    Ok(bytes)
+fn unreadable(path: &Path) -> impl FnOnce(std::io::Error) -> anyhow::Error {
+    move |error| anyhow!("cannot read {}: {error}", path.display())
 }
 
 /// `ballast backup list`
@@ -109,4 +138,42 @@ pub(crate) struct DeleteArgs {
     /// Output format
     #[arg(long, short, value_enum, default_value = "table")]
     pub(crate) output: Format,
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    fn settings(line: &str, variables: &[(&str, &str)]) -> anyhow::Result<Settings> {
+        #[derive(Parser)]
+        struct Command {
+            #[command(flatten)]
+            args: RepositoryArgs,
+        }
+        let variable =
+            |name: &str| variables.iter().find(|(set, _)| *set == name).map(|(_, value)| (*value).to_owned());
+        Command::parse_from(format!("test {line}").split(' ')).args.settings_with(variable)
+    }
+
+    #[test]
+    fn a_bucket_without_its_scheme_is_not_taken_for_a_directory() {
+        let endpoint = [("AWS_ENDPOINT_URL", "http://127.0.0.1:1")];
+        for line in ["-r bucket/p", "-r /bucket/p --endpoint http://127.0.0.1:1", "-r ./p --region eu"] {
+            assert!(settings(line, &endpoint).unwrap_err().to_string().contains("s3://BUCKET"), "{line}");
+        }
+        for line in ["-r /srv/backups", "-r ./backups", "-r file:///srv/backups --region eu"] {
+            assert!(settings(line, &endpoint).unwrap().location.is_directory(), "{line}");
+        }
+        assert!(settings("-r backups", &[]).unwrap().location.is_directory());
+    }
+
+    #[test]
+    fn the_variables_of_the_aws_tools_count() {
+        let variables = [("AWS_DEFAULT_REGION", "a"), ("AWS_ENDPOINT_URL", "b"), ("AWS_ENDPOINT_URL_S3", "c")];
+        let read = |line| settings(line, &variables).map(|it| [it.region.unwrap(), it.endpoint.unwrap()]).unwrap();
+        assert_eq!(read("-r s3://bucket"), ["a", "c"]);
+        assert_eq!(read("-r s3://bucket --region d --endpoint e"), ["d", "e"]);
+    }
 }

@@ -3,8 +3,7 @@
 use std::io::Write as _;
 
 use anyhow::{anyhow, bail};
-use ballast_backup::volume::SnapshotInfo;
-use ballast_backup::{BackupInfo, BackupName, CreateRequest, Created, Listing, Repository, Settings};
+use ballast_backup::{BackupInfo, BackupName, CreateRequest, Created, KnownBackup, Repository, Settings};
 use ballast_backup_volume::{PoolSource, Selector};
 use ballast_local::backups::{self, BackupRecord};
 use ballast_local::datadir::DataDir;
@@ -27,62 +26,101 @@ struct Report<'a> {
     backup: &'a BackupInfo,
     /// Kept from interrupted attempts.
     resumed_bytes: u64,
+    /// The backup of the current data, if the one above was resumed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    followed_by: Option<&'a BackupInfo>,
+}
+
+/// What the backups of one command share.
+struct Session {
+    settings: Settings,
+    repository: Repository,
+    volume: LocalVolume,
+    automatic: Automatic,
+    snapshots: Vec<SnapshotReport>,
+    known: Vec<Known>,
 }
 
 pub(super) async fn run(args: CreateArgs) -> anyhow::Result<()> {
     let settings = args.repository.settings()?;
     let volume = LocalVolume::lock(DataDir::new(&args.read.dir.data_dir)?, args.volume.clone()).await?;
-    let (id, pools) = volume.locate()?;
-    let mut snapshots = volume.snapshots().await?;
+    let (id, _) = volume.locate()?;
+    let snapshots = volume.snapshots().await?;
     let chosen = args.snapshot.as_deref().map(|name| find(&volume, &snapshots, name)).transpose()?;
 
     let repository = Repository::open_or_init(&settings).await?;
-    let listing = repository.list().await?;
-    let mut known = backups_of(&listing, &id.to_string());
-    let automatic = Automatic::new(&repository_tag(&settings));
+    let all = repository.known_backups(&id.to_string()).await?;
+    let automatic = Automatic::new(&repository_tags(&settings, &args.repository.repository));
+    let mut session = Session { settings, repository, volume, automatic, snapshots, known: own(&all) };
     let wanted = args.name.as_ref().map(BackupName::as_str);
 
-    let (name, snapshot) = match automatic.resumable(&snapshots, &known, wanted, args.snapshot.as_deref()) {
-        Some((backup, snapshot)) => {
-            let taken = Timestamp::from_millisecond(snapshot.taken_ms.try_into()?)?;
-            // Standard output may be JSON.
-            _ = writeln!(std::io::stderr(), "resuming backup {}, of the volume as it was at {taken:.0}", backup.name);
-            (backup.name.parse()?, snapshot.clone())
-        }
-        None => {
-            let name = new_name(&args, &id.to_string(), &listing, chosen.as_ref())?;
-            let snapshot = match chosen {
-                Some(snapshot) => snapshot,
-                None => {
-                    // First, so that runs that keep failing leave one snapshot and not one each.
-                    prune(&volume, automatic.obsolete(&snapshots, &known)).await;
-                    let name = automatic.name(Timestamp::now());
-                    volume.take_snapshot(&name).await?;
-                    snapshots = volume.snapshots().await?;
-                    find(&volume, &snapshots, &name)?
-                }
-            };
-            (name, snapshot)
-        }
-    };
-
-    let source = PoolSource::open(id, Selector::Id(snapshot.id.parse()?), pools).await?;
-    let source = source.with_volume_name(volume.name.to_string());
-    let mut request = CreateRequest::new(name);
-    request.full = args.full;
-    let bar = Bar::new();
-    let created = repository.create(&request, &source, &|progress| bar.update(progress)).await;
-    drop(bar);
-    let created = created?;
-
-    if let Err(error) = backups::record(&volume.dir, record(&created.backup, &settings)) {
-        tracing::warn!(%error, "the backup is complete, but cannot be added to the history in the data directory");
+    let mut created = Vec::new();
+    let Session { automatic, snapshots, known, .. } = &session;
+    if let Some((backup, snapshot)) = automatic.resumable(snapshots, known, wanted, args.snapshot.as_deref()) {
+        let taken = Timestamp::from_millisecond(snapshot.taken_ms.try_into()?)?;
+        // Standard output may be JSON.
+        _ = writeln!(std::io::stderr(), "resuming backup {}, of the volume as it was at {taken:.0}", backup.name);
+        let (name, snapshot) = (backup.name.parse()?, snapshot.clone());
+        created.push(session.back_up(name, snapshot, args.full).await?);
     }
-    known.retain(|backup| backup.name != request.name.as_str());
-    known.push(Known { name: request.name.to_string(), snapshot_id: snapshot.id, is_complete: true });
-    prune(&volume, automatic.obsolete(&snapshots, &known)).await;
-    let report = Report { backup: &created.backup, resumed_bytes: created.resumed_bytes };
-    show(&report, args.read.output, |_| summary(&created))
+    // A command that names neither a backup nor a snapshot asks for the volume as it is now.
+    if created.is_empty() || (wanted.is_none() && chosen.is_none()) {
+        let name = new_name(&args, &all, chosen.as_ref())?;
+        let snapshot = match chosen {
+            Some(snapshot) => snapshot,
+            None => session.take_snapshot().await?,
+        };
+        created.push(session.back_up(name, snapshot, args.full && created.is_empty()).await?);
+    }
+    for stale in session.known.iter().filter(|known| !known.is_complete) {
+        tracing::warn!("backup {0} is incomplete; resume it with --name {0}, or delete it", stale.name);
+    }
+    let followed_by = created.get(1).map(|current| &current.backup);
+    let report = Report { backup: &created[0].backup, resumed_bytes: created[0].resumed_bytes, followed_by };
+    show(&report, args.read.output, |_| created.iter().map(summary).collect())
+}
+
+impl Session {
+    async fn take_snapshot(&mut self) -> anyhow::Result<SnapshotReport> {
+        // First, so that runs that keep failing leave one snapshot and not one each.
+        self.prune().await;
+        let name = self.automatic.name(Timestamp::now());
+        self.volume.take_snapshot(&name).await?;
+        self.snapshots = self.volume.snapshots().await?;
+        find(&self.volume, &self.snapshots, &name)
+    }
+
+    async fn back_up(&mut self, name: BackupName, snapshot: SnapshotReport, full: bool) -> anyhow::Result<Created> {
+        let (id, pools) = self.volume.locate()?;
+        let source = PoolSource::open(id, Selector::Id(snapshot.id.parse()?), pools).await?;
+        let source = source.with_volume_name(self.volume.name.to_string());
+        let request = CreateRequest { full, ..CreateRequest::new(name) };
+        let bar = Bar::new();
+        let created = self.repository.create(&request, &source, &|progress| bar.update(progress)).await;
+        drop(bar);
+        let created = created?;
+
+        if let Err(error) = backups::record(&self.volume.dir, record(&created.backup, &self.settings)) {
+            tracing::warn!(%error, "the backup is complete, but cannot be added to the history in the data directory");
+        }
+        self.known.retain(|backup| backup.name != request.name.as_str());
+        self.known.push(Known { name: request.name.to_string(), snapshot_id: snapshot.id, is_complete: true });
+        self.prune().await;
+        Ok(created)
+    }
+
+    /// A failure costs only space, and the next backup tries again.
+    async fn prune(&mut self) {
+        let obsolete = self.automatic.obsolete(&self.snapshots, &self.known);
+        for name in obsolete.into_iter().map(|snapshot| snapshot.name.clone()).collect::<Vec<_>>() {
+            match self.volume.delete_snapshot(&name).await {
+                Ok(()) => self.snapshots.retain(|snapshot| snapshot.name != name),
+                Err(error) => {
+                    tracing::warn!(snapshot = name, %error, "cannot delete a snapshot that backups no longer need")
+                }
+            }
+        }
+    }
 }
 
 fn find(volume: &LocalVolume, snapshots: &[SnapshotReport], name: &str) -> anyhow::Result<SnapshotReport> {
@@ -92,53 +130,42 @@ fn find(volume: &LocalVolume, snapshots: &[SnapshotReport], name: &str) -> anyho
     })
 }
 
-/// Two services may have buckets of the same name, so the endpoint counts too.
-fn repository_tag(settings: &Settings) -> String {
+/// The repository's tag, and then those that earlier releases gave other spellings of its address.
+fn repository_tags(settings: &Settings, written: &str) -> Vec<String> {
     let location = settings.location.to_string();
-    let endpoint = settings.endpoint.as_deref().filter(|_| location.starts_with("s3:")).unwrap_or_default();
-    backups::repository_tag(&format!("{location} {}", endpoint.trim_end_matches('/')))
+    // Two services may have buckets of the same name, so the endpoint counts too.
+    let endpoint = settings.endpoint.as_deref().unwrap_or_default().trim_end_matches('/');
+    let real = settings.location.path().and_then(|path| path.canonicalize().ok());
+    let real = real.map_or_else(|| location.clone(), |path| path.display().to_string());
+    let written = std::path::absolute(written).unwrap_or_default().display().to_string();
+    let others = [format!("{location}/"), location, written].map(|location| format!("{location} {endpoint}"));
+    let own = format!("{real} {}", endpoint.trim().trim_end_matches('/').to_lowercase());
+    std::iter::once(own).chain(others).map(|address| backups::repository_tag(&address)).collect()
 }
 
-fn backups_of(listing: &Listing, volume_id: &str) -> Vec<Known> {
-    let complete = listing.backups.iter().map(|backup| (&backup.name, &backup.snapshot, true));
-    let incomplete = listing.incomplete.iter().map(|backup| (&backup.name, &backup.snapshot, false));
-    let known = |(name, snapshot, is_complete): (&BackupName, &SnapshotInfo, bool)| Known {
-        name: name.to_string(),
-        snapshot_id: snapshot.snapshot_id.clone(),
-        is_complete,
+fn own(all: &[KnownBackup]) -> Vec<Known> {
+    let known = |backup: &KnownBackup| {
+        let snapshot_id = backup.snapshot_id.clone()?;
+        Some(Known { name: backup.name.to_string(), snapshot_id, is_complete: backup.is_complete })
     };
-    complete.chain(incomplete).filter(|(_, snapshot, _)| snapshot.volume_id == volume_id).map(known).collect()
+    all.iter().filter_map(known).collect()
 }
 
 /// Refuses a name that is taken before a snapshot is made for it.
-fn new_name(
-    args: &CreateArgs,
-    volume_id: &str,
-    listing: &Listing,
-    chosen: Option<&SnapshotReport>,
-) -> anyhow::Result<BackupName> {
+fn new_name(args: &CreateArgs, all: &[KnownBackup], chosen: Option<&SnapshotReport>) -> anyhow::Result<BackupName> {
     let Some(name) = &args.name else {
-        let names = listing.backups.iter().map(|backup| &backup.name);
-        let names = names.chain(listing.incomplete.iter().map(|backup| &backup.name));
-        let is_taken = |name: &str| names.clone().any(|taken| taken.as_str() == name);
+        let is_taken = |name: &str| all.iter().any(|backup| backup.name.as_str() == name);
         return Ok(default_name(args.volume.as_str(), Timestamp::now(), is_taken).parse()?);
     };
-    let existing = listing.backups.iter().find(|backup| backup.name == *name);
-    if existing.is_some_and(|backup| chosen.is_none_or(|snapshot| snapshot.id != backup.snapshot.snapshot_id)) {
-        bail!("backup {name} already exists; choose another name, or delete it with `ballast backup delete {name}`");
-    }
-    if listing.incomplete.iter().any(|backup| backup.name == *name && backup.snapshot.volume_id != volume_id) {
-        bail!("another volume has an incomplete backup named {name}; choose another name");
-    }
-    Ok(name.clone())
-}
-
-/// A failure costs only space, and the next backup tries again.
-async fn prune(volume: &LocalVolume, obsolete: Vec<&SnapshotReport>) {
-    for snapshot in obsolete {
-        if let Err(error) = volume.delete_snapshot(&snapshot.name).await {
-            tracing::warn!(snapshot = snapshot.name, %error, "cannot delete a snapshot that backups no longer need");
+    let is_chosen = |backup: &KnownBackup| chosen.is_some_and(|chosen| backup.snapshot_id.as_ref() == Some(&chosen.id));
+    match all.iter().find(|backup| backup.name == *name) {
+        Some(backup) if backup.is_complete && !is_chosen(backup) => {
+            bail!("backup {name} already exists; choose another name, or delete it with `ballast backup delete {name}`")
         }
+        Some(backup) if backup.snapshot_id.is_none() => {
+            bail!("another volume has an incomplete backup named {name}; choose another name")
+        }
+        _ => Ok(name.clone()),
     }
 }
 
@@ -166,4 +193,26 @@ fn summary(created: &Created) -> String {
     let kind = if backup.base_snapshot_id.is_some() { "incremental" } else { "full" };
     let (read, uploaded) = (HumanBytes(backup.data_bytes), HumanBytes(backup.uploaded_bytes));
     format!("backup {} created ({kind}): {read} of data, {uploaded} uploaded\n", backup.name)
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_backup::Location;
+
+    use super::*;
+
+    #[test]
+    fn every_spelling_of_a_directory_has_one_tag() {
+        let temp = tempfile::tempdir().unwrap();
+        let root = temp.path().canonicalize().unwrap().display().to_string();
+        std::fs::create_dir(format!("{root}/repo")).unwrap();
+        std::os::unix::fs::symlink("repo", format!("{root}/link")).unwrap();
+        for spelling in ["repo", "repo/", "/repo/.", "repo/../repo", "link"] {
+            let written = format!("{root}/{spelling}");
+            let tags = repository_tags(&Settings::new(Location::parse(&written).unwrap()), &written);
+            assert_eq!(tags[0], backups::repository_tag(&format!("{root}/repo ")), "{spelling}");
+        }
+        let tags = repository_tags(&Settings::new(Location::parse("/srv/repo").unwrap()), "/srv/repo");
+        assert!(tags.contains(&backups::repository_tag("/srv/repo/ ")), "an earlier release's snapshot is orphaned");
+    }
 }

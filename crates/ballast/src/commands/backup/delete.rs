@@ -14,6 +14,8 @@ struct Outcome {
     name: BackupName,
     #[serde(flatten)]
     deleted: Deleted,
+    /// The bucket keeps deleted objects, so no space was freed.
+    versioned: bool,
 }
 
 pub(super) async fn run(args: DeleteArgs) -> anyhow::Result<()> {
@@ -28,7 +30,10 @@ pub(super) async fn run(args: DeleteArgs) -> anyhow::Result<()> {
             if args.output == Format::Table {
                 report(&name, &deleted);
             }
-            outcomes.push(Outcome { name, deleted });
+            outcomes.push(Outcome { name, deleted, versioned: repository.keeps_versions() });
+        }
+        if args.output == Format::Table && repository.keeps_versions() {
+            progress("the bucket is versioned: space is freed only when a lifecycle rule expires noncurrent versions");
         }
         anyhow::Ok(())
     }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail};
-use ballast_api::VolumeId;
+use ballast_api::{PoolId, VolumeId};
 use ballast_local::backups::{self, VolumeLock};
 use ballast_local::datadir::DataDir;
 use ballast_local::names::VolumeName;
@@ -44,6 +44,26 @@ impl LocalVolume {
         let volume = self.status.volumes.iter().find(|volume| volume.name == self.name.as_str());
         let Some(volume) = volume else { bail!("there is no volume {}; see `ballast volume list`", self.name) };
         Ok((volume.id.parse()?, volume.replicas.iter().map(|replica| self.endpoint(&replica.pool)).collect()))
+    }
+
+    /// The volume and its pools, if it holds an incomplete restore of `backup` and has the wanted shape.
+    pub(super) fn incomplete_restore(
+        &self,
+        backup: &str,
+        size: u64,
+        replicas: Option<usize>,
+    ) -> Option<(VolumeId, Vec<(PoolId, Endpoint)>)> {
+        let volume = self.status.volumes.iter().find(|volume| volume.name == self.name.as_str())?;
+        let id = volume.id.parse().ok()?;
+        let fits = volume.size_bytes == size && replicas.is_none_or(|count| count == volume.replicas.len());
+        let locate = |name: &String| {
+            let pool = self.status.pools.iter().find(|pool| pool.name == *name)?;
+            Some((pool.id.as_ref()?.parse().ok()?, self.endpoint(name)))
+        };
+        let pools: Vec<_> = volume.replicas.iter().filter_map(|replica| locate(&replica.pool)).collect();
+        // A volume that has lost its quorum is replaced instead.
+        let has_quorum = 2 * pools.len() > volume.replicas.len();
+        (fits && has_quorum && backups::is_restoring(&self.dir, id, backup)).then_some((id, pools))
     }
 
     pub(super) fn endpoint(&self, pool: &str) -> Endpoint {

@@ -34,7 +34,7 @@ async fn delete_and_forget(args: LocalDeleteArgs) -> anyhow::Result<()> {
     let dir = DataDir::new(&args.dir.data_dir)?;
     let (settings, mut names) = (args.delete.repository.settings()?, args.delete.names.clone());
     let (location, history) = (settings.location.to_string(), backups::history(&dir).unwrap_or_default());
-    names.retain(|name| history.iter().any(|known| known.repository == location && known.name == name.as_str()));
+    names.retain(|name| history.iter().any(|known| known.name == name.as_str()));
     let result = delete::run(args.delete).await;
     for name in names {
         if (result.is_ok() || is_gone(&settings, &name).await)

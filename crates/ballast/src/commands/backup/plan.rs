@@ -12,25 +12,29 @@ pub(super) struct Known {
 
 /// Names the snapshots that are taken for one repository: `backup-TAG-YYYYMMDD-HHMMSS.mmm`.
 pub(super) struct Automatic {
-    prefix: String,
+    /// New snapshots get the first.
+    prefixes: Vec<String>,
 }
 
 impl Automatic {
-    pub(super) fn new(repository_tag: &str) -> Self {
-        Self { prefix: format!("backup-{repository_tag}-") }
+    pub(super) fn new(repository_tags: &[impl AsRef<str>]) -> Self {
+        assert!(!repository_tags.is_empty());
+        Self { prefixes: repository_tags.iter().map(|tag| format!("backup-{}-", tag.as_ref())).collect() }
     }
 
     pub(super) fn name(&self, now: Timestamp) -> String {
-        format!("{}{}", self.prefix, now.strftime("%Y%m%d-%H%M%S%.3f"))
+        format!("{}{}", self.prefixes[0], now.strftime("%Y%m%d-%H%M%S%.3f"))
     }
 
     fn includes(&self, snapshot: &SnapshotReport) -> bool {
         let shape = |time: &str| time.replace(|c: char| c.is_ascii_digit(), "0");
-        snapshot.name.strip_prefix(&self.prefix).is_some_and(|time| shape(time) == "00000000-000000.000")
+        let mut times = self.prefixes.iter().filter_map(|prefix| snapshot.name.strip_prefix(prefix));
+        times.any(|time| shape(time) == "00000000-000000.000")
     }
 
     /// The incomplete backup that a command with these arguments continues, and its snapshot. Of
-    /// several, it is the one with the newest snapshot. `snapshots` are oldest first.
+    /// several, it is the one with the newest snapshot. `snapshots` are oldest first. A backup that a
+    /// complete one has overtaken is resumed only on request.
     pub(super) fn resumable<'a>(
         &self,
         snapshots: &'a [SnapshotReport],
@@ -42,7 +46,11 @@ impl Automatic {
             Some(wanted) => snapshot.name == wanted,
             None => self.includes(snapshot),
         };
-        snapshots.iter().rev().filter(is_meant).find_map(|snapshot| {
+        let is_backed_up = |snapshot: &SnapshotReport| {
+            backups.iter().any(|known| known.is_complete && known.snapshot_id == snapshot.id)
+        };
+        let newest = snapshots.iter().rposition(is_backed_up).filter(|_| name.is_none() && snapshot_name.is_none());
+        snapshots[newest.map_or(0, |at| at + 1)..].iter().rev().filter(is_meant).find_map(|snapshot| {
             let mut unfinished = backups.iter().filter(|known| !known.is_complete && known.snapshot_id == snapshot.id);
             Some((unfinished.find(|known| name.is_none_or(|name| known.name == name))?, snapshot))
         })
@@ -79,7 +87,7 @@ mod tests {
 
     /// The ids 0 to 3 are automatic snapshots. 4 belongs to another repository, 5 and 6 to the user.
     fn snapshots(automatic: &Automatic) -> Vec<SnapshotReport> {
-        let others = [Automatic::new("other").name(at(4)), "backup-tag-mine".to_owned(), "nightly".to_owned()];
+        let others = [Automatic::new(&["other"]).name(at(4)), "backup-tag-mine".to_owned(), "nightly".to_owned()];
         let names = (0..4).map(|second| automatic.name(at(second))).chain(others);
         let report = |(id, name): (usize, String)| SnapshotReport {
             name,
@@ -103,7 +111,7 @@ mod tests {
 
     #[test]
     fn only_unneeded_automatic_snapshots_are_deleted() {
-        let automatic = Automatic::new("tag");
+        let automatic = Automatic::new(&["tag"]);
         let snapshots = snapshots(&automatic);
         let obsolete = |backups: &[(&str, u8, bool)]| -> Vec<&str> {
             automatic.obsolete(&snapshots, &known(backups)).iter().map(|snapshot| snapshot.id.as_str()).collect()
@@ -114,13 +122,14 @@ mod tests {
 
     #[test]
     fn a_rerun_resumes_only_what_the_same_arguments_began() {
-        let automatic = Automatic::new("tag");
+        let automatic = Automatic::new(&["tag"]);
         let snapshots = snapshots(&automatic);
         let backups = known(&[("a", 1, false), ("b", 2, false), ("c", 3, true), ("d", 6, false), ("gone", 9, false)]);
         let resumed = |name, snapshot| {
             automatic.resumable(&snapshots, &backups, name, snapshot).map(|(known, _)| known.name.as_str())
         };
-        assert_eq!(resumed(None, None), Some("b"));
+        assert_eq!(resumed(None, None), None, "a newer backup is complete");
+        assert_eq!(automatic.resumable(&snapshots, &backups[..2], None, None).unwrap().0.name, "b");
         assert_eq!(resumed(Some("a"), None), Some("a"));
         assert_eq!(resumed(None, Some("nightly")), Some("d"));
         for name in ["c", "d", "gone", "new"] {
@@ -130,7 +139,7 @@ mod tests {
 
     #[test]
     fn names_have_the_time() {
-        assert_eq!(Automatic::new("tag").name(at(86_461)), "backup-tag-19700102-000101.000");
+        assert_eq!(Automatic::new(&["tag"]).name(at(86_461)), "backup-tag-19700102-000101.000");
         assert_eq!(default_name("db", at(61), |_| false), "db-19700101-000101");
         assert_eq!(default_name("db", at(61), |name| name == "db-19700101-000101"), "db-19700101-000101-2");
     }

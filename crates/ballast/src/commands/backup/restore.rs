@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use anyhow::{anyhow, bail};
+use ballast_api::VolumeId;
 use ballast_backup::volume::Sink;
-use ballast_backup::{BackupInfo, Repository};
-use ballast_backup_volume::{FileSink, VolumeSink};
+use ballast_backup::{BackupInfo, Repository, RestoreOptions, RestoreReport};
+use ballast_backup_volume::{Error, FileSink, VolumeSink};
 use ballast_local::datadir::DataDir;
 use ballast_local::protocol::{begin_restore, finish_restore};
 use indicatif::HumanBytes;
@@ -16,57 +17,115 @@ use crate::cli::backup::RestoreArgs;
 use crate::commands::StopSignals;
 use crate::output::progress;
 
+struct Restore {
+    repository: Repository,
+    backup: BackupInfo,
+    options: RestoreOptions,
+}
+
 pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
     let repository = Repository::open(&args.repository.settings()?).await?;
     let backup = repository.describe(&args.backup).await?;
+    let mut restore = Restore { repository, backup, options: RestoreOptions::default() };
+    restore.options.skip_damaged = args.skip_damaged;
     match (args.volume, args.to_file) {
-        (_, Some(path)) => to_file(&repository, &backup, &path).await,
+        (_, Some(path)) => restore.to_file(&path).await,
         (Some(name), None) => {
             let volume = LocalVolume::lock(DataDir::new(&args.dir.data_dir)?, name).await?;
-            to_volume(&repository, &backup, &volume, args.replicas.map(usize::from)).await
+            restore.to_volume(&volume, args.replicas.map(usize::from)).await
         }
         (None, None) => bail!("name a new volume, or use --to-file"),
     }
 }
 
-async fn to_file(repository: &Repository, backup: &BackupInfo, path: &Path) -> anyhow::Result<()> {
-    let mut signals = StopSignals::new()?;
-    let sink = FileSink::create(path, backup.snapshot.size)?;
-    // Returning drops the sink, which removes the partial file.
-    let written = tokio::select! {
-        written = fill(repository, backup, &sink) => written?,
-        signal = signals.next() => bail!("the restore was stopped by {signal}"),
-    };
-    progress(&format!("backup {} restored to {}, {written} of data", backup.name, path.display()));
-    Ok(())
-}
-
-async fn to_volume(
-    repository: &Repository,
-    backup: &BackupInfo,
-    volume: &LocalVolume,
-    replicas: Option<usize>,
-) -> anyhow::Result<()> {
-    let (name, size) = (&volume.name, backup.snapshot.size);
-    let new = begin_restore(&volume.dir, name.clone(), size, replicas, backup.name.to_string()).await?;
-    let pools = new.pools.iter().map(|(id, pool)| (*id, volume.endpoint(pool))).collect();
-    let filled = async { fill(repository, backup, &VolumeSink::open(new.id, size, pools).await?).await };
-    let written = filled.await.map_err(|error| {
-        anyhow!(
-            "{error}\nvolume {name} is incomplete and is not served; restore to it again, or remove it with \
-             `ballast volume delete {name}`"
-        )
-    })?;
-    let served = finish_restore(&volume.dir, new.id).await? && volume.wait_until_served().await;
-    progress(&format!("backup {} restored to volume {name}, {written} of data: {}", backup.name, name.iqn()));
-    if !served {
-        progress("the target does not serve the volume yet; see `ballast status`");
+impl Restore {
+    async fn to_file(&self, path: &Path) -> anyhow::Result<()> {
+        let mut signals = StopSignals::new()?;
+        let sink = FileSink::resume(path, &self.backup.snapshot)?;
+        let result = tokio::select! {
+            report = self.fill(&sink) => report,
+            signal = signals.next() => Err(anyhow!("the restore was stopped by {signal}")),
+        };
+        let report = result.map_err(|error| match sink.abandon() {
+            Some(partial) => anyhow!("{error}\nrun the command again to resume, or remove {}", partial.display()),
+            None => error,
+        })?;
+        progress(&format!("backup {} restored to {}, {}", self.backup.name, path.display(), amounts(&report)));
+        Ok(())
     }
-    Ok(())
+
+    async fn to_volume(&self, volume: &LocalVolume, replicas: Option<usize>) -> anyhow::Result<()> {
+        let name = &volume.name;
+        let incomplete = |error: &dyn std::fmt::Display| {
+            anyhow!(
+                "{error}\nvolume {name} is incomplete and is not served; run the command again to resume, or remove \
+                 the volume with `ballast volume delete {name}`"
+            )
+        };
+        let (id, sink) = self.open_volume(volume, replicas).await?;
+        let sink = sink.map_err(|error| incomplete(&error))?;
+        let report = self.fill(&sink).await.map_err(|error| incomplete(&error))?;
+        drop(sink);
+        let served = finish_restore(&volume.dir, id).await? && volume.wait_until_served().await;
+        progress(&format!(
+            "backup {} restored to volume {name}, {}: {}",
+            self.backup.name,
+            amounts(&report),
+            name.iqn()
+        ));
+        if !served {
+            progress("the target does not serve the volume yet; see `ballast status`");
+        }
+        Ok(())
+    }
+
+    /// Continues an incomplete restore of this backup, or else starts with a new volume.
+    async fn open_volume(
+        &self,
+        volume: &LocalVolume,
+        replicas: Option<usize>,
+    ) -> anyhow::Result<(VolumeId, Result<VolumeSink, Error>)> {
+        let (name, snapshot) = (self.backup.name.to_string(), &self.backup.snapshot);
+        if let Some((id, pools)) = volume.incomplete_restore(&name, snapshot.size, replicas) {
+            match VolumeSink::resume(id, snapshot, pools).await {
+                // The earlier attempt stopped between its last write and the release of the volume.
+                Err(Error::NotEmpty) => {}
+                sink => return Ok((id, sink)),
+            }
+        }
+        let new = begin_restore(&volume.dir, volume.name.clone(), snapshot.size, replicas, name).await?;
+        let pools = new.pools.iter().map(|(id, pool)| (*id, volume.endpoint(pool))).collect();
+        Ok((new.id, VolumeSink::resume(new.id, snapshot, pools).await))
+    }
+
+    /// Lists what was skipped.
+    async fn fill(&self, sink: &impl Sink) -> anyhow::Result<RestoreReport> {
+        let bar = Bar::new();
+        let result = self.repository.restore_with(&self.backup, sink, &self.options, &|at| bar.update(at)).await;
+        drop(bar);
+        let report = result.map_err(|error| match error.is_damage() && !self.options.skip_damaged {
+            true => anyhow!("{error}. To restore what is readable, add --skip-damaged"),
+            false => error.into(),
+        })?;
+        for damage in &report.damage {
+            progress(&format!("damaged object {damage}"));
+        }
+        for range in &report.damaged_ranges {
+            let (bytes, offset) = (range.end - range.start, range.start);
+            progress(&format!("damaged range, restored as zeroes or older data: {bytes} bytes at offset {offset}"));
+        }
+        Ok(report)
+    }
 }
 
-async fn fill(repository: &Repository, backup: &BackupInfo, sink: &impl Sink) -> anyhow::Result<HumanBytes> {
-    let bar = Bar::new();
-    let restored = repository.restore(backup, sink, &|progress| bar.update(progress)).await?;
-    Ok(HumanBytes(restored.written_bytes))
+fn amounts(report: &RestoreReport) -> String {
+    let damaged: u64 = report.damaged_ranges.iter().map(|range| range.end - range.start).sum();
+    let mut text = format!("{} of data", HumanBytes(report.written_bytes + report.resumed_bytes));
+    if report.resumed_bytes > 0 {
+        text += &format!(" ({} resumed)", HumanBytes(report.resumed_bytes));
+    }
+    if damaged > 0 {
+        text += &format!(", {} DAMAGED", HumanBytes(damaged));
+    }
+    text
 }

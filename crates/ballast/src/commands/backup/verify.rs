@@ -10,20 +10,19 @@ use crate::output::show;
 
 pub(super) async fn run(args: VerifyArgs) -> anyhow::Result<()> {
     let repository = Repository::open(&args.repository.settings()?).await?;
-    let names = if args.names.is_empty() { repository.names().await? } else { args.names };
+    let names = if args.names.is_empty() { repository.names().await? } else { args.names.clone() };
     let bar = Bar::new();
-    let results = repository.verify(&names, &|progress| bar.update(progress)).await?;
+    let results = repository.verify_existing(&names, &|progress| bar.update(progress)).await?;
     drop(bar);
-    show(&results, args.output, |results| match results.is_empty() {
+    show(&results, args.output, |results| match results.is_empty() && args.names.is_empty() {
         true => "the repository has no complete backups\n".to_owned(),
         false => results.iter().map(describe).collect(),
     })?;
     let damaged = results.iter().filter(|result| !result.is_ok()).count();
-    ensure!(
-        damaged == 0,
-        "{damaged} of {} backups are damaged; use `ballast backup create --full` for one that shares nothing with them",
-        results.len()
-    );
+    ensure!(damaged == 0, "{damaged} of {} backups are damaged; create a new backup of each volume", results.len());
+    let unknown = args.names.iter().filter(|name| results.iter().all(|result| result.name != **name));
+    let unknown: Vec<&str> = unknown.map(|name| name.as_str()).collect();
+    ensure!(unknown.is_empty(), "backup {} not found", unknown.join(", "));
     Ok(())
 }
 
