@@ -284,6 +284,26 @@ tests:
         eval_time: 1m
         exp_samples:
           - {labels: '{pvc="data", pvc_namespace="shop", location="s3", severity="warning"}', value: 1}
+  - name: "BallastBackupVerificationFailed: an intact backup is silent"
+    interval: 1m
+    input_series:
+      - {series: 'ballast_backup_last_verification_failed{pvc="data", pvc_namespace="shop", location="s3"}', values: '1+0x9'}
+      - {series: 'ballast_backup_last_verification_failed{pvc="logs", pvc_namespace="shop", location="s3"}', values: '0+0x9'}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="BallastBackupVerificationFailed", alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{pvc="data", pvc_namespace="shop", location="s3", severity="warning"}', value: 1}
+  - name: "BallastBackupDamaged: a location without known damage is silent"
+    interval: 1m
+    input_series:
+      - {series: 'ballast_backup_location_damaged_backups{location="a"}', values: '2+0x9'}
+      - {series: 'ballast_backup_location_damaged_backups{location="b"}', values: '0+0x9'}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="BallastBackupDamaged", alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{location="a", severity="warning"}', value: 1}
   - name: "BallastScheduleNotRunning: a schedule that is not due is silent"
     interval: 1m
     input_series:

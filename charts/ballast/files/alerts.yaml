@@ -214,6 +214,22 @@ groups:
         annotations:
           summary: A backup of PVC {{ $labels.pvc_namespace }}/{{ $labels.pvc }} to {{ $labels.location }} has not finished in 12 hours.
           runbook_url: docs/runbook.md#a-backup-is-overdue
+      - alert: BallastBackupVerificationFailed
+        expr: |
+          max by (pvc, pvc_namespace, location) (ballast_backup_last_verification_failed) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A backup of PVC {{ $labels.pvc_namespace }}/{{ $labels.pvc }} in {{ $labels.location }} failed its verification.
+          runbook_url: docs/runbook.md#a-backup-is-damaged
+      - alert: BallastBackupDamaged
+        expr: |
+          max by (location) (ballast_backup_location_damaged_backups) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Backups in location {{ $labels.location }} are damaged.
+          runbook_url: docs/runbook.md#a-backup-is-damaged
       - alert: BallastScheduleNotRunning
         expr: |
           max by (schedule, pvc_namespace) (ballast_schedule_phase{phase="Invalid"}) == 1

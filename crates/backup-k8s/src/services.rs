@@ -6,7 +6,9 @@ use std::time::Duration;
 use ballast_api::control::pool_control_client::PoolControlClient;
 use ballast_api::control::{Empty, PoolStatus, SnapshotRequest};
 use ballast_api::k8s::backup::VolumeBackupLocationSpec;
+use ballast_api::k8s::backup::extended;
 use ballast_backup::{Credentials, Error, Location, Repository, Settings};
+use ballast_input::{KeyError, Keys, Warnings};
 use ballast_rpc::Endpoint;
 use ballast_rpc::tls::Role;
 use jiff::Timestamp;
@@ -18,6 +20,8 @@ pub use crate::model::claim::Stored;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(25);
 const BUCKET_TIMEOUT: Duration = Duration::from_secs(60);
+/// Well within the timeout, so that the status shows the server's own error.
+const BUCKET_RETRIES: Duration = Duration::from_secs(20);
 
 const ACCESS_KEY: &str = "AWS_ACCESS_KEY_ID";
 const SECRET_KEY: &str = "AWS_SECRET_ACCESS_KEY";
@@ -26,7 +30,8 @@ const PASSPHRASE: &str = "passphrase";
 const CA: &str = "ca.crt";
 
 /// The keys of a location's Secret.
-pub(crate) const SECRET_KEYS: [&str; 5] = [ACCESS_KEY, SECRET_KEY, SESSION_TOKEN, PASSPHRASE, CA];
+const SECRET_KEYS: Keys = Keys::new("key", &[ACCESS_KEY, SECRET_KEY, SESSION_TOKEN, PASSPHRASE, CA])
+    .safety(&[PASSPHRASE, "password", "encrypt"]);
 
 /// A failed call. The text contains no credentials.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -45,24 +50,47 @@ pub struct Address {
     url: String,
     endpoint: Option<String>,
     region: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    addressing: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    proxy: Option<String>,
+}
+
+fn given(text: &Option<String>) -> Option<String> {
+    text.clone().filter(|text| !text.trim().is_empty())
 }
 
 impl From<&VolumeBackupLocationSpec> for Address {
     fn from(spec: &VolumeBackupLocationSpec) -> Self {
-        let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
-        Self { url: spec.url.clone(), endpoint: given(&spec.endpoint), region: given(&spec.region) }
+        let (endpoint, region) = (given(&spec.endpoint), given(&spec.region));
+        Self { url: spec.url.clone(), endpoint, region, addressing: None, proxy: None }
+    }
+}
+
+impl From<&extended::VolumeBackupLocationSpec> for Address {
+    fn from(spec: &extended::VolumeBackupLocationSpec) -> Self {
+        Self { addressing: given(&spec.addressing), proxy: given(&spec.proxy), ..Self::from(&**spec) }
     }
 }
 
 /// A location with the contents of its Secret.
 pub struct Bucket {
     address: Address,
-    secret: BTreeMap<String, Vec<u8>>,
+    secret: BTreeMap<&'static str, Vec<u8>>,
+    /// About the Secret's unknown keys.
+    warnings: Result<Vec<String>, KeyError>,
 }
 
 impl Bucket {
-    pub(crate) fn new(address: Address, secret: BTreeMap<String, Vec<u8>>) -> Self {
-        Self { address, secret }
+    pub(crate) fn new(address: Address, written: BTreeMap<String, Vec<u8>>) -> Self {
+        let mut warnings = Warnings::default();
+        let known = SECRET_KEYS.select(&written.keys().map(String::as_str).collect::<Vec<_>>(), &mut warnings);
+        let secret = known.iter().flatten().map(|(key, name)| (*key, written[*name].clone())).collect();
+        Self { address, secret, warnings: known.map(|_| warnings.into_vec()) }
+    }
+
+    pub(crate) fn warnings(&self) -> &[String] {
+        self.warnings.as_deref().unwrap_or_default()
     }
 
     /// A value without the line end that `kubectl create secret --from-file` keeps.
@@ -79,12 +107,16 @@ impl Bucket {
             let missing = || Error::Invalid(format!("the location's Secret has no key {key}"));
             self.text(key)?.map(str::to_owned).ok_or_else(missing)
         };
+        self.warnings.as_ref().map_err(|error| Error::Invalid(format!("the location's Secret: {error}")))?;
         if !self.address.url.starts_with("s3://") {
             return Err(Error::Invalid(String::from("the location's URL must start with s3://")));
         }
         let mut settings = Settings::new(Location::parse(&self.address.url)?);
         settings.endpoint.clone_from(&self.address.endpoint);
         settings.region.clone_from(&self.address.region);
+        settings.addressing = self.address.addressing.as_deref().map(str::parse).transpose()?.unwrap_or_default();
+        settings.proxy.clone_from(&self.address.proxy);
+        settings.retry_for = Some(BUCKET_RETRIES);
         settings.credentials = Some(Credentials {
             access_key_id: required(ACCESS_KEY)?,
             secret_access_key: required(SECRET_KEY)?,
@@ -128,6 +160,10 @@ pub trait Services: Send + Sync + 'static {
     async fn list(&self, bucket: &Bucket) -> Result<Vec<String>, CallError>;
     /// Describes a complete backup.
     async fn describe(&self, bucket: &Bucket, name: &str) -> Result<Stored, CallError>;
+    /// The names of a location's backups that are known to be damaged.
+    async fn damaged(&self, _bucket: &Bucket) -> Result<Vec<String>, CallError> {
+        Ok(Vec::new())
+    }
 }
 
 /// The real pools, buckets and clock.
@@ -174,6 +210,11 @@ impl Services for Network {
         bucket.call(list).await
     }
 
+    async fn damaged(&self, bucket: &Bucket) -> Result<Vec<String>, CallError> {
+        let damaged = async { Repository::open(&bucket.settings()?).await?.damaged_backups().await };
+        Ok(bucket.call(damaged).await?.iter().map(ToString::to_string).collect())
+    }
+
     async fn describe(&self, bucket: &Bucket, name: &str) -> Result<Stored, CallError> {
         let name = name.parse().map_err(|error: Error| CallError::Permanent(error.to_string()))?;
         let describe = async { Repository::open(&bucket.settings()?).await?.describe(&name).await };
@@ -187,7 +228,13 @@ mod tests {
     use super::*;
 
     fn bucket(secret: &[(&str, &str)]) -> Bucket {
-        let address = Address { url: String::from("s3://backups/cluster"), endpoint: None, region: None };
+        let address = Address {
+            url: String::from("s3://backups/cluster"),
+            endpoint: None,
+            region: None,
+            addressing: None,
+            proxy: None,
+        };
         Bucket::new(address, secret.iter().map(|&(key, value)| (key.to_owned(), value.into())).collect())
     }
 
@@ -199,5 +246,16 @@ mod tests {
         assert!(bucket(&[(ACCESS_KEY, "AKIA1")]).settings().unwrap_err().to_string().contains(SECRET_KEY));
         // An empty passphrase must not silently turn encryption off.
         assert!(bucket(&[(ACCESS_KEY, "a"), (SECRET_KEY, "s"), (PASSPHRASE, "")]).settings().is_err());
+    }
+
+    #[test]
+    fn a_misspelt_key_does_not_turn_encryption_off() {
+        let with = |key| bucket(&[("aws_access_key_id", "a"), (SECRET_KEY, "s"), (key, "sesame")]);
+        assert_eq!(with("Passphrase").settings().unwrap().passphrase.as_deref(), Some("sesame"));
+        for key in ["passphase", "password", "encryption-key"] {
+            let error = with(key).settings().unwrap_err().to_string();
+            assert!(error.contains(key) && !error.contains("sesame"), "{error}");
+        }
+        assert!(with("ca.pem").warnings()[0].ends_with("nearest known name is ca.crt"));
     }
 }

@@ -1,4 +1,8 @@
 //! Backups: VolumeBackupLocation, VolumeBackup, VolumeRestore and VolumeSchedule.
+//!
+//! New fields go in [`extended`].
+
+pub mod extended;
 
 use std::collections::BTreeMap;
 

@@ -56,10 +56,10 @@ pub fn crds() -> Vec<CustomResourceDefinition> {
         CStorPoolCluster::crd(),
         CStorPoolInstance::crd(),
         CStorVolumePolicy::crd(),
-        VolumeBackupLocation::crd(),
-        VolumeBackup::crd(),
-        VolumeRestore::crd(),
-        VolumeSchedule::crd(),
+        backup::extended::crd::<VolumeBackupLocation, backup::extended::VolumeBackupLocation>(),
+        backup::extended::crd::<VolumeBackup, backup::extended::VolumeBackup>(),
+        backup::extended::crd::<VolumeRestore, backup::extended::VolumeRestore>(),
+        backup::extended::crd::<VolumeSchedule, backup::extended::VolumeSchedule>(),
     ]
 }
 

@@ -8,9 +8,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ballast_api::control::snapshot_request::Action;
-use ballast_api::k8s::backup::{RESTORING, VolumeBackupStatus};
-use ballast_api::k8s::{CStorVolume, VolumeBackup};
+use ballast_api::control::snapshot_request;
+use ballast_api::k8s::CStorVolume;
+use ballast_api::k8s::backup::RESTORING;
+use ballast_api::k8s::backup::extended::{VolumeBackup, VolumeBackupStatus};
 use ballast_api::{BLOCK_SIZE, SnapshotId};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -21,25 +22,29 @@ use super::context::Context;
 use super::error::Error;
 use super::jobs::{self, Observed};
 use super::volumes::{self, Bound};
-use super::{LATER, Next, SOON};
+use super::{LATER, Next, SOON, verify};
+use crate::job::Action;
 use crate::job::object::{Kind, NewJob};
-use crate::job::state::State;
-use crate::job::{Task, Work};
+use crate::job::state::{State, has_failed};
 use crate::model::{
     COMPLETED, FAILED, PENDING, PURGING, RUNNING, access, claim, created, is_finished, is_in_progress, is_purged,
-    names, rfc3339,
+    names, pending_verification, rfc3339,
 };
 
 /// A backup fails if its snapshot cannot be taken within this time.
 const SNAPSHOT_DEADLINE: SignedDuration = SignedDuration::from_hours(1);
 
 pub(super) async fn reconcile(watched: Arc<VolumeBackup>, context: Arc<Context>) -> Result<Next, Error> {
-    let has_work = |backup: &VolumeBackup| is_in_progress(backup) || is_purged(backup);
+    let has_work =
+        |backup: &VolumeBackup| is_in_progress(backup) || is_purged(backup) || pending_verification(backup).is_some();
     let fresh = if has_work(&watched) { context.fresh(&*watched).await? } else { None };
     let Some(mut backup) = fresh.filter(has_work) else { return Ok(None) };
     let mut status = backup.status.clone().unwrap_or_default();
     if is_purged(&backup) {
         return reconcile_purge(&context, backup, status).await;
+    }
+    if let Some(request) = pending_verification(&backup).map(str::to_owned) {
+        return verify::reconcile(&context, backup, status, request).await;
     }
     if status.phase.is_empty() {
         PENDING.clone_into(&mut status.phase);
@@ -73,7 +78,12 @@ pub(super) async fn reconcile(watched: Arc<VolumeBackup>, context: Arc<Context>)
 }
 
 async fn advance(context: &Context, backup: &mut VolumeBackup, status: &mut VolumeBackupStatus) -> Result<(), Error> {
-    let uid = backup.uid().unwrap_or_default();
+    let (uid, namespace) = (backup.uid().unwrap_or_default(), backup.namespace().unwrap_or_default());
+    // Users may be able to write the status, so the name in it is never trusted.
+    let stored_name = names::stored(&namespace, &backup.spec.claim_name, created(&*backup), &uid);
+    if status.snapshot_time.is_some() {
+        status.stored_name.clone_from(&stored_name);
+    }
     if let Some(observed) = jobs::observe(context, Kind::Backup, &uid).await? {
         return follow(context, backup, status, observed).await;
     }
@@ -85,23 +95,24 @@ async fn advance(context: &Context, backup: &mut VolumeBackup, status: &mut Volu
         status.volume = volume.name_any();
         context.save(backup, &*status).await?;
         take_snapshot(context, &volume, snapshot, status).await?;
-        let namespace = backup.namespace().unwrap_or_default();
-        status.stored_name = names::stored(&namespace, &backup.spec.claim_name, created(&*backup), &uid);
+        status.stored_name.clone_from(&stored_name);
         context.save(backup, &*status).await?;
     }
-    jobs::check_queue(context, Kind::Backup, &status.volume).await?;
+    jobs::check_queue(context, Kind::Backup, &namespace, &status.volume).await?;
     check_order(context, backup, status).await?;
     let location = context.location(&backup.spec.location, &*backup).await?;
     // Without its Secret the pod would never start.
     context.bucket(&location).await?;
     let (claim, Bound { persistent, volume }) = source(context, backup, status).await?;
     let labels = claim::describe(&claim, &persistent, &volume);
-    let work = Work::Backup { volume: volumes::replicas(context, &volume).await?, snapshot, labels };
+    let (volume, full) = (volumes::replicas(context, &volume).await?, backup.spec.full == Some(true));
     let job = NewJob {
-        task: Task { address: (&location.spec).into(), name: status.stored_name.clone(), work },
+        location: &location.spec,
+        name: &stored_name,
+        action: Action::Backup { volume, snapshot, labels, full },
         owner: &uid,
+        namespace: &namespace,
         volume: &status.volume,
-        secret: &location.spec.secret_name,
         tls: jobs::uses_tls(context).await?,
     };
     jobs::start(context, job, BTreeMap::new()).await?;
@@ -139,7 +150,10 @@ async fn take_snapshot(
     status: &mut VolumeBackupStatus,
 ) -> Result<(), Error> {
     let (leader, id) = (volumes::leader(context, volume).await?, volumes::id(volume)?);
-    context.services.change_snapshot(&leader, volumes::snapshot_request(Action::Take, id, snapshot)).await?;
+    context
+        .services
+        .change_snapshot(&leader, volumes::snapshot_request(snapshot_request::Action::Take, id, snapshot))
+        .await?;
     let replicas = context.services.pool_status(&leader).await?.replicas;
     let own = replicas.into_iter().filter(|replica| replica.volume == id.to_bytes());
     let held =
@@ -175,6 +189,10 @@ async fn follow(
 ) -> Result<(), Error> {
     match observed.state {
         State::Active(note) => {
+            // Without its PVC the Job can never succeed, and its pod may wait for the volume's Secret.
+            if let Err(error @ (Error::Failed(_) | Error::Api(_))) = source(context, backup, status).await {
+                return Err(error);
+            }
             (status.phase, status.message) = (RUNNING.to_owned(), note);
             status.percent = observed.percent.unwrap_or(status.percent);
         }
@@ -228,23 +246,41 @@ async fn reconcile_purge(
 
 /// Returns a message for the status while the Job runs, and `None` once nothing is stored.
 async fn purge(context: &Context, backup: &VolumeBackup, status: &VolumeBackupStatus) -> Result<Option<String>, Error> {
-    let (uid, name) = (backup.uid().unwrap_or_default(), &status.stored_name);
-    if name.is_empty() {
+    if status.stored_name.is_empty() {
         return Ok(None);
     }
-    let location = context.location(&backup.spec.location, backup).await?;
-    match jobs::observe(context, Kind::Purge, &uid).await?.map(|observed| observed.state) {
-        Some(State::Active(note)) => return Ok(Some(note)),
-        Some(State::Failed(reason)) => return Err(Error::Blocked(reason)),
-        Some(State::Succeeded) => return Ok(None),
-        None => {}
+    let Some(observed) = jobs::observe(context, Kind::Purge, &backup.uid().unwrap_or_default()).await? else {
+        start_on_stored(context, backup, status, Action::Purge, BTreeMap::new()).await?;
+        return Ok(Some(String::new()));
+    };
+    match observed.state {
+        State::Active(note) => Ok(Some(note)),
+        State::Succeeded => Ok(None),
+        State::Failed(reason) => {
+            // Kubernetes removes only a Job that it has failed itself.
+            if !has_failed(&observed.job) {
+                jobs::delete(context, &observed.job).await?;
+            }
+            Err(Error::Blocked(reason))
+        }
     }
-    if !access::may_purge(&location.spec, &backup.namespace().unwrap_or_default(), name) {
+}
+
+/// Starts a Job on the stored backup that the status names, if that belongs to the same namespace.
+pub(super) async fn start_on_stored(
+    context: &Context,
+    backup: &VolumeBackup,
+    status: &VolumeBackupStatus,
+    action: Action,
+    annotations: BTreeMap<String, String>,
+) -> Result<(), Error> {
+    let (namespace, name) = (&backup.namespace().unwrap_or_default(), &status.stored_name);
+    let location = context.location(&backup.spec.location, backup).await?;
+    if !access::may_purge(&location.spec, namespace, name) {
         return Err(Error::Blocked(format!("backup {name} belongs to another namespace")));
     }
     context.bucket(&location).await?;
-    let task = Task { address: (&location.spec).into(), name: name.clone(), work: Work::Purge };
-    let job = NewJob { task, owner: &uid, volume: &status.volume, secret: &location.spec.secret_name, tls: false };
-    jobs::start(context, job, BTreeMap::new()).await?;
-    Ok(Some(String::new()))
+    let (owner, volume) = (&backup.uid().unwrap_or_default(), &status.volume);
+    let job = NewJob { location: &location.spec, name, action, owner, namespace, volume, tls: false };
+    jobs::start(context, job, annotations).await
 }

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use ballast_api::k8s::VolumeBackupLocation;
+use ballast_api::k8s::backup::extended::VolumeBackupLocation;
 use ballast_kubeutil::Reporter;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::Secret;

@@ -7,10 +7,11 @@ use ballast_rpc::tls::Mode;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::ResourceExt as _;
-use kube::api::{ListParams, LogParams, PostParams};
+use kube::api::{DeleteParams, ListParams, LogParams, PostParams};
 
 use super::context::Context;
 use super::error::Error;
+use crate::job::Report;
 use crate::job::object::{KIND, Kind, NewJob, OWNER, SELECTOR};
 use crate::job::state::{self, State};
 
@@ -22,6 +23,7 @@ pub(super) struct Observed {
     pub(super) job: Job,
     pub(super) state: State,
     pub(super) percent: Option<i64>,
+    pub(super) report: Option<Report>,
 }
 
 pub(super) async fn all(context: &Context) -> Result<Vec<Job>, Error> {
@@ -41,12 +43,27 @@ pub(super) async fn observe(context: &Context, kind: Kind, owner: &str) -> Resul
             percent = state::percent(&log);
         }
     }
-    Ok(Some(Observed { state: state::state(&job, &pods), job, percent }))
+    Ok(Some(Observed {
+        state: state::state(&job, &pods, context.services.now()),
+        job,
+        percent,
+        report: state::report(&pods),
+    }))
 }
 
 /// `Waiting` unless a Job of this kind could start now.
-pub(super) async fn check_queue(context: &Context, kind: Kind, volume: &str) -> Result<(), Error> {
-    state::queued(kind, volume, &all(context).await?).map_or(Ok(()), |reason| Err(Error::Waiting(reason)))
+pub(super) async fn check_queue(context: &Context, kind: Kind, namespace: &str, volume: &str) -> Result<(), Error> {
+    let jobs = all(context).await?;
+    state::queued(kind, (namespace, volume), &jobs, context.services.now())
+        .map_or(Ok(()), |reason| Err(Error::Waiting(reason)))
+}
+
+/// In the foreground, a Job holds its place in the queue until its pods are gone.
+pub(super) async fn delete(context: &Context, job: &Job) -> Result<(), Error> {
+    if job.metadata.deletion_timestamp.is_none() {
+        context.own::<Job>().delete(&job.name_any(), &DeleteParams::foreground()).await?;
+    }
+    Ok(())
 }
 
 pub(super) async fn uses_tls(context: &Context) -> Result<bool, Error> {
@@ -63,7 +80,7 @@ pub(super) async fn start(
     let mut job = new.build(&context.options).map_err(|error| Error::Blocked(format!("invalid Job: {error}")))?;
     job.annotations_mut().extend(annotations);
     let _admission = context.admission.lock().await;
-    check_queue(context, Kind::of(&new.task.work), new.volume).await?;
+    check_queue(context, Kind::of(&new.action), new.namespace, new.volume).await?;
     context.own::<Job>().create(&PostParams::default(), &job).await?;
     Ok(())
 }

@@ -1,9 +1,9 @@
-//! The controller of VolumeBackupLocations. It only reads the bucket.
+//! The controller of VolumeBackupLocations. It changes no backup.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_api::k8s::VolumeBackupLocation;
+use ballast_api::k8s::backup::extended::VolumeBackupLocation;
 
 use super::Next;
 use super::context::Context;
@@ -17,12 +17,17 @@ pub(super) async fn reconcile(watched: Arc<VolumeBackupLocation>, context: Arc<C
     let Some(mut location) = context.fresh(&*watched).await? else { return Ok(None) };
     let mut status = location.status.clone().unwrap_or_default();
     match list(&context, &location).await {
-        Ok(mut backups) => {
+        Ok((mut backups, damaged)) => {
             (status.phase, status.message) = (String::from("Available"), String::new());
             status.backup_count = i64::try_from(backups.len()).unwrap_or(i64::MAX);
             backups.sort_by(|a, b| (names::time(b), b).cmp(&(names::time(a), a)));
             backups.truncate(NAMES_SHOWN);
             status.backups = backups;
+            status.damaged_backups = damaged.into_iter().take(NAMES_SHOWN).collect();
+            if let Some(first) = status.damaged_backups.first() {
+                let note = format!("{} backup(s) are damaged, such as {first}", status.damaged_backups.len());
+                context.events.warning(&location, "Damaged", &note).await;
+            }
         }
         Err(error @ Error::Api(_)) => return Err(error),
         Err(error) => {
@@ -34,6 +39,16 @@ pub(super) async fn reconcile(watched: Arc<VolumeBackupLocation>, context: Arc<C
     Ok(Some(INTERVAL))
 }
 
-async fn list(context: &Context, location: &VolumeBackupLocation) -> Result<Vec<String>, Error> {
-    Ok(context.services.list(&context.bucket(location).await?).await?)
+/// The names of all backups, and of the damaged ones.
+async fn list(context: &Context, location: &VolumeBackupLocation) -> Result<(Vec<String>, Vec<String>), Error> {
+    let bucket = context.bucket(location).await?;
+    for warning in bucket.warnings() {
+        context
+            .events
+            .warning(location, "IgnoredField", &format!("Secret {}: {warning}", location.spec.secret_name))
+            .await;
+    }
+    let backups = context.services.list(&bucket).await?;
+    let damaged = if backups.is_empty() { Vec::new() } else { context.services.damaged(&bucket).await? };
+    Ok((backups, damaged))
 }

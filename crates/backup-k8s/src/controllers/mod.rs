@@ -12,12 +12,13 @@ mod schedule;
 mod sweep;
 #[cfg(test)]
 mod tests;
+mod verify;
 mod volumes;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_api::k8s::{VolumeBackup, VolumeBackupLocation, VolumeRestore, VolumeSchedule};
+use ballast_api::k8s::backup::extended::{VolumeBackup, VolumeBackupLocation, VolumeRestore, VolumeSchedule};
 use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use kube::api::ListParams;

@@ -8,8 +8,9 @@
 
 use std::sync::Arc;
 
-use ballast_api::k8s::backup::{RESTORING, VolumeRestoreStatus};
-use ballast_api::k8s::{CStorVolume, VolumeBackupLocation, VolumeRestore};
+use ballast_api::k8s::CStorVolume;
+use ballast_api::k8s::backup::RESTORING;
+use ballast_api::k8s::backup::extended::{VolumeBackupLocation, VolumeRestore, VolumeRestoreStatus};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -22,7 +23,7 @@ use super::error::Error;
 use super::{LATER, Next, SOON, jobs, volumes};
 use crate::job::object::{Kind, NewJob};
 use crate::job::state::State;
-use crate::job::{Task, Work};
+use crate::job::{Action, Report};
 use crate::model::claim::{self, CONTENT, Stored};
 use crate::model::{COMPLETED, FAILED, PENDING, RUNNING, access, is_finished, rfc3339};
 
@@ -48,6 +49,7 @@ pub(super) async fn reconcile(watched: Arc<VolumeRestore>, context: Arc<Context>
     status.completion_time = is_finished(&status.phase).then(|| rfc3339(context.services.now()));
     context.save(&mut restore, &status).await?;
     match status.phase.as_str() {
+        COMPLETED if !status.message.is_empty() => context.events.warning(&restore, "Damaged", &status.message).await,
         COMPLETED => {
             context.events.normal(&restore, COMPLETED, &format!("PVC {} is ready", restore.spec.claim_name)).await
         }
@@ -75,10 +77,13 @@ async fn advance(
     };
     status.volume = volume.name_any();
     let observed = jobs::observe(context, Kind::Restore, &restore.uid().unwrap_or_default()).await?;
-    match observed.map(|observed| (observed.state, observed.job, observed.percent)) {
-        Some((State::Succeeded, job, _)) => {
+    match observed.map(|observed| (observed.state, observed.job, observed.percent, observed.report)) {
+        Some((State::Succeeded, job, _, report)) => {
             release(context, restore, (&claim, &volume), &job).await?;
             (status.phase, status.message, status.percent) = (COMPLETED.to_owned(), String::new(), 100);
+            if restore.spec.skip_damaged == Some(true) {
+                note_damage(status, report);
+            }
         }
         _ if !is_held(&volume, restore) => {
             return Err(Error::Failed(format!(
@@ -90,7 +95,7 @@ async fn advance(
         Some((State::Failed(reason), ..)) => {
             return Err(Error::Failed(format!("{reason}. PVC {name} is incomplete and cannot be used; delete it")));
         }
-        Some((State::Active(note), _, percent)) => {
+        Some((State::Active(note), _, percent, _)) => {
             (status.phase, status.message) = (RUNNING.to_owned(), note);
             status.percent = percent.unwrap_or(status.percent);
         }
@@ -100,6 +105,17 @@ async fn advance(
         }
     }
     Ok(())
+}
+
+fn note_damage(status: &mut VolumeRestoreStatus, report: Option<Report>) {
+    let Some(Report { damaged_bytes, damaged_ranges, .. }) = report else {
+        status.message = String::from("the Job's pod was removed before its list of damaged ranges was read");
+        return;
+    };
+    if damaged_bytes > 0 {
+        status.message = format!("{damaged_bytes} bytes could not be restored; see status.damagedRanges");
+    }
+    (status.damaged_bytes, status.damaged_ranges) = (Some(damaged_bytes.cast_signed()), damaged_ranges);
 }
 
 /// The PVC that this restore has created, now or earlier.
@@ -150,15 +166,18 @@ async fn find(context: &Context, restore: &VolumeRestore) -> Result<(VolumeBacku
 }
 
 async fn start(context: &Context, restore: &VolumeRestore, volume: &CStorVolume) -> Result<(), Error> {
-    let name = volume.name_any();
-    jobs::check_queue(context, Kind::Restore, &name).await?;
-    let work = Work::Restore { volume: volumes::replicas(context, volume).await? };
+    let (name, namespace) = (volume.name_any(), restore.namespace().unwrap_or_default());
+    jobs::check_queue(context, Kind::Restore, &namespace, &name).await?;
+    let skip_damaged = restore.spec.skip_damaged == Some(true);
+    let action = Action::Restore { volume: volumes::replicas(context, volume).await?, skip_damaged };
     let (location, stored) = find(context, restore).await?;
     let job = NewJob {
-        task: Task { address: (&location.spec).into(), name: restore.spec.stored_name.clone(), work },
+        location: &location.spec,
+        name: &restore.spec.stored_name,
+        action,
         owner: &restore.uid().unwrap_or_default(),
+        namespace: &namespace,
         volume: &name,
-        secret: &location.spec.secret_name,
         tls: jobs::uses_tls(context).await?,
     };
     jobs::start(context, job, [(CONTENT.to_owned(), stored.content().to_owned())].into()).await

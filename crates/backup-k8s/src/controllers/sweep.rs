@@ -9,18 +9,19 @@ use std::time::Duration;
 use ballast_api::VolumeId;
 use ballast_api::control::ReplicaStatus;
 use ballast_api::control::snapshot_request::Action;
-use ballast_api::k8s::{CStorPool, VolumeBackup, VolumeRestore};
+use ballast_api::k8s::CStorPool;
+use ballast_api::k8s::backup::extended::{VolumeBackup, VolumeRestore};
 use futures_util::future::join_all;
 use k8s_openapi::api::batch::v1::Job;
-use kube::api::{DeleteParams, ListParams};
+use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 
 use super::context::{Context, Object};
 use super::error::Error;
 use super::{RECONCILE_TIMEOUT, jobs, volumes};
-use crate::job::object::{KIND, Kind, OWNER};
+use crate::job::object::{KIND, Kind, OWNER, REQUEST};
 use crate::job::state::has_failed;
-use crate::model::{FAILED, is_finished, is_in_progress, is_purged, phase_of, snapshots};
+use crate::model::{FAILED, is_finished, is_in_progress, is_purged, pending_verification, phase_of, snapshots};
 
 const INTERVAL: Duration = Duration::from_secs(30);
 const MIN_INTERVAL: Duration = Duration::from_secs(2);
@@ -42,9 +43,8 @@ async fn sweep(context: &Context) -> Result<(), Error> {
     }
     let (backups, restores) = (by_uid(context).await?, by_uid(context).await?);
     for job in &jobs {
-        if job.metadata.deletion_timestamp.is_none() && !is_needed(job, &backups, &restores) {
-            // In the foreground, the Job holds its place in the queue until its pods are gone.
-            context.own::<Job>().delete(&job.name_any(), &DeleteParams::foreground()).await?;
+        if !is_needed(job, &backups, &restores) {
+            jobs::delete(context, job).await?;
         }
     }
     for (endpoint, replica) in leaders {
@@ -84,15 +84,19 @@ async fn leaders_with_snapshots(context: &Context) -> Result<Vec<(String, Replic
     Ok(leaders)
 }
 
-/// A failed Job stays as long as its owner, for its logs.
+/// A failed backup or restore Job stays as long as its owner, for its logs.
 fn is_needed(job: &Job, backups: &HashMap<String, VolumeBackup>, restores: &HashMap<String, VolumeRestore>) -> bool {
     let Some(owner) = job.labels().get(OWNER) else { return true };
     if let Some(restore) = restores.get(owner) {
         return has_failed(job) || !restore.status.as_ref().is_some_and(|status| is_finished(&status.phase));
     }
     backups.get(owner).is_some_and(|backup| {
-        if job.labels().get(KIND).is_some_and(|kind| kind == Kind::Purge.as_str()) {
+        let is = |kind: Kind| job.labels().get(KIND).is_some_and(|found| found == kind.as_str());
+        if is(Kind::Purge) {
             is_purged(backup)
+        } else if is(Kind::Verify) {
+            pending_verification(backup)
+                .is_some_and(|request| job.annotations().get(REQUEST).is_some_and(|own| own == request))
         } else {
             is_in_progress(backup) || (has_failed(job) && phase_of(backup) == FAILED)
         }

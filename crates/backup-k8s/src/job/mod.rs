@@ -1,16 +1,18 @@
 //! The Jobs that move data. They have no access to the Kubernetes API.
 //!
-//! A Job gets its [`Task`] as an argument and its credentials as files. It reports progress on
-//! standard output, and an error as its termination message.
+//! A Job gets its [`Order`] as an argument and its credentials as files. It reports progress on
+//! standard output, and its [`Report`] or an error as its termination message.
 
 pub(crate) mod object;
 mod process;
+mod report;
 pub(crate) mod state;
 
 use std::collections::BTreeMap;
 
 use ballast_api::{PoolId, SnapshotId, VolumeId};
-pub use process::{Failure, run};
+pub use process::{Failure, run, run_order};
+pub use report::Report;
 use serde::{Deserialize, Serialize};
 
 use crate::services::Address;
@@ -21,7 +23,47 @@ pub const PERMANENT_FAILURE: i32 = 3;
 /// Starts a line of output that ends with a percentage.
 const PROGRESS: &str = "progress: ";
 
-/// What one Job does.
+/// What one Job does. Its JSON is a superset of a [`Task`]'s.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Order {
+    pub(crate) address: Address,
+    /// The backup's name in the location.
+    pub(crate) name: String,
+    #[serde(rename = "work")]
+    pub(crate) action: Action,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Action {
+    Backup {
+        volume: Replicas,
+        snapshot: SnapshotId,
+        labels: BTreeMap<String, String>,
+        #[serde(default)]
+        full: bool,
+    },
+    Restore {
+        volume: Replicas,
+        #[serde(default)]
+        skip_damaged: bool,
+    },
+    Purge,
+    Verify,
+}
+
+impl From<Task> for Order {
+    fn from(Task { address, name, work }: Task) -> Self {
+        let action = match work {
+            Work::Backup { volume, snapshot, labels } => Action::Backup { volume, snapshot, labels, full: false },
+            Work::Restore { volume } => Action::Restore { volume, skip_damaged: false },
+            Work::Purge => Action::Purge,
+        };
+        Self { address, name, action }
+    }
+}
+
+/// A backup, restore or purge with the default options.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
     /// The location.
@@ -45,7 +87,7 @@ pub enum Work {
         /// Stored with the backup.
         labels: BTreeMap<String, String>,
     },
-    /// Erases a volume and fills it.
+    /// Fills a volume, or continues to.
     Restore {
         /// A volume that has never been served.
         volume: Replicas,

@@ -1,22 +1,28 @@
 //! The Job for a task. A pure builder.
 
+use ballast_api::k8s::backup::extended::VolumeBackupLocationSpec;
 use k8s_openapi::api::batch::v1::Job;
 use serde_json::json;
 
-use super::{PERMANENT_FAILURE, Task, Work};
+use super::{Action, Order, PERMANENT_FAILURE};
 use crate::model::Options;
 
 /// Selects all Jobs and their pods.
 pub(crate) const SELECTOR: &str = "app=ballast-backup";
-/// Labels: the [`Kind`], the uid of the VolumeBackup or VolumeRestore, and the CStorVolume.
+/// Labels: the [`Kind`], the uid and namespace of the VolumeBackup or VolumeRestore, and the CStorVolume.
 pub(crate) const KIND: &str = "openebs.io/backup-task";
 pub(crate) const OWNER: &str = "openebs.io/backup-owner";
+pub(crate) const NAMESPACE: &str = "openebs.io/backup-namespace";
 pub(crate) const VOLUME: &str = "openebs.io/backup-volume";
+/// Annotation on a verification: the value of `spec.verify` that it serves.
+pub(crate) const REQUEST: &str = "openebs.io/verify";
 
 const SECRET_DIR: &str = "/etc/ballast/location";
 const TLS_DIR: &str = "/etc/ballast/tls";
 const NOBODY: i64 = 65534;
 const RETRIES: i32 = 4;
+/// A last resort, which leaves time for the first backup of a large volume.
+const DEADLINE_SECONDS: i64 = 7 * 24 * 3600;
 /// A failed purge starts again once Kubernetes has removed its Job.
 const PURGE_RETRY_SECONDS: i32 = 300;
 
@@ -25,14 +31,16 @@ pub(crate) enum Kind {
     Backup,
     Restore,
     Purge,
+    Verify,
 }
 
 impl Kind {
-    pub(crate) fn of(work: &Work) -> Self {
-        match work {
-            Work::Backup { .. } => Self::Backup,
-            Work::Restore { .. } => Self::Restore,
-            Work::Purge => Self::Purge,
+    pub(crate) fn of(action: &Action) -> Self {
+        match action {
+            Action::Backup { .. } => Self::Backup,
+            Action::Restore { .. } => Self::Restore,
+            Action::Purge => Self::Purge,
+            Action::Verify => Self::Verify,
         }
     }
 
@@ -41,6 +49,7 @@ impl Kind {
             Self::Backup => "backup",
             Self::Restore => "restore",
             Self::Purge => "purge",
+            Self::Verify => "verify",
         }
     }
 
@@ -50,26 +59,30 @@ impl Kind {
 }
 
 pub(crate) struct NewJob<'a> {
-    pub(crate) task: Task,
+    pub(crate) location: &'a VolumeBackupLocationSpec,
+    /// The backup's name in the location.
+    pub(crate) name: &'a str,
+    pub(crate) action: Action,
     /// A uid. An owner reference cannot cross namespaces.
     pub(crate) owner: &'a str,
+    pub(crate) namespace: &'a str,
     pub(crate) volume: &'a str,
-    pub(crate) secret: &'a str,
     /// Whether to mount the certificate of the volume's target, which opens no other volume.
     pub(crate) tls: bool,
 }
 
 impl NewJob<'_> {
     pub(crate) fn build(&self, options: &Options) -> serde_json::Result<Job> {
-        let kind = Kind::of(&self.task.work);
+        let (kind, settings) = (Kind::of(&self.action), self.location.job.clone().unwrap_or_default());
         let labels = json!({
             "app": "ballast-backup",
             "app.kubernetes.io/managed-by": "ballast-operator",
             KIND: kind.as_str(),
             OWNER: self.owner,
+            NAMESPACE: self.namespace,
             VOLUME: self.volume,
         });
-        let mut volumes = vec![json!({"name": "location", "secret": {"secretName": self.secret}})];
+        let mut volumes = vec![json!({"name": "location", "secret": {"secretName": self.location.secret_name}})];
         let mut mounts = vec![json!({"name": "location", "mountPath": SECRET_DIR, "readOnly": true})];
         let mut environment = Vec::new();
         if self.tls {
@@ -78,14 +91,16 @@ impl NewJob<'_> {
             environment.push(json!({"name": "BALLAST_TLS_DIR", "value": TLS_DIR}));
         }
         // The kubelet expands $(NAME) in arguments, and $$ to $.
-        let task = serde_json::to_string(&self.task)?.replace('$', "$$");
+        let order = Order { address: self.location.into(), name: self.name.to_owned(), action: self.action.clone() };
+        let task = serde_json::to_string(&order)?.replace('$', "$$");
+        let resources = json!({"requests": {"cpu": "100m", "memory": "256Mi"}, "limits": {"memory": "1Gi"}});
         let container = json!({
             "name": kind.as_str(),
             "image": options.image,
             "imagePullPolicy": options.image_pull_policy,
             "args": ["backup-job", "--secret-dir", SECRET_DIR, "--task", task],
             "env": environment,
-            "resources": {"requests": {"cpu": "100m", "memory": "256Mi"}, "limits": {"memory": "1Gi"}},
+            "resources": settings.resources.map_or(resources, |given| json!(given)),
             "securityContext": {
                 "runAsUser": NOBODY,
                 "runAsNonRoot": true,
@@ -101,6 +116,8 @@ impl NewJob<'_> {
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
             "serviceAccountName": options.service_account,
+            "tolerations": settings.tolerations,
+            "nodeSelector": settings.node_selector,
             "containers": [container],
             "volumes": volumes,
         });
@@ -113,6 +130,7 @@ impl NewJob<'_> {
             "metadata": {"name": kind.job_name(self.owner), "namespace": options.namespace, "labels": labels},
             "spec": {
                 "backoffLimit": RETRIES,
+                "activeDeadlineSeconds": settings.active_deadline_seconds.unwrap_or(DEADLINE_SECONDS),
                 "podFailurePolicy": {"rules": rules},
                 "ttlSecondsAfterFinished": (kind == Kind::Purge).then_some(PURGE_RETRY_SECONDS),
                 "template": {"metadata": {"labels": labels}, "spec": pod},

@@ -1,17 +1,26 @@
 //! The program in a Job's pod.
 
 use std::collections::BTreeMap;
-use std::io::{ErrorKind, Write as _};
+use std::io::{self, Write as _};
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use ballast_api::PoolId;
-use ballast_backup::{BackupName, CreateRequest, Error, Progress, Repository};
+use ballast_backup::{BackupName, CreateRequest, Damage, Error, OnProgress, Progress, Repository, RestoreOptions};
 use ballast_backup_volume::{PoolSource, Selector, VolumeSink};
+use ballast_input::text;
 use ballast_rpc::Endpoint;
 
-use super::{PROGRESS, Replicas, Task, Work};
-use crate::services::{Bucket, SECRET_KEYS};
+use super::{Action, Order, PROGRESS, Replicas, Report, Task};
+use crate::services::Bucket;
+
+/// How long one attempt waits for the end of an outage of the bucket.
+const RETRY_FOR: Duration = Duration::from_secs(600);
+/// An attempt ends after this long without any progress, whatever it is waiting for.
+const STALL_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The limit of a whole Secret.
+const MAX_SECRET: usize = 1 << 20;
 
 /// A task that did not complete.
 #[derive(Debug, thiserror::Error)]
@@ -25,25 +34,39 @@ pub struct Failure {
 
 /// Carries out a task. `secret` is the directory in which the location's Secret is mounted.
 pub async fn run(task: Task, secret: &Path) -> Result<(), Failure> {
-    let bucket = Bucket::new(task.address.clone(), read_secret(secret)?);
-    Box::pin(work(task, &bucket))
-        .await
-        .map_err(|error| Failure { message: bucket.redact(&error), is_permanent: !error.is_transient() })
+    run_order(task.into(), secret).await.map(drop)
 }
 
-fn read_secret(directory: &Path) -> Result<BTreeMap<String, Vec<u8>>, Failure> {
-    let mut secret = BTreeMap::new();
-    for key in SECRET_KEYS {
-        match std::fs::read(directory.join(key)) {
-            Ok(value) => _ = secret.insert(key.to_owned(), value),
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => {
-                let message = format!("cannot read key {key} of the location's Secret: {error}");
-                return Err(Failure { message, is_permanent: false });
-            }
+/// Like [`run`], for any order.
+pub async fn run_order(order: Order, secret: &Path) -> Result<Report, Failure> {
+    let transient = |message| Failure { message, is_permanent: false };
+    let secret =
+        read_secret(secret).map_err(|error| transient(format!("cannot read the location's Secret: {error}")))?;
+    let bucket = Bucket::new(order.address.clone(), secret);
+    let (reported, has_moved) = (AtomicU64::new(0), AtomicBool::new(true));
+    let progress = |progress: Progress| {
+        has_moved.store(true, Ordering::Relaxed);
+        let percent = progress.done.saturating_mul(100).checked_div(progress.total).unwrap_or(0);
+        if reported.fetch_max(percent, Ordering::Relaxed) < percent {
+            _ = writeln!(io::stdout(), "{PROGRESS}{percent}%");
         }
+    };
+    let stalled = async {
+        while has_moved.swap(false, Ordering::Relaxed) {
+            tokio::time::sleep(STALL_TIMEOUT).await;
+        }
+    };
+    tokio::select! {
+        result = Box::pin(work(order, &bucket, &progress)) => {
+            result.map_err(|error| Failure { message: bucket.redact(&error), is_permanent: !error.is_transient() })
+        }
+        () = stalled => Err(transient(String::from("no progress for an hour"))),
     }
-    Ok(secret)
+}
+
+fn read_secret(directory: &Path) -> io::Result<BTreeMap<String, Vec<u8>>> {
+    let read = |name: String| text::read_bytes(&directory.join(&name), MAX_SECRET).map(|value| (name, value));
+    text::file_names(directory)?.into_iter().filter(|name| directory.join(name).is_file()).map(read).collect()
 }
 
 fn endpoints(volume: &Replicas) -> Result<Vec<(PoolId, Endpoint)>, Error> {
@@ -54,46 +77,61 @@ fn endpoints(volume: &Replicas) -> Result<Vec<(PoolId, Endpoint)>, Error> {
     volume.pools.iter().map(parse).collect()
 }
 
-async fn work(task: Task, bucket: &Bucket) -> Result<(), Error> {
-    let (settings, name): (_, BackupName) = (bucket.settings()?, task.name.parse()?);
-    let reported = AtomicU64::new(0);
-    let progress = |progress: Progress| {
-        let percent = progress.done.saturating_mul(100).checked_div(progress.total).unwrap_or(0);
-        if reported.fetch_max(percent, Ordering::Relaxed) < percent {
-            _ = writeln!(std::io::stdout(), "{PROGRESS}{percent}%");
-        }
-    };
+async fn work(order: Order, bucket: &Bucket, progress: OnProgress<'_>) -> Result<Report, Error> {
+    let (mut settings, name): (_, BackupName) = (bucket.settings()?, order.name.parse()?);
+    settings.retry_for = Some(RETRY_FOR);
     let of_volume = |error: ballast_backup_volume::Error| Error::Volume(error.into());
-    match task.work {
-        Work::Backup { volume, snapshot, labels } => {
+    match order.action {
+        Action::Backup { volume, snapshot, labels, full } => {
             let repository = Repository::open_or_init(&settings).await?;
             let pools = endpoints(&volume)?.into_iter().map(|(_, endpoint)| endpoint).collect();
             let source = PoolSource::open(volume.id, Selector::Id(snapshot), pools).await.map_err(of_volume)?;
-            let mut request = CreateRequest::new(name);
-            request.labels = labels;
-            let backup = repository.create(&request, &source, &progress).await?.backup;
+            let backup = repository.create(&CreateRequest { name, labels, full }, &source, progress).await?.backup;
             let incremental = backup.base_snapshot_id.is_some();
-            tracing::info!(name = task.name, incremental, uploaded_bytes = backup.uploaded_bytes, "backup completed");
+            tracing::info!(name = order.name, incremental, uploaded_bytes = backup.uploaded_bytes, "backup completed");
+            Ok(Report::default())
         }
-        Work::Restore { volume } => {
+        Action::Restore { volume, skip_damaged } => {
             let repository = Repository::open(&settings).await?;
             let backup = repository.describe(&name).await?;
-            let sink =
-                VolumeSink::open(volume.id, backup.snapshot.size, endpoints(&volume)?).await.map_err(of_volume)?;
-            let restored = repository.restore(&backup, &sink, &progress).await?;
-            tracing::info!(name = task.name, written_bytes = restored.written_bytes, "restore completed");
+            let sink = VolumeSink::resume(volume.id, &backup.snapshot, endpoints(&volume)?).await.map_err(of_volume)?;
+            let mut options = RestoreOptions::default();
+            options.skip_damaged = skip_damaged;
+            let report = repository.restore_with(&backup, &sink, &options, progress).await?;
+            let (written_bytes, resumed_bytes) = (report.written_bytes, report.resumed_bytes);
+            tracing::info!(name = order.name, written_bytes, resumed_bytes, "restore completed");
+            Ok(Report::new(&report.damage, &report.damaged_ranges))
         }
-        Work::Purge => {
+        Action::Verify => {
+            let verify =
+                async { Repository::open(&settings).await?.verify(std::slice::from_ref(&name), progress).await };
+            let damage = match verify.await {
+                Ok(results) => results.into_iter().flat_map(|result| result.damage).collect(),
+                // The VolumeBackup says that it is stored.
+                Err(
+                    error @ (Error::NotFound(_)
+                    | Error::NoRepository(_)
+                    | Error::Missing { .. }
+                    | Error::Corrupt { .. }),
+                ) => {
+                    vec![Damage { object: order.name, reason: bucket.redact(&error) }]
+                }
+                Err(error) => return Err(error),
+            };
+            damage.iter().for_each(|damage: &Damage| tracing::warn!(%damage, "the backup is damaged"));
+            Ok(Report::new(&damage, &[]))
+        }
+        Action::Purge => {
             let deleted = match Repository::open(&settings).await {
                 // The first backup failed before it wrote anything.
-                Err(Error::NoRepository(_)) => return Ok(()),
-                repository => repository?.delete(&name, &progress).await?,
+                Err(Error::NoRepository(_)) => return Ok(Report::default()),
+                repository => repository?.delete(&name, progress).await?,
             };
             if let Some(reason) = deleted.deferred {
                 tracing::warn!(reason = bucket.redact(&reason), "a later deletion will reclaim the space");
             }
-            tracing::info!(name = task.name, freed_bytes = deleted.freed_bytes, "backup deleted");
+            tracing::info!(name = order.name, freed_bytes = deleted.freed_bytes, "backup deleted");
+            Ok(Report::default())
         }
     }
-    Ok(())
 }

@@ -1,15 +1,23 @@
 //! What Jobs and their pods say, and which may start or must go. Pure functions.
 
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{Job, JobCondition};
 use k8s_openapi::api::core::v1::{ContainerState, Pod};
 use kube::ResourceExt as _;
 
-use super::PROGRESS;
-use super::object::{KIND, Kind, VOLUME};
+use super::object::{KIND, Kind, NAMESPACE, VOLUME};
+use super::{PROGRESS, Report};
 use crate::model::created;
 
-/// The most restores that run at a time, and also the most backups and purges.
+/// The most Jobs that run at a time in each queue: restores, verifications, and backups with purges.
 const AT_A_TIME: usize = 4;
+/// If a queue has not moved for this long, a namespace without a Job in it may exceed the limit.
+const OVERTAKE_AFTER: SignedDuration = SignedDuration::from_mins(5);
+const MAX_WITH_OVERTAKING: usize = 2 * AT_A_TIME;
+/// A Job that is older than this and has no running pod does not count against the limit.
+const START_GRACE: SignedDuration = SignedDuration::from_mins(2);
+/// A Job fails if a pod has not started in this time.
+const START_DEADLINE: SignedDuration = SignedDuration::from_mins(30);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum State {
@@ -54,7 +62,7 @@ fn hindrance(pod: &Pod) -> Option<String> {
     Some(format!("pod {} has not started: {reason}", pod.name_any()))
 }
 
-pub(crate) fn state(job: &Job, pods: &[Pod]) -> State {
+pub(crate) fn state(job: &Job, pods: &[Pod], now: Timestamp) -> State {
     let mut newest_first: Vec<&Pod> = pods.iter().collect();
     newest_first.sort_by_key(|pod| std::cmp::Reverse(created(*pod)));
     let last_error = newest_first.iter().find_map(|pod| error(pod));
@@ -66,11 +74,20 @@ pub(crate) fn state(job: &Job, pods: &[Pod]) -> State {
     match (condition(job, "Complete"), alive) {
         (Some(_), None) => State::Succeeded,
         (Some(_), Some(pod)) => State::Active(format!("waiting for pod {} to terminate", pod.name_any())),
+        (None, Some(pod)) if phase(pod) == "Pending" && now.duration_since(created(*pod)) > START_DEADLINE => {
+            State::Failed(hindrance(pod).unwrap_or_else(|| format!("pod {} has not started", pod.name_any())))
+        }
         (None, _) => {
             let retrying = || last_error.map(|error| format!("retrying after an error: {error}"));
             State::Active(alive.and_then(|pod| hindrance(pod)).or_else(retrying).unwrap_or_default())
         }
     }
+}
+
+/// The report of the pod that succeeded, unless that has been removed.
+pub(crate) fn report(pods: &[Pod]) -> Option<Report> {
+    let message = |pod| container(pod)?.terminated.as_ref().filter(|end| end.exit_code == 0)?.message.as_deref();
+    serde_json::from_str(pods.iter().find_map(message)?).ok()
 }
 
 /// The last percentage in the end of a pod's log.
@@ -80,14 +97,32 @@ pub(crate) fn percent(log: &str) -> Option<i64> {
 }
 
 /// Why a new Job must wait, given all that exist.
-pub(crate) fn queued(kind: Kind, volume: &str, jobs: &[Job]) -> Option<String> {
+pub(crate) fn queued(kind: Kind, (namespace, volume): (&str, &str), jobs: &[Job], now: Timestamp) -> Option<String> {
     let has = |job: &Job, key: &str, value: &str| job.labels().get(key).is_some_and(|found| found == value);
+    let is = |job: &Job, kind: Kind| has(job, KIND, kind.as_str());
+    let age = |job: &Job| now.duration_since(created(job));
     let active = || jobs.iter().filter(|job| !has_failed(job) && condition(job, "Complete").is_none());
-    if let Some(job) = active().find(|job| has(job, VOLUME, volume)) {
+    // A volume's name comes from a status that users may be able to write, so it counts only in their namespace.
+    let is_own = |job: &Job| has(job, NAMESPACE, namespace) || !job.labels().contains_key(NAMESPACE);
+    let can_share = |job: &Job| match kind {
+        Kind::Backup => is(job, Kind::Verify),
+        Kind::Verify => is(job, Kind::Backup),
+        Kind::Restore | Kind::Purge => false,
+    };
+    if let Some(job) = active().find(|job| has(job, VOLUME, volume) && is_own(job) && !can_share(job)) {
         return Some(format!("waiting for Job {} of the same volume", job.name_any()));
     }
-    let rivals = active().filter(|job| has(job, KIND, Kind::Restore.as_str()) == (kind == Kind::Restore));
-    (rivals.count() >= AT_A_TIME).then(|| format!("queued: {AT_A_TIME} Jobs are running"))
+
+    let shares_queue = |job: &Job| match kind {
+        Kind::Backup | Kind::Purge => is(job, Kind::Backup) || is(job, Kind::Purge),
+        Kind::Restore | Kind::Verify => is(job, kind),
+    };
+    let is_running =
+        |job: &Job| job.status.as_ref().and_then(|status| status.ready) > Some(0) || age(job) < START_GRACE;
+    let rivals: Vec<&Job> = active().filter(|job| shares_queue(job) && is_running(job)).collect();
+    let may_overtake = rivals.iter().all(|job| !has(job, NAMESPACE, namespace) && age(job) > OVERTAKE_AFTER);
+    let limit = if may_overtake { MAX_WITH_OVERTAKING } else { AT_A_TIME };
+    (rivals.len() >= limit).then(|| format!("queued: {} Jobs are running", rivals.len()))
 }
 
 #[cfg(test)]
@@ -96,9 +131,22 @@ mod tests {
 
     use super::*;
 
+    /// Objects without a creation time count as created at the epoch.
+    fn minutes(count: i64) -> Timestamp {
+        Timestamp::UNIX_EPOCH + SignedDuration::from_mins(count)
+    }
+
+    fn state(job: &Job, pods: &[Pod]) -> State {
+        super::state(job, pods, minutes(1))
+    }
+
+    fn queued(kind: Kind, volume: &str, jobs: &[Job]) -> Option<String> {
+        super::queued(kind, ("shop", volume), jobs, minutes(1))
+    }
+
     fn job(kind: &str, volume: &str, condition: &str) -> Job {
         let status = json!({"conditions": [{"type": condition, "status": "True", "message": "limit reached"}]});
-        from_value(json!({"metadata": {"name": "j", "labels": {KIND: kind, VOLUME: volume}}, "status": status}))
+        from_value(json!({"metadata": {"name": "j", "labels": {KIND: kind, VOLUME: volume, NAMESPACE: "shop"}}, "status": status}))
             .unwrap()
     }
 
@@ -139,5 +187,20 @@ mod tests {
         jobs.push(job("purge", "e", ""));
         assert!(queued(Kind::Backup, "d", &jobs).is_some());
         assert_eq!(queued(Kind::Restore, "f", &jobs), None);
+    }
+
+    #[test]
+    fn jobs_that_cannot_start_or_run_for_long_do_not_block_other_namespaces() {
+        let mut jobs = ["a", "b", "c", "d"].map(|volume| job("backup", volume, ""));
+        let waits =
+            |jobs: &[Job], namespace, at| super::queued(Kind::Backup, (namespace, "e"), jobs, minutes(at)).is_some();
+        assert_eq!([waits(&jobs, "shop", 1), waits(&jobs, "shop", 3)], [true, false]);
+        jobs.iter_mut().for_each(|job| job.status.get_or_insert_default().ready = Some(1));
+        assert_eq!([waits(&jobs, "blog", 3), waits(&jobs, "blog", 6), waits(&jobs, "shop", 6)], [true, false, true]);
+
+        let stuck = [pod("Pending", json!({"waiting": {"reason": "ContainerCreating"}}))];
+        assert!(
+            matches!(super::state(&jobs[0], &stuck, minutes(31)), State::Failed(why) if why.contains("not started"))
+        );
     }
 }

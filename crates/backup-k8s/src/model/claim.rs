@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use ballast_api::k8s::backup::RESTORING;
+use ballast_api::k8s::backup::extended::VolumeRestore;
 use ballast_api::k8s::records::is_set;
-use ballast_api::k8s::{CStorVolume, VolumeRestore, labels, quantity};
+use ballast_api::k8s::{CStorVolume, labels, quantity};
+use ballast_input::{fold, text};
 use k8s_openapi::api::core::v1::{
     PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec, VolumeResourceRequirements,
 };
@@ -164,10 +166,10 @@ fn check_class(class: &StorageClass, stored: &Stored, mode: &str) -> Result<(), 
         return Err(Mismatch::ForeignClass(class.name_any()));
     }
     let parameter = |name: &str| {
-        let (_, value) = class.parameters.iter().flatten().find(|(key, _)| key.trim().eq_ignore_ascii_case(name))?;
+        let (_, value) = class.parameters.iter().flatten().find(|(key, _)| fold(key) == fold(name))?;
         Some(value.trim().to_ascii_lowercase()).filter(|value| !value.is_empty())
     };
-    let encrypts = parameter("encrypted").is_some_and(|value| value == "true");
+    let encrypts = parameter("encrypted").and_then(|value| text::flag(&value)) == Some(true);
     if stored.label(key::LUKS).is_some_and(|luks| (luks == "true") != encrypts) {
         return Err(Mismatch::Encryption(!encrypts));
     }
@@ -210,7 +212,8 @@ mod tests {
     fn restore(stored: &Stored, size: Option<&str>, parameters: Value) -> Result<Value, Mismatch> {
         let spec = VolumeRestoreSpec { size: size.map(str::to_owned), ..VolumeRestoreSpec::default() };
         let class = json!({"metadata": {"name": "fast"}, "provisioner": CSI_DRIVER, "parameters": parameters});
-        for_restore(&VolumeRestore::new("r", spec), stored, &from_value(class).unwrap()).map(|claim| json!(claim.spec))
+        for_restore(&VolumeRestore::new("r", spec.into()), stored, &from_value(class).unwrap())
+            .map(|claim| json!(claim.spec))
     }
 
     #[test]

@@ -6,7 +6,7 @@ pub(crate) mod names;
 pub(crate) mod schedule;
 pub(crate) mod snapshots;
 
-use ballast_api::k8s::VolumeBackup;
+use ballast_api::k8s::backup::extended::VolumeBackup;
 use jiff::Timestamp;
 use kube::Resource;
 
@@ -61,6 +61,13 @@ pub(crate) fn is_in_progress(backup: &VolumeBackup) -> bool {
 /// A purge that has begun continues even if `spec.purge` is cleared, because the data may be gone.
 pub(crate) fn is_purged(backup: &VolumeBackup) -> bool {
     backup.spec.purge || phase_of(backup) == PURGING
+}
+
+/// The value of `spec.verify`, if the backup is complete and has not been verified for it yet.
+pub(crate) fn pending_verification(backup: &VolumeBackup) -> Option<&str> {
+    let served = backup.status.as_ref()?.verification.as_ref().map(|verification| verification.request.as_str());
+    let request = backup.spec.verify.as_deref().filter(|request| !request.is_empty() && Some(*request) != served);
+    request.filter(|_| phase_of(backup) == COMPLETED && !is_purged(backup))
 }
 
 pub(crate) fn created(object: &impl Resource) -> Timestamp {

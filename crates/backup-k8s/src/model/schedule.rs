@@ -1,17 +1,17 @@
 //! When a schedule runs, and what its retention deletes.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use chrono::{DateTime, Utc};
 use croner::Cron;
 use croner::parser::{CronParser, Seconds, Year};
 use jiff::Timestamp;
 
-/// Failed runs that are kept of each PVC, to show what went wrong.
+/// Failed runs that are kept of each volume, to show what went wrong.
 const FAILURES_KEPT: usize = 3;
 
 #[derive(Debug, thiserror::Error)]
-#[error("spec.schedule must be a cron expression with five fields that matches some time: {0}")]
+#[error("must be a cron expression with five fields that matches some time: {0}")]
 pub(crate) struct InvalidCron(String);
 
 #[derive(Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub(crate) struct Times {
 pub(crate) fn times(expression: &str, since: Timestamp, now: Timestamp) -> Result<Times, InvalidCron> {
     let invalid = |error: croner::CronError| InvalidCron(error.to_string());
     let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).sloppy_ranges(true).build();
-    let cron: Cron = parser.parse(expression).map_err(invalid)?;
+    let cron: Cron = parser.parse(ballast_input::text::trim(expression)).map_err(invalid)?;
     let now = DateTime::<Utc>::from_timestamp(now.as_second(), 0).unwrap_or_default();
     let convert = |time: DateTime<Utc>| Timestamp::from_second(time.timestamp()).unwrap_or_default();
     let next = convert(cron.find_next_occurrence(&now, false).map_err(invalid)?);
@@ -37,6 +37,8 @@ pub(crate) fn times(expression: &str, since: Timestamp, now: Timestamp) -> Resul
 pub(crate) enum Outcome {
     InProgress,
     Succeeded,
+    /// Completed, and found damaged since.
+    Damaged,
     Failed,
 }
 
@@ -46,25 +48,57 @@ pub(crate) struct Run {
     pub(crate) name: String,
     pub(crate) uid: String,
     pub(crate) claim: String,
+    /// Empty while it is not known.
+    pub(crate) volume: String,
     pub(crate) created: Timestamp,
     pub(crate) outcome: Outcome,
+    pub(crate) is_being_verified: bool,
 }
 
-/// The runs to delete. Only a newer success displaces a success, and the newest always stays.
+impl Run {
+    /// Identifies its volume. A PVC's name does not, because a new and empty volume can take it over.
+    fn source(&self) -> (&str, &str) {
+        (&self.volume, if self.volume.is_empty() { &self.claim } else { "" })
+    }
+
+    fn is_complete(&self) -> bool {
+        matches!(self.outcome, Outcome::Succeeded | Outcome::Damaged)
+    }
+}
+
+fn newest_first(runs: &[Run]) -> Vec<&Run> {
+    let mut sorted: Vec<&Run> = runs.iter().collect();
+    sorted.sort_by(|a, b| (b.created, &b.name).cmp(&(a.created, &a.name)));
+    sorted
+}
+
+/// The runs to delete. Only a newer success of the same volume displaces a complete run.
 pub(crate) fn expired(runs: &[Run], keep: usize) -> Vec<&Run> {
-    let mut newest_first: Vec<&Run> = runs.iter().collect();
-    newest_first.sort_by(|a, b| (b.created, &b.name).cmp(&(a.created, &a.name)));
-    let mut counts = HashMap::new();
-    newest_first.retain(|run| {
-        let count = counts.entry((run.claim.clone(), run.outcome)).or_insert(0_usize);
-        *count += 1;
-        match run.outcome {
+    let mut newer: HashMap<_, (usize, usize)> = HashMap::new();
+    let mut expired = newest_first(runs);
+    expired.retain(|run| {
+        let (successes, failures) = newer.entry(Run::source(*run)).or_default();
+        let is_old = match run.outcome {
             Outcome::InProgress => false,
-            Outcome::Succeeded => *count > keep.max(1),
-            Outcome::Failed => *count > FAILURES_KEPT,
-        }
+            Outcome::Succeeded | Outcome::Damaged => *successes >= keep.max(1),
+            Outcome::Failed => *failures >= FAILURES_KEPT,
+        };
+        *successes += usize::from(run.outcome == Outcome::Succeeded);
+        *failures += usize::from(run.outcome == Outcome::Failed);
+        is_old && !run.is_being_verified
     });
-    newest_first
+    expired
+}
+
+/// The newest complete run of each volume, unless one of that volume is still being verified.
+pub(crate) fn to_verify(runs: &[Run]) -> Vec<&Run> {
+    let mut seen: HashSet<_> = runs.iter().filter(|run| run.is_being_verified).map(Run::source).collect();
+    newest_first(runs).into_iter().filter(|run| run.is_complete() && seen.insert(Run::source(*run))).collect()
+}
+
+/// When the newest complete run of a volume was created.
+pub(crate) fn last_complete(runs: &[Run], volume: &str) -> Option<Timestamp> {
+    runs.iter().filter(|run| run.volume == volume && run.is_complete()).map(|run| run.created).max()
 }
 
 #[cfg(test)]
@@ -102,24 +136,27 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 64, rng_seed: RngSeed::Fixed(29), ..ProptestConfig::default() })]
 
         #[test]
-        fn retention_keeps_the_newest_successes_of_each_claim(
-            history in prop::collection::vec((0..2_u8, 0..3_usize), 0..30),
+        fn retention_keeps_the_newest_successes_of_each_volume(
+            history in prop::collection::vec((0..2_u8, 0..4_usize), 0..30),
             keep in 1..4_usize,
         ) {
-            let run = |(index, &(claim, outcome)): (usize, &(u8, usize))| Run {
+            let run = |(index, &(volume, outcome)): (usize, &(u8, usize))| Run {
                 name: index.to_string(),
                 uid: String::new(),
-                claim: claim.to_string(),
+                claim: String::from("same-name"),
+                volume: volume.to_string(),
+                is_being_verified: false,
                 created: Timestamp::from_second(index as i64).unwrap(),
-                outcome: [Outcome::InProgress, Outcome::Succeeded, Outcome::Failed][outcome],
+                outcome: [Outcome::InProgress, Outcome::Succeeded, Outcome::Damaged, Outcome::Failed][outcome],
             };
             let runs: Vec<Run> = history.iter().enumerate().map(run).collect();
             let expired = expired(&runs, keep);
             for (index, run) in runs.iter().enumerate() {
-                let newer = runs[index + 1..].iter().filter(|new| new.claim == run.claim && new.outcome == run.outcome);
+                let rival = if run.outcome == Outcome::Damaged { Outcome::Succeeded } else { run.outcome };
+                let newer = runs[index + 1..].iter().filter(|new| new.volume == run.volume && new.outcome == rival);
                 let limit = match run.outcome {
                     Outcome::InProgress => usize::MAX,
-                    Outcome::Succeeded => keep,
+                    Outcome::Succeeded | Outcome::Damaged => keep,
                     Outcome::Failed => 3,
                 };
                 prop_assert_eq!(expired.iter().any(|old| old.name == run.name), newer.count() >= limit);

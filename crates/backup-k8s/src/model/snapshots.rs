@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use ballast_api::SnapshotId;
 use ballast_api::control::SnapshotStatus;
-use ballast_api::k8s::VolumeBackup;
+use ballast_api::k8s::backup::extended::VolumeBackup;
 
 use super::{COMPLETED, is_in_progress, is_purged, names, phase_of};
 
@@ -48,7 +48,10 @@ mod tests {
         let backups = cases.map(|(number, location, phase, purge)| {
             let spec = VolumeBackupSpec { location: location.into(), purge, ..VolumeBackupSpec::default() };
             let status = VolumeBackupStatus { phase: phase.into(), ..VolumeBackupStatus::default() };
-            (id(number).to_string(), VolumeBackup { status: Some(status), ..VolumeBackup::new("b", spec) })
+            (
+                id(number).to_string(),
+                VolumeBackup { status: Some(status.into()), ..VolumeBackup::new("b", spec.into()) },
+            )
         });
         let snapshot = |id: SnapshotId, name| SnapshotStatus { snapshot: id.to_bytes(), name, ..Default::default() };
         let mut held: Vec<_> = (1..=8).map(|number| snapshot(id(number), names::snapshot(id(number)))).collect();

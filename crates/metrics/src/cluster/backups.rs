@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use ballast_api::k8s::backup::SCHEDULE;
-use ballast_api::k8s::{VolumeBackup, VolumeBackupLocation, VolumeRestore, VolumeSchedule};
+use ballast_api::k8s::backup::extended::{INTACT, VolumeBackup, VolumeBackupLocation, VolumeRestore, VolumeSchedule};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 
@@ -50,7 +50,23 @@ pub(crate) fn backups(
         let scheduled = group.iter().copied().any(is_scheduled);
         samples.with(&labels).set("ballast_backup_scheduled", "1 if a schedule backs the PVC up.", scheduled);
         history(samples, &labels, &group, now);
+        verifications(samples, &labels, &group);
     }
+}
+
+fn verifications(samples: &mut Samples, labels: &[(&'static str, &str)], group: &[&VolumeBackup]) {
+    let stored = group.iter().filter(|backup| phase(backup) == "Completed");
+    let all = stored.filter_map(|backup| backup.status.as_ref()?.verification.as_ref());
+    let times = all.clone().filter(|each| each.result == INTACT).filter_map(|each| seconds(Some(&each.time)));
+    let failed = all.max_by_key(|each| &each.time).map(|last| last.result != INTACT);
+    samples
+        .with(labels)
+        .set("ballast_backup_last_verified_timestamp_seconds", "When a backup was last found intact.", times.max())
+        .set(
+            "ballast_backup_last_verification_failed",
+            "1 if the last verification found damage or did not complete.",
+            failed,
+        );
 }
 
 fn history(samples: &mut Samples, labels: &[(&'static str, &str)], group: &[&VolumeBackup], now: i64) {
@@ -106,6 +122,14 @@ pub(crate) fn locations(samples: &mut Samples, locations: &Objects<VolumeBackupL
         let checked = location.status.as_ref().filter(|status| !status.phase.is_empty());
         let available = checked.map(|status| status.phase == "Available");
         let help = "1 if the last check of the bucket succeeded.";
-        samples.with(&[("location", &location.name_any())]).set("ballast_backup_location_available", help, available);
+        let damaged = checked.map(|status| status.damaged_backups.len());
+        samples
+            .with(&[("location", &location.name_any())])
+            .set("ballast_backup_location_available", help, available)
+            .set(
+                "ballast_backup_location_damaged_backups",
+                "Backups in the bucket that are known to be damaged.",
+                damaged,
+            );
     }
 }

@@ -1,12 +1,13 @@
 //! The controllers in a simulated cluster.
 
+mod safety;
 mod world;
 
 use std::time::Duration;
 
 use ballast_api::k8s::backup::RESTORING;
+use ballast_api::k8s::backup::extended::{VolumeBackup, VolumeBackupLocation, VolumeRestore, VolumeSchedule};
 use ballast_api::k8s::records::volume_id;
-use ballast_api::k8s::{VolumeBackup, VolumeBackupLocation, VolumeRestore, VolumeSchedule};
 use ballast_apisim::Fault;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;

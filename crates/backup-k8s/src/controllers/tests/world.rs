@@ -7,13 +7,15 @@ use std::time::Duration;
 use ballast_api::control::snapshot_request::Action;
 use ballast_api::control::{PoolStatus, ReplicaStatus, SnapshotRequest, SnapshotStatus};
 use ballast_api::k8s::backup::RESTORING;
+use ballast_api::k8s::backup::extended::VolumeBackupLocation;
 use ballast_api::k8s::records::volume_id;
-use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, VolumeBackupLocation, labels};
+use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels};
 use ballast_api::{PoolId, VolumeId};
 use ballast_apisim::ApiSim;
+use ballast_backup::Damage;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Secret};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Secret};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt as _;
 use serde::Serialize;
@@ -21,7 +23,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, from_value, json};
 use tokio::task::JoinSet;
 
-use crate::job::{Task, Work};
+use crate::job::{Action as Work, Order, Report};
 use crate::model::Options;
 use crate::services::{Bucket, CallError, Services, Stored};
 
@@ -34,6 +36,9 @@ pub(super) struct Data {
     pub(super) bucket: BTreeMap<String, Stored>,
     /// The backup that each volume was filled from.
     pub(super) restored: HashMap<VolumeId, String>,
+    pub(super) damaged: Vec<String>,
+    pub(super) verified: Vec<String>,
+    pub(super) full_backups: usize,
     pub(super) jobs_fail: bool,
     pub(super) jobs_hang: bool,
     /// As a provisioner from before backups would.
@@ -75,6 +80,10 @@ impl Services for World {
 
     async fn list(&self, _: &Bucket) -> Result<Vec<String>, CallError> {
         Ok(self.stored())
+    }
+
+    async fn damaged(&self, _: &Bucket) -> Result<Vec<String>, CallError> {
+        Ok(self.data().damaged.clone())
     }
 
     async fn describe(&self, _: &Bucket, name: &str) -> Result<Stored, CallError> {
@@ -173,7 +182,7 @@ impl World {
     }
 
     fn provision(&self, claim: &PersistentVolumeClaim) {
-        let name = format!("pvc-{}", claim.name_any());
+        let name = claim.labels().get("volume").cloned().unwrap_or_else(|| format!("pvc-{}", claim.name_any()));
         let mut annotations = json!({"openebs.io/content": if claim.name_any() == "db" { "used" } else { "blank" }});
         if let Some(restore) = claim.annotations().get(RESTORING).filter(|_| !self.data().drops_annotation) {
             annotations[RESTORING] = json!(restore);
@@ -196,22 +205,41 @@ impl World {
 
     fn run(&self, job: &Job) {
         let argument = &json!(job)["spec"]["template"]["spec"]["containers"][0]["args"][4];
-        let task: Task = serde_json::from_str(argument.as_str().unwrap()).unwrap();
+        let task: Order = serde_json::from_str(argument.as_str().unwrap()).unwrap();
         let mut data = self.data();
-        match task.work {
+        let mut report = Report::default();
+        if data.damaged.contains(&task.name) {
+            report = Report::new(
+                &[Damage { object: "data/x".into(), reason: "missing".into() }],
+                std::slice::from_ref(&(0..4096)),
+            );
+        }
+        match task.action {
             _ if data.jobs_fail => {}
-            Work::Backup { volume, snapshot, labels } => {
+            Work::Backup { volume, snapshot, labels, full } => {
+                data.full_backups += usize::from(full);
                 assert!(data.snapshots[&volume.id].iter().any(|held| held.snapshot == snapshot.to_bytes()));
                 assert_eq!(volume.pools.len(), 1);
                 data.bucket.insert(task.name, Stored { size: 1 << 30, uploaded: 7, labels });
             }
-            Work::Restore { volume } => {
+            Work::Restore { volume, skip_damaged } => {
+                assert!(skip_damaged || report.damage.is_none());
                 let object =
                     self.sim.list::<CStorVolume>().into_iter().find(|object| volume_id(object) == Some(volume.id));
                 assert!(object.unwrap().annotations().contains_key(RESTORING), "a served volume was erased");
                 data.restored.insert(volume.id, task.name);
             }
             Work::Purge => _ = data.bucket.remove(&task.name),
+            Work::Verify => data.verified.push(task.name),
+        }
+        if !data.jobs_fail {
+            let state = json!({"terminated": {"exitCode": 0, "message": json!(report).to_string()}});
+            let container =
+                json!({"name": "c", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state});
+            let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": job.name_any(), "uid": job.uid()});
+            let metadata = json!({"labels": job.labels(), "ownerReferences": [owner]});
+            let status = json!({"phase": "Succeeded", "containerStatuses": [container]});
+            self.add::<Pod>(OWN, &job.uid().unwrap(), json!({"metadata": metadata, "status": status}));
         }
         let condition = json!({"type": if data.jobs_fail { "Failed" } else { "Complete" }, "status": "True", "message": "bad luck"});
         let finish = |job: &mut Job| job.status = from_value(json!({"conditions": [condition]})).ok();

@@ -1,0 +1,224 @@
+//! The backup kinds with all their fields.
+//!
+//! The structs of the parent module can be built with literals, so a new field would break their users. Each
+//! struct here wraps one of those, adds the later fields, and dereferences to it.
+
+use std::collections::BTreeMap;
+use std::ops::{Deref, DerefMut};
+
+use k8s_openapi::api::core::v1::{ResourceRequirements, Toleration};
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{CustomResourceDefinition, JSONSchemaProps};
+use kube::{CustomResource, CustomResourceExt};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Annotation on a scheduled VolumeSnapshot: the PersistentVolume that it was taken of.
+pub const SOURCE_VOLUME: &str = "openebs.io/source-volume";
+
+/// The results of a [`Verification`].
+pub const INTACT: &str = "Intact";
+/// An object is missing or corrupt.
+pub const DAMAGED: &str = "Damaged";
+/// The backup could not be read to its end.
+pub const INCONCLUSIVE: &str = "Inconclusive";
+
+macro_rules! wraps {
+    ($($name:ident),*) => {$(
+        impl Deref for $name {
+            type Target = super::$name;
+
+            fn deref(&self) -> &Self::Target {
+                &self.base
+            }
+        }
+
+        impl DerefMut for $name {
+            fn deref_mut(&mut self) -> &mut Self::Target {
+                &mut self.base
+            }
+        }
+
+        impl From<super::$name> for $name {
+            fn from(base: super::$name) -> Self {
+                Self { base, ..Self::default() }
+            }
+        }
+    )*};
+}
+
+wraps!(VolumeBackupLocationSpec, VolumeBackupSpec, VolumeRestoreSpec, VolumeScheduleSpec);
+wraps!(VolumeBackupLocationStatus, VolumeBackupStatus, VolumeRestoreStatus, VolumeScheduleStatus);
+
+/// An S3 bucket that holds backups.
+#[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[kube(group = "openebs.io", version = "v1alpha1", kind = "VolumeBackupLocation", plural = "volumebackuplocations")]
+#[kube(namespaced, status = "VolumeBackupLocationStatus")]
+#[non_exhaustive]
+pub struct VolumeBackupLocationSpec {
+    #[serde(flatten)]
+    base: super::VolumeBackupLocationSpec,
+    /// "path" (the default) or "virtual-host": whether the bucket's name goes in the path or the host name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub addressing: Option<String>,
+    /// URL of an HTTP proxy through which the operator and the Jobs reach the server.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<String>,
+    /// Settings of the Jobs that use this location.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job: Option<JobSettings>,
+}
+
+/// Settings of backup, restore, verification and purge Jobs.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct JobSettings {
+    /// Replaces the default: requests of 100m CPU and 256Mi, and a limit of 1Gi.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resources: Option<ResourceRequirements>,
+    /// Taints that the pods tolerate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tolerations: Option<Vec<Toleration>>,
+    /// Labels that a pod's node must have.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node_selector: Option<BTreeMap<String, String>>,
+    /// A Job fails after this long. The default is seven days.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1))]
+    pub active_deadline_seconds: Option<i64>,
+}
+
+/// The result of the last check of the bucket.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct VolumeBackupLocationStatus {
+    #[serde(flatten)]
+    base: super::VolumeBackupLocationStatus,
+    /// Up to 500 backups in which a verification, restore, purge or later backup has found damage.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub damaged_backups: Vec<String>,
+}
+
+/// One backup of a PVC.
+#[derive(CustomResource, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[kube(group = "openebs.io", version = "v1alpha1", kind = "VolumeBackup", plural = "volumebackups")]
+#[kube(namespaced, status = "VolumeBackupStatus")]
+#[non_exhaustive]
+pub struct VolumeBackupSpec {
+    #[serde(flatten)]
+    base: super::VolumeBackupSpec,
+    /// Upload all data, so that the backup shares no object with earlier ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub full: Option<bool>,
+    /// Any text, such as a date. Each new value has the completed backup downloaded and checked once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 253))]
+    pub verify: Option<String>,
+}
+
+/// The progress and result of a backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct VolumeBackupStatus {
+    #[serde(flatten)]
+    base: super::VolumeBackupStatus,
+    /// The last finished verification.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verification: Option<Verification>,
+}
+
+/// A finished verification.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Verification {
+    /// The value of `spec.verify` that asked for it.
+    pub request: String,
+    /// "Intact", "Damaged", or "Inconclusive" if the backup could not be read to its end.
+    pub result: String,
+    /// What is damaged, or why the verification did not complete.
+    pub message: String,
+    /// When it finished, RFC 3339.
+    pub time: String,
+}
+
+/// Restores a stored backup into a new PVC.
+#[derive(CustomResource, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[kube(group = "openebs.io", version = "v1alpha1", kind = "VolumeRestore", plural = "volumerestores")]
+#[kube(namespaced, status = "VolumeRestoreStatus")]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct VolumeRestoreSpec {
+    #[serde(flatten)]
+    base: super::VolumeRestoreSpec,
+    /// Restore what is readable and list the rest in the status, instead of failing at the first damage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skip_damaged: Option<bool>,
+}
+
+/// The progress and result of a restore.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct VolumeRestoreStatus {
+    #[serde(flatten)]
+    base: super::VolumeRestoreStatus,
+    /// With `skipDamaged`: how much of the volume may differ from the backup's snapshot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub damaged_bytes: Option<i64>,
+    /// Up to 64 ranges, as OFFSET+LENGTH in bytes, that include all of it. They hold zeroes or older data.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub damaged_ranges: Vec<String>,
+}
+
+/// Creates VolumeBackups or VolumeSnapshots, and deletes old ones.
+#[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[kube(group = "openebs.io", version = "v1alpha1", kind = "VolumeSchedule", plural = "volumeschedules")]
+#[kube(namespaced, status = "VolumeScheduleStatus")]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct VolumeScheduleSpec {
+    #[serde(flatten)]
+    base: super::VolumeScheduleSpec,
+    /// A cron expression. The first backup of each volume at or after each of its times is a full one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 256))]
+    pub full_schedule: Option<String>,
+    /// A cron expression. At each of its times, the newest completed backup of each volume is verified.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 256))]
+    pub verify_schedule: Option<String>,
+}
+
+/// When a schedule runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct VolumeScheduleStatus {
+    #[serde(flatten)]
+    base: super::VolumeScheduleStatus,
+    /// The scheduled time of the last round of verifications, RFC 3339.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_verify_time: Option<String>,
+}
+
+/// The definition of `Base`, with the fields that `Extended` adds to its spec and status.
+pub(in crate::k8s) fn crd<Base: CustomResourceExt, Extended: CustomResourceExt>() -> CustomResourceDefinition {
+    fn fields<'a>(
+        crd: &'a mut CustomResourceDefinition,
+        part: &str,
+    ) -> Option<&'a mut BTreeMap<String, JSONSchemaProps>> {
+        let schema = crd.spec.versions.first_mut()?.schema.as_mut()?.open_api_v3_schema.as_mut()?;
+        schema.properties.as_mut()?.get_mut(part)?.properties.as_mut()
+    }
+    let (mut base, mut extended) = (Base::crd(), Extended::crd());
+    for part in ["spec", "status"] {
+        if let (Some(old), Some(new)) = (fields(&mut base, part), fields(&mut extended, part)) {
+            new.append(old);
+            std::mem::swap(old, new);
+        }
+    }
+    base
+}
