@@ -7,12 +7,11 @@
 //! {"volumes": [{"volume": "9b1d…-uuid", "name": "db", "iqn": "iqn.2016-09.com.openebs.cstor:db", "blocks": 262144,
 //!               "replicas": [{"pool": "6f0c…-uuid", "endpoint": "pool-a.storage.svc:7000"}]}]}
 //! ```
-//! Ids are uuids, endpoints `host:port` or `unix:/path`, `blocks` counts 4 KiB. Fields that are not known are passed over: a
-//! newer control plane may write more. A volume may also have the I/O limits `maxIOPS` and `maxMiBPerSecond`, which only this
-//! file sets.
+//! Ids are UUIDs, endpoints are `host:port` or `unix:/path`, and `blocks` counts 4 KiB. A volume may also have `readOnly`, and
+//! the I/O limits `maxIOPS` and `maxMiBPerSecond`, which only this file sets. An unknown key gets a warning, because a newer
+//! control plane may write more. One that looks like a restriction makes the file invalid.
 //!
-//! A hint is never needed and never the last word: a missing file is no hint, a malformed one is an error in the log, and the
-//! process starts either way and waits to be told.
+//! A hint is optional. After a missing or invalid file, the process logs it, starts, and waits for the control plane.
 
 use std::collections::HashMap;
 use std::io::ErrorKind;
@@ -20,10 +19,31 @@ use std::path::{Path, PathBuf};
 
 use ballast_api::control::{Peer as WirePeer, TargetVolume};
 use ballast_api::{IoLimits, PoolId, VolumeId};
+use ballast_input::{KeyError, Keys, WarningLog, Warnings, json, text};
 use ballast_rpc::{Endpoint, EndpointError};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+
+/// Enough for 10,000 volumes.
+const MAX_BYTES: usize = 16 << 20;
+
+const READ_ONLY: &str = "readOnly";
+const RESTRICTIONS: &[&str] =
+    &[READ_ONLY, "ro", "protect", "iops", IoLimits::IOPS_KEY, IoLimits::MIB_PER_SECOND_KEY, "chap", "initiators"];
+const PERMISSIONS: &[&str] = &["writable", "readWrite", "rw"];
+const PEERS_FILE: Keys = Keys::new("key", &["peers"]);
+const VOLUMES_FILE: Keys = Keys::new("key", &["volumes"]).safety(RESTRICTIONS).permissions(PERMISSIONS);
+const PEER_KEYS: Keys = Keys::new("key", &["pool", "endpoint"]).safety(RESTRICTIONS).permissions(PERMISSIONS);
+const VOLUME_KEYS: Keys = Keys::new(
+    "key",
+    &["volume", "name", "iqn", "blocks", "replicas", READ_ONLY, IoLimits::IOPS_KEY, IoLimits::MIB_PER_SECOND_KEY],
+)
+.safety(RESTRICTIONS)
+.permissions(PERMISSIONS);
+
+/// A process has one file, which it may read every second.
+static WARNINGS: WarningLog = WarningLog::new();
 
 /// A file that gives no hint.
 #[derive(Debug, thiserror::Error)]
@@ -44,6 +64,8 @@ enum HintError {
         /// Where and why.
         source: serde_json::Error,
     },
+    #[error("{}: {source}", path.display())]
+    Key { path: PathBuf, source: KeyError },
     /// An address is wrong.
     #[error("{}: {source}", path.display())]
     Endpoint {
@@ -65,6 +87,35 @@ struct PeersFile {
 #[derive(Deserialize)]
 struct VolumesFile {
     volumes: Vec<Volume>,
+}
+
+trait HintFile: DeserializeOwned {
+    /// Rewrites keys and values in their standard spelling.
+    fn normalize(file: &mut Value, warnings: &mut Warnings) -> Result<(), KeyError>;
+}
+
+impl HintFile for PeersFile {
+    fn normalize(file: &mut Value, warnings: &mut Warnings) -> Result<(), KeyError> {
+        PEERS_FILE.normalize(file, warnings)?;
+        json::items(file, "peers").try_for_each(|peer| PEER_KEYS.normalize(peer, warnings))
+    }
+}
+
+impl HintFile for VolumesFile {
+    fn normalize(file: &mut Value, warnings: &mut Warnings) -> Result<(), KeyError> {
+        VOLUMES_FILE.normalize(file, warnings)?;
+        for volume in json::items(file, "volumes") {
+            VOLUME_KEYS.normalize(volume, warnings)?;
+            json::items(volume, "replicas").try_for_each(|peer| PEER_KEYS.normalize(peer, warnings))?;
+            if let Some(flag) = volume.get(READ_ONLY).and_then(json::flag) {
+                volume[READ_ONLY] = flag.into();
+            }
+            if let Some(blocks) = volume.get("blocks").and_then(json::number) {
+                volume["blocks"] = blocks.into();
+            }
+        }
+        Ok(())
+    }
 }
 
 #[derive(Deserialize)]
@@ -127,7 +178,7 @@ fn read_limits(path: &Path) -> Result<Option<HashMap<VolumeId, IoLimits>>, HintE
 fn limits_of(path: &Path, volume: &Volume) -> Result<IoLimits, HintError> {
     let limit = |key: &'static str, value: Option<&Value>| {
         let Some(value) = value else { return Ok(None) };
-        match value.as_u64().and_then(|number| u32::try_from(number).ok()) {
+        match json::number(value).and_then(|number| u32::try_from(number).ok()) {
             Some(number @ 1..=IoLimits::MAX) => Ok(Some(number)),
             _ => Err(HintError::Limit {
                 path: path.to_owned(),
@@ -157,7 +208,7 @@ fn wire(path: &Path, volume: Volume) -> Result<TargetVolume, HintError> {
         volume: volume.volume.to_bytes(),
         replicas: volume.replicas.iter().map(replica).collect::<Result<_, _>>()?,
         name: volume.name,
-        iqn: volume.iqn,
+        iqn: volume.iqn.to_lowercase(),
         blocks: volume.blocks,
         read_only: volume.read_only,
         closed: false,
@@ -177,7 +228,7 @@ fn told<T>(path: Option<&Path>, read: impl FnOnce(&Path) -> Result<Option<T>, Hi
             Some(hint)
         }
         Ok(None) => {
-            tracing::info!(file = %path.display(), "no hints: the file does not exist");
+            tracing::warn!(file = %path.display(), "the file does not exist; waiting for the control plane");
             None
         }
         Err(error) => {
@@ -188,13 +239,18 @@ fn told<T>(path: Option<&Path>, read: impl FnOnce(&Path) -> Result<Option<T>, Hi
 }
 
 /// `None`: there is no such file.
-fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, HintError> {
-    let text = match std::fs::read(path) {
+fn read<T: HintFile>(path: &Path) -> Result<Option<T>, HintError> {
+    let text = match text::read(path, MAX_BYTES) {
         Ok(text) => text,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(HintError::Read { path: path.to_owned(), source }),
     };
-    serde_json::from_slice(&text).map(Some).map_err(|source| HintError::Form { path: path.to_owned(), source })
+    let malformed = |source| HintError::Form { path: path.to_owned(), source };
+    let (mut file, mut warnings) = (json::parse(&text).map_err(malformed)?, Warnings::default());
+    let normalized = T::normalize(&mut file, &mut warnings);
+    WARNINGS.report(path, warnings);
+    normalized.map_err(|source| HintError::Key { path: path.to_owned(), source })?;
+    serde_json::from_value(file).map(Some).map_err(malformed)
 }
 
 #[cfg(test)]
@@ -254,6 +310,47 @@ mod tests {
             assert!(error.contains(&format!("{key} of volume db is {value}")), "{error}");
             assert_eq!(limits(file.path()), None);
         }
+    }
+
+    fn volumes_with(fields: &str) -> String {
+        format!(
+            r#"{{"volumes": [{{"volume": "{VOLUME}", "name": "db", "iqn": "iqn.a", "blocks": 1, "replicas": [], {fields}}}]}}"#
+        )
+    }
+
+    #[test]
+    fn spelling_does_not_change_a_volume() {
+        let clean = volumes_with(r#""readOnly": true, "maxIOPS": 5"#);
+        let read = |text: &str| (volumes(Some(file(text).path())), limits(file(text).path()));
+        assert!(read(&clean).0.unwrap()[0].read_only);
+        for (from, to) in [
+            ("readOnly", "readonly"),
+            ("readOnly", "read_only"),
+            ("maxIOPS", "maxIops"),
+            ("true", r#"" True""#),
+            (": 5", r#": "5""#),
+            ("iqn.a", " IQN.A "),
+            (r#"{"volumes"#, "\u{feff}{\"Volumes"),
+        ] {
+            assert_eq!(read(&clean.replace(from, to)), read(&clean), "{to}");
+        }
+    }
+
+    #[test]
+    fn a_volume_is_not_served_without_a_restriction_that_it_may_have() {
+        for fields in
+            [r#""readOnyl": true"#, r#""writable": false"#, r#""maxIOP": 5"#, r#""readOnly": true, "readOnly": false"#]
+        {
+            let error = read_volumes(file(&volumes_with(fields)).path()).unwrap_err().to_string();
+            assert!(error.contains(fields.split('"').nth(1).unwrap()), "{error}");
+        }
+    }
+
+    #[test]
+    fn an_oversized_file_is_refused() {
+        let large = file("");
+        large.as_file().set_len(1 << 40).unwrap();
+        assert!(read_volumes(large.path()).unwrap_err().to_string().contains("exceeds the limit"));
     }
 
     #[test]

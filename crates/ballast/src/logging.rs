@@ -1,6 +1,6 @@
 //! Logs: to standard error, by `tracing`. `--log-level` or `RUST_LOG` chooses what is said.
 
-use std::io::IsTerminal as _;
+use std::io::{IsTerminal as _, Write as _};
 
 use clap::ValueEnum;
 use tracing_subscriber::EnvFilter;
@@ -26,6 +26,7 @@ pub(crate) struct LogError {
 pub(crate) fn start(level: Option<&str>, format: LogFormat, default: &str) -> Result<(), LogError> {
     let from_env = std::env::var(EnvFilter::DEFAULT_ENV).ok().filter(|filter| !filter.trim().is_empty());
     let filter = level.map(str::to_owned).or(from_env).unwrap_or_else(|| default.to_owned());
+    let (filter, suspects) = standard(&filter);
     let env_filter = EnvFilter::try_new(&filter).map_err(|source| LogError { filter, source })?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(env_filter)
@@ -37,5 +38,41 @@ pub(crate) fn start(level: Option<&str>, format: LogFormat, default: &str) -> Re
         LogFormat::Text => builder.init(),
         LogFormat::Json => builder.json().init(),
     }
+    for word in suspects {
+        // The filter itself may hide a warning.
+        _ = writeln!(
+            std::io::stderr(),
+            "ballast: log filter '{word}' is not a level, so it selects only a module of that name"
+        );
+    }
     Ok(())
+}
+
+/// Trims each directive, and corrects misspelt levels. A bare word that is no level names a module and hides all other
+/// messages, so it is returned too, unless it is one of Ballast's modules.
+fn standard(filter: &str) -> (String, Vec<String>) {
+    const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
+    let mut suspects = Vec::new();
+    let directive = |written| {
+        let written = ballast_input::text::trim(written);
+        let level = LEVELS.into_iter().find(|level| ballast_input::fold(written).starts_with(level));
+        let is_word = !written.is_empty() && written.chars().all(|each| each.is_ascii_alphabetic());
+        if is_word && level.is_none() && written != "ballast" {
+            suspects.push(written.to_owned());
+        }
+        level.filter(|_| is_word).unwrap_or(written)
+    };
+    let filter = filter.split(',').map(directive).collect::<Vec<_>>().join(",");
+    (filter, suspects)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_misspelt_level_does_not_silence_the_log() {
+        assert_eq!(standard(" Warning, ballast_pool=info"), (String::from("warn,ballast_pool=info"), Vec::new()));
+        assert_eq!(standard("verbose,ballast").1, ["verbose"]);
+    }
 }

@@ -6,6 +6,7 @@
 
 mod cli;
 mod commands;
+mod environment;
 mod hints;
 mod logging;
 mod memory;
@@ -16,7 +17,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, Parser as _};
+use clap::CommandFactory as _;
 
 use crate::cli::kubectl::Plugin;
 
@@ -31,12 +32,12 @@ fn main() -> ExitCode {
         let mut words = std::env::args_os();
         let program = PathBuf::from(words.next().unwrap_or_default());
         match program.file_name().and_then(|name| name.to_str()) {
-            Some("kubectl-ballast") => commands::run(Plugin::parse().into()),
+            Some("kubectl-ballast") => commands::run(cli::parse::<Plugin>().into()),
             Some("kubectl_complete-ballast") => {
                 let words: Vec<String> = words.map(|word| word.to_string_lossy().into_owned()).collect();
                 Ok(output::print(&ballast_kubectl::complete::reply(Plugin::command(), &words))?)
             }
-            _ => commands::run(cli::Cli::parse()),
+            _ => commands::run(cli::parse()),
         }
     };
     match run() {

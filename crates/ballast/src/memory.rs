@@ -2,8 +2,6 @@
 
 use std::path::Path;
 
-use ballast_local::size::{ByteSize, SizeError};
-
 /// The share of the memory that is for recently written blocks when nothing is said: what a file server's page cache
 /// would take at least, and little enough for a machine that does other work.
 const CACHE_SHARE: u64 = 8;
@@ -43,11 +41,6 @@ fn limit_file(cgroup: &str) -> Option<std::path::PathBuf> {
     Some(Path::new("/sys/fs/cgroup").join(group.trim_start_matches('/')).join("memory.max"))
 }
 
-/// A size, or `0` for none.
-pub(crate) fn parse_cache(text: &str) -> Result<u64, SizeError> {
-    if text.trim() == "0" { Ok(0) } else { text.parse::<ByteSize>().map(|size| size.0) }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -62,12 +55,5 @@ mod tests {
         assert_eq!(limit_file("3:memory:/x\n"), None);
         let cache = default_cache();
         assert!(cache > 1 << 20, "{cache}");
-    }
-
-    #[test]
-    fn cache_sizes() {
-        assert_eq!(parse_cache("0"), Ok(0));
-        assert_eq!(parse_cache("64Mi"), Ok(64 << 20));
-        assert!(parse_cache("much").is_err());
     }
 }

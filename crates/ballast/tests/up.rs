@@ -1,7 +1,7 @@
 //! `ballast up` with its real children: start, use, kill, start again, stop.
 
-use std::io::{BufRead as _, BufReader};
-use std::net::{Ipv4Addr, TcpListener};
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -181,4 +181,66 @@ fn a_deep_data_directory_and_a_fractional_size_are_accepted() {
     let _up = up(&dir, &portal.to_string(), &["--volume", "demo=0.01Gi"]);
     wait_healthy(&dir);
     assert_eq!(status(&dir)["volumes"][0]["size_bytes"], 2622 * 4096);
+}
+
+/// Opens more connections than the servers below have descriptors. Every other one starts a request.
+fn idle_sockets(address: &str) -> Vec<TcpStream> {
+    let open = |number: usize| {
+        let mut socket = TcpStream::connect(address).expect("the server listens");
+        _ = socket.write_all(&b"P"[..number % 2]);
+        socket
+    };
+    (0..160).map(open).collect()
+}
+
+fn with_descriptors(limits: &str, data_dir: &Path, args: &[&str], log: &Path) -> Up {
+    let mut command = Command::new("prlimit");
+    command.arg(format!("--nofile={limits}")).arg(env!("CARGO_BIN_EXE_ballast")).args(args);
+    command.env("BALLAST_DATA_DIR", data_dir).env_remove("RUST_LOG").stdout(Stdio::null());
+    Up(command.stderr(std::fs::File::create(log).expect("a log file")).spawn().expect("prlimit runs"))
+}
+
+fn free_address() -> String {
+    TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|socket| socket.local_addr()).expect("a port").to_string()
+}
+
+#[test]
+fn a_pool_with_few_descriptors_serves_a_client_among_idle_sockets() {
+    let (temp, address) = (tempfile::tempdir().unwrap(), free_address());
+    let (device, log) = (format!("{}/a.img,size=128Mi", temp.path().display()), temp.path().join("log"));
+    let args = ["pool", "serve", "--name", "a", "--create", "--device", &device, "--listen", &address];
+    let mut pool = with_descriptors("64:128", temp.path(), &args, &log);
+    let responds = || run(temp.path(), &["pool", "list", "--at", &address]).0.then_some(());
+    until("the pool starts", responds);
+    let limits = std::fs::read_to_string(format!("/proc/{}/limits", pool.0.id())).unwrap();
+    assert!(
+        limits.lines().any(|line| line.split_whitespace().eq("Max open files 128 128 files".split(' '))),
+        "{limits}"
+    );
+
+    let _idle = idle_sockets(&address);
+    until("the pool responds", responds);
+    let text = std::fs::read_to_string(&log).unwrap();
+    assert!(text.contains("closing idle connections") && !text.contains("cannot accept"), "{text}");
+    assert!(text.lines().count() < 30, "{text}");
+    kill_process(Pid::from_child(&pool.0), Signal::TERM).unwrap();
+    assert!(until("the pool stops", || pool.0.try_wait().unwrap()).success());
+}
+
+#[test]
+fn the_dashboard_serves_a_client_among_idle_sockets() {
+    let (temp, address) = (tempfile::tempdir().unwrap(), free_address());
+    let _dashboard =
+        with_descriptors("1024", temp.path(), &["dashboard", "--listen", &address], &temp.path().join("log"));
+    until("the dashboard starts", || TcpStream::connect(&address).ok());
+    let _idle = idle_sockets(&address);
+    let mut client = TcpStream::connect(&address).unwrap();
+    write!(client, "GET / HTTP/1.1\r\nHost: {address}\r\n\r\n").unwrap();
+    assert_eq!(BufReader::new(client).lines().next().unwrap().unwrap(), "HTTP/1.1 200 OK");
+}
+
+#[test]
+fn help_fits_in_a_hundred_columns() {
+    let (_, help) = run(Path::new("unused"), &["pool", "serve", "--help"]);
+    assert!(help.contains("--device") && help.lines().all(|line| line.chars().count() <= 100), "{help}");
 }

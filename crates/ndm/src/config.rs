@@ -1,12 +1,17 @@
 //! The settings file `node-disk-manager.config`, in cStor's form: probes and filters, each with a state.
 //!
-//! What is not said keeps its default; keys that we do not know are accepted, so that a ConfigMap of any version of cStor's
-//! node disk manager can be used as it is.
+//! A filter that is not listed keeps its default. A file that may be meant to exclude a disk in a way that is not understood
+//! is refused, so that no such disk is offered.
+
+mod parse;
 
 use std::path::{Path, PathBuf};
 
-use serde::Deserialize;
+use ballast_input::{WarningLog, Warnings, text};
 
+use self::parse::split as words;
+
+const MAX_BYTES: usize = 1 << 20;
 const OS_DISKS: &str = "/,/etc/hosts,/boot";
 const VENDORS: &str = "CLOUDBYT,OpenEBS";
 const PATHS: &str = "loop,/dev/fd0,/dev/sr0,/dev/ram,/dev/dm-,/dev/md,/dev/rbd,/dev/zd,/dev/nbd,/dev/drbd";
@@ -81,105 +86,24 @@ pub enum ConfigError {
     },
 }
 
-#[derive(Deserialize)]
-struct Raw {
-    #[serde(default)]
-    probeconfigs: Option<Vec<Entry>>,
-    #[serde(default)]
-    filterconfigs: Option<Vec<Entry>>,
-}
-
-#[derive(Deserialize)]
-struct Entry {
-    key: String,
-    #[serde(default)]
-    state: Option<State>,
-    #[serde(default)]
-    include: Option<Words>,
-    #[serde(default)]
-    exclude: Option<Words>,
-}
-
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum State {
-    Plain(bool),
-    Quoted(String),
-}
-
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum Words {
-    One(String),
-    Many(Vec<String>),
-}
-
-impl Words {
-    fn list(self) -> Vec<String> {
-        match self {
-            Self::One(text) => words(&text),
-            Self::Many(list) => list.iter().flat_map(|text| words(text)).collect(),
-        }
-    }
-}
-
-fn words(list: &str) -> Vec<String> {
-    list.split(',').map(str::trim).filter(|word| !word.is_empty()).map(str::to_owned).collect()
-}
-
 impl Config {
-    /// Reads a file; without one, the defaults.
+    /// Reads a file, and logs what has no effect. Without a file, returns the defaults.
     pub fn load(path: Option<&Path>) -> Result<Self, ConfigError> {
         let Some(path) = path else { return Ok(Self::default()) };
-        let text =
-            std::fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-        Self::parse(&text).map_err(|why| ConfigError::Parse { path: path.to_owned(), why })
+        let text = text::read(path, MAX_BYTES).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
+        let mut warnings = Warnings::default();
+        let parsed = parse::parse(&text, &mut warnings).and_then(|config| {
+            // It may have been truncated, or be an empty key of the ConfigMap.
+            config.ok_or_else(|| String::from("the file is empty; write `filterconfigs: []` for the default filters"))
+        });
+        let config = parsed.map_err(|why| ConfigError::Parse { path: path.to_owned(), why })?;
+        WarningLog::new().report(path, warnings);
+        Ok(config)
     }
 
     /// Reads the text of a file; the error says what is wrong with it.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let mut config = Self::default();
-        let value: serde_json::Value = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
-        if value.is_null() || value.as_str() == Some("") {
-            return Ok(config);
-        }
-        let raw: Raw = serde_json::from_value(value).map_err(|error| error.to_string())?;
-        for entry in raw.probeconfigs.into_iter().flatten() {
-            let state = entry.enabled()?;
-            if entry.key == "smart-probe" {
-                config.smart = state;
-            }
-        }
-        for entry in raw.filterconfigs.into_iter().flatten() {
-            let enabled = entry.enabled()?;
-            let filter = match entry.key.as_str() {
-                "os-disk-exclude-filter" => &mut config.os_disks,
-                "vendor-filter" => &mut config.vendors,
-                "path-filter" => &mut config.paths,
-                _ => continue,
-            };
-            // As in cStor: a filter that is named has the lists that stand there, not the defaults.
-            *filter = Filter {
-                enabled,
-                include: entry.include.map(Words::list).unwrap_or_default(),
-                exclude: entry.exclude.map(Words::list).unwrap_or_default(),
-            };
-        }
-        Ok(config)
-    }
-}
-
-impl Entry {
-    fn enabled(&self) -> Result<bool, String> {
-        match &self.state {
-            None => Ok(true),
-            Some(State::Plain(state)) => Ok(*state),
-            Some(State::Quoted(text)) => text
-                .trim()
-                .to_ascii_lowercase()
-                .parse()
-                .map_err(|_| format!("state of '{}' is '{text}'; expected true or false", self.key)),
-        }
+        parse::parse(text, &mut Warnings::default()).map(Option::unwrap_or_default)
     }
 }
 
@@ -237,6 +161,50 @@ metaconfigs:
         let config = Config::parse("filterconfigs:\n- key: vendor-filter\n  state: false\n").unwrap();
         assert!(!config.vendors.enabled);
         assert_eq!(config.paths, Config::default().paths);
+    }
+
+    #[test]
+    fn spelling_does_not_change_the_filters() {
+        let clean = "filterconfigs:\n  - key: path-filter\n    state: true\n    exclude: \"loop,sdc\"\n";
+        assert_eq!(Config::parse(clean).unwrap().paths.exclude, ["loop", "sdc"]);
+        for (from, to) in [
+            ("path-filter", "Path-Filter"),
+            ("path-filter", "' path_filter'"),
+            ("filterconfigs", "\u{feff}filterConfigs"),
+            ("exclude", "EXCLUDE"),
+            ("loop,sdc", "loop sdc"),
+            ("loop,sdc", " loop ; sdc,"),
+            ("true", "'Yes'"),
+        ] {
+            assert_eq!(Config::parse(&clean.replace(from, to)), Config::parse(clean), "{to}");
+        }
+    }
+
+    #[test]
+    fn an_exclusion_that_is_not_understood_is_refused() {
+        for (text, part) in [
+            ("filterconfigs: [{key: path-filter, excludes: sdc}]", "\"excludes\" looks like a safety setting"),
+            ("filterconfigs: [{key: path-filter, exlcude: sdc}]", "nearest known name is exclude"),
+            ("filterconfigs: [{key: paht-filter, exclude: sdc}]", "nearest known name is path-filter"),
+            ("filterconfigs: [{key: path-filter, exclude: sdc}, {key: path-filter, exclude: sdd}]", "twice"),
+            ("filterconfigs: [{key: path-filter, exclude: '/dev/sd*'}]", "not patterns"),
+            ("filters: [{key: path-filter, exclude: sdc}]", "nearest known name is filterconfigs"),
+            ("probeconfigs: [{key: path-filter, exclude: sdc}]", "path-filter"),
+            ("{kind: ConfigMap, data: {}}", "whole ConfigMap"),
+        ] {
+            let error = Config::parse(text).unwrap_err();
+            assert!(error.contains(part), "{text:?}: {error}");
+        }
+        let empty = tempfile::NamedTempFile::new().unwrap();
+        assert!(Config::load(Some(empty.path())).unwrap_err().to_string().contains("empty"));
+    }
+
+    #[test]
+    fn what_has_no_effect_gets_a_warning() {
+        let mut warnings = Warnings::default();
+        parse::parse(CSTOR, &mut warnings).unwrap();
+        let [section, filter] = warnings.into_vec().try_into().unwrap();
+        assert!(section.contains("metaconfigs") && filter.contains("tomorrow-filter"), "{section}; {filter}");
     }
 
     #[test]

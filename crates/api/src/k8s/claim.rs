@@ -59,6 +59,29 @@ pub struct StoragePoolClaimSpec {
     pub pool_spec: PoolSpec,
 }
 
+impl StoragePoolClaimSpec {
+    /// A message for each field that asks for something that Ballast does not do.
+    pub fn ignored_fields(&self) -> Vec<String> {
+        let (pool, is_set) =
+            (&self.pool_spec, |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty()));
+        let fields = [
+            (pool.thick_provisioning == Some(true), "poolSpec.thickProvisioning", "volumes are always thin"),
+            (pool.over_provisioning == Some(false), "poolSpec.overProvisioning", "volumes are always thin"),
+            (is_set(&pool.cache_file), "poolSpec.cacheFile", "pools need no cache file"),
+            (self.min_pools.is_some_and(|count| count > 0), "minPools", "pools are created as devices appear"),
+            (is_set(&self.capacity), "capacity", "the whole device is used"),
+            (is_set(&self.format), "format", "pools have no file system"),
+            (is_set(&self.mountpoint), "mountpoint", "pools have no file system"),
+            (is_set(&self.path), "path", "devices come from the node disk manager"),
+        ];
+        fields
+            .into_iter()
+            .filter(|(set, ..)| *set)
+            .map(|(_, field, why)| format!("{field} is ignored: {why}"))
+            .collect()
+    }
+}
+
 /// Devices by name of their Disk object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -93,4 +116,20 @@ pub struct StoragePoolClaimStatus {
     /// Why there are fewer pools than wanted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_fields_that_ask_for_other_behaviour_are_reported() {
+        let ignored = |pool| {
+            let spec = serde_json::json!({"type": "sparse", "poolSpec": pool});
+            serde_json::from_value::<StoragePoolClaimSpec>(spec).unwrap().ignored_fields()
+        };
+        assert_eq!(ignored(serde_json::json!({"thickProvisioning": false, "overProvisioning": true})), [""; 0]);
+        let thick = ignored(serde_json::json!({"thickProvisioning": true}));
+        assert_eq!(thick, ["poolSpec.thickProvisioning is ignored: volumes are always thin"]);
+    }
 }

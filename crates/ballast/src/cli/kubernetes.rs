@@ -22,8 +22,8 @@ pub(super) fn parse_metrics_address(text: &str) -> Result<SocketAddr, String> {
         let (host, port) = text.strip_prefix('[')?.split_once("]:")?;
         Some(SocketAddr::from((host.parse::<Ipv4Addr>().ok()?, port.parse::<u16>().ok()?)))
     };
-    let address = text.parse::<SocketAddr>().ok().or_else(bracketed).filter(|address| address.port() != 0);
-    address.ok_or_else(|| String::from("expected an IP address and a port other than 0, for example 127.0.0.1:9500"))
+    let address = bracketed().or_else(|| super::values::address(text).ok()).filter(|address| address.port() != 0);
+    address.ok_or_else(|| String::from("expected an address and a port other than 0, for example 127.0.0.1:9500"))
 }
 
 #[derive(Debug, Args)]

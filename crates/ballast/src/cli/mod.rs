@@ -11,6 +11,7 @@ mod pool;
 pub(crate) mod repository;
 mod target;
 mod up;
+pub(crate) mod values;
 mod volume;
 
 use std::path::PathBuf;
@@ -24,6 +25,12 @@ pub(crate) use self::target::*;
 pub(crate) use self::up::*;
 pub(crate) use self::volume::*;
 use crate::logging::LogFormat;
+
+/// Parses the process's arguments, or exits with the help or an error.
+pub(crate) fn parse<T: Parser>() -> T {
+    let mut command = values::lenient(T::command());
+    T::from_arg_matches(&command.get_matches_mut()).unwrap_or_else(|error| error.format(&mut command).exit())
+}
 
 /// Replicated block storage. Each volume is a Raft log, and each block is written once.
 #[derive(Debug, Parser)]
@@ -98,7 +105,16 @@ mod tests {
 
     #[test]
     fn the_command_line_is_consistent() {
-        Cli::command().debug_assert();
+        values::lenient(Cli::command()).debug_assert();
+    }
+
+    #[test]
+    fn keywords_ignore_letter_case() {
+        let matches = values::lenient(Cli::command()).get_matches_from(["ballast", "status", "-o", "JSON"]);
+        let Command::Status(args) = <Cli as clap::FromArgMatches>::from_arg_matches(&matches).unwrap().command else {
+            panic!()
+        };
+        assert_eq!(args.output, crate::output::Format::Json);
     }
 
     #[test]

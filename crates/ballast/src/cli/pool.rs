@@ -2,13 +2,14 @@
 
 use std::path::PathBuf;
 
+use ballast_input::fold;
 use ballast_local::report::ScrubAction;
 use ballast_local::size::ByteSize;
 use ballast_pool::DeviceConfig;
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::common::{DataDirArg, ReadArgs, RuntimeArgs};
-use crate::memory::parse_cache;
+use super::values;
 use crate::output::Format;
 
 #[derive(Debug, Subcommand)]
@@ -134,7 +135,7 @@ pub(crate) struct PoolGrowArgs {
     /// Name of a local pool (for example pool-0), or the endpoint of any other pool (unix:PATH or ADDRESS:PORT)
     pub(crate) pool: String,
     /// Add a sparse file of this size to a local pool
-    #[arg(long)]
+    #[arg(long, value_parser = values::size)]
     pub(crate) size: Option<ByteSize>,
     /// Add this blank device to a pool given by endpoint; repeatable. Pass it at every later start of
     /// the pool. With size=, a missing file is created. A mirrored pool needs complete mirrors
@@ -157,9 +158,10 @@ impl std::str::FromStr for DeviceArg {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (path, size) = match text.rsplit_once(",size=") {
-            Some((path, size)) => (path, Some(size.parse::<ByteSize>().map_err(|error| error.to_string())?)),
-            None => (text, None),
+        let (path, size) = match text.rsplit_once(',').and_then(|(path, option)| Some((path, option.split_once('=')?)))
+        {
+            Some((path, (key, size))) if fold(key) == "size" => (path, Some(values::size(size)?)),
+            _ => (text, None),
         };
         if path.is_empty() {
             return Err("the device path is empty; use PATH or PATH,size=10Gi".to_owned());
@@ -219,19 +221,19 @@ pub(crate) struct PoolServeArgs {
     #[arg(long, value_name = "FILE")]
     pub(crate) peers: Option<PathBuf>,
     /// Cache for recently used blocks; 0 disables it [default: 1/8 of memory]
-    #[arg(long, value_name = "SIZE", value_parser = parse_cache)]
+    #[arg(long, value_name = "SIZE", value_parser = values::size_or_zero)]
     pub(crate) cache: Option<u64>,
     /// Read through the kernel's page cache instead of directly. This costs CPU time, but can help slow disks
     #[arg(long, env = "BALLAST_PAGE_CACHE")]
     pub(crate) page_cache: bool,
     /// Cache for block maps; maps that do not fit are read from the devices
-    #[arg(long, value_name = "SIZE", default_value = "64Mi")]
+    #[arg(long, value_name = "SIZE", default_value = "64Mi", value_parser = values::size)]
     pub(crate) map_memory: ByteSize,
     /// Memory for log entries retained for lagging replicas [default: 1/4 of memory]
-    #[arg(long, value_name = "SIZE")]
+    #[arg(long, value_name = "SIZE", value_parser = values::size)]
     pub(crate) log_memory: Option<ByteSize>,
     /// Combined rate limit of all rebuilds that this pool sends, in bytes per second
-    #[arg(long, value_name = "SIZE", default_value = "128Mi", env = "BALLAST_REBUILD_RATE")]
+    #[arg(long, value_name = "SIZE", default_value = "128Mi", env = "BALLAST_REBUILD_RATE", value_parser = values::size)]
     pub(crate) rebuild_rate: ByteSize,
     /// Stop growing sparse files while less than this percentage of their file system is free
     #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=90))]
@@ -243,7 +245,7 @@ pub(crate) struct PoolServeArgs {
     #[arg(long, value_name = "DAYS", default_value = "14", value_parser = clap::value_parser!(u16).range(0..=3650))]
     pub(crate) scrub_every: u16,
     /// Scrub rate limit in bytes per second; 0 means unlimited
-    #[arg(long, value_name = "SIZE", default_value = "32Mi", value_parser = parse_cache)]
+    #[arg(long, value_name = "SIZE", default_value = "32Mi", value_parser = values::size_or_zero)]
     pub(crate) scrub_rate: u64,
     #[command(flatten)]
     pub(crate) metrics: super::MetricsArg,

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use super::common::RuntimeArgs;
+use super::values;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TargetCommand {
@@ -16,10 +17,10 @@ pub(crate) enum TargetCommand {
 #[derive(Debug, Args)]
 pub(crate) struct TargetServeArgs {
     /// Listen address for initiators; repeatable for multipath
-    #[arg(long = "portal", required = true, value_name = "ADDRESS:PORT")]
+    #[arg(long = "portal", required = true, value_name = "ADDRESS:PORT", value_parser = values::address)]
     pub(crate) portals: Vec<SocketAddr>,
     /// Address to report in discovery instead of the one connected to, for example that of a Service
-    #[arg(long, value_name = "ADDRESS:PORT")]
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = values::address)]
     pub(crate) advertise: Option<SocketAddr>,
     /// Directory of CHAP credentials, in the files node.session.auth.username and .password; add
     /// .username_in and .password_in for mutual CHAP, and discovery.sendtargets.auth.* for discovery.
@@ -45,7 +46,7 @@ pub(crate) struct TargetServeArgs {
     #[arg(long, value_name = "FILE")]
     pub(crate) volumes: Option<PathBuf>,
     /// Serve Prometheus metrics at /metrics on this address, for example 0.0.0.0:9500 [default: disabled]
-    #[arg(long, value_name = "ADDRESS:PORT")]
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = values::address)]
     pub(crate) metrics: Option<SocketAddr>,
     #[command(flatten)]
     pub(crate) runtime: RuntimeArgs,
@@ -55,7 +56,7 @@ pub(crate) struct TargetServeArgs {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TargetRules {
     /// Allow only this initiator to log in; repeatable [default: all]
-    #[arg(long = "initiator", value_name = "IQN")]
+    #[arg(long = "initiator", value_name = "IQN", value_parser = values::initiator)]
     pub(crate) initiators: Vec<String>,
     /// How long I/O waits for a quorum before it fails and the initiator retries. Linux abandons a
     /// session after 120 seconds

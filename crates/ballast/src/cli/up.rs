@@ -10,7 +10,7 @@ use clap::Args;
 use super::common::{BusyPollArg, DataDirArg};
 use super::kubernetes::parse_metrics_address;
 use super::target::TargetRules;
-use crate::memory::parse_cache;
+use super::values;
 
 #[derive(Debug, Args)]
 pub(crate) struct UpArgs {
@@ -21,7 +21,7 @@ pub(crate) struct UpArgs {
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub(crate) pools: Option<u32>,
     /// Size of each new pool's sparse file [default: 10Gi]
-    #[arg(long, value_name = "SIZE")]
+    #[arg(long, value_name = "SIZE", value_parser = values::size)]
     pub(crate) pool_size: Option<ByteSize>,
     /// Replica count of each new volume [default: 3, or the number of pools if lower]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=5))]
@@ -33,7 +33,7 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "NAME")]
     pub(crate) read_only: Vec<VolumeName>,
     /// Listen address of the iSCSI target; repeatable for multipath
-    #[arg(long = "portal", default_value = "127.0.0.1:3260", value_name = "ADDRESS:PORT")]
+    #[arg(long = "portal", default_value = "127.0.0.1:3260", value_name = "ADDRESS:PORT", value_parser = values::address)]
     pub(crate) portals: Vec<SocketAddr>,
     /// Directory of CHAP credentials, in the files node.session.auth.username and .password; add
     /// .username_in and .password_in for mutual CHAP, and discovery.sendtargets.auth.* for discovery.
@@ -41,12 +41,12 @@ pub(crate) struct UpArgs {
     #[arg(long, env = "BALLAST_CHAP_DIR", value_name = "DIR")]
     pub(crate) chap: Option<PathBuf>,
     /// Run a standby target on this address, which takes over if the first target fails
-    #[arg(long, value_name = "ADDRESS:PORT")]
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = values::address)]
     pub(crate) standby: Option<SocketAddr>,
     #[command(flatten)]
     pub(crate) rules: TargetRules,
     /// Cache for recently written blocks, divided among all pools; 0 disables it [default: 1/8 of memory]
-    #[arg(long, value_name = "SIZE", value_parser = parse_cache)]
+    #[arg(long, value_name = "SIZE", value_parser = values::size_or_zero)]
     pub(crate) cache: Option<u64>,
     /// Refuse new writes while pool usage exceeds this percentage; 100 refuses them only when the pool is full
     #[arg(long, value_name = "PERCENT", default_value = "85", value_parser = clap::value_parser!(u8).range(1..=100))]
@@ -57,7 +57,7 @@ pub(crate) struct UpArgs {
         value_parser = parse_metrics_address)]
     pub(crate) metrics: Option<SocketAddr>,
     /// Serve the read-only web dashboard on this address [default without a value: 127.0.0.1:8260]
-    #[arg(long, value_name = "ADDRESS:PORT", num_args = 0..=1, default_missing_value = ballast_dashboard::DEFAULT_ADDRESS)]
+    #[arg(long, value_name = "ADDRESS:PORT", num_args = 0..=1, default_missing_value = ballast_dashboard::DEFAULT_ADDRESS, value_parser = values::address)]
     pub(crate) dashboard: Option<SocketAddr>,
     #[command(flatten)]
     pub(crate) busy_poll: BusyPollArg,
@@ -79,7 +79,7 @@ impl std::str::FromStr for VolumeArg {
         let (name, size) = text
             .split_once('=')
             .ok_or_else(|| format!("'{text}' is not of the form NAME=SIZE, for example demo=1Gi"))?;
-        let name = name.parse::<VolumeName>().map_err(|error| error.to_string())?;
-        Ok(Self { name, size: size.parse::<ByteSize>().map_err(|error| error.to_string())? })
+        let name = name.trim().parse::<VolumeName>().map_err(|error| error.to_string())?;
+        Ok(Self { name, size: values::size(size)? })
     }
 }

@@ -5,6 +5,7 @@ use ballast_local::size::ByteSize;
 use clap::{Args, Subcommand};
 
 use super::common::{DataDirArg, ReadArgs};
+use super::values;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum VolumeCommand {
@@ -52,6 +53,7 @@ pub(crate) struct VolumeCreateArgs {
     /// Volume name: 1 to 63 characters from a-z, 0-9 and '-'
     pub(crate) name: VolumeName,
     /// Volume size, for example 20Gi
+    #[arg(value_parser = values::size)]
     pub(crate) size: ByteSize,
     /// Number of replicas, each in a different pool [default: 3, or the number of pools if lower]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=5))]
@@ -65,6 +67,7 @@ pub(crate) struct VolumeGrowArgs {
     /// Volume name
     pub(crate) name: VolumeName,
     /// New size, for example 40Gi
+    #[arg(value_parser = values::size)]
     pub(crate) size: ByteSize,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,

@@ -57,6 +57,8 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         _ => "warn",
     };
     logging::start(cli.log_level.as_deref(), cli.log_format, default)?;
+    crate::environment::check()?;
+    ballast_rpc::accept::raise_descriptor_limit();
     // The operator issues its own credentials; the directory in its pod is for `kubectl exec`.
     if let Some(directory) = cli.tls_dir.as_deref().filter(|_| !matches!(cli.command, Command::Operator(_))) {
         ballast_rpc::tls::watch_directory(directory)?;

@@ -20,6 +20,7 @@ pub(super) async fn run(args: UpArgs, child_args: Vec<OsString>) -> anyhow::Resu
     let mut signals = StopSignals::new().map_err(failed("install signal handlers"))?;
     let dir = DataDir::new(&args.dir.data_dir)?;
     let default_dir = args.dir.data_dir == Path::new("./ballast-data");
+    let read_only = args.read_only;
     let options = UpOptions {
         program,
         child_args,
@@ -27,7 +28,7 @@ pub(super) async fn run(args: UpArgs, child_args: Vec<OsString>) -> anyhow::Resu
         pool_size: args.pool_size,
         replicas: args.replicas,
         volumes: args.volumes.into_iter().map(|volume| (volume.name, volume.size)).collect(),
-        read_only: args.read_only,
+        read_only: read_only.clone(),
         cache: args.cache.unwrap_or_else(memory::default_cache),
         read_only_percent: args.read_only_percent,
         target: TargetOptions {
@@ -59,7 +60,13 @@ pub(super) async fn run(args: UpArgs, child_args: Vec<OsString>) -> anyhow::Resu
     let running = Running::start_with(&dir, &pools, options, &|name| super::exporter::child_args(&metrics, name))?;
     let bring_up = async {
         running.bring_up(initialized).await?;
-        let block = address::address_block(&running.status().await, dir.root(), default_dir);
+        let status = running.status().await;
+        let volumes = || status.volumes.iter().map(|volume| volume.name.as_str());
+        for name in read_only.iter().filter(|name| !volumes().any(|volume| volume == name.as_str())) {
+            let nearest = ballast_input::nearest(name.as_str(), volumes()).unwrap_or("none");
+            tracing::warn!("--read-only {name} has no effect until that volume exists; the nearest name is {nearest}");
+        }
+        let block = address::address_block(&status, dir.root(), default_dir);
         print(&block).unwrap_or_else(|error| tracing::debug!(%error, "cannot print the addresses"));
         if let Some(address) = args.dashboard {
             dashboard::start_beside_up(address, &dir);

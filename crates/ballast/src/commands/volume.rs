@@ -46,14 +46,14 @@ pub(super) async fn grow(args: VolumeGrowArgs) -> anyhow::Result<()> {
 
 pub(super) async fn delete(args: VolumeDeleteArgs) -> anyhow::Result<()> {
     let dir = DataDir::new(&args.dir.data_dir)?;
+    let report = super::read::report(&args.dir).await?;
+    let volume = report.volumes.iter().find(|volume| volume.name == args.name.as_str());
+    let sessions = volume.and_then(|volume| volume.sessions).unwrap_or(0);
     if !args.yes {
-        let report = super::read::report(&args.dir).await?;
-        let volume = report.volumes.iter().find(|volume| volume.name == args.name.as_str());
         let Some(volume) = volume else { bail!("there is no volume {}; see `ballast volume list`", args.name) };
         if !io::stdin().is_terminal() {
             bail!("deleting volume {} destroys all its data; add --yes to confirm without a terminal", args.name);
         }
-        let sessions = volume.sessions.unwrap_or(0);
         write!(
             io::stderr(),
             "Delete volume {} ({}, {sessions} initiators connected) and all its data? Type its name to confirm: ",
@@ -69,6 +69,9 @@ pub(super) async fn delete(args: VolumeDeleteArgs) -> anyhow::Result<()> {
     match ask(&dir, &Request::DeleteVolume { name: args.name.clone() }).await? {
         Response::Deleted { complete } => {
             progress(&format!("volume {} deleted", args.name));
+            if sessions > 0 {
+                tracing::warn!("{sessions} iSCSI session(s) were logged in to the volume; their I/O now fails");
+            }
             if !complete {
                 progress("some of its pools are not responding; their replicas will be deleted when they recover");
             }

@@ -1,8 +1,10 @@
-//! StorageClass parameters. Names ignore letter case, and surrounding white space is dropped.
+//! StorageClass parameters. Names ignore letter case and separators, and surrounding white space is dropped.
 
 use std::collections::{BTreeMap, HashMap};
 
 use ballast_api::IoLimits;
+use ballast_api::k8s::config::typed::{ENCRYPTION, PERMISSIONS, RESTRICTIONS};
+use ballast_input::{Keys, Warnings, fold, text};
 use tonic::Status;
 
 use super::records::is_object_name;
@@ -45,7 +47,7 @@ pub(super) struct Parameters {
     pub(super) unknown: Vec<String>,
 }
 
-/// Parameters that are not consumed yet: the name as written and the value, by lower-case name.
+/// Parameters that are not consumed yet: the name as written and the value, by folded name.
 struct Unread<'a>(BTreeMap<String, (&'a str, &'a str)>);
 
 fn invalid(name: &str, value: &str, expected: &str) -> Status {
@@ -59,7 +61,7 @@ impl<'a> Unread<'a> {
         }
         let mut unread = BTreeMap::new();
         for (name, value) in parameters {
-            if let Some((other, _)) = unread.insert(name.trim().to_ascii_lowercase(), (name.as_str(), value.trim())) {
+            if let Some((other, _)) = unread.insert(fold(name), (name.as_str(), text::trim(value))) {
                 return Err(Status::invalid_argument(format!(
                     "parameters {name:?} and {other:?} are the same; remove one"
                 )));
@@ -69,7 +71,7 @@ impl<'a> Unread<'a> {
     }
 
     fn text(&mut self, name: &str) -> Option<&'a str> {
-        self.0.remove(&name.to_ascii_lowercase()).map(|(_, value)| value).filter(|value| !value.is_empty())
+        self.0.remove(&fold(name)).map(|(_, value)| value).filter(|value| !value.is_empty())
     }
 
     fn object(&mut self, name: &str) -> Result<Option<String>, Status> {
@@ -81,7 +83,18 @@ impl<'a> Unread<'a> {
 
     fn flag(&mut self, name: &str) -> Result<bool, Status> {
         let Some(value) = self.text(name) else { return Ok(false) };
-        value.to_ascii_lowercase().parse().map_err(|_| invalid(name, value, "true or false"))
+        text::flag(value).ok_or_else(|| invalid(name, value, "true or false"))
+    }
+
+    /// The names of the remaining parameters. Fails if one looks like a safety setting.
+    fn into_unknown(self) -> Result<Vec<String>, Status> {
+        let safety = [RESTRICTIONS, ENCRYPTION].concat();
+        let keys = Keys::new("parameter", &KNOWN).safety(&safety).permissions(PERMISSIONS);
+        let check = |(name, value): (&str, &str)| match keys.resolve(name, &value.into(), &mut Warnings::default()) {
+            Ok(_) => Ok(name.to_owned()),
+            Err(error) => Err(Status::invalid_argument(error.to_string())),
+        };
+        self.0.into_values().filter(|(name, _)| !name.starts_with(RESERVED)).map(check).collect()
     }
 
     fn number(&mut self, name: &str, max: u32) -> Result<Option<u32>, Status> {
@@ -121,12 +134,26 @@ impl Parameters {
             ),
             encrypted: unread.flag(ENCRYPTED)?,
             pvc: unread.object("csi.storage.k8s.io/pvc/namespace")?.zip(unread.object("csi.storage.k8s.io/pvc/name")?),
-            unknown: unread
-                .0
-                .into_values()
-                .map(|(name, _)| name.to_owned())
-                .filter(|name| !name.starts_with(RESERVED))
-                .collect(),
+            unknown: unread.into_unknown()?,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_misspelt_parameter_never_gives_an_unencrypted_volume() {
+        let with = |name: &str, value: &str| {
+            Parameters::parse(
+                &[("storage_pool_claim", "p"), (name, value)].map(|(name, value)| (name.into(), value.into())).into(),
+            )
+        };
+        assert!(with("Encrypted ", "Yes").unwrap().encrypted);
+        assert_eq!(with("encryption", "false").unwrap().unknown, ["encryption"]);
+        for name in ["encrypt", "encryption", "encypted"] {
+            assert!(with(name, "true").unwrap_err().message().contains("nearest known name is encrypted"), "{name}");
+        }
     }
 }

@@ -4,6 +4,7 @@ use ballast_api::k8s::config::typed::{self, Typed};
 use ballast_api::k8s::config::{Config, VolumeSettings, bounds, check};
 use ballast_api::k8s::labels;
 use ballast_api::k8s::quantity::parse_bytes;
+use ballast_input::resembles;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt as _;
@@ -16,6 +17,8 @@ pub(super) use crate::new_volume::class_name;
 const ASKED: [&str; 2] = ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
 /// Sizes are multiples of a block.
 const BLOCK: u64 = 4096;
+/// A smaller size lacks its unit.
+const MIN_SIZE: u64 = 1 << 20;
 
 /// What a claim asks for.
 #[derive(Clone, Debug, PartialEq)]
@@ -107,7 +110,7 @@ pub(super) fn configure(claim: &PersistentVolumeClaim, class: &StorageClass) -> 
     }
     let config = bounds::merge(of_claim.config, of_class.config.over(parameters.config))?;
     let on = |name: &str| config.text(name).is_some_and(|value| !value.eq_ignore_ascii_case("false"));
-    if config.names().any(|name| name.eq_ignore_ascii_case("encrypted") && on(name)) {
+    if config.names().any(|name| typed::ENCRYPTION.iter().any(|word| resembles(name, word)) && on(name)) {
         return Err(Refusal::Encrypted);
     }
     Ok(Typed { config, warnings })
@@ -139,7 +142,7 @@ pub(super) fn wish(
     let Some(size) = requests.get("storage") else {
         return Err(Refusal::Size("the claim requests no storage".to_owned()));
     };
-    let capacity = capacity(&size.0)?;
+    let capacity = capacity(&size.0, spec.volume_mode.as_deref() == Some("Block"))?;
     if !pool_claim_exists(&settings.storage_pool_claim) {
         return Err(Refusal::NoPoolClaim(settings.storage_pool_claim));
     }
@@ -160,10 +163,20 @@ fn access(modes: &[String]) -> Result<(), Refusal> {
 }
 
 /// The claim's own words where they are a whole number of blocks, else the next one up in bytes.
-fn capacity(text: &str) -> Result<String, Refusal> {
+fn capacity(text: &str, is_raw: bool) -> Result<String, Refusal> {
     let bytes = parse_bytes(text).map_err(|error| Refusal::Size(error.to_string()))?;
     if bytes == 0 {
         return Err(Refusal::Size("the size is 0".to_owned()));
+    }
+    if bytes < MIN_SIZE && !(is_raw && bytes % BLOCK == 0) {
+        // In Kubernetes, `m` is a thousandth.
+        let meant = match text.trim().strip_suffix('m') {
+            Some(number) => format!("{number}Mi"),
+            None => format!("{bytes}Gi"),
+        };
+        return Err(Refusal::Size(format!(
+            "{text} is only {bytes} bytes, below the minimum of 1Mi (did you mean {meant}?)"
+        )));
     }
     if bytes % BLOCK == 0 {
         return Ok(text.trim().to_owned());
@@ -261,11 +274,17 @@ pub(super) mod tests {
 
     #[test]
     fn sizes_are_whole_blocks() {
-        assert_eq!(capacity("1Gi").unwrap(), "1Gi");
-        assert_eq!(capacity("8192").unwrap(), "8192");
-        assert_eq!(capacity("1").unwrap(), "4096");
-        assert_eq!(capacity("1G").unwrap(), "1000001536");
-        assert!(capacity(&u64::MAX.to_string()).is_err());
+        assert_eq!(capacity("1Gi", false).unwrap(), "1Gi");
+        assert_eq!(capacity("8192", true).unwrap(), "8192");
+        assert_eq!(capacity("1G", false).unwrap(), "1000001536");
+        assert!(capacity(&u64::MAX.to_string(), false).is_err());
+    }
+
+    #[test]
+    fn a_size_without_its_unit_is_refused_with_a_suggestion() {
+        for (text, is_raw, meant) in [("20", false, "20Gi"), ("20", true, "20Gi"), ("500m", false, "500Mi")] {
+            assert!(capacity(text, is_raw).unwrap_err().to_string().contains(&format!("did you mean {meant}?")));
+        }
     }
 
     #[test]

@@ -44,6 +44,10 @@ pub(crate) async fn reconcile(claim: Arc<StoragePoolClaim>, context: Arc<Context
     for warning in checked.iter().flat_map(|typed| &typed.warnings) {
         context.say(&*claim, true, "IgnoredSetting", warning).await;
     }
+    let ignored = claim.spec.ignored_fields();
+    if !ignored.is_empty() {
+        context.say(&*claim, true, "IgnoredField", &ignored.join("; ")).await;
+    }
     let mut pools: Vec<CStorPool> = context.pools.state().iter().map(|pool| CStorPool::clone(pool)).collect();
     // Whatever becomes of the claim, nodes are drained.
     budget::ensure(&claim, &pools, &context).await;

@@ -1,7 +1,9 @@
 //! What a PersistentVolumeClaim may change about its StorageClass's settings.
 
+use ballast_input::fold;
+
 use super::check::amounts;
-use super::typed::{ALLOWED_CLAIM_SETTINGS, MAX_TARGET_RESOURCES, fold};
+use super::typed::{ALLOWED_CLAIM_SETTINGS, MAX_TARGET_RESOURCES};
 use super::{Config, ConfigError, MAX_IOPS, MAX_MIB_PER_SECOND};
 
 /// In thousandths; applies to a resource that the class's `MaxTargetResources` does not name.

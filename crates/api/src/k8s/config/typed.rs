@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Map, Value};
+use ballast_input::{Keys, Warnings, fold, json, quoted, resembles, text};
+use serde_json::Value;
 
 use super::{Config, ConfigError, MAX_IOPS, MAX_MIB_PER_SECOND, PoolSettings, check, scalar};
 
@@ -14,14 +15,31 @@ const MAX_BYTES: usize = 32 << 10;
 const MAX_DEPTH: usize = 16;
 const MAX_NODES: usize = 4096;
 const MAX_ALIASES: usize = 32;
-/// An event is limited to 1 KiB, and each warning is one API request.
-const MAX_WARNINGS: usize = 16;
 const MAX_QUOTED_CHARS: usize = 64;
 
 /// The setting that limits the target resources which a PVC may ask for.
 pub const MAX_TARGET_RESOURCES: &str = "MaxTargetResources";
 /// The setting that lists the settings which a PVC may change.
 pub const ALLOWED_CLAIM_SETTINGS: &str = "AllowedClaimSettings";
+
+/// A setting or StorageClass parameter whose name resembles one of these must not be ignored.
+pub const RESTRICTIONS: &[&str] = &[
+    "ReadOnly",
+    "Initiator",
+    "Chap",
+    "ChapSecret",
+    "IOPS",
+    MAX_IOPS,
+    MAX_MIB_PER_SECOND,
+    MAX_TARGET_RESOURCES,
+    ALLOWED_CLAIM_SETTINGS,
+];
+/// Names that restrict when they are off.
+pub const PERMISSIONS: &[&str] = &["Writable", "ReadWrite"];
+/// Names that ask for encryption.
+pub const ENCRYPTION: &[&str] = &["encrypt", "encrypted", "encryption", "luks"];
+
+const FIELDS: Keys = Keys::new("field", &["name", "value", "data", "enabled"]);
 
 #[derive(Clone, Copy)]
 enum Kind {
@@ -111,31 +129,20 @@ pub fn read_pool(annotation: &str) -> Result<Typed, ConfigError> {
 /// Reads a StorageClass's `parameters` as volume settings.
 pub fn read_parameters(parameters: &BTreeMap<String, String>) -> Result<Typed, ConfigError> {
     check_size(parameters.iter().map(|(name, value)| name.len() + value.len()).sum())?;
-    let mut typed = Typed::default();
+    let mut reader = Reader::new(VOLUME);
     for (name, value) in parameters {
-        let name = name.trim();
+        let name = text::trim(name);
         let name = name.strip_prefix("openebs.io/").unwrap_or(name);
         if !name.eq_ignore_ascii_case("cas-type") {
-            typed.add(name, value.as_str().into(), VOLUME)?;
+            reader.add(name, value.as_str().into())?;
         }
     }
-    Ok(typed)
+    Ok(reader.finish())
 }
 
 /// The name in `known` that is closest to `name`.
 pub fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    let name: String = fold(name).chars().take(MAX_QUOTED_CHARS).collect();
-    let similarity = |candidate: &str| strsim::normalized_damerau_levenshtein(&name, &fold(candidate));
-    known.into_iter().max_by(|a, b| similarity(a).total_cmp(&similarity(b)))
-}
-
-/// A name without letter case, white space and separators.
-pub(super) fn fold(name: &str) -> String {
-    name.chars().filter(|c| !c.is_whitespace() && !matches!(c, '-' | '_')).flat_map(char::to_lowercase).collect()
-}
-
-fn quoted(text: &str) -> String {
-    format!("{:?}", text.chars().take(MAX_QUOTED_CHARS).collect::<String>())
+    ballast_input::nearest(name, known)
 }
 
 fn check_size(bytes: usize) -> Result<(), ConfigError> {
@@ -155,53 +162,82 @@ fn yaml(text: &str) -> Result<Value, ConfigError> {
         budget: serde_saphyr::budget! { max_depth: MAX_DEPTH, max_nodes: MAX_NODES, max_aliases: MAX_ALIASES },
         alias_limits: serde_saphyr::alias_limits! { max_total_replayed_events: MAX_NODES },
     };
-    let text = text.trim_start_matches('\u{feff}').replace('\u{a0}', " ");
+    let text = text::document(text);
     let value: Value =
         serde_saphyr::from_str_with_options(&text, options).map_err(|error| ConfigError::Form(error.to_string()))?;
     check_size(value.to_string().len()).map(|()| value)
 }
 
-fn read(annotation: &str, known: &[(&'static str, Kind)]) -> Result<Typed, ConfigError> {
+fn read(annotation: &str, known: &'static [(&'static str, Kind)]) -> Result<Typed, ConfigError> {
     let form = |problem: &str| ConfigError::Form(problem.to_owned());
     let entries = match yaml(annotation)? {
         Value::Null => Vec::new(),
         Value::Array(entries) => entries,
         _ => return Err(form("each setting must start with `- name:`")),
     };
-    let mut typed = Typed::default();
-    for entry in entries {
-        let Value::Object(fields) = entry else { return Err(form("each setting needs `name:` and `value:`")) };
-        let mut fields: Map<String, Value> = fields.into_iter().map(|(key, value)| (fold(&key), value)).collect();
+    let mut reader = Reader::new(known);
+    for mut entry in entries {
+        FIELDS.normalize(&mut entry, &mut reader.warnings).map_err(|error| form(&error.to_string()))?;
+        let Value::Object(mut fields) = entry else { return Err(form("each setting needs `name:` and `value:`")) };
         let name = fields.remove("name").as_ref().and_then(scalar).ok_or_else(|| form("a setting has no `name:`"))?;
-        let values = ["value", "data", "enabled"].map(|key| fields.remove(key).filter(|value| !value.is_null()));
-        for key in fields.keys() {
-            typed.warn(format!("setting {} has the unknown field {}; expected `value`", quoted(&name), quoted(key)));
+        let [value, data, enabled] =
+            ["value", "data", "enabled"].map(|key| fields.remove(key).filter(|value| !value.is_null()));
+        if value.is_some() && data.is_some() {
+            reader.warnings.push(format!("`data` of setting {} is ignored, because it has `value`", quoted(&name)));
         }
-        match values.into_iter().flatten().next() {
-            Some(value) => typed.add(&name, value, known)?,
-            None => typed.warn(format!("setting {} has no value and is ignored", quoted(&name))),
+        match (value.or(data), enabled) {
+            (Some(value), None) | (None, Some(value)) => reader.add(&name, value)?,
+            (Some(value), Some(enabled)) => match json::flag(&enabled) {
+                Some(true) => reader.add(&name, value)?,
+                Some(false) => reader.skip(&name, "has `enabled: false`")?,
+                None => return Err(form(&format!("`enabled` of setting {} must be true or false", quoted(&name)))),
+            },
+            (None, None) => reader.skip(&name, "has no value")?,
         }
     }
-    check_size(typed.config.to_annotation().len()).map(|()| typed)
+    check_size(reader.config.to_annotation().len()).map(|()| reader.finish())
 }
 
-impl Typed {
-    fn warn(&mut self, warning: String) {
-        if self.warnings.len() < MAX_WARNINGS {
-            self.warnings.push(warning);
-        } else if self.warnings.len() == MAX_WARNINGS {
-            self.warnings.push(String::from("more settings have problems; fix these first"));
-        }
+struct Reader {
+    known: &'static [(&'static str, Kind)],
+    config: Config,
+    warnings: Warnings,
+}
+
+impl Reader {
+    fn new(known: &'static [(&'static str, Kind)]) -> Self {
+        Self { known, config: Config::default(), warnings: Warnings::default() }
     }
 
-    fn add(&mut self, written: &str, value: Value, known: &[(&'static str, Kind)]) -> Result<(), ConfigError> {
-        let folded = fold(written);
-        let Some((name, kind)) = known.iter().find(|(name, _)| fold(name) == folded) else {
-            let nearest = nearest(written, known.iter().map(|(name, _)| *name)).unwrap_or_default();
-            self.warn(match WITHOUT_EFFECT.iter().find(|name| fold(name) == folded) {
-                Some(name) => format!("cStor's setting {name} has no effect in Ballast"),
-                None => format!("unknown setting {} is ignored; the nearest known name is {nearest}", quoted(written)),
-            });
+    fn finish(self) -> Typed {
+        Typed { config: self.config, warnings: self.warnings.into_vec() }
+    }
+
+    /// A safety setting is never dropped, because its author may count on it.
+    fn skip(&mut self, written: &str, reason: &str) -> Result<(), ConfigError> {
+        if RESTRICTIONS.iter().any(|word| resembles(written, word)) {
+            let problem = format!("setting {} {reason}; give it a value, or remove it", quoted(written));
+            return Err(ConfigError::Form(problem));
+        }
+        self.warnings.push(format!("setting {} {reason} and is ignored", quoted(written)));
+        Ok(())
+    }
+
+    fn add(&mut self, written: &str, value: Value) -> Result<(), ConfigError> {
+        let names: Vec<&'static str> = self.known.iter().map(|(name, _)| *name).collect();
+        let keys = Keys::new("setting", &names).safety(RESTRICTIONS).permissions(PERMISSIONS);
+        let found = match Keys::new("setting", WITHOUT_EFFECT).find(written) {
+            Some(name) => {
+                self.warnings.push(format!("cStor's setting {name} has no effect in Ballast"));
+                None
+            }
+            None => keys.resolve(written, &value, &mut self.warnings).map_err(|error| ConfigError::Value {
+                name: quoted(written),
+                value: value.to_string().chars().take(MAX_QUOTED_CHARS).collect(),
+                problem: error.to_string(),
+            })?,
+        };
+        let Some((name, kind)) = self.known.iter().find(|(name, _)| Some(*name) == found) else {
             self.config.entries.insert(written.to_owned(), value);
             return Ok(());
         };
@@ -211,7 +247,7 @@ impl Typed {
             problem,
         })?;
         if self.config.entries.insert((*name).to_owned(), standard.clone()).is_some_and(|old| old != standard) {
-            self.warn(format!("setting {name} is given more than once; the last value is used"));
+            self.warnings.push(format!("setting {name} is given more than once; the last value is used"));
         }
         Ok(())
     }
@@ -232,11 +268,8 @@ fn standard(kind: Kind, value: &Value) -> Result<Value, String> {
     };
     let (written, standard) = match (kind, value) {
         (Kind::Keyword, _) => {
-            return Ok(match text.ok_or_else(one)?.to_lowercase().as_str() {
-                "yes" | "y" | "on" => "true".into(),
-                "no" | "n" | "off" => "false".into(),
-                word => word.into(),
-            });
+            let word = text.ok_or_else(one)?;
+            return Ok(text::flag(&word).map_or_else(|| word.to_lowercase(), |flag| flag.to_string()).into());
         }
         (Kind::Text, Value::Array(items)) => {
             return Ok(items.iter().map(scalar).collect::<Option<Vec<_>>>().ok_or_else(one)?.join(",").into());

@@ -56,6 +56,30 @@ fn nothing_is_dropped_silently() {
 }
 
 #[test]
+fn a_setting_that_is_switched_off_is_skipped() {
+    let with = |enabled: &str| read_volume(&format!("[{{name: FSType, value: xfs, enabled: {enabled}}}]"));
+    assert_eq!(with("'true'").unwrap().config.text("FSType").as_deref(), Some("xfs"));
+    let off = with("'False'").unwrap();
+    assert_eq!(off.config, Config::default());
+    assert_eq!(off.warnings, ["setting \"FSType\" has `enabled: false` and is ignored"]);
+    assert!(with("maybe").is_err());
+}
+
+#[test]
+fn a_safety_setting_is_never_dropped() {
+    for entry in [
+        "{name: ReadOnyl, value: true}",
+        "{name: ChapSecretName, value: accounts}",
+        "{name: AllowedInitiators, value: iqn.a}",
+        "{name: Writable, value: false}",
+        "{name: ChapSecret, value: accounts, enabled: false}",
+        "{name: ReadOnly, vaule: true}",
+    ] {
+        assert!(read_volume(&format!("[{entry}]")).is_err(), "{entry}");
+    }
+}
+
+#[test]
 fn a_bad_value_is_named_with_its_setting() {
     for (name, value, shown) in [
         ("TargetResourceLimits", "'memory: 1GB'", "1GB"),
