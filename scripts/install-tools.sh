@@ -1,41 +1,51 @@
 #!/usr/bin/env bash
-# Installs what Ballast needs and this machine lacks; does nothing when all of it is there.
+# Installs what Ballast needs and this machine lacks. It does nothing if everything is there.
 #
-#   scripts/install-tools.sh [--for run|test|package|bench|bench-all|k8s]     (default: test, which includes all but bench-all)
+#   scripts/install-tools.sh [--for run|test|package|bench|bench-all|k8s] [--skip PART[,PART...]]
 #
-# k8s is what tests/k8s needs beside Go and micromamba: the programs around Kubernetes, for a cluster in namespaces of this machine.
-# bench-all adds the optional parts of benches/compare.sh to bench: Ceph, and MariaDB with sysbench.
-# Needs Debian 12's apt-get, as root or with sudo. Elsewhere it lists what is missing and how it is called there.
-# Exit status 1: something that cannot be done without (cargo, a C linker) is missing. A missing test tool is
-# reported, not fatal: the test that needs it says SKIPPED and why.
+# The default is test, which includes all but bench-all. That adds Ceph, MariaDB and sysbench to bench.
+# --skip leaves out the tools of these parts of the tests:
+#   browser chart cluster licences lint monitoring s3 system
+#
+# Packages need Debian 12's apt-get, as root or with sudo. Other programs go into target/tools, from
+# conda-forge, PyPI and npm. The exit status is 1 if anything is still missing, and the last lines say what.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/conda.sh
-PATH=$PATH:$PWD/target/tools
+PATH=$PWD/target/tools:$PATH:/usr/local/go/bin
 
 readonly RUST_NEEDED=1.95.0
-readonly CARGO_DENY=0.20.2
+readonly RATTLER=0.30.0
 readonly RUFF=0.16.9
 readonly ESLINT=9.39.1
-readonly HELM=v4.1.4
 readonly KUBERNETES_VALIDATE=1.37.0
+# This release ignores If-None-Match, which the tests must survive.
+readonly MINIO=2024.02.06.21.36.22
 readonly PRIVATE_QEMU=target/tools/qemu # used when the installed qemu-img and its iSCSI module do not match
+readonly PARTS="browser chart cluster licences lint monitoring s3 system"
 
-purpose='test'
+purpose='test' skipped=''
 while [ $# -gt 0 ]; do
   case $1 in
     --for) purpose=${2:?--for needs run, test, package, bench, bench-all or k8s}; shift 2 ;;
     --for=*) purpose=${1#--for=}; shift ;;
-    -h | --help) sed -n '2,10s/^# \{0,1\}//p' "$0"; exit 0 ;;
+    --skip) skipped+=" ${2:?--skip needs some of: $PARTS}"; shift 2 ;;
+    --skip=*) skipped+=" ${1#--skip=}"; shift ;;
+    -h | --help) sed -n '2,11s/^# \{0,1\}//p' "$0"; exit 0 ;;
     *) echo "unknown argument: $1 (try --help)" >&2; exit 2 ;;
   esac
 done
+skipped=" $(tr 'A-Z,' 'a-z ' <<<"$skipped") "
+for part in $skipped; do
+  [[ " $PARTS " == *" $part "* ]] || { echo "unknown part: $part (one of: $PARTS)" >&2; exit 2; }
+done
+wants() { [[ $skipped != *" $1 "* ]]; } # part
 
 say() { printf 'install-tools: %s\n' "$*"; }
 have() { PATH=$PATH:/usr/sbin:/sbin command -v "$1" >/dev/null 2>&1; }
 
 # What shows that a thing is there (a command, or a file when it has a slash) and the Debian package that brings it.
-readonly BUILD="gcc:gcc /usr/include/stdio.h:libc6-dev curl:curl"
+readonly BUILD="gcc:gcc /usr/include/stdio.h:libc6-dev curl:curl /etc/ssl/certs/ca-certificates.crt:ca-certificates"
 readonly LIBISCSI="pkg-config:pkg-config /usr/include/iscsi/iscsi.h:libiscsi-dev iscsi-test-cu:libiscsi-bin jq:jq"
 readonly PEERS="fio:fio tgtd:tgt ps:procps"
 readonly KERNEL="linux.uml:user-mode-linux iscsid:open-iscsi mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs modprobe:kmod
@@ -49,18 +59,25 @@ readonly CLUSTER="etcd:etcd-server containerd:containerd runc:runc crun:crun /us
   cryptsetup:cryptsetup-bin dmsetup:dmsetup smartctl:smartmontools"
 readonly CEPH="ceph-mon:ceph-mon ceph-osd:ceph-osd rbd:ceph-common"
 readonly BENCH="openssl:openssl python3:python3"
-readonly CHART="python3:python3"
+readonly COMMON="jq:jq python3:python3 xz:xz-utils setpriv:util-linux prlimit:util-linux"
 readonly IMAGE="cryptsetup:cryptsetup-bin dmsetup:dmsetup mkfs.ext4:e2fsprogs losetup:mount smartctl:smartmontools
-  mkfs.xfs:xfsprogs readelf:binutils /etc/ssl/certs/ca-certificates.crt:ca-certificates"
+  mkfs.xfs:xfsprogs readelf:binutils"
 readonly BROWSER="chromium:chromium chromedriver:chromium-driver"
 readonly LINT="shellcheck:shellcheck"
 case $purpose in
   run) wanted=$BUILD ;;
   bench) wanted="$BUILD $LIBISCSI $PEERS $BENCH" ;;
   bench-all) wanted="$BUILD $LIBISCSI $PEERS $BENCH $CEPH $MOUNTED mkfs.ext4:e2fsprogs" ;;
-  test) wanted="$BUILD $LIBISCSI $PEERS $KERNEL $MOUNTED $CLUSTER $CHART $IMAGE $BROWSER $LINT" ;;
+  test)
+    wanted="$BUILD $COMMON"
+    if wants system; then wanted+=" $LIBISCSI $PEERS $KERNEL $MOUNTED"; fi
+    if wants cluster; then wanted+=" $KERNEL $CLUSTER $IMAGE"; fi
+    if wants chart; then wanted+=" $IMAGE"; fi
+    if wants browser; then wanted+=" $BROWSER"; fi
+    if wants lint; then wanted+=" $LINT"; fi
+    ;;
   package) wanted="$BUILD $IMAGE" ;;
-  k8s) wanted="$BUILD $KERNEL $CLUSTER" ;;
+  k8s) wanted="$BUILD $COMMON $KERNEL $CLUSTER" ;;
   *) echo "unknown purpose: $purpose (run, test, package, bench, bench-all or k8s)" >&2; exit 2 ;;
 esac
 
@@ -109,14 +126,14 @@ private_qemu_works() {
 }
 install_qemu() {
   qemu_knows_iscsi qemu-img || private_qemu_works && return 0
-  can_install || { say "missing: qemu-img with its iSCSI driver (Debian: qemu-utils and qemu-block-extra, one version)"; return 0; }
+  can_install || { say "missing: qemu-img with its iSCSI driver (Debian: qemu-utils and qemu-block-extra, one version)"; return 1; }
   local version
   version=$(dpkg-query -W -f '${Version}' qemu-utils 2>/dev/null || true)
   say "installing qemu-utils and qemu-block-extra"
   # "package=version" keeps a qemu that is already there; without one both come from the same release.
   apt_install "qemu-utils${version:+=$version}" "qemu-block-extra${version:+=$version}" 2>/dev/null || true
   qemu_knows_iscsi qemu-img && return 0
-  install_private_qemu || say "could not get a qemu-img with its iSCSI driver"
+  install_private_qemu
 }
 install_private_qemu() { # leaves the installed qemu alone and unpacks a matching pair beside the build
   local version package
@@ -131,45 +148,51 @@ install_private_qemu() { # leaves the installed qemu alone and unpacks a matchin
   private_qemu_works
 }
 
-check_rust() {
-  [ -x "$HOME/.cargo/bin/cargo" ] && PATH=$HOME/.cargo/bin:$PATH
-  if ! have cargo && have rustup; then rustup toolchain install stable --profile default >/dev/null || true; fi
-  if ! have cargo; then
-    say "no cargo; installing Rust for this user with rustup"
-    if ! curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs -o /tmp/rustup-init.$$ || ! sh /tmp/rustup-init.$$ -y >/dev/null; then
-      rm -f /tmp/rustup-init.$$
-      say "could not fetch rustup. Install Rust $RUST_NEEDED or newer (https://rustup.rs), then run this again."
-      return 1
-    fi
-    rm -f /tmp/rustup-init.$$
-    PATH=$HOME/.cargo/bin:$PATH
+pip_install() { # environment requirement
+  if [ ! -x "$1/bin/pip" ] && ! python3 -m venv "$1" >/dev/null 2>&1; then
+    can_install && apt_install python3-venv && python3 -m venv "$1" || return 1
   fi
+  say "installing $2 from PyPI"
+  "$1/bin/pip" install --quiet "$2"
+}
+
+from_conda() { # package program...
+  local package=$1 home=conda/$2 program
+  shift
+  conda_client >/dev/null || pip_install "$RATTLER_ENV" "py-rattler==$RATTLER" || return 1
+  say "installing $package from conda-forge"
+  conda_create "$PWD/target/tools/$home" "$package" || return 1
+  for program; do
+    [ -x "target/tools/$home/bin/$program" ] && ln -sf "$home/bin/$program" "target/tools/$program" || return 1
+  done
+  hash -r
+}
+install_program() { have "$2" || from_conda "$@"; } # package program
+
+install_rustup() {
+  local installer status=0
+  installer=$(mktemp)
+  say "no cargo; installing Rust for this user with rustup"
+  curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs -o "$installer" && sh "$installer" -y >/dev/null || status=1
+  rm -f "$installer"
+  return $status
+}
+install_rust() {
   local version
+  PATH=$HOME/.cargo/bin:$PATH
+  if have rustup && ! cargo --version >/dev/null 2>&1; then rustup toolchain install stable --profile default >/dev/null; fi
+  have cargo || install_rustup ||
+    from_conda "rust=$RUST_NEEDED" cargo rustc rustdoc rustfmt cargo-fmt cargo-clippy clippy-driver || return 1
   version=$(cargo --version | cut -d' ' -f2)
-  if [ "$(printf '%s\n' "$RUST_NEEDED" "${version%%-*}" | sort -V | head -n 1)" != "$RUST_NEEDED" ]; then
-    say "cargo is $version; Ballast needs $RUST_NEEDED or newer. Try: rustup update stable"
-    return 1
-  fi
-}
-
-install_prebuilt() { # program, conda-forge package
-  conda_client >/dev/null || return 1
-  say "installing $1 from conda-forge"
-  conda_create "$PWD/target/tools/conda/$1" "$2" && ln -sf "conda/$1/bin/$1" "target/tools/$1"
-}
-
-install_cargo_deny() {
-  have cargo-deny && return 0
-  install_prebuilt cargo-deny 'cargo-deny>=0.19,<0.21' && return 0
-  say "building cargo-deny $CARGO_DENY (some minutes, once)"
-  # It runs for seconds: optimising it all the way takes longer than it saves.
-  CARGO_PROFILE_RELEASE_OPT_LEVEL=1 CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 \
-    cargo install --quiet --locked "cargo-deny@$CARGO_DENY" || say "could not install cargo-deny; licence and source checks will be SKIPPED"
+  [ "$(printf '%s\n' "$RUST_NEEDED" "${version%%-*}" | sort -V | head -n 1)" = "$RUST_NEEDED" ] && return 0
+  say "cargo is $version; Ballast needs $RUST_NEEDED or newer. Try: rustup update stable"
+  return 1
 }
 
 # conda-forge's Prometheus lacks promtool. Debian's is only unpacked, because installing it starts a server.
 install_promtool() {
   local directory=target/tools/promtool-package
+  have promtool && return 0
   can_install || return 1
   say "unpacking promtool from Debian's prometheus package"
   [ -n "$lists_fresh" ] || "${as_root[@]}" apt-get update -qq || true
@@ -177,70 +200,58 @@ install_promtool() {
     dpkg -x $directory/*.deb $directory && mv $directory/usr/bin/promtool target/tools/ && rm -r $directory
 }
 
-install_helm() {
-  have helm && return 0
-  install_prebuilt helm kubernetes-helm=4 && return 0
-  if have go; then
-    say "building helm $HELM with go (some minutes, once)"
-    GOBIN=$PWD/target/tools go install "helm.sh/helm/v4/cmd/helm@$HELM" || true
-  fi
-  target/tools/helm version >/dev/null 2>&1 || say "could not get helm (it needs micromamba or Go); tests of the chart will be SKIPPED"
-}
 install_kubernetes_validate() {
-  local venv=target/tools/kubernetes-validate
-  [ -x $venv/bin/kubernetes-validate ] && return 0
-  have python3 || return 0
-  say "installing kubernetes-validate $KUBERNETES_VALIDATE into $venv"
-  if ! python3 -m venv $venv >/dev/null 2>&1; then
-    if can_install && apt_install python3-venv; then python3 -m venv $venv >/dev/null || true; fi
-  fi
-  if ! { [ -x $venv/bin/pip ] && $venv/bin/pip install --quiet "kubernetes-validate==$KUBERNETES_VALIDATE"; }; then
-    rm -rf $venv
-    say "could not install kubernetes-validate; manifests will not be checked against Kubernetes' schemas"
-  fi
+  local environment=target/tools/kubernetes-validate
+  [ -x $environment/bin/kubernetes-validate ] || pip_install $environment "kubernetes-validate==$KUBERNETES_VALIDATE"
 }
-install_ruff() { # into the environment of kubernetes-validate
+install_ruff() {
   [ -x target/tools/ruff ] && return 0
-  if target/tools/kubernetes-validate/bin/pip install --quiet "ruff==$RUFF"; then
-    ln -sf kubernetes-validate/bin/ruff target/tools/ruff
-  else
-    say "could not install ruff; the lint of Python scripts will be SKIPPED"
-  fi
+  pip_install target/tools/ruff-environment "ruff==$RUFF" && ln -sf ruff-environment/bin/ruff target/tools/ruff
 }
 install_eslint() {
-  [ -x target/tools/eslint ] && return 0
-  if have npm && npm install --silent --no-audit --no-fund --ignore-scripts --prefix target/tools/npm "eslint@$ESLINT"; then
-    ln -sf npm/node_modules/.bin/eslint target/tools/eslint
-  else
-    say "could not install eslint (it needs npm); the lint of JavaScript will be SKIPPED"
-  fi
+  target/tools/eslint --version >/dev/null 2>&1 && return 0
+  { have npm && have node; } || from_conda 'nodejs>=20' node npm || return 1
+  say "installing eslint $ESLINT from npm"
+  npm install --loglevel error --no-audit --no-fund --ignore-scripts --prefix target/tools/eslint-package "eslint@$ESLINT" >/dev/null &&
+    ln -sf eslint-package/node_modules/.bin/eslint target/tools/eslint
+}
+install_minio() { install_program "minio-server=$MINIO" minio || from_conda minio-server minio; }
+
+go_is_recent() { go -C tests/k8s/tools/csi list -m >/dev/null 2>&1; }
+install_go() { go_is_recent || { from_conda go-nocgo=1.26 go && go_is_recent; }; }
+install_conda_client() { conda_client >/dev/null || pip_install "$RATTLER_ENV" "py-rattler==$RATTLER"; }
+
+failures=()
+# Goes on after a failure, so that one run names everything that is missing.
+need() { # what part command...
+  [ -z "$2" ] || wants "$2" || return 0
+  "${@:3}" && return 0
+  if [ -n "$2" ] && [ "$purpose" = test ]; then failures+=("$1; to test without it, add --skip $2"); else failures+=("$1"); fi
 }
 
 install_packages
-have gcc || { say "no C compiler: Rust needs it to link. Install gcc, then run this again."; exit 1; }
-if [ "$purpose" = k8s ] || [ "$purpose" = test ]; then
-  conda_client >/dev/null || say "no micromamba, mamba or conda: see tests/k8s/README.md for other ways to get Kubernetes"
-  PATH=$PATH:/usr/local/go/bin have go || say "no Go toolchain: the CSI scenarios will be SKIPPED (https://go.dev/dl)"
-fi
+mkdir -p target/tools
+case $purpose in run | test | package) need "Rust $RUST_NEEDED (https://rustup.rs)" '' install_rust ;; esac
+case $purpose in test | bench-all) need "qemu-img with its iSCSI driver" system install_qemu ;; esac
+case $purpose in test | package) need helm chart install_program kubernetes-helm=4 helm ;; esac
 case $purpose in
-  run | test) check_rust || exit 1 ;;
-  package) check_rust || exit 1; install_helm ;;
-  bench-all) install_qemu ;;
+  test | k8s)
+    need "a conda client" cluster install_conda_client
+    need "Go 1.26" cluster install_go
+    ;;
 esac
 if [ "$purpose" = test ]; then
-  install_qemu
-  install_cargo_deny
-  install_helm
-  install_kubernetes_validate
-  install_ruff
-  install_eslint
-  have weed || install_prebuilt weed seaweedfs || say "could not install SeaweedFS; the S3 tests will be SKIPPED"
-  have prometheus || install_prebuilt prometheus prometheus || say "could not install Prometheus; the scrape test will be SKIPPED"
-  have promtool || install_promtool || say "could not get promtool; the alert tests will be SKIPPED"
+  need cargo-deny licences install_program 'cargo-deny>=0.19,<0.21' cargo-deny
+  need kubernetes-validate chart install_kubernetes_validate
+  need ruff lint install_ruff
+  need eslint lint install_eslint
+  need SeaweedFS s3 install_program seaweedfs weed
+  need MinIO s3 install_minio
+  need Prometheus monitoring install_program prometheus prometheus
+  need promtool monitoring install_promtool
 fi
 left=$(missing_packages)
-if [ -n "$left" ]; then
-  say "still missing (tests that need them are SKIPPED): ${left//$'\n'/ }"
-else
-  say "everything needed to $purpose is there"
-fi
+[ -z "$left" ] || failures+=("the Debian packages ${left//$'\n'/ }; --help lists the parts that can be skipped")
+for failure in "${failures[@]}"; do say "FAILED to install $failure" >&2; done
+[ ${#failures[@]} = 0 ] || exit 1
+say "everything needed for '$purpose' is there"

@@ -9,6 +9,6 @@ root=$(cd "$(dirname "$0")/.." && pwd)
 
 "$root/scripts/install-tools.sh" --for run
 # A toolchain that was installed just now is not on this shell's PATH yet.
-PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin
+PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin:$root/target/tools
 cargo build --release --locked --package ballast --manifest-path "$root/Cargo.toml"
 exec "${CARGO_TARGET_DIR:-$root/target}/release/ballast" up "$@"

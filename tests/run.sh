@@ -4,18 +4,26 @@
 #
 #   tests/run.sh              all of it (bounded by LIMIT_MINUTES, 85)
 #   tests/run.sh --quick      without the whole-system tests and the Kubernetes cluster
+#   tests/run.sh --skip PART[,PART...]   without installing the tools of these parts, whose tests may then be SKIPPED:
+#                             browser chart cluster licences lint monitoring s3 system
+#
+# A tool that cannot be installed fails the run, unless its part is skipped.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
-export PATH=$HOME/.cargo/bin:$PATH:$PWD/target/tools
+export PATH=$HOME/.cargo/bin:$PWD/target/tools:$PATH
 # Short runs of the randomised tests; tests/soak.sh has the long ones.
 export MODEL_SEEDS=${MODEL_SEEDS:-12} FLIPS=${FLIPS:-300} BALLAST_ROUNDS=${BALLAST_ROUNDS:-48}
 
-quick=
-case ${1:-} in
-  '') ;;
-  --quick) quick=1 ;;
-  *) sed -n '2,6s/^# \{0,1\}//p' "$0"; exit 2 ;;
-esac
+skip=
+while [ $# -gt 0 ]; do
+  case $1 in
+    --quick) skip+=,browser,cluster,system; shift ;;
+    --skip) skip+=,${2:?--skip needs a part}; shift 2 ;;
+    --skip=*) skip+=,${1#--skip=}; shift ;;
+    *) sed -n '2,10s/^# \{0,1\}//p' "$0"; exit 2 ;;
+  esac
+done
+skips() { [[ ${skip,,}, =~ [,\ ]$1[,\ ] ]]; } # part
 
 readonly DEADLINE=$(($(date +%s) + ${LIMIT_MINUTES:-85} * 60 - 60))
 logs=$(mktemp -d "${TMPDIR:-/tmp}/ballast-tests.XXXXXX")
@@ -97,8 +105,7 @@ test_targets() {
     | "--test=" + unique[]'
 }
 
-scripts/install-tools.sh --for test || { failed=1; finish; }
-command -v jq >/dev/null || { echo "jq is not installed" >&2; failed=1; finish; }
+scripts/install-tools.sh --for test --skip="$skip" || { failed=1; finish; }
 check "format" cargo fmt --all --check
 licences
 tests "shellcheck, ruff and eslint" tests/lint.sh
@@ -115,7 +122,7 @@ late_targets=(--test={metrics,replication,restart,snapshots,tools,volume_roundtr
 mapfile -t system_targets < <(test_targets true | grep -vxFf <(printf '%s\n' "${late_targets[@]}"))
 mapfile -t other_targets < <(test_targets false)
 # The whole-system tests mostly wait, for processes that come back and for guests that start, so the others run beside them, and give way.
-if [ -z "$quick" ]; then
+if ! skips system; then
   began=$SECONDS
   within_limit cargo test --workspace "${system_targets[@]}" --no-fail-fast >"$logs/system" 2>&1 &
   system=$!
@@ -129,6 +136,8 @@ if [ -n "$system" ]; then
   wait "$system"
   status=$? system=
   add_up "whole-system tests" "$logs/system" "$status" $((SECONDS - began))
+fi
+if ! skips cluster; then
   # Building Kubernetes from source would add twenty minutes, so it happens only on request.
   tests "Kubernetes cluster" env -u LIMIT_MINUTES tests/k8s/run --kubernetes "${KUBERNETES_FROM:-conda}" \
     --ballast "${CARGO_TARGET_DIR:-target}/debug/ballast" tests/k8s/scenarios/{10-walkthrough,11-csi,12-csi-sanity}.sh

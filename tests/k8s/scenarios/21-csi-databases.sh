@@ -13,7 +13,7 @@ read -ra engines <<<"${DATABASES:-mongodb mysql}"
 for engine in "${engines[@]}"; do
   [ -n "${PORT[$engine]:-}" ] || { complain "DATABASES may name mongodb and mysql, not $engine"; exit 2; }
 done
-conda_client >/dev/null || { skipped "MongoDB and MySQL" "micromamba, mamba or conda is needed"; exit; }
+conda_client >/dev/null || { skipped "MongoDB and MySQL" "no conda client (scripts/install-tools.sh)"; exit; }
 [ "$CSI_REPLICAS" = 3 ] || { skipped "MongoDB and MySQL" "three nodes are needed for the pools"; exit; }
 
 # A database's pod, claim and ledger share one name: ENGINE or ENGINE-restored.

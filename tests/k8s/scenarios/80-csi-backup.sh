@@ -7,7 +7,7 @@ source "$K8S_LIB/csi.sh"
 source "$K8S_LIB/backup.sh"
 source "$K8S_DIR/workloads/clients.sh"
 
-conda_client >/dev/null || { skipped "backups" "micromamba, mamba or conda is needed"; exit; }
+conda_client >/dev/null || { skipped "backups" "no conda client (scripts/install-tools.sh)"; exit; }
 
 save_ledger() { head -n "$(rows mysql)" "$SCRATCH/mysql" >"$SCRATCH/$1"; }
 
