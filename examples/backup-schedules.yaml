@@ -8,6 +8,8 @@ spec:
   keep: 14
   backup:
     location: offsite
+  # Every Sunday, download and check the newest backup of each volume.
+  verifySchedule: "0 6 * * 0"
 ---
 apiVersion: openebs.io/v1alpha1
 kind: VolumeSchedule
