@@ -43,6 +43,10 @@ spec:
                 maxLength: 253
                 pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
                 type: string
+              full:
+                description: Upload all data, so that the backup shares no object with earlier ones.
+                nullable: true
+                type: boolean
               location:
                 description: A VolumeBackupLocation in Ballast's namespace.
                 maxLength: 253
@@ -52,6 +56,13 @@ spec:
                 default: false
                 description: Set this to delete the stored backup, and then this object. It cannot be undone.
                 type: boolean
+              verify:
+                description: >-
+                  Any text, such as a date. Each new value has the completed backup downloaded
+                  and checked once.
+                maxLength: 253
+                nullable: true
+                type: string
             required:
             - claimName
             - location
@@ -97,6 +108,27 @@ spec:
                 description: What this backup added to the location.
                 format: int64
                 type: integer
+              verification:
+                description: The last finished verification.
+                nullable: true
+                properties:
+                  message:
+                    default: ""
+                    description: What is damaged, or why the verification did not complete.
+                    type: string
+                  request:
+                    default: ""
+                    description: The value of `spec.verify` that asked for it.
+                    type: string
+                  result:
+                    default: ""
+                    description: "\"Intact\", \"Damaged\", or \"Inconclusive\" if the backup could not be read to its end."
+                    type: string
+                  time:
+                    default: ""
+                    description: When it finished, RFC 3339.
+                    type: string
+                type: object
               volume:
                 default: ""
                 description: The CStorVolume that is backed up.

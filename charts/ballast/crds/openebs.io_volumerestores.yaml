@@ -60,6 +60,12 @@ spec:
                   backup's size.
                 nullable: true
                 type: string
+              skipDamaged:
+                description: >-
+                  Restore what is readable and list the rest in the status, instead of failing at
+                  the first damage.
+                nullable: true
+                type: boolean
               storageClassName:
                 description: >-
                   A StorageClass of Ballast. The default is the class of the PVC that was backed
@@ -92,6 +98,18 @@ spec:
                 description: When it completed or failed, RFC 3339.
                 nullable: true
                 type: string
+              damagedBytes:
+                description: "With `skipDamaged`: how much of the volume may differ from the backup's snapshot."
+                format: int64
+                nullable: true
+                type: integer
+              damagedRanges:
+                description: >-
+                  Up to 64 ranges, as OFFSET+LENGTH in bytes, that include all of it. They hold
+                  zeroes or older data.
+                items:
+                  type: string
+                type: array
               message:
                 default: ""
                 description: What it waits for, or why it failed.

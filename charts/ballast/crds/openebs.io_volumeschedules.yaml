@@ -54,6 +54,13 @@ spec:
                 required:
                 - location
                 type: object
+              fullSchedule:
+                description: >-
+                  A cron expression. The first backup of each volume at or after each of its
+                  times is a full one.
+                maxLength: 256
+                nullable: true
+                type: string
               keep:
                 description: How many successful backups or snapshots to keep of each PVC, 1 to 500.
                 format: int32
@@ -121,6 +128,13 @@ spec:
                 default: false
                 description: Stops creating and deleting.
                 type: boolean
+              verifySchedule:
+                description: >-
+                  A cron expression. At each of its times, the newest completed backup of each
+                  volume is verified.
+                maxLength: 256
+                nullable: true
+                type: string
             required:
             - keep
             - schedule
@@ -131,6 +145,10 @@ spec:
             properties:
               lastScheduleTime:
                 description: The scheduled time of the last run, RFC 3339.
+                nullable: true
+                type: string
+              lastVerifyTime:
+                description: The scheduled time of the last round of verifications, RFC 3339.
                 nullable: true
                 type: string
               message:

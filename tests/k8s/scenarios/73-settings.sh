@@ -17,6 +17,8 @@ objects() {
   class_and_claim lowercase 64Mi '{name: replicaCount, value: 1}' '{name: fsType, value: " XFS"}'
   class_and_claim misspelt 1Ti '{name: ReplicasCount, value: "1"}'
   class_and_claim quantity 64Mi '{name: TargetResourceLimits, value: "memory: 1GB"}'
+  class_and_claim disabled 64Mi '{name: FSType, value: xfs, enabled: "false"}'
+  class_and_claim unitless 20
   class_and_claim standby 256Mi '{name: TargetReplicas, value: "2"}' '{name: CHAPSecret, value: chap}' \
     "{name: TargetNodeSelector, value: 'ballast.test/kind: machine'}" '{name: maxIops, value: 2000}'
   in_tree_class parameters
@@ -62,16 +64,18 @@ check "a pool claim without a type is accepted" apply untyped_pools
 eventually 120 "it gets sparse pools" pools_are_healthy 3
 check "a namespace" fresh_namespace $NS
 check "classes and claims" apply objects
-for claim in lowercase misspelt parameters standby; do eventually 120 "the claim $claim is bound" claim_is_bound $claim; done
+for claim in lowercase misspelt parameters disabled standby; do eventually 120 "the claim $claim is bound" claim_is_bound $claim; done
 expect "a name in lower case counts" 1 volume_field lowercase replicationFactor
 expect "so does a value in upper case" xfs file_system_of lowercase
 expect "so does a parameter" xfs file_system_of parameters
+expect "a disabled setting does not" ext4 file_system_of disabled
+eventually 30 "a size without a unit gets a suggestion" has_warning unitless 'did you mean 20Gi'
 eventually 30 "a misspelt name gets the nearest known one" has_warning misspelt 'ReplicasCount.*ReplicaCount'
 eventually 30 "a claim larger than its pools gets a warning" has_warning misspelt 'asks for 1T'
 eventually 30 "a bad quantity is named with its setting" has_warning quantity 'TargetResourceLimits.*1GB'
 eventually 30 "a claim cannot remove CHAP" has_warning weaker 'cannot change the CHAP secret'
 eventually 30 "nor raise an I/O limit" has_warning faster 'MaxIOPS.*may only lower'
-check "those claims are deleted" k delete pvc lowercase misspelt parameters quantity weaker faster
+check "those claims are deleted" k delete pvc lowercase misspelt parameters disabled unitless quantity weaker faster
 
 eventually 90 "the target reports its missing Secret" target_reports 'CHAP accounts'
 check "nobody logs in" nobody_logs_in

@@ -193,7 +193,8 @@ async fn follow(
             if let Err(error @ (Error::Failed(_) | Error::Api(_))) = source(context, backup, status).await {
                 return Err(error);
             }
-            (status.phase, status.message) = (RUNNING.to_owned(), note);
+            let message = context.running_message(note, &backup.spec.location, backup).await;
+            (status.phase, status.message) = (RUNNING.to_owned(), message);
             status.percent = observed.percent.unwrap_or(status.percent);
         }
         State::Failed(reason) => return Err(Error::Failed(reason)),

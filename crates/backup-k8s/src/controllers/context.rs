@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 use super::error::Error;
-use crate::model::{Options, access};
+use crate::model::{Options, UNAVAILABLE, access};
 use crate::services::{Bucket, Services};
 
 /// A namespaced kind.
@@ -104,6 +104,16 @@ impl Context {
             ))),
             None => Err(Error::Blocked(format!("VolumeBackupLocation {name} does not exist in namespace {own}"))),
         }
+    }
+
+    /// The message of a running Job. A Job retries through an outage by itself, so only the location shows one.
+    pub(super) async fn running_message(&self, note: String, location: &str, user: &impl Object) -> String {
+        if !note.is_empty() {
+            return note;
+        }
+        let status = self.location(location, user).await.ok().and_then(|location| location.status);
+        let outage = status.filter(|status| status.phase == UNAVAILABLE);
+        outage.map(|status| format!("retrying after an error: {}", status.message)).unwrap_or_default()
     }
 
     pub(super) async fn bucket(&self, location: &VolumeBackupLocation) -> Result<Bucket, Error> {

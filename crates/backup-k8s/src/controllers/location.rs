@@ -8,7 +8,7 @@ use ballast_api::k8s::backup::extended::VolumeBackupLocation;
 use super::Next;
 use super::context::Context;
 use super::error::Error;
-use crate::model::names;
+use crate::model::{UNAVAILABLE, names};
 
 const INTERVAL: Duration = Duration::from_secs(60);
 const NAMES_SHOWN: usize = 500;
@@ -31,8 +31,8 @@ pub(super) async fn reconcile(watched: Arc<VolumeBackupLocation>, context: Arc<C
         }
         Err(error @ Error::Api(_)) => return Err(error),
         Err(error) => {
-            (status.phase, status.message) = (String::from("Unavailable"), error.to_string());
-            context.events.warning(&location, "Unavailable", &status.message).await;
+            (status.phase, status.message) = (UNAVAILABLE.to_owned(), error.to_string());
+            context.events.warning(&location, UNAVAILABLE, &status.message).await;
         }
     }
     context.save(&mut location, &status).await?;

@@ -96,7 +96,8 @@ async fn advance(
             return Err(Error::Failed(format!("{reason}. PVC {name} is incomplete and cannot be used; delete it")));
         }
         Some((State::Active(note), _, percent, _)) => {
-            (status.phase, status.message) = (RUNNING.to_owned(), note);
+            let message = context.running_message(note, &restore.spec.location, &*restore).await;
+            (status.phase, status.message) = (RUNNING.to_owned(), message);
             status.percent = percent.unwrap_or(status.percent);
         }
         None => {

@@ -15,6 +15,7 @@ pub(crate) const RUNNING: &str = "Running";
 pub(crate) const COMPLETED: &str = "Completed";
 pub(crate) const FAILED: &str = "Failed";
 pub(crate) const PURGING: &str = "Purging";
+pub(crate) const UNAVAILABLE: &str = "Unavailable";
 
 /// Settings of the controllers.
 #[derive(Clone, Debug, PartialEq, Eq)]
