@@ -228,7 +228,7 @@ fn told<T>(path: Option<&Path>, read: impl FnOnce(&Path) -> Result<Option<T>, Hi
             Some(hint)
         }
         Ok(None) => {
-            tracing::warn!(file = %path.display(), "the file does not exist; waiting for the control plane");
+            tracing::warn!(file = %path.display(), "no hints: the file does not exist");
             None
         }
         Err(error) => {

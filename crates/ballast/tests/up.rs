@@ -230,8 +230,8 @@ fn a_pool_with_few_descriptors_serves_a_client_among_idle_sockets() {
 #[test]
 fn the_dashboard_serves_a_client_among_idle_sockets() {
     let (temp, address) = (tempfile::tempdir().unwrap(), free_address());
-    let _dashboard =
-        with_descriptors("1024", temp.path(), &["dashboard", "--listen", &address], &temp.path().join("log"));
+    let args = ["--pools", "1", "--busy-poll", "0", "--dashboard", &address];
+    let _up = up(&temp.path().join("data"), &free_address(), &args);
     until("the dashboard starts", || TcpStream::connect(&address).ok());
     let _idle = idle_sockets(&address);
     let mut client = TcpStream::connect(&address).unwrap();

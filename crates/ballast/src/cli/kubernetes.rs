@@ -202,7 +202,8 @@ mod tests {
         let parsed = |text| parse_metrics_address(text).ok().map(|address| address.to_string());
         assert_eq!(parsed("[10.0.0.1]:9500").as_deref(), Some("10.0.0.1:9500"));
         assert_eq!(parsed("[fd00::1]:9500").as_deref(), Some("[fd00::1]:9500"));
-        for bad in ["", "9500", "[]:9500", "[10.0.0.1]:", "[10.0.0.1]:65536", "127.0.0.1:0", "localhost:9500"] {
+        assert_eq!(parsed("localhost:9500").as_deref(), Some("127.0.0.1:9500"));
+        for bad in ["", "9500", "[]:9500", "[10.0.0.1]:", "[10.0.0.1]:65536", "127.0.0.1:0"] {
             assert_eq!(parsed(bad), None, "{bad}");
         }
     }

@@ -7,7 +7,7 @@ use ballast_input::text::trim;
 use ballast_local::size::ByteSize;
 
 /// A smaller number of bytes is more likely a number that lacks its unit.
-const MIN_PLAIN_BYTES: u64 = 1 << 20;
+const MIN_PLAIN_BYTES: u64 = 1_000_000;
 /// Help wraps at the terminal's width, or at this one.
 const HELP_COLUMNS: usize = 100;
 

@@ -18,7 +18,9 @@ const ASKED: [&str; 2] = ["volume.kubernetes.io/storage-provisioner", "volume.be
 /// Sizes are multiples of a block.
 const BLOCK: u64 = 4096;
 /// A smaller size lacks its unit.
-const MIN_SIZE: u64 = 1 << 20;
+const MIN_SIZE: u64 = 1_000_000;
+/// A smaller volume cannot hold a file system.
+const MIN_SIZE_IN_KIB: u64 = 128 << 10;
 
 /// What a claim asks for.
 #[derive(Clone, Debug, PartialEq)]
@@ -168,14 +170,14 @@ fn capacity(text: &str, is_raw: bool) -> Result<String, Refusal> {
     if bytes == 0 {
         return Err(Refusal::Size("the size is 0".to_owned()));
     }
-    if bytes < MIN_SIZE && !(is_raw && bytes % BLOCK == 0) {
+    let is_deliberate =
+        if is_raw { bytes % BLOCK == 0 } else { text.trim().ends_with("Ki") && bytes >= MIN_SIZE_IN_KIB };
+    if bytes < MIN_SIZE && !is_deliberate {
         // In Kubernetes, `m` is a thousandth.
-        let meant = match text.trim().strip_suffix('m') {
-            Some(number) => format!("{number}Mi"),
-            None => format!("{bytes}Gi"),
-        };
+        let unit = if text.trim().ends_with('m') { "Mi" } else { "Gi" };
+        let number = text.trim().trim_end_matches(char::is_alphabetic);
         return Err(Refusal::Size(format!(
-            "{text} is only {bytes} bytes, below the minimum of 1Mi (did you mean {meant}?)"
+            "{text} is only {bytes} bytes, which is too small (did you mean {number}{unit}?)"
         )));
     }
     if bytes % BLOCK == 0 {
@@ -275,6 +277,7 @@ pub(super) mod tests {
     #[test]
     fn sizes_are_whole_blocks() {
         assert_eq!(capacity("1Gi", false).unwrap(), "1Gi");
+        assert_eq!(capacity("512Ki", false).unwrap(), "512Ki");
         assert_eq!(capacity("8192", true).unwrap(), "8192");
         assert_eq!(capacity("1G", false).unwrap(), "1000001536");
         assert!(capacity(&u64::MAX.to_string(), false).is_err());

@@ -77,15 +77,18 @@ pub enum SecretsError {
 
 /// Reads a directory. It must have the account for sessions, so that a mistake cannot turn CHAP off.
 pub fn read_accounts(directory: &Path) -> Result<Accounts, SecretsError> {
-    let unreadable = |source| SecretsError::Read { path: directory.to_owned(), source };
-    let names = text::file_names(directory).map_err(unreadable)?;
+    let required = directory.join(format!("{SESSION}.username"));
+    let names = text::file_names(directory).map_err(|source| SecretsError::Read { path: required.clone(), source })?;
     let mut warnings = Warnings::default();
     let names = FILES.select(&names.iter().map(String::as_str).collect::<Vec<_>>(), &mut warnings);
     WARNINGS.report(directory, warnings);
-    let names = names.map_err(|error| unreadable(io::Error::new(ErrorKind::InvalidInput, error)))?;
+    let names = names.map_err(|error| SecretsError::Read {
+        path: directory.to_owned(),
+        source: io::Error::new(ErrorKind::InvalidInput, error),
+    })?;
     let files = Files { directory, names };
     let session = files.account(SESSION)?;
-    let session = session.ok_or_else(|| SecretsError::Missing(directory.join(format!("{SESSION}.username"))))?;
+    let session = session.ok_or(SecretsError::Missing(required))?;
     Ok(Accounts { session, discovery: files.account(DISCOVERY)? })
 }
 

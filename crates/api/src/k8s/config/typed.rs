@@ -180,6 +180,7 @@ fn read(annotation: &str, known: &'static [(&'static str, Kind)]) -> Result<Type
         FIELDS.normalize(&mut entry, &mut reader.warnings).map_err(|error| form(&error.to_string()))?;
         let Value::Object(mut fields) = entry else { return Err(form("each setting needs `name:` and `value:`")) };
         let name = fields.remove("name").as_ref().and_then(scalar).ok_or_else(|| form("a setting has no `name:`"))?;
+        let is_null = fields.get("value").is_some_and(Value::is_null);
         let [value, data, enabled] =
             ["value", "data", "enabled"].map(|key| fields.remove(key).filter(|value| !value.is_null()));
         if value.is_some() && data.is_some() {
@@ -192,6 +193,9 @@ fn read(annotation: &str, known: &'static [(&'static str, Kind)]) -> Result<Type
                 Some(false) => reader.skip(&name, "has `enabled: false`")?,
                 None => return Err(form(&format!("`enabled` of setting {} must be true or false", quoted(&name)))),
             },
+            (None, None) if is_null => {
+                reader.warnings.push(format!("setting {} has no value and is ignored", quoted(&name)))
+            }
             (None, None) => reader.skip(&name, "has no value")?,
         }
     }
