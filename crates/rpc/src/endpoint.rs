@@ -15,6 +15,8 @@ use crate::tls::{self, Role};
 /// Flow-control windows. The defaults of HTTP/2 (64 KiB) would stop a stream after half of one 128 KiB write.
 pub(crate) const STREAM_WINDOW: u32 = 8 << 20;
 pub(crate) const CONNECTION_WINDOW: u32 = 32 << 20;
+/// With HTTP/2's default of 16 KiB, each frame of a large response costs both sides a system call.
+const MAX_RESPONSE_FRAME: u32 = 256 << 10;
 
 /// Longer than any machine takes that answers at all.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -127,6 +129,7 @@ impl Endpoint {
         let endpoint = tonic::transport::Endpoint::from_shared(uri)?
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
+            .max_frame_size(MAX_RESPONSE_FRAME)
             // Also when it connects again by itself. Packets to a machine without power get no answer at all.
             .connect_timeout(CONNECT_TIMEOUT)
             // A peer that hangs without closing its socket is given up after this, not after TCP's quarter of an hour.
