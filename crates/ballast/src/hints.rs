@@ -250,7 +250,7 @@ fn read<T: HintFile>(path: &Path) -> Result<Option<T>, HintError> {
     let normalized = T::normalize(&mut file, &mut warnings);
     WARNINGS.report(path, warnings);
     normalized.map_err(|source| HintError::Key { path: path.to_owned(), source })?;
-    serde_json::from_value(file).map(Some).map_err(malformed)
+    json::typed(file).map(Some).map_err(malformed)
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde::de::{self, Deserialize, DeserializeOwned, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
 use crate::{quoted, text};
@@ -10,6 +10,11 @@ use crate::{quoted, text};
 /// Parses a [document](text::document). A repeated key is an error, because one value would be lost.
 pub fn parse(document: &str) -> serde_json::Result<Value> {
     serde_json::from_str::<Unique>(&text::document(document)).map(|unique| unique.0)
+}
+
+/// Converts a value. An error says where it is, as in `volumes[0].name`.
+pub fn typed<T: DeserializeOwned>(value: Value) -> serde_json::Result<T> {
+    serde_path_to_error::deserialize(value).map_err(de::Error::custom)
 }
 
 /// The items of the list under `key`, if there is one.

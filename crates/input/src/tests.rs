@@ -90,3 +90,10 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_value_of_the_wrong_type_is_located() {
+    let value = json::parse(r#"{"sizes": [1, null]}"#).unwrap();
+    let error = json::typed::<std::collections::BTreeMap<String, Vec<u8>>>(value).unwrap_err();
+    assert!(error.to_string().starts_with("sizes[1]: invalid type"), "{error}");
+}

@@ -77,7 +77,7 @@ pub(crate) fn expired(runs: &[Run], keep: usize) -> Vec<&Run> {
     let mut newer: HashMap<_, (usize, usize)> = HashMap::new();
     let mut expired = newest_first(runs);
     expired.retain(|run| {
-        let (successes, failures) = newer.entry(Run::source(*run)).or_default();
+        let (successes, failures) = newer.entry(Run::source(run)).or_default();
         let is_old = match run.outcome {
             Outcome::InProgress => false,
             Outcome::Succeeded | Outcome::Damaged => *successes >= keep.max(1),
@@ -93,7 +93,7 @@ pub(crate) fn expired(runs: &[Run], keep: usize) -> Vec<&Run> {
 /// The newest complete run of each volume, unless one of that volume is still being verified.
 pub(crate) fn to_verify(runs: &[Run]) -> Vec<&Run> {
     let mut seen: HashSet<_> = runs.iter().filter(|run| run.is_being_verified).map(Run::source).collect();
-    newest_first(runs).into_iter().filter(|run| run.is_complete() && seen.insert(Run::source(*run))).collect()
+    newest_first(runs).into_iter().filter(|run| run.is_complete() && seen.insert(Run::source(run))).collect()
 }
 
 /// When the newest complete run of a volume was created.

@@ -76,7 +76,7 @@ pub(super) fn parse(text: &str, warnings: &mut Warnings) -> Result<Option<Config
     if value.get("metaconfigs").is_some() {
         warnings.push(String::from("cStor's section metaconfigs has no effect in Ballast"));
     }
-    let sections: Sections = serde_json::from_value(value).map_err(|error| error.to_string())?;
+    let sections: Sections = json::typed(value).map_err(|error| error.to_string())?;
     let mut config = Config::default();
     for entry in sections.probeconfigs.into_iter().flatten() {
         let enabled = entry.is_enabled()?;
