@@ -189,6 +189,9 @@ impl Device for FileDevice {
         if !self.is_direct {
             return self.cached.read_exact_at(buf, offset);
         }
+        if is_aligned(buf) {
+            return self.direct.read_exact_at(buf, offset);
+        }
         let mut aligned = AlignedBuf::new(buf.len());
         self.direct.read_exact_at(aligned.as_mut_slice(), offset)?;
         buf.copy_from_slice(aligned.as_slice());

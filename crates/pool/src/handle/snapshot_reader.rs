@@ -167,7 +167,7 @@ fn read_blocks(engine: &Engine, view: View, lbas: &[u64]) -> Result<(BlockData, 
         let (_, leaf) = paging::view_leaf(engine, view.slot, view.generation, in_leaf[0] / LEAF_BLOCKS)?;
         entries.extend(in_leaf.iter().map(|lba| leaf.entries[(lba % LEAF_BLOCKS) as usize]));
     }
-    let payload = read::read_unchecked(engine, &entries.iter().map(MapEntry::addr).collect::<Vec<_>>())?;
+    let payload = read::scan_unchecked(engine, &entries.iter().map(MapEntry::addr).collect::<Vec<_>>())?;
     let crcs: Vec<u32> = entries.iter().map(|entry| if entry.is_some() { entry.crc } else { zero_crc() }).collect();
     let blocks = payload.chunks_exact(BLOCK_SIZE).enumerate();
     let damaged = blocks.filter(|(at, block)| entries[*at].is_some() && !entries[*at].matches(block));

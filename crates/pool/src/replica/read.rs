@@ -121,6 +121,13 @@ fn fetch(engine: &Engine, addrs: &[u64], buf: &mut [u8], mode: Mode) -> Result<b
     Ok(true)
 }
 
+/// Like [`read_unchecked`], for a scan that must not fill the page cache.
+pub(crate) fn scan_unchecked(engine: &Engine, addrs: &[u64]) -> Result<Bytes> {
+    let mut buf = AlignedBuf::new(addrs.len() * BLOCK_SIZE);
+    fetch(engine, addrs, buf.as_mut_slice(), Mode::Direct)?;
+    Ok(buf.into_bytes())
+}
+
 /// Reads blocks without verifying them. Blocks.
 pub(crate) fn read_unchecked(engine: &Engine, addrs: &[u64]) -> Result<Bytes> {
     let mut buf = vec![0; addrs.len() * BLOCK_SIZE];
