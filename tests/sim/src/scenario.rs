@@ -45,6 +45,7 @@ pub(crate) fn run(seed: u64) -> String {
     let mut hash = DefaultHasher::new();
     world.volumes.iter().for_each(|volume| volume.history.lock().unwrap().hash(&mut hash));
     let (now, writes, rebuilt) = (world.now, world.volumes[0].acknowledged(), world.has_rebuilt);
+    verify::delete_everything(&mut world);
     format!(
         "{now} ms, writes: {writes}, rebuilt: {rebuilt}, lost: {lost}, pause: {pause}, history: {:x}",
         hash.finish()

@@ -1,8 +1,11 @@
 //! The end of a seed: every replica must hold what the history says, and pass the pool's own checks.
 
+use ballast_api::control::VolumeRef;
+use ballast_api::control::pool_control_server::PoolControl as _;
 use ballast_api::{BlockCount, Lba};
 use ballast_pool::{Replica, inspect_on};
 use futures_util::FutureExt as _;
+use tonic::Request;
 
 use crate::admin::start_verification;
 use crate::block;
@@ -11,6 +14,7 @@ use crate::controller::leader;
 use crate::volume::Volume;
 use crate::world::World;
 
+const FREE_MILLIS: u64 = 20_000;
 const CONVERGE_MILLIS: u64 = 90_000;
 /// Allows for one retry of a repair.
 const REPAIR_MILLIS: u64 = 30_000;
@@ -115,4 +119,23 @@ pub(crate) fn compare_replicas(world: &mut World) -> bool {
         assert!(report.problems.is_empty(), "{report}");
     }
     is_any_lost
+}
+
+/// Deleting the volumes must free every block, without any further I/O.
+pub(crate) fn delete_everything(world: &mut World) {
+    let mut volumes: Vec<_> = world.volumes.drain(..).map(|volume| volume.id).collect();
+    let first = world.random.index(volumes.len());
+    volumes.rotate_left(first);
+    for volume in volumes {
+        for node in &world.nodes {
+            let request = VolumeRef { volume: volume.to_bytes(), ..VolumeRef::default() };
+            node.call(|pool| async move { pool.delete_replica(Request::new(request)).await });
+        }
+        world.wait(200);
+    }
+    let allocated = |world: &World| -> Vec<u64> {
+        world.nodes.iter().flat_map(|node| &node.process).map(|process| process.pool.stats().allocated_bytes).collect()
+    };
+    let is_freed = world.run(FREE_MILLIS, |world| allocated(world).iter().all(|bytes| *bytes == 0));
+    assert!(is_freed, "bytes stay allocated: {:?}", allocated(world));
 }
