@@ -50,7 +50,7 @@ pub enum Error {
         /// Its path in the repository.
         object: String,
     },
-    /// An object failed its checks.
+    /// An object failed its checks, or cannot be read although the store works.
     #[error("object {object} is corrupt: {reason}")]
     Corrupt {
         /// Its path in the repository.

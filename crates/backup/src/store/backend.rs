@@ -71,8 +71,12 @@ pub(crate) enum Cause {
     Full,
     /// No connection could be made.
     Unreachable,
-    /// The server is overloaded or failing, or the connection broke.
+    /// The server is failing, or the connection broke.
     Unavailable,
+    /// The server asks for fewer requests.
+    Throttled,
+    /// The file system reports a bad sector or a wrong checksum.
+    Media,
     /// The server does not accept something in the request, such as a header.
     BadRequest,
     /// The condition of a write does not hold.

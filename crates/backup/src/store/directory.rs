@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use rustix::fs::{OFlags, fcntl_setfl};
+use rustix::io::Errno;
 
 use super::backend::{Backend, Cause, Cursor, Entry, Listed, Page, Payload, Reply};
 use crate::error::{Error, Result};
@@ -126,6 +127,8 @@ fn cause(error: &io::Error) -> Cause {
         ErrorKind::NotFound => Cause::Missing,
         ErrorKind::AlreadyExists => Cause::Exists,
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Cause::Full,
+        // ext4 and XFS report a wrong checksum as EBADMSG, and a corrupt structure as EUCLEAN.
+        _ if matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN)) => Cause::Media,
         _ => Cause::Other,
     }
 }
@@ -241,4 +244,15 @@ fn list(folder: &Path, prefix: &str, what: Listed, depth: u32, entries: &mut Vec
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_errors_of_the_medium_can_be_damage() {
+        let causes = [Errno::IO, Errno::BADMSG, Errno::UCLEAN, Errno::ACCESS, Errno::MFILE, Errno::STALE];
+        assert_eq!(causes.map(|errno| cause(&errno.into()) == Cause::Media), [true, true, true, false, false, false]);
+    }
 }

@@ -18,10 +18,11 @@ use tokio::time::Instant;
 pub(crate) use self::backend::Entry;
 use self::backend::{Backend, Cause, Cursor, Failure, Listed, Payload, Reply};
 use self::directory::Directory;
-use self::retry::Outage;
+use self::retry::{Outage, Suspicion};
 use self::s3::S3;
 use crate::error::{Error, Result};
-use crate::format::layout::Id;
+use crate::format::config::MAX_CONFIG;
+use crate::format::layout::{CONFIG, Id};
 use crate::settings::{Place, Settings, Tuning};
 
 /// The only action for which "not found" means that an object is missing.
@@ -60,7 +61,7 @@ impl Store {
 
     /// Reads a whole object of at most `limit` bytes.
     pub(crate) async fn get(&self, path: &str, limit: usize) -> Result<Bytes> {
-        match self.retry(|| self.backend.get(path, None, limit)).await.map_err(failed(READ, path))? {
+        match self.read(path, None, limit).await? {
             (bytes, size) if size <= limit as u64 => Ok(bytes),
             _ => Err(Error::corrupt(path, format!("larger than {limit} bytes"))),
         }
@@ -68,11 +69,7 @@ impl Store {
 
     /// Reads the part of `range` that exists, and returns it with the object's size.
     pub(crate) async fn get_range(&self, path: &str, range: Range<u64>) -> Result<(Bytes, u64)> {
-        let len = (range.end - range.start) as usize;
-        match self.retry(|| self.backend.get(path, Some(range.start), len)).await {
-            Err(Failure { cause: Cause::OutOfRange, .. }) => Ok((Bytes::new(), range.start)),
-            result => result.map_err(failed(READ, path)),
-        }
+        self.read(path, Some(range.start), (range.end - range.start) as usize).await
     }
 
     /// Creates or replaces an object atomically and durably.
@@ -86,6 +83,7 @@ impl Store {
     pub(crate) async fn put_if_absent(&self, path: &str, bytes: Bytes) -> Result<()> {
         match self.get_range(path, 0..1).await {
             Err(Error::Missing { .. }) => {}
+            Err(Error::Corrupt { .. }) => return Ok(()),
             result => return result.map(drop),
         }
         let payload = bytes.into();
@@ -149,25 +147,57 @@ impl Store {
         pages.try_flatten().boxed()
     }
 
+    /// Tells an unreadable object from an outage by a control read of `repository.json`.
+    async fn read(&self, path: &str, offset: Option<u64>, len: usize) -> Result<(Bytes, u64)> {
+        let (mut since, mut suspicion) = (None, Suspicion::default());
+        loop {
+            let result = match (self.backend.get(path, offset, len).await, offset) {
+                (Err(Failure { cause: Cause::OutOfRange, .. }), Some(offset)) => Ok((Bytes::new(), offset)),
+                (result, _) => result,
+            };
+            let failure = match result {
+                Ok(read) => {
+                    locked(&self.outage).on_success();
+                    return Ok(read);
+                }
+                Err(failure) => failure,
+            };
+            let since = *since.get_or_insert_with(Instant::now);
+            let is_suspect = path != CONFIG && matches!(failure.cause, Cause::Unavailable | Cause::Media);
+            if is_suspect && self.backend.get(CONFIG, None, MAX_CONFIG).await.is_ok() {
+                let pause = locked(&self.outage).on_lone_failure(failure.cause, &mut suspicion, Instant::now());
+                let damage = || Error::corrupt(path, format!("unreadable: {}", printable(&failure.reason)));
+                tokio::time::sleep(jittered(pause.ok_or_else(damage)?)).await;
+            } else {
+                suspicion = Suspicion::default();
+                self.pause_after(failure, since).await.map_err(failed(READ, path))?;
+            }
+        }
+    }
+
     async fn retry<'a, T>(&self, request: impl Fn() -> Reply<'a, T>) -> Result<T, Failure> {
         let mut since = None;
         loop {
-            let failure = match request().await {
+            match request().await {
                 Ok(value) => {
                     locked(&self.outage).on_success();
                     return Ok(value);
                 }
-                Err(failure) => failure,
-            };
-            let now = Instant::now();
-            let retry = locked(&self.outage).on_failure(failure.cause, *since.get_or_insert(now), now);
-            let Some(retry) = retry else { return Err(failure) };
-            if let Some(left) = retry.warning {
-                let reason = printable(&failure.reason);
-                tracing::warn!(reason, "the repository is unavailable; retrying for up to {} s", left.as_secs());
+                Err(failure) => self.pause_after(failure, *since.get_or_insert_with(Instant::now)).await?,
             }
-            tokio::time::sleep(jittered(retry.pause)).await;
         }
+    }
+
+    /// Fails if the request is not to be repeated. `since` is the time of its first failure.
+    async fn pause_after(&self, failure: Failure, since: Instant) -> Result<(), Failure> {
+        let retry = locked(&self.outage).on_failure(failure.cause, since, Instant::now());
+        let Some(retry) = retry else { return Err(failure) };
+        if let Some(left) = retry.warning {
+            let reason = printable(&failure.reason);
+            tracing::warn!(reason, "the repository is unavailable; retrying for up to {} s", left.as_secs());
+        }
+        tokio::time::sleep(jittered(retry.pause)).await;
+        Ok(())
     }
 }
 

@@ -14,6 +14,17 @@ const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(3);
 /// Failures further apart than this belong to different outages. It is also the interval of warnings.
 const OUTAGE_GAP: Duration = Duration::from_secs(30);
+/// An object is damaged once its reads have failed this often in a row and for this long, while the store
+/// served another object.
+const DAMAGE_FAILURES: u32 = 3;
+const DAMAGE_WINDOW: Duration = Duration::from_secs(30);
+
+/// The consecutive failed reads of one object that were each followed by a successful control read.
+#[derive(Default)]
+pub(super) struct Suspicion {
+    failures: u32,
+    since: Option<Instant>,
+}
 
 /// What all requests to one store have seen.
 pub(super) struct Outage {
@@ -43,14 +54,31 @@ impl Outage {
         (self.has_responded, self.failing) = (true, None);
     }
 
+    /// A read has failed although the store works. Returns the pause before the next attempt, or `None` if
+    /// the object is damaged.
+    pub(super) fn on_lone_failure(
+        &mut self,
+        cause: Cause,
+        suspicion: &mut Suspicion,
+        now: Instant,
+    ) -> Option<Duration> {
+        self.on_success();
+        suspicion.failures += 1;
+        let elapsed = now - *suspicion.since.get_or_insert(now);
+        let window = self.window.map_or(DAMAGE_WINDOW, |window| window.min(DAMAGE_WINDOW));
+        // The kernel has repeated the read already.
+        let is_damage = cause == Cause::Media || (suspicion.failures >= DAMAGE_FAILURES && elapsed >= window);
+        (!is_damage).then(|| elapsed.clamp(FIRST_PAUSE, LONGEST_PAUSE))
+    }
+
     /// `since` is the first failure of this request. The window is shared, so that the cleanup after a
     /// request has given up does not wait as long again.
     pub(super) fn on_failure(&mut self, cause: Cause, since: Instant, now: Instant) -> Option<Retry> {
-        if !matches!(cause, Cause::Unreachable | Cause::Unavailable) {
+        if !matches!(cause, Cause::Unreachable | Cause::Unavailable | Cause::Throttled) {
             self.on_success();
             return None;
         }
-        self.has_responded |= cause == Cause::Unavailable;
+        self.has_responded |= cause != Cause::Unreachable;
         let began = self.failing.filter(|(_, latest)| now - *latest < OUTAGE_GAP).map_or(now, |(first, _)| first);
         self.failing = Some((began, now));
         let window = self.window.unwrap_or(if self.has_responded { DEFAULT_WINDOW } else { FIRST_CONTACT_WINDOW });

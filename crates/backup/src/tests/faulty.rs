@@ -34,6 +34,12 @@ pub(super) enum Fault {
     Unlisted(&'static str),
     /// Paths with this ending are listed, but not found.
     Unreadable(&'static str),
+    /// Reads of paths with this ending fail for this many seconds, except those of a pack's index.
+    ReadsFail {
+        end: &'static str,
+        cause: Cause,
+        seconds: u64,
+    },
     /// Every request takes up to this many milliseconds.
     Slow(u64),
     /// Reads take 10 ms, and writes fail.
@@ -185,6 +191,13 @@ impl Faulty {
 impl Backend for Faulty {
     fn get<'a>(&'a self, path: &'a str, offset: Option<u64>, len: usize) -> Reply<'a, (Bytes, u64)> {
         Box::pin(self.request(None, move |objects, fault| {
+            if let Fault::ReadsFail { end, cause, seconds } = fault
+                && path.ends_with(end)
+                && offset != Some(0)
+                && self.state.lock().unwrap().down_since.get_or_insert_with(Instant::now).elapsed().as_secs() < seconds
+            {
+                return Err(cause.because("injected read error"));
+            }
             let found = objects.get(path).filter(|_| !matches!(fault, Fault::Unreadable(end) if path.ends_with(end)));
             let (bytes, _) = found.ok_or_else(|| Cause::Missing.because("no such key"))?;
             let start = bytes.len().min(offset.unwrap_or(0) as usize);

@@ -135,7 +135,8 @@ fn errors_are_classified_by_status_and_code() {
         (403, "QuotaExceeded", Cause::Full),
         (507, "", Cause::Full),
         (403, "AccessDenied", Cause::Denied),
-        (503, "SlowDown", Cause::Unavailable),
+        (503, "SlowDown", Cause::Throttled),
+        (503, "SlowDownRead", Cause::Unavailable),
         (400, "RequestTimeout", Cause::Unavailable),
         (301, "PermanentRedirect", Cause::Other),
     ] {

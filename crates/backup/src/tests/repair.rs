@@ -8,6 +8,7 @@ use super::model::change;
 use super::volume::{Disk, Fill, Image, Snapshot, Volume};
 use super::{assert_intact, create, delete, restore, seeds};
 use crate::format::pack::ZONE_BLOCKS;
+use crate::store::backend::Cause;
 use crate::volume::BLOCK;
 use crate::{CreateRequest, Error, Repository, RestoreOptions, RestoreReport, Result};
 
@@ -64,6 +65,47 @@ async fn the_next_backup_uploads_only_the_blocks_of_a_damaged_pack_again() {
         assert_eq!(delete(&repository, &first).await.unwrap().deferred, None);
         assert_eq!(repository.damaged_backups().await.unwrap(), []);
         assert_intact(&repository, &[&second]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pack_that_a_working_store_cannot_read_is_damaged() {
+    let (original, packs, first, second) = ten_packs().await;
+    for cause in [Cause::Media, Cause::Unavailable] {
+        let (bucket, image) = (original.fork(), Image::default());
+        let repository = bucket.open_retrying().await;
+        bucket.inject(Fault::ReadsFail { end: "-00000004", cause, seconds: u64::MAX });
+        let damage = repository.verify(&[first.name()], &|_| {}).await.unwrap().remove(0).damage;
+        assert!(damage.iter().map(|damage| &damage.object).eq([&packs[4]]), "{cause:?}: {damage:?}");
+        assert_eq!(create(&repository, &second).await.unwrap().backup.data_bytes, 257 * BLOCK);
+        assert_intact(&repository, &[&second]).await;
+        let report = restore_to(&repository, &first, &image, true).await.unwrap();
+        assert_eq!(report.damaged_ranges, std::slice::from_ref(&(4 << 20..5 << 20)));
+        image.assert_holds_except(&first, &report.damaged_ranges);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn throttling_a_passing_fault_and_a_failing_store_are_no_damage() {
+    let [first, ..] = history();
+    let bucket = bucket_with(std::slice::from_ref(&first), false).await;
+    for (end, cause, seconds, succeeds) in [
+        ("-00000000", Cause::Unavailable, 20, true),
+        ("-00000000", Cause::Throttled, 300, true),
+        ("-00000000", Cause::Throttled, u64::MAX, false),
+        ("", Cause::Unavailable, u64::MAX, false),
+        ("", Cause::Media, u64::MAX, false),
+    ] {
+        bucket.inject(Fault::None);
+        let repository = bucket.open_retrying().await;
+        bucket.inject(Fault::ReadsFail { end, cause, seconds });
+        let result = restore(&repository, &first).await;
+        assert_eq!(
+            result.map_err(|error| error.is_transient()),
+            if succeeds { Ok(()) } else { Err(true) },
+            "{cause:?}"
+        );
+        assert!(bucket.contents("damage/").is_empty());
     }
 }
 

@@ -114,7 +114,9 @@ pub(crate) fn failure(status: StatusCode, document: &[u8]) -> Failure {
         (304 | 412, _) => Cause::Exists,
         (416, _) => Cause::OutOfRange,
         (400 | 405 | 501, _) => Cause::BadRequest,
-        (408 | 409 | 429 | 500.., _) => Cause::Unavailable,
+        // MinIO's `SlowDownRead` is no throttling: it reports an object that it cannot reconstruct.
+        (429, _) | (_, "SlowDown") => Cause::Throttled,
+        (408 | 409 | 500.., _) => Cause::Unavailable,
         _ => Cause::Other,
     };
     let hint = if status.is_redirection() { "; check the region, the endpoint and the addressing style" } else { "" };

@@ -63,7 +63,7 @@ impl S3 {
             return Err(Cause::Other.because("the response does not have the requested range"));
         };
         let bytes = self.client.body(response, offset - start, len).await?;
-        // A short response is not a short object, and must not be taken for damage.
+        // A short response is not a short object, so the read is repeated.
         if bytes.len() as u64 != size.saturating_sub(offset).min(len as u64) {
             return Err(Cause::Unavailable.because("incomplete response"));
         }
