@@ -204,6 +204,12 @@ impl Repository {
                     runs.extend(owner.runs);
                 }
             }
+            for (object, owner) in self.owners(name).await? {
+                if matches!(owner, Stored::Found(owner) if owner.volume == job.packs.volume) {
+                    let reason = "the store acknowledged it, but still has the object".to_owned();
+                    return Err(Error::Store { action: "delete", object, reason });
+                }
+            }
         }
         // A deleted manifest must not come back after its packs are gone.
         self.store.sync(layout::BACKUPS).await?;

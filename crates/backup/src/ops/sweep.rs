@@ -88,10 +88,23 @@ impl Repository {
             }
             if changed {
                 manifest.skipped.retain(|Skipped { run: id, .. }| manifest.runs.iter().any(|run| run.id == *id));
-                self.put_record(&layout::manifest(&manifest.backup.name), &*manifest).await?;
+                self.rewrite(manifest).await?;
             }
         }
         self.put_record(&path, &Cleanup::default()).await
+    }
+
+    /// Reads the manifest back, because the packs of its previous version are about to be removed.
+    async fn rewrite(&self, manifest: &Manifest) -> Result<()> {
+        let object = layout::manifest(&manifest.backup.name);
+        self.put_record(&object, manifest).await?;
+        match self.record::<Manifest>(&object).await? {
+            Stored::Found(stored) if stored == *manifest => Ok(()),
+            _ => {
+                let reason = "the store acknowledged it, but returns other content".to_owned();
+                Err(Error::Store { action: "write", object, reason })
+            }
+        }
     }
 
     /// How many packs of each run to keep. Removes the pending records that are of no more use.

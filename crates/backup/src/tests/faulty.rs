@@ -28,7 +28,7 @@ pub(super) enum Fault {
     ReadOnly,
     /// Writes to paths with this ending fail.
     Refuse(&'static str),
-    /// Writes to paths with this ending are acknowledged and lost.
+    /// Writes and deletions of paths with this ending are acknowledged and lost.
     Lose(&'static str),
     /// Listings leave out paths with this ending.
     Unlisted(&'static str),
@@ -224,8 +224,10 @@ impl Backend for Faulty {
     }
 
     fn delete<'a>(&'a self, path: &'a str) -> Reply<'a, ()> {
-        Box::pin(self.request(Some((path, 0)), move |objects, _| {
-            objects.remove(path);
+        Box::pin(self.request(Some((path, 0)), move |objects, fault| {
+            if !matches!(fault, Fault::Lose(end) if path.ends_with(end)) {
+                objects.remove(path);
+            }
             Ok(())
         }))
     }

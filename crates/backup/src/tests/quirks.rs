@@ -72,6 +72,31 @@ async fn a_listing_that_cannot_be_continued_deletes_no_pack() {
 }
 
 #[tokio::test]
+async fn an_error_or_a_web_page_is_neither_a_success_nor_damage() {
+    let server = Server::start(&[], None).await;
+    let mut settings = settings_for(&server, "http");
+    settings.retry_for = Some(Duration::ZERO);
+    let store = open(&settings).await.unwrap().store;
+    for (status, body) in [
+        (200, "<?xml version=\"1.0\"?>\n <Error><Code>InternalError</Code></Error>"),
+        (200, "<!DOCTYPE html>\n<HTML><body>Log in<br></body></HTML>"),
+        (404, "404 page not found"),
+    ] {
+        server.state.lock().unwrap().quirks = vec![Quirk::Responds(status, body)];
+        let reads = [store.get("a", 999).await.map(drop), store.get_range("a", 999..1000).await.map(drop)];
+        for result in [store.put("a", "x").await, store.delete("a").await].into_iter().chain(reads) {
+            assert!(matches!(result, Err(Error::Store { .. })), "{body}: {result:?}");
+        }
+    }
+    for (body, is_accepted) in
+        [("\r\n", true), ("<PutObjectResponse/>", true), ("{\"error\": 1}", false), ("<p>", false)]
+    {
+        server.state.lock().unwrap().quirks = vec![Quirk::Responds(200, body)];
+        assert_eq!(store.put("a", "x").await.is_ok(), is_accepted, "{body}");
+    }
+}
+
+#[tokio::test]
 async fn a_self_signed_certificate_is_trusted_only_if_it_is_given_and_valid() {
     rustls::crypto::ring::default_provider().install_default().ok();
     let generate = |names: &[&str], year| {
@@ -133,6 +158,8 @@ fn a_listing_is_complete_only_if_the_server_says_so() {
 fn errors_are_classified_by_status_and_code() {
     for (status, code, cause) in [
         (403, "QuotaExceeded", Cause::Full),
+        (404, "NoSuchKey", Cause::Missing),
+        (200, "InternalError", Cause::Unavailable),
         (507, "", Cause::Full),
         (403, "AccessDenied", Cause::Denied),
         (503, "SlowDown", Cause::Throttled),

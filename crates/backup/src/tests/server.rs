@@ -27,6 +27,8 @@ pub(super) enum Quirk {
     HangsOnce,
     /// Serves only requests for `bucket.s3.invalid`, as a proxy would see them.
     VirtualHost,
+    /// Every request has no effect, and gets this status and body.
+    Responds(u16, &'static str),
 }
 
 #[derive(Default)]
@@ -91,6 +93,9 @@ impl State {
             false => request.uri().path().strip_prefix("/bucket"),
         };
         let Some(key) = key.map(|key| key.trim_start_matches('/')) else { return error(404, "NoSuchBucket") };
+        if let [Quirk::Responds(status, body)] = quirks[..] {
+            return Response::builder().status(status).body(body.into()).ok();
+        }
         let md5 = data_encoding::BASE64.encode(&Md5::digest(request.body()));
         let response = Response::builder();
         match (request.method().clone(), self.objects.get(key).cloned()) {

@@ -59,6 +59,22 @@ async fn no_pack_is_removed_while_a_listing_and_a_read_disagree() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_deletion_notices_a_change_of_a_manifest_that_the_store_has_lost() {
+    let [first, second, ..] = history();
+    let bucket = bucket_with(&[first.clone(), second.clone()], false).await;
+    let repository = bucket.open().await;
+    bucket.inject(Fault::Lose("backups/v-1"));
+    assert!(delete(&repository, &first).await.unwrap_err().is_transient());
+    assert_intact(&repository, &[&first, &second]).await;
+    bucket.inject(Fault::Lose("backups/v-2"));
+    assert!(delete(&repository, &first).await.unwrap().deferred.unwrap().contains("backups/v-2"));
+    assert_intact(&repository, &[&second]).await;
+    bucket.inject(Fault::None);
+    assert!(delete(&repository, &first).await.unwrap().freed_bytes > 0);
+    assert_intact(&repository, &[&second]).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_stale_catalog_does_not_hide_a_backup_from_a_deletion() {
     let [first, second, ..] = history();
     let bucket = bucket_with(std::slice::from_ref(&first), false).await;

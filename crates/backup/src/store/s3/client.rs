@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use ballast_input::text::trim;
 use bytes::Bytes;
-use http::Method;
 use http::header::CONTENT_LENGTH;
+use http::{HeaderMap, Method, StatusCode};
 use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::HttpRequestBody;
 use reqwest::{Body, Proxy, Response, redirect};
@@ -31,7 +31,7 @@ const PIECE: usize = 256 << 10;
 /// long as sending it at the lowest rate.
 const HIDDEN_BYTES: u64 = 8 << 20;
 const LOWEST_BYTES_PER_SECOND: u64 = 32 << 10;
-const MAX_ERROR_DOCUMENT: usize = 64 << 10;
+pub(super) const MAX_ERROR_DOCUMENT: usize = 64 << 10;
 
 pub(super) struct Request {
     method: Method,
@@ -107,8 +107,19 @@ impl Client {
         if status.is_success() {
             return Ok(response);
         }
-        let document = self.body(response, 0, MAX_ERROR_DOCUMENT).await.unwrap_or_default();
-        Err(documents::failure(status, &document))
+        match self.body(response, 0, MAX_ERROR_DOCUMENT).await {
+            // Only the document says what was not found.
+            Err(failure) if status == StatusCode::NOT_FOUND => Err(failure),
+            document => Err(documents::failure(status, &document.unwrap_or_default())),
+        }
+    }
+
+    /// Sends a write or deletion, and returns the headers of its acknowledgement.
+    pub(super) async fn change(&self, request: Request) -> Result<HeaderMap, Failure> {
+        let response = self.send(request).await?;
+        let (status, headers) = (response.status(), response.headers().clone());
+        documents::check_acknowledgement(status, &self.body(response, 0, MAX_ERROR_DOCUMENT).await?)?;
+        Ok(headers)
     }
 
     /// Up to `len` bytes of the body, after the first `skip`.

@@ -1,6 +1,8 @@
 //! Interprets a server's listings and errors, without I/O.
 
 use http::StatusCode;
+use quick_xml::Reader;
+use quick_xml::events::Event;
 use serde::Deserialize;
 
 use crate::store::backend::{Cause, Cursor, Entry, Failure, Listed, Page};
@@ -101,7 +103,44 @@ pub(crate) fn content_range(header: &str) -> Option<(u64, u64)> {
     Some((range.split_once('-')?.0.parse().ok()?, size.parse().ok()?))
 }
 
-/// Classifies a response that is not a success.
+/// The name of the root element, if the body is XML or HTML.
+fn root(body: &[u8]) -> Option<String> {
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body).trim_ascii_start();
+    let mut reader = Reader::from_reader(body);
+    loop {
+        match reader.read_event().ok()? {
+            Event::Start(tag) | Event::Empty(tag) => {
+                return Some(String::from_utf8_lossy(tag.local_name().as_ref()).to_ascii_lowercase());
+            }
+            Event::Decl(_) | Event::DocType(_) | Event::Comment(_) => {}
+            Event::Text(text) if text.trim_ascii().is_empty() => {}
+            _ => return None,
+        }
+    }
+}
+
+/// Fails if the body of a successful response is an error or a web page. No object of a repository is either.
+pub(crate) fn check_content(status: StatusCode, body: &[u8]) -> Result<(), Failure> {
+    match root(body).as_deref() {
+        Some("error") => Err(failure(status, body)),
+        Some("html") => Err(foreign(status)),
+        _ => Ok(()),
+    }
+}
+
+/// Fails unless the body of a successful response to a write or deletion confirms it. A server may send the
+/// status before it knows the outcome, and a proxy may respond in its place.
+pub(crate) fn check_acknowledgement(status: StatusCode, body: &[u8]) -> Result<(), Failure> {
+    check_content(status, body)?;
+    let is_receipt = |root: String| root.starts_with("putobject") || root.starts_with("delete");
+    if body.trim_ascii().is_empty() || root(body).is_some_and(is_receipt) { Ok(()) } else { Err(foreign(status)) }
+}
+
+fn foreign(status: StatusCode) -> Failure {
+    Cause::Other.because(format!("HTTP {status} is not a response of an S3 server; check the endpoint and the proxy"))
+}
+
+/// Classifies an error response.
 pub(crate) fn failure(status: StatusCode, document: &[u8]) -> Failure {
     let ErrorDocument { code, message } = quick_xml::de::from_reader(document).unwrap_or_default();
     let cause = match (status.as_u16(), code.as_str()) {
@@ -109,14 +148,16 @@ pub(crate) fn failure(status: StatusCode, document: &[u8]) -> Failure {
         (507, _) | (_, "QuotaExceeded" | "XMinioStorageFull" | "XMinioAdminBucketQuotaExceeded") => Cause::Full,
         // The request was damaged or delayed on its way.
         (_, "RequestTimeout" | "IncompleteBody" | "BadDigest" | "XAmzContentSHA256Mismatch") => Cause::Unavailable,
-        (404, _) => Cause::Missing,
-        (401 | 403, _) => Cause::Denied,
+        (404, "NoSuchKey" | "NoSuchObject" | "NotFound") => Cause::Missing,
+        // A proxy without a route sends this for objects that exist.
+        (404, "") => return foreign(status),
+        (401 | 403, _) | (200..300, "AccessDenied") => Cause::Denied,
         (304 | 412, _) => Cause::Exists,
         (416, _) => Cause::OutOfRange,
         (400 | 405 | 501, _) => Cause::BadRequest,
         // MinIO's `SlowDownRead` is no throttling: it reports an object that it cannot reconstruct.
         (429, _) | (_, "SlowDown") => Cause::Throttled,
-        (408 | 409 | 500.., _) => Cause::Unavailable,
+        (200..300 | 408 | 409 | 500.., _) => Cause::Unavailable,
         _ => Cause::Other,
     };
     let hint = if status.is_redirection() { "; check the region, the endpoint and the addressing style" } else { "" };

@@ -14,7 +14,7 @@ use http::{Method, StatusCode};
 use md5::{Digest as _, Md5};
 
 use self::address::Address;
-use self::client::{Client, Request};
+use self::client::{Client, MAX_ERROR_DOCUMENT, Request};
 use super::backend::{Backend, Cause, Cursor, Failure, Listed, Page, Payload, Reply};
 use crate::error::Result;
 use crate::settings::{Settings, Tuning};
@@ -48,6 +48,7 @@ impl S3 {
         let mut request = Request::new(Method::GET, self.address.object(path));
         let Some(offset) = offset else {
             let bytes = self.client.body(self.client.send(request).await?, 0, len + 1).await?;
+            documents::check_content(StatusCode::OK, &bytes)?;
             return Ok((bytes.clone(), bytes.len() as u64));
         };
         request.headers.push((RANGE.as_str(), format!("bytes={offset}-{}", offset + len as u64 - 1)));
@@ -62,7 +63,15 @@ impl S3 {
         let Some((start, size)) = extent.filter(|(start, _)| *start <= offset) else {
             return Err(Cause::Other.because("the response does not have the requested range"));
         };
-        let bytes = self.client.body(response, offset - start, len).await?;
+        let bytes = match response.status() {
+            status if status != StatusCode::PARTIAL_CONTENT && size <= MAX_ERROR_DOCUMENT as u64 => {
+                let whole = self.client.body(response, 0, MAX_ERROR_DOCUMENT).await?;
+                documents::check_content(status, &whole)?;
+                let rest = whole.slice(offset.min(whole.len() as u64) as usize..);
+                rest.slice(..len.min(rest.len()))
+            }
+            _ => self.client.body(response, offset - start, len).await?,
+        };
         // A short response is not a short object, so the read is repeated.
         if bytes.len() as u64 != size.saturating_sub(offset).min(len as u64) {
             return Err(Cause::Unavailable.because("incomplete response"));
@@ -103,14 +112,14 @@ impl S3 {
             }
             request.with_body(payload)
         });
-        self.client.send(hashed.await.map_err(|error| Cause::Other.because(error))?).await.map(drop)
+        self.client.change(hashed.await.map_err(|error| Cause::Other.because(error))?).await.map(drop)
     }
 
     async fn remove(&self, path: &str) -> Result<(), Failure> {
-        let response = self.client.send(Request::new(Method::DELETE, self.address.object(path))).await?;
-        let is_marker = response.headers().get("x-amz-delete-marker").is_some_and(|value| value == "true");
+        let headers = self.client.change(Request::new(Method::DELETE, self.address.object(path))).await?;
+        let is_marker = headers.get("x-amz-delete-marker").is_some_and(|value| value == "true");
         // With versioning suspended, the marker replaces the object.
-        let replaces = response.headers().get("x-amz-version-id").is_some_and(|value| value == "null");
+        let replaces = headers.get("x-amz-version-id").is_some_and(|value| value == "null");
         self.keeps_versions.fetch_or(is_marker && !replaces, Ordering::Relaxed);
         Ok(())
     }
