@@ -89,7 +89,8 @@ pub(crate) struct Manifest {
 }
 
 /// Damaged packs of one run that a backup does not need, because its later runs override all their
-/// blocks. A reader that opens them anyway gets the same content or an error.
+/// blocks. Their indexes were intact when the backup was created, so a restore gives the same content
+/// without this record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Skipped {
     pub(crate) run: Id,

@@ -22,7 +22,7 @@ pub(super) struct Base {
     pub(super) snapshot_id: Option<String>,
     pub(super) runs: Vec<Run>,
     pub(super) skipped: Vec<Skipped>,
-    /// Damaged packs that the base needs and the new backup does not.
+    /// Packs that the base needs and the new backup does not, because they or their runs are damaged.
     pub(super) repaired: BTreeSet<PackId>,
     /// The new run must cover these sorted ranges, which include every block of those packs.
     pub(super) repair_ranges: Vec<Range<u64>>,
@@ -62,16 +62,27 @@ impl Repository {
 
     /// `None` if the backup is too damaged to be of use.
     async fn build_on(&self, packs: &Packs, manifest: Manifest) -> Result<Option<Base>> {
-        let (repaired, damage): (BTreeSet<PackId>, Vec<Damage>) =
+        let (mut repaired, damage): (BTreeSet<PackId>, Vec<Damage>) =
             self.known_damage(packs, &manifest).await?.into_iter().unzip();
+        if let Some(first) = damage.first() {
+            let (backup, packs) = (&manifest.backup.name, damage.len());
+            tracing::warn!(%backup, packs, %first, "an earlier backup is damaged; uploading that data again");
+            self.record_damage(&damage).await;
+        }
+        let skipped: usize = manifest.skipped.iter().map(|skipped| skipped.packs.len()).sum();
+        if repaired.len() + skipped <= MAX_SKIPPED {
+            let lost = lost_runs(packs, &manifest, &repaired).await?;
+            let all = lost.iter().flat_map(|run| (0..run.packs).map(|number| PackId { run: run.id, number }));
+            repaired.extend(all.filter(|pack| manifest.needs(*pack)).take(MAX_SKIPPED + 1));
+        }
+        if repaired.len() + skipped > MAX_SKIPPED {
+            return Ok(None);
+        }
         let Manifest { backup, runs, skipped } = manifest;
         let mut base =
             Base { snapshot_id: Some(backup.snapshot.snapshot_id), runs, skipped, repaired, ..Base::default() };
-        let Some(first) = damage.first() else { return Ok(Some(base)) };
-        tracing::warn!(backup = %backup.name, packs = damage.len(), %first, "an earlier backup is damaged; uploading that data again");
-        self.record_damage(&damage).await;
-        if damage.len() + base.skipped.iter().map(|skipped| skipped.packs.len()).sum::<usize>() > MAX_SKIPPED {
-            return Ok(None);
+        if base.repaired.is_empty() {
+            return Ok(Some(base));
         }
         let size = backup.snapshot.size;
         base.repair_ranges = blocks_of(packs, &base, size).await?;
@@ -100,6 +111,24 @@ impl Base {
         self.runs.retain(|run| !skipped.iter().any(|all| all.run == run.id && all.packs.len() == run.packs as usize));
         self.skipped.retain(|skipped| self.runs.iter().any(|run| run.id == skipped.run));
     }
+}
+
+/// The runs with a damaged or skipped pack that cannot be opened. A new backup must do without them: releases
+/// that do not know [`Manifest::skipped`] open every pack, and drop the field when they rewrite a manifest.
+async fn lost_runs(packs: &Packs, manifest: &Manifest, damaged: &BTreeSet<PackId>) -> Result<Vec<Run>> {
+    let mut lost = Vec::new();
+    for run in &manifest.runs {
+        let skipped = manifest.skipped.iter().filter(|skipped| skipped.run == run.id);
+        let mut numbers: Vec<u32> = skipped.flat_map(|skipped| &skipped.packs).copied().collect();
+        numbers.extend(damaged.iter().filter(|pack| pack.run == run.id).map(|pack| pack.number));
+        for number in numbers {
+            if packs.index(run.id, number).await?.is_none() {
+                lost.push(*run);
+                break;
+            }
+        }
+    }
+    Ok(lost)
 }
 
 /// Includes every block that a repaired pack has or may have had.

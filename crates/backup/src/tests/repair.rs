@@ -7,6 +7,7 @@ use super::faulty::{Fault, Faulty};
 use super::model::change;
 use super::volume::{Disk, Fill, Image, Snapshot, Volume};
 use super::{assert_intact, create, delete, restore, seeds};
+use crate::format::layout;
 use crate::format::pack::ZONE_BLOCKS;
 use crate::store::backend::Cause;
 use crate::volume::BLOCK;
@@ -37,6 +38,16 @@ async fn restore_to(repository: &Repository, snapshot: &Snapshot, image: &Image,
     repository.restore_with(&backup, image, &RestoreOptions { skip_damaged: skip }, &|_| {}).await
 }
 
+/// Restores from a copy in which an older release has rewritten the manifest.
+async fn restore_without_skipped(bucket: &Faulty, snapshot: &Snapshot) {
+    let repository = bucket.fork().open().await;
+    let mut manifest = repository.manifest(&snapshot.name()).await.unwrap();
+    if !std::mem::take(&mut manifest.skipped).is_empty() {
+        repository.put_record(&layout::manifest(&snapshot.name()), &manifest).await.unwrap();
+        restore(&repository, snapshot).await.unwrap();
+    }
+}
+
 /// A backup of ten packs with 1 MiB each, and a later snapshot with one more change.
 async fn ten_packs() -> (Faulty, Vec<String>, Snapshot, Snapshot) {
     let mut volume = Volume::new("v", 3000);
@@ -47,7 +58,7 @@ async fn ten_packs() -> (Faulty, Vec<String>, Snapshot, Snapshot) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_next_backup_uploads_only_the_blocks_of_a_damaged_pack_again() {
+async fn the_next_backup_uploads_a_damaged_pack_or_the_run_of_a_lost_one_again() {
     for kind in HARMS {
         let (bucket, packs, first, second) = ten_packs().await;
         let repository = bucket.open().await;
@@ -55,7 +66,9 @@ async fn the_next_backup_uploads_only_the_blocks_of_a_damaged_pack_again() {
         assert!(!repository.verify(&[first.name()], &|_| {}).await.unwrap()[0].is_ok());
 
         let backup = create(&repository, &second).await.unwrap().backup;
-        assert_eq!((backup.base_snapshot_id.is_some(), backup.data_bytes), (true, 257 * BLOCK), "{kind:?}");
+        let expected = if matches!(kind, Harm::Frame) { (true, 257 * BLOCK) } else { (false, 2561 * BLOCK) };
+        assert_eq!((backup.base_snapshot_id.is_some(), backup.data_bytes), expected, "{kind:?}");
+        restore_without_skipped(&bucket, &second).await;
         assert_intact(&repository, &[&second]).await;
         assert_eq!(repository.damaged_backups().await.unwrap(), [first.name()]);
         assert!(create(&repository, &first).await.unwrap_err().is_damage());
@@ -66,6 +79,25 @@ async fn the_next_backup_uploads_only_the_blocks_of_a_damaged_pack_again() {
         assert_eq!(repository.damaged_backups().await.unwrap(), []);
         assert_intact(&repository, &[&second]).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_is_replaced_once_its_skipped_pack_is_lost() {
+    let mut volume = Volume::new("v", 2000);
+    let [first, second, third, fourth] =
+        [0..1024, 0..512, 1500..1501, 1501..1502].map(|blocks| volume.write(blocks, Fill::Compressible).snapshot());
+    let bucket = bucket_with(std::slice::from_ref(&first), false).await;
+    let (repository, old) = (bucket.open().await, bucket.contents("data/"));
+    create(&repository, &second).await.unwrap();
+    let path = bucket.contents("data/").into_keys().find(|path| !old.contains_key(path)).unwrap();
+    harm(&bucket, &path, Harm::Frame).await;
+    restore(&repository, &second).await.unwrap_err();
+    assert_eq!(create(&repository, &third).await.unwrap().backup.data_bytes, 257 * BLOCK);
+
+    harm(&bucket, &path, Harm::Missing).await;
+    assert_eq!(create(&repository, &fourth).await.unwrap().backup.data_bytes, 257 * BLOCK);
+    assert_eq!(repository.manifest(&fourth.name()).await.unwrap().skipped, []);
+    assert_intact(&repository, &[&third, &fourth]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -167,6 +199,7 @@ async fn random_damage_is_listed_by_a_restore_and_never_reaches_the_next_backup(
             let snapshot = volume.snapshot();
             create(&repository, &snapshot).await.unwrap();
             assert_intact(&repository, &[&snapshot]).await;
+            restore_without_skipped(&bucket, &snapshot).await;
             backups.push(snapshot);
             if backups.len() > 3 {
                 delete(&repository, &backups.remove(rng.index(3))).await.unwrap();
