@@ -15,7 +15,7 @@ use crate::format::records::{Manifest, Pending, Record};
 use crate::name::BackupName;
 use crate::report::{BackupInfo, Damage, Incomplete, Listing, OnProgress};
 use crate::run::Packs;
-use crate::settings::{Settings, Tuning};
+use crate::settings::{Place, Settings, Tuning};
 use crate::store::lock::{Kind, Lease, put_once};
 use crate::store::{Store, blocking, connect};
 
@@ -63,9 +63,19 @@ impl Repository {
         if settings.passphrases().first().is_some_and(|passphrase| !(1..=1024).contains(&passphrase.len())) {
             return Err(Error::Invalid("a passphrase has 1 to 1024 bytes".to_owned()));
         }
-        let copies = (settings.clone(), tuning.clone());
-        let store = blocking(move || connect(&copies.0, &copies.1, init)).await?;
-        Self::on(store, settings, tuning, init).await
+        let store_at = |place: &Place, create| {
+            let (mut settings, tuning) = (settings.clone(), tuning.clone());
+            settings.location.place = place.clone();
+            blocking(move || connect(&settings, &tuning, create))
+        };
+        if let Some(literal) = &settings.location.literal {
+            match async { Self::on(store_at(literal, false).await?, settings, tuning.clone(), false).await }.await {
+                // The keys may be valid only for the prefix without the blanks.
+                Err(Error::NoRepository(_) | Error::Denied { .. }) => {}
+                result => return result,
+            }
+        }
+        Self::on(store_at(&settings.location.place, init).await?, settings, tuning, init).await
     }
 
     pub(crate) async fn on(store: Store, settings: &Settings, tuning: Tuning, init: bool) -> Result<Self> {

@@ -13,8 +13,18 @@ use crate::error::{Error, Result};
 const MAX_PREFIX: usize = 700;
 
 /// A bucket and prefix, or a directory.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Location(pub(crate) Place);
+#[derive(Clone, Debug, Eq)]
+pub struct Location {
+    pub(crate) place: Place,
+    /// The place with the blanks around its text, if that is another one. Earlier releases kept them.
+    pub(crate) literal: Option<Place>,
+}
+
+impl PartialEq for Location {
+    fn eq(&self, other: &Self) -> bool {
+        self.place == other.place
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
@@ -24,10 +34,29 @@ pub(crate) enum Place {
 
 impl Location {
     /// Parses `s3://BUCKET[/PREFIX]`, `file:///DIRECTORY` or a path, which is made absolute.
-    /// Nothing is percent-decoded. Blanks around the text do not count, so a name that ends with a space
-    /// needs a slash after it.
+    /// Nothing is percent-decoded. Blanks around the text count only if a repository exists under the name
+    /// with them. A new one whose name ends with a space needs a slash after it.
     pub fn parse(url: &str) -> Result<Self> {
-        let url = text::trim(url);
+        let place = Place::parse(text::trim(url))?;
+        Ok(Self { literal: Place::parse(url).ok().filter(|literal| *literal != place), place })
+    }
+
+    /// The directory, unless this is a bucket.
+    pub fn path(&self) -> Option<&Path> {
+        match &self.place {
+            Place::Directory(path) => Some(path),
+            Place::S3 { .. } => None,
+        }
+    }
+
+    /// Whether this is a directory rather than a bucket.
+    pub fn is_directory(&self) -> bool {
+        matches!(self.place, Place::Directory(_))
+    }
+}
+
+impl Place {
+    fn parse(url: &str) -> Result<Self> {
         // The URL is not repeated, because a mistaken one may contain a key.
         let invalid = |why: &str| Err(Error::Invalid(format!("invalid repository: {why}")));
         if url.is_empty() || url.len() > 4096 || url.contains(char::is_control) {
@@ -46,7 +75,7 @@ impl Location {
                 {
                     return invalid("a prefix has at most 700 bytes and no empty, '.' or '..' parts");
                 }
-                Ok(Self(Place::S3 { bucket: bucket.to_owned(), prefix: prefix.to_owned() }))
+                Ok(Self::S3 { bucket: bucket.to_owned(), prefix: prefix.to_owned() })
             }
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("file") && rest.starts_with("///") => {
                 Ok(Self::directory(Path::new(&rest[2..])))
@@ -64,20 +93,7 @@ impl Location {
 
     /// Without repeated and trailing slashes, so that one directory has one spelling.
     fn directory(path: &Path) -> Self {
-        Self(Place::Directory(path.components().collect()))
-    }
-
-    /// The directory, unless this is a bucket.
-    pub fn path(&self) -> Option<&Path> {
-        match &self.0 {
-            Place::Directory(path) => Some(path),
-            Place::S3 { .. } => None,
-        }
-    }
-
-    /// Whether this is a directory rather than a bucket.
-    pub fn is_directory(&self) -> bool {
-        matches!(self.0, Place::Directory(_))
+        Self::Directory(path.components().collect())
     }
 }
 
@@ -90,7 +106,7 @@ pub(crate) fn is_word(text: &str, max_len: usize) -> bool {
 
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let url = match &self.0 {
+        let url = match &self.place {
             Place::S3 { bucket, prefix } if prefix.is_empty() => format!("s3://{bucket}"),
             Place::S3 { bucket, prefix } => format!("s3://{bucket}/{prefix}"),
             Place::Directory(path) => path.display().to_string(),

@@ -32,7 +32,7 @@ const MAX_PAGES: u32 = 100_000;
 
 /// Blocks on the file system, but sends no request. `create` creates a missing directory.
 pub(crate) fn connect(settings: &Settings, tuning: &Tuning, create: bool) -> Result<Store> {
-    let backend: Arc<dyn Backend> = match &settings.location.0 {
+    let backend: Arc<dyn Backend> = match &settings.location.place {
         Place::S3 { bucket, prefix } => Arc::new(S3::new(settings, tuning, bucket, prefix)?),
         Place::Directory(path) => Arc::new(Directory::open(path, create)?),
     };

@@ -230,3 +230,12 @@ async fn other_users_cannot_read_a_repository_in_an_existing_directory() {
         paths.extend(path.read_dir().into_iter().flatten().map(|entry| entry.unwrap().path()));
     }
 }
+
+#[tokio::test]
+async fn a_space_at_the_end_counts_only_if_a_repository_is_there() {
+    let root = tempfile::tempdir().unwrap();
+    for name in ["old /", "old ", "new "] {
+        Repository::open_or_init(&settings(&format!("{}/{name}", root.path().display()), false)).await.unwrap();
+    }
+    assert_eq!(["old ", "old", "new ", "new"].map(|name| root.path().join(name).exists()), [true, false, false, true]);
+}

@@ -1,6 +1,7 @@
 //! Arguments that select a backup repository, and the commands that need nothing else.
 
 use std::env::{self, VarError};
+use std::num::ParseIntError;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -12,6 +13,9 @@ use clap::Args;
 use crate::output::Format;
 
 pub(crate) const PASSPHRASE_VARIABLE: &str = "BALLAST_BACKUP_PASSPHRASE";
+
+/// `None` for an empty value.
+type Seconds = Option<u32>;
 
 /// Selects a repository. Secrets come from files and the environment, never from the command line.
 #[derive(Clone, Debug, Args)]
@@ -27,14 +31,14 @@ pub(crate) struct RepositoryArgs {
     #[arg(long)]
     pub(crate) region: Option<String>,
     /// Where requests name the bucket: path or virtual-host
-    #[arg(long, env = "BALLAST_BACKUP_ADDRESSING", value_name = "STYLE", default_value = "path")]
+    #[arg(long, env = "BALLAST_BACKUP_ADDRESSING", value_name = "STYLE", default_value = "path", value_parser = addressing)]
     pub(crate) addressing: Addressing,
     /// Certificates (PEM) to trust for the S3 server instead of the system's: its CA's, or its own [env: AWS_CA_BUNDLE]
     #[arg(long, value_name = "FILE")]
     pub(crate) ca_file: Option<PathBuf>,
     /// How long to retry while the S3 server is unavailable [default: 600, or 20 until it has been reached]
-    #[arg(long, env = "BALLAST_BACKUP_RETRY_FOR", value_name = "SECONDS")]
-    pub(crate) retry_for: Option<u32>,
+    #[arg(long, env = "BALLAST_BACKUP_RETRY_FOR", value_name = "SECONDS", value_parser = seconds)]
+    pub(crate) retry_for: Option<Seconds>,
     /// File with the passphrase of an encrypted repository; without it, BALLAST_BACKUP_PASSPHRASE is used if set
     #[arg(long, env = "BALLAST_BACKUP_PASSPHRASE_FILE", value_name = "FILE")]
     pub(crate) passphrase_file: Option<PathBuf>,
@@ -52,7 +56,7 @@ impl RepositoryArgs {
     fn settings_with(&self, variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<Settings> {
         let mut settings = Settings::new(Location::parse(&self.repository)?);
         settings.lock_wait = Duration::from_secs(self.lock_wait.into());
-        settings.retry_for = self.retry_for.map(|seconds| Duration::from_secs(seconds.into()));
+        settings.retry_for = self.retry_for.flatten().map(|seconds| Duration::from_secs(seconds.into()));
         let given = |option: &Option<String>, names: [&str; 2]| {
             option.clone().or_else(|| names.into_iter().find_map(&variable))
         };
@@ -95,6 +99,15 @@ impl RepositoryArgs {
         }
         Ok(())
     }
+}
+
+/// Templates leave a variable empty to mean its default.
+fn addressing(written: &str) -> ballast_backup::Result<Addressing> {
+    if text::trim(written).is_empty() { Ok(Addressing::default()) } else { written.parse() }
+}
+
+fn seconds(written: &str) -> Result<Seconds, ParseIntError> {
+    Some(text::trim(written)).filter(|number| !number.is_empty()).map(str::parse).transpose()
 }
 
 fn unreadable(path: &Path) -> impl FnOnce(std::io::Error) -> anyhow::Error {
@@ -167,6 +180,14 @@ mod tests {
             assert!(settings(line, &endpoint).unwrap().location.is_directory(), "{line}");
         }
         assert!(settings("-r backups", &[]).unwrap().location.is_directory());
+    }
+
+    #[test]
+    fn an_empty_value_means_the_default() {
+        let read = |line| settings(line, &[]).map(|it| (it.addressing, it.retry_for)).unwrap();
+        assert_eq!(read("-r s3://bucket --addressing= --retry-for="), (Addressing::Path, None));
+        let given = (Addressing::VirtualHost, Some(Duration::ZERO));
+        assert_eq!(read("-r s3://bucket --addressing=virtual-host --retry-for=0"), given);
     }
 
     #[test]
