@@ -32,16 +32,29 @@ async fn count(repository: &Repository, folder: &str) -> usize {
     repository.store.list(folder).try_collect::<Vec<_>>().await.unwrap().len()
 }
 
-/// One test, because the server blocks writes for 15 s after each start. Its module sorts first, so
-/// that the other tests run meanwhile.
-#[tokio::test]
-async fn seaweedfs() {
-    let Some(mut server) = SeaweedFs::start() else { return };
+/// SeaweedFS blocks writes for 15 s after each start, so the kills have their own server and thread. The
+/// module sorts first, so that the other tests run meanwhile.
+#[test]
+fn seaweedfs() {
+    std::thread::scope(|scope| {
+        scope.spawn(seaweedfs_killed);
+        seaweedfs_running();
+    });
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn seaweedfs_running() {
+    let Some(server) = SeaweedFs::start() else { return };
     let denied = open(&server, "", "wrong").await;
     assert!(matches!(denied, Err(Error::Denied { reason, .. }) if reason.starts_with("SignatureDoesNotMatch: ")));
     assert!(matches!(open(&server, "-unknown", SeaweedFs::SECRET_KEY).await, Err(Error::Invalid(_))));
     semantics(&open(&server, "", SeaweedFs::SECRET_KEY).await.unwrap()).await;
     long_listings(&open(&server, "/many objects/ä", SeaweedFs::SECRET_KEY).await.unwrap()).await;
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn seaweedfs_killed() {
+    let Some(mut server) = SeaweedFs::start() else { return };
     let repository = open(&server, "/kills", SeaweedFs::SECRET_KEY).await.unwrap();
     kills(&mut server, &repository).await;
 }
