@@ -287,6 +287,9 @@ impl<T> Core<T> {
 
     /// The candidate has refused to open the volume, because it does not lead.
     fn redirect(&mut self, now: Instant, hint: Option<Hint>) -> Vec<Action<T>> {
+        if let Some(pool) = self.candidate {
+            self.detours.note_follower(pool);
+        }
         let Some((pool, leader)) = self.candidate.zip(hint.as_ref().map(|hint| hint.pool)) else {
             return self.seek(now, hint);
         };

@@ -27,6 +27,12 @@ impl Detours {
         *failures
     }
 
+    /// `pool` responds and does not lead. Its earlier failures may have been a restart, so it gets one
+    /// more try if it is elected.
+    pub(super) fn note_follower(&mut self, pool: PoolId) {
+        self.failures.entry(pool).and_modify(|failures| *failures = (FAILURES - 1).min(*failures));
+    }
+
     pub(super) fn note_progress(&mut self) {
         self.failures.clear();
         self.asked.clear();
@@ -48,5 +54,22 @@ impl Detours {
         let is_untried =
             |pool: &PoolId| *pool != leader && !self.asked.contains_key(pool) && !self.failures.contains_key(pool);
         self.failures.get(&leader).is_some_and(|failures| *failures >= FAILURES) && replicas.iter().any(is_untried)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failures_during_a_restart_do_not_move_the_leader() {
+        let (mut detours, leader, follower) = (Detours::default(), PoolId::random(), PoolId::random());
+        for _ in 0..5 {
+            detours.note_failure(leader);
+        }
+        detours.note_follower(leader);
+        assert!(!detours.should_ask(follower, leader, Instant::now()));
+        detours.note_failure(leader);
+        assert!(detours.should_ask(follower, leader, Instant::now()));
     }
 }
