@@ -6,13 +6,14 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use ballast_api::control::snapshot_request::Action;
 use ballast_api::replica::failure::Code;
 use ballast_api::{BLOCK_SIZE, BlockCount, Lba, TargetId};
 use ballast_pool::{Pool, ScrubResult, ScrubState};
 use ballast_test_support::Rng;
 use bytes::Bytes;
 
-use crate::support::load::fill;
+use crate::support::load::{fill, purge};
 use crate::support::{Client, Group, block};
 
 const POOL: u64 = 256 << 20;
@@ -131,6 +132,29 @@ async fn fill_from_damaged_blocks() -> bool {
     drop(client);
     group.stop().await;
     stays
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_rebuild_takes_the_last_good_copy_before_emptying_its_receiver() {
+    let (mut group, leader, mut client, where_on) = written(0).await;
+    let [away, gone] = [1, 2].map(|n| (leader + n) % 3);
+    let snapshot = group.take_snapshot("before").await;
+    group.nodes[away].stop().await;
+    // The rollback, once it has left the log, makes the rebuild a full one.
+    group.change_snapshot(Action::Rollback, snapshot, "").await.unwrap();
+    fill(&mut client, ballast_replica::raft::settings::KEEP_ENTRIES + 2000).await;
+    purge(&group, leader).await;
+    drop(client);
+    for n in [gone, leader] {
+        group.nodes[n].stop().await;
+    }
+    damage(&group.nodes[leader].device, where_on[leader][30]);
+    for n in [leader, away] {
+        group.nodes[n].start().await;
+    }
+    group.set_peers().await;
+    assert_eq!(group.open(TargetId::random(), true).await.1.read(30, 1).await.unwrap(), block(30, 1));
+    group.stop().await;
 }
 
 /// What nobody misses any more must not stop the member that has it, nor keep the one that was away from coming back.

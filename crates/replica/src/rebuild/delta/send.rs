@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use ballast_api::replica::rebuild_client::RebuildClient;
-use ballast_api::replica::{BeginPassRequest, SnapshotHeader, WritePieceRequest};
+use ballast_api::replica::{BeginPassRequest, PositionRequest, SnapshotHeader, WritePieceRequest};
 use ballast_api::{BLOCK_SIZE, Lba, SnapshotId};
-use ballast_pool::rebuild::{Pass, Piece, RebuildError, Request, Segment, Source};
+use ballast_pool::rebuild::{Offer, Pass, Piece, RebuildError, Request, Segment, Source};
 use ballast_pool::{Replica, is_lost_block};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -66,6 +66,10 @@ impl Rebuild<'_> {
     pub(crate) async fn run(self) -> Result<Vote, Error> {
         let mut client = RebuildClient::new(self.channel.clone());
         let (volume, to) = (self.replica.volume().to_bytes(), self.transfer.to().0);
+        let position = within_timeout(client.position(PositionRequest { volume: volume.clone(), to })).await;
+        if position.is_ok_and(|at| !at.get_ref().rebuilding && self.may_empty_last_copy(at.get_ref().checkpointed)) {
+            self.repair_all().await;
+        }
         let mut sent = 0;
         loop {
             let (source, id) = (Source::new(self.replica)?, SnapshotId::random().to_bytes());
@@ -97,6 +101,38 @@ impl Rebuild<'_> {
                 next = read?;
             }
         }
+    }
+
+    /// Whether a receiver that has applied up to `applied` may have to start empty, while no third
+    /// replica could repair this one.
+    fn may_empty_last_copy(&self, applied: u64) -> bool {
+        let starts_empty = |offer: &Offer| {
+            offer.rolled_back > applied || (offer.exact_after > applied && !offer.bookmarks.contains(&applied))
+        };
+        applied > 0
+            && self.directory.data_members().iter().filter(|link| !link.health().is_silent()).count() < 2
+            && Source::new(self.replica).is_ok_and(|source| starts_empty(source.offer()))
+    }
+
+    /// Reads every block once, which repairs the damaged ones. A view that changes meanwhile is left
+    /// unfinished, because starting again could delay the rebuild for ever.
+    async fn repair_all(&self) {
+        let Ok(views) = Source::new(self.replica).map(|source| source.offer().history.snapshots.len()) else { return };
+        for view in 0..=views {
+            if let Err(error) = self.repair_view(view).await {
+                tracing::info!(volume = %self.replica.volume(), view, %error, "the check before a full rebuild is incomplete");
+            }
+        }
+    }
+
+    async fn repair_view(&self, view: usize) -> Result<(), RebuildError> {
+        let source = Source::new(self.replica)?;
+        let previous = view.checked_sub(1).and_then(|view| source.offer().history.snapshots.get(view));
+        let segments = previous.map(|info| Segment { end: u64::MAX, index: info.mark.index }).into_iter().collect();
+        let mut pass = source.pass(Request { view, segments }).await?;
+        pass.carry_lost_blocks();
+        while self.read(&mut pass).await?.is_some() {}
+        Ok(())
     }
 
     fn offer(&self, source: &Source, pass: Bytes) -> BeginPassRequest {
