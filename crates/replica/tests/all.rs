@@ -11,6 +11,7 @@ mod all {
     mod limits;
     mod log_store;
     mod membership;
+    mod reverted;
     mod salvage;
     mod snapshots;
     mod standby;

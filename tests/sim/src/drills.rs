@@ -88,6 +88,20 @@ pub(crate) fn revert_the_only_other_copy(world: &mut World, partner: usize) {
     world.recover();
 }
 
+/// The same, but the third replica is down and sees nothing. All three then start together.
+pub(crate) fn revert_while_all_are_down(world: &mut World, partner: usize) {
+    let (leader, absent) = cast_around(world, partner);
+    world.switch_off(absent, u64::MAX);
+    let image = world.nodes[partner].disks.copy();
+    world.wait(2 * PROBED_MILLIS);
+    world.switch_off(leader, 0);
+    world.switch_off(partner, 0);
+    world.nodes[partner].disks = image;
+    world.outages.insert(absent, 0);
+    world.wait(PROBED_MILLIS);
+    world.recover();
+}
+
 /// A node returns with its disk as it was long ago.
 pub(crate) fn restore_an_old_image(world: &mut World, node: usize, image: SimDisks) {
     world.wait(PROBED_MILLIS);

@@ -55,7 +55,7 @@ const BUGS: [(&str, fn(), &str); 8] = [
     ("BlockedSend", ballast_rpc::sim::plant_blocked_send, "the standby did not take over"),
 ];
 /// Tried first, to save time. A change to the scenario gives these seeds other runs.
-const LIKELY_CATCHES: [u64; 7] = [2, 6, 8, 11, 30, 97, 230];
+const LIKELY_CATCHES: [u64; 5] = [2, 6, 7, 19, 37];
 
 fn main() -> ExitCode {
     match (number("SIM_SEED"), env::var(CHILD)) {

@@ -118,6 +118,9 @@ impl Node {
         if !pool.write_batch().unwrap() && random.below(1000) < millis {
             pool.seal_journal().unwrap();
         }
+        if random.below(100) < millis.max(self.batch_millis) {
+            pool.store_stamps().unwrap();
+        }
         if random.below(if pool.wants_checkpoint() { 300 } else { 1200 }) < millis.max(self.batch_millis) {
             pool.simulate_disk(pool.latency(), false);
             pool.checkpoint().now_or_never().unwrap().unwrap();

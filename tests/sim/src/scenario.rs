@@ -26,6 +26,7 @@ pub(crate) fn run(seed: u64) -> String {
         (9..11, Some(node)) => drills::damage_the_last_batch(&mut world, node),
         (11..13, Some(node)) => drills::revert_the_only_other_copy(&mut world, node),
         (13..15, Some(node)) => drills::rot_beside_a_stale_copy(&mut world, node),
+        (15, Some(node)) => drills::revert_while_all_are_down(&mut world, node),
         _ => {}
     }
     for _ in 0..ROUNDS {

@@ -145,7 +145,13 @@ pub(crate) fn volume_report(
     let current = parts.iter().filter(|part| matches!(part, Part::Leads | Part::Follows)).count();
     let wanted = volume.repair.wanted.map_or(parts.len(), |wanted| wanted + usize::from(witness_part.is_some()));
     let redundancy = Redundancy { wanted, voters: parts.len(), current };
-    let (state, detail) = with_full_pools(volume_state(volume, &parts, witness_part, redundancy, target), &full);
+    let (state, detail) = match with_full_pools(volume_state(volume, &parts, witness_part, redundancy, target), &full) {
+        (VolumeState::Degraded, _) if leader.is_none() && statuses().any(|status| status.recovering) => (
+            VolumeState::Offline,
+            "no leader: a replica may have lost writes; if this persists, see `ballast volume salvage`".to_owned(),
+        ),
+        judged => judged,
+    };
     let pool_of = |id| {
         replicas
             .iter()

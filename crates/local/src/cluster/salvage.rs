@@ -91,7 +91,29 @@ fn has_majority(running: &[&ReplicaStatus], generation: u32) -> bool {
     let (witnesses, replicas): (Vec<&&ReplicaStatus>, Vec<_>) =
         eligible().partition(|replica| ReplicaId(replica.replica).is_witness());
     let needs_witness = !witnesses.is_empty() && replicas.len() < 2;
+    let is_recovering = eligible().any(|replica| replica.recovering);
     // During a change of voters a majority of each set is needed, and the status shows only their union.
     present.count() >= quorum(voters.count())
-        && (!(newest.changing || needs_witness) || eligible().any(|replica| replica.role == "leader"))
+        && (!(newest.changing || needs_witness || is_recovering) || eligible().any(|replica| replica.role == "leader"))
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_api::control::MemberStatus;
+
+    use super::*;
+
+    #[test]
+    fn a_recovering_replica_makes_no_majority_without_a_leader() {
+        let voter = |replica| MemberStatus { replica, voter: true, ..MemberStatus::default() };
+        let follower = |replica, recovering| ReplicaStatus {
+            replica,
+            recovering,
+            role: "follower".to_owned(),
+            members: (1..=3).map(voter).collect(),
+            ..ReplicaStatus::default()
+        };
+        assert!(has_majority(&[&follower(1, false), &follower(2, false)], 0));
+        assert!(!has_majority(&[&follower(1, false), &follower(2, true)], 0));
+    }
 }

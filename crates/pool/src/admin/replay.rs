@@ -62,7 +62,7 @@ impl<'a> Replay<'a> {
             tracing::warn!(
                 "the last batch of the journal is torn or corrupt; every replica must check its log with its group"
             );
-            self.state.lose_all_tails();
+            self.state.lose_all_tails(if tail.was_flushed { LostTail::Flushed } else { LostTail::Unknown });
         }
     }
 

@@ -7,6 +7,8 @@
 
 use super::{Engine, gc};
 use crate::error::{PoolError, Result};
+use crate::format::integrity::STAMPS_KEY;
+use crate::meta::Change;
 use crate::state::Frozen;
 
 /// The checkpointer thread.
@@ -18,6 +20,9 @@ pub(crate) fn thread(engine: &Engine) {
         }
         if !state.checkpoints.is_due() {
             drop(engine.wait(&engine.signals.checkpointer, state));
+            if store_stamps(engine).is_err() {
+                return;
+            }
             continue;
         }
         drop(state);
@@ -25,6 +30,20 @@ pub(crate) fn thread(engine: &Engine) {
             return;
         }
     }
+}
+
+/// Stores the stamps of other pools between checkpoints, so that a crash of this pool does not hide
+/// the reversion of another. A failure faults the pool.
+pub(crate) fn store_stamps(engine: &Engine) -> Result<()> {
+    let _exclusive = engine.exclude_checkpoints();
+    let stamps = {
+        let mut state = engine.state();
+        let can_wait = state.check().is_err() || state.checkpoints.is_awaited();
+        if can_wait { None } else { state.stamps.freeze() }
+    };
+    let Some(stamps) = stamps else { return Ok(()) };
+    let stored = engine.meta.commit(vec![Change::Put(STAMPS_KEY.to_vec(), stamps)]);
+    stored.inspect_err(|error| engine.fault(&format!("cannot store the stamps of other pools: {error}")))
 }
 
 /// Makes a checkpoint on this thread. A failure faults the pool.

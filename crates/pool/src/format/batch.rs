@@ -394,6 +394,17 @@ pub(crate) fn is_remnant(block: &[u8], pool_hash: u64, seq: u64, previous: u32) 
     identity >= 1 && position >= 2
 }
 
+/// Whether the first of two blocks at the head of a ring has probably lost a batch's header. The unused
+/// part of a ring holds either zeroes or earlier batches, so this looks for one amid the other.
+pub(crate) fn is_out_of_place(blocks: &[u8], pool_hash: u64) -> bool {
+    let is_zero = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
+    if is_zero(&blocks[..512]) {
+        !is_zero(blocks)
+    } else {
+        is_zero(&blocks[BLOCK as usize..]) && peek_blocks(blocks, pool_hash).is_none()
+    }
+}
+
 /// Reads a batch that fills `bytes` from the start; what follows it is not looked at.
 pub(crate) fn decode_batch(bytes: &[u8], pool_hash: u64) -> Option<Batch> {
     let blocks = peek_blocks(bytes, pool_hash)?;

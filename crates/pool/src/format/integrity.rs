@@ -21,6 +21,8 @@ pub enum LostTail {
     Upto(LogMark),
     /// Any later entries and hard states may have been lost.
     Unknown,
+    /// Like `Unknown`, but no torn write explains it: a missing batch had been flushed.
+    Flushed,
 }
 
 /// The part of a replica's record that says what is wrong with it.
@@ -38,6 +40,7 @@ impl Integrity {
     pub(crate) fn lose_tail(&mut self, lost: LostTail) {
         self.lost_tail = Some(match (self.lost_tail, lost) {
             (None, _) => lost,
+            (Some(LostTail::Flushed), _) | (_, LostTail::Flushed) => LostTail::Flushed,
             (Some(LostTail::Upto(old)), LostTail::Upto(new)) if old.tag == new.tag => {
                 LostTail::Upto(if old.index > new.index { old } else { new })
             }
@@ -60,6 +63,7 @@ impl Integrity {
                 out.extend_from_slice(&mark.tag);
             }
             Some(LostTail::Unknown) => out.push(2),
+            Some(LostTail::Flushed) => out.push(3),
         }
         put_varint(out, self.diverged_at.map_or(0, |index| index + 1));
         put_varint(out, self.damaged.len() as u64);
@@ -75,6 +79,7 @@ impl Integrity {
                 0 => None,
                 1 => Some(LostTail::Upto(LogMark { index: r.varint()?, tag: r.array()? })),
                 2 => Some(LostTail::Unknown),
+                3 => Some(LostTail::Flushed),
                 _ => return None,
             },
             diverged_at: r.varint()?.checked_sub(1),
@@ -137,6 +142,8 @@ mod tests {
             (upto(5, 1), upto(6, 1), upto(6, 1)),
             (upto(5, 1), upto(6, 2), LostTail::Unknown),
             (LostTail::Unknown, upto(6, 2), LostTail::Unknown),
+            (LostTail::Flushed, LostTail::Unknown, LostTail::Flushed),
+            (upto(5, 1), LostTail::Flushed, LostTail::Flushed),
         ];
         for (first, second, result) in cases {
             let mut integrity = Integrity::default();

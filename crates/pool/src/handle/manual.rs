@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::Pool;
 use crate::background::resilver;
 use crate::background::sentinel::Sentinel;
-use crate::engine::{Engine, commit};
+use crate::engine::{Engine, checkpoint, commit};
 use crate::error::{PoolError, Result};
 
 impl Pool {
@@ -35,6 +35,11 @@ impl Pool {
     /// Writes the batch with which an idle pool seals its journal. Returns `false` if none was needed.
     pub fn seal_journal(&self) -> Result<bool, PoolError> {
         commit::write_idle(self.manual_engine("seal_journal")?)
+    }
+
+    /// Stores the stamps that a manual pool has seen of other pools, if they have changed.
+    pub fn store_stamps(&self) -> Result<(), PoolError> {
+        checkpoint::store_stamps(self.manual_engine("store_stamps")?)
     }
 
     /// Checks once that no device of a manual pool was wiped, deleted or reverted.
@@ -94,7 +99,7 @@ impl Pool {
     /// must not need a checkpoint, roll back or clone.
     #[cfg(feature = "sim")]
     pub fn checkpoint_while(&self, work: impl FnOnce()) -> Result<(), PoolError> {
-        crate::engine::checkpoint::run_around(self.engine(), work)
+        checkpoint::run_around(self.engine(), work)
     }
 
     /// Reuses freed blocks before their cause is durable. A crash test must notice.

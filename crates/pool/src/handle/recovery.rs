@@ -37,7 +37,7 @@ impl Pool {
         self.engine().state().stamps.of(peer)
     }
 
-    /// Remembers another pool's stamp with the next checkpoint. Up to 1024 pools are remembered; beyond
+    /// Remembers another pool's stamp, durably within a second. Up to 1024 pools are remembered; beyond
     /// that, those that are not `known` are forgotten.
     pub fn note_stamp(&self, peer: PoolId, stamp: Stamp, known: &[PoolId]) {
         let stamps = &mut self.engine().state().stamps;
@@ -46,14 +46,14 @@ impl Pool {
     }
 
     /// Compares what another pool has seen of this one with what recovery found. If batches are
-    /// missing, every replica gets [`LostTail::Unknown`], durably, and the result is `true`.
+    /// missing, every replica gets [`LostTail::Flushed`], durably, and the result is `true`.
     pub async fn check_stamp(&self, seen: Stamp) -> Result<bool, PoolError> {
         {
             let mut state = self.engine().state();
             if !state.stamps.shows_reversion(seen) {
                 return Ok(false);
             }
-            state.lose_all_tails();
+            state.lose_all_tails(LostTail::Flushed);
         }
         self.checkpoint().await?;
         self.engine().state().stamps.accept_reversion();

@@ -12,7 +12,9 @@ use std::collections::BTreeMap;
 use crate::device::PoolDevice;
 use crate::device::mirror::Cause;
 use crate::error::{PoolError, Result};
-use crate::format::batch::{Batch, MAX_BATCH_BLOCKS, Record, decode_batch, is_remnant, peek_blocks, peek_seq};
+use crate::format::batch::{
+    Batch, MAX_BATCH_BLOCKS, Record, decode_batch, is_out_of_place, is_remnant, peek_blocks, peek_seq,
+};
 use crate::format::checksum::is_lost_block;
 use crate::format::label::Layout;
 use crate::format::leaf::MapEntry;
@@ -32,6 +34,8 @@ pub(crate) struct Tail {
     pub(crate) damaged_from: BTreeMap<u32, u64>,
     /// One more batch was written, and its records cannot be read.
     pub(crate) is_unknown: bool,
+    /// A later batch proves that the unreadable one was flushed.
+    pub(crate) was_flushed: bool,
 }
 
 /// A batch and the ring block where it begins.
@@ -190,7 +194,12 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
             let is_next = |bytes: Vec<u8>| is_remnant(&bytes, journal.pool_hash, journal.next_seq, journal.durable.crc);
             block < journal.ring_blocks(device) && self.read(device, copy, block, 1).is_ok_and(is_next)
         };
-        (0..self.devices[device].copies()).all(|copy| is_there(copy, journal.head(device)) || is_there(copy, 0))
+        let head = journal.head(device);
+        let is_overwritten = |copy: usize| {
+            head + 2 <= journal.ring_blocks(device)
+                && self.read(device, copy, head, 2).is_ok_and(|blocks| is_out_of_place(&blocks, journal.pool_hash))
+        };
+        (0..self.devices[device].copies()).all(|copy| is_there(copy, head) || is_there(copy, 0) || is_overwritten(copy))
     }
 
     /// A side of a mirror that is being filled may have a batch that no current side has. It was not asked, so the batch does not
@@ -292,11 +301,11 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
         if clean {
             return Ok(tail);
         }
-        let is_proven = self.later_than(journal, journal.next_seq, |_| true).is_some();
-        tail.is_unknown = is_proven || self.has_remnant(journal);
+        tail.was_flushed = self.later_than(journal, journal.next_seq, |_| true).is_some();
+        tail.is_unknown = tail.was_flushed || self.has_remnant(journal);
         // A batch that only seals the journal does not put the damage in the middle.
         let matters = |batch: &Batch| batch.records.iter().any(Record::is_acknowledged);
-        match is_proven.then(|| self.later_than(journal, journal.next_seq, matters)).flatten() {
+        match tail.was_flushed.then(|| self.later_than(journal, journal.next_seq, matters)).flatten() {
             Some(later) => Err(PoolError::JournalDamaged {
                 device: self.devices[journal.next_device()].name.clone(),
                 seq: journal.next_seq,

@@ -76,9 +76,9 @@ impl State {
     }
 
     /// Records that any replica may have lost anything. A checkpoint must follow.
-    pub(crate) fn lose_all_tails(&mut self) {
+    pub(crate) fn lose_all_tails(&mut self, lost: LostTail) {
         let live = self.replicas.values_mut().filter(|rs| rs.kind == Kind::Live);
-        live.for_each(|rs| rs.lose_tail(LostTail::Unknown));
+        live.for_each(|rs| rs.lose_tail(lost));
     }
 
     /// Fails if the pool accepts no more operations.

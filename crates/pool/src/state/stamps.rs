@@ -61,8 +61,8 @@ impl Stamps {
         }
     }
 
-    /// The value for the next checkpoint, if it has changed.
-    pub(super) fn freeze(&mut self) -> Option<Vec<u8>> {
+    /// The value to store, if it has changed.
+    pub(crate) fn freeze(&mut self) -> Option<Vec<u8>> {
         std::mem::take(&mut self.is_dirty).then(|| encode_stamps(&self.peers))
     }
 }

@@ -83,8 +83,21 @@ fn a_flipped_bit_anywhere_in_the_last_header_makes_every_tail_unknown() {
             // A new batch takes the place of the damaged one.
             put(&pool, &pool.replica(volume(1)).unwrap(), 0, &[1]);
             let store = open(&disks.copy()).replica(volume(2)).unwrap();
-            assert_eq!((last_index(&store), store.lost_tail()), (0, Some(LostTail::Unknown)), "byte {byte}");
+            let lost = if is_sealed { LostTail::Flushed } else { LostTail::Unknown };
+            assert_eq!((last_index(&store), store.lost_tail()), (0, Some(lost)), "byte {byte}");
         }
+    }
+}
+
+#[test]
+fn an_overwritten_last_header_makes_every_tail_unknown() {
+    // The byte that replaces the header, and the one that the unused part of the ring holds.
+    for (header_byte, ring_byte) in [(0xa5, 0), (0, 7)] {
+        let disks = one_batch().0.copy();
+        let header = *find(&disks, |page| page.starts_with(b"BLSTJRNL")).last().unwrap();
+        disks.damage(0, header, |page| page.fill(header_byte));
+        disks.damage(0, header + BLOCK_SIZE as u64, |page| page.fill(ring_byte));
+        assert_eq!(open(&disks).replica(volume(2)).unwrap().lost_tail(), Some(LostTail::Unknown));
     }
 }
 
@@ -102,8 +115,19 @@ fn a_peer_that_saw_a_later_batch_reveals_a_reverted_pool() {
     reverted.note_stamp(peer, Stamp::new(1, 2), &[]);
     assert!(wait(reverted.check_stamp(late)).unwrap());
     let restarted = open(&image.copy());
-    assert_eq!(restarted.replica(volume(2)).unwrap().lost_tail(), Some(LostTail::Unknown));
+    assert_eq!(restarted.replica(volume(2)).unwrap().lost_tail(), Some(LostTail::Flushed));
     assert_eq!(restarted.stamp_of(peer), Some(Stamp::new(1, 2)));
+}
+
+#[test]
+fn stamps_survive_a_crash_without_a_checkpoint() {
+    let (disks, pool) = one_batch();
+    let peer = PoolId::random();
+    pool.note_stamp(peer, Stamp::new(1, 2), &[]);
+    pool.store_stamps().unwrap();
+    let restarted = open(&disks.copy());
+    assert_eq!(restarted.stamp_of(peer), Some(Stamp::new(1, 2)));
+    assert_eq!(last_index(&restarted.replica(volume(1)).unwrap()), 3);
 }
 
 fn overwrite_start(disks: &SimDisks, disk: usize, from: &SimDisks) {

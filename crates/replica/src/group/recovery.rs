@@ -7,7 +7,7 @@ use ballast_api::replica::integrity_client::IntegrityClient;
 use ballast_api::replica::peer_request::Op;
 use ballast_api::replica::{self as wire, SurveyReply, SurveyRequest};
 use ballast_api::{PoolId, ReplicaId};
-use ballast_pool::Replica;
+use ballast_pool::{LostTail, Replica};
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::VoteRequest;
@@ -50,10 +50,18 @@ pub(crate) fn respond(member: &Member) -> SurveyReply {
     }
 }
 
+/// Whether the group's only voter has lost flushed writes. Nobody can repair that, so the volume stays
+/// closed until a salvage accepts the loss.
+pub(crate) fn needs_salvage(member: &Member) -> bool {
+    let own = member.config().replica.0;
+    member.store().lost_tail() == Some(LostTail::Flushed)
+        && member.raft().metrics().borrow_watched().membership_config.voter_ids().eq([own])
+}
+
 /// Runs one survey, and records what it shows.
 pub(super) async fn survey(member: &Member) {
     let (store, own) = (member.store(), member.config().replica.0);
-    let Some(known) = loss_of(store) else { return };
+    let (Some(stored), Some(known)) = (store.lost_tail(), loss_of(store)) else { return };
     let metrics = member.raft().metrics().borrow_watched().clone();
     let mut membership = StoredMembership::clone(&metrics.membership_config);
     if metrics.state.is_leader() && membership.voter_ids().any(|id| id != own) {
@@ -79,11 +87,14 @@ pub(super) async fn survey(member: &Member) {
             Some(_) => membership.membership().get_joint_config().clone(),
             None => vec![voters.into_keys().collect()],
         };
+        if stored == LostTail::Flushed && sets.iter().flatten().all(|id| *id == own) {
+            return;
+        }
         let reports = replies.iter().map(|(id, reply)| (*id, report(reply))).collect();
         let remaining = narrow(known, (own, last_log(store)), &sets, &reports);
         if remaining != Some(known) && (known != Loss::Unknown || adopt_highest_vote(member, &replies).await) {
             tracing::info!(volume = %member.volume(), ?known, ?remaining, "the other voters have bounded this replica's loss");
-            loss::narrow(store, known, remaining);
+            loss::narrow(store, stored, remaining);
         }
         return;
     }

@@ -6,6 +6,7 @@ pub mod control;
 pub mod data;
 pub mod departure;
 mod detour;
+mod fork;
 mod grow;
 mod integrity;
 mod open;

@@ -20,9 +20,11 @@ use futures_util::{Stream, StreamExt};
 use tokio::sync::mpsc;
 
 use super::session::{failure, leads_elsewhere, propose};
+use super::status::NEEDS_SALVAGE;
 use crate::group::member::Member;
 use crate::group::members::Members;
 use crate::group::owner::OwnerStream;
+use crate::group::recovery::needs_salvage;
 use crate::model::volume::Command;
 
 /// Handles the requests of a new stream until one opens the volume; `None` if the target disconnects first.
@@ -62,6 +64,9 @@ async fn handle(members: &Members, request: VolumeRequest) -> (VolumeResponse, O
         Ok(target) => target,
         Err(error) => return (failure(id, Code::Internal, error), None),
     };
+    if needs_salvage(&member) {
+        return (failure(id, Code::Unavailable, NEEDS_SALVAGE), None);
+    }
     if let Some(refused) = superseded(&member, target, &open).await {
         return (VolumeResponse { id, result: Some(Reply::Failure(refused)) }, None);
     }

@@ -24,6 +24,7 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::fork;
 use crate::group::member::Member;
 use crate::group::members::Members;
 use crate::group::salvage::generation;
@@ -62,6 +63,8 @@ pub(crate) enum Refusal {
     Rebuilding,
     #[error("this replica may have lost acknowledged writes, and waits for the other replicas")]
     Recovering,
+    #[error("this replica has applied entries that the leader lacks")]
+    Forked,
     #[error("malformed probe")]
     Probe,
     #[error("a witness cannot lead")]
@@ -186,13 +189,16 @@ async fn append_all(member: &Member, reply: &Reply, mut appends: mpsc::Receiver<
     let feeder = async {
         // Dropped at the end, however that comes.
         let feed = feed;
-        let mut checked = None;
+        let (mut checked, applied) = (None, fork::applied(member.store()));
         while let Some(append) = appends.recv().await {
             if append.vote != checked {
                 check_generation(member, append.vote)?;
                 checked = append.vote;
             }
             let request = restrict(member, decode_append(append)?)?;
+            if fork::is_forked(member, &request, applied).await {
+                return Err(Refusal::Forked);
+            }
             let admission = member.admit(new_blocks(&request, member.store())).map_err(|error| {
                 // What only the log still holds comes back with the next checkpoint.
                 member.store().request_checkpoint();
@@ -359,6 +365,9 @@ async fn heartbeat(
     member: &Member,
     request: AppendEntriesRequest<Config>,
 ) -> Result<StreamAppendResult<Config>, Refusal> {
+    if fork::is_forked(member, &request, fork::applied(member.store())).await {
+        return Err(Refusal::Forked);
+    }
     let (raft, vote, prev) = (member.raft(), request.vote, request.prev_log_id);
     let (last, is_empty) = (request.entries.last().map(RaftEntry::log_id).or(prev), request.entries.is_empty());
     let follows = async {

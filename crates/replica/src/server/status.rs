@@ -13,10 +13,13 @@ use tokio::time::Instant;
 use super::snapshots;
 use crate::group::member::{CONTACT, Member};
 use crate::group::metrics::role;
+use crate::group::recovery::needs_salvage;
 use crate::model::types::MemberNode;
 use crate::storage::loss::loss_of;
 
 const RECOVERING: &str = "it may have lost acknowledged writes, and waits for the other replicas";
+pub(super) const NEEDS_SALVAGE: &str =
+    "the only replica may have lost acknowledged writes; salvage the volume to continue without them";
 
 /// A mirror is healthy when all its legs are.
 pub(super) fn device_status(device: &DeviceStats) -> DeviceStatus {
@@ -53,17 +56,21 @@ pub(super) fn wire_peer((pool, endpoint): (PoolId, ballast_rpc::Endpoint)) -> Pe
 }
 
 pub(super) fn replica_status(member: &Member) -> ReplicaStatus {
+    let needs_salvage = needs_salvage(member);
     let metrics = member.raft().metrics();
     let metrics = metrics.borrow_watched();
     let corrupt_map = member.store().corrupt_map();
     let role = match role(&metrics) {
         // It keeps voting until it is replaced.
         "follower" if corrupt_map.is_some() => "failed",
+        // It has elected itself, but serves nobody.
+        "leader" if needs_salvage => "candidate",
         role => role,
     };
     let recovering = loss_of(member.store()).is_some();
     let detail = metrics.running_state.as_ref().err().map(ToString::to_string).or(corrupt_map);
-    let detail = detail.or_else(|| recovering.then(|| RECOVERING.to_owned())).unwrap_or_default();
+    let loss = recovering.then_some(if needs_salvage { NEEDS_SALVAGE } else { RECOVERING });
+    let detail = detail.or(loss.map(str::to_owned)).unwrap_or_default();
     let (damage, damaged_blocks) = member.damaged_ranges();
     let membership = &metrics.membership_config;
     let now = Instant::now();

@@ -17,11 +17,11 @@ pub(crate) fn loss_of(store: &Replica) -> Option<Loss> {
     None
 }
 
-/// Replaces the loss, if it still is `known`.
-pub(crate) fn narrow(store: &Replica, known: Loss, remaining: Option<Loss>) {
+/// Replaces the loss, if the store still has `known`.
+pub(crate) fn narrow(store: &Replica, known: LostTail, remaining: Option<Loss>) {
     let stored = |loss| match loss {
         Loss::Upto(id) => LostTail::Upto(mark_of(&id)),
         Loss::Unknown => LostTail::Unknown,
     };
-    store.narrow_lost_tail(stored(known), remaining.map(stored));
+    store.narrow_lost_tail(known, remaining.map(stored));
 }

@@ -127,6 +127,17 @@ fn no_leader_is_degraded() {
 }
 
 #[test]
+fn no_leader_beside_a_recovering_replica_is_offline() {
+    let mut recovering = says("follower", 9);
+    if let Answer::Said(status) = &mut recovering {
+        status.replicas[0].recovering = true;
+    }
+    let pools = |first| [first, recovering.clone(), says("follower", 9)];
+    assert_eq!(state(pools(Answer::Down), &target("waiting")), VolumeState::Offline);
+    assert_eq!(state(pools(says("leader", 9)), &target("online")), VolumeState::Degraded);
+}
+
+#[test]
 fn unfinished_volumes_are_offline() {
     let creating = Volume { phase: Phase::Creating, ..volume() };
     assert_eq!(report_of(&creating, all_well(), &target("online")).state, VolumeState::Offline);

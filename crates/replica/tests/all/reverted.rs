@@ -1,0 +1,90 @@
+//! Lost writes that no other replica can repair are never hidden.
+
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use ballast_api::TargetId;
+use ballast_api::control::pool_recovery_client::PoolRecoveryClient;
+use ballast_api::control::{ReplicaStatus, SalvageRequest};
+use ballast_api::replica::failure::Code;
+use ballast_pool::Stamp;
+
+use crate::support::{Client, Group, block};
+
+const POOL_BYTES: u64 = 200 << 20;
+
+async fn await_status(group: &Group, node: usize, is_reached: impl Fn(&ReplicaStatus) -> bool) {
+    let wait = async {
+        while !group.status(node).await.is_some_and(|status| is_reached(&status)) {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), wait).await.unwrap();
+}
+
+fn restore(device: &Path, image: &[u8]) {
+    std::fs::File::options().write(true).open(device).unwrap().write_all_at(image, 0).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sole_replica_that_lost_flushed_writes_stays_closed_until_salvaged() {
+    let group = Group::with_pools(1, POOL_BYTES).await;
+    group.open(TargetId::random(), true).await.1.write(1, block(1, 1)).await.unwrap();
+    let node = &group.nodes[0];
+    assert!(node.pool.as_ref().unwrap().check_stamp(Stamp::new(0, u64::MAX)).await.unwrap());
+    // Time for two surveys, which must not dismiss the loss.
+    tokio::time::sleep(Duration::from_millis(1100)).await;
+    let status = group.status(0).await.unwrap();
+    assert!(status.recovering && status.role != "leader", "{status:?}");
+    let opened = Client::open(&node.endpoint, group.volume, TargetId::random(), true).await;
+    assert_eq!(opened.err(), Some(Some(Code::Unavailable)));
+
+    let salvage = SalvageRequest { volume: group.volume.to_bytes(), pool: node.id.to_bytes(), generation: 1 };
+    PoolRecoveryClient::new(node.endpoint.connect().await.unwrap()).salvage(salvage).await.unwrap();
+    assert_eq!(group.open(TargetId::random(), true).await.1.read(1, 1).await.unwrap(), block(1, 1));
+    group.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_fails_if_a_reverted_disk_elected_a_leader_without_its_writes() {
+    let mut group = Group::with_pools(3, POOL_BYTES).await;
+    let (stale, reverted, intact) = (0, 1, 2);
+    group.open(TargetId::random(), true).await.1.write(1, block(1, 1)).await.unwrap();
+    let written = group.status(group.leader().await.0).await.unwrap().last_index;
+    for node in [stale, reverted] {
+        await_status(&group, node, |status| status.last_index >= written).await;
+    }
+    for node in [stale, reverted] {
+        group.nodes[node].stop().await;
+    }
+    let image = std::fs::read(&group.nodes[reverted].device).unwrap();
+    group.nodes[reverted].start().await;
+    group.set_peers().await;
+    group.open(TargetId::random(), true).await.1.write(1, block(1, 2)).await.unwrap();
+    await_status(&group, intact, |status| status.applied_index == status.last_index).await;
+    for node in [intact, reverted] {
+        group.nodes[node].stop().await;
+    }
+    restore(&group.nodes[reverted].device, &image);
+    for node in [stale, reverted] {
+        group.nodes[node].start().await;
+    }
+    group.set_peers().await;
+    // Their term must pass the one that they have forgotten.
+    for _ in 0..2 {
+        let (leader, _) = group.open(TargetId::random(), true).await;
+        group.nodes[leader].stop().await;
+        group.nodes[leader].start().await;
+        group.set_peers().await;
+    }
+    drop(group.open(TargetId::random(), true).await);
+
+    group.nodes[intact].start().await;
+    group.set_peers().await;
+    let store = group.nodes[intact].pool.as_ref().unwrap().replica(group.volume).unwrap();
+    await_status(&group, intact, |status| status.role == "failed").await;
+    assert!(store.has_diverged());
+    drop(store);
+    group.stop().await;
+}
