@@ -31,7 +31,8 @@ const CA: &str = "ca.crt";
 
 /// The keys of a location's Secret.
 const SECRET_KEYS: Keys = Keys::new("key", &[ACCESS_KEY, SECRET_KEY, SESSION_TOKEN, PASSPHRASE, CA])
-    .safety(&[PASSPHRASE, "password", "encrypt"]);
+    .safety(&[PASSPHRASE, "password", "encrypt"])
+    .foreign(&["restic", "kopia", "borg"]);
 
 /// A failed call. The text contains no credentials.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -246,6 +247,17 @@ mod tests {
         assert!(bucket(&[(ACCESS_KEY, "AKIA1")]).settings().unwrap_err().to_string().contains(SECRET_KEY));
         // An empty passphrase must not silently turn encryption off.
         assert!(bucket(&[(ACCESS_KEY, "a"), (SECRET_KEY, "s"), (PASSPHRASE, "")]).settings().is_err());
+    }
+
+    #[test]
+    fn a_secret_may_be_shared_with_another_program() {
+        let with = |keys: [&'static str; 2]| bucket(&[ACCESS_KEY, SECRET_KEY, keys[0], keys[1]].map(|key| (key, key)));
+        for (keys, passphrase) in
+            [(["RESTIC_PASSWORD", "RESTIC_REPOSITORY"], None), (["DB_PASSWORD", PASSPHRASE], Some(PASSPHRASE))]
+        {
+            assert_eq!(with(keys).settings().unwrap().passphrase.as_deref(), passphrase);
+            assert!(with(keys).warnings().iter().any(|warning| warning.contains(keys[0])));
+        }
     }
 
     #[test]

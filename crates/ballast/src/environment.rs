@@ -12,6 +12,8 @@ const SAFETY: [&str; 4] =
     [PASSPHRASE_VARIABLE, "BALLAST_BACKUP_PASSPHRASE_FILE", "BALLAST_CHAP_DIR", "BALLAST_TLS_DIR"];
 /// Other guesses at those names.
 const GUESSES: [&str; 4] = ["BALLAST_PASSPHRASE", "BALLAST_BACKUP_PASSWORD", "BALLAST_CHAP", "BALLAST_TLS"];
+/// A variable with one of these endings is set aside on purpose.
+const SPARES: [&str; 6] = ["_OLD", "_NEW", "_PREV", "_PREVIOUS", "_BAK", "_ORIG"];
 /// Scripts and Kubernetes' service links use the prefix too, so only near misses count.
 const MIN_SIMILARITY: f64 = 0.8;
 
@@ -34,9 +36,13 @@ fn review(names: &[String]) -> Result<Vec<String>, KeyError> {
         let is_near = |other: &str| suffix(other).is_some_and(|other| similarity(written, other) >= MIN_SIMILARITY);
         let Some(nearest) = nearest(name, known.iter().map(String::as_str)) else { continue };
         let is_guess = GUESSES.iter().any(|guess| is_near(guess));
-        if (is_guess || SAFETY.iter().any(|safety| is_near(safety))) && !names.iter().any(|set| set == nearest) {
-            let nearest = ballast_input::nearest(name, SAFETY).unwrap_or_default();
-            return Err(KeyError::unsafe_key("variable", name, nearest));
+        let is_spare = SPARES.iter().any(|end| name.to_ascii_uppercase().ends_with(end));
+        if !is_spare && (is_guess || SAFETY.iter().any(|safety| is_near(safety))) {
+            let meant = ballast_input::nearest(name, SAFETY).unwrap_or_default();
+            let setting = |variable: &'static str| variable.trim_end_matches("_FILE");
+            if !SAFETY.iter().any(|real| setting(real) == setting(meant) && names.iter().any(|set| set == real)) {
+                return Err(KeyError::unsafe_key("variable", name, meant));
+            }
         }
         if is_guess || is_near(nearest) {
             warnings.unknown("variable", name, nearest);
@@ -71,5 +77,17 @@ mod tests {
         for name in ["BALLAST_BACKUP_PASSPHASE", "ballast_tls_dir", "BALLAST_CHAP", "BALLAST_BACKUP_PASSWORD"] {
             assert!(reviewed(&[name]).unwrap_err().to_string().contains(name));
         }
+    }
+
+    #[test]
+    fn a_spare_variable_and_one_beside_the_real_setting_only_get_a_warning() {
+        for names in [
+            &["BALLAST_BACKUP_PASSPHRASE_OLD"][..],
+            &["BALLAST_BACKUP_PASSWORD", "BALLAST_BACKUP_PASSPHRASE_FILE"],
+            &["BALLAST_BACKUP_PASSPHRASE_PATH", "BALLAST_BACKUP_PASSPHRASE"],
+        ] {
+            assert_eq!(reviewed(names).unwrap().len(), 1, "{names:?}");
+        }
+        assert!(reviewed(&["BALLAST_BACKUP_PASSPHRASE_PATH", "BALLAST_TLS_DIR"]).is_err());
     }
 }

@@ -32,6 +32,11 @@ const READ_ONLY: &str = "readOnly";
 const RESTRICTIONS: &[&str] =
     &[READ_ONLY, "ro", "protect", "iops", IoLimits::IOPS_KEY, IoLimits::MIB_PER_SECOND_KEY, "chap", "initiators"];
 const PERMISSIONS: &[&str] = &["writable", "readWrite", "rw"];
+const SYNONYMS: &[(&str, &[&str])] = &[
+    (READ_ONLY, &[READ_ONLY, "ro", "protect", "writable", "readWrite", "rw"]),
+    (IoLimits::IOPS_KEY, &[IoLimits::IOPS_KEY, "iops"]),
+    (IoLimits::MIB_PER_SECOND_KEY, &[IoLimits::MIB_PER_SECOND_KEY]),
+];
 const PEERS_FILE: Keys = Keys::new("key", &["peers"]);
 const VOLUMES_FILE: Keys = Keys::new("key", &["volumes"]).safety(RESTRICTIONS).permissions(PERMISSIONS);
 const PEER_KEYS: Keys = Keys::new("key", &["pool", "endpoint"]).safety(RESTRICTIONS).permissions(PERMISSIONS);
@@ -40,7 +45,8 @@ const VOLUME_KEYS: Keys = Keys::new(
     &["volume", "name", "iqn", "blocks", "replicas", READ_ONLY, IoLimits::IOPS_KEY, IoLimits::MIB_PER_SECOND_KEY],
 )
 .safety(RESTRICTIONS)
-.permissions(PERMISSIONS);
+.permissions(PERMISSIONS)
+.synonyms(SYNONYMS);
 
 /// A process has one file, which it may read every second.
 static WARNINGS: WarningLog = WarningLog::new();
@@ -338,11 +344,36 @@ mod tests {
 
     #[test]
     fn a_volume_is_not_served_without_a_restriction_that_it_may_have() {
-        for fields in
-            [r#""readOnyl": true"#, r#""writable": false"#, r#""maxIOP": 5"#, r#""readOnly": true, "readOnly": false"#]
-        {
+        for fields in [
+            r#""readOnyl": true"#,
+            r#""writable": false"#,
+            r#""maxIOP": 5, "readOnly": true"#,
+            r#""readOnly": true, "readOnly": false"#,
+            r#""access": "ro""#,
+            r#""accessMode": "ReadOnly""#,
+            r#""accessModes": ["ReadOnlyMany"]"#,
+            r#""mode": "ro", "readOnly": false"#,
+            r#""mountOptions": "noatime,ro""#,
+            r#""options": {"readOnly": true}"#,
+            r#""write": false"#,
+            r#""allowWrites": "no""#,
+        ] {
             let error = read_volumes(file(&volumes_with(fields)).path()).unwrap_err().to_string();
             assert!(error.contains(fields.split('"').nth(1).unwrap()), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_key_that_restricts_nothing_does_not_keep_a_volume_from_being_served() {
+        for fields in [
+            r#""project": "x", "ops": "team a", "chapter": 1, "country": "RO""#,
+            r#""writable": true, "write": true, "mode": "rw", "access": "ReadWrite", "writeCache": false"#,
+            r#""_comment_readOnly": "see ticket", "comment": "read-only", "comment": "b""#,
+            r#""readOnly": true, "writable": false, "mode": "ro", "readOnlySince": "May""#,
+            r#""maxIOPS": 5, "previousIOPS": 9"#,
+        ] {
+            let volumes = read_volumes(file(&volumes_with(fields)).path()).unwrap().unwrap();
+            assert_eq!(volumes[0].read_only, fields.starts_with("\"readOnly"), "{fields}");
         }
     }
 

@@ -5,9 +5,13 @@ use std::fmt;
 use serde::de::{self, Deserialize, DeserializeOwned, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
-use crate::{quoted, text};
+use crate::{quoted, text, words};
 
-/// Parses a [document](text::document). A repeated key is an error, because one value would be lost.
+/// How often an object may repeat a key that is not a comment.
+const MAX_REPEATS: usize = 64;
+
+/// Parses a [document](text::document). A repeated key gets spaces at its end, so that
+/// [`Keys::normalize`](crate::Keys::normalize) sees every value. Of a repeated comment, the last is kept.
 pub fn parse(document: &str) -> serde_json::Result<Value> {
     serde_json::from_str::<Unique>(&text::document(document)).map(|unique| unique.0)
 }
@@ -34,7 +38,7 @@ pub fn number(value: &Value) -> Option<u64> {
     value.as_u64().or_else(float).or_else(|| text::trim(value.as_str()?).parse().ok())
 }
 
-/// A value in which no object repeats a key.
+/// A value in which repeated keys have been made unique.
 struct Unique(Value);
 
 impl<'de> Deserialize<'de> for Unique {
@@ -76,9 +80,14 @@ impl<'de> Visitor<'de> for UniqueVisitor {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
         let mut fields = Map::new();
-        while let Some((key, Unique(value))) = map.next_entry::<String, _>()? {
-            if fields.contains_key(&key) {
-                return Err(de::Error::custom(format!("duplicate key {}", quoted(&key))));
+        while let Some((mut key, Unique(value))) = map.next_entry::<String, _>()? {
+            let len = key.len();
+            while fields.contains_key(&key) && !words::is_comment(&key) {
+                if key.len() - len == MAX_REPEATS {
+                    let key = quoted(&key[..len]);
+                    return Err(de::Error::custom(format!("key {key} is repeated more than {MAX_REPEATS} times")));
+                }
+                key.push(' ');
             }
             fields.insert(key, value);
         }

@@ -4,15 +4,12 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use crate::text;
+use crate::words::{self, is_off, is_on, resembles};
+use crate::{json, text};
 
 /// A Kubernetes event is limited to 1 KiB, and each warning may be one API request.
 const MAX_WARNINGS: usize = 16;
-const MAX_QUOTED_CHARS: usize = 64;
-/// One wrong letter in four.
-const MIN_RESEMBLANCE: f64 = 0.75;
-/// Shorter words occur inside too many others.
-const MIN_PART: usize = 4;
+pub(crate) const MAX_QUOTED_CHARS: usize = 64;
 
 /// A name without letter case, blanks and separators.
 pub fn fold(name: &str) -> String {
@@ -35,11 +32,6 @@ pub fn nearest<'a>(written: &str, known: impl IntoIterator<Item = &'a str>) -> O
     known.into_iter().max_by(|a, b| similarity(written, a).total_cmp(&similarity(written, b)))
 }
 
-/// Whether `written` contains `name` or is a misspelling of it.
-pub fn resembles(written: &str, name: &str) -> bool {
-    (name.len() >= MIN_PART && fold(written).contains(&fold(name))) || similarity(written, name) >= MIN_RESEMBLANCE
-}
-
 /// A key that must not be ignored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -56,8 +48,8 @@ pub enum KeyError {
         /// The closest known key.
         nearest: &'static str,
     },
-    /// Two spellings of one key conflict.
-    #[error("{0} is given more than once; keep one spelling")]
+    /// One key has two values.
+    #[error("{0} is given more than once; keep one")]
     Conflict(&'static str),
 }
 
@@ -100,12 +92,14 @@ pub struct Keys<'a> {
     known: &'a [&'static str],
     safety: &'a [&'static str],
     permissions: &'a [&'static str],
+    synonyms: &'a [(&'static str, &'a [&'static str])],
+    foreign: &'a [&'static str],
 }
 
 impl<'a> Keys<'a> {
     /// `noun` is what messages call a key, such as `parameter`.
     pub const fn new(noun: &'static str, known: &'a [&'static str]) -> Self {
-        Self { noun, known, safety: &[], permissions: &[] }
+        Self { noun, known, safety: &[], permissions: &[], synonyms: &[], foreign: &[] }
     }
 
     /// An unknown key that [`resembles`] one of these words is an error, unless its value is empty or off.
@@ -115,10 +109,26 @@ impl<'a> Keys<'a> {
         self
     }
 
-    /// Likewise for words such as `writable`, which restrict when they are off. Every value is an error.
+    /// Likewise for words such as `writable`, which are an error unless they are on. With these, other ways
+    /// to ask for read-only access are errors too, such as `"write": false` and `"mode": "ro"`.
     #[must_use]
     pub const fn permissions(mut self, words: &'a [&'static str]) -> Self {
         self.permissions = words;
+        self
+    }
+
+    /// For known keys, the safety words that mean the same. In an object that has the known key, an unknown
+    /// one with these words only gets a warning. Lists must not be named, because the second would be lost.
+    #[must_use]
+    pub const fn synonyms(mut self, synonyms: &'a [(&'static str, &'a [&'static str])]) -> Self {
+        self.synonyms = synonyms;
+        self
+    }
+
+    /// Names of other programs. A key that starts with one of them only gets a warning.
+    #[must_use]
+    pub const fn foreign(mut self, programs: &'a [&'static str]) -> Self {
+        self.foreign = programs;
         self
     }
 
@@ -140,20 +150,15 @@ impl<'a> Keys<'a> {
         value: &Value,
         warnings: &mut Warnings,
     ) -> Result<Option<&'static str>, KeyError> {
-        if let Some(name) = self.find(written) {
-            return Ok(Some(name));
+        let name = self.find(written);
+        if name.is_none() {
+            self.ignore(written, &self.concerns(written, value), warnings)?;
         }
-        let (noun, nearest) = (self.noun, self.nearest(written));
-        let is_like = |words: &[&str]| words.iter().any(|word| resembles(written, word));
-        if is_like(self.permissions) || (is_like(self.safety) && !is_off(value)) {
-            return Err(KeyError::unsafe_key(noun, written, nearest));
-        }
-        warnings.unknown(noun, written, nearest);
-        Ok(None)
+        Ok(name)
     }
 
     /// Matches the file names of a directory, or the keys of a Secret. Returns the written name of each
-    /// known key. A copy beside its original, such as `password.old`, only gets a warning.
+    /// known key. A name such as `password` only gets a warning if the safety setting that it may mean is there.
     pub fn select<'n>(
         &self,
         names: &[&'n str],
@@ -165,9 +170,19 @@ impl<'a> Keys<'a> {
                 return Err(KeyError::Conflict(name));
             }
         }
+        let safety_keys = self.known.iter().copied().filter(|name| self.is_safety_key(name));
+        let (present, absent): (Vec<_>, Vec<_>) = safety_keys.partition(|name| found.contains_key(name));
+        let mut only_absent: Vec<String> = absent.iter().flat_map(|name| words::words(name)).collect();
+        only_absent.retain(|word| !present.iter().any(|name| resembles(name, word)));
         for written in names.iter().filter(|written| self.find(written).is_none()) {
             let is_copy = found.values().any(|original| written.contains(original));
-            self.resolve(written, &Value::Bool(!is_copy), warnings)?;
+            let nearest = self.nearest(written);
+            let may_be_absent = present.is_empty()
+                || only_absent.iter().any(|word| resembles(written, word))
+                || (absent.contains(&nearest) && words::is_misspelling(written, nearest));
+            let concerns =
+                if may_be_absent && !is_copy { self.concerns(written, &Value::Bool(true)) } else { Vec::new() };
+            self.ignore(written, &concerns, warnings)?;
         }
         Ok(found)
     }
@@ -176,9 +191,12 @@ impl<'a> Keys<'a> {
     /// kind of value stays as it is, for the caller's type check to refuse.
     pub fn normalize(&self, value: &mut Value, warnings: &mut Warnings) -> Result<(), KeyError> {
         let Value::Object(fields) = value else { return Ok(()) };
-        let mut standard = Map::new();
+        let (mut standard, mut unknown) = (Map::new(), Vec::new());
         for (written, mut value) in std::mem::take(fields) {
-            let Some(name) = self.resolve(&written, &value, warnings)? else { continue };
+            let Some(name) = self.find(&written) else {
+                unknown.push((written, value));
+                continue;
+            };
             if let Value::String(written) = &mut value {
                 *written = text::trim(written).to_owned();
             }
@@ -187,16 +205,54 @@ impl<'a> Keys<'a> {
             }
             standard.insert(name.to_owned(), value);
         }
+        for (written, value) in unknown {
+            let is_switch = json::flag(&value).is_some() || words::asks_for_read_only(&written, &value);
+            let is_settled = |word: &&str| {
+                let keys = self.synonyms.iter().filter(|(_, words)| words.contains(word));
+                // A switch that contradicts the known key is not settled by it.
+                keys.filter_map(|(name, _)| standard.get(*name)).any(|known| !(is_switch && is_off(known)))
+            };
+            let mut concerns = self.concerns(&written, &value);
+            concerns.retain(|word| !is_settled(word));
+            self.ignore(text::trim(&written), &concerns, warnings)?;
+        }
         *fields = standard;
         Ok(())
     }
-}
 
-fn is_off(value: &Value) -> bool {
-    match value {
-        Value::Null | Value::Bool(false) => true,
-        Value::String(word) => matches!(fold(word).as_str(), "" | "none") || text::flag(word) == Some(false),
-        Value::Array(items) => items.is_empty(),
-        Value::Bool(true) | Value::Number(_) | Value::Object(_) => false,
+    fn is_safety_key(&self, known: &str) -> bool {
+        self.safety.iter().any(|word| resembles(known, word))
+    }
+
+    /// The safety words and keys that an unknown key may ask for.
+    fn concerns(&self, written: &str, value: &Value) -> Vec<&'static str> {
+        let mut found = Vec::new();
+        let is_foreign = words::words(written).first().is_some_and(|word| self.foreign.contains(&word.as_str()));
+        if is_foreign || words::is_comment(written) {
+            return found;
+        }
+        if !is_off(value) {
+            found.extend(self.safety.iter().filter(|word| resembles(written, word)));
+            found.extend(
+                self.known.iter().filter(|name| words::is_misspelling(written, name) && self.is_safety_key(name)),
+            );
+        }
+        if !is_on(value) {
+            found.extend(self.permissions.iter().filter(|word| resembles(written, word)));
+            if words::is_write_permission(written) || words::asks_for_read_only(written, value) {
+                found.extend(self.permissions.first());
+            }
+        }
+        found
+    }
+
+    /// Warns about an unknown key, or fails if it has any [concern](Self::concerns).
+    fn ignore(&self, written: &str, concerns: &[&str], warnings: &mut Warnings) -> Result<(), KeyError> {
+        if let Some(concern) = concerns.first() {
+            let meant = self.find("readOnly").filter(|_| self.permissions.contains(concern));
+            return Err(KeyError::unsafe_key(self.noun, written, meant.unwrap_or_else(|| self.nearest(written))));
+        }
+        warnings.unknown(self.noun, written, self.nearest(written));
+        Ok(())
     }
 }

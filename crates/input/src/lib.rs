@@ -11,6 +11,8 @@ mod log;
 #[cfg(test)]
 mod tests;
 pub mod text;
+mod words;
 
-pub use keys::{KeyError, Keys, Warnings, fold, nearest, quoted, resembles, similarity};
+pub use keys::{KeyError, Keys, Warnings, fold, nearest, quoted, similarity};
 pub use log::WarningLog;
+pub use words::resembles;

@@ -2,7 +2,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 use serde_json::{Value, json};
 
-use crate::{KeyError, Keys, Warnings, json, text};
+use crate::{KeyError, Keys, Warnings, json, resembles, text};
 
 const KEYS: Keys = Keys::new("key", &["name", "readOnly"]).safety(&["readOnly", "ro"]).permissions(&["writable"]);
 
@@ -20,16 +20,64 @@ fn an_unknown_key_is_named_with_the_nearest_known_one() {
 
 #[test]
 fn a_key_that_looks_like_a_safety_setting_is_refused() {
-    for (key, value) in [("readOnyl", true), ("isReadOnly", true), ("RO", true), ("writeable", false)] {
-        assert!(matches!(normalized(json!({key: value})), Err(KeyError::Unsafe { .. })), "{key}");
+    for (key, value) in [
+        ("readOnyl", true),
+        ("isReadOnly", true),
+        ("read-only-mode", true),
+        ("RO", true),
+        ("writeable", false),
+        ("write", false),
+    ] {
+        assert!(matches!(normalized(json!({key: value})), Err(KeyError::Unsafe { nearest: "readOnly", .. })), "{key}");
     }
 }
 
 #[test]
 fn two_values_for_one_key_are_refused() {
     assert_eq!(normalized(json!({"readOnly": true, "readonly": false})), Err(KeyError::Conflict("readOnly")));
-    let error = json::parse(r#"[{"readOnly": true, "readOnly": false}]"#).unwrap_err();
-    assert!(error.to_string().starts_with("duplicate key \"readOnly\" at line 1"), "{error}");
+    let parsed = |text| normalized(json::parse(text).unwrap());
+    assert_eq!(parsed(r#"{"readOnly": true, "readOnly": false}"#), Err(KeyError::Conflict("readOnly")));
+    assert!(parsed(r#"{"writable": true, "writable": false, "writable": true}"#).is_err());
+    assert_eq!(parsed(r#"{"owner": "a", "owner": "b"}"#).unwrap().1.len(), 1);
+    let repeated = |key: &str| json::parse(&format!("{{{}}}", vec![format!("\"{key}\": 1"); 100].join(",")));
+    assert!(repeated("comment").is_ok() && repeated("owner").is_err());
+}
+
+#[test]
+fn a_name_is_recognized_in_words_and_typos_but_not_in_other_words() {
+    for (name, like, unlike) in [
+        ("protect", "writeProtected protcet", "project projects protocol"),
+        ("iops", "IOPSLimit max_iops iopslimit", "ops drops"),
+        ("chap", "useCHAP chap-secret chapuser", "chapter cheap chat"),
+        ("deny", "denylist", "density"),
+        ("readOnly", "isreadonly is_read_only rEADoNLY readOnyl raed-only", "threadOnlyPool ready"),
+        ("encrypt", "unencrypted encrpyt", "entry"),
+    ] {
+        like.split(' ').for_each(|written| assert!(resembles(written, name), "{written}"));
+        unlike.split(' ').for_each(|written| assert!(!resembles(written, name), "{written}"));
+    }
+}
+
+#[test]
+fn a_second_or_misspelt_list_is_refused() {
+    let keys = Keys::new("field", &["exclude"]).safety(&["exclude"]);
+    for mut value in [json!({"exclude": "a", "excludes": "b"}), json!({"exclide": "b"})] {
+        assert!(keys.normalize(&mut value, &mut Warnings::default()).is_err());
+    }
+}
+
+#[test]
+fn an_extra_file_is_refused_only_if_it_may_be_an_absent_one() {
+    let known = ["node.session.auth.password", "node.session.auth.password_in", "discovery.sendtargets.auth.password"];
+    let keys = Keys::new("file", &known).safety(&["password"]);
+    let is_accepted = |extra| keys.select(&[known[0], extra], &mut Warnings::default()).is_ok();
+    for extra in ["password", "old-password.txt", "node.session.auth.password.old", "node.session.auth.pasword"] {
+        assert!(is_accepted(extra), "{extra}");
+    }
+    for extra in ["password_in", "discovery-password", "node.sesion.auth.passwordin", "discovery.sendtargets.auth.pass"]
+    {
+        assert!(!is_accepted(extra), "{extra}");
+    }
 }
 
 #[test]
