@@ -11,6 +11,8 @@ use crate::format::leaf::Leaf;
 
 /// Eviction candidates that one insertion considers. The pool's lock is held meanwhile.
 const EVICT_LOOKS: usize = 64;
+/// Adjacent leaves that one log entry may need in memory at once.
+const ENTRY_LEAVES: u64 = 4;
 
 #[derive(Debug)]
 pub(crate) struct LeafCache {
@@ -66,27 +68,28 @@ impl LeafCache {
         map.insert_untracked(number, version);
         self.count += 1;
         self.order.push_back((slot, number));
-        // At most one pass, so that the new leaf survives.
-        self.evict(maps, self.order.len().min(EVICT_LOOKS))
+        // In a cache of dirty leaves, those that one entry needs would otherwise evict each other for ever.
+        let is_needed = |of: u32, other: u64| of == slot && other.abs_diff(number) < ENTRY_LEAVES;
+        self.evict(maps, self.order.len().min(EVICT_LOOKS), is_needed)
     }
 
     /// Evicts as much as possible. Returns whether a checkpoint should clean some leaves.
     pub(crate) fn shrink(&mut self, maps: &mut impl Maps) -> bool {
         // The first pass may only clear the used bits.
-        self.evict(maps, 2 * self.order.len())
+        self.evict(maps, 2 * self.order.len(), |_, _| false)
     }
 
     pub(crate) fn remove(&mut self, map: &mut BlockMap, number: u64) {
         self.count -= u64::from(map.leaves.remove(&number).is_some());
     }
 
-    fn evict(&mut self, maps: &mut impl Maps, mut looks: usize) -> bool {
+    fn evict(&mut self, maps: &mut impl Maps, mut looks: usize, is_needed: impl Fn(u32, u64) -> bool) -> bool {
         while self.count > self.limit && looks > 0 {
             looks -= 1;
             let Some((slot, number)) = self.order.pop_front() else { break };
             let Some(map) = maps.map_mut(slot) else { continue };
             let Some(cached) = map.leaves.get_mut(&number) else { continue };
-            if !cached.is_stored() || std::mem::take(&mut cached.hot) {
+            if !cached.is_stored() || is_needed(slot, number) || std::mem::take(&mut cached.hot) {
                 self.order.push_back((slot, number));
             } else {
                 self.remove(map, number);

@@ -257,3 +257,17 @@ fn the_digest_changes_with_any_block_of_any_view() {
         assert_ne!(usual, other);
     }
 }
+
+#[test]
+fn a_write_across_two_leaves_applies_while_the_leaf_cache_is_dirty() {
+    const LEAF: u64 = 512;
+    let disks = make_on(&[48 * MIB]);
+    let options = OpenOptions { manual: true, cache: 0, map_memory: 0, ..OpenOptions::default() };
+    let pool = Pool::open_on(disks.devices(), options).unwrap();
+    let store = replica(&pool, 1, 64 * LEAF);
+    for leaf in 0..16 {
+        put(&pool, &store, leaf * LEAF, &[leaf]);
+    }
+    put(&pool, &store, 40 * LEAF - 1, &[100, 101]);
+    assert_eq!(wait(store.read(Lba(40 * LEAF), BlockCount(1))).unwrap().payload, block(101));
+}
