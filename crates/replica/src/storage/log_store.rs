@@ -201,8 +201,9 @@ impl RaftLogReader<Config> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        let (start, end) = self.bounds(&(start..end));
-        if start >= end {
+        let (first, end) = self.bounds(&(start..end));
+        // A stream to a follower whose log has reverted may outlive a purge. It must not skip entries.
+        if first > start || start >= end {
             return Ok(Vec::new());
         }
         let records = self.read_for_others(start, end).await.map_err(to_io)?;

@@ -231,6 +231,7 @@ async fn a_snapshot_is_the_pools_checkpoint_and_only_what_it_covers_is_purged() 
     let state = log.get_log_state().await.unwrap();
     assert_eq!((state.last_purged_log_id, state.last_log_id), (Some(id(1, 10)), Some(id(1, 20))));
     assert_eq!(log.try_get_log_entries(..).await.unwrap()[0].log_id, id(1, 11));
+    assert!(log.limited_get_log_entries(10, 21).await.unwrap().is_empty(), "a follower must get no gap");
 }
 
 #[tokio::test]
