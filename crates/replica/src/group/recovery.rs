@@ -119,7 +119,7 @@ async fn ask(member: &Member, to: u64, pool: PoolId) -> Option<SurveyReply> {
     link.reach().await.ok()?;
     let (volume, from) = (member.volume().to_bytes(), member.config().replica.0);
     let request = SurveyRequest { volume, to, pool: pool.to_bytes(), from, vote };
-    match IntegrityClient::new(link.bulk_channel().await.ok()?).survey(request).await {
+    match IntegrityClient::new(link.call_channel().await.ok()?).survey(request).await {
         Ok(reply) => Some(reply.into_inner()),
         // An older pool tells the same in response to a pre-vote, which changes nothing.
         Err(status) if status.code() == Code::Unimplemented => {

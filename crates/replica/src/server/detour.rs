@@ -33,7 +33,7 @@ impl DetourService {
 }
 
 async fn connect(member: &Member, pool: PoolId) -> Result<IntegrityClient<Channel>, Status> {
-    let channel = async { member.directory().link(pool)?.bulk_channel().await };
+    let channel = async { member.directory().link(pool)?.call_channel().await };
     channel.await.map(IntegrityClient::new).map_err(|error| Status::unavailable(error.to_string()))
 }
 

@@ -183,7 +183,8 @@ pub struct Link {
     is_probing: AsyncMutex<()>,
     appends: Slot,
     control: Slot,
-    channel: AsyncMutex<Option<Channel>>,
+    bulk: AsyncMutex<Option<Channel>>,
+    calls: AsyncMutex<Option<Channel>>,
 }
 
 impl Link {
@@ -205,7 +206,8 @@ impl Link {
             is_probing: AsyncMutex::new(()),
             appends: Slot::default(),
             control: Slot::default(),
-            channel: AsyncMutex::new(None),
+            bulk: AsyncMutex::new(None),
+            calls: AsyncMutex::new(None),
         })
     }
 
@@ -227,7 +229,16 @@ impl Link {
     /// A channel for rebuilds and repairs. It has its own connection, so that bulk data does not
     /// delay appends.
     pub async fn bulk_channel(&self) -> Result<Channel, LinkError> {
-        let mut channel = self.channel.lock().await;
+        self.channel(&self.bulk).await
+    }
+
+    /// A channel for small calls that I/O may be waiting for, which must not queue behind a rebuild.
+    pub(crate) async fn call_channel(&self) -> Result<Channel, LinkError> {
+        self.channel(&self.calls).await
+    }
+
+    async fn channel(&self, slot: &AsyncMutex<Option<Channel>>) -> Result<Channel, LinkError> {
+        let mut channel = slot.lock().await;
         if let Some(channel) = channel.as_ref() {
             return Ok(channel.clone());
         }
