@@ -27,8 +27,8 @@ skips() { [[ ${skip,,}, =~ [,\ ]$1[,\ ] ]]; } # part
 
 readonly DEADLINE=$(($(date +%s) + ${LIMIT_MINUTES:-85} * 60 - 60))
 logs=$(mktemp -d "${TMPDIR:-/tmp}/ballast-tests.XXXXXX")
-system=
-trap '[ -z "$system" ] || kill "$system" 2>/dev/null; rm -rf "$logs"' EXIT
+system='' programs=''
+trap 'kill $system $programs 2>/dev/null; rm -rf "$logs"' EXIT
 trap 'exit 130' INT TERM
 passed=0 failed=0 skipped=0
 
@@ -113,7 +113,8 @@ tests "module layers" tests/layers.py
 tests "chart, examples and image" tests/chart.sh
 [ "$failed" = 0 ] || finish
 check "clippy" cargo clippy --workspace --all-targets -- -D warnings
-check "documentation" env RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --quiet
+# --examples enables the features of dev-dependencies, so that what clippy has checked is reused.
+check "documentation" env RUSTDOCFLAGS="-D warnings" cargo doc --workspace --lib --bins --examples --no-deps --quiet
 # With all targets: otherwise the programs are built without the features that tests need of libraries (tokio's test-util), and half of
 # everything is built a second time for the tests.
 check "build" cargo build --workspace --all-targets
@@ -129,6 +130,13 @@ if ! skips system; then
 fi
 tests "unit and integration tests" nice cargo test --workspace --lib --bins "${other_targets[@]}" --no-fail-fast
 tests "documentation tests" nice cargo test --workspace --doc --no-fail-fast
+# Building Kubernetes from source would add twenty minutes, so it happens only on request.
+export KUBERNETES_FROM=${KUBERNETES_FROM:-conda}
+if ! skips cluster && [ "$(id -u)" = 0 ]; then
+  # cargo has nothing left to build, and the remaining tests leave the cores mostly idle.
+  within_limit nice tests/k8s/build kubernetes csi >"$logs/programs" 2>&1 &
+  programs=$!
+fi
 if [ -n "$system" ]; then
   tests "whole-system tests, second lane" nice cargo test --workspace "${late_targets[@]}" --no-fail-fast
   echo "== whole-system tests, which began $((SECONDS - began)) s ago"
@@ -137,9 +145,14 @@ if [ -n "$system" ]; then
   status=$? system=
   add_up "whole-system tests" "$logs/system" "$status" $((SECONDS - began))
 fi
+if [ -n "$programs" ]; then
+  # After a failure, the cluster run tries again and reports it.
+  wait "$programs"
+  programs=
+  cat "$logs/programs"
+fi
 if ! skips cluster; then
-  # Building Kubernetes from source would add twenty minutes, so it happens only on request.
-  tests "Kubernetes cluster" env -u LIMIT_MINUTES tests/k8s/run --kubernetes "${KUBERNETES_FROM:-conda}" \
+  tests "Kubernetes cluster" env -u LIMIT_MINUTES tests/k8s/run \
     --ballast "${CARGO_TARGET_DIR:-target}/debug/ballast" tests/k8s/scenarios/{10-walkthrough,11-csi,12-csi-sanity}.sh
 fi
 finish

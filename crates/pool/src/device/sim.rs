@@ -1,6 +1,6 @@
 //! A simulated disk for crash tests: it remembers what was written and flushed, and in which order.
 //!
-//! A [`SimDisks`] is a set of disks with one common history. [`SimDisks::crash`] makes the disks as they may be found
+//! A [`SimDisks`] is a set of disks with one common history. [`SimDisks::crashes`] makes the disks as they may be found
 //! after a power loss at any point of that history: everything before a disk's last flush is there, of the rest an
 //! arbitrary part, torn at 512-byte sectors.
 
