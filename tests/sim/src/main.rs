@@ -37,6 +37,9 @@ use ballast_pool::PoolBug;
 use ballast_replica::planted::Bug;
 use ballast_tests::runner::{self, Outcome, TestResult};
 use ballast_tests::{process, tools};
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt;
+use tracing_subscriber::prelude::*;
 
 /// Set in the process that runs a seed: the name of a planted bug, or empty.
 const CHILD: &str = "SIM_CHILD";
@@ -55,7 +58,7 @@ const BUGS: [(&str, fn(), &str); 8] = [
     ("BlockedSend", ballast_rpc::sim::plant_blocked_send, "the standby did not take over"),
 ];
 /// Tried first, to save time. A change to the scenario gives these seeds other runs.
-const LIKELY_CATCHES: [u64; 5] = [2, 6, 7, 19, 37];
+const LIKELY_CATCHES: [u64; 6] = [2, 6, 7, 19, 37, 230];
 
 fn main() -> ExitCode {
     match (number("SIM_SEED"), env::var(CHILD)) {
@@ -64,6 +67,7 @@ fn main() -> ExitCode {
         (None, _) => runner::main(&[
             ("no_seed_has_a_violation", no_seed_has_a_violation),
             ("a_seed_replays_exactly", a_seed_replays_exactly),
+            ("a_stream_that_outlives_a_purge_ends", a_stream_that_outlives_a_purge_ends),
             ("planted_bugs_are_caught", planted_bugs_are_caught),
             ("idle_groups_go_quiet_and_fail_over", idle_groups_go_quiet_and_fail_over),
         ]),
@@ -80,8 +84,10 @@ fn simulate(seed: u64, bug: &str) -> ExitCode {
         println!("{panic}");
         std::process::exit(1);
     }));
-    if let Ok(filter) = tracing_subscriber::EnvFilter::try_from_default_env() {
-        tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).without_time().init();
+    // Not `EnvFilter`: its hash maps shift the keys of all later ones, which changes the run.
+    if let Ok(filter) = env::var("RUST_LOG") {
+        let filter: Targets = filter.parse().expect("RUST_LOG must be a list of target=level");
+        tracing_subscriber::registry().with(fmt::layer().with_ansi(false).without_time()).with(filter).init();
     }
     BUGS.into_iter().filter(|(name, ..)| *name == bug).for_each(|(_, plant, _)| plant());
     println!("{}", if env::var_os(IDLE).is_some() { idle::run(seed) } else { scenario::run(seed) });
@@ -101,6 +107,12 @@ fn run(seed: u64, bug: Option<&str>) -> Result<String> {
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     ensure!(output.status.success(), "{text}");
     Ok(text)
+}
+
+/// In this seed, a reverted follower is rebuilt while its old stream is stalled.
+fn a_stream_that_outlives_a_purge_ends() -> TestResult {
+    run(207_653, None)?;
+    Ok(Outcome::Passed)
 }
 
 fn no_seed_has_a_violation() -> TestResult {

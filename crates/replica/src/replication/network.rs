@@ -274,6 +274,7 @@ impl NetStreamAppend<Config> for Client {
                 appended: network.appended.clone(),
                 purging: network.purging.subscribe(),
                 unreadable,
+                store: network.store.clone(),
             }))
         })
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::{ReplicaId, VolumeId, replica as wire};
+use ballast_pool::Replica;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use openraft::entry::RaftEntry;
 use openraft::errors::{NetworkError, RPCError, Unreachable};
@@ -71,6 +72,7 @@ pub(super) struct Parts<S> {
     pub purging: watch::Receiver<Purge>,
     /// See `LogStore::unreadable`.
     pub unreadable: watch::Receiver<u64>,
+    pub store: Replica,
 }
 
 /// Keeps up to [`IN_FLIGHT`] appends in flight and yields their responses in order. Ends with the
@@ -99,6 +101,7 @@ struct Pipeline<S> {
     matched: Option<u64>,
     purging: watch::Receiver<Purge>,
     unreadable: watch::Receiver<u64>,
+    store: Replica,
 }
 
 /// Sends the requests and yields the responses.
@@ -106,7 +109,7 @@ pub(super) fn responses<S>(parts: Parts<S>) -> BoxStream<'static, AppendResult>
 where
     S: Stream<Item = AppendEntriesRequest<Config>> + Unpin + Send + 'static,
 {
-    let Parts { volume, to, first, input, sender, receiver, acks, pacer, errors, appended, purging, unreadable } =
+    let Parts { volume, to, first, input, sender, receiver, acks, pacer, errors, appended, purging, unreadable, store } =
         parts;
     let pipeline = Pipeline {
         volume,
@@ -126,6 +129,7 @@ where
         delay: Box::pin(tokio::time::sleep(COMMIT_DELAY)),
         purging,
         unreadable,
+        store,
     };
     stream::unfold(pipeline, |mut pipeline| async move {
         let response = pipeline.next().await?;
@@ -206,6 +210,10 @@ impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin + Send> Pipeline<S> 
         if self.sent.is_some() {
             self.matched.get_or_insert(request.prev_log_id.map_or(0, |prev| prev.index));
             self.delay.as_mut().reset(Instant::now() + COMMIT_DELAY);
+        } else if request.prev_log_id.map(|prev| prev.index) < self.store.log_state().purged.map(|mark| mark.index) {
+            // openraft abandons a stream when a heartbeat finds the follower's log reverted, but does
+            // not stop it. Once its next entry is purged, it would send empty appends for ever.
+            self.input = None;
         }
         let (message, append) = (message(&request), append_to_wire(request));
         self.in_flight.push_back((message, append.entries.iter().map(|entry| entry.crcs.len() as u64).sum()));
