@@ -7,9 +7,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::transport::Channel;
 
-use crate::framed::Socket;
 use crate::tls::{self, Role};
 
 /// Flow-control windows. The defaults of HTTP/2 (64 KiB) would stop a stream after half of one 128 KiB write.
@@ -23,6 +23,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The longest path that fits into a `sockaddr_un` with its final zero byte.
 const MAX_SOCKET_PATH: usize = 107;
+
+/// A byte stream of any transport.
+pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Socket for T {}
 
 /// The address of a gRPC server.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -25,9 +25,10 @@ use std::time::Duration;
 
 use ballast_api::PoolId;
 use futures_util::Stream;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::Status;
 
+use crate::endpoint::Socket;
 use crate::tls::Caller;
 use crate::{Endpoint, EndpointError};
 pub use message::Message;
@@ -40,10 +41,6 @@ const MAGIC: &[u8; 24] = b"ballast framed stream 1\n";
 
 /// A connection is given up after this much silence. Each side sends pings while it is idle.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(8);
-
-pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Socket for T {}
 
 /// What a client wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
