@@ -27,8 +27,8 @@ skips() { [[ ${skip,,}, =~ [,\ ]$1[,\ ] ]]; } # part
 
 readonly DEADLINE=$(($(date +%s) + ${LIMIT_MINUTES:-85} * 60 - 60))
 logs=$(mktemp -d "${TMPDIR:-/tmp}/ballast-tests.XXXXXX")
-system='' programs=''
-trap 'kill $system $programs 2>/dev/null; rm -rf "$logs"' EXIT
+system=''
+trap 'kill $system 2>/dev/null; rm -rf "$logs"' EXIT
 trap 'exit 130' INT TERM
 passed=0 failed=0 skipped=0
 
@@ -118,9 +118,7 @@ check "documentation" env RUSTDOCFLAGS="-D warnings" cargo doc --workspace --lib
 # With all targets: otherwise the programs are built without the features that tests need of libraries (tokio's test-util), and half of
 # everything is built a second time for the tests.
 check "build" cargo build --workspace --all-targets
-# These whole-system tests follow the unit tests, so that both lanes below end at about the same time.
-late_targets=(--test={metrics,replication,restart,snapshots,tools,volume_roundtrip})
-mapfile -t system_targets < <(test_targets true | grep -vxFf <(printf '%s\n' "${late_targets[@]}"))
+mapfile -t system_targets < <(test_targets true)
 mapfile -t other_targets < <(test_targets false)
 # The whole-system tests mostly wait, for processes that come back and for guests that start, so the others run beside them, and give way.
 if ! skips system; then
@@ -132,27 +130,17 @@ tests "unit and integration tests" nice cargo test --workspace --lib --bins "${o
 tests "documentation tests" nice cargo test --workspace --doc --no-fail-fast
 # Building Kubernetes from source would add twenty minutes, so it happens only on request.
 export KUBERNETES_FROM=${KUBERNETES_FROM:-conda}
-if ! skips cluster && [ "$(id -u)" = 0 ]; then
-  # cargo has nothing left to build, and the remaining tests leave the cores mostly idle.
-  within_limit nice tests/k8s/build kubernetes csi >"$logs/programs" 2>&1 &
-  programs=$!
+if ! skips cluster; then
+  # After a failure, the cluster run tries again and reports it.
+  [ "$(id -u)" != 0 ] || (within_limit nice tests/k8s/build kubernetes csi)
+  tests "Kubernetes cluster" env -u LIMIT_MINUTES tests/k8s/run \
+    --ballast "${CARGO_TARGET_DIR:-target}/debug/ballast" tests/k8s/scenarios/{10-walkthrough,11-csi,12-csi-sanity}.sh
 fi
 if [ -n "$system" ]; then
-  tests "whole-system tests, second lane" nice cargo test --workspace "${late_targets[@]}" --no-fail-fast
   echo "== whole-system tests, which began $((SECONDS - began)) s ago"
   tail --lines +1 --follow --pid "$system" "$logs/system"
   wait "$system"
   status=$? system=
   add_up "whole-system tests" "$logs/system" "$status" $((SECONDS - began))
-fi
-if [ -n "$programs" ]; then
-  # After a failure, the cluster run tries again and reports it.
-  wait "$programs"
-  programs=
-  cat "$logs/programs"
-fi
-if ! skips cluster; then
-  tests "Kubernetes cluster" env -u LIMIT_MINUTES tests/k8s/run \
-    --ballast "${CARGO_TARGET_DIR:-target}/debug/ballast" tests/k8s/scenarios/{10-walkthrough,11-csi,12-csi-sanity}.sh
 fi
 finish
