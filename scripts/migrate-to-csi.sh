@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Moves an in-tree iSCSI volume to the CSI driver by replacing its PersistentVolume. See docs/csi-migration.md.
+# Moves an in-tree iSCSI volume to the CSI driver by replacing its PersistentVolume. See docs/operate/csi-migration.md.
 #
 # The replacement is saved on the CStorVolume before anything else changes, and every run starts from
 # the state of the cluster. An interrupted migration therefore resumes when it is run again.

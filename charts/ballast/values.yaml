@@ -53,7 +53,7 @@ uninstall:
 # finish (Kubernetes 1.30 or newer, a ValidatingAdmissionPolicy). Off with uninstall.force.
 protectNamespace: true
 
-# Mutual TLS between the operator, the CSI controller, targets and pools: docs/security.md.
+# Mutual TLS between the operator, the CSI controller, targets and pools: docs/operate/security.md.
 tls:
   # auto: on in a new install, unchanged in an upgraded one. true and false migrate with a rolling restart.
   enabled: auto
@@ -72,7 +72,7 @@ networkPolicy:
   # Peers that may scrape the metrics of pools and targets. Empty admits everyone.
   metricsFrom: []
 
-# Prometheus and Grafana: docs/monitoring.md. Pools and targets always serve metrics on port 9500.
+# Prometheus and Grafana: docs/operate/monitoring.md. Pools and targets always serve metrics on port 9500.
 metrics:
   # Also serve them from the operator, the provisioner, the CSI driver and the node disk manager.
   enabled: false

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the shell blocks of docs/kubernetes.md as written, and those of docs/getting-started.md on the
+# Runs the shell blocks of docs/start/kubernetes.md as written, and those of docs/start/getting-started.md on the
 # User-Mode Linux node, which has a kernel initiator. In place of the "Build" block, the guest uses the
 # binary in BALLAST_DIR (target/debug). The guest cannot see the host's /tmp.
 source "$K8S_LIB/scenario.sh"
@@ -8,7 +8,7 @@ ROOT=$(realpath "$K8S_DIR/../..")
 readonly ROOT
 
 blocks() { # page section-pattern
-  awk -v wanted="^## ($2)$" '/^## / { on = $0 ~ wanted } /^```$/ { code = 0 } code && on; /^```sh$/ { code = 1 }' "$ROOT/docs/$1"
+  awk -v wanted="^## ($2)$" '/^## / { on = $0 ~ wanted } /^```$/ { code = 0 } code && on; /^```sh$/ { code = 1 }' "$ROOT/docs/start/$1"
 }
 run_section() { # section of kubernetes.md
   local script

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The last resorts of docs/recovery.md. All of Ballast's objects are lost and a volume is adopted from its
+# The last resorts of docs/operate/recovery.md. All of Ballast's objects are lost and a volume is adopted from its
 # pools. Then two of its three nodes are lost and it is salvaged from the third.
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
