@@ -110,6 +110,9 @@ check "format" cargo fmt --all --check
 licences
 tests "shellcheck, ruff and eslint" tests/lint.sh
 tests "module layers" tests/layers.py
+tests "links in the manual" tests/links.py
+# This Python has PyYAML.
+skips chart || check "CRD reference" target/tools/kubernetes-validate/bin/python scripts/crd-reference.py --check
 tests "chart, examples and image" tests/chart.sh
 [ "$failed" = 0 ] || finish
 check "clippy" cargo clippy --workspace --all-targets -- -D warnings
