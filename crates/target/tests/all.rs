@@ -1,5 +1,6 @@
-//! A target and its initiators over loopback, in one program, which builds faster than many. Those with random input have their own.
-// Code of tests: a failed unwrap is a failed test.
+//! Integration tests of a target and its initiators over loopback. They share one binary to shorten
+//! the build. The fuzz tests have their own binaries.
+// In tests, a failed unwrap is a failed test.
 #![allow(clippy::unwrap_used)]
 
 mod common;

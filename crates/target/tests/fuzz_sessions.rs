@@ -1,7 +1,7 @@
-//! Initiators that are broken or mean, over loopback TCP, while a good one works beside them.
+//! Faulty and hostile initiators over loopback TCP, next to a well-behaved initiator.
 //!
-//! The good one writes, reads back and compares all the while; its session must be the same at the end as at the start.
-//! The others do what they like to a target of their own in the same server.
+//! The well-behaved initiator continuously writes, reads back and compares, and its session must
+//! survive the test. The others use a separate target on the same server.
 #![allow(unreachable_pub)]
 
 mod beside;
@@ -18,10 +18,10 @@ use ballast_test_support::Rng;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use beside::{OTHER, World, beside};
+use beside::{Fixture, OTHER, beside};
 use common::*;
 
-/// The bytes of a PDU without digests.
+/// Serializes a PDU without digests.
 pub(crate) fn wire(bhs: Bhs, data: &[u8]) -> Vec<u8> {
     let mut out = bhs.to_vec();
     out[5..8].copy_from_slice(&(data.len() as u32).to_be_bytes()[1..]);
@@ -53,30 +53,30 @@ pub(crate) fn names() -> Vec<u8> {
 }
 
 /// Reads until the target has closed.
-async fn to_the_end(stream: &mut TcpStream) {
+async fn read_until_closed(stream: &mut TcpStream) {
     let mut buf = vec![0; 65536];
     while stream.read(&mut buf).await.is_ok_and(|n| n > 0) {}
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_before_a_login_hurts_nobody() {
+async fn garbage_before_login_does_not_affect_other_sessions() {
     beside(
         |_| {},
-        async |world: &World| {
+        async |fixture: &Fixture| {
             let mut random = Rng::new(1);
             for round in 0..400 {
-                let mut stream = TcpStream::connect(world.address).await.unwrap();
+                let mut stream = TcpStream::connect(fixture.address).await.unwrap();
                 let len = random.index(if round % 10 == 0 { 20_000 } else { 400 });
                 let mut bytes = random.bytes(len);
                 if round % 2 == 0 && len > 48 {
-                    // A login request by its code and lengths, the rest is noise.
+                    // A valid Login Request opcode and lengths, with random other fields.
                     bytes[0] = 0x43;
                     bytes[4..8].copy_from_slice(&[0, 0, 0, random.next_u64() as u8]);
                 }
                 let _ = stream.write_all(&bytes).await;
                 if round % 3 > 0 {
                     let _ = stream.shutdown().await;
-                    to_the_end(&mut stream).await;
+                    read_until_closed(&mut stream).await;
                 }
             }
         },
@@ -85,12 +85,12 @@ async fn garbage_before_a_login_hurts_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn logins_without_an_end_are_cut() {
+async fn unfinished_logins_are_disconnected() {
     let short = |c: &mut ballast_target::ServerConfig| c.login_timeout = std::time::Duration::from_secs(3);
-    beside(short, async |world: &World| {
+    beside(short, async |fixture: &Fixture| {
         let mut all = Vec::new();
         for i in 0..60u8 {
-            let mut stream = TcpStream::connect(world.address).await.unwrap();
+            let mut stream = TcpStream::connect(fixture.address).await.unwrap();
             let style = i % 5;
             all.push(tokio::spawn(async move {
                 let hello = wire(login_request(i, false, false).encode(), &names());
@@ -103,58 +103,58 @@ async fn logins_without_an_end_are_cut() {
                 };
                 stream.write_all(start).await.unwrap();
                 if style == 4 {
-                    // On and on: one more part of a text that never ends.
+                    // Keep continuing a text that never ends.
                     let part = wire(login_request(i, false, true).encode(), b"X-endless=");
                     let mut buf = [0; 4096];
                     while stream.write_all(&part).await.is_ok() && stream.read(&mut buf).await.is_ok_and(|n| n > 0) {}
                 }
-                to_the_end(&mut stream).await;
+                read_until_closed(&mut stream).await;
             }));
         }
-        for one in all {
-            one.await.unwrap();
+        for task in all {
+            task.await.unwrap();
         }
-        assert!(world.server.sessions(OTHER).is_empty());
+        assert!(fixture.server.sessions(OTHER).is_empty());
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_login_may_be_cut_at_every_byte() {
+async fn login_truncated_at_any_byte_leaves_no_session() {
     beside(
         |_| {},
-        async |world: &World| {
+        async |fixture: &Fixture| {
             let whole = wire(login_request(1, true, false).encode(), &names());
             for cut in 0..=whole.len() {
-                let mut stream = TcpStream::connect(world.address).await.unwrap();
+                let mut stream = TcpStream::connect(fixture.address).await.unwrap();
                 stream.write_all(&whole[..cut]).await.unwrap();
                 if cut % 2 == 0 {
                     let _ = stream.shutdown().await;
-                    to_the_end(&mut stream).await;
+                    read_until_closed(&mut stream).await;
                 }
             }
-            // The initiator port is not left behind: it can log in again.
-            Initiator::login(world.address, "iqn.bad", 1, Some(OTHER), "").await.unwrap().logout().await;
-            world.others_gone().await;
+            // No state is left behind, so the initiator port can log in again.
+            Initiator::login(fixture.address, "iqn.bad", 1, Some(OTHER), "").await.unwrap().logout().await;
+            fixture.wait_for_other_sessions_to_end().await;
         },
     )
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_may_be_cut_at_every_byte_and_is_then_not_done() {
+async fn write_truncated_at_any_byte_has_no_effect() {
     beside(
         |_| {},
-        async |world: &World| {
+        async |fixture: &Fixture| {
             let bytes = [0xee; 1024];
             let mut cut = 0;
             loop {
-                // The same initiator port every time: each login takes the place of the session before.
+                // Reuse the initiator port, so that each login reinstates the previous session.
                 let mut me =
-                    Initiator::login(world.address, "iqn.bad", 1, Some(OTHER), "InitialR2T=Yes\nImmediateData=No\n")
+                    Initiator::login(fixture.address, "iqn.bad", 1, Some(OTHER), "InitialR2T=Yes\nImmediateData=No\n")
                         .await
                         .unwrap();
-                me.command(cdb(&[0]), &[], 0).await; // takes the unit attention
+                me.command(cdb(&[0]), &[], 0).await; // consumes the unit attention
                 let request = ScsiRequest {
                     immediate: false,
                     last: true,
@@ -169,7 +169,7 @@ async fn a_write_may_be_cut_at_every_byte_and_is_then_not_done() {
                     cdb: rw16(0x8a, 0, 2),
                 };
                 let command = request.encode();
-                me.raw(&command[..cut.min(48)]).await;
+                me.send_raw(&command[..cut.min(48)]).await;
                 if cut >= 48 {
                     let r2t = ReadyToTransfer::decode(&me.recv().await.expect("an R2T").bhs);
                     assert_eq!((r2t.itt, r2t.offset, r2t.length), (77, 0, 1024));
@@ -182,38 +182,38 @@ async fn a_write_may_be_cut_at_every_byte_and_is_then_not_done() {
                     if cut - 48 == data.len() {
                         break;
                     }
-                    me.raw(&data[..cut - 48]).await;
+                    me.send_raw(&data[..cut - 48]).await;
                 }
                 cut += 1;
             }
-            world.others_gone().await;
-            let found = world.other.memory.read(0, 1024).await.unwrap();
-            assert!(found.iter().all(|b| *b == 0), "a part of a write was done");
+            fixture.wait_for_other_sessions_to_end().await;
+            let found = fixture.other.memory.read(0, 1024).await.unwrap();
+            assert!(found.iter().all(|b| *b == 0), "a truncated write took effect");
         },
     )
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn half_pdus_and_then_silence_end_the_session() {
+async fn partial_pdu_followed_by_silence_ends_the_session() {
     let short = |c: &mut ballast_target::ServerConfig| c.nop_interval = std::time::Duration::from_secs(2);
-    beside(short, async |world: &World| {
+    beside(short, async |fixture: &Fixture| {
         let mut open = Vec::new();
         for i in 0..32u8 {
-            let mut me = Initiator::login(world.address, "iqn.bad", i, Some(OTHER), "").await.unwrap();
+            let mut me = Initiator::login(fixture.address, "iqn.bad", i, Some(OTHER), "").await.unwrap();
             let write = rw16(0x8a, 0, 8);
-            let request = ScsiRequest { cdb: write, ..some_command(u32::from(i), 4096) };
+            let request = ScsiRequest { cdb: write, ..write_request(u32::from(i), 4096) };
             let whole = wire(request.encode(), &[i; 4096]);
-            me.raw(&whole[..usize::from(i) * 130]).await;
+            me.send_raw(&whole[..usize::from(i) * 130]).await;
             open.push(me);
         }
-        world.others_gone().await;
+        fixture.wait_for_other_sessions_to_end().await;
     })
     .await;
 }
 
-/// A write that brings all of its data.
-fn some_command(itt: u32, expected: u32) -> ScsiRequest {
+/// A write request that announces no unsolicited Data-Out.
+fn write_request(itt: u32, expected: u32) -> ScsiRequest {
     ScsiRequest {
         immediate: false,
         last: true,
@@ -230,16 +230,16 @@ fn some_command(itt: u32, expected: u32) -> ScsiRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bent_requests_end_their_own_session_at_most() {
+async fn mutated_requests_affect_only_their_own_session() {
     beside(
         |_| {},
-        async |world: &World| {
+        async |fixture: &Fixture| {
             let mut random = Rng::new(7);
             for round in 0..150u8 {
                 let keys = if round % 2 == 0 { "HeaderDigest=CRC32C\nDataDigest=CRC32C\n" } else { "" };
-                let mut me = Initiator::login(world.address, "iqn.bad", round % 8, Some(OTHER), keys).await.unwrap();
+                let mut me = Initiator::login(fixture.address, "iqn.bad", round % 8, Some(OTHER), keys).await.unwrap();
                 for _ in 0..60 {
-                    let mut bhs = some_command(random.below(1 << 24) as u32, random.below(70_000) as u32).encode();
+                    let mut bhs = write_request(random.below(1 << 24) as u32, random.below(70_000) as u32).encode();
                     bhs[0] = [0x01, 0x41, 0x05, 0x42, 0x44, 0x40, 0x02, 0x00][random.index(8)];
                     bhs[24..28].copy_from_slice(&me.cmd_sn.to_be_bytes());
                     me.cmd_sn += u32::from(bhs[0] & 0x40 == 0 && bhs[0] != 5);
@@ -252,41 +252,41 @@ async fn bent_requests_end_their_own_session_at_most() {
                     me.send(bhs, &vec![round; len]).await;
                 }
                 if round % 3 == 0 {
-                    // Also answers are looked at; logging out ends what is still there to be read.
+                    // Also check the responses. The logout ends the stream that is left to read.
                     let logout =
                         LogoutRequest { immediate: true, reason: 0, itt: 1, cid: 0, cmd_sn: 0, exp_stat_sn: 0 };
                     me.send(logout.encode(), &[]).await;
-                    me.close_sending().await;
-                    me.rest().await;
+                    me.shutdown_write().await;
+                    me.recv_until_closed().await;
                 }
             }
-            world.others_gone().await;
+            fixture.wait_for_other_sessions_to_end().await;
         },
     )
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sessions_may_die_with_commands_in_flight() {
+async fn disconnect_with_writes_in_flight_tears_no_write() {
     beside(
         |_| {},
-        async |world: &World| {
-            world.other.hold();
+        async |fixture: &Fixture| {
+            fixture.other.hold();
             for i in 0..16u8 {
-                // One that came back would wait for what it has left behind.
+                // Use distinct names, because a returning initiator would wait for its earlier writes.
                 let name = format!("iqn.bad{i}");
-                let mut me = Initiator::ready_at(world.address, &name, i, OTHER, "ImmediateData=Yes\n").await;
+                let mut me = Initiator::ready_at(fixture.address, &name, i, OTHER, "ImmediateData=Yes\n").await;
                 for n in 0..64 {
                     me.start(rw16(0x8a, n * 8, 8), &[i + 1; 4096], 0, 4096).await;
                 }
-                world.other.begun((u64::from(i) + 1) * 64).await;
+                fixture.other.begun((u64::from(i) + 1) * 64).await;
             }
-            world.other.release();
-            world.others_gone().await;
-            let mut me = Initiator::ready_at(world.address, "iqn.bad", 1, OTHER, "").await;
+            fixture.other.release();
+            fixture.wait_for_other_sessions_to_end().await;
+            let mut me = Initiator::ready_at(fixture.address, "iqn.bad", 1, OTHER, "").await;
             for n in 0..64 {
                 let found = me.read(n * 8, 4096).await;
-                assert!(found[0] > 0 && found.iter().all(|b| *b == found[0]), "half of a write");
+                assert!(found[0] > 0 && found.iter().all(|b| *b == found[0]), "torn write");
             }
             me.write(0, &[0xaa; 4096]).await;
             assert_eq!(me.read(0, 4096).await, [0xaa; 4096]);

@@ -1,10 +1,10 @@
 //! Header and data digests: CRC32C (RFC 7143 section 13.1, polynomial 0x11edc6f41).
 //!
-//! The CRC goes on the wire least significant byte first, so that the bit order of section 13.1's definition holds.
+//! The CRC is sent least significant byte first, which gives the bit order that section 13.1 defines.
 
 use crc_fast::{CrcAlgorithm, Digest, checksum};
 
-/// Which digests a connection uses.
+/// The digests that a connection uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Digests {
     /// CRC32C over the header and its additional segments.
@@ -13,7 +13,7 @@ pub struct Digests {
     pub data: bool,
 }
 
-/// CRC32C of one piece, as it stands on the wire.
+/// CRC32C of `data`, in wire byte order.
 pub fn crc32c(data: &[u8]) -> [u8; 4] {
     (checksum(CrcAlgorithm::Crc32Iscsi, data) as u32).to_le_bytes()
 }
@@ -42,7 +42,7 @@ mod tests {
     }
 
     #[test]
-    fn padding_counts() {
+    fn padded_crc_covers_the_padding() {
         assert_eq!(crc32c_padded(&[1, 2, 3, 4, 5], 3), crc32c(&[1, 2, 3, 4, 5, 0, 0, 0]));
         assert_eq!(crc32c_padded(&[1, 2, 3, 4], 0), crc32c(&[1, 2, 3, 4]));
     }

@@ -1,12 +1,14 @@
-//! From a byte stream to PDUs and back, without I/O.
+//! Conversion between a byte stream and PDUs, without I/O.
 //!
 //! ```text
 //! BHS 48 | AHS 4*n | header digest 4? | data segment | padding 0..3 | data digest 4?
 //! ```
-//! Reading: the shell reads into [`Deframer::space`] and then takes PDUs from [`Deframer::next_pdu`] until it is dry.
-//! Small PDUs come many to one read; their data segments are slices of the read buffer. A data segment that does
-//! not fit into what is left of the buffer gets a buffer of its own, and the rest is read straight into it.
-//! Memory: one read buffer and at most one PDU of MaxRecvDataSegmentLength.
+//! The caller reads into [`Deframer::space`], then calls [`Deframer::next_pdu`] until it returns
+//! `None`. One read can deliver many small PDUs, whose data segments are slices of the read buffer.
+//! A data segment that does not fit in the rest of the read buffer gets its own buffer, and its
+//! remaining bytes are read directly into that buffer.
+//!
+//! Memory use is bounded by one read buffer plus one PDU of MaxRecvDataSegmentLength.
 
 use bytes::buf::Limit;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -14,24 +16,25 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::digest::{Digests, crc32c, crc32c_padded};
 use super::pdu::{BHS_LEN, Bhs, OutPdu, Pdu, ahs_len, data_len, padding};
 
-/// Size of the read buffer: 62 writes of 4 KiB in one system call, or the better part of a big data segment.
+/// Size of the read buffer. One system call can fetch 62 writes of 4 KiB, or most of a large data
+/// segment.
 const READ_BUFFER: usize = 256 * 1024;
-/// Below this much room a new read buffer is taken instead of many tiny reads.
-const MIN_ROOM: usize = 8 * 1024;
-/// Longest AHS list taken: a header can claim 1020 bytes, an extended CDB needs at most 260.
+/// With less free space than this, a new read buffer is allocated to avoid many tiny reads.
+const MIN_FREE_SPACE: usize = 8 * 1024;
+/// Longest AHS list accepted, in bytes. A header can claim 1020; an extended CDB needs at most 260.
 const MAX_AHS: usize = 512;
 
-/// Why a byte stream cannot be read further. The connection has to be closed: the framing is lost
-/// (RFC 7143 section 7.7: at error recovery level 0 a header digest error ends the session).
+/// A loss of framing, after which the connection must be closed (RFC 7143 section 7.7: at error
+/// recovery level 0, a header digest error ends the session).
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum FrameError {
     /// The header digest does not match.
     #[error("header digest mismatch; closing the connection so that the initiator reconnects")]
     HeaderDigest,
-    /// A data segment longer than we declared.
+    /// A data segment is longer than the target's declared limit.
     #[error("data segment of {got} bytes, the limit declared in login is {limit}; the connection is closed")]
     TooLong {
-        /// What the header says.
+        /// DataSegmentLength from the header.
         got: usize,
         /// MaxRecvDataSegmentLength.
         limit: usize,
@@ -41,51 +44,53 @@ pub enum FrameError {
     AhsTooLong(usize),
 }
 
+/// A PDU whose data segment is being read into its own buffer.
 struct Partial {
     bhs: Bhs,
     ahs: Bytes,
     body: BytesMut,
-    want: usize,
+    body_len: usize,
 }
 
-/// Cuts a byte stream into PDUs.
+/// Splits a byte stream into PDUs.
 pub struct Deframer {
     buf: BytesMut,
     partial: Option<Partial>,
     digests: Digests,
     max_data: usize,
-    /// The PDU that has begun fits into what is left of the buffer.
+    /// The incomplete PDU fits in the rest of the read buffer.
     fits: bool,
 }
 
 impl Deframer {
-    /// A deframer that takes data segments of up to `max_data` bytes and no digests, as login needs it.
+    /// Creates a deframer for the login phase: no digests, and data segments of up to `max_data` bytes.
     pub fn new(max_data: usize) -> Self {
         Self { buf: BytesMut::new(), partial: None, digests: Digests::default(), max_data, fits: false }
     }
 
-    /// Switches to what login agreed on; the next PDU is the first of the full feature phase.
+    /// Applies the negotiated parameters, starting with the next PDU, which is the first of the
+    /// full feature phase.
     pub fn set_full_feature(&mut self, digests: Digests, max_data: usize) {
         self.digests = digests;
         self.max_data = max_data;
     }
 
-    /// Room for the next read; never zero.
+    /// Buffer space for the next read; never empty.
     pub fn space(&mut self) -> Limit<&mut BytesMut> {
         if let Some(p) = &mut self.partial {
-            let room = p.want - p.body.len();
-            return (&mut p.body).limit(room);
+            let free = p.body_len - p.body.len();
+            return (&mut p.body).limit(free);
         }
-        if !self.fits && self.buf.capacity() - self.buf.len() < MIN_ROOM {
+        if !self.fits && self.buf.capacity() - self.buf.len() < MIN_FREE_SPACE {
             self.buf.reserve(READ_BUFFER);
         }
-        let room = self.buf.capacity() - self.buf.len();
-        (&mut self.buf).limit(room)
+        let free = self.buf.capacity() - self.buf.len();
+        (&mut self.buf).limit(free)
     }
 
-    /// The next whole PDU, `None` when more bytes are needed.
+    /// Returns the next complete PDU, or `None` if more bytes are needed.
     pub fn next_pdu(&mut self) -> Result<Option<Pdu>, FrameError> {
-        if let Some(p) = self.partial.take_if(|p| p.body.len() == p.want) {
+        if let Some(p) = self.partial.take_if(|p| p.body.len() == p.body_len) {
             return Ok(Some(self.finish(p.bhs, p.ahs, p.body)));
         }
         self.fits = false;
@@ -102,7 +107,7 @@ impl Deframer {
         if self.buf.len() < head {
             return Ok(None);
         }
-        // Section 7.7: the digest is checked before any field of the header is believed.
+        // Section 7.7: the digest is checked before any header field is trusted.
         if self.digests.header && crc32c(&self.buf[..BHS_LEN + ahs]) != self.buf[BHS_LEN + ahs..head] {
             return Err(FrameError::HeaderDigest);
         }
@@ -110,22 +115,22 @@ impl Deframer {
             return Err(FrameError::TooLong { got: data, limit: self.max_data });
         }
         let digest = if self.digests.data && data > 0 { 4 } else { 0 };
-        let want = data + padding(data) + digest;
-        if self.buf.len() >= head + want {
-            let mut front = self.buf.split_to(head + want);
+        let body_len = data + padding(data) + digest;
+        if self.buf.len() >= head + body_len {
+            let mut front = self.buf.split_to(head + body_len);
             let ahs = if ahs == 0 { Bytes::new() } else { Bytes::copy_from_slice(&front[BHS_LEN..BHS_LEN + ahs]) };
             let body = front.split_off(head);
             return Ok(Some(self.finish(bhs, ahs, body)));
         }
-        if self.buf.capacity() >= head + want {
+        if self.buf.capacity() >= head + body_len {
             self.fits = true;
             return Ok(None);
         }
         let ahs = Bytes::copy_from_slice(&self.buf[BHS_LEN..BHS_LEN + ahs]);
-        let mut body = BytesMut::with_capacity(want);
+        let mut body = BytesMut::with_capacity(body_len);
         body.extend_from_slice(&self.buf[head..]);
         self.buf.clear();
-        self.partial = Some(Partial { bhs, ahs, body, want });
+        self.partial = Some(Partial { bhs, ahs, body, body_len });
         Ok(None)
     }
 
@@ -141,7 +146,7 @@ impl Deframer {
     }
 }
 
-/// A PDU as it goes to the socket: three pieces, the middle one shared.
+/// A PDU ready for the socket: header, shared data segment and trailer.
 #[derive(Debug)]
 pub struct WirePdu {
     head: [u8; BHS_LEN + 4],
@@ -171,7 +176,7 @@ impl WirePdu {
         Self { head, head_len: head_len as u8, tail_len: tail_len as u8, tail, data: pdu.data }
     }
 
-    /// Header (with its digest), data, padding with data digest; in wire order.
+    /// The three parts in wire order: header with digest, data, and padding with data digest.
     pub fn pieces(&self) -> [&[u8]; 3] {
         [&self.head[..usize::from(self.head_len)], &self.data, &self.tail[..usize::from(self.tail_len)]]
     }
@@ -181,7 +186,7 @@ impl WirePdu {
         usize::from(self.head_len) + self.data.len() + usize::from(self.tail_len)
     }
 
-    /// Never true: a PDU has a header.
+    /// Always false, because every PDU has a header.
     pub fn is_empty(&self) -> bool {
         false
     }
@@ -221,7 +226,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_split_gives_the_same_pdus(
+        fn any_split_of_the_stream_yields_the_same_pdus(
             pdus in prop::collection::vec((any::<u8>(), prop::collection::vec(any::<u8>(), 0..9000)), 1..60),
             step in 1usize..70_000, header: bool, data: bool,
         ) {
@@ -246,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn big_segments_get_their_own_buffer() {
+    fn large_data_segments_get_their_own_buffer() {
         let pdus = vec![(1, vec![7; 250_000]), (1, vec![8; 250_000]), (1, vec![9; 100])];
         let mut d = Deframer::new(262_144);
         let got = feed(&mut d, &wire(&pdus, Digests::default()), 100_000).unwrap();
@@ -276,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn digest_errors_are_told_apart() {
+    fn header_and_data_digest_errors_are_distinguished() {
         let digests = Digests { header: true, data: true };
         let mut bytes = wire(&[(opcode::NOP_OUT, vec![1, 2, 3])], digests);
         let last = bytes.len() - 5; // in the padding
@@ -291,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_hold() {
+    fn oversized_data_and_header_segments_are_rejected() {
         let mut d = Deframer::new(100);
         let bytes = wire(&[(0, vec![0; 101])], Digests::default());
         assert_eq!(feed(&mut d, &bytes, 48), Err(FrameError::TooLong { got: 101, limit: 100 }));

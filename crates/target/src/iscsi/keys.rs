@@ -3,38 +3,39 @@
 use super::digest::Digests;
 use super::text::{boolean, number, yes_no};
 
-/// Largest data segment we take: one PDU then holds any request a block layer usually makes (128-256 KiB), and one
-/// such buffer per connection is cheap.
+/// Largest data segment that the target accepts. One PDU then holds a typical block-layer request
+/// (128-256 KiB), and one such buffer per connection is cheap.
 pub const MAX_RECV_DATA: u32 = 256 * 1024;
-/// Data segments before negotiation, and the default of MaxRecvDataSegmentLength (section 13.12).
+/// Largest data segment before negotiation, and the default of MaxRecvDataSegmentLength
+/// (section 13.12).
 pub const DEFAULT_RECV_DATA: u32 = 8192;
-/// Largest sequence of solicited data: the most that a 24-bit length holds in whole 4 KiB blocks.
+/// Largest sequence of solicited data: the largest multiple of 4 KiB that fits in 24 bits.
 pub const MAX_BURST: u32 = 16 * 1024 * 1024 - 4096;
-/// Largest amount of unsolicited data of one command: 128 commands of it are the most a session can push unasked.
+/// Most unsolicited data per command. A session can have at most 128 times this amount outstanding.
 pub const FIRST_BURST: u32 = 256 * 1024;
-/// R2Ts of one command that may be open at a time; more than a few only help on long fat networks.
+/// Most outstanding R2Ts per command. More would only help on long fat networks.
 pub const MAX_OUTSTANDING_R2T: u32 = 8;
 
-/// What the target offers; the limits above with the administrator's choices.
+/// The target's side of the negotiation: the limits above, adjusted by the administrator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Offer {
-    /// Header digests allowed: none.
+    /// Allow `HeaderDigest=None`.
     pub header_none: bool,
-    /// Header digests allowed: CRC32C.
+    /// Allow `HeaderDigest=CRC32C`.
     pub header_crc32c: bool,
-    /// Data digests allowed: none.
+    /// Allow `DataDigest=None`.
     pub data_none: bool,
-    /// Data digests allowed: CRC32C.
+    /// Allow `DataDigest=CRC32C`.
     pub data_crc32c: bool,
-    /// MaxRecvDataSegmentLength that we declare.
+    /// MaxRecvDataSegmentLength that the target declares.
     pub max_recv_data: u32,
     /// Upper limit of MaxBurstLength.
     pub max_burst: u32,
     /// Upper limit of FirstBurstLength.
     pub first_burst: u32,
-    /// Take data in the command PDU.
+    /// Accept immediate data in the command PDU.
     pub immediate_data: bool,
-    /// Insist on R2T before the first data.
+    /// Require an R2T before the first Data-Out.
     pub initial_r2t: bool,
     /// Upper limit of MaxOutstandingR2T.
     pub max_outstanding_r2t: u32,
@@ -57,12 +58,12 @@ impl Default for Offer {
     }
 }
 
-/// What both sides agreed on; starts with the RFC's defaults.
+/// The negotiated parameters, initialized to the RFC's defaults.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Params {
     /// Digests of the full feature phase.
     pub digests: Digests,
-    /// Largest data segment we may send.
+    /// Largest data segment that the target may send.
     pub max_send_data: u32,
     /// MaxBurstLength.
     pub max_burst: u32,
@@ -96,14 +97,14 @@ impl Default for Params {
     }
 }
 
-/// The answer to one key.
+/// The target's response to one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// Declared by the initiator: no answer.
+    /// The key is declarative and needs no response.
     Silent,
     /// The result, or `Reject` / `NotUnderstood`.
     Value(String),
-    /// The value cannot be used and there is no way to say so but to end the login.
+    /// The value is unusable, and the only way to report that is to fail the login.
     Invalid,
 }
 
@@ -111,7 +112,7 @@ fn reject() -> Answer {
     Answer::Value("Reject".into())
 }
 
-/// Section 6.2.1: lists are taken in the order of the offer, the first value that we support is the result.
+/// Section 6.2.1: the result is the first value in the initiator's list that the target supports.
 fn choose_digest(value: &str, none: bool, crc32c: bool) -> Option<bool> {
     value.split(',').find_map(|v| match v {
         "None" if none => Some(false),
@@ -124,7 +125,8 @@ fn in_range(value: &str, low: u32, high: u32) -> Option<u32> {
     number(value).filter(|n| (low..=high).contains(n))
 }
 
-/// Applies one key offered by the initiator. Keys of identity and security are the login machine's own.
+/// Negotiates one key offered by the initiator. Identity and security keys are handled by the login
+/// state machine instead.
 pub fn negotiate(params: &mut Params, offer: &Offer, key: &str, value: &str) -> Answer {
     let minimum = |low, high, ours: u32, slot: &mut u32| match in_range(value, low, high) {
         Some(theirs) => {
@@ -144,7 +146,7 @@ pub fn negotiate(params: &mut Params, offer: &Offer, key: &str, value: &str) -> 
     match key {
         "HeaderDigest" => digest(offer.header_none, offer.header_crc32c, &mut params.digests.header), // 13.1
         "DataDigest" => digest(offer.data_none, offer.data_crc32c, &mut params.digests.data),
-        "MaxConnections" => minimum(1, 65535, 1, &mut 0), // 13.2: one connection a session
+        "MaxConnections" => minimum(1, 65535, 1, &mut 0), // 13.2: one connection per session
         "InitialR2T" => match boolean(value) {
             // 13.10: OR
             Some(theirs) => {
@@ -162,7 +164,7 @@ pub fn negotiate(params: &mut Params, offer: &Offer, key: &str, value: &str) -> 
             None => reject(),
         },
         "MaxRecvDataSegmentLength" => match in_range(value, 512, LENGTH) {
-            // 13.12: declarative; what the initiator takes is what we may send
+            // 13.12: declarative; the initiator's receive limit is the target's send limit
             Some(theirs) => {
                 params.max_send_data = theirs;
                 Answer::Silent
@@ -180,7 +182,7 @@ pub fn negotiate(params: &mut Params, offer: &Offer, key: &str, value: &str) -> 
             None => reject(),
         },
         "DefaultTime2Retain" => match in_range(value, 0, 3600) {
-            // 13.16: minimum; level 0 keeps no task of a lost connection
+            // 13.16: minimum; level 0 retains no tasks after a connection is lost
             Some(_) => {
                 params.time2retain = 0;
                 Answer::Value("0".into())
@@ -188,7 +190,7 @@ pub fn negotiate(params: &mut Params, offer: &Offer, key: &str, value: &str) -> 
             None => reject(),
         },
         "MaxOutstandingR2T" => minimum(1, 65535, offer.max_outstanding_r2t, &mut params.max_outstanding_r2t), // 13.17
-        // 13.18, 13.19: OR with Yes: data always comes in order.
+        // 13.18, 13.19: OR with Yes, so data is always in order
         "DataPDUInOrder" | "DataSequenceInOrder" => match boolean(value) {
             Some(_) => Answer::Value("Yes".into()),
             None => reject(),
@@ -199,7 +201,7 @@ pub fn negotiate(params: &mut Params, offer: &Offer, key: &str, value: &str) -> 
             // 13.23: RFC 3720 semantics of task management
             if value.split(',').any(|v| v == "RFC3720") { "RFC3720" } else { "Reject" }.into(),
         ),
-        // 13.25: markers are obsolete; No is the only answer left, the intervals do not matter then
+        // 13.25: markers are obsolete, so the response is always No and the intervals are irrelevant
         "IFMarker" | "OFMarker" => Answer::Value("No".into()),
         "IFMarkInt" | "OFMarkInt" => Answer::Value("Irrelevant".into()),
         "InitiatorAlias" => Answer::Silent,
@@ -207,7 +209,7 @@ pub fn negotiate(params: &mut Params, offer: &Offer, key: &str, value: &str) -> 
     }
 }
 
-/// Section 13.14: FirstBurstLength must not exceed MaxBurstLength; called once at the end of negotiation.
+/// Caps FirstBurstLength at MaxBurstLength (section 13.14). Called once, at the end of negotiation.
 pub fn settle(params: &mut Params) {
     params.first_burst = params.first_burst.min(params.max_burst);
 }
@@ -217,7 +219,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn one(key: &str, value: &str) -> (Answer, Params) {
+    fn negotiate_key(key: &str, value: &str) -> (Answer, Params) {
         let mut p = Params::default();
         let a = negotiate(&mut p, &Offer::default(), key, value);
         (a, p)
@@ -228,41 +230,41 @@ mod tests {
     }
 
     #[test]
-    fn result_functions() {
-        assert_eq!(one("InitialR2T", "No").0, value("No"));
-        assert_eq!(one("InitialR2T", "Yes").0, value("Yes"));
-        assert_eq!(one("ImmediateData", "No").0, value("No"));
-        assert_eq!(one("MaxBurstLength", "16776192").0, value(&MAX_BURST.min(16_776_192).to_string()));
-        assert_eq!(one("FirstBurstLength", "0x10000").0, value("65536"));
-        assert_eq!(one("MaxConnections", "8").0, value("1"));
-        assert_eq!(one("ErrorRecoveryLevel", "2").0, value("0"));
-        assert_eq!(one("DataPDUInOrder", "No").0, value("Yes"));
-        assert_eq!(one("DefaultTime2Wait", "5").0, value("5"));
-        assert_eq!(one("DefaultTime2Retain", "60").0, value("0"));
-        assert_eq!(one("OFMarkInt", "2048~2048").0, value("Irrelevant"));
-        assert_eq!(one("X-com.example.key", "1").0, value("NotUnderstood"));
-        assert_eq!(one("TaskReporting", "FastAbort,RFC3720").0, value("RFC3720"));
+    fn each_key_follows_its_result_function() {
+        assert_eq!(negotiate_key("InitialR2T", "No").0, value("No"));
+        assert_eq!(negotiate_key("InitialR2T", "Yes").0, value("Yes"));
+        assert_eq!(negotiate_key("ImmediateData", "No").0, value("No"));
+        assert_eq!(negotiate_key("MaxBurstLength", "16776192").0, value(&MAX_BURST.min(16_776_192).to_string()));
+        assert_eq!(negotiate_key("FirstBurstLength", "0x10000").0, value("65536"));
+        assert_eq!(negotiate_key("MaxConnections", "8").0, value("1"));
+        assert_eq!(negotiate_key("ErrorRecoveryLevel", "2").0, value("0"));
+        assert_eq!(negotiate_key("DataPDUInOrder", "No").0, value("Yes"));
+        assert_eq!(negotiate_key("DefaultTime2Wait", "5").0, value("5"));
+        assert_eq!(negotiate_key("DefaultTime2Retain", "60").0, value("0"));
+        assert_eq!(negotiate_key("OFMarkInt", "2048~2048").0, value("Irrelevant"));
+        assert_eq!(negotiate_key("X-com.example.key", "1").0, value("NotUnderstood"));
+        assert_eq!(negotiate_key("TaskReporting", "FastAbort,RFC3720").0, value("RFC3720"));
     }
 
     #[test]
     fn digests_follow_the_order_of_the_offer() {
-        assert_eq!(one("HeaderDigest", "CRC32C,None").0, value("CRC32C"));
-        assert!(one("HeaderDigest", "CRC32C,None").1.digests.header);
-        assert_eq!(one("DataDigest", "None,CRC32C").0, value("None"));
-        assert_eq!(one("DataDigest", "X-md5,CRC32C").0, value("CRC32C"));
-        assert_eq!(one("DataDigest", "X-md5").0, value("Reject"));
+        assert_eq!(negotiate_key("HeaderDigest", "CRC32C,None").0, value("CRC32C"));
+        assert!(negotiate_key("HeaderDigest", "CRC32C,None").1.digests.header);
+        assert_eq!(negotiate_key("DataDigest", "None,CRC32C").0, value("None"));
+        assert_eq!(negotiate_key("DataDigest", "X-md5,CRC32C").0, value("CRC32C"));
+        assert_eq!(negotiate_key("DataDigest", "X-md5").0, value("Reject"));
         let strict = Offer { header_none: false, ..Offer::default() };
         assert_eq!(negotiate(&mut Params::default(), &strict, "HeaderDigest", "None"), value("Reject"));
     }
 
     #[test]
     fn bad_values_are_rejected() {
-        assert_eq!(one("MaxBurstLength", "100").0, value("Reject"));
-        assert_eq!(one("MaxBurstLength", "16777216").0, value("Reject"));
-        assert_eq!(one("InitialR2T", "maybe").0, value("Reject"));
-        assert_eq!(one("MaxRecvDataSegmentLength", "0").0, Answer::Invalid);
+        assert_eq!(negotiate_key("MaxBurstLength", "100").0, value("Reject"));
+        assert_eq!(negotiate_key("MaxBurstLength", "16777216").0, value("Reject"));
+        assert_eq!(negotiate_key("InitialR2T", "maybe").0, value("Reject"));
+        assert_eq!(negotiate_key("MaxRecvDataSegmentLength", "0").0, Answer::Invalid);
         assert_eq!(
-            one("MaxRecvDataSegmentLength", "4096"),
+            negotiate_key("MaxRecvDataSegmentLength", "4096"),
             (Answer::Silent, Params { max_send_data: 4096, ..Params::default() })
         );
     }
@@ -277,7 +279,7 @@ mod tests {
     proptest! {
         #[test]
         fn results_never_exceed_the_offer(key in prop::sample::select(vec!["MaxBurstLength", "FirstBurstLength", "MaxOutstandingR2T"]), n: u32) {
-            let (_, p) = one(key, &n.to_string());
+            let (_, p) = negotiate_key(key, &n.to_string());
             prop_assert!(p.max_burst <= MAX_BURST && p.first_burst <= FIRST_BURST && p.max_outstanding_r2t <= MAX_OUTSTANDING_R2T);
         }
     }

@@ -1,11 +1,13 @@
-//! iSCSI (RFC 7143) as state machines without I/O: bytes in, bytes out, no sockets, no clock, no tasks.
+//! iSCSI (RFC 7143) as state machines without I/O, timers or async tasks.
 //!
-//! * [`pdu`]: headers to structs and back; [`framing`]: byte stream to PDUs and back; [`digest`]: CRC32C.
-//! * [`text`], [`keys`]: the key=value language and the result function of every key.
-//! * [`login`]: one connection's login phase; [`session`]: its full feature phase.
+//! * [`pdu`] encodes and decodes headers, [`framing`] splits the byte stream into PDUs, and
+//!   [`digest`] computes CRC32C.
+//! * [`text`] parses `key=value` pairs, and [`keys`] negotiates them.
+//! * [`login`] is a connection's login phase, and [`session`] its full feature phase.
 //!
-//! Error recovery level 0, one connection a session: a session is a connection, and any doubt about framing or
-//! numbering ends it, so that the initiator starts over (RFC 7143 section 7.1.4.1, session recovery).
+//! The target supports error recovery level 0 and one connection per session. Any framing or
+//! sequence error ends the session, and the initiator starts a new one (RFC 7143 section 7.1.4.1,
+//! session recovery).
 
 pub mod digest;
 pub mod framing;
@@ -14,3 +16,5 @@ pub mod login;
 pub mod pdu;
 pub mod session;
 pub mod text;
+
+mod window;

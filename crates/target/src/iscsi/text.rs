@@ -4,12 +4,13 @@ use thiserror::Error;
 
 /// Longest key name (RFC 7143 section 6.1).
 const MAX_KEY: usize = 63;
-/// Longest value taken: 255 bytes for ordinary values, large binary ones (CHAP) need up to 1024 bytes encoded.
+/// Longest value accepted. Ordinary values have up to 255 bytes; binary CHAP values have up to 1024
+/// bytes before encoding.
 const MAX_VALUE: usize = 8192;
-/// Pairs taken from one exchange; section 13 defines fewer than 40 keys.
+/// Most pairs accepted in one exchange. Section 13 defines fewer than 40 keys.
 const MAX_PAIRS: usize = 256;
 
-/// What is wrong with a text.
+/// A malformed text.
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum TextError {
     /// A pair without `=`.
@@ -18,7 +19,7 @@ pub enum TextError {
     /// An empty or overlong key, or one with bytes the RFC does not allow.
     #[error("text parameter with a bad key name")]
     BadKey,
-    /// Value that is too long or is not UTF-8.
+    /// A value that is too long or is not UTF-8.
     #[error("text parameter with a bad value")]
     BadValue,
     /// More pairs than any exchange needs.
@@ -34,12 +35,12 @@ pub fn parse(text: &[u8]) -> Result<Vec<(String, String)>, TextError> {
     let mut pairs: Vec<(String, String)> = Vec::new();
     for item in text.split(|b| *b == 0) {
         if item.is_empty() {
-            continue; // the last NUL, and padding that some initiators count as data
+            continue; // the final NUL, or padding that some initiators count as data
         }
         let at = item.iter().position(|b| *b == b'=').ok_or(TextError::NoEquals)?;
         let (key, value) = (&item[..at], &item[at + 1..]);
-        let fits = |b: &u8| b.is_ascii_alphanumeric() || b".-+@_/[]:".contains(b);
-        if key.is_empty() || key.len() > MAX_KEY || !key.iter().all(fits) {
+        let allowed = |b: &u8| b.is_ascii_alphanumeric() || b".-+@_/[]:".contains(b);
+        if key.is_empty() || key.len() > MAX_KEY || !key.iter().all(allowed) {
             return Err(TextError::BadKey);
         }
         if value.len() > MAX_VALUE {
@@ -66,7 +67,7 @@ pub fn put(out: &mut Vec<u8>, key: &str, value: &str) {
     out.push(0);
 }
 
-/// A numerical value: decimal or hexadecimal constant (RFC 7143 section 6.1).
+/// Parses a numerical value: a decimal or hexadecimal constant (RFC 7143 section 6.1).
 pub fn number(value: &str) -> Option<u32> {
     match value.strip_prefix("0x").or_else(|| value.strip_prefix("0X")) {
         Some(hex) if !hex.is_empty() && !hex.starts_with('+') => u32::from_str_radix(hex, 16).ok(),
@@ -76,7 +77,7 @@ pub fn number(value: &str) -> Option<u32> {
     }
 }
 
-/// A boolean value: exactly `Yes` or `No`.
+/// Parses a boolean value: exactly `Yes` or `No`.
 pub fn boolean(value: &str) -> Option<bool> {
     match value {
         "Yes" => Some(true),
@@ -85,7 +86,7 @@ pub fn boolean(value: &str) -> Option<bool> {
     }
 }
 
-/// `Yes` or `No`.
+/// Formats a boolean value as `Yes` or `No`.
 pub fn yes_no(value: bool) -> &'static str {
     if value { "Yes" } else { "No" }
 }
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn errors() {
+    fn malformed_text_is_rejected() {
         assert_eq!(parse(b"novalue\0"), Err(TextError::NoEquals));
         assert_eq!(parse(b"=x\0"), Err(TextError::BadKey));
         assert_eq!(parse(b"a b=x\0"), Err(TextError::BadKey));
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn values() {
+    fn numbers_and_booleans_are_parsed_strictly() {
         assert_eq!(
             [number("12"), number("0x10"), number("0X1f"), number("+1"), number("0x"), number("")],
             [Some(12), Some(16), Some(31), None, None, None]

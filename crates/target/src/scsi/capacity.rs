@@ -2,11 +2,11 @@
 
 use crate::block_device::Extent;
 
-/// Physical blocks are 4 KiB: 2^3 logical ones.
+/// A physical block is 4 KiB, or 2^3 logical blocks.
 pub(super) const PHYSICAL_EXPONENT: u8 = 3;
 
 pub(super) fn read_capacity10(blocks: u64) -> Vec<u8> {
-    // A last LBA that does not fit is FFFFFFFFh: the initiator then asks with READ CAPACITY(16).
+    // If the last LBA does not fit, FFFFFFFFh makes the initiator use READ CAPACITY(16).
     let last = u32::try_from(blocks.saturating_sub(1)).unwrap_or(u32::MAX);
     [last.to_be_bytes(), 512u32.to_be_bytes()].concat()
 }
@@ -20,7 +20,7 @@ pub(super) fn read_capacity16(blocks: u64) -> Vec<u8> {
     b
 }
 
-/// Empty defect lists, in the format that was asked for: defects are the pool's business.
+/// Empty defect lists in the requested format. Media defects are handled by the pool.
 pub(super) fn read_defects(short: bool, lists: u8) -> Vec<u8> {
     if short { vec![0, lists, 0, 0] } else { vec![0, lists, 0, 0, 0, 0, 0, 0] }
 }
@@ -29,7 +29,7 @@ pub(super) fn read_defects(short: bool, lists: u8) -> Vec<u8> {
 pub(super) fn lba_status<'a>(mut lba: u64, extents: impl Iterator<Item = &'a Extent>) -> Vec<u8> {
     let mut out = vec![0; 8];
     for extent in extents {
-        // A descriptor may tell less than there is; the initiator asks again from its end.
+        // A descriptor may cover only part of an extent; the initiator continues from its end.
         let blocks = u32::try_from(extent.len / 512).unwrap_or(!7);
         out.extend(lba.to_be_bytes());
         out.extend(blocks.to_be_bytes());

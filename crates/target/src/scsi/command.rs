@@ -1,20 +1,22 @@
-//! Decoded commands: what a CDB asks for, before anything is checked against the logical unit.
+//! CDB decoding. Nothing here is checked against the logical unit.
 
 use super::sense::{Sense, code};
 
 /// A CDB's first 16 bytes; longer CDBs are not supported by any command here.
 pub type Cdb = [u8; 16];
 
-/// Longest PERSISTENT RESERVE OUT parameter list: every initiator port that there is room for.
+/// Longest PERSISTENT RESERVE OUT parameter list, in bytes. It can name as many initiator ports as
+/// can be registered.
 const MAX_RESERVE_LIST: u32 = 64 * 1024;
-/// Longest EXTENDED COPY parameter list that is looked at, to say what is wrong with it.
+/// Longest EXTENDED COPY parameter list that is parsed, in bytes. It exceeds the longest valid list
+/// so that errors can be reported precisely.
 const MAX_COPY_LIST: u32 = 4 * 1024;
 const _: () = assert!(super::copy::MAX_LIST <= MAX_COPY_LIST);
 
-/// What a verify compares with (BYTCHK, SBC-3 section 5.29).
+/// The data that a verify operation compares against (BYTCHK, SBC-3 section 5.29).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Compare {
-    /// BYTCHK 00b: nothing; the medium is read and its checksums are verified.
+    /// BYTCHK 00b: no comparison. The medium is read and its checksums are verified.
     Medium,
     /// BYTCHK 01b: the Data-Out buffer, block by block.
     Data,
@@ -31,7 +33,7 @@ pub enum ModeForm {
     Ten,
 }
 
-/// What PERSISTENT RESERVE IN asks for.
+/// Service actions of PERSISTENT RESERVE IN.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReserveIn {
     /// READ KEYS.
@@ -180,14 +182,14 @@ pub enum Command {
 }
 
 impl Command {
-    /// Bytes of Data-Out that the command takes.
+    /// Bytes of Data-Out that the command expects.
     pub fn data_out(&self) -> u64 {
         match *self {
             Self::Write { blocks, .. }
             | Self::WriteAtomic { blocks, .. }
             | Self::OrWrite { blocks, .. }
             | Self::WriteVerify { blocks, .. } => u64::from(blocks) * 512,
-            // What is compared, then what is written.
+            // The data to compare, followed by the data to write.
             Self::CompareAndWrite { blocks, .. } => 2 * u64::from(blocks) * 512,
             Self::Verify { blocks, compare: Compare::Data, .. } => u64::from(blocks) * 512,
             Self::Verify { blocks, compare: Compare::OneBlock, .. } => u64::from(blocks.min(1)) * 512,
@@ -200,30 +202,32 @@ impl Command {
         }
     }
 
-    /// The length that Data-Out must have, where less would be something else: WRITE SAME takes exactly one logical block
-    /// (SBC-3 section 5.43), and any other length means that the initiator has another block size in mind; with COMPARE AND
-    /// WRITE nobody could say what is to be compared and what written.
+    /// The exact Data-Out length, for commands whose meaning a different length would change. WRITE
+    /// SAME takes exactly one logical block (SBC-3 section 5.43); any other length means that the
+    /// initiator assumes a different block size. For COMPARE AND WRITE, the boundary between the
+    /// two halves would be ambiguous.
     pub fn exact_data_out(&self) -> Option<u32> {
         match *self {
             Self::WriteSame { no_data: false, .. } => Some(512),
             Self::CompareAndWrite { blocks, .. } => Some(2 * blocks * 512),
-            // A part of it would not be the whole.
+            // A partial write would not be atomic.
             Self::WriteAtomic { blocks, .. } => Some(blocks * 512),
             _ => None,
         }
     }
 
-    /// Upper bound of the memory that answering takes, for admission to the session's budget.
+    /// Upper bound on the bytes of memory needed to execute the command, charged to the session's
+    /// budget.
     pub fn data_in(&self) -> usize {
         match *self {
             Self::Read { blocks, .. } | Self::OrWrite { blocks, .. } | Self::CompareAndWrite { blocks, .. } => {
                 blocks as usize * 512
             }
-            // Runs through the range in pieces of at most 1 MiB.
+            // These process their range in chunks of at most 1 MiB.
             Self::Verify { .. } | Self::WriteVerify { .. } | Self::WriteSame { .. } | Self::ExtendedCopy { .. } => {
                 1 << 20
             }
-            // All that these can have to say.
+            // The largest possible response.
             Self::LbaStatus { .. } | Self::PersistentReserveIn { .. } => 64 << 10,
             _ => 4096,
         }
@@ -247,7 +251,7 @@ pub(super) fn be64(cdb: &Cdb, at: usize) -> u64 {
     u64::from(be32(cdb, at)) << 32 | u64::from(be32(cdb, at + 4))
 }
 
-/// LBA and length of the six-byte commands: 21 bits, and 0 means 256 (READ(6) of SBC-2).
+/// LBA and length of a six-byte CDB. The LBA has 21 bits, and length 0 means 256 (READ(6) in SBC-2).
 pub(super) fn range6(cdb: &Cdb) -> (u64, u32) {
     let blocks = if cdb[4] == 0 { 256 } else { u32::from(cdb[4]) };
     (u64::from(be24(cdb, 1) & 0x1f_ffff), blocks)
@@ -271,7 +275,7 @@ pub(super) fn unprotected(cdb: &Cdb) -> Result<(), Sense> {
     if cdb[1] & 0xe0 == 0 { Ok(()) } else { Err(Sense::bit(1, 7)) }
 }
 
-/// READ 10/12/16; DPO and FUA are accepted: there is no cache that they could bypass.
+/// READ 10/12/16. DPO and FUA are accepted, although there is no cache to bypass.
 pub(super) fn read(cdb: &Cdb, (lba, blocks): (u64, u32)) -> Result<Command, Sense> {
     unprotected(cdb)?;
     Ok(Command::Read { lba, blocks })
@@ -282,7 +286,8 @@ pub(super) fn write(cdb: &Cdb, (lba, blocks): (u64, u32)) -> Result<Command, Sen
     Ok(Command::Write { lba, blocks, fua: cdb[1] & 0x08 != 0 })
 }
 
-/// COMPARE AND WRITE (SBC-3 section 5.2): the number of blocks is one byte. DPO and FUA as with WRITE.
+/// COMPARE AND WRITE (SBC-3 section 5.2). The block count is one byte. DPO and FUA are accepted, as
+/// for WRITE.
 pub(super) fn compare_and_write(cdb: &Cdb) -> Result<Command, Sense> {
     unprotected(cdb)?;
     Ok(Command::CompareAndWrite { lba: be64(cdb, 2), blocks: u32::from(cdb[13]) })
@@ -321,14 +326,14 @@ pub(super) fn write_verify(cdb: &Cdb, (lba, blocks): (u64, u32)) -> Result<Comma
     unprotected(cdb)?;
     let compare = compare(cdb)?;
     if compare == Compare::OneBlock {
-        return Err(Sense::bit(1, 2)); // 11b is VERIFY's alone (SBC-3 section 5.37)
+        return Err(Sense::bit(1, 2)); // 11b is valid only for VERIFY (SBC-3 section 5.37)
     }
     Ok(Command::WriteVerify { lba, blocks, compare })
 }
 
-/// WRITE SAME 10/16. ANCHOR is refused: blocks are mapped or deallocated here (ANC_SUP=0 in VPD B2h); LBDATA and
-/// PBDATA are obsolete.
-pub(super) fn write_same(cdb: &Cdb, lba: u64, blocks: u32, may_omit: bool) -> Result<Command, Sense> {
+/// WRITE SAME 10/16. ANCHOR is refused, because blocks are either mapped or deallocated (ANC_SUP=0
+/// in VPD B2h). LBDATA and PBDATA are obsolete.
+pub(super) fn write_same(cdb: &Cdb, lba: u64, blocks: u32, ndob_allowed: bool) -> Result<Command, Sense> {
     unprotected(cdb)?;
     if cdb[1] & 0x10 != 0 {
         return Err(Sense::bit(1, 4));
@@ -337,7 +342,7 @@ pub(super) fn write_same(cdb: &Cdb, lba: u64, blocks: u32, may_omit: bool) -> Re
         return Err(Sense::bit(1, 2));
     }
     let no_data = cdb[1] & 0x01 != 0;
-    if no_data && !may_omit {
+    if no_data && !ndob_allowed {
         return Err(Sense::bit(1, 0));
     }
     Ok(Command::WriteSame { lba, blocks: u64::from(blocks), no_data, unmap: cdb[1] & 0x08 != 0 })
@@ -388,7 +393,7 @@ pub(super) fn mode_select(cdb: &Cdb, form: ModeForm) -> Result<Command, Sense> {
     Ok(Command::ModeSelect { form, length })
 }
 
-/// READ CAPACITY(10): PMI is obsolete, and without it the LBA has to be 0 (SBC-3 section 5.15.1).
+/// READ CAPACITY(10). PMI is obsolete, and without it the LBA must be 0 (SBC-3 section 5.15.1).
 pub(super) fn read_capacity10(cdb: &Cdb) -> Result<Command, Sense> {
     if cdb[8] & 1 == 0 && be32(cdb, 2) != 0 {
         return Err(Sense::field(2));
@@ -396,8 +401,8 @@ pub(super) fn read_capacity10(cdb: &Cdb) -> Result<Command, Sense> {
     Ok(Command::ReadCapacity10)
 }
 
-/// START STOP UNIT (SBC-3 section 5.25): the unit cannot be ejected and has no power states of its own, so every
-/// allowed request is already fulfilled; loading and ejecting are refused.
+/// START STOP UNIT (SBC-3 section 5.25). The unit has no power conditions, so every valid request
+/// is a no-op. Load and eject are refused, because the medium is not removable.
 pub(super) fn start_stop(cdb: &Cdb) -> Result<Command, Sense> {
     if cdb[4] & 0x02 != 0 && cdb[4] & 0xf0 == 0 {
         return Err(Sense::bit(4, 1));
@@ -405,7 +410,7 @@ pub(super) fn start_stop(cdb: &Cdb) -> Result<Command, Sense> {
     Ok(Command::StartStop)
 }
 
-/// LOG SENSE: nothing is saved, and there is nothing that a parameter pointer could leave out.
+/// LOG SENSE. Saving parameters (SP) is not supported.
 pub(super) fn log_sense(cdb: &Cdb) -> Result<Command, Sense> {
     if cdb[1] & 0x01 != 0 {
         return Err(Sense::bit(1, 0)); // SP
@@ -414,7 +419,8 @@ pub(super) fn log_sense(cdb: &Cdb) -> Result<Command, Sense> {
     Ok(Command::LogSense { page, subpage, from: be16(cdb, 5) as u16, allocation: be16(cdb, 7) })
 }
 
-/// WRITE ATOMIC(16) (SBC-4 section 5.48): the boundary has to be 0, because a smaller one is never needed here.
+/// WRITE ATOMIC(16) (SBC-4 section 5.48). The atomic boundary must be 0, because the whole write is
+/// always atomic.
 pub(super) fn write_atomic(cdb: &Cdb) -> Result<Command, Sense> {
     unprotected(cdb)?;
     if be16(cdb, 10) != 0 {
@@ -423,7 +429,7 @@ pub(super) fn write_atomic(cdb: &Cdb) -> Result<Command, Sense> {
     Ok(Command::WriteAtomic { lba: be64(cdb, 2), blocks: be16(cdb, 12) })
 }
 
-/// EXTENDED COPY(LID1): a list that could not be taken is refused before it is sent.
+/// EXTENDED COPY(LID1). An oversized parameter list is refused before it is transferred.
 pub(super) fn extended_copy(cdb: &Cdb) -> Result<Command, Sense> {
     let length = be32(cdb, 10);
     if length > MAX_COPY_LIST { Err(Sense::illegal(code::LIST_LENGTH)) } else { Ok(Command::ExtendedCopy { length }) }
@@ -433,7 +439,8 @@ pub(super) fn persistent_reserve_in(cdb: &Cdb, what: ReserveIn) -> Result<Comman
     Ok(Command::PersistentReserveIn { what, allocation: be16(cdb, 7) })
 }
 
-/// PERSISTENT RESERVE OUT: the list is taken apart when it is there, and a long one is refused before (SPC-4 section 6.16).
+/// PERSISTENT RESERVE OUT (SPC-4 section 6.16). An invalid list length is refused before the
+/// transfer; the list itself is parsed at execution.
 pub(super) fn persistent_reserve_out(cdb: &Cdb) -> Result<Command, Sense> {
     let length = be32(cdb, 5);
     if !(24..=MAX_RESERVE_LIST).contains(&length) {
@@ -442,7 +449,8 @@ pub(super) fn persistent_reserve_out(cdb: &Cdb) -> Result<Command, Sense> {
     Ok(Command::PersistentReserveOut { action: cdb[1] & 0x1f, scope_and_type: cdb[2], length })
 }
 
-/// RESERVE and RELEASE (SPC-2 sections 7.21, 7.22): only for the whole unit, and for the initiator that asks.
+/// RESERVE and RELEASE (SPC-2 sections 7.21, 7.22). Extent and third-party reservations are not
+/// supported.
 pub(super) fn reserve(cdb: &Cdb, command: Command) -> Result<Command, Sense> {
     match cdb[1] {
         b if b & 0x01 != 0 => Err(Sense::bit(1, 0)), // EXTENT

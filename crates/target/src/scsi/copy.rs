@@ -6,9 +6,10 @@
 //! 16  CSCD descriptors, 32 bytes each:     E4h | type | port | designator (4) | .. | 28 block length
 //!     segment descriptors, 28 bytes each:  02h | DC, CAT | 24 | source, destination | blocks | 12 LBA | 20 LBA
 //! ```
-//! The only copy source and destination is the unit itself, named by its NAA designator; that is what a hypervisor uses to
-//! clone and move disks of one volume without carrying the data. A copy is done when its command is answered; what came of
-//! the newest ones is held, once, for RECEIVE COPY STATUS.
+//! Source and destination must both be this logical unit, identified by its NAA designator.
+//! Hypervisors use such copies to clone and move disks within a volume without transferring the
+//! data. A copy is complete when its command completes. The results of the most recent copies are
+//! held for RECEIVE COPY STATUS, which returns each result once.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -25,25 +26,25 @@ const BY_DESIGNATOR: u8 = 0xe4;
 const BLOCK_TO_BLOCK: u8 = 0x02;
 const MAX_CSCD: usize = 4;
 const MAX_SEGMENTS: usize = 16;
-/// Longest list of descriptors.
+/// Longest descriptor list in bytes.
 const MAX_DESCRIPTORS: usize = MAX_CSCD * CSCD + MAX_SEGMENTS * SEGMENT;
-/// Longest parameter list; without inline data.
+/// Longest parameter list in bytes. Inline data is not supported.
 pub(super) const MAX_LIST: u32 = (HEADER + MAX_DESCRIPTORS) as u32;
-/// Blocks of one segment: its field has 16 bits.
+/// Most blocks per segment, limited by the 16-bit field.
 const MAX_SEGMENT_BLOCKS: u32 = u16::MAX as u32;
 
-/// Results held for all initiators together.
+/// Most results held, across all initiators.
 const MAX_HELD: usize = 64;
 
-/// A parsed list.
+/// A parsed parameter list.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Copy {
     pub(super) segments: Vec<Segment>,
-    /// The list id under which the result is held, if it is.
+    /// The list identifier under which to hold the result, or `None` to hold no result.
     pub(super) held: Option<u8>,
 }
 
-/// How far a copy came.
+/// The amount copied so far.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Progress {
     pub(super) segments: u16,
@@ -52,10 +53,10 @@ pub(super) struct Progress {
 
 /// Results of copies, for RECEIVE COPY STATUS (SPC-4 section 6.24.2).
 #[derive(Debug, Default)]
-pub(super) struct CopyResults(Mutex<VecDeque<Held>>);
+pub(super) struct CopyResults(Mutex<VecDeque<HeldResult>>);
 
 #[derive(Debug)]
-struct Held {
+struct HeldResult {
     port: InitiatorPort,
     list_id: u8,
     good: bool,
@@ -63,17 +64,17 @@ struct Held {
 }
 
 impl CopyResults {
-    /// Holds a result; an older one of the same list id is forgotten.
+    /// Holds a result, replacing any result with the same port and list identifier.
     pub(super) fn hold(&self, port: &InitiatorPort, list_id: u8, good: bool, done: Progress) {
         let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         held.retain(|old| (&old.port, old.list_id) != (port, list_id));
         if held.len() >= MAX_HELD {
             held.pop_front();
         }
-        held.push_back(Held { port: port.clone(), list_id, good, done });
+        held.push_back(HeldResult { port: port.clone(), list_id, good, done });
     }
 
-    /// Tells a result, once.
+    /// Removes a result and returns it as RECEIVE COPY STATUS parameter data.
     pub(super) fn take(&self, port: &InitiatorPort, list_id: u8) -> Option<Vec<u8>> {
         let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let at = held.iter().position(|old| (&old.port, old.list_id) == (port, list_id))?;
@@ -86,7 +87,7 @@ impl CopyResults {
     }
 }
 
-/// One run to copy, in logical blocks.
+/// One range to copy, in logical blocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Segment {
     pub(super) from: u64,
@@ -106,7 +107,7 @@ const fn aborted(code: u16) -> Sense {
     Sense::new(SenseKey::CopyAborted, code)
 }
 
-/// The blocks that a parameter list copies if it is valid.
+/// The number of blocks that a parameter list copies, if it is valid.
 pub(super) fn blocks(list: &[u8]) -> u64 {
     let Some((header, descriptors)) = list.split_at_checked(HEADER) else { return 0 };
     let (targets, segments) = (be16(header, 2), be16(header, 10));
@@ -114,10 +115,10 @@ pub(super) fn blocks(list: &[u8]) -> u64 {
     segments.as_chunks::<SEGMENT>().0.iter().take(MAX_SEGMENTS).map(|segment| be16(segment, 10) as u64).sum()
 }
 
-/// Takes a parameter list apart; `naa` is the unit's own designator.
+/// Parses a parameter list. `naa` is the unit's own designator.
 pub(super) fn parse(list: &[u8], length: u32, naa: &[u8; 8], capacity: u64) -> Result<Copy, Sense> {
     if length == 0 {
-        return Ok(Copy::default()); // nothing to do, and no error
+        return Ok(Copy::default()); // an empty list is not an error
     }
     let wrong_length = Sense::illegal(code::LIST_LENGTH);
     let (header, descriptors) = list.split_at_checked(HEADER).ok_or(wrong_length)?;
@@ -166,8 +167,8 @@ pub(super) fn parse(list: &[u8], length: u32, naa: &[u8; 8], capacity: u64) -> R
     Ok(Copy { segments: copies.collect::<Result<_, _>>()?, held })
 }
 
-/// Whether a CSCD descriptor names this unit. One that names another one is no error until a segment uses it. LU ID TYPE and
-/// NUL, in byte 1, are obsolete.
+/// Whether a CSCD descriptor identifies this unit. A descriptor for another unit is an error only
+/// if a segment uses it. LU ID TYPE and NUL, in byte 1, are obsolete.
 fn is_this_unit(target: &[u8], naa: &[u8; 8]) -> Result<bool, Sense> {
     if target[0] != BY_DESIGNATOR {
         return Err(Sense::illegal(code::UNKNOWN_TARGET));
@@ -179,12 +180,13 @@ fn is_this_unit(target: &[u8], naa: &[u8; 8]) -> Result<bool, Sense> {
 /// Operating parameters (SPC-4 section 6.24.4).
 pub(super) fn operating_parameters() -> Vec<u8> {
     let mut b = vec![0; 44];
-    b[4] = 0x01; // SNLID: the list id is not needed
+    b[4] = 0x01; // SNLID: the list identifier is optional
     b[8..10].copy_from_slice(&(MAX_CSCD as u16).to_be_bytes());
     b[10..12].copy_from_slice(&(MAX_SEGMENTS as u16).to_be_bytes());
     b[12..16].copy_from_slice(&(MAX_DESCRIPTORS as u32).to_be_bytes());
     b[16..20].copy_from_slice(&(MAX_SEGMENT_BLOCKS * 512).to_be_bytes());
-    // No inline data, no held data; as many copies at a time as there are commands (255 says the field).
+    // No inline or held data. Concurrent copies are limited only by the command window, so report
+    // the field's maximum, 255.
     b[34..36].copy_from_slice(&255u16.to_be_bytes());
     b[36] = 255;
     b[37] = 9; // data segment granularity: 2^9
@@ -227,26 +229,26 @@ mod tests {
         parsed.map(|copy| copy.segments).map_err(|sense| (sense.key, sense.code))
     }
 
-    const US: u8 = BY_DESIGNATOR;
+    const THIS_UNIT: u8 = BY_DESIGNATOR;
 
     #[test]
-    fn segments_of_the_unit_itself() {
-        let good = list(&[US], &[(0, 10, 500, 100), (0, 0, 999, 1)]);
+    fn segments_within_the_unit_are_parsed() {
+        let good = list(&[THIS_UNIT], &[(0, 10, 500, 100), (0, 0, 999, 1)]);
         let copy = |from, to, blocks| Segment { from, to, blocks };
         assert_eq!(parsed(&good), Ok(vec![copy(10, 500, 100), copy(0, 999, 1)]));
         assert_eq!(parsed(&[]), Ok(vec![]));
     }
 
     #[test]
-    fn everything_else_is_refused() {
+    fn malformed_parameter_lists_are_refused() {
         let illegal = |code| Err((SenseKey::IllegalRequest, code));
-        let good = list(&[US], &[(0, 10, 500, 100)]);
+        let good = list(&[THIS_UNIT], &[(0, 10, 500, 100)]);
         for cut in 1..good.len() {
             assert_eq!(parsed(&good[..cut]), illegal(code::LIST_LENGTH), "cut at {cut}");
         }
-        assert_eq!(parsed(&list(&[US; MAX_CSCD + 1], &[(0, 0, 1, 1)])), illegal(code::TOO_MANY_TARGETS));
-        assert_eq!(parsed(&list(&[US], &[(0, 0, 1, 1); MAX_SEGMENTS + 1])), illegal(code::TOO_MANY_SEGMENTS));
-        let both = list(&[US; MAX_CSCD + 1], &[(0, 0, 1, 1); MAX_SEGMENTS + 1]);
+        assert_eq!(parsed(&list(&[THIS_UNIT; MAX_CSCD + 1], &[(0, 0, 1, 1)])), illegal(code::TOO_MANY_TARGETS));
+        assert_eq!(parsed(&list(&[THIS_UNIT], &[(0, 0, 1, 1); MAX_SEGMENTS + 1])), illegal(code::TOO_MANY_SEGMENTS));
+        let both = list(&[THIS_UNIT; MAX_CSCD + 1], &[(0, 0, 1, 1); MAX_SEGMENTS + 1]);
         assert_eq!(parsed(&both), illegal(code::LIST_LENGTH));
         assert_eq!(parsed(&list(&[0xe0], &[(0, 0, 1, 1)])), illegal(code::UNKNOWN_TARGET));
         let mut other = good.clone();
@@ -255,14 +257,14 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_copied_aborts_the_copy() {
+    fn unreachable_unit_or_range_aborts_the_copy() {
         let unreachable = Err((SenseKey::CopyAborted, code::COPY_TARGET_UNREACHABLE));
-        assert_eq!(parsed(&list(&[US], &[(1, 0, 1, 1)])), unreachable);
-        let mut other = list(&[US], &[(0, 0, 1, 1)]);
+        assert_eq!(parsed(&list(&[THIS_UNIT], &[(1, 0, 1, 1)])), unreachable);
+        let mut other = list(&[THIS_UNIT], &[(0, 0, 1, 1)]);
         other[HEADER + 9] ^= 1; // another unit
         assert_eq!(parsed(&other), unreachable);
         for (from, to) in [(999, 0), (0, 999), (u64::MAX, 0)] {
-            assert_eq!(parsed(&list(&[US], &[(0, from, to, 2)])), Err((SenseKey::CopyAborted, code::NONE)));
+            assert_eq!(parsed(&list(&[THIS_UNIT], &[(0, from, to, 2)])), Err((SenseKey::CopyAborted, code::NONE)));
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Runs admitted commands on a device. Writes are durable before GOOD; long runs go in bounded pieces.
+//! Executes admitted commands on a device. Writes are durable before GOOD is returned. Long ranges
+//! are processed in bounded chunks.
 
 use std::sync::Arc;
 
@@ -13,12 +14,13 @@ use super::unit::LogicalUnit;
 use super::{Completion, capacity, copy, inquiry, log, mode, report, unmap, vpd};
 use crate::block_device::{BlockDevice, DeviceError};
 
-/// Piece of a long run: enough to be efficient, small enough to share the device.
-const PIECE: u64 = 1024 * 1024;
+/// Chunk size for long ranges, in bytes: large enough to be efficient, and small enough to share
+/// the device.
+const CHUNK: u64 = 1024 * 1024;
 
-/// Ranges of one UNMAP under way at a time.
-const UNMAPS_AT_A_TIME: usize = 32;
-/// Most LBA status descriptors of one answer.
+/// Most ranges of one UNMAP in flight at once.
+const MAX_CONCURRENT_UNMAPS: usize = 32;
+/// Most LBA status descriptors per response.
 const MAX_STATUS_DESCRIPTORS: u32 = 1024;
 
 enum Failure {
@@ -38,7 +40,7 @@ impl From<Sense> for Failure {
     }
 }
 
-/// Runs one command with the Data-Out that came with it.
+/// Executes one command with its Data-Out buffer.
 pub async fn execute<D: BlockDevice>(
     unit: Arc<LogicalUnit<D>>,
     port: &InitiatorPort,
@@ -68,7 +70,7 @@ pub async fn execute<D: BlockDevice>(
             Err(error) => Err(error.into()),
         },
         Command::Write { lba, fua, .. } => write(device, lba, data, fua).await,
-        // One write of the device is one step, as far as the limits of VPD B0h go.
+        // A single device write is atomic within the limits in VPD B0h.
         Command::WriteAtomic { lba, .. } => write(device, lba, data, true).await,
         Command::CopyStatus { list_id, allocation } => {
             return match unit.copies.take(port, list_id) {
@@ -96,7 +98,7 @@ pub async fn execute<D: BlockDevice>(
         Ok(()) => Completion::good(),
         Err(Failure::Sense(sense)) => Completion::check(sense),
         Err(Failure::Device(error)) => {
-            // The others are states that last and fail every command; the device reports them once itself.
+            // The other errors are lasting states that fail every command. The device logs them once.
             if matches!(error, DeviceError::Corrupt { .. } | DeviceError::Internal(_)) {
                 tracing::warn!(target = %unit.target, ?command, %error, "command failed");
             }
@@ -105,10 +107,10 @@ pub async fn execute<D: BlockDevice>(
     }
 }
 
-/// Commands that touch no blocks.
+/// Executes the commands that access no blocks.
 fn parameters<D: BlockDevice>(unit: &LogicalUnit<D>, command: Command, data: &[u8]) -> Completion {
     let state = unit.state();
-    let answer = match command {
+    let result = match command {
         Command::Inquiry { page, allocation, unit: exists } => {
             inquiry::inquiry(page, exists, &unit.target, &unit.geometry).map(|d| Completion::parameters(d, allocation))
         }
@@ -141,10 +143,11 @@ fn parameters<D: BlockDevice>(unit: &LogicalUnit<D>, command: Command, data: &[u
         Command::ModeSelect { form, length } => mode::select(form, length, data, state).map(|()| Completion::good()),
         _ => Ok(Completion::good()),
     };
-    answer.unwrap_or_else(Completion::check)
+    result.unwrap_or_else(Completion::check)
 }
 
-/// Whole blocks of what came: an initiator may announce less data than its CDB says (residual overflow).
+/// Truncates to whole blocks. An initiator may send less data than its CDB specifies (residual
+/// overflow).
 fn whole_blocks(mut data: Bytes) -> Bytes {
     data.truncate(data.len() & !511);
     data
@@ -158,7 +161,8 @@ async fn write<D: BlockDevice>(device: &D, lba: u64, data: Bytes, fua: bool) -> 
     Ok(device.write(lba * 512, data, fua).await?)
 }
 
-/// COMPARE AND WRITE (SBC-3 section 5.2): the first half of the data is compared, the second written if all of it is there.
+/// COMPARE AND WRITE (SBC-3 section 5.2). The second half of the data is written only if the first
+/// half matches the medium.
 async fn compare_and_write<D: BlockDevice>(device: &D, lba: u64, mut data: Bytes) -> Result<(), Failure> {
     let new = data.split_off(data.len() / 2);
     let mut differs = None;
@@ -169,12 +173,12 @@ async fn compare_and_write<D: BlockDevice>(device: &D, lba: u64, mut data: Bytes
     device.update(lba * 512, data.len() as u32, compare).await?;
     match differs {
         None => Ok(()),
-        // The offset of the first byte that differs.
+        // INFORMATION is the offset of the first mismatching byte.
         Some(at) => Err(Sense::new(SenseKey::Miscompare, code::MISCOMPARE).at(at as u64).into()),
     }
 }
 
-/// EXTENDED COPY of blocks within the unit, one segment after the other.
+/// EXTENDED COPY within the unit, one segment at a time.
 async fn extended_copy<D: BlockDevice>(
     unit: &LogicalUnit<D>,
     port: &InitiatorPort,
@@ -199,9 +203,9 @@ async fn copy_segments<D: BlockDevice>(
         let (from, to, len) = (segment.from * 512, segment.to * 512, u64::from(segment.blocks) * 512);
         let mut at = 0;
         while at < len {
-            let n = PIECE.min(len - at);
-            let piece = device.read(from + at, n as u32).await?;
-            device.write(to + at, piece, true).await?;
+            let n = CHUNK.min(len - at);
+            let chunk = device.read(from + at, n as u32).await?;
+            device.write(to + at, chunk, true).await?;
             at += n;
             done.bytes += n;
         }
@@ -210,12 +214,13 @@ async fn copy_segments<D: BlockDevice>(
     Ok(())
 }
 
-/// GET LBA STATUS (SBC-3 section 5.4): as many descriptors as fit, from the starting LBA on, at least one.
+/// GET LBA STATUS (SBC-3 section 5.4). Returns as many descriptors as fit, but at least one,
+/// beginning at `lba`.
 async fn lba_status<D: BlockDevice>(unit: &LogicalUnit<D>, lba: u64, allocation: u32) -> Result<Vec<u8>, DeviceError> {
     let end = unit.state().blocks;
     let extents = unit.device.extents(lba * 512, (end - lba) * 512).await?;
-    let room = (allocation.saturating_sub(8) / 16).clamp(1, MAX_STATUS_DESCRIPTORS) as usize;
-    Ok(capacity::lba_status(lba, extents.iter().take(room)))
+    let max_descriptors = (allocation.saturating_sub(8) / 16).clamp(1, MAX_STATUS_DESCRIPTORS) as usize;
+    Ok(capacity::lba_status(lba, extents.iter().take(max_descriptors)))
 }
 
 async fn or_write<D: BlockDevice>(device: &D, lba: u64, data: Bytes) -> Result<(), Failure> {
@@ -251,7 +256,7 @@ async fn verify<D: BlockDevice>(
     let mut at = 0;
     let end = u64::from(blocks) * 512;
     while at < end {
-        let n = PIECE.min(end - at);
+        let n = CHUNK.min(end - at);
         let found = device.read(lba * 512 + at, n as u32).await?;
         let differs = found.chunks(512).enumerate().find(|(i, block)| {
             let start = at as usize + i * 512;
@@ -270,8 +275,8 @@ async fn verify<D: BlockDevice>(
     Ok(())
 }
 
-/// WRITE SAME (SBC-3 section 5.43). Zeroes never travel: they are a hole (UNMAP=1; unmapped blocks read as zeroes,
-/// LBPRZ=1) or written as zeroes by the device itself.
+/// WRITE SAME (SBC-3 section 5.43). A block of zeroes is never sent to the device as data. With
+/// UNMAP=1 the range is unmapped, which reads as zeroes (LBPRZ=1); otherwise the device zeroes it.
 async fn write_same<D: BlockDevice>(
     device: &D,
     lba: u64,
@@ -287,16 +292,16 @@ async fn write_same<D: BlockDevice>(
     if no_data || block.iter().all(|b| *b == 0) {
         return Ok(if unmap { device.unmap(offset, len).await } else { device.write_zeroes(offset, len).await }?);
     }
-    let unit = PIECE.min(len) as usize;
-    let mut piece = BytesMut::with_capacity(unit);
-    while piece.len() < unit {
-        piece.extend_from_slice(&block);
+    let unit = CHUNK.min(len) as usize;
+    let mut chunk = BytesMut::with_capacity(unit);
+    while chunk.len() < unit {
+        chunk.extend_from_slice(&block);
     }
-    let piece = piece.freeze();
+    let chunk = chunk.freeze();
     let mut at = 0;
     while at < len {
-        let n = PIECE.min(len - at);
-        device.write(offset + at, piece.slice(..n as usize), false).await?;
+        let n = CHUNK.min(len - at);
+        device.write(offset + at, chunk.slice(..n as usize), false).await?;
         at += n;
     }
     Ok(())
@@ -305,7 +310,7 @@ async fn write_same<D: BlockDevice>(
 async fn unmap_all<D: BlockDevice>(unit: &LogicalUnit<D>, list: &[u8]) -> Result<(), Failure> {
     let ranges = unmap::ranges(list, unit.state().blocks)?;
     let unmap = |(lba, blocks)| unit.device.unmap(lba * 512, u64::from(blocks) * 512);
-    Ok(stream::iter(ranges.into_iter().map(unmap)).buffer_unordered(UNMAPS_AT_A_TIME).try_collect().await?)
+    Ok(stream::iter(ranges.into_iter().map(unmap)).buffer_unordered(MAX_CONCURRENT_UNMAPS).try_collect().await?)
 }
 
 const _: () = assert!(MAX_TRANSFER as u64 * 512 <= u32::MAX as u64, "a transfer's bytes fit the u32 of a read");

@@ -1,11 +1,9 @@
 //! INQUIRY (SPC-4 section 6.6): standard data; vital product data is in `vpd`.
 
 use super::sense::Sense;
-use super::vpd;
+use super::vpd::{self, VENDOR};
 use crate::block_device::Geometry;
 
-/// T10 vendor identification.
-pub(super) const VENDOR: &[u8; 8] = b"BALLAST ";
 const PRODUCT: &[u8; 16] = b"VOLUME          ";
 const REVISION: &[u8; 4] = b"0001";
 
@@ -27,7 +25,7 @@ fn standard(peripheral: u8) -> Vec<u8> {
     b[2] = 0x06; // SPC-4
     b[3] = 0x12; // HISUP, response data format 2
     b[4] = (96 - 5) as u8;
-    // TPGS 01b: asymmetric access is implicit, REPORT TARGET PORT GROUPS tells it; 3PC: EXTENDED COPY
+    // TPGS 01b: implicit asymmetric access, see REPORT TARGET PORT GROUPS. 3PC: EXTENDED COPY.
     b[5] = 0x10 | 0x08;
     b[7] = 0x02; // CMDQUE
     b[8..16].copy_from_slice(VENDOR);

@@ -1,17 +1,18 @@
-//! LOG SENSE (SPC-4 section 6.8): what there is to tell that is true. A unit that lives on several pools has no counters of a
-//! medium of its own; those are the pools' (metrics, `ballast status`).
+//! LOG SENSE (SPC-4 section 6.8). A unit is stored on several pools, so it has no media counters of
+//! its own. The pools report theirs in metrics and in `ballast status`.
 
 use super::sense::Sense;
 
 /// Supported log pages.
 const SUPPORTED: u8 = 0x00;
-/// Informational exceptions (section 7.3.8): none are pending; they are disabled by mode page 1Ch.
+/// Informational exceptions (section 7.3.8). Mode page 1Ch disables them, so none is ever pending.
 const EXCEPTIONS: u8 = 0x2f;
 const ALL_SUBPAGES: u8 = 0xff;
 
 const PAGES: [u8; 2] = [SUPPORTED, EXCEPTIONS];
 
-/// A page from a parameter on. Every page control gets the same: nothing here has thresholds or defaults of its own.
+/// Builds a log page, starting at parameter code `from`. The page control field is ignored, because
+/// there are no thresholds or separate defaults.
 pub(super) fn sense(page: u8, subpage: u8, from: u16) -> Result<Vec<u8>, Sense> {
     let body = match (page, subpage) {
         (SUPPORTED, 0) => PAGES.to_vec(),

@@ -1,12 +1,13 @@
 //! SCSI (SAM-5, SPC-4, SBC-3): CDB -> [`Command`] -> device action -> [`Completion`].
 //!
-//! * [`opcodes`]: the one table of commands; it decodes CDBs and answers REPORT SUPPORTED OPERATION CODES.
-//! * [`nexus`]: what stands between an initiator and a logical unit: LUN, unit attentions, limits, write protection.
-//! * [`reservations`]: who may use the unit besides; kept with the device.
+//! * [`opcodes`]: the command table, which decodes CDBs and backs REPORT SUPPORTED OPERATION CODES.
+//! * [`nexus`]: admission checks for the LUN, unit attentions, limits and write protection.
+//! * [`reservations`]: persistent reservations, stored on the device, and RESERVE/RELEASE.
 //! * [`mod@execute`]: runs an admitted command on a [`crate::BlockDevice`]; the only asynchronous part.
-//! * the rest builds parameter data: pure functions of identity and geometry to bytes.
+//! * The other modules build parameter data as pure functions of identity and geometry.
 //!
-//! One logical unit, LUN 0: thin provisioned, 512-byte logical blocks in 4 KiB physical ones, no volatile cache.
+//! There is one logical unit, LUN 0. It is thin provisioned, has 512-byte logical and 4 KiB
+//! physical blocks, and has no volatile cache.
 
 pub mod command;
 pub mod execute;
@@ -43,7 +44,7 @@ use bytes::Bytes;
 pub enum Status {
     /// GOOD.
     Good = 0x00,
-    /// CHECK CONDITION; sense data says more.
+    /// CHECK CONDITION; the sense data has the details.
     CheckCondition = 0x02,
     /// BUSY; the initiator retries.
     Busy = 0x08,
@@ -51,11 +52,11 @@ pub enum Status {
     ReservationConflict = 0x18,
     /// TASK SET FULL; the initiator retries with fewer commands.
     TaskSetFull = 0x28,
-    /// TASK ABORTED, by another initiator; the command has done nothing, and is sent again.
+    /// TASK ABORTED by another initiator. The command had no effect, and the initiator retries it.
     TaskAborted = 0x40,
 }
 
-/// How a command ended.
+/// The result of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Completion {
     /// Status byte.
@@ -64,10 +65,10 @@ pub struct Completion {
     pub sense: Option<Sense>,
     /// Data for the initiator; empty unless GOOD.
     pub data: Bytes,
-    /// The device belongs to another target now: the session ends and the command is not answered. The initiator
-    /// reconnects to the new target and sends it again; an answer, whatever it says, could fail a file system.
+    /// Another target has taken over the device. The session ends without a response, because any
+    /// response could fail a file system. The initiator reconnects to the new target and retries.
     pub fenced: bool,
-    /// The tasks of these initiators have to end before the answer is sent (PREEMPT AND ABORT).
+    /// The tasks of these initiator ports must end before the response is sent (PREEMPT AND ABORT).
     pub abort: Vec<InitiatorPort>,
 }
 
@@ -82,7 +83,7 @@ impl Completion {
         Self { data, ..Self::good() }
     }
 
-    /// GOOD with parameter data, cut to the allocation length (SPC-4 section 4.2.5.6).
+    /// GOOD with parameter data, truncated to the allocation length (SPC-4 section 4.2.5.6).
     pub fn parameters(mut data: Vec<u8>, allocation: u32) -> Self {
         data.truncate(allocation as usize);
         Self::data(Bytes::from(data))

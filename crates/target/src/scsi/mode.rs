@@ -6,10 +6,11 @@ use super::unit::UnitState;
 
 /// Read-write error recovery (SBC-3 section 6.5.9): all defaults.
 const RECOVERY: [u8; 12] = [0x01, 0x0a, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-/// Caching (SBC-3 section 6.5.5): WCE=0, writes are durable when they are answered.
+/// Caching (SBC-3 section 6.5.5): WCE=0, so writes are durable when acknowledged.
 const CACHING: [u8; 20] = [0x08, 0x12, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-/// Control (SPC-4 section 7.5.8): one task set, commands may be reordered, fixed sense, no busy limit; TAS=1: what another initiator aborts
-/// is answered, or an initiator would wait for it until its own time is over, and then reset the others in turn.
+/// Control (SPC-4 section 7.5.8): one task set, unrestricted reordering, fixed-format sense and no
+/// busy timeout. TAS=1: a command aborted by another initiator gets a status. Without that status,
+/// its initiator would time out and reset the others in turn.
 const CONTROL: [u8; 12] = [0x0a, 0x0a, 0, 0x10, 0, 0x40, 0, 0, 0xff, 0xff, 0, 0];
 /// Informational exceptions control (SPC-4 section 7.5.14): DEXCPT, none are reported.
 const EXCEPTIONS: [u8; 12] = [0x1c, 0x0a, 0x08, 0, 0, 0, 0, 0, 0, 0, 0, 0];
@@ -17,7 +18,8 @@ const EXCEPTIONS: [u8; 12] = [0x1c, 0x0a, 0x08, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 const PAGES: [&[u8]; 4] = [&RECOVERY, &CACHING, &CONTROL, &EXCEPTIONS];
 const ALL: u8 = 0x3f;
 
-/// SWP (software write protect) stands in the control page's byte 4, WP in the header.
+/// The current values of a page. A read-only unit sets SWP (software write protect) in byte 4 of
+/// the control page, in addition to WP in the header.
 fn current(page: &[u8], state: UnitState) -> Vec<u8> {
     let mut out = page.to_vec();
     if page[0] == 0x0a && state.read_only {
@@ -33,7 +35,7 @@ pub(super) fn sense(command: &Command, state: UnitState) -> Result<Vec<u8>, Sens
     if control == 3 {
         return Err(Sense::illegal(code::NO_SAVING));
     }
-    // Only subpage 00h exists; FFh asks for all subpages.
+    // Only subpage 00h exists; FFh requests all subpages.
     if subpage != 0 && subpage != 0xff {
         return Err(Sense::field(3));
     }
@@ -57,7 +59,7 @@ pub(super) fn sense(command: &Command, state: UnitState) -> Result<Vec<u8>, Sens
             d
         }
     };
-    // WP, and DPOFUA: both bits are accepted.
+    // WP, and DPOFUA because DPO and FUA are accepted.
     let specific = u8::from(state.read_only) << 7 | 0x10;
     let mut out = match form {
         ModeForm::Six => vec![(3 + descriptor.len() + pages.len()) as u8, 0, specific, descriptor.len() as u8],
@@ -76,7 +78,7 @@ fn short_descriptor(blocks: u64) -> Vec<u8> {
     [count, 512u32.to_be_bytes()].concat()
 }
 
-/// MODE SELECT: a list that says what is already so is accepted, anything else refused.
+/// MODE SELECT. Accepts only a list that matches the current values.
 pub(super) fn select(form: ModeForm, length: u32, list: &[u8], state: UnitState) -> Result<(), Sense> {
     if length == 0 {
         return Ok(());
@@ -100,12 +102,12 @@ pub(super) fn select(form: ModeForm, length: u32, list: &[u8], state: UnitState)
     while let Some(first) = rest.first() {
         let at = list.len() - rest.len();
         let page = PAGES.iter().find(|p| p[0] == first & 0x7f).ok_or(wrong(at))?;
-        let now = current(page, state);
-        let asked = rest.get(..now.len()).ok_or(Sense::illegal(code::LIST_LENGTH))?;
-        if let Some(i) = (1..now.len()).find(|i| asked[*i] != now[*i]) {
+        let values = current(page, state);
+        let requested = rest.get(..values.len()).ok_or(Sense::illegal(code::LIST_LENGTH))?;
+        if let Some(i) = (1..values.len()).find(|i| requested[*i] != values[*i]) {
             return Err(wrong(at + i));
         }
-        rest = &rest[now.len()..];
+        rest = &rest[values.len()..];
     }
     Ok(())
 }

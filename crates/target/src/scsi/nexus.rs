@@ -1,5 +1,5 @@
-//! The I_T nexus: what a command has to pass before it reaches the device. Order of the checks: LUN, operation
-//! code, unit attention, fields, write protection, range (SAM-5 sections 5.7-5.14, SPC-4 section 5.6).
+//! The I_T nexus: admission checks for commands. The checks run in this order: LUN, operation code,
+//! unit attention, fields, write protection, range (SAM-5 sections 5.7-5.14, SPC-4 section 5.6).
 
 use super::command::{Cdb, Command, Compare};
 use super::opcodes;
@@ -7,23 +7,23 @@ use super::sense::{Sense, SenseKey, code};
 use super::unit::UnitState;
 use crate::block_device::ATOMIC;
 
-/// Longest transfer of one command in blocks (16 MiB); VPD B0h says so. Bounds the memory of one command.
+/// Longest transfer in blocks (16 MiB), reported in VPD B0h. Bounds the memory of one command.
 pub const MAX_TRANSFER: u32 = 32_768;
-/// Longest WRITE SAME in blocks; VPD B0h says so. Bounds how long an abort has to wait.
+/// Longest WRITE SAME in blocks, reported in VPD B0h. Bounds how long an abort has to wait.
 pub const MAX_WRITE_SAME: u64 = MAX_TRANSFER as u64;
-/// Longest COMPARE AND WRITE in blocks: what its one byte can say; VPD B0h says so.
+/// Longest COMPARE AND WRITE in blocks, reported in VPD B0h. It is the maximum of the one-byte field.
 pub const MAX_COMPARE: u8 = u8::MAX;
-/// Longest WRITE ATOMIC in blocks; VPD B0h says so.
+/// Longest WRITE ATOMIC in blocks, reported in VPD B0h.
 pub const MAX_ATOMIC: u32 = (ATOMIC / 512) as u32;
-/// Longest VERIFY without data in blocks (128 MiB), for the same reason.
+/// Longest VERIFY without data in blocks (128 MiB). Bounds how long an abort has to wait.
 const MAX_SCAN: u64 = 262_144;
 
-/// Events that an initiator has to be told with its next command (SAM-5 section 5.14).
+/// Unit attention conditions, reported on the initiator's next command (SAM-5 section 5.14).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Attention {
     /// First command of a new nexus.
     PowerOn,
-    /// The session was replaced by a new one of the same initiator port.
+    /// The session replaced an earlier session of the same initiator port.
     NexusLoss,
     /// A logical unit or target reset.
     Reset,
@@ -54,12 +54,13 @@ pub struct Nexus {
 }
 
 impl Nexus {
-    /// A new nexus with its first unit attention.
+    /// Creates a nexus with its first unit attention.
     pub fn new(first: Attention) -> Self {
         Self { pending: vec![first], blocks: None }
     }
 
-    /// Queues a unit attention. One of a kind is kept; a reset makes earlier ones pointless.
+    /// Queues a unit attention, unless the same kind is pending. A reset supersedes all earlier
+    /// unit attentions.
     pub fn attention(&mut self, attention: Attention) {
         if attention == Attention::Reset {
             self.pending.clear();
@@ -69,10 +70,10 @@ impl Nexus {
         }
     }
 
-    /// Checks a command; what comes back may be started.
+    /// Decodes and checks a command. The returned command may be started.
     pub fn admit(&mut self, lun: u64, cdb: &Cdb, unit: UnitState) -> Result<Command, Sense> {
         if !is_lun0(lun) {
-            return elsewhere(cdb);
+            return admit_to_missing_lun(cdb);
         }
         if self.blocks.replace(unit.blocks).is_some_and(|old| old != unit.blocks) {
             self.attention(Attention::CapacityChanged);
@@ -106,8 +107,9 @@ pub fn is_lun0(lun: u64) -> bool {
     lun == 0 || lun == 0x4000 << 48
 }
 
-/// Commands to a logical unit that does not exist (SPC-4 section 5.9 and table for incorrect LUNs).
-fn elsewhere(cdb: &Cdb) -> Result<Command, Sense> {
+/// Handles a command to a logical unit that does not exist (SPC-4 section 5.9, incorrect logical
+/// unit selection).
+fn admit_to_missing_lun(cdb: &Cdb) -> Result<Command, Sense> {
     match opcodes::decode(cdb) {
         Ok(Command::Inquiry { page, allocation, .. }) => Ok(Command::Inquiry { page, allocation, unit: false }),
         Ok(command @ Command::ReportLuns { .. }) => Ok(command),
@@ -128,11 +130,11 @@ fn check(command: &Command, unit: UnitState) -> Result<(), Sense> {
         | Command::OrWrite { lba, blocks }
         | Command::WriteVerify { lba, blocks, .. } => (lba, blocks.into(), MAX_TRANSFER.into(), true),
         Command::WriteAtomic { lba, blocks } => (lba, blocks.into(), MAX_ATOMIC.into(), true),
-        // One block of it has to be there.
+        // The starting LBA must exist.
         Command::LbaStatus { lba, .. } => (lba, 1, u64::MAX, false),
         Command::CompareAndWrite { lba, blocks } => (lba, blocks.into(), MAX_COMPARE.into(), true),
         Command::WriteSame { lba, blocks, .. } => (lba, blocks, MAX_WRITE_SAME, true),
-        // Whatever the length: nothing is fetched, everything is synchronized.
+        // Any length is allowed: PRE-FETCH is a no-op, and SYNCHRONIZE CACHE covers the whole unit.
         Command::Prefetch { lba, blocks } | Command::SynchronizeCache { lba, blocks } => {
             (lba, blocks.into(), u64::MAX, false)
         }
@@ -142,7 +144,7 @@ fn check(command: &Command, unit: UnitState) -> Result<(), Sense> {
     if writes && unit.read_only {
         return Err(Sense::new(SenseKey::DataProtect, code::WRITE_PROTECTED));
     }
-    // SBC-3 section 4.5: also a command without blocks must not point beyond the end.
+    // SBC-3 section 4.5: the LBA must be in range even if the length is zero.
     if lba > unit.blocks || blocks > unit.blocks - lba {
         return Err(Sense::illegal(code::OUT_OF_RANGE).at(lba.max(unit.blocks)));
     }

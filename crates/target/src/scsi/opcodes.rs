@@ -1,5 +1,5 @@
-//! The table of commands: one line each, from which CDBs are decoded and REPORT SUPPORTED OPERATION CODES
-//! (SPC-4 section 6.35) is answered. A command that is not here ends with INVALID COMMAND OPERATION CODE.
+//! The command table. It drives both CDB decoding and REPORT SUPPORTED OPERATION CODES (SPC-4
+//! section 6.35). Any other command fails with INVALID COMMAND OPERATION CODE.
 
 use super::command::{self as c, Cdb, Command, ModeForm, ReserveIn, range6, range10, range12, range16};
 use super::sense::{Sense, code};
@@ -8,9 +8,10 @@ use super::sense::{Sense, code};
 pub struct Operation {
     /// Operation code.
     pub opcode: u8,
-    /// Service action, when the operation code has such.
+    /// Service action, if the operation code has service actions.
     pub action: Option<u8>,
-    /// CDB usage data: the operation code, then a bit for every bit that is evaluated; as long as the CDB.
+    /// CDB usage data: the operation code, followed by a mask of the evaluated bits. It has the
+    /// length of the CDB.
     pub usage: &'static [u8],
     decode: fn(&Cdb) -> Result<Command, Sense>,
 }
@@ -27,7 +28,7 @@ const F: u8 = 0xff;
 /// The control byte is not evaluated: NACA is not supported.
 const CTL: u8 = 0x00;
 
-/// All commands; lines of one operation code stand together.
+/// All supported commands. Entries with the same operation code are adjacent.
 pub static OPERATIONS: &[Operation] = &[
     // TEST UNIT READY
     op(0x00, &[0x00, 0, 0, 0, 0, CTL], |_| Ok(Command::TestUnitReady)),
@@ -166,7 +167,7 @@ fn sync((lba, blocks): (u64, u32)) -> Result<Command, Sense> {
 
 const ABSENT: u8 = 0xff;
 
-/// First line of each operation code.
+/// Index of the first entry for each operation code.
 static INDEX: [u8; 256] = {
     let mut index = [ABSENT; 256];
     let mut i = OPERATIONS.len();
@@ -177,7 +178,7 @@ static INDEX: [u8; 256] = {
     index
 };
 
-/// The lines of an operation code; empty when it is not supported.
+/// The table entries for an operation code; empty if it is not supported.
 pub fn lines(opcode: u8) -> &'static [Operation] {
     let first = INDEX[usize::from(opcode)];
     if first == ABSENT {
@@ -190,14 +191,14 @@ pub fn lines(opcode: u8) -> &'static [Operation] {
 
 /// Decodes a CDB.
 pub fn decode(cdb: &Cdb) -> Result<Command, Sense> {
-    let lines = lines(cdb[0]);
-    let line = match lines {
+    let entries = lines(cdb[0]);
+    let entry = match entries {
         [] => return Err(Sense::illegal(code::INVALID_OPCODE)),
         [only] if only.action.is_none() => only,
-        // SPC-4 section 4.2.5.2: the service action stands in the low five bits of byte 1.
-        _ => lines.iter().find(|o| o.action == Some(cdb[1] & 0x1f)).ok_or(Sense::bit(1, 4))?,
+        // SPC-4 section 4.2.5.2: the service action is in the low five bits of byte 1.
+        _ => entries.iter().find(|o| o.action == Some(cdb[1] & 0x1f)).ok_or(Sense::bit(1, 4))?,
     };
-    (line.decode)(cdb)
+    (entry.decode)(cdb)
 }
 
 #[cfg(test)]
@@ -223,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_of_one_opcode_stand_together() {
+    fn entries_of_one_opcode_are_adjacent() {
         let mut codes: Vec<u8> = OPERATIONS.iter().map(|o| o.opcode).collect();
         codes.dedup();
         let n = codes.len();
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_of_all_widths() {
+    fn lba_and_length_are_decoded_for_every_cdb_size() {
         let cdb = |bytes: &[u8]| {
             let mut c = [0; 16];
             c[..bytes.len()].copy_from_slice(bytes);

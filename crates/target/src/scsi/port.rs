@@ -1,28 +1,31 @@
-//! Initiator ports: who a command, a registration or a reservation belongs to.
+//! SCSI ports. An initiator port identifies the owner of a command, registration or reservation.
 
 use serde::{Deserialize, Serialize};
+
+/// Portal group tag of the only target port. It is also the number of the target port group.
+pub(crate) const TARGET_PORTAL_GROUP: u16 = 1;
 
 /// Protocol identifier of iSCSI (SPC-4 section 7.6.1).
 const ISCSI: u8 = 0x05;
 /// TransportID format 01b: a name with an ISID.
 const WITH_ISID: u8 = 0x40;
-/// What stands between name and ISID.
+/// Separates the name from the ISID.
 const SEPARATOR: &[u8] = b",i,0x";
 /// Longest iSCSI name (RFC 7143 section 4.2.7.2).
 const MAX_NAME: usize = 223;
 
-/// An iSCSI initiator port. With the one target port it makes the I_T nexus, which outlives sessions: a session of the same
-/// name and ISID is the same nexus (RFC 7143 section 4.4.1).
+/// An iSCSI initiator port. Together with the only target port, it identifies an I_T nexus. The
+/// nexus outlives sessions: sessions with the same name and ISID share it (RFC 7143 section 4.4.1).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct InitiatorPort {
     /// InitiatorName.
     pub name: String,
-    /// Initiator session id.
+    /// Initiator session ID (ISID).
     pub isid: [u8; 6],
 }
 
 impl InitiatorPort {
-    /// A port.
+    /// Creates a port from an initiator name and an ISID.
     pub fn new(name: &str, isid: [u8; 6]) -> Self {
         Self { name: name.to_owned(), isid }
     }
@@ -43,8 +46,9 @@ impl InitiatorPort {
         out
     }
 
-    /// The first TransportID of a list, and its length. `None`: not one of an iSCSI initiator port. A name without ISID
-    /// (format 00b) means all ports of a device, which nobody could log in as.
+    /// Parses the first TransportID of a list and returns it with its length in bytes. Returns
+    /// `None` unless it identifies an iSCSI initiator port. A name without an ISID (format 00b)
+    /// stands for all ports of a device, so no login could match it.
     pub(super) fn from_transport_id(bytes: &[u8]) -> Option<(Self, usize)> {
         let (head, rest) = bytes.split_at_checked(4)?;
         if head[0] != ISCSI | WITH_ISID {
@@ -77,13 +81,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_initiator_port_is_refused() {
+    fn transport_id_of_anything_but_an_iscsi_port_is_refused() {
         let good = InitiatorPort::new("iqn.x:y", [1; 6]).transport_id();
         for cut in 0..good.len() {
             assert_eq!(InitiatorPort::from_transport_id(&good[..cut]), None, "cut at {cut}");
         }
         let mut other = good.clone();
-        other[0] = 0x05; // a device's name
+        other[0] = 0x05; // an initiator device name, without ISID
         assert_eq!(InitiatorPort::from_transport_id(&other), None);
         other[0] = 0x06; // SAS
         assert_eq!(InitiatorPort::from_transport_id(&other), None);

@@ -1,4 +1,4 @@
-//! Sense data (SPC-4 section 4.5) and the one table from device errors to SCSI status.
+//! Sense data (SPC-4 section 4.5), and the mapping from device errors to SCSI status.
 
 use super::Completion;
 use crate::block_device::DeviceError;
@@ -20,10 +20,10 @@ pub enum SenseKey {
     Miscompare = 0xe,
 }
 
-/// Which byte (and bit) of a CDB or parameter list was wrong (SPC-4 section 4.5.2.4.2).
+/// Locates the invalid field in a CDB or parameter list (SPC-4 section 4.5.2.4.2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FieldPointer {
-    /// In the CDB, otherwise in the parameter list.
+    /// True for the CDB, false for the parameter list.
     pub in_cdb: bool,
     /// First byte of the field.
     pub byte: u16,
@@ -36,9 +36,9 @@ pub struct FieldPointer {
 pub struct Sense {
     /// Sense key.
     pub key: SenseKey,
-    /// Additional sense code in the high byte, its qualifier in the low one.
+    /// Additional sense code in the high byte, its qualifier in the low byte.
     pub code: u16,
-    /// INFORMATION field: the LBA that the error is about.
+    /// INFORMATION field: the LBA of the error.
     pub information: Option<u64>,
     /// Field pointer.
     pub field: Option<FieldPointer>,
@@ -115,7 +115,7 @@ pub mod code {
 }
 
 impl Sense {
-    /// A key and a code, nothing else.
+    /// Sense data with only a key and a code.
     pub const fn new(key: SenseKey, code: u16) -> Self {
         Self { key, code, information: None, field: None }
     }
@@ -143,7 +143,7 @@ impl Sense {
         Self { field: Some(field), ..Self::illegal(code::INVALID_PARAMETER) }
     }
 
-    /// The same with the INFORMATION field set.
+    /// Sets the INFORMATION field.
     pub const fn at(self, lba: u64) -> Self {
         Self { information: Some(lba), ..self }
     }
@@ -188,10 +188,13 @@ impl Sense {
     }
 }
 
-/// How a device error looks to an initiator. The choice decides what the initiator does next:
-/// BUSY is retried by every block layer until its own time limit; a fenced device ends the session, so that the
-/// initiator comes back through the new target (the sense is for the log); DATA PROTECT 27h/07h is ENOSPC; MEDIUM
-/// ERROR is never retried blindly.
+/// Maps a device error to a completion. The mapping determines the initiator's reaction:
+///
+/// * Every block layer retries BUSY until its own timeout.
+/// * A fenced device ends the session, so the initiator reconnects to the new target. The sense
+///   data is only for the log.
+/// * DATA PROTECT 27h/07h becomes ENOSPC.
+/// * MEDIUM ERROR is never retried blindly.
 pub fn device_error(error: &DeviceError) -> Completion {
     let sense = match error {
         DeviceError::Unavailable(_) => return Completion::busy(),
@@ -213,15 +216,15 @@ mod tests {
     use crate::scsi::Status;
 
     #[test]
-    fn fixed_format_bytes() {
+    fn fixed_format_sense_has_the_standard_layout() {
         let s = Sense::bit(1, 7).at(0x1234).fixed();
         assert_eq!(s, [0xf0, 0, 5, 0, 0, 0x12, 0x34, 10, 0, 0, 0, 0, 0x24, 0, 0, 0xcf, 0, 1]);
-        // An LBA that does not fit into the four bytes is left out, not cut.
+        // An LBA that does not fit in four bytes is omitted, not truncated.
         assert_eq!(Sense::field(2).at(1 << 40).fixed()[0], 0x70);
     }
 
     #[test]
-    fn descriptor_format_bytes() {
+    fn descriptor_format_sense_has_the_standard_layout() {
         let s = Sense::parameter(8).at(1 << 40).descriptors();
         assert_eq!(s[..8], [0x72, 5, 0x26, 0, 0, 0, 0, 20]);
         assert_eq!(s[8..20], [0, 0x0a, 0x80, 0, 0, 0, 1, 0, 0, 0, 0, 0]);
@@ -229,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn every_device_error_has_its_answer() {
+    fn every_device_error_maps_to_a_status() {
         let of = |e: DeviceError| {
             let c = device_error(&e);
             (c.status, c.sense.map(|s| (s.key, s.code, s.information)))

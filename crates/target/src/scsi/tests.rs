@@ -64,7 +64,7 @@ impl Rig {
 }
 
 #[test]
-fn unit_attention_comes_once_and_spares_inquiry() {
+fn unit_attention_is_reported_once_and_not_on_inquiry() {
     let mut rig = Rig { unit: unit(), nexus: Nexus::new(Attention::PowerOn) };
     rig.good(&[0x12, 0, 0, 0, 96], &[]);
     rig.good(&[0xa0, 0, 0, 0, 0, 0, 0, 0, 0, 64], &[]);
@@ -78,7 +78,7 @@ fn unit_attention_comes_once_and_spares_inquiry() {
 }
 
 #[test]
-fn growth_is_reported() {
+fn capacity_change_raises_a_unit_attention() {
     let mut nexus = Nexus::new(Attention::PowerOn);
     let state = |blocks| UnitState { blocks, read_only: false };
     assert!(nexus.admit(0, &cdb(&[0]), state(10)).is_err());
@@ -88,7 +88,7 @@ fn growth_is_reported() {
 }
 
 #[test]
-fn other_luns() {
+fn missing_lun_supports_only_inquiry_report_luns_and_request_sense() {
     let mut rig = Rig::new();
     let lun1 = 1 << 48;
     assert_eq!(rig.run_at(lun1, &[0], &[]).sense.unwrap().code, code::NO_UNIT);
@@ -99,7 +99,7 @@ fn other_luns() {
 }
 
 #[test]
-fn inquiry_pages() {
+fn inquiry_returns_every_listed_vpd_page() {
     let mut rig = Rig::new();
     let page = |rig: &mut Rig, p: u8| rig.good(&[0x12, 1, p, 1, 0], &[]);
     let standard = rig.good(&[0x12, 0, 0, 0, 255], &[]);
@@ -118,7 +118,7 @@ fn inquiry_pages() {
 }
 
 #[test]
-fn capacity() {
+fn read_capacity_reports_the_last_lba_and_block_size() {
     let mut rig = Rig::new();
     assert_eq!(rig.good(&[0x25], &[])[..], [0, 0, 7, 0xff, 0, 0, 2, 0]);
     let long = rig.good(&[0x9e, 0x10, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 32], &[]);
@@ -128,7 +128,7 @@ fn capacity() {
 }
 
 #[test]
-fn reads_and_writes_and_their_limits() {
+fn reads_and_writes_enforce_range_and_length_limits() {
     let mut rig = Rig::new();
     let data: Vec<u8> = (0..1024u32).map(|i| (i % 251) as u8).collect();
     rig.good(&[0x2a, 0x08, 0, 0, 0, 7, 0, 0, 2], &data);
@@ -150,7 +150,7 @@ fn reads_and_writes_and_their_limits() {
 }
 
 #[test]
-fn read_only_units() {
+fn read_only_unit_refuses_writes() {
     let mut nexus = Nexus::new(Attention::PowerOn);
     let state = UnitState { blocks: 100, read_only: true };
     let _ = nexus.admit(0, &cdb(&[0]), state);
@@ -162,7 +162,7 @@ fn read_only_units() {
 }
 
 #[test]
-fn verify_finds_the_block_that_differs() {
+fn verify_reports_the_first_mismatching_block() {
     let mut rig = Rig::new();
     let data = vec![7; 4 * 512];
     rig.good(&[0x2e, 0x02, 0, 0, 0, 4, 0, 0, 4], &data);
@@ -177,7 +177,7 @@ fn verify_finds_the_block_that_differs() {
 }
 
 #[test]
-fn write_same_pattern_zero_and_unmap() {
+fn write_same_fills_zeroes_or_unmaps_its_range() {
     let mut rig = Rig::new();
     let block: Vec<u8> = (0..512).map(|i| i as u8).collect();
     rig.good(&[0x41, 0, 0, 0, 0, 1, 0, 0, 9], &block);
@@ -209,7 +209,7 @@ fn unmap_zeroes_its_ranges() {
 }
 
 #[test]
-fn mode_pages() {
+fn mode_pages_are_reported_and_cannot_be_changed() {
     let mut rig = Rig::new();
     let all = rig.good(&[0x1a, 0, 0x3f, 0, 255], &[]);
     assert_eq!(usize::from(all[0]) + 1, all.len());
@@ -222,7 +222,7 @@ fn mode_pages() {
     assert_eq!(rig.refused(&[0x1a, 0, 0xca, 0, 255], &[]), code::NO_SAVING);
     assert_eq!(rig.refused(&[0x1a, 0, 0x05, 0, 255], &[]), code::INVALID_FIELD);
     assert_eq!(rig.refused(&[0x1a, 0, 0x08, 1, 255], &[]), code::INVALID_FIELD);
-    // What MODE SENSE said can be selected again; a change is refused.
+    // MODE SELECT accepts the data from MODE SENSE, but refuses any change.
     let mut list = all.to_vec();
     list[0] = 0;
     rig.good(&[0x15, 0x10, 0, 0, list.len() as u8], &list);
@@ -251,7 +251,7 @@ fn opcodes_are_reported_from_the_table() {
 }
 
 #[test]
-fn lba_status_tells_what_is_mapped() {
+fn get_lba_status_reports_mapped_and_deallocated_extents() {
     let mut rig = Rig::new();
     let status = |rig: &mut Rig, lba: u8, allocation: u8| {
         rig.good(&[0x9e, 0x12, 0, 0, 0, 0, 0, 0, 0, lba, 0, 0, 0, allocation, 0, 0], &[])
@@ -268,7 +268,7 @@ fn lba_status_tells_what_is_mapped() {
 }
 
 #[test]
-fn blocks_are_copied_within_the_unit() {
+fn extended_copy_copies_blocks_within_the_unit() {
     let mut rig = Rig::new();
     let page = rig.good(&[0x12, 1, 0x83, 0, 255, 0], &[]);
     let at = page.windows(4).position(|w| w == [1, 3, 0, 8]).expect("an NAA designator");
@@ -285,13 +285,13 @@ fn blocks_are_copied_within_the_unit() {
     assert_eq!(rig.good(&[0x28, 0, 0, 0, 0, 101, 0, 0, 16, 0], &[])[..], data[..]);
     let status = [0x84, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 12, 0, 0];
     assert_eq!(rig.good(&status, &[])[..], [0, 0, 0, 8, 1, 0, 1, 1, 0, 0, 0, 8]);
-    assert_eq!(rig.refused(&status, &[]), code::INVALID_FIELD, "told once");
+    assert_eq!(rig.refused(&status, &[]), code::INVALID_FIELD, "a result is returned only once");
     let operating = rig.good(&[0x84, 3, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0], &[]);
     assert_eq!((operating.len(), &operating[44..]), (46, &[2, 0xe4][..]));
 }
 
 #[test]
-fn atomic_writes_have_their_limits() {
+fn write_atomic_enforces_its_limits() {
     let mut rig = Rig::new();
     let limits = rig.good(&[0x12, 1, 0xb0, 0, 255, 0], &[]);
     let longest = u32::from_be_bytes(limits[44..48].try_into().expect("4 bytes"));
@@ -307,7 +307,7 @@ fn atomic_writes_have_their_limits() {
 }
 
 #[test]
-fn log_pages() {
+fn log_sense_returns_only_supported_pages() {
     let mut rig = Rig::new();
     assert_eq!(rig.good(&[0x4d, 0, 0x40, 0, 0, 0, 0, 0, 255, 0], &[])[..], [0, 0, 0, 2, 0, 0x2f]);
     assert_eq!(rig.good(&[0x4d, 0, 0x40, 0xff, 0, 0, 0, 0, 255, 0], &[])[..4], [0x40, 0xff, 0, 6]);
@@ -344,14 +344,14 @@ fn at_8(opcode: u8, blocks: u8) -> [u8; 16] {
 }
 
 #[test]
-fn compare_and_write() {
+fn compare_and_write_writes_only_on_a_match() {
     let mut rig = Rig::new();
     rig.good(&[0x2a, 0, 0, 0, 0, 8, 0, 0, 2], &[1; 1024]);
     let halves = |compared: u8, written: u8| [[compared; 1024], [written; 1024]].concat();
     assert_eq!(Command::data_out(&opcodes::decode(&at_8(0x89, 2)).unwrap()), 2048);
     rig.good(&at_8(0x89, 2), &halves(1, 2));
     assert_eq!(rig.good(&[0x28, 0, 0, 0, 0, 8, 0, 0, 2], &[])[..], [2; 1024]);
-    // The first byte that differs is told, and nothing is written.
+    // A miscompare reports the first mismatching byte and writes nothing.
     let mut almost = halves(2, 3);
     almost[700] = 9;
     let done = rig.run(&at_8(0x89, 2), &almost);
@@ -367,7 +367,7 @@ fn compare_and_write() {
 }
 
 #[test]
-fn or_write() {
+fn orwrite_combines_new_and_stored_bits() {
     let mut rig = Rig::new();
     rig.good(&[0x2a, 0, 0, 0, 0, 8, 0, 0, 2], &[0x0f; 1024]);
     rig.good(&at_8(0x8b, 2), &[0x31; 1024]);
@@ -376,15 +376,15 @@ fn or_write() {
 }
 
 #[test]
-fn port_groups() {
+fn report_target_port_groups_lists_one_active_group() {
     let mut rig = Rig::new();
     let group = [0x00, 0x01, 0, 1, 0, 0, 0, 1, 0, 0, 0, 1];
-    let told = rig.good(&[0xa3, 0x0a, 0, 0, 0, 0, 0, 0, 0, 64], &[]);
-    assert_eq!(told[..], [&[0, 0, 0, 12][..], &group].concat());
-    let told = rig.good(&[0xa3, 0x2a, 0, 0, 0, 0, 0, 0, 0, 64], &[]);
-    assert_eq!(told[..], [&[0, 0, 0, 16, 0x10, 0, 0, 0][..], &group].concat());
+    let reported = rig.good(&[0xa3, 0x0a, 0, 0, 0, 0, 0, 0, 0, 64], &[]);
+    assert_eq!(reported[..], [&[0, 0, 0, 12][..], &group].concat());
+    let reported = rig.good(&[0xa3, 0x2a, 0, 0, 0, 0, 0, 0, 0, 64], &[]);
+    assert_eq!(reported[..], [&[0, 0, 0, 16, 0x10, 0, 0, 0][..], &group].concat());
     assert_eq!(rig.refused(&[0xa3, 0x4a, 0, 0, 0, 0, 0, 0, 0, 64], &[]), code::INVALID_FIELD);
-    // The standard INQUIRY data says that there is such a thing, and page 83h which group the port is in.
+    // Standard INQUIRY data sets TPGS, and page 83h identifies the port's group.
     assert_eq!(rig.good(&[0x12, 0, 0, 0, 96], &[])[5] & 0x30, 0x10);
     let ids = rig.good(&[0x12, 1, 0x83, 0, 255], &[]);
     assert!(ids.windows(8).any(|d| d == [0x51, 0x95, 0, 4, 0, 0, 0, 1]));

@@ -1,4 +1,4 @@
-//! A logical unit: a device with its identity, as the SCSI layer sees it.
+//! A logical unit: a device and its SCSI identity.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use super::copy::CopyResults;
 use super::reservations::Reservations;
 use crate::block_device::{BlockDevice, Geometry};
 
-/// What command checks need to know of a unit at the moment.
+/// The current state of a unit, for admission checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UnitState {
     /// Capacity in logical blocks.
@@ -22,22 +22,22 @@ pub struct LogicalUnit<D> {
     pub device: Arc<D>,
     /// The target's name; part of the port designators.
     pub target: String,
-    /// Identity; its capacity is the one at start, see [`LogicalUnit::state`] for the current one.
+    /// Identity and initial capacity. [`LogicalUnit::state`] has the current capacity.
     pub geometry: Geometry,
-    /// Who may use it.
+    /// Reservations and registrations.
     pub reservations: Reservations,
-    /// What came of EXTENDED COPY commands.
+    /// Results of EXTENDED COPY commands.
     pub(super) copies: CopyResults,
 }
 
 impl<D: BlockDevice> LogicalUnit<D> {
-    /// A unit of a target.
+    /// Creates the logical unit of the target named `target`.
     pub fn new(target: String, device: Arc<D>) -> Self {
         let geometry = device.geometry();
         Self { device, target, geometry, reservations: Reservations::default(), copies: CopyResults::default() }
     }
 
-    /// Capacity and protection now; a volume may grow while it is in use.
+    /// The current capacity and write protection. A volume may grow while it is in use.
     pub fn state(&self) -> UnitState {
         UnitState { blocks: self.device.blocks512(), read_only: self.device.read_only() }
     }

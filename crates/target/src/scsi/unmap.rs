@@ -8,10 +8,10 @@ use super::sense::{Sense, code};
 
 /// Most blocks of one UNMAP (512 MiB), reported in VPD B0h. libiscsi's conformance tests allow no more.
 pub(super) const MAX_BLOCKS: u32 = 1024 * 1024;
-/// Most descriptors of one UNMAP, told in VPD B0h; one 4 KiB page of them.
+/// Most descriptors per UNMAP, reported in VPD B0h. They fill one 4 KiB page.
 pub(super) const MAX_DESCRIPTORS: u32 = 255;
 
-/// The ranges to unmap; all are checked before the first is touched.
+/// Parses the ranges to unmap. All are validated before any is unmapped.
 pub(super) fn ranges(list: &[u8], capacity: u64) -> Result<Vec<(u64, u32)>, Sense> {
     if list.is_empty() {
         return Ok(Vec::new()); // a list length of zero is not an error
@@ -23,7 +23,7 @@ pub(super) fn ranges(list: &[u8], capacity: u64) -> Result<Vec<(u64, u32)>, Sens
     let descriptors = list.get(8..8 + length).ok_or(Sense::illegal(code::LIST_LENGTH))?;
     let mut out = Vec::with_capacity(descriptors.len() / 16);
     let mut total = 0u64;
-    // A last descriptor that is not whole is ignored.
+    // An incomplete last descriptor is ignored.
     for d in descriptors.chunks_exact(16) {
         let word = |at: usize| u32::from_be_bytes([d[at], d[at + 1], d[at + 2], d[at + 3]]);
         let lba = u64::from(word(0)) << 32 | u64::from(word(4));
@@ -42,14 +42,15 @@ pub(super) fn ranges(list: &[u8], capacity: u64) -> Result<Vec<(u64, u32)>, Sens
     Ok(merged(out))
 }
 
-/// Ranges that touch or overlap become one: initiators send many neighbours, and each costs an entry of the log.
+/// Merges adjacent and overlapping ranges. Initiators send many adjacent ranges, and each costs a
+/// log entry.
 fn merged(mut ranges: Vec<(u64, u32)>) -> Vec<(u64, u32)> {
     ranges.sort_unstable();
     ranges.dedup_by(|next, last| {
         let (start, end) = (next.0, next.0 + u64::from(next.1));
         let touches = start <= last.0 + u64::from(last.1);
         if touches {
-            // At most MAX_BLOCKS in all.
+            // The total is at most MAX_BLOCKS, so the cast cannot truncate.
             last.1 = last.1.max((end - last.0) as u32);
         }
         touches
@@ -77,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn lists() {
+    fn parameter_lists_are_validated_and_merged() {
         assert_eq!(ranges(&[], 100), Ok(vec![]));
         assert_eq!(ranges(&[0; 7], 100), Err(Sense::illegal(code::LIST_LENGTH)));
         assert_eq!(ranges(&list(&[(0, 8), (5, 0), (92, 8)]), 100), Ok(vec![(0, 8), (92, 8)]));
@@ -92,7 +93,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_lists_never_leave_the_unit(bytes in prop::collection::vec(any::<u8>(), 0..200), capacity: u64) {
+        fn arbitrary_lists_yield_only_ranges_within_the_unit(bytes in prop::collection::vec(any::<u8>(), 0..200), capacity: u64) {
             for (lba, blocks) in ranges(&bytes, capacity).unwrap_or_default() {
                 prop_assert!(lba.checked_add(blocks.into()).is_some_and(|end| end <= capacity));
             }

@@ -1,17 +1,19 @@
 //! Vital product data (SPC-4 section 7.8, SBC-3 section 6.6): pages 00h 80h 83h B0h B1h B2h.
 
-use super::inquiry::VENDOR;
 use super::nexus::{MAX_ATOMIC, MAX_COMPARE, MAX_TRANSFER, MAX_WRITE_SAME};
+use super::port::TARGET_PORTAL_GROUP;
 use super::report::RELATIVE_PORT;
 use super::sense::Sense;
 use super::unmap::{MAX_BLOCKS, MAX_DESCRIPTORS};
 use crate::block_device::Geometry;
-use crate::iscsi::login::PORTAL_GROUP;
+
+/// T10 vendor identification.
+pub(super) const VENDOR: &[u8; 8] = b"BALLAST ";
 
 const PAGES: [u8; 6] = [0x00, 0x80, 0x83, 0xb0, 0xb1, 0xb2];
-/// Blocks of the pool's 4 KiB block: the granularity of transfers and unmaps.
+/// Transfer and unmap granularity in logical blocks: one 4 KiB pool block.
 const GRANULARITY: u16 = 8;
-/// Optimal transfer: 1 MiB, one entry of the replicated log.
+/// Optimal transfer length in logical blocks: 1 MiB, or one entry of the replicated log.
 const OPTIMAL: u32 = 2048;
 
 pub(super) fn page(page: u8, peripheral: u8, target: &str, geometry: &Geometry) -> Result<Vec<u8>, Sense> {
@@ -30,8 +32,8 @@ pub(super) fn page(page: u8, peripheral: u8, target: &str, geometry: &Geometry) 
     Ok(out)
 }
 
-/// Device identification (SPC-4 section 7.8.6). The names derive from the volume's uuid alone, so that they are the
-/// same on every target, node and after every move.
+/// Device identification (SPC-4 section 7.8.6). The unit's designators derive only from the
+/// volume's UUID, so they stay the same on every target and node.
 fn designators(target: &str, geometry: &Geometry) -> Vec<u8> {
     let mut out = Vec::new();
     // Designator header: protocol and code set; PIV, association and type; reserved; length.
@@ -46,15 +48,15 @@ fn designators(target: &str, geometry: &Geometry) -> Vec<u8> {
     put(0x02, 0x01, &t10);
     // Relative target port, and the target port group that it is in (SPC-4 section 7.8.6.7, 7.8.6.8).
     put(0x51, 0x94, &[0, 0, 0, RELATIVE_PORT]);
-    put(0x51, 0x95, &[0, 0, 0, PORTAL_GROUP as u8]);
+    put(0x51, 0x95, &[0, 0, 0, TARGET_PORTAL_GROUP as u8]);
     // Target port name, "iqn...,t,0x0001", NUL-terminated and padded to words (SPC-4 section 7.6.4.4.4).
-    let mut name = format!("{target},t,0x{PORTAL_GROUP:04x}").into_bytes();
+    let mut name = format!("{target},t,0x{TARGET_PORTAL_GROUP:04x}").into_bytes();
     name.resize((name.len() + 4) & !3, 0);
     put(0x53, 0x98, &name);
     out
 }
 
-/// NAA 3h, locally assigned: there is no registered OUI. 60 bits of the uuid.
+/// An NAA 3h (locally assigned) designator from 60 bits of the UUID. Ballast has no registered OUI.
 pub(super) fn naa(geometry: &Geometry) -> [u8; 8] {
     let mut naa = [0; 8];
     naa.copy_from_slice(&geometry.naa[..8]);
@@ -79,14 +81,16 @@ fn block_limits() -> Vec<u8> {
     b
 }
 
-/// Block device characteristics (SBC-3 section 6.6.2): not rotating, so that schedulers do not sort for a disk arm.
+/// Block device characteristics (SBC-3 section 6.6.2): a non-rotating medium, so that I/O
+/// schedulers do not optimize for seeks.
 fn characteristics() -> Vec<u8> {
     let mut b = vec![0; 0x3c];
     b[1] = 0x01;
     b
 }
 
-/// Logical block provisioning (SBC-3 section 6.6.4): UNMAP and both WRITE SAME unmap, unmapped reads as zeroes, thin.
+/// Logical block provisioning (SBC-3 section 6.6.4): thin provisioned. UNMAP and both WRITE SAME
+/// commands can unmap, and unmapped blocks read as zeroes.
 fn provisioning() -> Vec<u8> {
     vec![0, 0x80 | 0x40 | 0x20 | 0x04, 0x02, 0]
 }

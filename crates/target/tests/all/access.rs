@@ -1,4 +1,4 @@
-//! Who is let in: initiator names and CHAP, over loopback TCP.
+//! Access control by initiator name and CHAP, over loopback TCP.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,19 +16,19 @@ const TRY_AGAIN: Refused = Refused(0x0301);
 const USER: (&str, &str) = ("user", "initiator-secret");
 
 fn account(name: &str, secret: &str) -> Arc<ChapAccount> {
-    let credentials = Credentials::new(name, secret).expect("a good name and secret");
+    let credentials = Credentials::new(name, secret).expect("valid credentials");
     Arc::new(ChapAccount::new(credentials, None).expect("an account"))
 }
 
-fn guarded() -> TargetAccess {
+fn chap_access() -> TargetAccess {
     TargetAccess { initiators: Vec::new(), chap: Some(account(USER.0, USER.1)) }
 }
 
 #[tokio::test]
-async fn a_secret_keeps_strangers_out() {
+async fn chap_refuses_initiators_without_the_secret() {
     let (server, address, _) = serve(|_| {}).await;
     let mut before = Initiator::ready(address, "iqn.before", 1, "").await;
-    server.set_access(IQN, guarded());
+    server.set_access(IQN, chap_access());
     let mut me = Initiator::login_chap(address, "iqn.i", Some(IQN), USER).await.unwrap();
     assert_eq!(me.command(cdb(&[0]), &[], 0).await.code(), 0x2900);
     assert_eq!(me.command(cdb(&[0]), &[], 0).await.status, 0);
@@ -38,19 +38,19 @@ async fn a_secret_keeps_strangers_out() {
     }
     let without = Initiator::login(address, "iqn.i", 2, Some(IQN), "").await.err();
     assert_eq!(without, Some(AUTHENTICATION));
-    // A session that was open stays, also beside failed logins in its initiator's name.
+    // An existing session survives, even after failed logins with its initiator name.
     assert_eq!(before.command(cdb(&[0]), &[], 0).await.status, 0);
     let refused = Initiator::login(address, "iqn.before", 1, Some(IQN), "").await.err();
     assert_eq!(refused, Some(AUTHENTICATION));
-    assert_eq!(before.command(cdb(&[0]), &[], 0).await.status, 0, "nobody is thrown out by a guess");
-    // A new secret counts from the next login on.
-    server.set_access(IQN, TargetAccess { chap: Some(account("user", "the-next-secret")), ..guarded() });
+    assert_eq!(before.command(cdb(&[0]), &[], 0).await.status, 0, "a failed login must not end a session");
+    // A new secret applies from the next login.
+    server.set_access(IQN, TargetAccess { chap: Some(account("user", "the-next-secret")), ..chap_access() });
     assert_eq!(Initiator::login_chap(address, "iqn.i", Some(IQN), USER).await.err(), Some(AUTHENTICATION));
     assert!(Initiator::login_chap(address, "iqn.i", Some(IQN), ("user", "the-next-secret")).await.is_ok());
 }
 
 #[tokio::test]
-async fn discovery_has_a_secret_of_its_own() {
+async fn discovery_has_its_own_chap_account() {
     let (server, address, _) = serve(|c| c.discovery_chap = Some(account("finder", "discovery-secret"))).await;
     assert_eq!(Initiator::login(address, "iqn.i", 1, None, "").await.err(), Some(AUTHENTICATION));
     assert_eq!(Initiator::login_chap(address, "iqn.i", None, USER).await.err(), Some(AUTHENTICATION));
@@ -61,7 +61,7 @@ async fn discovery_has_a_secret_of_its_own() {
 }
 
 #[tokio::test]
-async fn initiators_see_and_use_only_what_they_may() {
+async fn initiators_discover_and_use_only_permitted_targets() {
     let (server, address, _) = serve(|_| {}).await;
     let only = |name: &str| TargetAccess { initiators: vec![name.to_owned()], chap: None };
     server.add_target("iqn.2026-01.test:other".into(), Arc::new(Held::new()), only("iqn.node-2*")).unwrap();
@@ -75,13 +75,13 @@ async fn initiators_see_and_use_only_what_they_may() {
 }
 
 #[test]
-fn no_directory_is_no_account() {
+fn missing_secret_directory_is_an_error() {
     let error = read_accounts(Path::new("/nonexistent/secret")).unwrap_err();
     assert!(error.to_string().contains("/nonexistent/secret/node.session.auth.username"), "{error}");
 }
 
 #[tokio::test]
-async fn a_closed_target_asks_to_try_again() {
+async fn closed_target_refuses_logins_as_retryable() {
     let (server, address, _) = serve(|_| {}).await;
     let mut before = Initiator::ready(address, "iqn.before", 1, "").await;
     server.set_closed(IQN, true);
@@ -122,5 +122,5 @@ async fn revoking_an_attachment_drains_its_writes_and_spares_the_others() {
     device.release();
     let _server = revoking.await.unwrap();
     assert_eq!(b.read(0, 512).await, [7; 512]);
-    assert!(login("iqn.b", 1, 1).await.is_ok(), "a user that stays keeps its secret");
+    assert!(login("iqn.b", 1, 1).await.is_ok(), "the remaining user keeps its secret");
 }

@@ -1,9 +1,13 @@
-//! Keeps `docs/compliance.md` true: what its rows name exists, and what the target implements and cites is in it.
+//! Checks the compliance page: everything that its rows name must exist, and everything that the
+//! target implements or cites must have a row.
 //!
-//! How a row is read, by the names of its table's columns:
-//! * `clause`: clause number and title; the standard is that of the heading above, unless the cell begins with another one.
-//! * `code`: operation code and service action of commands (`9Eh/12h`). `key`: the text key.
-//! * `where`, `test`: what stands in backticks: `file.rs: name, name`, in `test` also `Suite.Test` of libiscsi.
+//! Rows are parsed by column name:
+//! * `clause`: clause number and title. The standard is the one in the preceding heading, unless
+//!   the cell starts with another.
+//! * `code`: a command's operation code and service action (`9Eh/12h`).
+//! * `key`: the text key.
+//! * `where`, `test`: code spans of the form `file.rs: name, name`. `test` may also hold a libiscsi
+//!   `Suite.Test`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,9 +19,11 @@ use ballast_target::scsi::opcodes::OPERATIONS;
 const STANDARDS: [&str; 7] = ["RFC 7143", "RFC 7144", "SAM-5", "SPC-2", "SPC-4", "SBC-3", "SBC-4"];
 const NO_TEST: &str = "no test";
 
-/// The tests of libiscsi's iscsi-test-cu (1.19) that run against this target and pass. Not among them are those that look at
-/// nothing: they pass without a word on a disk that is not removable (NoMedia, PreventAllow, StartStopUnit), or may not do
-/// what they would (Sanitize, ReadOnly, Control-SWP, the zero blocks of WriteSame); nor GetLBAStatus.UnmapSingle, which is wrong.
+/// The tests of libiscsi's iscsi-test-cu (1.19) that run against this target and pass. The list
+/// omits tests that pass without checking anything: those for removable media (NoMedia,
+/// PreventAllow, StartStopUnit) and those that are not allowed to run (Sanitize, ReadOnly,
+/// Control-SWP, WriteSame with zero blocks). It also omits GetLBAStatus.UnmapSingle, which is
+/// wrong.
 const LIBISCSI: &[(&str, &str)] = &[
     ("CompareAndWrite", "Simple DpoFua Miscompare Unwritten InvalidDataOutSize"),
     ("ExtendedCopy", "Simple ParamHdr DescrLimits DescrType ValidTgtDescr ValidSegDescr"),
@@ -75,13 +81,13 @@ const LIBISCSI: &[(&str, &str)] = &[
     ("iSCSIdatasn", "iSCSIDataSnInvalid"),
 ];
 
-/// Modules in which text keys are known, and the strings there that are no keys.
+/// The modules that handle text keys. `NO_KEYS` lists their string literals that are not keys.
 const KEY_MODULES: [&str; 4] =
     ["iscsi/keys.rs", "iscsi/login/mod.rs", "iscsi/login/security.rs", "iscsi/session/control.rs"];
 const NO_KEYS: [&str; 8] =
     ["CRC32C", "Discovery", "Irrelevant", "Normal", "NotUnderstood", "RFC3720", "Reject", "Silent"];
 
-/// One row of a table: its cells by the names of the columns.
+/// One table row, with its cells keyed by column name.
 #[derive(Debug)]
 struct Row {
     standard: &'static str,
@@ -93,7 +99,7 @@ impl Row {
         self.cells.get(column).map_or("", String::as_str)
     }
 
-    /// How a complaint names the row.
+    /// Identifies the row in a failure message.
     fn name(&self) -> String {
         let first = ["code", "key"].map(|column| self.cell(column)).concat();
         format!("row \"{} {}\" {first}", self.standard, self.cell("clause"))
@@ -108,7 +114,7 @@ impl Row {
     }
 }
 
-/// A clause number at the beginning of a text, and what follows it.
+/// Parses a clause number at the start of `text`, and returns it with the rest of the text.
 fn number(text: &str) -> Option<(Vec<u32>, &str)> {
     let mut parts = Vec::new();
     let mut rest = text;
@@ -149,22 +155,22 @@ fn rows() -> Vec<Row> {
         }
     }
     rows.retain(|row| row.cells.contains_key("where"));
-    assert!(rows.len() > 150, "only {} rows were understood", rows.len());
+    assert!(rows.len() > 150, "only {} rows were parsed", rows.len());
     rows
 }
 
-/// What stands in backticks.
+/// The code spans of a cell.
 fn spans(cell: &str) -> impl Iterator<Item = &str> {
     cell.split('`').skip(1).step_by(2)
 }
 
-/// `file: name, name`.
+/// Splits a span of the form `file: name, name`.
 fn file_and_names(span: &str) -> (&str, Vec<&str>) {
     let (file, names) = span.split_once(':').unwrap_or((span, ""));
     (file, names.split(',').map(str::trim).filter(|name| !name.is_empty()).collect())
 }
 
-/// The text of a file of the crate's sources, of the crate, or of the repository.
+/// Reads a file whose path is relative to `src`, the crate or the repository.
 fn source(file: &str) -> Option<String> {
     let places = ["src", ".", "../.."];
     places.iter().find_map(|place| fs::read_to_string(crate_directory().join(place).join(file)).ok())
@@ -180,11 +186,11 @@ fn report(problems: &[String]) {
 }
 
 #[test]
-fn every_place_in_the_code_that_a_row_names_is_there() {
+fn every_code_location_in_the_table_exists() {
     let mut problems = Vec::new();
     for row in rows() {
         if spans(row.cell("where")).next().is_none() {
-            problems.push(format!("{}: names no place", row.name()));
+            problems.push(format!("{}: names no code location", row.name()));
         }
         for span in spans(row.cell("where")) {
             let (file, names) = file_and_names(span);
@@ -200,7 +206,7 @@ fn every_place_in_the_code_that_a_row_names_is_there() {
 }
 
 #[test]
-fn every_test_that_a_row_names_is_there() {
+fn every_test_in_the_table_exists() {
     let is_known = |span: &str| {
         let (suite, test) = span.split_once('.')?;
         let (_, tests) = LIBISCSI.iter().find(|(name, _)| *name == suite)?;
@@ -216,8 +222,7 @@ fn every_test_that_a_row_names_is_there() {
             let (file, names) = file_and_names(span);
             if !file.ends_with(".rs") {
                 if is_known(span).is_none() {
-                    problems
-                        .push(format!("{}: libiscsi has no {span} that tells something of this target", row.name()));
+                    problems.push(format!("{}: libiscsi has no {span} that applies to this target", row.name()));
                 }
                 continue;
             }
@@ -236,24 +241,24 @@ fn every_test_that_a_row_names_is_there() {
 }
 
 #[test]
-fn every_command_has_one_row_and_every_row_of_a_command_has_one() {
+fn every_command_has_exactly_one_row() {
     let written = |opcode: u8, action: Option<u8>| match action {
         Some(action) => format!("{opcode:02X}h/{action:02X}h"),
         None => format!("{opcode:02X}h"),
     };
     let known: BTreeSet<String> = OPERATIONS.iter().map(|o| written(o.opcode, o.action)).collect();
-    let mut told = BTreeSet::new();
+    let mut documented = BTreeSet::new();
     let mut problems = Vec::new();
     for row in rows().iter().filter(|row| row.cells.contains_key("code")) {
         let code = row.cell("code").to_owned();
         if !known.contains(&code) {
             problems.push(format!("{}: the target has no such command", row.name()));
         }
-        if !told.insert(code) {
-            problems.push(format!("{}: comes twice", row.name()));
+        if !documented.insert(code) {
+            problems.push(format!("{}: is a duplicate", row.name()));
         }
     }
-    problems.extend(known.difference(&told).map(|code| format!("no row for the command {code}")));
+    problems.extend(known.difference(&documented).map(|code| format!("no row for the command {code}")));
     report(&problems);
 }
 
@@ -271,15 +276,16 @@ fn every_text_key_has_one_row() {
             known.extend(strings.filter(is_key).map(str::to_owned));
         }
     }
-    let mut told = BTreeSet::new();
+    let mut documented = BTreeSet::new();
     let mut problems = Vec::new();
     for row in rows().iter().filter(|row| row.cells.contains_key("key")) {
-        if !told.insert(row.cell("key").to_owned()) {
-            problems.push(format!("{}: comes twice", row.name()));
+        if !documented.insert(row.cell("key").to_owned()) {
+            problems.push(format!("{}: is a duplicate", row.name()));
         }
     }
-    problems
-        .extend(known.symmetric_difference(&told).map(|key| format!("the key {key} is only in one of code and table")));
+    problems.extend(
+        known.symmetric_difference(&documented).map(|key| format!("the key {key} is only in one of code and table")),
+    );
     report(&problems);
 }
 
@@ -297,9 +303,10 @@ fn rust_files(directory: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// Clauses that the comments of a source text cite. A bare "section 1.2" belongs to the standard that was named before.
+/// The clauses cited in the comments of a source file. A bare "section 1.2" belongs to the most
+/// recently named standard.
 fn cited(text: &str, mut standard: &'static str) -> Vec<(&'static str, Vec<u32>)> {
-    // Citations may go over the end of a line.
+    // A citation may span lines.
     let comments = text.lines().filter_map(|line| line.split_once("//"));
     let comments: Vec<&str> = comments.map(|(_, comment)| comment.trim_start_matches(['/', '!', ' '])).collect();
     let comments = comments.join(" ");
@@ -321,8 +328,8 @@ fn cited(text: &str, mut standard: &'static str) -> Vec<(&'static str, Vec<u32>)
 
 #[test]
 fn every_clause_that_the_code_cites_is_in_the_table() {
-    let told: Vec<_> = rows().iter().filter_map(Row::clause).collect();
-    // A clause covers its subclauses; a chapter that is cited as a whole is there when a part of it is.
+    let documented: Vec<_> = rows().iter().filter_map(Row::clause).collect();
+    // A row covers its subclauses, and a row for any subclause covers a citation of the whole chapter.
     let covers = |(standard, clause): &(&str, Vec<u32>), cited: &(&str, Vec<u32>)| {
         *standard == cited.0 && (cited.1.starts_with(clause) || clause.starts_with(&cited.1))
     };
@@ -333,7 +340,7 @@ fn every_clause_that_the_code_cites_is_in_the_table() {
         let text = fs::read_to_string(&path).expect("a source file");
         for clause in cited(&text, STANDARDS[0]) {
             count += 1;
-            if !told.iter().any(|row| covers(row, &clause)) {
+            if !documented.iter().any(|row| covers(row, &clause)) {
                 let number: Vec<String> = clause.1.iter().map(u32::to_string).collect();
                 let file = path.strip_prefix(&sources).unwrap_or(&path).display();
                 problems.push(format!("{file} cites {} section {}: no row", clause.0, number.join(".")));
@@ -347,7 +354,7 @@ fn every_clause_that_the_code_cites_is_in_the_table() {
 }
 
 #[test]
-fn citations_are_understood() {
+fn citations_are_parsed_from_comments() {
     let text = "//! A (SPC-4 sections 6.4, 5.16.7) and\n/// B (section\n/// 6.24-6.26). RFC 7143 section 7.7: x\n\
                 let a = 1; // SBC-3 section 4.5.";
     let clauses: Vec<(&str, Vec<u32>)> = vec![

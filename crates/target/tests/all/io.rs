@@ -11,7 +11,7 @@ fn pattern(len: usize, seed: u32) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn what_is_written_is_read_with_all_digest_combinations() {
+async fn written_data_reads_back_with_every_digest_combination() {
     let (_server, address, _) = serve(|_| {}).await;
     for (i, (header, data)) in
         [("None", "None"), ("CRC32C", "None"), ("None", "CRC32C"), ("CRC32C", "CRC32C")].into_iter().enumerate()
@@ -29,21 +29,21 @@ async fn what_is_written_is_read_with_all_digest_combinations() {
 }
 
 #[tokio::test]
-async fn transfer_limits_of_both_sides_are_kept() {
+async fn negotiated_transfer_limits_are_respected() {
     let (_server, address, _) = serve(|c| c.offer.max_burst = 16384).await;
     let keys = "MaxBurstLength=262144\nFirstBurstLength=65536\nMaxOutstandingR2T=4\nInitialR2T=Yes\n";
     let mut me = Initiator::ready(address, "iqn.i", 1, keys).await;
     assert_eq!(me.key("MaxBurstLength"), Some("16384"));
     let bytes = pattern(200 * 512, 5);
     let itt = me.start(rw16(0x8a, 0, 200), &bytes, 0, 0).await;
-    let mut asked = Vec::new();
+    let mut r2ts = Vec::new();
     for _ in 0..4 {
         let pdu = me.recv().await.unwrap();
-        asked.push(ReadyToTransfer::decode(&pdu.bhs));
+        r2ts.push(ReadyToTransfer::decode(&pdu.bhs));
     }
-    assert!(asked.iter().all(|r| r.itt == itt && r.length == 16384));
-    // All four bursts, then the rest as asked.
-    for r in &asked {
+    assert!(r2ts.iter().all(|r| r.itt == itt && r.length == 16384));
+    // Send the four requested bursts. `finish` sends the rest.
+    for r in &r2ts {
         let part = &bytes[r.offset as usize..][..r.length as usize];
         let header = DataOut { last: true, lun: 0, itt, ttt: r.ttt, exp_stat_sn: 0, data_sn: 0, offset: r.offset };
         me.send(header.encode(), part).await;
@@ -62,7 +62,7 @@ async fn a_full_window_of_commands_completes_out_of_order() {
         writes.push(me.start(rw16(0x8a, i * 8, 8), &pattern(4096, i as u32), 0, 4096).await);
     }
     device.begun(64).await;
-    // Reads pass the writes that wait.
+    // Reads overtake the blocked writes.
     for i in 64..128 {
         let itt = me.start(rw16(0x88, i * 8, 8), &[], 4096, 0).await;
         assert_eq!(me.finish(itt, &[]).await.status, 0);
@@ -73,7 +73,7 @@ async fn a_full_window_of_commands_completes_out_of_order() {
         let pdu = me.recv().await.unwrap();
         let response = ScsiResponse::decode(&pdu.bhs);
         assert_eq!((opcode_of(&pdu.bhs), response.status), (opcode::SCSI_RESPONSE, 0));
-        me.count(response.numbers.stat);
+        me.check_stat_sn(response.numbers.stat);
         done.push(response.itt);
     }
     done.sort_unstable();
@@ -101,23 +101,23 @@ async fn device_errors_reach_the_initiator_as_sense() {
 }
 
 #[tokio::test]
-async fn a_fenced_device_ends_the_session_without_an_answer() {
+async fn fenced_device_ends_the_session_without_a_response() {
     let (server, address, device) = serve(|_| {}).await;
     let mut me = Initiator::ready(address, "iqn.i", 1, "").await;
     device.fail(DeviceError::Fenced);
     me.start(rw16(0x8a, 0, 8), &[1; 4096], 0, 4096).await;
-    let last = me.rest().await;
+    let last = me.recv_until_closed().await;
     assert_eq!(last.iter().map(|p| (opcode_of(&p.bhs), p.bhs[36])).collect::<Vec<_>>(), [(opcode::ASYNC_MESSAGE, 3)]);
     while !server.sessions(IQN).is_empty() {
         tokio::task::yield_now().await;
     }
-    // What the initiator does next: it comes back and sends the command again.
+    // The initiator then reconnects and retries the command.
     let mut me = Initiator::ready(address, "iqn.i", 1, "").await;
     me.write(0, &[1; 4096]).await;
 }
 
 #[tokio::test]
-async fn wrong_digests_end_the_command_or_the_session() {
+async fn digest_errors_fail_the_command_or_end_the_session() {
     let (_server, address, _) = serve(|_| {}).await;
     let keys = "HeaderDigest=CRC32C\nDataDigest=CRC32C\nInitialR2T=Yes\n";
     let mut me = Initiator::ready(address, "iqn.i", 1, keys).await;
@@ -130,17 +130,17 @@ async fn wrong_digests_end_the_command_or_the_session() {
     );
     let mut bytes = wire.pieces().concat();
     bytes[100] ^= 1;
-    me.raw(&bytes).await;
+    me.send_raw(&bytes).await;
     assert_eq!(me.finish(itt, &[]).await.code(), 0x4705); // PROTOCOL SERVICE CRC ERROR
     assert!(me.read(0, 512).await.iter().all(|b| *b == 0)); // and nothing was written
-    bytes[20] ^= 1; // now the header
-    me.raw(&bytes).await;
-    assert!(me.rest().await.is_empty());
+    bytes[20] ^= 1; // corrupt the header too
+    me.send_raw(&bytes).await;
+    assert!(me.recv_until_closed().await.is_empty());
     Initiator::ready(address, "iqn.i", 2, "").await.logout().await;
 }
 
 #[tokio::test]
-async fn zero_length_and_pieces_of_pdus() {
+async fn zero_length_transfers_and_fragmented_pdus_succeed() {
     let (_server, address, _) = serve(|_| {}).await;
     let mut me = Initiator::ready(address, "iqn.i", 1, "").await;
     assert_eq!(me.command(rw16(0x88, 5, 0), &[], 0).await.status, 0);
@@ -152,7 +152,7 @@ async fn zero_length_and_pieces_of_pdus() {
         me.digests,
     );
     for byte in wire.pieces().concat() {
-        me.raw(&[byte]).await;
+        me.send_raw(&[byte]).await;
         tokio::task::yield_now().await;
     }
     let pdu = me.recv().await.unwrap();

@@ -1,4 +1,5 @@
-//! What must not wait behind a volume's I/O limits. The tests of the rates are in `server/throttle`.
+//! Operations that must not wait behind a volume's I/O limits. The rates are tested in
+//! `server/throttle`.
 
 use std::net::SocketAddr;
 
@@ -18,7 +19,8 @@ fn freeze_clock() -> std::sync::mpsc::Sender<()> {
     guard
 }
 
-/// A session that has used up its limit, and the tag of its delayed write of 2s to block 0.
+/// Returns a session that has used up its limit, and the tag of its delayed write of 0x02 bytes to
+/// block 0.
 async fn throttled() -> (TargetServer<Held>, SocketAddr, Initiator, u32) {
     let (server, address, _) = serve(|_| {}).await;
     let mut me = Initiator::ready(address, "iqn.i", 1, "").await;
@@ -26,7 +28,7 @@ async fn throttled() -> (TargetServer<Held>, SocketAddr, Initiator, u32) {
     me.write(0, &[1; 4096]).await;
     let delayed = me.start(rw16(0x8a, 0, 8), &[2; 4096], 0, 4096).await;
     // `command` fails if another response comes first.
-    assert_eq!(me.command(cdb(&[0]), &[], 0).await.status, 0, "TEST UNIT READY overtakes it");
+    assert_eq!(me.command(cdb(&[0]), &[], 0).await.status, 0, "TEST UNIT READY overtakes the delayed write");
     (server, address, me, delayed)
 }
 
@@ -40,7 +42,7 @@ async fn lifting_the_limit_starts_a_delayed_write() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_delayed_write_starts_when_its_time_has_come() {
+async fn delayed_write_starts_when_its_delay_expires() {
     let _frozen = freeze_clock();
     let (_server, _, mut me, delayed) = throttled().await;
     tokio::time::advance(std::time::Duration::from_secs(1)).await;
@@ -73,7 +75,7 @@ async fn closing_a_session_discards_its_delayed_write() {
     let (server, address, mut old, _) = throttled().await;
     // Reinstatement closes the old session and waits for its writes, as a detach does.
     let mut new = Initiator::login(address, "iqn.i", 1, Some(IQN), "").await.unwrap();
-    assert!(old.rest().await.is_empty());
+    assert!(old.recv_until_closed().await.is_empty());
     server.set_limits(IQN, IoLimits::default());
     assert_eq!(new.command(cdb(&[0]), &[], 0).await.code(), 0x2907);
     assert_eq!(new.read(0, 4096).await, [1; 4096]);

@@ -1,4 +1,4 @@
-//! Reservations between sessions: what one initiator does to the tasks and sessions of another.
+//! Reservations across sessions: their effect on another initiator's tasks and sessions.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,93 +12,100 @@ const REGISTER_IGNORE: u8 = 6;
 const RESERVE: u8 = 1;
 const PREEMPT_AND_ABORT: u8 = 5;
 
-async fn out(who: &mut Initiator, action: u8, kind: u8, key: u64, second: u64) -> u8 {
-    let list = [key.to_be_bytes(), second.to_be_bytes(), [0; 8]].concat();
-    who.command(cdb(&[0x5f, action, kind, 0, 0, 0, 0, 0, 24]), &list, 0).await.status
+async fn reserve_out(initiator: &mut Initiator, action: u8, kind: u8, key: u64, action_key: u64) -> u8 {
+    let list = [key.to_be_bytes(), action_key.to_be_bytes(), [0; 8]].concat();
+    initiator.command(cdb(&[0x5f, action, kind, 0, 0, 0, 0, 0, 24]), &list, 0).await.status
 }
 
 #[tokio::test]
-async fn preempt_and_abort_is_answered_when_no_write_of_the_other_can_land_any_more() {
-    // Also when the device takes longer than other things wait for it.
+async fn preempt_and_abort_completes_only_after_the_preempted_writes() {
+    // This holds even if the device takes longer than the drain timeout.
     let (_server, address, device) = serve(|config| config.drain_timeout = Duration::from_millis(20)).await;
     let mut old = Initiator::ready(address, "iqn.old", 1, "").await;
     let mut new = Initiator::ready(address, "iqn.new", 1, "").await;
-    assert_eq!(out(&mut old, REGISTER_IGNORE, 0, 0, 1).await, 0);
-    assert_eq!(out(&mut new, REGISTER_IGNORE, 0, 0, 2).await, 0);
-    assert_eq!(out(&mut old, RESERVE, 1, 1, 0).await, 0);
+    assert_eq!(reserve_out(&mut old, REGISTER_IGNORE, 0, 0, 1).await, 0);
+    assert_eq!(reserve_out(&mut new, REGISTER_IGNORE, 0, 0, 2).await, 0);
+    assert_eq!(reserve_out(&mut old, RESERVE, 1, 1, 0).await, 0);
     device.hold();
     let write = old.start(rw16(0x8a, 0, 8), &[1; 4096], 0, 4096).await;
     device.begun(1).await;
     let list = [2u64.to_be_bytes(), 1u64.to_be_bytes(), [0; 8]].concat();
     let itt = new.start(cdb(&[0x5f, PREEMPT_AND_ABORT, 1, 0, 0, 0, 0, 0, 24]), &list, 0, 24).await;
     let early = tokio::time::timeout(Duration::from_millis(300), new.recv()).await;
-    assert!(early.is_err(), "answered while the write was under way");
+    assert!(early.is_err(), "acknowledged while the write was in flight");
     device.release();
     assert_eq!(new.finish(itt, &list).await.status, 0);
-    // The write was done before that; the next command is told why, and then kept out.
+    // The write completed first. The next command gets a unit attention, and later writes conflict.
     assert_eq!(old.finish(write, &[1; 4096]).await.status, 0);
-    let told = old.command(cdb(&[0]), &[], 0).await;
-    assert_eq!(told.code(), 0x2a05);
+    let attention = old.command(cdb(&[0]), &[], 0).await;
+    assert_eq!(attention.code(), 0x2a05);
     assert_eq!(old.command(rw16(0x8a, 0, 8), &[3; 4096], 0).await.status, CONFLICT);
     new.write(0, &[2; 4096]).await;
     assert_eq!(new.read(0, 512).await, [2; 512]);
 }
 
-/// A new session of an initiator whose last one may not have ended yet.
-async fn back(address: SocketAddr, name: &str) -> Initiator {
+/// Opens a new session for an initiator whose previous session may not have ended yet.
+async fn reconnect(address: SocketAddr, name: &str) -> Initiator {
     let mut me = Initiator::login(address, name, 1, Some(IQN), "").await.unwrap();
     me.command(cdb(&[0]), &[], 0).await;
     me
 }
 
-async fn preempt(who: &mut Initiator, own: u64, other: u64) -> u32 {
+async fn preempt(initiator: &mut Initiator, own: u64, other: u64) -> u32 {
     let list = [own.to_be_bytes(), other.to_be_bytes(), [0; 8]].concat();
-    who.start(cdb(&[0x5f, PREEMPT_AND_ABORT, 1, 0, 0, 0, 0, 0, 24]), &list, 0, 24).await
+    initiator.start(cdb(&[0x5f, PREEMPT_AND_ABORT, 1, 0, 0, 0, 0, 0, 24]), &list, 0, 24).await
 }
 
-/// Whose connection ends before the answer finds the other one's key gone when it comes back, and takes that for the answer.
+/// An initiator that loses its connection before the response reconnects, finds the other key gone,
+/// and concludes that the preemption is complete.
 #[tokio::test]
-async fn who_has_preempted_another_comes_back_when_no_write_of_that_can_land_any_more() {
+async fn preempting_initiator_reconnects_only_after_the_preempted_writes() {
     let (_server, address, device) = serve(|_| {}).await;
     let mut old = Initiator::ready(address, "iqn.old", 1, "").await;
     let mut new = Initiator::ready(address, "iqn.new", 1, "").await;
-    assert_eq!(out(&mut old, REGISTER_IGNORE, 0, 0, 1).await, 0);
-    assert_eq!(out(&mut new, REGISTER_IGNORE, 0, 0, 2).await, 0);
+    assert_eq!(reserve_out(&mut old, REGISTER_IGNORE, 0, 0, 1).await, 0);
+    assert_eq!(reserve_out(&mut new, REGISTER_IGNORE, 0, 0, 2).await, 0);
     device.hold();
     let write = old.start(rw16(0x8a, 0, 8), &[1; 4096], 0, 4096).await;
     device.begun(1).await;
     preempt(&mut new, 2, 1).await;
     assert!(tokio::time::timeout(Duration::from_millis(300), new.recv()).await.is_err());
     drop(new);
-    let mut again = tokio::spawn(back(address, "iqn.new"));
-    assert!(tokio::time::timeout(Duration::from_millis(300), &mut again).await.is_err(), "it is back already");
+    let mut reconnecting = tokio::spawn(reconnect(address, "iqn.new"));
+    assert!(
+        tokio::time::timeout(Duration::from_millis(300), &mut reconnecting).await.is_err(),
+        "reconnected while the write was in flight"
+    );
     device.release();
     assert_eq!(old.finish(write, &[1; 4096]).await.status, 0);
-    again.await.unwrap().write(0, &[2; 4096]).await;
+    reconnecting.await.unwrap().write(0, &[2; 4096]).await;
 }
 
 #[tokio::test]
-async fn two_that_have_preempted_each_other_do_not_wait_for_ever() {
+async fn mutual_preemption_does_not_deadlock() {
     let (_server, address, device) = serve(|_| {}).await;
     let mut one = Initiator::ready(address, "iqn.one", 1, "").await;
     let mut two = Initiator::ready(address, "iqn.two", 1, "").await;
-    assert_eq!(out(&mut one, REGISTER_IGNORE, 0, 0, 1).await, 0);
-    assert_eq!(out(&mut two, REGISTER_IGNORE, 0, 0, 2).await, 0);
+    assert_eq!(reserve_out(&mut one, REGISTER_IGNORE, 0, 0, 1).await, 0);
+    assert_eq!(reserve_out(&mut two, REGISTER_IGNORE, 0, 0, 2).await, 0);
     device.hold();
     one.start(rw16(0x8a, 0, 8), &[1; 4096], 0, 4096).await;
     two.start(rw16(0x8a, 8, 8), &[2; 4096], 0, 4096).await;
     device.begun(2).await;
     preempt(&mut one, 1, 2).await;
     assert!(tokio::time::timeout(Duration::from_millis(300), one.recv()).await.is_err());
-    // The other one registers anew and does the same.
+    // The second initiator registers again and preempts the first.
     let list = [[0; 8], 3u64.to_be_bytes(), [0; 8]].concat();
     two.start(cdb(&[0x5f, REGISTER_IGNORE, 0, 0, 0, 0, 0, 0, 24]), &list, 0, 24).await;
     preempt(&mut two, 3, 1).await;
-    assert!(tokio::time::timeout(Duration::from_millis(300), two.recv()).await.is_ok(), "the registration");
+    assert!(
+        tokio::time::timeout(Duration::from_millis(300), two.recv()).await.is_ok(),
+        "no response to the registration"
+    );
     drop((one, two));
     device.release();
-    back(address, "iqn.one").await.write(0, &[3; 512]).await;
-    back(address, "iqn.two").await.write(0, &[4; 512]).await;
+    reconnect(address, "iqn.one").await.write(0, &[3; 512]).await;
+    reconnect(address, "iqn.two").await.write(0, &[4; 512]).await;
 }
 
 #[tokio::test]
@@ -112,14 +119,14 @@ async fn persistent_reservations_outlive_the_session_and_reserve_does_not() {
     assert_eq!(other.command(cdb(&[0]), &[], 0).await.status, 0);
 
     let mut me = Initiator::ready(address, "iqn.me", 1, "").await;
-    assert_eq!(out(&mut me, REGISTER_IGNORE, 0, 0, 1).await, 0);
-    assert_eq!(out(&mut me, RESERVE, 3, 1, 0).await, 0);
+    assert_eq!(reserve_out(&mut me, REGISTER_IGNORE, 0, 0, 1).await, 0);
+    assert_eq!(reserve_out(&mut me, RESERVE, 3, 1, 0).await, 0);
     drop(me);
     while server.sessions(crate::common::IQN).len() > 1 {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert_eq!(other.command(rw16(0x88, 0, 1), &[], 512).await.status, CONFLICT);
-    // Another ISID of the same name is another port.
+    // The same name with a different ISID is a different port.
     let mut path = Initiator::ready(address, "iqn.me", 2, "").await;
     assert_eq!(path.command(rw16(0x88, 0, 1), &[], 512).await.status, CONFLICT);
     let mut me = Initiator::ready(address, "iqn.me", 1, "").await;
@@ -127,7 +134,7 @@ async fn persistent_reservations_outlive_the_session_and_reserve_does_not() {
 }
 
 #[tokio::test]
-async fn a_reset_ends_reserve_and_no_persistent_reservation() {
+async fn reset_releases_reserve_but_not_a_persistent_reservation() {
     let (_server, address, _) = serve(|_| {}).await;
     let mut holder = Initiator::ready(address, "iqn.holder", 1, "").await;
     let mut other = Initiator::ready(address, "iqn.other", 1, "").await;
@@ -137,12 +144,12 @@ async fn a_reset_ends_reserve_and_no_persistent_reservation() {
     assert_eq!(other.command(cdb(&[0]), &[], 0).await.code(), 0x2903);
     assert_eq!(other.command(cdb(&[0]), &[], 0).await.status, 0);
     assert_eq!(holder.command(cdb(&[0]), &[], 0).await.code(), 0x2903);
-    assert_eq!(out(&mut holder, REGISTER_IGNORE, 0, 0, 1).await, 0);
-    assert_eq!(out(&mut holder, RESERVE, 1, 1, 0).await, 0);
+    assert_eq!(reserve_out(&mut holder, REGISTER_IGNORE, 0, 0, 1).await, 0);
+    assert_eq!(reserve_out(&mut holder, RESERVE, 1, 1, 0).await, 0);
     other.task_management(TaskFunction::LogicalUnitReset, 0).await;
     assert_eq!(other.task_response().await, 0);
     assert_eq!(other.command(cdb(&[0]), &[], 0).await.code(), 0x2903);
     assert_eq!(other.command(rw16(0x8a, 0, 1), &[1; 512], 0).await.status, CONFLICT);
-    let answer = other.start(cdb(&[0]), &[], 0, 0).await;
-    assert_eq!(opcode_of(&other.recv().await.unwrap().bhs), opcode::SCSI_RESPONSE, "{answer}");
+    let itt = other.start(cdb(&[0]), &[], 0, 0).await;
+    assert_eq!(opcode_of(&other.recv().await.unwrap().bhs), opcode::SCSI_RESPONSE, "{itt}");
 }

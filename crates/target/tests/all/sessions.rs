@@ -1,4 +1,4 @@
-//! Discovery, login, sessions and their ends over loopback TCP.
+//! Discovery, login and session termination over loopback TCP.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use ballast_test_support::Rng;
 use crate::common::*;
 
 #[tokio::test]
-async fn discovery_tells_all_targets_at_the_address_used() {
+async fn discovery_reports_all_targets_at_the_connected_address() {
     let (server, address, _) = serve(|_| {}).await;
     for i in 0..300 {
         server
@@ -26,14 +26,14 @@ async fn discovery_tells_all_targets_at_the_address_used() {
 }
 
 #[tokio::test]
-async fn the_advertised_address_replaces_the_own_one() {
+async fn discovery_reports_the_advertised_address() {
     let (_server, address, _) = serve(|c| c.advertised = Some("10.1.2.3:3260".parse().unwrap())).await;
     let mut me = Initiator::login(address, "iqn.i", 1, None, "").await.unwrap();
     assert_eq!(me.targets("All").await, [(IQN.to_owned(), "10.1.2.3:3260,1".to_owned())]);
 }
 
 #[tokio::test]
-async fn names_and_limits() {
+async fn server_enforces_target_names_session_limits_and_portals() {
     let (server, address, device) = serve(|c| c.max_sessions = 2).await;
     assert!(matches!(
         server.add_target(IQN.into(), device.clone(), TargetAccess::default()),
@@ -75,43 +75,45 @@ async fn sessions_are_listed() {
     );
 }
 
-/// libiscsi takes a new ISID when it comes back from an outage. Whatever its old connection still has on its way must not land any more.
+/// libiscsi uses a new ISID when it reconnects after an outage. Writes still in flight on its old
+/// connection must not take effect.
 #[tokio::test]
-async fn a_session_that_its_initiator_has_forgotten_ends_before_the_next_one_begins() {
+async fn abandoned_session_ends_before_its_initiator_logs_in_again() {
     let (server, address, _) = serve(|c| c.nop_interval = Duration::from_secs(6)).await;
-    let _forgotten = Initiator::ready(address, "iqn.i", 1, "").await;
+    let _abandoned = Initiator::ready(address, "iqn.i", 1, "").await;
     let _other = Initiator::ready(address, "iqn.j", 1, "").await;
     tokio::time::sleep(Duration::from_millis(2100)).await;
-    let _back = Initiator::ready(address, "iqn.i", 2, "").await;
-    let left = |server: &TargetServer<Held>| -> Vec<_> {
+    let _reconnected = Initiator::ready(address, "iqn.i", 2, "").await;
+    let remaining = |server: &TargetServer<Held>| -> Vec<_> {
         server.sessions(IQN).into_iter().map(|session| (session.initiator, session.isid[5])).collect()
     };
-    assert_eq!(left(&server), [("iqn.j".to_owned(), 1), ("iqn.i".to_owned(), 2)]);
-    // One that was heard of a moment ago is in use.
-    let _beside = Initiator::ready(address, "iqn.i", 3, "").await;
-    assert_eq!(left(&server).len(), 3);
+    assert_eq!(remaining(&server), [("iqn.j".to_owned(), 1), ("iqn.i".to_owned(), 2)]);
+    // A recently active session is not abandoned.
+    let _second_path = Initiator::ready(address, "iqn.i", 3, "").await;
+    assert_eq!(remaining(&server).len(), 3);
 }
 
 #[tokio::test]
-async fn reinstatement_waits_until_no_old_write_can_land() {
+async fn reinstatement_waits_for_the_old_sessions_writes() {
     let (server, address, device) = serve(|_| {}).await;
     let mut old = Initiator::ready(address, "iqn.i", 1, "").await;
     device.hold();
     old.start(rw16(0x8a, 0, 8), &[1; 4096], 0, 4096).await;
     device.begun(1).await;
     let login = tokio::spawn(async move { Initiator::login(address, "iqn.i", 1, Some(IQN), "").await });
-    assert!(old.rest().await.is_empty()); // closed, the write not answered
+    assert!(old.recv_until_closed().await.is_empty()); // closed without a response to the write
     assert!(!login.is_finished());
     device.release();
     let mut new = login.await.unwrap().unwrap();
     assert_eq!(server.sessions(IQN).len(), 1);
     assert_eq!(new.command(cdb(&[0]), &[], 0).await.code(), 0x2907); // I_T NEXUS LOSS OCCURRED
-    assert_eq!(new.read(0, 4096).await, [1; 4096]); // the old write is in, before anything new
+    assert_eq!(new.read(0, 4096).await, [1; 4096]); // the old write completed before any new command
     new.write(0, &[2; 4096]).await;
     assert_eq!(new.read(0, 4096).await, [2; 4096]);
 }
 
-/// It gets an answer either way: when the wait for old commands is over, and before the time for its login is.
+/// The login gets a response under either limit: when the drain timeout expires, or before the
+/// login timeout does.
 #[tokio::test]
 async fn reinstatement_is_refused_while_the_device_hangs() {
     let limits: [fn(&mut ServerConfig); 2] =
@@ -129,13 +131,13 @@ async fn reinstatement_is_refused_while_the_device_hangs() {
     }
 }
 
-/// Who cannot read from a volume may take it for a blank one, and make a file system on it as soon as it answers.
+/// A host that cannot read a volume may assume that it is blank, and format it as soon as it responds.
 #[tokio::test]
-async fn nobody_logs_in_to_a_volume_that_was_never_heard_of() {
+async fn login_is_refused_until_the_volume_is_ready() {
     let (_server, address, device) = serve(|c| c.login_timeout = Duration::from_secs(3)).await;
-    device.set_unheard(true);
+    device.set_not_ready(true);
     assert_eq!(Initiator::login(address, "iqn.i", 1, Some(IQN), "").await.err(), Some(Refused(0x0301)));
-    device.set_unheard(false);
+    device.set_not_ready(false);
     Initiator::login(address, "iqn.i", 1, Some(IQN), "").await.unwrap();
 }
 
@@ -159,11 +161,11 @@ async fn a_reset_covers_all_sessions_and_waits_for_their_writes() {
     let write = b.start(rw16(0x8a, 0, 8), &[1; 4096], 0, 4096).await;
     device.begun(1).await;
     a.task_management(TaskFunction::LogicalUnitReset, 0).await;
-    // This answer shows that the reset has begun; its own answer waits.
+    // This unit attention shows that the reset has started. The reset's own response is deferred.
     assert_eq!(a.command(cdb(&[0]), &[], 0).await.code(), 0x2903);
     device.release();
     assert_eq!(a.task_response().await, 0);
-    // An initiator that got no answer would reset the others in turn.
+    // Without a response, this initiator would time out and reset the others in turn.
     assert_eq!(b.finish(write, &[1; 4096]).await.status, 0);
     assert_eq!(b.command(cdb(&[0]), &[], 0).await.code(), 0x2903);
     assert_eq!(a.read(0, 4096).await, [1; 4096]);
@@ -187,8 +189,8 @@ async fn a_cold_reset_ends_all_sessions() {
     let mut b = Initiator::ready(address, "iqn.b", 1, "").await;
     a.task_management(TaskFunction::TargetColdReset, 0).await;
     assert_eq!(a.task_response().await, 0);
-    assert!(a.rest().await.is_empty());
-    let last = b.rest().await;
+    assert!(a.recv_until_closed().await.is_empty());
+    let last = b.recv_until_closed().await;
     assert_eq!(last.iter().map(|p| AsyncMessage::decode(&p.bhs).event).collect::<Vec<_>>(), [3]);
     while !server.sessions(IQN).is_empty() {
         tokio::task::yield_now().await;
@@ -197,14 +199,14 @@ async fn a_cold_reset_ends_all_sessions() {
 }
 
 #[tokio::test]
-async fn abort_answers_after_the_write() {
+async fn abort_is_acknowledged_after_the_write_completes() {
     let (_server, address, device) = serve(|_| {}).await;
     let mut me = Initiator::ready(address, "iqn.i", 1, "").await;
     device.hold();
     let itt = me.start(rw16(0x8a, 0, 8), &[1; 4096], 0, 4096).await;
     device.begun(1).await;
     me.task_management(TaskFunction::AbortTask, itt).await;
-    // A read passes; the abort does not.
+    // A read completes while the abort is still waiting.
     assert_eq!(me.read(8, 512).await, [0; 512]);
     device.release();
     assert_eq!(me.task_response().await, 0);
@@ -216,7 +218,7 @@ async fn removing_a_target_ends_its_sessions() {
     let (server, address, _) = serve(|_| {}).await;
     let mut me = Initiator::ready(address, "iqn.i", 1, "").await;
     server.remove_target(IQN);
-    let last = me.rest().await;
+    let last = me.recv_until_closed().await;
     assert_eq!(last.iter().map(|p| (opcode_of(&p.bhs), p.bhs[36])).collect::<Vec<_>>(), [(opcode::ASYNC_MESSAGE, 3)]);
     assert_eq!(Initiator::login(address, "iqn.i", 1, Some(IQN), "").await.err(), Some(Refused(0x0203)));
     server.add_target(IQN.into(), Arc::new(Held::new()), TargetAccess::default()).unwrap();
@@ -224,20 +226,20 @@ async fn removing_a_target_ends_its_sessions() {
 }
 
 #[tokio::test]
-async fn shutdown_asks_for_logout_and_lets_writes_finish() {
+async fn shutdown_requests_logout_and_lets_writes_finish() {
     let (server, address, device) = serve(|c| c.logout_grace = Duration::from_secs(30)).await;
-    let mut polite = Initiator::ready(address, "iqn.i", 1, "").await;
+    let mut initiator = Initiator::ready(address, "iqn.i", 1, "").await;
     device.hold();
-    let itt = polite.start(rw16(0x8a, 0, 8), &[1; 4096], 0, 4096).await;
+    let itt = initiator.start(rw16(0x8a, 0, 8), &[1; 4096], 0, 4096).await;
     device.begun(1).await;
     let down = tokio::spawn(async move { server.shutdown().await });
-    let pdu = polite.recv().await.unwrap();
+    let pdu = initiator.recv().await.unwrap();
     let message = AsyncMessage::decode(&pdu.bhs);
     assert_eq!((opcode_of(&pdu.bhs), message.event, message.parameter3), (opcode::ASYNC_MESSAGE, 1, 30));
-    polite.count(message.numbers.stat);
+    initiator.check_stat_sn(message.numbers.stat);
     device.release();
-    assert_eq!(polite.finish(itt, &[]).await.status, 0);
-    polite.logout().await;
+    assert_eq!(initiator.finish(itt, &[]).await.status, 0);
+    initiator.logout().await;
     down.await.unwrap();
     assert!(tokio::net::TcpStream::connect(address).await.is_err());
 }
@@ -256,36 +258,38 @@ async fn the_server_runs_and_stops_without_its_future_being_polled() {
 }
 
 #[tokio::test]
-async fn an_initiator_that_takes_nothing_does_not_hold_its_session() {
+async fn initiator_that_never_reads_is_disconnected() {
     let (server, address, _) = serve(|c| c.nop_interval = Duration::from_millis(300)).await;
     let mut stuck = Initiator::ready(address, "iqn.i", 1, "").await;
     for _ in 0..100 {
-        stuck.start(rw16(0x88, 0, 4096), &[], 2 << 20, 0).await; // 200 MiB that nobody reads
+        stuck.start(rw16(0x88, 0, 4096), &[], 2 << 20, 0).await; // 200 MiB that are never read
     }
     while !server.sessions(IQN).is_empty() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
-/// Uses a session without a pause until it has been asked whether it answers: from then on it has to.
-async fn used_to_answer(initiator: &mut Initiator) {
-    let begun = tokio::time::Instant::now();
-    while begun.elapsed() < Duration::from_millis(2100) {
+/// Keeps a session busy until it has responded to a liveness probe. From then on, the target
+/// requires a response to every probe.
+async fn pass_first_probe(initiator: &mut Initiator) {
+    let start = tokio::time::Instant::now();
+    while start.elapsed() < Duration::from_millis(2100) {
         initiator.write(0, &[9; 512]).await;
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     initiator.write(0, &[9; 512]).await;
 }
 
-/// What waited for memory on a path that went silent may have been done over another one since, and its blocks written anew.
+/// A write that waited for memory on a silent path may since have been retried on another path, and
+/// its blocks overwritten.
 #[tokio::test]
-async fn what_has_waited_begins_only_when_its_initiator_is_heard() {
+async fn queued_write_starts_only_after_its_initiator_responds_to_a_probe() {
     let settings = |c: &mut ServerConfig| (c.nop_interval, c.max_memory) = (Duration::from_secs(6), 1);
     let (_server, address, _) = serve(settings).await;
     let mut silent = Initiator::ready(address, "iqn.i", 1, "").await;
     let mut other = Initiator::ready(address, "iqn.i", 2, "").await;
-    other.answers_pings = true;
-    used_to_answer(&mut silent).await;
+    other.auto_reply_pings = true;
+    pass_first_probe(&mut silent).await;
     let read = silent.start(rw16(0x88, 0, 32_768), &[], 16 << 20, 0).await;
     let write = silent.start(rw16(0x8a, 0, 1), &[1; 512], 0, 512).await;
     // The silence starts when the target has read both commands, and the large read can delay that.
@@ -294,58 +298,59 @@ async fn what_has_waited_begins_only_when_its_initiator_is_heard() {
     }
     tokio::time::sleep(Duration::from_millis(2400)).await;
     other.write(0, &[2; 512]).await;
-    // What was on its way before that does not count.
+    // A PDU that was sent before the probe does not prove liveness.
     let cmd_sn = silent.cmd_sn;
     let nop = |itt, ttt| NopOut { immediate: true, lun: 0, itt, ttt, cmd_sn, exp_stat_sn: 0 }.encode();
     silent.send(nop(99, RESERVED_TAG), &[]).await;
-    // There is room as soon as the answer to the first command is taken.
-    let (mut done, mut asked) = (false, None);
-    while !done || asked.is_none() {
+    // Memory becomes available once the response to the first command has been read.
+    let (mut done, mut probe) = (false, None);
+    while !done || probe.is_none() {
         let pdu = silent.recv().await.unwrap();
         let itt = itt_of(&pdu.bhs);
-        assert_ne!(itt, write, "it has begun");
+        assert_ne!(itt, write, "the write started before the probe response");
         match itt {
-            RESERVED_TAG => asked = Some(NopIn::decode(&pdu.bhs).ttt),
+            RESERVED_TAG => probe = Some(NopIn::decode(&pdu.bhs).ttt),
             _ => done |= itt == read && DataIn::decode(&pdu.bhs).status.is_some(),
         }
     }
     for _ in 0..20 {
         assert_eq!(other.read(0, 512).await, [2; 512]);
     }
-    silent.send(nop(RESERVED_TAG, asked.unwrap()), &[]).await;
-    // A busy machine may have taken so long that it is asked once more.
-    silent.answers_pings = true;
+    silent.send(nop(RESERVED_TAG, probe.unwrap()), &[]).await;
+    // On a busy machine, the delay may cause a second probe.
+    silent.auto_reply_pings = true;
     while itt_of(&silent.recv().await.unwrap().bhs) != write {}
     assert_eq!(other.read(0, 512).await, [1; 512]);
 }
 
-/// It may have been on its way all the time, and its initiator may have come back another way.
+/// The command may have been in transit during the silence, while its initiator reconnected over
+/// another path.
 #[tokio::test]
-async fn what_comes_after_a_silence_begins_when_its_initiator_is_there() {
+async fn command_after_a_silence_starts_only_after_a_probe_response() {
     let (_server, address, device) = serve(|c| c.nop_interval = Duration::from_secs(6)).await;
     let mut late = Initiator::ready(address, "iqn.i", 1, "").await;
-    used_to_answer(&mut late).await;
+    pass_first_probe(&mut late).await;
     tokio::time::sleep(Duration::from_millis(2100)).await;
     device.hold();
     let write = late.start(rw16(0x8a, 0, 1), &[1; 512], 0, 512).await;
-    let asked = NopIn::decode(&late.recv().await.unwrap().bhs);
-    assert_eq!(asked.itt, RESERVED_TAG);
+    let probe = NopIn::decode(&late.recv().await.unwrap().bhs);
+    assert_eq!(probe.itt, RESERVED_TAG);
     let nop =
-        NopOut { immediate: true, lun: 0, itt: RESERVED_TAG, ttt: asked.ttt, cmd_sn: late.cmd_sn, exp_stat_sn: 0 };
+        NopOut { immediate: true, lun: 0, itt: RESERVED_TAG, ttt: probe.ttt, cmd_sn: late.cmd_sn, exp_stat_sn: 0 };
     late.send(nop.encode(), &[]).await;
     device.begun(1).await;
     device.release();
     assert_eq!(late.finish(write, &[]).await.status, 0);
-    // Nobody asks again while it is used.
+    // An active session is not probed again.
     late.write(0, &[2; 512]).await;
 }
 
 #[tokio::test]
-async fn shutdown_does_not_wait_for_initiators_that_stay() {
+async fn shutdown_does_not_wait_for_initiators_that_ignore_the_logout_request() {
     let (server, address, _) = serve(|c| c.logout_grace = Duration::from_millis(20)).await;
-    let mut stubborn = Initiator::ready(address, "iqn.i", 1, "").await;
+    let mut initiator = Initiator::ready(address, "iqn.i", 1, "").await;
     server.shutdown().await;
-    assert_eq!(stubborn.rest().await.len(), 1); // the message, then the end
+    assert_eq!(initiator.recv_until_closed().await.len(), 1); // the logout request, then the connection closes
 }
 
 #[tokio::test]
@@ -355,16 +360,16 @@ async fn silent_initiators_are_pinged_then_dropped() {
     let pdu = me.recv().await.unwrap();
     let ping = NopIn::decode(&pdu.bhs);
     assert_eq!((opcode_of(&pdu.bhs), ping.itt), (opcode::NOP_IN, RESERVED_TAG));
-    let answer =
+    let response =
         NopOut { immediate: true, lun: ping.lun, itt: RESERVED_TAG, ttt: ping.ttt, cmd_sn: me.cmd_sn, exp_stat_sn: 0 };
-    me.send(answer.encode(), &[]).await;
-    let again = NopIn::decode(&me.recv().await.unwrap().bhs); // answered, so there is another one
+    me.send(response.encode(), &[]).await;
+    let again = NopIn::decode(&me.recv().await.unwrap().bhs); // the response leads to another ping
     assert_ne!(again.ttt, ping.ttt);
-    assert!(me.rest().await.is_empty()); // not answered: the end
+    assert!(me.recv_until_closed().await.is_empty()); // no response, so the connection closes
 }
 
 #[tokio::test]
-async fn logins_that_never_end_are_cut() {
+async fn stalled_login_times_out() {
     let (_server, address, _) = serve(|c| c.login_timeout = Duration::from_millis(30)).await;
     let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
     let mut buf = [0; 8];
@@ -372,14 +377,14 @@ async fn logins_that_never_end_are_cut() {
 }
 
 #[tokio::test]
-async fn garbage_hurts_nobody_else() {
+async fn garbage_input_does_not_affect_other_sessions() {
     let (_server, address, _) = serve(|_| {}).await;
     let mut good = Initiator::ready(address, "iqn.good", 1, "").await;
     let mut random = Rng::new(12345);
     for round in 0..60u8 {
         let mut bytes = random.bytes(600);
         if round % 3 == 0 {
-            bytes[0] = 0x43; // a login request with a random rest
+            bytes[0] = 0x43; // a Login Request with random fields
             bytes[4..8].copy_from_slice(&[0, 0, 0, round]);
         }
         if round % 2 == 0 {
@@ -389,7 +394,7 @@ async fn garbage_hurts_nobody_else() {
             let mut bad = Initiator::ready(address, "iqn.bad", round, "").await;
             bytes[0] &= 0x47;
             bytes[4..7].fill(0);
-            bad.raw(&bytes).await;
+            bad.send_raw(&bytes).await;
         }
         good.write(u64::from(round), &[round; 512]).await;
         assert_eq!(good.read(u64::from(round), 512).await, [round; 512]);

@@ -1,4 +1,5 @@
-//! A server with two targets, and a good initiator that works on the first one while something happens to the second.
+//! A server with two targets. A well-behaved initiator runs I/O on the first while a test stresses
+//! the second.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,42 +15,42 @@ use crate::common::{Held, IQN, Initiator, serve};
 /// The target that bad initiators use.
 pub const OTHER: &str = "iqn.2026-01.test:other";
 
-/// Whatever happens is over by then.
+/// Timeout for a whole scenario.
 const LIMIT: Duration = Duration::from_secs(180);
 
-/// One test at a time: some look at the memory of the process.
-static ALONE: Mutex<()> = Mutex::const_new(());
+/// Runs the tests one at a time, because some measure the memory of the process.
+static SERIAL: Mutex<()> = Mutex::const_new(());
 
-pub struct World {
+pub struct Fixture {
     pub server: TargetServer<Held>,
     pub address: SocketAddr,
     pub other: Arc<Held>,
     rounds: watch::Receiver<u64>,
 }
 
-impl World {
-    /// Returns when the good initiator has done some more.
-    pub async fn good_goes_on(&self) {
+impl Fixture {
+    /// Waits until the well-behaved initiator has completed three more rounds.
+    pub async fn wait_for_progress(&self) {
         let mut rounds = self.rounds.clone();
-        let now = *rounds.borrow();
-        rounds.wait_for(|n| *n >= now + 3).await.expect("the good initiator is still there");
+        let start = *rounds.borrow();
+        rounds.wait_for(|n| *n >= start + 3).await.expect("the good initiator is still running");
     }
 
     /// Waits until the other target has no session left.
-    pub async fn others_gone(&self) {
+    pub async fn wait_for_other_sessions_to_end(&self) {
         while !self.server.sessions(OTHER).is_empty() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 }
 
-/// Connections that come at once.
-pub const CROWD: usize = 1000;
+/// Number of simultaneous connections in the load tests.
+pub const MANY_CONNECTIONS: usize = 1000;
 /// Both ends of every connection are in this process.
-const FILES: u64 = 2 * CROWD as u64 + 200;
+const FILES: u64 = 2 * MANY_CONNECTIONS as u64 + 200;
 
-/// Room for the files; what is in the way otherwise.
-pub fn make_room() -> Result<(), String> {
+/// Raises the open file limit to `FILES`, or returns the reason why it cannot.
+pub fn raise_file_limit() -> Result<(), String> {
     let mut limit = getrlimit(Resource::Nofile);
     if limit.current.is_none_or(|n| n >= FILES) {
         return Ok(());
@@ -68,7 +69,7 @@ pub fn resident() -> u64 {
     pages * 4096
 }
 
-/// Writes, reads back and compares until it is told to stop, then logs out.
+/// Writes, reads back and compares until `stop` is set, then logs out.
 async fn work(mut me: Initiator, mut stop: watch::Receiver<bool>, rounds: watch::Sender<u64>) {
     let mut n = 0u64;
     while !*stop.borrow_and_update() {
@@ -77,39 +78,39 @@ async fn work(mut me: Initiator, mut stop: watch::Receiver<bool>, rounds: watch:
         let lba = n * 37 % 60_000;
         let bytes: Vec<u8> = (0..len as u64).map(|i| (i * 7 + i / 512 + n) as u8).collect();
         me.write(lba, &bytes).await;
-        assert!(me.read(lba, len).await == bytes, "round {n}: not what was written");
+        assert!(me.read(lba, len).await == bytes, "round {n}: read differs from write");
         rounds.send_replace(n);
         tokio::task::yield_now().await;
     }
     me.logout().await;
 }
 
-/// Runs something beside a good initiator, which must not notice it.
-pub async fn beside(config: impl FnOnce(&mut ServerConfig), happening: impl AsyncFnOnce(&World)) {
-    let _alone = ALONE.lock().await;
+/// Runs `scenario` next to a well-behaved initiator, which must be unaffected.
+pub async fn beside(config: impl FnOnce(&mut ServerConfig), scenario: impl AsyncFnOnce(&Fixture)) {
+    let _serial = SERIAL.lock().await;
     let (server, address, _) = serve(config).await;
     let other = Arc::new(Held::new());
     server.add_target(OTHER.into(), other.clone(), TargetAccess::default()).expect("a second target");
     let keys = "HeaderDigest=CRC32C\nDataDigest=CRC32C\nInitialR2T=No\nImmediateData=Yes\n";
     let mut good = Initiator::ready(address, "iqn.good", 1, keys).await;
-    good.answers_pings = true;
+    good.auto_reply_pings = true;
     let before = server.sessions(IQN);
     let (stop, stopping) = watch::channel(false);
     let (done, rounds) = watch::channel(0);
     let mut working = tokio::spawn(work(good, stopping, done));
-    let world = World { server, address, other, rounds };
+    let fixture = Fixture { server, address, other, rounds };
     let all = async {
-        world.good_goes_on().await;
-        happening(&world).await;
-        world.good_goes_on().await;
-        assert_eq!(world.server.sessions(IQN), before, "the good initiator's session is another one");
+        fixture.wait_for_progress().await;
+        scenario(&fixture).await;
+        fixture.wait_for_progress().await;
+        assert_eq!(fixture.server.sessions(IQN), before, "the good initiator's session was replaced");
         stop.send_replace(true);
     };
     tokio::select! {
         biased;
         ended = &mut working => panic!("the good initiator ended early: {ended:?}"),
-        done = timeout(LIMIT, all) => done.expect("over in time"),
+        done = timeout(LIMIT, all) => done.expect("the scenario finishes in time"),
     }
-    timeout(LIMIT, working).await.expect("over in time").expect("the good initiator's last round");
-    world.server.shutdown().await;
+    timeout(LIMIT, working).await.expect("the good initiator stops in time").expect("the good initiator's last round");
+    fixture.server.shutdown().await;
 }

@@ -1,5 +1,5 @@
-//! A small initiator and a device that can be held, for tests over loopback TCP.
-// Each test file uses its part; in tests an unwrap is an assertion.
+//! A minimal initiator and a device that can block writes, for tests over loopback TCP.
+// Each test file uses only part of this module. In tests, an unwrap is an assertion.
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used)]
 
 use std::net::SocketAddr;
@@ -24,7 +24,7 @@ use tokio::sync::watch;
 pub const IQN: &str = "iqn.2026-01.test:one";
 pub const SIZE: u64 = 64 << 20;
 
-/// A memory device whose writes can be held back and made to fail.
+/// A memory device that can block writes and inject errors.
 pub struct Held {
     pub memory: MemoryDevice,
     pub attachments: Mutex<Option<Arc<Attachments>>>,
@@ -32,7 +32,7 @@ pub struct Held {
     started: watch::Sender<u64>,
     error: Mutex<Option<DeviceError>>,
     no_leader: AtomicBool,
-    unheard: AtomicBool,
+    not_ready: AtomicBool,
 }
 
 impl Held {
@@ -44,13 +44,13 @@ impl Held {
             started: watch::Sender::new(0),
             error: Mutex::new(None),
             no_leader: AtomicBool::new(false),
-            unheard: AtomicBool::new(false),
+            not_ready: AtomicBool::new(false),
         }
     }
 
-    /// Nothing has been heard of the volume, or something has.
-    pub fn set_unheard(&self, unheard: bool) {
-        self.unheard.store(unheard, Ordering::SeqCst);
+    /// Sets whether the device reports that it is not ready.
+    pub fn set_not_ready(&self, not_ready: bool) {
+        self.not_ready.store(not_ready, Ordering::SeqCst);
     }
 
     pub fn hold(&self) {
@@ -61,24 +61,24 @@ impl Held {
         self.open.send_replace(true);
     }
 
-    /// The next call fails.
+    /// Makes the next call fail with `error`.
     pub fn fail(&self, error: DeviceError) {
         *self.error.lock().unwrap() = Some(error);
     }
 
-    /// The next read or write asks no leader.
+    /// Makes the next read or write report no exchange with a leader.
     pub fn skip_leader(&self) {
         self.no_leader.store(true, Ordering::SeqCst);
     }
 
-    /// What a call tells of its time, as a volume does.
-    fn answered(&self, sent: Instant) {
+    /// Reports the call's timing, as a volume does.
+    fn report_exchange(&self, sent: Instant) {
         if !self.no_leader.swap(false, Ordering::SeqCst) {
             leader_answered(Exchange { sent, answered: Instant::now() });
         }
     }
 
-    /// Waits until so many writes have begun.
+    /// Waits until `n` writes in total have started.
     pub async fn begun(&self, n: u64) {
         self.started.subscribe().wait_for(|s| *s >= n).await.unwrap();
     }
@@ -98,14 +98,14 @@ impl BlockDevice for Held {
     }
 
     fn is_ready(&self) -> bool {
-        !self.unheard.load(Ordering::SeqCst)
+        !self.not_ready.load(Ordering::SeqCst)
     }
 
     async fn read(&self, offset: u64, len: u32) -> Result<Bytes, DeviceError> {
         self.check()?;
         let sent = Instant::now();
         let data = self.memory.read(offset, len).await;
-        self.answered(sent);
+        self.report_exchange(sent);
         data
     }
 
@@ -115,7 +115,7 @@ impl BlockDevice for Held {
         let sent = Instant::now();
         self.open.subscribe().wait_for(|open| *open).await.unwrap();
         let done = self.memory.write(offset, data, fua).await;
-        self.answered(sent);
+        self.report_exchange(sent);
         done
     }
 
@@ -157,7 +157,7 @@ impl BlockDevice for Held {
     }
 }
 
-/// A server on a free port with one target.
+/// Starts a server with one target on a free port.
 pub async fn serve(change: impl FnOnce(&mut ServerConfig)) -> (TargetServer<Held>, SocketAddr, Arc<Held>) {
     let mut config = ServerConfig::new(vec!["127.0.0.1:0".parse().unwrap()]);
     change(&mut config);
@@ -169,7 +169,7 @@ pub async fn serve(change: impl FnOnce(&mut ServerConfig)) -> (TargetServer<Held
     (server, address, device)
 }
 
-/// How a command ended.
+/// The result of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
     pub status: u8,
@@ -185,7 +185,7 @@ impl Outcome {
     }
 }
 
-/// A login that was refused.
+/// The status of a refused login.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Refused(pub u16);
 
@@ -197,8 +197,8 @@ pub struct Initiator {
     exp_stat_sn: u32,
     itt: u32,
     pub keys: Vec<(String, String)>,
-    /// Answers the target's pings by itself instead of handing them out.
-    pub answers_pings: bool,
+    /// Respond to the target's pings instead of returning them from `recv`.
+    pub auto_reply_pings: bool,
 }
 
 pub fn cdb(bytes: &[u8]) -> [u8; 16] {
@@ -214,7 +214,7 @@ pub fn rw16(op: u8, lba: u64, blocks: u32) -> [u8; 16] {
     c
 }
 
-fn who(name: &str, target: Option<&str>) -> String {
+fn identity_keys(name: &str, target: Option<&str>) -> String {
     let target = target.map_or("SessionType=Discovery".to_owned(), |t| format!("TargetName={t}"));
     format!("InitiatorName={name}\n{target}\n")
 }
@@ -229,9 +229,9 @@ impl Initiator {
         keys: &str,
     ) -> Result<Self, Refused> {
         let mut me = Self::connect(address).await;
-        let text = format!("{}MaxRecvDataSegmentLength=65536\n{keys}", who(name, target));
-        let pdu = me.ask(1, 3, isid, &text).await?;
-        me.enter(&pdu)
+        let text = format!("{}MaxRecvDataSegmentLength=65536\n{keys}", identity_keys(name, target));
+        let pdu = me.login_step(1, 3, isid, &text).await?;
+        me.enter_full_feature(&pdu)
     }
 
     /// Logs in by CHAP with SHA-256.
@@ -242,18 +242,18 @@ impl Initiator {
         (user, secret): (&str, &str),
     ) -> Result<Self, Refused> {
         let mut me = Self::connect(address).await;
-        me.ask(0, 1, 1, &format!("{}AuthMethod=CHAP,None\n", who(name, target))).await?;
-        let pdu = me.ask(0, 1, 1, "CHAP_A=7,5\n").await?;
+        me.login_step(0, 1, 1, &format!("{}AuthMethod=CHAP,None\n", identity_keys(name, target))).await?;
+        let pdu = me.login_step(0, 1, 1, "CHAP_A=7,5\n").await?;
         me.keys = ballast_target::iscsi::text::parse(&pdu.data).unwrap();
         assert_eq!(me.key("CHAP_A"), Some("7"));
         let id = [me.key("CHAP_I").unwrap().parse().unwrap()];
         let challenge = &me.key("CHAP_C").unwrap()[2..];
         let challenge = data_encoding::HEXLOWER.decode(challenge.as_bytes()).unwrap();
         let hash = Sha256::new().chain_update(id).chain_update(secret).chain_update(challenge).finalize();
-        let answer = data_encoding::HEXLOWER.encode(&hash);
-        me.ask(0, 1, 1, &format!("CHAP_N={user}\nCHAP_R=0x{answer}\n")).await?;
-        let pdu = me.ask(1, 3, 1, "").await?;
-        me.enter(&pdu)
+        let digest = data_encoding::HEXLOWER.encode(&hash);
+        me.login_step(0, 1, 1, &format!("CHAP_N={user}\nCHAP_R=0x{digest}\n")).await?;
+        let pdu = me.login_step(1, 3, 1, "").await?;
+        me.enter_full_feature(&pdu)
     }
 
     async fn connect(address: SocketAddr) -> Self {
@@ -265,12 +265,12 @@ impl Initiator {
             exp_stat_sn: 0,
             itt: 1,
             keys: Vec::new(),
-            answers_pings: false,
+            auto_reply_pings: false,
         }
     }
 
-    /// One login request of a stage and its answer.
-    async fn ask(&mut self, csg: u8, nsg: u8, isid: u8, text: &str) -> Result<Pdu, Refused> {
+    /// Sends one Login Request and returns its response.
+    async fn login_step(&mut self, csg: u8, nsg: u8, isid: u8, text: &str) -> Result<Pdu, Refused> {
         let request = LoginRequest {
             transit: true,
             more: false,
@@ -293,8 +293,8 @@ impl Initiator {
         }
     }
 
-    /// Takes over what the last login response agreed on.
-    fn enter(mut self, pdu: &Pdu) -> Result<Self, Refused> {
+    /// Applies the parameters from the final Login Response.
+    fn enter_full_feature(mut self, pdu: &Pdu) -> Result<Self, Refused> {
         let response = LoginResponse::decode(&pdu.bhs);
         assert!(response.transit && response.tsih != 0);
         self.exp_stat_sn = response.numbers.stat.wrapping_add(1);
@@ -305,12 +305,12 @@ impl Initiator {
         Ok(self)
     }
 
-    /// A session that is past its first unit attention.
+    /// Logs in and consumes the first unit attention.
     pub async fn ready(address: SocketAddr, name: &str, isid: u8, keys: &str) -> Self {
         Self::ready_at(address, name, isid, IQN, keys).await
     }
 
-    /// The same with another target.
+    /// Like `ready`, for the given target.
     pub async fn ready_at(address: SocketAddr, name: &str, isid: u8, target: &str, keys: &str) -> Self {
         let mut me = Self::login(address, name, isid, Some(target), keys).await.unwrap();
         assert_eq!(me.command(cdb(&[0]), &[], 0).await.code(), 0x2900);
@@ -321,19 +321,19 @@ impl Initiator {
         self.keys.iter().find(|k| k.0 == key).map(|k| k.1.as_str())
     }
 
-    pub async fn raw(&mut self, bytes: &[u8]) {
-        // The target may close at any time: what it then does not take does not matter.
+    pub async fn send_raw(&mut self, bytes: &[u8]) {
+        // The target may close at any time, so write errors are ignored.
         let _ = self.stream.write_all(bytes).await;
     }
 
-    /// Says that nothing more comes; answers can still be read.
-    pub async fn close_sending(&mut self) {
+    /// Closes the sending direction. Responses can still be read.
+    pub async fn shutdown_write(&mut self) {
         let _ = self.stream.shutdown().await;
     }
 
     pub async fn send(&mut self, bhs: Bhs, data: &[u8]) {
         let pdu = WirePdu::new(OutPdu::new(bhs, Bytes::copy_from_slice(data)), self.digests);
-        self.raw(&pdu.pieces().concat()).await;
+        self.send_raw(&pdu.pieces().concat()).await;
     }
 
     /// The next PDU; `None` when the target has closed.
@@ -342,10 +342,10 @@ impl Initiator {
             if let Some(pdu) = self.deframer.next_pdu().unwrap() {
                 assert!(pdu.data_ok);
                 let ping = NopIn::decode(&pdu.bhs);
-                if self.answers_pings && opcode_of(&pdu.bhs) == opcode::NOP_IN && ping.itt == RESERVED_TAG {
+                if self.auto_reply_pings && opcode_of(&pdu.bhs) == opcode::NOP_IN && ping.itt == RESERVED_TAG {
                     let (lun, itt, ttt) = (ping.lun, RESERVED_TAG, ping.ttt);
-                    let answer = NopOut { immediate: true, lun, itt, ttt, cmd_sn: self.cmd_sn, exp_stat_sn: 0 };
-                    self.send(answer.encode(), &[]).await;
+                    let response = NopOut { immediate: true, lun, itt, ttt, cmd_sn: self.cmd_sn, exp_stat_sn: 0 };
+                    self.send(response.encode(), &[]).await;
                     continue;
                 }
                 return Some(pdu);
@@ -359,8 +359,8 @@ impl Initiator {
         }
     }
 
-    /// Everything up to the end of the connection.
-    pub async fn rest(&mut self) -> Vec<Pdu> {
+    /// Receives all PDUs until the target closes the connection.
+    pub async fn recv_until_closed(&mut self) -> Vec<Pdu> {
         let mut all = Vec::new();
         while let Some(pdu) = self.recv().await {
             all.push(pdu);
@@ -373,8 +373,8 @@ impl Initiator {
         self.itt
     }
 
-    /// Sends a command; `data` goes with it as far as `pushed` bytes.
-    pub async fn start(&mut self, cdb: [u8; 16], data: &[u8], expected: u32, pushed: usize) -> u32 {
+    /// Sends a command with up to `immediate_len` bytes of `data` as immediate data. Returns its tag.
+    pub async fn start(&mut self, cdb: [u8; 16], data: &[u8], expected: u32, immediate_len: usize) -> u32 {
         let itt = self.new_itt();
         let write = !data.is_empty();
         let request = ScsiRequest {
@@ -391,21 +391,21 @@ impl Initiator {
             cdb,
         };
         self.cmd_sn += 1;
-        self.send(request.encode(), &data[..pushed.min(data.len())]).await;
+        self.send(request.encode(), &data[..immediate_len.min(data.len())]).await;
         itt
     }
 
-    /// Runs a command to its end, answering R2Ts in segments of 64 KiB.
+    /// Runs a command to completion, sending solicited data in segments of 64 KiB.
     pub async fn command(&mut self, cdb: [u8; 16], data: &[u8], expected: u32) -> Outcome {
         let itt = self.start(cdb, data, expected, 4096).await;
         self.finish(itt, data).await
     }
 
-    /// Who waits for an answer is there, and says so when asked.
+    /// Waits for a command to complete, responding to pings meanwhile.
     pub async fn finish(&mut self, itt: u32, data: &[u8]) -> Outcome {
-        let answers_pings = std::mem::replace(&mut self.answers_pings, true);
+        let auto_reply_pings = std::mem::replace(&mut self.auto_reply_pings, true);
         let outcome = self.outcome(itt, data).await;
-        self.answers_pings = answers_pings;
+        self.auto_reply_pings = auto_reply_pings;
         outcome
     }
 
@@ -420,7 +420,7 @@ impl Initiator {
                     assert_eq!(d.offset as usize, got.len());
                     got.extend_from_slice(&pdu.data);
                     if let Some(status) = d.status {
-                        self.count(d.numbers.stat);
+                        self.check_stat_sn(d.numbers.stat);
                         return Outcome { status, sense: Vec::new(), data: got, residual: d.residual };
                     }
                 }
@@ -443,7 +443,7 @@ impl Initiator {
                 }
                 opcode::SCSI_RESPONSE => {
                     let r = ScsiResponse::decode(&pdu.bhs);
-                    self.count(r.numbers.stat);
+                    self.check_stat_sn(r.numbers.stat);
                     let sense = pdu.data.get(2..).unwrap_or_default().to_vec();
                     return Outcome { status: r.status, sense, data: got, residual: r.residual };
                 }
@@ -452,8 +452,8 @@ impl Initiator {
         }
     }
 
-    /// StatSN has to count without gaps.
-    pub fn count(&mut self, stat_sn: u32) {
+    /// Asserts that StatSN has no gaps, and advances ExpStatSN.
+    pub fn check_stat_sn(&mut self, stat_sn: u32) {
         assert_eq!(stat_sn, self.exp_stat_sn);
         self.exp_stat_sn = stat_sn.wrapping_add(1);
     }
@@ -488,7 +488,7 @@ impl Initiator {
         let pdu = self.recv().await.expect("a task management response");
         assert_eq!(opcode_of(&pdu.bhs), opcode::TASK_RESPONSE);
         let response = TaskResponse::decode(&pdu.bhs);
-        self.count(response.numbers.stat);
+        self.check_stat_sn(response.numbers.stat);
         response.response
     }
 
@@ -502,14 +502,14 @@ impl Initiator {
             exp_stat_sn: self.exp_stat_sn,
         };
         self.send(request.encode(), &[]).await;
-        let rest = self.rest().await;
+        let rest = self.recv_until_closed().await;
         assert_eq!(rest.iter().map(|p| opcode_of(&p.bhs)).collect::<Vec<_>>(), [opcode::LOGOUT_RESPONSE]);
     }
 
     /// SendTargets in a discovery session.
     pub async fn targets(&mut self, which: &str) -> Vec<(String, String)> {
         let (mut all, mut ttt) = (Vec::new(), RESERVED_TAG);
-        let mut question = format!("SendTargets={which}\0");
+        let mut query = format!("SendTargets={which}\0");
         loop {
             let itt = 0x555;
             let request = TextRequest {
@@ -522,10 +522,10 @@ impl Initiator {
                 cmd_sn: self.cmd_sn,
                 exp_stat_sn: self.exp_stat_sn,
             };
-            self.send(request.encode(), std::mem::take(&mut question).as_bytes()).await;
+            self.send(request.encode(), std::mem::take(&mut query).as_bytes()).await;
             let pdu = self.recv().await.expect("a text response");
             let response = TextResponse::decode(&pdu.bhs);
-            self.count(response.numbers.stat);
+            self.check_stat_sn(response.numbers.stat);
             all.extend_from_slice(&pdu.data);
             if response.last {
                 break;

@@ -1,17 +1,17 @@
-//! Commands: CDBs of the table bent, and any sixteen bytes, through admission and onto the device.
+//! Fuzzes admission and execution with mutated CDBs from the command table, and with random CDBs.
 
 use ballast_target::scsi::opcodes::{OPERATIONS, decode};
 use ballast_target::scsi::{Attention, Command, Completion, Status, UnitState};
 use ballast_test_support::Rng;
 use bytes::Bytes;
 
-use crate::random::{Fuzz as _, Tally};
+use crate::random::{Coverage, Fuzz as _};
 use crate::rig;
 
 /// Blocks of the device: 1 MiB, so that small numbers reach its end.
 pub const BLOCKS: u64 = 2048;
 
-/// A CDB that is likely to be understood: known codes, small numbers.
+/// Generates a CDB that is likely to decode: a known opcode and small field values.
 pub fn any(rng: &mut Rng) -> [u8; 16] {
     let mut cdb = [0; 16];
     let operation = rng.pick(OPERATIONS);
@@ -21,7 +21,7 @@ pub fn any(rng: &mut Rng) -> [u8; 16] {
             1..4 => rng.below(9) as u8,
             _ => 0,
         };
-        // Bits that are not evaluated are mostly left alone; some of them are checked to be zero.
+        // Usually clear the bits that are not evaluated, because some of them must be zero.
         if rng.percent(90) {
             *byte &= operation.usage.get(at).copied().unwrap_or(0);
         }
@@ -33,14 +33,14 @@ pub fn any(rng: &mut Rng) -> [u8; 16] {
     cdb
 }
 
-/// Data-Out of so many bytes, as this command might get it.
+/// Generates `len` bytes of plausible Data-Out for `command`.
 pub fn data_for(rng: &mut Rng, command: &Command, len: usize) -> Bytes {
     let mut data = vec![if rng.percent(50) { 0 } else { rng.byte() }; len];
     match command {
         Command::Unmap { .. } if len >= 8 => {
-            let (said, all) = ((len - 8) as u16, len as u16);
-            data[..2].copy_from_slice(&all.to_be_bytes());
-            data[2..4].copy_from_slice(&said.to_be_bytes());
+            let (descriptors_len, list_len) = ((len - 8) as u16, len as u16);
+            data[..2].copy_from_slice(&list_len.to_be_bytes());
+            data[2..4].copy_from_slice(&descriptors_len.to_be_bytes());
             data[4..].fill(0);
             for descriptor in data[8..].chunks_exact_mut(16) {
                 descriptor[6..8].copy_from_slice(&(rng.below(BLOCKS + 8) as u16).to_be_bytes());
@@ -57,7 +57,7 @@ pub fn data_for(rng: &mut Rng, command: &Command, len: usize) -> Bytes {
     Bytes::from(data)
 }
 
-/// What came back fits together and fits into what was admitted.
+/// Asserts that a completion is consistent and within the memory admitted for the command.
 pub fn check(command: &Command, done: &Completion) {
     assert_eq!(done.sense.is_some(), done.status == Status::CheckCondition, "{command:?}: {done:?}");
     assert!(done.data.is_empty() || done.status == Status::Good, "{command:?}: {done:?}");
@@ -67,7 +67,7 @@ pub fn check(command: &Command, done: &Completion) {
     }
 }
 
-pub fn run(rng: &mut Rng, tally: &mut Tally) {
+pub fn run(rng: &mut Rng, coverage: &mut Coverage) {
     let unit = rig::unit(BLOCKS, rng.percent(10));
     let mut nexus = rig::nexus();
     let mut pages: Option<Bytes> = None;
@@ -82,7 +82,7 @@ pub fn run(rng: &mut Rng, tally: &mut Tally) {
         if rng.percent(5) {
             nexus.attention(*rng.pick(&[Attention::Reset, Attention::NexusLoss, Attention::CommandsCleared]));
         }
-        // A unit that was smaller when the command came in than it is when the command runs.
+        // Sometimes the unit grows between admission and execution.
         let blocks = if rng.percent(5) { rng.below(BLOCKS + 1) } else { BLOCKS };
         let state = UnitState { blocks, read_only: unit.state().read_only };
         let decoded = decode(&cdb).is_ok();
@@ -90,7 +90,7 @@ pub fn run(rng: &mut Rng, tally: &mut Tally) {
             Ok(command) => command,
             Err(sense) => {
                 assert!(sense.descriptors().len() >= 8);
-                tally.count(if decoded { "cdb: not admitted" } else { "cdb: not decoded" });
+                coverage.count(if decoded { "cdb: not admitted" } else { "cdb: not decoded" });
                 continue;
             }
         };
@@ -101,7 +101,7 @@ pub fn run(rng: &mut Rng, tally: &mut Tally) {
             None => rng.index(most + 1),
         };
         let mut data = data_for(rng, &command, len);
-        // Mode pages go back as they were told, bent a little.
+        // Send back the pages from MODE SENSE, sometimes mutated.
         if let (Command::ModeSelect { form, .. }, Some(pages)) = (&command, &pages) {
             let mut list = pages.to_vec();
             if rng.percent(50) {
@@ -115,7 +115,7 @@ pub fn run(rng: &mut Rng, tally: &mut Tally) {
         if matches!(command, Command::ModeSense { .. }) && done.status == Status::Good {
             pages = Some(done.data.clone());
         }
-        tally.count(match done.status {
+        coverage.count(match done.status {
             Status::Good => "cdb: good",
             Status::CheckCondition => "cdb: check condition",
             _ => "cdb: another status",

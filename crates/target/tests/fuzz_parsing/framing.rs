@@ -1,4 +1,4 @@
-//! Byte streams through the deframer: whole, cut anywhere, with lies about lengths and with damaged digests.
+//! Fuzzes the deframer with streams that are intact, truncated, or have corrupt lengths or digests.
 
 use ballast_target::iscsi::digest::{Digests, crc32c, crc32c_padded};
 use ballast_target::iscsi::framing::{Deframer, FrameError};
@@ -6,12 +6,12 @@ use ballast_target::iscsi::pdu::{BHS_LEN, Pdu, data_len, padding};
 use ballast_test_support::Rng;
 use bytes::{BufMut, Bytes};
 
-use crate::random::{Fuzz as _, Tally};
+use crate::random::{Coverage, Fuzz as _};
 
 /// MaxRecvDataSegmentLength of the full feature phase.
 pub const LIMIT: usize = 256 * 1024;
 
-/// A PDU as an initiator sends it: its lengths are those of its parts.
+/// Serializes a PDU as an initiator would, with correct length fields.
 pub fn wire(pdu: &Pdu, digests: Digests) -> Vec<u8> {
     let mut out = pdu.bhs.to_vec();
     out[4] = (pdu.ahs.len() / 4) as u8;
@@ -34,7 +34,7 @@ pub fn digests(rng: &mut Rng) -> Digests {
     Digests { header: rng.percent(50), data: rng.percent(50) }
 }
 
-/// Feeds bytes in pieces of any size and takes what comes out.
+/// Feeds `bytes` in chunks of a random size and passes each PDU to `take`.
 pub fn deframe(
     rng: &mut Rng,
     deframer: &mut Deframer,
@@ -44,8 +44,8 @@ pub fn deframe(
     let step = *rng.pick(&[1, 7, 48, 1000, 5000, 70_000, 1 << 20]);
     while !bytes.is_empty() {
         let mut space = deframer.space();
-        assert!(space.remaining_mut() > 0, "no room to read into");
-        // A small step only for the beginning: what is interesting is where PDUs are cut.
+        assert!(space.remaining_mut() > 0, "no buffer space to read into");
+        // Use small steps only for short inputs; the splits within a PDU are what matters.
         let step = if bytes.len() > 20_000 { step.max(5000) } else { step };
         let n = bytes.len().min(step).min(space.remaining_mut());
         space.put_slice(&bytes[..n]);
@@ -74,7 +74,7 @@ fn any_pdu(rng: &mut Rng) -> Pdu {
     Pdu { bhs, ahs: Bytes::from(rng.noise(ahs)), data, data_ok: rng.percent(98) }
 }
 
-pub fn run(rng: &mut Rng, tally: &mut Tally) {
+pub fn run(rng: &mut Rng, coverage: &mut Coverage) {
     let digests = digests(rng);
     let limit = *rng.pick(&[512, 8192, LIMIT, LIMIT]);
     let mut deframer = Deframer::new(limit);
@@ -84,11 +84,11 @@ pub fn run(rng: &mut Rng, tally: &mut Tally) {
     let damaged = rng.percent(60);
     if damaged {
         match rng.below(4) {
-            // Lies about lengths: of the first header, or wherever it hits.
+            // Corrupt a length in the first header, corrupt random bytes, or truncate.
             0 => bytes[4] = rng.byte(),
             1 => {
-                let lie = rng.edge().to_be_bytes();
-                bytes[5..8].copy_from_slice(&lie[1..]);
+                let length = rng.edge().to_be_bytes();
+                bytes[5..8].copy_from_slice(&length[1..]);
             }
             2 => rng.damage(&mut bytes),
             _ => bytes.truncate(rng.index(bytes.len())),
@@ -100,13 +100,13 @@ pub fn run(rng: &mut Rng, tally: &mut Tally) {
     assert!(used <= bytes.len(), "{used} bytes out of {}", bytes.len());
     assert!(got.iter().all(|p| p.data.len() <= limit && p.ahs.len() <= 512 && p.data.len() == data_len(&p.bhs)));
     if got.iter().any(|p| !p.data_ok) {
-        tally.count("framing: bad data digest");
+        coverage.count("framing: bad data digest");
     }
     match end {
-        Err(FrameError::HeaderDigest) => tally.count("framing: bad header digest"),
-        Err(FrameError::TooLong { .. }) => tally.count("framing: too long"),
-        Err(FrameError::AhsTooLong(_)) => tally.count("framing: additional headers too long"),
-        Ok(()) => tally.count("framing: whole PDUs"),
+        Err(FrameError::HeaderDigest) => coverage.count("framing: bad header digest"),
+        Err(FrameError::TooLong { .. }) => coverage.count("framing: too long"),
+        Err(FrameError::AhsTooLong(_)) => coverage.count("framing: additional headers too long"),
+        Ok(()) => coverage.count("framing: whole PDUs"),
     }
     if !damaged {
         let fit = sent.iter().take_while(|p| p.data.len() <= limit).count();

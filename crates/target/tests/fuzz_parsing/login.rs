@@ -1,4 +1,4 @@
-//! Logins that nobody would make: keys in odd places, stages in odd orders, texts in pieces, wrong and right secrets.
+//! Fuzzes login with misplaced keys, stages out of order, continued texts, and right and wrong secrets.
 
 use std::sync::Arc;
 
@@ -13,14 +13,14 @@ use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
 
-use crate::random::{Fuzz as _, Tally};
+use crate::random::{Coverage, Fuzz as _};
 
-const OPEN: &str = "iqn.2026-01.test:open";
-const GUARDED: &str = "iqn.2026-01.test:guarded";
+const OPEN_TARGET: &str = "iqn.2026-01.test:open";
+const CHAP_TARGET: &str = "iqn.2026-01.test:guarded";
 const SECRET: &str = "initiator-secret";
 const CHALLENGE: Challenge = Challenge { id: 9, bytes: [0x3c; 32] };
 
-/// Requests that one login may take, with room: the machine has its own, lower limit.
+/// Upper bound on the requests of one login. The state machine's own limit is lower.
 const MAX_REQUESTS: usize = 100;
 
 const KEYS: [&str; 29] = [
@@ -89,18 +89,18 @@ struct Targets;
 impl Directory for Targets {
     fn access(&self, _: &str, target: Option<&str>) -> Result<Access, LoginStatus> {
         match target {
-            None | Some(OPEN) => Ok(Access::Open),
-            Some(GUARDED) => {
-                let user = Credentials::new("user", SECRET).expect("a good secret");
-                let own = Credentials::new("target", "the-target-secret").expect("a good secret");
-                Ok(Access::Chap(Arc::new(ChapAccount::new(user, Some(own)).expect("two secrets"))))
+            None | Some(OPEN_TARGET) => Ok(Access::Open),
+            Some(CHAP_TARGET) => {
+                let user = Credentials::new("user", SECRET).expect("a valid secret");
+                let own = Credentials::new("target", "the-target-secret").expect("a valid secret");
+                Ok(Access::Chap(Arc::new(ChapAccount::new(user, Some(own)).expect("different secrets"))))
             }
             Some(_) => Err(LoginStatus::NotFound),
         }
     }
 }
 
-fn right_response() -> String {
+fn valid_chap_response() -> String {
     let hash = Sha256::new().chain_update([CHALLENGE.id]).chain_update(SECRET).chain_update(CHALLENGE.bytes);
     format!("CHAP_R=0x{}", HEXLOWER.encode(&hash.finalize()))
 }
@@ -123,31 +123,31 @@ fn any_pair(rng: &mut Rng, out: &mut Vec<u8>) {
     }
 }
 
-/// A text that may well be a good one; without `wild` it is what CHAP wants next.
-fn any_text(rng: &mut Rng, round: usize, csg: u8, wild: bool) -> Vec<u8> {
+/// Generates a plausible login text. Unless `mutate` is set, it has the keys that CHAP expects next.
+fn any_text(rng: &mut Rng, round: usize, csg: u8, mutate: bool) -> Vec<u8> {
     let (mut out, first) = (Vec::new(), round == 0);
     if first && rng.percent(95) {
         text::put(&mut out, "InitiatorName", "iqn.2026-01.test:i");
         match rng.below(10) {
             0 => text::put(&mut out, "SessionType", "Discovery"),
-            1..6 => text::put(&mut out, "TargetName", GUARDED),
+            1..6 => text::put(&mut out, "TargetName", CHAP_TARGET),
             6 => text::put(&mut out, "TargetName", "iqn.2026-01.test:none"),
-            _ => text::put(&mut out, "TargetName", OPEN),
+            _ => text::put(&mut out, "TargetName", OPEN_TARGET),
         }
     }
-    if csg == 0 && rng.percent(if wild { 90 } else { 100 }) {
-        match if wild { rng.below(4) } else { round as u64 } {
+    if csg == 0 && rng.percent(if mutate { 90 } else { 100 }) {
+        match if mutate { rng.below(4) } else { round as u64 } {
             0 => text::put(&mut out, "AuthMethod", "CHAP,None"),
             1 => text::put(&mut out, "CHAP_A", "7,5"),
             2 => {
                 text::put(&mut out, "CHAP_N", "user");
-                out.extend(right_response().into_bytes());
+                out.extend(valid_chap_response().into_bytes());
                 out.push(0);
             }
             _ => text::put(&mut out, "CHAP_A", "8"),
         }
     }
-    let more = if rng.percent(3) { 300 } else { rng.below(if wild { 4 } else { 2 }) };
+    let more = if rng.percent(3) { 300 } else { rng.below(if mutate { 4 } else { 2 }) };
     for _ in 0..more {
         any_pair(rng, &mut out);
     }
@@ -159,7 +159,7 @@ fn any_text(rng: &mut Rng, round: usize, csg: u8, wild: bool) -> Vec<u8> {
 
 fn check_reply(reply: &OutPdu, request: &LoginRequest) -> LoginResponse {
     assert_eq!(opcode_of(&reply.bhs), opcode::LOGIN_RESPONSE);
-    assert!(reply.data.len() <= 8192, "an answer of {} bytes", reply.data.len());
+    assert!(reply.data.len() <= 8192, "a response of {} bytes", reply.data.len());
     let response = LoginResponse::decode(&reply.bhs);
     assert_eq!(response.itt, request.itt);
     response
@@ -173,11 +173,11 @@ fn check_params(p: &Params, offer: &Offer) {
     assert!(p.time2wait <= 3600 && p.time2retain <= 3600, "{p:?}");
 }
 
-/// A login from its first request to its end.
-pub fn run(rng: &mut Rng, tally: &mut Tally) {
+/// Runs one login to its end.
+pub fn run(rng: &mut Rng, coverage: &mut Coverage) {
     let offer = Offer::default();
     let mut machine = LoginMachine::new(offer.clone(), 77, CHALLENGE);
-    let (wild, first_stage) = (rng.percent(50), u8::from(rng.percent(30)));
+    let (mutate, first_stage) = (rng.percent(50), u8::from(rng.percent(30)));
     let mut request = LoginRequest {
         transit: true,
         more: false,
@@ -192,40 +192,40 @@ pub fn run(rng: &mut Rng, tally: &mut Tally) {
         cmd_sn: rng.edge(),
         exp_stat_sn: rng.edge(),
     };
-    let mut shown = false;
+    let mut sent_secret = false;
     for round in 0.. {
-        assert!(round < MAX_REQUESTS, "a login without an end");
-        request.more = wild && rng.percent(if round > 0 { 60 } else { 5 });
+        assert!(round < MAX_REQUESTS, "the login does not end");
+        request.more = mutate && rng.percent(if round > 0 { 60 } else { 5 });
         request.transit = !request.more && rng.percent(80);
-        let data = any_text(rng, round, request.csg, wild);
-        // Hexadecimal digits may be of either case, and damage changes the case now and then.
-        let said = String::from_utf8_lossy(&data).to_lowercase();
-        shown |= said.contains(&right_response().to_lowercase());
+        let data = any_text(rng, round, request.csg, mutate);
+        // Hexadecimal digits may be in either case, and a mutation sometimes changes the case.
+        let lowercase = String::from_utf8_lossy(&data).to_lowercase();
+        sent_secret |= lowercase.contains(&valid_chap_response().to_lowercase());
         let mut pdu = Pdu { bhs: request.encode(), ahs: Bytes::new(), data: Bytes::from(data), data_ok: true };
-        if wild && rng.percent(10) {
+        if mutate && rng.percent(10) {
             rng.damage(&mut pdu.bhs);
         }
         let seen = LoginRequest::decode(&pdu.bhs);
         match machine.on_pdu(&pdu, &Targets) {
             LoginStep::Drop => {
                 assert!(round == 0 && opcode_of(&pdu.bhs) != opcode::LOGIN_REQUEST);
-                return tally.count("login: not a login");
+                return coverage.count("login: not a login");
             }
             LoginStep::Fail(reply, status) => {
                 assert_eq!(LoginResponse::decode(&reply.bhs).status, status.code());
-                return tally.count("login: refused");
+                return coverage.count("login: refused");
             }
             LoginStep::Done(reply, outcome) => {
                 let response = check_reply(&reply, &seen);
                 assert!(response.transit && response.nsg == 3 && response.status == 0 && response.tsih == 77);
                 check_params(&outcome.params, &offer);
-                assert!(outcome.target.as_deref().is_none_or(|t| t == OPEN || t == GUARDED));
-                if outcome.target.as_deref() == Some(GUARDED) {
-                    assert!(shown, "let in without the secret");
-                    tally.count("login: full feature phase by CHAP");
+                assert!(outcome.target.as_deref().is_none_or(|t| t == OPEN_TARGET || t == CHAP_TARGET));
+                if outcome.target.as_deref() == Some(CHAP_TARGET) {
+                    assert!(sent_secret, "logged in without the secret");
+                    coverage.count("login: full feature phase by CHAP");
                 }
                 assert_eq!(check_reply(&machine.refuse(LoginStatus::OutOfResources), &seen).status, 0x0302);
-                return tally.count("login: full feature phase");
+                return coverage.count("login: full feature phase");
             }
             LoginStep::Continue(reply) => {
                 let response = check_reply(&reply, &seen);
@@ -238,12 +238,12 @@ pub fn run(rng: &mut Rng, tally: &mut Tally) {
     }
 }
 
-/// Texts alone, and every key with every value.
-pub fn run_text(rng: &mut Rng, tally: &mut Tally) {
+/// Fuzzes text parsing and key negotiation on their own.
+pub fn run_text(rng: &mut Rng, coverage: &mut Coverage) {
     let (round, stage) = (rng.index(4), rng.below(2) as u8);
     let bytes = any_text(rng, round, stage, true);
-    let Ok(pairs) = text::parse(&bytes) else { return tally.count("text: refused") };
-    tally.count("text: pairs");
+    let Ok(pairs) = text::parse(&bytes) else { return coverage.count("text: refused") };
+    coverage.count("text: pairs");
     assert!(pairs.len() <= 256);
     let (mut params, mut again) = (Params::default(), Vec::new());
     for (key, value) in &pairs {

@@ -1,14 +1,16 @@
-//! Bad input through the layers that do no I/O: framing, login, text, commands, the session.
+//! Fuzzes the layers without I/O: framing, login, text, commands and the session.
 //!
-//! A case is a small story that one seed decides: PDUs or CDBs made as they should be, then bent. Whatever comes, nothing may
-//! panic, every accepted request is answered exactly once or its session ends, and what is kept in memory stays bounded.
-//! Case `i` has the seed `BALLAST_FUZZ_SEED + i`, so that a case which failed can be run alone. The long form:
+//! Each case is a short scenario derived from one seed. It generates valid PDUs or CDBs and then
+//! mutates them. For any input, nothing may panic, every accepted request must get exactly one
+//! response unless its session ends, and memory use must stay bounded.
+//!
+//! Case `i` has the seed `BALLAST_FUZZ_SEED + i`, so a failed case can be run alone:
 //!
 //! ```text
 //! BALLAST_FUZZ_CASES=10000000 cargo test --release -p ballast-target --test fuzz_parsing -- --nocapture
-//! BALLAST_FUZZ_CASES=1 BALLAST_FUZZ_SEED=4711 cargo test --release -p ballast-target --test fuzz_parsing   # one case again
+//! BALLAST_FUZZ_CASES=1 BALLAST_FUZZ_SEED=4711 cargo test --release -p ballast-target --test fuzz_parsing   # rerun one case
 //! ```
-//! Arithmetic that wraps silently in a release build is found with `CARGO_PROFILE_RELEASE_OVERFLOW_CHECKS=true` before it.
+//! Set `CARGO_PROFILE_RELEASE_OVERFLOW_CHECKS=true` to detect arithmetic overflow in a release build.
 #![allow(unreachable_pub)]
 
 mod cdb;
@@ -23,12 +25,13 @@ mod session;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use random::Tally;
+use random::Coverage;
 
 const CASES: u64 = 200_000;
 /// Cases that a thread takes at a time.
 const CHUNK: u64 = 256;
-/// What resident memory may grow by after the first tenth: freed memory that the allocator keeps, in two or more arenas.
+/// Allowed growth of resident memory after the first tenth of the cases. The allocator retains
+/// freed memory in two or more arenas.
 const GROWTH: u64 = 32 << 20;
 
 fn setting(name: &str) -> Option<u64> {
@@ -42,7 +45,7 @@ fn resident() -> u64 {
     pages * 4096
 }
 
-/// Says which case it was when it ends by a panic.
+/// Prints the seed if the case panics.
 struct Case(u64);
 
 impl Drop for Case {
@@ -53,38 +56,38 @@ impl Drop for Case {
     }
 }
 
-fn run_case(seed: u64, tally: &mut Tally) {
+fn run_case(seed: u64, coverage: &mut Coverage) {
     let case = Case(seed);
     let rng = &mut random::for_case(seed);
     match rng.below(10) {
-        0 => framing::run(rng, tally),
-        1 => login::run_text(rng, tally),
-        2 => login::run(rng, tally),
-        3 | 4 => cdb::run(rng, tally),
-        _ => session::run(rng, tally),
+        0 => framing::run(rng, coverage),
+        1 => login::run_text(rng, coverage),
+        2 => login::run(rng, coverage),
+        3 | 4 => cdb::run(rng, coverage),
+        _ => session::run(rng, coverage),
     }
     drop(case);
 }
 
-/// Runs cases `from..to` on all processors.
-fn run_cases(first_seed: u64, cases: std::ops::Range<u64>) -> Tally {
+/// Runs `cases` on all processors.
+fn run_cases(first_seed: u64, cases: std::ops::Range<u64>) -> Coverage {
     let next = AtomicU64::new(cases.start);
     let work = || {
-        let mut tally = Tally::default();
+        let mut coverage = Coverage::default();
         loop {
             let from = next.fetch_add(CHUNK, Ordering::Relaxed);
             if from >= cases.end {
-                return tally;
+                return coverage;
             }
             for i in from..cases.end.min(from + CHUNK) {
-                run_case(first_seed.wrapping_add(i), &mut tally);
+                run_case(first_seed.wrapping_add(i), &mut coverage);
             }
         }
     };
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
         let all: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
-        let mut sum = Tally::default();
+        let mut sum = Coverage::default();
         for thread in all {
             sum.add(thread.join().expect("no case may panic"));
         }
@@ -93,20 +96,20 @@ fn run_cases(first_seed: u64, cases: std::ops::Range<u64>) -> Tally {
 }
 
 #[test]
-fn no_input_makes_the_target_panic_or_forget_an_answer_or_grow() {
+fn fuzzed_input_causes_no_panic_lost_response_or_memory_growth() {
     let seed = setting("BALLAST_FUZZ_SEED").unwrap_or(1);
     let cases = setting("BALLAST_FUZZ_CASES").unwrap_or(CASES);
     println!("{cases} cases from BALLAST_FUZZ_SEED={seed}");
-    let begun = Instant::now();
-    let mut tally = run_cases(seed, 0..cases / 10);
+    let start = Instant::now();
+    let mut coverage = run_cases(seed, 0..cases / 10);
     let early = resident();
-    tally.add(run_cases(seed, cases / 10..cases));
+    coverage.add(run_cases(seed, cases / 10..cases));
     let late = resident();
-    println!("{:.1?}; resident after a tenth {} KiB, in the end {} KiB", begun.elapsed(), early >> 10, late >> 10);
-    println!("{tally}");
+    println!("{:.1?}; resident after a tenth {} KiB, in the end {} KiB", start.elapsed(), early >> 10, late >> 10);
+    println!("{coverage}");
     assert!(cases < 1000 || late <= early + GROWTH, "memory grew from {early} to {late} bytes");
     if cases >= 10_000 {
-        tally.assert_reached(&[
+        coverage.assert_reached(&[
             "framing: whole PDUs",
             "framing: bad header digest",
             "framing: bad data digest",
@@ -117,7 +120,7 @@ fn no_input_makes_the_target_panic_or_forget_an_answer_or_grow() {
             "text: pairs",
             "cdb: good",
             "cdb: check condition",
-            "session: answered",
+            "session: command completed",
             "session: solicited write",
             "session: broken write",
             "session: aborted before it ran",
@@ -126,8 +129,8 @@ fn no_input_makes_the_target_panic_or_forget_an_answer_or_grow() {
             "session: rejected",
             "session: ended by an error",
             "session: logged out",
-            "session: all answered in the end",
-            "session: text answered",
+            "session: drained",
+            "session: text response",
         ]);
     }
 }

@@ -1,4 +1,4 @@
-//! PDUs for a session: as the model says they should be, then, when the story is a wild one, bent.
+//! Generates PDUs for a session: valid according to the model, and then optionally mutated.
 
 use ballast_target::iscsi::keys::Params;
 use ballast_target::iscsi::pdu::*;
@@ -18,23 +18,23 @@ pub fn zeroes(len: usize) -> Bytes {
     Bytes::from_static(&ZEROES[..len.min(ZEROES.len())])
 }
 
-/// Who makes the PDUs of one story.
-pub struct Maker {
+/// Generates the PDUs of one scenario.
+pub struct PduGenerator {
     pub params: Params,
-    /// Percentage of PDUs that are bent.
-    pub wild: u64,
-    /// Commands for a big unit, whose data is only counted.
+    /// Percentage of PDUs that are mutated.
+    pub mutation_percent: u64,
+    /// Generate commands for a large unit, whose data is counted but not stored.
     pub big: bool,
     pub itt: u32,
 }
 
-impl Maker {
-    pub fn new(params: Params, wild: u64, big: bool, itt: u32) -> Self {
-        Self { params, wild, big, itt }
+impl PduGenerator {
+    pub fn new(params: Params, mutation_percent: u64, big: bool, itt: u32) -> Self {
+        Self { params, mutation_percent, big, itt }
     }
 
-    fn bend(&self, rng: &mut Rng) -> bool {
-        rng.percent(self.wild)
+    fn should_mutate(&self, rng: &mut Rng) -> bool {
+        rng.percent(self.mutation_percent)
     }
 
     fn new_itt(&mut self, rng: &mut Rng, model: &Model) -> u32 {
@@ -42,17 +42,17 @@ impl Maker {
         if self.itt == RESERVED_TAG {
             self.itt = 0;
         }
-        if self.bend(rng) { self.some_itt(rng, model) } else { self.itt }
+        if self.should_mutate(rng) { self.some_itt(rng, model) } else { self.itt }
     }
 
-    /// A tag that is in use, if there is one.
+    /// Picks a tag that is in use, or sometimes an arbitrary tag.
     fn some_itt(&self, rng: &mut Rng, model: &Model) -> u32 {
         let at = rng.index(model.tasks.len() + 1);
         model.tasks.keys().nth(at).copied().unwrap_or_else(|| rng.edge())
     }
 
     fn cmd_sn(&self, rng: &mut Rng, model: &Model) -> u32 {
-        if rng.percent(self.wild / 4) {
+        if rng.percent(self.mutation_percent / 4) {
             let near = (rng.below(300) as u32).wrapping_sub(150);
             return if rng.percent(50) { model.exp_cmd_sn.wrapping_add(near) } else { rng.edge() };
         }
@@ -60,10 +60,10 @@ impl Maker {
     }
 
     fn lun(&self, rng: &mut Rng) -> u64 {
-        if self.bend(rng) { *rng.pick(&[1 << 48, 0x4000 << 48, 0x4001 << 48, u64::MAX]) } else { 0 }
+        if self.should_mutate(rng) { *rng.pick(&[1 << 48, 0x4000 << 48, 0x4001 << 48, u64::MAX]) } else { 0 }
     }
 
-    /// Any of the requests, with the weights of a busy initiator.
+    /// Generates any request, with the mix of a busy initiator.
     pub fn any(&mut self, rng: &mut Rng, model: &Model) -> Pdu {
         let pdu = match rng.below(100) {
             0..50 => self.command(rng, model),
@@ -72,7 +72,7 @@ impl Maker {
             86..91 => self.nop(rng, model),
             91..97 => self.text(rng, model),
             97 => self.logout(rng, model),
-            _ if self.wild == 0 => self.command(rng, model),
+            _ if self.mutation_percent == 0 => self.command(rng, model),
             _ => {
                 let mut bhs = [0; BHS_LEN];
                 bhs.copy_from_slice(&rng.noise(BHS_LEN));
@@ -80,7 +80,7 @@ impl Maker {
                 self.pdu(bhs, zeroes(rng.index(100)))
             }
         };
-        self.bent(rng, pdu)
+        self.mutate(rng, pdu)
     }
 
     fn pdu(&self, bhs: Bhs, data: Bytes) -> Pdu {
@@ -88,16 +88,16 @@ impl Maker {
         Pdu { bhs, ahs: Bytes::new(), data, data_ok: true }
     }
 
-    fn bent(&self, rng: &mut Rng, mut pdu: Pdu) -> Pdu {
-        if self.wild > 0 && rng.percent(3) {
+    fn mutate(&self, rng: &mut Rng, mut pdu: Pdu) -> Pdu {
+        if self.mutation_percent > 0 && rng.percent(3) {
             rng.damage(&mut pdu.bhs);
         }
-        if self.wild > 0 && rng.percent(3) {
+        if self.mutation_percent > 0 && rng.percent(3) {
             let words = 1 + rng.index(40);
             pdu.ahs = Bytes::from(rng.noise(4 * words));
         }
-        // Without a digest there is none that could be wrong.
-        if self.wild > 0 && !pdu.data.is_empty() {
+        // A data digest can be wrong only if it was negotiated.
+        if self.mutation_percent > 0 && !pdu.data.is_empty() {
             let often = if opcode_of(&pdu.bhs) == opcode::DATA_OUT { 5 } else { 1 };
             pdu.data_ok = !(self.params.digests.data && rng.percent(often));
         }
@@ -107,29 +107,29 @@ impl Maker {
     pub fn command(&mut self, rng: &mut Rng, model: &Model) -> Pdu {
         let cdb = if self.big { big_cdb(rng) } else { cdb::any(rng) };
         let command = decode(&cdb);
-        let (out, back) = command.map_or((0, 0), |c| (c.data_out(), c.data_in()));
-        let (mut write, mut expected) = (out > 0, if out > 0 { out } else { back as u64 } as u32);
-        if self.bend(rng) {
+        let (out, data_in) = command.map_or((0, 0), |c| (c.data_out(), c.data_in()));
+        let (mut write, mut expected) = (out > 0, if out > 0 { out } else { data_in as u64 } as u32);
+        if self.should_mutate(rng) {
             write = rng.percent(50);
             expected = if rng.percent(50) { rng.edge() } else { expected.wrapping_add(rng.below(2000) as u32) };
         }
         let most = self.params.first_burst.min(expected) as usize;
-        let mut pushed = match write && self.params.immediate_data {
+        let mut immediate_len = match write && self.params.immediate_data {
             true => most.min(*rng.pick(&[0, 512, 4096, 8192, 65536, 256 * 1024])),
             false => 0,
         };
-        let mut last = !write || self.params.initial_r2t || pushed == most || rng.percent(50);
-        if self.bend(rng) {
-            (pushed, last) = (rng.index(10_000), rng.percent(50));
+        let mut last = !write || self.params.initial_r2t || immediate_len == most || rng.percent(50);
+        if self.should_mutate(rng) {
+            (immediate_len, last) = (rng.index(10_000), rng.percent(50));
         }
         let data = match command {
-            Ok(command) if pushed <= 4096 => cdb::data_for(rng, &command, pushed),
-            _ => zeroes(pushed),
+            Ok(command) if immediate_len <= 4096 => cdb::data_for(rng, &command, immediate_len),
+            _ => zeroes(immediate_len),
         };
         let request = ScsiRequest {
             immediate: rng.percent(10),
             last,
-            read: !write && expected > 0 || self.bend(rng),
+            read: !write && expected > 0 || self.should_mutate(rng),
             write,
             attribute: if rng.percent(10) { rng.below(8) as u8 } else { 1 },
             lun: self.lun(rng),
@@ -142,11 +142,11 @@ impl Maker {
         self.pdu(request.encode(), data)
     }
 
-    /// The next data that some command waits for.
+    /// Generates the next Data-Out for a random command that is waiting for data.
     pub fn data_out(&mut self, rng: &mut Rng, model: &Model) -> Option<Pdu> {
-        let waiting = |t: &&crate::model::Task| t.unsolicited.is_some() || !t.asked.is_empty();
+        let waiting = |t: &&crate::model::Task| t.unsolicited.is_some() || !t.r2ts.is_empty();
         let n = model.tasks.values().filter(waiting).count();
-        if n == 0 && self.wild == 0 {
+        if n == 0 && self.mutation_percent == 0 {
             return None;
         }
         let (itt, task) = match n {
@@ -154,9 +154,9 @@ impl Maker {
             n => model.tasks.iter().filter(|(_, t)| waiting(t)).nth(rng.index(n)).map(|(itt, t)| (*itt, Some(t)))?,
         };
         let (ttt, sn, offset, end) = match task {
-            Some(task) => match (task.unsolicited, task.asked.first()) {
+            Some(task) => match (task.unsolicited, task.r2ts.first()) {
                 (Some((sn, at)), _) => (RESERVED_TAG, sn, at, self.params.first_burst.min(task.expected)),
-                (None, Some(a)) => (a.ttt, a.sn, a.offset + a.got, a.offset + a.length),
+                (None, Some(a)) => (a.ttt, a.sn, a.offset + a.sent, a.offset + a.length),
                 (None, None) => return None,
             },
             None => (rng.edge(), 0, 0, 0),
@@ -165,7 +165,7 @@ impl Maker {
         let len = left.min(*rng.pick(&[512, 4096, 8192, 65536, 256 * 1024, 256 * 1024]));
         let mut d = DataOut { last: len == left, lun: 0, itt, ttt, exp_stat_sn: 0, data_sn: sn, offset };
         let mut data = zeroes(len as usize);
-        if self.bend(rng) {
+        if self.should_mutate(rng) {
             match rng.below(6) {
                 0 => d.ttt = if rng.percent(50) { rng.edge() } else { d.ttt.wrapping_add(1) },
                 1 => d.itt = self.some_itt(rng, model),
@@ -204,12 +204,12 @@ impl Maker {
     }
 
     pub fn nop(&mut self, rng: &mut Rng, model: &Model) -> Pdu {
-        let answer = rng.percent(30);
+        let is_reply = rng.percent(30);
         let nop = NopOut {
-            immediate: answer || rng.percent(50),
+            immediate: is_reply || rng.percent(50),
             lun: self.lun(rng),
-            itt: if answer { RESERVED_TAG } else { self.new_itt(rng, model) },
-            ttt: if answer { rng.below(50) as u32 } else { RESERVED_TAG },
+            itt: if is_reply { RESERVED_TAG } else { self.new_itt(rng, model) },
+            ttt: if is_reply { rng.below(50) as u32 } else { RESERVED_TAG },
             cmd_sn: self.cmd_sn(rng, model),
             exp_stat_sn: 0,
         };
@@ -227,7 +227,7 @@ impl Maker {
             4 => data = vec![b'x'; 8000],
             _ => {}
         }
-        let go_on = rng.percent(40);
+        let continues = rng.percent(40);
         let more = rng.percent(30);
         let request = TextRequest {
             immediate: rng.percent(50),
@@ -235,8 +235,8 @@ impl Maker {
             more,
             lun: 0,
             // An exchange keeps its tag.
-            itt: if go_on { 0x7e47 } else { self.new_itt(rng, model) },
-            ttt: if go_on { model.text_ttt } else { RESERVED_TAG },
+            itt: if continues { 0x7e47 } else { self.new_itt(rng, model) },
+            ttt: if continues { model.text_ttt } else { RESERVED_TAG },
             cmd_sn: self.cmd_sn(rng, model),
             exp_stat_sn: 0,
         };
@@ -256,7 +256,7 @@ impl Maker {
     }
 }
 
-/// READ(16), WRITE(16) and others of sizes up to and beyond what is allowed.
+/// Generates READ(16), WRITE(16) and similar CDBs, with lengths up to and beyond the limit.
 fn big_cdb(rng: &mut Rng) -> [u8; 16] {
     let mut cdb = [0; 16];
     cdb[0] = *rng.pick(&[0x88, 0x88, 0x8a, 0x8a, 0x8a, 0x8b, 0x8e, 0x8f, 0x91, 0x93]);

@@ -1,4 +1,4 @@
-//! Random numbers from a seed, mutations, and a count of what was reached.
+//! Seeded random values, mutations and coverage counters.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -63,11 +63,12 @@ impl Fuzz for Rng {
     }
 }
 
-/// How often what was reached: a fuzzer that only finds the front door shut proves nothing.
+/// Counts how often each outcome was reached. A fuzzer whose inputs are all rejected early proves
+/// nothing.
 #[derive(Default)]
-pub struct Tally(BTreeMap<&'static str, u64>);
+pub struct Coverage(BTreeMap<&'static str, u64>);
 
-impl Tally {
+impl Coverage {
     pub fn count(&mut self, what: &'static str) {
         *self.0.entry(what).or_default() += 1;
     }
@@ -80,12 +81,12 @@ impl Tally {
 
     pub fn assert_reached(&self, all: &[&'static str]) {
         for what in all {
-            assert!(self.0.contains_key(what), "not once reached: {what}");
+            assert!(self.0.contains_key(what), "never reached: {what}");
         }
     }
 }
 
-impl fmt::Display for Tally {
+impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|(what, n)| writeln!(f, "{n:>12}  {what}"))
     }

@@ -1,4 +1,4 @@
-//! The one place where the cases touch sessions and commands, and the device below them.
+//! The fuzz cases' interface to sessions, commands and the device.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use futures_util::FutureExt;
 pub const TARGET: &str = "iqn.2026-01.test:fuzz";
 pub const CID: u16 = 3;
 
-/// A device in memory that insists on what the SCSI layer promises: whole blocks inside the capacity.
+/// A memory device that asserts the SCSI layer's guarantee: whole blocks within the capacity.
 pub struct Strict(MemoryDevice);
 
 impl Strict {
@@ -63,7 +63,7 @@ impl BlockDevice for Strict {
     }
 
     async fn save_state(&self, state: Bytes) -> Result<(), DeviceError> {
-        assert!(state.len() <= 48 * 1024, "{} bytes are more than a volume keeps", state.len());
+        assert!(state.len() <= 48 * 1024, "{} bytes exceed a volume's saved state", state.len());
         self.0.save_state(state).await
     }
 
@@ -84,18 +84,18 @@ impl BlockDevice for Strict {
 
 pub type Unit = Arc<LogicalUnit<Strict>>;
 
-/// A unit of so many blocks.
+/// Creates a unit of `blocks` logical blocks.
 pub fn unit(blocks: u64, read_only: bool) -> Unit {
     let memory = MemoryDevice::new(blocks * 512, "fuzz", [7; 16]);
     let memory = if read_only { memory.protected() } else { memory };
     Arc::new(LogicalUnit::new(TARGET.to_owned(), Arc::new(Strict(memory))))
 }
 
-/// Runs a command; the device in memory never waits.
+/// Runs a command. The memory device completes it immediately.
 pub fn run(unit: &Unit, command: Command, data: Bytes) -> Completion {
-    // Several initiators, so that reservations have somebody to keep out.
+    // Use several initiator ports, so that reservations can conflict.
     let port = InitiatorPort::new("iqn.2026-01.test:initiator", [0x80, 0, 0, 0, 0, (data.len() % 3) as u8]);
-    execute(unit.clone(), &port, command, data).now_or_never().expect("the device in memory answers at once")
+    execute(unit.clone(), &port, command, data).now_or_never().expect("the memory device completes immediately")
 }
 
 pub fn nexus() -> Nexus {
@@ -106,7 +106,7 @@ pub fn admit(nexus: &mut Nexus, lun: u64, cdb: &Cdb, state: UnitState) -> Result
     nexus.admit(lun, cdb, state)
 }
 
-/// Many targets, so that an answer to SendTargets goes over several PDUs.
+/// Enough targets that a SendTargets response spans several PDUs.
 struct Many;
 
 impl TargetList for Many {
@@ -116,7 +116,7 @@ impl TargetList for Many {
     }
 }
 
-/// A session as a login leaves it; `target` or discovery.
+/// Creates a logged-in session: normal if `target` is set, otherwise discovery.
 pub fn session(params: Params, target: bool, exp_cmd_sn: u32, stat_sn: u32) -> Session {
     let login = LoginOutcome {
         initiator: "iqn.2026-01.test:initiator".to_owned(),

@@ -1,4 +1,5 @@
-//! The session: an initiator that breaks every rule now and then, a device that answers late and in any order.
+//! Fuzzes the session with an initiator that violates the protocol at random, and a device that
+//! completes commands late and out of order.
 
 use std::sync::LazyLock;
 
@@ -14,24 +15,24 @@ use bytes::Bytes;
 
 use crate::framing::{self, LIMIT, deframe, wire};
 use crate::model::Model;
-use crate::pdus::Maker;
-use crate::random::{Fuzz as _, Tally};
+use crate::pdus::PduGenerator;
+use crate::random::{Coverage, Fuzz as _};
 use crate::rig::{self, Unit};
 use crate::{cdb, pdus};
 
-/// The biggest read's data, of which all are parts.
+/// Data for the largest read. Smaller reads use slices of it.
 static BIG: LazyLock<Bytes> = LazyLock::new(|| Bytes::from(vec![0; 16 << 20]));
 
-/// Steps that an honest initiator may need to end everything.
-const PATIENCE: usize = 100_000;
+/// Most steps that a well-behaved initiator needs to finish all requests.
+const MAX_DRAIN_STEPS: usize = 100_000;
 
-struct Story {
+struct Scenario {
     session: Session,
     model: Model,
-    maker: Maker,
-    /// The device; a big unit has none, its commands are answered without it.
+    generator: PduGenerator,
+    /// The unit. Large scenarios have none, and their commands complete without a device.
     unit: Option<Unit>,
-    /// What commands see of the unit; none in a discovery session.
+    /// The unit's state for admission; `None` in a discovery session.
     state: Option<UnitState>,
     stream: Option<(Deframer, Digests)>,
     running: Vec<Work>,
@@ -39,7 +40,7 @@ struct Story {
     resets_of_others: Vec<u64>,
 }
 
-impl Story {
+impl Scenario {
     fn new(rng: &mut Rng) -> Self {
         let big = rng.percent(15);
         let max_burst = *rng.pick(&[512, 8192, 65536, 262_144, 16_773_120]);
@@ -60,7 +61,7 @@ impl Story {
             Some(unit) => Some(unit.state()),
             None => normal.then_some(UnitState { blocks: 1 << 20, read_only: false }),
         };
-        let wild = *rng.pick(&[0, 3, 10, 30]);
+        let mutation_percent = *rng.pick(&[0, 3, 10, 30]);
         let stream = rng.percent(25).then(|| {
             let mut deframer = Deframer::new(LIMIT);
             deframer.set_full_feature(params.digests, LIMIT);
@@ -69,7 +70,7 @@ impl Story {
         Self {
             model: Model::new(exp_cmd_sn, stat_sn, params.max_send_data, params.max_burst),
             session: rig::session(params.clone(), normal, exp_cmd_sn, stat_sn),
-            maker: Maker::new(params, wild, big, rng.edge()),
+            generator: PduGenerator::new(params, mutation_percent, big, rng.edge()),
             unit,
             state,
             stream,
@@ -79,20 +80,21 @@ impl Story {
         }
     }
 
-    /// Gives a PDU to the session, in some stories as bytes; false at the session's end.
-    fn send(&mut self, rng: &mut Rng, pdu: Pdu, tally: &mut Tally) -> bool {
-        let Some((deframer, digests)) = &mut self.stream else { return self.take(pdu, tally) };
+    /// Feeds a PDU to the session, in some scenarios through the deframer. Returns false if the
+    /// session ends.
+    fn send(&mut self, rng: &mut Rng, pdu: Pdu, coverage: &mut Coverage) -> bool {
+        let Some((deframer, digests)) = &mut self.stream else { return self.take(pdu, coverage) };
         let mut bytes = wire(&pdu, *digests);
-        if self.maker.wild > 0 && rng.percent(2) {
+        if self.generator.mutation_percent > 0 && rng.percent(2) {
             rng.damage(&mut bytes);
         }
         let mut whole = Vec::new();
         let end = deframe(rng, deframer, &bytes, |pdu| whole.push(pdu));
-        whole.into_iter().all(|pdu| self.take(pdu, tally)) && end.is_ok()
+        whole.into_iter().all(|pdu| self.take(pdu, coverage)) && end.is_ok()
     }
 
-    fn take(&mut self, pdu: Pdu, tally: &mut Tally) -> bool {
-        self.model.input(&mut self.session, pdu, self.state, tally)
+    fn take(&mut self, pdu: Pdu, coverage: &mut Coverage) -> bool {
+        self.model.input(&mut self.session, pdu, self.state, coverage)
     }
 
     fn start(&mut self, queued: usize) -> bool {
@@ -102,8 +104,8 @@ impl Story {
         true
     }
 
-    /// The device answers one of its commands; false when the session ends by that.
-    fn finish(&mut self, rng: &mut Rng, tally: &mut Tally) -> bool {
+    /// Completes a random running command. Returns false if that ends the session.
+    fn finish(&mut self, rng: &mut Rng, coverage: &mut Coverage) -> bool {
         let work = self.running.swap_remove(rng.index(self.running.len()));
         let done = match &self.unit {
             Some(unit) => rig::run(unit, work.command, work.data),
@@ -116,10 +118,10 @@ impl Story {
         let done = match rng.below(100) {
             0 => Completion::busy(),
             1 => Completion::check(Sense::illegal(code::OUT_OF_RANGE).at(rng.next_u64())),
-            2 if self.maker.wild > 0 => Completion { fenced: true, ..Completion::busy() },
+            2 if self.generator.mutation_percent > 0 => Completion { fenced: true, ..Completion::busy() },
             _ => done,
         };
-        self.model.complete(&mut self.session, work.itt, done, tally);
+        self.model.complete(&mut self.session, work.itt, done, coverage);
         !self.session.is_fenced()
     }
 
@@ -127,17 +129,17 @@ impl Story {
         while let Some(event) = self.session.next_event() {
             match event {
                 Event::ResetOthers { ticket, .. } => self.tickets.push(ticket),
-                Event::Alive(tag) => panic!("nobody has asked {tag}"),
+                Event::Alive(tag) => panic!("no probe has the tag {tag}"),
                 Event::ResetDone(ticket) => {
                     let at = self.resets_of_others.iter().position(|t| *t == ticket);
-                    self.resets_of_others.swap_remove(at.expect("a reset that was asked for, once"));
+                    self.resets_of_others.swap_remove(at.expect("each requested reset completes once"));
                 }
             }
         }
     }
 
-    /// One thing that is no PDU; false at the session's end.
-    fn surprise(&mut self, rng: &mut Rng, tally: &mut Tally) -> bool {
+    /// Injects one event other than a PDU. Returns false if the session ends.
+    fn inject_event(&mut self, rng: &mut Rng, coverage: &mut Coverage) -> bool {
         match rng.below(8) {
             0 => {
                 self.session.ping();
@@ -147,52 +149,52 @@ impl Story {
                 let attention = *rng.pick(&[Some(Attention::Reset), Some(Attention::CommandsCleared), None]);
                 let ticket = rng.next_u64();
                 self.resets_of_others.push(ticket);
-                self.model.cut();
+                self.model.reset_by_other();
                 self.session.reset_by_other(attention, ticket);
             }
             3 if !self.tickets.is_empty() => {
                 let ticket = self.tickets.swap_remove(rng.index(self.tickets.len()));
                 self.session.on_others_done(ticket);
             }
-            _ if !self.running.is_empty() => return self.finish(rng, tally),
+            _ if !self.running.is_empty() => return self.finish(rng, coverage),
             _ => {}
         }
-        self.model.take_outputs(&mut self.session, tally);
+        self.model.take_outputs(&mut self.session, coverage);
         true
     }
 
-    /// The initiator ends all it has begun; then nothing may be left.
-    fn settle(&mut self, rng: &mut Rng, tally: &mut Tally) {
-        for _ in 0..PATIENCE {
+    /// Finishes every outstanding request, and asserts that none remains.
+    fn drain(&mut self, rng: &mut Rng, coverage: &mut Coverage) {
+        for _ in 0..MAX_DRAIN_STEPS {
             while self.start(0) {}
             self.events();
             if let Some(ticket) = self.tickets.pop() {
                 self.session.on_others_done(ticket);
-                self.model.take_outputs(&mut self.session, tally);
+                self.model.take_outputs(&mut self.session, coverage);
             } else if !self.running.is_empty() {
-                if !self.finish(rng, tally) {
-                    return tally.count("session: fenced");
+                if !self.finish(rng, coverage) {
+                    return coverage.count("session: fenced");
                 }
             } else if let Some(end) = self.end_of_data() {
-                assert!(self.take(end, tally), "data does not end a session");
+                assert!(self.take(end, coverage), "data does not end a session");
             } else {
                 break;
             }
             if self.session.is_closing() {
-                return tally.count("session: logged out");
+                return coverage.count("session: logged out");
             }
         }
-        assert!(self.model.is_settled(), "not answered in the end: {:?}", self.model.tasks.keys());
+        assert!(self.model.is_idle(), "tasks without a response: {:?}", self.model.tasks.keys());
         assert!(self.resets_of_others.is_empty());
-        tally.count("session: all answered in the end");
+        coverage.count("session: drained");
     }
 
-    /// An empty Data-Out with the F bit for the first data that is still announced or asked for.
+    /// An empty Data-Out with the F bit, which ends the first unfinished data sequence.
     fn end_of_data(&self) -> Option<Pdu> {
         self.model.tasks.iter().find_map(|(itt, task)| {
-            let (ttt, data_sn, offset) = match (task.unsolicited, task.asked.first()) {
+            let (ttt, data_sn, offset) = match (task.unsolicited, task.r2ts.first()) {
                 (Some((sn, at)), _) => (RESERVED_TAG, sn, at),
-                (None, Some(a)) => (a.ttt, a.sn, a.offset + a.got),
+                (None, Some(a)) => (a.ttt, a.sn, a.offset + a.sent),
                 (None, None) => return None,
             };
             let end = DataOut { last: true, lun: 0, itt: *itt, ttt, exp_stat_sn: 0, data_sn, offset };
@@ -201,35 +203,35 @@ impl Story {
     }
 }
 
-pub fn run(rng: &mut Rng, tally: &mut Tally) {
-    let mut story = Story::new(rng);
-    // A flood is one kind of request again and again, mostly while the device does not move.
+pub fn run(rng: &mut Rng, coverage: &mut Coverage) {
+    let mut scenario = Scenario::new(rng);
+    // A flood repeats one kind of request, mostly while the device is stalled.
     let flood = rng.percent(3).then(|| rng.below(6));
     let steps = if flood.is_some() { 300 } else { 3 + rng.below(40) };
     let pace = if flood.is_some() { 1 } else { 10 + rng.below(40) };
     for _ in 0..steps {
-        let Story { maker, model, .. } = &mut story;
+        let Scenario { generator, model, .. } = &mut scenario;
         let pdu = match flood {
-            Some(0) => maker.command(rng, model),
-            Some(1) => maker.nop(rng, model),
-            Some(2) => maker.text(rng, model),
-            Some(3) => maker.task_management(rng, model),
-            Some(4) if rng.percent(70) => maker.logout(rng, model),
-            _ => maker.any(rng, model),
+            Some(0) => generator.command(rng, model),
+            Some(1) => generator.nop(rng, model),
+            Some(2) => generator.text(rng, model),
+            Some(3) => generator.task_management(rng, model),
+            Some(4) if rng.percent(70) => generator.logout(rng, model),
+            _ => generator.any(rng, model),
         };
-        if !story.send(rng, pdu, tally) {
-            return tally.count("session: ended");
+        if !scenario.send(rng, pdu, coverage) {
+            return coverage.count("session: ended");
         }
         if rng.percent(50) {
-            story.start(rng.below(1000) as usize);
+            scenario.start(rng.below(1000) as usize);
         }
-        story.events();
-        if rng.percent(pace) && !story.surprise(rng, tally) {
-            return tally.count("session: ended");
+        scenario.events();
+        if rng.percent(pace) && !scenario.inject_event(rng, coverage) {
+            return coverage.count("session: ended");
         }
-        if story.session.is_closing() {
-            return tally.count("session: logged out");
+        if scenario.session.is_closing() {
+            return coverage.count("session: logged out");
         }
     }
-    story.settle(rng, tally);
+    scenario.drain(rng, coverage);
 }

@@ -1,31 +1,31 @@
-//! A thousand connections at once that do not go on. (A thousand sessions: `fuzz_crowd`.)
+//! A thousand simultaneous connections that never log in. `fuzz_crowd` tests a thousand sessions.
 
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
-use crate::beside::{CROWD, OTHER, World, beside, make_room};
+use crate::beside::{Fixture, MANY_CONNECTIONS, OTHER, beside, raise_file_limit};
 use crate::common::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_thousand_logins_that_do_not_go_on_leave_the_good_one_alone() {
-    if let Err(why) = make_room() {
+async fn a_thousand_stalled_logins_do_not_affect_other_sessions() {
+    if let Err(why) = raise_file_limit() {
         println!("SKIPPED: {why}");
         return;
     }
     let limits = |c: &mut ballast_target::ServerConfig| {
-        (c.max_connections, c.login_timeout) = (CROWD + 1, std::time::Duration::from_secs(3));
+        (c.max_connections, c.login_timeout) = (MANY_CONNECTIONS + 1, std::time::Duration::from_secs(3));
     };
-    beside(limits, async |world: &World| {
+    beside(limits, async |fixture: &Fixture| {
         let mut all = Vec::new();
-        for _ in 0..CROWD {
-            all.push(TcpStream::connect(world.address).await.unwrap());
+        for _ in 0..MANY_CONNECTIONS {
+            all.push(TcpStream::connect(fixture.address).await.unwrap());
         }
-        world.good_goes_on().await;
-        for mut one in all {
-            assert!(!one.read(&mut [0; 8]).await.is_ok_and(|n| n > 0));
+        fixture.wait_for_progress().await;
+        for mut stream in all {
+            assert!(!stream.read(&mut [0; 8]).await.is_ok_and(|n| n > 0));
         }
-        // Their places are free again.
-        Initiator::login(world.address, "iqn.late", 1, Some(OTHER), "").await.unwrap().logout().await;
+        // Their connection slots are free again.
+        Initiator::login(fixture.address, "iqn.late", 1, Some(OTHER), "").await.unwrap().logout().await;
     })
     .await;
 }

@@ -1,4 +1,5 @@
-//! Initiators that want the target's memory: they ask and ask, and take no answer.
+//! Initiators that try to exhaust the target's memory by sending requests and never reading the
+//! responses.
 
 use std::time::Duration;
 
@@ -7,22 +8,22 @@ use ballast_target::{ServerConfig, TargetAccess};
 use std::sync::Arc;
 use tokio::time::timeout;
 
-use crate::beside::{OTHER, World, beside, resident};
+use crate::beside::{Fixture, OTHER, beside, resident};
 use crate::common::*;
 use crate::wire;
 
-/// What a session may hold: 64 MiB of answers and 64 MiB of commands that run, what one read of the socket can ask for, and
-/// what the allocator keeps.
+/// Memory bound per session: 64 MiB of queued responses, 64 MiB for running commands, the responses
+/// to one socket read, and what the allocator retains.
 const SESSION: u64 = 256 << 20;
 
-fn soon(c: &mut ServerConfig) {
+fn short_nop_interval(c: &mut ServerConfig) {
     c.nop_interval = Duration::from_secs(2);
 }
 
-/// Sends until the target takes no more, or so many times.
+/// Sends `bytes` up to `times` times, stopping early if the target stops reading.
 async fn push(me: &mut Initiator, bytes: &[u8], times: usize) {
     for _ in 0..times {
-        if timeout(Duration::from_millis(500), me.raw(bytes)).await.is_err() {
+        if timeout(Duration::from_millis(500), me.send_raw(bytes)).await.is_err() {
             return;
         }
     }
@@ -31,51 +32,53 @@ async fn push(me: &mut Initiator, bytes: &[u8], times: usize) {
 fn assert_grew_less(before: u64, bound: u64, what: &str) {
     let grown = resident().saturating_sub(before);
     println!("{what}: {} MiB more", grown >> 20);
-    assert!(grown < bound, "{what}: {grown} bytes more, at most {bound} are right");
+    assert!(grown < bound, "{what}: {grown} bytes more, the bound is {bound}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reads_that_nobody_takes_are_bounded_and_then_the_session_ends() {
-    beside(soon, async |world: &World| {
+async fn unread_read_responses_are_bounded_and_end_the_session() {
+    beside(short_nop_interval, async |fixture: &Fixture| {
         let before = resident();
         let mut open = Vec::new();
         for i in 0..3 {
-            let mut me = Initiator::ready_at(world.address, "iqn.bad", i, OTHER, "").await;
+            let mut me = Initiator::ready_at(fixture.address, "iqn.bad", i, OTHER, "").await;
             for _ in 0..120 {
                 me.start(rw16(0x88, 0, 32_768), &[], 16 << 20, 0).await; // 2 GiB in all
             }
             open.push(me);
         }
-        world.good_goes_on().await;
-        assert_grew_less(before, 3 * SESSION, "reads that nobody takes");
-        world.others_gone().await;
+        fixture.wait_for_progress().await;
+        assert_grew_less(before, 3 * SESSION, "unread read responses");
+        fixture.wait_for_other_sessions_to_end().await;
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pings_that_nobody_takes_answers_of_keep_no_buffers() {
+async fn unread_ping_responses_pin_no_read_buffers() {
     beside(
         |_| {},
-        async |world: &World| {
-            let mut me = Initiator::ready_at(world.address, "iqn.bad", 1, OTHER, "").await;
-            // More than the sockets take, and less than what makes the target stop reading: answers wait behind it.
+        async |fixture: &Fixture| {
+            let mut me = Initiator::ready_at(fixture.address, "iqn.bad", 1, OTHER, "").await;
+            // Enough to fill the socket buffers, but not to make the target stop reading. Later
+            // responses queue behind these reads.
             for _ in 0..3 {
                 me.start(rw16(0x88, 0, 32_768), &[], 16 << 20, 0).await;
             }
             let nop =
                 |itt| NopOut { immediate: true, lun: 0, itt, ttt: RESERVED_TAG, cmd_sn: 5, exp_stat_sn: 0 }.encode();
-            // One byte to be sent back, then so much that needs no answer that a new read buffer is begun. All of it is
-            // small: what does not fit into the rest of a buffer gets one of its own.
+            // A one-byte ping, followed by enough NOPs without a response to start a new read
+            // buffer. All are small, because a PDU that does not fit in the rest of a buffer gets
+            // its own.
             let mut bytes = wire(nop(1), &[1]);
             bytes.extend(wire(nop(RESERVED_TAG), &[0; 4000]).repeat(60));
             push(&mut me, &bytes, 20).await;
             let before = resident();
             push(&mut me, &bytes, 1000).await; // 240 MB
-            world.good_goes_on().await;
-            assert_grew_less(before, 64 << 20, "pings that nobody takes answers of");
+            fixture.wait_for_progress().await;
+            assert_grew_less(before, 64 << 20, "unread ping responses");
             drop(me);
-            world.others_gone().await;
+            fixture.wait_for_other_sessions_to_end().await;
         },
     )
     .await;
@@ -83,11 +86,11 @@ async fn pings_that_nobody_takes_answers_of_keep_no_buffers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn floods_of_immediate_requests_are_bounded() {
-    beside(soon, async |world: &World| {
+    beside(short_nop_interval, async |fixture: &Fixture| {
         let before = resident();
         let mut open = Vec::new();
         for i in 0..3 {
-            let mut me = Initiator::ready_at(world.address, "iqn.bad", i, OTHER, "").await;
+            let mut me = Initiator::ready_at(fixture.address, "iqn.bad", i, OTHER, "").await;
             let mut bytes = Vec::new();
             for n in 0..1000u32 {
                 let (immediate, lun, cmd_sn, exp_stat_sn) = (true, 0, 2, 0);
@@ -120,37 +123,37 @@ async fn floods_of_immediate_requests_are_bounded() {
                     }
                 });
             }
-            push(&mut me, &bytes, 3000).await; // 144 MB of requests, more of answers
+            push(&mut me, &bytes, 3000).await; // 144 MB of requests, and more of responses
             open.push(me);
         }
-        world.good_goes_on().await;
+        fixture.wait_for_progress().await;
         assert_grew_less(before, 3 * SESSION, "floods of immediate requests");
-        world.others_gone().await;
+        fixture.wait_for_other_sessions_to_end().await;
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn texts_without_an_end_are_bounded() {
-    beside(soon, async |world: &World| {
+async fn endless_text_requests_and_unread_responses_are_bounded() {
+    beside(short_nop_interval, async |fixture: &Fixture| {
         for i in 0..300 {
             let device = Arc::new(Held::new());
-            world.server.add_target(format!("iqn.2026-01.test:more{i:03}"), device, TargetAccess::default()).unwrap();
+            fixture.server.add_target(format!("iqn.2026-01.test:more{i:03}"), device, TargetAccess::default()).unwrap();
         }
         let before = resident();
         let text = |last, more| {
             let (itt, ttt) = (5, RESERVED_TAG);
             TextRequest { immediate: true, last, more, lun: 0, itt, ttt, cmd_sn: 1, exp_stat_sn: 0 }.encode()
         };
-        // A question that never ends: refused, and the session goes on.
-        let mut me = Initiator::login(world.address, "iqn.bad", 1, None, "").await.unwrap();
+        // An endless request is rejected, and the session continues.
+        let mut me = Initiator::login(fixture.address, "iqn.bad", 1, None, "").await.unwrap();
         let mut ttt = RESERVED_TAG;
         loop {
             let mut request = text(false, true);
             request[20..24].copy_from_slice(&ttt.to_be_bytes());
             me.send(request, &[b'x'; 60_000]).await;
-            let pdu = me.recv().await.expect("an answer");
-            me.count(NopIn::decode(&pdu.bhs).numbers.stat);
+            let pdu = me.recv().await.expect("a response");
+            me.check_stat_sn(NopIn::decode(&pdu.bhs).numbers.stat);
             if opcode_of(&pdu.bhs) == opcode::REJECT {
                 break;
             }
@@ -158,16 +161,16 @@ async fn texts_without_an_end_are_bounded() {
         }
         assert_eq!(me.targets("All").await.len(), 302);
         me.logout().await;
-        // Questions with long answers, which nobody takes.
+        // Requests with long responses that are never read.
         let mut open = Vec::new();
         for i in 0..2 {
-            let mut me = Initiator::login(world.address, "iqn.bad", i, None, "").await.unwrap();
+            let mut me = Initiator::login(fixture.address, "iqn.bad", i, None, "").await.unwrap();
             let bytes = wire(text(true, false), b"SendTargets=All\0").repeat(100);
             push(&mut me, &bytes, 1000).await;
             open.push(me);
         }
-        world.good_goes_on().await;
-        assert_grew_less(before, 2 * SESSION, "lists of targets that nobody takes");
+        fixture.wait_for_progress().await;
+        assert_grew_less(before, 2 * SESSION, "unread SendTargets responses");
     })
     .await;
 }

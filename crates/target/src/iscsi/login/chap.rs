@@ -1,5 +1,5 @@
-//! CHAP (RFC 7143 section 12.1.3 over RFC 1994): the initiator proves that it knows a secret, and, if it asks for it, so
-//! does the target.
+//! CHAP (RFC 7143 section 12.1.3, RFC 1994). The target authenticates the initiator. In mutual
+//! CHAP, the initiator also authenticates the target.
 //!
 //! ```text
 //! initiator                                                   target
@@ -10,8 +10,8 @@
 //!
 //!   response = H(id | secret | challenge)
 //! ```
-//! Whatever does not fit ends the login with one status, so that a wrong name looks like a wrong secret. A connection has
-//! one challenge and one attempt.
+//! Every mismatch fails the login with the same status, so a wrong name is indistinguishable from a
+//! wrong secret. Each connection gets one challenge and one attempt.
 
 use data_encoding::{BASE64, HEXLOWER, HEXLOWER_PERMISSIVE};
 use md5::Md5;
@@ -23,16 +23,16 @@ use subtle::ConstantTimeEq;
 use super::{LoginStatus, text};
 use crate::iscsi::text::number;
 
-/// Shortest secret: 96 bits (RFC 7143 section 12.1.3 asks for them without IPsec).
+/// Shortest secret in bytes. RFC 7143 section 12.1.3 requires 96 bits without IPsec.
 pub(super) const MIN_SECRET: usize = 12;
-/// Longest secret that initiators take.
+/// Longest secret that initiators accept, in bytes.
 pub(super) const MAX_SECRET: usize = 255;
-/// Longest name.
+/// Longest name in bytes.
 const MAX_NAME: usize = 255;
-/// Longest challenge taken (RFC 7143 section 12.1.3).
+/// Longest challenge accepted, in bytes (RFC 7143 section 12.1.3).
 const MAX_CHALLENGE: usize = 1024;
 
-/// One side's name and secret.
+/// A CHAP name and its secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
     name: String,
@@ -45,27 +45,27 @@ impl std::fmt::Debug for Credentials {
     }
 }
 
-/// What is wrong with a name or a secret. The secret itself is never told.
+/// An invalid name or secret. The error never contains the secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CredentialsError {
-    /// No name, or one that no initiator could send.
+    /// The name is empty, or no initiator could send it.
     #[error("a CHAP name must have 1 to {MAX_NAME} bytes and no control characters: {0:?}")]
     Name(String),
-    /// Too short to resist guessing, or too long for initiators.
+    /// The secret is too short to resist guessing, or too long for initiators.
     #[error("the CHAP secret of {name} has {length} bytes; it must have {MIN_SECRET} to {MAX_SECRET}")]
     Secret {
-        /// Whose.
+        /// The CHAP name.
         name: String,
-        /// Its length.
+        /// Length of the secret in bytes.
         length: usize,
     },
-    /// Whoever knows one side's secret could play the other.
+    /// Initiator and target share a secret, so either could impersonate the other.
     #[error("the CHAP secrets of {0} and {1} are the same; the target needs one of its own")]
     Same(String, String),
 }
 
 impl Credentials {
-    /// A name and its secret.
+    /// Validates a name and its secret.
     pub fn new(name: impl Into<String>, secret: impl Into<Vec<u8>>) -> Result<Self, CredentialsError> {
         let (name, secret) = (name.into(), secret.into());
         if name.is_empty() || name.len() > MAX_NAME || name.chars().any(char::is_control) {
@@ -78,7 +78,7 @@ impl Credentials {
     }
 }
 
-/// Who may log in, and as whom the target answers.
+/// The credentials that initiators may log in with, and the target's own for mutual CHAP.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChapAccount {
     initiators: Vec<Credentials>,
@@ -86,7 +86,7 @@ pub struct ChapAccount {
 }
 
 impl ChapAccount {
-    /// The initiator's credentials, and the target's for initiators that ask for them (mutual CHAP).
+    /// Creates an account. `target` enables mutual CHAP and must have a different secret.
     pub fn new(initiator: Credentials, target: Option<Credentials>) -> Result<Self, CredentialsError> {
         match target {
             Some(target) if target.secret == initiator.secret => {
@@ -96,7 +96,7 @@ impl ChapAccount {
         }
     }
 
-    /// Also admits another spelling of the initiator's credentials.
+    /// Also accepts another spelling of the initiator's credentials, unless it has the target's secret.
     pub(crate) fn also(mut self, other: Option<Credentials>) -> Self {
         let is_target = |other: &Credentials| self.target.as_ref().is_some_and(|target| target.secret == other.secret);
         let other = other.filter(|other| !self.initiators.contains(other) && !is_target(other));
@@ -110,16 +110,16 @@ impl ChapAccount {
     }
 }
 
-/// What the target asks with: random for each connection.
+/// The target's challenge, random for each connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Challenge {
     /// CHAP_I.
     pub id: u8,
-    /// CHAP_C; as long as the longest response, so that guessing it is no easier than guessing that.
+    /// CHAP_C. It is as long as the longest response, so it is no easier to guess than a response.
     pub bytes: [u8; 32],
 }
 
-/// Hash functions by their number on the wire (IANA: PPP authentication algorithms).
+/// Hash functions, numbered as in IANA's PPP authentication algorithms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Algorithm {
     Md5,
@@ -160,23 +160,23 @@ impl Algorithm {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// Waits for CHAP_A.
+    /// Waiting for CHAP_A.
     Algorithms,
-    /// Waits for CHAP_N and CHAP_R.
+    /// Waiting for CHAP_N and CHAP_R.
     Response(Algorithm),
-    /// The initiator is who it says.
+    /// The initiator is authenticated.
     Done,
-    /// It is not, or broke the rules: this connection gets no other attempt.
+    /// Authentication failed. The connection gets no second attempt.
     Failed,
 }
 
-/// Progress of one exchange.
+/// State of one CHAP exchange.
 #[derive(Debug)]
 pub(super) struct Chap {
     account: std::sync::Arc<ChapAccount>,
     challenge: Challenge,
     state: State,
-    /// The name that the initiator has proved.
+    /// The authenticated CHAP name.
     user: Option<String>,
 }
 
@@ -193,11 +193,11 @@ impl Chap {
         self.state == State::Done
     }
 
-    /// Takes the CHAP keys of one request and appends the answers.
+    /// Handles the CHAP keys of one request and appends the response keys to `out`.
     pub(super) fn step(&mut self, pairs: &[(&str, &str)], out: &mut Vec<u8>) -> Result<(), LoginStatus> {
         let get = |key: &str| pairs.iter().find(|(k, _)| *k == key).map(|(_, v)| *v);
         match self.state {
-            _ if pairs.is_empty() => Ok(()), // the initiator has only asked to go on
+            _ if pairs.is_empty() => Ok(()), // the request has no CHAP keys, at most a stage transition
             State::Algorithms => match pairs {
                 [("CHAP_A", list)] => self.choose(list, out),
                 _ => Err(LoginStatus::InitiatorError),
@@ -206,15 +206,15 @@ impl Chap {
                 let (Some(name), Some(response)) = (get("CHAP_N"), get("CHAP_R")) else {
                     return Err(LoginStatus::InitiatorError);
                 };
-                let own = match (get("CHAP_I"), get("CHAP_C"), pairs.len()) {
+                let mutual = match (get("CHAP_I"), get("CHAP_C"), pairs.len()) {
                     (None, None, 2) => None,
                     (Some(id), Some(challenge), 4) => Some((id, challenge)),
                     _ => return Err(LoginStatus::InitiatorError),
                 };
                 self.state = State::Failed;
                 self.verify(algorithm, name, response)?;
-                if let Some((id, challenge)) = own {
-                    self.answer(algorithm, id, challenge, out)?;
+                if let Some((id, challenge)) = mutual {
+                    self.authenticate_target(algorithm, id, challenge, out)?;
                 }
                 self.state = State::Done;
                 self.user = Some(name.to_owned());
@@ -224,7 +224,7 @@ impl Chap {
         }
     }
 
-    /// The first algorithm of the initiator's list that is supported (section 6.2.1).
+    /// Selects the first supported algorithm in the initiator's list (section 6.2.1).
     fn choose(&mut self, list: &str, out: &mut Vec<u8>) -> Result<(), LoginStatus> {
         let chosen = list.split(',').filter_map(number).find_map(Algorithm::from_number);
         let chosen = chosen.ok_or(LoginStatus::AuthenticationFailed)?;
@@ -237,36 +237,44 @@ impl Chap {
 
     fn verify(&self, algorithm: Algorithm, name: &str, response: &str) -> Result<(), LoginStatus> {
         let got = decode(response).ok_or(LoginStatus::InitiatorError)?;
-        // Both are compared, always: how long it takes tells nothing about either.
-        let mut fits = subtle::Choice::from(0);
+        // Name and response are always both compared, so timing reveals nothing about either.
+        let mut matches = subtle::Choice::from(0);
         for Credentials { name: known, secret } in &self.account.initiators {
-            let wanted = algorithm.response(self.challenge.id, secret, &self.challenge.bytes);
-            fits |= wanted.ct_eq(&got) & known.as_bytes().ct_eq(name.as_bytes());
+            let expected = algorithm.response(self.challenge.id, secret, &self.challenge.bytes);
+            matches |= expected.ct_eq(&got) & known.as_bytes().ct_eq(name.as_bytes());
         }
-        if fits.into() { Ok(()) } else { Err(LoginStatus::AuthenticationFailed) }
+        if matches.into() { Ok(()) } else { Err(LoginStatus::AuthenticationFailed) }
     }
 
-    fn answer(&self, algorithm: Algorithm, id: &str, challenge: &str, out: &mut Vec<u8>) -> Result<(), LoginStatus> {
+    /// Responds to the initiator's challenge (mutual CHAP).
+    fn authenticate_target(
+        &self,
+        algorithm: Algorithm,
+        id: &str,
+        challenge: &str,
+        out: &mut Vec<u8>,
+    ) -> Result<(), LoginStatus> {
         let id = number(id).and_then(|id| u8::try_from(id).ok()).ok_or(LoginStatus::InitiatorError)?;
         let challenge = decode(challenge).filter(|c| (1..=MAX_CHALLENGE).contains(&c.len()));
         let challenge = challenge.ok_or(LoginStatus::InitiatorError)?;
-        // Our own challenge, sent back, would make us answer it for the initiator's next connection (section 12.1.3).
+        // Reject a reflected challenge: the initiator could use the response on another connection
+        // (section 12.1.3).
         if challenge == self.challenge.bytes {
             return Err(LoginStatus::AuthenticationFailed);
         }
-        let own = self.account.target.as_ref().ok_or(LoginStatus::AuthenticationFailed)?;
-        text::put(out, "CHAP_N", &own.name);
-        text::put(out, "CHAP_R", &encode(&algorithm.response(id, &own.secret, &challenge)));
+        let target = self.account.target.as_ref().ok_or(LoginStatus::AuthenticationFailed)?;
+        text::put(out, "CHAP_N", &target.name);
+        text::put(out, "CHAP_R", &encode(&algorithm.response(id, &target.secret, &challenge)));
         Ok(())
     }
 }
 
-/// A binary value (section 6.1): hexadecimal behind 0x.
+/// Encodes a binary value as hexadecimal with the prefix 0x (section 6.1).
 fn encode(bytes: &[u8]) -> String {
     format!("0x{}", HEXLOWER.encode(bytes))
 }
 
-/// A binary value: hexadecimal behind 0x, or base64 behind 0b.
+/// Decodes a binary value: hexadecimal with the prefix 0x, or base64 with 0b.
 fn decode(value: &str) -> Option<Vec<u8>> {
     let (form, digits) = value.split_at_checked(2)?;
     match form {
@@ -290,7 +298,7 @@ mod tests {
         Chap::new(Arc::new(ChapAccount::new(initiator, target).unwrap()), CHALLENGE)
     }
 
-    fn say(chap: &mut Chap, pairs: &[(&str, &str)]) -> Result<String, LoginStatus> {
+    fn exchange(chap: &mut Chap, pairs: &[(&str, &str)]) -> Result<String, LoginStatus> {
         let mut out = Vec::new();
         chap.step(pairs, &mut out)?;
         Ok(String::from_utf8(out).unwrap().replace('\0', "\n"))
@@ -301,8 +309,9 @@ mod tests {
     }
 
     #[test]
-    fn responses_are_those_of_the_standards() {
-        // Made with `printf '\007secret0123456789abcdef0123456789abcdef' | md5sum` and its like.
+    fn responses_match_reference_digests() {
+        // Generated with `printf '\007secret0123456789abcdef0123456789abcdef' | md5sum` and the
+        // equivalents for the other algorithms.
         let of = |a: Algorithm| HEXLOWER.encode(&a.response(7, b"secret", &CHALLENGE.bytes));
         assert_eq!(of(Algorithm::Md5), "214a2632c3ffb9f8cba7706510f86cfb");
         assert_eq!(of(Algorithm::Sha256), "960dbd2a5a452d81dfc7527aa14735776fbacc2c5af11e9bae0d9c4257d10799");
@@ -310,36 +319,36 @@ mod tests {
     }
 
     #[test]
-    fn one_way_with_each_algorithm() {
+    fn one_way_chap_succeeds_with_each_algorithm() {
         for (algorithm, list) in [(Algorithm::Md5, "5"), (Algorithm::Sha256, "6,7,5"), (Algorithm::Sha3, "8,7,6,5")] {
             let mut chap = chap(false);
-            let asked = say(&mut chap, &[("CHAP_A", list)]).unwrap();
+            let reply = exchange(&mut chap, &[("CHAP_A", list)]).unwrap();
             let challenge = HEXLOWER.encode(&CHALLENGE.bytes);
-            assert_eq!(asked, format!("CHAP_A={}\nCHAP_I=7\nCHAP_C=0x{challenge}\n", algorithm.number()));
+            assert_eq!(reply, format!("CHAP_A={}\nCHAP_I=7\nCHAP_C=0x{challenge}\n", algorithm.number()));
             assert!(!chap.is_done());
-            let answer = response(algorithm, "initiator-secret");
-            assert_eq!(say(&mut chap, &[("CHAP_N", "user"), ("CHAP_R", &answer)]).unwrap(), "");
+            let digest = response(algorithm, "initiator-secret");
+            assert_eq!(exchange(&mut chap, &[("CHAP_N", "user"), ("CHAP_R", &digest)]).unwrap(), "");
             assert!(chap.is_done());
         }
     }
 
     #[test]
-    fn mutual() {
+    fn mutual_chap_authenticates_the_target() {
         let mut chap = chap(true);
-        say(&mut chap, &[("CHAP_A", "5")]).unwrap();
-        let answer = response(Algorithm::Md5, "initiator-secret");
-        let pairs = [("CHAP_N", "user"), ("CHAP_R", &answer[..]), ("CHAP_I", "0x9"), ("CHAP_C", "0bAQIDBAUGBwg=")];
-        let told = say(&mut chap, &pairs).unwrap();
-        let own = encode(&Algorithm::Md5.response(9, b"the-target-secret", &[1, 2, 3, 4, 5, 6, 7, 8]));
-        assert_eq!(told, format!("CHAP_N=me\nCHAP_R={own}\n"));
+        exchange(&mut chap, &[("CHAP_A", "5")]).unwrap();
+        let digest = response(Algorithm::Md5, "initiator-secret");
+        let pairs = [("CHAP_N", "user"), ("CHAP_R", &digest[..]), ("CHAP_I", "0x9"), ("CHAP_C", "0bAQIDBAUGBwg=")];
+        let reply = exchange(&mut chap, &pairs).unwrap();
+        let target_digest = encode(&Algorithm::Md5.response(9, b"the-target-secret", &[1, 2, 3, 4, 5, 6, 7, 8]));
+        assert_eq!(reply, format!("CHAP_N=me\nCHAP_R={target_digest}\n"));
         assert!(chap.is_done());
     }
 
     #[test]
-    fn refusals() {
+    fn invalid_chap_exchanges_fail_with_the_right_status() {
         use LoginStatus::{AuthenticationFailed, InitiatorError};
         let md5 = response(Algorithm::Md5, "initiator-secret");
-        let mine = encode(&CHALLENGE.bytes);
+        let reflected = encode(&CHALLENGE.bytes);
         let cases: &[(&[(&str, &str)], LoginStatus)] = &[
             (&[("CHAP_N", "user"), ("CHAP_R", &response(Algorithm::Md5, "another-secret!!"))], AuthenticationFailed),
             (&[("CHAP_N", "other"), ("CHAP_R", &md5)], AuthenticationFailed),
@@ -353,26 +362,26 @@ mod tests {
             (&[("CHAP_N", "user"), ("CHAP_R", &md5), ("CHAP_I", "1")], InitiatorError),
             (&[("CHAP_N", "user"), ("CHAP_R", &md5), ("CHAP_I", "256"), ("CHAP_C", "0x01")], InitiatorError),
             (&[("CHAP_N", "user"), ("CHAP_R", &md5), ("CHAP_I", "1"), ("CHAP_C", "0x")], InitiatorError),
-            (&[("CHAP_N", "user"), ("CHAP_R", &md5), ("CHAP_I", "1"), ("CHAP_C", &mine)], AuthenticationFailed),
+            (&[("CHAP_N", "user"), ("CHAP_R", &md5), ("CHAP_I", "1"), ("CHAP_C", &reflected)], AuthenticationFailed),
         ];
         for (pairs, status) in cases {
             let mut chap = chap(true);
-            say(&mut chap, &[("CHAP_A", "5")]).unwrap();
-            assert_eq!(say(&mut chap, pairs), Err(*status), "{pairs:?}");
+            exchange(&mut chap, &[("CHAP_A", "5")]).unwrap();
+            assert_eq!(exchange(&mut chap, pairs), Err(*status), "{pairs:?}");
             assert!(!chap.is_done());
         }
-        // Nobody can be told who we are when nobody has said it.
+        // Mutual CHAP fails if the target has no credentials.
         let mut one_way = chap(false);
-        say(&mut one_way, &[("CHAP_A", "5")]).unwrap();
+        exchange(&mut one_way, &[("CHAP_A", "5")]).unwrap();
         let pairs = [("CHAP_N", "user"), ("CHAP_R", &md5[..]), ("CHAP_I", "1"), ("CHAP_C", "0x01")];
-        assert_eq!(say(&mut one_way, &pairs), Err(AuthenticationFailed));
+        assert_eq!(exchange(&mut one_way, &pairs), Err(AuthenticationFailed));
         assert!(!one_way.is_done());
-        assert_eq!(say(&mut chap(false), &[("CHAP_A", "6,9")]), Err(AuthenticationFailed));
-        assert_eq!(say(&mut chap(false), &[("CHAP_N", "user"), ("CHAP_R", &md5)]), Err(InitiatorError));
+        assert_eq!(exchange(&mut chap(false), &[("CHAP_A", "6,9")]), Err(AuthenticationFailed));
+        assert_eq!(exchange(&mut chap(false), &[("CHAP_N", "user"), ("CHAP_R", &md5)]), Err(InitiatorError));
     }
 
     #[test]
-    fn credentials_that_are_not_taken() {
+    fn invalid_credentials_are_rejected_without_leaking_the_secret() {
         assert!(matches!(Credentials::new("", "123456789012"), Err(CredentialsError::Name(_))));
         assert!(matches!(Credentials::new("a\0b", "123456789012"), Err(CredentialsError::Name(_))));
         let short = Credentials::new("a", "12345678901").unwrap_err();
@@ -385,13 +394,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_texts_never_panic_and_never_pass(
+        fn arbitrary_keys_never_panic_or_authenticate(
             texts in prop::collection::vec(prop::collection::vec(("CHAP_[AINCR]", "[ -~]{0,20}"), 0..5), 1..4),
         ) {
             let mut chap = chap(true);
             for text in &texts {
                 let pairs: Vec<_> = text.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
-                let _ = say(&mut chap, &pairs);
+                let _ = exchange(&mut chap, &pairs);
                 prop_assert!(!chap.is_done());
             }
         }

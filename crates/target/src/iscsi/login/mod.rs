@@ -3,9 +3,10 @@
 //! ```text
 //! first request -> [Security: AuthMethod] -> [Operational: keys] -> FullFeature
 //! ```
-//! A stage is left when the initiator sets T and the target agrees. Text may be spread over requests by the C bit.
-//! The first complete text names the initiator, the session type and the target; nothing else is answered before.
-//! Any error is answered with its status and ends the connection (section 6.3.1).
+//! A stage ends when the initiator sets the T bit and the target agrees. The C bit continues a text
+//! in the next request. The first complete text must name the initiator, the session type and the
+//! target; no key is negotiated before that. Any error is reported with its status and ends the
+//! connection (section 6.3.1).
 
 mod chap;
 mod security;
@@ -22,53 +23,57 @@ use bytes::Bytes;
 
 use super::keys::{Answer, Offer, Params, negotiate, settle};
 use super::pdu::{LoginRequest, LoginResponse, Numbers, OutPdu, Pdu, Stage, opcode, opcode_of};
-use super::session::COMMAND_WINDOW;
 use super::text;
+use super::window::COMMAND_WINDOW;
+use crate::scsi::port::TARGET_PORTAL_GROUP;
 use security::Security;
 
-/// Text of one login: section 6.2 asks for no more than 64 KiB.
+/// Most text buffered during a login. Section 6.2 requires no more than 64 KiB.
 const MAX_LOGIN_TEXT: usize = 64 * 1024;
-/// What an initiator has to be able to receive before it declared anything (section 13.12).
-const MAX_ANSWER: usize = 8192;
-/// Keys of one login; section 13 defines fewer than 40. Each new one is compared with all that came before.
+/// Largest response text: the size that an initiator must accept before it declares its own limit
+/// (section 13.12).
+const MAX_RESPONSE_TEXT: usize = 8192;
+/// Most keys per login; section 13 defines fewer than 40. The duplicate check compares each key
+/// with all earlier keys.
 const MAX_KEYS: usize = 256;
-/// Requests in one login; a negotiation that does not end is an attack or a bug.
+/// Most requests per login. An endless negotiation is an attack or a bug.
 const MAX_REQUESTS: u32 = 64;
 /// iSCSI names are at most 223 bytes (section 4.2.7.1).
 const MAX_NAME: usize = 223;
-/// The one target portal group.
-pub const PORTAL_GROUP: u16 = 1;
+/// Tag of the only target portal group.
+pub const PORTAL_GROUP: u16 = TARGET_PORTAL_GROUP;
 
-/// What an initiator has to show before it is let in.
+/// The authentication that a login requires.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Access {
-    /// Nothing.
+    /// No authentication.
     Open,
-    /// That it knows the secret.
+    /// CHAP with this account.
     Chap(Arc<ChapAccount>),
 }
 
-/// What the login machine asks about targets.
+/// Looks up targets for the login state machine.
 pub trait Directory {
-    /// What this initiator has to show for a session with a target, or, without one, for a discovery session. An error
-    /// when there is no such target, or none for this initiator.
+    /// Returns the authentication required of `initiator` for a session with `target`, or for a
+    /// discovery session if `target` is `None`. Fails if the target does not exist or the initiator
+    /// may not use it.
     fn access(&self, initiator: &str, target: Option<&str>) -> Result<Access, LoginStatus>;
 }
 
-/// A login that went through.
+/// The result of a successful login.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoginOutcome {
     /// InitiatorName.
     pub initiator: String,
     /// TargetName; `None` is a discovery session.
     pub target: Option<String>,
-    /// Initiator session id.
+    /// Initiator session ID (ISID).
     pub isid: [u8; 6],
-    /// Target session handle given.
+    /// The assigned target session identifying handle (TSIH).
     pub tsih: u16,
-    /// Connection id.
+    /// Connection ID (CID).
     pub cid: u16,
-    /// What was agreed.
+    /// The negotiated parameters.
     pub params: Params,
     /// The CmdSN of the first command.
     pub exp_cmd_sn: u32,
@@ -76,21 +81,21 @@ pub struct LoginOutcome {
     pub stat_sn: u32,
 }
 
-/// What to do after a Login Request.
+/// The caller's next action after a Login Request.
 #[derive(Debug)]
 pub enum LoginStep {
-    /// Send this and wait for the next request.
+    /// Send the response and wait for the next request.
     Continue(OutPdu),
-    /// Send this; the full feature phase begins. Before sending, the session may be refused with
-    /// [`LoginMachine::refuse`].
+    /// Send the response and enter the full feature phase. Until the response is sent, the caller
+    /// may still refuse the session with [`LoginMachine::refuse`].
     Done(OutPdu, Box<LoginOutcome>),
-    /// Send this and close.
+    /// Send the response and close the connection.
     Fail(OutPdu, LoginStatus),
-    /// Close without a word: what came is not a login (section 6.3).
+    /// Close without a response, because the first PDU was not a Login Request (section 6.3).
     Drop,
 }
 
-/// One connection's login.
+/// The login state of one connection.
 #[derive(Debug)]
 pub struct LoginMachine {
     offer: Offer,
@@ -107,15 +112,17 @@ pub struct LoginMachine {
     initiator: Option<String>,
     target: Option<String>,
     discovery: bool,
+    /// The target has declared its MaxRecvDataSegmentLength.
     declared: bool,
+    /// The initiator and target names are final.
     named: bool,
 }
 
 type Pairs = Vec<(String, String)>;
 
 impl LoginMachine {
-    /// A machine for a new connection; `tsih` is the handle the session gets, not 0. The challenge is random, and no other
-    /// connection's.
+    /// Creates the state machine for a new connection. `tsih` is the handle for the session and
+    /// must not be 0. `challenge` must be random and unique to the connection.
     pub fn new(offer: Offer, tsih: u16, challenge: Challenge) -> Self {
         Self {
             offer,
@@ -137,11 +144,12 @@ impl LoginMachine {
         }
     }
 
-    /// Takes one PDU.
+    /// Handles one PDU.
     pub fn on_pdu(&mut self, pdu: &Pdu, directory: &dyn Directory) -> LoginStep {
         if opcode_of(&pdu.bhs) != opcode::LOGIN_REQUEST {
-            // Section 6.3: anything else before the full feature phase is a protocol error. With a login under way
-            // the initiator is told (status 020b), otherwise there is nothing to answer to.
+            // Section 6.3: any other PDU before the full feature phase is a protocol error. If a
+            // login is in progress, it fails with status 020Bh; otherwise there is no request to
+            // respond to.
             return match self.last {
                 Some(_) => self.fail(LoginStatus::InvalidDuringLogin),
                 None => LoginStep::Drop,
@@ -161,7 +169,8 @@ impl LoginMachine {
         self.security.chap_user()
     }
 
-    /// The answer that refuses a login which was [`LoginStep::Done`] but cannot be served after all.
+    /// Builds a response that refuses the login, for a session that cannot be served despite
+    /// [`LoginStep::Done`].
     pub fn refuse(&mut self, status: LoginStatus) -> OutPdu {
         let request = self.last.unwrap_or_else(|| LoginRequest::decode(&[0; 48]));
         self.response(&request, false, status, status.text())
@@ -175,7 +184,7 @@ impl LoginMachine {
         let csg = Stage::from_code(request.csg).ok_or(LoginStatus::InitiatorError)?;
         match self.first {
             None => self.begin(request, csg)?,
-            // Section 11.12: ISID, TSIH, CID and the tag stay the same through a login.
+            // Section 11.12: ISID, TSIH, CID and the task tag must not change during a login.
             Some(first)
                 if (first.isid, first.cid, first.itt, first.tsih)
                     != (request.isid, request.cid, request.itt, request.tsih) =>
@@ -193,34 +202,41 @@ impl LoginMachine {
         self.text.extend_from_slice(data);
         if request.more {
             if request.transit {
-                return Err(LoginStatus::InitiatorError); // section 11.12.2: C and T exclude each other
+                return Err(LoginStatus::InitiatorError); // section 11.12.2: C and T are mutually exclusive
             }
             return Ok(LoginStep::Continue(self.response(request, false, LoginStatus::Success, Vec::new())));
         }
         let pairs = text::parse(&std::mem::take(&mut self.text)).map_err(|_| LoginStatus::InitiatorError)?;
-        self.answer(request, pairs, dir)
+        self.process_keys(request, pairs, dir)
     }
 
     fn begin(&mut self, request: &LoginRequest, csg: Stage) -> Result<(), LoginStatus> {
         self.first = Some(*request);
         self.stage = csg;
-        // Section 11.13.4: the target may start StatSN anywhere; taking ExpStatSN keeps both sides' logs alike.
+        // Section 11.13.4: the target may choose any initial StatSN. Using ExpStatSN keeps the
+        // numbers in both sides' logs the same.
         self.stat_sn = request.exp_stat_sn;
         if request.version_min > 0 {
             return Err(LoginStatus::UnsupportedVersion); // only version 0 exists
         }
         if request.tsih != 0 {
-            // Section 6.3.1: a TSIH asks for one more connection in a session; with MaxConnections=1 there is none.
+            // Section 6.3.1: a nonzero TSIH adds a connection to a session, which MaxConnections=1
+            // rules out.
             return Err(LoginStatus::NoSession);
         }
         Ok(())
     }
 
-    fn answer(&mut self, request: &LoginRequest, pairs: Pairs, dir: &dyn Directory) -> Result<LoginStep, LoginStatus> {
+    fn process_keys(
+        &mut self,
+        request: &LoginRequest,
+        pairs: Pairs,
+        dir: &dyn Directory,
+    ) -> Result<LoginStep, LoginStatus> {
         let mut out = Vec::new();
         let mut security = Vec::new();
         for (key, value) in pairs {
-            if self.seen.contains(&key) && !Security::repeats(&key) {
+            if self.seen.contains(&key) && !Security::may_repeat(&key) {
                 return Err(LoginStatus::InitiatorError); // section 6.3: a key is negotiated once
             }
             if self.seen.len() == MAX_KEYS {
@@ -231,7 +247,7 @@ impl LoginMachine {
                 security.push((key, value));
                 continue;
             }
-            match self.identity(&key, &value)? {
+            match self.take_identity_key(&key, &value)? {
                 true => {}
                 false => match negotiate(&mut self.params, &self.offer, &key, &value) {
                     Answer::Silent => {}
@@ -246,12 +262,12 @@ impl LoginMachine {
         } else if !security.is_empty() {
             return Err(LoginStatus::InitiatorError);
         } else if !self.security.is_satisfied() {
-            return Err(LoginStatus::AuthenticationFailed); // it began with the operational stage
+            return Err(LoginStatus::AuthenticationFailed); // the initiator skipped the security stage
         }
         if self.stage == Stage::Operational && !std::mem::replace(&mut self.declared, true) {
             text::put(&mut out, "MaxRecvDataSegmentLength", &self.offer.max_recv_data.to_string());
         }
-        if out.len() > MAX_ANSWER {
+        if out.len() > MAX_RESPONSE_TEXT {
             return Err(LoginStatus::InitiatorError);
         }
         if !(request.transit && self.security.is_satisfied()) {
@@ -279,8 +295,8 @@ impl LoginMachine {
         Ok(LoginStep::Done(reply, Box::new(outcome)))
     }
 
-    /// Keys of identity (section 13.4-13.9, 13.21); true when the key was one.
-    fn identity(&mut self, key: &str, value: &str) -> Result<bool, LoginStatus> {
+    /// Handles an identity key (sections 13.4-13.9, 13.21). Returns false for any other key.
+    fn take_identity_key(&mut self, key: &str, value: &str) -> Result<bool, LoginStatus> {
         let name = |v: &str| match v.len() {
             1..=MAX_NAME => Ok(Some(v.to_owned())),
             _ => Err(LoginStatus::InitiatorError),
@@ -318,7 +334,7 @@ impl LoginMachine {
         Ok(())
     }
 
-    /// A digest the administrator insists on is not optional for an initiator that never offered it.
+    /// Fails a login that never offered a digest which the administrator requires.
     fn check_policy(&self, next: Stage) -> Result<(), LoginStatus> {
         let missing = |none: bool, on: bool| !none && !on;
         let digests = self.params.digests;
@@ -338,7 +354,7 @@ impl LoginMachine {
             csg: request.csg,
             nsg: if transit { request.nsg } else { 0 },
             isid: request.isid,
-            // Section 11.13.3: the handle is told with the last response.
+            // Section 11.13.3: the TSIH is returned in the final response.
             tsih: if transit && request.nsg == Stage::FullFeature.code() { self.tsih } else { request.tsih },
             itt: request.itt,
             numbers: Numbers {

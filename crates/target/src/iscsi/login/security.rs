@@ -1,7 +1,8 @@
-//! The security stage (RFC 7143 sections 6.3.2 and 12): which method, and when the stage may be left.
+//! The security stage (RFC 7143 sections 6.3.2 and 12): selects the authentication method and
+//! decides when the stage may end.
 //!
-//! What the initiator has to show is the administrator's choice ([`Access`]): nothing, or that it knows a secret. An
-//! initiator that leaves the stage out, or offers only None, does not get past a secret.
+//! The administrator chooses between no authentication and CHAP ([`Access`]). An initiator cannot
+//! bypass CHAP by skipping the stage or by offering only None.
 
 use super::chap::{Challenge, Chap};
 use super::{Access, LoginStatus, text};
@@ -11,13 +12,13 @@ const KEYS: [&str; 6] = ["AuthMethod", "CHAP_A", "CHAP_I", "CHAP_C", "CHAP_N", "
 
 #[derive(Debug)]
 enum Method {
-    /// AuthMethod was not heard yet; a challenge for a method that needs one.
-    Open(Challenge),
+    /// AuthMethod has not been negotiated yet. Holds the challenge in case CHAP is selected.
+    Undecided(Challenge),
     None,
     Chap(Chap),
 }
 
-/// Progress of the security stage.
+/// State of the security stage.
 #[derive(Debug)]
 pub(super) struct Security {
     access: Access,
@@ -26,20 +27,21 @@ pub(super) struct Security {
 
 impl Security {
     pub(super) fn new(challenge: Challenge) -> Self {
-        Self { access: Access::Open, method: Method::Open(challenge) }
+        Self { access: Access::Open, method: Method::Undecided(challenge) }
     }
 
-    /// Is this key one of the stage's?
+    /// Whether `key` belongs to the security stage.
     pub(super) fn owns(key: &str) -> bool {
         KEYS.contains(&key)
     }
 
-    /// May this key come again within one login? Challenge and response go both ways in mutual CHAP.
-    pub(super) fn repeats(key: &str) -> bool {
+    /// Whether `key` may repeat within one login. In mutual CHAP, both sides send a challenge and a
+    /// response.
+    pub(super) fn may_repeat(key: &str) -> bool {
         key.starts_with("CHAP_")
     }
 
-    /// What the initiator has to show; known as soon as it has named itself and its target.
+    /// Sets the required authentication, which depends on the initiator and target names.
     pub(super) fn require(&mut self, access: Access) {
         self.access = access;
     }
@@ -47,25 +49,26 @@ impl Security {
     pub(super) fn chap_user(&self) -> Option<&str> {
         match &self.method {
             Method::Chap(chap) => chap.user(),
-            Method::None | Method::Open(_) => None,
+            Method::None | Method::Undecided(_) => None,
         }
     }
 
-    /// May the stage be left, or left out?
+    /// Whether the stage may end or be skipped.
     pub(super) fn is_satisfied(&self) -> bool {
         match (&self.access, &self.method) {
             (_, Method::Chap(chap)) => chap.is_done(),
-            // Section 6.3.2: an initiator that offers nothing has taken the default, None.
-            (Access::Open, Method::None | Method::Open(_)) => true,
-            (Access::Chap(_), Method::None | Method::Open(_)) => false,
+            // Section 6.3.2: an initiator that offers no method gets the default, None.
+            (Access::Open, Method::None | Method::Undecided(_)) => true,
+            (Access::Chap(_), Method::None | Method::Undecided(_)) => false,
         }
     }
 
-    /// Takes the keys of one request and appends the answers; `leave`: the initiator wants the next stage.
+    /// Handles the keys of one request and appends the response keys to `out`. `transit` is the
+    /// request's T bit.
     pub(super) fn step(
         &mut self,
         pairs: &[(String, String)],
-        leave: bool,
+        transit: bool,
         out: &mut Vec<u8>,
     ) -> Result<(), LoginStatus> {
         let mut chap_pairs = Vec::new();
@@ -79,17 +82,17 @@ impl Security {
             Method::Chap(chap) => chap.step(&chap_pairs, out),
             // Keys of a method that was not chosen.
             _ if !chap_pairs.is_empty() => Err(LoginStatus::InitiatorError),
-            // It will not offer anything better.
-            Method::Open(_) if leave && matches!(self.access, Access::Chap(_)) => {
+            // The initiator is leaving the stage without having offered CHAP.
+            Method::Undecided(_) if transit && matches!(self.access, Access::Chap(_)) => {
                 Err(LoginStatus::AuthenticationFailed)
             }
             _ => Ok(()),
         }
     }
 
-    /// The one method that the administrator allows, if the initiator offers it.
+    /// Selects the method that the administrator requires, if the initiator offers it.
     fn choose(&mut self, list: &str, out: &mut Vec<u8>) -> Result<(), LoginStatus> {
-        let Method::Open(challenge) = &self.method else { return Err(LoginStatus::InitiatorError) };
+        let Method::Undecided(challenge) = &self.method else { return Err(LoginStatus::InitiatorError) };
         let (name, method) = match &self.access {
             Access::Open => ("None", Method::None),
             Access::Chap(account) => ("CHAP", Method::Chap(Chap::new(account.clone(), challenge.clone()))),

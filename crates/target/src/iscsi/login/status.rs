@@ -7,19 +7,19 @@ use crate::iscsi::text;
 /// Status-Class and Status-Detail of a Login Response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum LoginStatus {
-    /// Go on.
+    /// The login may proceed.
     #[error("success")]
     Success,
-    /// Target moved temporarily: it is served at this address at the moment.
+    /// Target moved temporarily, to this address.
     #[error("the target has moved temporarily to {0}")]
     Moved(SocketAddr),
-    /// Initiator error, not told more precisely.
+    /// Miscellaneous initiator error.
     #[error("the initiator violated the login protocol")]
     InitiatorError,
     /// The initiator could not be authenticated.
     #[error("authentication failed")]
     AuthenticationFailed,
-    /// The initiator is not among those that may use the target.
+    /// The initiator is not authorized to use the target.
     #[error("this initiator may not use that target")]
     Forbidden,
     /// No such target.
@@ -34,22 +34,23 @@ pub enum LoginStatus {
     /// Neither Normal nor Discovery.
     #[error("unknown session type")]
     SessionType,
-    /// The TSIH names no session that could take the connection.
+    /// The TSIH matches no session that could accept the connection.
     #[error("no such session")]
     NoSession,
     /// A request that is not allowed during login.
     #[error("request not allowed during login")]
     InvalidDuringLogin,
-    /// The target is there but cannot serve now; the initiator may try again.
+    /// The target exists but is temporarily unavailable. The initiator may retry.
     #[error("service unavailable, try again")]
     ServiceUnavailable,
-    /// Limits are reached.
+    /// A resource limit was reached.
     #[error("out of resources")]
     OutOfResources,
 }
 
 impl LoginStatus {
-    /// The text that goes with it. Section 13.8: a redirection names an address without portal group.
+    /// The response text for this status. Section 13.8: a redirection has an address without a
+    /// portal group tag.
     pub(super) fn text(self) -> Vec<u8> {
         let mut out = Vec::new();
         if let Self::Moved(address) = self {
@@ -58,7 +59,7 @@ impl LoginStatus {
         out
     }
 
-    /// Class in the high byte, detail in the low one.
+    /// Status-Class in the high byte, Status-Detail in the low byte.
     pub fn code(self) -> u16 {
         match self {
             Self::Success => 0x0000,

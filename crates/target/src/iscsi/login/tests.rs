@@ -2,8 +2,8 @@ use super::*;
 use crate::iscsi::pdu::Pdu;
 use proptest::prelude::*;
 
-struct One;
-impl Directory for One {
+struct OpenTarget;
+impl Directory for OpenTarget {
     fn access(&self, _: &str, target: Option<&str>) -> Result<Access, LoginStatus> {
         if target.is_none_or(|iqn| iqn == "iqn.t") { Ok(Access::Open) } else { Err(LoginStatus::NotFound) }
     }
@@ -15,9 +15,9 @@ fn machine() -> LoginMachine {
     LoginMachine::new(Offer::default(), 77, CHALLENGE)
 }
 
-/// Wants CHAP from everybody, and lets nobody else in than iqn.i.
-struct Guarded;
-impl Directory for Guarded {
+/// Requires CHAP, and admits only the initiator iqn.i.
+struct ChapTarget;
+impl Directory for ChapTarget {
     fn access(&self, initiator: &str, _: Option<&str>) -> Result<Access, LoginStatus> {
         if initiator != "iqn.i" {
             return Err(LoginStatus::Forbidden);
@@ -27,8 +27,8 @@ impl Directory for Guarded {
     }
 }
 
-fn answer() -> String {
-    // printf '\003initiator-secretZZZ...' | md5sum, with 32 times Z (5ah)
+fn chap_response() -> String {
+    // printf '\003initiator-secretZZZ...' | md5sum, with 32 Zs (5Ah)
     "CHAP_N=user\nCHAP_R=0x6349f60d623a81c87fe9722bbe5fb8b2\n".to_owned()
 }
 
@@ -61,7 +61,7 @@ fn failed(step: LoginStep) -> LoginStatus {
             assert_eq!(LoginResponse::decode(&reply.bhs).status, status.code());
             status
         }
-        other => panic!("login went on: {other:?}"),
+        other => panic!("login did not fail: {other:?}"),
     }
 }
 
@@ -70,10 +70,10 @@ fn text_of(reply: &OutPdu) -> String {
 }
 
 #[test]
-fn both_stages_then_full_feature() {
+fn login_through_both_stages_reaches_the_full_feature_phase() {
     let mut m = machine();
     let LoginStep::Continue(reply) =
-        m.on_pdu(&pdu(request(0, 1, true), &format!("{NAMES}AuthMethod=CHAP,None\n")), &One)
+        m.on_pdu(&pdu(request(0, 1, true), &format!("{NAMES}AuthMethod=CHAP,None\n")), &OpenTarget)
     else {
         panic!()
     };
@@ -84,7 +84,7 @@ fn both_stages_then_full_feature() {
 
     let keys = "HeaderDigest=CRC32C,None\nDataDigest=None\nInitialR2T=No\nImmediateData=Yes\nMaxBurstLength=1048576\n\
                 MaxRecvDataSegmentLength=65536\nX-vendor=1\n";
-    let LoginStep::Done(reply, outcome) = m.on_pdu(&pdu(request(1, 3, true), keys), &One) else { panic!() };
+    let LoginStep::Done(reply, outcome) = m.on_pdu(&pdu(request(1, 3, true), keys), &OpenTarget) else { panic!() };
     let r = LoginResponse::decode(&reply.bhs);
     assert_eq!((r.transit, r.nsg, r.tsih, r.numbers.stat), (true, 3, 77, 51));
     assert_eq!(
@@ -98,27 +98,29 @@ fn both_stages_then_full_feature() {
 }
 
 #[test]
-fn operational_stage_alone_and_discovery() {
+fn discovery_login_may_skip_the_security_stage() {
     let text = "InitiatorName=iqn.i\nSessionType=Discovery\n";
-    let LoginStep::Done(_, outcome) = machine().on_pdu(&pdu(request(1, 3, true), text), &One) else { panic!() };
+    let LoginStep::Done(_, outcome) = machine().on_pdu(&pdu(request(1, 3, true), text), &OpenTarget) else { panic!() };
     assert_eq!(outcome.target, None);
     assert_eq!(outcome.params, Params::default());
 }
 
 #[test]
-fn text_spread_over_requests_by_the_c_bit() {
+fn text_continued_with_the_c_bit_is_reassembled() {
     let mut m = machine();
     let mut first = request(1, 0, false);
     first.more = true;
-    let LoginStep::Continue(reply) = m.on_pdu(&pdu(first, "InitiatorName=iqn.i\nTarget"), &One) else { panic!() };
+    let LoginStep::Continue(reply) = m.on_pdu(&pdu(first, "InitiatorName=iqn.i\nTarget"), &OpenTarget) else {
+        panic!()
+    };
     assert_eq!(reply.data.len(), 0); // section 6.2: an empty response until C is clear
-    let step = m.on_pdu(&pdu(request(1, 3, true), "Name=iqn.t\n"), &One);
+    let step = m.on_pdu(&pdu(request(1, 3, true), "Name=iqn.t\n"), &OpenTarget);
     assert!(matches!(step, LoginStep::Done(..)));
 }
 
 #[test]
-fn refusals() {
-    let first = |r: LoginRequest, text: &str| failed(machine().on_pdu(&pdu(r, text), &One));
+fn invalid_login_requests_fail_with_the_right_status() {
+    let first = |r: LoginRequest, text: &str| failed(machine().on_pdu(&pdu(r, text), &OpenTarget));
     assert_eq!(first(request(1, 3, true), "TargetName=iqn.t\n"), LoginStatus::MissingParameter);
     assert_eq!(first(request(1, 3, true), "InitiatorName=iqn.i\n"), LoginStatus::MissingParameter);
     assert_eq!(first(request(1, 3, true), "InitiatorName=iqn.i\nTargetName=iqn.other\n"), LoginStatus::NotFound);
@@ -139,96 +141,100 @@ fn refusals() {
 }
 
 #[test]
-fn identity_must_not_change_and_stages_must_not_go_back() {
+fn changed_isid_or_earlier_stage_fails_the_login() {
     let mut m = machine();
-    assert!(matches!(m.on_pdu(&pdu(request(1, 0, false), NAMES), &One), LoginStep::Continue(_)));
+    assert!(matches!(m.on_pdu(&pdu(request(1, 0, false), NAMES), &OpenTarget), LoginStep::Continue(_)));
     let other = LoginRequest { isid: [1; 6], ..request(1, 3, true) };
-    assert_eq!(failed(m.on_pdu(&pdu(other, ""), &One)), LoginStatus::InitiatorError);
+    assert_eq!(failed(m.on_pdu(&pdu(other, ""), &OpenTarget)), LoginStatus::InitiatorError);
     let mut m = machine();
-    assert!(matches!(m.on_pdu(&pdu(request(1, 0, false), NAMES), &One), LoginStep::Continue(_)));
-    assert_eq!(failed(m.on_pdu(&pdu(request(0, 1, true), ""), &One)), LoginStatus::InitiatorError);
+    assert!(matches!(m.on_pdu(&pdu(request(1, 0, false), NAMES), &OpenTarget), LoginStep::Continue(_)));
+    assert_eq!(failed(m.on_pdu(&pdu(request(0, 1, true), ""), &OpenTarget)), LoginStatus::InitiatorError);
 }
 
 #[test]
-fn other_pdus_during_login() {
+fn non_login_pdu_ends_the_login() {
     let nop = Pdu { bhs: [0; 48], ahs: Bytes::new(), data: Bytes::new(), data_ok: true };
-    assert!(matches!(machine().on_pdu(&nop, &One), LoginStep::Drop));
+    assert!(matches!(machine().on_pdu(&nop, &OpenTarget), LoginStep::Drop));
     let mut m = machine();
-    let _ = m.on_pdu(&pdu(request(1, 0, false), NAMES), &One);
-    assert_eq!(failed(m.on_pdu(&nop, &One)), LoginStatus::InvalidDuringLogin);
+    let _ = m.on_pdu(&pdu(request(1, 0, false), NAMES), &OpenTarget);
+    assert_eq!(failed(m.on_pdu(&nop, &OpenTarget)), LoginStatus::InvalidDuringLogin);
 }
 
 #[test]
-fn endless_logins_end() {
+fn login_fails_after_too_many_requests() {
     let mut m = machine();
-    let _ = m.on_pdu(&pdu(request(1, 0, false), NAMES), &One);
+    let _ = m.on_pdu(&pdu(request(1, 0, false), NAMES), &OpenTarget);
     let ended =
-        (0..MAX_REQUESTS).any(|_| matches!(m.on_pdu(&pdu(request(1, 0, false), ""), &One), LoginStep::Fail(..)));
+        (0..MAX_REQUESTS).any(|_| matches!(m.on_pdu(&pdu(request(1, 0, false), ""), &OpenTarget), LoginStep::Fail(..)));
     assert!(ended);
 }
 
 #[test]
-fn digests_that_are_required() {
+fn login_without_a_required_digest_fails() {
     let offer = Offer { header_none: false, ..Offer::default() };
     let mut m = LoginMachine::new(offer.clone(), 1, CHALLENGE);
-    assert_eq!(failed(m.on_pdu(&pdu(request(1, 3, true), NAMES), &One)), LoginStatus::InitiatorError);
+    assert_eq!(failed(m.on_pdu(&pdu(request(1, 3, true), NAMES), &OpenTarget)), LoginStatus::InitiatorError);
     let mut m = LoginMachine::new(offer, 1, CHALLENGE);
     let text = format!("{NAMES}HeaderDigest=CRC32C\n");
-    assert!(matches!(m.on_pdu(&pdu(request(1, 3, true), &text), &One), LoginStep::Done(..)));
+    assert!(matches!(m.on_pdu(&pdu(request(1, 3, true), &text), &OpenTarget), LoginStep::Done(..)));
 }
 
 #[test]
-fn keys_of_one_login_are_bounded() {
+fn login_fails_after_too_many_keys() {
     let mut m = machine();
-    let mut ask = |i: usize| {
+    let mut send_keys = |i: usize| {
         let keys: String = (0..100).map(|k| format!("X-{}=1\n", i * 100 + k)).collect();
         let names = if i == 0 { NAMES } else { "" };
-        m.on_pdu(&pdu(request(1, 3, false), &format!("{names}{keys}")), &One)
+        m.on_pdu(&pdu(request(1, 3, false), &format!("{names}{keys}")), &OpenTarget)
     };
-    assert!((0..2).all(|i| matches!(ask(i), LoginStep::Continue(_))));
-    assert_eq!(failed(ask(2)), LoginStatus::OutOfResources);
+    assert!((0..2).all(|i| matches!(send_keys(i), LoginStep::Continue(_))));
+    assert_eq!(failed(send_keys(2)), LoginStatus::OutOfResources);
 }
 
 #[test]
-fn a_secret_is_asked_for_and_shown() {
+fn chap_login_succeeds_with_the_right_secret() {
     for names in [NAMES, "InitiatorName=iqn.i\nSessionType=Discovery\n"] {
         let mut m = machine();
         let text = format!("{names}AuthMethod=CHAP,None\n");
-        let LoginStep::Continue(reply) = m.on_pdu(&pdu(request(0, 1, true), &text), &Guarded) else { panic!() };
-        assert!(!LoginResponse::decode(&reply.bhs).transit, "not yet");
+        let LoginStep::Continue(reply) = m.on_pdu(&pdu(request(0, 1, true), &text), &ChapTarget) else { panic!() };
+        assert!(!LoginResponse::decode(&reply.bhs).transit, "no transit before authentication");
         assert!(text_of(&reply).ends_with("AuthMethod=CHAP\n"));
-        let LoginStep::Continue(reply) = m.on_pdu(&pdu(request(0, 1, true), "CHAP_A=5\n"), &Guarded) else { panic!() };
+        let LoginStep::Continue(reply) = m.on_pdu(&pdu(request(0, 1, true), "CHAP_A=5\n"), &ChapTarget) else {
+            panic!()
+        };
         assert!(!LoginResponse::decode(&reply.bhs).transit);
         assert_eq!(text_of(&reply), format!("CHAP_A=5\nCHAP_I=3\nCHAP_C=0x{}\n", "5a".repeat(32)));
-        let LoginStep::Continue(reply) = m.on_pdu(&pdu(request(0, 1, true), &answer()), &Guarded) else { panic!() };
+        let LoginStep::Continue(reply) = m.on_pdu(&pdu(request(0, 1, true), &chap_response()), &ChapTarget) else {
+            panic!()
+        };
         assert!(LoginResponse::decode(&reply.bhs).transit);
-        assert!(matches!(m.on_pdu(&pdu(request(1, 3, true), ""), &Guarded), LoginStep::Done(..)));
+        assert!(matches!(m.on_pdu(&pdu(request(1, 3, true), ""), &ChapTarget), LoginStep::Done(..)));
     }
 }
 
 #[test]
-fn nobody_gets_past_a_secret() {
-    let first = |r: LoginRequest, text: &str| failed(machine().on_pdu(&pdu(r, &format!("{NAMES}{text}")), &Guarded));
-    // The stage left out, the stage without a method, no method that helps, a guess without a challenge.
+fn required_chap_cannot_be_bypassed() {
+    let first = |r: LoginRequest, text: &str| failed(machine().on_pdu(&pdu(r, &format!("{NAMES}{text}")), &ChapTarget));
+    // In order: stage skipped, no method, only None offered, and a response without a challenge.
     assert_eq!(first(request(1, 3, true), ""), LoginStatus::AuthenticationFailed);
     assert_eq!(first(request(0, 3, true), ""), LoginStatus::AuthenticationFailed);
     assert_eq!(first(request(0, 1, true), "AuthMethod=None\n"), LoginStatus::AuthenticationFailed);
-    assert_eq!(first(request(0, 1, true), &answer()), LoginStatus::InitiatorError);
-    let stranger = "InitiatorName=iqn.j\nTargetName=iqn.t\n";
-    assert_eq!(failed(machine().on_pdu(&pdu(request(0, 1, true), stranger), &Guarded)), LoginStatus::Forbidden);
-    // A second try needs a new connection, and a failed one cannot be talked round.
+    assert_eq!(first(request(0, 1, true), &chap_response()), LoginStatus::InitiatorError);
+    let unknown = "InitiatorName=iqn.j\nTargetName=iqn.t\n";
+    assert_eq!(failed(machine().on_pdu(&pdu(request(0, 1, true), unknown), &ChapTarget)), LoginStatus::Forbidden);
+    // A failed attempt is final; a retry needs a new connection.
     let mut m = machine();
     for text in [format!("{NAMES}AuthMethod=CHAP\n"), "CHAP_A=5\n".into()] {
-        assert!(matches!(m.on_pdu(&pdu(request(0, 1, true), &text), &Guarded), LoginStep::Continue(_)));
+        assert!(matches!(m.on_pdu(&pdu(request(0, 1, true), &text), &ChapTarget), LoginStep::Continue(_)));
     }
     let wrong = pdu(request(0, 1, true), "CHAP_N=user\nCHAP_R=0x00\n");
-    assert_eq!(failed(m.on_pdu(&wrong, &Guarded)), LoginStatus::AuthenticationFailed);
+    assert_eq!(failed(m.on_pdu(&wrong, &ChapTarget)), LoginStatus::AuthenticationFailed);
     assert!(!m.security.is_satisfied());
-    // Neither can the method be changed.
+    // The method cannot be renegotiated.
     let mut m = machine();
-    let _ = m.on_pdu(&pdu(request(0, 1, true), &format!("{NAMES}AuthMethod=CHAP\n")), &Guarded);
+    let _ = m.on_pdu(&pdu(request(0, 1, true), &format!("{NAMES}AuthMethod=CHAP\n")), &ChapTarget);
     let again = pdu(request(0, 1, true), "AuthMethod=None\n");
-    assert_eq!(failed(m.on_pdu(&again, &Guarded)), LoginStatus::InitiatorError);
+    assert_eq!(failed(m.on_pdu(&again, &ChapTarget)), LoginStatus::InitiatorError);
 }
 
 proptest! {
@@ -242,7 +248,7 @@ proptest! {
             bhs.copy_from_slice(&header);
             bhs[0] = 0x43;
             bhs[14..16].fill(0);
-            let _ = m.on_pdu(&Pdu { bhs, ahs: Bytes::new(), data: Bytes::from(data), data_ok: true }, &One);
+            let _ = m.on_pdu(&Pdu { bhs, ahs: Bytes::new(), data: Bytes::from(data), data_ok: true }, &OpenTarget);
         }
     }
 }

@@ -7,21 +7,21 @@ use super::{Bhs, Numbers, RESERVED_TAG, blank, get16, get64, opcode, put16, put3
 pub struct AsyncMessage {
     /// Logical unit number.
     pub lun: u64,
-    /// Event: 1 the target asks for logout within Parameter3 seconds, 2 it will drop the connection, 3 it will drop
-    /// the session.
+    /// AsyncEvent: 1 requests a logout within Parameter3 seconds, 2 announces that the target will
+    /// drop the connection, and 3 that it will drop the session.
     pub event: u8,
     /// StatSN, ExpCmdSN, MaxCmdSN.
     pub numbers: Numbers,
-    /// Parameter1: the connection id where the event names one.
+    /// Parameter1: the connection ID, if the event refers to a connection.
     pub parameter1: u16,
     /// Parameter2: seconds to wait before a reconnect.
     pub parameter2: u16,
-    /// Parameter3: seconds until the target acts, or to keep the tasks.
+    /// Parameter3: seconds until the target acts, or for which it retains the tasks.
     pub parameter3: u16,
 }
 
 impl AsyncMessage {
-    /// Reads a header.
+    /// Decodes the header.
     pub fn decode(b: &Bhs) -> Self {
         Self {
             lun: get64(b, 8),
@@ -33,7 +33,7 @@ impl AsyncMessage {
         }
     }
 
-    /// Writes a header.
+    /// Encodes the header.
     pub fn encode(&self) -> Bhs {
         let mut b = blank(opcode::ASYNC_MESSAGE);
         b[1] = 0x80;

@@ -11,7 +11,7 @@ pub struct DataOut {
     pub lun: u64,
     /// Initiator task tag.
     pub itt: u32,
-    /// Target transfer tag of the R2T this answers, or [`RESERVED_TAG`] for unsolicited data.
+    /// Target transfer tag of the soliciting R2T, or [`RESERVED_TAG`] for unsolicited data.
     pub ttt: u32,
     /// ExpStatSN.
     pub exp_stat_sn: u32,
@@ -22,7 +22,7 @@ pub struct DataOut {
 }
 
 impl DataOut {
-    /// Reads a header.
+    /// Decodes the header.
     pub fn decode(b: &Bhs) -> Self {
         Self {
             last: b[1] & 0x80 != 0,
@@ -35,7 +35,7 @@ impl DataOut {
         }
     }
 
-    /// Writes a header.
+    /// Encodes the header.
     pub fn encode(&self) -> Bhs {
         let mut b = blank(opcode::DATA_OUT);
         b[1] = u8::from(self.last) << 7;
@@ -49,7 +49,7 @@ impl DataOut {
     }
 }
 
-/// SCSI Data-In. With `status` set it also is the command's response (phase collapse, section 11.7.3).
+/// SCSI Data-In. With `status` set, it is also the command's response (phase collapse, section 11.7.3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DataIn {
     /// F: last PDU of this sequence.
@@ -73,7 +73,7 @@ pub struct DataIn {
 }
 
 impl DataIn {
-    /// Reads a header.
+    /// Decodes the header.
     pub fn decode(b: &Bhs) -> Self {
         Self {
             last: b[1] & 0x80 != 0,
@@ -88,7 +88,7 @@ impl DataIn {
         }
     }
 
-    /// Writes a header.
+    /// Encodes the header.
     pub fn encode(&self) -> Bhs {
         let mut b = blank(opcode::DATA_IN);
         b[1] = u8::from(self.last) << 7
@@ -106,27 +106,27 @@ impl DataIn {
     }
 }
 
-/// Ready To Transfer: the target asks for a part of the command's data.
+/// Ready To Transfer (R2T): the target requests part of a command's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadyToTransfer {
     /// Logical unit number.
     pub lun: u64,
     /// Initiator task tag.
     pub itt: u32,
-    /// Target transfer tag that the Data-Out PDUs have to carry.
+    /// Target transfer tag that the Data-Out PDUs must carry.
     pub ttt: u32,
     /// StatSN (not consumed), ExpCmdSN, MaxCmdSN.
     pub numbers: Numbers,
     /// Number of this R2T within the command.
     pub r2t_sn: u32,
-    /// Offset of the wanted data.
+    /// Offset of the requested data.
     pub offset: u32,
-    /// Length of the wanted data.
+    /// Length of the requested data.
     pub length: u32,
 }
 
 impl ReadyToTransfer {
-    /// Reads a header.
+    /// Decodes the header.
     pub fn decode(b: &Bhs) -> Self {
         Self {
             lun: get64(b, 8),
@@ -139,7 +139,7 @@ impl ReadyToTransfer {
         }
     }
 
-    /// Writes a header.
+    /// Encodes the header.
     pub fn encode(&self) -> Bhs {
         let mut b = blank(opcode::R2T);
         b[1] = 0x80;

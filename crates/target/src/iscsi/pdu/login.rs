@@ -14,7 +14,7 @@ pub enum Stage {
 }
 
 impl Stage {
-    /// The stage of a two-bit code; code 2 is reserved.
+    /// Decodes a two-bit stage code. Code 2 is reserved.
     pub fn from_code(code: u8) -> Option<Self> {
         match code & 3 {
             0 => Some(Self::Security),
@@ -37,9 +37,9 @@ impl Stage {
 /// Login Request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LoginRequest {
-    /// T: ready to go to the next stage.
+    /// T: the initiator is ready to move to the next stage.
     pub transit: bool,
-    /// C: the text goes on in the next request.
+    /// C: the text continues in the next request.
     pub more: bool,
     /// CSG, raw.
     pub csg: u8,
@@ -49,22 +49,22 @@ pub struct LoginRequest {
     pub version_max: u8,
     /// Lowest version supported.
     pub version_min: u8,
-    /// Initiator session id.
+    /// Initiator session ID (ISID).
     pub isid: [u8; 6],
     /// Target session handle, 0 for a new session.
     pub tsih: u16,
     /// Initiator task tag.
     pub itt: u32,
-    /// Connection id.
+    /// Connection ID (CID).
     pub cid: u16,
-    /// CmdSN; the first one starts the session's numbering.
+    /// CmdSN. The first request sets the session's initial value.
     pub cmd_sn: u32,
     /// ExpStatSN.
     pub exp_stat_sn: u32,
 }
 
 impl LoginRequest {
-    /// Reads a header.
+    /// Decodes the header.
     pub fn decode(b: &Bhs) -> Self {
         let mut isid = [0; 6];
         isid.copy_from_slice(&b[8..14]);
@@ -84,7 +84,7 @@ impl LoginRequest {
         }
     }
 
-    /// Writes a header.
+    /// Encodes the header.
     pub fn encode(&self) -> Bhs {
         let mut b = blank(opcode::LOGIN_REQUEST | 0x40); // a Login Request is always immediate
         b[1] = u8::from(self.transit) << 7 | u8::from(self.more) << 6 | (self.csg & 3) << 2 | self.nsg & 3;
@@ -103,15 +103,15 @@ impl LoginRequest {
 /// Login Response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LoginResponse {
-    /// T: the target agrees to go to the next stage.
+    /// T: the target agrees to move to the next stage.
     pub transit: bool,
-    /// C: the text goes on in the next response.
+    /// C: the text continues in the next response.
     pub more: bool,
     /// CSG, raw.
     pub csg: u8,
     /// NSG, raw.
     pub nsg: u8,
-    /// Initiator session id.
+    /// Initiator session ID (ISID).
     pub isid: [u8; 6],
     /// Target session handle.
     pub tsih: u16,
@@ -119,12 +119,12 @@ pub struct LoginResponse {
     pub itt: u32,
     /// StatSN, ExpCmdSN, MaxCmdSN.
     pub numbers: Numbers,
-    /// Status-Class in the high byte, Status-Detail in the low one.
+    /// Status-Class in the high byte, Status-Detail in the low byte.
     pub status: u16,
 }
 
 impl LoginResponse {
-    /// Reads a header.
+    /// Decodes the header.
     pub fn decode(b: &Bhs) -> Self {
         let mut isid = [0; 6];
         isid.copy_from_slice(&b[8..14]);
@@ -141,7 +141,7 @@ impl LoginResponse {
         }
     }
 
-    /// Writes a header; version-max and version-active are 0 (RFC 7143 section 11.13.2).
+    /// Encodes the header. Version-max and Version-active are 0 (RFC 7143 section 11.13.2).
     pub fn encode(&self) -> Bhs {
         let mut b = blank(opcode::LOGIN_RESPONSE);
         b[1] = u8::from(self.transit) << 7 | u8::from(self.more) << 6 | (self.csg & 3) << 2 | self.nsg & 3;

@@ -11,7 +11,7 @@ pub struct LogoutRequest {
     pub reason: u8,
     /// Initiator task tag.
     pub itt: u32,
-    /// Connection id.
+    /// Connection ID (CID).
     pub cid: u16,
     /// CmdSN.
     pub cmd_sn: u32,
@@ -20,7 +20,7 @@ pub struct LogoutRequest {
 }
 
 impl LogoutRequest {
-    /// Reads a header.
+    /// Decodes the header.
     pub fn decode(b: &Bhs) -> Self {
         Self {
             immediate: b[0] & 0x40 != 0,
@@ -32,7 +32,7 @@ impl LogoutRequest {
         }
     }
 
-    /// Writes a header.
+    /// Encodes the header.
     pub fn encode(&self) -> Bhs {
         let mut b = blank(opcode::LOGOUT_REQUEST | u8::from(self.immediate) << 6);
         b[1] = 0x80 | self.reason & 0x7f;
@@ -60,7 +60,7 @@ pub struct LogoutResponse {
 }
 
 impl LogoutResponse {
-    /// Reads a header.
+    /// Decodes the header.
     pub fn decode(b: &Bhs) -> Self {
         Self {
             response: b[2],
@@ -71,7 +71,7 @@ impl LogoutResponse {
         }
     }
 
-    /// Writes a header.
+    /// Encodes the header.
     pub fn encode(&self) -> Bhs {
         let mut b = blank(opcode::LOGOUT_RESPONSE);
         b[1] = 0x80;

@@ -1,5 +1,6 @@
-//! The PDU codec (RFC 7143 section 11): one file per PDU family, plain functions between structs and the 48-byte
-//! basic header segment (BHS). No I/O, no allocation: a header is a `[u8; 48]`, the data segment is a `Bytes`.
+//! The PDU codec (RFC 7143 section 11), with one file per PDU family. It converts between structs
+//! and the 48-byte basic header segment (BHS), without I/O or allocation. A header is a `[u8; 48]`,
+//! and a data segment is a `Bytes`.
 //!
 //! ```text
 //! byte 0      |.|I| opcode   |   I = immediate delivery
@@ -10,8 +11,8 @@
 //! byte 16..20 Initiator Task Tag (ITT)
 //! byte 20..48 opcode-specific: TTT, CmdSN/StatSN, ExpStatSN/ExpCmdSN, MaxCmdSN ...
 //! ```
-//! The rule for every `decode`: reserved bits are ignored, fields are taken as they stand; meaning is checked by
-//! the login and session state machines, so that arbitrary bytes can never make a codec fail or panic.
+//! Every `decode` ignores reserved bits and validates nothing, so arbitrary bytes cannot make it
+//! fail or panic. The login and session state machines validate the fields.
 
 mod async_message;
 mod data;
@@ -40,7 +41,7 @@ pub const BHS_LEN: usize = 48;
 /// The tag value that means "no tag" (RFC 7143 sections 11.2.1.8 and 11.7.4).
 pub const RESERVED_TAG: u32 = 0xffff_ffff;
 
-/// A basic header segment as it stands on the wire.
+/// A basic header segment in wire format.
 pub type Bhs = [u8; BHS_LEN];
 
 /// Operation codes (RFC 7143 section 11.2.1.2); initiator codes are below 0x20, target codes above.
@@ -96,7 +97,7 @@ pub fn itt_of(bhs: &Bhs) -> u32 {
     get32(bhs, 16)
 }
 
-/// A PDU that was received whole, digests already checked.
+/// A complete received PDU whose digests have been checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pdu {
     /// The basic header segment.
@@ -105,7 +106,7 @@ pub struct Pdu {
     pub ahs: Bytes,
     /// The data segment without padding.
     pub data: Bytes,
-    /// False when the data digest did not match; the header can be trusted, the data cannot.
+    /// False if the data digest did not match. The header can still be trusted.
     pub data_ok: bool,
 }
 
@@ -119,14 +120,14 @@ pub struct OutPdu {
 }
 
 impl OutPdu {
-    /// A PDU of a header and its data segment.
+    /// Creates a PDU and sets its DataSegmentLength.
     pub fn new(mut bhs: Bhs, data: Bytes) -> Self {
         let len = (data.len() as u32).to_be_bytes();
         bhs[5..8].copy_from_slice(&len[1..]);
         Self { bhs, data }
     }
 
-    /// A PDU without data segment.
+    /// Creates a PDU without a data segment.
     pub fn bare(bhs: Bhs) -> Self {
         Self { bhs, data: Bytes::new() }
     }

@@ -1,17 +1,17 @@
-//! NOP-Out and NOP-In (RFC 7143 sections 11.18 and 11.19): ping both ways.
+//! NOP-Out and NOP-In (RFC 7143 sections 11.18 and 11.19): pings in both directions.
 
 use super::{Bhs, Numbers, blank, get32, get64, opcode, put32, put64};
 
-/// NOP-Out: a ping by the initiator, or its answer to a ping by the target.
+/// NOP-Out: the initiator's ping, or its response to the target's ping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NopOut {
     /// I bit.
     pub immediate: bool,
-    /// Logical unit number; an echo of the NOP-In when it answers one.
+    /// Logical unit number; copied from the NOP-In in a response.
     pub lun: u64,
-    /// Initiator task tag; [`super::RESERVED_TAG`] asks for no answer.
+    /// Initiator task tag; [`super::RESERVED_TAG`] if no response is wanted.
     pub itt: u32,
-    /// Target transfer tag of the NOP-In this answers.
+    /// Target transfer tag, copied from the NOP-In in a response.
     pub ttt: u32,
     /// CmdSN.
     pub cmd_sn: u32,
@@ -20,7 +20,7 @@ pub struct NopOut {
 }
 
 impl NopOut {
-    /// Reads a header.
+    /// Decodes the header.
     pub fn decode(b: &Bhs) -> Self {
         Self {
             immediate: b[0] & 0x40 != 0,
@@ -32,7 +32,7 @@ impl NopOut {
         }
     }
 
-    /// Writes a header.
+    /// Encodes the header.
     pub fn encode(&self) -> Bhs {
         let mut b = blank(opcode::NOP_OUT | u8::from(self.immediate) << 6);
         b[1] = 0x80;
@@ -45,26 +45,26 @@ impl NopOut {
     }
 }
 
-/// NOP-In: a ping by the target, or its answer to a ping by the initiator.
+/// NOP-In: the target's ping, or its response to the initiator's ping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NopIn {
     /// Logical unit number.
     pub lun: u64,
     /// Initiator task tag; [`super::RESERVED_TAG`] when the target pings.
     pub itt: u32,
-    /// Target transfer tag; not [`super::RESERVED_TAG`] when an answer is wanted.
+    /// Target transfer tag; [`super::RESERVED_TAG`] if no response is wanted.
     pub ttt: u32,
     /// StatSN, ExpCmdSN, MaxCmdSN.
     pub numbers: Numbers,
 }
 
 impl NopIn {
-    /// Reads a header.
+    /// Decodes the header.
     pub fn decode(b: &Bhs) -> Self {
         Self { lun: get64(b, 8), itt: get32(b, 16), ttt: get32(b, 20), numbers: Numbers::get(b) }
     }
 
-    /// Writes a header.
+    /// Encodes the header.
     pub fn encode(&self) -> Bhs {
         let mut b = blank(opcode::NOP_IN);
         b[1] = 0x80;

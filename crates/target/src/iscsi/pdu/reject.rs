@@ -2,7 +2,7 @@
 
 use super::{Bhs, Numbers, RESERVED_TAG, blank, opcode, put32};
 
-/// Why a PDU was rejected (RFC 7143 section 11.17.1).
+/// Reject reason codes (RFC 7143 section 11.17.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum RejectReason {
@@ -20,7 +20,7 @@ pub enum RejectReason {
     TaskInProgress = 0x07,
     /// Invalid PDU field.
     InvalidField = 0x09,
-    /// Out of resources: no transfer tag could be given.
+    /// Out of resources: no target transfer tag is available.
     OutOfResources = 0x0a,
     /// Waiting for logout.
     WaitingForLogout = 0x0c,
@@ -36,12 +36,12 @@ pub struct Reject {
 }
 
 impl Reject {
-    /// Reads a header.
+    /// Decodes the header.
     pub fn decode(b: &Bhs) -> Self {
         Self { reason: b[2], numbers: Numbers::get(b) }
     }
 
-    /// Writes a header.
+    /// Encodes the header.
     pub fn encode(&self) -> Bhs {
         let mut b = blank(opcode::REJECT);
         b[1] = 0x80;

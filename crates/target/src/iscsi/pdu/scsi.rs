@@ -30,7 +30,7 @@ pub struct ScsiRequest {
 }
 
 impl ScsiRequest {
-    /// Reads a header.
+    /// Decodes the header.
     pub fn decode(b: &Bhs) -> Self {
         let mut cdb = [0; 16];
         cdb.copy_from_slice(&b[32..48]);
@@ -49,7 +49,7 @@ impl ScsiRequest {
         }
     }
 
-    /// Writes a header.
+    /// Encodes the header.
     pub fn encode(&self) -> Bhs {
         let mut b = blank(opcode::SCSI_COMMAND | u8::from(self.immediate) << 6);
         b[1] = u8::from(self.last) << 7 | u8::from(self.read) << 6 | u8::from(self.write) << 5 | self.attribute & 7;
@@ -63,7 +63,7 @@ impl ScsiRequest {
     }
 }
 
-/// SCSI Response; sense data goes into the data segment behind a two-byte length.
+/// SCSI Response. Its data segment holds a two-byte length followed by the sense data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScsiResponse {
     /// O: the command had more data than the initiator expected.
@@ -85,7 +85,7 @@ pub struct ScsiResponse {
 }
 
 impl ScsiResponse {
-    /// Reads a header.
+    /// Decodes the header.
     pub fn decode(b: &Bhs) -> Self {
         Self {
             overflow: b[1] & 4 != 0,
@@ -99,7 +99,7 @@ impl ScsiResponse {
         }
     }
 
-    /// Writes a header.
+    /// Encodes the header.
     pub fn encode(&self) -> Bhs {
         let mut b = blank(opcode::SCSI_RESPONSE);
         b[1] = 0x80 | u8::from(self.overflow) << 2 | u8::from(self.underflow) << 1;

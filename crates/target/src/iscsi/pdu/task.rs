@@ -15,7 +15,7 @@ pub enum TaskFunction {
     ClearTaskSet,
     /// Reset the logical unit.
     LogicalUnitReset,
-    /// Reset the target, keep its sessions.
+    /// Reset the target and keep its sessions.
     TargetWarmReset,
     /// Reset the target and drop its sessions.
     TargetColdReset,
@@ -60,7 +60,7 @@ impl TaskFunction {
 pub struct TaskRequest {
     /// I bit.
     pub immediate: bool,
-    /// What to do.
+    /// The requested function.
     pub function: TaskFunction,
     /// Logical unit number.
     pub lun: u64,
@@ -77,7 +77,7 @@ pub struct TaskRequest {
 }
 
 impl TaskRequest {
-    /// Reads a header.
+    /// Decodes the header.
     pub fn decode(b: &Bhs) -> Self {
         Self {
             immediate: b[0] & 0x40 != 0,
@@ -91,7 +91,7 @@ impl TaskRequest {
         }
     }
 
-    /// Writes a header.
+    /// Encodes the header.
     pub fn encode(&self) -> Bhs {
         let mut b = blank(opcode::TASK_REQUEST | u8::from(self.immediate) << 6);
         b[1] = 0x80 | self.function.code();
@@ -135,12 +135,12 @@ pub struct TaskResponse {
 }
 
 impl TaskResponse {
-    /// Reads a header.
+    /// Decodes the header.
     pub fn decode(b: &Bhs) -> Self {
         Self { response: b[2], itt: get32(b, 16), numbers: Numbers::get(b) }
     }
 
-    /// Writes a header.
+    /// Encodes the header.
     pub fn encode(&self) -> Bhs {
         let mut b = blank(opcode::TASK_RESPONSE);
         b[1] = 0x80;

@@ -9,7 +9,7 @@ fn bhs() -> impl Strategy<Value = Bhs> {
     })
 }
 
-// decode(encode(decode(x))) == decode(x): a struct keeps exactly what the wire format holds.
+// decode(encode(decode(x))) == decode(x): encoding preserves every decoded field.
 macro_rules! round_trips {
     ($($t:ident),*) => {
         proptest! {
@@ -42,14 +42,14 @@ round_trips!(
 );
 
 #[test]
-fn data_segment_length_and_padding() {
+fn data_segment_length_and_padding_are_computed() {
     let pdu = OutPdu::new(blank(opcode::NOP_IN), Bytes::from(vec![0; 70_001]));
     assert_eq!(data_len(&pdu.bhs), 70_001);
     assert_eq!([0, 1, 2, 3, 4].map(padding), [0, 3, 2, 1, 0]);
 }
 
 #[test]
-fn scsi_command_bytes_stand_where_the_rfc_puts_them() {
+fn scsi_command_fields_are_at_the_rfc_offsets() {
     let request = ScsiRequest {
         immediate: true,
         last: true,

@@ -7,15 +7,15 @@ use super::{Bhs, Numbers, blank, get32, get64, opcode, put32, put64};
 pub struct TextRequest {
     /// I bit.
     pub immediate: bool,
-    /// F: the initiator has nothing more to say.
+    /// F: this is the initiator's last request of the exchange.
     pub last: bool,
-    /// C: the text goes on in the next request.
+    /// C: the text continues in the next request.
     pub more: bool,
-    /// Logical unit number; an echo when it goes on.
+    /// Logical unit number; copied from the previous response in a continued exchange.
     pub lun: u64,
     /// Initiator task tag.
     pub itt: u32,
-    /// Target transfer tag of the response this goes on from, or [`super::RESERVED_TAG`] for a new exchange.
+    /// Target transfer tag of the previous response, or [`super::RESERVED_TAG`] for a new exchange.
     pub ttt: u32,
     /// CmdSN.
     pub cmd_sn: u32,
@@ -24,7 +24,7 @@ pub struct TextRequest {
 }
 
 impl TextRequest {
-    /// Reads a header.
+    /// Decodes the header.
     pub fn decode(b: &Bhs) -> Self {
         Self {
             immediate: b[0] & 0x40 != 0,
@@ -38,7 +38,7 @@ impl TextRequest {
         }
     }
 
-    /// Writes a header.
+    /// Encodes the header.
     pub fn encode(&self) -> Bhs {
         let mut b = blank(opcode::TEXT_REQUEST | u8::from(self.immediate) << 6);
         b[1] = u8::from(self.last) << 7 | u8::from(self.more) << 6;
@@ -54,9 +54,9 @@ impl TextRequest {
 /// Text Response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TextResponse {
-    /// F: the exchange is over.
+    /// F: the exchange is complete.
     pub last: bool,
-    /// C: the text goes on in the next response.
+    /// C: the text continues in the next response.
     pub more: bool,
     /// Logical unit number.
     pub lun: u64,
@@ -69,7 +69,7 @@ pub struct TextResponse {
 }
 
 impl TextResponse {
-    /// Reads a header.
+    /// Decodes the header.
     pub fn decode(b: &Bhs) -> Self {
         Self {
             last: b[1] & 0x80 != 0,
@@ -81,7 +81,7 @@ impl TextResponse {
         }
     }
 
-    /// Writes a header.
+    /// Encodes the header.
     pub fn encode(&self) -> Bhs {
         let mut b = blank(opcode::TEXT_RESPONSE);
         b[1] = u8::from(self.last) << 7 | u8::from(self.more) << 6;

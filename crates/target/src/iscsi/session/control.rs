@@ -8,12 +8,12 @@ use crate::iscsi::pdu::{
 };
 use crate::iscsi::text::{self, number};
 
-/// Text of one exchange; more is refused.
+/// Most request text accepted in one exchange.
 const MAX_TEXT: usize = 64 * 1024;
-/// Largest text segment we send, whatever the initiator takes.
+/// Largest text segment sent, even if the initiator accepts more.
 const MAX_TEXT_SEGMENT: usize = 32 * 1024;
 
-/// A text exchange that goes on: the request by its C bit, or the response because it is long.
+/// An unfinished text exchange: the request has the C bit set, or the response needs several PDUs.
 pub(super) struct TextExchange {
     itt: u32,
     ttt: u32,
@@ -24,9 +24,9 @@ pub(super) struct TextExchange {
 /// Asynchronous events (section 11.9.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AsyncEvent {
-    /// The initiator shall log out within so many seconds.
+    /// The initiator must log out within this many seconds.
     RequestLogout(u16),
-    /// The target drops the session; reconnect not before so many seconds.
+    /// The target is dropping the session. The initiator must wait this many seconds to reconnect.
     DropSession(u16),
 }
 
@@ -37,27 +37,27 @@ impl Session {
             if self.ping == Some(nop.ttt) {
                 self.ping = None;
             }
-            if let Some(at) = self.questions.iter().position(|ttt| *ttt == nop.ttt) {
-                self.events.push_back(Event::Alive(self.questions.swap_remove(at)));
+            if let Some(at) = self.probes.iter().position(|ttt| *ttt == nop.ttt) {
+                self.events.push_back(Event::Alive(self.probes.swap_remove(at)));
             }
         }
         if nop.itt == RESERVED_TAG {
-            return Ok(()); // section 11.18.1: an answer or a mere acknowledgement; takes no CmdSN
+            return Ok(()); // section 11.18.1: a ping response or acknowledgement uses no CmdSN
         }
         if !self.take_cmd_sn(nop.immediate, nop.cmd_sn)? {
             return Ok(());
         }
-        // A copy: the data is a slice of a read buffer, and an initiator that takes no answers could make each of them keep
-        // a whole buffer for its one byte.
+        // Copy the data, which is a slice of a read buffer. Otherwise an initiator that never reads
+        // its responses could pin a whole buffer with each one-byte ping.
         let n = pdu.data.len().min(self.params.max_send_data as usize);
         let data = Bytes::copy_from_slice(&pdu.data[..n]);
         let numbers = self.take_numbers();
-        let answer = NopIn { lun: nop.lun, itt: nop.itt, ttt: RESERVED_TAG, numbers };
-        self.send(OutPdu::new(answer.encode(), data));
+        let response = NopIn { lun: nop.lun, itt: nop.itt, ttt: RESERVED_TAG, numbers };
+        self.send(OutPdu::new(response.encode(), data));
         Ok(())
     }
 
-    /// Pings the initiator; false when it has not answered the last one.
+    /// Pings the initiator. Returns false, without sending, if the previous ping is still outstanding.
     pub fn ping(&mut self) -> bool {
         if self.ping.is_some() {
             return false;
@@ -66,28 +66,29 @@ impl Session {
         true
     }
 
-    /// The last ping need not be answered any more: the initiator has done something since.
+    /// Clears the outstanding ping, because the initiator has sent other traffic since.
     pub fn forgive_ping(&mut self) {
         self.ping = None;
     }
 
-    /// Asks whether the initiator still uses this session: [`Event::Alive`] with this tag says yes. Nothing that it sent before it knew
-    /// of the question counts.
+    /// Sends a liveness probe and returns its tag. [`Event::Alive`] with that tag shows that the
+    /// initiator still uses this session. PDUs that it sent before receiving the probe do not
+    /// count.
     pub fn ask_alive(&mut self) -> u32 {
         let ttt = self.send_ping();
-        self.questions.push(ttt);
+        self.probes.push(ttt);
         ttt
     }
 
     fn send_ping(&mut self) -> u32 {
         let ttt = self.new_ttt();
-        // Section 11.19.2: a ping carries the next StatSN and does not take it.
+        // Section 11.19.2: a ping carries the next StatSN without advancing it.
         let ping = NopIn { lun: 0, itt: RESERVED_TAG, ttt, numbers: self.numbers() };
         self.send(OutPdu::bare(ping.encode()));
         ttt
     }
 
-    /// Tells the initiator what is about to happen.
+    /// Sends an Asynchronous Message for `event`.
     pub fn announce(&mut self, event: AsyncEvent) {
         let numbers = self.take_numbers();
         let (event, parameter2, parameter3) = match event {
@@ -105,7 +106,7 @@ impl Session {
         }
         let mut exchange = match self.text.take() {
             Some(e) if request.ttt == e.ttt && request.itt == e.itt => e,
-            // A new exchange ends an unfinished one (section 11.10.4).
+            // A new exchange discards an unfinished exchange (section 11.10.4).
             _ if request.ttt == RESERVED_TAG => {
                 let ttt = self.new_ttt();
                 TextExchange { itt: request.itt, ttt, request: Vec::new(), response: Bytes::new() }
@@ -122,7 +123,7 @@ impl Session {
         exchange.request.extend_from_slice(&pdu.data);
         if exchange.response.is_empty() && !request.more {
             match text::parse(&std::mem::take(&mut exchange.request)) {
-                Ok(pairs) => exchange.response = self.answer_text(&pairs, targets),
+                Ok(pairs) => exchange.response = self.text_response(&pairs, targets),
                 Err(_) => {
                     self.reject(RejectReason::Protocol, pdu);
                     return Ok(());
@@ -142,17 +143,17 @@ impl Session {
         Ok(())
     }
 
-    fn answer_text(&mut self, pairs: &[(String, String)], targets: &dyn TargetList) -> Bytes {
+    fn text_response(&mut self, pairs: &[(String, String)], targets: &dyn TargetList) -> Bytes {
         let mut out = Vec::new();
         for (key, value) in pairs {
             match key.as_str() {
-                // Appendix C: in a normal session only the session's own target is told.
+                // Appendix C: a normal session reports only its own target.
                 "SendTargets" => {
                     let found = match (&self.target, value.as_str()) {
                         (None, "All") => targets.send_targets(None),
                         (None, name) => targets.send_targets(Some(name)),
-                        (Some(own), "") => targets.send_targets(Some(own)),
-                        (Some(own), name) if own == name => targets.send_targets(Some(own)),
+                        (Some(current), "") => targets.send_targets(Some(current)),
+                        (Some(current), name) if current == name => targets.send_targets(Some(current)),
                         (Some(_), "All") => {
                             text::put(&mut out, key, "Reject");
                             continue;
@@ -161,7 +162,7 @@ impl Session {
                     };
                     let mut last = None;
                     for (name, address) in found {
-                        // Its addresses follow a name.
+                        // Each TargetName is sent once, followed by all of its addresses.
                         if last.as_ref() != Some(&name) {
                             text::put(&mut out, "TargetName", &name);
                             last = Some(name);
@@ -169,7 +170,8 @@ impl Session {
                         text::put(&mut out, "TargetAddress", &address);
                     }
                 }
-                // Section 13.12: the one key that may change in the full feature phase; it is declarative.
+                // Section 13.12: the only key that may change in the full feature phase. It is
+                // declarative.
                 "MaxRecvDataSegmentLength" => match number(value).filter(|n| (512..1 << 24).contains(n)) {
                     Some(n) => self.params.max_send_data = n,
                     None => text::put(&mut out, key, "Reject"),

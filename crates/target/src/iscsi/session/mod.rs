@@ -1,17 +1,18 @@
 //! The full feature phase of one session (RFC 7143 sections 4.2.2-4.2.5 and 11) as a state machine.
 //!
 //! ```text
-//! on_pdu ---> tasks ---> next_work ---> (the shell runs it on the device) ---> on_completion ---> next_output
+//! on_pdu ---> tasks ---> next_work ---> (the caller runs it on the device) --> on_completion ---> next_output
 //!               ^  Data-Out / R2T                                                   |
 //!               '------------------------------- barriers (abort, reset, logout) <--'
 //! ```
 //! Invariants:
-//! * StatSN, ExpCmdSN and MaxCmdSN are put into a PDU when it is queued, and PDUs are sent in queue order.
-//! * MaxCmdSN = ExpCmdSN + window - 1 - tasks in progress: it never goes back (section 4.2.2.1).
-//! * A task whose device call is under way is never forgotten: abort, reset and logout are answered, and the
-//!   session ends, only after the call has returned. So no write can land after the initiator believes it dead.
-//! * Memory: write buffers are granted within the session's room, at most [`MAX_SESSION_DATA`], but always to its oldest command; reads
-//!   are started within it too.
+//! * StatSN, ExpCmdSN and MaxCmdSN are set when a PDU is queued, and PDUs are sent in queue order.
+//! * MaxCmdSN = ExpCmdSN + window - 1 - tasks in progress. It never decreases (section 4.2.2.1).
+//! * A task with a device call in flight stays in the task table. Abort, reset and logout are
+//!   acknowledged, and the session ends, only after the call has returned. No write can therefore
+//!   take effect after the initiator considers it aborted.
+//! * Write buffers are granted, and reads started, within the session's memory limit, which is at
+//!   most [`MAX_SESSION_DATA`]. The oldest command always gets its write buffer.
 
 mod commands;
 mod control;
@@ -31,70 +32,70 @@ use super::framing::FrameError;
 use super::keys::Params;
 use super::login::LoginOutcome;
 use super::pdu::{Numbers, OutPdu, Pdu, Reject, RejectReason, opcode, opcode_of};
+pub use super::window::COMMAND_WINDOW;
 use crate::scsi::{Attention, Command, Completion, Nexus, UnitState};
 pub use control::AsyncEvent;
 use control::TextExchange;
 use tasks::{Task, Tasks};
 use tmf::Barrier;
 
-/// Commands in progress per session: open-iscsi asks for 32 to 128, more only queues.
-pub const COMMAND_WINDOW: u32 = 128;
-/// Immediate commands in progress; they bypass the window (section 4.2.2.1 wants at least two).
+/// Most immediate commands in progress. They bypass the window; section 4.2.2.1 requires at least two.
 const MAX_IMMEDIATE: usize = 16;
-/// Data in memory per session, each way: a full window of 512 KiB requests. One command may always go on.
+/// Most bytes buffered per session in each direction: a full window of 512 KiB requests. One
+/// command may always proceed, regardless of this limit.
 pub const MAX_SESSION_DATA: usize = 64 * 1024 * 1024;
 
 /// A command for the device.
 #[derive(Debug)]
 pub struct Work {
-    /// The task; give it back to [`Session::on_completion`].
+    /// Initiator task tag, to pass to [`Session::on_completion`].
     pub itt: u32,
-    /// What to do.
+    /// The decoded command.
     pub command: Command,
-    /// Its Data-Out.
+    /// The command's Data-Out buffer.
     pub data: Bytes,
-    /// When the last of it had come.
+    /// When the last byte of the command and its data was read from the socket.
     pub read: Instant,
 }
 
-/// What the shell has to do beyond sending and running commands.
+/// An action for the caller, other than sending PDUs and running commands.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Event {
-    /// Abort the tasks of all other sessions of this target, leave them this attention, then call
-    /// [`Session::on_others_done`] with the ticket.
+    /// Abort the tasks of all other sessions of this target and establish the unit attention for
+    /// them. Then call [`Session::on_others_done`] with the ticket.
     ResetOthers {
-        /// Ticket of the barrier that waits.
+        /// Identifies the waiting task management request.
         ticket: u64,
-        /// What the others are told.
+        /// The unit attention for the other sessions.
         attention: Attention,
-        /// Also drop their sessions (and this one, after the answer): TARGET COLD RESET.
+        /// TARGET COLD RESET: also drop the other sessions, and this session after its response.
         drop_sessions: bool,
     },
-    /// Tasks that another session asked to abort are gone.
+    /// The tasks aborted by [`Session::reset_by_other`] with this ticket have ended.
     ResetDone(u64),
-    /// The initiator has answered [`Session::ask_alive`].
+    /// The initiator responded to the [`Session::ask_alive`] probe with this tag.
     Alive(u32),
 }
 
-/// The names and addresses that SendTargets tells (RFC 7143 appendix C).
+/// Source of the names and addresses that SendTargets reports (RFC 7143 appendix C).
 pub trait TargetList {
-    /// TargetName and TargetAddress (with portal group) of all targets, or of the one of that name; a target with several
-    /// addresses once for each, one after the other.
+    /// Returns TargetName and TargetAddress (with portal group tag) for all targets, or only for
+    /// `name`. A target with several addresses has one consecutive entry for each.
     fn send_targets(&self, name: Option<&str>) -> Vec<(String, String)>;
 }
 
-/// What a session sees of its surroundings while it takes a PDU.
+/// The outside state that a session needs to handle a PDU.
 pub struct Env<'a> {
     /// State of LUN 0; `None` in a discovery session.
     pub unit: Option<UnitState>,
-    /// For SendTargets.
+    /// The targets that SendTargets reports.
     pub targets: &'a dyn TargetList,
 }
 
-/// Why a session has to end. What is queued is still sent.
+/// An error that ends the session. Queued PDUs are still sent.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SessionError {
-    /// The byte stream is lost.
+    /// Framing was lost.
     #[error(transparent)]
     Frame(#[from] FrameError),
     /// The initiator broke the protocol in a way that error recovery level 0 cannot repair.
@@ -102,7 +103,7 @@ pub enum SessionError {
     Protocol(&'static str),
 }
 
-/// One session.
+/// The state of one session in the full feature phase.
 pub struct Session {
     params: Params,
     /// `None` in a discovery session.
@@ -114,30 +115,33 @@ pub struct Session {
     tasks: Tasks,
     /// Tasks whose data is complete, in order of arrival.
     ready: VecDeque<u32>,
-    /// Data-In bytes of the commands that run.
+    /// Data-In bytes reserved for running commands.
     reading: usize,
     /// Data-Out bytes granted to tasks.
     granted: usize,
-    /// What each of the two may become.
-    room: usize,
+    /// Limit for each of `reading` and `granted`, in bytes.
+    memory_limit: usize,
+    /// Writes waiting for a memory grant, in FIFO order.
     waiting_grant: VecDeque<u32>,
     next_ttt: u32,
     barriers: Vec<Barrier>,
     next_ticket: u64,
     text: Option<TextExchange>,
+    /// Target transfer tag of the outstanding keepalive ping.
     ping: Option<u32>,
-    /// Tags of pings that others wait for; see [`Session::ask_alive`].
-    questions: Vec<u32>,
+    /// Tags of outstanding liveness probes; see [`Session::ask_alive`].
+    probes: Vec<u32>,
     out: VecDeque<OutPdu>,
     events: VecDeque<Event>,
     closing: bool,
     fenced: bool,
-    /// When what is being taken was read from the socket.
+    /// When the PDUs being handled were read from the socket.
     now: Instant,
 }
 
 impl Session {
-    /// The session that a login opened; `attention` is the first unit attention of the nexus.
+    /// Creates the session for a successful login. `attention` is the first unit attention of the
+    /// nexus.
     pub fn new(login: &LoginOutcome, attention: Attention) -> Self {
         Self {
             params: login.params.clone(),
@@ -150,14 +154,14 @@ impl Session {
             ready: VecDeque::new(),
             reading: 0,
             granted: 0,
-            room: MAX_SESSION_DATA,
+            memory_limit: MAX_SESSION_DATA,
             waiting_grant: VecDeque::new(),
             next_ttt: 0,
             barriers: Vec::new(),
             next_ticket: 0,
             text: None,
             ping: None,
-            questions: Vec::new(),
+            probes: Vec::new(),
             out: VecDeque::new(),
             events: VecDeque::new(),
             closing: false,
@@ -166,29 +170,32 @@ impl Session {
         }
     }
 
-    /// What [`Self::on_pdu`] takes from now on was read from the socket at this time; only for the commands' [`Work::read`].
+    /// Sets the receive time of the PDUs that [`Self::on_pdu`] handles next. It is used only for
+    /// [`Work::read`].
     pub fn set_now(&mut self, now: Instant) {
         self.now = now;
     }
 
-    /// Data that its commands hold in memory, or were promised.
+    /// Bytes of memory that the session's commands use or have reserved.
     pub fn held(&self) -> usize {
         self.reading + self.granted
     }
 
-    /// How much more than one command may hold, each way; at most [`MAX_SESSION_DATA`].
+    /// Sets the memory limit for each direction, capped at [`MAX_SESSION_DATA`]. A single command
+    /// may exceed it.
     pub fn set_room(&mut self, bytes: usize) {
-        self.room = bytes.min(MAX_SESSION_DATA);
+        self.memory_limit = bytes.min(MAX_SESSION_DATA);
     }
 
-    /// Takes one PDU.
+    /// Handles one PDU.
     pub fn on_pdu(&mut self, pdu: Pdu, env: &Env<'_>) -> Result<(), SessionError> {
         if self.closing {
-            return Ok(()); // after the logout response nothing counts (section 11.15)
+            return Ok(()); // PDUs after the Logout Response are ignored (section 11.15)
         }
         let op = opcode_of(&pdu.bhs);
         if !pdu.data_ok && op != opcode::DATA_OUT {
-            // Section 7.8: reject, discard; with the PDU its CmdSN is lost, and with it the session at level 0.
+            // Section 7.8: reject and discard the PDU. Its CmdSN is lost with it, which ends the
+            // session at level 0.
             self.reject(RejectReason::DataDigest, &pdu);
             return Err(SessionError::Protocol("data digest mismatch in a PDU that is not Data-Out"));
         }
@@ -210,7 +217,8 @@ impl Session {
                 self.reject(RejectReason::Protocol, &pdu);
                 Err(SessionError::Protocol("login request in the full feature phase"))
             }
-            // Unknown codes, target codes, and commands in a discovery session (section 4.3: only text and logout).
+            // Unknown opcodes, target opcodes, and commands in a discovery session (section 4.3
+            // allows only text and logout).
             _ => {
                 self.reject(RejectReason::Unsupported, &pdu);
                 Ok(())
@@ -218,18 +226,20 @@ impl Session {
         }
     }
 
-    /// Whether commands wait that have all of their data.
+    /// Whether any command has all of its data and is waiting to start.
     pub fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// The next command to run, if memory allows: `queued` is what waits in the socket's send queue.
+    /// Returns the next command to run, if memory allows. `queued` is the number of bytes in the
+    /// send queue.
     pub fn next_work(&mut self, queued: usize) -> Option<Work> {
         self.next_work_if(queued, |_, _| true)
     }
 
-    /// Like [`Self::next_work`], but skips the commands that `admit` refuses. It gets each with its
-    /// Data-Out, oldest first. A skipped command has not started, so an abort does not wait for it.
+    /// Like [`Self::next_work`], but skips the commands that `admit` refuses. `admit` gets each
+    /// command with its Data-Out, oldest first. A skipped command has not started, so an abort does
+    /// not wait for it.
     pub(crate) fn next_work_if(
         &mut self,
         queued: usize,
@@ -238,39 +248,40 @@ impl Session {
         let held = self.reading + queued;
         for at in 0..self.ready.len() {
             let itt = self.ready[at];
-            // ORDERED tasks wait for older ones.
+            // ORDERED tasks wait for older tasks.
             if !self.tasks.may_start(itt) {
                 continue;
             }
             let task = self.tasks.get_mut(itt)?;
             let need = task.command.data_in();
-            if held > 0 && held + need > self.room {
+            if held > 0 && held + need > self.memory_limit {
                 return None;
             }
             if admit(&task.command, &task.data) {
                 self.ready.remove(at);
                 self.reading += need;
                 task.start();
-                let read = task.complete().unwrap_or(self.now);
+                let read = task.received_at().unwrap_or(self.now);
                 return Some(Work { itt, command: task.command, data: std::mem::take(&mut task.data), read });
             }
         }
         None
     }
 
-    /// A command is done. Whether it is answered: then its PDUs are among those that [`Self::next_output`] gives now.
+    /// Completes a command. Returns true if a response was queued for [`Self::next_output`].
+    /// Aborted and fenced commands get no response.
     pub fn on_completion(&mut self, itt: u32, completion: Completion) -> bool {
         let Some(task) = self.remove_task(itt) else { return false };
         self.reading = self.reading.saturating_sub(task.command.data_in());
-        let answered = !task.is_doomed() && !completion.fenced;
-        if answered {
+        let responds = !task.is_aborted() && !completion.fenced;
+        if responds {
             self.respond(itt, &task, completion);
-        } else if !task.is_doomed() {
+        } else if !task.is_aborted() {
             self.fenced = true;
         }
-        self.settle_barriers(Some(itt));
+        self.complete_barriers(Some(itt));
         self.grant_waiting();
-        answered
+        responds
     }
 
     /// The next PDU to send.
@@ -278,22 +289,23 @@ impl Session {
         self.out.pop_front()
     }
 
-    /// The next thing to do for the shell.
+    /// The next event for the caller.
     pub fn next_event(&mut self) -> Option<Event> {
         self.events.pop_front()
     }
 
-    /// Logout is done: send what is queued, then close.
+    /// Whether the session has ended normally. The caller sends the queued PDUs, then closes.
     pub fn is_closing(&self) -> bool {
         self.closing
     }
 
-    /// The device belongs to another target: drop the session. Commands that met that stay unanswered.
+    /// Whether another target has taken over the device. The caller must drop the session; the
+    /// commands that were fenced get no response.
     pub fn is_fenced(&self) -> bool {
         self.fenced
     }
 
-    /// Commands in progress, aborted ones included.
+    /// Number of commands in progress, including aborted commands that are still running.
     pub fn in_progress(&self) -> usize {
         self.tasks.len()
     }
@@ -304,14 +316,14 @@ impl Session {
         Some(task)
     }
 
-    /// Sequence numbers of a PDU that carries status: it takes a StatSN.
+    /// Sequence numbers for a PDU that carries status. Advances StatSN.
     fn take_numbers(&mut self) -> Numbers {
         let numbers = self.numbers();
         self.stat_sn = self.stat_sn.wrapping_add(1);
         numbers
     }
 
-    /// Sequence numbers of a PDU without status.
+    /// Sequence numbers for a PDU without status.
     fn numbers(&self) -> Numbers {
         Numbers { stat: self.stat_sn, exp_cmd: self.exp_cmd_sn, max_cmd: self.max_cmd_sn() }
     }
@@ -330,10 +342,10 @@ impl Session {
         self.send(OutPdu::new(bhs, Bytes::copy_from_slice(&pdu.bhs)));
     }
 
-    /// CmdSN rules (section 4.2.2.1); true when the request is to be served.
+    /// Applies the CmdSN rules (section 4.2.2.1). Returns true if the request is to be served.
     fn take_cmd_sn(&mut self, immediate: bool, cmd_sn: u32) -> Result<bool, SessionError> {
         if immediate {
-            return Ok(true); // carries the CmdSN of the next command, does not take it
+            return Ok(true); // carries the next command's CmdSN without advancing it
         }
         let ahead = cmd_sn.wrapping_sub(self.exp_cmd_sn);
         let window = COMMAND_WINDOW.saturating_sub(self.tasks.windowed());
@@ -342,8 +354,8 @@ impl Session {
                 self.exp_cmd_sn = self.exp_cmd_sn.wrapping_add(1);
                 Ok(true)
             }
-            // On the only connection of a session commands are sent in order (section 4.2.2.1), so that a gap can
-            // only be a PDU that is lost for good; at level 0 nobody will send it again.
+            // Commands are sent in order on a session's only connection (section 4.2.2.1), so a gap
+            // means a lost PDU. At level 0 it is never retransmitted.
             _ if ahead < window => Err(SessionError::Protocol("gap in CmdSN")),
             _ => Ok(false), // outside the window, or a duplicate: silently ignored
         }

@@ -18,38 +18,39 @@ struct Residual {
 
 impl Residual {
     fn of(task: &Task, completion: &Completion) -> Self {
-        let wants = task.command.data_out();
+        let data_out = task.command.data_out();
         let is_length_error = completion.sense.is_some_and(|sense| sense.code == code::INVALID_FIELD_IN_IU);
-        // What the command moves, against what the initiator offered in that direction.
-        let (moves, expected) = match completion.status {
-            Status::Good if wants > 0 => (wants, if task.write { task.expected } else { 0 }),
+        // Compare the bytes transferred with the initiator's expected length in that direction.
+        let (transferred, expected) = match completion.status {
+            Status::Good if data_out > 0 => (data_out, if task.write { task.expected } else { 0 }),
             Status::Good if task.write && !task.read => (0, task.expected),
             Status::Good => (completion.data.len() as u64, if task.read { task.expected } else { 0 }),
-            // A write that was refused for its short transfer says how much was missing.
-            _ if task.write && wants > task.expected.into() && is_length_error => (wants, task.expected),
-            // Linux takes what a failed command did not leave over as moved, up to the block that the sense data names.
+            // A write that was refused for a short transfer reports the missing bytes.
+            _ if task.write && data_out > task.expected.into() && is_length_error => (data_out, task.expected),
+            // Linux treats all but the residual of a failed command as transferred, up to the block
+            // in the sense data.
             _ if task.read || task.write => (0, task.expected),
             _ => return Self::default(),
         };
         let expected = u64::from(expected);
-        let count = u32::try_from(moves.abs_diff(expected)).unwrap_or(u32::MAX);
-        Self { overflow: moves > expected, underflow: moves < expected, count }
+        let count = u32::try_from(transferred.abs_diff(expected)).unwrap_or(u32::MAX);
+        Self { overflow: transferred > expected, underflow: transferred < expected, count }
     }
 }
 
 impl Session {
-    /// Queues all PDUs that end a task which is no longer in the table.
+    /// Queues the final PDUs of a task, which must not be in the task table.
     pub(super) fn respond(&mut self, itt: u32, task: &Task, completion: Completion) {
         let residual = Residual::of(task, &completion);
         let mut data = completion.data;
         let wanted = if task.read { task.expected as usize } else { 0 };
         if wanted < data.len() {
-            // A copy: the rest would stay in memory for as long as the initiator does not take its part.
+            // Copy, so that the excess is not kept in memory until the initiator reads the response.
             data = Bytes::copy_from_slice(&data[..wanted]);
         }
         let mut data_sn = 0;
         if !data.is_empty() {
-            // Section 11.7.3: status may come with the last Data-In when there is no sense data to carry.
+            // Section 11.7.3: the last Data-In may carry the status if there is no sense data.
             let ended = self.send_data(itt, data, residual, &mut data_sn);
             if ended {
                 return;
@@ -79,7 +80,8 @@ impl Session {
         self.send(OutPdu::new(response.encode(), sense));
     }
 
-    /// Data-In PDUs in sequences of at most MaxBurstLength, each ending with F; true when the status went with it.
+    /// Queues Data-In PDUs in sequences of at most MaxBurstLength, each ending with the F bit.
+    /// Returns true if the last PDU carried the status.
     fn send_data(&mut self, itt: u32, mut data: Bytes, residual: Residual, data_sn: &mut u32) -> bool {
         let (segment, burst) = (self.params.max_send_data as usize, self.params.max_burst as usize);
         let (mut offset, mut left_in_burst) = (0, burst);
@@ -94,7 +96,7 @@ impl Session {
                 underflow: end && residual.underflow,
                 status: end.then_some(Status::Good as u8),
                 itt,
-                // Section 11.7.4: StatSN is only there with status.
+                // Section 11.7.4: StatSN is valid only with status.
                 numbers: if end { self.take_numbers() } else { Numbers { stat: 0, ..self.numbers() } },
                 data_sn: *data_sn,
                 offset,

@@ -1,4 +1,4 @@
-//! The tasks of a session by initiator task tag.
+//! A session's task table, keyed by initiator task tag.
 
 use std::collections::HashMap;
 use std::collections::VecDeque;
@@ -9,8 +9,8 @@ use bytes::{Bytes, BytesMut};
 
 use crate::scsi::{Command, Sense};
 
-/// Tags are counters; a multiplication spreads them. The map holds at most window + immediate entries, so that
-/// chosen tags cannot cost much.
+/// Multiplicative hash for tags, which are usually counters. The table holds only the command
+/// window plus the immediate commands, so deliberate collisions cost little.
 #[derive(Default)]
 pub(super) struct TagHasher(u64);
 
@@ -32,14 +32,14 @@ impl Hasher for TagHasher {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// Waits for data.
+    /// Waiting for Data-Out.
     Collecting,
-    /// Waits for the device.
+    /// Waiting to start.
     Ready,
-    /// The device works on it.
+    /// The device call is in flight.
     Running,
-    /// Aborted, but the device still works on it.
-    Doomed,
+    /// Aborted, but the device call is still in flight.
+    Aborted,
 }
 
 /// One command in progress.
@@ -57,42 +57,43 @@ pub(super) struct Task {
     /// Order of arrival.
     arrival: u64,
     pub(super) data: Bytes,
-    /// Only while data is outstanding.
-    pub(super) collect: Option<Box<Collect>>,
+    /// Present only while Data-Out is outstanding.
+    pub(super) pending_write: Option<Box<PendingWrite>>,
     /// R2Ts sent, for ExpDataSN.
     pub(super) r2ts_sent: u32,
+    /// Bytes granted from the session's memory limit.
     grant: usize,
     state: State,
-    /// When the last of its data had come.
-    complete: Option<Instant>,
+    /// When the last of the task's data was received.
+    received_at: Option<Instant>,
 }
 
-/// A write that is not complete yet.
+/// A write whose Data-Out is still arriving.
 #[derive(Debug)]
-pub(super) struct Collect {
+pub(super) struct PendingWrite {
     pub(super) buf: BytesMut,
-    /// Bytes that the command takes.
+    /// Bytes of Data-Out that the command needs.
     pub(super) wanted: u32,
-    /// Next DataSN of unsolicited Data-Out, while such is announced.
+    /// The next DataSN, while unsolicited Data-Out is still expected.
     pub(super) unsolicited: Option<u32>,
-    /// Unsolicited bytes so far, also those beyond `wanted`.
-    pub(super) pushed: u32,
-    /// Open R2Ts, oldest first.
-    pub(super) open: VecDeque<R2t>,
+    /// Unsolicited bytes received, including any beyond `wanted`.
+    pub(super) unsolicited_len: u32,
+    /// Outstanding R2Ts, oldest first.
+    pub(super) outstanding: VecDeque<R2t>,
     /// Offset of the next R2T.
-    pub(super) asked: u32,
-    /// The command is lost; the rest of its data is swallowed first.
-    pub(super) fail: Option<Sense>,
+    pub(super) next_offset: u32,
+    /// The error to report once the remaining data has been received and discarded.
+    pub(super) failure: Option<Sense>,
     pub(super) has_grant: bool,
 }
 
-/// An open R2T.
+/// An outstanding R2T.
 #[derive(Debug)]
 pub(super) struct R2t {
     pub(super) ttt: u32,
     pub(super) offset: u32,
     pub(super) length: u32,
-    pub(super) got: u32,
+    pub(super) received: u32,
     pub(super) data_sn: u32,
 }
 
@@ -108,55 +109,56 @@ impl Task {
             ordered: false,
             arrival: 0,
             data: Bytes::new(),
-            collect: None,
+            pending_write: None,
             r2ts_sent: 0,
             grant: 0,
             state: State::Collecting,
-            complete: None,
+            received_at: None,
         }
     }
 
     pub(super) fn set_ready(&mut self, data: Bytes, now: Instant) {
-        self.collect = None;
+        self.pending_write = None;
         self.data = data;
         self.state = State::Ready;
-        self.complete = Some(now);
+        self.received_at = Some(now);
     }
 
     pub(super) fn start(&mut self) {
         self.state = State::Running;
     }
 
-    pub(super) fn complete(&self) -> Option<Instant> {
-        self.complete
+    pub(super) fn received_at(&self) -> Option<Instant> {
+        self.received_at
     }
 
-    pub(super) fn is_doomed(&self) -> bool {
-        self.state == State::Doomed
+    pub(super) fn is_aborted(&self) -> bool {
+        self.state == State::Aborted
     }
 
-    pub(super) fn is_with_device(&self) -> bool {
-        matches!(self.state, State::Running | State::Doomed)
+    pub(super) fn is_in_flight(&self) -> bool {
+        matches!(self.state, State::Running | State::Aborted)
     }
 
-    /// Aborts; true when the device still works on it, so that the task has to stay.
-    pub(super) fn doom(&mut self) -> bool {
-        if self.is_with_device() {
-            self.state = State::Doomed;
+    /// Marks a running task as aborted. Returns true if its device call is in flight, in which case
+    /// the task must stay in the table.
+    pub(super) fn mark_aborted(&mut self) -> bool {
+        if self.is_in_flight() {
+            self.state = State::Aborted;
             return true;
         }
         false
     }
 
-    /// Bytes of a write that is not complete.
+    /// Total Data-Out length of a write that is still receiving data; otherwise 0.
     pub(super) fn wanted(&self) -> usize {
-        self.collect.as_ref().map_or(0, |c| c.wanted as usize)
+        self.pending_write.as_ref().map_or(0, |c| c.wanted as usize)
     }
 
-    /// It may have memory for all of its data now; how much that is.
+    /// Reserves memory for all of the task's data and returns its size in bytes.
     pub(super) fn grant_wanted(&mut self) -> usize {
         self.grant = self.wanted();
-        if let Some(c) = self.collect.as_deref_mut() {
+        if let Some(c) = self.pending_write.as_deref_mut() {
             c.has_grant = true;
             c.buf.reserve(c.wanted as usize - c.buf.len());
         }
@@ -168,7 +170,7 @@ impl Task {
     }
 }
 
-/// All tasks.
+/// The task table.
 #[derive(Default)]
 pub(super) struct Tasks {
     map: HashMap<u32, Task, BuildHasherDefault<TagHasher>>,
@@ -209,13 +211,13 @@ impl Tasks {
         self.immediate
     }
 
-    /// Tasks that take a place in the command window.
+    /// Number of tasks that occupy a slot in the command window.
     pub(super) fn windowed(&self) -> u32 {
         (self.map.len() - self.immediate) as u32
     }
 
-    /// Task attributes (SAM-5 section 8.6): an ORDERED task starts when it is the oldest, and no task starts before
-    /// an older ORDERED one has ended.
+    /// Applies task attributes (SAM-5 section 8.6): an ORDERED task starts only when it is the
+    /// oldest, and no task starts before an older ORDERED task has ended.
     pub(super) fn may_start(&self, itt: u32) -> bool {
         if self.ordered == 0 {
             return true;
@@ -224,7 +226,7 @@ impl Tasks {
         !self.map.values().any(|t| t.arrival < task.arrival && (task.ordered || t.ordered))
     }
 
-    /// Whether no other task came before it.
+    /// Whether `itt` is the oldest task.
     pub(super) fn is_oldest(&self, itt: u32) -> bool {
         self.map.get(&itt).is_some_and(|task| !self.map.values().any(|other| other.arrival < task.arrival))
     }

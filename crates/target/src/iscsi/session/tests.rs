@@ -6,8 +6,8 @@ use crate::scsi::sense::code;
 use proptest::prelude::*;
 use std::time::Duration;
 
-struct Two;
-impl TargetList for Two {
+struct ManyTargets;
+impl TargetList for ManyTargets {
     fn send_targets(&self, name: Option<&str>) -> Vec<(String, String)> {
         let all = (0..400).map(|i| (format!("iqn.t{i}"), "10.0.0.1:3260,1".to_owned()));
         all.filter(|(n, _)| name.is_none_or(|x| x == n)).collect()
@@ -62,7 +62,7 @@ impl Rig {
 
     fn pdu(&mut self, bhs: Bhs, data: &[u8]) -> Result<(), SessionError> {
         let unit = (self.s.target.is_some()).then_some(UnitState { blocks: BLOCKS, read_only: false });
-        let env = Env { unit, targets: &Two };
+        let env = Env { unit, targets: &ManyTargets };
         let pdu = OutPdu::new(bhs, Bytes::copy_from_slice(data));
         self.s.on_pdu(Pdu { bhs: pdu.bhs, ahs: Bytes::new(), data: pdu.data, data_ok: true }, &env)
     }
@@ -148,7 +148,7 @@ impl Rig {
         TaskResponse::decode(&pdu.bhs).response
     }
 
-    fn silent(&mut self) {
+    fn assert_no_output(&mut self) {
         assert_eq!(self.s.next_output(), None);
     }
 }
@@ -160,7 +160,7 @@ fn good(n: usize) -> Completion {
 // ---- section 4.2.2: numbering
 
 #[test]
-fn status_carries_the_numbers_and_the_window_moves_with_completion() {
+fn command_window_advances_as_commands_complete() {
     let mut r = Rig::new();
     r.read(1, 1, 512);
     r.read(2, 1, 512);
@@ -188,18 +188,18 @@ fn commands_outside_the_window_are_ignored() {
     r.cmd_sn = 5000;
     r.read(1001, 1, 512); // far too high
     assert_eq!(r.s.in_progress(), 128);
-    r.silent();
+    r.assert_no_output();
 }
 
 #[test]
-fn a_gap_ends_the_session() {
+fn gap_in_cmd_sn_ends_the_session() {
     let mut r = Rig::new();
     let nop = NopOut { immediate: false, lun: 0, itt: 1, ttt: RESERVED_TAG, cmd_sn: 12, exp_stat_sn: 0 };
     assert_eq!(r.pdu(nop.encode(), &[]), Err(SessionError::Protocol("gap in CmdSN")));
 }
 
 #[test]
-fn tags_in_use_reserved_tags_and_too_many_immediate_commands() {
+fn duplicate_tags_reserved_tags_and_excess_immediate_commands_are_rejected() {
     let mut r = Rig::new();
     r.read(1, 1, 512);
     r.read(1, 1, 512);
@@ -226,7 +226,7 @@ fn tags_in_use_reserved_tags_and_too_many_immediate_commands() {
 }
 
 #[test]
-fn ordered_tasks_wait_and_are_waited_for() {
+fn ordered_task_waits_for_older_tasks_and_blocks_newer_tasks() {
     let mut r = Rig::new();
     let read = |r: &mut Rig, itt, attribute| {
         let mut cdb = [0; 16];
@@ -255,7 +255,7 @@ fn ordered_tasks_wait_and_are_waited_for() {
     assert!(r.s.next_work(0).is_none());
     let r2t = ReadyToTransfer::decode(&r.out().bhs);
     r.data(1, r2t.ttt, 0, 0, true, 512);
-    assert_eq!(r.work().itt, 1); // older than the ordered one, though its data came later
+    assert_eq!(r.work().itt, 1); // older than the ORDERED task, although its data arrived later
     r.s.on_completion(1, Completion::good());
     assert!(r.s.next_work(0).is_none());
     r.s.on_completion(2, good(512));
@@ -281,7 +281,7 @@ fn data_in_is_split_by_segment_and_burst() {
 }
 
 #[test]
-fn residuals_of_reads() {
+fn reads_report_residual_overflow_and_underflow() {
     let mut r = Rig::new();
     r.read(1, 1, 1024);
     r.work();
@@ -307,7 +307,7 @@ fn residuals_of_reads() {
 }
 
 #[test]
-fn residuals_of_writes() {
+fn writes_report_residual_overflow_and_underflow() {
     let mut r = Rig::new();
     r.command(1, &[0x2a, 0, 0, 0, 0, 0, 0, 0, 2], 512, true, true, &[1; 512]);
     assert_eq!(r.work().data.len(), 512);
@@ -319,7 +319,7 @@ fn residuals_of_writes() {
     r.s.on_completion(2, Completion::good());
     let d = r.response();
     assert_eq!((d.status, d.underflow, d.residual), (0, true, 512));
-    // WRITE SAME insists on one block.
+    // WRITE SAME requires exactly one block.
     r.command(3, &[0x41, 0, 0, 0, 0, 0, 0, 0, 2], 1024, true, true, &[1; 1024]);
     assert_eq!(r.sense_code(), code::INVALID_FIELD_IN_IU);
 }
@@ -329,14 +329,14 @@ mod lengths;
 // ---- sections 11.3, 11.7, 11.8: Data-Out
 
 #[test]
-fn immediate_unsolicited_and_solicited_data() {
+fn write_assembles_immediate_unsolicited_and_solicited_data() {
     let mut r = Rig::new();
     r.write(1, 40, false, &[0; 512]); // 20480 bytes: 512 immediate, 1536 unsolicited, rest by R2T of 8192
-    r.silent();
+    r.assert_no_output();
     r.data(1, RESERVED_TAG, 0, 512, false, 1024);
     r.data(1, RESERVED_TAG, 1, 1536, true, 512);
     let r2ts: Vec<_> = [r.out(), r.out()].iter().map(|p| ReadyToTransfer::decode(&p.bhs)).collect();
-    r.silent(); // two at a time
+    r.assert_no_output(); // MaxOutstandingR2T is 2
     assert_eq!(
         r2ts.iter().map(|x| (x.r2t_sn, x.offset, x.length)).collect::<Vec<_>>(),
         [(0, 2048, 8192), (1, 10240, 8192)]
@@ -358,7 +358,7 @@ fn immediate_unsolicited_and_solicited_data() {
 }
 
 #[test]
-fn work_knows_when_the_last_of_its_data_was_read() {
+fn work_records_when_its_last_data_was_read() {
     let mut r = Rig::new();
     let at = |n| Instant::now() + Duration::from_secs(n);
     let (first, last, later) = (at(1), at(2), at(3));
@@ -370,26 +370,26 @@ fn work_knows_when_the_last_of_its_data_was_read() {
     r.data(1, r2t.ttt, 0, 0, true, 512);
     r.s.set_now(later);
     assert_eq!([r.work(), r.work()].map(|work| (work.itt, work.read)), [(2, first), (1, last)]);
-    assert!(r.s.on_completion(2, good(512)), "it is answered");
+    assert!(r.s.on_completion(2, good(512)), "a completed task gets a response");
     r.tmf(TaskFunction::AbortTask, 1, 0);
-    assert!(!r.s.on_completion(1, Completion::good()), "it was aborted");
+    assert!(!r.s.on_completion(1, Completion::good()), "an aborted task gets no response");
 }
 
 #[test]
-fn initial_r2t_asks_for_everything() {
+fn initial_r2t_solicits_all_data() {
     let mut r = Rig::with(Params { initial_r2t: true, ..params() });
     r.write(1, 4, true, &[]);
     let r2t = ReadyToTransfer::decode(&r.out().bhs);
     assert_eq!((r2t.offset, r2t.length), (0, 2048));
     r.data(1, r2t.ttt, 0, 0, true, 2048);
     assert_eq!(r.work().data.len(), 2048);
-    r.write(2, 4, false, &[]); // unsolicited data was not agreed on
+    r.write(2, 4, false, &[]); // unsolicited data was not negotiated
     r.data(2, RESERVED_TAG, 0, 0, true, 2048);
     assert_eq!(r.sense_code(), code::UNEXPECTED_DATA);
 }
 
 #[test]
-fn pushed_data_against_the_agreement() {
+fn unsolicited_data_beyond_the_negotiated_limits_fails_the_command() {
     let mut r = Rig::with(Params { immediate_data: false, ..params() });
     r.write(1, 1, true, &[0; 512]);
     assert_eq!(r.sense_code(), code::UNEXPECTED_DATA);
@@ -402,7 +402,7 @@ fn pushed_data_against_the_agreement() {
 }
 
 #[test]
-fn broken_sequences_fail_the_command_after_their_last_pdu() {
+fn invalid_data_sequence_fails_the_command_after_its_last_pdu() {
     for (data_sn, offset, len, want) in
         [(1, 0, 1024, code::CRC), (0, 512, 1024, code::NOT_ENOUGH_DATA), (0, 0, 4096, code::NOT_ENOUGH_DATA)]
     {
@@ -410,12 +410,12 @@ fn broken_sequences_fail_the_command_after_their_last_pdu() {
         r.write(1, 4, true, &[]);
         let r2t = ReadyToTransfer::decode(&r.out().bhs);
         r.data(1, r2t.ttt, data_sn, offset, false, len);
-        r.silent(); // the rest is still on its way
+        r.assert_no_output(); // the sequence has not ended yet
         r.data(1, r2t.ttt, data_sn + 1, 1024, true, 1024);
         assert_eq!(r.sense_code(), want);
         assert_eq!(r.s.granted, 0);
     }
-    // F before all is there.
+    // The F bit arrives before all of the data.
     let mut r = Rig::new();
     r.write(1, 4, true, &[]);
     let r2t = ReadyToTransfer::decode(&r.out().bhs);
@@ -424,7 +424,7 @@ fn broken_sequences_fail_the_command_after_their_last_pdu() {
 }
 
 #[test]
-fn data_nobody_asked_for_is_rejected_and_data_of_aborted_tasks_dropped() {
+fn unrequested_data_is_rejected_and_data_for_aborted_tasks_is_discarded() {
     let mut r = Rig::new();
     r.write(1, 4, true, &[]);
     let r2t = ReadyToTransfer::decode(&r.out().bhs);
@@ -435,16 +435,16 @@ fn data_nobody_asked_for_is_rejected_and_data_of_aborted_tasks_dropped() {
     r.tmf(TaskFunction::AbortTask, 1, 0);
     assert_eq!(r.task_response(), 0);
     r.data(1, r2t.ttt, 0, 0, true, 2048);
-    r.silent();
+    r.assert_no_output();
     assert!(r.s.next_work(0).is_none());
 }
 
 #[test]
-fn data_digest_errors() {
+fn data_digest_error_fails_a_write_or_ends_the_session() {
     let mut r = Rig::new();
     r.write(1, 4, true, &[]);
     let r2t = ReadyToTransfer::decode(&r.out().bhs);
-    let env = Env { unit: Some(UnitState { blocks: BLOCKS, read_only: false }), targets: &Two };
+    let env = Env { unit: Some(UnitState { blocks: BLOCKS, read_only: false }), targets: &ManyTargets };
     let d = DataOut { last: true, lun: 0, itt: 1, ttt: r2t.ttt, exp_stat_sn: 0, data_sn: 0, offset: 0 };
     let broken = |bhs| Pdu { bhs, ahs: Bytes::new(), data: Bytes::from(vec![0; 2048]), data_ok: false };
     r.s.on_pdu(broken(d.encode()), &env).unwrap();
@@ -455,10 +455,10 @@ fn data_digest_errors() {
 }
 
 #[test]
-fn a_refused_write_swallows_its_unsolicited_data() {
+fn refused_write_discards_its_unsolicited_data() {
     let mut r = Rig::new();
     r.command(1, &[0x2a, 0x20, 0, 0, 0, 0, 0, 0, 4], 2048, true, false, &[0; 512]);
-    r.silent();
+    r.assert_no_output();
     r.data(1, RESERVED_TAG, 0, 512, true, 1536);
     assert_eq!(r.sense_code(), code::INVALID_FIELD);
     assert_eq!(r.s.in_progress(), 0);
@@ -474,14 +474,14 @@ fn write_memory_is_granted_within_the_budget() {
     for itt in 1..=4 {
         assert_eq!(ReadyToTransfer::decode(&r.out().bhs).itt, itt);
     }
-    r.silent(); // 64 MiB are granted
+    r.assert_no_output(); // 64 MiB are granted
     r.tmf(TaskFunction::AbortTask, 2, 0);
     let next: Vec<u8> = [r.out(), r.out()].iter().map(|p| opcode_of(&p.bhs)).collect();
     assert_eq!(next, [opcode::TASK_RESPONSE, opcode::R2T]);
 }
 
 #[test]
-fn small_writes_do_not_pass_a_large_one_that_waits_for_memory() {
+fn small_writes_do_not_overtake_a_large_write_waiting_for_memory() {
     let mut r = Rig::with(Params { max_burst: 1 << 24, max_outstanding_r2t: 1, ..params() });
     let write = |r: &mut Rig, itt, blocks: u16| {
         let [high, low] = blocks.to_be_bytes();
@@ -490,12 +490,12 @@ fn small_writes_do_not_pass_a_large_one_that_waits_for_memory() {
     for (itt, blocks) in [(1, 0x8000), (2, 0x8000), (3, 0x8000), (4, 0x4000), (5, 0x8000), (6, 8)] {
         write(&mut r, itt, blocks);
     }
-    let asked = |r: &mut Rig| ReadyToTransfer::decode(&r.out().bhs).itt;
-    assert_eq!([asked(&mut r), asked(&mut r), asked(&mut r), asked(&mut r)], [1, 2, 3, 4]);
-    r.silent();
+    let next_r2t = |r: &mut Rig| ReadyToTransfer::decode(&r.out().bhs).itt;
+    assert_eq!([next_r2t(&mut r), next_r2t(&mut r), next_r2t(&mut r), next_r2t(&mut r)], [1, 2, 3, 4]);
+    r.assert_no_output();
     r.tmf(TaskFunction::AbortTask, 2, 0);
     assert_eq!(r.task_response(), 0);
-    assert_eq!([asked(&mut r), asked(&mut r)], [5, 6]);
+    assert_eq!([next_r2t(&mut r), next_r2t(&mut r)], [5, 6]);
 }
 
 #[test]
@@ -512,7 +512,7 @@ fn reads_start_within_the_budget() {
     for itt in 2..=5 {
         r.s.on_completion(itt, good(1 << 24));
     }
-    // Nothing runs, but an initiator that does not take its answers gets no further ones.
+    // No command is running, but a full send queue still blocks new reads.
     assert!(r.s.next_work(4 << 24).is_none());
     assert!(r.s.next_work(0).is_some());
 }
@@ -526,10 +526,10 @@ fn aborts_wait_for_the_device() {
     r.read(2, 1, 512);
     r.work();
     r.tmf(TaskFunction::AbortTask, 1, 0);
-    r.silent();
+    r.assert_no_output();
     r.s.on_completion(1, good(512));
     assert_eq!(r.task_response(), 0);
-    r.silent(); // no answer to the task itself
+    r.assert_no_output(); // the aborted task gets no response
     r.tmf(TaskFunction::AbortTask, 1, 0);
     assert_eq!(r.task_response(), TaskResponseCode::NoTask as u8);
     r.tmf(TaskFunction::AbortTaskSet, 0, 0);
@@ -539,7 +539,7 @@ fn aborts_wait_for_the_device() {
 }
 
 #[test]
-fn functions_that_are_not_there() {
+fn unsupported_task_management_functions_are_refused() {
     let mut r = Rig::new();
     for (function, want) in [
         (TaskFunction::ClearAca, TaskResponseCode::Unsupported),
@@ -554,7 +554,7 @@ fn functions_that_are_not_there() {
 }
 
 #[test]
-fn resets_wait_for_other_sessions_and_leave_an_attention() {
+fn reset_waits_for_other_sessions_and_sets_a_unit_attention() {
     let mut r = Rig::new();
     r.read(1, 1, 512);
     r.tmf(TaskFunction::LogicalUnitReset, 0, 0);
@@ -562,13 +562,13 @@ fn resets_wait_for_other_sessions_and_leave_an_attention() {
     else {
         panic!("no event")
     };
-    r.silent();
+    r.assert_no_output();
     r.s.on_others_done(ticket);
     assert_eq!(r.task_response(), 0);
     r.read(2, 1, 512);
     assert_eq!(r.sense_code(), code::RESET);
 
-    // One that the device works on, one that waits, one whose data is on its way.
+    // Three tasks: one running, one ready, and one waiting for Data-Out.
     let mut other = Rig::new();
     other.read(1, 1, 512);
     other.work();
@@ -577,7 +577,7 @@ fn resets_wait_for_other_sessions_and_leave_an_attention() {
     let r2t = ReadyToTransfer::decode(&other.out().bhs);
     other.s.reset_by_other(Some(Attention::CommandsCleared), 9);
     assert_eq!(other.response().status, 0x40);
-    other.silent();
+    other.assert_no_output();
     other.data(3, r2t.ttt, 0, 0, true, 512);
     assert_eq!(other.sense_code(), code::COMMANDS_CLEARED);
     assert_eq!(other.s.next_event(), None);
@@ -586,7 +586,7 @@ fn resets_wait_for_other_sessions_and_leave_an_attention() {
     assert_eq!(other.s.next_event(), Some(Event::ResetDone(9)));
     other.read(4, 1, 512);
     assert_eq!(other.work().itt, 4);
-    // Two sessions that preempt each other must not both wait for the other's command.
+    // Two sessions that preempt each other must not deadlock on each other's command.
     other.command(5, &[0x5f, 5, 1, 0, 0, 0, 0, 0, 24], 24, true, true, &[0; 24]);
     other.work();
     other.s.on_completion(4, good(512));
@@ -605,18 +605,18 @@ fn cold_reset_ends_the_session() {
 }
 
 #[test]
-fn waiting_task_management_is_bounded() {
+fn pending_task_management_requests_are_bounded() {
     let mut r = Rig::new();
     for _ in 0..64 {
         r.tmf(TaskFunction::LogicalUnitReset, 0, 0);
     }
-    r.silent();
+    r.assert_no_output();
     r.tmf(TaskFunction::LogicalUnitReset, 0, 0);
     assert_eq!(r.rejected(), RejectReason::TooManyImmediate as u8);
 }
 
 #[test]
-fn waiting_logouts_are_bounded() {
+fn pending_logouts_are_bounded() {
     let mut r = Rig::new();
     r.read(1, 1, 512);
     r.work();
@@ -624,13 +624,13 @@ fn waiting_logouts_are_bounded() {
     for _ in 0..64 {
         r.pdu(logout.encode(), &[]).unwrap();
     }
-    r.silent();
+    r.assert_no_output();
     r.pdu(logout.encode(), &[]).unwrap();
     assert_eq!(r.rejected(), RejectReason::TooManyImmediate as u8);
 }
 
 #[test]
-fn logout_drains_answers_and_closes() {
+fn logout_waits_for_running_commands_then_closes() {
     let mut r = Rig::new();
     r.read(1, 1, 512);
     r.work();
@@ -642,49 +642,52 @@ fn logout_drains_answers_and_closes() {
         assert!(!r.s.is_closing());
     }
     r.pdu(logout(1, 3), &[]).unwrap();
-    r.silent();
+    r.assert_no_output();
     r.s.on_completion(1, good(512));
     assert_eq!(LogoutResponse::decode(&r.out().bhs).response, 0);
     assert!(r.s.is_closing());
     r.pdu([0; 48], &[]).unwrap();
-    r.silent();
+    r.assert_no_output();
 }
 
 // ---- sections 11.10, 11.18: text and NOP
 
 #[test]
-fn pings_both_ways() {
+fn pings_get_responses_in_both_directions() {
     let mut r = Rig::new();
     let nop =
         |itt, ttt, cmd_sn| NopOut { immediate: itt == RESERVED_TAG, lun: 0, itt, ttt, cmd_sn, exp_stat_sn: 0 }.encode();
     r.pdu(nop(5, RESERVED_TAG, 10), b"hello").unwrap();
     let pdu = r.out();
-    let answer = NopIn::decode(&pdu.bhs);
-    assert_eq!((answer.itt, answer.ttt, answer.numbers.exp_cmd, &pdu.data[..]), (5, RESERVED_TAG, 11, &b"hello"[..]));
+    let response = NopIn::decode(&pdu.bhs);
+    assert_eq!(
+        (response.itt, response.ttt, response.numbers.exp_cmd, &pdu.data[..]),
+        (5, RESERVED_TAG, 11, &b"hello"[..])
+    );
     assert!(r.s.ping());
     let ping = NopIn::decode(&r.out().bhs);
     assert_eq!((ping.itt, ping.numbers.stat), (RESERVED_TAG, 101));
-    assert!(!r.s.ping()); // not answered yet
+    assert!(!r.s.ping()); // the first ping is still outstanding
     r.pdu(nop(RESERVED_TAG, ping.ttt, 11), &[]).unwrap();
-    r.silent();
+    r.assert_no_output();
     assert!(r.s.ping());
-    assert_eq!(NopIn::decode(&r.out().bhs).numbers.stat, 101); // the first did not take the number
-    // Only the answer to this very question says that the initiator still uses the session.
-    let asked = r.s.ask_alive();
-    assert_eq!(NopIn::decode(&r.out().bhs).ttt, asked);
+    assert_eq!(NopIn::decode(&r.out().bhs).numbers.stat, 101); // the first ping did not advance StatSN
+    // Only the response to this probe shows that the initiator still uses the session.
+    let probe = r.s.ask_alive();
+    assert_eq!(NopIn::decode(&r.out().bhs).ttt, probe);
     r.pdu(nop(RESERVED_TAG, ping.ttt, 11), &[]).unwrap();
     assert_eq!(r.s.next_event(), None);
-    r.pdu(nop(RESERVED_TAG, asked, 11), &[]).unwrap();
-    assert_eq!(r.s.next_event(), Some(Event::Alive(asked)));
+    r.pdu(nop(RESERVED_TAG, probe, 11), &[]).unwrap();
+    assert_eq!(r.s.next_event(), Some(Event::Alive(probe)));
 }
 
 #[test]
-fn the_answer_to_a_ping_keeps_no_read_buffer() {
+fn ping_response_does_not_pin_the_read_buffer() {
     let mut r = Rig::new();
     let buffer = Bytes::from(vec![7; 4096]);
     let nop = NopOut { immediate: true, lun: 0, itt: 5, ttt: RESERVED_TAG, cmd_sn: 10, exp_stat_sn: 0 };
     let pdu = Pdu { bhs: nop.encode(), ahs: Bytes::new(), data: buffer.slice(..1), data_ok: true };
-    r.s.on_pdu(pdu, &Env { unit: None, targets: &Two }).unwrap();
+    r.s.on_pdu(pdu, &Env { unit: None, targets: &ManyTargets }).unwrap();
     assert_eq!(r.out().data[..], [7]);
     assert!(buffer.is_unique());
 }
@@ -698,7 +701,7 @@ fn text(r: &mut Rig, ttt: u32, last: bool, more: bool, data: &[u8]) -> (TextResp
 }
 
 #[test]
-fn send_targets_is_continued_when_long() {
+fn long_send_targets_response_is_continued() {
     let s = Session::new(&login(params(), None), Attention::PowerOn);
     let mut r = Rig { s, cmd_sn: 10 };
     let (mut response, mut all) = text(&mut r, RESERVED_TAG, true, false, b"SendTargets=All\0");
@@ -719,7 +722,7 @@ fn send_targets_is_continued_when_long() {
 }
 
 #[test]
-fn text_in_a_normal_session() {
+fn normal_session_handles_text_requests() {
     let mut r = Rig::new();
     assert_eq!(text(&mut r, RESERVED_TAG, true, false, b"SendTargets=\0").1.matches("iqn.t0\0").count(), 1);
     assert_eq!(text(&mut r, RESERVED_TAG, true, false, b"SendTargets=All\0").1, "SendTargets=Reject\0");
@@ -736,7 +739,7 @@ fn text_in_a_normal_session() {
 }
 
 #[test]
-fn unknown_and_misplaced_pdus() {
+fn unknown_and_misplaced_pdus_are_rejected() {
     let mut r = Rig::new();
     for (op, want) in
         [(0x0a, RejectReason::Unsupported), (0x21, RejectReason::Unsupported), (0x10, RejectReason::Snack)]
@@ -756,7 +759,8 @@ fn unknown_and_misplaced_pdus() {
 }
 
 proptest! {
-    // Whatever comes: no panic, bounded tasks and memory, and everything ends when the device has answered.
+    // For any input, nothing panics, tasks and memory stay bounded, and read memory is released
+    // once the device has completed every command.
     #[test]
     fn arbitrary_pdus_never_panic(
         pdus in prop::collection::vec((prop::collection::vec(any::<u8>(), 48), 0usize..3000, 0u8..12), 1..60),

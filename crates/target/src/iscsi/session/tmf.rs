@@ -1,6 +1,7 @@
-//! Task management and logout (RFC 7143 sections 11.5, 11.6, 11.14): what ends tasks.
+//! Task management and logout (RFC 7143 sections 11.5, 11.6, 11.14): the requests that abort tasks.
 //!
-//! A [`Barrier`] is an answer that waits: for device calls of aborted tasks, and for other sessions.
+//! A [`Barrier`] defers a response until the device calls of aborted tasks have returned and the
+//! other sessions have been reset.
 
 use super::tasks::Task;
 use super::{Event, Session, SessionError};
@@ -11,11 +12,12 @@ use crate::scsi::nexus::is_lun0;
 use crate::scsi::sense::code;
 use crate::scsi::{Attention, Command, Completion};
 
-/// Task management and logout requests that may wait at a time; initiators send one after the other.
+/// Most task management and logout requests pending at once. Initiators send them one at a time.
 const MAX_BARRIERS: usize = 64;
 
+/// The response that a barrier sends when it completes.
 #[derive(Debug)]
-enum Answer {
+enum Deferred {
     Task {
         itt: u32,
         close: bool,
@@ -24,17 +26,18 @@ enum Answer {
         itt: u32,
         response: u8,
     },
-    /// Another session's reset waits for this one.
-    Other(u64),
+    /// The acknowledgement of another session's reset, with its ticket.
+    ResetAck(u64),
 }
 
-/// An answer that has to wait.
+/// A deferred response.
 #[derive(Debug)]
 pub(super) struct Barrier {
+    /// Tags of the tasks that must end first.
     waiting: Vec<u32>,
-    /// Ticket of the reset of other sessions that is under way.
+    /// Ticket of the reset of the other sessions, while it is in progress.
     others: Option<u64>,
-    answer: Answer,
+    deferred: Deferred,
 }
 
 impl Session {
@@ -50,32 +53,33 @@ impl Session {
         use TaskFunction as F;
         let on_lun = matches!(request.function, F::AbortTaskSet | F::ClearTaskSet | F::LogicalUnitReset);
         if on_lun && !is_lun0(request.lun) {
-            self.answer_task(request.itt, TaskResponseCode::NoLun);
+            self.send_task_response(request.itt, TaskResponseCode::NoLun);
             return Ok(());
         }
         match request.function {
             F::AbortTask if self.tasks.contains(request.referenced) => {
                 let tags = vec![request.referenced];
-                self.barrier(tags, None, Answer::Task { itt: request.itt, close: false });
+                self.barrier(tags, None, Deferred::Task { itt: request.itt, close: false });
             }
-            // Section 11.5.1: on one connection every command before this request has arrived; what is not here has
-            // been answered.
-            F::AbortTask => self.answer_task(request.itt, TaskResponseCode::NoTask),
+            // Section 11.5.1: on a single connection, every earlier command has arrived. A task
+            // that is not in the table has therefore completed.
+            F::AbortTask => self.send_task_response(request.itt, TaskResponseCode::NoTask),
             F::AbortTaskSet => {
                 let tags = self.tasks.tags(|t| is_lun0(t.lun));
-                self.barrier(tags, None, Answer::Task { itt: request.itt, close: false });
+                self.barrier(tags, None, Deferred::Task { itt: request.itt, close: false });
             }
             F::ClearTaskSet => self.reset(request.itt, Attention::CommandsCleared, false),
             F::LogicalUnitReset | F::TargetWarmReset => self.reset(request.itt, Attention::Reset, false),
             F::TargetColdReset => self.reset(request.itt, Attention::Reset, true),
-            F::TaskReassign => self.answer_task(request.itt, TaskResponseCode::NoReassign),
-            F::ClearAca => self.answer_task(request.itt, TaskResponseCode::Unsupported), // NORMACA=0
-            F::Unknown(_) => self.answer_task(request.itt, TaskResponseCode::Rejected),
+            F::TaskReassign => self.send_task_response(request.itt, TaskResponseCode::NoReassign),
+            F::ClearAca => self.send_task_response(request.itt, TaskResponseCode::Unsupported), // NORMACA=0
+            F::Unknown(_) => self.send_task_response(request.itt, TaskResponseCode::Rejected),
         }
         Ok(())
     }
 
-    /// Ends all tasks of all sessions. A reset leaves a unit attention on every nexus (SAM-5 sections 6.3.3 and 7.5).
+    /// Aborts all tasks of all sessions. A reset establishes a unit attention on every nexus (SAM-5
+    /// sections 6.3.3 and 7.5).
     fn reset(&mut self, itt: u32, attention: Attention, drop_sessions: bool) {
         self.next_ticket += 1;
         let ticket = self.next_ticket;
@@ -84,46 +88,48 @@ impl Session {
         }
         self.events.push_back(Event::ResetOthers { ticket, attention, drop_sessions });
         let tags = self.tasks.tags(|_| true);
-        self.barrier(tags, Some(ticket), Answer::Task { itt, close: drop_sessions });
+        self.barrier(tags, Some(ticket), Deferred::Task { itt, close: drop_sessions });
     }
 
-    /// The reset of the other sessions is done.
+    /// Completes the [`Event::ResetOthers`] with this ticket.
     pub fn on_others_done(&mut self, ticket: u64) {
         for barrier in &mut self.barriers {
             if barrier.others == Some(ticket) {
                 barrier.others = None;
             }
         }
-        self.settle_barriers(None);
+        self.complete_barriers(None);
     }
 
-    /// Another session ends all tasks of this one; [`Event::ResetDone`] with the ticket follows. All are answered: those that the device
-    /// works on by what comes of them, before that event.
+    /// Aborts all tasks on behalf of another session; [`Event::ResetDone`] with the ticket follows.
+    /// Every task gets a response. Running tasks report their real outcome, before that event.
     pub fn reset_by_other(&mut self, attention: Option<Attention>, ticket: u64) {
-        // With TAS=1 nothing else is told of cleared commands (SPC-4 section 7.5.8).
+        // With TAS=1, cleared commands are reported only by their status (SPC-4 section 7.5.8).
         if let Some(attention) = attention.filter(|attention| *attention != Attention::CommandsCleared) {
             self.nexus.attention(attention);
         }
         let all = self.tasks.tags(|_| true);
-        // Reservation commands write no blocks. One of them may be what ends these tasks, and end only when another one does.
+        // Do not wait for PERSISTENT RESERVE OUT. It writes no blocks, and it may be waiting for
+        // the very command that caused this abort.
         let waits = |task: &Task| !matches!(task.command, Command::PersistentReserveOut { .. });
-        let waiting =
-            all.into_iter().filter(|itt| !self.cut(*itt) && self.tasks.get_mut(*itt).is_some_and(|task| waits(task)));
+        let waiting = all
+            .into_iter()
+            .filter(|itt| !self.abort_with_status(*itt) && self.tasks.get_mut(*itt).is_some_and(|task| waits(task)));
         let waiting = waiting.collect();
-        self.barriers.push(Barrier { waiting, others: None, answer: Answer::Other(ticket) });
-        self.settle_barriers(None);
+        self.barriers.push(Barrier { waiting, others: None, deferred: Deferred::ResetAck(ticket) });
+        self.complete_barriers(None);
         self.grant_waiting();
     }
 
-    /// Ends a task that has not begun; `false`: the device works on it.
-    fn cut(&mut self, itt: u32) -> bool {
+    /// Aborts a task that has not started, with a response. Returns false if the task is running.
+    fn abort_with_status(&mut self, itt: u32) -> bool {
         let Some(task) = self.tasks.get_mut(itt) else { return true };
-        if task.is_with_device() {
+        if task.is_in_flight() {
             return false;
         }
-        if let Some(collect) = task.collect.as_deref_mut() {
-            // The initiator goes on sending what it was asked for.
-            collect.spoil(code::COMMANDS_CLEARED);
+        if let Some(pending_write) = task.pending_write.as_deref_mut() {
+            // The initiator keeps sending the requested data, so the response has to wait for it.
+            pending_write.fail(code::COMMANDS_CLEARED);
             self.waiting_grant.retain(|waiting| *waiting != itt);
             self.advance(itt);
         } else if let Some(task) = self.remove_task(itt) {
@@ -153,20 +159,20 @@ impl Session {
             }
         };
         let tags = if response == 0 { self.tasks.tags(|_| true) } else { Vec::new() };
-        self.barrier(tags, None, Answer::Logout { itt: request.itt, response });
+        self.barrier(tags, None, Deferred::Logout { itt: request.itt, response });
         Ok(())
     }
 
-    fn barrier(&mut self, tags: Vec<u32>, others: Option<u64>, answer: Answer) {
+    fn barrier(&mut self, tags: Vec<u32>, others: Option<u64>, deferred: Deferred) {
         let waiting = tags.into_iter().filter(|itt| self.abort(*itt)).collect();
-        self.barriers.push(Barrier { waiting, others, answer });
-        self.settle_barriers(None);
+        self.barriers.push(Barrier { waiting, others, deferred });
+        self.complete_barriers(None);
         self.grant_waiting();
     }
 
-    /// True when the device still works on the task.
+    /// Aborts a task without a response. Returns true if its device call is still in flight.
     fn abort(&mut self, itt: u32) -> bool {
-        if self.tasks.get_mut(itt).is_some_and(|t| t.doom()) {
+        if self.tasks.get_mut(itt).is_some_and(|t| t.mark_aborted()) {
             return true;
         }
         self.remove_task(itt);
@@ -175,26 +181,28 @@ impl Session {
         false
     }
 
-    pub(super) fn settle_barriers(&mut self, gone: Option<u32>) {
+    /// Sends the response of every barrier that has nothing left to wait for. `ended` is a task
+    /// that has just ended.
+    pub(super) fn complete_barriers(&mut self, ended: Option<u32>) {
         let mut done = Vec::new();
         self.barriers.retain_mut(|b| {
-            if let Some(itt) = gone {
+            if let Some(itt) = ended {
                 b.waiting.retain(|i| *i != itt);
             }
-            let open = !b.waiting.is_empty() || b.others.is_some();
-            if !open {
-                done.push(std::mem::replace(&mut b.answer, Answer::Other(0)));
+            let pending = !b.waiting.is_empty() || b.others.is_some();
+            if !pending {
+                done.push(std::mem::replace(&mut b.deferred, Deferred::ResetAck(0)));
             }
-            open
+            pending
         });
-        for answer in done {
-            match answer {
-                Answer::Other(ticket) => self.events.push_back(Event::ResetDone(ticket)),
-                Answer::Task { itt, close } => {
-                    self.answer_task(itt, TaskResponseCode::Complete);
+        for deferred in done {
+            match deferred {
+                Deferred::ResetAck(ticket) => self.events.push_back(Event::ResetDone(ticket)),
+                Deferred::Task { itt, close } => {
+                    self.send_task_response(itt, TaskResponseCode::Complete);
                     self.closing |= close;
                 }
-                Answer::Logout { itt, response } => {
+                Deferred::Logout { itt, response } => {
                     let numbers = self.take_numbers();
                     let (time2wait, time2retain) = (self.params.time2wait, 0);
                     let logout = LogoutResponse { response, itt, numbers, time2wait, time2retain };
@@ -205,7 +213,7 @@ impl Session {
         }
     }
 
-    fn answer_task(&mut self, itt: u32, code: TaskResponseCode) {
+    fn send_task_response(&mut self, itt: u32, code: TaskResponseCode) {
         let numbers = self.take_numbers();
         self.send(OutPdu::bare(TaskResponse { response: code as u8, itt, numbers }.encode()));
     }

@@ -1,49 +1,49 @@
-//! Which commands a reservation keeps out (SPC-4 table 64, SBC-3 table 13).
+//! The commands that conflict with a reservation (SPC-4 table 64, SBC-3 table 13).
 
 use super::state::State;
 use crate::scsi::command::Command;
 use crate::scsi::port::InitiatorPort;
 
-/// What a command needs.
+/// The kind of access that a command needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Needs {
-    /// Always allowed, also beside another initiator's RESERVE.
-    Nothing,
-    /// Allowed beside every persistent reservation, but not beside RESERVE.
-    NoReserve,
-    /// To read: kept out by exclusive access.
+pub(super) enum Access {
+    /// Always allowed, even during another initiator's RESERVE.
+    Unrestricted,
+    /// Allowed under every persistent reservation, but not during another initiator's RESERVE.
+    Status,
+    /// Conflicts with the Exclusive Access types.
     Read,
-    /// To change something: kept out by every reservation of others.
+    /// Conflicts with every reservation that the initiator has no access to.
     Write,
-    /// Judged by their own rules.
-    Own,
+    /// Reservation commands, which have their own rules.
+    Reservation,
 }
 
-/// The class of a command.
-pub(super) fn needs(command: &Command) -> Needs {
+/// Classifies a command.
+pub(super) fn required_access(command: &Command) -> Access {
     match command {
-        Command::Inquiry { .. } | Command::ReportLuns { .. } | Command::RequestSense { .. } => Needs::Nothing,
+        Command::Inquiry { .. } | Command::ReportLuns { .. } | Command::RequestSense { .. } => Access::Unrestricted,
         Command::TestUnitReady
         | Command::ReadCapacity10
         | Command::ReadCapacity16 { .. }
         | Command::ReportPortGroups { .. }
         | Command::CopyParameters { .. }
         | Command::CopyStatus { .. }
-        | Command::LogSense { .. } => Needs::NoReserve,
-        // START=1 without a power condition and PREVENT=0 are allowed (SBC-3 table 13); everything that these two do here is
-        // nothing, so there is nothing to be kept out of.
-        Command::StartStop | Command::PreventAllow => Needs::NoReserve,
+        | Command::LogSense { .. } => Access::Status,
+        // SBC-3 table 13 allows only START=1 without a power condition, and PREVENT=0. Both
+        // commands are no-ops here, so every form is allowed.
+        Command::StartStop | Command::PreventAllow => Access::Status,
         Command::PersistentReserveIn { .. }
         | Command::PersistentReserveOut { .. }
         | Command::Reserve
-        | Command::Release => Needs::Own,
+        | Command::Release => Access::Reservation,
         Command::Read { .. }
         | Command::Verify { .. }
         | Command::Prefetch { .. }
         | Command::LbaStatus { .. }
         | Command::ModeSense { .. }
         | Command::ReadDefects { .. }
-        | Command::ReportOpcodes { .. } => Needs::Read,
+        | Command::ReportOpcodes { .. } => Access::Read,
         Command::Write { .. }
         | Command::WriteAtomic { .. }
         | Command::ExtendedCopy { .. }
@@ -53,18 +53,18 @@ pub(super) fn needs(command: &Command) -> Needs {
         | Command::WriteSame { .. }
         | Command::Unmap { .. }
         | Command::SynchronizeCache { .. }
-        | Command::ModeSelect { .. } => Needs::Write,
+        | Command::ModeSelect { .. } => Access::Write,
     }
 }
 
-/// Whether a persistent reservation keeps a command out.
-pub(super) fn conflicts(state: &State, port: &InitiatorPort, needs: Needs) -> bool {
+/// Whether the persistent reservation forbids this access through `port`.
+pub(super) fn conflicts(state: &State, port: &InitiatorPort, access: Access) -> bool {
     let Some(reservation) = &state.reservation else { return false };
     let kind = reservation.kind;
-    let may = state.holds(port) || (kind.is_open_to_registrants() && state.key_of(port).is_some());
-    match needs {
-        Needs::Nothing | Needs::NoReserve | Needs::Own => false,
-        Needs::Read => !may && !kind.is_write_exclusive(),
-        Needs::Write => !may,
+    let has_access = state.holds(port) || (kind.is_open_to_registrants() && state.key_of(port).is_some());
+    match access {
+        Access::Unrestricted | Access::Status | Access::Reservation => false,
+        Access::Read => !has_access && !kind.is_write_exclusive(),
+        Access::Write => !has_access,
     }
 }

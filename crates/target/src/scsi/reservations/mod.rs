@@ -1,16 +1,19 @@
-//! Reservations of a logical unit: PERSISTENT RESERVE IN/OUT (SPC-4 section 5.13) and RESERVE/RELEASE (SPC-2 section 5.5.1).
+//! Reservations of a logical unit: PERSISTENT RESERVE IN/OUT (SPC-4 section 5.13) and
+//! RESERVE/RELEASE (SPC-2 section 5.5.1).
 //!
-//! * `state`: what is kept and what service actions do to it; `conflict`: what it keeps out; `parameters`: the bytes.
-//! * This module: one [`Reservations`] per logical unit, shared by all sessions.
+//! Each logical unit has one [`Reservations`], shared by all sessions. `state` holds the persistent
+//! state and the service actions, `conflict` the conflict rules, and `parameters` the wire formats.
 //!
-//! Invariants
-//! * A change counts, and is answered, when the device keeps it ([`BlockDevice::save_state`], for a volume its Raft log). So a
-//!   new target begins with everything that any initiator was told. A target restart is no power loss: persistent
-//!   reservations outlive it with and without APTPL, as do unit attentions of reservations that were not reported yet.
-//! * A change whose fate is unknown (the group lost its majority meanwhile) is settled before the next one: what is in
-//!   memory is saved again first.
-//! * Nothing is read or written before the kept state is known.
-//! * RESERVE ends with its I_T nexus, so a restarted target has none; initiators are told of that by their unit attention.
+//! Invariants:
+//! * A change takes effect, and is acknowledged, only after the device has stored it
+//!   ([`BlockDevice::save_state`]; for a volume, in its Raft log). A new target therefore starts
+//!   with every acknowledged change. A target restart is not a power loss: persistent reservations
+//!   survive it with or without APTPL, and so do their unreported unit attentions.
+//! * If the outcome of a save is unknown, because the Raft group lost its quorum, the in-memory
+//!   state is saved again before the next change.
+//! * No block is read or written before the stored state has been loaded.
+//! * RESERVE ends with its I_T nexus, so a restarted target has no such reservation. Initiators
+//!   detect this from their unit attention.
 
 mod conflict;
 mod parameters;
@@ -24,78 +27,78 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use tokio::sync::OnceCell;
 
-use self::conflict::{Needs, conflicts, needs};
+use self::conflict::{Access, conflicts, required_access};
 use self::parameters::{ReserveOut, parse};
-use self::state::{News, Refusal, State};
+use self::state::{Refusal, ReservationAttention, State};
 use super::command::{Command, ReserveIn};
 use super::port::InitiatorPort;
 use super::sense::{Sense, SenseKey, code, device_error};
 use super::{Completion, Status};
 use crate::block_device::{BlockDevice, DeviceError};
 
-/// First byte of what is kept: the version of the form.
-const FORM: u8 = 1;
+/// Format version, stored as the first byte of the state.
+const FORMAT_VERSION: u8 = 1;
 
 /// The reservations of one logical unit.
 #[derive(Debug, Default)]
 pub struct Reservations {
     inner: Mutex<Inner>,
-    /// Commands have to be checked against something.
-    busy: AtomicBool,
+    /// A reservation or unit attention exists, so commands cannot take the fast path.
+    needs_check: AtomicBool,
     loaded: OnceCell<()>,
-    /// Held from a change's decision until it is kept.
-    changing: tokio::sync::Mutex<Doubt>,
+    /// Held from the validation of a change until it is stored.
+    changing: tokio::sync::Mutex<SaveInDoubt>,
 }
 
-/// The last change may or may not be kept.
+/// Set if the last change may or may not have been stored.
 #[derive(Debug, Default)]
-struct Doubt(bool);
+struct SaveInDoubt(bool);
 
 #[derive(Debug, Default)]
 struct Inner {
     state: State,
-    /// Who holds RESERVE.
+    /// The holder of the SPC-2 reservation (RESERVE).
     reserved: Option<InitiatorPort>,
 }
 
 impl Reservations {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // Changed in single steps only.
+        // Every update is a single step, so a poisoned lock still guards a consistent state.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes something, and with it whether commands have to be checked.
+    /// Applies `change` and recomputes `needs_check`.
     fn change<R>(&self, change: impl FnOnce(&mut Inner) -> R) -> R {
         let mut inner = self.lock();
         let result = change(&mut inner);
-        let busy = inner.state.reservation.is_some() || inner.state.has_news() || inner.reserved.is_some();
-        self.busy.store(busy, Ordering::Release);
+        let needs_check = inner.state.reservation.is_some() || inner.state.has_attentions() || inner.reserved.is_some();
+        self.needs_check.store(needs_check, Ordering::Release);
         result
     }
 
-    /// Takes up what the last target kept.
+    /// Loads the state that the previous target stored.
     async fn load<D: BlockDevice>(&self, device: &D) -> Result<(), DeviceError> {
         let load = async {
-            let kept = device.load_state().await?;
-            let state = decode(&kept)?;
+            let stored = device.load_state().await?;
+            let state = decode(&stored)?;
             self.change(|inner| inner.state = state);
             Ok(())
         };
         self.loaded.get_or_try_init(|| load).await.copied()
     }
 
-    /// Passes a command, or refuses it: unit attention first, then the conflict.
+    /// Admits or refuses a command. A unit attention takes precedence over a conflict.
     pub(super) async fn admit<D: BlockDevice>(
         &self,
         device: &D,
         port: &InitiatorPort,
         command: &Command,
     ) -> Result<(), Completion> {
-        let needs = needs(command);
-        if matches!(needs, Needs::Read | Needs::Write | Needs::Own) && !self.loaded.initialized() {
+        let access = required_access(command);
+        if matches!(access, Access::Read | Access::Write | Access::Reservation) && !self.loaded.initialized() {
             self.load(device).await.map_err(|error| device_error(&error))?;
         }
-        if needs == Needs::Nothing || !self.busy.load(Ordering::Acquire) {
+        if access == Access::Unrestricted || !self.needs_check.load(Ordering::Acquire) {
             return Ok(());
         }
         if let Some(sense) = self.take_attention(port) {
@@ -103,31 +106,31 @@ impl Reservations {
         }
         let inner = self.lock();
         let reserved = inner.reserved.as_ref().is_some_and(|holder| holder != port);
-        if (reserved && needs != Needs::Own) || conflicts(&inner.state, port, needs) {
+        if (reserved && access != Access::Reservation) || conflicts(&inner.state, port, access) {
             return Err(Completion::conflict());
         }
         Ok(())
     }
 
-    /// A unit attention for this initiator. It is told once by this target; the next one may tell it again, because that it was
-    /// told is kept only with the next change.
+    /// Takes the next unit attention for `port`. This target reports it once. The next target may
+    /// report it again, because its removal is stored only with the next change.
     pub(super) fn take_attention(&self, port: &InitiatorPort) -> Option<Sense> {
-        if !self.busy.load(Ordering::Acquire) {
+        if !self.needs_check.load(Ordering::Acquire) {
             return None;
         }
-        let code = match self.change(|inner| inner.state.take_news(port))? {
-            News::ReservationsPreempted => code::RESERVATIONS_PREEMPTED,
-            News::ReservationsReleased => code::RESERVATIONS_RELEASED,
-            News::RegistrationsPreempted => code::REGISTRATIONS_PREEMPTED,
+        let code = match self.change(|inner| inner.state.take_attention(port))? {
+            ReservationAttention::ReservationsPreempted => code::RESERVATIONS_PREEMPTED,
+            ReservationAttention::ReservationsReleased => code::RESERVATIONS_RELEASED,
+            ReservationAttention::RegistrationsPreempted => code::REGISTRATIONS_PREEMPTED,
         };
         Some(Sense::new(SenseKey::UnitAttention, code))
     }
 
     /// PERSISTENT RESERVE IN.
     pub(super) async fn report<D: BlockDevice>(&self, device: &D, what: ReserveIn, allocation: u32) -> Completion {
-        // What is told has to be what is kept.
-        let mut doubt = self.changing.lock().await;
-        if let Err(error) = self.settle(device, &mut doubt).await {
+        // Report only a state that is known to be stored.
+        let mut in_doubt = self.changing.lock().await;
+        if let Err(error) = self.resolve_doubt(device, &mut in_doubt).await {
             return device_error(&error);
         }
         let inner = self.lock();
@@ -149,8 +152,8 @@ impl Reservations {
             Ok(out) => out,
             Err(sense) => return Completion::check(sense),
         };
-        let mut doubt = self.changing.lock().await;
-        if let Err(error) = self.settle(device, &mut doubt).await {
+        let mut in_doubt = self.changing.lock().await;
+        if let Err(error) = self.resolve_doubt(device, &mut in_doubt).await {
             return device_error(&error);
         }
         let mut new = {
@@ -162,14 +165,14 @@ impl Reservations {
         };
         let mut abort = Vec::new();
         let done = match out {
-            ReserveOut::Register(what) => new.register(port, &what),
+            ReserveOut::Register(params) => new.register(port, &params),
             ReserveOut::Reserve { key, kind } => new.reserve(port, key, kind),
             ReserveOut::Release { key, kind } => new.release(port, key, kind),
             ReserveOut::Clear { key } => new.clear(port, key),
-            ReserveOut::Move(what) => new.register_and_move(port, &what),
-            ReserveOut::Preempt { key, victims, kind, abort: aborting } => {
-                new.preempt(port, key, victims, kind).map(|lost| abort = if aborting { lost } else { Vec::new() })
-            }
+            ReserveOut::Move(params) => new.register_and_move(port, &params),
+            ReserveOut::Preempt { key, victims, kind, abort: aborting } => new
+                .preempt(port, key, victims, kind)
+                .map(|preempted| abort = if aborting { preempted } else { Vec::new() }),
         };
         match done {
             Ok(()) => {}
@@ -177,29 +180,29 @@ impl Reservations {
             Err(Refusal::Sense(sense)) => return Completion::check(sense),
         }
         if self.lock().state != new {
-            doubt.0 = true;
+            in_doubt.0 = true;
             if let Err(error) = device.save_state(encode(&new)).await {
                 return device_error(&error);
             }
-            doubt.0 = false;
+            in_doubt.0 = false;
             self.change(|inner| inner.state = new);
         }
         Completion { abort, ..Completion::good() }
     }
 
-    /// Makes sure that what is in memory is what is kept.
-    async fn settle<D: BlockDevice>(&self, device: &D, doubt: &mut Doubt) -> Result<(), DeviceError> {
-        if doubt.0 {
+    /// Saves the in-memory state again if the outcome of the last save is unknown.
+    async fn resolve_doubt<D: BlockDevice>(&self, device: &D, in_doubt: &mut SaveInDoubt) -> Result<(), DeviceError> {
+        if in_doubt.0 {
             let state = encode(&self.lock().state);
             device.save_state(state).await?;
-            doubt.0 = false;
+            in_doubt.0 = false;
         }
         Ok(())
     }
 
     /// RESERVE(6), RESERVE(10).
     pub(super) async fn reserve(&self, port: &InitiatorPort) -> Completion {
-        let _no_registration_meanwhile = self.changing.lock().await;
+        let _blocks_registrations = self.changing.lock().await;
         self.change(|inner| {
             let free = inner.reserved.as_ref().is_none_or(|holder| holder == port);
             if !free || !inner.state.registrations.is_empty() {
@@ -210,20 +213,20 @@ impl Reservations {
         })
     }
 
-    /// RELEASE(6), RELEASE(10): of what is not reserved, or not by this initiator, it does nothing.
+    /// RELEASE(6), RELEASE(10). Has no effect unless `port` holds the reservation.
     pub(super) fn release(&self, port: &InitiatorPort) -> Completion {
         self.change(|inner| {
-            let ours = inner.reserved.take_if(|holder| holder == port).is_some();
-            if ours || inner.state.registrations.is_empty() { Completion::good() } else { Completion::conflict() }
+            let released = inner.reserved.take_if(|holder| holder == port).is_some();
+            if released || inner.state.registrations.is_empty() { Completion::good() } else { Completion::conflict() }
         })
     }
 
-    /// A logical unit reset ends RESERVE, and no persistent reservation.
+    /// Handles a logical unit reset, which releases RESERVE but no persistent reservation.
     pub fn reset(&self) {
         self.change(|inner| inner.reserved = None);
     }
 
-    /// The session of this port ended.
+    /// Releases the RESERVE of `port`, whose session has ended.
     pub fn nexus_lost(&self, port: &InitiatorPort) {
         self.change(|inner| _ = inner.reserved.take_if(|holder| holder == port));
     }
@@ -237,19 +240,19 @@ impl Completion {
 }
 
 fn encode(state: &State) -> Bytes {
-    let mut out = vec![FORM];
+    let mut out = vec![FORMAT_VERSION];
     // Writing to a Vec cannot fail, and the type has nothing that postcard refuses.
     out.extend(postcard::to_stdvec(state).unwrap_or_default());
     out.into()
 }
 
-fn decode(kept: &[u8]) -> Result<State, DeviceError> {
+fn decode(stored: &[u8]) -> Result<State, DeviceError> {
     let unknown = |why: String| {
         DeviceError::Internal(format!("the volume's reservations cannot be read ({why}); serve it with a newer target"))
     };
-    match kept.split_first() {
+    match stored.split_first() {
         None => Ok(State::default()),
-        Some((&FORM, rest)) => postcard::from_bytes(rest).map_err(|error| unknown(error.to_string())),
+        Some((&FORMAT_VERSION, rest)) => postcard::from_bytes(rest).map_err(|error| unknown(error.to_string())),
         Some((form, _)) => Err(unknown(format!("form {form}"))),
     }
 }

@@ -41,15 +41,15 @@ fn be32(list: &[u8], at: usize) -> usize {
     list[at..at + 4].iter().fold(0, |n, byte| n << 8 | usize::from(*byte))
 }
 
-/// Takes CDB and list apart; `length` is what the CDB says of the list.
+/// Parses the CDB fields and the parameter list. `length` is the CDB's parameter list length.
 pub(super) fn parse(action: u8, scope_and_type: u8, length: u32, list: &[u8]) -> Result<ReserveOut, Sense> {
     let wrong_length = || Sense::illegal(code::LIST_LENGTH);
     if list.len() < BASIC || list.len() != length as usize {
         return Err(wrong_length());
     }
-    let (key, second) = (be64(list, 0), be64(list, 8));
+    let (key, action_key) = (be64(list, 0), be64(list, 8));
     if action == 7 {
-        return parse_move(key, second, list).map(ReserveOut::Move);
+        return parse_move(key, action_key, list).map(ReserveOut::Move);
     }
     let flags = list[20];
     if flags & SPEC_I_PT != 0 && action != 0 {
@@ -62,21 +62,21 @@ pub(super) fn parse(action: u8, scope_and_type: u8, length: u32, list: &[u8]) ->
     Ok(match action {
         0 | 6 => ReserveOut::Register(Register {
             key,
-            new: second,
+            new: action_key,
             ignore: action == 6,
             all_ports: flags & 0x04 != 0,
             persist: flags & 0x01 != 0,
-            also: if flags & SPEC_I_PT != 0 { ports(&list[BASIC..])? } else { Vec::new() },
+            other_ports: if flags & SPEC_I_PT != 0 { ports(&list[BASIC..])? } else { Vec::new() },
         }),
         1 => ReserveOut::Reserve { key, kind: kind()? },
         2 => ReserveOut::Release { key, kind: kind()? },
         3 => ReserveOut::Clear { key },
-        4 | 5 => ReserveOut::Preempt { key, victims: second, kind: kind()?, abort: action == 5 },
+        4 | 5 => ReserveOut::Preempt { key, victims: action_key, kind: kind()?, abort: action == 5 },
         _ => return Err(Sense::bit(1, 4)),
     })
 }
 
-/// The TransportIDs behind a basic list.
+/// Parses the TransportIDs that follow the basic parameter list.
 fn ports(bytes: &[u8]) -> Result<Vec<InitiatorPort>, Sense> {
     let wrong = || Sense::parameter(BASIC as u16);
     let (_, mut rest) = bytes.split_at_checked(4).ok_or(Sense::illegal(code::LIST_LENGTH))?;
@@ -110,7 +110,7 @@ fn parse_move(key: u64, new: u64, list: &[u8]) -> Result<Move, Sense> {
     Ok(Move { key, new, unregister: list[17] & 0x02 != 0, persist: list[17] & 0x01 != 0, to })
 }
 
-/// What PERSISTENT RESERVE IN answers.
+/// Builds the parameter data of PERSISTENT RESERVE IN.
 pub(super) fn report(state: &State, what: ReserveIn) -> Vec<u8> {
     if what == ReserveIn::Capabilities {
         // CRH=0; SIP_C, ATP_C, PTPL_C; TMV, PTPL_A; all types.

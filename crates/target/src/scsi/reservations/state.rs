@@ -1,18 +1,20 @@
-//! What is kept of persistent reservations, and what each service action does to it (SPC-4 section 5.13). Pure.
+//! Persistent reservation state and its service actions (SPC-4 section 5.13), without I/O.
 //!
-//! Invariants
-//! * Whoever holds the reservation is registered: the last registration of a holder takes the reservation with it.
-//! * The generation counts every change of registrations (section 5.13.6), and nothing else.
-//! * All of it fits into what a device keeps: [`MAX_REGISTRATIONS`] and [`MAX_ATTENTIONS`] bound it.
+//! Invariants:
+//! * Every reservation holder is registered. Removing the last holder's registration releases the
+//!   reservation.
+//! * The generation counts changes to the registrations (section 5.13.6), and nothing else.
+//! * The encoded state fits in a device's saved state. [`MAX_REGISTRATIONS`] and [`MAX_ATTENTIONS`]
+//!   bound its size.
 
 use serde::{Deserialize, Serialize};
 
 use crate::scsi::port::InitiatorPort;
 use crate::scsi::sense::{Sense, code};
 
-/// Registrations of one logical unit: a cluster of 32 nodes with four paths each.
+/// Most registrations per logical unit: enough for 32 nodes with four paths each.
 pub(super) const MAX_REGISTRATIONS: usize = 128;
-/// Unit attentions kept for initiators that were not there.
+/// Most unreported unit attentions. They accumulate for initiators that are not connected.
 const MAX_ATTENTIONS: usize = 64;
 
 /// Types of persistent reservations (SPC-4 table 65).
@@ -29,7 +31,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// From a CDB's SCOPE and TYPE; only the scope of a logical unit is left.
+    /// Decodes a CDB's SCOPE and TYPE. The standard defines only the logical unit scope.
     pub(super) fn from_cdb(scope_and_type: u8) -> Result<Self, Sense> {
         if scope_and_type >> 4 != 0 {
             return Err(Sense::bit(2, 7));
@@ -50,20 +52,21 @@ impl Kind {
         matches!(self, Self::WriteExclusiveAll | Self::ExclusiveAccessAll)
     }
 
-    /// Every registrant may do what the holder may.
+    /// Every registrant has the same access as the holder.
     pub(super) fn is_open_to_registrants(self) -> bool {
         !matches!(self, Self::WriteExclusive | Self::ExclusiveAccess)
     }
 
-    /// Others may read.
+    /// Other initiators may read.
     pub(super) fn is_write_exclusive(self) -> bool {
         matches!(self, Self::WriteExclusive | Self::WriteExclusiveRegistrants | Self::WriteExclusiveAll)
     }
 }
 
-/// What an initiator has to be told of another one's doing.
+/// A unit attention caused by another initiator's service action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum News {
+#[serde(rename = "News")]
+pub(super) enum ReservationAttention {
     ReservationsPreempted,
     ReservationsReleased,
     RegistrationsPreempted,
@@ -73,29 +76,32 @@ pub(super) enum News {
 pub(super) struct Registration {
     pub(super) port: InitiatorPort,
     pub(super) key: u64,
-    /// Registered for all target ports, of which there is one.
+    /// ALL_TG_PT: registered for all target ports, although there is only one.
     pub(super) all_ports: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Reservation {
     pub(super) kind: Kind,
-    /// Whose; of no meaning when all registrants hold it.
+    /// The holder; unused for the All Registrants types.
     holder: InitiatorPort,
 }
 
-/// The state of one logical unit.
+/// The persistent reservation state of one logical unit.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct State {
     pub(super) generation: u32,
-    /// Activate Persist Through Power Loss, as the last registration asked. It is only told: the state always lasts.
+    /// Activate Persist Through Power Loss (APTPL) from the last registration. It is only reported;
+    /// the state always persists.
     pub(super) persist: bool,
     pub(super) registrations: Vec<Registration>,
     pub(super) reservation: Option<Reservation>,
-    news: Vec<(InitiatorPort, News)>,
+    /// Unreported unit attentions, oldest first.
+    #[serde(rename = "news")]
+    attentions: Vec<(InitiatorPort, ReservationAttention)>,
 }
 
-/// Why a service action has no effect.
+/// The failure of a service action.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
     /// RESERVATION CONFLICT status.
@@ -110,9 +116,9 @@ impl From<Sense> for Refusal {
     }
 }
 
-pub(super) type Done = Result<(), Refusal>;
+pub(super) type ActionResult = Result<(), Refusal>;
 
-/// What REGISTER says.
+/// Parameters of REGISTER.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Register {
     pub(super) key: u64,
@@ -121,11 +127,11 @@ pub(super) struct Register {
     pub(super) ignore: bool,
     pub(super) all_ports: bool,
     pub(super) persist: bool,
-    /// SPEC_I_PT: these as well.
-    pub(super) also: Vec<InitiatorPort>,
+    /// SPEC_I_PT: additional ports to register.
+    pub(super) other_ports: Vec<InitiatorPort>,
 }
 
-/// What REGISTER AND MOVE says.
+/// Parameters of REGISTER AND MOVE.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Move {
     pub(super) key: u64,
@@ -146,7 +152,7 @@ impl State {
         })
     }
 
-    /// The reservation key of the reservation: 0 when all registrants hold it (SPC-4 section 6.15.3.2).
+    /// The holder's reservation key, or 0 for the All Registrants types (SPC-4 section 6.15.3.2).
     pub(super) fn holders_key(&self) -> u64 {
         match &self.reservation {
             Some(reservation) if !reservation.kind.is_held_by_all() => self.key_of(&reservation.holder).unwrap_or(0),
@@ -154,36 +160,36 @@ impl State {
         }
     }
 
-    pub(super) fn has_news(&self) -> bool {
-        !self.news.is_empty()
+    pub(super) fn has_attentions(&self) -> bool {
+        !self.attentions.is_empty()
     }
 
-    /// The oldest thing that an initiator has to be told; it is told once.
-    pub(super) fn take_news(&mut self, port: &InitiatorPort) -> Option<News> {
-        let at = self.news.iter().position(|(to, _)| to == port)?;
-        Some(self.news.remove(at).1)
+    /// Removes and returns the oldest unit attention for `port`.
+    pub(super) fn take_attention(&mut self, port: &InitiatorPort) -> Option<ReservationAttention> {
+        let at = self.attentions.iter().position(|(to, _)| to == port)?;
+        Some(self.attentions.remove(at).1)
     }
 
-    fn tell(&mut self, to: &InitiatorPort, what: News) {
-        let news = (to.clone(), what);
-        if !self.news.contains(&news) {
-            self.news.push(news);
+    fn notify(&mut self, to: &InitiatorPort, attention: ReservationAttention) {
+        let entry = (to.clone(), attention);
+        if !self.attentions.contains(&entry) {
+            self.attentions.push(entry);
         }
-        if self.news.len() > MAX_ATTENTIONS {
-            self.news.remove(0);
+        if self.attentions.len() > MAX_ATTENTIONS {
+            self.attentions.remove(0);
         }
     }
 
-    fn tell_others(&mut self, but: &InitiatorPort, what: News) {
-        let others: Vec<_> = self.registrations.iter().map(|r| r.port.clone()).filter(|port| port != but).collect();
-        others.iter().for_each(|port| self.tell(port, what));
+    fn notify_others(&mut self, except: &InitiatorPort, attention: ReservationAttention) {
+        let others: Vec<_> = self.registrations.iter().map(|r| r.port.clone()).filter(|port| port != except).collect();
+        others.iter().for_each(|port| self.notify(port, attention));
     }
 
-    fn check_key(&self, port: &InitiatorPort, key: u64) -> Done {
+    fn check_key(&self, port: &InitiatorPort, key: u64) -> ActionResult {
         if self.key_of(port) == Some(key) { Ok(()) } else { Err(Refusal::Conflict) }
     }
 
-    fn put(&mut self, port: &InitiatorPort, key: u64, all_ports: bool) -> Done {
+    fn put(&mut self, port: &InitiatorPort, key: u64, all_ports: bool) -> ActionResult {
         if let Some(old) = self.registrations.iter_mut().find(|r| r.port == *port) {
             (old.key, old.all_ports) = (key, all_ports);
             return Ok(());
@@ -195,7 +201,8 @@ impl State {
         Ok(())
     }
 
-    /// Removes a registration. The reservation goes with its holder, or with the last of all holders (section 5.13.11.2).
+    /// Removes a registration. The reservation is released with its holder, or with the last holder
+    /// for the All Registrants types (section 5.13.11.2).
     fn remove(&mut self, port: &InitiatorPort) {
         self.registrations.retain(|r| r.port != *port);
         let Some(reservation) = &self.reservation else { return };
@@ -204,43 +211,43 @@ impl State {
         if released {
             self.reservation = None;
             if kind.is_open_to_registrants() {
-                self.tell_others(port, News::ReservationsReleased);
+                self.notify_others(port, ReservationAttention::ReservationsReleased);
             }
         }
     }
 
     /// REGISTER, REGISTER AND IGNORE EXISTING KEY (section 5.13.7).
-    pub(super) fn register(&mut self, port: &InitiatorPort, what: &Register) -> Done {
+    pub(super) fn register(&mut self, port: &InitiatorPort, params: &Register) -> ActionResult {
         let known = self.key_of(port);
-        if !what.ignore && known.unwrap_or(0) != what.key {
+        if !params.ignore && known.unwrap_or(0) != params.key {
             return Err(Refusal::Conflict);
         }
-        if !what.also.is_empty() && known.is_some() {
-            return Err(Sense::parameter(20).into()); // SPEC_I_PT is for those who register for the first time
+        if !params.other_ports.is_empty() && known.is_some() {
+            return Err(Sense::parameter(20).into()); // SPEC_I_PT requires an unregistered port
         }
-        if what.also.contains(port) {
+        if params.other_ports.contains(port) {
             return Err(Sense::parameter(28).into());
         }
-        match (known, what.new) {
-            (None, 0) => return Ok(()), // nothing to remove; no change, so no new generation
+        match (known, params.new) {
+            (None, 0) => return Ok(()), // nothing to remove, so the generation is unchanged
             (Some(_), 0) => self.remove(port),
             (_, new) => {
-                if what.also.iter().any(|other| self.key_of(other).is_some()) {
+                if params.other_ports.iter().any(|other| self.key_of(other).is_some()) {
                     return Err(Refusal::Conflict);
                 }
-                self.put(port, new, what.all_ports)?;
-                for other in &what.also {
-                    self.put(other, new, what.all_ports)?;
+                self.put(port, new, params.all_ports)?;
+                for other in &params.other_ports {
+                    self.put(other, new, params.all_ports)?;
                 }
             }
         }
-        self.persist = what.persist;
+        self.persist = params.persist;
         self.generation = self.generation.wrapping_add(1);
         Ok(())
     }
 
     /// RESERVE (section 5.13.9).
-    pub(super) fn reserve(&mut self, port: &InitiatorPort, key: u64, kind: Kind) -> Done {
+    pub(super) fn reserve(&mut self, port: &InitiatorPort, key: u64, kind: Kind) -> ActionResult {
         self.check_key(port, key)?;
         match &self.reservation {
             Some(old) if self.holds(port) && old.kind == kind => Ok(()),
@@ -253,32 +260,33 @@ impl State {
     }
 
     /// RELEASE (section 5.13.11.2.2).
-    pub(super) fn release(&mut self, port: &InitiatorPort, key: u64, kind: Kind) -> Done {
+    pub(super) fn release(&mut self, port: &InitiatorPort, key: u64, kind: Kind) -> ActionResult {
         self.check_key(port, key)?;
         let Some(held) = self.reservation.as_ref().filter(|_| self.holds(port)).map(|r| r.kind) else {
-            return Ok(()); // not ours: nothing to do, and no error
+            return Ok(()); // not the holder: no effect and no error
         };
         if held != kind {
             return Err(Sense::illegal(code::INVALID_RELEASE).into());
         }
         self.reservation = None;
         if kind.is_open_to_registrants() {
-            self.tell_others(port, News::ReservationsReleased);
+            self.notify_others(port, ReservationAttention::ReservationsReleased);
         }
         Ok(())
     }
 
     /// CLEAR (section 5.13.11.2.7).
-    pub(super) fn clear(&mut self, port: &InitiatorPort, key: u64) -> Done {
+    pub(super) fn clear(&mut self, port: &InitiatorPort, key: u64) -> ActionResult {
         self.check_key(port, key)?;
-        self.tell_others(port, News::ReservationsPreempted);
+        self.notify_others(port, ReservationAttention::ReservationsPreempted);
         self.registrations.clear();
         self.reservation = None;
         self.generation = self.generation.wrapping_add(1);
         Ok(())
     }
 
-    /// PREEMPT (section 5.13.11.2.4 to 5.13.11.2.6). Returns who lost the registration.
+    /// PREEMPT (section 5.13.11.2.4 to 5.13.11.2.6). Returns the other ports that lost their
+    /// registration.
     pub(super) fn preempt(
         &mut self,
         port: &InitiatorPort,
@@ -292,55 +300,55 @@ impl State {
         if victims == 0 && !all {
             return Err(Sense::parameter(8).into());
         }
-        let takes = all || (self.reservation.is_some() && !by_all && self.holders_key() == victims);
+        let takes_over = all || (self.reservation.is_some() && !by_all && self.holders_key() == victims);
         let matching = |r: &&Registration| all || r.key == victims;
-        let mut lost: Vec<_> = self.registrations.iter().filter(matching).map(|r| r.port.clone()).collect();
-        if lost.is_empty() {
+        let mut preempted: Vec<_> = self.registrations.iter().filter(matching).map(|r| r.port.clone()).collect();
+        if preempted.is_empty() {
             return Err(Refusal::Conflict);
         }
-        if takes {
-            lost.retain(|victim| victim != port); // whoever takes a reservation stays registered
+        if takes_over {
+            preempted.retain(|victim| victim != port); // the new holder stays registered
         }
         let old = self.reservation.as_ref().map(|r| r.kind);
-        if takes {
-            self.reservation = None; // first, so that nobody is told of a release that is none
+        if takes_over {
+            self.reservation = None; // first, so that `remove` does not report a release
         }
-        for victim in &lost {
+        for victim in &preempted {
             self.remove(victim);
             if victim != port {
-                self.tell(victim, News::RegistrationsPreempted);
+                self.notify(victim, ReservationAttention::RegistrationsPreempted);
             }
         }
-        if takes {
+        if takes_over {
             self.reservation = Some(Reservation { kind, holder: port.clone() });
             if old != Some(kind) {
-                self.tell_others(port, News::ReservationsReleased);
+                self.notify_others(port, ReservationAttention::ReservationsReleased);
             }
         }
         self.generation = self.generation.wrapping_add(1);
-        lost.retain(|victim| victim != port);
-        Ok(lost)
+        preempted.retain(|victim| victim != port);
+        Ok(preempted)
     }
 
     /// REGISTER AND MOVE (section 5.13.8).
-    pub(super) fn register_and_move(&mut self, port: &InitiatorPort, what: &Move) -> Done {
-        self.check_key(port, what.key)?;
+    pub(super) fn register_and_move(&mut self, port: &InitiatorPort, params: &Move) -> ActionResult {
+        self.check_key(port, params.key)?;
         let kind = match &self.reservation {
             Some(reservation) if !reservation.kind.is_held_by_all() && reservation.holder == *port => reservation.kind,
             _ => return Err(Refusal::Conflict),
         };
-        if what.new == 0 {
+        if params.new == 0 {
             return Err(Sense::parameter(8).into());
         }
-        if what.to == *port {
+        if params.to == *port {
             return Err(Sense::parameter(24).into());
         }
-        self.put(&what.to, what.new, false)?;
-        self.reservation = Some(Reservation { kind, holder: what.to.clone() });
-        if what.unregister {
+        self.put(&params.to, params.new, false)?;
+        self.reservation = Some(Reservation { kind, holder: params.to.clone() });
+        if params.unregister {
             self.registrations.retain(|r| r.port != *port);
         }
-        self.persist = what.persist;
+        self.persist = params.persist;
         self.generation = self.generation.wrapping_add(1);
         Ok(())
     }
