@@ -5,9 +5,6 @@
 //! lease of [`Member::confirm_leadership`], until it hears of the new term. So the leader steps down by
 //! voting for its successor.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ballast_api::control::Slowness;
@@ -23,7 +20,7 @@ use super::member::{CONTACT, Member};
 use super::metrics::group_view;
 use crate::model::codec::{log_id_to_wire, vote_to_wire};
 use crate::model::membership::{CAUGHT_UP, GroupView};
-use crate::model::slowness::{self, MoveBackoff};
+use crate::model::slowness;
 use crate::model::types::Vote;
 use crate::transport::link::LinkError;
 
@@ -34,8 +31,6 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longer than an election takes after the last heartbeat.
 const ABDICATION: Duration = Duration::from_secs(4);
-/// How long a pool that the target could not use is refused as a successor.
-const SHUN: Duration = Duration::from_secs(600);
 
 /// Why the leadership did not move.
 #[derive(Debug, thiserror::Error)]
@@ -71,64 +66,6 @@ pub(crate) enum Reason {
     NoProgress,
 }
 
-/// One member's transfers.
-pub(crate) struct Handover {
-    running: tokio::sync::Mutex<()>,
-    holds_writes: AtomicBool,
-    is_muted: Arc<AtomicBool>,
-    history: Mutex<History>,
-}
-
-#[derive(Default)]
-struct History {
-    backoff: MoveBackoff,
-    shunned: BTreeMap<PoolId, Instant>,
-}
-
-/// Clears a flag when it is dropped.
-struct Raised<'a>(&'a AtomicBool);
-
-impl<'a> Raised<'a> {
-    fn new(flag: &'a AtomicBool) -> Self {
-        flag.store(true, Ordering::SeqCst);
-        Self(flag)
-    }
-}
-
-impl Drop for Raised<'_> {
-    fn drop(&mut self) {
-        self.0.store(false, Ordering::SeqCst);
-    }
-}
-
-impl Handover {
-    pub(super) fn new(is_muted: Arc<AtomicBool>) -> Self {
-        Self { running: Default::default(), holds_writes: AtomicBool::new(false), is_muted, history: Mutex::default() }
-    }
-
-    fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Returns when no transfer holds writes.
-    pub(crate) async fn admit_write(&self) {
-        if self.holds_writes.load(Ordering::SeqCst) {
-            drop(self.running.lock().await);
-        }
-    }
-
-    /// Records that the target made no progress through `pool`.
-    pub(crate) fn shun(&self, pool: PoolId) {
-        let shunned = &mut self.history().shunned;
-        shunned.retain(|_, since| since.elapsed() < SHUN);
-        shunned.insert(pool, Instant::now());
-    }
-
-    fn is_shunned(&self, pool: PoolId) -> bool {
-        self.history().shunned.get(&pool).is_some_and(|since| since.elapsed() < SHUN)
-    }
-}
-
 fn view(member: &Member, since: Instant) -> Result<GroupView, Error> {
     group_view(&member.raft().metrics().borrow_watched(), since).ok_or(Error::NotLeader)
 }
@@ -145,7 +82,7 @@ fn check_successor(view: &GroupView, to: ReplicaId) -> Result<PoolId, Error> {
 /// The voter that should take over because this leader's disks are slow, if any. A result counts as a move.
 pub(super) fn choose_faster(member: &Member, own: DiskLatency) -> Option<ReplicaId> {
     let (now, handover) = (Instant::now(), member.handover());
-    let group = view(member, now.checked_sub(CONTACT)?).ok().filter(|_| handover.history().backoff.allows(now))?;
+    let group = view(member, now.checked_sub(CONTACT)?).ok().filter(|_| handover.allows_move(now))?;
     let candidates = group.members.iter().filter_map(|(id, other)| {
         let is_ready = other.in_contact && other.matched.saturating_add(CAUGHT_UP) >= group.last;
         let pool = check_successor(&group, *id).ok().filter(|pool| is_ready && !handover.is_shunned(*pool))?;
@@ -155,7 +92,7 @@ pub(super) fn choose_faster(member: &Member, own: DiskLatency) -> Option<Replica
         is_better.then(|| (member.directory().slowness(pool) != Slowness::None, theirs.write, *id))
     });
     let (.., successor) = candidates.min()?;
-    handover.history().backoff.record(now);
+    handover.record_move(now);
     Some(successor)
 }
 
@@ -172,8 +109,8 @@ pub(crate) async fn transfer(member: &Member, to: ReplicaId, reason: Reason) -> 
         return Err(Error::Unfit(to));
     }
     let link = member.directory().link(pool)?;
-    let _running = handover.running.try_lock().map_err(|_| Error::Busy)?;
-    let _held = (reason != Reason::Requested).then(|| Raised::new(&handover.holds_writes));
+    let _running = handover.try_begin().ok_or(Error::Busy)?;
+    let _held = (reason != Reason::Requested).then(|| handover.hold_writes());
     let request = match step_down_for(member, to, asked, reason).await {
         Err(Error::Behind(_) | Error::Silent(_)) if reason == Reason::NoProgress && is_stuck(member, &before) => {
             return abdicate(member, to).await;
@@ -246,7 +183,7 @@ fn is_stuck(member: &Member, before: &GroupView) -> bool {
 /// themselves. The entries were never acknowledged.
 async fn abdicate(member: &Member, to: ReplicaId) -> Result<(), Error> {
     tracing::warn!(volume = %member.volume(), "appends reach no follower; giving up the leadership");
-    let _muted = Raised::new(&member.handover().is_muted);
+    let _muted = member.handover().mute();
     let wait = member.raft().wait(Some(ABDICATION));
     wait.metrics(|metrics| !metrics.state.is_leader(), "deposed").await.map(drop).map_err(|_| Error::NotTakenOver(to))
 }

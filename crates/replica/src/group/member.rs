@@ -17,17 +17,16 @@ use tokio::sync::Notify;
 
 use super::compaction::{Signals, compact_log};
 use super::damage::Damage;
-use super::handover::Handover;
+use super::handover_state::HandoverState;
 use super::metrics::{group_view, has_settled};
 use super::owner::OwnerSlot;
 use super::quiet::Quiet;
-use super::salvage::generation;
-use super::verify::Verifier;
+use super::verifier::Verifier;
 use crate::model::codec::decode_vote;
 use crate::model::lag::ReplicationErrors;
 use crate::model::membership::{CAUGHT_UP, GroupView, MemberView, check_voters};
 use crate::model::settings;
-use crate::model::types::{Config, MemberNode};
+use crate::model::types::{Config, MemberNode, generation};
 use crate::rebuild::delta::receive::Incoming;
 use crate::rebuild::delta::watch::Watch;
 use crate::rebuild::rounds::PartialRebuild;
@@ -127,7 +126,7 @@ pub struct Member {
     early: Arc<EarlyAcks>,
     pacer: Arc<Pacer>,
     escalation: Arc<Escalation>,
-    handover: Handover,
+    handover: HandoverState,
     damage: Damage,
     digests: Digests,
     verifier: Verifier,
@@ -162,7 +161,7 @@ impl Member {
         let errors = network.errors();
         let witness = network.witness();
         let (early, pacer, escalation) = (log.early_acks(), network.pacer(), network.escalation());
-        let handover = Handover::new(network.mute_switch());
+        let handover = HandoverState::new(network.mute_switch());
         let is_witness = config.replica.is_witness();
         store.track_changes_after(0);
         let signals = Signals { asked: purge, unreadable: log.unreadable(), purging: network.purging() };
@@ -289,7 +288,7 @@ impl Member {
         &self.pacer
     }
 
-    pub(crate) fn handover(&self) -> &Handover {
+    pub(crate) fn handover(&self) -> &HandoverState {
         &self.handover
     }
 

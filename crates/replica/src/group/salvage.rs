@@ -17,10 +17,7 @@ use super::member::MemberError;
 use crate::model::codec::{encode_vote, mark_of, record_of};
 use crate::model::types::{Entry, LeaderId, LogId, MemberNode, Membership, Vote};
 
-/// How often a group was salvaged before it reached `term`.
-pub fn generation(term: u64) -> u32 {
-    (term >> 32) as u32
-}
+pub use crate::model::types::generation;
 
 /// Why a replica cannot stand in for the volume, if it cannot.
 pub(crate) fn unusable(store: &Replica, id: ReplicaId) -> Option<&'static str> {

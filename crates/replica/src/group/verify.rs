@@ -4,7 +4,6 @@
 //! collects the hashes. A replica that differs from the majority twice is marked, shows as failed, and
 //! is replaced by the control plane.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ballast_api::control::Verification;
@@ -31,26 +30,9 @@ const MAX_POLL: Duration = Duration::from_secs(1);
 #[error("the verification entry was not committed; retry on the group's leader")]
 pub(crate) struct NotCommitted;
 
-/// The verifications that one member has led.
-#[derive(Default)]
-pub(crate) struct Verifier {
-    running: tokio::sync::Mutex<()>,
-    last: Mutex<Option<Verification>>,
-}
-
-impl Verifier {
-    pub(crate) fn last(&self) -> Option<Verification> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    pub(crate) fn is_running(&self) -> bool {
-        self.running.try_lock().is_err()
-    }
-}
-
 /// Verifies a volume that `member` leads.
 pub(crate) async fn verify(member: &Member) -> Result<Verification, NotCommitted> {
-    let _one_at_a_time = member.verifier().running.lock().await;
+    let _one_at_a_time = member.verifier().begin().await;
     let mut result = compare(member).await?;
     if !result.differing.is_empty() {
         result = compare(member).await?;
@@ -62,7 +44,7 @@ pub(crate) async fn verify(member: &Member) -> Result<Verification, NotCommitted
             tracing::warn!(volume = %member.volume(), replica = id, "the replica was not marked; verify the volume again");
         }
     }
-    *member.verifier().last.lock().unwrap_or_else(PoisonError::into_inner) = Some(result.clone());
+    member.verifier().record(result.clone());
     Ok(result)
 }
 

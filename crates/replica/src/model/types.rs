@@ -68,3 +68,8 @@ pub type Membership = openraft::Membership<u64, MemberNode>;
 pub type StoredMembership = openraft::StoredMembership<LeaderId, u64, MemberNode>;
 /// What a Raft snapshot covers.
 pub type SnapshotMeta = openraft::storage::SnapshotMeta<LeaderId, u64, MemberNode>;
+
+/// The number of salvages before a group reached `term`: the upper 32 bits of the term.
+pub fn generation(term: u64) -> u32 {
+    (term >> 32) as u32
+}

@@ -19,7 +19,8 @@ use ballast_api::{Epoch, TargetId, VolumeId};
 use futures_util::{Stream, StreamExt};
 use tokio::sync::mpsc;
 
-use super::session::{failure, leads_elsewhere, propose};
+use super::failure::{failure, leads_elsewhere};
+use super::proposal::propose;
 use super::status::NEEDS_SALVAGE;
 use crate::group::member::Member;
 use crate::group::members::Members;

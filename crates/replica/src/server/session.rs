@@ -9,23 +9,21 @@ use std::time::Duration;
 use ballast_api::replica::failure::Code;
 use ballast_api::replica::volume_request::Op;
 use ballast_api::replica::volume_response::Result as Reply;
-use ballast_api::replica::{self as wire, Done, Failure, Opened, ReadData, VolumeRequest, VolumeResponse};
+use ballast_api::replica::{self as wire, ReadData, VolumeRequest, VolumeResponse};
 use ballast_api::{BLOCK_SIZE, BlockCount, Epoch, Lba};
 use ballast_pool::{Admission, PoolError};
 use ballast_rpc::busy_poll::{self, Next};
-use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt};
-use openraft::errors::ClientWriteError;
-use openraft::impls::OneshotResponder;
 use tokio::sync::mpsc;
 
 use super::admission::admit;
+use super::failure::{failure, not_leader};
 use super::open::open;
+use super::proposal::{Pending, propose, ready};
 use crate::group::member::Member;
 use crate::group::members::Members;
-use crate::model::types::Config;
-use crate::model::volume::{Command, MAX_TARGET_STATE, Outcome};
+use crate::model::volume::{Command, MAX_TARGET_STATE};
 
 /// Requests of one stream that are worked on at a time; more wait in the stream, which pushes back on the target.
 const IN_FLIGHT: usize = 256;
@@ -38,8 +36,6 @@ const MAX_EXTENT_BLOCKS: u32 = 16_384;
 
 /// A target that takes no response for this long has stopped, and must not keep a standby waiting.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
-
-pub(super) type Pending = BoxFuture<'static, VolumeResponse>;
 
 /// Serves a stream until it ends.
 pub(super) async fn serve<S>(
@@ -130,31 +126,6 @@ async fn accept(member: &Arc<Member>, request: VolumeRequest) -> Pending {
     }
 }
 
-fn ready(response: VolumeResponse) -> Pending {
-    Box::pin(std::future::ready(response))
-}
-
-pub(super) fn failure(id: u64, code: Code, message: impl ToString) -> VolumeResponse {
-    let failure = Failure { code: code.into(), message: message.to_string(), ..Failure::default() };
-    VolumeResponse { id, result: Some(Reply::Failure(failure)) }
-}
-
-fn not_leader(id: u64, member: &Member) -> VolumeResponse {
-    VolumeResponse { id, result: Some(Reply::Failure(leads_elsewhere(member))) }
-}
-
-/// Where to ask instead, as far as this member knows.
-pub(super) fn leads_elsewhere(member: &Member) -> Failure {
-    let leader = member.leader_pool();
-    Failure {
-        code: Code::NotLeader.into(),
-        message: "this replica is not the volume's leader".to_owned(),
-        leader_pool: leader.map(|pool| pool.to_bytes()).unwrap_or_default(),
-        leader_endpoint: leader.and_then(|pool| member.endpoint(pool)).unwrap_or_default(),
-        ..Failure::default()
-    }
-}
-
 fn pool_failure(id: u64, error: &PoolError) -> VolumeResponse {
     let code = match error {
         PoolError::NoSpace { .. } => Code::NoSpace,
@@ -193,64 +164,6 @@ async fn check_write(member: &Member, write: wire::Write) -> Result<(Command, Ad
     let admission = admit(member, Lba(write.lba), blocks).await?;
     let (epoch, lba) = (Epoch(write.epoch), Lba(write.lba));
     Ok((Command::Write { epoch, lba, crcs: write.crcs.into(), payload: write.payload }, admission))
-}
-
-pub(super) async fn propose(member: &Arc<Member>, id: u64, command: Command, admission: Option<Admission>) -> Pending {
-    member.wake().await;
-    let (written, early) = match &command {
-        Command::Write { lba, crcs, payload, .. } => {
-            (Some((*lba, payload.clone())), Some(member.early_acks().register(crcs)))
-        }
-        _ => (None, None),
-    };
-    let blocks = written.as_ref().map_or(0, |(_, payload)| (payload.len() / BLOCK_SIZE) as u64);
-    let (responder, result) = OneshotResponder::<Config, _>::new_pair();
-    if let Err(fatal) = member.raft().client_write_ff(command, Some(responder)).await {
-        return ready(failure(id, Code::Unavailable, fatal));
-    }
-    let (pacing, member) = (member.clone(), member.clone());
-    let mut applied: Pending = Box::pin(async move {
-        let result = result.await;
-        drop(admission);
-        match result {
-            Ok(Ok(response)) => match response.data {
-                Outcome::Done => {
-                    if let Some((lba, payload)) = written {
-                        member.store().remember(lba, response.log_id.index, &payload);
-                    }
-                    VolumeResponse { id, result: Some(Reply::Done(Done {})) }
-                }
-                Outcome::Saved | Outcome::Grown { .. } | Outcome::Snapshots | Outcome::Nothing => {
-                    VolumeResponse { id, result: Some(Reply::Done(Done {})) }
-                }
-                Outcome::Opened { epoch, state } => {
-                    let opened = Opened { epoch: epoch.0, blocks: member.blocks().0, state };
-                    VolumeResponse { id, result: Some(Reply::Opened(opened)) }
-                }
-                Outcome::Fenced { epoch } => {
-                    failure(id, Code::Fenced, format!("a newer target owns the volume, epoch {epoch}"))
-                }
-            },
-            Ok(Err(ClientWriteError::ForwardToLeader(_))) => not_leader(id, &member),
-            Ok(Err(other)) => failure(id, Code::Unavailable, other),
-            Err(_) => failure(id, Code::Unavailable, "the replica has stopped"),
-        }
-    });
-    let Some(early) = early else { return applied };
-    Box::pin(async move {
-        let response = tokio::select! {
-            biased;
-            response = &mut applied => response,
-            Ok(()) = early => {
-                tokio::spawn(applied);
-                VolumeResponse { id, result: Some(Reply::Done(Done {})) }
-            }
-        };
-        if matches!(response.result, Some(Reply::Done(_))) {
-            pacing.pacer().pace(blocks).await;
-        }
-        response
-    })
 }
 
 async fn read(member: &Member, id: u64, read: wire::Read) -> VolumeResponse {
