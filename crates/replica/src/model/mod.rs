@@ -9,7 +9,7 @@ pub(crate) mod pacing;
 pub mod planted;
 pub(crate) mod recovery;
 pub(crate) mod retention;
-pub mod settings;
+pub(crate) mod settings;
 pub(crate) mod slowness;
 pub(crate) mod types;
 pub(crate) mod verdict;

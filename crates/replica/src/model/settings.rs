@@ -35,9 +35,6 @@ pub const KEEP_BLOCKS: u64 = 32768;
 /// pool over its threshold has left, so that the threshold comes first.
 pub const KEEP_SHARE: u64 = 16;
 
-/// Unused: a voter that is away for longer than the usual tail gets a delta rebuild.
-pub const AWAY_ENTRIES: u64 = 1 << 19;
-
 /// Entries kept at most for followers that are reading the log, in all replicas of a pool: some 300
 /// bytes of memory each.
 pub const HOLD_ENTRIES: u64 = 4 << 20;
@@ -45,8 +42,6 @@ pub const HOLD_ENTRIES: u64 = 4 << 20;
 /// The most entries retained for rebuilds in flight, across all replicas of a pool. Tests lower it
 /// so that they need fewer writes.
 pub static REBUILD_ENTRIES: AtomicU64 = AtomicU64::new(HOLD_ENTRIES / 2);
-
-pub use self::REBUILD_ENTRIES as IMAGE_ENTRIES;
 
 /// Blocks of one volume that a leader acknowledges before its own disk has them: 16 MiB.
 pub(crate) const AHEAD_BLOCKS: u64 = 4096;
