@@ -1,5 +1,6 @@
-//! Groups of replicas over real pools, in one program, which builds faster than many. `two_targets` has its own, for its log.
-// Code of tests: a failed unwrap is a failed test.
+//! Tests of replica groups on real pools, in one binary because that builds faster than many.
+//! `two_targets` is separate so that it has its own log.
+// In tests, a failed unwrap is a test failure.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
 
 mod support;

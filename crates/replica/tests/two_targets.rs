@@ -1,16 +1,17 @@
-//! Two targets are alive on one volume, again and again, and the network between them and the pools is disturbed: never two
-//! writers, never a stale read.
+//! Repeated takeovers between live targets of one volume, under network faults. There must never be
+//! two writers or a stale read.
 //!
-//! * `net` - relays before and between the pools, which cut, hold back and deliver late
-//! * `target` - a target with its users, over `RaftVolume`
-//! * `rounds` - who takes over when, and what is disturbed meanwhile
-//! * `history`, `checker` - what was asked and answered, and whether that can be
-//! * `fenced` - what else becomes of a target that lost its volume
-//! * `slow` - what becomes of a group whose members answer late
+//! * `net` - proxies in front of and between the pools, which cut connections and delay data
+//! * `target` - a target and its workload, on `RaftVolume`
+//! * `rounds` - the schedule of takeovers and injected faults
+//! * `history`, `checker` - the recorded calls, and their linearizability check
+//! * `fenced` - the behaviour of a fenced target
+//! * `slow` - groups whose members respond late
 //!
-//! `BALLAST_ROUNDS` sets the number of rounds, `BALLAST_SEED` repeats the strikes of a run: the order of events inside a
-//! round is the machine's. `RUST_LOG=two_targets=info` and `--nocapture` show the rounds.
-// Code of tests: a failed unwrap is a failed test.
+//! `BALLAST_ROUNDS` sets the number of rounds. `BALLAST_SEED` repeats the injected faults of a run,
+//! but not the order of events within a round. `RUST_LOG=two_targets=info` and `--nocapture` show
+//! the rounds.
+// In tests, a failed unwrap is a test failure.
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used)]
 
 mod support;
@@ -28,24 +29,24 @@ mod two_targets {
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use two_targets::rounds::{Figures, Lane};
+use two_targets::rounds::{Lane, Stats};
 
-/// About a minute's worth on two processors.
+/// Takes about a minute on two cores.
 const ROUNDS: u64 = 160;
-/// Groups that go through rounds side by side: for much of a round, one waits for an election.
+/// Groups that run concurrently, because a group spends much of each round waiting for an election.
 const LANES: u64 = 2;
 
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is no number")))
+fn env_number(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_targets_on_one_volume_are_never_two_writers_and_never_read_what_is_old() {
+async fn competing_targets_never_both_write_or_read_stale_data() {
     let clock = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos() as u64;
-    let seed = number("BALLAST_SEED").unwrap_or_else(clock);
-    let rounds = number("BALLAST_ROUNDS").unwrap_or(ROUNDS);
+    let seed = env_number("BALLAST_SEED").unwrap_or_else(clock);
+    let rounds = env_number("BALLAST_ROUNDS").unwrap_or(ROUNDS);
     println!("BALLAST_SEED={seed} BALLAST_ROUNDS={rounds}");
-    let began = Instant::now();
+    let started = Instant::now();
     let lanes: Vec<_> = (0..LANES)
         .map(|lane| {
             let rounds = rounds / LANES + u64::from(lane < rounds % LANES);
@@ -55,17 +56,17 @@ async fn two_targets_on_one_volume_are_never_two_writers_and_never_read_what_is_
             })
         })
         .collect();
-    let mut figures = Figures::default();
-    let mut wrong = Vec::new();
+    let mut stats = Stats::default();
+    let mut violations = Vec::new();
     for (n, lane) in lanes.into_iter().enumerate() {
         match lane.await {
             Ok((counted, found)) => {
-                figures.add(&counted);
-                wrong.extend(found.into_iter().map(|what| format!("group {n}: {what}")));
+                stats.add(&counted);
+                violations.extend(found.into_iter().map(|what| format!("group {n}: {what}")));
             }
-            Err(error) => wrong.push(format!("group {n}: {error}")),
+            Err(error) => violations.push(format!("group {n}: {error}")),
         }
     }
-    println!("{figures} in {:.1} s", began.elapsed().as_secs_f64());
-    assert!(wrong.is_empty(), "BALLAST_SEED={seed} BALLAST_ROUNDS={rounds}:\n{}", wrong.join("\n"));
+    println!("{stats} in {:.1} s", started.elapsed().as_secs_f64());
+    assert!(violations.is_empty(), "BALLAST_SEED={seed} BALLAST_ROUNDS={rounds}:\n{}", violations.join("\n"));
 }

@@ -37,7 +37,7 @@ const READER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Channels between compaction and the replication streams.
 pub(crate) struct Signals {
     /// Requests a purge of the first entry.
-    pub asked: Arc<Notify>,
+    pub requested: Arc<Notify>,
     /// An entry that must be purged; see `LogStore::unreadable`.
     pub unreadable: watch::Sender<u64>,
     /// Announces each purge.
@@ -46,7 +46,7 @@ pub(crate) struct Signals {
 
 /// Runs until the member stops.
 pub(crate) async fn compact_log(volume: VolumeId, store: Replica, raft: Raft, transfers: Transfers, signals: Signals) {
-    let Signals { asked, unreadable, purging } = signals;
+    let Signals { requested, unreadable, purging } = signals;
     let mut damaged = unreadable.subscribe();
     let mut checkpoints = store.checkpointed();
     let mut raft_snapshots = raft.watch_snapshot_progress();
@@ -61,10 +61,10 @@ pub(crate) async fn compact_log(volume: VolumeId, store: Replica, raft: Raft, tr
     loop {
         let changed = tokio::select! {
             changed = checkpoints.changed() => changed.is_ok(),
-            () = asked.notified() => store.checkpoint().await.is_ok(),
+            () = requested.notified() => store.checkpoint().await.is_ok(),
             Ok(()) = damaged.changed() => {
-                let is_gone = *damaged.borrow() == 0;
-                is_gone || store.checkpoint().await.is_ok()
+                let is_purged = *damaged.borrow() == 0;
+                is_purged || store.checkpoint().await.is_ok()
             }
             () = tokio::time::sleep(HOLD_POLL), if is_held => true,
             () = tokio::time::sleep(SHARE_POLL), if !is_held => {
@@ -80,8 +80,8 @@ pub(crate) async fn compact_log(volume: VolumeId, store: Replica, raft: Raft, tr
             return;
         }
         let Some(covered) = *checkpoints.borrow_and_update() else { continue };
-        let gone = first(&store);
-        unreadable.send_if_modified(|entry| *entry < gone && std::mem::take(entry) > 0);
+        let first_index = first(&store);
+        unreadable.send_if_modified(|entry| *entry < first_index && std::mem::take(entry) > 0);
         let lost = *damaged.borrow();
         let (has_space, usual) = (space(&store).is_enough(), settings::HOLD_ENTRIES / share(&store).0);
         let behind = || covered.index.saturating_sub(first(&store));
@@ -92,21 +92,21 @@ pub(crate) async fn compact_log(volume: VolumeId, store: Replica, raft: Raft, tr
         };
         // Entries that are kept even without rebuilds and readers are not charged to a rebuild.
         let log = log(&store, covered.index);
-        let least = keep(&log, group.as_ref()).from;
-        let held = |at: u64| held_for_rebuilds(&store, &transfers, least.saturating_sub(at + 1));
-        let mut rebuild = transfers.at().filter(|at| lost <= *at && held(*at).can_stay());
+        let retained_from = keep(&log, group.as_ref()).from;
+        let held = |at: u64| held_for_rebuilds(&store, &transfers, retained_from.saturating_sub(at + 1));
+        let mut rebuild = transfers.at().filter(|at| lost <= *at && held(*at).can_retain());
         if rebuild.is_none() && transfers.at().is_some() {
             if transfers.release() {
                 tracing::info!(%volume, entries = behind(), "log released during a rebuild; newer writes will be sent in another round");
             }
             // Only rebuilds that are about to end remain.
-            rebuild = transfers.at().filter(|at| lost <= *at && held(*at).can_stay_to_the_end());
+            rebuild = transfers.at().filter(|at| lost <= *at && held(*at).can_retain_until_done());
         }
         if let Some(at) = rebuild {
             // With several rebuilds, take the longest backlog.
             rebuild_backlog = covered.index.saturating_sub(at).max(rebuild_backlog);
         } else if transfers.holds(store.held_for_readers()) > 0
-            && !held(transfers.at().unwrap_or(least)).can_stay_to_the_end()
+            && !held(transfers.at().unwrap_or(retained_from)).can_retain_until_done()
         {
             tracing::warn!(%volume, "rebuild aborted: no free space for the blocks overwritten since it started");
             transfers.give_up();
@@ -130,12 +130,12 @@ pub(crate) async fn compact_log(volume: VolumeId, store: Replica, raft: Raft, tr
         let Some(upto) = from.checked_sub(1) else { continue };
         // openraft purges only what its Raft snapshot covers, so wait for that snapshot.
         let goal = Some(log_id_of(&covered));
-        let noted = raft_snapshots.wait_until_ge(&goal);
-        let is_noted = tokio::time::timeout(RAFT_SNAPSHOT_TIMEOUT, noted).await.is_ok();
+        let snapshot_built = raft_snapshots.wait_until_ge(&goal);
+        let has_snapshot = tokio::time::timeout(RAFT_SNAPSHOT_TIMEOUT, snapshot_built).await.is_ok();
         // Another rebuild may have started meanwhile. The one above may have ended, but its
         // receiver still has to read the log.
-        let begun = transfers.at().filter(|at| lost <= *at);
-        let upto = upto.min(rebuild.unwrap_or(u64::MAX)).min(begun.unwrap_or(u64::MAX));
+        let newly_started = transfers.at().filter(|at| lost <= *at);
+        let upto = upto.min(rebuild.unwrap_or(u64::MAX)).min(newly_started.unwrap_or(u64::MAX));
         if !is_state_saved && store.checkpoint().await.is_err() {
             return;
         }
@@ -144,8 +144,8 @@ pub(crate) async fn compact_log(volume: VolumeId, store: Replica, raft: Raft, tr
             return stopped(error.to_string());
         }
         // Dropping a follower for entries that are not purged would only make it reconnect.
-        if is_noted {
-            purging.send_replace(Purge { upto, is_urgent: !has_space || kept.gives_up || lost > 0 });
+        if has_snapshot {
+            purging.send_replace(Purge { upto, is_urgent: !has_space || kept.drops_follower || lost > 0 });
         }
     }
 }
@@ -167,14 +167,14 @@ fn memory_share(store: &Replica, replicas: u64) -> u64 {
     store.pool().max_log_entries() / 2 / replicas
 }
 
-/// Entries that this replica may retain beside those that the others have now.
+/// Entries that this replica may retain, given the current logs of the pool's other replicas.
 fn memory_left(store: &Replica) -> u64 {
     let own = store.log_state().last.map_or(0, |last| last.index + 1).saturating_sub(first(store));
     let others = store.pool().stats().log_entries.saturating_sub(own);
     store.pool().max_log_entries().saturating_sub(others).max(memory_share(store, share(store).0))
 }
 
-/// The first entry to keep for replicas that were away for a moment.
+/// The first entry to keep for replicas that were briefly offline.
 fn tail(store: &Replica, covered: u64) -> u64 {
     let (replicas, blocks) = share(store);
     let entries = settings::KEEP_ENTRIES.min(memory_share(store, replicas));
@@ -198,7 +198,7 @@ fn space(store: &Replica) -> Space {
     }
 }
 
-/// What is retained only for rebuilds in flight. `entries` counts log entries.
+/// The entries and space retained only for rebuilds in flight. `entries` counts log entries.
 fn held_for_rebuilds(store: &Replica, transfers: &Transfers, entries: u64) -> HeldForRebuilds {
     let (stats, usage) = (store.pool().stats(), store.usage());
     HeldForRebuilds {

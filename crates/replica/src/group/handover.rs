@@ -1,9 +1,9 @@
 //! Leadership transfers: on request, off a slow pool, and off a pool that the target cannot use.
 //!
-//! The successor is elected without waiting for the lease, so the old leader must stop serving reads
-//! first. openraft's own transfer does not ensure that: the old leader keeps its role, and with it the
-//! lease of [`Member::confirm_leadership`], until it hears of the new term. So the leader steps down by
-//! voting for its successor.
+//! The successor is elected without waiting for the lease, so the old leader must stop serving
+//! reads first. openraft's own transfer does not ensure that: the old leader keeps its role, and
+//! with it the lease of [`Member::confirm_leadership`], until it sees the new term. So the leader
+//! steps down by voting for its successor.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ use crate::transport::link::LinkError;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a requested transfer waits for a moment at which the successor has the whole log.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long an urgent one holds new writes for that.
+/// How long an urgent transfer holds new writes so that the successor can catch up.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longer than an election takes after the last heartbeat.
 const ABDICATION: Duration = Duration::from_secs(4);
@@ -60,7 +60,8 @@ pub(crate) enum Error {
 /// Why the leadership should move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reason {
-    /// It is only an improvement, so it disturbs nothing: writes continue, and all voters must respond.
+    /// An optional transfer, which must not disturb I/O: writes continue, and all voters must
+    /// respond.
     Requested,
     SlowPool,
     NoProgress,
@@ -79,17 +80,18 @@ fn check_successor(view: &GroupView, to: ReplicaId) -> Result<PoolId, Error> {
     successor.map(|successor| successor.pool).ok_or(Error::CannotLead(to))
 }
 
-/// The voter that should take over because this leader's disks are slow, if any. A result counts as a move.
+/// The voter that should take over because this leader's disks are slow, if any. Returning a voter
+/// counts as a move for the backoff.
 pub(super) fn choose_faster(member: &Member, own: DiskLatency) -> Option<ReplicaId> {
     let (now, handover) = (Instant::now(), member.handover());
     let group = view(member, now.checked_sub(CONTACT)?).ok().filter(|_| handover.allows_move(now))?;
     let candidates = group.members.iter().filter_map(|(id, other)| {
         let is_ready = other.in_contact && other.matched.saturating_add(CAUGHT_UP) >= group.last;
         let pool = check_successor(&group, *id).ok().filter(|pool| is_ready && !handover.is_shunned(*pool))?;
-        let theirs = member.directory().link(pool).ok()?.health().report()?.latency();
-        let is_better =
-            slowness::compare(own, theirs) != Slowness::None && slowness::compare(theirs, own) == Slowness::None;
-        is_better.then(|| (member.directory().slowness(pool) != Slowness::None, theirs.write, *id))
+        let their_latency = member.directory().link(pool).ok()?.health().report()?.latency();
+        let is_better = slowness::compare(own, their_latency) != Slowness::None
+            && slowness::compare(their_latency, own) == Slowness::None;
+        is_better.then(|| (member.directory().slowness(pool) != Slowness::None, their_latency.write, *id))
     });
     let (.., successor) = candidates.min()?;
     handover.record_move(now);
@@ -98,8 +100,8 @@ pub(super) fn choose_faster(member: &Member, own: DiskLatency) -> Option<Replica
 
 /// Makes `to` the leader.
 pub(crate) async fn transfer(member: &Member, to: ReplicaId, reason: Reason) -> Result<(), Error> {
-    let (asked, handover) = (Instant::now(), member.handover());
-    let before = view(member, asked)?;
+    let (started, handover) = (Instant::now(), member.handover());
+    let before = view(member, started)?;
     if to == member.config().replica {
         return Ok(());
     }
@@ -111,7 +113,7 @@ pub(crate) async fn transfer(member: &Member, to: ReplicaId, reason: Reason) -> 
     let link = member.directory().link(pool)?;
     let _running = handover.try_begin().ok_or(Error::Busy)?;
     let _held = (reason != Reason::Requested).then(|| handover.hold_writes());
-    let request = match step_down_for(member, to, asked, reason).await {
+    let request = match step_down_for(member, to, started, reason).await {
         Err(Error::Behind(_) | Error::Silent(_)) if reason == Reason::NoProgress && is_stuck(member, &before) => {
             return abdicate(member, to).await;
         }
@@ -125,7 +127,7 @@ pub(crate) async fn transfer(member: &Member, to: ReplicaId, reason: Reason) -> 
         link.call(member.volume(), to, Op::TransferLeader(request)).await.ok()?;
         wait.metrics(|metrics| metrics.current_leader == Some(to.0), "the successor leads").await.ok().map(drop)
     };
-    timeout_at(asked + TIMEOUT, notify).await.ok().flatten().ok_or(Error::NotTakenOver(to))
+    timeout_at(started + TIMEOUT, notify).await.ok().flatten().ok_or(Error::NotTakenOver(to))
 }
 
 /// Steps down by voting for `to` in the next term, and returns the message that starts its election.
@@ -135,19 +137,19 @@ pub(crate) async fn transfer(member: &Member, to: ReplicaId, reason: Reason) -> 
 async fn step_down_for(
     member: &Member,
     to: ReplicaId,
-    asked: Instant,
+    started: Instant,
     reason: Reason,
 ) -> Result<TransferLeader, Error> {
     member.quiet().wake().await;
     _ = member.raft().trigger().heartbeat().await;
     let mut metrics = member.raft().metrics();
-    let deadline = asked + if reason == Reason::Requested { CATCH_UP_TIMEOUT } else { HOLD_TIMEOUT };
+    let deadline = started + if reason == Reason::Requested { CATCH_UP_TIMEOUT } else { HOLD_TIMEOUT };
     loop {
         let (term, matched) = {
             let now = metrics.borrow_watched();
             (now.current_term, now.replication.as_ref().and_then(|matched| *matched.get(&to.0)?))
         };
-        let group = view(member, asked)?;
+        let group = view(member, started)?;
         check_successor(&group, to)?;
         let mut needed =
             group.members.iter().filter(|(id, other)| **id == to || (other.voter && reason == Reason::Requested));
@@ -168,7 +170,8 @@ async fn step_down_for(
     }
 }
 
-/// Whether the entries of `before` have reached no other voter since, and the others could elect a leader.
+/// Whether the entries of `before` have reached no other voter since, and the others could elect a
+/// leader.
 fn is_stuck(member: &Member, before: &GroupView) -> bool {
     let Ok(now) = view(member, Instant::now()) else { return false };
     let own = member.config().replica;
@@ -179,8 +182,8 @@ fn is_stuck(member: &Member, before: &GroupView) -> bool {
         })
 }
 
-/// Stops the heartbeats of a leader whose entries do not get through, so that the others elect one of
-/// themselves. The entries were never acknowledged.
+/// Stops the heartbeats of a leader whose appends do not arrive, so that the others elect a new
+/// leader. The entries were never acknowledged.
 async fn abdicate(member: &Member, to: ReplicaId) -> Result<(), Error> {
     tracing::warn!(volume = %member.volume(), "appends reach no follower; giving up the leadership");
     let _muted = member.handover().mute();

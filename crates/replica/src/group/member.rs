@@ -54,26 +54,27 @@ const READ_LEASE: Duration = Duration::from_millis(settings::ELECTION_MAX_MS * 3
 /// longer timeout for the next one.
 const CONFIRM_WAIT: Duration = Duration::from_secs(6);
 
-/// How long a leader that cannot read waits to hear from the other voters. Shorter than a target's
-/// timeout for a silent leader.
+/// How long a leader that cannot read waits for responses from the other voters. Shorter than a
+/// target's timeout for a silent leader.
 const WITHDRAW_WAIT: Duration = Duration::from_secs(2);
 
 /// How long a read waits for the leader's disk to store a write that the followers have committed.
 const APPLY_WAIT: Duration = Duration::from_secs(30);
-/// The delay before asking the core again when the acknowledgements do not support its response.
+/// The delay before querying the core again when the acknowledgements do not support its response.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(5);
 
 /// The status shows a member as in contact if it acknowledged a message sent within this time.
 /// Three heartbeats, so that a busy machine may be late with one.
 pub const CONTACT: Duration = Duration::from_millis(3 * settings::HEARTBEAT_MS);
 
-/// The most checkpoints that a clone's first new member waits for the start of the log to be purged.
+/// The most checkpoints that [`Member::can_fill`] takes while it waits for the start of a clone's
+/// log to be purged.
 const FILL_TRIES: usize = 100;
 
 /// The member's configuration, stored by the pool with the replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberConfig {
-    /// The volume's name, for people.
+    /// The volume's display name.
     pub name: String,
     /// This member's id.
     pub replica: ReplicaId,
@@ -88,10 +89,10 @@ pub enum MemberError {
     /// The pool returned an error.
     #[error(transparent)]
     Pool(#[from] PoolError),
-    /// The replica's own record does not parse.
+    /// The replica's stored configuration does not parse.
     #[error("the replica's configuration is corrupt: {0}; delete the replica so that it is rebuilt from the others")]
     Config(#[from] postcard::Error),
-    /// openraft would not start.
+    /// openraft failed to start.
     #[error("cannot start the Raft member: {0}")]
     Start(String),
     /// The group could not be formed.
@@ -100,7 +101,7 @@ pub enum MemberError {
     /// The replica is not an initial member.
     #[error("this replica was created to join an existing group; call AddLearner on the group's leader")]
     Joins,
-    /// It is to be deleted only if it holds nothing.
+    /// The deletion required an unused replica, and this replica may hold data.
     #[error("a target has opened this volume, so the replica holds data and cannot be deleted as unused")]
     Used,
 }
@@ -116,7 +117,7 @@ pub struct Member {
     pool: Pool,
     directory: Directory,
     transfers: Transfers,
-    kept: PartialRebuild,
+    partial_rebuild: PartialRebuild,
     incoming: Incoming,
     witness: Arc<Feed>,
     owner: OwnerSlot,
@@ -130,15 +131,15 @@ pub struct Member {
     damage: Damage,
     digests: Digests,
     verifier: Verifier,
-    /// After a restart; see [`Member::is_bound`].
+    /// When a restarted member may vote again; see [`Member::is_bound`].
     votes_from: Option<tokio::time::Instant>,
-    /// Why it stepped down for good; see [`Member::withdraw`].
+    /// Why the member stepped down permanently; see [`Member::withdraw`].
     withdrawn: OnceLock<String>,
     background: tokio::task::JoinHandle<()>,
 }
 
 impl MemberConfig {
-    /// As the pool keeps it.
+    /// Encodes the configuration for the pool.
     pub fn to_replica_config(&self, blocks: BlockCount) -> Result<ReplicaConfig, MemberError> {
         Ok(ReplicaConfig { blocks, user: Bytes::from(postcard::to_stdvec(self)?) })
     }
@@ -164,7 +165,7 @@ impl Member {
         let handover = HandoverState::new(network.mute_switch());
         let is_witness = config.replica.is_witness();
         store.track_changes_after(0);
-        let signals = Signals { asked: purge, unreadable: log.unreadable(), purging: network.purging() };
+        let signals = Signals { requested: purge, unreadable: log.unreadable(), purging: network.purging() };
         let machine = StateMachine::open(store.clone()).await.map_err(|e| MemberError::Start(e.to_string()))?;
         let machine = machine.reporting_to(early.clone());
         let (view, digests) = (machine.view(), machine.digests());
@@ -203,7 +204,7 @@ impl Member {
             pool,
             directory,
             transfers,
-            kept: PartialRebuild::default(),
+            partial_rebuild: PartialRebuild::default(),
             incoming: Incoming::default(),
             witness,
             owner,
@@ -223,7 +224,7 @@ impl Member {
         })
     }
 
-    /// Forms the group. Done once; repeating it changes nothing.
+    /// Forms the group. Idempotent.
     pub async fn form(&self, members: &[(ReplicaId, PoolId)]) -> Result<(), MemberError> {
         if self.config.members.is_empty() {
             return Err(MemberError::Joins);
@@ -249,7 +250,7 @@ impl Member {
         }
     }
 
-    /// The volume.
+    /// The volume's id.
     pub fn volume(&self) -> VolumeId {
         self.volume
     }
@@ -311,7 +312,7 @@ impl Member {
         if self.store.is_rebuilding() { Digest::Missing } else { self.digests.get(index, applied) }
     }
 
-    /// Tells the pacer which follower, if any, writes should wait for.
+    /// Updates the pacer with the follower, if any, that writes should wait for.
     pub(super) fn update_pace(&self) {
         let leading = (!self.is_quiet()).then(|| {
             let metrics = self.raft.metrics();
@@ -327,9 +328,9 @@ impl Member {
                 let is_far = applied - other.matched > MAX_LAG_ENTRIES
                     || lag.bytes > MAX_LAG_BYTES
                     || lag.millis > MAX_LAG_MILLIS;
-                let is_worth_it = lag.bypassed || (is_far && self.directory.slowness(other.pool) == Slowness::None);
+                let should_pace = lag.bypassed || (is_far && self.directory.slowness(other.pool) == Slowness::None);
                 // A rebuild has its own rate limit, and slows writes only if they outran the last one.
-                (is_worth_it && (!lag.needs_rebuild || self.escalation.is_repeat(*id))).then_some((*id, lag.bypassed))
+                (should_pace && (!lag.needs_rebuild || self.escalation.is_repeat(*id))).then_some((*id, lag.bypassed))
             });
             lagging.max_by_key(|(_, is_bypassed)| *is_bypassed)
         });
@@ -343,7 +344,7 @@ impl Member {
 
     /// The full rebuild that this member keeps between two rounds.
     pub fn kept(&self) -> &PartialRebuild {
-        &self.kept
+        &self.partial_rebuild
     }
 
     pub(crate) fn incoming(&self) -> &Incoming {
@@ -357,7 +358,7 @@ impl Member {
         Ok(link.protocol().unwrap_or(0))
     }
 
-    /// Epoch as applied here.
+    /// The volume's state, as applied on this member.
     pub fn view(&self) -> &VolumeView {
         &self.view
     }
@@ -367,7 +368,7 @@ impl Member {
         &self.owner
     }
 
-    /// Name, id and first members.
+    /// The volume's name, this member's id and the initial members.
     pub fn config(&self) -> &MemberConfig {
         &self.config
     }
@@ -394,7 +395,8 @@ impl Member {
         Ok(admission)
     }
 
-    /// The pool of a voter that takes no new writes. One that is far behind gains nothing when the others wait for it.
+    /// The pool of a voter that refuses new writes. A voter that is far behind is ignored, because
+    /// waiting for it would not help it.
     fn full_voter(&self) -> Option<PoolId> {
         let full = self.directory.full();
         if full.is_empty() {
@@ -411,7 +413,7 @@ impl Member {
     /// leaders acknowledged. Call it *after* reading: the data was then current for the owner of
     /// the newest epoch.
     pub async fn confirm_leadership(&self) -> bool {
-        let asked = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         self.quiet.note_request();
         {
             let metrics = self.raft.metrics();
@@ -420,20 +422,20 @@ impl Member {
                 return false;
             }
             let settled = has_settled(&metrics);
-            // One that was voted out leads on for a moment, while the others may elect somebody
-            // without waiting for its lease.
+            // A leader that was removed from the voters leads briefly, while the others may elect a
+            // successor without waiting for its lease.
             let settled = settled && metrics.membership_config.voter_ids().any(|id| id == metrics.id);
-            if settled && asked.checked_sub(READ_LEASE).is_some_and(|oldest| self.is_followed(&metrics, oldest)) {
+            if settled && started.checked_sub(READ_LEASE).is_some_and(|oldest| self.is_followed(&metrics, oldest)) {
                 return true;
             }
         }
-        tokio::time::timeout(CONFIRM_WAIT, self.confirm_by_quorum(asked)).await.unwrap_or(false)
+        tokio::time::timeout(CONFIRM_WAIT, self.confirm_by_quorum(started)).await.unwrap_or(false)
     }
 
     /// Confirms leadership through the Raft core, after an election or a period of silence. The
     /// core may overestimate how recent an acknowledgement is (`replication/acks.rs`), so the
     /// recorded acknowledgements decide.
-    async fn confirm_by_quorum(&self, asked: tokio::time::Instant) -> bool {
+    async fn confirm_by_quorum(&self, started: tokio::time::Instant) -> bool {
         loop {
             match self.raft.get_read_linearizer(openraft::ReadPolicy::ReadIndex).await {
                 Ok(linearizer) => {
@@ -441,7 +443,8 @@ impl Member {
                         return false;
                     }
                 }
-                // It may be slow only, and the target would come back with all of its writes.
+                // The quorum may only be slow. Failing would make the target reconnect and resend
+                // all its writes.
                 Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {}
                 Err(_) => return false,
             }
@@ -451,7 +454,7 @@ impl Member {
                 if metrics.state != ServerState::Leader {
                     return false;
                 }
-                if has_settled(&metrics) && self.is_followed(&metrics, asked) {
+                if has_settled(&metrics) && self.is_followed(&metrics, started) {
                     return true;
                 }
             }
@@ -472,12 +475,12 @@ impl Member {
         vote.map_or(0, |vote| generation(vote.leader_id.term))
     }
 
-    /// Whether it was created to join a group and has not yet received a membership.
+    /// Whether the member was created to join a group and has not yet received a membership.
     pub fn is_waiting(&self) -> bool {
         self.config.members.is_empty() && self.raft.metrics().borrow_watched().membership_config.log_id().is_none()
     }
 
-    /// Why it takes no part in its group any more, if it has stopped.
+    /// The reason that the member has stopped, if it has.
     pub fn failure(&self) -> Option<String> {
         let stopped = || self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string);
         self.withdrawn.get().cloned().or_else(stopped)
@@ -505,13 +508,13 @@ impl Member {
         }
     }
 
-    /// Whether [`Member::withdraw`] stopped it. A restart would not help.
+    /// Whether [`Member::withdraw`] stopped the member. A restart would not help.
     pub fn has_withdrawn(&self) -> bool {
         self.withdrawn.get().is_some()
     }
 
-    /// Whether it may have acknowledged a leader just before it restarted. It must not vote while
-    /// that leader's read lease may last. openraft enforces this for a running member.
+    /// Whether the member may have acknowledged a leader just before it restarted. It must not vote
+    /// while that leader's read lease may last. openraft enforces this for a running member.
     pub fn is_bound(&self) -> bool {
         self.votes_from.is_some_and(|from| tokio::time::Instant::now() < from)
     }
@@ -554,7 +557,7 @@ impl Member {
         Ok(false)
     }
 
-    /// Where a pool listens.
+    /// The address of a pool.
     pub fn endpoint(&self, pool: PoolId) -> Option<String> {
         self.directory.link(pool).ok().map(|link| link.endpoint().to_string())
     }
@@ -596,7 +599,7 @@ impl Member {
         self.errors.get(follower)
     }
 
-    /// The pool that leads the group, as far as this member knows.
+    /// The pool of the last known leader.
     pub fn leader_pool(&self) -> Option<PoolId> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();

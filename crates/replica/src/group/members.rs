@@ -30,9 +30,9 @@ const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// Preconditions for deleting a replica, because the caller's information may be stale.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Only {
-    /// The one of this Raft id.
+    /// Delete the replica only if it has this Raft id.
     pub replica: Option<ReplicaId>,
-    /// One that no target has ever opened, and so holds nothing.
+    /// Delete the replica only if no target has ever opened the volume, so that it holds no data.
     pub unused: bool,
 }
 
@@ -52,7 +52,7 @@ pub struct Members {
     running: RwLock<HashMap<VolumeId, Arc<Member>>>,
     /// Replicas that could not be started, and why. They stay in the pool and are shown in the status.
     failed: RwLock<HashMap<VolumeId, Failure>>,
-    /// One change of the set at a time.
+    /// Serializes changes to the set of members.
     changing: Mutex<()>,
     stopping: AtomicBool,
 }
@@ -89,7 +89,7 @@ impl Members {
         &self.pool
     }
 
-    /// The other pools.
+    /// The addresses of the other pools.
     pub fn directory(&self) -> &Directory {
         &self.directory
     }
@@ -124,7 +124,8 @@ impl Members {
     pub(crate) async fn respond_to_probe(&self, request: &Probe) -> Result<Probe, PoolError> {
         let (prober, sender) = (self.directory.prober(), request.pool());
         prober.check(request).await?;
-        // A copy of a pool has another opening than the one at that pool's address.
+        // A copied pool has a different opening from the original, which responds at the known
+        // address.
         let is_other = |opening: u64| opening != request.stamp().opening;
         let suspect = self
             .directory
@@ -169,14 +170,15 @@ impl Members {
     pub async fn delete(&self, volume: VolumeId, only: Only) -> Result<(), MemberError> {
         let _one_at_a_time = self.changing.lock().await;
         if let Ok(store) = self.pool.replica(volume) {
-            // One whose record is damaged has no id any more; it is worth nothing.
+            // A replica with a corrupt configuration has no id and is unusable, so it matches any
+            // id.
             let id = postcard::from_bytes::<MemberConfig>(&store.config().user).map(|config| config.replica);
             if let (Some(wanted), Ok(id)) = (only.replica, id)
                 && wanted != id
             {
                 return Ok(());
             }
-            // Of one that could not be started nobody knows.
+            // A replica that failed to start cannot be shown to be unused.
             let empty = |member: Arc<Member>| member.view().epoch().0 == 0 && store.allocated_blocks() == 0;
             if only.unused && !self.get(volume).is_some_and(empty) {
                 return Err(MemberError::Used);
@@ -251,14 +253,15 @@ impl Members {
             }
             for (volume, why) in self.stopped() {
                 if self.has_withdrawn(volume) {
-                    self.give_up(volume, why).await;
+                    self.mark_failed(volume, why).await;
                     continue;
                 }
                 let now = Instant::now();
                 let (next, pause) = tries.entry(volume).or_insert((now, RESTART_POLL));
                 if now < *next {
-                    // It stopped again soon after a restart, so report it to the control plane.
-                    self.give_up(volume, why).await;
+                    // The member stopped again soon after a restart, so report it to the control
+                    // plane.
+                    self.mark_failed(volume, why).await;
                     continue;
                 }
                 if now > *next + MAX_BACKOFF {
@@ -275,7 +278,7 @@ impl Members {
         }
     }
 
-    /// Replicas that take no part in their groups, and why.
+    /// The replicas that have stopped or failed to start, with the reason.
     fn stopped(&self) -> Vec<(VolumeId, String)> {
         let failure = |member: &Arc<Member>| Some((member.volume(), member.failure()?));
         self.all().iter().filter_map(failure).chain(self.failed()).collect()
@@ -299,7 +302,7 @@ impl Members {
     }
 
     /// Shows a replica as failed until it runs again.
-    async fn give_up(&self, volume: VolumeId, why: String) {
+    async fn mark_failed(&self, volume: VolumeId, why: String) {
         let _one_at_a_time = self.changing.lock().await;
         match self.get(volume) {
             Some(member) if member.failure().is_some() => member.stop().await,
@@ -312,8 +315,8 @@ impl Members {
     }
 
     async fn start_one(&self, volume: VolumeId) -> Result<Arc<Member>, MemberError> {
-        // What the log has when a member starts counts as stored. One that ran before in this
-        // process may just have written to it.
+        // A starting member treats its whole log as durable, but a previous member in this process
+        // may have just appended to it.
         let store = self.pool.replica(volume)?;
         let log = store.log_state();
         if let Some(last) = log.last.filter(|last| Some(last.index) > log.durable) {

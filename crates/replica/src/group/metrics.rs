@@ -17,7 +17,7 @@ pub(super) fn has_settled(metrics: &openraft::RaftMetrics<Config>) -> bool {
 /// The leader's view of the group; `None` on other members. A member is in contact if it
 /// acknowledged a message sent after `since`.
 pub fn group_view(metrics: &openraft::RaftMetrics<Config>, since: tokio::time::Instant) -> Option<GroupView> {
-    let (Some(matched), Some(heard)) = (&metrics.replication, &metrics.heartbeat) else { return None };
+    let (Some(matched), Some(responded)) = (&metrics.replication, &metrics.heartbeat) else { return None };
     if metrics.state != ServerState::Leader {
         return None;
     }
@@ -27,12 +27,12 @@ pub fn group_view(metrics: &openraft::RaftMetrics<Config>, since: tokio::time::I
     let member = |id: &u64, node: &MemberNode| {
         let own = *id == metrics.id;
         let matched = matched.get(id).copied().flatten().map_or(0, |id| id.index);
-        let heard = heard.get(id).copied().flatten().is_some_and(|at| at.elapsed() <= since.elapsed());
+        let responded = responded.get(id).copied().flatten().is_some_and(|at| at.elapsed() <= since.elapsed());
         MemberView {
             pool: node.pool,
             voter: voters.contains(id),
             matched: if own { last } else { matched },
-            in_contact: own || heard,
+            in_contact: own || responded,
         }
     };
     let sets = stored.membership().get_joint_config();
@@ -47,7 +47,8 @@ pub fn group_view(metrics: &openraft::RaftMetrics<Config>, since: tokio::time::I
 
 /// A member's role, as shown in the status.
 pub fn role(metrics: &openraft::RaftMetrics<Config>) -> &'static str {
-    // It is restarted at once. `Members::failed` lists those that a restart does not help.
+    // A stopped member is restarted promptly. `Members::failed` lists the members that keep
+    // failing.
     if metrics.running_state.is_err() {
         return "stopped";
     }

@@ -2,7 +2,7 @@
 //! this leader.
 //!
 //! This is only a hint for standby targets (`volume/standby` in `ballast-target`); the log alone
-//! decides which target may write. A new leader knows no owner until the owner reconnects, and
+//! decides which target may write. A new leader reports no owner until the owner reconnects, and
 //! callers must allow for that delay.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -42,7 +42,7 @@ impl OwnerSlot {
         OwnerStream { slot: self.clone(), epoch }
     }
 
-    /// Who serves, when this is the newest epoch.
+    /// Reports the target that holds the epoch `newest`, if it has a stream to this leader.
     pub fn report(&self, newest: Epoch) -> OwnerReply {
         let slot = self.lock();
         let owner = slot.as_ref().filter(|owner| owner.epoch == newest);
@@ -69,7 +69,8 @@ mod tests {
         assert!(!present(0));
         let first = slot.opened(Epoch(1), String::from("a:3260"));
         assert_eq!(slot.report(Epoch(1)).portal, "a:3260");
-        // Somebody took over by another leader, of which this one has heard by the log.
+        // Another target took over through a different leader, and this member has applied the
+        // entry.
         assert!(!present(2));
         let second = slot.opened(Epoch(2), String::new());
         // The old stream ends late.

@@ -36,7 +36,7 @@ fn last_log(store: &Replica) -> Option<LogId> {
     store.log_state().last.as_ref().map(log_id_of)
 }
 
-/// This member's response to another one's survey.
+/// This member's response to another member's survey.
 pub(crate) fn respond(member: &Member) -> SurveyReply {
     let (store, membership) = (member.store(), member.raft().metrics().borrow_watched().membership_config.clone());
     // The loss is read first, because new entries may end it.
@@ -50,8 +50,8 @@ pub(crate) fn respond(member: &Member) -> SurveyReply {
     }
 }
 
-/// Whether the group's only voter has lost flushed writes. Nobody can repair that, so the volume stays
-/// closed until a salvage accepts the loss.
+/// Whether the group's only voter has lost flushed writes. No replica can repair that, so the
+/// volume stays closed until a salvage accepts the loss.
 pub(crate) fn needs_salvage(member: &Member) -> bool {
     let own = member.config().replica.0;
     member.store().lost_tail() == Some(LostTail::Flushed)
@@ -65,17 +65,17 @@ pub(super) async fn survey(member: &Member) {
     let metrics = member.raft().metrics().borrow_watched().clone();
     let mut membership = StoredMembership::clone(&metrics.membership_config);
     if metrics.state.is_leader() && membership.voter_ids().any(|id| id != own) {
-        // It was elected before it learned of the loss. `Members::keep_running` restarts it as a follower.
+        // The member was elected before the loss was detected. `Members::keep_running` restarts it
+        // as a follower.
         _ = member.raft().shutdown().await;
         return;
     }
     for _ in 0..MAX_MEMBERSHIPS {
         let voters = voters(member, &membership);
-        let asked = voters
-            .iter()
-            .filter(|(id, _)| **id != own)
-            .map(|(id, pool)| async move { Some((*id, timeout(TIMEOUT, ask(member, *id, *pool)).await.ok()??)) });
-        let replies: Vec<(u64, SurveyReply)> = join_all(asked).await.into_iter().flatten().collect();
+        let surveys = voters.iter().filter(|(id, _)| **id != own).map(|(id, pool)| async move {
+            Some((*id, timeout(TIMEOUT, survey_peer(member, *id, *pool)).await.ok()??))
+        });
+        let replies: Vec<(u64, SurveyReply)> = join_all(surveys).await.into_iter().flatten().collect();
         let memberships = replies.iter().filter_map(|(_, reply)| Some(decode_state(&reply.membership).ok()?.1));
         if let Some(newer) =
             memberships.filter(|other| other.log_id() > membership.log_id()).max_by_key(|other| *other.log_id())
@@ -100,7 +100,8 @@ pub(super) async fn survey(member: &Member) {
     }
 }
 
-/// A replica without a membership knows only the group's first members, if it was one of them.
+/// The voters of `membership`. Without a membership, the initial members from the replica's
+/// configuration.
 fn voters(member: &Member, membership: &StoredMembership) -> BTreeMap<u64, PoolId> {
     if membership.log_id().is_none() {
         return member.config().members.iter().map(|(id, pool)| (id.0, *pool)).collect();
@@ -113,15 +114,15 @@ fn report(reply: &SurveyReply) -> Report {
     Report { last: reply.last_log.map(log_id_from_wire), loss: reply.lost_unknown.then_some(Loss::Unknown).or(known) }
 }
 
-async fn ask(member: &Member, to: u64, pool: PoolId) -> Option<SurveyReply> {
+async fn survey_peer(member: &Member, to: u64, pool: PoolId) -> Option<SurveyReply> {
     let (link, vote) = (member.directory().link(pool).ok()?, stored_vote(member.store()).as_ref().map(vote_to_wire));
-    // The probe of a new connection tells the peer of its own loss first.
+    // Connect first, because the probe of a new connection reveals the peer's own loss to it.
     link.reach().await.ok()?;
     let (volume, from) = (member.volume().to_bytes(), member.config().replica.0);
     let request = SurveyRequest { volume, to, pool: pool.to_bytes(), from, vote };
     match IntegrityClient::new(link.call_channel().await.ok()?).survey(request).await {
         Ok(reply) => Some(reply.into_inner()),
-        // An older pool tells the same in response to a pre-vote, which changes nothing.
+        // An older pool returns the same information for a pre-vote, which changes no state.
         Err(status) if status.code() == Code::Unimplemented => {
             let request = wire::Vote { vote: Some(vote.unwrap_or_default()), ..wire::Vote::default() };
             let reply =
@@ -134,8 +135,8 @@ async fn ask(member: &Member, to: u64, pool: PoolId) -> Option<SurveyReply> {
     }
 }
 
-/// Makes up for forgotten votes: the replica will follow no leader that it may have helped to depose,
-/// and will not campaign in a term that it has used. Returns whether that is durable.
+/// Compensates for lost votes: the replica will follow no leader that it may have helped to depose,
+/// and will not campaign in a term that it has used. Returns whether the adopted vote is durable.
 async fn adopt_highest_vote(member: &Member, replies: &[(u64, SurveyReply)]) -> bool {
     let leaders = replies.iter().filter_map(|(_, reply)| Some(vote_from_wire(reply.vote).ok()?.leader_id));
     let is_adopted = |highest| stored_vote(member.store()).is_some_and(|vote| vote.leader_id >= highest);

@@ -19,7 +19,7 @@ use crate::model::types::{Entry, LeaderId, LogId, MemberNode, Membership, Vote};
 
 pub use crate::model::types::generation;
 
-/// Why a replica cannot stand in for the volume, if it cannot.
+/// The reason, if any, that a volume cannot be salvaged from this replica.
 pub(crate) fn unusable(store: &Replica, id: ReplicaId) -> Option<&'static str> {
     if id.is_witness() {
         Some("is a witness and holds no data")

@@ -108,7 +108,8 @@ impl Steward {
         }
     }
 
-    /// Judges this pool and its links by the last probes, and sends the next to every pool that shares a group.
+    /// Evaluates this pool and its links from the last probes, and sends the next probe to every
+    /// pool that shares a group.
     fn probe(&mut self, pool: &Pool, directory: &Directory, members: &[Arc<Member>]) {
         let mut peers = BTreeSet::new();
         for member in members {

@@ -48,7 +48,7 @@ pub(crate) async fn verify(member: &Member) -> Result<Verification, NotCommitted
     Ok(result)
 }
 
-/// Has the volume verified, by this member or by its leader.
+/// Verifies the volume if this member leads, and otherwise requests a verification from the leader.
 pub(super) async fn request(member: &Member) {
     match member.leader_pool() {
         Some(pool) if pool == member.store().pool().id() => _ = verify(member).await,
@@ -81,7 +81,7 @@ async fn compare(member: &Member) -> Result<Verification, NotCommitted> {
 async fn collect(member: &Member, id: u64, pool: PoolId, index: u64) -> Option<u64> {
     let (deadline, mut pause) = (Instant::now() + DIGEST_TIMEOUT, Duration::from_millis(10));
     while Instant::now() < deadline {
-        match timeout(CALL_TIMEOUT, ask(member, id, pool, index)).await.ok()?? {
+        match timeout(CALL_TIMEOUT, fetch_digest(member, id, pool, index)).await.ok()?? {
             Digest::Pending => sleep(pause).await,
             Digest::Done(digest) => return Some(digest),
             Digest::Missing => return None,
@@ -95,7 +95,7 @@ async fn client(member: &Member, pool: PoolId) -> Option<IntegrityClient<Channel
     Some(IntegrityClient::new(member.directory().link(pool).ok()?.bulk_channel().await.ok()?))
 }
 
-async fn ask(member: &Member, to: u64, pool: PoolId, index: u64) -> Option<Digest> {
+async fn fetch_digest(member: &Member, to: u64, pool: PoolId, index: u64) -> Option<Digest> {
     if to == member.config().replica.0 {
         return Some(member.digest(index));
     }

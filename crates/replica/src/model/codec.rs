@@ -47,49 +47,50 @@ const SNAPSHOT: u8 = 7;
 const DROP_SNAPSHOT: u8 = 8;
 const ROLLBACK: u8 = 9;
 
-/// Bytes that are not what they should be. In the journal that is damage, between replicas a version mismatch.
+/// Invalid encoded data. In the journal it indicates corruption; between replicas, a version
+/// mismatch.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// Fewer bytes than the form needs.
+    /// The input is shorter than its format requires.
     #[error("{what}: truncated at {len} bytes; the log entry is corrupt or from a newer version")]
     Short {
-        /// What was read.
+        /// The item being decoded.
         what: &'static str,
-        /// What there was.
+        /// The length of the input, in bytes.
         len: usize,
     },
-    /// A kind that this version does not know.
+    /// An entry kind that this version does not support.
     #[error("unknown log entry kind {0}; it may have been written by a newer version")]
     Kind(u8),
-    /// The operation beside the header is of another kind.
+    /// The record's operation does not match the kind in its header.
     #[error("log entry {index}: header and operation do not match; the entry is corrupt")]
     Mismatch {
-        /// The entry.
+        /// The index of the entry.
         index: u64,
     },
     /// A serialized structure does not parse.
     #[error("{what}: {source}")]
     Structure {
-        /// What was read.
+        /// The item being decoded.
         what: &'static str,
-        /// Why it failed.
+        /// The parse error.
         source: postcard::Error,
     },
     /// A membership that openraft refuses.
     #[error("membership: {0}")]
     Membership(String),
-    /// A message lacks a part.
+    /// A required field of a message is missing.
     #[error("the message has no {0}")]
     Missing(&'static str),
 }
 
-fn need(what: &'static str, bytes: &[u8], len: usize) -> Result<(), DecodeError> {
+fn require_len(what: &'static str, bytes: &[u8], len: usize) -> Result<(), DecodeError> {
     if bytes.len() < len { Err(DecodeError::Short { what, len: bytes.len() }) } else { Ok(()) }
 }
 
 // ---- log ids and votes ------------------------------------------------------------------------------------------
 
-/// The pool's mark of an entry.
+/// Converts a log id to the pool's log mark.
 pub fn mark_of(id: &LogId) -> LogMark {
     let mut tag = [0; 16];
     tag[..8].copy_from_slice(&id.leader_id.term.to_le_bytes());
@@ -97,14 +98,14 @@ pub fn mark_of(id: &LogId) -> LogMark {
     LogMark { index: id.index, tag }
 }
 
-/// The entry that a mark of the pool names.
+/// The inverse of [`mark_of`].
 pub fn log_id_of(mark: &LogMark) -> LogId {
     let mut tag = &mark.tag[..];
     let leader_id = LeaderId { term: tag.get_u64_le(), node_id: tag.get_u64_le() };
     LogId { leader_id, index: mark.index }
 }
 
-/// A vote as the pool keeps it.
+/// Encodes a vote for the pool's hard state.
 pub fn encode_vote(vote: &Vote) -> Bytes {
     let mut out = BytesMut::with_capacity(17);
     out.put_u64_le(vote.leader_id.term);
@@ -113,37 +114,38 @@ pub fn encode_vote(vote: &Vote) -> Bytes {
     out.freeze()
 }
 
-/// Back from [`encode_vote`].
+/// The inverse of [`encode_vote`].
 pub fn decode_vote(mut bytes: &[u8]) -> Result<Vote, DecodeError> {
-    need("vote", bytes, 17)?;
+    require_len("vote", bytes, 17)?;
     let leader_id = LeaderId { term: bytes.get_u64_le(), node_id: bytes.get_u64_le() };
     Ok(Vote { leader_id, committed: bytes.get_u8() != 0 })
 }
 
-/// A vote for a message.
+/// Converts a vote to its wire form.
 pub fn vote_to_wire(vote: &Vote) -> wire::RaftVote {
     wire::RaftVote { term: vote.leader_id.term, node: vote.leader_id.node_id, committed: vote.committed }
 }
 
-/// A vote from a message.
+/// Converts a vote from its wire form; fails if the field is absent.
 pub fn vote_from_wire(vote: Option<wire::RaftVote>) -> Result<Vote, DecodeError> {
     let vote = vote.ok_or(DecodeError::Missing("vote"))?;
     Ok(Vote { leader_id: LeaderId { term: vote.term, node_id: vote.node }, committed: vote.committed })
 }
 
-/// A log id for a message.
+/// Converts a log id to its wire form.
 pub fn log_id_to_wire(id: &LogId) -> wire::LogId {
     wire::LogId { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index }
 }
 
-/// A log id from a message.
+/// Converts a log id from its wire form.
 pub fn log_id_from_wire(id: wire::LogId) -> LogId {
     LogId { leader_id: LeaderId { term: id.term, node_id: id.node }, index: id.index }
 }
 
 // ---- entries <-> journal ------------------------------------------------------------------------------------------
 
-/// An entry as the pool's journal takes it: small header, operation with address, checksums and payload.
+/// Converts an entry to a journal record: a small header, and an operation with the address,
+/// checksums and payload.
 pub fn record_of(entry: Entry) -> LogRecord {
     let mark = mark_of(&entry.log_id);
     let mut header = BytesMut::with_capacity(20);
@@ -195,12 +197,12 @@ pub fn record_of(entry: Entry) -> LogRecord {
     LogRecord { mark, header: header.freeze(), op }
 }
 
-/// Back from [`record_of`].
+/// The inverse of [`record_of`].
 pub fn entry_of(record: LogRecord) -> Result<Entry, DecodeError> {
     let index = record.mark.index;
     let log_id = log_id_of(&record.mark);
     let mut header = &record.header[..];
-    need("log entry", header, 1)?;
+    require_len("log entry", header, 1)?;
     let kind = header.get_u8();
     let payload = match (kind, record.op) {
         (BLANK, LogOp::None) => EntryPayload::Blank,
@@ -247,7 +249,7 @@ fn put_grow(out: &mut BytesMut, blocks: BlockCount) {
 }
 
 fn take_grow(bytes: &mut &[u8]) -> Result<Command, DecodeError> {
-    need("grow", bytes, 8)?;
+    require_len("grow", bytes, 8)?;
     Ok(Command::Grow { blocks: BlockCount(bytes.get_u64_le()) })
 }
 
@@ -258,8 +260,8 @@ fn put_note(out: &mut BytesMut, note: &SnapshotNote) {
 }
 
 fn take_note(bytes: &[u8]) -> Result<Command, DecodeError> {
-    let wrong = |source| DecodeError::Structure { what: "snapshot", source };
-    postcard::from_bytes(bytes).map(Command::Snapshot).map_err(wrong)
+    let malformed = |source| DecodeError::Structure { what: "snapshot", source };
+    postcard::from_bytes(bytes).map(Command::Snapshot).map_err(malformed)
 }
 
 fn put_snapshot_id(out: &mut BytesMut, kind: u8, id: SnapshotId) {
@@ -271,7 +273,8 @@ fn take_snapshot_id(bytes: &[u8]) -> Result<SnapshotId, DecodeError> {
     SnapshotId::from_slice(bytes).map_err(|_| DecodeError::Short { what: "snapshot id", len: bytes.len() })
 }
 
-/// The capacity that a record asks for, if it is a growth: the pool has to know before the writes that follow.
+/// The new capacity, if the record is a `Grow` command. The pool needs it before the writes that
+/// follow in the log.
 pub fn growth_in(record: &LogRecord) -> Option<BlockCount> {
     let mut header = &record.header[..];
     if header.first() != Some(&GROW) {
@@ -285,12 +288,12 @@ pub fn growth_in(record: &LogRecord) -> Option<BlockCount> {
 }
 
 fn take_epoch(bytes: &mut &[u8]) -> Result<Epoch, DecodeError> {
-    need("epoch", bytes, 8)?;
+    require_len("epoch", bytes, 8)?;
     Ok(Epoch(bytes.get_u64_le()))
 }
 
 fn take_open(bytes: &mut &[u8]) -> Result<Command, DecodeError> {
-    need("open", bytes, 17)?;
+    require_len("open", bytes, 17)?;
     let mut id = [0; 16];
     bytes.copy_to_slice(&mut id);
     Ok(Command::Open { target: TargetId::from_bytes(id), take_over: bytes.get_u8() != 0 })
@@ -298,7 +301,7 @@ fn take_open(bytes: &mut &[u8]) -> Result<Command, DecodeError> {
 
 // ---- entries <-> messages -----------------------------------------------------------------------------------------
 
-/// An entry as a message to another replica; the payload stays the same `Bytes`.
+/// Converts an entry to its wire form, without copying the payload.
 pub fn entry_to_wire(entry: Entry) -> wire::Entry {
     let id = entry.log_id;
     let mut command = BytesMut::with_capacity(32);
@@ -338,23 +341,23 @@ pub fn entry_to_wire(entry: Entry) -> wire::Entry {
     }
 }
 
-/// Back from [`entry_to_wire`].
+/// The inverse of [`entry_to_wire`].
 pub fn entry_from_wire(entry: wire::Entry) -> Result<Entry, DecodeError> {
     let log_id = LogId { leader_id: LeaderId { term: entry.term, node_id: entry.node }, index: entry.index };
     let mut command = &entry.command[..];
-    need("log entry", command, 1)?;
+    require_len("log entry", command, 1)?;
     let payload = match command.get_u8() {
         BLANK => EntryPayload::Blank,
         WRITE => {
             let epoch = take_epoch(&mut command)?;
-            need("write", command, 8)?;
+            require_len("write", command, 8)?;
             let lba = Lba(command.get_u64_le());
             let crcs: Arc<[u32]> = entry.crcs.into();
             EntryPayload::Normal(Command::Write { epoch, lba, crcs, payload: entry.payload })
         }
         UNMAP => {
             let epoch = take_epoch(&mut command)?;
-            need("unmap", command, 16)?;
+            require_len("unmap", command, 16)?;
             let (lba, count) = (Lba(command.get_u64_le()), BlockCount(command.get_u64_le()));
             EntryPayload::Normal(Command::Unmap { epoch, lba, count })
         }
@@ -415,7 +418,7 @@ struct StateBody {
     membership: MembershipBody,
 }
 
-/// What was added to the state later.
+/// State fields that older releases do not write.
 #[derive(Default, Serialize, Deserialize)]
 struct Additions {
     /// [`VolumeState::blocks`].
@@ -439,14 +442,17 @@ pub fn encode_state(volume: &VolumeState, membership: &StoredMembership) -> Byte
     bytes.into()
 }
 
-/// Back from [`encode_state`].
+/// The inverse of [`encode_state`].
 pub fn decode_state(bytes: &[u8]) -> Result<(VolumeState, StoredMembership), DecodeError> {
-    let wrong = |source| DecodeError::Structure { what: "volume state", source };
-    let (body, rest): (StateBody, &[u8]) = postcard::take_from_bytes(bytes).map_err(wrong)?;
-    let (additions, rest): (Additions, &[u8]) =
-        if rest.is_empty() { (Additions::default(), rest) } else { postcard::take_from_bytes(rest).map_err(wrong)? };
+    let malformed = |source| DecodeError::Structure { what: "volume state", source };
+    let (body, rest): (StateBody, &[u8]) = postcard::take_from_bytes(bytes).map_err(malformed)?;
+    let (additions, rest): (Additions, &[u8]) = if rest.is_empty() {
+        (Additions::default(), rest)
+    } else {
+        postcard::take_from_bytes(rest).map_err(malformed)?
+    };
     let snapshots: Vec<SnapshotNote> =
-        if rest.is_empty() { Vec::new() } else { postcard::from_bytes(rest).map_err(wrong)? };
+        if rest.is_empty() { Vec::new() } else { postcard::from_bytes(rest).map_err(malformed)? };
     let at = body.membership_at.map(|(term, node, index)| LogId::new(LeaderId::new(term, node), index));
     let membership = StoredMembership::new(at, body.membership.into_membership()?);
     let volume = VolumeState {
@@ -512,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_costs_few_bytes_in_the_journal() {
+    fn the_journal_header_of_a_write_has_nine_bytes() {
         assert_eq!(record_of(samples().remove(2)).header.len(), 9);
     }
 
@@ -529,25 +535,25 @@ mod tests {
         let membership = StoredMembership::new(Some(id(2)), Membership::new(vec![[1].into()], nodes).unwrap());
         let bytes = encode_state(&volume, &membership);
         assert_eq!(decode_state(&bytes).unwrap(), (volume.clone(), membership.clone()));
-        // A state of before there were additions.
+        // A state from a release without `Additions`.
         let (_, additions) = postcard::take_from_bytes::<StateBody>(&bytes).unwrap();
         let old = decode_state(&bytes[..bytes.len() - additions.len()]).unwrap();
         let without =
             VolumeState { blocks: BlockCount(0), target_state: Bytes::new(), snapshots: Vec::new(), ..volume };
         assert_eq!(old, (without, membership));
-        // And one of before there were snapshots.
+        // A state from a release without snapshots.
         let (_, snapshots) = postcard::take_from_bytes::<Additions>(additions).unwrap();
         let (old, _) = decode_state(&bytes[..bytes.len() - snapshots.len()]).unwrap();
         assert_eq!((old.blocks, old.snapshots), (blocks, Vec::new()));
     }
 
     #[test]
-    fn damage_is_an_error_not_a_panic() {
+    fn decoding_truncated_input_returns_an_error() {
         for entry in samples() {
             let record = record_of(entry);
-            // What a target keeps has no length of its own: the record's is its length.
-            let whole = if record.header[0] == SAVE_STATE { 9 } else { record.header.len() };
-            for cut in 0..whole {
+            // The target state has no length prefix: it extends to the end of the header.
+            let min_len = if record.header[0] == SAVE_STATE { 9 } else { record.header.len() };
+            for cut in 0..min_len {
                 let mut short = record.clone();
                 short.header = record.header.slice(..cut);
                 // Membership bodies may parse from a prefix only if complete; every other cut must fail.

@@ -34,7 +34,7 @@ pub(crate) struct Position {
     pub index: u64,
 }
 
-/// Asks a follower to confirm that it is at `position`, and to be quiet. Part of the wire format.
+/// Requests that a follower confirm `position` and go quiet. Part of the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Check {
     pub volume: [u8; 16],
@@ -68,7 +68,7 @@ pub(crate) struct Idle {
     position: Option<Position>,
     /// Rounds since the position changed or the member was woken.
     rounds: u32,
-    /// It was a quiet leader, and has not tried to renew its lease since.
+    /// The member was a quiet leader, and has not tried to renew its lease since.
     needs_lease: bool,
     /// When the last check that each follower confirmed was sent.
     confirmed: BTreeMap<ReplicaId, Instant>,

@@ -13,8 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_api::{PoolId, ReplicaId};
 
-/// A replica may vote when it has all but this many of the leader's entries. A follower under full load is hundreds
-/// behind; a thousand more are sent within a second, and the log keeps several times as many.
+/// The most entries that a replica may lack when it becomes a voter. A follower under full load is
+/// hundreds of entries behind. Another thousand are sent within a second, and the log retains
+/// several times as many.
 pub const CAUGHT_UP: u64 = 1024;
 
 /// One member, as the leader sees it.
@@ -22,11 +23,11 @@ pub const CAUGHT_UP: u64 = 1024;
 pub struct MemberView {
     /// The pool that holds the replica.
     pub pool: PoolId,
-    /// It votes, in the old set or in the new one.
+    /// Whether the member is in the old or the new set of voters.
     pub voter: bool,
-    /// The last entry that it certainly has.
+    /// The last log index known to be stored on the member.
     pub matched: u64,
-    /// It responded recently.
+    /// Whether the member responded recently.
     pub in_contact: bool,
 }
 
@@ -35,38 +36,38 @@ pub struct MemberView {
 pub struct GroupView {
     /// All members of the newest membership.
     pub members: BTreeMap<ReplicaId, MemberView>,
-    /// The voters there are, or that an unfinished change wants.
+    /// The current voters, or the new voters of an unfinished change.
     pub voters: BTreeSet<ReplicaId>,
-    /// A change of voters is half done.
+    /// Whether a change of voters is in its joint configuration.
     pub joint: bool,
-    /// The newest membership is agreed on.
+    /// Whether the newest membership is committed.
     pub committed: bool,
     /// The leader's last entry.
     pub last: u64,
 }
 
-/// What has to be done.
+/// The action that a valid membership request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Plan {
     /// The group already has this membership.
     Nothing,
-    /// Propose it.
+    /// The change must be proposed.
     Propose,
 }
 
-/// Why a change is not made.
+/// Why a membership change is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// An empty set.
+    /// The requested set of voters is empty.
     #[error("a group needs at least one voter")]
     NoVoters,
     /// Ids start at 1.
     #[error("invalid replica id 0; ids start at 1 and are never reused within a volume")]
     NoId,
-    /// A voter that nobody added.
+    /// A requested voter is not a member of the group.
     #[error("the group has no member with id {0}: create replica {0} on its pool and add it with AddLearner first")]
     NotMember(ReplicaId),
-    /// A voter that lacks too much.
+    /// A new voter is too far behind the leader.
     #[error(
         "replica {replica} has not caught up: it has entry {matched} of {last}, at most {CAUGHT_UP} may be missing; \
          retry later"
@@ -74,7 +75,7 @@ pub enum Refusal {
     Behind {
         /// The replica that was requested.
         replica: ReplicaId,
-        /// Its last entry.
+        /// The replica's last entry.
         matched: u64,
         /// The leader's last entry.
         last: u64,
@@ -88,12 +89,12 @@ pub enum Refusal {
          or choose other voters"
     )]
     NoMajority {
-        /// The number that respond.
+        /// The number of requested voters that respond.
         in_contact: usize,
-        /// How many are wanted.
+        /// The number of requested voters.
         wanted: usize,
     },
-    /// The id is taken.
+    /// A member on another pool already has the id.
     #[error(
         "replica {replica} is already a member of the group, on pool {pool}: give the new replica an id that was never used"
     )]
@@ -103,7 +104,7 @@ pub enum Refusal {
         /// The pool that holds the replica.
         pool: PoolId,
     },
-    /// The pool is taken.
+    /// The pool already holds another replica of the volume.
     #[error("pool {pool} holds replica {replica} of the volume: choose another pool, or remove that replica first")]
     SamePool {
         /// The replica that the pool already holds.
@@ -111,7 +112,7 @@ pub enum Refusal {
         /// The pool that was requested.
         pool: PoolId,
     },
-    /// A voter is taken out by a change of voters.
+    /// The replica is a voter, which only a change of voters can remove.
     #[error("replica {0} is a voter: remove it with ChangeVoters")]
     Voter(ReplicaId),
     /// An earlier change of voters is unfinished.
@@ -137,7 +138,7 @@ fn list(ids: &BTreeSet<ReplicaId>) -> String {
 }
 
 impl GroupView {
-    /// The last entry of a witness. It refuses its vote to a replica that has less.
+    /// The witness's last log index. The witness refuses its vote to a replica with a shorter log.
     pub(crate) fn witness_matched(&self) -> u64 {
         self.members.iter().filter(|(id, _)| id.is_witness()).map(|(_, member)| member.matched).max().unwrap_or(0)
     }
@@ -168,7 +169,8 @@ impl GroupView {
             if !member.in_contact {
                 return Err(Refusal::Silent(*id));
             }
-            // At 0 nothing is known of it, and few entries may hold much data.
+            // 0 means that the member's progress is unknown, and even a short log may hold much
+            // data.
             if member.matched == 0 || member.matched.saturating_add(CAUGHT_UP) < self.last {
                 return Err(Refusal::Behind { replica: *id, matched: member.matched, last: self.last });
             }
@@ -194,7 +196,7 @@ impl GroupView {
         if let Some((replica, _)) = self.members.iter().find(|(_, member)| member.pool == pool) {
             return Err(Refusal::SamePool { replica: *replica, pool });
         }
-        self.finished()
+        self.propose_unless_joint()
     }
 
     /// Plans the removal of a learner.
@@ -203,12 +205,13 @@ impl GroupView {
             None if self.committed => Ok(Plan::Nothing),
             None => Ok(Plan::Propose),
             Some(member) if member.voter => Err(Refusal::Voter(replica)),
-            Some(_) => self.finished(),
+            Some(_) => self.propose_unless_joint(),
         }
     }
 
-    /// openraft would finish a half done change along with another one, in a way that keeps the voters which drop out.
-    fn finished(&self) -> Result<Plan, Refusal> {
+    /// Refuses other changes during a joint configuration. openraft would finish both together, and
+    /// keep the outgoing voters as members.
+    fn propose_unless_joint(&self) -> Result<Plan, Refusal> {
         if self.joint { Err(Refusal::Unfinished(self.voters.clone())) } else { Ok(Plan::Propose) }
     }
 }
@@ -227,7 +230,7 @@ mod tests {
         PoolId::from_bytes([id as u8; 16])
     }
 
-    /// Voters 1, 2, 3 and learner 4, all well.
+    /// Voters 1, 2 and 3 and learner 4, all healthy.
     fn group() -> GroupView {
         let member =
             |id: u64| MemberView { pool: pool(id), voter: id < 4, matched: LAST - CAUGHT_UP / 2, in_contact: true };
@@ -247,13 +250,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_so_already_is_not_proposed_again() {
+    fn a_committed_membership_is_not_proposed_again() {
         let mut group = group();
         assert_eq!(group.change_voters(&ids([1, 2, 3])), Ok(Plan::Nothing));
         assert_eq!(group.add_learner(ReplicaId(4), pool(4)), Ok(Plan::Nothing));
         assert_eq!(group.add_learner(ReplicaId(2), pool(2)), Ok(Plan::Nothing));
         assert_eq!(group.remove_learner(ReplicaId(9)), Ok(Plan::Nothing));
-        // What is not agreed on may still be lost with its leader.
+        // An uncommitted membership may still be lost with its leader.
         group.committed = false;
         assert_eq!(group.change_voters(&ids([1, 2, 3])), Ok(Plan::Propose));
         assert_eq!(group.add_learner(ReplicaId(4), pool(4)), Ok(Plan::Propose));
@@ -261,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_voter_must_be_there_and_nearly_complete() {
+    fn a_new_voter_must_be_a_responsive_member_that_has_caught_up() {
         let mut group = group();
         assert_eq!(group.change_voters(&ids([1, 2, 4])), Ok(Plan::Propose));
         assert_eq!(group.change_voters(&ids([1, 2, 5])), Err(Refusal::NotMember(ReplicaId(5))));
@@ -269,7 +272,7 @@ mod tests {
         group.members.get_mut(&four).unwrap().matched = LAST - CAUGHT_UP - 1;
         let behind = Refusal::Behind { replica: four, matched: LAST - CAUGHT_UP - 1, last: LAST };
         assert_eq!(group.change_voters(&ids([1, 2, 4])), Err(behind));
-        // Nobody asks for what a voter has: it counts already.
+        // The lag of an existing voter is not checked, because it already counts toward the quorum.
         group.members.get_mut(&ReplicaId(2)).unwrap().matched = 0;
         assert_eq!(group.change_voters(&ids([1, 2])), Ok(Plan::Propose));
         silence(&mut group, &[4]);
@@ -277,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_is_never_changed_into_one_that_stands_still() {
+    fn voters_without_a_responsive_majority_are_refused() {
         let mut group = group();
         assert_eq!(group.change_voters(&ids([])), Err(Refusal::NoVoters));
         silence(&mut group, &[3]);
@@ -288,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_half_done_change_is_finished_or_taken_back_first() {
+    fn a_joint_configuration_blocks_learner_changes_until_finished_or_reverted() {
         let mut group = group();
         group.joint = true;
         group.members.get_mut(&ReplicaId(4)).unwrap().voter = true;
@@ -303,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_and_pools_are_not_shared() {
+    fn members_cannot_share_an_id_or_a_pool() {
         let group = group();
         let taken = Refusal::OtherPool { replica: ReplicaId(4), pool: pool(4) };
         assert_eq!(group.add_learner(ReplicaId(4), pool(5)), Err(taken));

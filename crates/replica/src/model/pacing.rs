@@ -1,9 +1,9 @@
 //! Decides when writes wait for a follower that responds but does not catch up. No I/O.
 //!
-//! * While a witness stands in for it, writes have a single copy. They are slowed, more and more,
-//!   until it has caught up.
-//! * If other copies are current, writes are slowed a little, and only for a follower that nearly
-//!   keeps up. A much slower one is left behind, and the volume shows as degraded.
+//! * While a witness stands in for the follower, writes have a single copy. They are slowed
+//!   progressively until the follower has caught up.
+//! * If other copies are current, writes are slowed slightly, and only for a follower that nearly
+//!   keeps up. A much slower follower is left behind, and the volume shows as degraded.
 
 use std::time::Duration;
 
@@ -17,13 +17,14 @@ const MAX_PERCENT: u64 = 800;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Laggard {
     pub id: ReplicaId,
-    /// The payload that it has ever been given, in blocks.
+    /// The total payload delivered to the follower, in blocks.
     pub delivered: u64,
     /// The witness acknowledges writes in its place.
     pub is_bypassed: bool,
 }
 
-/// For each block written, the follower must receive `percent` of a block before the write is acknowledged.
+/// For each block written, the follower must receive `percent` of a block before the write is
+/// acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Throttle {
     pub follower: ReplicaId,
@@ -48,7 +49,7 @@ struct Watch {
 pub(crate) struct Pacing(Option<Watch>);
 
 impl Pacing {
-    /// Takes one round. `written` counts the blocks that were ever written.
+    /// Advances by one round. `written` is the total number of blocks written.
     pub(crate) fn update(&mut self, laggard: Option<Laggard>, written: u64) -> Option<Throttle> {
         let Some(Laggard { id, delivered, is_bypassed }) = laggard else {
             self.0 = None;

@@ -34,7 +34,7 @@ impl Bug {
     }
 }
 
-/// With [`Bug::StaleLeader`], tells a witness that the candidate has the longest log.
+/// With [`Bug::StaleLeader`], makes the candidate's log appear longest to a witness.
 pub(crate) fn hide_stale_log(mut op: Op, to: ReplicaId) -> Op {
     if let Op::Vote(request) | Op::PreVote(request) = &mut op
         && to.is_witness()

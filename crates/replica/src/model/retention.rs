@@ -11,54 +11,59 @@ use std::sync::atomic::Ordering;
 use super::membership::{GroupView, MemberView};
 use super::settings::{HOLD_ENTRIES, REBUILD_ENTRIES};
 
-/// A replica's log and what may stay of it. Each `tail` is the first entry of one.
+/// A replica's log, as input to the retention policy.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Log {
-    /// The last entry that is gone, 0 when there was none.
+    /// The last purged index; 0 if none.
     pub purged: u64,
-    /// The last entry that could go.
+    /// The last index that a checkpoint covers, and that could therefore be purged.
     pub covered: u64,
-    /// What stays always.
+    /// The first index of the tail that is always retained.
     pub tail: u64,
-    /// How many entries may stay for those that are reading.
+    /// The most entries that may be retained for followers that are reading the log.
     pub limit: u64,
 }
 
-/// What stays.
+/// The part of the log to retain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Keep {
-    /// The first entry.
+    /// The first index to retain.
     pub from: u64,
-    /// It is more than usual, for somebody who reads.
+    /// Whether entries before the tail are retained for a follower.
     pub is_held: bool,
-    /// Somebody reads who needs more than may stay.
-    pub gives_up: bool,
+    /// Whether a follower needs more entries than the limit allows.
+    pub drops_follower: bool,
 }
 
-/// `group`: as its leader sees it; nobody else knows who needs what.
+/// Decides what to retain. `group` is `None` except on the leader, which alone tracks the
+/// followers' progress.
 pub(crate) fn keep(log: &Log, group: Option<&GroupView>) -> Keep {
     let members = || group.into_iter().flat_map(|group| group.members.values());
-    // After an election nothing is known of a member at first: 0.
+    // After an election, `matched` is 0 until the member's progress is known.
     let can_read = |member: &MemberView| member.matched >= log.purged;
     let from = log.tail;
     let reads = |member: &&MemberView| member.in_contact && can_read(member);
     let next = |member: &MemberView| if member.matched == 0 { 0 } else { member.matched + 1 };
-    let may_stay = |needed: &u64| log.covered.saturating_sub(*needed) < log.limit;
-    let held = members().filter(reads).map(next).filter(|needed| *needed < from).filter(may_stay).min();
+    let is_within_limit = |needed: &u64| log.covered.saturating_sub(*needed) < log.limit;
+    let held = members().filter(reads).map(next).filter(|needed| *needed < from).filter(is_within_limit).min();
     // Includes followers that acknowledge late: they read the log, however slowly, and block the
     // purge while they do.
     let mut needs = members().filter(|member| can_read(member)).map(next).filter(|needed| *needed < from);
-    Keep { from: held.unwrap_or(from), is_held: held.is_some(), gives_up: !needs.all(|needed| may_stay(&needed)) }
+    Keep {
+        from: held.unwrap_or(from),
+        is_held: held.is_some(),
+        drops_follower: !needs.all(|needed| is_within_limit(&needed)),
+    }
 }
 
 /// The space for logs in a volume's pool. The volume's other pools are assumed to be similar.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Space {
-    /// Free blocks of the pool.
+    /// The pool's free space.
     pub free_bytes: u64,
-    /// What only its logs have.
+    /// The space that only the pool's logs reference.
     pub all_log_bytes: u64,
-    /// What only the log of this volume has.
+    /// The space that only this volume's log references.
     pub log_bytes: u64,
     /// Replicas in the pool.
     pub replicas: u64,
@@ -80,19 +85,20 @@ impl Space {
 /// What a volume retains only for rebuilds in flight, and the totals of its pool.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct HeldForRebuilds {
-    /// Entries of its log.
+    /// Log entries retained for the rebuilds.
     pub entries: u64,
-    /// What its log alone has, when some of it is held.
+    /// The space that only this volume's log references; 0 if no entries are retained for the
+    /// rebuilds.
     pub log_bytes: u64,
-    /// What was overwritten since they began.
+    /// The space of the blocks overwritten since the rebuilds started.
     pub overwritten_bytes: u64,
     /// Entries in all logs of the pool.
     pub all_entries: u64,
     /// Entries that fit in the pool's log memory, if that is limited.
     pub max_entries: Option<u64>,
-    /// What only they have.
+    /// The space that only the pool's logs reference.
     pub all_log_bytes: u64,
-    /// What all logs of the pool may have.
+    /// The space that the pool's logs may use together.
     pub budget_bytes: u64,
     /// Replicas in the pool.
     pub replicas: u64,
@@ -102,20 +108,20 @@ impl HeldForRebuilds {
     /// Whether the log can be retained for the rebuilds. If the pool holds too much, at least one
     /// volume exceeds its share, and those volumes release their logs. The limit is half the
     /// maximum, because as much again is written while the receiver reads the backlog.
-    pub(crate) fn can_stay(&self) -> bool {
+    pub(crate) fn can_retain(&self) -> bool {
         self.is_below(
             REBUILD_ENTRIES.load(Ordering::Relaxed).min(self.max_entries.unwrap_or(u64::MAX) / 2),
             self.budget_bytes / 2,
         )
     }
 
-    /// Like [`Self::can_stay`], for rebuilds that are about to end or hold no log.
-    pub(crate) fn can_stay_to_the_end(&self) -> bool {
+    /// Like [`Self::can_retain`], for rebuilds that are about to end or hold no log.
+    pub(crate) fn can_retain_until_done(&self) -> bool {
         self.is_below(HOLD_ENTRIES.min(self.max_entries.unwrap_or(u64::MAX)), self.budget_bytes)
     }
 
-    fn is_below(&self, most: u64, budget: u64) -> bool {
-        let is_long = self.all_entries > most && self.entries > most / self.replicas;
+    fn is_below(&self, entry_limit: u64, budget: u64) -> bool {
+        let is_long = self.all_entries > entry_limit && self.entries > entry_limit / self.replicas;
         let own = self.log_bytes + self.overwritten_bytes;
         let is_large = self.all_log_bytes + self.overwritten_bytes > budget && own > budget / self.replicas;
         !is_long && !is_large
@@ -132,7 +138,7 @@ mod tests {
 
     const LOG: Log = Log { purged: 100, covered: 990, tail: 900, limit: 800 };
 
-    /// Members by the last entry they have, and whether they are in contact.
+    /// Builds a group from each member's last index and whether it is in contact.
     fn group(members: &[(u64, bool)]) -> GroupView {
         let member = |(id, (matched, in_contact)): (u64, &(u64, bool))| {
             let (pool, matched, in_contact) = (PoolId::random(), *matched, *in_contact);
@@ -142,27 +148,27 @@ mod tests {
         GroupView { members, voters: BTreeSet::new(), joint: false, committed: true, last: 1000 }
     }
 
-    /// With a leader and one that follows closely: the first entry, whether it is held, whether somebody is given up.
-    fn kept(log: Log, others: &[(u64, bool)]) -> (u64, bool, bool) {
-        let Keep { from, is_held, gives_up } =
+    /// The fields of [`Keep`] for a group of a leader, a current follower and `others`.
+    fn retained(log: Log, others: &[(u64, bool)]) -> (u64, bool, bool) {
+        let Keep { from, is_held, drops_follower } =
             keep(&log, Some(&group(&[&[(1000, true), (995, true)], others].concat())));
-        (from, is_held, gives_up)
+        (from, is_held, drops_follower)
     }
 
     #[test]
-    fn the_log_stays_for_those_who_can_use_it() {
-        assert_eq!(keep(&LOG, None), Keep { from: 900, is_held: false, gives_up: false });
-        assert_eq!(kept(LOG, &[(990, true)]), (900, false, false));
-        assert_eq!(kept(LOG, &[(300, true)]), (301, true, false));
-        assert_eq!(kept(LOG, &[(50, true)]), (900, false, false), "what it needs is gone");
-        assert_eq!(kept(LOG, &[(50, false)]), (900, false, false), "it is away");
-        assert_eq!(kept(LOG, &[(0, true)]), (900, false, false), "nothing is known of it yet");
+    fn the_log_is_retained_only_for_followers_that_can_read_it() {
+        assert_eq!(keep(&LOG, None), Keep { from: 900, is_held: false, drops_follower: false });
+        assert_eq!(retained(LOG, &[(990, true)]), (900, false, false));
+        assert_eq!(retained(LOG, &[(300, true)]), (301, true, false));
+        assert_eq!(retained(LOG, &[(50, true)]), (900, false, false), "the entries that the follower needs are purged");
+        assert_eq!(retained(LOG, &[(50, false)]), (900, false, false), "the follower is offline");
+        assert_eq!(retained(LOG, &[(0, true)]), (900, false, false), "the follower's progress is unknown");
         let new = Log { purged: 0, limit: 2000, ..LOG };
-        assert_eq!(kept(new, &[(0, true)]), (0, true, false), "a new member reads from the beginning");
+        assert_eq!(retained(new, &[(0, true)]), (0, true, false), "a new member reads from the beginning");
     }
 
     #[test]
-    fn logs_take_at_most_half_as_much_as_is_free() {
+    fn logs_use_at_most_half_of_the_free_space() {
         const GIB: u64 = 1 << 30;
         let half = Space { free_bytes: 4 * GIB, all_log_bytes: GIB, log_bytes: GIB, replicas: 1 };
         assert!(half.is_enough());
@@ -173,31 +179,41 @@ mod tests {
     }
 
     #[test]
-    fn a_rebuild_continues_while_what_it_holds_can_stay() {
-        let most = HOLD_ENTRIES / 2;
+    fn a_rebuild_retains_its_log_within_the_entry_and_space_limits() {
+        let entry_limit = HOLD_ENTRIES / 2;
         let pool = HeldForRebuilds { budget_bytes: 1000, replicas: 4, ..HeldForRebuilds::default() };
-        let long = HeldForRebuilds { entries: most / 4 + 1, all_entries: most, ..pool };
-        assert!(long.can_stay(), "there is space for more than its share");
-        assert!(!HeldForRebuilds { all_entries: most + 1, ..long }.can_stay());
-        assert!(HeldForRebuilds { entries: most / 4, all_entries: most + 1, ..pool }.can_stay(), "others have more");
-        let small_pod = HeldForRebuilds { max_entries: Some(most), ..long };
-        assert!(!small_pod.can_stay() && small_pod.can_stay_to_the_end());
-        assert!(!HeldForRebuilds { max_entries: Some(most - 1), ..long }.can_stay_to_the_end());
+        let long = HeldForRebuilds { entries: entry_limit / 4 + 1, all_entries: entry_limit, ..pool };
+        assert!(long.can_retain(), "the pool has space for more than the volume's share");
+        assert!(!HeldForRebuilds { all_entries: entry_limit + 1, ..long }.can_retain());
+        assert!(
+            HeldForRebuilds { entries: entry_limit / 4, all_entries: entry_limit + 1, ..pool }.can_retain(),
+            "other volumes cause the excess"
+        );
+        let small_pod = HeldForRebuilds { max_entries: Some(entry_limit), ..long };
+        assert!(!small_pod.can_retain() && small_pod.can_retain_until_done());
+        assert!(!HeldForRebuilds { max_entries: Some(entry_limit - 1), ..long }.can_retain_until_done());
         let large = HeldForRebuilds { log_bytes: 100, overwritten_bytes: 100, all_log_bytes: 400, ..pool };
-        assert!(large.can_stay());
+        assert!(large.can_retain());
         let larger = HeldForRebuilds { all_log_bytes: 401, ..large };
-        assert!(!larger.can_stay() && larger.can_stay_to_the_end());
-        assert!(HeldForRebuilds { log_bytes: 0, all_log_bytes: 900, ..large }.can_stay(), "others have more");
+        assert!(!larger.can_retain() && larger.can_retain_until_done());
+        assert!(
+            HeldForRebuilds { log_bytes: 0, all_log_bytes: 900, ..large }.can_retain(),
+            "other volumes cause the excess"
+        );
     }
 
     #[test]
-    fn a_reader_that_needs_too_much_is_given_up() {
-        assert_eq!(kept(LOG, &[(150, true)]), (900, false, true));
-        assert_eq!(kept(LOG, &[(150, true), (300, true)]), (301, true, true), "the other one is not");
-        assert_eq!(kept(LOG, &[(150, false)]), (900, false, true), "it acknowledges too late to be seen reading");
-        assert_eq!(kept(LOG, &[(300, false)]), (900, false, false));
+    fn a_follower_that_needs_more_than_the_limit_is_dropped() {
+        assert_eq!(retained(LOG, &[(150, true)]), (900, false, true));
+        assert_eq!(
+            retained(LOG, &[(150, true), (300, true)]),
+            (301, true, true),
+            "the log is still retained for the closer follower"
+        );
+        assert_eq!(retained(LOG, &[(150, false)]), (900, false, true), "the follower reads, but acknowledges late");
+        assert_eq!(retained(LOG, &[(300, false)]), (900, false, false));
         let no_space = Log { limit: 0, ..LOG };
-        assert_eq!(kept(no_space, &[(300, true)]), (900, false, true));
-        assert_eq!(kept(no_space, &[(899, true)]), (900, false, false));
+        assert_eq!(retained(no_space, &[(300, true)]), (900, false, true));
+        assert_eq!(retained(no_space, &[(899, true)]), (900, false, false));
     }
 }

@@ -9,41 +9,44 @@ use openraft::{Config, SnapshotPolicy};
 /// The interval between a leader's heartbeats, until its group goes quiet (`model/idle.rs`).
 pub const HEARTBEAT_MS: u64 = 500;
 
-/// A follower that hears nothing for [`ELECTION_MAX_MS`] (the leader's lease) plus a random time in
-/// this range requests votes: 1.6 to 2.4 s after the leader's machine vanishes. When the leader's
-/// *process* dies, its connections break, and the followers request votes as soon as the lease ends
-/// (`server/departure.rs`): after 0.7 to 1.3 s. An initiator must not see more than 3 s; the kill
-/// test measures 1.3 s on average.
+/// A follower that receives nothing for [`ELECTION_MAX_MS`] (the leader's lease) plus a random time
+/// in this range requests votes: 1.6 to 2.4 s after the leader's machine vanishes. When the
+/// leader's *process* dies, its connections break, and the followers request votes as soon as the
+/// lease ends (`server/departure.rs`): after 0.7 to 1.3 s. An initiator must not see more than 3 s;
+/// the kill test measures 1.3 s on average.
 pub const ELECTION_MIN_MS: u64 = 900;
 /// See [`ELECTION_MIN_MS`]; also the length of the leader's lease.
 pub const ELECTION_MAX_MS: u64 = 1200;
 
-/// How long a follower may wait to be told that what it has is committed. openraft tells at once, with a message of its
-/// own, when there is no entry to send along: for one write at a time that doubles the messages. Nobody waits for it:
-/// reads go to the leader, and a new leader commits what it has by an entry of its own.
+/// The longest delay before a follower is sent the commit index. Without an entry to carry it,
+/// openraft sends it immediately in a separate message, which doubles the messages at queue depth
+/// 1. Nothing waits for the notice: reads go to the leader, and a new leader commits its log by
+/// appending an entry of its own.
 pub(crate) const COMMIT_DELAY: Duration = Duration::from_millis(10);
 
 /// Entries kept after a checkpoint covers them, so that a replica that was briefly offline catches
 /// up from the log and needs no rebuild.
 pub const KEEP_ENTRIES: u64 = 8192;
 
-/// Blocks that those entries may hold: they stay in the pool although the volume may not need them any more.
-/// 128 MiB for each busy volume, and less where the pool is small for its volumes ([`KEEP_SHARE`]).
+/// The most blocks that the entries of [`KEEP_ENTRIES`] may reference. These blocks stay allocated
+/// even if the volume has overwritten them. This is 128 MiB for each busy volume, and less in a
+/// pool that is small for its number of volumes ([`KEEP_SHARE`]).
 pub const KEEP_BLOCKS: u64 = 32768;
 
-/// All volumes together may hold one in so many blocks of a pool that way. It is less than what a
-/// pool over its threshold has left, so that the threshold comes first.
+/// The log tails of all volumes may together reference 1/`KEEP_SHARE` of a pool's blocks. This is
+/// less than the space above the pool's threshold, so the threshold is reached first.
 pub const KEEP_SHARE: u64 = 16;
 
-/// Entries kept at most for followers that are reading the log, in all replicas of a pool: some 300
-/// bytes of memory each.
+/// The most entries retained for followers that are reading the log, across all replicas of a pool.
+/// Each takes about 300 bytes of memory.
 pub const HOLD_ENTRIES: u64 = 4 << 20;
 
 /// The most entries retained for rebuilds in flight, across all replicas of a pool. Tests lower it
 /// so that they need fewer writes.
 pub static REBUILD_ENTRIES: AtomicU64 = AtomicU64::new(HOLD_ENTRIES / 2);
 
-/// Blocks of one volume that a leader acknowledges before its own disk has them: 16 MiB.
+/// The most blocks of one volume that a leader acknowledges before they are on its own disk: 16
+/// MiB.
 pub(crate) const AHEAD_BLOCKS: u64 = 4096;
 
 /// The configuration of every group.
@@ -60,7 +63,7 @@ pub fn config() -> Arc<Config> {
         // Purging is by entries *and* bytes, which openraft's policy cannot express;
         // group/compaction.rs triggers it.
         max_in_snapshot_log_to_keep: u64::MAX,
-        // A follower is served from the log for as long as the log has what it needs.
+        // A follower replicates from the log for as long as the log has the entries that it needs.
         replication_lag_threshold: u64::MAX / 2,
         install_snapshot_timeout: 3_600_000,
         // A follower may have lost entries that it had acknowledged (model/recovery.rs).
@@ -68,7 +71,8 @@ pub fn config() -> Arc<Config> {
         // The core must not block on a slow disk while writes are acknowledged ahead of it.
         state_machine_channel_size: Some(2 * AHEAD_BLOCKS),
         enable_pre_vote: Some(true),
-        // A leader that restarts must win an election: its lease may have gone to another one meanwhile.
+        // A leader that restarts must win an election, because another leader may hold the lease by
+        // then.
         enable_leader_restore: Some(false),
         backoff: "20ms 50ms 100ms ..500ms".to_owned(),
         ..Config::default()

@@ -22,7 +22,7 @@ fn exceeds(own: Option<Duration>, other: Option<Duration>, floor: Duration) -> b
     own.zip(other).is_some_and(|(own, other)| own >= floor && own >= other * FACTOR)
 }
 
-/// In what a pool is slow, compared with another one.
+/// The kind of I/O, if any, at which a pool is slow compared with another pool.
 pub(crate) fn compare(own: DiskLatency, other: DiskLatency) -> Slowness {
     if exceeds(own.write, other.write, DISK_FLOOR) {
         Slowness::Writes
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_is_slow_only_beside_a_much_faster_one() {
+    fn a_pool_is_slow_only_compared_with_a_much_faster_peer() {
         assert_eq!(compare(micros(30_000, 100), micros(300, 100)), Slowness::Writes);
         assert_eq!(compare(micros(300, 10_000), micros(300, 100)), Slowness::Reads);
         assert_eq!(compare(micros(30_000, 9000), micros(8000, 8000)), Slowness::None, "hard disks");

@@ -8,7 +8,7 @@ use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
 
 use super::volume::{Command, Outcome};
 
-/// Where a member lives. Its address may change; the pool's id does not.
+/// A member's location. It names the pool by id, because the pool's address may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberNode {
     /// The pool that holds the replica.
@@ -62,11 +62,11 @@ pub type LeaderId = leader_id_adv::LeaderId<u64, u64>;
 pub type Vote = openraft::impls::Vote<LeaderId>;
 /// A log entry.
 pub type Entry = <Config as RaftTypeConfig>::Entry;
-/// Who is in the group.
+/// The voters and learners of a group.
 pub type Membership = openraft::Membership<u64, MemberNode>;
-/// Who is in the group, and since which entry.
+/// A membership, with the id of the log entry that introduced it.
 pub type StoredMembership = openraft::StoredMembership<LeaderId, u64, MemberNode>;
-/// What a Raft snapshot covers.
+/// The last log id and the membership of a Raft snapshot.
 pub type SnapshotMeta = openraft::storage::SnapshotMeta<LeaderId, u64, MemberNode>;
 
 /// The number of salvages before a group reached `term`: the upper 32 bits of the term.

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 pub const MAX_TARGET_STATE: usize = 48 * 1024;
 const _: () = assert!(MAX_TARGET_STATE + 4096 <= ballast_pool::MAX_HEADER_BYTES);
 
-/// What the log of a volume holds.
+/// A command in a volume's log.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command {
     /// New contents of `crcs.len()` blocks.
@@ -30,12 +30,13 @@ pub enum Command {
         epoch: Epoch,
         /// First block.
         lba: Lba,
-        /// crc32 of each block, computed by the target; kept to the disk and back.
+        /// The CRC32 of each block, computed by the target. It is stored with the block and
+        /// returned by reads.
         crcs: Arc<[u32]>,
         /// The blocks.
         payload: Bytes,
     },
-    /// Blocks that read as zeroes from now on and take no space.
+    /// Deallocates blocks, which then read as zeroes.
     Unmap {
         /// Epoch of the writing target.
         epoch: Epoch,
@@ -48,15 +49,16 @@ pub enum Command {
     Open {
         /// The target that opens the volume.
         target: TargetId,
-        /// `false`: only if this target owns the volume already (it reconnects).
+        /// If `false`, the target is reconnecting, and the command is fenced if another target owns
+        /// the volume.
         take_over: bool,
     },
-    /// The volume has at least so many blocks from now on.
+    /// Raises the volume's capacity.
     Grow {
         /// The new capacity; a smaller value than the current one has no effect.
         blocks: BlockCount,
     },
-    /// What targets keep with the volume for the next one: reservations, for instance. Replaces what was kept before.
+    /// Replaces the state that a target stores for its successor, such as SCSI reservations.
     SaveState {
         /// Epoch of the target.
         epoch: Epoch,
@@ -78,48 +80,49 @@ pub enum Command {
 }
 
 impl Command {
-    /// Makes every replica hash its maps (`group/verify.rs`). It is a growth to no blocks, which older
-    /// versions apply without effect.
+    /// Makes every replica hash its maps (`group/verify.rs`). It is encoded as a `Grow` to 0
+    /// blocks, which older versions apply without effect.
     pub(crate) const VERIFY: Self = Self::Grow { blocks: BlockCount(0) };
 }
 
 /// A snapshot's user-visible metadata; the pool holds its contents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotNote {
-    /// Its id.
+    /// The snapshot's id.
     pub id: SnapshotId,
-    /// Its name, unique in the volume.
+    /// The snapshot's name, unique within the volume.
     pub name: String,
-    /// When it was taken, in milliseconds since 1970, by the clock of the leader.
+    /// The creation time by the leader's clock, in milliseconds since the Unix epoch.
     pub taken_ms: u64,
 }
 
 /// The result of applying a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It took effect.
+    /// The command took effect.
     Done,
-    /// It had no effect: a newer epoch stands in the log before it.
+    /// The command had no effect, because a newer epoch precedes it in the log.
     Fenced {
         /// The newest epoch.
         epoch: Epoch,
     },
     /// The target owns the volume with this epoch.
     Opened {
-        /// To be carried by every following command.
+        /// The epoch that the target's later commands must carry.
         epoch: Epoch,
-        /// What the last target kept.
+        /// The target state that was saved last.
         state: Bytes,
     },
-    /// The target's state is kept.
+    /// The target state was saved.
     Saved,
     /// The list of snapshots changed.
     Snapshots,
-    /// It had no effect: there is no such snapshot, or there is one of that name already.
+    /// The command had no effect: the snapshot does not exist, or the new snapshot's name or id is
+    /// taken.
     Nothing,
-    /// It has this capacity.
+    /// The volume has at least the requested capacity.
     Grown {
-        /// In blocks.
+        /// The resulting capacity.
         blocks: BlockCount,
     },
 }
@@ -129,13 +132,13 @@ pub enum Outcome {
 pub struct VolumeState {
     /// The newest epoch; 0 before the first target.
     pub epoch: Epoch,
-    /// Who owns it.
+    /// The target that holds the newest epoch.
     pub owner: Option<TargetId>,
-    /// Its capacity, once it has grown; 0: what its replicas were created with.
+    /// The capacity set by `Grow`; 0 if the volume still has its initial capacity.
     pub blocks: BlockCount,
-    /// What the owner, or the one before it, kept last.
+    /// The state that the owner or an earlier target saved last.
     pub target_state: Bytes,
-    /// The oldest first.
+    /// The snapshots, oldest first.
     pub snapshots: Vec<SnapshotNote>,
 }
 
@@ -256,28 +259,28 @@ mod tests {
     }
 
     #[test]
-    fn the_next_target_gets_what_the_last_one_kept() {
+    fn a_new_target_receives_the_saved_target_state() {
         let (a, b) = (TargetId::random(), TargetId::random());
         let mut volume = VolumeState::default();
         assert_eq!(volume.apply(&Command::Open { target: a, take_over: true }), opened(1, b""));
         assert_eq!(volume.apply(&save(1, b"reserved")), Outcome::Saved);
         assert_eq!(volume.apply(&Command::Open { target: b, take_over: true }), opened(2, b"reserved"));
-        // The old one cannot change it any more.
+        // The previous target can no longer change the state.
         assert_eq!(volume.apply(&save(1, b"free")), Outcome::Fenced { epoch: Epoch(2) });
         assert_eq!(volume.apply(&Command::Open { target: b, take_over: false }), opened(3, b"reserved"));
     }
 
     #[test]
-    fn it_grows_and_never_shrinks() {
+    fn a_volume_grows_and_never_shrinks() {
         let mut volume = VolumeState::default();
         let grown = |blocks| Outcome::Grown { blocks: BlockCount(blocks) };
-        for (asked, is) in [(10, 10), (20, 20), (15, 20)] {
-            assert_eq!(volume.apply(&Command::Grow { blocks: BlockCount(asked) }), grown(is));
+        for (requested, expected) in [(10, 10), (20, 20), (15, 20)] {
+            assert_eq!(volume.apply(&Command::Grow { blocks: BlockCount(requested) }), grown(expected));
         }
     }
 
     #[test]
-    fn names_of_snapshots_are_unique_and_a_rollback_ends_the_newer_ones() {
+    fn snapshot_names_are_unique_and_a_rollback_deletes_newer_snapshots() {
         let note = |byte, name: &str| SnapshotNote {
             id: SnapshotId::from_bytes([byte; 16]),
             name: name.to_owned(),
@@ -301,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn before_the_first_open_nothing_is_written() {
+    fn a_write_before_the_first_open_is_fenced() {
         let mut volume = VolumeState::default();
         // Epoch 0 means "no target yet"; clients never carry it.
         assert_eq!(volume.apply(&write(1)), Outcome::Fenced { epoch: Epoch(0) });

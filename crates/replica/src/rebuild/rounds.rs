@@ -6,12 +6,8 @@
 //! sends what changed since the previous round began. This repeats until the log can be retained
 //! for a whole round. Each round sends less than the one before.
 //!
-//! ```text
-//! leader    | copy at entry 100, all blocks           | copy at 900, changed blocks  | log from 901 on
-//! log        100 . . . . . too long: released . . . . . 900 . . . . . . . . . . . . . . .
-//! receiver  | blocks ...                        kept  | blocks ...         installed | entries ...
-//! ```
-//! Both sides discard the state after [`ROUND_TIMEOUT`] without a new round; the rebuild then restarts.
+//! Both pools discard the state after [`ROUND_TIMEOUT`] without a new round, and the rebuild
+//! restarts.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,11 +21,11 @@ use tokio::time::Instant;
 /// The longest gap between two rounds. openraft's backoff is much shorter.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A round that has come to its end, on the leader.
+/// The leader's record of a finished round.
 pub(super) struct Round {
     /// Identifies the partial rebuild on the receiver.
     pub(super) id: Bytes,
-    /// What it has.
+    /// The contents that the receiver has.
     pub(super) export: Exporter,
     /// See `Progress::held_before`.
     pub(super) held_before: u64,
@@ -60,22 +56,22 @@ impl Rounds {
 pub struct PartialRebuild(Arc<Mutex<Option<(Bytes, Installer)>>>);
 
 impl PartialRebuild {
-    fn place(&self) -> MutexGuard<'_, Option<(Bytes, Installer)>> {
+    fn slot(&self) -> MutexGuard<'_, Option<(Bytes, Installer)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Keeps `installer` for [`ROUND_TIMEOUT`], replacing any other.
     pub(super) fn keep(&self, id: Bytes, installer: Installer) {
-        *self.place() = Some((id.clone(), installer));
-        let place = Arc::downgrade(&self.0);
+        *self.slot() = Some((id.clone(), installer));
+        let slot = Arc::downgrade(&self.0);
         tokio::spawn(async move {
             tokio::time::sleep(ROUND_TIMEOUT).await;
-            let Some(place) = place.upgrade() else { return };
-            drop(Self(place).take(&id));
+            let Some(slot) = slot.upgrade() else { return };
+            drop(Self(slot).take(&id));
         });
     }
 
     pub(super) fn take(&self, id: &Bytes) -> Option<Installer> {
-        self.place().take_if(|(kept, _)| kept == id).map(|(_, installer)| installer)
+        self.slot().take_if(|(kept, _)| kept == id).map(|(_, installer)| installer)
     }
 }

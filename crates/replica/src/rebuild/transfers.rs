@@ -13,7 +13,7 @@ use super::rounds::{Round, Rounds};
 #[derive(Clone, Default)]
 pub struct Transfers {
     in_flight: Arc<Mutex<Vec<Arc<Progress>>>>,
-    given_up: watch::Sender<()>,
+    aborted: watch::Sender<()>,
     rounds: Rounds,
 }
 
@@ -32,7 +32,7 @@ struct Progress {
     started: tokio::time::Instant,
     sent: AtomicU64,
     total: AtomicU64,
-    /// What `Replica::held_for_readers` was when this began.
+    /// The value of `Replica::held_for_readers` when the rebuild started.
     held_before: AtomicU64,
     /// [`HELD`], [`RELEASED`] or [`ENDING`].
     log: AtomicU8,
@@ -63,21 +63,21 @@ impl Transfers {
     /// The last entry that can be purged without affecting a rebuild that holds the log.
     pub fn at(&self) -> Option<u64> {
         let list = self.list();
-        list.iter().filter(|one| one.log.load(Ordering::SeqCst) != RELEASED).map(|one| one.at).min()
+        list.iter().filter(|rebuild| rebuild.log.load(Ordering::SeqCst) != RELEASED).map(|rebuild| rebuild.at).min()
     }
 
     /// Releases the log for the rebuilds in flight, which then need another round. Returns `false`
     /// if one is about to end.
     pub fn release(&self) -> bool {
-        let is_about_to_end = |one: &&Arc<Progress>| {
-            one.log.compare_exchange(HELD, RELEASED, Ordering::SeqCst, Ordering::SeqCst) == Err(ENDING)
+        let is_about_to_end = |rebuild: &&Arc<Progress>| {
+            rebuild.log.compare_exchange(HELD, RELEASED, Ordering::SeqCst, Ordering::SeqCst) == Err(ENDING)
         };
         self.list().iter().filter(is_about_to_end).count() == 0
     }
 
     /// The overwritten blocks that rebuilds pin. `held_now` is the current `Replica::held_for_readers`.
     pub fn holds(&self, held_now: u64) -> u64 {
-        let in_flight = self.list().iter().map(|one| one.held_before.load(Ordering::Relaxed)).min();
+        let in_flight = self.list().iter().map(|rebuild| rebuild.held_before.load(Ordering::Relaxed)).min();
         let between = self.rounds.list().values().map(|round| round.held_before).min();
         let before = in_flight.into_iter().chain(between).min();
         held_now.saturating_sub(before.unwrap_or(u64::MAX))
@@ -86,28 +86,28 @@ impl Transfers {
     /// Aborts the full rebuilds in flight. They restart from the beginning.
     pub fn give_up(&self) {
         self.rounds.list().clear();
-        self.given_up.send_replace(());
+        self.aborted.send_replace(());
     }
 
     /// Resolves at the next call of [`Transfers::give_up`].
     pub fn given_up(&self) -> impl Future<Output = ()> + use<> {
-        let mut told = self.given_up.subscribe();
-        async move { _ = told.changed().await }
+        let mut aborts = self.aborted.subscribe();
+        async move { _ = aborts.changed().await }
     }
 
-    /// Blocks sent and blocks in all, by receiver.
+    /// Blocks sent and total blocks, by receiver.
     pub fn progress(&self) -> BTreeMap<ReplicaId, (u64, u64)> {
         let count = |value: &AtomicU64| value.load(Ordering::Relaxed);
-        self.list().iter().map(|one| (one.to, (count(&one.sent), count(&one.total)))).collect()
+        self.list().iter().map(|rebuild| (rebuild.to, (count(&rebuild.sent), count(&rebuild.total)))).collect()
     }
 
     /// The blocks left for a receiver once they are counted, and the seconds that they will take.
     pub(crate) fn remaining(&self, to: ReplicaId) -> Option<(u64, Option<u64>)> {
-        let one = self.list().iter().find(|one| one.to == to).cloned()?;
-        let (sent, total) = (one.sent.load(Ordering::Relaxed), one.total.load(Ordering::Relaxed));
+        let rebuild = self.list().iter().find(|rebuild| rebuild.to == to).cloned()?;
+        let (sent, total) = (rebuild.sent.load(Ordering::Relaxed), rebuild.total.load(Ordering::Relaxed));
         let left = total.saturating_sub(sent);
         let seconds =
-            (sent > 0).then(|| (one.started.elapsed().as_secs_f64() * left as f64 / sent as f64).ceil() as u64);
+            (sent > 0).then(|| (rebuild.started.elapsed().as_secs_f64() * left as f64 / sent as f64).ceil() as u64);
         (total > 0).then_some((left, seconds))
     }
 
@@ -124,7 +124,7 @@ pub struct Transfer {
 }
 
 impl Transfer {
-    /// Who receives it.
+    /// The receiving replica.
     pub fn to(&self) -> ReplicaId {
         self.progress.to
     }
@@ -135,7 +135,7 @@ impl Transfer {
     }
 
     /// Whether the log is still retained for the receiver. If so, it can no longer be released.
-    pub(super) fn may_end(&self) -> bool {
+    pub(super) fn try_finish(&self) -> bool {
         let log = &self.progress.log;
         log.compare_exchange(HELD, ENDING, Ordering::SeqCst, Ordering::SeqCst) != Err(RELEASED)
     }
@@ -159,7 +159,7 @@ impl Transfer {
 
 impl Drop for Transfer {
     fn drop(&mut self) {
-        self.transfers.list().retain(|one| !Arc::ptr_eq(one, &self.progress));
+        self.transfers.list().retain(|rebuild| !Arc::ptr_eq(rebuild, &self.progress));
     }
 }
 
@@ -168,16 +168,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transfer_is_seen_until_it_ends() {
+    fn a_transfer_is_tracked_until_it_is_dropped() {
         let transfers = Transfers::default();
         let (a, b) = (transfers.begin(ReplicaId(1), 7), transfers.begin(ReplicaId(2), 5));
         a.note(5, 9);
         assert_eq!(transfers.progress(), BTreeMap::from([(ReplicaId(1), (5, 9)), (ReplicaId(2), (0, 0))]));
         assert_eq!(transfers.at(), Some(5));
         assert!(transfers.release());
-        assert_eq!((transfers.at(), a.may_end()), (None, false));
+        assert_eq!((transfers.at(), a.try_finish()), (None, false));
         let c = transfers.begin(ReplicaId(3), 9);
-        assert!(c.may_end() && !transfers.release(), "it is about to end");
+        assert!(c.try_finish() && !transfers.release(), "a rebuild that is about to end keeps its log");
         assert_eq!(transfers.at(), Some(9));
         drop((a, c));
         assert!(transfers.is_sending());
@@ -190,13 +190,13 @@ mod tests {
         let transfers = Transfers::default();
         assert_eq!(transfers.holds(70), 0);
         let transfer = transfers.begin(ReplicaId(1), 5);
-        assert_eq!(transfers.holds(70), 0, "it has not begun to read");
+        assert_eq!(transfers.holds(70), 0, "the rebuild has not started to read");
         transfer.begins_with(50);
         assert_eq!(transfers.holds(70), 20);
         let given_up = transfers.given_up();
         transfers.give_up();
         given_up.await;
         let later = tokio::time::timeout(std::time::Duration::from_millis(1), transfers.given_up()).await;
-        assert!(later.is_err(), "it began after that");
+        assert!(later.is_err(), "an abort does not affect later rebuilds");
     }
 }

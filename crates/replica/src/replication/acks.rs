@@ -1,10 +1,10 @@
 //! Tracks when a quorum last acknowledged this leader, which bounds its read lease.
 //!
-//! What counts is when an acknowledged message was *sent*. The follower has followed since then,
-//! and waits at least `ELECTION_MAX_MS` from then before it votes for another. openraft tracks
-//! similar times (`last_quorum_acked`), but treats a commit-only message as acknowledged as soon as
-//! an earlier one is. After a pause of the whole process, that would make old acknowledgements look
-//! new.
+//! The lease counts from the time that an acknowledged message was *sent*. The follower has
+//! accepted this leader since then, and waits at least `ELECTION_MAX_MS` from then before it votes
+//! for another. openraft tracks similar times (`last_quorum_acked`), but treats a commit-only
+//! message as acknowledged as soon as an earlier message is. After a pause of the whole process,
+//! that would make old acknowledgements look new.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,7 +16,8 @@ use tokio::time::Instant;
 #[derive(Clone, Debug, Default)]
 pub struct Acks(Arc<Mutex<BTreeMap<ReplicaId, Message>>>);
 
-/// A message to a follower, ordered by term first: a leader of an older term is followed no more.
+/// A message to a follower. Ordered by term first, because a newer term supersedes all
+/// acknowledgements of older terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Message {
     /// The sender's term.
@@ -26,7 +27,7 @@ pub struct Message {
 }
 
 impl Acks {
-    /// `by` follows the leader that sent `message`, and did when it arrived.
+    /// Records that `by` accepted the sender of `message` as its leader.
     pub fn note(&self, by: ReplicaId, message: Message) {
         self.latest().entry(by).and_modify(|latest| *latest = message.max(*latest)).or_insert(message);
     }
@@ -54,13 +55,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_majority_of_every_set_counts() {
+    fn a_quorum_needs_a_majority_of_every_voter_set() {
         let start = Instant::now();
         let at = |term, ms| Message { term, sent: start + Duration::from_millis(ms) };
         let set = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<u64>>();
         let (three, leader) = ([set(&[1, 2, 3])], ReplicaId(1));
         let acks = Acks::default();
-        assert!(acks.by_quorum(&[set(&[1])], leader, at(5, 0)), "alone");
+        assert!(acks.by_quorum(&[set(&[1])], leader, at(5, 0)), "a sole voter");
         assert!(!acks.by_quorum(&[], leader, at(5, 0)), "no group yet");
         assert!(!acks.by_quorum(&three, leader, at(5, 0)));
 

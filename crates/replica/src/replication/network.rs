@@ -22,7 +22,9 @@ use tokio::sync::{Notify, watch};
 
 use super::acks::Acks;
 use super::pacer::Pacer;
-use super::pipeline::{self, AppendResult, Parts, Purge, append_to_wire, bad_response, follows, message, rpc_error};
+use super::pipeline::{
+    self, AppendResult, Parts, Purge, accepts_leader, append_to_wire, bad_response, message, rpc_error,
+};
 use super::witness::Feed;
 use crate::model::codec::{log_id_to_wire, vote_to_wire};
 use crate::model::lag::ReplicationErrors;
@@ -58,7 +60,7 @@ pub struct Network {
 /// rebuild, which openraft starts only after the first entries are purged.
 #[derive(Clone)]
 pub struct Cloned {
-    /// The members that began as clones themselves.
+    /// The initial members, which were created as clones.
     pub first: Arc<[ReplicaId]>,
     /// Wakes log compaction (`group/compaction.rs`).
     pub purge: Arc<Notify>,
@@ -146,8 +148,8 @@ enum Withheld {
 }
 
 impl From<Withheld> for RPCError<Config> {
-    fn from(why: Withheld) -> Self {
-        Self::Unreachable(Unreachable::new(&why))
+    fn from(reason: Withheld) -> Self {
+        Self::Unreachable(Unreachable::new(&reason))
     }
 }
 
@@ -194,7 +196,7 @@ impl Client {
         if self.network.is_muted.load(Ordering::Relaxed) { Err(Withheld::Muted) } else { Ok(()) }
     }
 
-    async fn ask_for_vote(&self, op: Op) -> Result<VoteResponse<Config>, RPCError<Config>> {
+    async fn request_vote(&self, op: Op) -> Result<VoteResponse<Config>, RPCError<Config>> {
         // A new connection's probe may reveal a loss, so it comes first.
         self.link().map_err(rpc_error)?.reach().await.map_err(rpc_error)?;
         if loss_of(&self.network.store).is_some() || self.network.store.has_diverged() {
@@ -228,20 +230,20 @@ impl NetStreamAppend<Config> for Client {
                 let message = message(&request);
                 let bytes = self.call(Op::Heartbeat(append_to_wire(request))).await?;
                 let response = response::decode_append(&bytes).map_err(bad_response)?;
-                if follows(&response) {
+                if accepts_leader(&response) {
                     self.network.acks.note(self.to, message);
                 }
                 return Ok(stream::iter([Ok(response)]).boxed());
             }
             let mut input =
                 if self.to.is_witness() { self.network.witness.clone().filter(input.boxed()) } else { input.boxed() };
-            // openraft waits with its back-off inside the input, so a request must be taken before anything can fail:
-            // else it would try an unreachable peer again without any pause.
+            // openraft's backoff runs inside the input stream, so take a request before anything
+            // can fail. Otherwise an unreachable peer would be retried without a pause.
             let mut unreadable = self.network.unreadable.clone();
             let first = tokio::select! {
                 biased;
                 first = input.next() => first,
-                () = pipeline::must_end(&mut unreadable, None) => {
+                () = pipeline::blocked_by_unreadable(&mut unreadable, None) => {
                     return Err(RPCError::Unreachable(Unreachable::new(&pipeline::TooFarBehind(self.to))));
                 }
             };
@@ -255,8 +257,8 @@ impl NetStreamAppend<Config> for Client {
                 return Err(RPCError::Unreachable(Unreachable::new(&NeedsRebuild(self.to))));
             }
             let link = self.link().map_err(rpc_error)?;
-            // openraft drops nothing that this one may read. All volumes wait for the same
-            // connection, one after the other.
+            // The wait is bounded because openraft purges no entry that this stream may read, and
+            // all volumes queue for the same connection.
             let opened = tokio::time::timeout(OPEN_TIMEOUT, link.open_stream(self.network.volume, self.to)).await;
             let opened = opened.map_err(|_| RPCError::Unreachable(Unreachable::new(&NoConnection(self.to))))?;
             let (sender, receiver) = opened.map_err(rpc_error)?;
@@ -286,7 +288,7 @@ impl NetVote<Config> for Client {
         rpc: VoteRequest<Config>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
-        self.ask_for_vote(Op::Vote(vote_request_to_wire(&rpc))).await
+        self.request_vote(Op::Vote(vote_request_to_wire(&rpc))).await
     }
 
     async fn pre_vote(
@@ -294,7 +296,7 @@ impl NetVote<Config> for Client {
         rpc: VoteRequest<Config>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Config>, RPCError<Config>> {
-        self.ask_for_vote(Op::PreVote(vote_request_to_wire(&rpc))).await
+        self.request_vote(Op::PreVote(vote_request_to_wire(&rpc))).await
     }
 }
 

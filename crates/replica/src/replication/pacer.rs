@@ -34,7 +34,8 @@ impl Pacer {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes one round, with the follower that lags most and whether the witness stands in for it.
+    /// Advances by one round, with the follower that lags most and whether the witness stands in
+    /// for it.
     pub(crate) fn update(&self, lagging: Option<(ReplicaId, bool)>) {
         let state = &mut *self.state();
         let delivered = |id| state.delivered.get(&id).copied().unwrap_or(0);

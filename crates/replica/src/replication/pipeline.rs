@@ -33,7 +33,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a stream waits for entries while one is unreadable, and the interval between checks
 /// that it has been purged.
-const GONE_PAUSE: Duration = Duration::from_millis(100);
+const UNREADABLE_POLL: Duration = Duration::from_millis(100);
 
 /// A pending log purge.
 ///
@@ -42,7 +42,7 @@ const GONE_PAUSE: Duration = Duration::from_millis(100);
 /// is then rebuilt.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Purge {
-    /// The last entry that goes.
+    /// The last index to purge.
     pub upto: u64,
     /// The pool needs the space now and cannot wait for slow followers.
     pub is_urgent: bool,
@@ -55,11 +55,11 @@ pub(super) struct TooFarBehind(pub(super) ReplicaId);
 /// An append's result in openraft's form.
 pub(super) type AppendResult = Result<StreamAppendResult<Config>, RPCError<Config>>;
 
-/// What a pipeline is made of.
+/// The inputs of a pipeline.
 pub(super) struct Parts<S> {
     pub volume: VolumeId,
     pub to: ReplicaId,
-    /// The request that was there when the stream was opened.
+    /// The request that was taken from `input` before the stream was opened.
     pub first: AppendEntriesRequest<Config>,
     pub input: S,
     pub sender: StreamSender,
@@ -67,7 +67,7 @@ pub(super) struct Parts<S> {
     pub acks: Acks,
     pub pacer: Arc<Pacer>,
     pub errors: ReplicationErrors,
-    /// The last entry of our own log.
+    /// The last index of the leader's log.
     pub appended: watch::Receiver<u64>,
     pub purging: watch::Receiver<Purge>,
     /// See `LogStore::unreadable`.
@@ -84,15 +84,15 @@ struct Pipeline<S> {
     input: Option<S>,
     sender: Option<StreamSender>,
     receiver: StreamReceiver,
-    /// With the blocks of payload in each.
+    /// The unacknowledged appends, each with its number of payload blocks.
     in_flight: VecDeque<(Message, u64)>,
     pacer: Arc<Pacer>,
     /// When the last response arrived.
-    heard: Instant,
+    last_response: Instant,
     acks: Acks,
     errors: ReplicationErrors,
-    /// After entries were sent: the last of them. Until the log has more, or [`COMMIT_DELAY`] is over, the input could
-    /// only tell what is committed.
+    /// The last index of the previous request, if it had entries. Until the log grows, the input
+    /// can only yield commit notices, so it is not polled for up to [`COMMIT_DELAY`].
     sent: Option<u64>,
     appended: watch::Receiver<u64>,
     delay: Pin<Box<Sleep>>,
@@ -121,7 +121,7 @@ where
         receiver,
         in_flight: VecDeque::with_capacity(IN_FLIGHT),
         pacer,
-        heard: Instant::now(),
+        last_response: Instant::now(),
         acks,
         errors,
         sent: None,
@@ -149,21 +149,21 @@ impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin + Send> Pipeline<S> 
             return Some(Err(error));
         }
         loop {
-            let (matched, silent) = (self.matched, silent_since(&self.in_flight, self.heard));
+            let (matched, silent) = (self.matched, silent_since(&self.in_flight, self.last_response));
             let can_send = self.input.is_some() && self.in_flight.len() < IN_FLIGHT;
             let held = can_send && self.sent.is_some_and(|sent| *self.appended.borrow_and_update() <= sent);
             tokio::select! {
                 biased;
                 response = self.receiver.next(), if !self.in_flight.is_empty() => {
                     let (message, blocks) = self.in_flight.pop_front().unzip();
-                    self.heard = Instant::now();
+                    self.last_response = Instant::now();
                     if let Err(LinkError::Peer(refusal)) = &response {
                         self.errors.record(self.to, refusal.clone());
                     }
                     let response = response.map_err(rpc_error);
                     let response = response.and_then(|bytes| response::decode_append(&bytes).map_err(bad_response));
                     if let (Some(message), Ok(response)) = (message, &response)
-                        && follows(response)
+                        && accepts_leader(response)
                     {
                         self.acks.note(self.to, message);
                     }
@@ -182,15 +182,16 @@ impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin + Send> Pipeline<S> 
                     }
                     None => self.input = None,
                 },
-                () = must_end(&mut self.unreadable, matched), if can_send && !held => return Some(Err(self.too_far_behind())),
-                // An error says that the log is gone, and with it this stream: nothing is held any more.
+                () = blocked_by_unreadable(&mut self.unreadable, matched), if can_send && !held => return Some(Err(self.too_far_behind())),
+                // An error means that the log store was dropped and this stream is ending, so stop
+                // delaying the input.
                 changed = self.appended.changed(), if held => {
                     if changed.is_err() {
                         self.sent = None;
                     }
                 }
                 () = self.delay.as_mut(), if held => self.sent = None,
-                () = given_up(&mut self.purging, matched, silent), if !self.in_flight.is_empty() => return Some(Err(self.too_far_behind())),
+                () = overtaken_by_purge(&mut self.purging, matched, silent), if !self.in_flight.is_empty() => return Some(Err(self.too_far_behind())),
                 // The input has ended and everything is acknowledged. openraft's probing relies on
                 // this clean end.
                 else => return None,
@@ -217,12 +218,12 @@ impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin + Send> Pipeline<S> 
         }
         let (message, append) = (message(&request), append_to_wire(request));
         self.in_flight.push_back((message, append.entries.iter().map(|entry| entry.crcs.len() as u64).sum()));
-        let silent = silent_since(&self.in_flight, self.heard);
-        // One that hangs takes nothing any more.
+        let silent = silent_since(&self.in_flight, self.last_response);
+        // A hung follower stops reading, which blocks the send.
         tokio::select! {
             biased;
             sent = sender.send(append) => sent.map_err(rpc_error),
-            () = given_up(&mut self.purging, self.matched, silent) => Err(self.too_far_behind()),
+            () = overtaken_by_purge(&mut self.purging, self.matched, silent) => Err(self.too_far_behind()),
         }
     }
 
@@ -239,51 +240,51 @@ async fn next_of<S: Stream + Unpin>(input: &mut Option<S>) -> Option<S::Item> {
     }
 }
 
-/// Returns when an entry cannot be read that a follower which has `matched` may be waiting for.
-/// Whoever gets others meanwhile does not.
-pub(super) async fn must_end(unreadable: &mut watch::Receiver<u64>, matched: Option<u64>) {
+/// Returns when a follower at `matched` may be waiting for an unreadable entry. A follower that
+/// receives other entries meanwhile cancels the wait.
+pub(super) async fn blocked_by_unreadable(unreadable: &mut watch::Receiver<u64>, matched: Option<u64>) {
     let needs = |entry: &u64| *entry > 0 && matched.is_none_or(|matched| matched < *entry);
     loop {
         if unreadable.wait_for(needs).await.is_err() {
             std::future::pending::<()>().await;
         }
-        tokio::time::sleep(GONE_PAUSE).await;
+        tokio::time::sleep(UNREADABLE_POLL).await;
         if needs(&unreadable.borrow()) {
             return;
         }
     }
 }
 
-/// Since when a response has been due.
-fn silent_since(in_flight: &VecDeque<(Message, u64)>, heard: Instant) -> Instant {
-    in_flight.front().map_or(heard, |(oldest, _)| oldest.sent.max(heard))
+/// The time since which a response has been outstanding.
+fn silent_since(in_flight: &VecDeque<(Message, u64)>, last_response: Instant) -> Instant {
+    in_flight.front().map_or(last_response, |(oldest, _)| oldest.sent.max(last_response))
 }
 
 /// Returns when the log must be purged before a follower at `matched` can read it. A response has
 /// been due since `silent`.
-async fn given_up(purging: &mut watch::Receiver<Purge>, matched: Option<u64>, silent: Instant) {
+async fn overtaken_by_purge(purging: &mut watch::Receiver<Purge>, matched: Option<u64>, silent: Instant) {
     loop {
         let Purge { upto, is_urgent } = *purging.borrow_and_update();
-        let goes = matched.is_some_and(|matched| matched < upto);
-        if goes && (is_urgent || silent.elapsed() > STALL_TIMEOUT) {
+        let needs_purged = matched.is_some_and(|matched| matched < upto);
+        if needs_purged && (is_urgent || silent.elapsed() > STALL_TIMEOUT) {
             return;
         }
         tokio::select! {
             changed = purging.changed() => if changed.is_err() {
                 std::future::pending::<()>().await;
             },
-            () = tokio::time::sleep_until(silent + STALL_TIMEOUT), if goes => return,
+            () = tokio::time::sleep_until(silent + STALL_TIMEOUT), if needs_purged => return,
         }
     }
 }
 
 pub(super) fn rpc_error(error: LinkError) -> RPCError<Config> {
     match error {
-        // Nothing there: wait with the next try.
+        // The peer is unreachable, so back off before the next attempt.
         LinkError::Unknown(_) | LinkError::Connect { .. } | LinkError::Refused { .. } => {
             RPCError::Unreachable(Unreachable::new(&error))
         }
-        // The peer is there but cannot take this now (starting, full): do not hammer it either.
+        // The peer is reachable but is starting or full, so back off too.
         LinkError::Peer(_) => RPCError::Unreachable(Unreachable::new(&error)),
         LinkError::Lost => RPCError::Network(NetworkError::new(&error)),
     }
@@ -302,12 +303,12 @@ pub(super) fn append_to_wire(request: AppendEntriesRequest<Config>) -> wire::App
     }
 }
 
-/// To be called before it is sent.
+/// Timestamps a request. Call this before sending it.
 pub(super) fn message(request: &AppendEntriesRequest<Config>) -> Message {
     Message { term: request.vote.leader_id.term, sent: Instant::now() }
 }
 
-/// Whoever misses entries follows all the same.
-pub(super) fn follows(response: &StreamAppendResult<Config>) -> bool {
+/// Whether the follower accepts the sender as its leader. A log conflict counts as acceptance.
+pub(super) fn accepts_leader(response: &StreamAppendResult<Config>) -> bool {
     !matches!(response, Err(StreamAppendError::HigherVote(_)))
 }

@@ -45,7 +45,8 @@ pub(super) async fn add_learner(member: &Member, replica: ReplicaId, pool: PoolI
     propose(member, Change::AddNodes(nodes), true, at).await
 }
 
-/// An older leader would take a witness for a copy of the data.
+/// Refuses to mix witnesses with older pools, because an older leader would count a witness as a
+/// copy of the data.
 async fn check_witness_support(member: &Member, view: &GroupView, new: ReplicaId, pool: PoolId) -> Result<(), Status> {
     let pools = match (view.members.keys().any(|id| id.is_witness()), new.is_witness()) {
         (true, _) => vec![pool],
@@ -63,18 +64,18 @@ async fn check_witness_support(member: &Member, view: &GroupView, new: ReplicaId
     Ok(())
 }
 
-/// Makes these members, and nobody else, the voters.
+/// Replaces the set of voters.
 pub(super) async fn change_voters(member: &Member, voters: BTreeSet<ReplicaId>) -> Result<(), Status> {
     check_voters(&voters).map_err(|error| Status::invalid_argument(error.to_string()))?;
     // A member that just died still has a recent acknowledgement, so send a new heartbeat to all.
-    let asked = Instant::now();
+    let since = Instant::now();
     _ = member.raft().trigger().heartbeat().await;
     let mut metrics = member.raft().metrics();
     let (view, at) = loop {
-        let (view, at) = leaders_view(member, asked)?;
+        let (view, at) = leaders_view(member, since)?;
         match view.change_voters(&voters) {
-            Err(Refusal::Silent(_) | Refusal::NoMajority { .. }) if asked.elapsed() < CONTACT => {
-                if let Ok(Err(_)) = timeout_at(asked + CONTACT, metrics.changed()).await {
+            Err(Refusal::Silent(_) | Refusal::NoMajority { .. }) if since.elapsed() < CONTACT => {
+                if let Ok(Err(_)) = timeout_at(since + CONTACT, metrics.changed()).await {
                     return Err(stopped());
                 }
             }
@@ -89,12 +90,12 @@ pub(super) async fn change_voters(member: &Member, voters: BTreeSet<ReplicaId>) 
     let own = member.config().replica;
     let hands_over = view.joint && voters != view.voters && !view.voters.contains(&own) && !voters.contains(&own);
     let voters = if hands_over { view.voters } else { voters };
-    // Who drops out leaves the group: as a learner it would be fed for ever.
+    // Outgoing voters leave the group. As learners they would receive the log indefinitely.
     propose(member, Change::ReplaceAllVoters(voters.into_iter().map(|id| id.0).collect()), false, at).await?;
     if hands_over { Err(not_leader(member, None)) } else { Ok(()) }
 }
 
-/// Takes out a member that does not vote.
+/// Removes a learner.
 pub(super) async fn remove_learner(member: &Member, replica: ReplicaId) -> Result<(), Status> {
     let (view, at) = leaders_view(member, Instant::now())?;
     if decide(view.remove_learner(replica))? == Plan::Nothing {
@@ -114,11 +115,11 @@ pub(super) async fn transfer_leadership(member: &Member, to: ReplicaId, reason: 
 }
 
 /// This leader's view of the group, and the membership entry it is based on. A member is in contact
-/// if it has responded since `asked`.
-fn leaders_view(member: &Member, asked: Instant) -> Result<(GroupView, Option<LogId>), Status> {
+/// if it has responded since `since`.
+fn leaders_view(member: &Member, since: Instant) -> Result<(GroupView, Option<LogId>), Status> {
     let metrics = member.raft().metrics();
     let metrics = metrics.borrow_watched();
-    match group_view(&metrics, asked) {
+    match group_view(&metrics, since) {
         Some(view) => Ok((view, *metrics.membership_config.log_id())),
         None => {
             drop(metrics);
@@ -149,10 +150,10 @@ pub(super) fn not_leader(member: &Member, leader: Option<PoolId>) -> Status {
     status
 }
 
-/// Proposes a change of the membership that was agreed on with entry `at`, and waits until the group has it.
+/// Proposes a change to the membership of entry `at`, and waits until it is committed.
 async fn propose(member: &Member, change: Change, retain: bool, at: Option<LogId>) -> Result<(), Status> {
     member.wake().await;
-    // A leader that has removed itself still leads for a moment, and openraft lets it change nothing.
+    // A leader that has removed itself still leads briefly, but openraft refuses its changes.
     let own = member.config().replica.0;
     if member.raft().metrics().borrow_watched().membership_config.membership().get_node(&own).is_none() {
         return Err(not_leader(member, None));

@@ -28,7 +28,7 @@ pub struct ControlService {
 }
 
 impl ControlService {
-    /// For these members.
+    /// Creates the service for the pool called `name`.
     pub fn new(name: String, members: Arc<Members>) -> Self {
         Self { name, members }
     }
@@ -224,11 +224,12 @@ impl PoolControl for ControlService {
     }
 
     async fn status(&self, _request: Request<Empty>) -> Result<Response<PoolStatus>, Status> {
-        // In this order: one that is started meanwhile is in both lists, not in none.
+        // Read in this order, so that a replica that starts meanwhile is in both lists rather than
+        // in neither.
         let mut failed = self.members.failed();
         let running = self.members.all();
         if self.members.is_stopping() {
-            // A replica that is missing from the list would be taken for lost, and rebuilt.
+            // A replica that is missing from the list would be treated as lost, and rebuilt.
             return Err(Status::unavailable("the pool is shutting down"));
         }
         failed.retain(|(volume, _)| running.iter().all(|member| member.volume() != *volume));

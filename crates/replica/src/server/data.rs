@@ -36,8 +36,8 @@ pub struct DataService {
 }
 
 impl DataService {
-    /// For these members. Streams of targets and peers end when `stopped` turns true: they would
-    /// never end by themselves, and whoever is on the other side goes on elsewhere the sooner.
+    /// Creates the service. Target and peer streams end when `stopped` turns true. They would never
+    /// end by themselves, and closing them lets the clients fail over sooner.
     pub fn new(members: Arc<Members>, stopped: watch::Receiver<bool>) -> Self {
         Self { members, stopped }
     }
@@ -93,7 +93,7 @@ impl<T, S: Stream<Item = Result<T, Status>> + Send + 'static> Requests<T> for S 
 
 type Sender<T> = mpsc::Sender<Result<T, Status>>;
 
-/// A target may open and ask about its own volume only. A malformed ID matches no certificate.
+/// A target may open and query only its own volume. A malformed ID matches no certificate.
 pub(super) fn check_target(caller: &Caller, volume: &[u8]) -> Result<(), Status> {
     caller
         .require_target_of(&VolumeId::from_slice(volume).map_or_else(|_| String::from("invalid"), |id| id.to_string()))

@@ -2,8 +2,8 @@
 //!
 //! Followers would detect a dead leader by its silence. A broken connection is an earlier hint, so
 //! they request votes as soon as the leader's lease ends. If the leader is alive, the others still
-//! hear it and refuse the *pre-vote*. That changes no term, so a wrong guess is harmless.
-//! A quiet group has no lease, so its followers count from the last idle check instead.
+//! receive its heartbeats and refuse the *pre-vote*. That changes no term, so a wrong guess is
+//! harmless. A quiet group has no lease, so its followers count from the last idle check instead.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,24 +14,26 @@ use crate::group::member::Member;
 use crate::group::members::Members;
 use crate::model::settings::ELECTION_MAX_MS;
 
-/// How often a group asks until it has a leader or its own timer takes over.
+/// The interval between pre-votes, until the group has a leader or its election timer takes over.
 const STEP: Duration = Duration::from_millis(60);
 
-/// Follows the groups that `gone` led until each has another leader, or `gone` is back.
-pub async fn follow_up(members: &Members, gone: PoolId) {
+/// Triggers elections in the groups that `pool` led, until each has another leader or two leases
+/// have passed.
+pub async fn follow_up(members: &Members, pool: PoolId) {
     let mut led: Vec<Arc<Member>> =
-        members.all().into_iter().filter(|member| member.leader_pool() == Some(gone)).collect();
+        members.all().into_iter().filter(|member| member.leader_pool() == Some(pool)).collect();
     if led.is_empty() {
         return;
     }
-    tracing::info!(pool = %gone, groups = led.len(), "lost the connection from a pool that leads groups");
+    tracing::info!(%pool, groups = led.len(), "lost the connection from a pool that leads groups");
     let steps = Duration::from_millis(2 * ELECTION_MAX_MS).as_millis() / STEP.as_millis();
     for _ in 0..steps {
-        led.retain(|member| member.leader_pool() == Some(gone));
+        led.retain(|member| member.leader_pool() == Some(pool));
         if led.is_empty() {
             return;
         }
-        // Spread over the step: hundreds of groups must not ask in one burst.
+        // Spread the pre-votes over the interval, so that hundreds of groups do not send them in
+        // one burst.
         let pause = STEP / u32::try_from(led.len()).unwrap_or(u32::MAX);
         for member in &led {
             tokio::time::sleep(pause).await;

@@ -52,7 +52,7 @@ impl Detour for DetourService {
         if own.is_witness() || store.is_rebuilding() || store.corrupt_map().is_some() || loss_of(store).is_some() {
             return Err(Status::failed_precondition("this replica cannot lead"));
         }
-        let ask = async {
+        let hand_over = async {
             let request = HandOverRequest { volume, to: 0, successor: own.0 };
             connect(&member, leader).await?.hand_over(request).await.map(drop)
         };
@@ -62,7 +62,7 @@ impl Detour for DetourService {
         };
         let wait = member.raft().wait(Some(LEAD_TIMEOUT));
         tokio::select! {
-            asked = ask => asked.map_err(|status| Status::failed_precondition(status.message()))?,
+            result = hand_over => result.map_err(|status| Status::failed_precondition(status.message()))?,
             // A leader that hangs does not respond, and is replaced by an election.
             moved = wait.metrics(has_moved, "another pool leads") => {
                 moved.map_err(|_| Status::failed_precondition("the leader did not hand over"))?;

@@ -12,11 +12,11 @@ pub(super) fn failure(id: u64, code: Code, message: impl ToString) -> VolumeResp
 }
 
 pub(super) fn not_leader(id: u64, member: &Member) -> VolumeResponse {
-    VolumeResponse { id, result: Some(Reply::Failure(leads_elsewhere(member))) }
+    VolumeResponse { id, result: Some(Reply::Failure(redirect_to_leader(member))) }
 }
 
-/// Where to ask instead, as far as this member knows.
-pub(super) fn leads_elsewhere(member: &Member) -> Failure {
+/// A `NOT_LEADER` failure that names the last known leader.
+pub(super) fn redirect_to_leader(member: &Member) -> Failure {
     let leader = member.leader_pool();
     Failure {
         code: Code::NotLeader.into(),

@@ -16,9 +16,9 @@ use crate::model::volume::Command;
 /// The time allowed for the commit, after which the caller gets an error.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Makes the volume at least this large.
+/// Grows the volume to `blocks`. Refuses a smaller size.
 pub(super) async fn grow(member: &Member, blocks: BlockCount) -> Result<(), Status> {
-    // Alone the leader knows how large the volume is; the others may lag behind.
+    // Only the leader has the current size; followers may lag.
     let leads = member.raft().metrics().borrow_watched().state.is_leader();
     if !leads || !member.confirm_leadership().await {
         return Err(not_leader(member, member.leader_pool()));

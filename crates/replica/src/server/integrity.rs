@@ -59,11 +59,11 @@ impl Integrity for IntegrityService {
         if request.pool[..] != pool.id().as_bytes()[..] {
             return Err(Status::failed_precondition("another pool listens at this address"));
         }
-        let gone = Ok(Response::new(SurveyReply { lost_unknown: true, ..SurveyReply::default() }));
+        let unknown_loss = Ok(Response::new(SurveyReply { lost_unknown: true, ..SurveyReply::default() }));
         let member = match member(&self.0, &request.volume, ReplicaId(request.to)) {
             Ok(member) => member,
-            Err(Refusal::OtherReplica { .. }) => return gone,
-            Err(_) if matches!(pool.replica(volume), Err(PoolError::UnknownReplica { .. })) => return gone,
+            Err(Refusal::OtherReplica { .. }) => return unknown_loss,
+            Err(_) if matches!(pool.replica(volume), Err(PoolError::UnknownReplica { .. })) => return unknown_loss,
             Err(refusal) => return Err(Status::unavailable(refusal.to_string())),
         };
         let is_member =

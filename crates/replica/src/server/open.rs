@@ -19,7 +19,7 @@ use ballast_api::{Epoch, TargetId, VolumeId};
 use futures_util::{Stream, StreamExt};
 use tokio::sync::mpsc;
 
-use super::failure::{failure, leads_elsewhere};
+use super::failure::{failure, redirect_to_leader};
 use super::proposal::propose;
 use super::status::NEEDS_SALVAGE;
 use crate::group::member::Member;
@@ -28,7 +28,8 @@ use crate::group::owner::OwnerStream;
 use crate::group::recovery::needs_salvage;
 use crate::model::volume::Command;
 
-/// Handles the requests of a new stream until one opens the volume; `None` if the target disconnects first.
+/// Handles the requests of a new stream until one opens the volume; `None` if the target
+/// disconnects first.
 pub(super) async fn open<S>(
     members: &Members,
     requests: &mut S,
@@ -86,31 +87,32 @@ fn find(members: &Members, volume: &[u8]) -> Result<Arc<Member>, Failure> {
     members.get(volume).ok_or_else(none)
 }
 
-/// The refusal of a take-over by a target that does not know of the newest one.
+/// Refuses a takeover whose sender has not seen the newest epoch.
 async fn superseded(member: &Member, target: TargetId, open: &Open) -> Option<Failure> {
-    let heard = open.heard_epoch.filter(|_| open.take_over)?;
-    let epoch = match newest(member).await {
-        // Its own request may have succeeded and the response been lost.
-        Ok(owner) if owner.epoch > heard && member.view().owner() != Some(target) => owner.epoch,
+    let known_epoch = open.heard_epoch.filter(|_| open.take_over)?;
+    let epoch = match current_owner(member).await {
+        // The target's own earlier request may have succeeded, and its response been lost.
+        Ok(owner) if owner.epoch > known_epoch && member.view().owner() != Some(target) => owner.epoch,
         Ok(_) => return None,
-        Err(elsewhere) => return Some(elsewhere),
+        Err(not_leader) => return Some(not_leader),
     };
     let message = format!("another target has taken over the volume, epoch {epoch}");
     Some(Failure { code: Code::Superseded.into(), message, epoch, ..Failure::default() })
 }
 
-/// Who owns the volume. Only a leader that has applied what came before its term knows the newest epoch.
-async fn newest(member: &Member) -> Result<OwnerReply, Failure> {
+/// The volume's owner. The newest epoch is certain only on a leader that has applied all entries of
+/// earlier terms.
+async fn current_owner(member: &Member) -> Result<OwnerReply, Failure> {
     if !member.confirm_leadership().await {
-        return Err(leads_elsewhere(member));
+        return Err(redirect_to_leader(member));
     }
     Ok(member.owner().report(member.view().epoch()))
 }
 
-/// For those that ask who serves a volume.
+/// Responds to a query for the target that serves a volume.
 pub(super) async fn owner(members: &Members, volume: &[u8]) -> OwnerReply {
     let reply = match find(members, volume) {
-        Ok(member) => newest(&member).await,
+        Ok(member) => current_owner(&member).await,
         Err(unknown) => Err(unknown),
     };
     reply.unwrap_or_else(|failure| OwnerReply { failure: Some(failure), ..OwnerReply::default() })

@@ -143,8 +143,8 @@ impl Reply {
     }
 }
 
-/// The member that a message is for. A pool may hold another replica of the volume than the sender believes: the one it
-/// means was removed, and its successor must not be taken for it.
+/// The member that a message addresses. The pool may hold a successor of a removed replica, and the
+/// successor must not respond in its place.
 pub(crate) fn member(members: &Members, volume: &[u8], to: ReplicaId) -> Result<Arc<Member>, Refusal> {
     let volume = VolumeId::from_slice(volume).map_err(|_| Refusal::UnknownVolume)?;
     let member = members.get(volume).ok_or(Refusal::UnknownVolume)?;
@@ -154,7 +154,8 @@ pub(crate) fn member(members: &Members, volume: &[u8], to: ReplicaId) -> Result<
     }
 }
 
-/// Refuses a sender that a salvage has shut out, and everyone while the member cannot tell whom to follow.
+/// Refuses a sender from before the latest salvage. Refuses all senders while the member's loss is
+/// unknown.
 pub(crate) fn check_generation(member: &Member, sender: Option<RaftVote>) -> Result<(), Refusal> {
     match sender {
         Some(vote) if generation(vote.term) < member.generation() => Err(Refusal::Salvaged),
@@ -187,7 +188,7 @@ async fn append_all(member: &Member, reply: &Reply, mut appends: mpsc::Receiver<
     // feed and the core hold.
     let (admit, mut admitted) = mpsc::unbounded_channel();
     let feeder = async {
-        // Dropped at the end, however that comes.
+        // Moved here, so that it is dropped however the feeder ends.
         let feed = feed;
         let (mut checked, applied) = (None, fork::applied(member.store()));
         while let Some(append) = appends.recv().await {
@@ -200,7 +201,7 @@ async fn append_all(member: &Member, reply: &Reply, mut appends: mpsc::Receiver<
                 return Err(Refusal::Forked);
             }
             let admission = member.admit(new_blocks(&request, member.store())).map_err(|error| {
-                // What only the log still holds comes back with the next checkpoint.
+                // Blocks that only the log holds are released after the next checkpoint.
                 member.store().request_checkpoint();
                 Refusal::NoSpace(error)
             })?;
@@ -217,11 +218,11 @@ async fn append_all(member: &Member, reply: &Reply, mut appends: mpsc::Receiver<
         while let Some(result) = results.next().await {
             _ = admitted.try_recv();
             let result = result.map_err(|fatal| Refusal::Stopped(fatal.to_string()))?;
-            let goes_on = result.is_ok();
+            let is_accepted = result.is_ok();
             busy_poll::message(Next::Request);
             reply.send(acknowledged.fetch_add(1, Ordering::Relaxed), Ok(response::encode_append(result))).await;
-            if !goes_on {
-                // The peer gives this sequence up.
+            if !is_accepted {
+                // The peer abandons the sequence after a rejection.
                 return Ok(());
             }
         }
@@ -315,8 +316,9 @@ async fn serve_single(members: &Members, reply: &Reply, op: Op) -> Result<Vec<u8
         Op::CloseStream(_) | Op::IdleCheck(_) => None,
     };
     check_generation(&member, sender)?;
-    // What it knows of the group came with its first entries. Before those it could help a member that was removed long
-    // ago, and whose log is newer than none, to a majority that does not exist.
+    // A new replica receives the membership with its first entries. Before that, its empty log
+    // would let it vote for a member that was removed long ago, and the two could form a false
+    // majority.
     if matches!(op, Op::Vote(_) | Op::PreVote(_) | Op::TransferLeader(_)) && member.is_waiting() {
         return Err(Refusal::Waiting);
     }
@@ -373,11 +375,11 @@ async fn heartbeat(
     let follows = async {
         tokio::time::sleep(FLUSH_WAIT).await;
         let is_stored = raft.metrics().borrow_watched().vote == vote;
-        let is_there = prev.is_none_or(|prev| member.store().log_mark(prev.index) == Some(mark_of(&prev)));
+        let has_prev = prev.is_none_or(|prev| member.store().log_mark(prev.index) == Some(mark_of(&prev)));
         // The core takes its messages in order.
         is_empty
             && is_stored
-            && is_there
+            && has_prev
             && raft.with_raft_state(move |state| *state.vote_ref() == vote).await.unwrap_or(false)
     };
     tokio::select! {

@@ -37,30 +37,31 @@ use crate::transport::directory::Directory;
 /// time until the process exits for a restart.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The service name that a readiness probe asks for.
+/// The service name that readiness probes check.
 const READY: &str = "ready";
 
 /// The time that calls in flight get to finish when the process stops.
 const GRACE: Duration = Duration::from_millis(200);
 
-/// What a pool process needs.
+/// The configuration of a pool process.
 pub struct ServeOptions {
     /// The open pool.
     pub pool: Pool,
-    /// Its name, for people.
+    /// The pool's display name.
     pub name: String,
-    /// Where to listen.
+    /// The address to listen on.
     pub listen: Endpoint,
-    /// The other pools, until SetPeers says more: a restarted pool finds its groups while nobody is there to tell it.
+    /// The other pools' addresses until the first `SetPeers`, so that a restarted pool can rejoin
+    /// its groups while the control plane is down.
     pub peers: Vec<(PoolId, Endpoint)>,
-    /// Resolves when the process shall stop.
+    /// Resolves when the process should stop.
     pub shutdown: BoxFuture<'static, ()>,
 }
 
 /// Why the process ends other than by request.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// No socket.
+    /// The socket could not be bound.
     #[error(transparent)]
     Listen(#[from] EndpointError),
     /// The gRPC server ended.
@@ -138,7 +139,7 @@ async fn run(options: ServeOptions, started: Box<dyn FnOnce(Weak<Members>) + Sen
     let incoming = Listener::bind(&listen).await?;
     let mut server = tokio::spawn(incoming.serve_with(router, framed(&members, stopped), signal));
 
-    let mut look = tokio::time::interval(HEALTH_INTERVAL);
+    let mut health_check = tokio::time::interval(HEALTH_INTERVAL);
     let mut server_ended = false;
     let mut keep_running = Box::pin(members.keep_running());
     let ended = loop {
@@ -149,7 +150,7 @@ async fn run(options: ServeOptions, started: Box<dyn FnOnce(Weak<Members>) + Sen
                 server_ended = true;
                 break result.unwrap_or(Ok(())).map_err(ServeError::from);
             }
-            _ = look.tick() => if let Err(error @ PoolError::Fenced { .. }) = pool.check_open() {
+            _ = health_check.tick() => if let Err(error @ PoolError::Fenced { .. }) = pool.check_open() {
                 break Err(ServeError::Fenced(error));
             },
         }

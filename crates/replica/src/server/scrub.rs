@@ -11,7 +11,7 @@ fn seconds(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
-/// Does what is asked, and says how the scrub is getting on then.
+/// Performs `action`, and returns the resulting scrub status.
 pub(super) fn run(pool: &Pool, action: Action) -> Result<ScrubStatus, Status> {
     let done = match action {
         Action::Look => Ok(true),

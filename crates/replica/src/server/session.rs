@@ -25,16 +25,17 @@ use crate::group::member::Member;
 use crate::group::members::Members;
 use crate::model::volume::{Command, MAX_TARGET_STATE};
 
-/// Requests of one stream that are worked on at a time; more wait in the stream, which pushes back on the target.
+/// The most requests of one stream in flight. Further requests wait in the stream, which applies
+/// backpressure to the target.
 const IN_FLIGHT: usize = 256;
 
-/// Blocks in one request.
+/// The most blocks in one read or write.
 pub(super) const MAX_BLOCKS: u64 = 256;
 
-/// Blocks in one question for extents: a few hundred KiB of map.
+/// The most blocks in one extent query, which reads a few hundred KiB of the map.
 const MAX_EXTENT_BLOCKS: u32 = 16_384;
 
-/// A target that takes no response for this long has stopped, and must not keep a standby waiting.
+/// A target that accepts no response for this long has hung, and must not keep a standby waiting.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves a stream until it ends.
@@ -48,7 +49,7 @@ pub(super) async fn serve<S>(
     let Some((member, owner)) = open(&members, &mut requests, &out).await else { return };
     let mut owner = Some(owner);
     let mut pending: FuturesUnordered<Pending> = FuturesUnordered::new();
-    let mut open_end = true;
+    let mut is_receiving = true;
     loop {
         tokio::select! {
             Some(response) = pending.next() => {
@@ -57,13 +58,13 @@ pub(super) async fn serve<S>(
                     break;
                 }
             }
-            request = requests.next(), if open_end && pending.len() < IN_FLIGHT => match request {
+            request = requests.next(), if is_receiving && pending.len() < IN_FLIGHT => match request {
                 Some(Ok(request)) => {
                     let accepted = accept(&member, request).await;
                     pending.push(accepted);
                 }
                 Some(Err(_)) | None => {
-                    open_end = false;
+                    is_receiving = false;
                     // The target has left, even if its requests never complete.
                     drop(owner.take());
                 }
@@ -184,29 +185,30 @@ async fn read(member: &Member, id: u64, read: wire::Read) -> VolumeResponse {
     VolumeResponse { id, result: Some(Reply::Data(ReadData { crcs: data.crcs, payload: data.payload })) }
 }
 
-async fn extents(member: &Member, id: u64, asked: wire::Extents) -> VolumeResponse {
-    if let Err((code, message)) = check_range(member, asked.lba, u64::from(asked.blocks)) {
+async fn extents(member: &Member, id: u64, query: wire::Extents) -> VolumeResponse {
+    if let Err((code, message)) = check_range(member, query.lba, u64::from(query.blocks)) {
         return failure(id, code, message);
     }
-    let count = BlockCount(u64::from(asked.blocks.min(MAX_EXTENT_BLOCKS)));
+    let count = BlockCount(u64::from(query.blocks.min(MAX_EXTENT_BLOCKS)));
     let rollbacks = member.view().rollbacks();
     let found = async {
-        member.await_writes(Lba(asked.lba), count).await?;
-        member.store().extents(Lba(asked.lba), count).await
+        member.await_writes(Lba(query.lba), count).await?;
+        member.store().extents(Lba(query.lba), count).await
     };
     let found = match found.await {
         Ok(found) => found,
         Err(error) => return Box::pin(read_failure(member, id, &error)).await,
     };
-    if let Err(refused) = still_current(member, id, asked.epoch, rollbacks).await {
+    if let Err(refused) = still_current(member, id, query.epoch, rollbacks).await {
         return refused;
     }
     let runs = wire::ExtentRuns { mapped_first: found.mapped_first, runs: found.runs };
     VolumeResponse { id, result: Some(Reply::Extents(runs)) }
 }
 
-/// Where the map is damaged, the target goes to another leader. If there can be none, this read
-/// fails: tried again and again, it would hold up all others.
+/// Converts a read error. If the map is corrupt, this leader steps down and the target moves to its
+/// successor. If no other member can lead, the read fails permanently, because endless retries
+/// would block all other I/O.
 async fn read_failure(member: &Member, id: u64, error: &PoolError) -> VolumeResponse {
     if matches!(error, PoolError::BadMetadata { .. }) {
         member.withdraw(error).await;

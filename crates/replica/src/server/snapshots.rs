@@ -19,17 +19,17 @@ use crate::model::volume::{Command, Outcome, SnapshotNote};
 /// The time allowed for the operation, after which the caller gets an error. A rollback may take
 /// longer, for as long as leadership is confirmed.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// The longest name: it lies in the log and in the state of the volume.
-const LONGEST_NAME: usize = 253;
+/// The longest snapshot name, in bytes. Names are stored in the log and in the volume's state.
+const MAX_NAME_BYTES: usize = 253;
 
-/// A snapshot's id in a message.
+/// Parses a snapshot id from a request.
 pub(super) fn id(bytes: &[u8]) -> Result<SnapshotId, Status> {
     SnapshotId::from_slice(bytes).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
 /// Performs the requested operation. Repeating a request is not an error.
 pub(super) async fn change(member: &Member, request: &SnapshotRequest) -> Result<(), Status> {
-    // Alone the leader knows which snapshots there are; the others may lag behind.
+    // Only the leader has the current list of snapshots; followers may lag.
     let leads = member.raft().metrics().borrow_watched().state.is_leader();
     if !leads || !member.confirm_leadership().await {
         return Err(not_leader(member, member.leader_pool()));
@@ -40,9 +40,9 @@ pub(super) async fn change(member: &Member, request: &SnapshotRequest) -> Result
     let command = match request.action() {
         Action::Take if known.is_some() => return Ok(()),
         Action::Take => {
-            if request.name.is_empty() || request.name.len() > LONGEST_NAME {
+            if request.name.is_empty() || request.name.len() > MAX_NAME_BYTES {
                 return Err(Status::invalid_argument(format!(
-                    "a snapshot name must be 1 to {LONGEST_NAME} bytes long"
+                    "a snapshot name must be 1 to {MAX_NAME_BYTES} bytes long"
                 )));
             }
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -26,7 +26,8 @@ struct Logged {
 
 #[derive(Default)]
 struct State {
-    /// Writes on their way to the log. Their checksum arrays identify them, because Raft assigns the index later.
+    /// Writes that are proposed but not yet appended. Their checksum arrays identify them, because
+    /// Raft assigns the index later.
     proposed: VecDeque<(Arc<[u32]>, oneshot::Sender<()>)>,
     logged: VecDeque<Logged>,
     /// Index and blocks of the writes that are acknowledged and not applied.

@@ -8,7 +8,7 @@
 //! * Votes and entries are written in arrival order, because both go through the one journal.
 //! * The log has no holes. The pool refuses an append that does not follow the last entry, and
 //!   entries that follow a full rebuild wait until it is installed. openraft ensures that too, but
-//!   does not know what a stopped member left in flight.
+//!   cannot account for work that a stopped member left in flight.
 //! * A vote is durable before it is acknowledged. The commit index is written with the next batch.
 //! * The payload is stored once. `append` passes its `Bytes` to the pool, which writes them to the
 //!   blocks that the volume's map points to after `apply`.
@@ -31,12 +31,13 @@ use crate::model::types::{Config, Entry, LogId, Vote};
 use crate::transport::directory::Directory;
 use crate::transport::repair::with_repair;
 
-/// Bytes of payload in one message to a follower: large enough to fill the pipe, small enough that a slow follower
-/// never holds much memory.
+/// Bytes of payload in one message to a follower: large enough to fill the connection, and small
+/// enough that a slow follower never pins much memory.
 const REPLICATE_BYTES: usize = 1 << 20;
 
-/// Entries that are applied in one piece: a replica that catches up has tens of thousands.
-const PART: usize = 1024;
+/// Entries read at a time for the state machine. A replica that is catching up may have tens of
+/// thousands to apply.
+const CHUNK_ENTRIES: usize = 1024;
 
 /// How long entries wait for a full rebuild to be installed. The pool then refuses them and the
 /// member restarts, because the install may be waiting for its Raft core.
@@ -46,7 +47,7 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(30);
 const INSTALL_POLL: Duration = Duration::from_millis(10);
 
 /// How long a reader waits for an unreadable entry to be purged.
-const GONE_WAIT: Duration = Duration::from_secs(60);
+const PURGE_WAIT: Duration = Duration::from_secs(60);
 
 /// How long an unapplied entry with a damaged block waits for a replica that has it. It is then sent
 /// with that block marked as lost, because nothing after it can commit meanwhile.
@@ -71,7 +72,8 @@ impl LogStore {
         let state = replica.log_state();
         let last = state.last.map_or(0, |mark| mark.index);
         let first = state.purged.map_or(0, |mark| mark.index + 1);
-        // Writes that follow a growth in the log may name its blocks, whether it is agreed on or not.
+        // Writes that follow a `Grow` entry may address the new blocks, even if the entry is
+        // uncommitted.
         for record in replica.records_without_data(first..last + 1) {
             expect_growth(&replica, &record);
         }
@@ -128,11 +130,12 @@ impl LogStore {
         (start.max(first), end.min(next))
     }
 
-    /// Entries for a follower. One that is damaged everywhere is not missed by the volume if it was
-    /// overwritten since, so it must not end this member.
-    async fn read_for_others(&self, start: u64, mut end: u64) -> Result<Vec<LogRecord>, PoolError> {
+    /// Reads entries for a follower. An entry that is damaged on every replica must not stop this
+    /// member, because the volume may have overwritten its blocks since.
+    async fn read_for_follower(&self, start: u64, mut end: u64) -> Result<Vec<LogRecord>, PoolError> {
         let read = |end| self.replica.read_log(start..end, REPLICATE_BYTES);
-        // Those before it go first. Other pools, of which one may be dead, are asked for it alone.
+        // Return the entries before a damaged entry first. Only the damaged entry is requested from
+        // other pools, one of which may be down.
         loop {
             match read(end).await {
                 Err(PoolError::Corrupt { .. }) if end > start + 1 => end = start + (end - start) / 2,
@@ -148,8 +151,8 @@ impl LogStore {
                 {
                     tracing::warn!(volume = %self.replica.volume(), entry = start, %error, "log entry unreadable; lagging followers will be rebuilt");
                     self.unreadable.send_replace(start);
-                    // Whoever waits for this gives up.
-                    tokio::time::sleep(GONE_WAIT).await;
+                    // The replication stream ends meanwhile, and cancels this read.
+                    tokio::time::sleep(PURGE_WAIT).await;
                     return Err(error);
                 }
                 Err(PoolError::Corrupt { .. }) if tokio::time::Instant::now() < deadline => {
@@ -161,10 +164,10 @@ impl LogStore {
         }
     }
 
-    /// The first of these entries as the state machine wants them, which never looks at the payload
-    /// of a write. A damaged block costs those who need its data, and not the start of the member.
-    fn part(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let records = self.replica.records_without_payload(start..end, PART);
+    /// The first chunk of a range, without write payloads, which the state machine does not need. A
+    /// damaged block therefore fails only the reads of that block, and not the member's startup.
+    fn read_chunk(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        let records = self.replica.records_without_payload(start..end, CHUNK_ENTRIES);
         if records.is_empty() && start < end {
             return Err(io::Error::other(format!("entry {start} is no longer in the log")));
         }
@@ -192,10 +195,10 @@ impl RaftLogReader<Config> for LogStore {
         let (mut start, end) = self.bounds(&range);
         let mut entries = Vec::new();
         while start < end {
-            let part = self.part(start, end)?;
-            let Some(last) = part.last() else { break };
+            let chunk = self.read_chunk(start, end)?;
+            let Some(last) = chunk.last() else { break };
             start = last.log_id.index + 1;
-            entries.extend(part);
+            entries.extend(chunk);
         }
         Ok(entries)
     }
@@ -206,7 +209,7 @@ impl RaftLogReader<Config> for LogStore {
         if first > start || start >= end {
             return Ok(Vec::new());
         }
-        let records = self.read_for_others(start, end).await.map_err(to_io)?;
+        let records = self.read_for_follower(start, end).await.map_err(to_io)?;
         records.into_iter().map(|record| entry_of(record).map_err(io::Error::other)).collect()
     }
 
@@ -219,12 +222,12 @@ impl RaftLogReader<Config> for LogStore {
         stream::try_unfold(start, move |start| {
             let log = log.clone();
             async move {
-                let part = log.part(start, end)?;
-                let next = part.last().map(|entry| entry.log_id.index + 1);
-                Ok::<_, io::Error>(next.map(|next| (stream::iter(part.into_iter().map(Ok)), next)))
+                let chunk = log.read_chunk(start, end)?;
+                let next = chunk.last().map(|entry| entry.log_id.index + 1);
+                Ok::<_, io::Error>(next.map(|next| (stream::iter(chunk.into_iter().map(Ok)), next)))
             }
         })
-        .flat_map(|part| match part {
+        .flat_map(|chunk| match chunk {
             Ok(entries) => entries.left_stream(),
             Err(error) => stream::iter([Err(error)]).right_stream(),
         })
@@ -267,13 +270,14 @@ impl RaftLogStorage<Config> for LogStore {
         if self.replica.is_rebuilding() {
             return Ok(self.replica.applied().as_ref().map(log_id_of));
         }
-        // What was applied before a restart was committed, also where the newest note of it got lost.
+        // Entries applied before a restart were committed, even if the latest commit index was
+        // lost.
         let committed = self.replica.committed().max_by_index(self.replica.applied());
-        // It is noted before the entry itself is durable, which a crash may have kept from being
-        // so. What is left was committed.
+        // The commit index is recorded before its entry is durable, so a crash may have lost the
+        // entry. All remaining entries are then committed.
         let last = self.replica.log_state().last;
-        let is_there = |mark: &LogMark| last.is_some_and(|last| mark.index <= last.index);
-        Ok(committed.filter(is_there).or(last.filter(|_| committed.is_some())).as_ref().map(log_id_of))
+        let is_in_log = |mark: &LogMark| last.is_some_and(|last| mark.index <= last.index);
+        Ok(committed.filter(is_in_log).or(last.filter(|_| committed.is_some())).as_ref().map(log_id_of))
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Config>) -> Result<(), io::Error>
@@ -287,8 +291,8 @@ impl RaftLogStorage<Config> for LogStore {
         records.iter().for_each(|record| expect_growth(&self.replica, record));
         let last = records.last().map(|record| record.mark.index);
         if let Some(first) = records.first() {
-            let begun = tokio::time::Instant::now();
-            while self.replica.awaits_image(first.mark.index) && begun.elapsed() < INSTALL_TIMEOUT {
+            let started = tokio::time::Instant::now();
+            while self.replica.awaits_image(first.mark.index) && started.elapsed() < INSTALL_TIMEOUT {
                 tokio::time::sleep(INSTALL_POLL).await;
             }
         }

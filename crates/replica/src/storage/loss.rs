@@ -5,7 +5,8 @@ use ballast_pool::{LostTail, Replica};
 use crate::model::codec::{log_id_of, mark_of};
 use crate::model::recovery::Loss;
 
-/// What the replica may have acknowledged and lacks. A loss that the log has made good is cleared here.
+/// The entries that the replica may have acknowledged but lacks. Clears the record once the log has
+/// regained them.
 pub(crate) fn loss_of(store: &Replica) -> Option<Loss> {
     let LostTail::Upto(mark) = store.lost_tail()? else { return Some(Loss::Unknown) };
     let durable = store.log_state().durable.and_then(|index| store.log_mark(index));

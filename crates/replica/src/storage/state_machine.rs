@@ -38,17 +38,17 @@ const APPLY_BATCH: usize = 512;
 /// Epoch, owner, capacity, the target's state and members as of an index.
 #[derive(Clone, Debug, Default)]
 struct Version {
-    /// Valid from this index on.
+    /// The first index at which this version is valid.
     index: u64,
     volume: VolumeState,
     membership: StoredMembership,
 }
 
-/// What the services read beside the state machine.
+/// The applied state of a volume, which the services read concurrently with the state machine.
 pub struct VolumeView {
     /// The newest applied epoch; checked by every read.
     epoch: AtomicU64,
-    /// How far the volume has grown; 0: it has not.
+    /// The capacity set by `Grow`; 0 if the volume has never grown.
     blocks: AtomicU64,
     /// Incremented when a rollback starts and when it ends. Odd in between, while the map is
     /// neither the old nor the new one.
@@ -65,23 +65,23 @@ impl VolumeView {
         Epoch(self.epoch.load(Ordering::Acquire))
     }
 
-    /// The target that took it.
+    /// The target that holds the newest applied epoch.
     pub fn owner(&self) -> Option<TargetId> {
         self.newest().volume.owner
     }
 
-    /// Its snapshots, the oldest first.
+    /// The volume's snapshots, oldest first.
     pub fn snapshots(&self) -> Vec<SnapshotNote> {
         self.newest().volume.snapshots
     }
 
-    /// How far the volume has grown; 0: it has not.
+    /// The capacity set by `Grow`; 0 if the volume has never grown.
     pub fn blocks(&self) -> BlockCount {
         BlockCount(self.blocks.load(Ordering::Acquire))
     }
 
-    /// Odd while the volume is being rolled back to a snapshot; another number afterwards. What was read
-    /// across a change is a mixture.
+    /// A counter that is odd during a rollback, and is higher afterwards. A read during which it
+    /// changes may mix old and new blocks.
     pub fn rollbacks(&self) -> u64 {
         self.rollbacks.load(Ordering::Acquire)
     }
@@ -123,9 +123,9 @@ impl VolumeView {
 pub struct StateMachine {
     replica: Replica,
     view: Arc<VolumeView>,
-    /// What `view` has. The pool may have more: the worker of a member that was stopped a moment
-    /// ago ends what it had begun. Then the pool refuses to apply that again, and the member starts
-    /// once more.
+    /// The last entry that `view` reflects. The pool may be further ahead, because the worker of a
+    /// member that has just stopped finishes its batch. The pool then refuses to apply those
+    /// entries again, and the member restarts.
     applied: Option<LogId>,
     early: Arc<EarlyAcks>,
     digests: Digests,
@@ -133,10 +133,10 @@ pub struct StateMachine {
 }
 
 impl StateMachine {
-    /// Takes up where the pool's recovery ended: the state of the checkpoint plus the entries applied since.
+    /// Resumes from the pool's recovery: the checkpoint's state plus the entries applied since.
     ///
-    /// The result is handed back to the pool before anything else: the next checkpoint must hold it, because after
-    /// that one the entries it came from may be purged.
+    /// The recovered state is passed to the pool first. The next checkpoint must include it,
+    /// because the entries that it came from may then be purged.
     pub async fn open(replica: Replica) -> Result<Self, io::Error> {
         let (mark, blob) = replica.state_at_checkpoint();
         let mut version = Version { index: mark.map_or(0, |mark| mark.index), ..Version::default() };
@@ -187,7 +187,7 @@ impl StateMachine {
         self.digests.clone()
     }
 
-    /// What the services read.
+    /// The applied state, for the services.
     pub fn view(&self) -> Arc<VolumeView> {
         self.view.clone()
     }
@@ -196,7 +196,7 @@ impl StateMachine {
         let Some(last) = batch.last else { return Ok(()) };
         self.replica.wait_durable(last.index).await.map_err(to_io)?;
         if batch.changed {
-            // Agreed on, so it is true whatever checkpoint holds it first.
+            // The new capacity is committed, so it is valid in any checkpoint that includes it.
             grow(&self.replica, batch.version.volume.blocks).await?;
         }
         let state = batch.changed.then(|| encode_state(&batch.version.volume, &batch.version.membership));
@@ -220,8 +220,8 @@ impl StateMachine {
     }
 }
 
-/// The volume is larger from now on, and so are the snapshots that the next entries take: the
-/// journal does not know of it, so a replay after a crash would give these the size of before.
+/// Grows the volume and checkpoints the new size. The journal does not record the size, so a replay
+/// after a crash would otherwise give later snapshots the old size.
 async fn grow(replica: &Replica, blocks: BlockCount) -> Result<(), io::Error> {
     if replica.config().blocks < blocks {
         replica.grow(blocks);
@@ -233,7 +233,7 @@ async fn grow(replica: &Replica, blocks: BlockCount) -> Result<(), io::Error> {
 struct Batch {
     version: Version,
     changed: bool,
-    /// Its last entry is a rollback.
+    /// Whether the batch ends with a rollback.
     is_rollback: bool,
     last: Option<LogId>,
     skip: Vec<u64>,
@@ -277,7 +277,7 @@ impl RaftStateMachine<Config> for StateMachine {
             match outcome {
                 Outcome::Done => {}
                 Outcome::Fenced { .. } | Outcome::Nothing => batch.skip.push(index),
-                // Such an entry ends its batch.
+                // A rollback ends its batch.
                 Outcome::Snapshots if matches!(&entry.payload, EntryPayload::Normal(Command::Rollback { .. })) => {
                     (batch.version.index, batch.changed, batch.is_rollback) = (index, true, true);
                 }
@@ -290,8 +290,8 @@ impl RaftStateMachine<Config> for StateMachine {
             if let Some(responder) = responder {
                 batch.responses.push((responder, outcome));
             }
-            // A change of state ends its batch: the pool may checkpoint in the middle of one, and everything before the
-            // last entry must then fit the state it was given before.
+            // A state change ends its batch. The pool may checkpoint in the middle of a batch, so
+            // the previous state must be valid for every entry but the last.
             if batch.changed || batch.entries.is_multiple_of(APPLY_BATCH) {
                 self.apply_batch(&mut batch).await?;
             }

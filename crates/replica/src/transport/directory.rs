@@ -29,7 +29,7 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// An empty one, for the pool `own`.
+    /// Creates an empty directory for the pool `own`.
     pub fn new(own: PoolId) -> Self {
         Self { own, links: Arc::default(), throttle: Arc::default(), prober: Arc::default(), group: Arc::default() }
     }
@@ -55,7 +55,7 @@ impl Directory {
         &self.prober
     }
 
-    /// In what a pool, or the link to it, is slow.
+    /// Whether a pool's disks, or the link to it, are slow.
     pub(crate) fn slowness(&self, pool: PoolId) -> Slowness {
         if pool == self.own {
             return self.prober.slowness();
@@ -103,7 +103,7 @@ impl Directory {
         links.iter().filter(|(pool, _)| **pool != self.own).map(|(_, link)| link.clone()).collect()
     }
 
-    /// The pools that take no new writes.
+    /// The pools that refuse new writes.
     pub fn full(&self) -> Vec<PoolId> {
         let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         links.iter().filter(|(_, link)| link.is_full()).map(|(pool, _)| *pool).collect()

@@ -29,18 +29,20 @@ use ballast_rpc::{Endpoint, EndpointError};
 
 use super::probe::{self, PeerHealth, Probe, Prober};
 
-/// Messages queued towards a peer before senders wait. Memory is bounded by this times the size of an append.
+/// Messages queued for a peer before senders wait. Memory is bounded by this times the size of an
+/// append.
 const QUEUE: usize = 32;
 
-/// The same for heartbeats, votes and probes.
+/// Like [`QUEUE`], for heartbeats, votes and probes.
 const URGENT: usize = 256;
 /// Appends that get no response for this many probes are stalled.
 const STALLED_PROBES: u32 = 3;
 
-/// A connection that is not up after this time is not coming up soon; openraft backs off and asks again.
+/// The connection timeout, after which openraft retries with backoff.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The metadata entry that names the sending pool, so that the receiver knows whose connection broke.
+/// The metadata entry that names the sending pool, so that the receiver can attribute a broken
+/// connection.
 pub const SENDER: &str = "ballast-pool-bin";
 
 /// The response header in which a pool states its [`ballast_api::protocol`] version.
@@ -49,10 +51,10 @@ pub(crate) const PROTOCOL: &str = "ballast-protocol";
 /// Why a message got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
-    /// Nobody told this process where the peer listens.
+    /// The directory has no address for the peer.
     #[error("the address of pool {0} is not known yet")]
     Unknown(PoolId),
-    /// It cannot be reached.
+    /// The peer is unreachable.
     #[error("cannot connect to {endpoint}: {source}")]
     Connect {
         /// The peer's address.
@@ -60,7 +62,7 @@ pub enum LinkError {
         /// The connection error.
         source: EndpointError,
     },
-    /// It refused the stream.
+    /// The peer refused the stream.
     #[error("{endpoint} refused the peer stream: {source}")]
     Refused {
         /// The peer's address.
@@ -81,7 +83,7 @@ enum Route {
     Many(mpsc::UnboundedSender<PeerResponse>),
 }
 
-/// The peer ends its side when nobody holds this any more.
+/// One stream to the peer. Dropping the last reference closes it on the peer too.
 struct Connection {
     out: mpsc::Sender<PeerRequest>,
     responses: Arc<Responses>,
@@ -91,10 +93,10 @@ struct Connection {
 /// Routes responses to their callers. The reader task holds only this.
 struct Responses {
     routes: Mutex<Option<HashMap<u64, Route>>>,
-    /// See [`Link::is_full`]; shared with it.
+    /// Shared with the link; see [`Link::is_full`].
     full: Arc<AtomicBool>,
     /// 0 after a response. An append makes it 1, and each probe then adds 1.
-    unanswered: AtomicU32,
+    stalled_for: AtomicU32,
 }
 
 impl Drop for Connection {
@@ -113,7 +115,7 @@ impl Connection {
     async fn call(&self, stream: u64, volume: VolumeId, to: ReplicaId, op: Op) -> Result<bytes::Bytes, LinkError> {
         let (route, wait) = oneshot::channel();
         self.register(stream, Route::Once(route))?;
-        let _guard = Forget { connection: self, stream };
+        let _guard = RouteGuard { connection: self, stream };
         let request = PeerRequest { volume: volume.to_bytes(), to: to.0, stream, seq: 0, op: Some(op) };
         self.out.send(request).await.map_err(|_| LinkError::Lost)?;
         result_of(wait.await.map_err(|_| LinkError::Lost)?)
@@ -128,7 +130,7 @@ impl Connection {
         Ok(())
     }
 
-    fn forget(&self, stream: u64) {
+    fn unregister(&self, stream: u64) {
         if let Some(routes) = self.routes().as_mut() {
             routes.remove(&stream);
         }
@@ -144,7 +146,7 @@ impl Responses {
 
     fn deliver(&self, response: PeerResponse) {
         self.full.store(response.full, Ordering::Relaxed);
-        self.unanswered.store(0, Ordering::Relaxed);
+        self.stalled_for.store(0, Ordering::Relaxed);
         let mut routes = self.routes();
         let Some(routes) = routes.as_mut() else { return };
         match routes.get(&response.stream) {
@@ -154,7 +156,7 @@ impl Responses {
                     _ = route.send(response);
                 }
             }
-            // The asker gave up; nothing waits for this any more.
+            // The caller has stopped waiting.
             None => {}
         }
     }
@@ -169,7 +171,7 @@ fn established(slot: &Slot) -> Option<Arc<Connection>> {
 
 /// The link to one peer. Connects on first use and again after each loss.
 pub struct Link {
-    /// Who we are, told to the peer.
+    /// This pool's id, which is sent to the peer.
     own: PoolId,
     endpoint: Endpoint,
     next_stream: AtomicU64,
@@ -177,7 +179,7 @@ pub struct Link {
     down: AtomicBool,
     full: Arc<AtomicBool>,
     protocol: Mutex<Option<u32>>,
-    /// The peer, if it is known, and this pool's side of the probes.
+    /// The peer's id and this pool's prober, if the id is known.
     probes: Option<(PoolId, Arc<Prober>)>,
     health: Mutex<PeerHealth>,
     is_probing: AsyncMutex<()>,
@@ -216,7 +218,8 @@ impl Link {
         &self.endpoint
     }
 
-    /// Whether the peer said last that it takes no new writes. Unknown, and false, without a connection.
+    /// Whether the peer's last response reported that it refuses new writes; `false` without a
+    /// connection.
     pub fn is_full(&self) -> bool {
         self.full.load(Ordering::Relaxed)
     }
@@ -269,21 +272,23 @@ impl Link {
         // Small messages get through, and appends do not: typically a wrong MTU.
         let count = |probes: u32| (probes > 0).then(|| probes.saturating_add(1));
         let waiting = established(&self.appends).and_then(|appends| {
-            appends.responses.unanswered.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count).ok()
+            appends.responses.stalled_for.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count).ok()
         });
         let mut health = self.health();
         let has_fast_disks = health.report().is_some_and(|report| report.latency().write < Some(probe::TIMEOUT / 10));
         health.observe_link(has_fast_disks && waiting.is_some_and(|probes| probes > STALLED_PROBES));
     }
 
-    /// The opening of the pool that responds right now on the existing connection.
+    /// The [opening](ballast_pool::Stamp) of the pool that currently responds on the existing
+    /// connection.
     pub(crate) async fn current_opening(&self) -> Option<u64> {
         let connection = established(&self.control)?;
         let response = timeout(CONNECT_TIMEOUT, self.exchange(&connection)).await.ok()?.ok()??;
         Some(response.stamp().opening)
     }
 
-    /// `None` if this pool or the peer does not do probes. After an error, the connection is closed.
+    /// Exchanges one probe; `None` if this pool or the peer does not support probes. An error
+    /// closes the connection.
     async fn exchange(&self, connection: &Connection) -> Result<Option<Probe>, LinkError> {
         let Some((peer, prober)) = self.probes.as_ref().filter(|_| self.protocol() >= Some(protocol::INTEGRITY)) else {
             return Ok(None);
@@ -293,7 +298,7 @@ impl Link {
         let call = connection.call(stream, probe::ADDRESS, ReplicaId(0), Op::IdleCheck(request.encode().into()));
         let exchange = async {
             let response = timeout(probe::TIMEOUT, call).await.map_err(|_| LinkError::Lost)??;
-            let refused = |why: &str| LinkError::Peer(why.to_owned());
+            let refused = |reason: &str| LinkError::Peer(reason.to_owned());
             let response = Probe::decode(&response).ok_or_else(|| refused("malformed probe"))?;
             if response.pool() != *peer {
                 return Err(refused("another pool listens at this address"));
@@ -338,7 +343,7 @@ impl Link {
     }
 
     fn note_attempt<T>(&self, result: Result<T, EndpointError>) -> Result<T, LinkError> {
-        // All groups ask again and again; the log tells only of changes.
+        // Every group retries repeatedly, so only changes are logged.
         let was_down = self.down.swap(result.is_err(), Ordering::Relaxed);
         match &result {
             Err(error) if !was_down => tracing::warn!(endpoint = %self.endpoint, %error, "peer unreachable"),
@@ -379,7 +384,7 @@ impl Link {
         let (mut responses, version) = self.open(ReceiverStream::new(requests)).await?;
         *self.protocol.lock().unwrap_or_else(PoisonError::into_inner) = Some(version);
         let routes = Mutex::new(Some(HashMap::new()));
-        let shared = Arc::new(Responses { routes, full: self.full.clone(), unanswered: AtomicU32::new(0) });
+        let shared = Arc::new(Responses { routes, full: self.full.clone(), stalled_for: AtomicU32::new(0) });
         let (reader, endpoint) = (shared.clone(), self.endpoint.to_string());
         let task = tokio::spawn(async move {
             let why = loop {
@@ -390,7 +395,7 @@ impl Link {
                 }
             };
             tracing::info!(%endpoint, why, "connection to peer ended");
-            // Dropping the routes wakes everybody who waits.
+            // Dropping the routes wakes all waiting callers.
             *reader.routes() = None;
             reader.full.store(false, Ordering::Relaxed);
         });
@@ -401,14 +406,14 @@ impl Link {
     }
 }
 
-struct Forget<'a> {
+struct RouteGuard<'a> {
     connection: &'a Connection,
     stream: u64,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for RouteGuard<'_> {
     fn drop(&mut self) {
-        self.connection.forget(self.stream);
+        self.connection.unregister(self.stream);
     }
 }
 
@@ -420,7 +425,7 @@ fn result_of(response: PeerResponse) -> Result<bytes::Bytes, LinkError> {
     }
 }
 
-/// The sending half of a sequence of appends. Dropping it tells the peer that no more will come.
+/// The sending half of a sequence of appends. Dropping it closes the sequence on the peer.
 pub struct StreamSender {
     connection: Arc<Connection>,
     volume: bytes::Bytes,
@@ -440,14 +445,14 @@ impl StreamSender {
             op: Some(Op::Append(append)),
         };
         self.seq += 1;
-        self.connection.responses.unanswered.fetch_max(1, Ordering::Relaxed);
+        self.connection.responses.stalled_for.fetch_max(1, Ordering::Relaxed);
         self.connection.out.send(request).await.map_err(|_| LinkError::Lost)
     }
 }
 
 impl Drop for StreamSender {
     fn drop(&mut self) {
-        self.connection.forget(self.stream);
+        self.connection.unregister(self.stream);
         let close = PeerRequest {
             volume: self.volume.clone(),
             to: self.to.0,
@@ -456,7 +461,7 @@ impl Drop for StreamSender {
             op: Some(Op::CloseStream(self.stream)),
         };
         if let Err(mpsc::error::TrySendError::Full(close)) = self.connection.out.try_send(close) {
-            // The peer must learn of it, or it keeps the sequence's task for as long as the connection lives.
+            // Without this message, the peer keeps the sequence's task until the connection ends.
             let out = self.connection.out.clone();
             if let Ok(runtime) = tokio::runtime::Handle::try_current() {
                 runtime.spawn(async move { out.send(close).await });

@@ -1,8 +1,8 @@
 //! The probe: the first message on every connection between pools, and then one each second.
 //!
-//! Each side tells the other what it last saw of its journal, so that a pool whose disks were reverted
-//! learns so before it votes or acknowledges anything. The probe also carries disk latency, and
-//! measures the link. A pool responds without waiting for its disk.
+//! Each pool reports the last journal position that it saw of the other, so that a pool detects
+//! reverted disks before it votes or acknowledges anything. The probe also carries disk latency,
+//! and measures the link. A pool responds without waiting for its disk.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -18,8 +18,8 @@ use crate::model::slowness::Lingering;
 
 /// In place of a volume, this marks an idle check as a probe.
 pub(crate) const ADDRESS: VolumeId = VolumeId::from_bytes([0xff; 16]);
-/// A connection whose probe takes longer is closed. A leader that hears nothing then stops its
-/// heartbeats too, so the others can elect a new one.
+/// A connection whose probe takes longer is closed. That also stops the heartbeats of a leader that
+/// receives nothing, so the others can elect a new leader.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a refused duplicate is reported.
 const DUPLICATE_LIFETIME: Duration = Duration::from_secs(30);
@@ -31,7 +31,7 @@ pub(crate) struct Probe {
     pool: [u8; 16],
     /// The sender's opening and last batch.
     stamp: (u64, u64),
-    /// The same of the receiver, as the sender last saw them.
+    /// The receiver's opening and last batch, as the sender last saw them.
     seen: Option<(u64, u64)>,
     write_latency: Option<Duration>,
     read_latency: Option<Duration>,
@@ -67,15 +67,15 @@ impl Probe {
     }
 }
 
-/// This pool's side of all probes.
+/// Builds and checks this pool's probes, for all links.
 #[derive(Default)]
 pub(crate) struct Prober {
     pool: OnceLock<Weak<Pool>>,
-    state: Mutex<Own>,
+    state: Mutex<ProberState>,
 }
 
 #[derive(Default)]
-struct Own {
+struct ProberState {
     slowness: Lingering,
     refused_at: Option<Instant>,
     peers: Vec<PoolId>,
@@ -87,7 +87,7 @@ impl Prober {
         _ = self.pool.set(Arc::downgrade(pool));
     }
 
-    fn own(&self) -> MutexGuard<'_, Own> {
+    fn state(&self) -> MutexGuard<'_, ProberState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -96,20 +96,20 @@ impl Prober {
     }
 
     pub(super) fn set_peers(&self, peers: Vec<PoolId>) {
-        self.own().peers = peers;
+        self.state().peers = peers;
     }
 
     pub(crate) fn slowness(&self) -> Slowness {
-        self.own().slowness.get(Instant::now())
+        self.state().slowness.get(Instant::now())
     }
 
     pub(crate) fn observe(&self, slowness: Slowness) {
-        self.own().slowness.observe(slowness, Instant::now());
+        self.state().slowness.observe(slowness, Instant::now());
     }
 
     /// Whether a peer has recently refused this pool as a duplicate.
     pub(crate) fn is_duplicate(&self) -> bool {
-        self.own().refused_at.is_some_and(|at| at.elapsed() < DUPLICATE_LIFETIME)
+        self.state().refused_at.is_some_and(|at| at.elapsed() < DUPLICATE_LIFETIME)
     }
 
     /// The message for `peer`.
@@ -143,18 +143,18 @@ impl Prober {
         Ok(())
     }
 
-    /// Takes note of a response. Only a response may replace a peer's stamp, because only then has the
-    /// peer checked the previous one.
+    /// Records a response. Only a response may replace a peer's stamp, because only then has the
+    /// peer checked the previous stamp.
     pub(super) fn note_response(&self, response: &Probe) {
         let was_duplicate = self.is_duplicate();
-        let own = &mut *self.own();
+        let state = &mut *self.state();
         if response.is_duplicate {
-            own.refused_at = Some(Instant::now());
+            state.refused_at = Some(Instant::now());
             if !was_duplicate {
                 tracing::error!("another running pool has this pool's id; stop the copy, and wipe its disks");
             }
         } else if let Some(pool) = self.pool() {
-            pool.note_stamp(response.pool(), response.stamp(), &own.peers);
+            pool.note_stamp(response.pool(), response.stamp(), &state.peers);
         }
     }
 }
@@ -193,7 +193,7 @@ impl PeerHealth {
         self.last.filter(|_| self.has_responded_within(TIMEOUT)).map(|(probe, _)| probe)
     }
 
-    /// The shortest of the last few, so that one late response does not count.
+    /// The shortest recent round trip, so that one late response does not count.
     pub(crate) fn round_trip(&self) -> Option<Duration> {
         self.round_trips
             .iter()

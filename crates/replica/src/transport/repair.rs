@@ -30,7 +30,8 @@ use super::directory::Directory;
 use super::link::Link;
 use crate::model::settings::COMMIT_DELAY;
 
-/// How long a member may take to return a block. This matters only if no other one has it.
+/// How long a member may take to return a block. This matters only if no other member has the
+/// block.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Runs `read`, and retries it after each repaired block. Fails if a block cannot be repaired.
@@ -56,18 +57,18 @@ where
     }
 }
 
-/// Reads blocks of which some may be damaged here. An error when one of them is damaged everywhere.
+/// Reads blocks, repairing the damaged ones. Fails if a block is damaged on every replica.
 pub(crate) async fn read_blocks(
     store: &Replica,
     directory: &Directory,
     lba: Lba,
     count: BlockCount,
 ) -> Result<BlockData, PoolError> {
-    // Always all at once: a write that comes between must be seen as a whole, or not at all.
+    // Always read the whole range, so that a concurrent write is seen entirely or not at all.
     let read = || with_repair(store, directory, || store.read(lba, count));
     match read().await {
         Err(PoolError::Io { .. }) => {
-            // The device does not say which of them it cannot read.
+            // A device error does not identify the unreadable block.
             for lba in (lba.0..lba.0 + count.0).map(Lba) {
                 if store.read(lba, BlockCount(1)).await.is_err() {
                     repair(store, directory, lba, store.checksum(lba).await?).await?;
@@ -84,11 +85,11 @@ pub(crate) async fn read_blocks(
 pub(crate) async fn repair(store: &Replica, directory: &Directory, lba: Lba, crc: u32) -> Result<bool, PoolError> {
     let (volume, mut others) = (store.volume(), directory.data_members());
     for attempt in 0..2 {
-        // The others may not have stored or applied what was written a moment ago.
+        // The other members may not have stored or applied a recent write yet.
         tokio::time::sleep(attempt * 2 * COMMIT_DELAY).await;
         let mut is_repaired = true;
         for version in store.damaged_versions(lba, crc).await? {
-            let Some((payload, from)) = from_others(store, &mut others, &version).await else {
+            let Some((payload, from)) = fetch_from_any(store, &mut others, &version).await else {
                 is_repaired = false;
                 continue;
             };
@@ -107,15 +108,20 @@ pub(crate) async fn repair(store: &Replica, directory: &Directory, lba: Lba, crc
     Ok(false)
 }
 
-/// The first intact copy that arrives, and who had it. Members that time out are removed from `others`.
-async fn from_others(store: &Replica, others: &mut Vec<Arc<Link>>, version: &BlockVersion) -> Option<(Bytes, String)> {
-    let ask = |link: Arc<Link>| async move {
+/// The first intact copy that arrives, and its sender's address. Members that time out are removed
+/// from `others`.
+async fn fetch_from_any(
+    store: &Replica,
+    others: &mut Vec<Arc<Link>>,
+    version: &BlockVersion,
+) -> Option<(Bytes, String)> {
+    let fetch_from = |link: Arc<Link>| async move {
         // A member that ignores its probes would cost every read of a lost block the whole timeout.
         let timeout = if link.health().is_silent() { FETCH_TIMEOUT / 16 } else { FETCH_TIMEOUT };
         (tokio::time::timeout(timeout, fetch(store, &link, version)).await, link)
     };
-    let mut asked: FuturesUnordered<_> = others.iter().cloned().map(ask).collect();
-    while let Some((response, link)) = asked.next().await {
+    let mut fetches: FuturesUnordered<_> = others.iter().cloned().map(fetch_from).collect();
+    while let Some((response, link)) = fetches.next().await {
         match response {
             Ok(Some(payload)) => return Some((payload, link.endpoint().to_string())),
             Ok(None) => {}
@@ -153,7 +159,7 @@ async fn fetch_from_older(store: &Replica, channel: Channel, version: &BlockVers
     }
     let after = position().await?;
     let applied = before?.checkpointed..=after.last.max(after.newest);
-    // This replica has applied more by now.
+    // Let this replica apply more entries before the comparison.
     tokio::time::sleep(COMMIT_DELAY).await;
     let now = store.damaged_versions(lba, crc32fast::hash(&payload)).await.ok()?;
     let start = *applied.start()..=*applied.start();

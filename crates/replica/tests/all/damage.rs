@@ -1,4 +1,5 @@
-//! Blocks that are damaged on a device: the initiator gets good ones, and so does the device.
+//! Read repair: reads of corrupt blocks return good data, and the blocks are rewritten on the
+//! device.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -19,17 +20,18 @@ use crate::support::{Client, Group, block};
 const POOL: u64 = 256 << 20;
 const BLOCKS: u64 = 64;
 
-/// Where on a device each of the blocks lies, found by their contents. A follower may be a moment late.
-async fn places(device: &Path) -> Vec<u64> {
+/// The device offset of each test block, found by its contents. Waits for a follower that has not
+/// stored the blocks yet.
+async fn offsets(device: &Path) -> Vec<u64> {
     let blocks: Vec<Bytes> = (0..BLOCKS).map(|lba| block(lba, 1)).collect();
-    places_of(device, &blocks).await
+    offsets_of(device, &blocks).await
 }
 
-async fn places_of(device: &Path, blocks: &[Bytes]) -> Vec<u64> {
+async fn offsets_of(device: &Path, blocks: &[Bytes]) -> Vec<u64> {
     for _ in 0..200 {
-        let places = find(device, blocks);
-        if places.iter().all(|place| *place > 0) {
-            return places;
+        let offsets = find(device, blocks);
+        if offsets.iter().all(|offset| *offset > 0) {
+            return offsets;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -39,22 +41,22 @@ async fn places_of(device: &Path, blocks: &[Bytes]) -> Vec<u64> {
 fn find(device: &Path, blocks: &[Bytes]) -> Vec<u64> {
     let file = File::open(device).unwrap();
     let by_start: HashMap<&[u8], usize> = blocks.iter().enumerate().map(|(lba, block)| (&block[..8], lba)).collect();
-    let mut places = vec![0; blocks.len()];
+    let mut offsets = vec![0; blocks.len()];
     let mut piece = vec![0; 1 << 20];
     for at in (0..file.metadata().unwrap().len()).step_by(piece.len()) {
         file.read_exact_at(&mut piece, at).unwrap();
         for (n, found) in piece.chunks_exact(BLOCK_SIZE).enumerate() {
             if let Some(lba) = by_start.get(&found[..8]).filter(|lba| blocks[**lba] == found) {
-                places[*lba] = at + (n * BLOCK_SIZE) as u64;
+                offsets[*lba] = at + (n * BLOCK_SIZE) as u64;
             }
         }
     }
-    places
+    offsets
 }
 
-fn damage(device: &Path, place: u64) {
+fn damage(device: &Path, offset: u64) {
     let file = File::options().read(true).write(true).open(device).unwrap();
-    flip(&file, place + 77, 4);
+    flip(&file, offset + 77, 4);
     file.sync_all().unwrap();
 }
 
@@ -74,7 +76,8 @@ async fn restart(group: &mut Group) {
     group.set_peers().await;
 }
 
-/// A scrub goes by the map and the log of the moment: what a follower has not applied yet is not where it will be.
+/// Runs a scrub to completion. It waits until the log is applied, because a scrub sees only the
+/// current map and log.
 async fn scrub(pool: &Pool) -> ScrubResult {
     let replica = pool.replica(pool.replicas()[0]).unwrap();
     while replica.applied() != replica.log_state().last {
@@ -88,19 +91,21 @@ async fn scrub(pool: &Pool) -> ScrubResult {
     pool.scrub_status().last.unwrap()
 }
 
-/// An error of its storage ends a member, and it is started again at once: what shows is another leader. A busy machine may see that too, but not
-/// each time.
-async fn leader_stays(round: impl AsyncFn() -> bool) {
+/// Runs `round` until it reports an unchanged leader. A storage error restarts a member
+/// immediately, so its only symptom is a leader change. A busy machine can cause one too, but not
+/// in every round.
+async fn assert_leader_survives(round: impl AsyncFn() -> bool) {
     for _ in 0..3 {
         if round().await {
             return;
         }
     }
-    panic!("the leader stops over that");
+    panic!("the leader changed in every round");
 }
 
-/// A group with its blocks written and nothing remembered: leaders know what was written a moment ago, new processes have to read it.
-async fn written(spares: usize) -> (Group, usize, Client, Vec<Vec<u64>>) {
+/// A group with the test blocks written, restarted so that reads come from the devices and not from
+/// the leader's cache. Also returns the leader, a client and the blocks' offsets on each device.
+async fn group_with_data(spares: usize) -> (Group, usize, Client, Vec<Vec<u64>>) {
     let mut group = Group::with_spares(3, spares, POOL).await;
     let (_, mut client) = group.open(TargetId::random(), true).await;
     for lba in 0..BLOCKS {
@@ -108,48 +113,48 @@ async fn written(spares: usize) -> (Group, usize, Client, Vec<Vec<u64>>) {
     }
     restart(&mut group).await;
     let (leader, client) = group.open(TargetId::random(), true).await;
-    let mut where_on = Vec::new();
+    let mut device_offsets = Vec::new();
     for node in &group.nodes[..3] {
-        where_on.push(places(&node.device).await);
+        device_offsets.push(offsets(&node.device).await);
     }
-    (group, leader, client, where_on)
+    (group, leader, client, device_offsets)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_is_filled_by_a_leader_whose_blocks_are_damaged() {
-    leader_stays(fill_from_damaged_blocks).await;
+async fn a_leader_with_damaged_blocks_populates_a_new_replica() {
+    assert_leader_survives(fill_from_damaged_blocks).await;
 }
 
 async fn fill_from_damaged_blocks() -> bool {
-    let (group, leader, client, where_on) = written(1).await;
+    let (group, leader, client, device_offsets) = group_with_data(1).await;
     for lba in [0, 1, 30, BLOCKS - 1] {
-        damage(&group.nodes[leader].device, where_on[leader][lba as usize]);
+        damage(&group.nodes[leader].device, device_offsets[leader][lba as usize]);
     }
     group.add(3, 4).await;
-    group.voters(&[1, 2, 3, 4]).await;
-    places(&group.nodes[3].device).await;
-    let stays = group.leader().await.0 == leader;
+    group.set_voters(&[1, 2, 3, 4]).await;
+    offsets(&group.nodes[3].device).await;
+    let is_same_leader = group.leader().await.0 == leader;
     drop(client);
     group.stop().await;
-    stays
+    is_same_leader
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_rebuild_takes_the_last_good_copy_before_emptying_its_receiver() {
-    let (mut group, leader, mut client, where_on) = written(0).await;
-    let [away, gone] = [1, 2].map(|n| (leader + n) % 3);
+    let (mut group, leader, mut client, device_offsets) = group_with_data(0).await;
+    let [lagging, stopped] = [1, 2].map(|n| (leader + n) % 3);
     let snapshot = group.take_snapshot("before").await;
-    group.nodes[away].stop().await;
+    group.nodes[lagging].stop().await;
     // The rollback, once it has left the log, makes the rebuild a full one.
     group.change_snapshot(Action::Rollback, snapshot, "").await.unwrap();
     fill(&mut client, ballast_replica::raft::settings::KEEP_ENTRIES + 2000).await;
     purge(&group, leader).await;
     drop(client);
-    for n in [gone, leader] {
+    for n in [stopped, leader] {
         group.nodes[n].stop().await;
     }
-    damage(&group.nodes[leader].device, where_on[leader][30]);
-    for n in [leader, away] {
+    damage(&group.nodes[leader].device, device_offsets[leader][30]);
+    for n in [leader, lagging] {
         group.nodes[n].start().await;
     }
     group.set_peers().await;
@@ -157,18 +162,19 @@ async fn a_full_rebuild_takes_the_last_good_copy_before_emptying_its_receiver() 
     group.stop().await;
 }
 
-/// What nobody misses any more must not stop the member that has it, nor keep the one that was away from coming back.
+/// Damage to an overwritten block must neither stop the member that holds it nor keep an offline
+/// follower from catching up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_overwritten_block_that_is_damaged_in_every_log_stops_nobody() {
-    leader_stays(catch_up_past_a_damaged_entry).await;
+async fn a_follower_catches_up_past_an_overwritten_block_that_is_damaged_in_every_log() {
+    assert_leader_survives(catch_up_past_a_damaged_entry).await;
 }
 
 async fn catch_up_past_a_damaged_entry() -> bool {
     let mut group = Group::new(3).await;
     let (leader, mut client) = group.open(TargetId::random(), true).await;
     client.write(1, block(1, 1)).await.unwrap();
-    let [away, other] = [1, 2].map(|n| (leader + n) % 3);
-    group.nodes[away].stop().await;
+    let [lagging, other] = [1, 2].map(|n| (leader + n) % 3);
+    group.nodes[lagging].stop().await;
     client.write(7, block(7, 1)).await.unwrap();
     client.write(7, block(7, 2)).await.unwrap();
     // Few enough that both logs keep the overwritten block.
@@ -177,21 +183,21 @@ async fn catch_up_past_a_damaged_entry() -> bool {
     let purged = |group: &Group, n: usize| replica(group, n).log_state().purged.map_or(0, |mark| mark.index);
     for n in [leader, other] {
         replica(&group, n).checkpoint().await.unwrap();
-        damage(&group.nodes[n].device, places_of(&group.nodes[n].device, &[block(7, 1)]).await[0]);
+        damage(&group.nodes[n].device, offsets_of(&group.nodes[n].device, &[block(7, 1)]).await[0]);
         assert!(purged(&group, n) < 3);
     }
 
     let term = group.leader().await.1.term;
-    group.nodes[away].start().await;
+    group.nodes[lagging].start().await;
     group.set_peers().await;
     let goal = replica(&group, leader).applied().unwrap().index;
     for _ in 0..600 {
-        if replica(&group, away).applied().is_some_and(|mark| mark.index >= goal) {
+        if replica(&group, lagging).applied().is_some_and(|mark| mark.index >= goal) {
             break;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    assert!(replica(&group, away).applied().is_some_and(|mark| mark.index >= goal));
+    assert!(replica(&group, lagging).applied().is_some_and(|mark| mark.index >= goal));
     let (leads, status) = group.leader().await;
     assert_eq!(client.read(7, 1).await.unwrap(), block(7, 2));
     drop(client);
@@ -200,55 +206,55 @@ async fn catch_up_past_a_damaged_entry() -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_blocks_of_the_leader_come_from_the_others_and_are_mended() {
-    let (group, leader, mut client, where_on) = written(0).await;
+async fn a_read_repairs_the_leaders_damaged_blocks_from_followers() {
+    let (group, leader, mut client, device_offsets) = group_with_data(0).await;
     let others: Vec<usize> = (0..3).filter(|n| *n != leader).collect();
-    let hurt = |pool: usize, lba: u64| damage(&group.nodes[pool].device, where_on[pool][lba as usize]);
-    // One in three here, and some of those also on one of the others.
+    let corrupt = |pool: usize, lba: u64| damage(&group.nodes[pool].device, device_offsets[pool][lba as usize]);
+    // Corrupt every third block on the leader, and some of those on one follower too.
     let damaged: Vec<u64> = (0..BLOCKS).filter(|lba| lba % 3 == 0).collect();
     for lba in &damaged {
-        hurt(leader, *lba);
+        corrupt(leader, *lba);
         if lba % 2 == 0 {
-            hurt(others[(lba / 6 % 2) as usize], *lba);
+            corrupt(others[(lba / 6 % 2) as usize], *lba);
         }
     }
     let all: Vec<u8> = (0..BLOCKS).flat_map(|lba| block(lba, 1)).collect();
-    assert!(client.read(0, BLOCKS as u32).await.unwrap() == all, "not what was written");
-    let mended = group.nodes[leader].pool.as_ref().unwrap().stats().mended_blocks;
-    assert_eq!(mended, damaged.len() as u64);
-    assert_eq!(places(&group.nodes[leader].device).await, where_on[leader], "good again, and where they were");
+    assert!(client.read(0, BLOCKS as u32).await.unwrap() == all, "the data differs from what was written");
+    let repaired = group.nodes[leader].pool.as_ref().unwrap().stats().mended_blocks;
+    assert_eq!(repaired, damaged.len() as u64);
+    assert_eq!(offsets(&group.nodes[leader].device).await, device_offsets[leader], "the blocks are repaired in place");
 
-    // Nobody has it any more: an error, and no wrong data.
-    (0..3).for_each(|pool| hurt(pool, 1));
+    // Without a good copy, the read fails instead of returning wrong data.
+    (0..3).for_each(|pool| corrupt(pool, 1));
     assert_eq!(client.read(1, 1).await.unwrap_err(), Some(Code::Corrupt));
-    // What is written over it is good.
+    // Overwriting the lost block makes it readable again.
     client.write(1, block(1, 2)).await.unwrap();
     assert_eq!(client.read(1, 1).await.unwrap(), block(1, 2));
     group.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_scrub_has_damaged_blocks_of_every_replica_mended() {
-    let (group, _leader, client, where_on) = written(0).await;
-    // Each block is damaged on one of the three at most.
+async fn a_scrub_repairs_damaged_blocks_on_every_replica() {
+    let (group, _leader, client, device_offsets) = group_with_data(0).await;
+    // Each block is damaged on at most one replica.
     for lba in 0..BLOCKS - 1 {
         let pool = (lba % 3) as usize;
-        damage(&group.nodes[pool].device, where_on[pool][lba as usize]);
+        damage(&group.nodes[pool].device, device_offsets[pool][lba as usize]);
     }
-    for (node, good) in group.nodes.iter().zip(&where_on) {
+    for (node, good) in group.nodes.iter().zip(&device_offsets) {
         let pool = node.pool.as_ref().unwrap();
         let last = scrub(pool).await;
         assert_eq!((last.checked, last.damaged, last.unrepaired), (BLOCKS, 21, 0));
-        assert_eq!(places(&node.device).await, *good, "good again, and where they were");
+        assert_eq!(offsets(&node.device).await, *good, "the blocks are repaired in place");
     }
     drop(client);
     group.stop().await;
 }
 
-/// Single bits, one after the other, on any replica: of blocks that the volume shows, that only a snapshot shows, and that only the
-/// log still has. `FLIPS=n` does more of them.
+/// Flips single bits on random replicas, in blocks of the live volume, of a snapshot only, and of
+/// the log only. `FLIPS=n` sets the number of flips.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_flipped_bit_is_found_and_put_right_and_none_is_ever_read() {
+async fn every_flipped_bit_is_repaired_and_never_returned() {
     let flips: u64 = std::env::var("FLIPS").ok().and_then(|value| value.parse().ok()).unwrap_or(2_000);
     let mut group = Group::with_spares(3, 0, POOL).await;
     let (_, mut client) = group.open(TargetId::random(), true).await;
@@ -270,36 +276,39 @@ async fn every_flipped_bit_is_found_and_put_right_and_none_is_ever_read() {
     let mut devices = Vec::new();
     for node in &group.nodes {
         let file = File::options().read(true).write(true).open(&node.device).unwrap();
-        devices.push((file, places_of(&node.device, &blocks).await));
+        devices.push((file, offsets_of(&node.device, &blocks).await));
     }
     let pools: Vec<Pool> = group.nodes.iter().map(|node| node.pool.clone().unwrap()).collect();
-    let mended = || pools.iter().map(|pool| pool.stats().mended_blocks).sum::<u64>();
+    let repaired = || pools.iter().map(|pool| pool.stats().mended_blocks).sum::<u64>();
     let mut random = Rng::new(1);
     let (mut done, mut by_reads) = (0, 0);
     while done < flips {
-        // Each block on one of the three at most: any two may have it at the same time, and then it is lost.
+        // Each block is damaged on only one replica, so that good copies remain.
         for at in 0..blocks.len() {
-            let (file, places) = &devices[random.index(3)];
-            flip(file, places[at] + random.below(BLOCK_SIZE as u64), random.below(8) as u32);
+            let (file, offsets) = &devices[random.index(3)];
+            flip(file, offsets[at] + random.below(BLOCK_SIZE as u64), random.below(8) as u32);
         }
-        assert!(client.read(0, BLOCKS as u32).await.unwrap() == all, "after {done} flips: not what was written");
-        by_reads += mended() - done;
+        assert!(
+            client.read(0, BLOCKS as u32).await.unwrap() == all,
+            "after {done} flips: the data differs from what was written"
+        );
+        by_reads += repaired() - done;
         let mut unrepaired = 0;
         for pool in &pools {
             unrepaired += scrub(pool).await.unrepaired;
         }
         done += blocks.len() as u64;
-        assert_eq!((mended(), unrepaired), (done, 0));
-        for (file, places) in &devices {
+        assert_eq!((repaired(), unrepaired), (done, 0));
+        for (file, offsets) in &devices {
             let mut found = vec![0; BLOCK_SIZE];
-            for (block, place) in blocks.iter().zip(places) {
-                file.read_exact_at(&mut found, *place).unwrap();
-                assert!(found == **block, "after {done} flips: a block was not put right");
+            for (block, offset) in blocks.iter().zip(offsets) {
+                file.read_exact_at(&mut found, *offset).unwrap();
+                assert!(found == **block, "after {done} flips: a block was not repaired");
             }
         }
     }
     println!(
-        "{done} bits flipped, all put right: {by_reads} when the volume was read, the others by scrubs; leader: pool {leader}"
+        "{done} bits flipped, all repaired: {by_reads} when the volume was read, the others by scrubs; leader: pool {leader}"
     );
     assert!(by_reads > done / 10);
     drop((client, pools));
@@ -314,7 +323,8 @@ async fn with_damaged_map(replicas: usize) -> (Group, usize, Client) {
         client.write(lba, block(lba, 1)).await.unwrap();
     }
     for node in &group.nodes {
-        // Until it has all of it in its map: what is applied after the restart would bring the leaf into memory.
+        // Wait until the map has every write. Applying one after the restart would load the leaf
+        // into memory.
         let replica = node.pool.as_ref().unwrap().replica(group.volume).unwrap();
         while replica.read(Lba(512), BlockCount(1)).await.unwrap().payload != block(512, 1) {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -333,12 +343,12 @@ async fn with_damaged_map(replicas: usize) -> (Group, usize, Client) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_map_is_damaged_leaves_the_volume_to_the_others() {
-    // On a busy machine another one may lead by the time of the read.
+async fn a_leader_with_a_damaged_map_steps_down() {
+    // On a busy machine, the leader may change before the read.
     for _ in 0..3 {
         let (group, leader, mut client) = with_damaged_map(3).await;
         let _ = client.read(7, 1).await;
-        // Longer than it takes until one that has stopped is started again.
+        // Longer than the restart delay of a stopped member.
         tokio::time::sleep(Duration::from_secs(4)).await;
         let has_failed = group.status(leader).await.is_some_and(|status| status.role == "failed");
         if has_failed {
@@ -352,11 +362,11 @@ async fn a_leader_whose_map_is_damaged_leaves_the_volume_to_the_others() {
             return;
         }
     }
-    panic!("it goes on");
+    panic!("the leader with the damaged map never stepped down");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_only_replica_serves_what_is_not_damaged_of_its_map() {
+async fn a_sole_replica_serves_the_intact_part_of_a_damaged_map() {
     let (group, _, mut client) = with_damaged_map(1).await;
     assert_eq!(client.read(7, 1).await, Err(Some(Code::Corrupt)));
     assert_eq!(client.read(512, 1).await.unwrap(), block(512, 1));

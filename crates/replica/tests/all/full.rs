@@ -1,4 +1,4 @@
-//! Pools that run out of room: writes are refused, nothing else is, and no group stands still.
+//! Pools without free space refuse writes, serve all other requests, and stall no group.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::mpsc;
@@ -14,8 +14,8 @@ use bytes::Bytes;
 use crate::support::load::{fill, purge};
 use crate::support::{Client, Group, VOLUME_BLOCKS, block};
 
-/// Writes until that works again; until then there is no space.
-async fn write_again(client: &mut Client, lba: u64) {
+/// Retries a write until it succeeds. Every failure must be `NoSpace`.
+async fn write_until_accepted(client: &mut Client, lba: u64) {
     for _ in 0..1200 {
         match client.write(lba, block(lba, 2)).await {
             Ok(()) => return,
@@ -23,68 +23,70 @@ async fn write_again(client: &mut Client, lba: u64) {
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    panic!("there is no space again");
+    panic!("the space was never freed");
 }
 
-/// More is under way than the pools have room for: each write is answered or refused, and no member stops.
+/// The writes in flight exceed the free space. Each is acknowledged or refused, and no member
+/// stops.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn full_pools_refuse_writes_and_the_group_lives_on() {
+async fn full_pools_refuse_writes_and_the_group_stays_available() {
     const RUN: u64 = 256;
     let mut group = Group::with_pools(3, 200 << 20).await;
     let data = |at: u64| Bytes::from((0..RUN).flat_map(|n| block(at + n, 1)).collect::<Vec<u8>>());
-    let mut unanswered: BTreeSet<u64> = (0..VOLUME_BLOCKS).step_by(RUN as usize).collect();
-    let (mut kept, mut refused) = (Vec::new(), 0);
+    let mut outstanding: BTreeSet<u64> = (0..VOLUME_BLOCKS).step_by(RUN as usize).collect();
+    let (mut acknowledged, mut refused) = (Vec::new(), 0);
     let (mut leader, mut client) = group.open(TargetId::random(), true).await;
-    while !unanswered.is_empty() {
-        let sent = unanswered.iter().map(|at| (client.send(client.write_op(*at, data(*at))), *at));
+    while !outstanding.is_empty() {
+        let sent = outstanding.iter().map(|at| (client.send(client.write_op(*at, data(*at))), *at));
         let mut sent: HashMap<u64, u64> = sent.collect();
         while !sent.is_empty() {
-            let wait = tokio::time::timeout(Duration::from_secs(60), client.answer());
-            // A busy machine may see the leader change.
-            let Ok((id, result)) = wait.await.expect("every write is answered") else { break };
+            let wait = tokio::time::timeout(Duration::from_secs(60), client.receive());
+            // The leader may change on a busy machine.
+            let Ok((id, result)) = wait.await.expect("every write gets a response") else { break };
             let at = sent.remove(&id).unwrap();
             match result {
-                Ok(_) => kept.push(at),
+                Ok(_) => acknowledged.push(at),
                 Err(Code::NoSpace) => refused += 1,
                 Err(Code::NotLeader | Code::Unavailable) => continue,
                 Err(other) => panic!("{other:?}"),
             }
-            unanswered.remove(&at);
+            outstanding.remove(&at);
         }
-        if !unanswered.is_empty() {
+        if !outstanding.is_empty() {
             (leader, client) = group.open(TargetId::random(), true).await;
         }
     }
-    assert!(kept.len() > 10 && refused > 10, "{} kept, {refused} refused", kept.len());
-    for at in kept.iter().copied() {
+    assert!(acknowledged.len() > 10 && refused > 10, "{} acknowledged, {refused} refused", acknowledged.len());
+    for at in acknowledged.iter().copied() {
         assert!(client.read(at, RUN as u32).await.unwrap() == data(at), "blocks from {at}");
     }
-    // A full group finds a new leader, which has to learn what the others hold, and serves reads.
+    // A full group elects a new leader, which must find the end of the followers' logs, and serves
+    // reads.
     group.nodes[leader].stop().await;
     let (_, mut other) = group.open(TargetId::random(), true).await;
-    let at = kept[kept.len() - 1];
+    let at = acknowledged[acknowledged.len() - 1];
     assert!(other.read(at, RUN as u32).await.unwrap() == data(at), "after a change of leader");
     group.nodes[leader].start().await;
     group.set_peers().await;
     (leader, client) = group.open(TargetId::random(), true).await;
-    // Trimming needs no room and makes some, once the log does not need it any more.
+    // A trim needs no space, and frees space once the log has released the blocks.
     client.unmap(0, VOLUME_BLOCKS).await.unwrap();
     for node in &group.nodes {
         let replica = node.pool.as_ref().unwrap().replica(group.volume).unwrap();
         replica.checkpoint().await.unwrap();
     }
-    write_when_there_is_room(&mut client, 7).await;
+    write_when_space_is_free(&mut client, 7).await;
     assert_eq!(client.read(7, 1).await.unwrap(), block(7, 2));
-    // All three have stayed in the group: any two of them go on.
+    // All three are still members, so any two form a quorum.
     group.nodes[leader].stop().await;
     let (_, mut client) = group.open(TargetId::random(), true).await;
     assert_eq!(client.read(7, 1).await.unwrap(), block(7, 2));
-    // The log of this one may still have what was trimmed.
-    write_when_there_is_room(&mut client, 8).await;
+    // The new leader's log may still hold the trimmed blocks.
+    write_when_space_is_free(&mut client, 8).await;
     group.stop().await;
 }
 
-async fn write_when_there_is_room(client: &mut Client, lba: u64) {
+async fn write_when_space_is_free(client: &mut Client, lba: u64) {
     let mut written = Err(None);
     for _ in 0..200 {
         written = client.write(lba, block(lba, 2)).await;
@@ -96,10 +98,10 @@ async fn write_when_there_is_room(client: &mut Client, lba: u64) {
     written.unwrap();
 }
 
-/// With a write here and there between them, snapshots need metadata for what changed and not for the volume: that would have filled these
-/// pools several times over.
+/// With scattered writes between them, snapshots need metadata only for the changes. A copy of the
+/// map for each snapshot would fill these pools several times over.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_snapshots_of_a_volume_with_writes_all_over_fit() {
+async fn many_snapshots_with_scattered_writes_fit_in_the_metadata_space() {
     const LEAF: u64 = 512;
     const SNAPSHOTS: u64 = 40;
     let group = Group::with_pools(3, 2 << 30).await;
@@ -113,7 +115,7 @@ async fn many_snapshots_of_a_volume_with_writes_all_over_fit() {
         for leaf in 0..VOLUME_BLOCKS / LEAF {
             let lba = leaf * LEAF + nth;
             let written = client.write(lba, block(lba, 1)).await;
-            written.unwrap_or_else(|refused| panic!("{refused:?} behind {nth} snapshots"));
+            written.unwrap_or_else(|refused| panic!("{refused:?} after {nth} snapshots"));
         }
     }
     for node in &group.nodes {
@@ -128,10 +130,10 @@ async fn many_snapshots_of_a_volume_with_writes_all_over_fit() {
     group.stop().await;
 }
 
-/// What is in the leader's log by the time that room for metadata runs short finds room on the others: otherwise nothing behind it would get
-/// there, and that is what makes room.
+/// Entries that are in the leader's log when metadata space runs short must still fit on the
+/// followers. Otherwise they would block the later entries that free space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pools_that_are_short_of_metadata_refuse_writes_and_the_group_lives_on() {
+async fn pools_without_metadata_space_refuse_writes_and_the_group_stays_available() {
     let mut group = Group::with_pools(3, 300 << 20).await;
     let (leader, mut client) = group.open(TargetId::random(), true).await;
     let mut others = Vec::new();
@@ -157,14 +159,15 @@ async fn pools_that_are_short_of_metadata_refuse_writes_and_the_group_lives_on()
     for (pool, other) in others {
         _ = pool.delete_replica(other).await;
     }
-    write_again(&mut client, 7).await;
+    write_until_accepted(&mut client, 7).await;
     assert_eq!(client.read(7, 1).await.unwrap(), block(7, 2));
     group.stop().await;
 }
 
-/// What is overwritten stays for a while, for replicas that were away. In a small pool that must not take the room from all volumes.
+/// The log retains overwritten blocks for replicas that were offline. In a small pool, that must
+/// not use up the space of all volumes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn logs_hold_little_of_a_small_pool() {
+async fn logs_stay_within_their_share_of_a_small_pool() {
     let group = Group::with_pools(3, 800 << 20).await;
     let (_, mut client) = group.open(TargetId::random(), true).await;
     for version in 0..120 {
@@ -186,8 +189,8 @@ async fn logs_hold_little_of_a_small_pool() {
     group.stop().await;
 }
 
-/// Fills a pool with a volume of its own until it takes no new writes.
-async fn fill_alone(pool: &Pool) -> VolumeId {
+/// Fills a pool with an unreplicated volume until it refuses new writes.
+async fn fill_pool(pool: &Pool) -> VolumeId {
     let volume = VolumeId::random();
     let replica = pool.create_replica(volume, ReplicaConfig { blocks: BlockCount(1 << 20), user: Bytes::new() }).await;
     let replica = replica.unwrap();
@@ -207,14 +210,14 @@ async fn fill_alone(pool: &Pool) -> VolumeId {
     volume
 }
 
-/// The leader has room. Going on would fill the other pool to its last block.
+/// The leader has free space, but further writes would fill the follower's pool to its last block.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_volume_takes_no_writes_while_the_pool_of_one_replica_takes_none() {
+async fn a_volume_refuses_new_writes_while_a_followers_pool_is_full() {
     let group = Group::with_pools(3, 300 << 20).await;
     let (leader, mut client) = group.open(TargetId::random(), true).await;
     client.write(1, block(1, 1)).await.unwrap();
     let pool = group.nodes[(leader + 1) % 3].pool.clone().unwrap();
-    let other = fill_alone(&pool).await;
+    let other = fill_pool(&pool).await;
     let mut refused = Ok(());
     for lba in 100..1300 {
         refused = client.write(lba, block(lba, 1)).await;
@@ -228,14 +231,15 @@ async fn a_volume_takes_no_writes_while_the_pool_of_one_replica_takes_none() {
     client.write(1, block(1, 2)).await.expect("an overwrite needs no space");
     client.unmap(1, 1).await.unwrap();
     pool.delete_replica(other).await.unwrap();
-    write_again(&mut client, 3).await;
+    write_until_accepted(&mut client, 3).await;
     drop(pool);
     group.stop().await;
 }
 
-/// A replica is filled beside what it had before. Half of an image would take the room from the other volumes of the pool, again and again.
+/// A rebuild that cannot finish would take the free space of the pool's other volumes on every
+/// attempt.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_image_comes_only_where_there_is_room_for_it() {
+async fn a_rebuild_allocates_nothing_until_the_receiver_has_space() {
     let group = Group::with_spares(3, 1, 600 << 20).await;
     let (_, mut client) = group.open(TargetId::random(), true).await;
     for at in (0..40_960).step_by(256) {
@@ -246,7 +250,7 @@ async fn an_image_comes_only_where_there_is_room_for_it() {
         purge(&group, n).await;
     }
     let pool = group.nodes[3].pool.clone().unwrap();
-    let other = fill_alone(&pool).await;
+    let other = fill_pool(&pool).await;
     group.add(3, 4).await;
     let before = pool.stats().allocated_bytes;
     for _ in 0..30 {
@@ -254,7 +258,7 @@ async fn an_image_comes_only_where_there_is_room_for_it() {
         assert!(pool.stats().allocated_bytes <= before);
     }
     pool.delete_replica(other).await.unwrap();
-    group.voters(&[1, 2, 3, 4]).await;
+    group.set_voters(&[1, 2, 3, 4]).await;
     let replica = pool.replica(group.volume).unwrap();
     assert_eq!(replica.read(Lba(9), BlockCount(1)).await.unwrap().payload, vec![1; BLOCK_SIZE]);
     drop((replica, pool));

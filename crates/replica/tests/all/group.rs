@@ -1,4 +1,5 @@
-//! A volume's group over real pools and real connections: what was answered is there, whoever stops.
+//! A volume's group on real pools and connections: acknowledged writes survive the stop of any
+//! member.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use crate::support::load::{FILL_AT, FILL_SPAN, fill};
 use crate::support::{Client, Group, block};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_written_is_read_back() {
+async fn reads_and_extents_reflect_writes_and_trims() {
     let group = Group::new(3).await;
     let (_, mut client) = group.open(TargetId::random(), true).await;
     assert!(client.read(7, 1).await.unwrap().iter().all(|b| *b == 0), "unwritten blocks are zeroes");
@@ -36,7 +37,7 @@ async fn what_was_written_is_read_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn answered_writes_survive_every_single_stop() {
+async fn acknowledged_writes_survive_the_stop_of_any_one_pool() {
     let mut group = Group::new(3).await;
     let target = TargetId::random();
     let mut version = 0;
@@ -58,7 +59,7 @@ async fn answered_writes_survive_every_single_stop() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn everything_stops_and_starts() {
+async fn acknowledged_writes_survive_a_restart_of_all_pools() {
     let mut group = Group::new(3).await;
     let (_, mut client) = group.open(TargetId::random(), true).await;
     for lba in 0..200 {
@@ -87,7 +88,7 @@ async fn a_target_that_lost_the_volume_neither_reads_nor_writes() {
     let (_, mut new) = group.open(b, true).await;
     assert_eq!(old.write(1, block(1, 2)).await, Err(Some(Code::Fenced)));
     assert_eq!(old.read(1, 1).await, Err(Some(Code::Fenced)));
-    // Nor does a reconnect bring it back.
+    // A reconnect does not restore its ownership.
     let again = Client::open(&group.nodes[leader].endpoint, group.volume, a, false).await;
     assert!(matches!(again, Err(Some(Code::Fenced))));
     assert_eq!(new.read(1, 1).await.unwrap(), block(1, 1));
@@ -97,18 +98,18 @@ async fn a_target_that_lost_the_volume_neither_reads_nor_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_target_keeps_is_there_for_the_next_one() {
+async fn saved_target_state_survives_failovers_and_restarts() {
     let mut group = Group::new(3).await;
     let (a, b) = (TargetId::random(), TargetId::random());
     let (leader, mut old) = group.open(a, true).await;
-    assert!(old.kept.is_empty());
+    assert!(old.saved_state.is_empty());
     old.save(Bytes::from_static(b"first")).await.unwrap();
     old.save(Bytes::from_static(b"second")).await.unwrap();
     assert_eq!(old.save(vec![0; 48 * 1024 + 1].into()).await, Err(Some(Code::Internal)));
-    // After the loss of the leader,
+    // The state survives the loss of the leader.
     group.nodes[leader].stop().await;
     let (_, new) = group.open(b, true).await;
-    assert_eq!(new.kept, "second");
+    assert_eq!(new.saved_state, "second");
     group.nodes[leader].start().await;
     group.set_peers().await;
     let (_, mut new) = group.open(b, true).await;
@@ -116,7 +117,7 @@ async fn what_a_target_keeps_is_there_for_the_next_one() {
     let (_, mut other) = group.open(a, true).await;
     assert_eq!(new.save(Bytes::from_static(b"late")).await, Err(Some(Code::Fenced)));
     other.write(1, block(1, 1)).await.unwrap();
-    // and from the log as well as from checkpoints, when everything was stopped.
+    // It also survives a restart of all pools, both from the log and from checkpoints.
     for checkpoint in [false, true] {
         for node in &mut group.nodes {
             if checkpoint {
@@ -129,7 +130,7 @@ async fn what_a_target_keeps_is_there_for_the_next_one() {
         }
         group.set_peers().await;
         let (_, client) = group.open(a, true).await;
-        assert_eq!(client.kept, vec![7; 48 * 1024], "checkpoint: {checkpoint}");
+        assert_eq!(client.saved_state, vec![7; 48 * 1024], "checkpoint: {checkpoint}");
     }
     group.stop().await;
 }
@@ -140,30 +141,34 @@ async fn grow(group: &Group, node: usize, blocks: u64) -> Result<(), tonic::Code
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_volume_grows_while_it_is_used_and_one_replica_is_away() {
-    const MORE: u64 = 2 * crate::support::VOLUME_BLOCKS;
+async fn a_volume_in_use_grows_while_one_replica_is_offline() {
+    const GROWN_BLOCKS: u64 = 2 * crate::support::VOLUME_BLOCKS;
     let mut group = Group::new(3).await;
     let target = TargetId::random();
     let (leader, mut client) = group.open(target, true).await;
     assert_eq!(client.blocks, crate::support::VOLUME_BLOCKS);
-    let beyond = MORE - 1;
+    let beyond = GROWN_BLOCKS - 1;
     assert_eq!(client.write(beyond, block(beyond, 1)).await, Err(Some(Code::OutOfRange)));
-    let (away, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    assert_eq!(grow(&group, other, MORE).await, Err(tonic::Code::FailedPrecondition), "only the leader");
-    assert_eq!(grow(&group, leader, 1).await, Err(tonic::Code::InvalidArgument), "never smaller");
-    group.nodes[away].stop().await;
-    grow(&group, leader, MORE).await.unwrap();
-    grow(&group, leader, MORE).await.unwrap();
+    let (offline, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    assert_eq!(
+        grow(&group, other, GROWN_BLOCKS).await,
+        Err(tonic::Code::FailedPrecondition),
+        "only the leader grows a volume"
+    );
+    assert_eq!(grow(&group, leader, 1).await, Err(tonic::Code::InvalidArgument), "a volume never shrinks");
+    group.nodes[offline].stop().await;
+    grow(&group, leader, GROWN_BLOCKS).await.unwrap();
+    grow(&group, leader, GROWN_BLOCKS).await.unwrap();
     client.write(beyond, block(beyond, 1)).await.unwrap();
     assert_eq!(client.read(beyond, 1).await.unwrap(), block(beyond, 1));
-    assert_eq!(client.write(MORE, block(MORE, 1)).await, Err(Some(Code::OutOfRange)));
-    // The one that was away hears of it from the log, and leads with the others gone.
-    group.nodes[away].start().await;
+    assert_eq!(client.write(GROWN_BLOCKS, block(GROWN_BLOCKS, 1)).await, Err(Some(Code::OutOfRange)));
+    // The offline replica applies the expansion from the log, and then completes the quorum.
+    group.nodes[offline].start().await;
     group.set_peers().await;
     client.write(beyond, block(beyond, 2)).await.unwrap();
     group.nodes[other].stop().await;
     client.write(beyond, block(beyond, 3)).await.unwrap();
-    // Everything stops: once with the growth in the log only, once with checkpoints.
+    // Restart all pools: first with the expansion only in the log, then with checkpoints.
     for version in [4, 5] {
         for node in &mut group.nodes {
             if let Some(pool) = &node.pool
@@ -178,7 +183,7 @@ async fn a_volume_grows_while_it_is_used_and_one_replica_is_away() {
         }
         group.set_peers().await;
         let (_, mut client) = group.open(target, true).await;
-        assert_eq!(client.blocks, MORE);
+        assert_eq!(client.blocks, GROWN_BLOCKS);
         assert_eq!(client.read(beyond, 1).await.unwrap(), block(beyond, version - 1));
         client.write(beyond, block(beyond, version)).await.unwrap();
     }
@@ -186,14 +191,14 @@ async fn a_volume_grows_while_it_is_used_and_one_replica_is_away() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pool_tells_its_health_and_its_peers() {
+async fn a_pool_reports_its_health_and_its_peers() {
     let group = Group::new(2).await;
     let mut health = HealthClient::new(group.nodes[0].endpoint.connect().await.unwrap());
     for service in ["", "ready"] {
-        let answer = health.check(HealthCheckRequest { service: service.to_owned() }).await.unwrap().into_inner();
-        assert_eq!(answer.status(), ServingStatus::Serving);
+        let response = health.check(HealthCheckRequest { service: service.to_owned() }).await.unwrap().into_inner();
+        assert_eq!(response.status(), ServingStatus::Serving);
     }
-    // Who watches is told when it stops.
+    // A watcher is notified when the pool stops.
     let mut watch = health.watch(HealthCheckRequest { service: "ready".to_owned() }).await.unwrap().into_inner();
     assert_eq!(watch.message().await.unwrap().unwrap().status(), ServingStatus::Serving);
     let status = group.nodes[0].control().await.status(Empty {}).await.unwrap().into_inner();
@@ -223,7 +228,7 @@ async fn a_damaged_payload_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_fell_behind_the_log_is_filled_by_a_snapshot() {
+async fn a_replica_that_fell_behind_the_log_is_rebuilt() {
     let mut group = Group::with_pools(3, 600 << 20).await;
     let target = TargetId::random();
     let (leader, mut client) = group.open(target, true).await;
@@ -232,7 +237,7 @@ async fn a_replica_that_fell_behind_the_log_is_filled_by_a_snapshot() {
     let lagging = (leader + 1) % 3;
     group.nodes[lagging].stop().await;
 
-    // Far more entries than the log keeps behind a checkpoint.
+    // Far more entries than the log retains after a checkpoint.
     let total = 3 * ballast_replica::raft::settings::KEEP_ENTRIES;
     fill(&mut client, total).await;
     client.unmap(50_000, 1).await.unwrap();
@@ -243,7 +248,8 @@ async fn a_replica_that_fell_behind_the_log_is_filled_by_a_snapshot() {
         let replica = node.pool.as_ref().unwrap().replica(group.volume).unwrap();
         let covered = replica.checkpoint().await.unwrap();
         assert!(covered.is_some_and(|mark| mark.index > total), "the checkpoint covers {covered:?}");
-        // Purging follows the checkpoint; wait until the log really begins behind the lagging replica's end.
+        // The purge follows the checkpoint. Wait until the log starts after the lagging replica's
+        // last entry.
         let mut purged = 0;
         for _ in 0..600 {
             purged = replica.log_state().purged.map_or(0, |mark| mark.index);
@@ -254,12 +260,13 @@ async fn a_replica_that_fell_behind_the_log_is_filled_by_a_snapshot() {
         }
         assert!(purged > 1000, "the log was not purged");
     }
-    // While it is away no image is begun, which costs a way through the map and a checkpoint each time.
+    // No rebuild starts while the replica is offline; each attempt would cost a map scan and a
+    // checkpoint.
     let checkpoints = || group.nodes[leader].pool.as_ref().unwrap().stats().checkpoints;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let before = checkpoints();
     tokio::time::sleep(Duration::from_secs(2)).await;
-    // One may be due.
+    // One periodic checkpoint may be due.
     assert!(checkpoints() <= before + 1);
 
     group.nodes[lagging].start().await;
@@ -269,28 +276,28 @@ async fn a_replica_that_fell_behind_the_log_is_filled_by_a_snapshot() {
         (replica.applied().map_or(0, |mark| mark.index), replica)
     };
     let goal = applied(&group, leader).0;
-    let mut filled = None;
+    let mut rebuilt = None;
     for _ in 0..600 {
         let (index, replica) = applied(&group, lagging);
         if index >= goal {
-            filled = Some(replica);
+            rebuilt = Some(replica);
             break;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let replica = filled.expect("the replica caught up within 30 s");
+    let replica = rebuilt.expect("the replica caught up within 30 s");
     let last = total / FILL_SPAN - 1;
     for lba in [0, 1, 17, 2048, 4095].map(|at| FILL_AT + at) {
         let data = replica.read(Lba(lba), BlockCount(1)).await.unwrap();
         assert_eq!(data.payload, block(lba, last), "block {lba}");
     }
-    let gone = replica.read(Lba(50_000), BlockCount(1)).await.unwrap();
-    assert!(gone.payload.iter().all(|b| *b == 0), "what was trimmed meanwhile is gone here too");
+    let trimmed = replica.read(Lba(50_000), BlockCount(1)).await.unwrap();
+    assert!(trimmed.payload.iter().all(|b| *b == 0), "the rebuild includes the trim");
     let grown = replica.read(Lba(crate::support::VOLUME_BLOCKS + 5), BlockCount(1)).await.unwrap();
-    assert_eq!(grown.payload, block(5, 5), "it has grown with the others");
+    assert_eq!(grown.payload, block(5, 5), "the rebuild includes the expansion");
     replica.checkpoint().await.unwrap();
-    let kept = ballast_replica::raft::codec::decode_state(&replica.state_at_checkpoint().1.unwrap()).unwrap();
-    assert_eq!(kept.0.target_state, "meanwhile");
+    let state = ballast_replica::raft::codec::decode_state(&replica.state_at_checkpoint().1.unwrap()).unwrap();
+    assert_eq!(state.0.target_state, "meanwhile");
     drop(replica);
     group.stop().await;
 }

@@ -1,4 +1,4 @@
-//! The rules that openraft's log store must keep (`src/storage/log_store.rs`), each shown on a real pool.
+//! Tests the rules of the log store (`src/storage/log_store.rs`) on a real pool.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,7 +12,7 @@ use ballast_replica::raft::log_store::LogStore;
 use ballast_replica::raft::network::Network;
 use ballast_replica::raft::state_machine::StateMachine;
 use ballast_replica::raft::types::{Config, Entry, LeaderId, LogId, MemberNode, Vote};
-use ballast_replica::snapshot::Sending;
+use ballast_replica::snapshot::Transfers;
 use ballast_replica::volume::Command;
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -47,12 +47,12 @@ fn open(index: u64) -> Entry {
     Entry::new(id(1, index), EntryPayload::Normal(command))
 }
 
-struct Bench {
+struct Fixture {
     dir: TempDir,
     volume: VolumeId,
 }
 
-impl Bench {
+impl Fixture {
     async fn new() -> (Self, Pool, Replica) {
         let dir = tempfile::tempdir().unwrap();
         let config = PoolConfig {
@@ -62,16 +62,16 @@ impl Bench {
             ..PoolConfig::default()
         };
         Pool::create(&config).unwrap();
-        let bench = Self { dir, volume: VolumeId::random() };
-        let pool = bench.open();
+        let fixture = Self { dir, volume: VolumeId::random() };
+        let pool = fixture.open();
         let config = MemberConfig {
             name: "v".to_owned(),
             replica: ReplicaId(1),
             members: vec![(ReplicaId(1), PoolId::random())],
         };
         let config = config.to_replica_config(BlockCount(1 << 16)).unwrap();
-        let replica = pool.create_replica(bench.volume, config).await.unwrap();
-        (bench, pool, replica)
+        let replica = pool.create_replica(fixture.volume, config).await.unwrap();
+        (fixture, pool, replica)
     }
 
     fn open(&self) -> Pool {
@@ -86,8 +86,8 @@ async fn append(log: &mut LogStore, entries: Vec<Entry>) {
 }
 
 #[tokio::test]
-async fn entries_are_readable_as_soon_as_append_returns_and_are_the_same_bytes() {
-    let (_bench, _pool, replica) = Bench::new().await;
+async fn entries_are_readable_without_a_copy_as_soon_as_append_returns() {
+    let (_fixture, _pool, replica) = Fixture::new().await;
     let mut log = LogStore::new(replica);
     let mut reader = log.get_log_reader().await;
     let mut waits = Vec::new();
@@ -110,7 +110,7 @@ async fn entries_are_readable_as_soon_as_append_returns_and_are_the_same_bytes()
 
 #[tokio::test]
 async fn completions_come_in_append_order_and_only_when_durable() {
-    let (_bench, _pool, replica) = Bench::new().await;
+    let (_fixture, _pool, replica) = Fixture::new().await;
     let order = Arc::new(AtomicUsize::new(0));
     let records = |index: u64| vec![ballast_replica::raft::codec::record_of(write(1, index, block(index, 1)))];
     let mut waits = Vec::new();
@@ -134,24 +134,24 @@ async fn completions_come_in_append_order_and_only_when_durable() {
 
 #[tokio::test]
 async fn a_vote_waits_for_the_entries_before_it() {
-    let (bench, pool, replica) = Bench::new().await;
+    let (fixture, pool, replica) = Fixture::new().await;
     let mut log = LogStore::new(replica.clone());
     let (done, _wait) = Config::oneshot();
     log.append(vec![write(1, 1, block(1, 1))], IOFlushed::signal(done)).await.unwrap();
     let vote = Vote { leader_id: LeaderId { term: 7, node_id: 2 }, committed: false };
     log.save_vote(&vote).await.unwrap();
     assert_eq!(replica.log_state().durable, Some(1), "the vote became durable before an earlier entry");
-    // Not closed: as after a crash.
+    // Drop the pool without closing it, to simulate a crash.
     drop((log, replica, pool));
-    let pool = bench.open();
-    let mut log = LogStore::new(pool.replica(bench.volume).unwrap());
+    let pool = fixture.open();
+    let mut log = LogStore::new(pool.replica(fixture.volume).unwrap());
     assert_eq!(log.read_vote().await.unwrap(), Some(vote));
     assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(id(1, 1)));
 }
 
 #[tokio::test]
-async fn holes_are_refused() {
-    let (_bench, _pool, replica) = Bench::new().await;
+async fn an_append_that_leaves_a_hole_is_refused() {
+    let (_fixture, _pool, replica) = Fixture::new().await;
     let mut log = LogStore::new(replica);
     append(&mut log, vec![write(1, 1, block(1, 1))]).await;
     assert!(log.append(vec![write(1, 3, block(3, 1))], IOFlushed::noop()).await.is_err());
@@ -162,63 +162,64 @@ async fn holes_are_refused() {
     assert_eq!(log.try_get_log_entries(1..3).await.unwrap()[1].log_id, id(2, 2));
 }
 
-/// A member that was stopped may have left one under way.
+/// A stopped member may have left an install in flight.
 #[tokio::test]
-async fn entries_behind_an_image_wait_for_it() {
-    let (_bench, _pool, replica) = Bench::new().await;
+async fn entries_after_a_full_rebuild_wait_for_its_install() {
+    let (_fixture, _pool, replica) = Fixture::new().await;
     let mut log = LogStore::new(replica.clone());
     append(&mut log, vec![write(1, 1, block(1, 1))]).await;
     let at = ballast_replica::raft::codec::mark_of(&id(1, 100));
-    let image = replica.begin_install(at, Bytes::new(), &History::default()).unwrap();
+    let install = replica.begin_install(at, Bytes::new(), &History::default()).unwrap();
     {
         let mut next = std::pin::pin!(append(&mut log, vec![write(2, 101, block(101, 1))]));
         tokio::select! {
             biased;
-            () = &mut next => panic!("it does not follow entry 1"),
+            () = &mut next => panic!("entry 101 was appended before the install finished"),
             () = std::future::ready(()) => {}
         }
-        image.finish().await.unwrap();
+        install.finish().await.unwrap();
         next.await;
     }
     assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(id(2, 101)));
-    // An image that is given up keeps nobody waiting.
+    // An abandoned install blocks no append.
     drop(replica.begin_install(at, Bytes::new(), &History::default()).unwrap());
     assert!(log.append(vec![write(2, 103, block(103, 1))], IOFlushed::noop()).await.is_err());
 }
 
 #[tokio::test]
-async fn what_was_applied_counts_as_committed_after_a_crash() {
-    let (bench, pool, replica) = Bench::new().await;
+async fn applied_entries_count_as_committed_after_a_crash() {
+    let (fixture, pool, replica) = Fixture::new().await;
     let mut log = LogStore::new(replica.clone());
     append(&mut log, vec![open(1), write(1, 2, block(2, 1))]).await;
     log.save_committed(Some(id(1, 2))).await.unwrap();
     replica.apply(2, &[], None).await.unwrap();
-    // The committed index is lazy: it rides along with the next batch.
+    // The commit index is written lazily, with the next batch.
     append(&mut log, vec![write(1, 3, block(3, 1))]).await;
     drop((log, replica, pool));
-    let pool = bench.open();
-    let replica = pool.replica(bench.volume).unwrap();
+    let pool = fixture.open();
+    let replica = pool.replica(fixture.volume).unwrap();
     let mut log = LogStore::new(replica.clone());
     assert_eq!(log.read_committed().await.unwrap(), Some(id(1, 2)));
 }
 
-/// openraft notes what is committed when it has accepted the entries, and a crash may come before they are durable.
+/// openraft saves the commit index when it has accepted the entries, and a crash may occur before
+/// they are durable.
 #[tokio::test]
-async fn nothing_that_is_not_there_counts_as_committed() {
-    let (bench, pool, replica) = Bench::new().await;
+async fn the_recovered_commit_index_never_exceeds_the_log() {
+    let (fixture, pool, replica) = Fixture::new().await;
     let mut log = LogStore::new(replica.clone());
     log.save_committed(Some(id(1, 9))).await.unwrap();
     append(&mut log, vec![open(1), write(1, 2, block(2, 1))]).await;
     drop((log, replica, pool));
-    let pool = bench.open();
-    let replica = pool.replica(bench.volume).unwrap();
-    assert_eq!(replica.committed().map(|mark| mark.index), Some(9), "the note came through");
+    let pool = fixture.open();
+    let replica = pool.replica(fixture.volume).unwrap();
+    assert_eq!(replica.committed().map(|mark| mark.index), Some(9), "the commit index is durable");
     assert_eq!(LogStore::new(replica).read_committed().await.unwrap(), Some(id(1, 2)));
 }
 
 #[tokio::test]
-async fn a_snapshot_is_the_pools_checkpoint_and_only_what_it_covers_is_purged() {
-    let (_bench, _pool, replica) = Bench::new().await;
+async fn a_raft_snapshot_is_a_checkpoint_and_bounds_the_purge() {
+    let (_fixture, _pool, replica) = Fixture::new().await;
     let mut log = LogStore::new(replica.clone());
     let mut machine = StateMachine::open(replica.clone()).await.unwrap();
     append(&mut log, (1..=20).map(|index| write(1, index, block(index, 1))).collect()).await;
@@ -236,7 +237,7 @@ async fn a_snapshot_is_the_pools_checkpoint_and_only_what_it_covers_is_purged() 
 
 #[tokio::test]
 async fn the_payload_is_stored_once() {
-    let (_bench, pool, replica) = Bench::new().await;
+    let (_fixture, pool, replica) = Fixture::new().await;
     let mut log = LogStore::new(replica.clone());
     let before = pool.stats().payload_bytes_written;
     append(&mut log, (1..=100).map(|index| write(1, index, block(index, 1))).collect()).await;
@@ -244,12 +245,12 @@ async fn the_payload_is_stored_once() {
     replica.checkpoint().await.unwrap();
     assert_eq!(pool.stats().payload_bytes_written - before, 100 * 4096);
     let data = replica.read(Lba(100 % 64), BlockCount(1)).await.unwrap();
-    assert_eq!(data.payload, block(100, 1), "the map points at what the log wrote");
+    assert_eq!(data.payload, block(100, 1), "the map points to the block that the log wrote");
 }
 
 #[tokio::test]
 async fn a_state_change_survives_the_purge_of_its_entry() {
-    let (bench, pool, replica) = Bench::new().await;
+    let (fixture, pool, replica) = Fixture::new().await;
     let mut log = LogStore::new(replica.clone());
     let mut machine = StateMachine::open(replica.clone()).await.unwrap();
     append(&mut log, vec![open(1)]).await;
@@ -262,29 +263,29 @@ async fn a_state_change_survives_the_purge_of_its_entry() {
     log.purge(id(1, 20)).await.unwrap();
     append(&mut log, vec![open(31)]).await;
     drop((log, machine, replica, pool));
-    let pool = bench.open();
-    let replica = pool.replica(bench.volume).unwrap();
+    let pool = fixture.open();
+    let replica = pool.replica(fixture.volume).unwrap();
     assert_eq!(StateMachine::open(replica.clone()).await.unwrap().view().epoch(), Epoch(1));
-    // And the one after the checkpoint counts when it is applied.
+    // An epoch from after the checkpoint takes effect when its entry is applied.
     replica.apply(31, &[], None).await.unwrap();
     assert_eq!(StateMachine::open(replica).await.unwrap().view().epoch(), Epoch(2));
 }
 
-/// Once lost answered writes: the epoch that recovery had put together from the log was not in the next checkpoint, the
-/// log was purged, and after a second crash the replica took every newer write for a stale target's.
+/// If the next checkpoint lacked the epoch recovered from the log, a purge and a second crash would
+/// lose it. The replica would then discard acknowledged writes as coming from a stale target.
 #[tokio::test]
-async fn a_state_put_together_by_recovery_is_in_the_next_checkpoint() {
-    let (bench, pool, replica) = Bench::new().await;
+async fn state_recovered_from_the_log_is_in_the_next_checkpoint() {
+    let (fixture, pool, replica) = Fixture::new().await;
     let mut log = LogStore::new(replica.clone());
-    // An overwrite, so that the next batch tells how far the log was applied.
+    // An overwrite, so that the next batch records the applied index.
     append(&mut log, vec![open(1), open(2), write(1, 3, block(0, 1)), write(1, 4, block(0, 2))]).await;
     append(&mut log, vec![write_at(5, Lba(3))]).await;
     replica.apply(5, &[], None).await.unwrap();
     append(&mut log, vec![write(1, 6, block(6, 1))]).await;
     drop((log, replica, pool));
 
-    let pool = bench.open();
-    let replica = pool.replica(bench.volume).unwrap();
+    let pool = fixture.open();
+    let replica = pool.replica(fixture.volume).unwrap();
     assert_eq!(replica.applied().map(|mark| mark.index), Some(5));
     assert_eq!(StateMachine::open(replica.clone()).await.unwrap().view().epoch(), Epoch(2));
     replica.apply(6, &[], None).await.unwrap();
@@ -294,19 +295,19 @@ async fn a_state_put_together_by_recovery_is_in_the_next_checkpoint() {
     append(&mut log, vec![write(1, 7, block(7, 1))]).await;
     drop((log, replica, pool));
 
-    let pool = bench.open();
-    let replica = pool.replica(bench.volume).unwrap();
+    let pool = fixture.open();
+    let replica = pool.replica(fixture.volume).unwrap();
     assert_eq!(StateMachine::open(replica).await.unwrap().view().epoch(), Epoch(2));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_of_appends_ends_cleanly_after_its_last_answer() {
+async fn a_stream_of_appends_ends_cleanly_after_its_last_response() {
     let group = Group::new(1).await;
     let directory = Directory::new(PoolId::random());
     directory.set([(group.nodes[0].id, group.nodes[0].endpoint.clone())]);
     let log = LogStore::new(group.nodes[0].pool.as_ref().unwrap().replica(group.volume).unwrap());
-    let mut network = Network::new(group.volume, directory, Sending::default(), &log, None);
-    let answered = network.answered();
+    let mut network = Network::new(group.volume, directory, Transfers::default(), &log, None);
+    let acks = network.answered();
     let before = Message { term: 99, sent: tokio::time::Instant::now() };
     let node = MemberNode { pool: group.nodes[0].id };
     let mut client = network.new_client(1, &node).await;
@@ -314,14 +315,14 @@ async fn a_stream_of_appends_ends_cleanly_after_its_last_answer() {
     let request = AppendEntriesRequest::<Config> { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
     let input = futures_util::stream::iter(vec![request.clone(), request.clone(), request]);
     let option = RPCOption::new(std::time::Duration::from_secs(5));
-    let mut answers = client.stream_append(input, option).await.unwrap();
+    let mut responses = client.stream_append(input, option).await.unwrap();
     for _ in 0..3 {
-        assert!(matches!(answers.next().await, Some(Ok(Ok(None)))));
+        assert!(matches!(responses.next().await, Some(Ok(Ok(None)))));
     }
-    assert!(answers.next().await.is_none(), "a probe waits for this end");
+    assert!(responses.next().await.is_none(), "openraft's probing waits for the end of the stream");
     let all = [[1, 2].into()];
-    assert!(answered.by_quorum(&all, ReplicaId(2), before));
-    assert!(!answered.by_quorum(&all, ReplicaId(2), Message { sent: tokio::time::Instant::now(), ..before }));
-    drop((answers, log));
+    assert!(acks.by_quorum(&all, ReplicaId(2), before));
+    assert!(!acks.by_quorum(&all, ReplicaId(2), Message { sent: tokio::time::Instant::now(), ..before }));
+    drop((responses, log));
     group.stop().await;
 }

@@ -1,4 +1,5 @@
-//! Changing who is in a group while it is written to: every answered write stays, whatever stops or comes back.
+//! Membership changes under write load: every acknowledged write survives members that stop or
+//! return.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,46 +34,46 @@ async fn a_dead_member_is_replaced_from_the_log() {
     let target = TargetId::random();
     let (leader, _) = group.open(target, true).await;
     let load = Load::start(&group, target);
-    load.goes_on(100).await;
+    load.await_writes(100).await;
     let dead = (leader + 1) % 3;
     group.nodes[dead].stop().await;
-    load.goes_on(50).await;
+    load.await_writes(50).await;
     group.add(3, 4).await;
-    group.voters(&voters_without(dead, 4)).await;
-    load.goes_on(50).await;
-    // The dead one is not needed any more, and neither is any other.
+    group.set_voters(&voters_without(dead, 4)).await;
+    load.await_writes(50).await;
+    // Without the dead member, the group tolerates the stop of any other member.
     for n in (0..4).filter(|n| *n != dead) {
         group.nodes[n].stop().await;
-        load.goes_on(20).await;
+        load.await_writes(20).await;
         group.nodes[n].start().await;
         group.set_peers().await;
         caught_up(&group, n).await;
     }
-    load.check(&group, target).await;
+    load.stop_and_verify(&group, target).await;
     group.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_member_is_replaced_when_the_log_does_not_reach_back() {
+async fn a_dead_member_is_replaced_by_a_rebuild_after_a_purge() {
     const ENTRIES: u64 = 2 * KEEP_ENTRIES;
     let mut group = Group::with_spares(3, 1, 600 << 20).await;
     let target = TargetId::random();
     let (leader, mut client) = group.open(target, true).await;
     let dead = (leader + 1) % 3;
     group.nodes[dead].stop().await;
-    // More than is kept for a member that is away in so small a pool.
+    // More entries than a pool this small retains for an offline member.
     fill(&mut client, ENTRIES).await;
     for n in (0..3).filter(|n| *n != dead) {
         purge(&group, n).await;
     }
     let load = Load::start(&group, target);
-    load.goes_on(20).await;
+    load.await_writes(20).await;
     group.add(3, 4).await;
-    group.voters(&voters_without(dead, 4)).await;
-    load.goes_on(20).await;
-    // What the snapshot brought is there without the others.
+    group.set_voters(&voters_without(dead, 4)).await;
+    load.await_writes(20).await;
+    // The rebuilt replica has the data on its own pool.
     let replica = group.nodes[3].pool.as_ref().unwrap().replica(group.volume).unwrap();
-    assert!(replica.log_state().purged.is_some(), "it was filled by a snapshot");
+    assert!(replica.log_state().purged.is_some(), "the replica was rebuilt");
     for lba in [FILL_AT, FILL_AT + 17, FILL_AT + FILL_SPAN - 1] {
         let data = replica.read(Lba(lba), BlockCount(1)).await.unwrap();
         assert_eq!(data.payload, block(lba, (ENTRIES - 1 - (lba - FILL_AT)) / FILL_SPAN));
@@ -80,178 +81,181 @@ async fn a_dead_member_is_replaced_when_the_log_does_not_reach_back() {
     drop(replica);
     let other = (0..3).find(|n| *n != dead).unwrap();
     group.nodes[other].stop().await;
-    load.goes_on(20).await;
-    load.check(&group, target).await;
+    load.await_writes(20).await;
+    load.stop_and_verify(&group, target).await;
     group.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_member_becomes_three_that_move_and_become_one() {
+async fn a_group_grows_moves_and_shrinks_without_losing_writes() {
     let group = Group::with_spares(1, 5, POOL_BYTES).await;
     let target = TargetId::random();
     group.open(target, true).await;
     let load = Load::start(&group, target);
-    load.goes_on(50).await;
+    load.await_writes(50).await;
     group.add(1, 2).await;
     group.add(2, 3).await;
-    group.voters(&[1, 2, 3]).await;
-    load.goes_on(50).await;
-    // All three move, one by one; whoever leads at that time takes leave itself.
+    group.set_voters(&[1, 2, 3]).await;
+    load.await_writes(50).await;
+    // Move all three replicas, one at a time. A leader may have to remove itself.
     for (from, to) in [(1, 4), (2, 5), (3, 6)] {
         group.add(to - 1, to as u64).await;
         let (_, status) = group.leader().await;
         let left = status.members.iter().map(|member| member.replica).filter(|id| *id != from).collect::<Vec<_>>();
-        group.voters(&sorted(left)).await;
-        load.goes_on(20).await;
+        group.set_voters(&sorted(left)).await;
+        load.await_writes(20).await;
         group.delete(from as usize - 1).await;
         assert!(group.status(from as usize - 1).await.is_none());
-        load.goes_on(20).await;
+        load.await_writes(20).await;
     }
     let (leader, status) = group.leader().await;
     assert_eq!(status.members.len(), 3);
-    // Down to one that does not lead.
+    // Shrink the group to one of the followers.
     let last = (3..6).find(|n| *n != leader).unwrap();
-    group.voters(&[last as u64 + 1]).await;
+    group.set_voters(&[last as u64 + 1]).await;
     for n in (3..6).filter(|n| *n != last) {
         group.delete(n).await;
     }
-    load.goes_on(20).await;
-    load.check(&group, target).await;
+    load.await_writes(20).await;
+    load.stop_and_verify(&group, target).await;
     group.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_the_replica_that_is_meant_is_deleted() {
+async fn a_replica_is_deleted_only_if_the_preconditions_match() {
     let group = Group::with_spares(3, 1, POOL_BYTES).await;
     let delete = async |n: usize, replica: u64, unused: bool| {
         let (volume, pool) = (group.volume.to_bytes(), group.nodes[n].id.to_bytes());
         group.nodes[n].control().await.delete_replica(VolumeRef { volume, pool, replica, unused }).await
     };
-    // Half made: it goes, unless another one is meant.
+    // An unused replica is deleted, unless the request names another id.
     group.create(3, 4, Vec::new()).await.unwrap();
     delete(3, 7, true).await.unwrap();
     assert_eq!(group.status(3).await.map(|status| status.replica), Some(4));
     delete(3, 4, true).await.unwrap();
     assert!(group.status(3).await.is_none());
-    // In use: an order that is older than the replica changes nothing, and one that takes it for half made is refused.
+    // For a replica in use, a stale request changes nothing, and a request that requires it to be
+    // unused is refused.
     let target = TargetId::random();
     group.open(target, true).await;
     let load = Load::start(&group, target);
-    load.goes_on(20).await;
+    load.await_writes(20).await;
     for n in 0..3 {
         delete(n, 9, false).await.unwrap();
         assert_eq!(group.status(n).await.map(|status| status.replica), Some(n as u64 + 1));
         assert_eq!(delete(n, n as u64 + 1, true).await.unwrap_err().code(), Code::PermissionDenied);
     }
-    load.goes_on(20).await;
-    load.check(&group, target).await;
+    load.await_writes(20).await;
+    load.stop_and_verify(&group, target).await;
     group.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_member_that_comes_back_neither_leads_nor_disturbs() {
+async fn a_removed_member_that_returns_neither_leads_nor_disrupts_the_group() {
     let mut group = Group::with_spares(3, 1, POOL_BYTES).await;
     let target = TargetId::random();
     let (leader, _) = group.open(target, true).await;
     let load = Load::start(&group, target);
-    load.goes_on(20).await;
-    let (away, stays) = ((leader + 1) % 3, (leader + 2) % 3);
-    group.nodes[away].stop().await;
+    load.await_writes(20).await;
+    let (offline, running) = ((leader + 1) % 3, (leader + 2) % 3);
+    group.nodes[offline].stop().await;
     group.add(3, 4).await;
-    group.voters(&voters_without(away, 4)).await;
-    // One more leaves, whose process runs on and is never told.
-    group.voters(&sorted(vec![leader as u64 + 1, 4])).await;
-    load.goes_on(20).await;
-    group.nodes[away].start().await;
+    group.set_voters(&voters_without(offline, 4)).await;
+    // Remove a second member. Its process keeps running and is not notified.
+    group.set_voters(&sorted(vec![leader as u64 + 1, 4])).await;
+    load.await_writes(20).await;
+    group.nodes[offline].start().await;
     group.set_peers().await;
-    let mut stays_leader = false;
-    // A busy machine may see the leader change, but not each time.
+    let mut is_stable = false;
+    // The leader may change on a busy machine, but not in every attempt.
     for _ in 0..3 {
         let before = group.leader().await;
-        // Time for several campaigns of both; together they were a majority once.
+        // Allow several campaigns by the removed members, which were a majority of the original
+        // group.
         tokio::time::sleep(Duration::from_secs(6)).await;
         let after = group.leader().await;
-        stays_leader = (before.0, before.1.term) == (after.0, after.1.term);
-        if stays_leader {
+        is_stable = (before.0, before.1.term) == (after.0, after.1.term);
+        if is_stable {
             break;
         }
     }
-    assert!(stays_leader, "the leader and its term stay");
-    for n in [away, stays] {
+    assert!(is_stable, "the leader and its term are unchanged");
+    for n in [offline, running] {
         assert_ne!(group.status(n).await.unwrap().role, "leader");
         assert!(Client::open(&group.nodes[n].endpoint, group.volume, target, true).await.is_err());
     }
-    load.goes_on(20).await;
-    // The group stands still for a moment, and its former members are all that is left to ask: they do not get it.
+    load.await_writes(20).await;
+    // With all current members stopped, the removed members still cannot elect a leader.
     for n in [leader, 3] {
         group.nodes[n].stop().await;
     }
     tokio::time::sleep(Duration::from_secs(4)).await;
-    for n in [away, stays] {
+    for n in [offline, running] {
         assert_ne!(group.status(n).await.unwrap().role, "leader");
     }
-    // Replaced in place: under another id on the same pool it does not answer for its predecessor.
-    group.delete(stays).await;
-    group.create(stays, 9, Vec::new()).await.unwrap();
+    // A new replica on the same pool has another id, and does not respond for its predecessor.
+    group.delete(running).await;
+    group.create(running, 9, Vec::new()).await.unwrap();
     tokio::time::sleep(Duration::from_secs(4)).await;
-    let (removed, new) = (group.status(away).await.unwrap(), group.status(stays).await.unwrap());
+    let (removed, new) = (group.status(offline).await.unwrap(), group.status(running).await.unwrap());
     assert_ne!(removed.role, "leader");
     assert_eq!((new.role.as_str(), new.term, new.leader, new.members.len()), ("learner", 0, 0, 0));
     for n in [leader, 3] {
         group.nodes[n].start().await;
     }
     group.set_peers().await;
-    load.goes_on(20).await;
-    load.check(&group, target).await;
+    load.await_writes(20).await;
+    load.stop_and_verify(&group, target).await;
     group.stop().await;
 }
 
-/// The leader dies at some moment of each change; the operator asks again.
+/// The leader dies at a different point of each change, and the operator retries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changes_are_finished_when_the_leader_dies_in_the_middle() {
+async fn a_retry_finishes_a_change_whose_leader_died() {
     let mut group = Group::with_spares(3, 1, POOL_BYTES).await;
     let target = TargetId::random();
     group.open(target, true).await;
     let load = Load::start(&group, target);
     group.add(3, 4).await;
-    group.voters(&[1, 2, 3, 4]).await;
-    // Voters and learners change places.
+    group.set_voters(&[1, 2, 3, 4]).await;
+    // Each round requests a different set of voters.
     for (round, wanted) in [&[1u64, 2, 3][..], &[2, 3, 4], &[1, 3, 4]].into_iter().enumerate() {
         let (leader, status) = group.leader().await;
         let known: Vec<u64> = status.members.iter().map(|member| member.replica % 10).collect();
         for id in wanted.iter().filter(|id| !known.contains(id)) {
-            // Its old replica knows the group it was removed from; it begins anew under the same pool only when deleted.
+            // The removed replica still has its old membership, so delete it before reusing its
+            // pool.
             group.delete(*id as usize - 1).await;
             group.add(*id as usize - 1, *id + 10 * round as u64).await;
         }
         let (_, status) = group.leader().await;
-        let current = |id: u64| status.members.iter().map(|m| m.replica).find(|have| have % 10 == id).unwrap();
+        let current = |id: u64| status.members.iter().map(|m| m.replica).find(|replica| replica % 10 == id).unwrap();
         let wanted = sorted(wanted.iter().map(|id| current(*id)).collect());
-        let asked = group.ask_voters(leader, &wanted);
+        let change = group.try_change_voters(leader, &wanted);
         // 0, 3 and 6 ms: before, between and after the two steps.
-        let killed = tokio::time::timeout(Duration::from_millis(3 * round as u64), asked).await;
+        let killed = tokio::time::timeout(Duration::from_millis(3 * round as u64), change).await;
         tracing::info!(?killed, "the leader dies");
         group.nodes[leader].stop().await;
         let (other, _) = group.leader().await;
         assert_ne!(other, leader);
-        load.goes_on(10).await;
+        load.await_writes(10).await;
         group.nodes[leader].start().await;
         group.set_peers().await;
-        group.voters(&wanted).await;
-        load.goes_on(10).await;
+        group.set_voters(&wanted).await;
+        load.await_writes(10).await;
     }
-    load.check(&group, target).await;
+    load.stop_and_verify(&group, target).await;
     group.stop().await;
 }
 
-/// An error that stops one member says nothing of the pool. It comes back by itself.
+/// An error that stops one member does not affect the pool, and the member restarts automatically.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_has_stopped_is_started_again() {
+async fn a_stopped_member_is_restarted() {
     let mut group = Group::with_pools(1, POOL_BYTES).await;
     group.nodes[0].stop().await;
     let pool = Pool::open(std::slice::from_ref(&group.nodes[0].device), OpenOptions::default()).unwrap();
     let members = Members::start(pool.clone(), Directory::new(pool.id())).await;
-    let keeper = tokio::spawn({
+    let restarter = tokio::spawn({
         let members = members.clone();
         async move { members.keep_running().await }
     });
@@ -268,14 +272,14 @@ async fn a_member_that_has_stopped_is_started_again() {
         }
         assert!(leads().await && members.get(group.volume).unwrap().failure().is_none());
     }
-    keeper.abort();
-    _ = keeper.await;
+    restarter.abort();
+    _ = restarter.await;
     members.stop().await;
     drop(members);
     pool.close().unwrap();
 }
 
-/// The leader waits for the answer to each append, and comes again when it hears that the member is gone.
+/// The leader waits for a response to each append, and opens a new sequence after a refusal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn appends_to_a_member_that_has_stopped_are_refused() {
     let mut group = Group::with_pools(3, POOL_BYTES).await;
@@ -285,20 +289,20 @@ async fn appends_to_a_member_that_has_stopped_are_refused() {
     let pool = Pool::open(std::slice::from_ref(&group.nodes[1].device), OpenOptions::default()).unwrap();
     let members = Members::start(pool.clone(), Directory::new(pool.id())).await;
     let (requests, input) = mpsc::channel(9);
-    let (out, mut answers) = mpsc::channel(9);
+    let (out, mut responses) = mpsc::channel(9);
     let server = tokio::spawn(ballast_replica::peer::server::serve(members.clone(), ReceiverStream::new(input), out));
-    let mut ask = async |seq| {
+    let mut append = async |seq| {
         let vote = Some(RaftVote { term: 1000, node: 1, committed: true });
         let op = Some(Op::Append(Append { vote, ..Append::default() }));
         requests.send(Ok(PeerRequest { volume: group.volume.to_bytes(), to: 2, stream: 7, seq, op })).await.unwrap();
-        let answer: PeerResponse = answers.recv().await.unwrap().unwrap();
-        assert_eq!((answer.stream, answer.seq), (7, seq));
-        answer.answer.unwrap()
+        let response: PeerResponse = responses.recv().await.unwrap().unwrap();
+        assert_eq!((response.stream, response.seq), (7, seq));
+        response.answer.unwrap()
     };
-    assert!(matches!(ask(0).await, Answer::Result(_)));
+    assert!(matches!(append(0).await, Answer::Result(_)));
     members.get(group.volume).unwrap().raft().shutdown().await.unwrap();
-    let refused = ask(1).await;
-    assert!(matches!(&refused, Answer::Error(why) if why.contains("stopped")), "{refused:?}");
+    let refused = append(1).await;
+    assert!(matches!(&refused, Answer::Error(reason) if reason.contains("stopped")), "{refused:?}");
     drop(requests);
     server.await.unwrap();
     members.stop().await;
@@ -306,12 +310,12 @@ async fn appends_to_a_member_that_has_stopped_are_refused() {
     pool.close().unwrap();
 }
 
-/// What a leader leaves that dies between the two steps of a change.
+/// A leader that dies between the two steps of a change leaves a joint configuration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_half_done_change_is_finished_by_asking_again() {
+async fn a_joint_configuration_is_resolved_by_repeating_the_request() {
     let mut group = Group::with_spares(1, 2, POOL_BYTES).await;
     group.add(1, 2).await;
-    // The leader again, with its handle in our hands.
+    // Restart the leader here, for direct access to its Raft handle.
     group.nodes[0].stop().await;
     let pool = Pool::open(std::slice::from_ref(&group.nodes[0].device), OpenOptions::default()).unwrap();
     let directory = Directory::new(pool.id());
@@ -334,7 +338,7 @@ async fn a_half_done_change_is_finished_by_asking_again() {
         for _ in 0..200 {
             let stored = raft.metrics().borrow_watched().membership_config.clone();
             let nodes: BTreeMap<u64, _> = stored.nodes().map(|(id, node)| (*id, *node)).collect();
-            // Until it has started and leads, it knows no members, or refuses.
+            // Until the member has started and leads, it has no membership or refuses the entry.
             if let Ok(joint) = Membership::new(sets.map(|set| set.iter().copied().collect()).to_vec(), nodes)
                 && raft.append_membership(joint, EntryPayload::Blank, []).await.is_ok()
             {
@@ -354,7 +358,7 @@ async fn a_half_done_change_is_finished_by_asking_again() {
     change(&[1, 2]).await.unwrap();
     assert_eq!(status().await, (false, vec![1, 2], 2));
 
-    // Given up: who drops out is out of the group.
+    // A change that removes a voter takes it out of the group.
     begin([&[1, 2], &[1]]).await;
     assert_eq!(status().await, (true, vec![1, 2], 2));
     change(&[1]).await.unwrap();
@@ -365,7 +369,7 @@ async fn a_half_done_change_is_finished_by_asking_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_unsafe_is_refused() {
+async fn unsafe_membership_changes_are_refused() {
     let mut group = Group::with_spares(3, 2, POOL_BYTES).await;
     let (leader, mut client) = group.open(TargetId::random(), true).await;
     client.write(1, block(1, 1)).await.unwrap();
@@ -377,30 +381,31 @@ async fn what_is_unsafe_is_refused() {
         status
     };
 
-    // Another pool than the one that is meant.
+    // The request names a different pool.
     let other = group.nodes[3].id;
     let own = std::mem::replace(&mut group.nodes[leader].id, other);
-    refused(group.ask_voters(leader, &[1, 2, 3]).await, "not pool");
-    refused(group.ask_add(leader, 4, 4).await, "not pool");
-    refused(group.ask_remove(leader, 4).await, "not pool");
+    refused(group.try_change_voters(leader, &[1, 2, 3]).await, "not pool");
+    refused(group.try_add_learner(leader, 4, 4).await, "not pool");
+    refused(group.try_remove_learner(leader, 4).await, "not pool");
     refused(group.create(leader, 9, Vec::new()).await, "not pool");
     group.nodes[leader].id = own;
 
-    // Another member than the leader.
-    for result in [group.ask_add(follower, 3, 4).await, group.ask_voters(follower, &[1, 2]).await] {
+    // The request goes to a follower.
+    for result in [group.try_add_learner(follower, 3, 4).await, group.try_change_voters(follower, &[1, 2]).await] {
         let status = refused(result, &own.to_string());
         assert_eq!(named_leader(&status), Some(own));
     }
-    assert_eq!(group.ask_voters(3, &[1]).await.unwrap_err().code(), Code::NotFound);
+    assert_eq!(group.try_change_voters(3, &[1]).await.unwrap_err().code(), Code::NotFound);
 
-    // Sets that make no sense.
-    assert_eq!(group.ask_voters(leader, &[]).await.unwrap_err().code(), Code::InvalidArgument);
-    refused(group.ask_voters(leader, &[1, 2, 4]).await, "no member");
-    refused(group.ask_add(leader, follower, 4).await, "choose another pool");
-    refused(group.ask_add(leader, 3, follower as u64 + 1).await, "never used");
-    refused(group.ask_remove(leader, follower as u64 + 1).await, "ChangeVoters");
+    // Invalid memberships.
+    assert_eq!(group.try_change_voters(leader, &[]).await.unwrap_err().code(), Code::InvalidArgument);
+    refused(group.try_change_voters(leader, &[1, 2, 4]).await, "no member");
+    refused(group.try_add_learner(leader, follower, 4).await, "choose another pool");
+    refused(group.try_add_learner(leader, 3, follower as u64 + 1).await, "never used");
+    refused(group.try_remove_learner(leader, follower as u64 + 1).await, "ChangeVoters");
 
-    // One that waits forms no group; one that is not there yet does not vote.
+    // A replica that is waiting to join cannot form a group, and a learner that does not exist yet
+    // cannot become a voter.
     group.create(3, 4, Vec::new()).await.unwrap();
     let form = ballast_api::control::FormGroupRequest {
         volume: group.volume.to_bytes(),
@@ -409,13 +414,13 @@ async fn what_is_unsafe_is_refused() {
     };
     let form = group.nodes[3].control().await.form_group(form).await.map(drop);
     refused(form, "AddLearner");
-    group.ask_add(leader, 4, 5).await.unwrap();
-    let missing = refused(group.ask_voters(leader, &[1, 2, 3, 5]).await, "replica 5");
+    group.try_add_learner(leader, 4, 5).await.unwrap();
+    let missing = refused(group.try_change_voters(leader, &[1, 2, 3, 5]).await, "replica 5");
     assert!(named_leader(&missing).is_none());
-    group.ask_remove(leader, 5).await.unwrap();
-    group.ask_remove(leader, 5).await.unwrap();
+    group.try_remove_learner(leader, 5).await.unwrap();
+    group.try_remove_learner(leader, 5).await.unwrap();
 
-    // The leader says how far each is.
+    // Only the leader reports each member's progress.
     group.add(3, 4).await;
     caught_up(&group, 3).await;
     let status = group.status(leader).await.unwrap();
@@ -425,7 +430,7 @@ async fn what_is_unsafe_is_refused() {
     let status = group.status(follower).await.unwrap();
     assert!(status.members.iter().all(|member| member.matched_index.is_none() && member.in_contact.is_none()));
 
-    // A majority of the wanted voters does not answer.
+    // No majority of the requested voters responds.
     group.nodes[follower].stop().await;
     let pair = sorted(vec![leader as u64 + 1, follower as u64 + 1]);
     let wait = async {
@@ -439,13 +444,13 @@ async fn what_is_unsafe_is_refused() {
         }
     };
     tokio::time::timeout(Duration::from_secs(20), wait).await.unwrap();
-    refused(group.ask_voters(leader, &pair).await, "1 of the 2");
-    refused(group.ask_voters(leader, &[follower as u64 + 1]).await, "0 of the 1");
+    refused(group.try_change_voters(leader, &pair).await, "1 of the 2");
+    refused(group.try_change_voters(leader, &[follower as u64 + 1]).await, "0 of the 1");
     assert_eq!(client.read(1, 1).await.unwrap(), block(1, 1));
     group.stop().await;
 }
 
-/// The ids 1, 2, 3 without that of pool number `dead`, and `new`.
+/// The ids 1, 2 and 3, with the id on pool number `dead` replaced by `new`.
 fn voters_without(dead: usize, new: u64) -> Vec<u64> {
     (1..=3).filter(|id| *id != dead as u64 + 1).chain([new]).collect()
 }
@@ -455,15 +460,15 @@ fn sorted(mut ids: Vec<u64>) -> Vec<u64> {
     ids
 }
 
-/// Waits until pool number `n` has nearly all that the leader has.
+/// Waits until pool number `n` has nearly caught up with the leader.
 async fn caught_up(group: &Group, n: usize) {
     let wait = async {
         loop {
             let (_, leader) = group.leader().await;
             let pool = group.nodes[n].id.to_bytes();
-            let there = leader.members.iter().find(|member| member.pool == pool);
-            let near = there.and_then(|member| member.matched_index).is_some_and(|at| at + 50 > leader.last_index);
-            if near && there.is_some_and(|member| member.in_contact == Some(true)) {
+            let member = leader.members.iter().find(|member| member.pool == pool);
+            let near = member.and_then(|member| member.matched_index).is_some_and(|at| at + 50 > leader.last_index);
+            if near && member.is_some_and(|member| member.in_contact == Some(true)) {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;

@@ -71,7 +71,7 @@ async fn a_replica_fails_if_a_reverted_disk_elected_a_leader_without_its_writes(
         group.nodes[node].start().await;
     }
     group.set_peers().await;
-    // Their term must pass the one that they have forgotten.
+    // Their term must exceed the term that the reverted replica has lost.
     for _ in 0..2 {
         let (leader, _) = group.open(TargetId::random(), true).await;
         group.nodes[leader].stop().await;

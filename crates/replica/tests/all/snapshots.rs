@@ -1,4 +1,5 @@
-//! Snapshots of a volume: the same on every replica, whatever it was filled by; and clones that begin as one.
+//! Snapshots are identical on every replica, whether it replayed the log or was rebuilt. Also tests
+//! clones.
 
 use std::time::Duration;
 
@@ -15,21 +16,21 @@ use crate::support::{Client, Group, VOLUME_BLOCKS, block};
 const POOL_BYTES: u64 = 1 << 30;
 const BLOCKS: u64 = 96;
 
-/// Every `version`th block gets that version.
+/// Writes `version` to every `version`th block.
 async fn write(client: &mut Client, version: u64) {
     for lba in (0..BLOCKS).filter(|lba| lba.is_multiple_of(version)) {
         client.write(lba, block(lba, version)).await.unwrap();
     }
 }
 
-/// What the blocks are after the versions up to this one were written.
+/// The expected contents after writing versions 1 to `version`.
 fn contents(version: u64) -> Vec<u8> {
     let newest = |lba: u64| (1..=version).rev().find(|version| lba.is_multiple_of(*version)).unwrap();
     (0..BLOCKS).flat_map(|lba| block(lba, newest(lba))).collect()
 }
 
-/// Waits until pool number `n` has exactly these snapshots, and compares what they show.
-async fn expect(group: &Group, n: usize, expected: &[(SnapshotId, u64)]) {
+/// Waits until pool number `n` has exactly these snapshots, and verifies their contents.
+async fn assert_snapshots(group: &Group, n: usize, expected: &[(SnapshotId, u64)]) {
     let replica = group.nodes[n].pool.as_ref().unwrap().replica(group.volume).unwrap();
     let ids = || replica.snapshots().iter().map(|snapshot| snapshot.id).collect::<Vec<_>>();
     let wanted: Vec<SnapshotId> = expected.iter().map(|(id, _)| *id).collect();
@@ -48,7 +49,7 @@ async fn expect(group: &Group, n: usize, expected: &[(SnapshotId, u64)]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_replica_has_them_also_one_that_is_filled_anew() {
+async fn snapshots_are_identical_on_every_replica_including_a_rebuilt_one() {
     let group = Group::with_spares(3, 1, POOL_BYTES).await;
     let (_, mut client) = group.open(TargetId::random(), true).await;
     let mut all = Vec::new();
@@ -56,33 +57,33 @@ async fn every_replica_has_them_also_one_that_is_filled_anew() {
         write(&mut client, version).await;
         all.push((group.take_snapshot(&format!("version {version}")).await, version));
     }
-    let again = group.change_snapshot(Action::Take, SnapshotId::random(), "version 2").await.unwrap_err();
-    assert_eq!(again.code(), Code::AlreadyExists);
+    let duplicate = group.change_snapshot(Action::Take, SnapshotId::random(), "version 2").await.unwrap_err();
+    assert_eq!(duplicate.code(), Code::AlreadyExists);
     group.change_snapshot(Action::Delete, all.remove(1).0, "").await.unwrap();
     write(&mut client, 5).await;
     for n in 0..3 {
-        expect(&group, n, &all).await;
+        assert_snapshots(&group, n, &all).await;
     }
-    // The log does not reach back: the new replica gets everything as blocks.
+    // Purge the log, so that the new replica gets the snapshots through a rebuild.
     fill(&mut client, KEEP_ENTRIES + 2000).await;
     for n in 0..3 {
         purge(&group, n).await;
     }
     group.add(3, 4).await;
-    group.voters(&[1, 2, 3, 4]).await;
-    expect(&group, 3, &all).await;
-    // Taken, dropped and gone back to after that, through the log.
+    group.set_voters(&[1, 2, 3, 4]).await;
+    assert_snapshots(&group, 3, &all).await;
+    // Later creations, deletions and rollbacks reach the new replica through the log.
     all.push((group.take_snapshot("version 5").await, 5));
     group.change_snapshot(Action::Delete, all.remove(0).0, "").await.unwrap();
     write(&mut client, 7).await;
     for n in 0..4 {
-        expect(&group, n, &all).await;
+        assert_snapshots(&group, n, &all).await;
     }
     group.change_snapshot(Action::Rollback, all[1].0, "").await.unwrap();
     all.truncate(2);
-    assert!(client.read(0, BLOCKS as u32).await.unwrap() == contents(all[1].1), "the volume is what it was");
+    assert!(client.read(0, BLOCKS as u32).await.unwrap() == contents(all[1].1), "the rollback restored the contents");
     for n in 0..4 {
-        expect(&group, n, &all).await;
+        assert_snapshots(&group, n, &all).await;
     }
     let missing = group.change_snapshot(Action::Rollback, SnapshotId::random(), "").await.unwrap_err();
     assert_eq!(missing.code(), Code::NotFound);
@@ -92,7 +93,7 @@ async fn every_replica_has_them_also_one_that_is_filled_anew() {
     group.stop().await;
 }
 
-/// A volume on the group's first pools that begins as a snapshot.
+/// Clones a snapshot to a new volume on the group's first three pools.
 async fn clone(group: &Group, snapshot: SnapshotId) -> VolumeId {
     let volume = VolumeId::random();
     let members: Vec<Member> = (0..3).map(|n| group.member(n, n as u64 + 1)).collect();
@@ -108,7 +109,7 @@ async fn clone(group: &Group, snapshot: SnapshotId) -> VolumeId {
         };
         for _ in 0..200 {
             match node.control().await.create_replica(request.clone()).await {
-                // The others hear of a snapshot with the next message.
+                // Followers apply the snapshot only after the leader's next message.
                 Err(status) if status.code() == Code::NotFound => tokio::time::sleep(Duration::from_millis(50)).await,
                 result => {
                     result.unwrap();
@@ -124,7 +125,7 @@ async fn clone(group: &Group, snapshot: SnapshotId) -> VolumeId {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_clone_outlives_everything_it_came_from() {
+async fn a_clone_survives_the_deletion_of_its_origin() {
     let mut group = Group::with_spares(3, 1, POOL_BYTES).await;
     let (_, mut client) = group.open(TargetId::random(), true).await;
     write(&mut client, 1).await;
@@ -140,7 +141,8 @@ async fn a_clone_outlives_everything_it_came_from() {
     client.write(1, Bytes::from(vec![9; 4096])).await.unwrap();
     client.unmap(2, 1).await.unwrap();
     let changed: Vec<u8> = [&contents(2)[..4096], &[9; 4096], &[0; 4096], &contents(2)[3 * 4096..]].concat();
-    // The original goes; the clone stays, through a restart, and is carried to a pool that never had the original.
+    // Delete the origin. The clone survives a restart, and moves to a pool that never had the
+    // origin.
     group.volume = original;
     for n in 0..3 {
         group.delete(n).await;
@@ -160,7 +162,7 @@ async fn a_clone_outlives_everything_it_came_from() {
         purge(&group, n).await;
     }
     group.add(3, 4).await;
-    group.voters(&[4]).await;
+    group.set_voters(&[4]).await;
     for n in 0..3 {
         group.delete(n).await;
     }
@@ -170,9 +172,10 @@ async fn a_clone_outlives_everything_it_came_from() {
     group.stop().await;
 }
 
-/// A clone's log tells nothing of what it began with, and this one reaches back to its first entry.
+/// A clone's log lacks its initial contents, so a new replica needs a rebuild even if no entry has
+/// been purged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_replica_of_a_young_clone_gets_what_that_began_with() {
+async fn a_new_replica_of_an_unpurged_clone_gets_its_initial_contents() {
     let mut group = Group::with_spares(3, 1, POOL_BYTES).await;
     let (_, mut client) = group.open(TargetId::random(), true).await;
     write(&mut client, 1).await;
@@ -183,7 +186,7 @@ async fn a_new_replica_of_a_young_clone_gets_what_that_began_with() {
     let (_, mut client) = group.open(target, true).await;
     client.write(1, Bytes::from(vec![9; 4096])).await.unwrap();
     group.add(3, 4).await;
-    group.voters(&[4]).await;
+    group.set_voters(&[4]).await;
     for n in 0..3 {
         group.delete(n).await;
     }

@@ -1,4 +1,5 @@
-//! Two targets of one volume: one serves, the other stands by, sends initiators there, and takes over.
+//! An active and a standby target of one volume. The standby redirects initiators, and takes over
+//! on failure.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -24,8 +25,8 @@ use tokio::sync::oneshot;
 use crate::support::{Client, Group, VOLUME_BLOCKS};
 
 const IQN: &str = "iqn.2016-09.com.openebs.cstor:demo";
-/// What is waited for takes seconds, or never happens.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Far longer than the few seconds that any awaited event takes.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Target {
     portal: SocketAddr,
@@ -36,7 +37,8 @@ struct Target {
 
 impl Target {
     async fn start(group: &Group, name: &str) -> Self {
-        // Taken once to learn a free port: the target has to say it before it listens.
+        // Bind briefly to find a free port, because the target needs its portal address before it
+        // listens.
         let portal = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let control = Endpoint::Unix(group.dir.path().join(format!("{name}.sock")));
         let peer = |node: &crate::support::Node| Peer { pool: node.id.to_bytes(), endpoint: node.endpoint.to_string() };
@@ -74,14 +76,14 @@ impl Target {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        let reached = tokio::time::timeout(PATIENCE, reached).await;
+        let reached = tokio::time::timeout(TIMEOUT, reached).await;
         match reached {
             Ok(status) => status,
             Err(_) => panic!("not {state}: {:?}", self.status().await),
         }
     }
 
-    /// The status of a login, and the text that came with it.
+    /// Logs in, and returns the status and the text keys of the response.
     async fn log_in(&self) -> (u16, Vec<(String, String)>) {
         let mut data = Vec::new();
         for (key, value) in [("InitiatorName", "iqn.2026-01.test:a"), ("SessionType", "Normal"), ("TargetName", IQN)] {
@@ -104,11 +106,11 @@ impl Target {
         let pdu = WirePdu::new(OutPdu::new(request.encode(), data.into()), Digests::default());
         let mut stream = TcpStream::connect(self.portal).await.unwrap();
         stream.write_all(&pdu.pieces().concat()).await.unwrap();
-        let mut answer = [0; BHS_LEN];
-        stream.read_exact(&mut answer).await.unwrap();
-        let mut said = vec![0; data_len(&answer)];
-        stream.read_exact(&mut said).await.unwrap();
-        (LoginResponse::decode(&answer).status, text::parse(&said).unwrap())
+        let mut response = [0; BHS_LEN];
+        stream.read_exact(&mut response).await.unwrap();
+        let mut keys = vec![0; data_len(&response)];
+        stream.read_exact(&mut keys).await.unwrap();
+        (LoginResponse::decode(&response).status, text::parse(&keys).unwrap())
     }
 
     async fn stop(self) {
@@ -125,37 +127,34 @@ async fn a_target_that_stands_by_sends_initiators_on_and_takes_over() {
     let second = Target::start(&group, "second").await;
     second.wait("standby").await;
 
-    // It has to hear first where the other one is.
+    // The standby cannot redirect until it has the active target's address.
     let redirected = async {
         loop {
             match second.log_in().await {
                 (0x0301, _) => tokio::time::sleep(Duration::from_millis(50)).await,
-                answer => break answer,
+                response => break response,
             }
         }
     };
-    let (status, said) = tokio::time::timeout(PATIENCE, redirected).await.unwrap();
-    assert_eq!((status, &said[..]), (0x0101, &[(String::from("TargetAddress"), first.portal.to_string())][..]));
+    let (status, keys) = tokio::time::timeout(TIMEOUT, redirected).await.unwrap();
+    assert_eq!((status, &keys[..]), (0x0101, &[(String::from("TargetAddress"), first.portal.to_string())][..]));
     assert_eq!(first.log_in().await.0, 0);
     let states = [&first, &second].map(async |target| target.status().await.unwrap().state);
-    assert_eq!(
-        futures_util::future::join_all(states).await,
-        ["online", "standby"],
-        "nobody took anything from anybody"
-    );
+    assert_eq!(futures_util::future::join_all(states).await, ["online", "standby"], "the logins caused no takeover");
 
     first.stop().await;
     assert!(second.wait("online").await.epoch > epoch);
     assert_eq!(second.log_in().await.0, 0);
 
-    // Whoever comes back stands by.
+    // A restarted target becomes the standby.
     let first = Target::start(&group, "first-again").await;
     first.wait("standby").await;
-    // A target that asks nobody takes the volume. When it is gone, one of the two comes back to it.
-    let (_, stranger) = group.open(TargetId::random(), true).await;
+    // A third target takes over unconditionally. When it disconnects, one of the two takes the
+    // volume back.
+    let (_, third) = group.open(TargetId::random(), true).await;
     second.wait("standby").await;
-    drop(stranger);
-    let back = async {
+    drop(third);
+    let recovered = async {
         loop {
             let states = [first.status().await.unwrap().state, second.status().await.unwrap().state];
             if states.iter().any(|state| state == "online") {
@@ -164,29 +163,29 @@ async fn a_target_that_stands_by_sends_initiators_on_and_takes_over() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, back).await.expect("somebody serves the volume again");
+    tokio::time::timeout(TIMEOUT, recovered).await.expect("a target serves the volume again");
     first.stop().await;
     second.stop().await;
     group.stop().await;
 }
 
 #[tokio::test]
-async fn a_take_over_that_was_held_up_on_its_way_takes_the_volume_from_nobody() {
+async fn a_delayed_takeover_request_is_refused() {
     let group = Group::new(3).await;
     let (leader, first) = group.open(TargetId::random(), true).await;
     let (_, mut newer) = group.open(TargetId::random(), true).await;
-    // Sent by a target that had heard of the first one only.
-    let open = |heard: u64| wire::Open {
+    // A request from a target that has seen only the epoch `known_epoch`.
+    let open = |known_epoch: u64| wire::Open {
         volume: group.volume.to_bytes(),
         target: TargetId::random().to_bytes(),
         take_over: true,
-        heard_epoch: Some(heard),
+        heard_epoch: Some(known_epoch),
         portal: String::new(),
     };
     let mut late = Client::connect(&group.nodes[leader].endpoint).await.unwrap();
     assert_eq!(late.call(Op::Open(open(first.epoch))).await.unwrap_err(), Some(Code::Superseded));
-    newer.write(1, crate::support::block(1, 1)).await.expect("it still owns the volume");
-    // One that has heard of it may, on the same stream.
+    newer.write(1, crate::support::block(1, 1)).await.expect("the newer target still owns the volume");
+    // A request with the newest epoch succeeds, on the same stream.
     assert!(late.call(Op::Open(open(newer.epoch))).await.is_ok());
     assert_eq!(newer.write(1, crate::support::block(1, 2)).await, Err(Some(Code::Fenced)));
     group.stop().await;

@@ -1,4 +1,4 @@
-//! A client that writes without pause, finds the leader wherever it is, and remembers what was answered.
+//! A background writer that follows the leader and records the acknowledged writes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -11,45 +11,45 @@ use ballast_rpc::Endpoint;
 
 use super::{Client, Group, block};
 
-/// Blocks that are written, round and round.
+/// The number of blocks that the load overwrites in a cycle.
 const SPAN: u64 = 512;
-/// A pause longer than this is a standstill.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// A longer wait for writes counts as a stall.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Load {
     stop: Arc<AtomicBool>,
-    answered: Arc<AtomicU64>,
+    acknowledged: Arc<AtomicU64>,
     task: tokio::task::JoinHandle<BTreeMap<u64, u64>>,
 }
 
 impl Load {
     pub fn start(group: &Group, target: TargetId) -> Self {
-        let (stop, answered) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let (stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let endpoints: Vec<Endpoint> = group.nodes.iter().map(|node| node.endpoint.clone()).collect();
-        let task = tokio::spawn(write(endpoints, group.volume, target, stop.clone(), answered.clone()));
-        Self { stop, answered, task }
+        let task = tokio::spawn(write(endpoints, group.volume, target, stop.clone(), acknowledged.clone()));
+        Self { stop, acknowledged, task }
     }
 
-    /// Waits until `count` more writes were answered.
-    pub async fn goes_on(&self, count: u64) {
-        let goal = self.answered.load(Ordering::Relaxed) + count;
+    /// Waits until `count` more writes are acknowledged.
+    pub async fn await_writes(&self, count: u64) {
+        let goal = self.acknowledged.load(Ordering::Relaxed) + count;
         let wait = async {
-            while self.answered.load(Ordering::Relaxed) < goal {
+            while self.acknowledged.load(Ordering::Relaxed) < goal {
                 assert!(!self.task.is_finished(), "the load has ended");
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, wait).await.expect("writes go on");
+        tokio::time::timeout(STALL_TIMEOUT, wait).await.expect("writes make progress");
     }
 
-    /// Ends it and reads everything back.
-    pub async fn check(self, group: &Group, target: TargetId) {
+    /// Stops the load and verifies every acknowledged write.
+    pub async fn stop_and_verify(self, group: &Group, target: TargetId) {
         self.stop.store(true, Ordering::Relaxed);
-        let answered = self.task.await.unwrap();
-        assert!(!answered.is_empty());
+        let acknowledged = self.task.await.unwrap();
+        assert!(!acknowledged.is_empty());
         let (_, mut client) = group.open(target, false).await;
-        for (lba, version) in answered {
-            // A busy machine may see the leader change.
+        for (lba, version) in acknowledged {
+            // The leader may change on a busy machine.
             let data = loop {
                 match client.read(lba, 1).await {
                     Ok(data) => break data,
@@ -69,7 +69,7 @@ async fn write(
     volume: VolumeId,
     target: TargetId,
     stop: Arc<AtomicBool>,
-    answered: Arc<AtomicU64>,
+    acknowledged: Arc<AtomicU64>,
 ) -> BTreeMap<u64, u64> {
     let mut versions = BTreeMap::new();
     let mut client: Option<Client> = None;
@@ -79,7 +79,7 @@ async fn write(
             break;
         }
         let (lba, version) = (n % SPAN, 1 + n / SPAN);
-        // A write without answer is repeated until it has one, under a new epoch.
+        // An unacknowledged write is retried under a new epoch until it succeeds.
         loop {
             if client.is_none() {
                 at = (at + 1) % endpoints.len();
@@ -95,22 +95,22 @@ async fn write(
             client = None;
         }
         versions.insert(lba, version);
-        answered.fetch_add(1, Ordering::Relaxed);
+        acknowledged.fetch_add(1, Ordering::Relaxed);
     }
     versions
 }
 
-/// Where [`fill`] writes: beside the load.
+/// The first block that [`fill`] writes, outside the range of [`Load`].
 pub const FILL_AT: u64 = 8192;
-/// How many blocks of it.
+/// The number of blocks that [`fill`] overwrites in a cycle.
 pub const FILL_SPAN: u64 = 4096;
 
-/// Many entries, deep enough in flight to be quick.
+/// Appends `total` single-block writes to the log, with 64 in flight for speed.
 pub async fn fill(client: &mut Client, total: u64) {
-    let (mut next, mut again, mut sent) = (0, Vec::new(), HashMap::new());
+    let (mut next, mut retries, mut sent) = (0, Vec::new(), HashMap::new());
     loop {
         while sent.len() < 64
-            && let Some(n) = again.pop().or_else(|| (next < total).then_some(next))
+            && let Some(n) = retries.pop().or_else(|| (next < total).then_some(next))
         {
             next = next.max(n + 1);
             let lba = FILL_AT + n % FILL_SPAN;
@@ -120,11 +120,11 @@ pub async fn fill(client: &mut Client, total: u64) {
         if sent.is_empty() {
             return;
         }
-        match client.answer().await {
+        match client.receive().await {
             Ok((id, Ok(_))) => _ = sent.remove(&id),
-            // Nothing overtakes these: a block comes again only much later.
+            // No newer write can overtake a retry, because each block is rewritten only much later.
             Err(_) | Ok((_, Err(Code::NotLeader | Code::Unavailable))) => {
-                again.extend(sent.drain().map(|(_, n)| n));
+                retries.extend(sent.drain().map(|(_, n)| n));
                 client.reopen().await.unwrap();
             }
             Ok((_, Err(refused))) => panic!("{refused:?}"),
@@ -132,7 +132,8 @@ pub async fn fill(client: &mut Client, total: u64) {
     }
 }
 
-/// Has pool number `n` drop the log that its checkpoint covers. A follower that hangs may hold it for 30 s.
+/// Checkpoints pool number `n` and waits for its log to be purged. A hung follower may delay the
+/// purge by 30 s.
 pub async fn purge(group: &Group, n: usize) {
     let replica = group.nodes[n].pool.as_ref().unwrap().replica(group.volume).unwrap();
     replica.checkpoint().await.unwrap();

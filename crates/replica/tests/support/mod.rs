@@ -1,5 +1,5 @@
-//! Three pools on sparse files, each with its server, in one process; and a plain client of a volume.
-// Code of tests: a failed unwrap is a failed test.
+//! An in-process replica group on sparse files, and a minimal volume client.
+// In tests, a failed unwrap is a test failure.
 #![allow(dead_code, missing_docs, unreachable_pub, clippy::unwrap_used)]
 
 pub mod load;
@@ -13,7 +13,7 @@ use ballast_api::control::{CreateReplicaRequest, Empty, FormGroupRequest, Member
 use ballast_api::replica::failure::Code;
 use ballast_api::replica::replica_client::ReplicaClient;
 use ballast_api::replica::volume_request::Op;
-use ballast_api::replica::volume_response::Result as Answer;
+use ballast_api::replica::volume_response::Result as Reply;
 use ballast_api::replica::{self as wire, VolumeRequest, VolumeResponse};
 use ballast_api::{BLOCK_SIZE, PoolId, TargetId, VolumeId};
 use ballast_pool::{DeviceConfig, OpenOptions, Pool, PoolConfig};
@@ -62,7 +62,7 @@ impl Node {
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        panic!("the server does not answer");
+        panic!("the server does not accept connections");
     }
 
     pub async fn stop(&mut self) {
@@ -128,7 +128,7 @@ impl Group {
         Member { replica, pool: self.nodes[n].id.to_bytes() }
     }
 
-    /// Makes a replica on pool number `n`.
+    /// Creates a replica on pool number `n`.
     pub async fn create(&self, n: usize, replica: u64, members: Vec<Member>) -> Result<(), Status> {
         let request = CreateReplicaRequest {
             volume: self.volume.to_bytes(),
@@ -153,25 +153,25 @@ impl Group {
         }
     }
 
-    /// Opens the volume at whoever leads; returns the leader's number too.
+    /// Opens the volume on the current leader. Returns the leader's pool number and the client.
     pub async fn open(&self, target: TargetId, take_over: bool) -> (usize, Client) {
         let find = async {
             loop {
                 for (n, node) in self.nodes.iter().enumerate().filter(|(_, node)| node.pool.is_some()) {
                     if let Ok(mut client) = Client::open(&node.endpoint, self.volume, target, take_over).await {
                         let endpoints = self.nodes.iter().map(|node| node.endpoint.clone()).collect();
-                        client.again = Some(Again { endpoints, volume: self.volume, target });
+                        client.reconnect = Some(Reconnect { endpoints, volume: self.volume, target });
                         return (n, client);
                     }
                 }
                 tokio::time::sleep(Duration::from_millis(25)).await;
             }
         };
-        // A replica that leads without a majority answers nothing at all.
+        // A leader without a majority never responds.
         tokio::time::timeout(Duration::from_secs(60), find).await.expect("a leader that serves the volume")
     }
 
-    /// What pool number `n` says of its replica.
+    /// The status of the replica on pool number `n`.
     pub async fn status(&self, n: usize) -> Option<ReplicaStatus> {
         let status = self.nodes[n].control().await.status(Empty {}).await.unwrap().into_inner();
         status.replicas.into_iter().find(|replica| replica.volume == self.volume.to_bytes())
@@ -184,28 +184,29 @@ impl Group {
     }
 }
 
-/// What is needed to open the volume again.
-struct Again {
+/// The parameters for reopening the volume.
+struct Reconnect {
     endpoints: Vec<Endpoint>,
     volume: VolumeId,
     target: TargetId,
 }
 
-/// A busy machine may see the leader change, or give up its lease: a client of [`Group::open`] goes on then, others say so.
+/// A target's stream to a volume. On a busy machine the leader may change or lose its lease. A
+/// client from [`Group::open`] then reopens the volume and retries; other clients return the error.
 pub struct Client {
     pub epoch: u64,
     /// The volume's capacity when it was opened.
     pub blocks: u64,
-    /// What targets had kept when the volume was opened.
-    pub kept: Bytes,
+    /// The saved target state when the volume was opened.
+    pub saved_state: Bytes,
     next: u64,
     out: mpsc::UnboundedSender<VolumeRequest>,
-    answers: Streaming<VolumeResponse>,
-    again: Option<Again>,
+    responses: Streaming<VolumeResponse>,
+    reconnect: Option<Reconnect>,
 }
 
-/// Nothing was done, or it is not known, and whoever leads now will do it.
-fn is_passing(refused: Option<Code>) -> bool {
+/// Whether a request failed or has an unknown outcome, and can be retried on the current leader.
+fn is_transient(refused: Option<Code>) -> bool {
     matches!(refused, None | Some(Code::NotLeader | Code::Unavailable))
 }
 
@@ -220,31 +221,31 @@ impl Client {
         let (volume, target) = (volume.to_bytes(), target.to_bytes());
         let open = wire::Open { volume, target, take_over, ..wire::Open::default() };
         match client.call(Op::Open(open)).await? {
-            Answer::Opened(opened) => {
-                (client.epoch, client.blocks, client.kept) = (opened.epoch, opened.blocks, opened.state);
+            Reply::Opened(opened) => {
+                (client.epoch, client.blocks, client.saved_state) = (opened.epoch, opened.blocks, opened.state);
                 Ok(client)
             }
             other => panic!("{other:?}"),
         }
     }
 
-    /// A stream on which nothing was opened yet.
+    /// Connects without opening a volume.
     pub async fn connect(endpoint: &Endpoint) -> Result<Self, Option<Code>> {
         let mut client = ReplicaClient::new(endpoint.connect().await.map_err(|_| None)?)
             .max_decoding_message_size(ballast_rpc::MAX_MESSAGE);
         let (out, requests) = mpsc::unbounded_channel();
-        let answers = client.volume(UnboundedReceiverStream::new(requests)).await.map_err(|_| None)?.into_inner();
-        Ok(Self { epoch: 0, blocks: 0, kept: Bytes::new(), next: 1, out, answers, again: None })
+        let responses = client.volume(UnboundedReceiverStream::new(requests)).await.map_err(|_| None)?.into_inner();
+        Ok(Self { epoch: 0, blocks: 0, saved_state: Bytes::new(), next: 1, out, responses, reconnect: None })
     }
 
-    /// Opens the volume again wherever it is led now, unless another target has it.
+    /// Reopens the volume on the current leader, unless another target owns it.
     pub async fn reopen(&mut self) -> Result<(), Option<Code>> {
-        let again = self.again.take().ok_or(None)?;
+        let reconnect = self.reconnect.take().ok_or(None)?;
         let find = async {
             loop {
-                for endpoint in &again.endpoints {
-                    match Self::open(endpoint, again.volume, again.target, false).await {
-                        Err(refused) if is_passing(refused) => {}
+                for endpoint in &reconnect.endpoints {
+                    match Self::open(endpoint, reconnect.volume, reconnect.target, false).await {
+                        Err(refused) if is_transient(refused) => {}
                         other => return other,
                     }
                 }
@@ -252,15 +253,16 @@ impl Client {
             }
         };
         let found = tokio::time::timeout(Duration::from_secs(60), find).await.map_err(|_| None)??;
-        *self = Self { again: Some(again), ..found };
+        *self = Self { reconnect: Some(reconnect), ..found };
         Ok(())
     }
 
-    /// Does what `op` makes, under a new epoch when the volume had to be opened again.
-    async fn insist(&mut self, op: impl Fn(&Self) -> Op) -> Result<Answer, Option<Code>> {
+    /// Sends the request that `op` builds. After a transient failure, reopens the volume and builds
+    /// the request again with the new epoch.
+    async fn call_with_retry(&mut self, op: impl Fn(&Self) -> Op) -> Result<Reply, Option<Code>> {
         loop {
             match self.call(op(self)).await {
-                Err(refused) if is_passing(refused) && self.again.is_some() => self.reopen().await?,
+                Err(refused) if is_transient(refused) && self.reconnect.is_some() => self.reopen().await?,
                 other => return other,
             }
         }
@@ -273,19 +275,19 @@ impl Client {
         id
     }
 
-    pub async fn answer(&mut self) -> Result<(u64, Result<Answer, Code>), Option<Code>> {
-        let response = self.answers.message().await.map_err(|_| None)?.ok_or(None)?;
+    pub async fn receive(&mut self) -> Result<(u64, Result<Reply, Code>), Option<Code>> {
+        let response = self.responses.message().await.map_err(|_| None)?.ok_or(None)?;
         Ok(match response.result.unwrap() {
-            Answer::Failure(failure) => (response.id, Err(failure.code())),
+            Reply::Failure(failure) => (response.id, Err(failure.code())),
             other => (response.id, Ok(other)),
         })
     }
 
-    pub async fn call(&mut self, op: Op) -> Result<Answer, Option<Code>> {
+    pub async fn call(&mut self, op: Op) -> Result<Reply, Option<Code>> {
         let id = self.send(op);
-        let wait = tokio::time::timeout(Duration::from_secs(10), self.answer());
-        let (answered, result) = wait.await.map_err(|_| None)??;
-        assert_eq!(answered, id);
+        let wait = tokio::time::timeout(Duration::from_secs(10), self.receive());
+        let (response_id, result) = wait.await.map_err(|_| None)??;
+        assert_eq!(response_id, id);
         result.map_err(Some)
     }
 
@@ -295,12 +297,12 @@ impl Client {
     }
 
     pub async fn write(&mut self, lba: u64, data: Bytes) -> Result<(), Option<Code>> {
-        self.insist(|me| me.write_op(lba, data.clone())).await.map(drop)
+        self.call_with_retry(|client| client.write_op(lba, data.clone())).await.map(drop)
     }
 
     pub async fn read(&mut self, lba: u64, blocks: u32) -> Result<Bytes, Option<Code>> {
-        match self.insist(|me| Op::Read(wire::Read { epoch: me.epoch, lba, blocks })).await? {
-            Answer::Data(data) => {
+        match self.call_with_retry(|client| Op::Read(wire::Read { epoch: client.epoch, lba, blocks })).await? {
+            Reply::Data(data) => {
                 for (block, crc) in data.payload.chunks(BLOCK_SIZE).zip(&data.crcs) {
                     assert_eq!(crc32fast::hash(block), *crc);
                 }
@@ -311,23 +313,23 @@ impl Client {
     }
 
     pub async fn extents(&mut self, lba: u64, blocks: u32) -> Result<wire::ExtentRuns, Option<Code>> {
-        match self.insist(|me| Op::Extents(wire::Extents { epoch: me.epoch, lba, blocks })).await? {
-            Answer::Extents(runs) => Ok(runs),
+        match self.call_with_retry(|client| Op::Extents(wire::Extents { epoch: client.epoch, lba, blocks })).await? {
+            Reply::Extents(runs) => Ok(runs),
             other => panic!("{other:?}"),
         }
     }
 
     pub async fn save(&mut self, state: Bytes) -> Result<(), Option<Code>> {
-        let save = |me: &Self| Op::SaveState(wire::SaveState { epoch: me.epoch, state: state.clone() });
-        self.insist(save).await.map(drop)
+        let save = |client: &Self| Op::SaveState(wire::SaveState { epoch: client.epoch, state: state.clone() });
+        self.call_with_retry(save).await.map(drop)
     }
 
     pub async fn unmap(&mut self, lba: u64, blocks: u64) -> Result<(), Option<Code>> {
-        self.insist(|me| Op::Unmap(wire::Unmap { epoch: me.epoch, lba, blocks })).await.map(drop)
+        self.call_with_retry(|client| Op::Unmap(wire::Unmap { epoch: client.epoch, lba, blocks })).await.map(drop)
     }
 }
 
-/// A block whose contents tell where it belongs and which version it is.
+/// A block whose contents are derived from its address and version.
 pub fn block(lba: u64, version: u64) -> Bytes {
     let mut data = vec![0u8; BLOCK_SIZE];
     for (n, chunk) in data.chunks_exact_mut(8).enumerate() {

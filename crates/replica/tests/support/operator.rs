@@ -1,4 +1,5 @@
-//! What an operator does to a group: each step is asked for again and again until it is done, and then once more.
+//! Control-plane operations on a group. Membership steps are retried until they succeed, and then
+//! repeated to check that they are idempotent.
 
 use std::time::Duration;
 
@@ -13,11 +14,11 @@ use tonic::{Code, Response, Status};
 
 use super::Group;
 
-/// A step that is not done by then will never be.
-const PATIENCE: Duration = Duration::from_secs(40);
+/// The timeout for one step.
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 impl Group {
-    /// Pool number and status of whoever leads.
+    /// The pool number and status of the current leader.
     pub async fn leader(&self) -> (usize, ReplicaStatus) {
         let find = async {
             loop {
@@ -34,10 +35,10 @@ impl Group {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, find).await.expect("a leader")
+        tokio::time::timeout(TIMEOUT, find).await.expect("a leader")
     }
 
-    /// Takes, deletes or goes back to a snapshot, whoever leads.
+    /// Creates, deletes or rolls back to a snapshot, on the current leader.
     pub async fn change_snapshot(&self, action: Action, snapshot: SnapshotId, name: &str) -> Result<(), Status> {
         loop {
             let (n, _) = self.leader().await;
@@ -62,7 +63,7 @@ impl Group {
         id
     }
 
-    pub async fn ask_add(&self, n: usize, new: usize, replica: u64) -> Result<(), Status> {
+    pub async fn try_add_learner(&self, n: usize, new: usize, replica: u64) -> Result<(), Status> {
         let request = AddLearnerRequest {
             volume: self.volume.to_bytes(),
             pool: self.nodes[n].id.to_bytes(),
@@ -71,28 +72,28 @@ impl Group {
         self.nodes[n].control().await.add_learner(request).await.map(drop)
     }
 
-    pub async fn ask_voters(&self, n: usize, voters: &[u64]) -> Result<(), Status> {
+    pub async fn try_change_voters(&self, n: usize, voters: &[u64]) -> Result<(), Status> {
         let pool = self.nodes[n].id.to_bytes();
         let request = ChangeVotersRequest { volume: self.volume.to_bytes(), pool, voters: voters.to_vec() };
         self.nodes[n].control().await.change_voters(request).await.map(drop)
     }
 
-    pub async fn ask_remove(&self, n: usize, replica: u64) -> Result<(), Status> {
+    pub async fn try_remove_learner(&self, n: usize, replica: u64) -> Result<(), Status> {
         let pool = self.nodes[n].id.to_bytes();
         let request = RemoveLearnerRequest { volume: self.volume.to_bytes(), pool, replica };
         self.nodes[n].control().await.remove_learner(request).await.map(drop)
     }
 
-    /// Makes a replica on pool number `new` and adds it to the group.
+    /// Creates a replica on pool number `new` and adds it as a learner.
     pub async fn add(&self, new: usize, replica: u64) {
         self.create(new, replica, Vec::new()).await.unwrap();
         self.create(new, replica, Vec::new()).await.unwrap();
-        self.persist(async |n| self.ask_add(n, new, replica).await).await;
+        self.retry_on_leader(async |n| self.try_add_learner(n, new, replica).await).await;
     }
 
-    /// Has exactly these replicas vote.
-    pub async fn voters(&self, voters: &[u64]) {
-        self.persist(async |n| self.ask_voters(n, voters).await).await;
+    /// Makes exactly these replicas the voters.
+    pub async fn set_voters(&self, voters: &[u64]) {
+        self.retry_on_leader(async |n| self.try_change_voters(n, voters).await).await;
         let (_, status) = self.leader().await;
         let mut found: Vec<u64> = status.members.iter().filter(|m| m.voter).map(|m| m.replica).collect();
         found.sort_unstable();
@@ -109,24 +110,24 @@ impl Group {
         }
     }
 
-    /// Asks whoever leads, until it says yes twice in a row.
-    async fn persist(&self, ask: impl AsyncFn(usize) -> Result<(), Status>) {
-        let insist = async {
-            let mut agreed = 0;
-            while agreed < 2 {
+    /// Sends a request to the current leader until it succeeds twice in a row.
+    async fn retry_on_leader(&self, request: impl AsyncFn(usize) -> Result<(), Status>) {
+        let retry = async {
+            let mut successes = 0;
+            while successes < 2 {
                 let (n, _) = self.leader().await;
-                match ask(n).await {
-                    Ok(()) => agreed += 1,
+                match request(n).await {
+                    Ok(()) => successes += 1,
                     Err(status) => {
                         let codes = [Code::FailedPrecondition, Code::Aborted, Code::Unavailable];
                         assert!(codes.contains(&status.code()), "{status:?}");
-                        agreed = 0;
+                        successes = 0;
                         tokio::time::sleep(Duration::from_millis(50)).await;
                     }
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, insist).await.expect("the group changes");
+        tokio::time::timeout(TIMEOUT, retry).await.expect("the group changes");
     }
 }
 

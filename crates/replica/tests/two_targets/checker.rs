@@ -1,39 +1,45 @@
-//! Whether a history is one that a single disk could have answered, with one owner after the other.
+//! Checks that a history is linearizable: a single disk with one owner at a time could have
+//! produced it.
 //!
-//! **Owners.** Targets follow each other in the order of their epochs. When a target has answered anything at all, its
-//! take-over is in the log; that moment is the *end* of all targets with older epochs. Nothing that begins after the end of
-//! its target may be answered, and the epochs of two targets must not interleave.
+//! **Owners.** Targets are ordered by their epochs. A target's first successful call proves that
+//! its takeover is in the log; that time is the *end* of all targets with older epochs. No call
+//! that begins after the end of its target may succeed, and the epochs of two targets must not
+//! interleave.
 //!
-//! **Registers.** Each block, and the state that is kept, is a register whose values are all different. An answered call
-//! took effect between its begin and its end. A write that was not answered took effect after its begin, or never; if its
-//! value was read it did. And since all that an old target does is fenced by the new one's epoch, no effect of a call comes
-//! after the end of its target. So each call that had an effect has an interval, and the question is whether one moment can be
-//! chosen in each such that every read returns the newest value: this is linearizability, and for different values it is
-//! decided exactly by looking at *zones* (P. Gibbons, E. Korach: Testing Shared Memories, SIAM J. Comput. 26, 1997). All
-//! calls of one value, its write and its reads, lie together in every good order. From the earliest end of any of them to
-//! the latest begin of any of them is the value's zone; if these are in that order, the zone is *forward*: throughout it the
-//! register must have held the value. Else, *backward*, there is a moment in it at which all calls can be put together. A
-//! good order exists if and only if no read ends before its write begins, no two forward zones overlap, and no backward zone
-//! lies inside a forward one. So nothing bad passes, and nothing good is refused.
+//! **Registers.** Each block, and the saved target state, is a register whose values are all
+//! distinct. An acknowledged call took effect between its begin and its end. An unacknowledged
+//! write took effect after its begin, or never; it did if its value was read. A newer epoch fences
+//! an old target, so no call takes effect after the end of its target. Each effective call
+//! therefore has an interval. The history is linearizable if a point can be chosen in each interval
+//! so that every read returns the newest value.
+//!
+//! For distinct values, *zones* decide this exactly (P. Gibbons, E. Korach: Testing Shared
+//! Memories, SIAM J. Comput. 26, 1997). The write of a value and its reads are adjacent in every
+//! valid order. The value's zone spans from the earliest end to the latest begin of those calls. If
+//! the earliest end comes first, the zone is *forward*: the register must have held the value
+//! throughout. Otherwise it is *backward*: all the calls can be placed at one point within it. A
+//! valid order exists if and only if no read ends before its write begins, no two forward zones
+//! overlap, and no backward zone lies inside a forward zone. The check therefore has no false
+//! positives or negatives.
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::history::{Call, Event, Moment, Ownership, Register, Value};
+use super::history::{Call, Event, Ownership, Register, Timestamp, Value};
 
-const NEVER: Moment = Moment::MAX;
+const NEVER: Timestamp = Timestamp::MAX;
 
 /// All calls of one value.
-// Some of it only stands in messages.
+// Some fields appear only in failure messages.
 #[allow(dead_code)]
 #[derive(Clone, Copy, Debug)]
 struct Zone {
     value: Value,
     writer: usize,
-    written: (Moment, Moment),
-    answered: bool,
+    written: (Timestamp, Timestamp),
+    acknowledged: bool,
     reads: u64,
-    earliest_end: Moment,
-    latest_begin: Moment,
+    earliest_end: Timestamp,
+    latest_begin: Timestamp,
 }
 
 impl Zone {
@@ -41,18 +47,18 @@ impl Zone {
         self.earliest_end < self.latest_begin
     }
 
-    fn include(&mut self, begin: Moment, end: Moment) {
+    fn include(&mut self, begin: Timestamp, end: Timestamp) {
         self.earliest_end = self.earliest_end.min(end);
         self.latest_begin = self.latest_begin.max(begin);
     }
 }
 
-/// All that is wrong; nothing when the history is a good one.
+/// Returns all violations; none if the history is valid.
 pub fn check(events: &[Event], owners: &[Ownership]) -> Vec<String> {
-    let mut wrong = interleaved(owners);
+    let mut violations = interleaved(owners);
     let ends = ends(events, owners);
     let late = |event: &&Event| event.end.is_some() && event.begin > ends[event.target];
-    wrong.extend(
+    violations.extend(
         events.iter().filter(late).map(|event| format!("two owners: {event:?} begins after {}", ends[event.target])),
     );
     let mut registers: BTreeMap<Register, Vec<&Event>> = BTreeMap::new();
@@ -60,16 +66,17 @@ pub fn check(events: &[Event], owners: &[Ownership]) -> Vec<String> {
         registers.entry(event.register).or_default().push(event);
     }
     for (register, events) in registers {
-        wrong.extend(check_register(&events, &ends).into_iter().map(|what| format!("{register:?}: {what}")));
+        violations
+            .extend(check_register(&events, &ends).into_iter().map(|violation| format!("{register:?}: {violation}")));
     }
-    wrong
+    violations
 }
 
-/// From when on each target must not be answered any more.
-fn ends(events: &[Event], owners: &[Ownership]) -> Vec<Moment> {
-    let mut first_answer = vec![NEVER; owners.len()];
+/// For each target, the time after which no new call may succeed.
+fn ends(events: &[Event], owners: &[Ownership]) -> Vec<Timestamp> {
+    let mut first_success = vec![NEVER; owners.len()];
     for event in events {
-        let first = &mut first_answer[event.target];
+        let first = &mut first_success[event.target];
         *first = (*first).min(event.end.unwrap_or(NEVER));
     }
     let mut order: Vec<usize> = (0..owners.len()).filter(|target| owners[*target].last > 0).collect();
@@ -78,7 +85,7 @@ fn ends(events: &[Event], owners: &[Ownership]) -> Vec<Moment> {
     let mut end = NEVER;
     for target in order.into_iter().rev() {
         ends[target] = end;
-        end = end.min(first_answer[target]);
+        end = end.min(first_success[target]);
     }
     ends
 }
@@ -91,14 +98,14 @@ fn interleaved(owners: &[Ownership]) -> Vec<String> {
         .collect()
 }
 
-fn check_register(events: &[&Event], ends: &[Moment]) -> Vec<String> {
-    let mut wrong = Vec::new();
-    // What was there at first was written before everything else.
+fn check_register(events: &[&Event], ends: &[Timestamp]) -> Vec<String> {
+    let mut violations = Vec::new();
+    // The initial value counts as written before all calls.
     let first = Zone {
         value: 0,
         writer: usize::MAX,
         written: (0, 0),
-        answered: true,
+        acknowledged: true,
         reads: 0,
         earliest_end: 0,
         latest_begin: 0,
@@ -107,20 +114,20 @@ fn check_register(events: &[&Event], ends: &[Moment]) -> Vec<String> {
     for event in events {
         let Call::Write(value) = event.call else { continue };
         let (begin, end) = (event.begin, event.end.unwrap_or(NEVER).min(ends[event.target]));
-        let (writer, answered) = (event.target, event.end.is_some());
+        let (writer, acknowledged) = (event.target, event.end.is_some());
         let (written, earliest_end, latest_begin) = ((begin, end), end, begin);
-        let zone = Zone { value, writer, written, answered, reads: 0, earliest_end, latest_begin };
+        let zone = Zone { value, writer, written, acknowledged, reads: 0, earliest_end, latest_begin };
         if zones.insert(value, zone).is_some() {
-            wrong.push(format!("the test wrote value {value} twice"));
+            violations.push(format!("the test wrote value {value} twice"));
         }
     }
     for event in events {
         let (Call::Read(value), Some(end)) = (event.call, event.end) else { continue };
         let end = end.min(ends[event.target]);
         match zones.get_mut(&value) {
-            None => wrong.push(format!("a value that nobody wrote: {event:?}")),
+            None => violations.push(format!("a value that was never written: {event:?}")),
             Some(zone) if end < zone.written.0 => {
-                wrong.push(format!("read before it was written: {event:?}, {zone:?}"))
+                violations.push(format!("read before it was written: {event:?}, {zone:?}"))
             }
             Some(zone) => {
                 zone.reads += 1;
@@ -128,20 +135,21 @@ fn check_register(events: &[&Event], ends: &[Moment]) -> Vec<String> {
             }
         }
     }
-    // A write that was neither answered nor read has not happened, as far as anybody can tell.
-    let zones: Vec<Zone> = zones.into_values().filter(|zone| zone.answered || zone.reads > 0).collect();
+    // A write that was neither acknowledged nor read has no observable effect.
+    let zones: Vec<Zone> = zones.into_values().filter(|zone| zone.acknowledged || zone.reads > 0).collect();
     let (mut forward, backward): (Vec<Zone>, Vec<Zone>) = zones.into_iter().partition(Zone::is_forward);
     forward.sort_by_key(|zone| zone.earliest_end);
     for pair in forward.windows(2).filter(|pair| pair[1].earliest_end < pair[0].latest_begin) {
-        wrong.push(format!("both were the newest, or one went back: {:?} and {:?}", pair[0], pair[1]));
+        violations.push(format!("both were the newest, or one went back: {:?} and {:?}", pair[0], pair[1]));
     }
     for inner in backward {
-        // Those that begin before it; when none of them overlap, only the last one can hold it.
+        // The forward zones that begin before `inner`. If they do not overlap, only the last can
+        // contain it.
         let before = forward.partition_point(|outer| outer.earliest_end < inner.latest_begin);
         let outer = before.checked_sub(1).map(|last| forward[last]);
         if let Some(outer) = outer.filter(|outer| inner.earliest_end < outer.latest_begin) {
-            wrong.push(format!("a write that was answered is not seen, or went back: {inner:?} inside {outer:?}"));
+            violations.push(format!("an acknowledged write is not seen, or went back: {inner:?} inside {outer:?}"));
         }
     }
-    wrong
+    violations
 }

@@ -1,6 +1,6 @@
-//! What the targets of one volume were asked and what they answered, with the moments of both.
+//! Records the calls to the targets of one volume, with their begin and end times.
 //!
-//! Moments are numbers of one counter: if `a.end < b.begin`, then `a` was answered before `b` was asked.
+//! Timestamps come from one counter: if `a.end < b.begin`, then `a` completed before `b` started.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,11 +10,12 @@ use bytes::Bytes;
 
 use crate::support::block;
 
-pub type Moment = u64;
-/// What a register holds: a number of one counter, so no value is ever written twice. 0: never written.
+pub type Timestamp = u64;
+/// The value of a register. Values come from one counter, so none is written twice. 0 means never
+/// written.
 pub type Value = u64;
 
-/// Something that holds one value: a block, or what the target keeps with the volume.
+/// A location that holds one value: a block, or the saved target state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Register {
     Block(u64),
@@ -24,7 +25,7 @@ pub enum Register {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
     Write(Value),
-    /// What it returned. Reads that were not answered say nothing and are not noted.
+    /// The value that was returned. Failed reads prove nothing and are not recorded.
     Read(Value),
 }
 
@@ -34,15 +35,15 @@ pub struct Event {
     pub target: usize,
     pub register: Register,
     pub call: Call,
-    pub begin: Moment,
-    /// `None`: not answered, or answered with an error; then it may have happened or not.
-    pub end: Option<Moment>,
+    pub begin: Timestamp,
+    /// `None` after an error or without a response; the call may or may not have taken effect.
+    pub end: Option<Timestamp>,
 }
 
-/// One target process's time as the owner, from its own point of view.
+/// The epochs during which one target owned the volume, as that target observed them.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Ownership {
-    /// The epochs that it has seen as its own; 0: none.
+    /// The first and last epochs that the target has held; 0 if none.
     pub first: u64,
     pub last: u64,
 }
@@ -53,12 +54,12 @@ pub struct History {
     values: AtomicU64,
     events: Mutex<Vec<Event>>,
     owners: Mutex<Vec<Ownership>>,
-    /// Answers that no target may ever give.
-    wrong: Mutex<Vec<String>>,
+    /// Responses that are invalid in any history.
+    violations: Mutex<Vec<String>>,
 }
 
 impl History {
-    pub fn now(&self) -> Moment {
+    pub fn now(&self) -> Timestamp {
         self.clock.fetch_add(1, Ordering::SeqCst) + 1
     }
 
@@ -79,8 +80,9 @@ impl History {
         events.len() - 1
     }
 
-    /// A write is noted before it is asked for, because others may read its value before its own answer is heard.
-    pub fn note_end(&self, event: usize, end: Moment) {
+    /// Completes a write. It is recorded before it is issued, because a read may return its value
+    /// before it is acknowledged.
+    pub fn note_end(&self, event: usize, end: Timestamp) {
         self.events.lock().unwrap()[event].end = Some(end);
     }
 
@@ -92,17 +94,17 @@ impl History {
         }
     }
 
-    pub fn note_wrong(&self, what: String) {
-        self.wrong.lock().unwrap().push(what);
+    pub fn note_violation(&self, violation: String) {
+        self.violations.lock().unwrap().push(violation);
     }
 
     pub fn recorded(&self) -> (Vec<Event>, Vec<Ownership>, Vec<String>) {
         let (events, owners) = (self.events.lock().unwrap().clone(), self.owners.lock().unwrap().clone());
-        (events, owners, self.wrong.lock().unwrap().clone())
+        (events, owners, self.violations.lock().unwrap().clone())
     }
 }
 
-/// A block that says where it belongs, what it holds and who wrote it.
+/// A block that encodes its address, its value and its writer.
 pub fn contents(lba: u64, value: Value, target: usize) -> Bytes {
     let mut data = block(lba, value).to_vec();
     for (word, at) in [lba, value, target as u64].into_iter().zip([0, 8, 16]) {
@@ -111,7 +113,7 @@ pub fn contents(lba: u64, value: Value, target: usize) -> Bytes {
     data.into()
 }
 
-/// The value of a block that was read, if the block is one that was written as a whole, here.
+/// Decodes a block's value. Fails if the block is torn or belongs to another address.
 pub fn value_of(lba: u64, data: &[u8]) -> Result<Value, String> {
     let word = |at: usize| u64::from_le_bytes(data[at..at + 8].try_into().unwrap());
     let (value, target) = (word(8), word(16));
@@ -120,11 +122,11 @@ pub fn value_of(lba: u64, data: &[u8]) -> Result<Value, String> {
     } else if data.len() == BLOCK_SIZE && contents(lba, value, target as usize) == data {
         Ok(value)
     } else {
-        Err(format!("block {lba} is torn or another one: it names block {}, value {value}, target {target}", word(0)))
+        Err(format!("block {lba} is torn or misplaced: it names block {}, value {value}, target {target}", word(0)))
     }
 }
 
-/// What a target keeps: a value, in a few or in many bytes.
+/// Encodes a value as target state, whose length varies with the value.
 pub fn state(value: Value) -> Bytes {
     value.to_le_bytes().repeat(1 + (value as usize % 7) * 40).into()
 }
@@ -132,5 +134,5 @@ pub fn state(value: Value) -> Bytes {
 pub fn value_of_state(data: &Bytes) -> Result<Value, String> {
     let Some(first) = data.first_chunk() else { return Ok(0) };
     let value = u64::from_le_bytes(*first);
-    if *data == state(value) { Ok(value) } else { Err(format!("the state that was kept is torn: {data:?}")) }
+    if *data == state(value) { Ok(value) } else { Err(format!("the saved state is torn: {data:?}")) }
 }

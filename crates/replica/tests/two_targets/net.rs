@@ -1,13 +1,14 @@
-//! The network between two hosts with targets and three pools, as relays that can be disturbed one by one.
+//! The network between two target hosts and three pools, as relays with individually injected
+//! faults.
 //!
 //! ```text
-//! host A --r-A-0--> pool 0 --r-0-1--> pool 1     one relay for each who asks and each pool that is asked; a relay is a
-//! host B --r-B-0-->        --r-0-2--> pool 2     unix socket that hands bytes on to the pool's own, both ways
+//! host A --r-A-0--> pool 0 --r-0-1--> pool 1     one relay for each pair of client and pool: a unix socket
+//! host B --r-B-0-->        --r-0-2--> pool 2     that forwards bytes to and from the pool's socket
 //! ```
 //!
-//! A relay goes on reading while it holds bytes back, so who sent them cannot tell; and bytes that were taken are delivered
-//! even when their sender has given the connection up meanwhile: that is how a write of an old target arrives after a new
-//! one has taken over.
+//! A relay keeps reading while it delays bytes, so the sender cannot detect the delay. Bytes that
+//! were read are delivered even if the sender has closed the connection since. This is how an old
+//! target's write arrives after a takeover.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,44 +26,45 @@ use crate::support::Group;
 
 pub const POOLS: usize = 3;
 pub const HOSTS: usize = 2;
-/// Who asks, in the names of the relays: one letter each, so that all names are equally long.
-const ASKERS: [&str; POOLS + HOSTS] = ["0", "1", "2", "A", "B"];
+/// The clients' names in relay paths. Each has one character, so that all paths have the same
+/// length.
+const CLIENTS: [&str; POOLS + HOSTS] = ["0", "1", "2", "A", "B"];
 
-/// What can be done to a relay until it is healed.
+/// A fault that lasts until the relay is healed.
 #[derive(Clone, Copy, Debug)]
-pub enum Strike {
-    /// Connections end, new ones are refused.
+pub enum Fault {
+    /// Existing connections are closed, and new ones are refused.
     Cut,
-    /// Bytes to the pool are held back, on connections that stand and on new ones.
+    /// Bytes to the pool are delayed, on existing and new connections.
     HoldUp,
-    /// Bytes from the pool are held back.
+    /// Bytes from the pool are delayed.
     HoldDown,
-    /// Both.
+    /// Bytes are delayed in both directions.
     Hold,
-    /// Bytes to the pool are held back on the connections that stand; new ones work.
+    /// Bytes to the pool are delayed on existing connections; new connections work.
     FreezeUp,
-    /// Connections that stand end for who asks, and what it has sent reaches the pool when the relay is healed. New ones
-    /// work.
+    /// Existing connections are closed for the client, and the bytes that it sent reach the pool
+    /// when the relay is healed. New connections work.
     Orphan,
 }
 
-pub const STRIKES: [Strike; 6] =
-    [Strike::Cut, Strike::HoldUp, Strike::HoldDown, Strike::Hold, Strike::FreezeUp, Strike::Orphan];
+pub const FAULTS: [Fault; 6] =
+    [Fault::Cut, Fault::HoldUp, Fault::HoldDown, Fault::Hold, Fault::FreezeUp, Fault::Orphan];
 
-/// The state of one connection; of a relay, that of its next connection.
+/// The faults of one connection. A relay also has a gate for its next connection.
 #[derive(Clone, Copy, Default)]
 struct Gate {
     hold_up: bool,
     hold_down: bool,
-    /// Who asks has lost it.
+    /// The client's end is closed.
     orphan: bool,
     cut: bool,
 }
 
 struct Relay {
     next: Mutex<Gate>,
-    standing: Mutex<Vec<watch::Sender<Gate>>>,
-    /// Bytes to the pool that were held back and have gone on since.
+    connections: Mutex<Vec<watch::Sender<Gate>>>,
+    /// Bytes to the pool that were delayed and then delivered.
     late: AtomicU64,
 }
 
@@ -74,20 +76,21 @@ pub struct Net {
 }
 
 impl Net {
-    /// Puts the relays between the pools of a group, which are restarted for that, and before them.
+    /// Restarts a group's pools with relays between them and in front of them.
     pub async fn around(group: &mut Group) -> Self {
         for node in &mut group.nodes {
             node.stop().await;
         }
         let dir = group.dir.path().to_owned();
         let mut relays = Vec::new();
-        for asker in 0..ASKERS.len() {
+        for client in 0..CLIENTS.len() {
             for (pool, node) in group.nodes.iter().enumerate() {
-                let Endpoint::Unix(to) = node.endpoint.clone() else { panic!("pools of tests are on unix sockets") };
-                // A pool tells targets where it would reach the leader itself. A target has ways of its own.
-                let rename = (asker >= POOLS).then(|| (socket(&dir, pool, 0), socket(&dir, asker, 0)));
+                let Endpoint::Unix(to) = node.endpoint.clone() else { panic!("test pools listen on unix sockets") };
+                // A pool's leader hint names its own relay, which must be rewritten to the target's
+                // relay.
+                let rename = (client >= POOLS).then(|| (socket(&dir, pool, 0), socket(&dir, client, 0)));
                 let rename = rename.map(|(from, to)| (without_pool(&from), without_pool(&to)));
-                relays.push(Relay::start(&socket(&dir, asker, pool), to, rename));
+                relays.push(Relay::start(&socket(&dir, client, pool), to, rename));
             }
         }
         let pools = group.nodes.iter().map(|node| node.id).collect();
@@ -95,35 +98,35 @@ impl Net {
         for node in &mut group.nodes {
             node.start().await;
         }
-        for (asker, node) in group.nodes.iter().enumerate() {
+        for (client, node) in group.nodes.iter().enumerate() {
             let peer = |(pool, at): (PoolId, Endpoint)| Peer { pool: pool.to_bytes(), endpoint: at.to_string() };
-            let peers = net.ways(asker).into_iter().map(peer).collect();
+            let peers = net.endpoints(client).into_iter().map(peer).collect();
             node.control().await.set_peers(PeerTable { peers }).await.unwrap();
         }
         net
     }
 
-    /// Where who asks finds the pools.
-    fn ways(&self, asker: usize) -> Vec<(PoolId, Endpoint)> {
-        let way = |(n, pool): (usize, &PoolId)| (*pool, Endpoint::Unix(socket(&self.dir, asker, n)));
-        self.pools.iter().enumerate().map(way).collect()
+    /// The relays through which a client reaches the pools.
+    fn endpoints(&self, client: usize) -> Vec<(PoolId, Endpoint)> {
+        let endpoint = |(n, pool): (usize, &PoolId)| (*pool, Endpoint::Unix(socket(&self.dir, client, n)));
+        self.pools.iter().enumerate().map(endpoint).collect()
     }
 
-    /// Where a target on this host finds the pools.
-    pub fn ways_of_host(&self, host: usize) -> Vec<(PoolId, Endpoint)> {
-        self.ways(POOLS + host)
+    /// The relays through which a target on `host` reaches the pools.
+    pub fn endpoints_for_host(&self, host: usize) -> Vec<(PoolId, Endpoint)> {
+        self.endpoints(POOLS + host)
     }
 
     pub fn number(&self, pool: PoolId) -> Option<usize> {
         self.pools.iter().position(|known| *known == pool)
     }
 
-    pub fn strike_host(&self, host: usize, pool: usize, strike: Strike) {
-        self.relays[(POOLS + host) * POOLS + pool].strike(strike);
+    pub fn inject_at_host(&self, host: usize, pool: usize, fault: Fault) {
+        self.relays[(POOLS + host) * POOLS + pool].inject(fault);
     }
 
-    pub fn strike_pools(&self, from: usize, to: usize, strike: Strike) {
-        self.relays[from * POOLS + to].strike(strike);
+    pub fn inject_between_pools(&self, from: usize, to: usize, fault: Fault) {
+        self.relays[from * POOLS + to].inject(fault);
     }
 
     pub fn heal_hosts(&self) {
@@ -140,8 +143,8 @@ impl Net {
     }
 }
 
-fn socket(dir: &Path, asker: usize, pool: usize) -> PathBuf {
-    dir.join(format!("r-{}-{pool}", ASKERS[asker]))
+fn socket(dir: &Path, client: usize, pool: usize) -> PathBuf {
+    dir.join(format!("r-{}-{pool}", CLIENTS[client]))
 }
 
 fn without_pool(path: &Path) -> Vec<u8> {
@@ -150,7 +153,8 @@ fn without_pool(path: &Path) -> Vec<u8> {
     bytes
 }
 
-/// Replaces equally long names. One that two reads have cut apart stays; that target then goes by the pool's relay.
+/// Replaces a path with another of the same length. A path that is split across two reads is left
+/// unchanged, and the target then uses the pool's relay.
 fn rename(bytes: &mut [u8], from: &[u8], to: &[u8]) {
     let mut at = 0;
     while let Some(found) = bytes[at..].windows(from.len()).position(|window| window == from) {
@@ -162,9 +166,9 @@ fn rename(bytes: &mut [u8], from: &[u8], to: &[u8]) {
 impl Relay {
     fn start(at: &Path, to: PathBuf, rename: Option<(Vec<u8>, Vec<u8>)>) -> Arc<Self> {
         let listener = UnixListener::bind(at).unwrap();
-        let relay = Arc::new(Self { next: Mutex::default(), standing: Mutex::default(), late: AtomicU64::new(0) });
+        let relay = Arc::new(Self { next: Mutex::default(), connections: Mutex::default(), late: AtomicU64::new(0) });
         let this = relay.clone();
-        // Ends with the runtime of the test, like everything it starts.
+        // This task and those that it spawns end with the test's runtime.
         tokio::spawn(async move {
             while let Ok((near, _)) = listener.accept().await {
                 let gate = *this.next.lock().unwrap();
@@ -180,45 +184,52 @@ impl Relay {
 
     fn connect(self: &Arc<Self>, gate: Gate, near: UnixStream, far: UnixStream, rename: Option<(Vec<u8>, Vec<u8>)>) {
         let (change, gate) = watch::channel(gate);
-        self.standing.lock().unwrap().push(change);
+        self.connections.lock().unwrap().push(change);
         let ((near_read, near_write), (far_read, far_write)) = (near.into_split(), far.into_split());
-        let (up, taken_up) = mpsc::unbounded_channel();
-        let (down, taken_down) = mpsc::unbounded_channel();
-        tokio::spawn(take(near_read, up, None, gate.clone(), |gate| gate.cut || gate.orphan));
-        tokio::spawn(take(far_read, down, rename, gate.clone(), |gate| gate.cut));
+        let (up, buffered_up) = mpsc::unbounded_channel();
+        let (down, buffered_down) = mpsc::unbounded_channel();
+        tokio::spawn(read_into_buffer(near_read, up, None, gate.clone(), |gate| gate.cut || gate.orphan));
+        tokio::spawn(read_into_buffer(far_read, down, rename, gate.clone(), |gate| gate.cut));
         let relay = self.clone();
         let late = move |bytes| _ = relay.late.fetch_add(bytes as u64, Ordering::Relaxed);
-        tokio::spawn(give(taken_up, far_write, gate.clone(), |gate| gate.hold_up, |gate| gate.cut, late));
-        tokio::spawn(give(taken_down, near_write, gate, |gate| gate.hold_down, |gate| gate.cut || gate.orphan, |_| ()));
+        tokio::spawn(deliver(buffered_up, far_write, gate.clone(), |gate| gate.hold_up, |gate| gate.cut, late));
+        tokio::spawn(deliver(
+            buffered_down,
+            near_write,
+            gate,
+            |gate| gate.hold_down,
+            |gate| gate.cut || gate.orphan,
+            |_| (),
+        ));
     }
 
-    fn strike(&self, strike: Strike) {
-        let change = |gate: &mut Gate| match strike {
-            Strike::Cut => gate.cut = true,
-            Strike::HoldUp | Strike::FreezeUp => gate.hold_up = true,
-            Strike::HoldDown => gate.hold_down = true,
-            Strike::Hold => (gate.hold_up, gate.hold_down) = (true, true),
-            Strike::Orphan => (gate.hold_up, gate.orphan) = (true, true),
+    fn inject(&self, fault: Fault) {
+        let change = |gate: &mut Gate| match fault {
+            Fault::Cut => gate.cut = true,
+            Fault::HoldUp | Fault::FreezeUp => gate.hold_up = true,
+            Fault::HoldDown => gate.hold_down = true,
+            Fault::Hold => (gate.hold_up, gate.hold_down) = (true, true),
+            Fault::Orphan => (gate.hold_up, gate.orphan) = (true, true),
         };
-        if matches!(strike, Strike::FreezeUp | Strike::Orphan) {
+        if matches!(fault, Fault::FreezeUp | Fault::Orphan) {
             *self.next.lock().unwrap() = Gate::default();
         } else {
             change(&mut self.next.lock().unwrap());
         }
-        let mut standing = self.standing.lock().unwrap();
-        standing.retain(|connection| !connection.is_closed());
-        standing.iter().for_each(|connection| connection.send_modify(change));
+        let mut connections = self.connections.lock().unwrap();
+        connections.retain(|connection| !connection.is_closed());
+        connections.iter().for_each(|connection| connection.send_modify(change));
     }
 
     fn heal(&self) {
         *self.next.lock().unwrap() = Gate::default();
         let heal = |gate: &mut Gate| (gate.hold_up, gate.hold_down) = (false, false);
-        self.standing.lock().unwrap().iter().for_each(|connection| connection.send_modify(heal));
+        self.connections.lock().unwrap().iter().for_each(|connection| connection.send_modify(heal));
     }
 }
 
-/// Reads as fast as bytes come, whatever becomes of them.
-async fn take(
+/// Reads bytes as they arrive, whether or not they can be delivered.
+async fn read_into_buffer(
     mut from: OwnedReadHalf,
     to: mpsc::UnboundedSender<Vec<u8>>,
     names: Option<(Vec<u8>, Vec<u8>)>,
@@ -228,7 +239,7 @@ async fn take(
     let mut buffer = vec![0; 64 << 10];
     loop {
         let count = tokio::select! {
-            // What has arrived before the end is taken first.
+            // Read pending bytes before handling a close.
             biased;
             count = from.read(&mut buffer) => count.unwrap_or(0),
             _ = gate.wait_for(ended) => return,
@@ -246,8 +257,8 @@ async fn take(
     }
 }
 
-/// Delivers what was taken, when it may.
-async fn give(
+/// Delivers the buffered bytes whenever the gate is open.
+async fn deliver(
     mut from: mpsc::UnboundedReceiver<Vec<u8>>,
     mut to: OwnedWriteHalf,
     mut gate: watch::Receiver<Gate>,

@@ -1,17 +1,18 @@
-//! What becomes of a group whose members are there and answer late.
+//! Groups whose members are reachable but respond late.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ballast_api::control::snapshot_request::Action;
 use ballast_api::{BlockCount, Lba, TargetId};
-use ballast_replica::raft::settings::{IMAGE_ENTRIES, KEEP_ENTRIES};
+use ballast_replica::raft::settings::{KEEP_ENTRIES, REBUILD_ENTRIES};
 
-use super::net::{Net, POOLS, Strike};
+use super::net::{Fault, Net, POOLS};
 use crate::support::load::{FILL_AT, FILL_SPAN, fill, purge};
 use crate::support::{Client, Group, VOLUME_BLOCKS, block};
 
-/// Busy disks hold back what followers say. A target that is sent away comes back with all of its writes, and makes it worse.
+/// Busy disks delay the followers' responses. Failing the read would make the target reconnect and
+/// resend all its writes, which adds to the load.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_wait_for_a_slow_quorum() {
     let mut group = Group::new(POOLS).await;
@@ -19,7 +20,7 @@ async fn reads_wait_for_a_slow_quorum() {
     let (leader, mut client) = group.open(TargetId::random(), true).await;
     client.write(7, block(7, 1)).await.unwrap();
     let others = || (0..POOLS).filter(|n| *n != leader);
-    others().for_each(|other| net.strike_pools(leader, other, Strike::HoldDown));
+    others().for_each(|other| net.inject_between_pools(leader, other, Fault::HoldDown));
     tokio::time::sleep(Duration::from_secs(1)).await;
     let (read, ()) = tokio::join!(client.read(7, 1), async {
         tokio::time::sleep(Duration::from_secs(2)).await;
@@ -29,15 +30,15 @@ async fn reads_wait_for_a_slow_quorum() {
     group.stop().await;
 }
 
-/// Nobody drops the log while a follower reads it, and this one never ends.
+/// openraft purges no entries that a follower is reading, and this follower never finishes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_hangs_does_not_keep_the_log() {
+async fn a_hung_follower_does_not_block_the_log_purge() {
     let mut group = Group::with_pools(POOLS, 600 << 20).await;
     let net = Net::around(&mut group).await;
     let (leader, mut client) = group.open(TargetId::random(), true).await;
     let slow = (leader + 1) % POOLS;
     client.write(7, block(7, 1)).await.unwrap();
-    net.strike_pools(leader, slow, Strike::HoldDown);
+    net.inject_between_pools(leader, slow, Fault::HoldDown);
     fill(&mut client, 2 * KEEP_ENTRIES).await;
     purge(&group, leader).await;
     net.heal_pools();
@@ -52,16 +53,16 @@ async fn a_follower_that_hangs_does_not_keep_the_log() {
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    assert!(applied(slow) >= goal, "it has {} of {goal}", applied(slow));
+    assert!(applied(slow) >= goal, "the follower has applied {} of {goal}", applied(slow));
     group.stop().await;
 }
 
-/// Writes do not wait for a large image, and the log behind it cannot be kept. Such images once began anew for ever, and later still did where
-/// snapshots were taken more often than an image takes.
+/// Writes continue during a large rebuild, so the log that follows it cannot be retained. The
+/// rebuild must finish without restarting, even if snapshots are taken while it runs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_image_goes_on_with_what_was_written_meanwhile() {
-    const MOST: u64 = 500;
-    IMAGE_ENTRIES.store(MOST, Ordering::Relaxed);
+async fn a_rebuild_under_write_load_finishes_without_resending_the_volume() {
+    const MAX_ENTRIES: u64 = 500;
+    REBUILD_ENTRIES.store(MAX_ENTRIES, Ordering::Relaxed);
     let mut group = Group::with_pools(POOLS, 1 << 30).await;
     let net = Net::around(&mut group).await;
     let (mut leader, mut client) = group.open(TargetId::random(), true).await;
@@ -71,32 +72,34 @@ async fn an_image_goes_on_with_what_was_written_meanwhile() {
         client.write(lba, piece.into()).await.unwrap();
     }
     for round in 0.. {
-        assert!(round < 10, "no image was caught on its way");
+        assert!(round < 10, "no rebuild was observed in flight");
         if is_sent_in_rounds(&group, &net, &mut client, leader, round).await {
             break;
         }
         leader = group.leader().await.0;
     }
     let replica = |n: usize| group.nodes[n].pool.as_ref().unwrap().replica(group.volume).unwrap();
-    let (there, here) = (replica(leader), replica((leader + 1) % POOLS));
+    let (source, rebuilt) = (replica(leader), replica((leader + 1) % POOLS));
     for lba in pieces() {
-        let data = here.read(Lba(lba), BlockCount(1)).await.unwrap();
-        assert_eq!(data.payload, block(lba, if lba < FILL_AT + FILL_SPAN + MOST { 2 } else { 1 }), "{lba}");
+        let data = rebuilt.read(Lba(lba), BlockCount(1)).await.unwrap();
+        assert_eq!(data.payload, block(lba, if lba < FILL_AT + FILL_SPAN + MAX_ENTRIES { 2 } else { 1 }), "{lba}");
     }
-    assert!(!here.snapshots().is_empty());
-    assert_eq!(here.snapshots(), there.snapshots());
-    for info in here.snapshots() {
-        let (here, there) = (here.open_snapshot(info.id).await.unwrap(), there.open_snapshot(info.id).await.unwrap());
+    assert!(!rebuilt.snapshots().is_empty());
+    assert_eq!(rebuilt.snapshots(), source.snapshots());
+    for info in rebuilt.snapshots() {
+        let (rebuilt, source) =
+            (rebuilt.open_snapshot(info.id).await.unwrap(), source.open_snapshot(info.id).await.unwrap());
         for lba in (0..VOLUME_BLOCKS).step_by(64).map(Lba) {
-            let (here, there) = (here.read(lba, BlockCount(64)).await, there.read(lba, BlockCount(64)).await);
-            assert!(here.unwrap().payload == there.unwrap().payload, "{lba:?} of {info:?}");
+            let (rebuilt, source) = (rebuilt.read(lba, BlockCount(64)).await, source.read(lba, BlockCount(64)).await);
+            assert!(rebuilt.unwrap().payload == source.unwrap().payload, "{lba:?} of {info:?}");
         }
     }
-    drop((here, there, client));
+    drop((rebuilt, source, client));
     group.stop().await;
 }
 
-/// `false`: the image was too quick, or the machine too busy.
+/// Returns `false` if the attempt is inconclusive: the rebuild was too quick, or the machine too
+/// busy.
 async fn is_sent_in_rounds(group: &Group, net: &Net, client: &mut Client, leader: usize, round: u64) -> bool {
     let slow = (leader + 1) % POOLS;
     let replica = |n: usize| group.nodes[n].pool.as_ref().unwrap().replica(group.volume).unwrap();
@@ -104,7 +107,7 @@ async fn is_sent_in_rounds(group: &Group, net: &Net, client: &mut Client, leader
     let purged = || replica(leader).log_state().purged.map_or(0, |mark| mark.index);
     let received = || group.nodes[slow].pool.as_ref().unwrap().stats().payload_bytes_written;
     let old = group.take_snapshot(&format!("{round}, old")).await;
-    (0..POOLS).filter(|other| *other != slow).for_each(|other| net.strike_pools(other, slow, Strike::Cut));
+    (0..POOLS).filter(|other| *other != slow).for_each(|other| net.inject_between_pools(other, slow, Fault::Cut));
     while purged() <= replica(slow).log_state().last.map_or(0, |mark| mark.index) {
         fill(client, KEEP_ENTRIES).await;
         replica(leader).checkpoint().await.unwrap();
@@ -112,19 +115,19 @@ async fn is_sent_in_rounds(group: &Group, net: &Net, client: &mut Client, leader
     }
     let before = received();
     net.heal_pools();
-    let is_under_way = async {
+    let is_in_flight = async {
         loop {
             let status = group.status(leader).await.unwrap_or_default();
-            if status.members.iter().any(|member| member.snapshot.is_some_and(|image| image.blocks_sent > 0)) {
+            if status.members.iter().any(|member| member.snapshot.is_some_and(|rebuild| rebuild.blocks_sent > 0)) {
                 break;
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    if tokio::time::timeout(Duration::from_secs(30), is_under_way).await.is_err() {
+    if tokio::time::timeout(Duration::from_secs(30), is_in_flight).await.is_err() {
         return false;
     }
-    net.strike_pools(leader, slow, Strike::HoldUp);
+    net.inject_between_pools(leader, slow, Fault::HoldUp);
     for lba in (FILL_AT + FILL_SPAN..).take(500) {
         client.write(lba, block(lba, 2)).await.unwrap();
         if lba == FILL_AT + FILL_SPAN + 250 {
@@ -132,7 +135,8 @@ async fn is_sent_in_rounds(group: &Group, net: &Net, client: &mut Client, leader
             group.change_snapshot(Action::Delete, old, "").await.unwrap();
         }
     }
-    // The log is not kept for the image any longer: it goes to behind what was written since.
+    // The log is no longer retained for the rebuild, so the purge passes the writes made since it
+    // started.
     let at = applied(leader);
     let is_released = async {
         while purged() < at {
@@ -148,12 +152,12 @@ async fn is_sent_in_rounds(group: &Group, net: &Net, client: &mut Client, leader
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    assert!(applied(slow) >= at, "it has {} of {at}", applied(slow));
+    assert!(applied(slow) >= at, "the follower has applied {} of {at}", applied(slow));
     if !is_released || group.leader().await.0 != leader {
         return false;
     }
-    // The volume once, and what was written meanwhile, but not the volume twice.
-    let (whole, came) = ((VOLUME_BLOCKS - FILL_AT) * 4096, received() - before);
-    assert!(came < whole * 3 / 2, "it got {came} bytes of {whole}");
+    // The follower receives the volume once plus the later writes, and not the volume twice.
+    let (whole, transferred) = ((VOLUME_BLOCKS - FILL_AT) * 4096, received() - before);
+    assert!(transferred < whole * 3 / 2, "the follower received {transferred} bytes for a volume of {whole}");
     true
 }

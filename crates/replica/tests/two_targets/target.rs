@@ -1,4 +1,4 @@
-//! A target process in small: the client of the volume and those who use it, who note everything that they ask and hear.
+//! A miniature target process: a volume client, and workers that record every call and its result.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,18 +12,19 @@ use bytes::BytesMut;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::history::{Call, Event, History, Moment, Register, Value, contents, state, value_of, value_of_state};
+use super::history::{Call, Event, History, Register, Timestamp, Value, contents, state, value_of, value_of_state};
 use super::net::Net;
 use crate::support::VOLUME_BLOCKS;
 
-/// Blocks that are used: few, so that what one target writes is soon read and written over by another.
+/// The number of blocks in use. It is small, so that one target soon reads and overwrites another's
+/// writes.
 pub const BLOCKS: u64 = 8;
-/// Blocks in one call.
-const MOST: u64 = 3;
-/// Who uses a target at the same time.
-const USERS: u64 = 8;
-/// Everything a target is asked is answered after its `io_wait`; when it is not after this, it never will be.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The most blocks in one call.
+const MAX_CALL_BLOCKS: u64 = 3;
+/// The number of concurrent workers of a target.
+const WORKERS: u64 = 8;
+/// Far longer than `io_wait`, after which every call must have completed.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 const BLOCK: u64 = BLOCK_SIZE as u64;
 
@@ -34,15 +35,15 @@ pub struct Target {
     history: Arc<History>,
     stop: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<()>>,
-    /// Moment of the first answer, 0 before.
+    /// The time of the first successful call; 0 until then.
     open: Arc<AtomicU64>,
 }
 
 impl Target {
-    /// A new process on this host. Its users do not wait until it has taken the volume over.
+    /// Starts a target on `host`. Its workers do not wait for the takeover.
     pub fn start(history: &Arc<History>, net: &Net, volume: VolumeId, host: usize, random: &mut Rng) -> Self {
         let number = history.new_target();
-        let mut replicas = net.ways_of_host(host);
+        let mut replicas = net.endpoints_for_host(host);
         let turn = random.below(replicas.len() as u64) as usize;
         replicas.rotate_left(turn);
         let begin = history.now();
@@ -59,20 +60,20 @@ impl Target {
         }));
         let (stop, open) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let mut target = Self { number, host, volume, history: history.clone(), stop, tasks: Vec::new(), open };
-        target.tasks.push(tokio::spawn(load(target.user(random), begin, target.open.clone())));
-        for n in 0..USERS {
-            let user = target.user(random);
+        target.tasks.push(tokio::spawn(load_state(target.worker(random), begin, target.open.clone())));
+        for n in 0..WORKERS {
+            let worker = target.worker(random);
             target.tasks.push(match n {
-                0 | 1 => tokio::spawn(keep(user)),
-                // Some only read: while no majority is there, writes wait, and their users with them.
-                n => tokio::spawn(work(user, n > 3)),
+                0 | 1 => tokio::spawn(save_states(worker)),
+                // Some workers only read, because writers block while there is no majority.
+                n => tokio::spawn(read_and_write(worker, n > 3)),
             });
         }
         target
     }
 
-    fn user(&self, random: &mut Rng) -> User {
-        User {
+    fn worker(&self, random: &mut Rng) -> Worker {
+        Worker {
             target: self.number,
             volume: self.volume.clone(),
             history: self.history.clone(),
@@ -89,37 +90,37 @@ impl Target {
         self.volume.stats().leader
     }
 
-    /// Its take-over was answered.
+    /// Whether the takeover was acknowledged.
     pub fn is_open(&self) -> bool {
         self.open.load(Ordering::Acquire) > 0
     }
 
-    /// The newest epoch that it knows as its own.
+    /// The newest epoch that this target has held.
     pub fn epoch(&self) -> u64 {
         self.volume.stats().epoch.0
     }
 
-    /// Reads all that is used; whether that was answered.
+    /// Reads every block in use, and returns whether all reads succeeded.
     pub async fn read_all(&self) -> bool {
-        let mut user = self.user(&mut Rng::new(0));
-        let mut answered = true;
+        let mut worker = self.worker(&mut Rng::new(0));
+        let mut succeeded = true;
         for lba in 0..BLOCKS {
-            answered &= user.read(lba, 1).await;
+            succeeded &= worker.read(lba, 1).await;
         }
-        answered
+        succeeded
     }
 
-    /// Lets its users finish what they have begun, and ends it.
+    /// Waits for the calls in flight, and stops the target.
     pub async fn end(self) {
         self.stop.store(true, Ordering::Relaxed);
         for task in self.tasks {
-            tokio::time::timeout(PATIENCE, task).await.expect("everything is answered in bounded time").unwrap();
+            tokio::time::timeout(TIMEOUT, task).await.expect("every call completes in bounded time").unwrap();
         }
         self.history.note_epoch(self.number, self.volume.stats().epoch.0);
     }
 }
 
-struct User {
+struct Worker {
     target: usize,
     volume: Arc<RaftVolume>,
     history: Arc<History>,
@@ -127,36 +128,37 @@ struct User {
     random: Rng,
 }
 
-impl User {
-    fn goes_on(&self) -> bool {
+impl Worker {
+    fn is_running(&self) -> bool {
         !self.stop.load(Ordering::Relaxed)
     }
 
-    /// A little while, longer when there is nothing to win any more.
+    /// Sleeps briefly, and longer once the target is fenced.
     async fn pause(&mut self) {
         let fenced = self.volume.stats().state == VolumeState::Fenced;
         let limit = if fenced { 20_000 } else { 4_000 };
         sleep(Duration::from_micros(self.random.below(limit))).await;
     }
 
-    fn note(&self, register: Register, call: Call, begin: Moment, end: Option<Moment>) -> usize {
+    fn note(&self, register: Register, call: Call, begin: Timestamp, end: Option<Timestamp>) -> usize {
         self.history.note(Event { target: self.target, register, call, begin, end })
     }
 
-    /// Nothing else can go wrong here than that there is no leader, or a newer owner.
-    fn is_answered<T>(&self, result: Result<T, DeviceError>) -> Option<T> {
+    /// The result of a successful call. Any error other than a missing leader or a newer owner is a
+    /// violation.
+    fn successful<T>(&self, result: Result<T, DeviceError>) -> Option<T> {
         match result {
-            Ok(answer) => Some(answer),
+            Ok(value) => Some(value),
             Err(DeviceError::Fenced | DeviceError::Unavailable(_)) => None,
             Err(other) => {
-                self.history.note_wrong(format!("target {}: {other}", self.target));
+                self.history.note_violation(format!("target {}: {other}", self.target));
                 None
             }
         }
     }
 
     fn parsed(&self, value: Result<Value, String>) -> Option<Value> {
-        value.map_err(|what| self.history.note_wrong(format!("target {}: {what}", self.target))).ok()
+        value.map_err(|violation| self.history.note_violation(format!("target {}: {violation}", self.target))).ok()
     }
 
     async fn write(&mut self, lba: u64, count: u64) {
@@ -170,7 +172,7 @@ impl User {
         let events: Vec<usize> = (lba..).zip(&values).map(note).collect();
         let result = self.volume.write(lba * BLOCK, data.freeze(), false).await;
         let end = self.history.now();
-        if self.is_answered(result).is_some() {
+        if self.successful(result).is_some() {
             events.into_iter().for_each(|event| self.history.note_end(event, end));
         }
     }
@@ -179,7 +181,7 @@ impl User {
         let begin = self.history.now();
         let result = self.volume.read(lba * BLOCK, (count * BLOCK) as u32).await;
         let end = self.history.now();
-        let Some(data) = self.is_answered(result) else { return false };
+        let Some(data) = self.successful(result) else { return false };
         for (lba, data) in (lba..).zip(data.chunks(BLOCK_SIZE)) {
             if let Some(value) = self.parsed(value_of(lba, data)) {
                 self.note(Register::Block(lba), Call::Read(value), begin, Some(end));
@@ -189,50 +191,50 @@ impl User {
     }
 }
 
-/// Reads, and writes.
-async fn work(mut user: User, writes: bool) {
-    while user.goes_on() {
-        let lba = user.random.below(BLOCKS);
-        let count = 1 + user.random.below(MOST.min(BLOCKS - lba));
-        if writes && user.random.below(3) > 0 {
-            user.write(lba, count).await;
+/// Issues random reads, and also writes if `writes` is set.
+async fn read_and_write(mut worker: Worker, writes: bool) {
+    while worker.is_running() {
+        let lba = worker.random.below(BLOCKS);
+        let count = 1 + worker.random.below(MAX_CALL_BLOCKS.min(BLOCKS - lba));
+        if writes && worker.random.below(3) > 0 {
+            worker.write(lba, count).await;
         } else {
-            user.read(lba, count).await;
+            worker.read(lba, count).await;
         }
-        user.pause().await;
+        worker.pause().await;
     }
 }
 
-/// Keeps one state after the other with the volume.
-async fn keep(mut user: User) {
-    while user.goes_on() {
-        let value = user.history.new_value();
-        let begin = user.history.now();
-        let event = user.note(Register::State, Call::Write(value), begin, None);
-        let result = user.volume.save_state(state(value)).await;
-        let end = user.history.now();
-        if user.is_answered(result).is_some() {
-            user.history.note_end(event, end);
+/// Saves a new target state repeatedly.
+async fn save_states(mut worker: Worker) {
+    while worker.is_running() {
+        let value = worker.history.new_value();
+        let begin = worker.history.now();
+        let event = worker.note(Register::State, Call::Write(value), begin, None);
+        let result = worker.volume.save_state(state(value)).await;
+        let end = worker.history.now();
+        if worker.successful(result).is_some() {
+            worker.history.note_end(event, end);
         }
-        user.pause().await;
+        worker.pause().await;
     }
 }
 
-/// What the targets before this one have kept. It became known at some moment of the take-over.
-async fn load(user: User, begin: Moment, open: Arc<AtomicU64>) {
-    while user.goes_on() {
-        let result = user.volume.load_state().await;
-        let end = user.history.now();
+/// Loads the state that earlier targets saved. It counts as read at some point during the takeover.
+async fn load_state(worker: Worker, begin: Timestamp, open: Arc<AtomicU64>) {
+    while worker.is_running() {
+        let result = worker.volume.load_state().await;
+        let end = worker.history.now();
         let fenced = result == Err(DeviceError::Fenced);
-        if let Some(data) = user.is_answered(result) {
-            if let Some(value) = user.parsed(value_of_state(&data)) {
-                user.note(Register::State, Call::Read(value), begin, Some(end));
+        if let Some(data) = worker.successful(result) {
+            if let Some(value) = worker.parsed(value_of_state(&data)) {
+                worker.note(Register::State, Call::Read(value), begin, Some(end));
             }
-            // The epoch is shown a moment later than the state.
-            while user.volume.stats().epoch.0 == 0 {
+            // The stats show the epoch slightly after the state is loaded.
+            while worker.volume.stats().epoch.0 == 0 {
                 tokio::task::yield_now().await;
             }
-            user.history.note_epoch(user.target, user.volume.stats().epoch.0);
+            worker.history.note_epoch(worker.target, worker.volume.stats().epoch.0);
             open.store(end, Ordering::Release);
             return;
         }

@@ -1,4 +1,4 @@
-//! The receiving side of a delta rebuild.
+//! The receiver of a delta rebuild.
 
 use ballast_api::replica::{BeginPassReply, BeginPassRequest, RebuildSegment, WritePieceReply, WritePieceRequest};
 use ballast_pool::Replica;
@@ -22,7 +22,7 @@ struct Pass {
     id: Bytes,
     receiver: Receiver,
     vote: Vote,
-    /// What openraft installs at the end, if this is the last pass.
+    /// The Raft snapshot to install at the end, if this is the last pass.
     result: Option<Snapshot>,
 }
 
@@ -53,7 +53,7 @@ impl Incoming {
         let (_, last_membership) = decode_state(&header.state).map_err(|_| malformed())?;
         let mut current = self.0.lock().await;
 
-        // Raft judges the sender's vote, and whether the log makes a rebuild unnecessary.
+        // Raft validates the sender's vote, and checks whether the log makes a rebuild unnecessary.
         let probe = AppendEntriesRequest {
             vote,
             prev_log_id: request.needed.map(log_id_from_wire),

@@ -1,4 +1,4 @@
-//! The leader's side of a delta rebuild.
+//! The sender of a delta rebuild, which runs on the leader.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ async fn within_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Res
     tokio::time::timeout(CALL_TIMEOUT, call).await.map_err(late)?
 }
 
-/// Why a rebuild stopped. openraft retries, and the receiver keeps what it has.
+/// Why a rebuild stopped. openraft retries, and the receiver keeps its progress.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error(transparent)]
@@ -57,7 +57,7 @@ pub(crate) struct Rebuild<'a> {
     pub needed: Option<LogId>,
     /// Bytes per second; 0 is no limit.
     pub rate: u64,
-    /// Is told the blocks of each piece that has arrived.
+    /// Called with the number of blocks in each delivered piece.
     pub delivered: &'a (dyn Fn(u64) + Sync),
 }
 

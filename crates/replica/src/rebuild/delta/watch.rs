@@ -15,7 +15,7 @@ use crate::storage::Raft;
 use crate::transport::directory::Directory;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause between two rounds of questions.
+/// The pause between two rounds of position queries.
 const PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) struct Watch {
@@ -23,7 +23,7 @@ pub(crate) struct Watch {
     pub raft: Raft,
     pub directory: Directory,
     pub errors: ReplicationErrors,
-    /// Has the log purged up to an entry; see `LogStore::unreadable`.
+    /// Requests a log purge up to an entry; see `LogStore::unreadable`.
     pub purge: watch::Sender<u64>,
 }
 
@@ -71,12 +71,12 @@ impl Watch {
         }
     }
 
-    /// The peer has data of entry `index`, so that entry is committed. A new leader may not know,
-    /// and may need this very peer to commit anything. openraft reads a commit index only at
-    /// startup, so the member stops, and `Members::keep_running` starts it again.
+    /// Records entry `index` as committed, because the peer has its data. A new leader may lack
+    /// that commit index, and may need this same peer to commit anything. openraft reads a commit
+    /// index only at startup, so the member stops, and `Members::keep_running` restarts it.
     async fn learn_commit(&self, index: u64) {
-        let is_news = self.store.committed().is_none_or(|mark| mark.index < index);
-        let Some(mark) = self.store.log_mark(index).filter(|_| is_news) else { return };
+        let is_newer = self.store.committed().is_none_or(|mark| mark.index < index);
+        let Some(mark) = self.store.log_mark(index).filter(|_| is_newer) else { return };
         // A deposed leader can have another entry at this index, so a quorum must confirm it first.
         if self.raft.get_read_linearizer(openraft::ReadPolicy::ReadIndex).await.is_ok()
             && self.store.log_mark(index) == Some(mark)
@@ -95,10 +95,10 @@ impl Watch {
     }
 
     async fn position(&self, (id, pool): (ReplicaId, PoolId)) -> Option<PositionReply> {
-        let ask = async {
+        let query = async {
             let mut client = RebuildClient::new(self.directory.link(pool).ok()?.bulk_channel().await.ok()?);
             client.position(PositionRequest { volume: self.store.volume().to_bytes(), to: id.0 }).await.ok()
         };
-        Some(timeout(TIMEOUT, ask).await.ok()??.into_inner())
+        Some(timeout(TIMEOUT, query).await.ok()??.into_inner())
     }
 }

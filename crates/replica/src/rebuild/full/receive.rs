@@ -1,4 +1,4 @@
-//! The receiving side of a full rebuild.
+//! The receiver of a full rebuild.
 //!
 //! Blocks are written to the pool as they arrive, beside the volume's old contents. The old
 //! contents are replaced atomically at the end.
@@ -18,10 +18,10 @@ use crate::storage::raft_snapshot::{RebuildData, Snapshot};
 /// Why a full rebuild was refused. The old contents are untouched.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
-    /// The stream broke or the sender gave up.
+    /// The stream broke, or the sender aborted it.
     #[error("the full rebuild stream ended early: {0}")]
     Stream(String),
-    /// Parts out of order, or lengths that do not fit.
+    /// The parts are out of order, or their lengths are inconsistent.
     #[error("malformed full rebuild: {0}")]
     Malformed(&'static str),
     /// A block does not match its checksum.
@@ -29,11 +29,11 @@ pub enum ReceiveError {
         "block {lba} of the full rebuild is corrupt (crc32 {got:#010x}, expected {expected:#010x}); it will be resent"
     )]
     Damaged {
-        /// Which block.
+        /// The block's address.
         lba: u64,
-        /// Its checksum as sent.
+        /// The checksum that was sent.
         expected: u32,
-        /// As computed here.
+        /// The checksum of the received data.
         got: u32,
     },
     /// The round continues a rebuild that the receiver no longer has.
@@ -42,7 +42,7 @@ pub enum ReceiveError {
     /// A field does not parse.
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    /// The pool did not take it.
+    /// The pool returned an error.
     #[error(transparent)]
     Pool(#[from] PoolError),
 }
@@ -53,7 +53,7 @@ pub async fn receive<S>(
     replica: &Replica,
     header: SnapshotHeader,
     mut chunks: S,
-    kept: &PartialRebuild,
+    partial: &PartialRebuild,
 ) -> Result<Option<(Vote, Snapshot)>, ReceiveError>
 where
     S: Stream<Item = Result<SnapshotChunk, tonic::Status>> + Unpin,
@@ -61,7 +61,7 @@ where
     let vote = vote_from_wire(header.vote)?;
     let at = log_id_from_wire(header.last_log.ok_or(ReceiveError::Malformed("no log id"))?);
     let (_, membership) = decode_state(&header.state)?;
-    let mut installer = begin(replica, &header, mark_of(&at), kept)?;
+    let mut installer = begin(replica, &header, mark_of(&at), partial)?;
     let mut received = 0;
     loop {
         let chunk = match chunks.next().await {
@@ -74,7 +74,7 @@ where
                 if blocks.crcs.len() != blocks.births.len() || blocks.payload.len() != blocks.crcs.len() * BLOCK_SIZE {
                     return Err(ReceiveError::Malformed("inconsistent lengths in a chunk"));
                 }
-                check(blocks.lba, &blocks.crcs, &blocks.payload)?;
+                verify_checksums(blocks.lba, &blocks.crcs, &blocks.payload)?;
                 received += blocks.crcs.len() as u64;
                 let SnapshotBlocks { lba, births, crcs, payload, view, holes } = blocks;
                 installer.write(ExportChunk { view, lba: Lba(lba), holes, births, crcs, payload }).await?;
@@ -88,7 +88,7 @@ where
                     at = at.index,
                     "full rebuild round received; newer writes follow in another round"
                 );
-                kept.keep(end.keep, installer);
+                partial.keep(end.keep, installer);
                 return Ok(None);
             }
             Some(Part::End(_)) => break,
@@ -105,17 +105,17 @@ fn begin(
     replica: &Replica,
     header: &SnapshotHeader,
     at: LogMark,
-    kept: &PartialRebuild,
+    partial: &PartialRebuild,
 ) -> Result<Installer, ReceiveError> {
     let snapshots = header.snapshots.iter().map(snapshot_from_wire).collect::<Result<_, _>>()?;
     let history = History { base: header.births_base, snapshots };
     if !header.goes_on.is_empty() {
-        let mut installer = kept.take(&header.goes_on).ok_or(ReceiveError::Gone)?;
+        let mut installer = partial.take(&header.goes_on).ok_or(ReceiveError::Gone)?;
         // Free space is checked during the writes, because many blocks replace earlier ones.
         installer.go_on(at, header.state.clone(), &history)?;
         return Ok(installer);
     }
-    // The sender has applied a growth, so it was agreed on.
+    // The sender has applied any `Grow` entry, so its capacity is committed.
     replica.grow(BlockCount(header.capacity));
     if header.capacity != replica.config().blocks.0 {
         return Err(ReceiveError::Malformed("the volume size does not match"));
@@ -138,7 +138,7 @@ pub(crate) fn snapshot_from_wire(snapshot: &HeldSnapshot) -> Result<SnapshotInfo
     })
 }
 
-fn check(lba: u64, crcs: &[u32], payload: &Bytes) -> Result<(), ReceiveError> {
+fn verify_checksums(lba: u64, crcs: &[u32], payload: &Bytes) -> Result<(), ReceiveError> {
     for (n, (block, expected)) in payload.chunks_exact(BLOCK_SIZE).zip(crcs).enumerate() {
         let got = crc32fast::hash(block);
         if got != *expected {

@@ -1,4 +1,4 @@
-//! The sending side of a full rebuild.
+//! The sender of a full rebuild, which runs on the leader.
 
 use ballast_api::replica::replica_client::ReplicaClient;
 use ballast_api::replica::snapshot_chunk::Part;
@@ -20,16 +20,16 @@ use crate::transport::link::{Link, LinkError};
 use crate::transport::repair::repair;
 use crate::transport::response;
 
-/// Blocks in one message: 1 MiB, large enough that the cost of a message vanishes beside its payload.
+/// Blocks in one message: 1 MiB, which makes the overhead of a message negligible.
 const CHUNK_BLOCKS: u32 = 256;
 
-/// Messages between the disk and the wire.
+/// Messages queued between the disk reader and the connection.
 const QUEUE: usize = 4;
 
 /// Why a full rebuild did not complete. openraft retries with backoff.
 #[derive(Debug, thiserror::Error)]
 pub enum SendError {
-    /// No connection.
+    /// The receiver is unreachable.
     #[error(transparent)]
     Link(#[from] LinkError),
     /// The local volume could not be read.
@@ -74,12 +74,12 @@ pub async fn send(
         None => replica.begin_export().await?,
     };
     let held = replica.held_for_readers();
-    // What the last round had stays until this one has told what has become of it.
+    // The previous round pins its blocks until this round has sent the changes to them.
     let held_before = last.as_ref().filter(|_| is_next).map_or(held, |last| last.held_before.min(held));
     transfer.begins_with(held_before);
-    // The export shows the volume as it is now; the receiver then goes through the log from `at`
-    // on. Writes may come twice, but a snapshot would be taken, dropped or gone back to there in a
-    // volume that is newer already.
+    // The export shows the volume's current contents, and the receiver then replays the log from
+    // `at`. Repeating a write is harmless, but a snapshot creation, deletion or rollback would act
+    // on contents that are already newer.
     let now = replica.applied();
     let (from, to) = (at.map_or(0, |id| id.index + 1), now.map_or(0, |mark| mark.index + 1));
     let concerns_snapshots =
@@ -90,7 +90,7 @@ pub async fn send(
         replica.checkpoint().await?;
         return Err(SendError::Outdated);
     }
-    let goes_on = last.filter(|_| is_next).map_or_else(Bytes::new, |last| last.id);
+    let previous_round = last.filter(|_| is_next).map_or_else(Bytes::new, |last| last.id);
     tracing::info!(%volume, to = %link.endpoint(), at = at.map_or(0, |id| id.index), is_next, "sending full rebuild");
     let header = SnapshotHeader {
         volume: volume.to_bytes(),
@@ -103,7 +103,7 @@ pub async fn send(
         births_base: export.history().base,
         snapshots: export.history().snapshots.iter().map(snapshot_to_wire).collect(),
         mapped: if is_next { held - held_before } else { blocks_of(&replica) },
-        goes_on,
+        goes_on: previous_round,
     };
     let channel = link.bulk_channel().await?;
     let mut client = ReplicaClient::new(channel).max_encoding_message_size(ballast_rpc::MAX_MESSAGE);
@@ -164,7 +164,8 @@ pub(crate) fn snapshot_to_wire(info: &SnapshotInfo) -> HeldSnapshot {
     }
 }
 
-/// If there is to be another round, returns what was sent, and under which id the receiver keeps that.
+/// Streams the export. If another round must follow, returns the export and the id under which the
+/// receiver keeps this round.
 async fn read_volume(
     replica: Replica,
     mut export: Exporter,
@@ -204,14 +205,14 @@ async fn read_volume(
             return Ok(None);
         }
     }
-    let keep = if progress.transfer.may_end() { Bytes::new() } else { SnapshotId::random().to_bytes() };
+    let keep = if progress.transfer.try_finish() { Bytes::new() } else { SnapshotId::random().to_bytes() };
     let end = SnapshotEnd { blocks: sent, keep: keep.clone() };
     let is_sent = chunks.send(SnapshotChunk { part: Some(Part::End(end)) }).await.is_ok();
-    // What it holds goes now, unless it is needed for another round.
+    // Dropping the export releases its blocks, unless another round needs them.
     Ok((is_sent && !keep.is_empty()).then_some((export, keep)))
 }
 
-/// Told to the status, and one log line for each tenth of the way.
+/// Reports progress to the status, and logs it at every 10%.
 struct Progress<'a> {
     volume: VolumeId,
     transfer: &'a Transfer,

@@ -25,7 +25,7 @@ enum Error {
     #[error(transparent)]
     Full(#[from] SendError),
     #[error("the leader's pool has no space for the blocks overwritten during the rebuild")]
-    GivenUp,
+    Aborted,
 }
 
 impl Error {
@@ -51,7 +51,7 @@ impl NetSnapshot<Config> for Client {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Config>, StreamingError<Config>> {
         let link = self.link().map_err(rpc_error)?;
-        // This is retried for as long as the member is away, and must be cheap until it is back.
+        // This is retried for as long as the member is offline, so it must fail cheaply.
         link.reach().await.map_err(rpc_error)?;
         let sent = tokio::select! {
             sent = self.catch_up(&link, vote, snapshot) => sent,
@@ -71,7 +71,7 @@ impl Client {
         let RebuildData::Local { replica, .. } = &snapshot.snapshot else { return Err(SendError::NotLocal.into()) };
         let (network, needed) = (&self.network, snapshot.meta.last_log_id);
         let (directory, at) = (&network.directory, needed.map_or(0, |id| id.index));
-        // While it lives the log is held, and the status shows it.
+        // Until this is dropped, the log is retained and the status shows the rebuild.
         let transfer = network.transfers.begin(self.to, at);
         if self.to.is_witness() {
             return Ok(send_to_witness(link, replica, self.to, vote, &snapshot.meta).await?);
@@ -84,7 +84,7 @@ impl Client {
         };
         if is_old(self.pool) || snapshot.meta.last_membership.nodes().any(|(_, node)| is_old(node.pool)) {
             return tokio::select! {
-                () = network.transfers.given_up() => Err(Error::GivenUp),
+                () = network.transfers.given_up() => Err(Error::Aborted),
                 sent = send(link, directory, network.volume, &transfer, vote, snapshot) => Ok(sent?),
             };
         }

@@ -13,7 +13,8 @@ use tokio::time::Instant;
 
 /// How long writes wait for a replica. A target leaves a silent leader after 3 s.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The same for a replica that this leader has never heard from; the election took time already.
+/// The timeout for a replica that has never responded to this leader. It is shorter because the
+/// election has already delayed writes.
 const SILENT_TIMEOUT: Duration = Duration::from_millis(700);
 /// A bypassed replica is waited for again once it trails by less than this.
 const REJOIN_LAG: Duration = Duration::from_millis(500);

@@ -94,7 +94,10 @@ impl Feed {
             id,
             matched: matched.get(&id).copied().flatten().map_or(0, |id| id.index),
             has_responded: id == metrics.id
-                || metrics.heartbeat.as_ref().is_some_and(|heard| heard.get(&id).is_some_and(Option::is_some)),
+                || metrics
+                    .heartbeat
+                    .as_ref()
+                    .is_some_and(|heartbeats| heartbeats.get(&id).is_some_and(Option::is_some)),
         };
         let voters: Vec<_> =
             metrics.membership_config.voter_ids().filter(|id| !ReplicaId(*id).is_witness()).map(voter).collect();
