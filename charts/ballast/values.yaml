@@ -1,7 +1,7 @@
-# Settings of the chart. Keys that users of the stable/openebs 0.9 chart know have their old names. Keys of that chart that
-# have no effect here are accepted, so that an old values file still installs: see the list at the end.
+# Keys from the stable/openebs 0.9 chart keep their names. Those that have no effect are accepted too, so
+# that an old values file still installs; they are listed at the end.
 
-# The one image of all parts.
+# The image of all components.
 image:
   repository: ballast
   # The chart's appVersion when empty.
@@ -11,46 +11,46 @@ image:
   pullSecrets: []
 
 nameOverride: ""
-# What the names of the workloads begin with; the name of the release when empty.
+# Prefix of the workloads' names; the release name when empty.
 fullnameOverride: ""
 
 rbac:
-  # Roles and bindings. Without them an administrator has to make what `helm template` shows of them with `create: true`.
+  # Roles and bindings. If false, an administrator must create the ones that `helm template` shows with `create: true`.
   create: true
 
 serviceAccount:
-  # One account for each part: <name>-ndm, <name>-operator, <name>-provisioner, <name>-csi-controller,
+  # One account for each component: <name>-ndm, <name>-operator, <name>-provisioner, <name>-csi-controller,
   # <name>-csi-node, <name>-snapshot-controller, and <name>-data without any rights for
-  # pools and targets. With `create: false` they must be there. (Hooks make their own, and delete them.)
+  # pools and targets. With `create: false` they must already exist. Hooks create and delete their own.
   create: true
-  # What their names begin with; as the workloads' when empty.
+  # Prefix of their names; the workloads' prefix when empty.
   name: ""
   annotations: {}
 
-# Classes that keep storage from being evicted before what uses it. With `create: false` the names below are used as they
+# PriorityClasses that keep storage from being evicted before its applications. With `create: false` the names below are used as they
 # are; an empty name means no class.
 priorityClasses:
   create: true
-  # Node disk manager, pools and targets. 1000000000 is the highest that is not Kubernetes' own.
+  # Node disk manager, pools and targets. Values above 1000000000 are reserved for Kubernetes.
   node: {name: ballast-node-critical, value: 1000000000}
   # Operator and provisioner.
   control: {name: ballast-control-critical, value: 900000000}
 
-# Definitions of the objects (StoragePoolClaim and so on).
+# CustomResourceDefinitions.
 crds:
-  # Bring them up to date before each installation and upgrade (Helm itself does not at an upgrade). When false:
+  # Apply them before each install and upgrade; Helm does not upgrade CRDs. When false, run:
   # kubectl apply --server-side --field-manager=helm --force-conflicts -f crds/
   apply: true
-  # Also replace definitions of the same names that something else made, for example what OpenEBS cStor left behind.
+  # Also replace CRDs of the same names from another owner, such as those that OpenEBS cStor left behind.
   takeOver: false
 
 uninstall:
-  # Uninstall although there are volumes or pools. Their data stays on the devices and nobody serves it. Takes effect with
+  # Uninstall even if volumes or pools exist. Their data stays on the devices, but is not served. Takes effect with
   # `helm upgrade --reuse-values --set uninstall.force=true`, before `helm uninstall`.
   force: false
 
-# Refuse `kubectl delete namespace` of the release's namespace, which would stop every volume and leave objects that nobody can
-# finish (Kubernetes 1.30 or newer, a ValidatingAdmissionPolicy). Off with uninstall.force.
+# Refuse `kubectl delete namespace` of the release's namespace, which would stop every volume and leave objects stuck on their
+# finalizers (Kubernetes 1.30 or newer, a ValidatingAdmissionPolicy). Off with uninstall.force.
 protectNamespace: true
 
 # Mutual TLS between the operator, the CSI controller, targets and pools: docs/operate/security.md.
@@ -102,23 +102,23 @@ metrics:
     # grafana_dashboard: "1" when empty.
     labels: {}
 
-# Level of the logs of all parts of the chart: error, warn, info.
+# Log level of all components: error, warn, info.
 logLevel: info
 # text or json
 logFormat: text
 
-# Makes pools from StoragePoolClaims, replicas and targets from volumes.
+# Creates pools for StoragePoolClaims, and replicas and targets for volumes.
 operator:
-  # More than one wait for the lease of the active one.
+  # Additional replicas are standbys that wait for the lease.
   replicas: 1
-  # Seconds that a pool may be away before its replicas are made anew in other pools; at least 15.
+  # Seconds that a pool may be offline before its replicas are rebuilt in other pools; at least 15.
   replicaGracePeriod: 300
   extraArgs: []
   extraEnv: []
   resources:
     requests: {cpu: 50m, memory: 64Mi}
     limits: {memory: 256Mi}
-  # Of the Deployment's pods.
+  # For the Deployment's pods.
   podAnnotations: {}
   podLabels: {}
   nodeSelector: {}
@@ -126,15 +126,15 @@ operator:
   affinity: {}
   topologySpreadConstraints: []
   podDisruptionBudget:
-    # Only made for more than one replica: for a single one it would stop every drain.
+    # Created only for more than one replica; with a single one it would block every drain.
     create: true
-  # A Kubernetes probe each, for a health port of the part.
+  # Kubernetes probes for the component's health port.
   livenessProbe: {}
   readinessProbe: {}
 
-# Makes PersistentVolumes from PersistentVolumeClaims of classes with the provisioner openebs.io/provisioner-iscsi.
+# Creates PersistentVolumes for claims of classes with the provisioner openebs.io/provisioner-iscsi.
 provisioner:
-  # false: no PersistentVolumes are made; those that are there go on.
+  # false: no PersistentVolumes are created; existing ones keep working.
   enabled: true
   replicas: 1
   extraArgs: []
@@ -237,12 +237,12 @@ volumeSnapshotClass:
   # Delete or Retain
   deletionPolicy: Delete
 
-# Finds devices and makes sparse files, on each node.
+# Discovers devices and creates sparse files on each node.
 ndm:
   # false: BlockDevice objects are not kept up to date.
   enabled: true
   sparse:
-    # Where sparse files are on the nodes, also for the pools.
+    # Directory of the sparse files on the nodes. Pool pods mount it too.
     path: /var/openebs/sparse
     # Bytes of each file, which grows as it is written.
     size: "10737418240"
@@ -252,11 +252,11 @@ ndm:
     # eviction thresholds, which are 10% and 15% by default.
     keepFreePercent: 16
   filters:
-    # Devices that hold these mount points are the system's.
+    # Devices that hold these mount points are treated as system disks.
     enableOsDiskExcludeFilter: true
     osDiskExcludePaths: "/,/etc/hosts,/boot"
     enableVendorFilter: true
-    # Comma separated. OpenEBS is what the disks of volumes say of themselves.
+    # Comma separated. OpenEBS is the vendor that attached volumes report.
     includeVendors: ""
     excludeVendors: "CLOUDBYT,OpenEBS"
     enablePathFilter: true
@@ -274,7 +274,7 @@ ndm:
   podAnnotations: {}
   podLabels: {}
   nodeSelector: {}
-  # Storage nodes are often tainted: their pools bring tolerations in cas.openebs.io/config, this is for the DaemonSet.
+  # Storage nodes are often tainted: these are for the DaemonSet, and pools take theirs from cas.openebs.io/config.
   tolerations: []
   affinity: {}
   updateStrategy:
@@ -284,7 +284,7 @@ ndm:
   readinessProbe: {}
 
 # A StoragePoolClaim cstor-sparse-pool and a StorageClass openebs-cstor-sparse that uses it, as
-# OPENEBS_IO_INSTALL_DEFAULT_CSTOR_SPARSE_POOL did. They outlive the release. For trying out: sparse files share the nodes'
+# OPENEBS_IO_INSTALL_DEFAULT_CSTOR_SPARSE_POOL did. They outlive the release. For evaluation only: sparse files share the nodes'
 # system disks.
 sparsePool:
   install: false
@@ -293,7 +293,7 @@ sparsePool:
   poolResourceLimits: {memory: 2Gi, cpu: 500m}
   replicaCount: 3
 
-# A StorageClass, for a StoragePoolClaim that you make.
+# A StorageClass, for a StoragePoolClaim that you create.
 storageClass:
   create: false
   name: openebs-sparse-sc
@@ -305,7 +305,7 @@ storageClass:
   reclaimPolicy: Delete
   # Immediate or WaitForFirstConsumer
   volumeBindingMode: Immediate
-  # The class of claims that name none.
+  # Make it the default StorageClass.
   default: false
   annotations: {}
   # More settings for cas.openebs.io/config, a list of {name, value}.
@@ -314,7 +314,7 @@ storageClass:
 # Accepted and without effect, for values files of stable/openebs 0.9: release, apiserver (but for apiserver.sparse.enabled,
 # which means sparsePool.install), localprovisioner, snapshotOperator, webhook, jiva, cstor (images: there is one),
 # policies (targets always serve metrics), analytics (there are none), and image, imageTag and healthCheck of ndm and
-# provisioner. NOTES say which of them your file has.
+# provisioner. The install notes list those that your file sets.
 apiserver: {}
 localprovisioner: {}
 snapshotOperator: {}
