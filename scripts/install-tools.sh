@@ -243,6 +243,7 @@ esac
 if [ "$purpose" = test ]; then
   need cargo-deny licences install_program 'cargo-deny>=0.19,<0.21' cargo-deny
   need kubernetes-validate chart install_kubernetes_validate
+  need grpcurl system install_program grpcurl grpcurl
   need ruff lint install_ruff
   need eslint lint install_eslint
   need SeaweedFS s3 install_program seaweedfs weed

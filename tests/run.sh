@@ -121,6 +121,7 @@ check "documentation" env RUSTDOCFLAGS="-D warnings" cargo doc --workspace --lib
 # With all targets: otherwise the programs are built without the features that tests need of libraries (tokio's test-util), and half of
 # everything is built a second time for the tests.
 check "build" cargo build --workspace --all-targets
+skips system || tests "standalone.md" tests/standalone.sh
 mapfile -t system_targets < <(test_targets true)
 mapfile -t other_targets < <(test_targets false)
 # The whole-system tests mostly wait, for processes that come back and for guests that start, so the others run beside them, and give way.
