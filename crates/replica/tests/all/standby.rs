@@ -120,7 +120,7 @@ impl Target {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_target_that_stands_by_sends_initiators_on_and_takes_over() {
+async fn a_standby_target_redirects_initiators_and_takes_over() {
     let group = Group::new(3).await;
     let first = Target::start(&group, "first").await;
     let epoch = first.wait("online").await.epoch;
