@@ -1,10 +1,11 @@
-//! Measures the write path of a pool on a file: 4 KiB random writes, applied when durable, purged behind checkpoints.
+//! Measures the write path of a pool on a file with random 4 KiB writes. Entries are applied when
+//! durable, and purged after checkpoints.
 //!
 //! ```text
 //! pool_bench FILE [--size-gib 4] [--volume-mib 1024] [--seconds 10] [--depth 32] [--sides 1] [--read]
 //! ```
-//! With `--sides 2` the pool is a mirror of FILE and FILE.1.
-//! Prints IOPS, CPU per write (this process, kernel part apart), bytes written per byte of payload, flushes per write.
+//! With `--sides 2` the pool is a mirror of FILE and FILE.1. It prints IOPS, user and kernel CPU
+//! time per write, bytes written per byte of payload, and flushes per write.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -78,7 +79,7 @@ fn main() -> Result<(), Failure> {
             per(now.1 - cpu.1)
         );
     }
-    // A crash, as far as the pool can tell: the journal is replayed.
+    // To the pool this is a crash, so it replays the journal.
     drop((bench, pool));
     let start = Instant::now();
     let pool = Pool::open(&paths, OpenOptions::default())?;
@@ -118,36 +119,36 @@ impl Bench {
         LogRecord { mark: LogMark { index, tag: [1; 16] }, header: Bytes::from_static(&[7; 20]), op }
     }
 
-    /// Keeps `depth` writes under way; each is applied when it is durable.
+    /// Keeps `depth` writes in flight, and applies each when it is durable.
     async fn writes(&mut self, pool: &Pool, depth: u64, until: Until) -> Result<u64, PoolError> {
         let (tx, rx) = mpsc::channel();
         let durable = Arc::new(AtomicU64::new(self.next - 1));
-        let (mut under_way, mut done) = (0, 0u64);
+        let (mut in_flight, mut done) = (0, 0u64);
         let checkpointed = self.replica.checkpointed();
         loop {
             let more = match &until {
-                Until::Count(count) => done + under_way < *count,
+                Until::Count(count) => done + in_flight < *count,
                 Until::Time(end) => Instant::now() < *end,
             };
-            while more && under_way < depth {
+            while more && in_flight < depth {
                 let record = self.record(matches!(until, Until::Count(_)));
                 let (tx, durable, index) = (tx.clone(), Arc::clone(&durable), record.mark.index);
-                let call_back = move |result: Result<(), PoolError>| {
+                let callback = move |result: Result<(), PoolError>| {
                     durable.store(index, Ordering::Release);
                     let _ = tx.send(result);
                 };
-                self.replica.append(vec![record], Box::new(call_back))?;
-                under_way += 1;
+                self.replica.append(vec![record], Box::new(callback))?;
+                in_flight += 1;
             }
-            if under_way == 0 {
+            if in_flight == 0 {
                 return Ok(done);
             }
             rx.recv().map_err(|_| PoolError::Closed)??;
-            under_way -= 1;
+            in_flight -= 1;
             done += 1;
             while let Ok(result) = rx.try_recv() {
                 result?;
-                under_way -= 1;
+                in_flight -= 1;
                 done += 1;
             }
             let upto = durable.load(Ordering::Acquire);

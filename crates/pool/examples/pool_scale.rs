@@ -1,4 +1,4 @@
-//! Measures how a pool scales: memory, reads, writes and openings against the size of its maps.
+//! Measures how memory use, reads, writes and startup scale with the size of a pool's maps.
 //!
 //! ```text
 //! pool_scale make FILE [--mapped-gib 1024] [--pool-gib 1100]
@@ -6,16 +6,20 @@
 //! pool_scale beside FILE SMALL [--disk OTHER] [--reads 40000] [--warm 0] [--ahead 1]
 //! pool_scale run FILE [--disk OTHER] [--reads 100000] [--writes 200000] [--blocks 1] [--tail 0] [--warm 0]
 //! ```
-//! `make` maps a volume completely, as random writes of 4 KiB would leave it, without writing those (`Pool::map_at_random`).
-//! FILE holds labels, metadata and journal; payload is swallowed and reads as zeroes, so that what is measured is the
-//! pool's own part. `run` opens the pool, reads and writes single blocks at random, and opens it again after a crash with
-//! `--tail` writes in the journal; `--blocks` is the size of a write. With `--disk` each read of a payload costs a read of 4 KiB at a
-//! random place of OTHER, a large file that has no holes: as pools read, through the page cache, which has (almost) nothing of it. Nothing of FILE is
-//! in the page cache when it begins; with `--warm 1` all of it. `beside` reads from two pools in turns; with `--ahead 0` their metadata are not read ahead, so
-//! that nearly every leaf of a large map comes from the device.
+//! * `make` maps a whole volume as random 4 KiB writes would, without performing them
+//!   (`Pool::map_at_random`). FILE holds the labels, metadata and journal. Payload is dropped and
+//!   reads as zeroes, so only the pool's own cost is measured.
+//! * `run` opens the pool, reads and writes at random, and reopens it after a crash with `--tail`
+//!   writes in the journal. `--blocks` is the size of a write.
+//! * `beside` reads from two pools alternately. `--ahead 0` disables metadata readahead, so that
+//!   nearly every leaf of a large map comes from the device.
+//! * `fill` is like `make`, for the volume of a pool that `ballast up` created. With `--disk` it
+//!   also creates the payload, as reflinks of OTHER. That file must hold zeroes, on a file system
+//!   that shares blocks between files, such as XFS.
 //!
-//! `fill` does the same as `make` with the volume of a pool that `ballast up` has made. With `--disk` its payload is there as well: clones of OTHER,
-//! which has to hold zeroes, on a file system that shares blocks between files, such as XFS.
+//! With `--disk`, each payload read of `run` and `beside` also reads 4 KiB at a random offset of
+//! OTHER, a large file without holes. Like the pool's own reads, this goes through the page cache,
+//! which holds almost none of that file. FILE starts uncached, or fully cached with `--warm 1`.
 
 use std::fs::{File, OpenOptions as FileOptions};
 use std::io;
@@ -33,26 +37,26 @@ type Failure = Box<dyn std::error::Error>;
 
 const JOURNAL: u64 = 256 << 20;
 
-/// A disk that keeps everything but payload.
+/// A device that stores everything except payload.
 #[derive(Debug)]
-struct Swallow {
+struct PayloadSink {
     file: File,
     len: u64,
     payload_from: u64,
-    /// A file to read from, for the time that this takes, and how many blocks it has.
+    /// A file that is read to incur a disk's latency, and its size in blocks.
     disk: Option<(File, u64)>,
     reads: AtomicU64,
     reads_ahead: bool,
 }
 
-/// After so many reads nothing of the other file is in the page cache again.
-const FORGET: u64 = 256;
+/// The other file is evicted from the page cache after this many reads.
+const EVICT_EVERY: u64 = 256;
 
-impl Swallow {
+impl PayloadSink {
     fn open(path: &str, disk: Option<&str>) -> io::Result<Self> {
         let file = FileOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         let len = file.metadata()?.len();
-        // As the pool's own files are read.
+        // The pool reads its own files with the same advice.
         rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Random)?;
         let disk = disk.map(|path| {
             let file = File::open(path)?;
@@ -64,18 +68,18 @@ impl Swallow {
         Ok(Self { file, len, payload_from, disk: disk.transpose()?, reads: AtomicU64::new(0), reads_ahead: true })
     }
 
-    /// Where the other file is read for the payload at this place.
-    fn place(&self, offset: u64, blocks: u64) -> u64 {
+    /// The offset in the other file that stands in for the payload at `offset`.
+    fn stand_in_offset(&self, offset: u64, blocks: u64) -> u64 {
         ((offset / 4096).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16) % blocks * 4096
     }
 }
 
-/// As much as a pool of this size has.
+/// The metadata size of a pool of `len` bytes.
 fn meta_bytes(len: u64) -> u64 {
     (len / 48).next_power_of_two().max(64 << 20) + (1 << 20)
 }
 
-impl Device for Swallow {
+impl Device for PayloadSink {
     fn name(&self) -> String {
         String::from("swallow")
     }
@@ -88,10 +92,10 @@ impl Device for Swallow {
         if offset >= self.payload_from {
             buf.fill(0);
             let Some((disk, blocks)) = &self.disk else { return Ok(()) };
-            if self.reads.fetch_add(1, Ordering::Relaxed).is_multiple_of(FORGET) {
+            if self.reads.fetch_add(1, Ordering::Relaxed).is_multiple_of(EVICT_EVERY) {
                 rustix::fs::fadvise(disk, 0, None, rustix::fs::Advice::DontNeed)?;
             }
-            disk.read_exact_at(buf, self.place(offset, *blocks))?;
+            disk.read_exact_at(buf, self.stand_in_offset(offset, *blocks))?;
             buf.fill(0);
             return Ok(());
         }
@@ -108,7 +112,7 @@ impl Device for Swallow {
     fn try_read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<bool> {
         let (file, at) = match &self.disk {
             _ if offset < self.payload_from => (&self.file, offset),
-            Some((disk, blocks)) => (disk, self.place(offset, *blocks)),
+            Some((disk, blocks)) => (disk, self.stand_in_offset(offset, *blocks)),
             None => return self.read_at(offset, buf).map(|()| true),
         };
         let flags = rustix::io::ReadWriteFlags::NOWAIT;
@@ -173,7 +177,7 @@ fn main() -> Result<(), Failure> {
 
 fn make(path: &str, mapped: u64, size: u64) -> Result<(), Failure> {
     File::create(path)?.set_len(size << 30)?;
-    let device: Arc<dyn Device> = Arc::new(Swallow::open(path, None)?);
+    let device: Arc<dyn Device> = Arc::new(PayloadSink::open(path, None)?);
     let (start, blocks) = (Instant::now(), mapped << 18);
     Pool::create_on(
         &[Arc::clone(&device)],
@@ -248,7 +252,7 @@ fn cpu() -> Duration {
     Duration::from_millis(rest.skip(11).take(2).filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() * 10)
 }
 
-fn open(device: Swallow) -> Result<(Pool, Replica, Duration), Failure> {
+fn open(device: PayloadSink) -> Result<(Pool, Replica, Duration), Failure> {
     let device: Arc<dyn Device> = Arc::new(device);
     let start = Instant::now();
     let pool = Pool::open_on(vec![device], OpenOptions::default())?;
@@ -257,7 +261,7 @@ fn open(device: Swallow) -> Result<(Pool, Replica, Duration), Failure> {
     Ok((pool, replica, elapsed))
 }
 
-/// Reads all that is not a hole.
+/// Loads all data of a sparse file into the page cache.
 fn warm(file: &File) -> Result<(), Failure> {
     let (mut at, mut piece) = (0, vec![0; 1 << 20]);
     while let Ok(from) = rustix::fs::seek(file, rustix::fs::SeekFrom::Data(at)) {
@@ -269,7 +273,7 @@ fn warm(file: &File) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Nothing of this file is in the page cache any more, or all of it.
+/// Evicts a file from the page cache, and reloads it if `is_warm`.
 fn prepare_cache(path: &str, is_warm: bool) -> Result<(), Failure> {
     let file = File::open(path)?;
     rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
@@ -286,11 +290,11 @@ fn beside(paths: [&str; 2], disk: Option<&str>, reads: u64, is_warm: bool, reads
     let mut pools = Vec::new();
     for path in paths {
         prepare_cache(path, is_warm)?;
-        let (pool, replica, _) = open(Swallow { reads_ahead, ..Swallow::open(path, disk)? })?;
+        let (pool, replica, _) = open(PayloadSink { reads_ahead, ..PayloadSink::open(path, disk)? })?;
         pools.push((pool, replica, Vec::new(), Duration::ZERO));
     }
     let mut random = Rng::new(1);
-    // The first half makes the caches what they are in the long run.
+    // The first half of the reads warms the caches.
     for nth in 0..reads / 50 {
         for (_, replica, times, used) in &mut pools {
             let before = cpu();
@@ -333,7 +337,7 @@ fn run(
     is_warm: bool,
 ) -> Result<(), Failure> {
     prepare_cache(path, is_warm)?;
-    let (pool, replica, elapsed) = open(Swallow::open(path, disk)?)?;
+    let (pool, replica, elapsed) = open(PayloadSink::open(path, disk)?)?;
     let stats = pool.stats();
     println!(
         "opened in {:.3} s: {} GiB mapped, {:.1} % of the pool in use, {} MiB resident",
@@ -383,7 +387,7 @@ fn run(
     writer.write(&runtime, tail)?;
     let journal = pool.stats().journal_used_bytes;
     drop((writer, pool));
-    let (pool, _, elapsed) = open(Swallow::open(path, disk)?)?;
+    let (pool, _, elapsed) = open(PayloadSink::open(path, disk)?)?;
     println!("opened after a crash in {:.3} s, with {} KiB of journal", elapsed.as_secs_f64(), journal >> 10);
     pool.close()?;
     Ok(())
@@ -397,7 +401,7 @@ struct Writer {
 }
 
 impl Writer {
-    /// Writes zeroes at random places, applies them, and lets the log go as far as it may.
+    /// Writes zeroes to random blocks, applies them, and purges the log as far as possible.
     fn write(&mut self, runtime: &tokio::runtime::Runtime, count: u64) -> Result<(), Failure> {
         let payload = Bytes::from(vec![0; BLOCK_SIZE * self.size as usize]);
         let crcs: Arc<[u32]> = vec![crc32fast::hash(&payload[..BLOCK_SIZE]); self.size as usize].into();

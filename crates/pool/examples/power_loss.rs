@@ -1,9 +1,11 @@
-//! A pool under writes, for a test that takes its power away: says which of them are durable, and at the next start whether they are there.
+//! Writes to a pool for a power loss test. It prints which writes are durable, and verifies them at
+//! the next start.
 //!
 //!     power_loss DEVICE [DURABLE]
 //!
-//! DEVICE is a block device, or a file of 256 MiB that is made. Entry n of the log writes the number n into a block that n decides, so the
-//! log's length alone tells what each block must hold. DURABLE is the last number that was said before; without one a pool is made. Output:
+//! DEVICE is a block device, or a file of 256 MiB that is created. Log entry n writes the number n
+//! to a block derived from n, so the log's length determines the contents of every block. DURABLE
+//! is the last number that the previous run printed; without it, a pool is created. Output:
 //!
 //! ```text
 //! CHECKED n      all blocks hold what the first n entries wrote
@@ -21,13 +23,13 @@ use bytes::Bytes;
 
 const VOLUME: VolumeId = VolumeId::from_bytes([7; 16]);
 const VOLUME_BLOCKS: u64 = 8192;
-/// Entries that are on their way at a time.
+/// Entries in flight at a time.
 const DEPTH: u64 = 16;
 
 type Error = Box<dyn std::error::Error>;
 
 /// Which block an entry writes.
-fn place(index: u64) -> u64 {
+fn lba_of(index: u64) -> u64 {
     (index.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) % VOLUME_BLOCKS
 }
 
@@ -42,7 +44,7 @@ fn wait<T>(future: impl Future<Output = Result<T, PoolError>>) -> Result<T, Erro
 /// Compares all blocks with what the log's first `upto` entries wrote.
 fn check(replica: &Replica, upto: u64) -> Result<(), Error> {
     let mut newest = vec![0; VOLUME_BLOCKS as usize];
-    (1..=upto).for_each(|index| newest[place(index) as usize] = index);
+    (1..=upto).for_each(|index| newest[lba_of(index) as usize] = index);
     for lba in 0..VOLUME_BLOCKS {
         let found = wait(replica.read(Lba(lba), BlockCount(1)))?.payload;
         let expected = newest[lba as usize];
@@ -58,7 +60,7 @@ fn main() -> Result<(), Error> {
     let mut arguments = std::env::args().skip(1);
     let path = std::path::PathBuf::from(arguments.next().ok_or("say which device")?);
     let before = arguments.next().map(|text| text.parse::<u64>()).transpose()?;
-    // Much is done often: checkpoints, and the reuse of the journal that they make free.
+    // Checkpoints are frequent, so that the journal space that they free is often reused.
     let options = OpenOptions {
         checkpoint_records: 400,
         checkpoint_after: Duration::from_secs(1),
@@ -87,24 +89,24 @@ fn main() -> Result<(), Error> {
     check(&replica, last)?;
     println!("CHECKED {last}");
 
-    let (said, durable) = mpsc::channel();
-    let mut on_their_way = 0;
+    let (sender, durable) = mpsc::channel();
+    let mut in_flight = 0;
     loop {
-        while on_their_way < DEPTH {
+        while in_flight < DEPTH {
             last += 1;
             let payload = Bytes::from(block(last));
-            let op = LogOp::Write { lba: Lba(place(last)), crcs: [crc32fast::hash(&payload)].into(), payload };
+            let op = LogOp::Write { lba: Lba(lba_of(last)), crcs: [crc32fast::hash(&payload)].into(), payload };
             let record = LogRecord { mark: LogMark { index: last, tag: [0; 16] }, header: Bytes::new(), op };
-            let (said, index) = (said.clone(), last);
-            replica.append(vec![record], Box::new(move |result| drop(said.send(result.map(|()| index)))))?;
-            on_their_way += 1;
+            let (sender, index) = (sender.clone(), last);
+            replica.append(vec![record], Box::new(move |result| drop(sender.send(result.map(|()| index)))))?;
+            in_flight += 1;
         }
-        // They become durable in their order.
+        // Entries become durable in order.
         let mut index = durable.recv()??;
-        on_their_way -= 1;
+        in_flight -= 1;
         while let Ok(next) = durable.try_recv() {
             index = next?;
-            on_their_way -= 1;
+            in_flight -= 1;
         }
         println!("DURABLE {index}");
         wait(replica.apply(index, &[], None))?;

@@ -1,11 +1,12 @@
-//! What snapshots cost a busy volume: the time of writes in the second before each one and in the second that begins with it, and how
-//! long the snapshot itself took.
+//! Measures what snapshots cost a busy volume: write latency in the second before and the second
+//! after each one starts, and the duration of the snapshot itself.
 //!
 //!     cargo run --release -p ballast-pool --example snapshots -- FILE [SNAPSHOTS] [SECONDS] [DEPTH]
 //!
-//! FILE is made (16 GiB, sparse) and removed again. Writes are 4 KiB, DEPTH at a time, at random places of 4 GiB that were written before.
-//! A snapshot is taken every SECONDS seconds. With four or more, `without` is the same ratio of two seconds with none between them: what is
-//! chance.
+//! FILE is created as a sparse file of 16 GiB, and removed afterwards. Writes are 4 KiB, DEPTH at a
+//! time, at random offsets within 4 GiB that were written before. A snapshot is taken every SECONDS
+//! seconds. If that is at least four, the column `without` is the same ratio for two seconds
+//! without a snapshot, which shows the noise.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, mpsc};
@@ -22,7 +23,7 @@ const VOLUME_BLOCKS: u64 = 1 << 20;
 
 type Error = Box<dyn std::error::Error>;
 
-/// One log, one writer at a time: an entry and its place in the log belong together.
+/// Serializes writers, so that entries are appended in the order of their indices.
 struct Writer {
     replica: Replica,
     next: Mutex<u64>,
@@ -46,7 +47,8 @@ impl Writer {
             *next - 1
         };
         rx.recv()??;
-        // One after another: whoever comes first applies what lies before.
+        // Applies are serialized too. The first thread to get here also applies the earlier
+        // entries.
         let _next = self.next.lock().map_err(|_| "a writer panicked")?;
         if self.replica.applied().is_none_or(|mark| mark.index < index) {
             wait(self.replica.apply(index, &[], None))?;
@@ -70,7 +72,7 @@ fn wait<T>(future: impl Future<Output = Result<T, PoolError>>) -> Result<T, Erro
     Ok(tokio::runtime::Builder::new_current_thread().build()?.block_on(future)?)
 }
 
-/// Of the writes that were begun in these seconds.
+/// A latency percentile of the writes that started in these seconds.
 fn percentile(times: &[(Instant, Duration)], seconds: &[Instant], share: f64) -> Duration {
     let is_in = |at: &Instant| seconds.iter().any(|from| (*from..*from + Duration::from_secs(1)).contains(at));
     let mut found: Vec<Duration> = times.iter().filter(|(at, _)| is_in(at)).map(|(_, time)| *time).collect();

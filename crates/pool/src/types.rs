@@ -1,4 +1,4 @@
-//! The values that callers hand in and get back.
+//! The parameter and result types of the public API.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -14,28 +14,30 @@ pub const MAX_HEADER_BYTES: usize = 64 * 1024;
 /// The most bytes of hard state.
 pub const MAX_HARD_STATE_BYTES: usize = 64 * 1024;
 
-/// Which blocks of a range are mapped: lengths of runs, mapped and unmapped ones by turns.
+/// The mapped blocks of a range, as the lengths of alternating mapped and unmapped runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Extents {
     /// Whether the first run is a mapped one.
     pub mapped_first: bool,
-    /// Blocks of each run.
+    /// The length of each run in blocks.
     pub runs: Vec<u32>,
 }
 
-/// What a new pool is made of, or what a pool grows by.
+/// The configuration of a new pool, or of an expansion.
 #[derive(Clone, Debug, Default)]
 pub struct PoolConfig {
-    /// The pool's name, for people; kept in the label.
+    /// The pool's display name, which is stored in the label.
     pub name: String,
-    /// Its devices; the first one also holds the metadata. For a pool that is there their order does not matter.
+    /// The devices. The first one also holds the metadata. For an existing pool, the order does not
+    /// matter.
     pub devices: Vec<DeviceConfig>,
     /// Size of each device's journal; `None`: size/32, at least 32 MiB, at most 256 MiB.
     pub journal_bytes: Option<u64>,
-    /// Size of the metadata region, of all devices that have one; `None`: from the pool's size.
+    /// Total size of the metadata regions of all devices; `None` derives it from the pool's size.
     pub meta_bytes: Option<u64>,
-    /// How many devices hold the same bytes, at most 3: with 2, the first two devices are a mirror, the next two are
-    /// another one, and so on. 0 and 1: none, the pool is striped over all devices. A pool that is there stays what it is.
+    /// Legs per mirror, at most 3. With 2, the first two devices form a mirror, the next two
+    /// another, and so on. With 0 or 1, the pool is striped over all devices. An existing pool
+    /// keeps its layout.
     pub sides: u8,
 }
 
@@ -44,19 +46,19 @@ pub struct PoolConfig {
 pub struct DeviceConfig {
     /// A block device, or a file.
     pub path: PathBuf,
-    /// For files: made sparse with this size when missing.
+    /// If the file does not exist, it is created as a sparse file of this many bytes.
     pub size: Option<u64>,
 }
 
 /// How device I/O is done.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum IoBackend {
-    /// io_uring where the kernel allows it, else plain calls.
+    /// io_uring where the kernel allows it, otherwise blocking system calls.
     #[default]
     Auto,
     /// io_uring, or an error.
     IoUring,
-    /// Plain calls on threads.
+    /// Blocking system calls on threads.
     Threads,
 }
 
@@ -65,11 +67,11 @@ pub enum IoBackend {
 pub enum SpaceLimit {
     /// Blocks for data.
     Blocks,
-    /// So many percent of them are in use: [`OpenOptions::read_only_percent`].
+    /// Usage exceeds this percentage of the data blocks: [`OpenOptions::read_only_percent`].
     Threshold(u8),
-    /// Room for maps and log entries.
+    /// Space for maps and log entries.
     Metadata,
-    /// Nothing here; this pool, which has another replica of the volume, refuses new writes.
+    /// The given pool, which has another replica of the volume, refuses new writes.
     Elsewhere(PoolId),
 }
 
@@ -93,7 +95,7 @@ pub struct OpenOptions {
     pub name: String,
     /// How device I/O is done.
     pub io: IoBackend,
-    /// Bytes of map leaves kept in memory that could be read back.
+    /// Bytes of memory for cached map leaves that can be reloaded from disk.
     pub map_memory: u64,
     /// Bytes of payload kept in memory for log readers, per replica.
     pub tail_memory: u64,
@@ -101,28 +103,30 @@ pub struct OpenOptions {
     pub cache: u64,
     /// Log records of one replica after which a checkpoint starts.
     pub checkpoint_records: u64,
-    /// Blocks written by one replica after which a checkpoint starts (in a small pool 1/16 of it): until then the log
-    /// keeps what was overwritten.
+    /// Blocks written by one replica after which a checkpoint starts; in a small pool, 1/16 of the
+    /// pool. Until then, the log retains overwritten blocks.
     pub checkpoint_blocks: u64,
-    /// A checkpoint starts this long after the first change when none came earlier.
+    /// A checkpoint starts at most this long after the first change.
     pub checkpoint_after: std::time::Duration,
-    /// New writes are refused while more than this part of the pool's blocks is in use ([`crate::Pool::admit_write`]); 100:
-    /// never.
+    /// New writes are refused while more than this percentage of the pool's blocks is in use
+    /// ([`crate::Pool::admit_write`]); 100 disables the limit.
     pub read_only_percent: u8,
-    /// Space that was free for this long is given back to the file system or device below; `None`: never.
+    /// Space that has been free for this long is discarded; `None` disables discards.
     pub discard_after: Option<std::time::Duration>,
     /// Bytes per second that a scrub reads at most; 0 is no limit.
     pub scrub_rate: u64,
-    /// A scrub begins by itself this long after the last one, or up to a quarter earlier; zero: never.
+    /// A scrub starts automatically this long after the last one, or up to a quarter earlier; zero
+    /// disables scheduled scrubs.
     pub scrub_every: std::time::Duration,
     /// A device operation that takes longer than this faults the pool; zero disables the timeout.
     pub hung_after: std::time::Duration,
     /// No threads: every step runs on the calling thread, in an order that the caller's calls determine.
     pub manual: bool,
-    /// Sides of mirrors that are missing are lost for good: the pool goes on without them. Only an administrator can say
-    /// that; a side that was out before, and is opened in this way, has forgotten what was acknowledged since.
+    /// Opens the pool without missing mirror legs, and abandons them permanently. Only an
+    /// administrator may decide this: if the remaining leg was out before, it lacks the writes that
+    /// were acknowledged since.
     pub lost_sides: bool,
-    /// The most bytes a second that are copied to a side of a mirror that is behind; 0: as fast as it goes.
+    /// The most bytes per second that a resilver copies; 0 is no limit.
     pub resilver_rate: u64,
 }
 
@@ -154,11 +158,11 @@ impl Default for OpenOptions {
 pub struct ReplicaConfig {
     /// Size of the volume.
     pub blocks: BlockCount,
-    /// Kept as it is, for the caller (name, members ...).
+    /// Opaque data that is stored for the caller, such as the volume's name and members.
     pub user: Bytes,
 }
 
-/// A place in the log.
+/// A position in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogMark {
     /// The log index.
@@ -170,7 +174,7 @@ pub struct LogMark {
 /// One log entry.
 #[derive(Clone, Debug)]
 pub struct LogRecord {
-    /// Where it stands.
+    /// The entry's position in the log.
     pub mark: LogMark,
     /// Opaque to the pool, at most [`MAX_HEADER_BYTES`].
     pub header: Bytes,
@@ -196,23 +200,23 @@ pub enum LogOp {
     Unmap {
         /// First block.
         lba: Lba,
-        /// How many.
+        /// The number of blocks.
         count: BlockCount,
     },
-    /// Takes a snapshot; without effect when there is one with this id.
+    /// Takes a snapshot, unless one with this id exists.
     Snapshot(SnapshotId),
     /// Drops a snapshot. Clones keep what they need of it.
     DropSnapshot(SnapshotId),
-    /// Makes the map what it was in a snapshot, which stays.
+    /// Rolls the map back to a snapshot, which is kept.
     Rollback(SnapshotId),
 }
 
 /// The bounds of a replica's log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LogState {
-    /// Everything up to here was purged.
+    /// The last purged entry.
     pub purged: Option<LogMark>,
-    /// The last entry, or what was purged when there is none.
+    /// The last entry, or the last purged one if the log is empty.
     pub last: Option<LogMark>,
     /// The last index that is durable.
     pub durable: Option<u64>,
@@ -236,31 +240,32 @@ pub struct SnapshotInfo {
     pub mark: LogMark,
     /// No block in it was born later (see [`History`]).
     pub birth: u64,
-    /// The size that the volume had.
+    /// The volume's size at the time.
     pub blocks: BlockCount,
-    /// How many blocks it shows.
+    /// The number of mapped blocks.
     pub mapped: BlockCount,
 }
 
-/// What the blocks of a replica have behind them; the same on all replicas of a volume.
+/// A replica's snapshots and birth offset, which are the same on all replicas of a volume.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct History {
-    /// Births are log indices plus this: in a clone, all that it took over is older.
+    /// A birth is a log index plus this offset. In a clone, all inherited blocks are older.
     pub base: u64,
-    /// The oldest first.
+    /// The snapshots, oldest first.
     pub snapshots: Vec<SnapshotInfo>,
 }
 
-/// A run of blocks of a replica, on its way to another one.
+/// A run of blocks that one replica sends to another.
 #[derive(Clone, Debug, Default)]
 pub struct ExportChunk {
-    /// Where it belongs: the number of a snapshot in [`History::snapshots`], or how many there are for the head.
+    /// The index of its snapshot in [`History::snapshots`], or the number of snapshots for the
+    /// head.
     pub view: u32,
     /// First block.
     pub lba: Lba,
-    /// So many blocks are not mapped; then there is nothing else.
+    /// The length of an unmapped run. If it is not 0, the chunk has no blocks.
     pub holes: u32,
-    /// When each block was written.
+    /// The birth of each block.
     pub births: Vec<u64>,
     /// crc32 of each block.
     pub crcs: Vec<u32>,
@@ -268,7 +273,7 @@ pub struct ExportChunk {
     pub payload: Bytes,
 }
 
-/// Figures of one device.
+/// Statistics of one device.
 #[derive(Clone, Debug)]
 pub struct DeviceStats {
     /// Its name.
@@ -277,15 +282,15 @@ pub struct DeviceStats {
     pub fenced: Option<String>,
     /// Bytes of extent area.
     pub capacity_bytes: u64,
-    /// Bytes of extent area prepared for use.
+    /// Preallocated bytes of the extent area.
     pub prepared_bytes: u64,
     /// Bytes written, all purposes.
     pub written_bytes: u64,
-    /// Flushes.
+    /// Flushes issued.
     pub flushes: u64,
-    /// Blocks that could not be read or were damaged; one that is met twice counts twice.
+    /// Unreadable or corrupt blocks. A block counts each time it is found.
     pub bad_blocks: u64,
-    /// When it is a mirror: its sides, in order.
+    /// The legs in order, if the device is a mirror.
     pub sides: Vec<SideStats>,
 }
 
@@ -296,7 +301,7 @@ pub struct Usage {
     pub logical: u64,
     /// Blocks in its map.
     pub mapped: u64,
-    /// Of those: blocks that belong to the volume that this one is a clone of.
+    /// Mapped blocks that belong to the origin of a clone.
     pub inherited: u64,
     /// Blocks that only snapshots hold: overwritten or unmapped since.
     pub snapshots: u64,
@@ -305,83 +310,84 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Blocks that are there because of this replica.
+    /// Blocks that are allocated on behalf of this replica.
     pub fn allocated(&self) -> u64 {
         self.mapped - self.inherited + self.snapshots + self.log
     }
 }
 
-/// How a side of a mirror is.
+/// The state of a mirror leg.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SideState {
-    /// It has everything.
+    /// The leg has all data.
     Online,
-    /// It failed or is missing, and the pool goes on without it.
+    /// The leg has failed or is missing, and the pool continues without it.
     Out {
-        /// Why.
+        /// The error that took the leg out.
         reason: String,
     },
-    /// It is being filled from the other sides.
+    /// The leg is being copied from the other legs.
     Resilvering {
-        /// Up to which byte of the device it is filled.
+        /// The byte offset that the copy has reached.
         done: u64,
-        /// Size of the device.
+        /// The size of the device in bytes.
         total: u64,
-        /// Bytes copied a second, lately.
+        /// The recent copy rate in bytes per second.
         rate: u64,
     },
 }
 
-/// Figures of one side of a mirror.
+/// Statistics of one mirror leg.
 #[derive(Clone, Debug)]
 pub struct SideStats {
     /// Its device's name.
     pub name: String,
-    /// How it is.
+    /// Its current state.
     pub state: SideState,
-    /// Pieces that were found to be damaged or unreadable since the pool was opened.
+    /// Ranges that were found corrupt or unreadable since the pool was opened.
     pub damaged: u64,
-    /// Of them, those that were put back from another side.
+    /// Damaged ranges that were repaired from another leg.
     pub repaired: u64,
 }
 
-/// Figures of a pool since it was opened.
+/// Statistics of a pool. Counters start when it is opened.
 #[derive(Clone, Debug)]
 pub struct PoolStats {
-    /// The pool.
+    /// The pool's id.
     pub id: PoolId,
-    /// Bytes for data.
+    /// Bytes available for data.
     pub capacity_bytes: u64,
-    /// Of them in use.
+    /// Data bytes in use.
     pub allocated_bytes: u64,
-    /// Of them free.
+    /// Data bytes that are free.
     pub free_bytes: u64,
-    /// Sizes of all volumes together.
+    /// The total size of all volumes.
     pub logical_bytes: u64,
-    /// Of what is in use: mapped by volumes.
+    /// Allocated bytes that volumes map.
     pub mapped_bytes: u64,
-    /// Of what is in use: held only by their logs.
+    /// Allocated bytes that only logs hold.
     pub log_bytes: u64,
-    /// Entries in their logs, which are all in memory.
+    /// Entries in all logs, which are kept in memory.
     pub log_entries: u64,
-    /// Of what is in use: held only by their snapshots.
+    /// Allocated bytes that only snapshots hold.
     pub snapshot_bytes: u64,
-    /// Of what is in use: the rest. It is being given back, but for what clones need of deleted volumes.
+    /// The remaining allocated bytes. They are being freed, except for blocks of deleted volumes
+    /// that clones still need.
     pub deleted_bytes: u64,
     /// Whether the pool will soon be over its threshold.
     pub is_filling: bool,
-    /// Whether new writes are refused because the pool is over its threshold ([`OpenOptions::read_only_percent`]) or short of room
-    /// for metadata.
+    /// Whether new writes are refused because the pool is over its threshold
+    /// ([`OpenOptions::read_only_percent`]) or low on metadata space.
     pub read_only: bool,
-    /// Room for maps and log entries, and how much of it is in use. Writes are refused when it is full.
+    /// Space for maps and log entries. Writes are refused when it is full.
     pub metadata_bytes: u64,
-    /// See `metadata_bytes`.
+    /// Metadata bytes in use.
     pub metadata_used_bytes: u64,
-    /// Free space that was given back to what is below the pool.
+    /// Free bytes that were discarded.
     pub discarded_bytes: u64,
     /// Size of the journal, all devices.
     pub journal_bytes: u64,
-    /// Of it in use.
+    /// Journal bytes in use.
     pub journal_used_bytes: u64,
     /// Payload written.
     pub payload_bytes_written: u64,
@@ -389,17 +395,17 @@ pub struct PoolStats {
     pub journal_bytes_written: u64,
     /// Metadata written by checkpoints.
     pub checkpoint_bytes_written: u64,
-    /// Zeroes written to prepare sparse files.
+    /// Zeroes written to preallocate sparse files.
     pub prepare_bytes_written: u64,
     /// Labels and superblocks written.
     pub superblock_bytes_written: u64,
     /// Flushes, all devices.
     pub device_flushes: u64,
-    /// Damaged blocks that were put back.
+    /// Damaged blocks that were repaired.
     pub mended_blocks: u64,
     /// Journal batches.
     pub batches: u64,
-    /// Records in them.
+    /// Journal records.
     pub records: u64,
     /// Checkpoints.
     pub checkpoints: u64,

@@ -1,6 +1,6 @@
-//! What is seen of a pool from outside. One program, which builds and runs faster than many; `devices` has its own, because it counts what
-//! the threads of the whole process do.
-// Code of tests: a failed unwrap is a failed test.
+//! Tests of the pool's public API. One binary builds and runs faster than many. `devices` is
+//! separate because it measures the threads of the whole process.
+// In tests, a failed unwrap is a failed test.
 #![allow(clippy::unwrap_used)]
 
 mod support;

@@ -1,10 +1,11 @@
-//! Memory that starts on a 4 KiB boundary, as direct I/O wants it; without unsafe code.
+//! Buffers aligned to 4 KiB for direct I/O, without unsafe code.
 //!
-//! Most devices are content with multiples of 512 bytes. Those with logical blocks of 4 KiB are not, nor is an encrypted one with such sectors.
+//! Most devices need only 512-byte alignment. Those with 4 KiB logical blocks need more, as do
+//! encrypted devices with such sectors.
 
 const ALIGN: usize = ballast_api::BLOCK_SIZE;
 
-/// A zeroed buffer on a 4 KiB boundary: a vector that is a little too long, used from the boundary on.
+/// A zeroed, aligned buffer: the part of an oversized vector that starts at a 4 KiB boundary.
 pub(crate) struct AlignedBuf {
     memory: Vec<u8>,
     start: usize,

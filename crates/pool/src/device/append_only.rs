@@ -10,10 +10,10 @@ pub(crate) struct AppendOnly<T> {
 }
 
 impl<T> AppendOnly<T> {
-    /// These, and room for more: `most` in all.
-    pub(crate) fn new(items: Vec<T>, most: usize) -> Self {
+    /// A list of `items` that can grow to `capacity`.
+    pub(crate) fn new(items: Vec<T>, capacity: usize) -> Self {
         let len = AtomicUsize::new(items.len());
-        let rest = (items.len()..most).map(|_| OnceLock::new());
+        let rest = (items.len()..capacity).map(|_| OnceLock::new());
         Self { slots: items.into_iter().map(OnceLock::from).collect::<Vec<_>>().into_iter().chain(rest).collect(), len }
     }
 
@@ -28,11 +28,12 @@ impl<T> AppendOnly<T> {
     pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &T> + ExactSizeIterator {
         self.slots[..self.len()].iter().map(|slot| match slot.get() {
             Some(item) => item,
-            None => unreachable!("it counts only what is there"),
+            None => unreachable!("`len` counts only initialized slots"),
         })
     }
 
-    /// Adds one. For one caller at a time; `false`: there is no room.
+    /// Appends an item, or returns `false` if the list is full. Only one thread may call this at a
+    /// time.
     pub(crate) fn push(&self, item: T) -> bool {
         let at = self.len();
         let is_new = self.slots.get(at).is_some_and(|slot| slot.set(item).is_ok());
@@ -57,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_grows_up_to_its_limit() {
+    fn pushes_succeed_up_to_the_capacity() {
         let list = AppendOnly::new(vec![1, 2], 3);
         assert_eq!((list.len(), list[1], list.get(2)), (2, 2, None));
         assert!(list.push(3) && !list.push(4));

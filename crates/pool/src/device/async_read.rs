@@ -37,7 +37,7 @@ struct InFlight {
     devices: Vec<Arc<PoolDevice>>,
 }
 
-/// The submitting side.
+/// The handle that submits reads.
 #[derive(Debug)]
 pub(crate) struct AsyncReader(mpsc::UnboundedSender<Request>);
 

@@ -1,11 +1,13 @@
 //! A file or block device.
 //!
-//! Writes go through O_DIRECT where the file system allows it, so that a flush has only the device's own cache to empty;
-//! reads go through a second descriptor and the page cache (a direct write invalidates the pages it covers; a page that
-//! is stale all the same is noticed by its checksum and read again directly).
+//! Writes use O_DIRECT where the file system allows it, so that a flush only has to empty the
+//! device's cache. Reads use a second descriptor and the page cache. A direct write invalidates the
+//! pages that it covers; a page that is stale nevertheless fails its checksum and is reread
+//! directly.
 //!
-//! What is read again soon, as the metadata store's pages are by the next checkpoint, is written through the page cache and stays there.
-//! It goes to the device at once, so that a flush for others finds nothing to wait for.
+//! Data that will be read again soon, such as metadata pages, is written through the page cache and
+//! stays there. Writeback starts immediately, so that an unrelated flush does not have to wait for
+//! it.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice, IoSliceMut};
@@ -23,7 +25,7 @@ use super::aligned::{AlignedBuf, is_aligned};
 use super::system::{Rings, VectoredWrite, WriteBack, discard_blocks, write_back};
 use crate::types::IoBackend;
 
-/// The most pieces in one vectored write (IOV_MAX is 1024), and the most bytes.
+/// The most slices (IOV_MAX is 1024) and bytes in one vectored write.
 const MAX_SLICES: usize = 512;
 const MAX_WRITE: usize = 1 << 20;
 
@@ -33,9 +35,9 @@ pub(crate) struct FileDevice {
     path: PathBuf,
     len: u64,
     block_device: bool,
-    /// Page cache.
+    /// Uses the page cache.
     cached: File,
-    /// O_DIRECT, or the page cache again where that is not supported.
+    /// Uses O_DIRECT, or the page cache where that is not supported.
     direct: File,
     is_direct: bool,
     rings: Option<Rings>,
@@ -54,7 +56,6 @@ impl FileDevice {
         Self::open_mode(path, io, true)
     }
 
-    /// For looking only.
     pub(crate) fn open_read_only(path: &Path) -> io::Result<Self> {
         Self::open_mode(path, IoBackend::Threads, false)
     }
@@ -69,7 +70,7 @@ impl FileDevice {
         let len = io::Seek::seek(&mut &cached, io::SeekFrom::End(0))?;
         let direct =
             OpenOptions::new().read(true).write(write).custom_flags(OFlags::DIRECT.bits() as i32).open(path).ok();
-        // Small reads at random places must not pull their neighbours in.
+        // Small random reads must not trigger readahead.
         let _ = rustix::fs::fadvise(&cached, 0, None, Advice::Random);
         let rings = match io {
             IoBackend::Threads => None,
@@ -87,14 +88,15 @@ impl FileDevice {
         Ok(Self { path: path.to_owned(), len, block_device, cached, direct, is_direct, rings, claim: Mutex::default() })
     }
 
-    /// Opens a block device for this process alone; `false` when another has it, or when the kernel uses it.
+    /// Opens a block device exclusively. Returns `false` if another process or the kernel is using
+    /// it.
     fn claim(&self) -> bool {
         let mut claim = self.claim.lock().unwrap_or_else(PoisonError::into_inner);
         if claim.is_some() {
             return true;
         }
         let opened = OpenOptions::new().read(true).custom_flags(OFlags::EXCL.bits() as i32).open(&self.path);
-        // Any other error is one of a device that has just died, which the next operation meets as well.
+        // Any other error means that the device has just failed, which the next operation reports.
         let busy = opened.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy);
         *claim = opened.ok();
         !busy
@@ -113,7 +115,8 @@ impl FileDevice {
         runs.iter().try_for_each(|run| finish_run(&self.direct, run, 0))
     }
 
-    /// Side by side, and without asking the device to make them durable.
+    /// Writes through the page cache, and writes all runs back concurrently without flushing the
+    /// device.
     fn write_cached(&self, runs: &[VectoredWrite<'_>]) -> io::Result<()> {
         runs.iter().try_for_each(|run| finish_run(&self.cached, run, 0))?;
         let all = |step| {
@@ -125,9 +128,9 @@ impl FileDevice {
     }
 }
 
-/// Writes what is left of a run after `done` bytes.
+/// Writes the rest of a run, of which `done` bytes are written.
 fn finish_run(file: &File, run: &VectoredWrite<'_>, mut done: usize) -> io::Result<()> {
-    let mut stuck = 0;
+    let mut retries = 0;
     while done < run.len() {
         let mut skip = done;
         let rest: Vec<IoSlice<'_>> = run
@@ -142,14 +145,14 @@ fn finish_run(file: &File, run: &VectoredWrite<'_>, mut done: usize) -> io::Resu
         match rustix::io::pwritev(file, &rest, run.offset + done as u64) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Ok(n) => done += n,
-            Err(rustix::io::Errno::INTR | rustix::io::Errno::AGAIN) if stuck < 1000 => stuck += 1,
+            Err(rustix::io::Errno::INTR | rustix::io::Errno::AGAIN) if retries < 1000 => retries += 1,
             Err(e) => return Err(e.into()),
         }
     }
     Ok(())
 }
 
-/// Joins what lies side by side.
+/// Coalesces adjacent writes.
 fn runs<'a>(writes: impl Iterator<Item = (u64, &'a [u8])>) -> Vec<VectoredWrite<'a>> {
     let mut runs: Vec<VectoredWrite<'a>> = Vec::new();
     let (mut run_end, mut run_len) = (u64::MAX, 0);
@@ -211,12 +214,12 @@ impl Device for FileDevice {
     }
 
     fn read_ahead(&self, offset: u64, len: u64) {
-        // Without it everything is as right, and slower.
+        // This is only a hint, so errors are ignored.
         let _ = rustix::fs::fadvise(&self.cached, offset, NonZeroU64::new(len), Advice::WillNeed);
     }
 
     fn write_many(&self, writes: &[(u64, &[u8])]) -> io::Result<()> {
-        // Direct I/O needs aligned memory: what is not is copied, once.
+        // Direct I/O needs aligned memory. Unaligned writes are copied into one bounce buffer.
         let unaligned: usize =
             if self.is_direct { writes.iter().filter(|(_, b)| !is_aligned(b)).map(|(_, b)| b.len()).sum() } else { 0 };
         let mut bounce = AlignedBuf::new(unaligned);
@@ -257,7 +260,8 @@ impl Device for FileDevice {
     }
 
     fn discard(&self, offset: u64, len: u64) -> io::Result<()> {
-        // For a block device this is a discard that leaves zeroes (fallocate(2), block/fops.c). Many disks promise no zeroes.
+        // On a block device this is a discard that guarantees zeroes (fallocate(2), block/fops.c),
+        // which many disks do not support.
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         match rustix::fs::fallocate(&self.cached, flags, offset, len) {
             Err(Errno::OPNOTSUPP) if self.block_device => discard_blocks(self.cached.as_fd(), offset, len),
@@ -269,17 +273,17 @@ impl Device for FileDevice {
         if self.block_device {
             return Ok(None);
         }
-        let below = rustix::fs::fstatvfs(&self.cached)?;
-        Ok(Some(below.f_bavail * below.f_frsize))
+        let host = rustix::fs::fstatvfs(&self.cached)?;
+        Ok(Some(host.f_bavail * host.f_frsize))
     }
 
     fn size_below(&self) -> Option<u64> {
-        let below = rustix::fs::fstatvfs(&self.cached).ok().filter(|_| !self.block_device)?;
-        Some(below.f_blocks * below.f_frsize)
+        let host = rustix::fs::fstatvfs(&self.cached).ok().filter(|_| !self.block_device)?;
+        Some(host.f_blocks * host.f_frsize)
     }
 
     fn lock(&self) -> io::Result<bool> {
-        // udev does not process a disk while someone holds a flock on it.
+        // udev does not process a disk while a process holds a flock on it.
         if self.block_device {
             return Ok(self.claim());
         }

@@ -1,13 +1,14 @@
-//! Flushes that serve several: one makes durable everything that had been written when it began, whoever wrote it. Two at the same time
-//! only wait for each other, so whoever is in no hurry lets the next one of the journal do his work too.
+//! Lets callers share a flush. A flush makes every earlier write durable, whichever thread issued
+//! it, and concurrent flushes only delay each other. A caller that can wait therefore relies on the
+//! journal's next flush.
 //!
-//! Invariant: none has succeeded before all that overlapped it have. A device says only once that it has lost something, and that may be
-//! to the other one.
+//! Invariant: a flush succeeds only after all overlapping flushes have. A device reports a lost
+//! write only once, possibly to a different flush.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The flushes of one device, by number.
+/// The flushes of one device, numbered in the order in which they start.
 #[derive(Debug, Default)]
 pub(crate) struct Flushes {
     state: Mutex<State>,
@@ -16,11 +17,11 @@ pub(crate) struct Flushes {
 
 #[derive(Debug, Default)]
 struct State {
-    begun: u64,
-    /// The numbers of those that have not come back.
-    under_way: Vec<u64>,
+    started: u64,
+    /// The numbers of the flushes that have not returned.
+    in_flight: Vec<u64>,
     failed: bool,
-    /// The latest begun of those that succeeded.
+    /// The highest number of a successful flush.
     succeeded: u64,
     waiting: usize,
 }
@@ -30,23 +31,24 @@ impl Flushes {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// To be called before one begins; gives its number.
+    /// Registers a flush that is about to start, and returns its number.
     pub(crate) fn begin(&self) -> u64 {
         let mut state = self.state();
-        state.begun += 1;
-        let number = state.begun;
-        state.under_way.push(number);
+        state.started += 1;
+        let number = state.started;
+        state.in_flight.push(number);
         number
     }
 
-    /// To be called when it has come back. Waits for those that began before that; `false`: one of them all has failed, now or earlier.
-    pub(crate) fn end(&self, number: u64, is_good: bool) -> bool {
+    /// Registers a flush's result, and waits for all flushes that have started so far. Returns
+    /// `false` if any flush has ever failed.
+    pub(crate) fn end(&self, number: u64, is_ok: bool) -> bool {
         let mut state = self.state();
-        state.under_way.retain(|other| *other != number);
-        state.failed |= !is_good;
-        self.tell(&state);
-        let last = state.begun;
-        let overlaps = |state: &mut State| !state.failed && state.under_way.iter().any(|other| *other <= last);
+        state.in_flight.retain(|other| *other != number);
+        state.failed |= !is_ok;
+        self.notify_waiters(&state);
+        let last = state.started;
+        let overlaps = |state: &mut State| !state.failed && state.in_flight.iter().any(|other| *other <= last);
         if overlaps(&mut state) {
             state.waiting += 1;
             state = self.ended.wait_while(state, overlaps).unwrap_or_else(PoisonError::into_inner);
@@ -54,23 +56,23 @@ impl Flushes {
         }
         if !state.failed {
             state.succeeded = state.succeeded.max(number);
-            self.tell(&state);
+            self.notify_waiters(&state);
         }
         !state.failed
     }
 
-    fn tell(&self, state: &State) {
+    fn notify_waiters(&self, state: &State) {
         if state.waiting > 0 {
             self.ended.notify_all();
         }
     }
 
-    /// Waits for one that begins from now on; `false` when none has succeeded in this time.
-    pub(crate) fn await_next(&self, patience: Duration) -> bool {
+    /// Waits for a flush that starts after this call. Returns `false` if none succeeds in time.
+    pub(crate) fn await_next(&self, timeout: Duration) -> bool {
         let mut state = self.state();
-        let now = state.begun;
+        let now = state.started;
         state.waiting += 1;
-        let waited = self.ended.wait_timeout_while(state, patience, |state| state.succeeded <= now);
+        let waited = self.ended.wait_timeout_while(state, timeout, |state| state.succeeded <= now);
         let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
         state.waiting -= 1;
         state.succeeded > now
@@ -82,10 +84,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_flush_that_begins_later_serves() {
+    fn a_waiter_accepts_only_a_flush_that_starts_later() {
         let flushes = Flushes::default();
         let short = Duration::from_millis(20);
-        assert!(!flushes.await_next(short), "there is none");
+        assert!(!flushes.await_next(short), "no flush has started");
         let before = flushes.begin();
         std::thread::scope(|scope| {
             let waiter = scope.spawn(|| flushes.await_next(Duration::from_secs(60)));
@@ -94,16 +96,16 @@ mod tests {
             }
             assert!(flushes.end(before, true));
             let later = flushes.begin();
-            assert!(flushes.state().waiting == 1, "one that began before is not enough");
+            assert!(flushes.state().waiting == 1, "an earlier flush is not enough");
             assert!(flushes.end(later, true));
             assert!(waiter.join().unwrap());
         });
-        assert!(!flushes.await_next(short), "all of them are over");
+        assert!(!flushes.await_next(short), "all flushes have ended");
     }
 
     #[test]
-    fn none_succeeds_beside_one_that_fails() {
-        for is_good in [true, false] {
+    fn a_flush_fails_if_an_overlapping_one_fails() {
+        for is_ok in [true, false] {
             let flushes = Flushes::default();
             let (slow, quick) = (flushes.begin(), flushes.begin());
             std::thread::scope(|scope| {
@@ -111,10 +113,10 @@ mod tests {
                 while flushes.state().waiting == 0 {
                     std::thread::yield_now();
                 }
-                assert_eq!(flushes.end(slow, is_good), is_good);
-                assert_eq!(quick.join().unwrap(), is_good);
+                assert_eq!(flushes.end(slow, is_ok), is_ok);
+                assert_eq!(quick.join().unwrap(), is_ok);
             });
-            assert_eq!(flushes.end(flushes.begin(), true), is_good, "the device says it only once");
+            assert_eq!(flushes.end(flushes.begin(), true), is_ok, "a failure is permanent");
         }
     }
 }

@@ -1,23 +1,23 @@
-//! Which operations a device has begun and not ended.
+//! Tracks the operations in flight on a device, for the watchdog.
 //!
-//! Each one has a place of its own meanwhile: a number that is odd while it is in use, and never the same twice. So whoever
-//! looks from time to time can tell an operation that hangs from many short ones. It costs an operation two atomic writes and
-//! no look at a clock.
+//! Each operation occupies a slot, whose counter is odd while it is in use and never repeats a
+//! value. Periodic samples can therefore distinguish one hung operation from many short ones. An
+//! operation costs two atomic writes and no clock read.
 //!
-//! The watchdog sleeps while nothing is in flight. It says so first and looks for operations then; an operation takes its place
-//! first and looks whether the watchdog sleeps then. So one of them sees the other.
+//! The watchdog sleeps while nothing is in flight. It sets `asleep` and then checks the slots,
+//! while an operation takes its slot and then checks `asleep`. At least one of them sees the other.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::Thread;
 
-/// Operations that are seen at the same time; the pool has fewer threads than that.
-const PLACES: usize = 64;
+/// The most concurrent operations that are tracked. The pool has fewer threads than that.
+const SLOTS: usize = 64;
 
-/// The places of one device.
+/// The operations in flight on one device.
 #[derive(Debug)]
 pub(crate) struct InFlight {
-    places: [AtomicU64; PLACES],
+    slots: [AtomicU64; SLOTS],
     /// The next operation has to wake the watchdog.
     asleep: AtomicBool,
     watchdog: OnceLock<Thread>,
@@ -25,26 +25,26 @@ pub(crate) struct InFlight {
     unwatched: AtomicU64,
 }
 
-/// What the watchdog saw in each place, and how many times in a row.
+/// The last sampled value of each slot, and the number of consecutive samples that found it in use.
 #[derive(Debug)]
-pub(crate) struct Stuck([(u64, u32); PLACES]);
+pub(crate) struct Stuck([(u64, u32); SLOTS]);
 
 impl Default for Stuck {
     fn default() -> Self {
-        Self([(0, 0); PLACES])
+        Self([(0, 0); SLOTS])
     }
 }
 
-/// An operation; it ends when this is dropped.
+/// An operation in flight, which ends when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Operation<'a> {
-    place: Option<&'a AtomicU64>,
+    slot: Option<&'a AtomicU64>,
 }
 
 impl Drop for Operation<'_> {
     fn drop(&mut self) {
-        if let Some(place) = self.place {
-            place.fetch_add(1, Ordering::Release);
+        if let Some(slot) = self.slot {
+            slot.fetch_add(1, Ordering::Release);
         }
     }
 }
@@ -52,7 +52,7 @@ impl Drop for Operation<'_> {
 impl InFlight {
     pub(crate) fn new() -> Self {
         Self {
-            places: std::array::from_fn(|_| AtomicU64::new(0)),
+            slots: std::array::from_fn(|_| AtomicU64::new(0)),
             asleep: AtomicBool::new(false),
             watchdog: OnceLock::new(),
             unwatched: AtomicU64::new(0),
@@ -60,11 +60,11 @@ impl InFlight {
     }
 
     pub(crate) fn begin(&self) -> Operation<'_> {
-        let take = |place: &&AtomicU64| {
-            let now = place.load(Ordering::Relaxed);
-            now.is_multiple_of(2) && place.compare_exchange(now, now + 1, Ordering::SeqCst, Ordering::Relaxed).is_ok()
+        let take = |slot: &&AtomicU64| {
+            let now = slot.load(Ordering::Relaxed);
+            now.is_multiple_of(2) && slot.compare_exchange(now, now + 1, Ordering::SeqCst, Ordering::Relaxed).is_ok()
         };
-        let operation = Operation { place: self.places.iter().find(take) };
+        let operation = Operation { slot: self.slots.iter().find(take) };
         if self.asleep.load(Ordering::SeqCst) && self.asleep.swap(false, Ordering::SeqCst) {
             self.watchdog.get().inspect(|watchdog| watchdog.unpark());
         }
@@ -81,11 +81,10 @@ impl InFlight {
 
     /// Whether an operation is in flight.
     pub(crate) fn any(&self) -> bool {
-        self.unwatched.load(Ordering::Relaxed) > 0
-            || self.places.iter().any(|place| place.load(Ordering::SeqCst) % 2 == 1)
+        self.unwatched.load(Ordering::Relaxed) > 0 || self.slots.iter().any(|slot| slot.load(Ordering::SeqCst) % 2 == 1)
     }
 
-    /// Who is to be woken.
+    /// Sets the thread that an operation wakes.
     pub(crate) fn watched_by(&self, watchdog: Thread) {
         let _ = self.watchdog.set(watchdog);
     }
@@ -94,7 +93,7 @@ impl InFlight {
         self.watchdog.get().cloned()
     }
 
-    /// Whether the watchdog may sleep: the next operation wakes it.
+    /// Makes the next operation wake the watchdog. Returns whether the watchdog may sleep.
     pub(crate) fn sleep(&self) -> bool {
         self.asleep.store(true, Ordering::SeqCst);
         !self.any()
@@ -104,17 +103,18 @@ impl InFlight {
         self.asleep.store(false, Ordering::SeqCst);
     }
 
-    /// How many looks in a row the longest operation was there, with this one.
+    /// Takes a sample. Returns the number of consecutive samples, including this one, that have
+    /// seen the oldest operation.
     pub(crate) fn look(&self, stuck: &mut Stuck) -> u32 {
-        for (place, (before, looks)) in self.places.iter().zip(&mut stuck.0) {
-            let now = place.load(Ordering::Acquire);
-            *looks = match (now % 2 == 1, now == *before) {
+        for (slot, (before, samples)) in self.slots.iter().zip(&mut stuck.0) {
+            let now = slot.load(Ordering::Acquire);
+            *samples = match (now % 2 == 1, now == *before) {
                 (false, _) => 0,
                 (true, false) => 1,
-                (true, true) => *looks + 1,
+                (true, true) => *samples + 1,
             };
             *before = now;
         }
-        stuck.0.iter().map(|(_, looks)| *looks).max().unwrap_or(0)
+        stuck.0.iter().map(|(_, samples)| *samples).max().unwrap_or(0)
     }
 }

@@ -29,7 +29,8 @@ impl Jobs {
         Self { shared: Arc::default(), name, limit, threads }
     }
 
-    /// Runs the job on a thread; after [`Jobs::close`], or when no thread can be had, on this one.
+    /// Runs the job on a worker thread. After [`Jobs::close`], or if no thread can be started, it
+    /// runs on the calling thread.
     pub(crate) fn run(&self, job: impl FnOnce() + Send + 'static) {
         let mut queue = self.shared.0.lock().unwrap_or_else(PoisonError::into_inner);
         if queue.closed {
@@ -52,15 +53,16 @@ impl Jobs {
                 Err(_) => {}
             }
         }
-        // The others look into the queue before they rest. Whoever is woken needs the lock first.
-        let rests = queue.idle > 0;
+        // Busy workers check the queue before they sleep. Unlock first, because the woken worker
+        // needs the lock.
+        let has_idle = queue.idle > 0;
         drop(queue);
-        if rests {
+        if has_idle {
             self.shared.1.notify_one();
         }
     }
 
-    /// The threads end when they have finished what is queued.
+    /// The threads exit when the queue is empty.
     pub(crate) fn close(&self) {
         self.shared.0.lock().unwrap_or_else(PoisonError::into_inner).closed = true;
         self.shared.1.notify_all();

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use ballast_api::PoolId;
 
-use crate::device::mirror::{Cause, join};
-use crate::device::probe::taken_over;
-use crate::device::probe::{check_length, no_label};
-use crate::device::{Device, PoolDevice, Purpose};
+use crate::device::label_writer::write_label;
+use crate::device::mirror::{Cause, assemble};
+use crate::device::probe::{check_length, no_label, taken_over};
+use crate::device::{Device, PoolDevice};
 use crate::error::{PoolError, Result, SOMEBODY};
 use crate::format::BLOCK;
 use crate::format::label::{Found, LABEL_OFFSETS, Label, roster};
@@ -48,10 +48,11 @@ pub(crate) fn read_label(device: &PoolDevice) -> Result<Label> {
     })
 }
 
-/// The newest superblock. One that cannot be read may be that, and what is written after an older one was taken for it would go over it.
+/// Reads the newest superblock. An unreadable slot is an error, because it may hold the newest one,
+/// which the next update would then overwrite.
 pub(crate) fn read_superblock(device: &PoolDevice, label: &Label) -> Result<Superblock> {
     let copies = device.copies();
-    // The newest of each copy, and whether that is certain.
+    // For each leg, its newest superblock and whether both slots were readable.
     let mut found: Vec<(Option<Superblock>, bool)> = vec![(None, true); copies];
     for (offset, copy) in SUPERBLOCK_OFFSETS.into_iter().flat_map(|offset| (0..copies).map(move |copy| (offset, copy)))
     {
@@ -72,7 +73,8 @@ pub(crate) fn read_superblock(device: &PoolDevice, label: &Label) -> Result<Supe
         let why = String::from("both superblocks are damaged");
         return Err(PoolError::BadLabel { device: device.name.clone(), why });
     };
-    // Each superblock is on all sides of a mirror before there is another one; opening and closing write two.
+    // Each superblock reaches all legs before the next is written, and opening and closing write
+    // two. A leg that is two behind was therefore restored from an old copy.
     let is_old = |(sb, certain): &(Option<Superblock>, bool)| {
         *certain && sb.as_ref().is_some_and(|sb| sb.generation + 1 < newest.generation)
     };
@@ -86,13 +88,13 @@ pub(crate) fn read_superblock(device: &PoolDevice, label: &Label) -> Result<Supe
     Ok(newest)
 }
 
-/// Reads the labels and puts the devices in order. Labels that the last growth did not reach are fine; [`settle`] is for
-/// those.
+/// Reads the labels and puts the devices in order. Labels that an interrupted expansion did not
+/// update are accepted; [`settle`] updates them.
 pub(crate) fn members(devices: Vec<Arc<PoolDevice>>) -> Result<Members> {
     members_without(devices, false)
 }
 
-/// The same; with `lost_sides`, sides of mirrors that are missing are given up.
+/// Like [`members`]. With `lost_sides`, missing mirror legs are abandoned.
 pub(crate) fn members_without(devices: Vec<Arc<PoolDevice>>, lost_sides: bool) -> Result<Members> {
     let (mut labelled, mut unreadable) = (Vec::new(), Vec::new());
     for device in devices {
@@ -105,7 +107,7 @@ pub(crate) fn members_without(devices: Vec<Arc<PoolDevice>>, lost_sides: bool) -
     let mirrored = labelled.iter().any(|(label, _)| label.mirror.is_some());
     let result = members_of(labelled, lost_sides);
     for (error, device) in unreadable {
-        // A mirror may be able to do without it.
+        // The device may be a mirror leg that the pool does not need.
         if !mirrored || matches!(result, Err(PoolError::DeviceMissing { .. })) {
             return Err(error);
         }
@@ -119,7 +121,7 @@ pub(crate) fn members_without(devices: Vec<Arc<PoolDevice>>, lost_sides: bool) -
 
 fn members_of(labelled: Vec<(Label, Arc<PoolDevice>)>, lost_sides: bool) -> Result<Members> {
     let mut found = Vec::new();
-    for (label, device) in join(labelled, lost_sides)? {
+    for (label, device) in assemble(labelled, lost_sides)? {
         let superblock = read_superblock(&device, &label)?;
         if device.raw().len() < label.layout.size {
             let why = format!("it has {} bytes, its label says {}", device.raw().len(), label.layout.size);
@@ -157,12 +159,12 @@ fn members_of(labelled: Vec<(Label, Arc<PoolDevice>)>, lost_sides: bool) -> Resu
     Ok(members)
 }
 
-/// Whether a device is a side of a mirror.
+/// Whether a device is a mirror leg.
 pub(crate) fn is_side(device: &PoolDevice) -> bool {
     read_label(device).is_ok_and(|label| label.mirror.is_some())
 }
 
-/// Whether one of these devices is one.
+/// Whether any of these devices is a mirror leg.
 pub(crate) fn has_mirrors(devices: &[Arc<dyn Device>]) -> bool {
     devices.iter().any(|device| is_side(&PoolDevice::new(Arc::clone(device))))
 }
@@ -173,13 +175,14 @@ impl Members {
         self.labels.iter().map(Label::member).collect()
     }
 
-    /// A device that the pool began to grow by, was started without, and has given the place to another since: its label
-    /// is of this pool and has an index that is wanted, but the pool's data is on the other one.
+    /// Rejects a device from an interrupted expansion whose position has since been given to
+    /// another device. Its label names this pool and a valid index, but the data is on the other
+    /// device.
     fn check_roster(&self, pool: PoolId) -> Result<()> {
         let ids = self.ids();
         let count = ids.len();
         let fits = |label: &Label| {
-            // A pool grows by one device at a time: who is further behind was not there.
+            // A pool grows by one device at a time, so a label that is further behind was absent.
             let behind = usize::from(label.devices) + 1 < count;
             let known = label.roster == 0 || label.roster == roster(&ids[..usize::from(label.devices)]);
             !behind && known
@@ -187,9 +190,9 @@ impl Members {
         if self.labels.iter().all(fits) {
             return Ok(());
         }
-        // Its label is still the one that it began with, and it came before others that are like that.
-        let began = |label: &&Label| label.index > 0 && label.devices == label.index + 1;
-        let at = self.labels.iter().find(began).map_or(count - 1, |label| usize::from(label.index));
+        // Blame the first added device that still has its initial label.
+        let is_initial = |label: &&Label| label.index > 0 && label.devices == label.index + 1;
+        let at = self.labels.iter().find(is_initial).map_or(count - 1, |label| usize::from(label.index));
         let why = format!(
             "its label does not match the others: pool {pool} has a different device at position {at}. \
              Use that device instead"
@@ -198,8 +201,8 @@ impl Members {
     }
 }
 
-/// Makes all labels say the same, where a growth was interrupted, and writes copies again that cannot be read. Writes
-/// nothing when nothing is wrong.
+/// Updates the labels that an interrupted expansion left behind, and rewrites unreadable copies.
+/// Writes nothing if all labels are correct.
 pub(crate) fn settle_labels(members: &mut Members) -> Result<()> {
     let ids = members.ids();
     let (count, roster) = (ids.len() as u8, roster(&ids));
@@ -217,47 +220,17 @@ pub(crate) fn settle_labels(members: &mut Members) -> Result<()> {
     Ok(())
 }
 
-/// The same, and superblocks on all sides of mirrors; for pools that are not open.
+/// Like [`settle_labels`], and also copies the newest superblock to all mirror legs. The pool must
+/// not be open.
 pub(crate) fn settle(members: &mut Members) -> Result<()> {
     settle_labels(members)?;
-    // The next superblock goes where the one before the newest is: a side that lacks the newest would be left with none
-    // that counts.
+    // The next superblock overwrites the second newest, so a leg without the newest could be left
+    // with no valid one.
     for (superblock, device) in
         members.supers.iter().zip(&members.devices).filter(|(_, device)| device.mirror().is_some())
     {
         let newest = |bytes: &[u8]| Superblock::decode(bytes).as_ref() == Some(superblock);
         device.restore(superblock.offset(), &mut vec![0; BLOCK as usize], &newest, Cause::Crash, "superblock")?;
-        device.flush()?;
-    }
-    Ok(())
-}
-
-/// Writes those copies of a label that say something else, those that say nothing first, so that one is good at any time.
-pub(crate) fn write_label(device: &PoolDevice, label: &Label) -> Result<()> {
-    let wanted = label.encode();
-    let (mut unreadable, mut others, mut is_there) = (Vec::new(), Vec::new(), false);
-    for offset in LABEL_OFFSETS {
-        let mut bytes = vec![0; BLOCK as usize];
-        if device.read_at(offset, &mut bytes).is_err() {
-            // Many a disk can read again what was written anew.
-            unreadable.push(offset);
-            continue;
-        }
-        match Label::decode(&bytes) {
-            _ if bytes == wanted => is_there = true,
-            Found::Label(_) => others.push(offset),
-            Found::Nothing => unreadable.push(offset),
-            // Of a program that knows more; it is not for this one to undo.
-            Found::OtherVersion(_) => {}
-        }
-    }
-    let todo: Vec<u64> = unreadable.into_iter().chain(others).collect();
-    if is_there && !todo.is_empty() {
-        // Perhaps from a moment ago, when its flush failed: a power failure would take both.
-        device.flush()?;
-    }
-    for offset in todo {
-        device.write_at(offset, &wanted, Purpose::Superblock)?;
         device.flush()?;
     }
     Ok(())

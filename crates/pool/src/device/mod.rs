@@ -11,6 +11,7 @@ mod file;
 mod flushes;
 mod in_flight;
 pub(crate) mod jobs;
+mod label_writer;
 pub(crate) mod labels;
 pub(crate) mod latency;
 pub(crate) mod mirror;
@@ -45,25 +46,25 @@ use bad_blocks::BadBlocks;
 use flushes::Flushes;
 use in_flight::InFlight;
 
-/// Whether the file system below a sparse file has no room for more.
+/// Whether the file system under a sparse file is out of space.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// A disk, a partition, a file, or something that plays one.
+/// A disk, a partition, a file, or a simulation of one.
 #[allow(clippy::len_without_is_empty)]
 pub trait Device: Send + Sync + fmt::Debug {
-    /// What people call it (its path).
+    /// The name used in messages, usually its path.
     fn name(&self) -> String;
     /// Its size in bytes.
     fn len(&self) -> u64;
-    /// Reads exactly this; may come from a cache.
+    /// Fills `buf`, possibly from a cache.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()>;
-    /// Reads from the medium itself.
+    /// Fills `buf` from the medium, bypassing caches.
     fn read_direct_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
         self.read_at(offset, buf)
     }
-    /// Reads when that needs no waiting; `false` when it would.
+    /// Fills `buf` if that is possible without blocking, and returns `false` otherwise.
     fn try_read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<bool> {
         let _ = (offset, buf);
         Ok(false)
@@ -72,29 +73,31 @@ pub trait Device: Send + Sync + fmt::Debug {
     fn direct_fd(&self) -> Option<BorrowedFd<'_>> {
         None
     }
-    /// Asks for this to be brought into the cache, if there is one, and does not wait for it.
+    /// Starts reading a range into the cache, if there is one, without waiting.
     fn read_ahead(&self, offset: u64, len: u64) {
         let _ = (offset, len);
     }
-    /// Writes all of these; offsets and lengths are multiples of 4 KiB and do not overlap.
+    /// Performs all writes. Offsets and lengths are multiples of 4 KiB, and the ranges do not
+    /// overlap.
     fn write_many(&self, writes: &[(u64, &[u8])]) -> io::Result<()>;
-    /// The same for what is read again soon: it stays in the cache, if there is one.
+    /// Like [`Device::write_many`], for data that will be read again soon. It stays in the cache,
+    /// if there is one.
     fn write_to_cache(&self, writes: &[(u64, &[u8])]) -> io::Result<()> {
         self.write_many(writes)
     }
     /// Makes every completed write durable.
     fn flush(&self) -> io::Result<()>;
-    /// Whether space must be written once before it may be used (a sparse file).
+    /// Whether space must be preallocated before use, as in a sparse file.
     fn needs_preparation(&self) -> bool {
         false
     }
-    /// Gives space back to whoever is below; it reads as zeroes then, or as anything. An error of kind `Unsupported` when that
-    /// cannot be done here.
+    /// Returns a range to the underlying storage, which leaves its contents undefined. Fails with
+    /// `Unsupported` if the device cannot discard.
     fn discard(&self, offset: u64, len: u64) -> io::Result<()> {
         let _ = (offset, len);
         Err(io::ErrorKind::Unsupported.into())
     }
-    /// How much a sparse file can still grow by; `None` when that is not known.
+    /// Free bytes in the file system that holds a sparse file; `None` if unknown.
     fn room_below(&self) -> io::Result<Option<u64>> {
         Ok(None)
     }
@@ -106,30 +109,31 @@ pub trait Device: Send + Sync + fmt::Debug {
     fn is_deleted(&self) -> bool {
         false
     }
-    /// Takes the exclusive lock; `false` when another has it.
+    /// Takes the exclusive lock. Returns `false` if it is already held.
     fn lock(&self) -> io::Result<bool> {
         Ok(true)
     }
-    /// Gives the lock back.
+    /// Releases the lock.
     fn unlock(&self) -> io::Result<()> {
         Ok(())
     }
 }
 
-/// How long somebody who has time waits for another's flush: the journal of a busy pool makes hundreds a second. No longer than a flush may
-/// take, because he may have no time any more meanwhile.
-const OTHERS: Duration = Duration::from_millis(10);
+/// How long a background caller waits to share a flush. The journal of a busy pool flushes hundreds
+/// of times per second. The wait is no longer than a flush may take, because the work may become
+/// urgent meanwhile.
+const SHARED_FLUSH_WAIT: Duration = Duration::from_millis(10);
 
-/// What has been given back of some space.
+/// How much of a range was discarded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Discarded {
     All,
     Nothing,
-    /// It failed in the middle.
+    /// The discard failed, possibly partway.
     Unknown,
 }
 
-/// What is written, for the counters.
+/// The category of a write, for the counters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
     Payload,
@@ -143,7 +147,7 @@ pub(crate) enum Purpose {
 #[derive(Debug)]
 pub(crate) struct PoolDevice {
     inner: Arc<dyn Device>,
-    /// The same, when it is a mirror.
+    /// The same device as `inner`, if it is a mirror.
     mirror: Option<Arc<Mirror>>,
     pub(crate) name: String,
     pub(crate) written: [AtomicU64; 5],
@@ -152,14 +156,14 @@ pub(crate) struct PoolDevice {
     pub(crate) in_flight: InFlight,
     pub(crate) bad_blocks: BadBlocks,
     failed: OnceLock<String>,
-    /// It cannot give space back.
-    keeps_space: AtomicBool,
+    /// Set after a failed discard.
+    refuses_discards: AtomicBool,
     refuses_async_reads: AtomicBool,
 }
 
 impl PoolDevice {
-    /// Writes zeroes, so that later writes change no file system metadata. `piece` returns the size of the
-    /// next write, at most 1 MiB.
+    /// Writes zeroes, so that later writes change no file system metadata. `piece` returns the size
+    /// of the next write, at most 1 MiB.
     pub(crate) fn preallocate(&self, offset: u64, len: u64, mut piece: impl FnMut() -> u64) -> Result<()> {
         let zeroes = AlignedBuf::new(1 << 20);
         let mut at = offset;
@@ -183,7 +187,7 @@ impl PoolDevice {
             in_flight: InFlight::new(),
             bad_blocks: BadBlocks::default(),
             failed: OnceLock::new(),
-            keeps_space: AtomicBool::new(false),
+            refuses_discards: AtomicBool::new(false),
             refuses_async_reads: AtomicBool::new(false),
         }
     }
@@ -218,9 +222,9 @@ impl PoolDevice {
         self.mirror.as_ref()
     }
 
-    /// Reads for somebody who checks what he gets, and asks [`PoolDevice::restore`] when it is wrong. `false`: a side of a
-    /// mirror could not be read, and `buf` holds anything.
-    pub(crate) fn read_to_check(&self, offset: u64, buf: &mut [u8], direct: bool) -> Result<bool> {
+    /// Reads for a caller that verifies a checksum, and calls [`PoolDevice::restore`] on a
+    /// mismatch. Returns `false` if a mirror leg was unreadable, which leaves `buf` undefined.
+    pub(crate) fn read_unverified(&self, offset: u64, buf: &mut [u8], direct: bool) -> Result<bool> {
         match &self.mirror {
             Some(mirror) => {
                 let _operation = self.in_flight.begin();
@@ -231,7 +235,7 @@ impl PoolDevice {
         }
     }
 
-    /// How many copies there are of everything on it.
+    /// The number of current mirror legs, or 1 without a mirror.
     pub(crate) fn copies(&self) -> usize {
         self.mirror.as_ref().map_or(1, |mirror| mirror.current())
     }
@@ -247,7 +251,7 @@ impl PoolDevice {
         }
     }
 
-    /// The device that has one of the copies.
+    /// The name of the device that holds a copy.
     pub(crate) fn copy_name(&self, copy: usize) -> String {
         self.mirror.as_ref().map_or_else(|| self.name.clone(), |mirror| mirror.copy_name(copy))
     }
@@ -263,7 +267,8 @@ impl PoolDevice {
         (0..self.copies()).all(|copy| read(copy).is_err())
     }
 
-    /// Whether every copy of these blocks is on the medium as `good` says of each: (number, contents).
+    /// Reads every copy of these blocks from the medium. Returns the indices of those with a copy
+    /// that is unreadable or fails `good`, which takes the index and the contents.
     pub(crate) fn bad_copies(&self, offset: u64, blocks: usize, good: &dyn Fn(usize, &[u8]) -> bool) -> Vec<usize> {
         let _operation = self.in_flight.begin();
         let mut bad = Vec::new();
@@ -281,8 +286,8 @@ impl PoolDevice {
         bad
     }
 
-    /// Gets bytes that are `good` from any side of a mirror, and puts them back on those that have others; `false`: there
-    /// are none. Nobody else may write to that place meanwhile.
+    /// Fills `buf` with a `good` copy from any mirror leg, and repairs the legs that differ.
+    /// Returns `false` if there is no good copy. The caller must exclude other writes to the range.
     pub(crate) fn restore(
         &self,
         offset: u64,
@@ -297,13 +302,13 @@ impl PoolDevice {
         };
         let Some(found) = mirror.look(offset, buf.len(), good, cause) else { return Ok(false) };
         buf.copy_from_slice(&found.bytes);
-        if !found.is_everywhere() {
+        if !found.is_on_all_legs() {
             mirror.put_back(offset, &found, cause, what).map_err(|e| self.fail("write", e))?;
         }
         Ok(true)
     }
 
-    /// Why it is fenced, when it is.
+    /// Why the device is faulted, if it is.
     pub(crate) fn failure(&self) -> Option<&str> {
         self.failed.get().map(String::as_str)
     }
@@ -322,11 +327,11 @@ impl PoolDevice {
         self.inner.read_direct_at(offset, buf).map_err(|e| PoolError::io(&self.name, "direct read", e))
     }
 
-    /// Reads blocks whose checksums the caller knows. One that the device cannot read is damage like any other: it comes back
-    /// as zeroes, which do not have its checksum (and where they do, they are the right contents).
+    /// Reads blocks whose checksums the caller verifies. An unreadable block is returned as zeroes,
+    /// so it fails its checksum like any corrupt block, unless zeroes are its correct contents.
     pub(crate) fn read_payload(&self, offset: u64, buf: &mut [u8], direct: bool) {
         if self.mirror.is_some() {
-            let _ = self.read_to_check(offset, buf, direct);
+            let _ = self.read_unverified(offset, buf, direct);
             return;
         }
         let read = |offset, buf: &mut [u8]| match direct {
@@ -336,7 +341,7 @@ impl PoolDevice {
         if read(offset, buf).is_ok() {
             return;
         }
-        // Which one it was, the device does not say.
+        // The error does not identify the bad block.
         for (nth, block) in buf.chunks_exact_mut(BLOCK_SIZE).enumerate() {
             let at = offset + (nth * BLOCK_SIZE) as u64;
             if let Err(error) = read(at, block) {
@@ -352,7 +357,8 @@ impl PoolDevice {
         for (at, (_, bytes)) in writes.iter().enumerate() {
             self.written[purpose(at) as usize].fetch_add(bytes.len() as u64, Ordering::Relaxed);
         }
-        // A sparse file on a full file system: what was not prepared does not exist, nothing is lost.
+        // If preallocation finds the file system full, no data is lost, so the device is not
+        // faulted.
         let are_all = |expected| (0..writes.len()).all(|at| purpose(at) == expected);
         let (only_growth, is_checkpoint) = (are_all(Purpose::Preallocation), are_all(Purpose::Checkpoint));
         let _operation = self.in_flight.begin();
@@ -381,18 +387,18 @@ impl PoolDevice {
             let _operation = self.in_flight.begin();
             self.inner.flush().map_err(|e| self.fail("flush", e))
         };
-        let are_good = self.shared_flushes.end(number, flushed.is_ok());
+        let all_succeeded = self.shared_flushes.end(number, flushed.is_ok());
         flushed?;
-        // What another one lost may be what this one was for.
-        if are_good { Ok(()) } else { self.check().and(Err(PoolError::Closed)) }
+        // An overlapping flush may have received the error for this caller's writes.
+        if all_succeeded { Ok(()) } else { self.check().and(Err(PoolError::Closed)) }
     }
 
-    /// The same for somebody who has time: another's flush does it, if one begins and ends soon.
+    /// Like [`PoolDevice::flush`], but first waits briefly to share another caller's flush.
     pub(crate) fn flush_with_others(&self) -> Result<()> {
-        if self.shared_flushes.await_next(OTHERS) { Ok(()) } else { self.flush() }
+        if self.shared_flushes.await_next(SHARED_FLUSH_WAIT) { Ok(()) } else { self.flush() }
     }
 
-    /// Gives space back. After the first error, which is logged, no more is tried.
+    /// Discards a range. The first error is logged, and disables discards on this device.
     pub(crate) fn discard(&self, offset: u64, len: u64) -> Discarded {
         if !self.can_discard() {
             return Discarded::Nothing;
@@ -402,17 +408,17 @@ impl PoolDevice {
             self.inner.discard(offset, len)
         };
         let Err(error) = discarded else { return Discarded::All };
-        if !self.keeps_space.swap(true, Ordering::Relaxed) {
+        if !self.refuses_discards.swap(true, Ordering::Relaxed) {
             tracing::info!(device = self.name, %error, "discard is disabled for this device");
         }
         if error.kind() == io::ErrorKind::Unsupported { Discarded::Nothing } else { Discarded::Unknown }
     }
 
     pub(crate) fn can_discard(&self) -> bool {
-        self.failed.get().is_none() && !self.keeps_space.load(Ordering::Relaxed)
+        self.failed.get().is_none() && !self.refuses_discards.load(Ordering::Relaxed)
     }
 
-    /// It does not answer; nothing more is written to it.
+    /// Faults a hung or replaced device, so that nothing more is written to it.
     pub(crate) fn give_up(&self, reason: &str) {
         let _ = self.failed.set(reason.to_owned());
     }
@@ -424,8 +430,8 @@ impl PoolDevice {
         }
     }
 
-    /// After a failed write or flush nobody knows what is on the medium: never try again (the page cache would
-    /// report success for data it dropped).
+    /// Faults the device. After a failed write or flush the state of the medium is unknown, and a
+    /// retry is unsafe: the page cache would report success for data that it dropped.
     fn fail(&self, op: &'static str, error: io::Error) -> PoolError {
         let _ = self.failed.set(format!("{}: {op} failed: {error}", self.name));
         PoolError::io(&self.name, op, error)

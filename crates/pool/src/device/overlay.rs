@@ -9,27 +9,27 @@ use crate::format::BLOCK;
 
 #[derive(Debug)]
 pub(crate) struct Overlay {
-    below: Arc<dyn Device>,
+    inner: Arc<dyn Device>,
     pages: Mutex<HashMap<u64, Vec<u8>>>,
 }
 
 impl Overlay {
-    pub(crate) fn new(below: Arc<dyn Device>) -> Self {
-        Self { below, pages: Mutex::new(HashMap::new()) }
+    pub(crate) fn new(inner: Arc<dyn Device>) -> Self {
+        Self { inner, pages: Mutex::new(HashMap::new()) }
     }
 }
 
 impl Device for Overlay {
     fn name(&self) -> String {
-        self.below.name()
+        self.inner.name()
     }
 
     fn len(&self) -> u64 {
-        self.below.len()
+        self.inner.len()
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-        self.below.read_at(offset, buf)?;
+        self.inner.read_at(offset, buf)?;
         let pages = self.pages.lock().unwrap_or_else(PoisonError::into_inner);
         let end = offset + buf.len() as u64;
         for page in offset / BLOCK..end.div_ceil(BLOCK) {
@@ -57,10 +57,10 @@ impl Device for Overlay {
     }
 
     fn lock(&self) -> io::Result<bool> {
-        self.below.lock()
+        self.inner.lock()
     }
 
     fn unlock(&self) -> io::Result<()> {
-        self.below.unlock()
+        self.inner.unlock()
     }
 }

@@ -2,9 +2,9 @@
 //!
 //! Creation writes a superblock of incarnation 0 to every device, then the empty metadata store, then
 //! the labels, with a flush after each step. The pool exists once every device has its label. Before
-//! that it cannot have been used, so creation may start again. The superblocks, which say that the pool
-//! was never opened, distinguish this from damage to a pool in use. A device that was being added and
-//! has no label yet counts as blank in the same way.
+//! that it cannot have been used, so creation may start again. The superblocks, which record that
+//! the pool was never opened, distinguish this from damage to a pool in use. A device that was
+//! being added and has no label yet counts as blank in the same way.
 //!
 //! This module writes nothing.
 
@@ -19,17 +19,19 @@ use crate::format::label::{DATA_START, Found, LABEL_OFFSETS, Label, Layout, Mirr
 use crate::format::superblock::{SUPERBLOCK_OFFSETS, Superblock};
 use crate::format::tree::{HEAD_OFFSETS, Head};
 
-/// What a set of devices is.
+/// What a set of devices holds.
 pub(crate) enum Probe {
     /// Free for a new pool.
     Blank,
-    /// All that an interrupted creation left of one pool. Its labels must be cleared before another one is made.
+    /// The remains of an interrupted creation. Their labels must be cleared before a new pool is
+    /// created.
     Unfinished,
-    /// At least one is labelled as a pool's. Opening it tells whether these are all of its devices.
+    /// At least one device has a pool label. Only opening the pool shows whether the set is
+    /// complete.
     Pool {
         /// The first such device.
         device: String,
-        /// What its label says.
+        /// A description of its label.
         label: String,
         /// What is on each device.
         contents: Vec<Contents>,
@@ -41,13 +43,14 @@ pub(crate) struct Contents {
     pub(crate) label: Found,
     /// Pools that its superblocks name, if none of those was ever opened.
     pub(crate) never_opened: Vec<PoolId>,
-    /// Somebody's data, apart from label and superblocks.
+    /// A description of any data other than labels and superblocks.
     pub(crate) data: Option<String>,
 }
 
-/// Looks at devices that the caller has locked. An error: one of them carries data and none is a pool's.
+/// Probes devices that the caller has locked. Fails if one holds foreign data and none has a pool
+/// label.
 pub(crate) fn probe(devices: &[Arc<PoolDevice>]) -> Result<Probe> {
-    let contents = devices.iter().map(|device| look(device)).collect::<Result<Vec<_>>>()?;
+    let contents = devices.iter().map(|device| probe_device(device)).collect::<Result<Vec<_>>>()?;
     let label_of = |contents: &Contents| match &contents.label {
         Found::Label(label) => Some(format!("a device of pool {} ({})", label.name, label.pool)),
         Found::OtherVersion(version) => Some(format!("a pool device of format version {version}")),
@@ -67,18 +70,20 @@ pub(crate) fn probe(devices: &[Arc<PoolDevice>]) -> Result<Probe> {
     Ok(Probe::Blank)
 }
 
-/// Some labels of one pool, not all, and every device says that this pool was never opened.
+/// Whether only some devices have a label, all of one pool, and every superblock shows that this
+/// pool was never opened.
 fn is_unfinished(contents: &[Contents]) -> bool {
-    let labels =
-        || contents.iter().filter_map(|one| if let Found::Label(label) = &one.label { Some(label) } else { None });
+    let labels = || {
+        contents.iter().filter_map(|device| if let Found::Label(label) = &device.label { Some(label) } else { None })
+    };
     let Some(first) = labels().next() else { return false };
     labels().count() < contents.len()
         && labels()
             .all(|label| label.pool == first.pool && usize::from(label.devices) * label.sides() == contents.len())
-        && contents.iter().all(|one| one.data.is_none() && one.never_opened.contains(&first.pool))
+        && contents.iter().all(|device| device.data.is_none() && device.never_opened.contains(&first.pool))
 }
 
-fn look(device: &PoolDevice) -> Result<Contents> {
+fn probe_device(device: &PoolDevice) -> Result<Contents> {
     check_length(device)?;
     let mut head = vec![0; DATA_START as usize];
     device.read_at(0, &mut head)?;
@@ -90,8 +95,8 @@ fn look(device: &PoolDevice) -> Result<Contents> {
             break;
         }
         match Label::decode(block) {
-            // A torn one: a device's first label comes after its first superblock. When a label is changed, the other copy
-            // is good.
+            // A torn first label counts as blank only beside the first superblock, which precedes
+            // it. A torn update always leaves the other copy valid.
             Found::Nothing if contents.never_opened.is_empty() || !Label::is_torn(block) => {}
             Found::Nothing => block.fill(0),
             found => {
@@ -102,7 +107,7 @@ fn look(device: &PoolDevice) -> Result<Contents> {
             }
         }
     }
-    contents.data = data(&head);
+    contents.data = describe_data(&head);
     if contents.data.is_none() && contents.label == Found::Nothing && contents.never_opened.is_empty() {
         contents.data = vmfs(device)?;
     }
@@ -123,12 +128,13 @@ fn vmfs(device: &PoolDevice) -> Result<Option<String>> {
     Ok(None)
 }
 
-/// Takes the superblocks and the head of a creation, which nobody has used, out of what was read; returns their pools.
+/// Zeroes the superblocks and metadata heads of never-opened pools in `head`, and returns the ids
+/// of those pools.
 fn blank_unused_superblocks(head: &mut [u8]) -> Vec<PoolId> {
     let mut pools = Vec::new();
     for at in SUPERBLOCK_OFFSETS.map(|offset| offset as usize) {
         let block = &mut head[at..at + BLOCK as usize];
-        let of_creation = match Superblock::decode(block) {
+        let is_unused = match Superblock::decode(block) {
             Some(superblock) if superblock.incarnation == 0 => {
                 pools.push(superblock.pool);
                 true
@@ -136,7 +142,7 @@ fn blank_unused_superblocks(head: &mut [u8]) -> Vec<PoolId> {
             Some(_) => false,
             None => Superblock::is_torn_first(block),
         };
-        if of_creation {
+        if is_unused {
             block.fill(0);
         }
     }
@@ -149,20 +155,21 @@ fn blank_unused_superblocks(head: &mut [u8]) -> Vec<PoolId> {
     pools
 }
 
-/// What somebody wrote at the start of a device that has no label, apart from what a creation left.
+/// Describes the data at the start of an unlabelled device, ignoring the remains of an interrupted
+/// creation.
 pub(crate) fn foreign(head: &mut [u8]) -> Option<String> {
     blank_unused_superblocks(head);
-    data(head)
+    describe_data(head)
 }
 
-/// Who uses a device since a pool had it, by the block where the pool's first label was. Many a program leaves the second one as it is,
-/// and that alone must not make the device a pool's again.
+/// Describes a foreign signature in place of the first label. Many programs leave the second label
+/// intact, and it alone must not return the device to the pool.
 pub(crate) fn taken_over(offset: u64, block: &[u8]) -> Option<String> {
     if offset == LABEL_OFFSETS[0] { signature(block).map(str::to_owned) } else { None }
 }
 
-/// What somebody wrote at the start of a device.
-fn data(head: &[u8]) -> Option<String> {
+/// Describes the data at the start of a device; `None` if it is blank.
+fn describe_data(head: &[u8]) -> Option<String> {
     let unknown = || head.iter().any(|byte| *byte != 0).then_some("unknown bytes in its first MiB");
     signature(head).or_else(unknown).map(str::to_owned)
 }
@@ -178,18 +185,19 @@ fn signature(head: &[u8]) -> Option<&'static str> {
         (4086, b"SWAPSPACE2", "swap space"),
         (510, &[0x55, 0xaa], "a boot sector or partition table"),
     ];
-    let is_there = |(at, magic, _): &(usize, &[u8], _)| head.get(*at..).is_some_and(|rest| rest.starts_with(magic));
-    signatures.into_iter().find(is_there).map(|(_, _, name)| name)
+    let is_present = |(at, magic, _): &(usize, &[u8], _)| head.get(*at..).is_some_and(|rest| rest.starts_with(magic));
+    signatures.into_iter().find(is_present).map(|(_, _, name)| name)
 }
 
-/// Refuses what is too short to be looked at: a device that was cut off, or a file that lost its contents.
+/// Rejects a device that is too short for labels, such as a truncated file.
 pub(crate) fn check_length(device: &PoolDevice) -> Result<()> {
     let len = device.raw().len();
     if len >= DATA_START {
         return Ok(());
     }
     if len == 0 {
-        // So the kernel shows a disk that does not answer. A mirror may be able to do without it.
+        // The kernel reports size 0 for an unresponsive disk. It may be a mirror leg that the pool
+        // does not need.
         let source = std::io::Error::other("it has only 0 bytes");
         return Err(PoolError::io(&device.name, "size check", source));
     }
@@ -215,13 +223,14 @@ pub(crate) fn no_label(device: &PoolDevice) -> PoolError {
     PoolError::BadLabel { device: device.name.clone(), why }
 }
 
-/// Refuses a device that cannot be a side of a mirror with this layout. It must be blank, or a side of that mirror which is
-/// on record as out, or knows itself that it is not current: then nothing on it is needed.
+/// Rejects a device that cannot become a leg of this mirror. It must be large enough, and hold no
+/// needed data: it is either blank, or a former leg that the mirror's label or its own lists as not
+/// current.
 pub(crate) fn check_new_side(device: &Arc<PoolDevice>, layout: &Layout, mirror: &MirrorLabel) -> Result<()> {
     if let Probe::Pool { label, contents, .. } = probe(std::slice::from_ref(device))? {
         let former = match &contents[0].label {
             Found::Label(label) => label.mirror.as_ref().is_some_and(|own| {
-                let is_out = |side: &SideLabel| side.id == label.device && !side.is_current();
+                let is_out = |leg: &SideLabel| leg.id == label.device && !leg.is_current();
                 own.id == mirror.id && own.sides.iter().chain(&mirror.sides).any(is_out)
             }),
             _ => false,

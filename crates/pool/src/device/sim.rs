@@ -1,8 +1,8 @@
-//! A simulated disk for crash tests: it remembers what was written and flushed, and in which order.
+//! A simulated disk for crash tests, which records writes and flushes in order.
 //!
-//! A [`SimDisks`] is a set of disks with one common history. [`SimDisks::crashes`] makes the disks as they may be found
-//! after a power loss at any point of that history: everything before a disk's last flush is there, of the rest an
-//! arbitrary part, torn at 512-byte sectors.
+//! [`SimDisks`] is a set of disks with a common history. [`SimDisks::crashes`] produces their
+//! possible state after a power loss at any point of that history. Everything before a disk's last
+//! flush survives, and an arbitrary part of the rest, torn at 512-byte sectors.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -14,26 +14,26 @@ use crate::device::Device;
 const PAGE: u64 = 4096;
 const SECTOR: usize = 512;
 
-/// Something that happened to a disk.
+/// An entry in the history of a set of disks.
 #[derive(Clone, Debug)]
 pub enum SimEvent {
     /// A write of whole pages.
     Write {
-        /// Which disk.
+        /// The disk's index.
         disk: usize,
-        /// Where.
+        /// The offset in bytes.
         offset: u64,
-        /// What.
+        /// The data written.
         bytes: Arc<[u8]>,
     },
     /// A flush that completed.
     Flush {
-        /// Which disk.
+        /// The disk's index.
         disk: usize,
     },
 }
 
-/// The content of a disk; what is absent is zero.
+/// The contents of a disk. Absent pages are zeroes.
 #[derive(Clone, Debug, Default)]
 struct Image {
     pages: HashMap<u64, Arc<[u8]>>,
@@ -81,10 +81,10 @@ impl Image {
     }
 }
 
-/// How a simulated disk misbehaves.
+/// An injected fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum SimFault {
-    /// Not at all.
+    /// The disk works normally.
     #[default]
     None,
     /// Flushes report success and do nothing.
@@ -93,7 +93,7 @@ pub enum SimFault {
     FailWrites,
     /// Flushes fail from now on.
     FailFlushes,
-    /// Reads, writes and flushes do not come back before this fault is gone.
+    /// Reads, writes and flushes block until the fault is cleared.
     Hang,
 }
 
@@ -106,13 +106,13 @@ struct State {
     history: Vec<SimEvent>,
     recording: bool,
     fault: SimFault,
-    /// Single disks that misbehave in another way than all.
+    /// Per-disk overrides of `fault`.
     faults: HashMap<usize, SimFault>,
-    own_fates: bool,
-    /// Disks are sparse files on a file system that has no room beyond this offset.
+    independent_crashes: bool,
+    /// The disks are sparse files, and their file system is full beyond this offset.
     host_limit: Option<u64>,
-    /// What that file system says it has left.
-    host_room: Option<u64>,
+    /// The free bytes that this file system reports.
+    host_free: Option<u64>,
     locked: Vec<bool>,
     /// Pages of disks that cannot be read until they are written.
     unreadable: HashSet<(usize, u64)>,
@@ -129,7 +129,7 @@ impl State {
 #[derive(Clone, Debug)]
 pub struct SimDisks {
     state: Arc<Mutex<State>>,
-    answers: Arc<Condvar>,
+    fault_changed: Arc<Condvar>,
     sizes: Arc<[u64]>,
 }
 
@@ -138,20 +138,20 @@ impl SimDisks {
     pub fn new(sizes: &[u64]) -> Self {
         let images = vec![Image::default(); sizes.len()];
         let state = State { now: images.clone(), start: images, locked: vec![false; sizes.len()], ..State::default() };
-        Self { state: Arc::new(Mutex::new(state)), answers: Arc::default(), sizes: sizes.into() }
+        Self { state: Arc::new(Mutex::new(state)), fault_changed: Arc::default(), sizes: sizes.into() }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The disks, for a pool.
+    /// Returns a new handle to each disk.
     pub fn devices(&self) -> Vec<Arc<dyn Device>> {
         let device = |disk| SimDevice { disks: self.clone(), disk, locked: AtomicBool::new(false) };
         (0..self.sizes.len()).map(|disk| Arc::new(device(disk)) as _).collect()
     }
 
-    /// Begins to record; what was written so far counts as durable.
+    /// Starts a new history. Everything written so far counts as durable.
     pub fn record(&self) {
         let mut state = self.state();
         state.start = state.now.clone();
@@ -164,7 +164,7 @@ impl SimDisks {
         self.state().history.len()
     }
 
-    /// How often any of the disks was read from.
+    /// The number of reads from all disks.
     pub fn reads(&self) -> u64 {
         self.state().reads
     }
@@ -174,45 +174,46 @@ impl SimDisks {
         matches!(self.state().history.get(event), Some(SimEvent::Write { .. }))
     }
 
-    /// Makes the disks misbehave.
+    /// Injects a fault into every disk that has no fault of its own.
     pub fn set_fault(&self, fault: SimFault) {
         self.state().fault = fault;
-        self.answers.notify_all();
+        self.fault_changed.notify_all();
     }
 
-    /// The state, for an operation that may hang.
-    fn answer(&self, disk: usize) -> MutexGuard<'_, State> {
+    /// Locks the state, after waiting while the disk is hung.
+    fn state_unless_hung(&self, disk: usize) -> MutexGuard<'_, State> {
         let hangs = |state: &mut State| state.fault_of(disk) == SimFault::Hang;
-        self.answers.wait_while(self.state(), hangs).unwrap_or_else(PoisonError::into_inner)
+        self.fault_changed.wait_while(self.state(), hangs).unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A page can no longer be read, until it is written again.
+    /// Makes a page unreadable until it is rewritten.
     pub fn make_unreadable(&self, disk: usize, offset: u64) {
         self.state().unreadable.insert((disk, offset / PAGE));
     }
 
-    /// Makes one of the disks misbehave.
+    /// Injects a fault into one disk.
     pub fn set_fault_of(&self, disk: usize, fault: SimFault) {
         self.state().faults.insert(disk, fault);
-        self.answers.notify_all();
+        self.fault_changed.notify_all();
     }
 
-    /// After a crash one disk may have everything that was not flushed, and another one nothing.
+    /// Makes crashes affect the disks independently: one may keep all its unflushed writes, and
+    /// another none.
     pub fn set_own_fates(&self) {
-        self.state().own_fates = true;
+        self.state().independent_crashes = true;
     }
 
-    /// The disks are sparse files, and the file system below them has no room beyond this offset.
+    /// Simulates sparse files on a file system that is full beyond this offset.
     pub fn set_host_limit(&self, limit: u64) {
         self.state().host_limit = Some(limit);
     }
 
-    /// The file system below the disks says that it has so much left.
+    /// Sets the free bytes that the simulated file system reports.
     pub fn set_host_room(&self, room: u64) {
-        self.state().host_room = Some(room);
+        self.state().host_free = Some(room);
     }
 
-    /// Changes bytes behind the pool's back.
+    /// Modifies the page at `offset` directly, without recording an event.
     pub fn damage(&self, disk: usize, offset: u64, change: impl FnOnce(&mut [u8])) {
         let mut state = self.state();
         let mut page = vec![0; PAGE as usize];
@@ -227,7 +228,7 @@ impl SimDisks {
         Self::from_images(images, &self.sizes)
     }
 
-    /// A copy whose disks have other sizes, cut off or longer.
+    /// A copy whose disks are truncated or extended to these sizes.
     pub fn resized(&self, sizes: &[u64]) -> Self {
         let images = self.state().now.clone();
         Self::from_images(images, &sizes.into())
@@ -236,32 +237,32 @@ impl SimDisks {
     fn from_images(images: Vec<Image>, sizes: &Arc<[u64]>) -> Self {
         let locked = vec![false; sizes.len()];
         let state = State { now: images.clone(), start: images, locked, ..State::default() };
-        Self { state: Arc::new(Mutex::new(state)), answers: Arc::default(), sizes: Arc::clone(sizes) }
+        Self { state: Arc::new(Mutex::new(state)), fault_changed: Arc::default(), sizes: Arc::clone(sizes) }
     }
 
-    /// Goes through the history and makes, for every point that `at` picks, the disks after a crash there. `random`
-    /// decides the fate of what was not flushed; it gets the number of choices.
+    /// Calls `test` with the disks after a crash at each point of the history that `at` selects.
+    /// `random(n)` returns a number below `n`, which decides what happens to unflushed writes.
     pub fn crashes(
         &self,
         mut at: impl FnMut(usize) -> bool,
         mut random: impl FnMut(u64) -> u64,
         mut test: impl FnMut(usize, SimDisks),
     ) {
-        let (mut durable, history, own_fates) = {
+        let (mut durable, history, independent_crashes) = {
             let state = self.state();
-            (state.start.clone(), state.history.clone(), state.own_fates)
+            (state.start.clone(), state.history.clone(), state.independent_crashes)
         };
         let mut in_flight: Vec<usize> = Vec::new();
         for point in 0..=history.len() {
             if at(point) {
                 let mut images = durable.clone();
                 let mut order = in_flight.clone();
-                // Disks reorder: of two writes to one place the earlier may land last.
+                // Disks reorder writes, so the earlier of two to the same page may land last.
                 for i in (1..order.len()).rev() {
                     order.swap(i, random(i as u64 + 1) as usize);
                 }
                 let mut modes = vec![random(4); images.len()];
-                if own_fates {
+                if independent_crashes {
                     modes[1..].fill_with(|| random(4));
                 }
                 for event in order {
@@ -304,7 +305,7 @@ struct SimDevice {
     locked: AtomicBool,
 }
 
-/// As with files: a lock ends with the handle that took it.
+/// As with files, a lock is released with the handle that took it.
 impl Drop for SimDevice {
     fn drop(&mut self) {
         let _ = self.unlock();
@@ -324,7 +325,7 @@ impl Device for SimDevice {
         if offset + buf.len() as u64 > self.len() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let mut state = self.disks.answer(self.disk);
+        let mut state = self.disks.state_unless_hung(self.disk);
         state.reads += 1;
         let mut pages = offset / PAGE..(offset + buf.len() as u64).div_ceil(PAGE);
         if !state.unreadable.is_empty() && pages.any(|page| state.unreadable.contains(&(self.disk, page))) {
@@ -342,7 +343,7 @@ impl Device for SimDevice {
     }
 
     fn write_many(&self, writes: &[(u64, &[u8])]) -> io::Result<()> {
-        let mut state = self.disks.answer(self.disk);
+        let mut state = self.disks.state_unless_hung(self.disk);
         if state.fault_of(self.disk) == SimFault::FailWrites {
             return Err(io::Error::other("simulated write error"));
         }
@@ -365,7 +366,7 @@ impl Device for SimDevice {
     }
 
     fn flush(&self) -> io::Result<()> {
-        let mut state = self.disks.answer(self.disk);
+        let mut state = self.disks.state_unless_hung(self.disk);
         match state.fault_of(self.disk) {
             SimFault::FailFlushes | SimFault::FailWrites => return Err(io::Error::other("simulated flush error")),
             SimFault::LyingFlush => return Ok(()),
@@ -389,7 +390,7 @@ impl Device for SimDevice {
     }
 
     fn room_below(&self) -> io::Result<Option<u64>> {
-        Ok(self.disks.state().host_room)
+        Ok(self.disks.state().host_free)
     }
 
     fn needs_preparation(&self) -> bool {

@@ -11,7 +11,7 @@ use crate::error::{PoolError, Result};
 use crate::format::label::{Found, LABEL_OFFSETS, Label};
 use crate::format::superblock::{SUPERBLOCK_OFFSETS, Superblock};
 
-/// The superblock of one device, and how to change it.
+/// The current superblock of one device.
 #[derive(Debug)]
 pub(crate) struct SuperblockStore {
     pub(crate) device: Arc<PoolDevice>,
@@ -33,8 +33,8 @@ impl SuperblockStore {
         self.update(|_| {})
     }
 
-    /// Checks that the medium is still the one that the pool has been writing to. A mirror leg that is
-    /// not is left out. For any other device, nothing more is written, and the result is an error.
+    /// Checks that the medium is still the one that the pool has been writing to. A mirror leg that
+    /// fails the check is taken out. Any other device is faulted, and the result is an error.
     pub(crate) fn verify_medium(&self) -> Result<()> {
         let (expected, device) = (self.state.lock().unwrap_or_else(PoisonError::into_inner), &self.device);
         let _operation = device.in_flight.begin();

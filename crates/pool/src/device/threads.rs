@@ -13,28 +13,28 @@ use std::thread::{JoinHandle, ThreadId};
 
 use tokio::sync::Notify;
 
-/// All threads of a pool, but for the watchdog.
+/// All threads of a pool except the watchdog.
 #[derive(Debug, Default)]
 pub(crate) struct Threads {
     state: Mutex<State>,
     changed: Condvar,
-    given_up: Notify,
+    abandoned: Notify,
 }
 
 #[derive(Debug, Default)]
 struct State {
     running: Vec<ThreadId>,
     handles: Vec<JoinHandle<()>>,
-    hangs: bool,
+    is_hung: bool,
 }
 
-/// On the thread; dropped when it has let go of everything else.
+/// Marks its thread as finished when dropped, after the thread has released everything else.
 struct Running(Arc<Threads>);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        let me = std::thread::current().id();
-        self.0.state().running.retain(|thread| *thread != me);
+        let current = std::thread::current().id();
+        self.0.state().running.retain(|thread| *thread != current);
         self.0.changed.notify_all();
     }
 }
@@ -44,9 +44,8 @@ impl Threads {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts a thread.
     pub(crate) fn spawn(self: &Arc<Self>, name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<ThreadId> {
-        // Held until it is in the list: it may end at once.
+        // Hold the lock until the thread is registered, because it may exit immediately.
         let mut state = self.state();
         let threads = Arc::clone(self);
         let handle = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
@@ -59,58 +58,59 @@ impl Threads {
         Ok(id)
     }
 
-    /// Runs this on a thread of its own and waits for it; `None` when a device hangs.
+    /// Runs `run` on a new thread and waits for it. Returns `None` if a device hangs.
     pub(crate) fn run<T: Send + 'static>(
         self: &Arc<Self>,
         name: &str,
         run: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<Option<T>> {
         let result = Arc::new(Mutex::new(None));
-        let place = Arc::clone(&result);
+        let slot = Arc::clone(&result);
         let id = self.spawn(name, move || {
             let value = run();
-            *place.lock().unwrap_or_else(PoisonError::into_inner) = Some(value);
+            *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(value);
         })?;
         let state = self.state();
-        let running = |state: &mut State| state.running.contains(&id) && !state.hangs;
+        let running = |state: &mut State| state.running.contains(&id) && !state.is_hung;
         drop(self.changed.wait_while(state, running).unwrap_or_else(PoisonError::into_inner));
         Ok(result.lock().unwrap_or_else(PoisonError::into_inner).take())
     }
 
-    /// Waits until all of them have ended, but for the calling one; `false` when a device hangs and they are left behind.
+    /// Waits for all threads except the calling one. Returns `false` if a device hangs, and
+    /// abandons them.
     pub(crate) fn join(&self) -> bool {
-        let me = std::thread::current().id();
-        let running = |state: &mut State| state.running.iter().any(|thread| *thread != me) && !state.hangs;
+        let current = std::thread::current().id();
+        let running = |state: &mut State| state.running.iter().any(|thread| *thread != current) && !state.is_hung;
         let mut state = self.changed.wait_while(self.state(), running).unwrap_or_else(PoisonError::into_inner);
-        if state.hangs {
+        if state.is_hung {
             return false;
         }
         let handles = std::mem::take(&mut state.handles);
         drop(state);
-        for handle in handles.into_iter().filter(|handle| handle.thread().id() != me) {
+        for handle in handles.into_iter().filter(|handle| handle.thread().id() != current) {
             let _ = handle.join();
         }
         true
     }
 
-    /// A device hangs: nobody waits any more.
+    /// Reports a hung device, which ends all waits.
     pub(crate) fn give_up(&self) {
-        self.state().hangs = true;
+        self.state().is_hung = true;
         self.changed.notify_all();
-        self.given_up.notify_waiters();
+        self.abandoned.notify_waiters();
     }
 
-    /// The result of work that a thread does; `None` when a device hangs.
+    /// Awaits work that one of the threads performs. Returns `None` if a device hangs.
     pub(crate) async fn unless_hung<F: Future>(&self, work: F) -> Option<F::Output> {
-        let mut given_up = pin!(self.given_up.notified());
-        given_up.as_mut().enable();
-        if self.state().hangs {
+        let mut abandoned = pin!(self.abandoned.notified());
+        abandoned.as_mut().enable();
+        if self.state().is_hung {
             return None;
         }
         let mut work = pin!(work);
         std::future::poll_fn(|context| match work.as_mut().poll(context) {
             Poll::Ready(result) => Poll::Ready(Some(result)),
-            Poll::Pending => given_up.as_mut().poll(context).map(|()| None),
+            Poll::Pending => abandoned.as_mut().poll(context).map(|()| None),
         })
         .await
     }

@@ -1,17 +1,18 @@
-//! Journal batches: what happened to the pool's replicas, in order.
+//! Journal batches, which record the changes to the pool's replicas in order.
 //!
 //! ```text
 //! 0     8         10      12          16           24    32             40            48        52       56    60
 //! |magic|version 2|blocks 2|records 4 |pool hash 8 |seq 8|durable upto 8|incarnation 8|length 4 |prev crc|crc 4| records ..| 0 |
 //! ```
-//! A batch fills whole 4 KiB blocks. Its crc covers all of them (with the crc field as zero); `prev crc` is the crc of
-//! the batch before it, so that a stale batch of an earlier life never continues a newer chain.
+//! A batch fills whole 4 KiB blocks. Its CRC covers all of them, with the CRC field zeroed.
+//! `prev crc` is the CRC of the preceding batch, so that a stale batch from an earlier incarnation
+//! never continues a newer chain.
 //!
 //! A record begins with its kind. A 4 KiB write costs about 35 bytes plus its opaque header:
 //! ```text
 //! 1 append:   slot v | index v | tag 16, absent when "same tag" | header v+n | op
 //!             op 0 nothing | 1 write: lba v, blocks v, n x (addr v, len v) until blocks are covered, crc 4 each | 2 unmap: lba v, count v
-//!                | 3 take, 4 drop, 5 go back to a snapshot: id 16 | 6 write: as 1, then content hash 4 each
+//!                | 3 take, 4 drop, 5 roll back to a snapshot: id 16 | 6 write: as 1, then content hash 4 each
 //! 2 truncate: slot v | last kept index + 1, or 0      3 purge: slot v | mark         4 hard state: slot v | bytes
 //! 5 committed: slot v | mark                          6 applied: slot v | upto v | skips
 //! 7 create: slot v | volume 16 | blocks v | user      8 delete: slot v
@@ -34,7 +35,7 @@ pub(crate) const HEADER_BYTES: usize = 60;
 const CRC_AT: usize = 56;
 /// The most blocks a batch may have.
 pub(crate) const MAX_BATCH_BLOCKS: u64 = 256;
-/// Set in the kind of an append whose tag is that of the append before it.
+/// Set in the kind of an append that has the same tag as the previous append.
 const SAME_TAG: u8 = 0x80;
 
 /// What a log entry does, as it is stored.
@@ -72,7 +73,7 @@ impl StoredOp {
         })
     }
 
-    /// What the caller handed in; a write without its blocks.
+    /// The operation as the caller submitted it, with an empty payload.
     pub(crate) fn without_payload(&self) -> LogOp {
         match self {
             Self::None => LogOp::None,
@@ -87,7 +88,7 @@ impl StoredOp {
     }
 }
 
-/// Where the blocks of an entry are, in order. Nearly always one run.
+/// The location of an entry's blocks, in order. It is nearly always one extent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Extents {
     One(Extent),
@@ -123,7 +124,7 @@ pub(crate) struct StoredEntry {
     pub(crate) op: StoredOp,
 }
 
-/// One thing that happened.
+/// One change to a replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Record {
     Append { slot: u32, entry: StoredEntry },
@@ -138,7 +139,7 @@ pub(crate) enum Record {
 }
 
 impl Record {
-    /// Whether a caller was told that it is durable. Other records can be lost without harm.
+    /// Whether its durability is acknowledged to a caller. Other records can be lost without harm.
     pub(crate) fn is_acknowledged(&self) -> bool {
         !matches!(self, Self::Purge { .. } | Self::Committed { .. } | Self::Applied { .. })
     }
@@ -157,7 +158,7 @@ fn get_slot(r: &mut Reader<'_>) -> Option<u32> {
     u32::try_from(r.varint()?).ok()
 }
 
-/// Remembers the last tag on both sides.
+/// The tag of the previous append, which both the encoder and the decoder track.
 #[derive(Default)]
 pub(crate) struct TagState(Option<[u8; 16]>);
 
@@ -327,7 +328,7 @@ pub(crate) fn get_record(r: &mut Reader<'_>, tags: &mut TagState) -> Option<Reco
     })
 }
 
-/// What the head of a batch says.
+/// The header fields of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct BatchHead {
     pub(crate) pool_hash: u64,
@@ -338,7 +339,7 @@ pub(crate) struct BatchHead {
     pub(crate) records: u32,
 }
 
-/// A batch that was read.
+/// A decoded batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Batch {
     pub(crate) head: BatchHead,
@@ -347,7 +348,8 @@ pub(crate) struct Batch {
     pub(crate) records: Vec<Record>,
 }
 
-/// Completes a batch in place: `out` holds [`HEADER_BYTES`] of room and the records; returns its crc.
+/// Completes a batch in place and returns its CRC. `out` holds [`HEADER_BYTES`] reserved bytes,
+/// followed by the records.
 pub(crate) fn finish_batch(out: &mut Vec<u8>, head: &BatchHead) -> u32 {
     let length = (out.len() - HEADER_BYTES) as u32;
     let blocks = out.len().div_ceil(BLOCK as usize);
@@ -369,7 +371,7 @@ pub(crate) fn finish_batch(out: &mut Vec<u8>, head: &BatchHead) -> u32 {
     crc
 }
 
-/// Blocks of the batch that begins here, as far as its first bytes tell.
+/// The length in blocks of the batch that starts here, from its unverified header.
 pub(crate) fn peek_blocks(bytes: &[u8], pool_hash: u64) -> Option<u64> {
     let mut r = Reader::new(bytes);
     if r.array::<8>()? != *MAGIC || !is_readable(r.u16()?) {
@@ -380,7 +382,7 @@ pub(crate) fn peek_blocks(bytes: &[u8], pool_hash: u64) -> Option<u64> {
     (r.u64()? == pool_hash && blocks > 0 && blocks <= MAX_BATCH_BLOCKS).then_some(blocks)
 }
 
-/// The number of the batch that begins here, as far as its first bytes tell.
+/// The sequence number of the batch that starts here, from its unverified header.
 pub(crate) fn peek_seq(bytes: &[u8]) -> Option<u64> {
     Reader::new(bytes.get(24..)?).u64()
 }
@@ -405,7 +407,7 @@ pub(crate) fn is_out_of_place(blocks: &[u8], pool_hash: u64) -> bool {
     }
 }
 
-/// Reads a batch that fills `bytes` from the start; what follows it is not looked at.
+/// Decodes the batch at the start of `bytes`, and ignores anything after it.
 pub(crate) fn decode_batch(bytes: &[u8], pool_hash: u64) -> Option<Batch> {
     let blocks = peek_blocks(bytes, pool_hash)?;
     let bytes = bytes.get(..(blocks * BLOCK) as usize)?;

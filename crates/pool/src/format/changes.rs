@@ -26,7 +26,7 @@ pub(crate) struct Bookmark {
 pub(crate) struct Changes {
     /// Later births are exact. Earlier ones may be rounded down to a snapshot or bookmark.
     pub(crate) exact_after: u64,
-    /// Births after this must stay exact. `None`: nobody has asked for that.
+    /// Births after this must stay exact. `None` if change tracking was not requested.
     pub(crate) keep_after: Option<u64>,
     /// No later entry has rolled the volume back.
     pub(crate) rolled_back: u64,

@@ -15,7 +15,7 @@ pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Takes fields off the front of a slice; `None` at its end or on nonsense.
+/// Reads fields from the front of a slice. Methods return `None` on truncated or invalid input.
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
 }
@@ -29,7 +29,7 @@ impl<'a> Reader<'a> {
         self.rest.is_empty()
     }
 
-    /// All that is left.
+    /// The unread bytes.
     pub(crate) fn rest(self) -> &'a [u8] {
         self.rest
     }
@@ -89,19 +89,19 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Adds the crc32 of what is there.
+/// Appends the CRC-32 of `out`.
 pub(crate) fn seal(out: &mut Vec<u8>) {
     let crc = crc32fast::hash(out);
     out.extend_from_slice(&crc.to_le_bytes());
 }
 
-/// The bytes before the crc32, when it matches.
+/// Verifies the trailing CRC-32, and returns the bytes before it.
 pub(crate) fn unseal(bytes: &[u8]) -> Option<&[u8]> {
     let (body, crc) = bytes.split_at_checked(bytes.len().checked_sub(4)?)?;
     (crc32fast::hash(body).to_le_bytes() == crc).then_some(body)
 }
 
-/// Whether a block holds nothing but the crc at its end.
+/// Whether a block is all zeroes except for its trailing CRC.
 pub(crate) fn is_crc_only(bytes: &[u8]) -> bool {
     bytes.len() == ballast_api::BLOCK_SIZE && bytes[..ballast_api::BLOCK_SIZE - 4].iter().all(|byte| *byte == 0)
 }

@@ -1,5 +1,6 @@
-//! Blocks that left a volume's map while a snapshot still shows them, and the leaves that were changed in a generation for the first
-//! time. Written by each checkpoint, as many pieces as it takes; read when a snapshot goes.
+//! The dead list: blocks that left a volume's map while a snapshot still references them, and the
+//! leaves that a generation changed for the first time. Each checkpoint appends as many pieces as
+//! it needs. They are read when a snapshot is deleted.
 //!
 //! ```text
 //! | leaves v | n x leaf v (the first one, then differences) | blocks v | n x (address 6, birth 6) | crc 4 |
@@ -18,7 +19,7 @@ pub(crate) struct DeadBlock {
     pub(crate) birth: u64,
 }
 
-/// One piece.
+/// One stored value of the dead list.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct DeadPiece {
     /// In ascending order.

@@ -1,19 +1,18 @@
-//! An old version of a map leaf, as what it has otherwise than the next one.
+//! An old version of a map leaf, stored as its differences from the next version.
 //!
 //! ```text
-//! | blocks that were not mapped: number (var), 2 each | those that were elsewhere: a leaf (leaf/), with its crc | crc |
+//! | unmapped blocks: count (var), 2 each | changed entries: a leaf (leaf/), with its crc | crc |
 //! ```
 
 use super::codec::{Reader, put_varint, seal, unseal};
 use super::leaf::{Births, LEAF_BLOCKS, Leaf, MapEntry};
 
-/// See the module.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Delta {
-    /// Mapped in the next version only, in ascending order.
-    gone: Vec<u16>,
-    /// Mapped in this one, and otherwise than in the next.
-    there: Leaf,
+    /// Blocks that only the next version maps, in ascending order.
+    unmapped: Vec<u16>,
+    /// Entries of this version that differ in the next.
+    changed: Leaf,
 }
 
 impl Delta {
@@ -24,27 +23,27 @@ impl Delta {
                 continue;
             }
             if old.is_some() {
-                delta.there.entries[at] = *old;
+                delta.changed.entries[at] = *old;
             } else {
-                delta.gone.push(at as u16);
+                delta.unmapped.push(at as u16);
             }
         }
         delta
     }
 
-    /// The old version, by the next one.
+    /// Reconstructs the old version from the next one.
     pub(crate) fn before(&self, next: &Leaf) -> Leaf {
         let mut leaf = next.clone();
-        self.gone.iter().for_each(|at| leaf.entries[usize::from(*at)] = MapEntry::default());
-        self.there.present().for_each(|(at, entry)| leaf.entries[at] = *entry);
+        self.unmapped.iter().for_each(|at| leaf.entries[usize::from(*at)] = MapEntry::default());
+        self.changed.present().for_each(|(at, entry)| leaf.entries[at] = *entry);
         leaf
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        put_varint(&mut out, self.gone.len() as u64);
-        self.gone.iter().for_each(|at| out.extend_from_slice(&at.to_le_bytes()));
-        out.extend_from_slice(&self.there.encode(&Births::default()));
+        put_varint(&mut out, self.unmapped.len() as u64);
+        self.unmapped.iter().for_each(|at| out.extend_from_slice(&at.to_le_bytes()));
+        out.extend_from_slice(&self.changed.encode(&Births::default()));
         seal(&mut out);
         out
     }
@@ -52,10 +51,10 @@ impl Delta {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut r = Reader::new(unseal(bytes)?);
         let count = r.varint().filter(|count| *count <= LEAF_BLOCKS)?;
-        let gone: Vec<u16> = (0..count).map(|_| r.u16()).collect::<Option<_>>()?;
-        let there = Leaf::decode(r.rest())?;
-        let is_sound = gone.is_sorted_by(|a, b| a < b)
-            && gone.iter().all(|at| there.entries.get(usize::from(*at)).is_some_and(|entry| !entry.is_some()));
-        is_sound.then_some(Self { gone, there })
+        let unmapped: Vec<u16> = (0..count).map(|_| r.u16()).collect::<Option<_>>()?;
+        let changed = Leaf::decode(r.rest())?;
+        let is_valid = unmapped.is_sorted_by(|a, b| a < b)
+            && unmapped.iter().all(|at| changed.entries.get(usize::from(*at)).is_some_and(|entry| !entry.is_some()));
+        is_valid.then_some(Self { unmapped, changed })
     }
 }

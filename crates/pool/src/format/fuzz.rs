@@ -1,14 +1,15 @@
-//! Bad bytes through every decoder, past its checksum.
+//! Fuzzes every decoder with input that passes its checksum.
 //!
-//! A case takes bytes that a pool has written, bends them, makes the checksum right again and decodes them. Nothing may panic, and
-//! what is accepted must be something that an encoder writes: encoded and decoded again it is the same. Case `i` has the seed
-//! `BALLAST_FUZZ_SEED + i`, so that a case which failed can be run alone. The long form:
+//! A case takes bytes that a pool wrote, mutates them, recomputes the checksum and decodes them. No
+//! decoder may panic, and any accepted value must survive a round trip through its encoder. Case
+//! `i` has the seed `BALLAST_FUZZ_SEED + i`, so a failed case can be run alone. For a long run:
 //!
 //! ```text
 //! BALLAST_FUZZ_CASES=100000000 cargo test --release -p ballast-pool --lib format::fuzz -- --nocapture
 //! BALLAST_FUZZ_CASES=1 BALLAST_FUZZ_SEED=4711 cargo test --release -p ballast-pool --lib format::fuzz     # one case again
 //! ```
-//! Arithmetic that wraps silently in a release build is found with `CARGO_PROFILE_RELEASE_OVERFLOW_CHECKS=true` before it.
+//! Set `CARGO_PROFILE_RELEASE_OVERFLOW_CHECKS=true` to detect arithmetic that wraps silently in a
+//! release build.
 
 use std::fmt::Debug;
 use std::task::{Context, Poll, Waker};
@@ -36,10 +37,10 @@ use crate::types::{LogMark, LogOp, LogRecord, OpenOptions, PoolConfig, ReplicaCo
 use crate::{Pool, Replica};
 
 const CASES: u64 = 200_000;
-/// Where a batch has its checksum.
+/// The position of a batch's checksum.
 const BATCH_CRC: std::ops::Range<usize> = 56..60;
 
-/// Says which case it was when it ends by a panic.
+/// Prints the seed of a case that panics.
 struct Case(u64);
 
 impl Drop for Case {
@@ -50,19 +51,19 @@ impl Drop for Case {
     }
 }
 
-/// One kind of stored bytes.
+/// One kind of stored structure.
 struct Kind {
     name: &'static str,
-    /// As a pool wrote them.
-    written: Vec<Vec<u8>>,
-    /// Makes the checksum right.
+    /// Valid samples that a pool wrote.
+    samples: Vec<Vec<u8>>,
+    /// Recomputes the checksum.
     seal: fn(&mut Vec<u8>),
-    /// Whether the bytes are accepted; panics when that is wrong.
+    /// Returns whether the decoder accepts the bytes. Panics if it accepts an invalid value.
     accepts: fn(&[u8]) -> bool,
 }
 
-/// Decodes, and what came of it once more.
-fn same<T: PartialEq + Debug>(
+/// Returns whether `bytes` decode, and asserts that the value survives a round trip.
+fn round_trips<T: PartialEq + Debug>(
     bytes: &[u8],
     decode: impl Fn(&[u8]) -> Option<T>,
     encode: impl Fn(&T) -> Vec<u8>,
@@ -77,7 +78,7 @@ fn seal_end(bytes: &mut Vec<u8>) {
     seal(bytes);
 }
 
-/// Of whole blocks, as they are on the device.
+/// Pads to a whole block, as on the device, and seals it.
 fn seal_block(bytes: &mut Vec<u8>) {
     bytes.resize(BLOCK_SIZE, 0);
     seal_end(bytes);
@@ -102,7 +103,7 @@ fn batch(bytes: &[u8]) -> bool {
         return false;
     };
     let decode = |bytes: &[u8]| decode_batch(bytes, hash).map(|batch| (batch.head, batch.records));
-    same(bytes, decode, |(head, records)| {
+    round_trips(bytes, decode, |(head, records)| {
         let mut out = vec![0; HEADER_BYTES];
         let mut tags = TagState::default();
         records.iter().for_each(|record| put_record(&mut out, record, &mut tags));
@@ -126,7 +127,7 @@ fn node(bytes: &[u8]) -> bool {
 fn leaf(bytes: &[u8]) -> bool {
     let births = |leaf: &Leaf| leaf.entries.iter().map(MapEntry::birth).collect::<Vec<_>>();
     let decode = |bytes: &[u8]| Leaf::decode(bytes).map(|leaf| (births(&leaf), leaf));
-    same(bytes, decode, |(_, leaf)| leaf.encode(&Births::default()))
+    round_trips(bytes, decode, |(_, leaf)| leaf.encode(&Births::default()))
 }
 
 fn ready<T>(future: impl Future<Output = T>) -> T {
@@ -138,7 +139,7 @@ fn ready<T>(future: impl Future<Output = T>) -> T {
 
 fn put(pool: &Pool, replica: &Replica, op: LogOp) -> u64 {
     let index = replica.log_state().last.map_or(1, |last| last.index + 1);
-    // Terms and leaders change now and then.
+    // The term and leader change every 20 entries.
     let mark = LogMark { index, tag: [(index / 20) as u8; 16] };
     let header = Bytes::from(vec![7; index as usize % 30]);
     replica.append(vec![LogRecord { mark, header, op }], Box::new(|result| result.unwrap())).unwrap();
@@ -152,7 +153,7 @@ fn write(lba: u64, blocks: usize) -> LogOp {
     LogOp::Write { lba: Lba(lba), crcs, payload: payload.into() }
 }
 
-/// Those of a mirror tell of all its sides.
+/// The labels of a three-leg mirror, each of which lists all legs.
 fn mirror_labels() -> impl Iterator<Item = Vec<u8>> {
     let disks = SimDisks::new(&[32 << 20; 3]);
     Pool::create_on(&disks.devices(), &PoolConfig { sides: 3, ..PoolConfig::default() }).unwrap();
@@ -163,8 +164,8 @@ fn mirror_labels() -> impl Iterator<Item = Vec<u8>> {
     })
 }
 
-/// Everything that a pool with some history has on its device.
-fn written() -> Vec<Kind> {
+/// Collects samples of every structure from a pool with a varied history.
+fn samples() -> Vec<Kind> {
     let disks = SimDisks::new(&[64 << 20]);
     let config = PoolConfig { name: String::from("fuzz"), journal_bytes: Some(4 << 20), ..PoolConfig::default() };
     Pool::create_on(&disks.devices(), &config).unwrap();
@@ -193,7 +194,7 @@ fn written() -> Vec<Kind> {
             ready(two.truncate_after(two.log_state().last.map(|last| last.index - 1))).unwrap();
         }
     }
-    // Snapshots, of which one has a clone; what was overwritten since; and the way back to one of them.
+    // Snapshots with overwrites between them, a clone, and a rollback.
     let snapshots = [1, 2, 3].map(|n| SnapshotId::from_bytes([n; 16]));
     for (nth, id) in (0..).zip(snapshots) {
         run(&pool, &two, [write(nth, 7), LogOp::Snapshot(id), write(nth + 3, 9)]);
@@ -221,7 +222,7 @@ fn written() -> Vec<Kind> {
         offsets.iter().map(|at| disk[*at as usize..][..BLOCK_SIZE].to_vec()).collect()
     };
     let mut labels = blocks(LABEL_OFFSETS);
-    // As they were before there were rosters.
+    // A label from before rosters were introduced.
     let Found::Label(label) = Label::decode(&labels[0]) else { panic!("no label") };
     labels.push(Label { roster: 0, ..label }.encode());
     let batches = disk.chunks_exact(BLOCK_SIZE).filter(|block| batch(block)).map(<[u8]>::to_vec).take(500);
@@ -232,42 +233,44 @@ fn written() -> Vec<Kind> {
     let nodes = disk.chunks_exact(BLOCK_SIZE).filter(|block| node(block)).map(<[u8]>::to_vec).take(500);
     let heads = blocks(HEAD_OFFSETS[0]);
     let paged = heads.iter().map(|head| Head::decode(head).unwrap().bitmap.encode()).collect();
-    let kind = |name, written, seal, accepts| Kind { name, written, seal, accepts };
+    let kind = |name, samples, seal, accepts| Kind { name, samples, seal, accepts };
     vec![
         kind("label", labels, seal_block, |bytes| {
             let decode = |bytes: &[u8]| match Label::decode(bytes) {
                 Found::Label(label) => Some(label),
                 Found::OtherVersion(_) | Found::Nothing => None,
             };
-            same(bytes, decode, Label::encode)
+            round_trips(bytes, decode, Label::encode)
         }),
-        kind("superblock", blocks(SUPERBLOCK_OFFSETS), seal_block, |b| same(b, Superblock::decode, Superblock::encode)),
+        kind("superblock", blocks(SUPERBLOCK_OFFSETS), seal_block, |b| {
+            round_trips(b, Superblock::decode, Superblock::encode)
+        }),
         kind("batch", batches.collect(), seal_batch, batch),
-        kind("head", heads, seal_sector, |bytes| same(bytes, Head::decode, Head::encode)),
-        // Their checksums are with those who name them.
+        kind("head", heads, seal_sector, |bytes| round_trips(bytes, Head::decode, Head::encode)),
+        // Their checksums are in the pointers to them.
         kind("node", nodes.collect(), |bytes| bytes.resize(BLOCK_SIZE, 0), node),
-        kind("paged", paged, |_| {}, |bytes| same(bytes, Paged::decode, Paged::encode)),
-        kind("root", of(b"R"), seal_end, |bytes| same(bytes, Root::decode, Root::encode)),
-        kind("replica", of(b"V"), seal_end, |bytes| same(bytes, ReplicaRecord::decode, ReplicaRecord::encode)),
+        kind("paged", paged, |_| {}, |bytes| round_trips(bytes, Paged::decode, Paged::encode)),
+        kind("root", of(b"R"), seal_end, |bytes| round_trips(bytes, Root::decode, Root::encode)),
+        kind("replica", of(b"V"), seal_end, |bytes| round_trips(bytes, ReplicaRecord::decode, ReplicaRecord::encode)),
         kind("leaf", of(b"L"), seal_end, leaf),
         kind("leaf of an earlier version", old_leaves, seal_end, leaf),
-        kind("delta", deltas, seal_end, |bytes| same(bytes, Delta::decode, Delta::encode)),
+        kind("delta", deltas, seal_end, |bytes| round_trips(bytes, Delta::decode, Delta::encode)),
         kind("chunk", chunks.collect(), seal_end, |bytes| {
-            same(bytes, |bytes| decode_chunk(1, bytes), |entries| encode_chunk(1, entries.iter()))
+            round_trips(bytes, |bytes| decode_chunk(1, bytes), |entries| encode_chunk(1, entries.iter()))
         }),
         kind("region", of(b"A"), seal_end, |bytes| {
-            same(bytes, decode_region, |image| encode_region(&RegionImage::from_words(image)))
+            round_trips(bytes, decode_region, |image| encode_region(&RegionImage::from_words(image)))
         }),
-        kind("dead", of(b"D"), seal_end, |bytes| same(bytes, DeadPiece::decode, DeadPiece::encode)),
+        kind("dead", of(b"D"), seal_end, |bytes| round_trips(bytes, DeadPiece::decode, DeadPiece::encode)),
         kind("holes", [1, 1 << 63, u64::MAX].map(encode_holes).to_vec(), seal_end, |bytes| {
-            same(bytes, decode_holes, |pieces| encode_holes(*pieces))
+            round_trips(bytes, decode_holes, |pieces| encode_holes(*pieces))
         }),
-        kind("scrub", of(b"scrub"), seal_end, |bytes| same(bytes, ScrubRecord::decode, ScrubRecord::encode)),
+        kind("scrub", of(b"scrub"), seal_end, |bytes| round_trips(bytes, ScrubRecord::decode, ScrubRecord::encode)),
     ]
 }
 
-/// One change somewhere, more often near the start, where the counts and lengths are.
-fn bend(rng: &mut Rng, bytes: &mut Vec<u8>, other: &[u8]) {
+/// Applies one mutation, biased towards the start, where counts and lengths are.
+fn mutate(rng: &mut Rng, bytes: &mut Vec<u8>, other: &[u8]) {
     let len = bytes.len();
     let at = if rng.index(2) == 0 { rng.index(len.min(100)) } else { rng.index(len) };
     let end = (at + 1 + rng.index(9)).min(len);
@@ -275,12 +278,12 @@ fn bend(rng: &mut Rng, bytes: &mut Vec<u8>, other: &[u8]) {
         _ if len == 0 => bytes.push(rng.next_u64() as u8),
         0 => bytes[at] ^= 1 << rng.index(8),
         1 => bytes[at] = [0, 1, 2, 0x7f, 0x80, 0xff][rng.index(6)],
-        // The largest numbers, fixed and variable.
+        // Maximal integers, of fixed and variable width.
         2 => bytes[at..end].fill(0xff),
         3 => drop(bytes.drain(at..end)),
         4 => drop(bytes.splice(at..at, [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01])),
         5 => bytes.truncate(at),
-        // Lengths and counts that are possible.
+        // Plausible lengths and counts.
         6 | 7 => {
             let mut number = Vec::new();
             put_varint(&mut number, rng.index(600) as u64);
@@ -296,12 +299,12 @@ fn bend(rng: &mut Rng, bytes: &mut Vec<u8>, other: &[u8]) {
 }
 
 #[test]
-fn no_bytes_make_a_decoder_panic_or_accept_what_no_encoder_writes() {
-    let kinds = written();
+fn decoders_never_panic_and_accept_only_values_that_round_trip() {
+    let kinds = samples();
     let mut tally: Vec<[u64; 2]> = vec![[0; 2]; kinds.len()];
     for kind in &kinds {
-        assert!(!kind.written.is_empty(), "nothing to begin with: {}", kind.name);
-        assert!(kind.written.iter().all(|bytes| (kind.accepts)(bytes)), "{}: refused as it was written", kind.name);
+        assert!(!kind.samples.is_empty(), "no samples: {}", kind.name);
+        assert!(kind.samples.iter().all(|bytes| (kind.accepts)(bytes)), "{}: a valid sample was rejected", kind.name);
     }
     let cases = setting("BALLAST_FUZZ_CASES").unwrap_or(CASES);
     let first = setting("BALLAST_FUZZ_SEED").unwrap_or(1);
@@ -313,13 +316,13 @@ fn no_bytes_make_a_decoder_panic_or_accept_what_no_encoder_writes() {
         let kind = &kinds[number];
         let mut bytes = match rng.index(20) {
             0 => (0..rng.index(300)).map(|_| rng.next_u64() as u8).collect(),
-            _ => kind.written[rng.index(kind.written.len())].clone(),
+            _ => kind.samples[rng.index(kind.samples.len())].clone(),
         };
         for _ in 0..1 + rng.index(4) {
-            let other = rng.index(kind.written.len());
-            bend(&mut rng, &mut bytes, &kind.written[other]);
+            let other = rng.index(kind.samples.len());
+            mutate(&mut rng, &mut bytes, &kind.samples[other]);
         }
-        // Without the checksum it ends there; once in a while that is tried as well.
+        // Decoding stops at a bad checksum, so only a few cases keep one.
         if rng.index(20) > 0 {
             (kind.seal)(&mut bytes);
         }
@@ -328,7 +331,7 @@ fn no_bytes_make_a_decoder_panic_or_accept_what_no_encoder_writes() {
     }
     for (kind, [refused, accepted]) in kinds.iter().zip(&tally) {
         println!("{}: {refused} refused, {accepted} accepted", kind.name);
-        // Behind the checksum both must happen, or the inside was never reached.
+        // Both outcomes must be common, or the code past the checksum was not reached.
         assert!(cases < CASES || (*accepted > 100 && *refused > 100), "{}", kind.name);
     }
 }

@@ -1,5 +1,5 @@
-//! Every structure put together by hand, as docs/format.md describes it, and compared with what the encoders write: they must never
-//! write anything else under this version.
+//! Builds every structure byte by byte from docs/format.md, and compares it with the encoder's
+//! output, which must never change within a format version.
 
 use std::sync::Arc;
 
@@ -21,14 +21,14 @@ use super::tree::{Counts, Entry, Head, Node, Page, Paged};
 use super::{BLOCK, Extent, pool_block};
 use crate::types::LogMark;
 
-/// The parts, and the crc32 of them.
+/// Concatenates the parts and appends their CRC-32.
 fn sealed(parts: &[&[u8]]) -> Vec<u8> {
     let mut out = parts.concat();
     out.extend_from_slice(&crc32fast::hash(&out).to_le_bytes());
     out
 }
 
-/// The parts, zeroes up to the end of the block, and the crc32.
+/// Concatenates the parts, and pads them to a block that ends with its CRC-32.
 fn block(parts: &[&[u8]]) -> Vec<u8> {
     let mut out = parts.concat();
     out.resize(BLOCK as usize - 4, 0);
@@ -46,7 +46,7 @@ fn mark(index: u64) -> LogMark {
 }
 
 #[test]
-fn labels() {
+fn labels_match_the_specification() {
     let mib = |count: u64| count << 20;
     let layout = Layout {
         annexes: Annexes::default(),
@@ -78,7 +78,7 @@ fn labels() {
 }
 
 #[test]
-fn superblocks() {
+fn superblocks_match_the_specification() {
     let superblock = Superblock {
         pool: PoolId::from_bytes([1; 16]),
         generation: 2,
@@ -94,7 +94,7 @@ fn superblocks() {
 }
 
 #[test]
-fn journal() {
+fn journal_batches_match_the_specification() {
     let entry = |index, op| StoredEntry { mark: mark(index), header: Bytes::from_static(b"hd"), op };
     let append = |index, op| Record::Append { slot: 300, entry: entry(index, op) };
     let extent = |addr, len| Extent { addr, len };
@@ -168,7 +168,7 @@ fn journal() {
 }
 
 #[test]
-fn keys() {
+fn metadata_keys_match_the_specification() {
     assert_eq!(replica_key(258), b"V\x00\x00\x01\x02");
     assert_eq!(leaf_key(1, 2, 0), b"L\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x02");
     assert_eq!(leaf_key(1, 2, 3), b"L\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x02\x00\x00\x00\x03");
@@ -179,7 +179,7 @@ fn keys() {
 }
 
 #[test]
-fn values_of_the_metadata_store() {
+fn metadata_values_match_the_specification() {
     let root = Root { seq: 1, crc: 2, incarnation: 3, heads: vec![4, 200], next_slot: 6, checkpoint: 7 };
     let parts: [&[u8]; 6] = [&le8(&[1]), &[2, 0, 0, 0], &le8(&[3]), &[6, 0, 0, 0], &le8(&[7]), &[2, 4, 0xc8, 1]];
     assert_eq!(root.encode(), sealed(&parts));
@@ -199,22 +199,24 @@ fn values_of_the_metadata_store() {
 }
 
 #[test]
-fn leaves() {
+fn map_leaves_match_the_specification() {
     let encode = |leaf: &Leaf| leaf.encode(&Births::default());
     let mut leaf = Leaf::default();
     leaf.entries[3] = MapEntry::new(1000, 7, 0x0403_0201);
     leaf.entries[511] = MapEntry::new(1300, 8, 5);
-    // Blocks differ by 300, which takes nine bits, and births by one; few blocks are a list.
+    // The addresses differ by 300, which takes nine bits, and the births by one. A sparse leaf
+    // lists its positions.
     let head = [0x2f, 1, 0, 0xe8, 7, 9, 2, 7, 1, 2, 3, 0, 0xff, 1];
     let second: u32 = (300 | 1 << 9) << 10;
     let crcs = [1, 2, 3, 4, 5, 0, 0, 0];
     assert_eq!(encode(&leaf), sealed(&[&head, &second.to_le_bytes()[..3], &crcs]));
-    // The version before had no block 3, and block 511 elsewhere.
+    // The previous version did not map block 3, and had block 511 at another address.
     let mut before = Leaf::default();
     before.entries[511] = MapEntry::new(600, 6, 9);
-    let there = sealed(&[&[0x2f, 1, 0, 0xd8, 4, 0, 1, 6], &[1, 0xff, 1], &[9, 0, 0, 0]]);
-    assert_eq!(Delta::between(&before, &leaf).encode(), sealed(&[&[1, 3, 0], &there]));
-    // Many are a bitmap; one after the other in one write they need no more than their checksums and a few bits.
+    let changed = sealed(&[&[0x2f, 1, 0, 0xd8, 4, 0, 1, 6], &[1, 0xff, 1], &[9, 0, 0, 0]]);
+    assert_eq!(Delta::between(&before, &leaf).encode(), sealed(&[&[1, 3, 0], &changed]));
+    // A denser leaf uses a bitmap. Consecutive blocks of one write need only a checksum and a few
+    // bits each.
     let (mut leaf, mut bitmap, mut fields, mut crcs) = (Leaf::default(), [0; 64], [0; 30], Vec::new());
     for at in 0..40 {
         leaf.entries[at] = MapEntry::new(50 + at as u64, 7, at as u32);
@@ -223,14 +225,14 @@ fn leaves() {
         crcs.extend_from_slice(&[at as u8, 0, 0, 0]);
     }
     assert_eq!(encode(&leaf), sealed(&[&[0x1f, 1, 0, 50, 6, 1, 7], &bitmap, &fields, &crcs]));
-    // All blocks of a leaf need no bitmap.
+    // A full leaf needs no bitmap.
     (0..512).for_each(|at| leaf.entries[at] = MapEntry::new(pool_block(at % 2, 9), 7, 1));
     let (fields, crcs) = ([0b1010_1010; 64], [1, 0, 0, 0].repeat(512));
     assert_eq!(encode(&leaf), sealed(&[&[0x0f, 2, 0, 1, 9, 0, 1, 7], &fields, &crcs]));
 }
 
 #[test]
-fn leaves_of_earlier_versions() {
+fn map_leaves_of_versions_1_to_3_match_the_specification() {
     let mut leaf = Leaf::default();
     leaf.entries[3] = MapEntry::new(1000, 7, 0x0403_0201);
     leaf.entries[511] = MapEntry::new(1300, 8, 5);
@@ -250,7 +252,7 @@ fn leaves_of_earlier_versions() {
 }
 
 #[test]
-fn replicas() {
+fn replica_records_match_the_specification() {
     let mut replica = ReplicaRecord {
         integrity: Default::default(),
         kind: SlotKind::Live,
@@ -323,7 +325,7 @@ fn replicas() {
 }
 
 #[test]
-fn metadata_store() {
+fn metadata_tree_pages_match_the_specification() {
     assert_eq!(Page::crc_of(b"123456789"), 0xe306_9283);
     let (single, double) = (Page { number: 300, ditto: None, crc: 7 }, Page { number: 1, ditto: Some(65), crc: 8 });
     let paged = Paged { len: 4097, is_list: false, pages: vec![single, double] }.encode();
@@ -340,7 +342,7 @@ fn metadata_store() {
         pool: PoolId::from_bytes([1; 16]),
         generation: 2,
         end: 3,
-        prepared: 4,
+        preallocated: 4,
         counts: Counts { nodes: 5, values: 6, entries: 7 },
         root: Some(double),
         bitmap: Paged { len: 9, is_list: true, pages: vec![single] },
@@ -352,14 +354,14 @@ fn metadata_store() {
 }
 
 #[test]
-fn a_leaf_with_content_hashes() {
+fn map_leaves_with_content_hashes_match_the_specification() {
     let mut leaf = Leaf::default();
     for (at, hash) in [(1, 9), (2, 0), (3, 9), (4, 8)] {
         leaf.entries[at] = MapEntry::new(50, 7, 6).with_hash(hash);
     }
-    let places = [4, 1, 0, 2, 0, 3, 0, 4, 0];
+    let positions = [4, 1, 0, 2, 0, 3, 0, 4, 0];
     let hashes = [8, 0, 0, 0, 1, 3, 9, 0, 0, 0, 2, 0, 2];
-    let bytes = sealed(&[&[0x2f, 1, 0, 50, 0, 1, 7], &places, &[6, 0, 0, 0].repeat(4), &hashes]);
+    let bytes = sealed(&[&[0x2f, 1, 0, 50, 0, 1, 7], &positions, &[6, 0, 0, 0].repeat(4), &hashes]);
     assert_eq!(leaf.encode(&Births::default()), bytes);
     assert_eq!(Leaf::decode(&bytes).unwrap().entries.map(|entry| entry.hash), leaf.entries.map(|entry| entry.hash));
 }

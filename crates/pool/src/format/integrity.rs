@@ -25,7 +25,7 @@ pub enum LostTail {
     Flushed,
 }
 
-/// The part of a replica's record that says what is wrong with it.
+/// The part of a replica's record that describes its damage.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Integrity {
     pub(crate) lost_tail: Option<LostTail>,
@@ -88,8 +88,8 @@ impl Integrity {
     }
 }
 
-/// How far a pool's journal had got. Other pools remember it, so that they can tell the pool when
-/// its disks have gone back in time.
+/// The position of a pool's journal. Other pools store it, so that the pool can detect that its
+/// disks were reverted to an earlier state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Stamp {

@@ -1,28 +1,30 @@
-//! The label: what a device is. Written when the pool is made, and again whenever the pool grows by a device (`grow`).
+//! The label, which identifies a device. It is written when the pool is created, and rewritten when
+//! the pool gains a device.
 //!
 //! ```text
 //! 0   8        10       26         42     43      44    52       60          68         76            84          92   name
 //! |magic|version|pool id|device id|index|devices|size|meta off|meta len|journal off|journal len|extents off|len+name|roster 4|mirror|annexes|..crc|
 //!
-//! mirror:  | sides 1 | side 1 | mirror id 16 | generation 8 | of each side: device id 16, copied 8 |      (sides 0: no mirror)
-//! annexes: | count 1 | of each: devices 1, serial 2, offset 8, length 8 |
+//! mirror:  | legs 1 | leg 1 | mirror id 16 | generation 8 | per leg: device id 16, copied 8 |      (legs 0: no mirror)
+//! annexes: | count 1 | per annex: devices 1, serial 2, offset 8, length 8 |
 //! ```
-//! Two copies (at 0 and 64 KiB), so that a damaged first block does not lose the pool. One of them is good at any time: a
-//! label is changed copy by copy, with a flush between.
+//! There are two copies, at 0 and 64 KiB, so that a damaged first block does not lose the pool.
+//! They are updated one after the other with a flush in between, so one is always valid.
 //!
-//! A pool grows by one device at a time. From `n` to `n + 1` devices: the new device gets its label (index `n`, `n + 1`
-//! devices), then the old ones get theirs with the new number. So the labels of a pool say the same number of devices, or,
-//! while it grows, this number and the one before it. The pool has as many devices as the largest number says; the new
-//! device belongs to it from the moment when one old device knows it.
+//! A pool grows by one device at a time. To go from `n` to `n + 1` devices, the new device gets its
+//! label first (index `n`, `n + 1` devices), and then the old labels get the new count. The counts
+//! in a pool's labels therefore differ by at most one, and the largest is authoritative. The new
+//! device becomes a required member as soon as one old label counts it.
 //!
-//! The *roster* is the crc32 of the ids of all `devices` devices, in their order: it tells the device that the pool grew by
-//! from one that it began to grow by before, at the same index, and was then started without. 0 says nothing (labels
-//! written before there were rosters).
+//! The *roster* is the CRC-32 of the ids of all `devices` devices, in order. It distinguishes the
+//! device that was added from one whose addition at the same index was interrupted and abandoned.
+//! It is 0 in labels from before rosters were introduced.
 //!
-//! When device `index` of the pool is a *mirror* (`io/mirror`), each of its sides has a label of its own, with that index.
-//! It says which sides there are and how much of each is the mirror's present content: all of it (`copied` = 2^64-1), the
-//! part before an offset while it is being filled, or nothing. The highest `generation` counts. A device id of zeroes is a
-//! side that was given up. For the roster the mirror's id stands for all of them, so that a side can be replaced.
+//! If device `index` is a *mirror* (`device/mirror`), each leg has its own label with that index.
+//! The label lists the legs and how much of each is up to date: all of it (`copied` = 2^64-1), the
+//! part below an offset during a resilver, or nothing. The highest `generation` is authoritative. A
+//! zero device id marks an abandoned leg. The roster uses the mirror's id, so that a leg can be
+//! replaced.
 
 use ballast_api::PoolId;
 
@@ -30,12 +32,12 @@ use super::codec::{Reader, is_crc_only, put_bytes, seal_block, unseal};
 use super::{BLOCK, FORMAT_VERSION, is_readable};
 
 const MAGIC: &[u8; 8] = b"BLSTLABL";
-/// Where the copies are.
+/// The byte offsets of the two copies.
 pub(crate) const LABEL_OFFSETS: [u64; 2] = [0, 64 << 10];
-/// The first byte behind labels and superblocks.
+/// The first byte after the labels and superblocks.
 pub(crate) const DATA_START: u64 = 1 << 20;
 
-/// Where things are on one device, in bytes.
+/// The regions of one device, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Layout {
     pub(crate) size: u64,
@@ -135,7 +137,7 @@ impl Layout {
     }
 }
 
-/// What a device is.
+/// Identifies a device and its position in a pool.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Label {
     pub(crate) pool: PoolId,
@@ -148,32 +150,32 @@ pub(crate) struct Label {
     pub(crate) mirror: Option<MirrorLabel>,
 }
 
-/// The most sides of a mirror.
+/// The most legs that a mirror can have.
 pub(crate) const MAX_SIDES: usize = 3;
 
-/// What a label says of the mirror that its device is a side of.
+/// The part of a leg's label that describes its mirror.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct MirrorLabel {
     pub(crate) id: [u8; 16],
-    /// Which side this is.
+    /// The index of this leg.
     pub(crate) side: u8,
-    /// Counts changes of what follows.
+    /// Incremented with each change to the list of legs.
     pub(crate) generation: u64,
     pub(crate) sides: Vec<SideLabel>,
 }
 
-/// One side of a mirror.
+/// One leg of a mirror.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SideLabel {
-    /// The id of its device; [`SideLabel::GIVEN_UP`] when there is none any more.
+    /// The id of its device, or [`SideLabel::ABANDONED`].
     pub(crate) id: [u8; 16],
-    /// Up to which byte it has what the mirror has.
+    /// The offset up to which the leg is up to date.
     pub(crate) copied: u64,
 }
 
 impl SideLabel {
-    pub(crate) const GIVEN_UP: [u8; 16] = [0; 16];
-    /// All of it.
+    pub(crate) const ABANDONED: [u8; 16] = [0; 16];
+    /// The value of `copied` for a complete leg.
     pub(crate) const CURRENT: u64 = u64::MAX;
 
     pub(crate) fn is_current(&self) -> bool {
@@ -183,11 +185,11 @@ impl SideLabel {
 
 /// The roster of a pool of devices with these ids.
 pub(crate) fn roster(ids: &[[u8; 16]]) -> u32 {
-    // 0 is no roster.
+    // 0 means that a label has no roster.
     crc32fast::hash(&ids.concat()).max(1)
 }
 
-/// What was found where a label may be.
+/// The result of decoding a label block.
 #[derive(Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "it is matched at once, and never stored")]
 pub(crate) enum Found {
@@ -238,12 +240,12 @@ impl Label {
         seal_block(out)
     }
 
-    /// What stands for the device in the roster.
+    /// The id that represents the device in the roster.
     pub(crate) fn member(&self) -> [u8; 16] {
         self.mirror.as_ref().map_or(self.device, |mirror| mirror.id)
     }
 
-    /// How many sides each device of this pool has.
+    /// The number of legs of each device in this pool.
     pub(crate) fn sides(&self) -> usize {
         self.mirror.as_ref().map_or(1, |mirror| mirror.sides.len())
     }
@@ -253,7 +255,7 @@ impl Label {
         bytes.starts_with(MAGIC) || is_crc_only(bytes)
     }
 
-    /// The version that a block with a label says.
+    /// The format version of a valid label block.
     pub(crate) fn version_of(bytes: &[u8]) -> Option<u16> {
         let body = unseal(bytes).filter(|body| body.starts_with(MAGIC))?;
         Reader::new(&body[MAGIC.len()..]).u16()

@@ -1,4 +1,5 @@
-//! What a replica's record says about snapshots and clones (`blockmap/lineage.rs` says what it means).
+//! The snapshot and clone fields of a replica's record. `blockmap/lineage.rs` explains their
+//! meaning.
 //!
 //! ```text
 //! | base v | generation v | pieces v | held v | inherited v
@@ -6,29 +7,30 @@
 //! | snapshots v | n x (id 16, generation v, birth v, index v, tag 16, blocks v, mapped v, inherited v, hidden 1)
 //! | dropped v | n x generation v | revived v | n x (from v, to v, birth v) | aside: from v, to v |
 //! ```
-//! What is aside are the ranges of *revived* whose birth is 0: no block is so old, so these revive none. `aside` covers all of them, for
-//! earlier programs, which know only that.
+//! Generation ranges that a rollback set *aside* are stored as *revived* ranges with birth 0. No
+//! block is that old, so they revive nothing. The `aside` field is one range that covers all of
+//! them, for earlier versions, which read only that field.
 
 use ballast_api::SnapshotId;
 
 use super::codec::{Reader, put_varint};
 use crate::types::LogMark;
 
-/// Where a clone comes from.
+/// The snapshot from which a clone was created.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Origin {
     pub(crate) slot: u32,
     pub(crate) generation: u32,
 }
 
-/// Who needs a snapshot.
+/// Why a snapshot is kept.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Standing {
-    /// People.
+    /// Users can see it.
     Visible,
-    /// At most clones.
+    /// It was deleted, but clones may still need it.
     Hidden,
-    /// Somebody in this process who reads it; never stored.
+    /// A reader in this process holds it. This state is never stored.
     Held,
 }
 
@@ -36,9 +38,10 @@ pub(crate) enum Standing {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Snapshot {
     pub(crate) id: SnapshotId,
-    /// The generation that it ended: it shows the newest version of each leaf up to this one.
+    /// The generation that the snapshot ended. It sees the newest version of each leaf up to this
+    /// one.
     pub(crate) generation: u32,
-    /// No block in it is younger.
+    /// No block in the snapshot has a later birth.
     pub(crate) birth: u64,
     pub(crate) mark: LogMark,
     /// The volume's size.
@@ -48,7 +51,8 @@ pub(crate) struct Snapshot {
     pub(crate) standing: Standing,
 }
 
-/// Blocks that came back to the head with a snapshot: those that died in `from+1..=to` and are not younger than `birth`.
+/// Blocks that a rollback restored to the head: those that died in generations `from+1..=to` and
+/// were born no later than `birth`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Revived {
     pub(crate) from: u32,
@@ -62,7 +66,7 @@ impl Revived {
     }
 }
 
-/// As it is stored.
+/// The stored form of a lineage.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct LineageRecord {
     pub(crate) base: u64,
@@ -87,7 +91,7 @@ fn generation(r: &mut Reader<'_>) -> Option<u32> {
 }
 
 impl LineageRecord {
-    /// Snapshots of these generations, from+1 to the second, are not what the head came from.
+    /// Adds the ranges `from+1..=to` of generations whose snapshots are not ancestors of the head.
     pub(crate) fn with_aside(mut self, ranges: &[(u32, u32)]) -> Self {
         self.revived.extend(ranges.iter().map(|(from, to)| Revived { from: *from, to: *to, birth: 0 }));
         let (from, to) = (ranges.iter().map(|range| range.0).min(), ranges.iter().map(|range| range.1).max());
@@ -95,13 +99,14 @@ impl LineageRecord {
         self
     }
 
-    /// What is aside, and what has come back to the head.
+    /// Separates the ranges that were set aside from those that were revived.
     pub(crate) fn split_revived(&self) -> (Vec<(u32, u32)>, Vec<Revived>) {
         let (aside, revived): (Vec<Revived>, Vec<_>) = self.revived.iter().partition(|revived| revived.birth == 0);
         let aside: Vec<_> = aside.iter().map(|range| (range.from, range.to)).collect();
-        let is_of_earlier_program = aside.is_empty() && self.aside != (0, 0);
-        (if is_of_earlier_program { vec![self.aside] } else { aside }, revived)
+        let is_legacy = aside.is_empty() && self.aside != (0, 0);
+        (if is_legacy { vec![self.aside] } else { aside }, revived)
     }
+
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
         for field in [self.base, u64::from(self.generation), self.pieces, self.held, self.inherited] {
             put_varint(out, field);

@@ -1,4 +1,5 @@
-//! A piece of the log index as a checkpoint stores it: up to 64 entries in a row, the records of [`super::batch`].
+//! A chunk of the log index in a checkpoint: up to 64 consecutive entries, encoded as the records
+//! of [`super::batch`].
 
 use super::batch::{Record, StoredEntry, TagState, get_record, put_entry};
 use super::codec::{Reader, seal, unseal};

@@ -1,9 +1,10 @@
-//! The bytes on the device: pure encoders and decoders, no I/O.
+//! The disk format: pure encoders and decoders, without I/O.
 //!
-//! docs/format.md describes all of them together; `golden.rs` holds the encoders to that.
+//! docs/format.md specifies the format, and `golden.rs` checks the encoders against it.
 //!
-//! All numbers are little-endian. Everything that is stored carries a crc32 and is refused when it does not match;
-//! decoders return `None` on any byte sequence that an encoder cannot have produced, and never panic.
+//! All numbers are little-endian. Every stored structure has a CRC-32, and is rejected if that does
+//! not match. Decoders return `None` for any input that an encoder cannot have produced, and never
+//! panic.
 //!
 //! ```text
 //! device:  0        4K            8K          64K      68K          128K    1M
@@ -28,24 +29,28 @@ pub(crate) mod scrub;
 pub(crate) mod superblock;
 pub(crate) mod tree;
 
-/// The version of everything that is written.
+/// The format version that is written.
 ///
-/// A program reads every version from [`OLDEST_VERSION`] to this one and refuses all others. Opening a pool begins with its labels,
-/// which then say the newest version (`device::labels::settle`): only behind that is anything written that an older program would not
-/// understand. So a change of the format gets a number of its own, keeps the decoders of the versions before it, and an older
-/// program says "wrong version" instead of reading nonsense.
+/// Every version from [`OLDEST_VERSION`] to this one is readable, and all others are refused.
+/// Opening a pool first rewrites its labels with this version (`device::labels::settle`), before
+/// anything that an older release would misread. An older release then reports a wrong version.
+/// Every format change therefore needs a new number, and keeps the earlier decoders.
 ///
-/// 1: the first one. 2: snapshots, clones and mirrors. 3: old versions of map leaves as deltas. 4: map leaves
-/// take half the room. 5: the metadata store is a tree of checked pages. 6: change tracking and unfinished rebuilds.
-/// 7: content hashes, known damage, peers' stamps, and metadata regions in the extent area.
+/// 1. The initial format.
+/// 2. Snapshots, clones and mirrors.
+/// 3. Old versions of map leaves as deltas.
+/// 4. Map leaves of half the size.
+/// 5. The metadata store is a tree of checksummed pages.
+/// 6. Change tracking and unfinished rebuilds.
+/// 7. Content hashes, known damage, peers' stamps, and metadata regions in the extent area.
 pub(crate) const FORMAT_VERSION: u16 = 7;
-/// The oldest version that is read.
+/// The oldest readable version.
 pub(crate) const OLDEST_VERSION: u16 = 1;
 
-/// Whether this program reads that version.
 pub(crate) const fn is_readable(version: u16) -> bool {
     OLDEST_VERSION <= version && version <= FORMAT_VERSION
 }
+
 /// Bytes in a block.
 pub(crate) const BLOCK: u64 = ballast_api::BLOCK_SIZE as u64;
 
@@ -62,9 +67,9 @@ pub(crate) const fn split_block(addr: u64) -> (usize, u64) {
 /// A run of blocks on a device.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Extent {
-    /// Pool block address of the first one.
+    /// The pool block address of the first block.
     pub(crate) addr: u64,
-    /// How many.
+    /// The length in blocks.
     pub(crate) len: u32,
 }
 

@@ -1,4 +1,4 @@
-//! What a checkpoint keeps beside leaves and log chunks: the root and one record per replica.
+//! The checkpoint's root and its record of each replica.
 //!
 //! Keys of the metadata store (big-endian, so that they sort):
 //! ```text
@@ -10,7 +10,7 @@
 //! E slot 4 index/64 8              64 log entries        (format/log.rs)
 //! A device 1 region 4              used blocks of an allocation region, one bit each
 //! P                                the stamps of other pools (format/integrity.rs)
-//! H device 1 region 4              pieces of an allocation region that are holes (discard.rs)
+//! H device 1 region 4              pieces of an allocation region that are holes (format/holes.rs)
 //! ```
 
 use ballast_api::VolumeId;
@@ -28,7 +28,7 @@ pub(crate) fn replica_key(slot: u32) -> Vec<u8> {
     [b"V".as_slice(), &slot.to_be_bytes()].concat()
 }
 
-/// The first version of a leaf, the only one of a volume without snapshots, sorts before all others.
+/// Version 0, the only one in a volume without snapshots, has no suffix and sorts first.
 pub(crate) fn leaf_key(slot: u32, leaf: u64, version: u32) -> Vec<u8> {
     let mut key = [b"L".as_slice(), &slot.to_be_bytes(), &leaf.to_be_bytes()].concat();
     if version > 0 {
@@ -37,17 +37,17 @@ pub(crate) fn leaf_key(slot: u32, leaf: u64, version: u32) -> Vec<u8> {
     key
 }
 
-/// Just behind this version of a leaf, and before the next one.
+/// A key that sorts after this version of a leaf and before the next.
 pub(crate) fn behind_leaf(slot: u32, leaf: u64, version: u32) -> Vec<u8> {
     [b"L".as_slice(), &slot.to_be_bytes(), &leaf.to_be_bytes(), &version.to_be_bytes(), &[0]].concat()
 }
 
-/// An old version of a leaf that is stored as a delta.
+/// The key of an old leaf version that is stored as a delta.
 pub(crate) fn delta_key(slot: u32, leaf: u64, version: u32) -> Vec<u8> {
     [b"O".as_slice(), &slot.to_be_bytes(), &leaf.to_be_bytes(), &version.to_be_bytes()].concat()
 }
 
-/// Number and version of a leaf, by its key or that of a delta.
+/// Parses the leaf number and version from the key of a leaf or delta.
 pub(crate) fn leaf_of_key(key: &[u8]) -> Option<(u64, u32)> {
     let version = match key.get(13..)? {
         [] => 0,
@@ -76,16 +76,16 @@ pub(crate) fn key_number(key: &[u8]) -> Option<u64> {
 /// The state of the pool at a checkpoint.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Root {
-    /// Everything up to this batch is contained.
+    /// The last batch that the checkpoint includes.
     pub(crate) seq: u64,
     /// The crc of that batch.
     pub(crate) crc: u32,
-    /// Its incarnation: later batches have this one or a later one.
+    /// The incarnation of that batch. Later batches never have a lower one.
     pub(crate) incarnation: u64,
-    /// Per device that the checkpoint knows: the block of the journal ring behind it. The batches behind this checkpoint are
-    /// in the rings of these devices only; one that the pool has grown by since then is empty.
+    /// For each device at the time of the checkpoint, the ring block that follows it. Later batches
+    /// are only in these rings; the ring of a device that was added since is empty.
     pub(crate) heads: Vec<u64>,
-    /// The next replica slot; slots are never used twice.
+    /// The next replica slot. Slots are never reused.
     pub(crate) next_slot: u32,
     /// Counts checkpoints.
     pub(crate) checkpoint: u64,
@@ -124,17 +124,18 @@ impl Root {
     }
 }
 
-/// What a slot is.
+/// The state of the replica in a slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum SlotKind {
-    /// A replica.
+    /// A replica in use.
     Live,
-    /// One whose log was truncated, which the journal does not say yet: an entry there that does not continue the log is one of those
-    /// that went.
+    /// A replica whose log was truncated before the journal recorded it. A journal entry that does
+    /// not continue the log is one of the truncated entries.
     Truncated,
-    /// A deleted one whose blocks are still being given back.
+    /// A deleted replica whose blocks are still being freed.
     Deleted,
-    /// One being installed: its blocks are not counted as used, a recovery drops its leaves.
+    /// A replica that is being installed. Its blocks do not count as used, and recovery drops its
+    /// leaves.
     Shadow,
 }
 
@@ -156,11 +157,11 @@ pub(crate) struct ReplicaRecord {
     pub(crate) log: Option<(u64, u64)>,
     /// Blocks of stored entries that are no longer mapped: (log index, block of the entry).
     pub(crate) dead: Vec<(u64, u8)>,
-    /// Absent in records of version 1, and where there is nothing to say.
+    /// Absent in version 1, and if it is empty.
     pub(crate) lineage: LineageRecord,
     /// Absent before version 6.
     pub(crate) changes: Option<Changes>,
-    /// Stored only beside `changes`, and only if there is something to say.
+    /// Stored only together with `changes`, and only if it is not empty.
     pub(crate) integrity: Integrity,
 }
 

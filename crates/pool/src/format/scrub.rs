@@ -1,39 +1,38 @@
-//! What a pool remembers of its scrubs: one value of the metadata store, written apart from the checkpoints.
+//! The pool's scrub state: one value in the metadata store, written independently of checkpoints.
 //!
 //! ```text
 //! | since 8 | 0, or state 1 (1 running, 2 paused) and a round | 0, or 1, a round and when it was complete 8 | crc 4 |
 //! round: started 8 | end slot 4 | next slot 4 | next leaf 8 | checked 8 | damaged 8 | repaired 8
 //! ```
-//! Times are seconds since 1970. Losing the value costs nothing but the time of another scrub.
+//! Times are seconds since 1970. Losing the value only costs another scrub.
 
 use super::codec::{Reader, seal, unseal};
 
-/// Its key; those of checkpoints begin with a capital letter (`format/root.rs`).
+/// Checkpoint keys start with a capital letter (`format/root.rs`), so this one cannot collide.
 pub(crate) const SCRUB_KEY: &[u8] = b"scrub";
 
-/// One way through all blocks, as far as it has come.
+/// The progress of one pass over all blocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Round {
     pub(crate) started: u64,
-    /// Slots from here on are younger than the scrub.
+    /// Slots from this one on were created after the scrub started.
     pub(crate) end: u32,
     /// The leaf that is checked next.
     pub(crate) slot: u32,
     pub(crate) leaf: u64,
-    /// Blocks that were read, that were damaged, and that are good again.
+    /// Blocks that were read, found damaged, and repaired.
     pub(crate) checked: u64,
     pub(crate) damaged: u64,
     pub(crate) repaired: u64,
 }
 
-/// All that is remembered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct ScrubRecord {
-    /// The time until the next scheduled scrub counts from here.
+    /// The next scrub is scheduled relative to this time.
     pub(crate) since: u64,
     pub(crate) round: Option<Round>,
     pub(crate) paused: bool,
-    /// The last complete one, and when it was complete.
+    /// The last complete round, and when it finished.
     pub(crate) last: Option<(Round, u64)>,
 }
 

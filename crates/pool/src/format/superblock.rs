@@ -1,8 +1,9 @@
-//! The superblock: what changes about a device. Two slots, written in turn; the newest good one counts.
+//! The superblock, which holds a device's mutable state. Its two slots are written alternately, and
+//! the newest valid one is current.
 //!
 //! ```text
-//! 0     8        10    26         34          42      43        51             59        67   owner
-//! |magic|version|pool|generation|incarnation|clean|prepared|meta prepared|pid|boot id|host| .. crc|
+//! 0     8       10   26         34          42    43           51       59
+//! |magic|version|pool|generation|incarnation|clean|preallocated|meta len|pid|boot id|host| .. crc|
 //! ```
 
 use ballast_api::PoolId;
@@ -11,10 +12,10 @@ use super::codec::{Reader, is_crc_only, put_bytes, seal_block, unseal};
 use super::{BLOCK, FORMAT_VERSION, is_readable};
 
 const MAGIC: &[u8; 8] = b"BLSTSUPR";
-/// Where the slots are.
+/// The byte offsets of the two slots.
 pub(crate) const SUPERBLOCK_OFFSETS: [u64; 2] = [4 << 10, 68 << 10];
 
-/// Who has (or last had) the pool open.
+/// The process that last opened the pool.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Owner {
     pub(crate) pid: u32,
@@ -22,7 +23,7 @@ pub(crate) struct Owner {
     pub(crate) host: String,
 }
 
-/// What changes about a device.
+/// The mutable state of a device.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Superblock {
     pub(crate) pool: PoolId,
@@ -30,9 +31,9 @@ pub(crate) struct Superblock {
     pub(crate) generation: u64,
     /// Counts openings of the pool; stamped on every journal batch.
     pub(crate) incarnation: u64,
-    /// Closed properly: the checkpoint holds everything.
+    /// The pool was closed cleanly, so the checkpoint holds everything.
     pub(crate) clean: bool,
-    /// Blocks of the extent area that have been written once.
+    /// Preallocated blocks of the extent area.
     pub(crate) prepared: u64,
     /// Bytes of the metadata store of versions 1 to 4; 0: there is none (`meta/upgrade`).
     pub(crate) meta_len: u64,
@@ -40,7 +41,7 @@ pub(crate) struct Superblock {
 }
 
 impl Superblock {
-    /// The slot this generation goes to.
+    /// The offset of the slot for this generation.
     pub(crate) fn offset(&self) -> u64 {
         SUPERBLOCK_OFFSETS[(self.generation % 2) as usize]
     }
@@ -61,8 +62,9 @@ impl Superblock {
         seal_block(out)
     }
 
-    /// Whether a block that does not decode is a superblock of a pool that was being made, torn at its sectors: the fields
-    /// lie in the first one and say "never opened", or only the crc in the last one arrived.
+    /// Whether a block that does not decode is a torn superblock from pool creation. Either its
+    /// first sector arrived and shows a pool that was never opened, or only the CRC in its last
+    /// sector did.
     pub(crate) fn is_torn_first(bytes: &[u8]) -> bool {
         const INCARNATION: std::ops::Range<usize> = 34..42;
         let never_opened = bytes.get(INCARNATION).is_some_and(|field| field.iter().all(|byte| *byte == 0));

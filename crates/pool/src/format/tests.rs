@@ -1,4 +1,4 @@
-//! Every codec: round trip, every single-bit error noticed, any bytes survived.
+//! Tests that every codec round-trips, detects single-bit errors, and survives arbitrary input.
 
 use std::sync::Arc;
 
@@ -107,13 +107,13 @@ fn leaf() -> impl Strategy<Value = Leaf> {
     })
 }
 
-/// Entries are the same whatever their births.
+/// Map entries compare equal regardless of their births, so these are compared separately.
 fn births(entries: &[MapEntry]) -> Vec<u64> {
     entries.iter().map(MapEntry::birth).collect()
 }
 
-/// Flips one bit at a time (every `step`th) and wants each noticed.
-fn every_flip_is_noticed(good: &[u8], step: usize, decodes: impl Fn(&[u8]) -> bool) {
+/// Flips every `step`th bit in turn, and asserts that decoding fails.
+fn assert_flips_detected(good: &[u8], step: usize, decodes: impl Fn(&[u8]) -> bool) {
     assert!(decodes(good));
     for bit in (0..good.len() * 8).step_by(step) {
         let mut bad = good.to_vec();
@@ -156,7 +156,7 @@ proptest! {
     }
 
     #[test]
-    fn an_old_leaf_comes_back_from_its_delta(old in leaf(), new in leaf(), same in 0..512_usize) {
+    fn an_old_leaf_is_reconstructed_from_its_delta(old in leaf(), new in leaf(), same in 0..512_usize) {
         let mut new = new;
         new.entries[..same].copy_from_slice(&old.entries[..same]);
         let bytes = Delta::between(&old, &new).encode();
@@ -172,7 +172,7 @@ proptest! {
         let blocks = blocks.into_iter().map(|(addr, birth)| DeadBlock { addr, birth }).collect();
         let piece = DeadPiece { leaves, blocks };
         let bytes = piece.encode();
-        every_flip_is_noticed(&bytes, 97, |bytes| DeadPiece::decode(bytes).is_some());
+        assert_flips_detected(&bytes, 97, |bytes| DeadPiece::decode(bytes).is_some());
         prop_assert_eq!(DeadPiece::decode(&bytes), Some(piece));
     }
 
@@ -188,7 +188,7 @@ proptest! {
     }
 
     #[test]
-    fn nothing_panics(noise in vec(any::<u8>(), 0..9000)) {
+    fn decoders_do_not_panic_on_random_bytes(noise in vec(any::<u8>(), 0..9000)) {
         let mut sealed = noise.clone();
         super::codec::seal(&mut sealed);
         for bytes in [&noise, &sealed] {
@@ -205,7 +205,7 @@ proptest! {
         }
     }
 
-    /// Past the checksum: the same bytes inside a batch that is otherwise right.
+    /// Random records inside a batch with a valid header and checksum.
     #[test]
     fn batches_of_noise_do_not_panic(noise in vec(any::<u8>(), 0..3000), records in 0..50u32) {
         let head = BatchHead { pool_hash: HASH, seq: 1, durable_upto: 0, incarnation: 1, prev_crc: 0, records };
@@ -216,30 +216,31 @@ proptest! {
     }
 
     #[test]
-    fn flips_in_batches_are_noticed(records in vec(record(), 1..20)) {
+    fn bit_flips_in_batches_are_detected(records in vec(record(), 1..20)) {
         let (bytes, _) = batch(&records);
-        every_flip_is_noticed(&bytes, 101, |bytes| decode_batch(bytes, HASH).is_some());
+        assert_flips_detected(&bytes, 101, |bytes| decode_batch(bytes, HASH).is_some());
     }
 
     #[test]
-    fn flips_in_leaves_are_noticed(leaf in leaf()) {
-        every_flip_is_noticed(&leaf.encode(&Births::default()), 97, |bytes| Leaf::decode(bytes).is_some());
+    fn bit_flips_in_leaves_are_detected(leaf in leaf()) {
+        assert_flips_detected(&leaf.encode(&Births::default()), 97, |bytes| Leaf::decode(bytes).is_some());
     }
 }
 
 #[test]
-fn map_entries_keep_their_parts() {
+fn map_entries_hold_48_bit_fields_in_20_bytes() {
     let entry = MapEntry::new((1 << 48) - 2, (1 << 48) - 3, 7);
     assert_eq!((entry.addr(), entry.birth(), entry.crc), ((1 << 48) - 2, (1 << 48) - 3, 7));
     assert_eq!(size_of::<MapEntry>(), 20);
 }
 
-/// That it takes one page of the metadata store, and not two, halves the metadata of large volumes.
+/// One metadata page per leaf instead of two halves the metadata of large volumes.
 #[test]
 fn a_leaf_of_a_large_volume_fits_into_a_page() {
     let mut leaf = Leaf::default();
     for (at, entry) in (0_u64..).zip(&mut leaf.entries) {
-        // All over two disks of 1 TiB, or one of 2 TiB; one block was written just now, the others at any time.
+        // The blocks are spread over two disks of 1 TiB, or one of 2 TiB. One was just written, and
+        // the others at random times.
         let random = (at + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let (device, block) = ((random >> 63) as usize, (random >> 20) % (1 << 28));
         *entry = MapEntry::new(pool_block(device, block), if at == 99 { 1 << 40 } else { random >> 25 }, at as u32);
@@ -250,7 +251,7 @@ fn a_leaf_of_a_large_volume_fits_into_a_page() {
 }
 
 #[test]
-fn small_writes_are_small() {
+fn seventy_small_writes_fit_in_one_journal_block() {
     let write = |index, addr| Record::Append {
         slot: 3,
         entry: StoredEntry {
@@ -295,17 +296,17 @@ fn labels_round_trip_and_notice_damage() {
     let bytes = label().encode();
     assert_eq!(bytes.len(), BLOCK as usize);
     assert_eq!(Label::decode(&bytes), Found::Label(label()));
-    every_flip_is_noticed(&bytes, 1, |bytes| Label::decode(bytes) != Found::Nothing);
+    assert_flips_detected(&bytes, 1, |bytes| Label::decode(bytes) != Found::Nothing);
     let long = Label { name: "ä".repeat(400), ..label() };
     assert!(matches!(Label::decode(&long.encode()), Found::Label(found) if found.name == "ä".repeat(127)));
     let side = |n, copied| SideLabel { id: [n; 16], copied };
     let sides = vec![side(5, 77), side(2, SideLabel::CURRENT), side(0, 0)];
     let mirror = MirrorLabel { id: [8; 16], side: 1, generation: 4, sides };
-    let one = Label { mirror: Some(mirror.clone()), ..label() };
-    assert_eq!(Label::decode(&one.encode()), Found::Label(one.clone()));
-    assert_eq!((one.member(), label().member()), ([8; 16], [2; 16]));
-    let of_another = Label { mirror: Some(MirrorLabel { side: 0, ..mirror }), ..label() };
-    assert_eq!(Label::decode(&of_another.encode()), Found::Nothing, "it is not the side that it says");
+    let mirrored = Label { mirror: Some(mirror.clone()), ..label() };
+    assert_eq!(Label::decode(&mirrored.encode()), Found::Label(mirrored.clone()));
+    assert_eq!((mirrored.member(), label().member()), ([8; 16], [2; 16]));
+    let mismatched = Label { mirror: Some(MirrorLabel { side: 0, ..mirror }), ..label() };
+    assert_eq!(Label::decode(&mismatched.encode()), Found::Nothing, "the leg's entry has another device id");
 }
 
 #[test]
@@ -321,7 +322,7 @@ fn superblocks_round_trip_and_notice_damage() {
     };
     let bytes = sb.encode();
     assert_eq!(Superblock::decode(&bytes), Some(sb));
-    every_flip_is_noticed(&bytes, 1, |bytes| Superblock::decode(bytes).is_some());
+    assert_flips_detected(&bytes, 1, |bytes| Superblock::decode(bytes).is_some());
 }
 
 #[test]
@@ -329,7 +330,7 @@ fn checkpoint_records_round_trip_and_notice_damage() {
     let root = Root { seq: 1, crc: 2, incarnation: 3, heads: vec![4, 500], next_slot: 6, checkpoint: 7 };
     let bytes = root.encode();
     assert_eq!(Root::decode(&bytes), Some(root));
-    every_flip_is_noticed(&bytes, 1, |bytes| Root::decode(bytes).is_some());
+    assert_flips_detected(&bytes, 1, |bytes| Root::decode(bytes).is_some());
     let at = |index| Some(LogMark { index, tag: [3; 16] });
     let replica = ReplicaRecord {
         integrity: Default::default(),
@@ -375,16 +376,16 @@ fn checkpoint_records_round_trip_and_notice_damage() {
     let replica = ReplicaRecord { lineage, ..replica };
     let bytes = replica.encode();
     assert_eq!(ReplicaRecord::decode(&bytes), Some(replica));
-    every_flip_is_noticed(&bytes, 1, |bytes| ReplicaRecord::decode(bytes).is_some());
+    assert_flips_detected(&bytes, 1, |bytes| ReplicaRecord::decode(bytes).is_some());
 }
 
-/// They stored one range that covers all, and read what is stored now.
+/// Earlier versions stored one covering range. Each version can read the other's records.
 #[test]
-fn what_is_aside_can_be_read_by_earlier_programs() {
+fn aside_ranges_are_compatible_with_earlier_versions() {
     let back = Revived { from: 4, to: 9, birth: 13 };
     let record = LineageRecord { revived: vec![back], ..LineageRecord::default() };
-    let of_earlier = LineageRecord { aside: (2, 9), ..record.clone() };
-    assert_eq!(of_earlier.split_revived(), (vec![(2, 9)], vec![back]));
+    let legacy = LineageRecord { aside: (2, 9), ..record.clone() };
+    assert_eq!(legacy.split_revived(), (vec![(2, 9)], vec![back]));
     let ranges = [(2, 3), (4, 9)];
     let record = record.with_aside(&ranges);
     assert_eq!((record.aside, record.split_revived()), ((2, 9), (ranges.to_vec(), vec![back])));

@@ -1,40 +1,42 @@
-//! The metadata store's tree: its nodes, what they point at, and the head that names the root.
+//! The metadata store's tree: its nodes, their pointers, and the head that points to the root.
 //!
-//! Whoever names a page says its checksum, so everything is checked from the head down, and a page that is whole but old, or belongs elsewhere,
-//! is noticed like one that is damaged.
+//! Each pointer holds the checksum of its page, so everything is verified from the head down. An
+//! intact page that is stale or misplaced is detected like a corrupt one. A *ditto* is a page's
+//! second copy, as in ZFS.
 //!
 //! ```text
 //! page:   | number v | number of its ditto + 1, or 0 v | crc32c 4 |
 //! paged:  | bytes * 2 + is a list v | a page for each 4 KiB |
 //! entry:  | key length 1 | key | length * 2 + is paged v | the value, or paged |
 //! node:   | level 1 | entries 2 | entries in the order of their keys | zeroes |
-//! head:   | magic 8 | pool 16 | generation, end, prepared, 3 counts v | tree | bitmap | zeroes | crc at 508 |
+//! head:   | magic 8 | pool 16 | generation, end, preallocated, 3 counts v | tree | bitmap | zeroes | crc at 508 |
 //! ```
 
 use ballast_api::{BLOCK_SIZE, PoolId};
 
 use super::codec::{Reader, put_bytes, put_varint, seal, unseal};
 
-/// Where the heads are on device 0: two slots that are written in turn, each with two copies.
+/// The offsets of the heads on device 0: two slots that are written alternately, each with two
+/// copies.
 pub(crate) const HEAD_OFFSETS: [[u64; 2]; 2] = [[128 << 10, 384 << 10], [256 << 10, 512 << 10]];
 const MAGIC: &[u8; 8] = b"BLSTHEAD";
-/// A head is one sector, which arrives as a whole or not at all.
+/// A head is one sector, which is written atomically.
 const SECTOR: usize = 512;
 
-/// Bytes of a node that entries may take.
-pub(crate) const NODE_ROOM: usize = BLOCK_SIZE - NODE_HEADER;
+/// The bytes of a node that are available for entries.
+pub(crate) const NODE_CAPACITY: usize = BLOCK_SIZE - NODE_HEADER;
 const NODE_HEADER: usize = 3;
-/// The longest key, and the longest value that lies in its entry: a node has room for three of any.
+/// The longest key and the longest inline value. A node always fits three entries.
 pub(crate) const MAX_KEY: usize = 64;
 pub(crate) const MAX_INLINE: usize = 1280;
-/// The most pages that an entry or a head names itself.
+/// The most pages that an entry or a head points to directly.
 pub(crate) const MAX_DIRECT: usize = 16;
 
-/// A block of the metadata regions, and what must be in it.
+/// A pointer to a block of the metadata regions, with its checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Page {
     pub(crate) number: u32,
-    /// Where a second copy is.
+    /// The page number of the second copy.
     pub(crate) ditto: Option<u32>,
     pub(crate) crc: u32,
 }
@@ -45,17 +47,18 @@ impl Page {
         std::iter::once(self.number).chain(self.ditto)
     }
 
-    /// CRC-32C, unlike all other checksums: values end with their own crc32, and the crc32 of that is the same for all of one length.
+    /// CRC-32C, unlike all other checksums. Values end with their own CRC-32, so all values of one
+    /// length have the same CRC-32.
     pub(crate) fn crc_of(bytes: &[u8]) -> u32 {
         crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, bytes) as u32
     }
 
-    pub(crate) fn holds(&self, bytes: &[u8]) -> bool {
+    pub(crate) fn matches(&self, bytes: &[u8]) -> bool {
         Self::crc_of(bytes) == self.crc
     }
 }
 
-/// Bytes that have pages of their own; the last one is filled up with zeroes.
+/// Bytes that are stored in their own pages. The last page is padded with zeroes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Paged {
     pub(crate) len: usize,
@@ -65,7 +68,7 @@ pub(crate) struct Paged {
 }
 
 impl Paged {
-    /// All of these pages.
+    /// The full contents of these pages.
     pub(crate) fn whole(pages: Vec<Page>) -> Self {
         Self { len: pages.len() * BLOCK_SIZE, is_list: false, pages }
     }
@@ -95,7 +98,7 @@ impl Paged {
     }
 }
 
-/// On level 0 a key with its value; above, a child with its first key.
+/// On level 0, a key and its value. On higher levels, a child's first key and the pointer to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Entry<'a> {
     pub(crate) key: &'a [u8],
@@ -105,7 +108,7 @@ pub(crate) struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    /// Bytes that it takes of a node.
+    /// The encoded length in bytes.
     pub(crate) fn len(&self) -> usize {
         let tag = if self.body.len() < 64 { 1 } else { 2 };
         1 + self.key.len() + tag + self.body.len()
@@ -118,8 +121,8 @@ impl<'a> Entry<'a> {
         out.extend_from_slice(self.body);
     }
 
-    /// The one that these bytes begin with.
-    pub(crate) fn first_of(bytes: &'a [u8]) -> Option<Self> {
+    /// Decodes the entry at the start of `bytes`.
+    pub(crate) fn decode_first(bytes: &'a [u8]) -> Option<Self> {
         let mut r = Reader::new(bytes);
         let key = r.u8().and_then(|len| r.take(len.into()))?;
         let tag = r.varint()?;
@@ -128,7 +131,7 @@ impl<'a> Entry<'a> {
         (fits && entry.len() + r.rest().len() == bytes.len()).then_some(entry)
     }
 
-    /// The node that it names.
+    /// The child node that the entry points to.
     pub(crate) fn child(&self) -> Option<Page> {
         Paged::decode(self.body).filter(|_| self.is_paged)?.pages.pop()
     }
@@ -138,12 +141,12 @@ impl<'a> Entry<'a> {
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Node {
     bytes: Box<[u8]>,
-    /// Where each entry begins.
+    /// The offset of each entry.
     starts: Box<[u16]>,
 }
 
 impl Node {
-    /// The page of so many entries, which [`Entry::put`] has put together.
+    /// Builds the page for `count` entries that [`Entry::put`] has encoded.
     pub(crate) fn encode(level: u8, count: u16, entries: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(BLOCK_SIZE);
         out.push(level);
@@ -157,7 +160,7 @@ impl Node {
         let count = Reader::new(bytes.get(1..)?).u16().filter(|count| *count > 0 && bytes.len() == BLOCK_SIZE)?;
         let (mut starts, mut at, mut before) = (Vec::with_capacity(count.into()), NODE_HEADER, None);
         for _ in 0..count {
-            let entry = Entry::first_of(&bytes[at..]).filter(|entry| before < Some(entry.key))?;
+            let entry = Entry::decode_first(&bytes[at..]).filter(|entry| before < Some(entry.key))?;
             starts.push(at as u16);
             at += entry.len();
             before = Some(entry.key);
@@ -165,14 +168,14 @@ impl Node {
         Some(Self { bytes: bytes.into(), starts: starts.into() })
     }
 
-    /// 0: its entries have values.
+    /// Level 0 holds the values.
     pub(crate) fn level(&self) -> u8 {
         self.bytes[0]
     }
 
     fn entry_at(&self, start: u16) -> Entry<'_> {
-        // `decode` has found one there.
-        Entry::first_of(&self.bytes[usize::from(start)..]).unwrap_or_default()
+        // `decode` has validated this entry.
+        Entry::decode_first(&self.bytes[usize::from(start)..]).unwrap_or_default()
     }
 
     pub(crate) fn entry(&self, nth: usize) -> Option<Entry<'_>> {
@@ -183,52 +186,52 @@ impl Node {
         self.starts[nth..].iter().map(|start| self.entry_at(*start))
     }
 
-    /// How many keys at its start `is_before` is true of.
+    /// The number of leading keys for which `is_before` is true.
     pub(crate) fn rank(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
         self.starts.partition_point(|start| is_before(self.entry_at(*start).key))
     }
 }
 
-/// What a tree takes.
+/// The space that a tree uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Counts {
-    /// Pages of nodes, and those of values; dittos count.
+    /// Pages of nodes and of values, including dittos.
     pub(crate) nodes: u64,
     pub(crate) values: u64,
     /// Bytes of the entries on level 0.
     pub(crate) entries: u64,
 }
 
-/// One state of the store.
+/// One committed state of the store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Head {
     pub(crate) pool: PoolId,
-    /// Counts heads; the making of a pool writes [`Head::FIRST`].
+    /// Incremented with each commit. Pool creation writes [`Head::FIRST`].
     pub(crate) generation: u64,
     /// No page from this one on was ever used.
     pub(crate) end: u32,
-    /// Pages that were written once (sparse files).
-    pub(crate) prepared: u32,
+    /// Preallocated pages, in sparse files.
+    pub(crate) preallocated: u32,
     pub(crate) counts: Counts,
     /// `None`: there are no keys.
     pub(crate) root: Option<Page>,
-    /// A bit for each page: the tree has it.
+    /// One bit for each page, set if the tree uses it.
     pub(crate) bitmap: Paged,
 }
 
 impl Head {
     pub(crate) const FIRST: u64 = 1;
 
-    /// Where this generation goes to.
+    /// The offsets of the two copies for this generation.
     pub(crate) fn offsets(&self) -> [u64; 2] {
         HEAD_OFFSETS[(self.generation % 2) as usize]
     }
 
-    /// A block.
+    /// Encodes the head as a whole block.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = [MAGIC.as_slice(), self.pool.as_bytes()].concat();
         let Counts { nodes, values, entries } = self.counts;
-        for number in [self.generation, self.end.into(), self.prepared.into(), nodes, values, entries] {
+        for number in [self.generation, self.end.into(), self.preallocated.into(), nodes, values, entries] {
             put_varint(&mut out, number);
         }
         put_bytes(&mut out, &Paged::whole(self.root.into_iter().collect()).encode());
@@ -245,7 +248,7 @@ impl Head {
             pool: PoolId::from_bytes(r.array()?),
             generation: r.varint()?,
             end: r.varint()?.try_into().ok()?,
-            prepared: r.varint()?.try_into().ok()?,
+            preallocated: r.varint()?.try_into().ok()?,
             counts: Counts { nodes: r.varint()?, values: r.varint()?, entries: r.varint()? },
             root: Paged::decode(r.bytes()?)?.pages.pop(),
             bitmap: Paged::decode(r.bytes()?)?,

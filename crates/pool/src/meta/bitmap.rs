@@ -1,11 +1,11 @@
-//! A set of page numbers. It takes memory up to the highest one.
+//! A set of page numbers. Its memory use is proportional to the highest one.
 
 use ballast_api::BLOCK_SIZE;
 
-/// Numbers that one page of a stored bitmap is about.
+/// The page numbers that one page of a stored bitmap covers.
 pub(super) const PER_PAGE: u32 = BLOCK_SIZE as u32 * u8::BITS;
 
-/// A bit for each number, the low ones of a byte first: as it is stored.
+/// One bit for each number, low bits first, as on disk.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Bitmap(pub(super) Vec<u8>);
 
@@ -30,7 +30,7 @@ impl Bitmap {
         (0..u32::try_from(self.0.len() * 8).unwrap_or(u32::MAX)).filter(|number| self.contains(*number))
     }
 
-    /// The first number of `from..to` that is not in it.
+    /// The first number in `from..to` that is not in the set.
     pub(super) fn first_absent(&self, mut from: u32, to: u32) -> Option<u32> {
         while from < to && self.contains(from) {
             from = if self.byte(from) == u8::MAX { (from | 7).saturating_add(1) } else { from + 1 };

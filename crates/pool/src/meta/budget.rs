@@ -1,6 +1,6 @@
 //! The metadata budget, which ensures that every checkpoint fits in the metadata region.
 //!
-//! The store reports what it holds ([`MetaRoom`]), and the budget adds an upper bound for the next
+//! The store reports its usage ([`MetaRoom`]), and the budget adds an upper bound for the next
 //! checkpoint. There are three limits:
 //!
 //! 1. New writes are refused well below the usable size. Entries that a leader has already logged
@@ -29,7 +29,7 @@ const GC_SHARE: u64 = 4;
 #[derive(Debug, Default)]
 pub(crate) struct Budget {
     /// As of the last checkpoint.
-    room: MetaRoom,
+    usage: MetaRoom,
     /// The most bytes that the next checkpoint adds.
     pending: u64,
     /// The same for the checkpoint in progress.
@@ -41,12 +41,12 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    pub(crate) fn new(room: MetaRoom) -> Self {
-        Self { room, ..Self::default() }
+    pub(crate) fn new(usage: MetaRoom) -> Self {
+        Self { usage, ..Self::default() }
     }
 
     pub(crate) fn room(&self) -> MetaRoom {
-        self.room
+        self.usage
     }
 
     /// Charges a log record. Its blocks grow the map by at most the same amount again.
@@ -67,11 +67,11 @@ impl Budget {
 
     /// `compactable`: the checkpoint stored leaf versions that can become deltas. Returns whether
     /// writes need the next checkpoint soon.
-    pub(crate) fn checkpoint_durable(&mut self, room: MetaRoom, compactable: bool) -> bool {
-        self.room = room;
+    pub(crate) fn checkpoint_durable(&mut self, usage: MetaRoom, compactable: bool) -> bool {
+        self.usage = usage;
         self.in_flight = 0;
         self.will_shrink = self.gc_unfinished || compactable;
-        self.will_shrink && room.stored > room.enough()
+        self.will_shrink && usage.stored > usage.soft_limit()
     }
 
     pub(crate) fn set_gc_unfinished(&mut self, unfinished: bool) {
@@ -80,19 +80,19 @@ impl Budget {
 
     /// How long a checkpoint may collect garbage. It grows as the region fills.
     pub(crate) fn gc_time(&self) -> Duration {
-        let enough = self.room.enough();
-        GC_TIME + (4 * GC_TIME).mul_f64(self.room.stored.min(enough) as f64 / enough.max(1) as f64)
+        let soft_limit = self.usage.soft_limit();
+        GC_TIME + (4 * GC_TIME).mul_f64(self.usage.stored.min(soft_limit) as f64 / soft_limit.max(1) as f64)
     }
 
     /// The most bytes that may be added between two checkpoints. While garbage collection runs, that is
     /// the distance to the first limit, less a margin for checkpoints that free little.
     fn allowance(&self) -> u64 {
-        let stored = self.room.stored + self.in_flight;
-        let least = self.room.step / GC_SHARE;
+        let stored = self.usage.stored + self.in_flight;
+        let least = self.usage.step / GC_SHARE;
         if self.will_shrink {
             return self.write_limit().saturating_sub(stored + least).max(least);
         }
-        self.room.step + self.room.enough().saturating_sub(stored) / 2
+        self.usage.step + self.usage.soft_limit().saturating_sub(stored) / 2
     }
 
     /// The used fraction of the allowance.
@@ -112,25 +112,25 @@ impl Budget {
 
     /// Whether metadata is within a quarter of the first limit.
     pub(crate) fn is_nearly_short(&self) -> bool {
-        self.room.stored > self.room.enough() / 4 * 3
+        self.usage.stored > self.usage.soft_limit() / 4 * 3
     }
 
     pub(crate) fn is_half_full(&self) -> bool {
-        self.room.stored > self.room.usable / 2
+        self.usage.stored > self.usage.usable / 2
     }
 
     /// The first limit. It is higher while garbage collection runs, but always leaves a step for logs.
     fn write_limit(&self) -> u64 {
-        if self.will_shrink { self.room.usable.saturating_sub(self.room.step) } else { self.room.enough() }
+        if self.will_shrink { self.usage.usable.saturating_sub(self.usage.step) } else { self.usage.soft_limit() }
     }
 
     pub(crate) fn is_short(&self) -> bool {
-        self.room.stored > self.write_limit()
+        self.usage.stored > self.write_limit()
     }
 
     /// Logs when writes start or stop being refused for lack of metadata space.
     pub(crate) fn report_short(&mut self, pool: &str, short: bool) {
-        let (bytes, of) = (self.room.stored, self.room.usable);
+        let (bytes, of) = (self.usage.stored, self.usage.usable);
         if short && !self.reported_short {
             tracing::warn!(
                 pool,
@@ -151,19 +151,19 @@ impl Budget {
 
     /// Checks the second limit. `needed` and `free` are block counts for the error.
     pub(crate) fn check_write(&self, needed: u64, free: u64) -> Result<()> {
-        if self.room.stored <= self.room.usable { Ok(()) } else { Err(full(needed, free)) }
+        if self.usage.stored <= self.usage.usable { Ok(()) } else { Err(full(needed, free)) }
     }
 
     /// Checks that a log for each of the existing `replicas` fits.
     pub(crate) fn check_new_replica(&self, replicas: usize, free: u64) -> Result<()> {
         let logs = REPLICA_BYTES * replicas as u64;
-        if self.room.stored + self.pending + logs <= self.room.usable { Ok(()) } else { Err(full(0, free)) }
+        if self.usage.stored + self.pending + logs <= self.usage.usable { Ok(()) } else { Err(full(0, free)) }
     }
 
     /// Checks the third limit.
     pub(crate) fn check_records(&self, records: &[LogRecord], free: u64) -> Result<()> {
         let heavy = |record: &LogRecord| matches!(record.op, LogOp::Write { .. }) || record.header.len() > SMALL_HEADER;
-        if self.room.stored <= self.room.usable + self.room.step || !records.iter().any(heavy) {
+        if self.usage.stored <= self.usage.usable + self.usage.step || !records.iter().any(heavy) {
             return Ok(());
         }
         Err(full(0, free))

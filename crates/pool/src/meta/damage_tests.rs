@@ -1,4 +1,4 @@
-//! What damaged metadata do to a whole pool.
+//! The effect of metadata damage on a whole pool.
 
 use std::collections::BTreeMap;
 
@@ -10,27 +10,27 @@ use crate::sim::SimDisks;
 use crate::testing::{open, records, replica, run, setting, wait, writes};
 use crate::{LogOp, OpenOptions, Pool, PoolConfig};
 
-/// Of each of the two volumes.
+/// Map leaves in each of the two volumes.
 const LEAVES: u64 = 120;
 pub(super) const META_BYTES: u64 = 9 << 20;
 
-/// Two volumes with small leaves, a large one and a log. Closed.
-pub(super) fn written(sides: u8) -> SimDisks {
+/// A closed pool with two volumes, each with small leaves, one large leaf and a log.
+pub(super) fn populated_pool(sides: u8) -> SimDisks {
     let disks = SimDisks::new(&vec![32 << 20; sides.into()]);
     let (journal_bytes, meta_bytes) = (Some(1 << 20), Some(META_BYTES));
     let config = PoolConfig { name: String::from("test"), sides, journal_bytes, meta_bytes, ..PoolConfig::default() };
     Pool::create_on(&disks.devices(), &config).unwrap();
     let pool = open(&disks);
     for volume in [1, 2] {
-        let one = replica(&pool, volume, LEAVES);
+        let store = replica(&pool, volume, LEAVES);
         let dense = writes(400, volume).zip(1..).map(|(op, lba)| match op {
             LogOp::Write { crcs, payload, .. } => LogOp::Write { lba: Lba(lba), crcs, payload },
             other => other,
         });
-        run(&pool, &one, writes(LEAVES, volume).chain(dense));
-        let mut log = records(&one, writes(100, 9));
+        run(&pool, &store, writes(LEAVES, volume).chain(dense));
+        let mut log = records(&store, writes(100, 9));
         log.iter_mut().for_each(|record| record.header = vec![5; 20].into());
-        one.append(log, Box::new(|result| result.unwrap())).unwrap();
+        store.append(log, Box::new(|result| result.unwrap())).unwrap();
     }
     pool.close().unwrap();
     disks
@@ -48,8 +48,8 @@ pub(super) fn loss(disks: &SimDisks) -> Loss {
     let options = OpenOptions { manual: true, ..OpenOptions::default() };
     let Ok(pool) = Pool::open_on(disks.devices(), options) else { return Loss::Pool };
     let of = |volume: u8| {
-        let Ok(one) = pool.replica(VolumeId::from_bytes([volume; 16])) else { return Loss::OneReplica };
-        let read = |leaf| match wait(one.read(Lba(leaf * LEAF_BLOCKS), BlockCount(1))) {
+        let Ok(store) = pool.replica(VolumeId::from_bytes([volume; 16])) else { return Loss::OneReplica };
+        let read = |leaf| match wait(store.read(Lba(leaf * LEAF_BLOCKS), BlockCount(1))) {
             Ok(data) if data.payload[..] == [volume; BLOCK_SIZE] => Loss::Nothing,
             Ok(_) => Loss::WrongBytes,
             Err(_) => Loss::OneReplica,
@@ -57,11 +57,11 @@ pub(super) fn loss(disks: &SimDisks) -> Loss {
         (0..LEAVES).map(read).max().unwrap()
     };
     let losses = [1, 2].map(of);
-    let goes_on = losses != [Loss::OneReplica; 2] && (0..3).all(|_| wait(pool.checkpoint()).is_ok());
-    losses[0].max(losses[1]).max(if goes_on { Loss::Nothing } else { Loss::Pool })
+    let is_usable = losses != [Loss::OneReplica; 2] && (0..3).all(|_| wait(pool.checkpoint()).is_ok());
+    losses[0].max(losses[1]).max(if is_usable { Loss::Nothing } else { Loss::Pool })
 }
 
-/// The blocks behind the superblocks and before the journal that hold anything, and how many bytes.
+/// The offset and used length of each non-zero block between the superblocks and the journal.
 fn blocks(disks: &SimDisks) -> Vec<(u64, usize)> {
     let filled = |at| {
         let mut block = [0; BLOCK_SIZE];
@@ -72,22 +72,22 @@ fn blocks(disks: &SimDisks) -> Vec<(u64, usize)> {
 }
 
 #[test]
-fn a_bit_that_turns_over_costs_a_mirror_nothing_and_a_stripe_one_replica_at_most() {
+fn a_bit_flip_costs_a_mirror_nothing_and_a_stripe_at_most_one_replica() {
     for (sides, worst) in [(1, Loss::OneReplica), (2, Loss::Nothing)] {
-        let (disks, mut rng, mut tally) = (written(sides), Rng::new(1), BTreeMap::<Loss, u64>::new());
+        let (disks, mut rng, mut tally) = (populated_pool(sides), Rng::new(1), BTreeMap::<Loss, u64>::new());
         for (at, len) in blocks(&disks).into_iter().cycle().take(setting("FLIPS").unwrap_or(300) as usize) {
             let disks = disks.copy();
             disks.damage(rng.index(sides.into()), at, |block| block[rng.index(len)] ^= 1 << rng.index(8));
             *tally.entry(loss(&disks)).or_default() += 1;
         }
-        println!("{sides} sides: {tally:?}");
+        println!("{sides} legs: {tally:?}");
         assert_eq!(tally.keys().max(), Some(&worst));
     }
 }
 
 #[test]
-fn a_bad_sector_keeps_nothing_from_being_deleted() {
-    let disks = written(1);
+fn a_bad_sector_does_not_prevent_deleting_replicas() {
+    let disks = populated_pool(1);
     for (at, _) in blocks(&disks) {
         let disks = disks.copy();
         disks.make_unreadable(0, at);
@@ -107,7 +107,7 @@ fn a_scrub_finds_every_damaged_page_and_repairs_all_that_have_another_copy() {
         pool.scrub_status().last.map(|result| (result.damaged, result.repaired)).unwrap()
     };
     for sides in [1, 2] {
-        let (disks, mut tally) = (written(sides), BTreeMap::<(u64, u64), u64>::new());
+        let (disks, mut tally) = (populated_pool(sides), BTreeMap::<(u64, u64), u64>::new());
         for (at, _) in blocks(&disks) {
             let disks = disks.copy();
             let pool = open(&disks);

@@ -1,25 +1,31 @@
-//! The next tree: the last one and sorted changes, merged in one pass from left to right.
+//! Builds the next tree by merging sorted changes into the current one, in one pass from left to
+//! right.
 //!
-//! A node with a change below it is taken apart, and its entries queue up on their level. Nodes are made from the front of a queue, and queue up
-//! one level higher; so does a node without a change, as it is, once the queues below it are emptied. There are no splits and no joins: neighbours
-//! that change together are packed together, and a queue too short for a node takes the next one apart.
+//! A node with a change below it is unpacked, and its entries join the queue of their level. New
+//! nodes are built from the front of a queue, and join the queue one level up. An unchanged node
+//! joins that queue as it is, once the queues below are drained. There are no splits or joins:
+//! neighbours that change together are packed together, and a queue that is too short for a node
+//! unpacks the next one.
 //!
-//! Invariants: what waits on a level comes before what waits on lower ones. A queue holds no more than two nodes and an entry, so a commit of any
-//! size needs little memory. Nodes are at least a quarter full, but for the last one of a level.
+//! Invariants:
+//!
+//! * Entries queued on a level precede those queued on lower levels.
+//! * A queue holds at most two nodes and one entry, so a commit of any size needs little memory.
+//! * Every node except the last of its level is at least a quarter full.
 
 use std::sync::Arc;
 
 use super::Change;
-use super::room::has_ditto;
+use super::capacity::has_ditto;
 use super::tree::{Tree, malformed};
 use super::writer::{Role, Writer};
 use crate::error::{PoolError, Result};
-use crate::format::tree::{Counts, Entry, MAX_INLINE, MAX_KEY, NODE_ROOM, Node, Page, Paged};
+use crate::format::tree::{Counts, Entry, MAX_INLINE, MAX_KEY, NODE_CAPACITY, Node, Page, Paged};
 
-/// Fewer bytes of entries than this look for company.
-const FEW: usize = NODE_ROOM / 2;
+/// A queue with fewer bytes than this is merged with the next node.
+const MIN_NODE_BYTES: usize = NODE_CAPACITY / 2;
 
-/// Makes the changes, of which the last one for a key counts; returns the new root.
+/// Applies the changes and returns the new root. The last change to a key wins.
 pub(super) fn merge(
     tree: &Tree<'_>,
     writer: &mut Writer,
@@ -31,7 +37,7 @@ pub(super) fn merge(
     changes.dedup_by(|a, b| a.key() == b.key());
     let mut merge = Merge { tree, writer, counts, queues: Vec::new() };
     match tree.root {
-        Some(root) => merge.take_apart(root, None, &changes)?,
+        Some(root) => merge.unpack(root, None, &changes)?,
         None => changes.iter().try_for_each(|change| merge.add(change))?,
     }
     merge.finish()
@@ -50,7 +56,7 @@ struct Merge<'a> {
 }
 
 impl Merge<'_> {
-    fn take_apart(&mut self, page: Page, parent: Option<&Node>, changes: &[Change]) -> Result<()> {
+    fn unpack(&mut self, page: Page, parent: Option<&Node>, changes: &[Change]) -> Result<()> {
         let node = self.tree.node(page, parent)?;
         self.writer.retire(page);
         self.counts.nodes -= copies(&[page]);
@@ -76,10 +82,10 @@ impl Merge<'_> {
         for (nth, entry) in node.entries_from(0).enumerate() {
             let next = node.entry(nth + 1);
             let own = changes.partition_point(|change| next.is_none_or(|next| change.key() < next.key));
-            if own == 0 && self.empty_below(node.level())? {
+            if own == 0 && self.drain_below(node.level())? {
                 self.push(node.level(), entry)?;
             } else {
-                self.take_apart(entry.child().ok_or_else(malformed)?, Some(node), &changes[..own])?;
+                self.unpack(entry.child().ok_or_else(malformed)?, Some(node), &changes[..own])?;
             }
             changes = &changes[own..];
         }
@@ -102,8 +108,8 @@ impl Merge<'_> {
         }
         let is_paged = body.len() > MAX_INLINE;
         if is_paged {
-            let is_vital = has_ditto(key, self.counts.values, self.writer.total);
-            let (role, mut pages) = (if is_vital { Role::Vital } else { Role::Value }, Vec::new());
+            let needs_ditto = has_ditto(key, self.counts.values, self.writer.total);
+            let (role, mut pages) = (if needs_ditto { Role::Duplicated } else { Role::Value }, Vec::new());
             body = self.writer.put_paged(&body, role, &mut pages)?.encode().into();
             self.counts.values += copies(&pages);
         }
@@ -122,41 +128,41 @@ impl Merge<'_> {
 
     fn push(&mut self, level: u8, entry: Entry<'_>) -> Result<()> {
         entry.put(self.queue(level));
-        // One node's worth stays behind, to be shared with whatever comes last.
-        if self.queue(level).len() > 2 * NODE_ROOM { self.make_node(level, NODE_ROOM) } else { Ok(()) }
+        // Keep one node's worth queued, to be balanced with the final entries.
+        if self.queue(level).len() > 2 * NODE_CAPACITY { self.build_node(level, NODE_CAPACITY) } else { Ok(()) }
     }
 
-    /// Empties the queues below a level; `false`: one has too little for a node.
-    fn empty_below(&mut self, level: u8) -> Result<bool> {
+    /// Drains the queues below a level. Returns `false` if one is too short for a node.
+    fn drain_below(&mut self, level: u8) -> Result<bool> {
         for below in 0..level {
-            if (1..FEW).contains(&self.queue(below).len()) {
+            if (1..MIN_NODE_BYTES).contains(&self.queue(below).len()) {
                 return Ok(false);
             }
-            self.empty(below)?;
+            self.drain(below)?;
         }
         Ok(true)
     }
 
-    /// Makes nodes of about the same size.
-    fn empty(&mut self, level: u8) -> Result<()> {
+    /// Drains a queue into nodes of about equal size.
+    fn drain(&mut self, level: u8) -> Result<()> {
         while let bytes @ 1.. = self.queue(level).len() {
-            self.make_node(level, bytes / bytes.div_ceil(NODE_ROOM))?;
+            self.build_node(level, bytes / bytes.div_ceil(NODE_CAPACITY))?;
         }
         Ok(())
     }
 
-    /// Makes a node of as near to so many bytes as the entries at the front of a queue allow.
-    fn make_node(&mut self, level: u8, wanted: usize) -> Result<()> {
+    /// Builds a node from the front of a queue, as close to `wanted` bytes as its entries allow.
+    fn build_node(&mut self, level: u8, wanted: usize) -> Result<()> {
         let (queue, mut count, mut end) = (self.queue(level), 0, 0);
-        while let Some(len) = Entry::first_of(&queue[end..]).map(|entry| entry.len())
-            && end + len <= NODE_ROOM
+        while let Some(len) = Entry::decode_first(&queue[end..]).map(|entry| entry.len())
+            && end + len <= NODE_CAPACITY
             && end + len / 2 <= wanted
         {
             count += 1;
             end += len;
         }
         let bytes = Node::encode(level, count, queue.drain(..end).as_slice());
-        let page = self.writer.put(&bytes, Role::Vital)?;
+        let page = self.writer.put(&bytes, Role::Duplicated)?;
         self.counts.nodes += copies(&[page]);
         let node = Arc::new(Node::decode(bytes).ok_or_else(malformed)?);
         self.tree.nodes.insert(page, Arc::clone(&node));
@@ -164,15 +170,15 @@ impl Merge<'_> {
         self.push(level + 1, Entry { key, is_paged: true, body: &Paged::whole(vec![page]).encode() })
     }
 
-    /// Empties the queues from below, until all that is left is one node.
+    /// Drains the queues from the bottom up, until only the root is left.
     fn finish(mut self) -> Result<Option<Page>> {
         let mut level = 0;
         while let Some((queue, above)) = self.queues.get(usize::from(level)..).and_then(<[_]>::split_first) {
-            let only = Entry::first_of(queue).filter(|entry| entry.len() == queue.len());
+            let only = Entry::decode_first(queue).filter(|entry| entry.len() == queue.len());
             if let Some(root) = only.filter(|_| level > 0 && above.iter().all(Vec::is_empty)) {
                 return root.child().ok_or_else(malformed).map(Some);
             }
-            self.empty(level)?;
+            self.drain(level)?;
             level += 1;
         }
         Ok(None)

@@ -1,21 +1,22 @@
 //! The metadata store: an ordered map of keys to values that changes in atomic, durable steps.
 //!
-//! It is a copy-on-write B+ tree in which every page is checked by whoever names it; docs/metadata.md says why it is the pool's own. Keys and values
-//! are those of `format/root.rs`, the tree's bytes those of `format/tree.rs`.
+//! It is a copy-on-write B+ tree in which each pointer holds the checksum of its page.
+//! docs/metadata.md explains why the pool has its own store. `format/root.rs` defines the keys and
+//! values, and `format/tree.rs` the tree's encoding.
 //!
 //! ```text
-//! store   which state counts --+--> tree    reads one ----------------------------> pages   checked, repaired
-//!                              +--> merge   makes the next --> writer  free pages, the way to the devices
+//! store   current head --+--> tree    reads one state -----------------------> pages   verifies, repairs
+//!                        +--> merge   builds the next --> writer   allocates and writes pages
 //! ```
 
 mod bitmap;
 mod budget;
+mod capacity;
 #[cfg(test)]
 mod damage_tests;
 mod merge;
 mod pace;
 mod pages;
-mod room;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -25,9 +26,9 @@ mod verify;
 mod writer;
 
 pub(crate) use budget::Budget;
+pub(crate) use capacity::{MetaRoom, data_for, region_len, room_for};
 pub(crate) use pace::{Begun, Pace};
 pub(crate) use pages::Pages;
-pub(crate) use room::{MetaRoom, data_for, region_len, room_for};
 pub(crate) use store::TreeStore;
 pub(crate) use upgrade::OldStore;
 pub(crate) use verify::Scrubbed;
@@ -41,13 +42,13 @@ use crate::device::PoolDevice;
 use crate::error::Result;
 use crate::format::leaf::{Births, Leaf};
 
-/// One change.
+/// A change to one key.
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
     Put(Vec<u8>, Vec<u8>),
-    /// A map leaf, encoded only when it is its turn: there may be many.
+    /// A map leaf. It is encoded only when it is merged, because a commit may have many.
     PutLeaf(Vec<u8>, Arc<Leaf>, Arc<Births>),
-    /// The bitmap of a region, likewise.
+    /// The bitmap of a region, which is also encoded lazily.
     PutRegion(Vec<u8>, RegionImage),
     Delete(Vec<u8>),
 }
@@ -59,7 +60,7 @@ impl Change {
         }
     }
 
-    /// The new value; `None` of a deletion.
+    /// The new value; `None` for a deletion.
     fn value(&self) -> Option<Cow<'_, [u8]>> {
         match self {
             Self::Put(_, value) => Some(Cow::Borrowed(value)),
@@ -73,10 +74,10 @@ impl Change {
 /// A key and its value.
 pub(crate) type Pair = (Vec<u8>, Vec<u8>);
 
-/// Reading the metadata store.
+/// Read access to the metadata store.
 ///
-/// A value whose pages are damaged beyond repair reads as empty, which no decoder takes: the caller knows what is lost with it, and gets the others
-/// of a range all the same.
+/// A value that is damaged beyond repair reads as empty, which no decoder accepts. The caller
+/// decides what is lost with it, and still gets the other values of a range.
 pub(crate) trait MetaRead {
     /// The value of a key.
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>>;
@@ -84,38 +85,41 @@ pub(crate) trait MetaRead {
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Pair>>;
     /// The last pair with `from <= key < to`.
     fn last(&self, from: &[u8], to: &[u8]) -> Result<Option<Pair>>;
-    /// The keys alone of what [`MetaRead::scan`] finds.
+    /// Like [`MetaRead::scan`], but returns only the keys.
     fn keys(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Vec<u8>>>;
-    /// Reads several times from one state, whatever is committed meanwhile.
+    /// Runs `read` on one consistent state, regardless of concurrent commits.
     fn at_once(&self, read: &mut dyn FnMut(&dyn MetaRead) -> Result<()>) -> Result<()>;
 }
 
 /// What a pool needs of its metadata store.
 pub(crate) trait MetaStore: MetaRead + Send + Sync {
-    /// Shows a state whose reads fail where they would wait for a device; none when the store is closed. For threads that must not wait.
+    /// Runs `read` on a state whose reads fail instead of blocking on a device. Does nothing if the
+    /// store is closed.
     fn without_waiting(&self, read: &mut dyn FnMut(&dyn MetaRead));
-    /// Makes all changes, or none; they are durable on return.
+    /// Applies all changes atomically. They are durable on return.
     fn commit(&self, changes: Vec<Change>) -> Result<()>;
-    /// Reads all copies of some pages from the media, those of the keys from this one on, and repairs what it can.
+    /// Verifies every copy of the next few pages on the media, starting at key `from`, and repairs
+    /// what it can.
     fn scrub(&self, from: &[u8]) -> Result<Scrubbed>;
-    /// What is wrong with its own bookkeeping.
+    /// Checks the store's bitmap and counts, and returns the inconsistencies.
     fn check(&self) -> Result<Vec<String>>;
-    /// Where it is on the devices.
+    /// The byte ranges of the devices that it has used.
     fn space(&self) -> Vec<(Arc<PoolDevice>, Range<u64>)>;
-    /// The same, with what is prepared for it in sparse files.
+    /// Like [`MetaStore::space`], including the space that is preallocated in sparse files.
     fn written(&self) -> Vec<(Arc<PoolDevice>, Range<u64>)>;
-    /// How full it is.
+    /// Its usage and capacity.
     fn room(&self) -> MetaRoom;
-    /// How fast it works.
+    /// The throttle for its commits.
     fn pace(&self) -> &Pace;
-    /// Lets go of the device, for good: the pool may be opened again while handles to this one still exist.
+    /// Stops all device access permanently, so that the pool can be reopened while old handles
+    /// exist.
     fn close(&self);
 }
 
-/// Pairs that are in memory at once when all of a range are gone through.
-const PORTION: usize = 1024;
+/// The pairs that [`for_each`] holds in memory at once.
+const BATCH_PAIRS: usize = 1024;
 
-/// Goes through all pairs with `from <= key < to`.
+/// Visits all pairs with `from <= key < to`.
 pub(crate) fn for_each(
     meta: &dyn MetaStore,
     from: &[u8],
@@ -124,8 +128,8 @@ pub(crate) fn for_each(
 ) -> Result<()> {
     let mut from = from.to_vec();
     loop {
-        let pairs = meta.scan(&from, to, PORTION)?;
-        let Some((last, _)) = pairs.last().filter(|_| pairs.len() == PORTION) else {
+        let pairs = meta.scan(&from, to, BATCH_PAIRS)?;
+        let Some((last, _)) = pairs.last().filter(|_| pairs.len() == BATCH_PAIRS) else {
             return pairs.into_iter().try_for_each(each);
         };
         from.clone_from(last);

@@ -1,64 +1,65 @@
-//! The pace of checkpoints. One encodes and writes tens of MiB beside writes that wait for the same device and the same processors. As
-//! long as nobody waits for it, it works in short pieces and rests between them; the nearer that is, the shorter are the rests.
+//! Throttles checkpoints. A checkpoint encodes and writes tens of MiB, and competes with foreground
+//! writes for the device and the CPU. While nothing waits for it, it works in short bursts with
+//! pauses between them. The pauses shrink as writes get closer to waiting.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Not worth a rest.
-const SHORT: Duration = Duration::from_micros(500);
-/// So much longer than the work before it is a rest when nothing is used of what the checkpoint makes room in.
-const REST: f64 = 2.0;
-/// With so much of it used there are no more rests.
-const NONE: f64 = 0.75;
-/// After a piece that took very long, the device being busy.
-const LONGEST: Duration = Duration::from_millis(50);
+/// Work shorter than this is not followed by a pause.
+const MIN_WORK: Duration = Duration::from_micros(500);
+/// The ratio of a pause to the preceding work, at zero pressure.
+const PAUSE_RATIO: f64 = 2.0;
+/// The pressure at which pauses stop.
+const MAX_PRESSURE: f64 = 0.75;
+/// Limits the pause after work that a busy device has prolonged.
+const MAX_PAUSE: Duration = Duration::from_millis(50);
 
-/// Whether there is time, and the work since the last rest.
+/// The throttle of one metadata store.
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
     state: Mutex<State>,
-    hurried: Condvar,
+    wake: Condvar,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// When the last rest ended; `None`: there is no time for any.
+    /// When the last pause ended; `None` while throttling is off.
     since: Option<Instant>,
-    /// How much is used of what the checkpoint makes room in, 0 to 1.
-    used: f64,
-    /// So many wait for what it holds.
-    awaited: usize,
-    /// All rests.
-    rested: Duration,
+    /// The pressure: the used fraction of the space that the checkpoint frees, from 0 to 1.
+    pressure: f64,
+    /// Threads that wait for a lock that the checkpoint holds.
+    waiters: usize,
+    /// The total duration of all pauses.
+    paused: Duration,
 }
 
 impl State {
     fn has_time(&self) -> bool {
-        self.since.is_some() && self.awaited == 0 && self.used < NONE
+        self.since.is_some() && self.waiters == 0 && self.pressure < MAX_PRESSURE
     }
 }
 
-/// When some work began.
+/// The start of a measurement; see [`Pace::worked_since`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Begun {
     at: Instant,
-    rested: Duration,
+    paused: Duration,
 }
 
-/// As long as it lives somebody waits, whose wait may end in a panic.
-struct Awaited<'a>(&'a Pace);
+/// Counts a waiting thread until it is dropped, even if the wait panics.
+struct Waiter<'a>(&'a Pace);
 
-impl<'a> Awaited<'a> {
+impl<'a> Waiter<'a> {
     fn new(pace: &'a Pace) -> Self {
-        pace.state().awaited += 1;
-        pace.hurried.notify_all();
+        pace.state().waiters += 1;
+        pace.wake.notify_all();
         Self(pace)
     }
 }
 
-impl Drop for Awaited<'_> {
+impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        self.0.state().awaited -= 1;
+        self.0.state().waiters -= 1;
     }
 }
 
@@ -67,56 +68,58 @@ impl Pace {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// There is time, until somebody hurries.
+    /// Turns throttling on.
     pub(crate) fn take_time(&self) {
         self.state().since = Some(Instant::now());
     }
 
-    /// Somebody waits: no more rests.
+    /// Turns throttling off, because a caller waits for the checkpoint.
     pub(crate) fn hurry(&self) {
         self.state().since = None;
-        self.hurried.notify_all();
+        self.wake.notify_all();
     }
 
-    /// How much is used now of what the checkpoint makes room in: at 1 writes wait for it.
-    pub(crate) fn note_used(&self, used: f64) {
-        self.state().used = used;
-        if used >= NONE {
-            self.hurried.notify_all();
+    /// Sets the used fraction of the space that the checkpoint frees. At 1, writes wait for it.
+    pub(crate) fn note_used(&self, pressure: f64) {
+        self.state().pressure = pressure;
+        if pressure >= MAX_PRESSURE {
+            self.wake.notify_all();
         }
     }
 
-    /// While somebody waits for what a checkpoint holds, none rests.
+    /// Suspends throttling while `wait` blocks on a lock that a checkpoint may hold.
     pub(crate) fn hurry_while<T>(&self, wait: impl FnOnce() -> T) -> T {
-        let _awaited = Awaited::new(self);
+        let _waiter = Waiter::new(self);
         wait()
     }
 
-    /// Whether nobody waits.
+    /// Whether the checkpoint is being throttled.
     pub(crate) fn has_time(&self) -> bool {
         self.state().has_time()
     }
 
-    /// Between two pieces of work. Others may wait for a lock that is held meanwhile only in [`Pace::hurry_while`].
+    /// Pauses between two units of work, if throttled. Other threads may wait for a lock that is
+    /// held across this call only inside [`Pace::hurry_while`].
     pub(crate) fn rest(&self) {
         let state = self.state();
-        let Some(since) = state.since.filter(|since| state.has_time() && since.elapsed() >= SHORT) else { return };
+        let Some(since) = state.since.filter(|since| state.has_time() && since.elapsed() >= MIN_WORK) else { return };
         let begun = Instant::now();
-        let rest = since.elapsed().mul_f64(REST * (1.0 - state.used / NONE).clamp(0.0, 1.0)).min(LONGEST);
-        let waited = self.hurried.wait_timeout_while(state, rest, |state| state.has_time());
+        let rest =
+            since.elapsed().mul_f64(PAUSE_RATIO * (1.0 - state.pressure / MAX_PRESSURE).clamp(0.0, 1.0)).min(MAX_PAUSE);
+        let waited = self.wake.wait_timeout_while(state, rest, |state| state.has_time());
         let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
-        state.rested += begun.elapsed();
+        state.paused += begun.elapsed();
         state.since = state.since.map(|_| Instant::now());
     }
 
-    /// For [`Pace::worked_since`].
+    /// Starts a measurement for [`Pace::worked_since`].
     pub(crate) fn begin(&self) -> Begun {
-        Begun { at: Instant::now(), rested: self.state().rested }
+        Begun { at: Instant::now(), paused: self.state().paused }
     }
 
-    /// The time since then, without the rests.
+    /// The time since `begun`, excluding pauses.
     pub(crate) fn worked_since(&self, begun: Begun) -> Duration {
-        begun.at.elapsed().saturating_sub(self.state().rested.saturating_sub(begun.rested))
+        begun.at.elapsed().saturating_sub(self.state().paused.saturating_sub(begun.paused))
     }
 }
 
@@ -124,7 +127,7 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// Rests as after a second of work.
+    /// Pauses as if after one second of work.
     fn rest(pace: &Pace) {
         {
             let mut state = pace.state();
@@ -134,23 +137,23 @@ mod tests {
     }
 
     #[test]
-    fn it_rests_only_when_nobody_waits() {
+    fn a_checkpoint_pauses_only_while_nothing_waits_for_it() {
         let pace = Pace::default();
         let begun = pace.begin();
-        assert!(pace.state().rested.is_zero());
+        assert!(pace.state().paused.is_zero());
         pace.rest();
-        assert!(pace.state().rested.is_zero(), "nobody gave it time");
+        assert!(pace.state().paused.is_zero(), "throttling is off by default");
         pace.take_time();
         rest(&pace);
-        assert!(pace.state().rested >= LONGEST);
-        assert!(pace.worked_since(begun) <= begun.at.elapsed() - LONGEST);
-        let before = pace.state().rested;
+        assert!(pace.state().paused >= MAX_PAUSE);
+        assert!(pace.worked_since(begun) <= begun.at.elapsed() - MAX_PAUSE);
+        let before = pace.state().paused;
         pace.note_used(1.0);
         rest(&pace);
         pace.note_used(0.0);
         pace.hurry_while(|| rest(&pace));
         pace.hurry();
         rest(&pace);
-        assert_eq!(pace.state().rested, before);
+        assert_eq!(pace.state().paused, before);
     }
 }

@@ -1,10 +1,11 @@
-//! The store: which state counts, who reads which, and the step from one to the next.
+//! The store: its current head, its readers, and commits.
 //!
-//! A commit writes only to pages that are free, flushes, writes the next head over the one before the last, and flushes again. So a crash leaves
-//! the old state or the new one, and opening has nothing to repair.
+//! A commit writes only to free pages, flushes, overwrites the second newest head, and flushes
+//! again. A crash therefore leaves either the old state or the new one, and opening needs no
+//! repair.
 //!
-//! Readers wait for no commit: they hold the head that they began with. What a commit retires is free when the next one begins, which waits until
-//! those readers have gone.
+//! Readers never wait for a commit, because they keep the head that they started with. The pages
+//! that a commit retires are freed by the next commit, which first waits for those readers.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -17,29 +18,30 @@ use super::bitmap::Bitmap;
 use super::merge::merge;
 use super::pages::Pages;
 use super::tree::{Nodes, Tree};
-use super::writer::{Reach, Writer};
+use super::writer::{HighWater, Writer};
 use super::{Change, MetaRead, MetaRoom, MetaStore, Pace, Pair, Scrubbed};
 use crate::device::PoolDevice;
 use crate::error::{PoolError, Result};
 use crate::format::tree::{Counts, HEAD_OFFSETS, Head, Paged};
 
-/// How often it is looked whether readers have gone. They have had a whole checkpoint's time for that.
-const READERS: Duration = Duration::from_micros(200);
+/// The interval for polling whether old readers have finished. They have already had a whole
+/// checkpoint's time.
+const READER_POLL: Duration = Duration::from_micros(200);
 
 /// Nodes that are kept in memory: 8 to 32 MiB, by the size of the regions.
 fn node_cache(pages: &Pages) -> Nodes {
     Nodes::new((pages.count() as usize / 1024).clamp(1800, 7200))
 }
 
-/// See the module.
+/// The copy-on-write B+ tree that implements [`MetaStore`].
 pub(crate) struct TreeStore {
-    /// Has the heads.
+    /// The device that holds the heads.
     device: Arc<PoolDevice>,
     pages: Pages,
     nodes: Nodes,
     pace: Arc<Pace>,
-    reach: Arc<Reach>,
-    /// Held for moments only. No head once it is closed.
+    high_water: Arc<HighWater>,
+    /// Locked only briefly. The head is `None` once the store is closed.
     latest: Mutex<(Option<Arc<Head>>, MetaRoom)>,
     /// Held during a commit.
     committer: Mutex<Committer>,
@@ -48,19 +50,20 @@ pub(crate) struct TreeStore {
 struct Committer {
     writer: Writer,
     /// The head before the latest.
-    before: Option<Arc<Head>>,
-    /// After a commit that failed nobody knows which head counts, and so which pages are free.
+    previous: Option<Arc<Head>>,
+    /// After a failed commit it is unknown which head is current, and therefore which pages are
+    /// free.
     has_failed: bool,
 }
 
-/// The newest head of a pool that any copy on any side has.
+/// The pool's newest head among all copies on all legs.
 pub(super) fn newest_head(device: &PoolDevice, pool: PoolId) -> Result<Option<Head>> {
     let mut heads = Vec::new();
     for slot in HEAD_OFFSETS {
         let (mut error, known) = (None, heads.len());
-        for (at, side) in slot.into_iter().flat_map(|at| (0..device.copies()).map(move |side| (at, side))) {
+        for (at, leg) in slot.into_iter().flat_map(|at| (0..device.copies()).map(move |leg| (at, leg))) {
             let mut block = vec![0; BLOCK_SIZE];
-            match device.read_copy(side, at, &mut block) {
+            match device.read_copy(leg, at, &mut block) {
                 Ok(()) => heads.push(Head::decode(&block).filter(|head| head.pool == pool)),
                 Err(failed) => error = Some(failed),
             }
@@ -71,8 +74,9 @@ pub(super) fn newest_head(device: &PoolDevice, pool: PoolId) -> Result<Option<He
     }
     let heads: Vec<Head> = heads.into_iter().flatten().collect();
     let Some(newest) = heads.iter().max_by_key(|head| head.generation) else { return Ok(None) };
-    // A head is never torn, so the other slot was damaged. It may have had a newer one, and the journal behind this one may be gone. Up to
-    // the first opening a slot may be empty, and all heads say the same.
+    // A head is never torn, so the other slot was damaged. It may have held a newer head, and the
+    // journal that follows this one may be gone. Until the first opening a slot may be empty, but
+    // all heads then describe the same state.
     if newest.generation > Head::FIRST + 1 && heads.iter().all(|head| head.offsets() == newest.offsets()) {
         return Err(PoolError::Meta { why: String::from("all copies of one of its two heads are damaged") });
     }
@@ -82,23 +86,24 @@ pub(super) fn newest_head(device: &PoolDevice, pool: PoolId) -> Result<Option<He
 fn wait_for_readers(head: Option<Arc<Head>>) {
     let Some(mut head) = head else { return };
     while Arc::get_mut(&mut head).is_none() {
-        std::thread::sleep(READERS);
+        std::thread::sleep(READER_POLL);
     }
 }
 
 impl TreeStore {
-    /// A store without keys, which is on the media with its first commit.
+    /// Creates an empty store, which becomes durable with its first commit.
     pub(crate) fn create(device: &Arc<PoolDevice>, pool: PoolId, pages: Pages) -> Result<Self> {
         let (counts, bitmap) = (Counts::default(), Paged::default());
-        Self::at(device, Head { pool, generation: 0, end: 0, prepared: 0, counts, root: None, bitmap }, pages)
+        Self::at(device, Head { pool, generation: 0, end: 0, preallocated: 0, counts, root: None, bitmap }, pages)
     }
 
-    /// Opens the store of a pool, whose device 0 this is.
+    /// Opens a pool's store. `device` is the pool's device 0.
     pub(crate) fn open(device: &Arc<PoolDevice>, pool: PoolId, pages: Pages) -> Result<Self> {
         let missing = || PoolError::Meta { why: String::from("it has no head") };
         let store = Self::at(device, newest_head(device, pool)?.ok_or_else(missing)?, pages)?;
-        // After a crash this head may be on one side only, or in the device's cache, and a side that is being filled may have a newer one. The
-        // next two, one in each slot, say the same everywhere before anything is built on it.
+        // After a crash, this head may be on only one leg or only in the device's cache, and a
+        // resilvering leg may have a newer one. Two empty commits make both slots equal on all legs
+        // before anything depends on them.
         HEAD_OFFSETS.iter().try_for_each(|_| store.commit(Vec::new()))?;
         Ok(store)
     }
@@ -112,9 +117,9 @@ impl TreeStore {
             pages,
             nodes,
             pace,
-            reach: Arc::clone(&writer.reach),
+            high_water: Arc::clone(&writer.high_water),
             latest: Mutex::new((Some(Arc::new(head)), MetaRoom::default())),
-            committer: Mutex::new(Committer { writer, before: None, has_failed: false }),
+            committer: Mutex::new(Committer { writer, previous: None, has_failed: false }),
         })
     }
 
@@ -126,29 +131,30 @@ impl TreeStore {
         self.pace.hurry_while(|| self.committer.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Looks at the latest state.
-    pub(super) fn read<T>(&self, look: impl FnOnce(Tree<'_>, &Head) -> Result<T>) -> Result<T> {
+    /// Runs `visit` on the latest state.
+    pub(super) fn read<T>(&self, visit: impl FnOnce(Tree<'_>, &Head) -> Result<T>) -> Result<T> {
         let head = self.latest().0.clone().ok_or(PoolError::Closed)?;
-        look(Tree { pages: &self.pages, nodes: &self.nodes, root: head.root, may_wait: true }, &head)
+        visit(Tree { pages: &self.pages, nodes: &self.nodes, root: head.root, may_wait: true }, &head)
     }
 
-    /// Leaves these pages alone.
-    pub(super) fn spare(&self, pages: &Bitmap) {
-        self.committer().writer.spare(pages);
+    /// Keeps these pages from being allocated.
+    pub(super) fn reserve(&self, pages: &Bitmap) {
+        self.committer().writer.reserve(pages);
     }
 
-    /// Makes changes that are durable with the first commit. Only before that: it uses pages again that a head would need.
+    /// Applies changes that become durable with the first commit. It may only be called before that
+    /// commit, because it reuses pages that a stored head would need.
     pub(super) fn stage(&self, changes: Vec<Change>) -> Result<()> {
         self.advance(changes, |writer, _| writer.write_out())
     }
 
     fn advance(&self, changes: Vec<Change>, store: impl FnOnce(&mut Writer, &mut Head) -> Result<()>) -> Result<()> {
-        let Committer { writer, before, has_failed } = &mut *self.committer();
+        let Committer { writer, previous, has_failed } = &mut *self.committer();
         let next = self.read(|tree, head| {
             if std::mem::replace(has_failed, true) {
                 return Err(PoolError::Meta { why: String::from("an earlier commit has failed") });
             }
-            wait_for_readers(before.take());
+            wait_for_readers(previous.take());
             writer.release().iter().for_each(|page| drop(self.nodes.remove(page)));
             let mut next = head.clone();
             if !changes.is_empty() {
@@ -158,8 +164,8 @@ impl TreeStore {
             Ok(next)
         })?;
         *has_failed = false;
-        let room = MetaRoom::of(next.counts, self.pages.copies(), writer.total);
-        *before = std::mem::replace(&mut *self.latest(), (Some(Arc::new(next)), room)).0;
+        let usage = MetaRoom::of(next.counts, self.pages.copies(), writer.total);
+        *previous = std::mem::replace(&mut *self.latest(), (Some(Arc::new(next)), usage)).0;
         Ok(())
     }
 }
@@ -207,11 +213,12 @@ impl MetaStore for TreeStore {
     }
 
     fn space(&self) -> Vec<(Arc<PoolDevice>, Range<u64>)> {
-        self.pages.first(self.reach.used.load(Ordering::SeqCst))
+        self.pages.first(self.high_water.used.load(Ordering::SeqCst))
     }
 
     fn written(&self) -> Vec<(Arc<PoolDevice>, Range<u64>)> {
-        self.pages.first(self.reach.used.load(Ordering::SeqCst).max(self.reach.prepared.load(Ordering::SeqCst)))
+        self.pages
+            .first(self.high_water.used.load(Ordering::SeqCst).max(self.high_water.preallocated.load(Ordering::SeqCst)))
     }
 
     fn room(&self) -> MetaRoom {
@@ -225,9 +232,9 @@ impl MetaStore for TreeStore {
     fn close(&self) {
         let mut committer = self.committer();
         let latest = self.latest().0.take();
-        // Readers write, when they repair.
+        // Readers write when they repair a page.
         wait_for_readers(latest);
-        wait_for_readers(committer.before.take());
+        wait_for_readers(committer.previous.take());
         self.nodes.clear();
     }
 }

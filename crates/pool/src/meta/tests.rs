@@ -1,4 +1,4 @@
-//! The store by itself, against a `BTreeMap`.
+//! Tests the store alone, against a `BTreeMap`.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -11,7 +11,7 @@ use super::pages::Region;
 use super::tree::Step;
 use super::*;
 use crate::format::BLOCK;
-use crate::format::tree::{HEAD_OFFSETS, MAX_INLINE, MAX_KEY, NODE_ROOM};
+use crate::format::tree::{HEAD_OFFSETS, MAX_INLINE, MAX_KEY, NODE_CAPACITY};
 use crate::sim::{SimDisks, SimFault};
 use crate::testing::setting;
 
@@ -20,7 +20,7 @@ type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 const POOL: PoolId = PoolId::from_bytes([1; 16]);
 const MIB: u64 = 1 << 20;
 
-/// All but the first MiB of each disk.
+/// Uses all but the first MiB of each disk as metadata regions.
 fn parts(disks: &SimDisks) -> (Arc<PoolDevice>, Pages) {
     let mut end = 0;
     let region = |device: Arc<dyn crate::Device>| {
@@ -56,7 +56,7 @@ pub(super) fn all(store: &dyn MetaStore) -> Model {
     store.scan(&[], &[255], usize::MAX).unwrap().into_iter().collect()
 }
 
-/// Long ones make the tree high.
+/// Every other key has the maximum length, which makes the tree deep.
 fn any_key(number: usize) -> Vec<u8> {
     let mut key = key(number / 2);
     key[0] = if number < 100 { b'A' } else { b'L' };
@@ -64,7 +64,7 @@ fn any_key(number: usize) -> Vec<u8> {
     key
 }
 
-/// One commit, in a run of keys or all over, some of them twice.
+/// Commits random changes to a range of keys or to scattered ones, some of them twice.
 fn step(store: &TreeStore, model: &mut Model, rng: &mut Rng, keys: usize) {
     let (count, first) = ([1, 5, keys / 20, keys][rng.index(4)], rng.index(keys));
     let (is_run, deletes, sizes) = (rng.index(2) == 0, [0, 3, 9, 10][rng.index(4)], rng.index(3));
@@ -103,7 +103,7 @@ fn shape(store: &TreeStore) -> BTreeMap<u8, Vec<usize>> {
 }
 
 #[test]
-fn it_is_an_ordered_map_and_gives_every_page_back() {
+fn the_store_matches_an_ordered_map_and_frees_every_page() {
     let mut height = 0;
     for seed in 0..setting("TREE_SEEDS").unwrap_or(12) {
         println!("seed {seed}");
@@ -128,7 +128,7 @@ fn it_is_an_ordered_map_and_gives_every_page_back() {
             let levels = shape(&store);
             height = height.max(levels.len());
             let mut inner = levels.values().flat_map(|nodes| nodes.iter().rev().skip(1));
-            assert!(inner.all(|bytes| *bytes >= NODE_ROOM / 4), "{levels:?}");
+            assert!(inner.all(|bytes| *bytes >= NODE_CAPACITY / 4), "{levels:?}");
         }
         store.commit(model.into_keys().map(Change::Delete).collect()).unwrap();
         assert_eq!((all(&store).len(), store.room().stored), (0, 0));
@@ -137,7 +137,7 @@ fn it_is_an_ordered_map_and_gives_every_page_back() {
 }
 
 #[test]
-fn a_crash_leaves_the_last_commit_or_the_one_under_way() {
+fn a_crash_leaves_the_last_commit_or_the_one_in_flight() {
     for seed in 0..setting("TREE_SEEDS").unwrap_or(12) {
         let disks = SimDisks::new(&[MIB + (200 << 10), 9 * MIB]);
         let (mut store, mut model, mut rng) = (create(&disks), Model::new(), Rng::new(seed));
@@ -160,7 +160,7 @@ fn a_crash_leaves_the_last_commit_or_the_one_under_way() {
     }
 }
 
-/// The bitmap has several pages then, and the value a list of them.
+/// At this size the bitmap has several pages, and the value needs an indirect page list.
 #[test]
 fn a_value_of_any_size_is_stored() {
     let disks = SimDisks::new(&[400 * MIB]);
@@ -175,7 +175,7 @@ fn a_value_of_any_size_is_stored() {
 }
 
 #[test]
-fn a_reader_keeps_its_state_while_commits_go_on() {
+fn a_reader_keeps_its_state_during_commits() {
     let (store, is_done) = (create(&SimDisks::new(&[9 * MIB])), AtomicBool::new(false));
     store.commit(put(0..100, 0, 3000)).unwrap();
     std::thread::scope(|threads| {
@@ -185,7 +185,7 @@ fn a_reader_keeps_its_state_while_commits_go_on() {
         });
         let mut read = |state: &dyn MetaRead| {
             let first = state.get(&key(0))?.filter(|value| value.len() == 3000);
-            // Time for several commits, were they not to wait.
+            // Long enough for several commits, if they did not wait for readers.
             std::thread::sleep(std::time::Duration::from_millis(5));
             assert!((0..100).all(|number| state.get(&key(number)).unwrap() == first));
             Ok(())
@@ -194,33 +194,33 @@ fn a_reader_keeps_its_state_while_commits_go_on() {
             store.at_once(&mut read).unwrap();
         }
     });
-    assert!(store.space()[0].1.end < 3 * MIB, "pages are used again");
+    assert!(store.space()[0].1.end < 3 * MIB, "pages are reused");
 }
 
 #[test]
-fn a_large_value_is_one_read_away_and_who_must_not_wait_does_not() {
+fn a_large_value_takes_one_read_and_nonblocking_reads_never_block() {
     let disks = SimDisks::new(&[99 * MIB]);
     create(&disks).commit(put(0..10_000, 1, 4000)).unwrap();
     let store = open(&disks).unwrap();
     store.keys(&[], &[255], usize::MAX).unwrap();
-    let at_once = |number| {
+    let try_get = |number| {
         let mut found = None;
         store.without_waiting(&mut |state| found = state.get(&key(number)).ok());
         found
     };
     let before = disks.reads();
-    assert!((0..10_000).all(|number| at_once(number) == Some(Some(vec![1; 4000]))));
+    assert!((0..10_000).all(|number| try_get(number) == Some(Some(vec![1; 4000]))));
     assert_eq!(disks.reads() - before, 10_000);
     disks.set_fault(SimFault::Hang);
-    assert_eq!((at_once(7), at_once(10_000)), (None, Some(None)));
+    assert_eq!((try_get(7), try_get(10_000)), (None, Some(None)));
 }
 
-/// As a disk leaves it that says it has written, and has not.
+/// Simulates a disk that acknowledges a write and drops it.
 #[test]
-fn a_page_that_is_whole_but_old_is_no_value() {
+fn an_intact_but_stale_page_is_detected_as_damage() {
     let disks = SimDisks::new(&[9 * MIB]);
     let store = create(&disks);
-    // With a checksum of its own, as the pool's values have.
+    // The value has its own checksum, as the pool's values do.
     let value = |round: u8| crate::format::codec::seal_block(vec![round; 4000]);
     (1..=3).for_each(|round| store.commit(vec![Change::Put(key(0), value(round))]).unwrap());
     for at in store.space()[0].1.clone().step_by(4096) {
@@ -235,7 +235,7 @@ fn a_page_that_is_whole_but_old_is_no_value() {
 }
 
 #[test]
-fn a_bad_sector_is_damage_and_a_device_that_reads_nothing_is_not() {
+fn a_bad_sector_is_damage_and_an_unreadable_device_is_an_error() {
     let disks = SimDisks::new(&[9 * MIB]);
     let store = create(&disks);
     store.commit(put(0..1, 1, 4096)).unwrap();
@@ -246,7 +246,7 @@ fn a_bad_sector_is_damage_and_a_device_that_reads_nothing_is_not() {
 }
 
 #[test]
-fn logs_are_stored_twice_only_while_there_is_plenty_of_room() {
+fn logs_get_dittos_only_while_space_is_plentiful() {
     let store = create(&SimDisks::new(&[9 * MIB]));
     let chunk = |number| Change::Put(crate::format::root::chunk_key(1, number), vec![1; 2000]);
     store.commit((0..300).map(chunk).collect()).unwrap();
@@ -254,7 +254,7 @@ fn logs_are_stored_twice_only_while_there_is_plenty_of_room() {
 }
 
 #[test]
-fn damaged_heads_never_bring_an_earlier_state_back() {
+fn damaged_heads_never_expose_an_earlier_state() {
     let disks = SimDisks::new(&[9 * MIB]);
     let store = create(&disks);
     (1..=2).for_each(|round| store.commit(put(0..1, round, 1)).unwrap());
@@ -270,7 +270,7 @@ fn damaged_heads_never_bring_an_earlier_state_back() {
 }
 
 #[test]
-fn nothing_is_committed_behind_a_commit_that_failed() {
+fn every_commit_fails_after_a_failed_one() {
     let disks = SimDisks::new(&[3 * MIB]);
     let store = create(&disks);
     store.commit(put(0..100, 1, 4096)).unwrap();
@@ -280,8 +280,9 @@ fn nothing_is_committed_behind_a_commit_that_failed() {
     assert!(all(&store) == before && all(&open(&disks).unwrap()) == before);
 }
 
-/// Values of all sizes, more and more, all or some of them changed in each commit: the store says that it is full before a commit fails, and
-/// everything can be changed and deleted then.
+/// Adds values of all sizes, and rewrites some or all of them in each commit. The store must report
+/// that it is full before a commit fails, and must then still allow rewriting and deleting
+/// everything.
 #[test]
 fn a_full_region_is_noticed_before_a_commit_fails() {
     let sizes = [[30, 60], [30, 6000], [1010, 1030], [1200, 1300], [4100, 8300], [10, MAX_INLINE]];
@@ -300,10 +301,10 @@ fn a_full_region_is_noticed_before_a_commit_fails() {
             store.commit(keys[from..].iter().map(change).collect()).unwrap();
             rounds += 1;
         }
-        let room = store.room();
-        assert!(rounds > 3 && room.stored < room.usable + room.step, "case {case}: {room:?}");
+        let usage = store.room();
+        assert!(rounds > 3 && usage.stored < usage.usable + usage.step, "case {case}: {usage:?}");
         store.commit(all(&store).into_iter().map(|(key, value)| Change::Put(key, value)).collect()).unwrap();
         store.commit(keys.into_iter().step_by(2).map(Change::Delete).collect()).unwrap();
-        assert!(store.room().stored < room.usable * 2 / 3, "case {case}: {:?}", store.room());
+        assert!(store.room().stored < usage.usable * 2 / 3, "case {case}: {:?}", store.room());
     }
 }

@@ -1,6 +1,7 @@
-//! Reading one state of the tree.
+//! Reads one state of the tree.
 //!
-//! Large values have pages of their own, so the nodes above the map of a TiB take 13 MiB and stay in memory: a map leaf is one read away.
+//! Large values have their own pages, so the nodes for the map of one TiB take 13 MiB and stay in
+//! memory. Loading a map leaf takes one read.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -12,48 +13,49 @@ use super::{MetaRead, Pair};
 use crate::error::{PoolError, Result};
 use crate::format::tree::{Entry, Node, Page, Paged};
 
-/// Nodes that were used lately.
+/// The cache of recently used nodes.
 pub(super) type Nodes = quick_cache::sync::Cache<Page, Arc<Node>>;
 
-/// What a walk comes by.
+/// An item that a walk visits.
 pub(super) enum Step<'a> {
-    /// Before it is read.
+    /// A node, before it is read.
     Node(Page),
     Entry(Entry<'a>),
 }
 
-/// Who walks.
+/// The callback of a walk.
 pub(super) type Visitor<'a> = dyn FnMut(Step<'_>) -> Result<ControlFlow<()>> + 'a;
 
-/// One state. Whoever makes this sees to it that its pages stay as they are.
+/// One state of the tree. Its creator must keep its pages from being reused.
 pub(super) struct Tree<'a> {
     pub(super) pages: &'a Pages,
     pub(super) nodes: &'a Nodes,
     pub(super) root: Option<Page>,
-    /// Otherwise what would need a device is an error.
+    /// If `false`, a read that would block on a device fails.
     pub(super) may_wait: bool,
 }
 
-/// It has the right checksum, and makes no sense.
+/// The error for a node that has a valid checksum but invalid contents.
 pub(super) fn malformed() -> PoolError {
     PoolError::Meta { why: String::from("a node of its tree is malformed") }
 }
 
 impl Tree<'_> {
-    /// What is in these pages; `None`: one is damaged.
+    /// Reads these pages. Returns `None` if one is damaged.
     pub(super) fn bytes(&self, paged: &Paged) -> Result<Option<Vec<u8>>> {
-        let (mut bytes, mut is_whole) = (vec![0; paged.pages.len() * BLOCK_SIZE], true);
+        let (mut bytes, mut is_intact) = (vec![0; paged.pages.len() * BLOCK_SIZE], true);
         for (page, out) in paged.pages.iter().zip(bytes.chunks_exact_mut(BLOCK_SIZE)) {
-            is_whole &= if self.may_wait { self.pages.read(page, out)? } else { self.pages.try_read(page, out) };
+            is_intact &= if self.may_wait { self.pages.read(page, out)? } else { self.pages.try_read(page, out) };
         }
-        if !is_whole && !self.may_wait {
+        if !is_intact && !self.may_wait {
             return Err(PoolError::Meta { why: String::from("a page is not in memory") });
         }
         bytes.truncate(paged.len);
-        Ok(is_whole.then_some(bytes))
+        Ok(is_intact.then_some(bytes))
     }
 
-    /// Follows lists of pages, whose own pages are added to `lists`; `None`: one is damaged.
+    /// Follows indirect page lists, and adds their own pages to `lists`. Returns `None` if one is
+    /// damaged.
     pub(super) fn resolve(&self, mut paged: Paged, lists: &mut Vec<Page>) -> Result<Option<Paged>> {
         while paged.is_list {
             lists.extend(&paged.pages);
@@ -63,7 +65,7 @@ impl Tree<'_> {
         Ok(Some(paged))
     }
 
-    /// All pages that some bytes take, as far as they can be known.
+    /// All pages of `paged`, except those that a damaged list points to.
     pub(super) fn pages_of(&self, paged: Paged) -> Result<Vec<Page>> {
         let mut pages = Vec::new();
         let listed = self.resolve(paged, &mut pages)?;
@@ -71,12 +73,12 @@ impl Tree<'_> {
         Ok(pages)
     }
 
-    /// The same of an entry's value.
+    /// All pages of an entry's value.
     pub(super) fn pages_of_value(&self, entry: Entry<'_>) -> Result<Vec<Page>> {
         if entry.is_paged { self.pages_of(Paged::decode(entry.body).ok_or_else(malformed)?) } else { Ok(Vec::new()) }
     }
 
-    /// Empty when it is damaged ([`MetaRead`]).
+    /// A damaged value reads as empty; see [`MetaRead`].
     fn value(&self, entry: Entry<'_>) -> Result<Vec<u8>> {
         if !entry.is_paged {
             return Ok(entry.body.into());
@@ -85,7 +87,7 @@ impl Tree<'_> {
         Ok(self.bytes(&paged.unwrap_or_default())?.unwrap_or_default())
     }
 
-    /// A node, and its parent unless it is the root.
+    /// Loads a node and checks its level against `parent`, which is `None` for the root.
     pub(super) fn node(&self, page: Page, parent: Option<&Node>) -> Result<Arc<Node>> {
         let node = match self.nodes.get(&page) {
             Some(node) => node,
@@ -101,11 +103,11 @@ impl Tree<'_> {
         if fits { Ok(node) } else { Err(malformed()) }
     }
 
-    /// Shows the last of the entries whose keys `is_before` is true of.
+    /// Calls `visit` with the last entry for whose key `is_before` is true.
     fn floor<T>(
         &self,
         is_before: impl Fn(&[u8]) -> bool,
-        look: impl FnOnce(Entry<'_>) -> Result<Option<T>>,
+        visit: impl FnOnce(Entry<'_>) -> Result<Option<T>>,
     ) -> Result<Option<T>> {
         let Some(root) = self.root else { return Ok(None) };
         let mut node = self.node(root, None)?;
@@ -114,18 +116,18 @@ impl Tree<'_> {
                 return Ok(None);
             };
             if node.level() == 0 {
-                return look(entry);
+                return visit(entry);
             }
             node = self.node(entry.child().ok_or_else(malformed)?, Some(&node))?;
         }
     }
 
-    /// Shows the entries from a key on, in order, and the nodes on the way to them.
+    /// Visits the entries from key `from` on, in order, and the nodes that lead to them.
     pub(super) fn walk(&self, from: &[u8], visit: &mut Visitor<'_>) -> Result<()> {
         self.root.map_or(Ok(()), |root| self.walk_node(root, None, from, visit).map(drop))
     }
 
-    /// `false`: the visitor has had enough.
+    /// Returns `false` if the visitor stopped the walk.
     fn walk_node(&self, page: Page, parent: Option<&Node>, from: &[u8], visit: &mut Visitor<'_>) -> Result<bool> {
         if visit(Step::Node(page))?.is_break() {
             return Ok(false);
@@ -136,11 +138,11 @@ impl Tree<'_> {
             _ => node.rank(|key| key <= from).saturating_sub(1),
         };
         for entry in node.entries_from(first) {
-            let goes_on = match node.level() {
+            let should_continue = match node.level() {
                 0 => visit(Step::Entry(entry))?.is_continue(),
                 _ => self.walk_node(entry.child().ok_or_else(malformed)?, Some(&node), from, visit)?,
             };
-            if !goes_on {
+            if !should_continue {
                 return Ok(false);
             }
         }

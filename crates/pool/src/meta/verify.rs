@@ -1,4 +1,5 @@
-//! Looking the store over: its pages on the media, for the scrub, and its bookkeeping, for `pool inspect`.
+//! Verifies the store: its pages on the media for the scrub, and its bitmap and counts for
+//! `pool inspect`.
 
 use std::ops::ControlFlow;
 
@@ -9,17 +10,17 @@ use super::tree::{Step, Tree};
 use crate::error::Result;
 use crate::format::tree::{Counts, Head, Page};
 
-/// Pages of one step of a scrub, or a few more: commits may wait for it.
+/// The approximate number of pages in one scrub step. Commits may have to wait for a step.
 const STEP: u64 = 64;
 
-/// What a step of a scrub has found.
+/// The result of one scrub step.
 #[derive(Debug, Default)]
 pub(crate) struct Scrubbed {
     /// Pages that were read.
     pub(crate) pages: u64,
-    /// Those of which a copy was damaged, and is good again.
+    /// Pages with a damaged copy that was repaired.
     pub(crate) repaired: u64,
-    /// For each that has no good copy, the key of its value; empty for the store's own pages.
+    /// For each page without a good copy, the key of its value; empty for the store's own pages.
     pub(crate) lost: Vec<Vec<u8>>,
     /// Where the next step begins; `None` at the end.
     pub(crate) next: Option<Vec<u8>>,
@@ -58,7 +59,7 @@ pub(super) fn scrub(tree: &Tree<'_>, head: &Head, from: &[u8]) -> Result<Scrubbe
     Ok(found)
 }
 
-/// Compares the tree with its bitmap and its counts; returns what is wrong.
+/// Compares the tree with its bitmap and its counts, and returns the inconsistencies.
 pub(super) fn check(tree: &Tree<'_>, head: &Head) -> Result<Vec<String>> {
     let (mut seen, mut counts, mut problems) = (Bitmap::default(), Counts::default(), Vec::new());
     let mut claim = |pages: &[Page]| {

@@ -1,11 +1,12 @@
-//! Which pages are free, and the way of new ones to the devices.
+//! Allocates pages and writes them to the devices.
 //!
 //! ```text
 //! free --put--> used --retire--> retired --release--> free
-//!                                 the last head on the media, or a reader, may still need it
+//!                                 the last durable head or a reader may still need it
 //! ```
-//! The lowest free pages are taken first, so that the store stays together, in the page cache as well. The stored bitmap says what the tree has;
-//! its own pages are known from the head, so that storing it does not change it.
+//! The lowest free pages are allocated first, which keeps the store compact on disk and in the page
+//! cache. The stored bitmap covers only the tree's pages. Its own pages are listed in the head, so
+//! that storing the bitmap does not change it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,67 +16,70 @@ use ballast_api::BLOCK_SIZE;
 
 use super::Pace;
 use super::bitmap::{Bitmap, PER_PAGE};
+use super::capacity::pages_to_preallocate;
 use super::pages::Pages;
-use super::room::to_prepare;
 use super::tree::Tree;
 use crate::device::{AlignedBuf, PoolDevice, Purpose, is_full};
 use crate::error::{PoolError, Result};
 use crate::format::tree::{Head, MAX_DIRECT, Page, Paged};
 
-/// Pages that are gathered before they are written in the order of their numbers (1 MiB).
-const GATHER: usize = 256;
-/// Pages that are written at a time: a flush of the journal waits for all that is on its way.
-const PIECE: usize = 16;
-/// A ditto lies at least so many pages behind the first copy, where there is room: damage likes neighbours.
-const APART: u32 = 64;
+/// Pages that are buffered and then written in ascending order (1 MiB).
+const BUFFER_PAGES: usize = 256;
+/// Pages per submission. It is small because a journal flush waits for all writes in flight.
+const WRITE_PAGES: usize = 16;
+/// The minimum distance in pages from a first copy to its ditto, where space allows. Damage tends
+/// to affect adjacent blocks.
+const DITTO_DISTANCE: u32 = 64;
 
-/// Whose a page is.
+/// What a page holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Role {
-    /// Of a value that is stored once.
+    /// A value that is stored once.
     Value,
-    /// Of a node or a value that gets a ditto, unless it is on a mirror.
-    Vital,
+    /// A node or value that gets a ditto, except on a mirror.
+    Duplicated,
     Bitmap,
 }
 
-/// How far the store has come, in pages. Both grow before the write: a side that joins a mirror gets either that or the copy.
+/// The store's high-water marks, in pages. Both advance before the write, so that a resilvering leg
+/// receives either the write or the copy.
 #[derive(Debug)]
-pub(super) struct Reach {
+pub(super) struct HighWater {
     /// [`Head::end`].
     pub(super) used: AtomicU32,
-    /// What sparse files have, or are about to get.
-    pub(super) prepared: AtomicU32,
+    /// Pages of sparse files that are preallocated, or about to be.
+    pub(super) preallocated: AtomicU32,
 }
 
-/// See the module.
+/// The page allocator and write buffer of a store.
 pub(super) struct Writer {
     pages: Pages,
     pace: Arc<Pace>,
-    /// What the tree has, and which pages of the stored bitmap say something else.
+    /// The pages that the tree uses, and the pages of the stored bitmap that are out of date.
     used: Bitmap,
     changed: BTreeSet<usize>,
-    /// All that is not free.
+    /// All pages that are not free.
     taken: Bitmap,
     retired: Vec<Page>,
     /// The pages of the stored bitmap, and those that list them.
     bitmap: Vec<Page>,
     bitmap_lists: Vec<Page>,
-    /// Where the search goes on; for dittos.
+    /// Where the search for a free page resumes, for first copies and for dittos.
     next: u32,
     next_ditto: u32,
-    pub(super) reach: Arc<Reach>,
+    pub(super) high_water: Arc<HighWater>,
     is_sparse: bool,
-    prepared: u32,
-    /// All there is: the regions, or what is prepared of them when the file system below is full.
+    preallocated: u32,
+    /// The capacity in pages: all regions, or only their preallocated part once the file system is
+    /// full.
     pub(super) total: u32,
-    gathered: BTreeMap<u32, Vec<u8>>,
+    buffered: BTreeMap<u32, Vec<u8>>,
     /// Regions that were written to.
     unflushed: BTreeSet<usize>,
 }
 
 impl Writer {
-    /// Goes on from a head.
+    /// Loads the allocation state of a head.
     pub(super) fn load(tree: &Tree<'_>, head: &Head, pace: Arc<Pace>) -> Result<Self> {
         let damaged = || PoolError::Meta { why: String::from("the bitmap of its pages is damaged") };
         let mut bitmap_lists = Vec::new();
@@ -85,7 +89,7 @@ impl Writer {
         stored.pages.iter().chain(&bitmap_lists).flat_map(Page::copies).for_each(|number| taken.set(number, true));
         let pages = tree.pages.clone();
         let is_sparse = pages.regions.iter().any(|region| region.device.raw().needs_preparation());
-        let prepared = head.prepared.max(head.end);
+        let preallocated = head.preallocated.max(head.end);
         Ok(Self {
             is_sparse,
             pace,
@@ -97,50 +101,50 @@ impl Writer {
             bitmap_lists,
             next: 0,
             next_ditto: 0,
-            reach: Arc::new(Reach { used: head.end.into(), prepared: prepared.into() }),
-            prepared,
+            high_water: Arc::new(HighWater { used: head.end.into(), preallocated: preallocated.into() }),
+            preallocated,
             total: pages.count(),
-            gathered: BTreeMap::new(),
+            buffered: BTreeMap::new(),
             unflushed: BTreeSet::new(),
             pages,
         })
     }
 
-    /// These pages are not written to for as long as this lives.
-    pub(super) fn spare(&mut self, pages: &Bitmap) {
+    /// Keeps these pages from being allocated for the lifetime of the writer.
+    pub(super) fn reserve(&mut self, pages: &Bitmap) {
         pages.iter().for_each(|number| self.taken.set(number, true));
     }
 
-    /// Between two pieces of work.
+    /// Pauses between two units of work, if the checkpoint is throttled.
     pub(super) fn rest(&self) {
         self.pace.rest();
     }
 
-    /// Gives at most 4 KiB a page.
+    /// Stores at most 4 KiB in a new page.
     pub(super) fn put(&mut self, bytes: &[u8], role: Role) -> Result<Page> {
         let mut block = vec![0; BLOCK_SIZE];
         block[..bytes.len()].copy_from_slice(bytes);
-        let mut page = Page { number: self.take(self.next)?, ditto: None, crc: Page::crc_of(&block) };
+        let mut page = Page { number: self.allocate(self.next)?, ditto: None, crc: Page::crc_of(&block) };
         self.next = page.number;
         if role != Role::Value && self.pages.copies() > 1 {
-            self.next_ditto = self.take(self.next_ditto.max(page.number.saturating_add(APART)))?;
+            self.next_ditto = self.allocate(self.next_ditto.max(page.number.saturating_add(DITTO_DISTANCE)))?;
             page.ditto = Some(self.next_ditto);
-            self.gathered.insert(self.next_ditto, block.clone());
+            self.buffered.insert(self.next_ditto, block.clone());
         }
-        self.gathered.insert(page.number, block);
+        self.buffered.insert(page.number, block);
         if role != Role::Bitmap {
             self.mark(&page, true);
         }
-        if self.gathered.len() >= GATHER {
+        if self.buffered.len() >= BUFFER_PAGES {
             self.write_out()?;
         }
         Ok(page)
     }
 
-    /// Gives any number of bytes pages, all of which are added to `all`.
+    /// Stores any number of bytes in new pages, and adds all of them to `all`.
     pub(super) fn put_paged(&mut self, bytes: &[u8], role: Role, all: &mut Vec<Page>) -> Result<Paged> {
         let paged = self.put_direct(bytes, role, all)?;
-        self.shorten(paged, if role == Role::Value { Role::Vital } else { role }, all)
+        self.shorten(paged, if role == Role::Value { Role::Duplicated } else { role }, all)
     }
 
     fn put_direct(&mut self, bytes: &[u8], role: Role, all: &mut Vec<Page>) -> Result<Paged> {
@@ -157,13 +161,13 @@ impl Writer {
         Ok(paged)
     }
 
-    /// The tree does not have this page any more.
+    /// Removes a page from the tree. It stays allocated until [`Writer::release`].
     pub(super) fn retire(&mut self, page: Page) {
         self.mark(&page, false);
         self.retired.push(page);
     }
 
-    /// Nobody needs what was retired so far; returns it.
+    /// Frees and returns the retired pages. No head or reader may still need them.
     pub(super) fn release(&mut self) -> Vec<Page> {
         self.retired.iter().flat_map(Page::copies).for_each(|number| self.taken.set(number, false));
         (self.next, self.next_ditto) = (0, 0);
@@ -177,35 +181,36 @@ impl Writer {
         }
     }
 
-    /// A free page, from this one on if there is any.
-    fn take(&mut self, from: u32) -> Result<u32> {
+    /// Allocates a free page, at or after `from` if possible.
+    fn allocate(&mut self, from: u32) -> Result<u32> {
         loop {
             let free = [from, self.next].into_iter().find_map(|from| self.taken.first_absent(from, self.total));
             let number = free.ok_or_else(|| PoolError::Meta {
                 why: String::from("its region is full, or the file system below it"),
             })?;
-            self.prepare(to_prepare(number + 1))?;
+            self.preallocate(pages_to_preallocate(number + 1))?;
             if number < self.total {
                 self.taken.set(number, true);
-                self.reach.used.fetch_max(number + 1, Ordering::SeqCst);
+                self.high_water.used.fetch_max(number + 1, Ordering::SeqCst);
                 return Ok(number);
             }
         }
     }
 
-    /// Writes zeroes to what was never written of so many pages. When the file system below has no more, what there is becomes all there is.
-    fn prepare(&mut self, wanted: u32) -> Result<()> {
-        while self.is_sparse && self.prepared < wanted.min(self.total) {
+    /// Preallocates the first `wanted` pages with zeroes. If the file system is full, the capacity
+    /// shrinks to what is preallocated.
+    fn preallocate(&mut self, wanted: u32) -> Result<()> {
+        while self.is_sparse && self.preallocated < wanted.min(self.total) {
             let zeroes = AlignedBuf::new(BLOCK_SIZE);
-            let piece = self.prepared..self.prepared.saturating_add(PIECE as u32).min(self.total);
-            self.reach.prepared.store(piece.end, Ordering::SeqCst);
+            let piece = self.preallocated..self.preallocated.saturating_add(WRITE_PAGES as u32).min(self.total);
+            self.high_water.preallocated.store(piece.end, Ordering::SeqCst);
             let free = piece.clone().filter(|number| !self.taken.contains(*number));
             let writes: Vec<(u32, &[u8])> = free.map(|number| (number, zeroes.as_slice())).collect();
             match self.write(&writes, Purpose::Preallocation) {
-                Ok(()) => self.prepared = piece.end,
+                Ok(()) => self.preallocated = piece.end,
                 Err(PoolError::Io { device, source, .. }) if is_full(&source) => {
                     tracing::warn!(device, "the file system under the pool's metadata is full");
-                    self.total = self.prepared;
+                    self.total = self.preallocated;
                 }
                 Err(error) => return Err(error),
             }
@@ -213,13 +218,14 @@ impl Writer {
         Ok(())
     }
 
-    /// One submission for each region, and a rest.
+    /// Makes one submission to each region, and then pauses.
     fn write(&mut self, writes: &[(u32, &[u8])], purpose: Purpose) -> Result<()> {
         for (nth, region) in self.pages.regions.iter().enumerate() {
-            let here = writes.iter().filter(|(number, _)| region.pages.contains(number));
-            let here: Vec<(u64, &[u8])> = here.map(|(number, bytes)| (region.offset_of(*number), *bytes)).collect();
-            if !here.is_empty() {
-                region.device.write_many(&here, |_| purpose)?;
+            let in_region = writes.iter().filter(|(number, _)| region.pages.contains(number));
+            let in_region: Vec<(u64, &[u8])> =
+                in_region.map(|(number, bytes)| (region.offset_of(*number), *bytes)).collect();
+            if !in_region.is_empty() {
+                region.device.write_many(&in_region, |_| purpose)?;
                 self.unflushed.insert(nth);
             }
         }
@@ -227,11 +233,11 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes what was gathered: it can be read then.
+    /// Writes the buffered pages, which makes them readable.
     pub(super) fn write_out(&mut self) -> Result<()> {
-        let gathered = std::mem::take(&mut self.gathered);
-        let writes: Vec<(u32, &[u8])> = gathered.iter().map(|(number, bytes)| (*number, bytes.as_slice())).collect();
-        writes.chunks(PIECE).try_for_each(|piece| self.write(piece, Purpose::Checkpoint))
+        let buffered = std::mem::take(&mut self.buffered);
+        let writes: Vec<(u32, &[u8])> = buffered.iter().map(|(number, bytes)| (*number, bytes.as_slice())).collect();
+        writes.chunks(WRITE_PAGES).try_for_each(|piece| self.write(piece, Purpose::Checkpoint))
     }
 
     /// Stores those pages of the bitmap that have changed, or are new.
@@ -251,7 +257,7 @@ impl Writer {
         Ok(paged)
     }
 
-    /// Makes all pages durable, and then the next head, on `device`, with the tree of this one.
+    /// Makes all pages durable, and then writes `head` to `device` as the next generation.
     pub(super) fn commit(&mut self, head: &mut Head, device: &PoolDevice) -> Result<()> {
         if !self.changed.is_empty() {
             head.bitmap = self.put_bitmap()?;
@@ -261,7 +267,7 @@ impl Writer {
             self.flush(&self.pages.regions[region].device)?;
         }
         head.generation += 1;
-        (head.end, head.prepared) = (self.reach.used.load(Ordering::SeqCst), self.prepared);
+        (head.end, head.preallocated) = (self.high_water.used.load(Ordering::SeqCst), self.preallocated);
         let bytes = head.encode();
         device.write_many(&head.offsets().map(|at| (at, bytes.as_slice())), |_| Purpose::Superblock)?;
         self.flush(device)

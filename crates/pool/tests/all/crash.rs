@@ -1,5 +1,6 @@
-//! Every crash point: random work is recorded on simulated disks; then, for each device write, the disks are made as a
-//! power loss there may leave them, the pool is recovered, compared with the model, and used a little more.
+//! Tests every crash point. A random workload is recorded on simulated disks. For each device
+//! write, the test simulates a power loss there, recovers the pool, compares it with the model, and
+//! uses it a little more.
 //!
 //! `CRASH_SEEDS=n` runs more seeds, `CRASH_SEED=n` replays one.
 
@@ -28,8 +29,8 @@ fn config(sides: u8) -> PoolConfig {
 }
 
 fn disks(seed: u64, sides: u8) -> SimDisks {
-    // The first disk also holds 8 MiB of metadata; about a hundred blocks of extents, so that they are reused soon and
-    // now and then run out.
+    // The first disk also holds 8 MiB of metadata. With about a hundred extent blocks, they are
+    // reused soon and sometimes run out.
     let (devices, blocks) = match seed % 4 {
         3 => (2, 64),
         1 => (1, 66),
@@ -41,7 +42,7 @@ fn disks(seed: u64, sides: u8) -> SimDisks {
     SimDisks::new(&sizes)
 }
 
-/// One seed: the work, then all its crashes.
+/// Runs the workload of one seed, and then all its crashes.
 fn run(seed: u64, sides: u8, fault: SimFault, early_reuse: bool, every: usize) -> Run {
     let mut rng = Rng::new(seed ^ 0xc0ffee);
     let disks = disks(seed, sides);
@@ -52,7 +53,7 @@ fn run(seed: u64, sides: u8, fault: SimFault, early_reuse: bool, every: usize) -
         pool.break_reuse_rule();
     }
     let mut work = Workload::new(disks.clone(), pool, seed);
-    // What was before counts as durable: fragments the space, moves on in the journal ring.
+    // These steps count as durable. They fragment the free space and advance the journal ring.
     for _ in 0..rng.below(if early_reuse { 1 } else { 250 }) {
         work.step();
     }
@@ -70,20 +71,20 @@ fn run(seed: u64, sides: u8, fault: SimFault, early_reuse: bool, every: usize) -
     let offset = pick.clone().below(every as u64) as usize;
     let mut cut = 0;
     let wanted = |point: usize| {
-        // After each write: right behind it, before anything else happens.
+        // Crash immediately after each write.
         let is = point > 0 && disks.is_write(point - 1);
         cut += usize::from(is);
         is && cut % every == offset
     };
-    let mut fate = rng.clone();
+    let mut crash_rng = rng.clone();
     disks.crashes(
         wanted,
-        |n| fate.below(n),
+        |n| crash_rng.below(n),
         |point, after| {
             run.points += 1;
             let result = catch_unwind(AssertUnwindSafe(|| {
                 if sides > 1 {
-                    sides_agree(&work, point, &after, sides)?;
+                    check_legs_agree(&work, point, &after, sides)?;
                 }
                 recover(&work, point, &after, &mut rng)
             }));
@@ -96,7 +97,7 @@ fn run(seed: u64, sides: u8, fault: SimFault, early_reuse: bool, every: usize) -
     run
 }
 
-/// Opens the pool after a crash, compares, works on.
+/// Opens the pool after a crash, compares it with the model, and writes more.
 fn recover(work: &Workload, point: usize, disks: &SimDisks, rng: &mut Rng) -> Result<(), String> {
     let pool = Pool::open_on(disks.devices(), options()).map_err(|e| format!("open: {e}"))?;
     work.verify(&pool, point)?;
@@ -131,7 +132,7 @@ fn recover(work: &Workload, point: usize, disks: &SimDisks, rng: &mut Rng) -> Re
             pool
         }
         _ => {
-            // Once more, without having closed it.
+            // Reopen it without a clean shutdown.
             let copy = disks.copy();
             drop(pool);
             Pool::open_on(copy.devices(), options()).map_err(|e| format!("second open: {e}"))?
@@ -154,8 +155,8 @@ fn recover(work: &Workload, point: usize, disks: &SimDisks, rng: &mut Rng) -> Re
     if problems.is_empty() { Ok(()) } else { Err(format!("after working on: {}", problems.join("\n"))) }
 }
 
-/// What a pool shows after a crash is what each side of its mirrors shows by itself from then on, whichever one is lost.
-fn sides_agree(work: &Workload, point: usize, after: &SimDisks, sides: u8) -> Result<(), String> {
+/// Checks that after recovery each leg alone shows the same state as the whole mirror.
+fn check_legs_agree(work: &Workload, point: usize, after: &SimDisks, sides: u8) -> Result<(), String> {
     let disks = after.copy();
     let open = |disks: &SimDisks, which: &dyn Fn(usize) -> bool| -> Result<String, String> {
         let devices = disks.devices().into_iter().enumerate().filter(|(at, _)| which(*at)).map(|(_, device)| device);
@@ -165,22 +166,21 @@ fn sides_agree(work: &Workload, point: usize, after: &SimDisks, sides: u8) -> Re
         work.verify(&pool, point)?;
         Ok(shown)
     };
-    // Opened, and gone again before anything was written.
+    // Recover, and crash again before any new write.
     let pool = Pool::open_on(disks.devices(), options()).map_err(|e| format!("open: {e}"))?;
     let shown = fingerprint(&pool)?;
     let left = disks.copy();
     drop(pool);
-    for side in 0..usize::from(sides) {
-        let alone =
-            open(&left.copy(), &|at| at % usize::from(sides) == side).map_err(|e| format!("side {side}: {e}"))?;
+    for leg in 0..usize::from(sides) {
+        let alone = open(&left.copy(), &|at| at % usize::from(sides) == leg).map_err(|e| format!("leg {leg}: {e}"))?;
         if alone != shown {
-            return Err(format!("side {side} alone shows\n{alone}\ntogether they showed\n{shown}"));
+            return Err(format!("leg {leg} alone shows\n{alone}\ntogether they showed\n{shown}"));
         }
     }
     Ok(())
 }
 
-/// Everything that a pool says of its replicas.
+/// The complete visible state of a pool's replicas.
 fn fingerprint(pool: &Pool) -> Result<String, String> {
     let mut out = String::new();
     for volume in pool.replicas() {
@@ -208,7 +208,7 @@ fn every_crash_point_recovers() {
 }
 
 #[test]
-fn every_crash_point_of_mirrors_recovers_and_the_sides_agree() {
+fn every_crash_point_of_mirrors_recovers_and_the_legs_agree() {
     crash_points(2, 20, 3);
     crash_points(3, 6, 7);
 }
@@ -232,14 +232,14 @@ fn crash_points(sides: u8, seeds: u64, every: usize) {
     assert!(points > 50 * seeds.len() as u64 / every as u64, "the workload writes too little to mean anything");
 }
 
-/// The harness itself: disks that lie about flushes must be found out.
+/// Tests the harness: it must detect disks that ignore flushes.
 #[test]
 fn lost_flushes_are_noticed() {
     let is_noticed = (0..4).any(|seed| !run(seed, 1, SimFault::LyingFlush, false, 7).violations.is_empty());
     assert!(is_noticed, "the harness did not notice that nothing is ever flushed");
 }
 
-/// Likewise: blocks that are reused before their release is durable.
+/// Tests the harness: it must detect blocks that are reused before their release is durable.
 #[test]
 fn early_reuse_is_noticed() {
     let violations: usize = (0..40).map(|seed| run(4 * seed + 1, 1, SimFault::None, true, 1).violations.len()).sum();

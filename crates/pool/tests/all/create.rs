@@ -1,4 +1,5 @@
-//! Making a pool at its first start: interrupted at any point it is made again, and nothing that was in use is wiped.
+//! Creating a pool at its first start. An interrupted creation restarts, and nothing that was in
+//! use is wiped.
 
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -23,71 +24,71 @@ fn start(paths: &[PathBuf]) -> Result<Pool, PoolError> {
     Pool::open_or_create(&config(paths), OpenOptions::default())
 }
 
-fn use_it(pool: &Pool) {
+fn write_marker(pool: &Pool) {
     let replica = replica(pool, 1, 100);
     append(&replica, vec![write(1, 7, &[3])]).unwrap();
     wait(replica.apply(1, &[], None)).unwrap();
 }
 
-fn is_used(pool: &Pool) -> bool {
+fn has_marker(pool: &Pool) -> bool {
     read(&pool.replica(volume(1)).unwrap(), 7, 1).payload == block(3)
 }
 
-fn two(dir: &Path) -> [PathBuf; 2] {
+fn two_paths(dir: &Path) -> [PathBuf; 2] {
     ["a", "b"].map(|name| dir.join(name))
 }
 
 #[test]
-fn the_first_start_makes_the_pool_and_the_next_ones_open_it() {
+fn the_first_start_creates_the_pool_and_later_ones_open_it() {
     let dir = tempfile::tempdir().unwrap();
-    let paths = two(dir.path());
+    let paths = two_paths(dir.path());
     let pool = start(&paths).unwrap();
     let id = pool.id();
-    use_it(&pool);
+    write_marker(&pool);
     assert!(matches!(start(&paths), Err(PoolError::Locked { .. })));
     pool.close().unwrap();
-    // In any order; a size that is not asked for any more changes nothing.
+    // The order of the devices does not matter, nor does their configured size.
     let [a, b] = paths.clone();
     let pool = start(&[b, a]).unwrap();
-    assert!(pool.id() == id && is_used(&pool));
+    assert!(pool.id() == id && has_marker(&pool));
     pool.close().unwrap();
-    // The same with what `pool create` made, and on a file that is there, blank.
+    // A pool that `pool create` wrote to an existing blank file opens too.
     let blank = dir.path().join("c");
     std::fs::File::create(&blank).unwrap().set_len(32 * MIB).unwrap();
-    let made = Pool::create(&config(std::slice::from_ref(&blank))).unwrap();
-    assert_eq!(start(std::slice::from_ref(&blank)).unwrap().id(), made);
-    // A file that was made and has no size yet.
+    let created = Pool::create(&config(std::slice::from_ref(&blank))).unwrap();
+    assert_eq!(start(std::slice::from_ref(&blank)).unwrap().id(), created);
+    // An existing file of length 0.
     let empty = dir.path().join("d");
     std::fs::File::create(&empty).unwrap();
     start(&[empty]).unwrap().close().unwrap();
 }
 
 #[test]
-fn what_is_neither_blank_nor_the_whole_pool_is_left_alone() {
+fn devices_that_are_neither_blank_nor_a_whole_pool_are_not_modified() {
     let dir = tempfile::tempdir().unwrap();
-    let paths = two(dir.path());
+    let paths = two_paths(dir.path());
     let pool = start(&paths).unwrap();
-    use_it(&pool);
+    write_marker(&pool);
     pool.close().unwrap();
     let [a, b] = paths.clone();
     let kept = |path: &Path| std::fs::read(path).unwrap();
     let before = [kept(&a), kept(&b)];
     let blank = dir.path().join("blank");
-    let make_blank = || std::fs::File::create(&blank).unwrap().set_len(32 * MIB).unwrap();
+    let create_blank = || std::fs::File::create(&blank).unwrap().set_len(32 * MIB).unwrap();
 
-    // One device is lost, or another one is in its place.
+    // One device is missing or has been swapped.
     assert!(matches!(start(std::slice::from_ref(&a)), Err(PoolError::DeviceMissing { index: 1, .. })));
     let missing = dir.path().join("missing");
     assert!(matches!(start(&[a.clone(), missing.clone()]), Err(PoolError::Io { .. })));
-    assert!(!missing.exists(), "an empty file does not make up for it");
-    make_blank();
+    assert!(!missing.exists(), "no file is created in its place");
+    create_blank();
     assert!(matches!(start(&[a.clone(), blank.clone()]), Err(PoolError::DeviceMissing { index: 1, .. })));
     assert!(matches!(start(&[blank.clone(), b.clone()]), Err(PoolError::DeviceMissing { index: 0, .. })));
     assert!(kept(&blank).iter().all(|byte| *byte == 0));
 
-    // Somebody's data, also beside a blank device.
+    // Foreign data, even beside a blank device.
     let ext4 = dir.path().join("ext4");
-    make_blank();
+    create_blank();
     std::fs::copy(&blank, &ext4).unwrap();
     let file = std::fs::OpenOptions::new().write(true).open(&ext4).unwrap();
     file.write_all_at(&[0x53, 0xef], 0x438).unwrap();
@@ -95,7 +96,8 @@ fn what_is_neither_blank_nor_the_whole_pool_is_left_alone() {
     assert!(refused.contains("ext2/3/4"), "{refused}");
     assert!(kept(&blank).iter().all(|byte| *byte == 0));
 
-    // A device in use whose labels are damaged is not taken for one that was never finished, alone or with the other.
+    // A used device with damaged labels is not mistaken for an unfinished one, alone or with the
+    // other.
     let file = std::fs::OpenOptions::new().write(true).open(&b).unwrap();
     for offset in [0, 64 << 10] {
         file.write_all_at(&[0; 512], offset).unwrap();
@@ -107,18 +109,18 @@ fn what_is_neither_blank_nor_the_whole_pool_is_left_alone() {
     assert_eq!(kept(&a), before[0]);
     assert_eq!(kept(&b), damaged);
     file.write_all_at(&before[1][..512], 0).unwrap();
-    assert!(is_used(&start(&paths).unwrap()));
+    assert!(has_marker(&start(&paths).unwrap()));
 }
 
 #[test]
-fn a_creation_that_was_interrupted_anywhere_begins_again() {
+fn a_creation_restarts_after_a_crash_at_any_point() {
     let config = config(&[]);
     let mut points = 0;
     for seed in 0..40 {
         let mut rng = Rng::new(seed);
         let disks = SimDisks::new(&[16 * MIB, 12 * MIB, 12 * MIB][..1 + seed as usize % 3]);
         disks.record();
-        // Of half of them an earlier attempt is there, crashed at some point too.
+        // Half of the seeds start from an earlier attempt that also crashed.
         let disks = if seed % 2 == 0 { disks } else { crashed_once(&disks, &config, &mut rng) };
         let id = Pool::create_on(&disks.devices(), &config).unwrap();
         let (last, mut choice) = (disks.events(), rng.clone());
@@ -130,14 +132,14 @@ fn a_creation_that_was_interrupted_anywhere_begins_again() {
                 let options = || OpenOptions { manual: true, ..OpenOptions::default() };
                 let start = || Pool::open_or_create_on(disks.devices(), &config, options());
                 let pool = start().unwrap_or_else(|error| panic!("seed {seed}, point {point} of {last}: {error}"));
-                let made = pool.id();
-                assert!(point < last || made == id, "a finished one is kept");
+                let created = pool.id();
+                assert!(point < last || created == id, "a complete pool is kept");
                 let vote = bytes::Bytes::from_static(b"vote");
                 ready(replica(&pool, 1, 100).save_hard_state(vote.clone())).unwrap();
                 pool.close().unwrap();
                 let pool = start().unwrap();
                 let kept = pool.replica(volume(1)).unwrap().hard_state();
-                assert!(pool.id() == made && kept == Some(vote), "seed {seed}, point {point}");
+                assert!(pool.id() == created && kept == Some(vote), "seed {seed}, point {point}");
             },
         );
     }
@@ -146,7 +148,7 @@ fn a_creation_that_was_interrupted_anywhere_begins_again() {
 
 fn crashed_once(disks: &SimDisks, config: &PoolConfig, rng: &mut Rng) -> SimDisks {
     Pool::create_on(&disks.devices(), config).unwrap();
-    // Before the last label is written: with that the pool may be there, whole.
+    // Crash before the last label, which may complete the pool.
     let at = rng.below(disks.events() as u64 - 2) as usize;
     let mut left = None;
     disks.crashes(|point| point == at, |n| rng.below(n), |_, disks| left = Some(disks));

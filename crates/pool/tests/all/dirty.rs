@@ -7,21 +7,22 @@ use ballast_pool::{LogOp, LostTail, OpenOptions, Pool, PoolConfig, PoolError, Re
 use bytes::Bytes;
 
 use crate::support::{
-    MIB, block, make, make_on, mark, plain, put, read, replica, small_config, unmap, volume, wait, write,
+    MIB, block, create_file_pool, create_sim_pool, mark, plain, put, read, replica, small_config, unmap, volume, wait,
+    write,
 };
 
 fn open(disks: &SimDisks) -> Pool {
     Pool::open_on(disks.devices(), OpenOptions { manual: true, cache: 0, ..OpenOptions::default() }).unwrap()
 }
 
-/// The offsets of the blocks of disk 0 that `is_meant` picks.
-fn find(disks: &SimDisks, is_meant: impl Fn(&[u8]) -> bool) -> Vec<u64> {
+/// The offsets of the blocks of disk 0 that `is_wanted` selects.
+fn find(disks: &SimDisks, is_wanted: impl Fn(&[u8]) -> bool) -> Vec<u64> {
     let (device, mut page) = (&disks.devices()[0], [0; BLOCK_SIZE]);
     let offsets = (0..device.len()).step_by(BLOCK_SIZE);
-    offsets.filter(|offset| device.read_at(*offset, &mut page).is_ok() && is_meant(&page)).collect()
+    offsets.filter(|offset| device.read_at(*offset, &mut page).is_ok() && is_wanted(&page)).collect()
 }
 
-fn rot(disks: &SimDisks, tag: u64) {
+fn corrupt_block(disks: &SimDisks, tag: u64) {
     disks.damage(0, find(disks, |page| page == block(tag))[0], |page| page[77] ^= 1);
 }
 
@@ -31,7 +32,7 @@ fn last_index(replica: &Replica) -> u64 {
 
 /// Two replicas whose entries 1 to 3 are in the last batch.
 fn one_batch() -> (SimDisks, Pool) {
-    let disks = make_on(&[48 * MIB]);
+    let disks = create_sim_pool(&[48 * MIB]);
     let pool = open(&disks);
     for (store, first) in [(replica(&pool, 1, 16), 10), (replica(&pool, 2, 16), 20)] {
         store
@@ -46,7 +47,7 @@ fn one_batch() -> (SimDisks, Pool) {
 fn damage_in_the_last_batch_costs_one_replica_its_tail_and_is_remembered() {
     let (disks, _running) = one_batch();
     let mut disks = disks.copy();
-    rot(&disks, 12);
+    corrupt_block(&disks, 12);
     for _ in 0..2 {
         let pool = open(&disks);
         let [damaged, other] = [1, 2].map(|n| pool.replica(volume(n)).unwrap());
@@ -62,7 +63,7 @@ fn damage_in_a_sealed_batch_is_corruption_and_keeps_the_entry() {
     let (disks, running) = one_batch();
     assert!(running.seal_journal().unwrap() && !running.seal_journal().unwrap());
     let disks = disks.copy();
-    rot(&disks, 12);
+    corrupt_block(&disks, 12);
     let store = open(&disks).replica(volume(1)).unwrap();
     assert_eq!((last_index(&store), store.lost_tail()), (3, None));
     assert!(matches!(wait(store.read_log(2..3, 0)), Err(PoolError::Corrupt { lba: 2, .. })));
@@ -139,7 +140,7 @@ fn overwrite_start(disks: &SimDisks, disk: usize, from: &SimDisks) {
 #[test]
 fn a_wiped_or_reverted_device_faults_the_pool_and_one_bad_copy_does_not() {
     for is_wiped in [false, true] {
-        let disks = make_on(&[48 * MIB]);
+        let disks = create_sim_pool(&[48 * MIB]);
         let image = if is_wiped { SimDisks::new(&[48 * MIB]) } else { disks.copy() };
         let pool = open(&disks);
         for offset in [0, 4 << 10, 64 << 10, 68 << 10] {
@@ -156,7 +157,7 @@ fn a_wiped_or_reverted_device_faults_the_pool_and_one_bad_copy_does_not() {
 }
 
 #[test]
-fn a_wiped_mirror_leg_is_left_out() {
+fn a_wiped_mirror_leg_is_taken_out() {
     let disks = SimDisks::new(&[48 * MIB; 2]);
     Pool::create_on(&disks.devices(), &PoolConfig { sides: 2, ..small_config("mirror") }).unwrap();
     let pool = open(&disks);
@@ -169,7 +170,7 @@ fn a_wiped_mirror_leg_is_left_out() {
 #[test]
 fn a_deleted_file_faults_the_pool_and_a_renamed_one_does_not() {
     let dir = tempfile::tempdir().unwrap();
-    let (paths, moved) = (make(dir.path(), &[64 * MIB]), dir.path().join("moved"));
+    let (paths, moved) = (create_file_pool(dir.path(), &[64 * MIB]), dir.path().join("moved"));
     let pool = Pool::open(&paths, OpenOptions { manual: true, ..OpenOptions::default() }).unwrap();
     std::fs::rename(&paths[0], &moved).unwrap();
     pool.verify_devices().unwrap();
@@ -179,7 +180,7 @@ fn a_deleted_file_faults_the_pool_and_a_renamed_one_does_not() {
 
 #[test]
 fn an_idle_pool_frees_what_a_trim_released() {
-    let disks = make_on(&[48 * MIB]);
+    let disks = create_sim_pool(&[48 * MIB]);
     let pool = open(&disks);
     let store = replica(&pool, 1, 1024);
     put(&pool, &store, 0, &[1; 200]);
@@ -202,7 +203,7 @@ fn run(store: &Replica, op: LogOp) {
 
 #[test]
 fn a_rebuild_carries_a_lost_block_over_as_lost() {
-    let (disks, snapshot) = (make_on(&[48 * MIB]), SnapshotId::random());
+    let (disks, snapshot) = (create_sim_pool(&[48 * MIB]), SnapshotId::random());
     let pool = open(&disks);
     let source = replica(&pool, 1, 1024);
     put(&pool, &source, 0, &[1, 2, 3]);
@@ -210,9 +211,9 @@ fn a_rebuild_carries_a_lost_block_over_as_lost() {
     put(&pool, &source, 1, &[4]);
     let intact = open(&disks.copy()).replica(volume(1)).unwrap();
     wait(intact.apply(3, &[], None)).unwrap();
-    rot(&disks, 2);
+    corrupt_block(&disks, 2);
 
-    let copy = replica(&open(&make_on(&[48 * MIB])), 1, 1024);
+    let copy = replica(&open(&create_sim_pool(&[48 * MIB])), 1, 1024);
     for _ in 0..2 {
         let offer = Source::new(&source).unwrap();
         let (mut receiver, request) = wait(Receiver::begin(&copy, offer.offer().clone())).unwrap();
@@ -239,7 +240,7 @@ fn a_rebuild_carries_a_lost_block_over_as_lost() {
 #[test]
 fn the_digest_changes_with_any_block_of_any_view() {
     let with = |in_snapshot: (u64, u64), in_head: (u64, u64)| {
-        let pool = open(&make_on(&[48 * MIB]));
+        let pool = open(&create_sim_pool(&[48 * MIB]));
         let store = replica(&pool, 1, 2048);
         put(&pool, &store, in_snapshot.0, &[in_snapshot.1]);
         run(&store, LogOp::Snapshot(SnapshotId::from_bytes([1; 16])));
@@ -261,7 +262,7 @@ fn the_digest_changes_with_any_block_of_any_view() {
 #[test]
 fn a_write_across_two_leaves_applies_while_the_leaf_cache_is_dirty() {
     const LEAF: u64 = 512;
-    let disks = make_on(&[48 * MIB]);
+    let disks = create_sim_pool(&[48 * MIB]);
     let options = OpenOptions { manual: true, cache: 0, map_memory: 0, ..OpenOptions::default() };
     let pool = Pool::open_on(disks.devices(), options).unwrap();
     let store = replica(&pool, 1, 64 * LEAF);

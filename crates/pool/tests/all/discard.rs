@@ -1,4 +1,4 @@
-//! Free space goes back to what is below the pool, and nothing else does, wherever the power fails.
+//! Only free space is discarded, whenever the power fails.
 
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::time::{Duration, Instant};
@@ -9,7 +9,8 @@ use ballast_pool::*;
 use crate::support::workload::{Workload, options};
 use crate::support::*;
 
-/// Random work between which free space is given back, then a crash at each write. Odd seeds have sparse files, and half of all mirrors.
+/// Runs a random workload with discards, and crashes it at its writes. Odd seeds use sparse files,
+/// and half of all seeds use mirrors.
 fn run(seed: u64) -> (u64, u64) {
     let mut rng = Rng::new(seed ^ 0xd15c);
     let sparse = |disks: &SimDisks| {
@@ -17,7 +18,7 @@ fn run(seed: u64) -> (u64, u64) {
             disks.set_host_limit(1 << 40);
         }
     };
-    // Some pieces of 1 MiB, and a rest.
+    // A few pieces of 1 MiB, and a remainder.
     let sides = 1 + seed as u8 / 2 % 2;
     let size = MIB + 8 * MIB + (512 << 10) + (3 + seed % 3) * MIB + 77 * 4096;
     let disks = SimDisks::new(&vec![size; sides.into()]);
@@ -33,19 +34,19 @@ fn run(seed: u64) -> (u64, u64) {
             if empty {
                 work.delete_everything();
             }
-            // A piece is given back when it was free at the last look as well.
-            let looks = if empty { 2 } else { u64::from(rng.percent(20)) };
-            discarded += (0..looks).map(|_| work.pool.as_ref().unwrap().discard().unwrap()).sum::<u64>();
+            // A piece is discarded only if the previous pass also found it free.
+            let passes = if empty { 2 } else { u64::from(rng.percent(20)) };
+            discarded += (0..passes).map(|_| work.pool.as_ref().unwrap().discard().unwrap()).sum::<u64>();
         }
     };
     steps(&mut work, 400);
     disks.record();
     steps(&mut work, 120);
     work.pool = None;
-    let (mut points, mut fate) = (0, Rng::new(seed));
+    let (mut points, mut crash_rng) = (0, Rng::new(seed));
     disks.crashes(
         |point| point > 0 && disks.is_write(point - 1) && point % 3 == 0,
-        |n| fate.below(n),
+        |n| crash_rng.below(n),
         |point, after| {
             points += 1;
             sparse(&after);
@@ -53,10 +54,10 @@ fn run(seed: u64) -> (u64, u64) {
             if let Err(what) = work.verify(&pool, point) {
                 panic!("seed {seed}, crash point {point}: {what}");
             }
-            // Twice, so that all that is free goes; then it is used again, as far as there is room.
+            // Two passes discard all free space. It is then reused until the pool is full.
             pool.discard().unwrap();
             pool.discard().unwrap();
-            let volume = replica_of(&pool);
+            let volume = create_replica(&pool);
             for index in 1..=20 {
                 let tags = [index; 64];
                 match volume.append(vec![write(index, index * 64, &tags)], Box::new(|result| result.unwrap())) {
@@ -73,13 +74,13 @@ fn run(seed: u64) -> (u64, u64) {
     (points, discarded)
 }
 
-fn replica_of(pool: &Pool) -> Replica {
+fn create_replica(pool: &Pool) -> Replica {
     let config = ReplicaConfig { blocks: ballast_api::BlockCount(1 << 20), user: bytes::Bytes::new() };
     ready(pool.create_replica(volume(9), config)).unwrap()
 }
 
 #[test]
-fn what_a_recovery_needs_is_never_discarded() {
+fn blocks_that_recovery_needs_are_never_discarded() {
     let (mut points, mut discarded) = (0, [0; 4]);
     for seed in 0..8 {
         let (more, bytes) = run(seed);
@@ -91,9 +92,9 @@ fn what_a_recovery_needs_is_never_discarded() {
 }
 
 #[test]
-fn a_sparse_file_shrinks_when_its_volumes_go() {
+fn a_sparse_file_shrinks_when_its_volumes_are_deleted() {
     let dir = tempfile::tempdir().unwrap();
-    let paths = make(dir.path(), &[1 << 30]);
+    let paths = create_file_pool(dir.path(), &[1 << 30]);
     let on_disk = || std::fs::metadata(&paths[0]).unwrap().blocks() * 512;
     let options = OpenOptions { discard_after: Some(Duration::from_millis(300)), ..OpenOptions::default() };
     let pool = Pool::open(&paths, options.clone()).unwrap();
@@ -110,7 +111,7 @@ fn a_sparse_file_shrinks_when_its_volumes_go() {
     fill(&pool, 1);
     assert!(on_disk() > 256 * MIB);
     wait(pool.delete_replica(volume(1))).unwrap();
-    // What is kept ready for the next writes stays.
+    // The space that is preallocated for the next writes remains.
     let start = Instant::now();
     while on_disk() > 120 * MIB || pool.stats().discarded_bytes < 150 * MIB {
         assert!(start.elapsed() < Duration::from_secs(100), "{} MiB: {:?}", on_disk() >> 20, pool.stats());
@@ -119,7 +120,8 @@ fn a_sparse_file_shrinks_when_its_volumes_go() {
     let stats = pool.stats();
     assert!(stats.devices[0].prepared_bytes < 100 * MIB, "{stats:?}");
     assert_eq!((stats.allocated_bytes, stats.free_bytes), (0, stats.capacity_bytes));
-    // The holes are known after a crash, and are filled before they are used. Those that it kept from being made are made then.
+    // The holes are known after a crash, and are preallocated before reuse. Holes that the crash
+    // kept from being punched are punched then.
     drop(pool);
     let file = std::fs::File::options().write(true).open(&paths[0]).unwrap();
     let (written, mut filled) = (on_disk(), 0);

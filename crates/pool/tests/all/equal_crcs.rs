@@ -7,7 +7,7 @@ use ballast_pool::sim::SimDisks;
 use ballast_pool::{LogOp, OpenOptions, Pool, PoolConfig, PoolError, Replica};
 use bytes::Bytes;
 
-use crate::support::{MIB, make_on, plain, read, replica, small_config, volume, wait};
+use crate::support::{MIB, create_sim_pool, plain, read, replica, small_config, volume, wait};
 
 /// A seed that no file system is known to use, so the pool has to notice the shared CRC itself.
 const RARE: u32 = 0x1234_5678;
@@ -63,7 +63,7 @@ fn replace(disks: &SimDisks, disk: usize, contents: &[u8], with: &[u8]) {
 
 #[test]
 fn the_cache_does_not_return_an_old_version_that_had_the_same_address() {
-    let disks = make_on(&[48 * MIB]);
+    let disks = create_sim_pool(&[48 * MIB]);
     let pool = open(&disks, MIB);
     let store = replica(&pool, 1, 1024);
     let first = sealed(1, RARE);
@@ -89,7 +89,7 @@ fn the_cache_does_not_return_an_old_version_that_had_the_same_address() {
 #[test]
 fn a_lost_write_is_detected_after_a_restart() {
     for (seed, versions) in [(0, 1), (RARE, 2)] {
-        let disks = make_on(&[48 * MIB]);
+        let disks = create_sim_pool(&[48 * MIB]);
         let pool = open(&disks, 0);
         let store = replica(&pool, 1, 16);
         (1..=versions).for_each(|version| _ = run(&store, write_op(3, &sealed(version, seed))));
@@ -103,7 +103,7 @@ fn a_lost_write_is_detected_after_a_restart() {
 
 #[test]
 fn a_last_batch_over_stale_blocks_with_the_same_crc_is_torn() {
-    let disks = make_on(&[48 * MIB]);
+    let disks = create_sim_pool(&[48 * MIB]);
     let pool = open(&disks, 0);
     let store = replica(&pool, 1, 16);
     log(&store, write_op(3, &sealed(2, RARE)));
@@ -138,8 +138,8 @@ fn a_mirror_leg_with_an_old_version_is_repaired_from_the_other() {
 #[test]
 fn repair_fetches_the_version_that_is_damaged() {
     for is_settled in [false, true] {
-        let sides = [(); 2].map(|()| {
-            let disks = make_on(&[48 * MIB]);
+        let replicas = [(); 2].map(|()| {
+            let disks = create_sim_pool(&[48 * MIB]);
             let store = replica(&open(&disks, 0), 1, 16);
             for version in 1..=3 {
                 // With a trim in between, the map keeps no hash, and only births tell the versions apart.
@@ -152,7 +152,7 @@ fn repair_fetches_the_version_that_is_damaged() {
             }
             (disks, store)
         });
-        let [(disks, damaged), (_, source)] = &sides;
+        let [(disks, damaged), (_, source)] = &replicas;
         let crc = crc32fast::hash(&sealed(1, RARE));
         assert_eq!(wait(source.copy_of(Lba(3), crc)).unwrap(), None, "a CRC alone is ambiguous");
         for version in 1..=3 {

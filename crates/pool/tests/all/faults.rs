@@ -1,4 +1,4 @@
-//! Failing devices, damaged bytes, full pools: on simulated disks.
+//! Failing devices, corrupt data and full pools, on simulated disks.
 
 use std::sync::mpsc;
 
@@ -37,34 +37,35 @@ fn get(replica: &Replica, lba: u64) -> Result<Bytes, PoolError> {
 }
 
 #[test]
-fn a_failed_write_or_flush_fences_the_pool() {
+fn a_failed_write_or_flush_faults_the_pool() {
     for fault in [SimFault::FailWrites, SimFault::FailFlushes] {
         let (disks, pool) = pool(200);
-        let one = create(&pool, 1);
-        put(&pool, &one, vec![write(1, 1, &[1])]).unwrap();
+        let store = create(&pool, 1);
+        put(&pool, &store, vec![write(1, 1, &[1])]).unwrap();
         disks.set_fault(fault);
-        assert!(matches!(put(&pool, &one, vec![write(2, 2, &[2])]), Err(PoolError::Fenced { .. })));
+        assert!(matches!(put(&pool, &store, vec![write(2, 2, &[2])]), Err(PoolError::Fenced { .. })));
         disks.set_fault(SimFault::None);
-        let refused = one.append(vec![write(3, 3, &[3])], Box::new(|_| {})).unwrap_err();
-        assert!(matches!(refused, PoolError::Fenced { .. }), "fenced for good: {refused}");
-        assert!(matches!(ready(one.save_hard_state(Bytes::new())), Err(PoolError::Fenced { .. })));
+        let refused = store.append(vec![write(3, 3, &[3])], Box::new(|_| {})).unwrap_err();
+        assert!(matches!(refused, PoolError::Fenced { .. }), "the fault is permanent: {refused}");
+        assert!(matches!(ready(store.save_hard_state(Bytes::new())), Err(PoolError::Fenced { .. })));
         assert!(pool.stats().devices[0].fenced.is_some());
-        drop((one, pool));
+        drop((store, pool));
         let pool = Pool::open_on(disks.devices(), options()).unwrap();
-        let one = pool.replica(volume(1)).unwrap();
-        assert!(one.log_state().last.unwrap().index >= 1);
-        put(&pool, &one, vec![write(one.log_state().last.unwrap().index + 1, 3, &[3])]).unwrap();
+        let store = pool.replica(volume(1)).unwrap();
+        assert!(store.log_state().last.unwrap().index >= 1);
+        put(&pool, &store, vec![write(store.log_state().last.unwrap().index + 1, 3, &[3])]).unwrap();
     }
 }
 
-/// What cannot be read may have been answered, or torn by a power failure: nobody knows. So nothing is dropped, and nothing written over it.
+/// An unreadable block may have been acknowledged or torn by a power loss. Recovery cannot tell
+/// which, so it neither drops nor overwrites anything.
 #[test]
-fn one_unreadable_block_loses_nothing_that_was_answered() {
+fn one_unreadable_block_loses_no_acknowledged_write() {
     const SUPERBLOCKS: [u64; 2] = [4 << 10, 68 << 10];
     let (disks, pool) = pool(200);
-    let one = create(&pool, 1);
+    let store = create(&pool, 1);
     for index in 1..=3 {
-        put(&pool, &one, vec![write(index, index, &[index])]).unwrap();
+        put(&pool, &store, vec![write(index, index, &[index])]).unwrap();
     }
     let is_last = |at: &u64| {
         let mut found = false;
@@ -78,15 +79,15 @@ fn one_unreadable_block_loses_nothing_that_was_answered() {
         broken.make_unreadable(0, unreadable);
         let opened = Pool::open_or_create_on(broken.devices(), &small_config("faults"), options());
         if SUPERBLOCKS.contains(&unreadable) {
-            assert!(matches!(opened, Err(PoolError::Io { .. })), "it may be the newest");
+            assert!(matches!(opened, Err(PoolError::Io { .. })), "the unreadable superblock may be the newest");
             continue;
         }
         let pool = opened.unwrap();
-        let one = pool.replica(volume(1)).unwrap();
-        assert_eq!(one.log_state().last.unwrap().index, 3);
-        ready(one.apply(3, &[], None)).unwrap();
-        assert_eq!(get(&one, 2).unwrap(), block(2));
-        match get(&one, 3) {
+        let store = pool.replica(volume(1)).unwrap();
+        assert_eq!(store.log_state().last.unwrap().index, 3);
+        ready(store.apply(3, &[], None)).unwrap();
+        assert_eq!(get(&store, 2).unwrap(), block(2));
+        match get(&store, 3) {
             Ok(data) => assert_eq!(data, block(3)),
             Err(error) => {
                 assert!(unreadable == payload && matches!(error, PoolError::Corrupt { lba: 3, .. }), "{error}")
@@ -95,20 +96,21 @@ fn one_unreadable_block_loses_nothing_that_was_answered() {
     }
 }
 
-/// The replica has told others that it has the entry. A block that the device reads again, with other contents, does not undo that.
+/// The replica has acknowledged the entry to its peers. That must hold even if the block later
+/// becomes readable with other contents.
 #[test]
-fn the_last_batch_is_judged_once() {
+fn recovery_decides_only_once_whether_the_last_batch_is_torn() {
     let (disks, pool) = pool(200);
-    let one = create(&pool, 1);
-    put(&pool, &one, vec![write(1, 1, &[1])]).unwrap();
-    put(&pool, &one, vec![write(2, 2, &[2])]).unwrap();
+    let store = create(&pool, 1);
+    put(&pool, &store, vec![write(1, 1, &[1])]).unwrap();
+    put(&pool, &store, vec![write(2, 2, &[2])]).unwrap();
     let broken = disks.copy();
     broken.damage(0, EXTENTS + 4096, |page| page[0] ^= 1);
     let last = |disks: &SimDisks| {
         let pool = Pool::open_on(disks.devices(), options()).unwrap();
         pool.replica(volume(1)).unwrap().log_state().last.unwrap().index
     };
-    assert_eq!(last(&broken.copy()), 1, "it is torn");
+    assert_eq!(last(&broken.copy()), 1, "the batch is torn");
     broken.make_unreadable(0, EXTENTS + 4096);
     assert_eq!(last(&broken), 2);
     assert_eq!(last(&broken.copy()), 2);
@@ -124,28 +126,28 @@ fn with_long_journal() -> (SimDisks, Pool) {
 }
 
 #[test]
-fn a_batch_is_never_longer_than_recovery_knows() {
+fn a_batch_never_exceeds_the_size_that_recovery_reads() {
     let (disks, pool) = with_long_journal();
-    let one = create(&pool, 1);
+    let store = create(&pool, 1);
     let others: Vec<Replica> = (2..=60).map(|n| create(&pool, n)).collect();
     for other in &others {
         put(&pool, other, vec![nothing(1)]).unwrap();
     }
-    // Entries whose headers fill the mebibyte that a batch may have, and what others have to tell beside them.
+    // These headers fill the 1 MiB limit of a batch, and the other replicas add their own records.
     let header = (MIB as usize - 60) / 16 - 64;
     let record = |index| LogRecord { mark: mark(index), header: Bytes::from(vec![7; header]), op: LogOp::None };
     others.iter().for_each(|other| other.note_committed(mark(1)));
-    put(&pool, &one, (1..=16).map(record).collect()).unwrap();
+    put(&pool, &store, (1..=16).map(record).collect()).unwrap();
     let again = Pool::open_on(disks.copy().devices(), options()).unwrap();
     assert_eq!(again.replica(volume(1)).unwrap().log_state().last, Some(mark(16)));
 }
 
 #[test]
-fn an_unreadable_beginning_of_the_journal_is_not_asked_for() {
+fn an_unreadable_journal_block_before_the_checkpoint_is_ignored() {
     let (disks, pool) = with_long_journal();
-    let one = create(&pool, 1);
+    let store = create(&pool, 1);
     ready(pool.checkpoint()).unwrap();
-    put(&pool, &one, vec![write(1, 1, &[1])]).unwrap();
+    put(&pool, &store, vec![write(1, 1, &[1])]).unwrap();
     let broken = disks.copy();
     broken.make_unreadable(0, JOURNAL);
     let pool = Pool::open_on(broken.devices(), options()).unwrap();
@@ -155,21 +157,21 @@ fn an_unreadable_beginning_of_the_journal_is_not_asked_for() {
 #[test]
 fn a_damaged_middle_of_the_journal_is_never_dropped() {
     let (disks, pool) = pool(200);
-    let one = create(&pool, 1);
+    let store = create(&pool, 1);
     for index in 1..=6 {
-        put(&pool, &one, vec![write(index, index, &[index])]).unwrap();
+        put(&pool, &store, vec![write(index, index, &[index])]).unwrap();
     }
     // Batch 1 created the replica; batch 3 is the second write.
     let damaged = disks.copy();
     damaged.damage(0, JOURNAL + 3 * 4096, |page| page[100] ^= 1);
     let refused = Pool::open_on(damaged.devices(), options()).unwrap_err();
     assert!(matches!(refused, PoolError::JournalDamaged { seq: 4, later: 5.., .. }), "{refused}");
-    // The last one may be torn: it is dropped.
+    // The last batch may be torn, so it is dropped.
     let torn = disks.copy();
     torn.damage(0, JOURNAL + 6 * 4096, |page| page[100] ^= 1);
     let pool = Pool::open_on(torn.devices(), options()).unwrap();
     assert_eq!(pool.replica(volume(1)).unwrap().log_state().last, Some(mark(5)));
-    // So is one whose payload did not arrive.
+    // It is also dropped if its payload is corrupt.
     let torn = disks.copy();
     torn.damage(0, EXTENTS + 5 * 4096, |page| page[0] ^= 1);
     let pool = Pool::open_on(torn.devices(), options()).unwrap();
@@ -177,43 +179,43 @@ fn a_damaged_middle_of_the_journal_is_never_dropped() {
 }
 
 #[test]
-fn a_bad_spot_in_the_journal_matters_only_where_an_answered_batch_may_be() {
+fn an_unreadable_journal_block_matters_only_where_an_acknowledged_batch_may_be() {
     let (disks, pool) = pool(200);
-    let one = create(&pool, 1);
+    let store = create(&pool, 1);
     for index in 1..=6 {
-        put(&pool, &one, vec![write(index, index, &[index])]).unwrap();
+        put(&pool, &store, vec![write(index, index, &[index])]).unwrap();
     }
-    let with_bad_spots = |blocks: std::ops::Range<u64>| {
+    let with_bad_blocks = |blocks: std::ops::Range<u64>| {
         let disks = disks.copy();
         blocks.for_each(|block| disks.make_unreadable(0, JOURNAL + block * 4096));
         Pool::open_on(disks.devices(), options())
     };
     // The batches are in blocks 0 to 6.
     for block in [8, 60, 127] {
-        let pool = with_bad_spots(block..block + 1).unwrap();
+        let pool = with_bad_blocks(block..block + 1).unwrap();
         assert_eq!(pool.replica(volume(1)).unwrap().log_state().last, Some(mark(6)));
     }
     for block in [3, 6, 7] {
-        let refused = with_bad_spots(block..block + 1).unwrap_err().to_string();
+        let refused = with_bad_blocks(block..block + 1).unwrap_err().to_string();
         assert!(refused.contains("its next batch, which may have been acknowledged, cannot be read"), "{refused}");
     }
-    // Closed in order, the pool needs nothing of it.
+    // After a clean shutdown, the pool needs nothing from the journal.
     pool.close().unwrap();
-    let pool = with_bad_spots(0..128).unwrap();
-    let one = pool.replica(volume(1)).unwrap();
-    assert_eq!(one.log_state().last, Some(mark(6)));
-    put(&pool, &one, vec![write(7, 7, &[7])]).unwrap();
+    let pool = with_bad_blocks(0..128).unwrap();
+    let store = pool.replica(volume(1)).unwrap();
+    assert_eq!(store.log_state().last, Some(mark(6)));
+    put(&pool, &store, vec![write(7, 7, &[7])]).unwrap();
 }
 
 #[test]
 fn corrupt_blocks_are_never_returned() {
     let (disks, pool) = pool(200);
-    let one = create(&pool, 1);
-    put(&pool, &one, vec![write(1, 70, &[1, 2, 3])]).unwrap();
-    ready(one.apply(1, &[], None)).unwrap();
+    let store = create(&pool, 1);
+    put(&pool, &store, vec![write(1, 70, &[1, 2, 3])]).unwrap();
+    ready(store.apply(1, &[], None)).unwrap();
     disks.damage(0, EXTENTS + 4096, |page| page[9] ^= 1);
-    assert_eq!(get(&one, 70).unwrap(), block(1));
-    match get(&one, 71) {
+    assert_eq!(get(&store, 70).unwrap(), block(1));
+    match get(&store, 71) {
         Err(PoolError::Corrupt { lba: 71, block, volume: of, expected, got, .. }) => {
             assert_eq!((block, of), (EXTENTS / 4096 + 1, volume(1)));
             assert_ne!(expected, got);
@@ -222,143 +224,143 @@ fn corrupt_blocks_are_never_returned() {
     }
     assert_eq!(pool.check(true).unwrap().len(), 1);
     // Another batch, so that the first one is known to be durable and cannot be a torn tail.
-    put(&pool, &one, vec![nothing(2)]).unwrap();
-    drop((one, pool));
+    put(&pool, &store, vec![nothing(2)]).unwrap();
+    drop((store, pool));
     let report = inspect_on(disks.devices(), true).unwrap();
     assert_eq!(report.problems.len(), 1, "{report}");
 }
 
 #[test]
-fn a_damaged_block_is_put_back_where_it_was_and_only_the_right_one() {
+fn a_damaged_block_is_repaired_in_place_only_with_matching_contents() {
     let (disks, pool) = pool(200);
-    let one = create(&pool, 1);
-    put(&pool, &one, vec![write(1, 70, &[1, 2, 3])]).unwrap();
-    ready(one.apply(1, &[], None)).unwrap();
+    let store = create(&pool, 1);
+    put(&pool, &store, vec![write(1, 70, &[1, 2, 3])]).unwrap();
+    ready(store.apply(1, &[], None)).unwrap();
     disks.damage(0, EXTENTS + 4096, |page| page[9] ^= 1);
-    assert!(get(&one, 71).is_err());
-    let mend = |lba, data: Vec<u8>| ready(one.mend(Lba(lba), data.into())).unwrap();
-    assert!(!mend(71, block(9)), "not what the map wants");
-    assert!(get(&one, 71).is_err());
-    assert!(!mend(300, vec![0; 4096]), "there is nothing");
-    assert!(mend(71, block(2)));
-    assert_eq!(ready(one.read(Lba(70), BlockCount(3))).unwrap().payload, [block(1), block(2), block(3)].concat());
+    assert!(get(&store, 71).is_err());
+    let repair = |lba, data: Vec<u8>| ready(store.mend(Lba(lba), data.into())).unwrap();
+    assert!(!repair(71, block(9)), "the contents do not match the map");
+    assert!(get(&store, 71).is_err());
+    assert!(!repair(300, vec![0; 4096]), "the block is unmapped");
+    assert!(repair(71, block(2)));
+    assert_eq!(ready(store.read(Lba(70), BlockCount(3))).unwrap().payload, [block(1), block(2), block(3)].concat());
     assert_eq!(pool.stats().mended_blocks, 1);
     assert_eq!(pool.check(true).unwrap(), Vec::<String>::new());
-    // Overwritten since: the old contents are not wanted any more, wherever their block is now. But in the log, while that has them.
-    put(&pool, &one, vec![write(2, 71, &[7])]).unwrap();
-    ready(one.apply(2, &[], None)).unwrap();
-    assert!(mend(71, block(2)));
-    ready(one.checkpoint()).unwrap();
-    one.purge(mark(1)).unwrap();
-    assert!(!mend(71, block(2)));
-    assert_eq!(get(&one, 71).unwrap(), block(7));
-    assert!(ready(one.mend(Lba(1 << 40), block(2).into())).is_err());
+    // After an overwrite, the old contents are accepted only while the log still holds them.
+    put(&pool, &store, vec![write(2, 71, &[7])]).unwrap();
+    ready(store.apply(2, &[], None)).unwrap();
+    assert!(repair(71, block(2)));
+    ready(store.checkpoint()).unwrap();
+    store.purge(mark(1)).unwrap();
+    assert!(!repair(71, block(2)));
+    assert_eq!(get(&store, 71).unwrap(), block(7));
+    assert!(ready(store.mend(Lba(1 << 40), block(2).into())).is_err());
 }
 
 #[test]
-fn what_is_remembered_is_read_from_memory_until_it_is_overwritten() {
+fn a_cached_write_is_read_from_memory_until_it_is_overwritten() {
     let (disks, pool) = pool(200);
-    let one = create(&pool, 1);
+    let store = create(&pool, 1);
     let payload = |record: &LogRecord| match &record.op {
         LogOp::Write { payload, .. } => payload.clone(),
         _ => unreachable!(),
     };
     let first = write(1, 70, &[1, 2, 3]);
     let remembered = payload(&first);
-    put(&pool, &one, vec![first]).unwrap();
-    ready(one.apply(1, &[], None)).unwrap();
-    one.remember(Lba(70), 1, &remembered);
+    put(&pool, &store, vec![first]).unwrap();
+    ready(store.apply(1, &[], None)).unwrap();
+    store.remember(Lba(70), 1, &remembered);
     for nth in 0..3 {
         disks.damage(0, EXTENTS + nth * 4096, |page| page[9] ^= 1);
     }
-    let all = || ready(one.read(Lba(70), BlockCount(3)));
-    assert_eq!(all().unwrap().payload, remembered, "no device was asked");
-    // Overwritten, and nobody remembers the new one: it comes from the device, its neighbours do not.
-    put(&pool, &one, vec![write(2, 71, &[9])]).unwrap();
-    ready(one.apply(2, &[], None)).unwrap();
+    let all = || ready(store.read(Lba(70), BlockCount(3)));
+    assert_eq!(all().unwrap().payload, remembered, "the device was not read");
+    // The overwrite is not cached, so it comes from the device. Its neighbours stay cached.
+    put(&pool, &store, vec![write(2, 71, &[9])]).unwrap();
+    ready(store.apply(2, &[], None)).unwrap();
     assert_eq!(all().unwrap().payload, [block(1), block(9), block(3)].concat());
-    // A replica that is opened again has forgotten.
-    drop((one, pool));
+    // The cache is empty after reopening.
+    drop((store, pool));
     let pool = Pool::open_on(disks.devices(), options()).unwrap();
-    let one = pool.replica(volume(1)).unwrap();
-    ready(one.apply(2, &[], None)).unwrap();
-    assert!(matches!(ready(one.read(Lba(70), BlockCount(3))), Err(PoolError::Corrupt { lba: 70, .. })));
+    let store = pool.replica(volume(1)).unwrap();
+    ready(store.apply(2, &[], None)).unwrap();
+    assert!(matches!(ready(store.read(Lba(70), BlockCount(3))), Err(PoolError::Corrupt { lba: 70, .. })));
 }
 
 #[test]
 fn payloads_that_do_not_match_are_refused() {
     let (_, pool) = pool(200);
-    let one = create(&pool, 1);
+    let store = create(&pool, 1);
     let mut record = write(1, 5, &[1, 2]);
     let LogOp::Write { payload, .. } = &mut record.op else { unreachable!() };
     let mut bytes = payload.to_vec();
     bytes[5000] ^= 1;
     *payload = Bytes::from(bytes);
-    assert!(matches!(put(&pool, &one, vec![record]), Err(PoolError::PayloadMismatch { lba: 6, .. })));
-    assert!(matches!(put(&pool, &one, vec![write(1, 9_999, &[1, 2])]), Err(PoolError::OutOfRange { .. })));
-    put(&pool, &one, vec![write(1, 9_999, &[1])]).unwrap();
-    assert!(matches!(put(&pool, &one, vec![nothing(3)]), Err(PoolError::LogGap { got: 3, .. })));
-    assert_eq!(one.allocated_blocks(), 1);
+    assert!(matches!(put(&pool, &store, vec![record]), Err(PoolError::PayloadMismatch { lba: 6, .. })));
+    assert!(matches!(put(&pool, &store, vec![write(1, 9_999, &[1, 2])]), Err(PoolError::OutOfRange { .. })));
+    put(&pool, &store, vec![write(1, 9_999, &[1])]).unwrap();
+    assert!(matches!(put(&pool, &store, vec![nothing(3)]), Err(PoolError::LogGap { got: 3, .. })));
+    assert_eq!(store.allocated_blocks(), 1);
 }
 
 #[test]
 fn a_full_pool_refuses_writes_and_recovers_by_unmap() {
     let (_, pool) = pool(200);
-    let one = create(&pool, 1);
+    let store = create(&pool, 1);
     let mut index = 1;
     let full = loop {
-        match put(&pool, &one, vec![write(index, index * 4, &[index; 4])]) {
+        match put(&pool, &store, vec![write(index, index * 4, &[index; 4])]) {
             Ok(()) => index += 1,
             Err(e) => break e,
         }
-        ready(one.apply(index - 1, &[], None)).unwrap();
+        ready(store.apply(index - 1, &[], None)).unwrap();
     };
     assert!(matches!(full, PoolError::NoSpace { needed: 4, .. }), "{full}");
     assert!(matches!(pool.admit(100), Err(PoolError::NoSpace { .. })));
-    assert_eq!(one.log_state().last, Some(mark(index - 1)), "a refused append changes nothing");
-    // Unmap, checkpoint, purge: then there is room again.
-    put(&pool, &one, vec![unmap(index, 0, 10_000)]).unwrap();
-    ready(one.apply(index, &[], None)).unwrap();
-    assert_eq!(get(&one, 8).unwrap(), vec![0; 4096]);
+    assert_eq!(store.log_state().last, Some(mark(index - 1)), "a refused append changes nothing");
+    // An unmap, a checkpoint and a purge free the space.
+    put(&pool, &store, vec![unmap(index, 0, 10_000)]).unwrap();
+    ready(store.apply(index, &[], None)).unwrap();
+    assert_eq!(get(&store, 8).unwrap(), vec![0; 4096]);
     assert!(
-        matches!(put(&pool, &one, vec![write(index + 1, 0, &[1; 4])]), Err(PoolError::NoSpace { .. })),
+        matches!(put(&pool, &store, vec![write(index + 1, 0, &[1; 4])]), Err(PoolError::NoSpace { .. })),
         "the log still needs them"
     );
-    let covered = ready(one.checkpoint()).unwrap().unwrap();
+    let covered = ready(store.checkpoint()).unwrap().unwrap();
     assert_eq!(covered, mark(index));
-    assert!(matches!(one.purge(mark(index + 1)), Err(PoolError::LogGap { .. })));
-    one.purge(covered).unwrap();
+    assert!(matches!(store.purge(mark(index + 1)), Err(PoolError::LogGap { .. })));
+    store.purge(covered).unwrap();
     for next in index + 1..index + 30 {
-        put(&pool, &one, vec![write(next, next, &[next; 4])]).unwrap();
+        put(&pool, &store, vec![write(next, next, &[next; 4])]).unwrap();
     }
     pool.admit(10).unwrap();
     assert!(pool.check(true).unwrap().is_empty());
 }
 
 #[test]
-fn what_is_admitted_has_its_room_whoever_comes_next() {
+fn an_admission_reserves_its_space_against_later_ones() {
     let (_, pool) = pool(200);
-    let one = create(&pool, 1);
-    let mut promised = Vec::new();
+    let store = create(&pool, 1);
+    let mut admissions = Vec::new();
     let full = loop {
         match pool.admit(16) {
-            Ok(admission) => promised.push(admission),
+            Ok(admission) => admissions.push(admission),
             Err(e) => break e,
         }
     };
     let PoolError::NoSpace { needed: 16, free, .. } = full else { panic!("{full}") };
     assert!(free < 16, "{free}");
-    assert!(promised.len() > 3, "{} promises", promised.len());
-    for (nth, admission) in promised.drain(..).enumerate() {
+    assert!(admissions.len() > 3, "{} promises", admissions.len());
+    for (nth, admission) in admissions.drain(..).enumerate() {
         let index = nth as u64 + 1;
-        put(&pool, &one, vec![write(index, index * 16, &[index; 16])]).unwrap();
+        put(&pool, &store, vec![write(index, index * 16, &[index; 16])]).unwrap();
         drop(admission);
     }
-    assert!(matches!(pool.admit(16), Err(PoolError::NoSpace { .. })), "now the log holds it");
+    assert!(matches!(pool.admit(16), Err(PoolError::NoSpace { .. })), "the log holds the space");
 }
 
 #[test]
-fn deleted_replicas_give_their_blocks_back() {
+fn deleting_a_replica_frees_its_blocks() {
     let (_, pool) = pool(200);
     let (one, two) = (create(&pool, 1), create(&pool, 2));
     for index in 1..=10 {
@@ -370,14 +372,14 @@ fn deleted_replicas_give_their_blocks_back() {
     ready(pool.delete_replica(volume(1))).unwrap();
     assert!(matches!(pool.replica(volume(1)), Err(PoolError::UnknownReplica { .. })));
     assert!(matches!(one.append(vec![nothing(11)], Box::new(|_| {})), Err(PoolError::UnknownReplica { .. })));
-    // The first one stores its map, the others go through that; in a manual pool some do little.
+    // The first checkpoint stores the map, and later ones free it. In a manual pool some do little.
     (0..14).for_each(|_| ready(pool.checkpoint()).unwrap());
     assert_eq!(pool.stats().allocated_bytes, 40 * 4096);
     let again = create(&pool, 1);
     assert_eq!((again.log_state(), again.applied()), (LogState::default(), None));
     let other = ReplicaConfig { blocks: BlockCount(20_000), user: Bytes::new() };
     assert!(matches!(ready(pool.create_replica(volume(1), other)), Err(PoolError::ReplicaExists { .. })));
-    // One that has grown since is the same one.
+    // A replica that has grown since its creation still matches its original configuration.
     again.grow(BlockCount(20_000));
     create(&pool, 1);
     assert_eq!(again.config().blocks, BlockCount(20_000));
@@ -385,7 +387,7 @@ fn deleted_replicas_give_their_blocks_back() {
 }
 
 #[test]
-fn exports_and_installs_carry_a_replica_over() {
+fn an_export_and_install_copy_a_replica() {
     let (_, from) = pool(300);
     let (disks, to) = pool(300);
     let (source, target) = (create(&from, 1), create(&to, 1));
@@ -414,7 +416,7 @@ fn exports_and_installs_carry_a_replica_over() {
     assert_eq!(get(&target, 0).unwrap(), block(5), "nothing changes before the end");
     let watch = target.checkpointed();
     ready(installer.finish()).unwrap();
-    assert_eq!(*watch.borrow(), Some(mark(20)), "the same channel tells of the new map");
+    assert_eq!(*watch.borrow(), Some(mark(20)), "the same channel reports the new map");
     ready(to.checkpoint()).unwrap();
     assert_eq!(to.stats().allocated_bytes, 57 * 4096);
     drop((target, to));
@@ -430,8 +432,8 @@ fn exports_and_installs_carry_a_replica_over() {
     assert!(to.check(true).unwrap().is_empty());
 }
 
-/// Hands out what there is; returns how many blocks that were.
-fn hand_over(export: &mut Exporter, installer: &mut Installer) -> usize {
+/// Installs all remaining chunks of an export, and returns the number of blocks.
+fn transfer(export: &mut Exporter, installer: &mut Installer) -> usize {
     let mut blocks = 0;
     while let Some(chunk) = ready(export.next(3)).unwrap() {
         blocks += chunk.crcs.len();
@@ -440,9 +442,9 @@ fn hand_over(export: &mut Exporter, installer: &mut Installer) -> usize {
     blocks
 }
 
-/// A volume in use is never handed over in one go.
+/// A volume in use is never transferred in a single round.
 #[test]
-fn an_export_goes_on_with_what_has_changed_meanwhile() {
+fn each_export_round_sends_only_the_changes_since_the_last() {
     let (_, from) = pool(2000);
     let (disks, to) = pool(2000);
     let (source, target) = (create(&from, 1), create(&to, 1));
@@ -458,13 +460,13 @@ fn an_export_goes_on_with_what_has_changed_meanwhile() {
     step(vec![write(24, 1200, &[77]), write(25, 401, &[78]), unmap(26, 800, 2), write(27, 9000, &[79])]);
     ready(from.checkpoint()).unwrap();
     let mut installer = target.begin_install(mark(23), Bytes::new(), export.history()).unwrap();
-    assert_eq!(hand_over(&mut export, &mut installer), 43);
+    assert_eq!(transfer(&mut export, &mut installer), 43);
     for index in 28..=37 {
-        // Less and less comes between.
+        // Fewer writes arrive between later rounds.
         let mut next = ready(source.begin_next_export(&export)).unwrap().expect("nothing but writes");
         step(vec![write(index, 9200 + index, &[index])]);
         installer.go_on(mark(index - 1), Bytes::from_static(b"state"), next.history()).unwrap();
-        let changed = hand_over(&mut next, &mut installer);
+        let changed = transfer(&mut next, &mut installer);
         assert_eq!(changed, if index == 28 { 3 } else { 1 }, "round {index}");
         export = next;
     }
@@ -482,7 +484,7 @@ fn an_export_goes_on_with_what_has_changed_meanwhile() {
     }
     drop((theirs, ours));
     assert!(to.check(true).unwrap().is_empty());
-    // All of it comes back.
+    // Deleting the replica frees everything.
     drop(target);
     ready(to.delete_replica(volume(1))).unwrap();
     (0..9).for_each(|_| ready(to.checkpoint()).unwrap());
@@ -490,9 +492,9 @@ fn an_export_goes_on_with_what_has_changed_meanwhile() {
     drop((to, disks));
 }
 
-/// Volumes have snapshots taken every hour, and the old ones dropped, while an image of them is under way.
+/// Hourly snapshots are taken and deleted while a full rebuild is in flight.
 #[test]
-fn snapshots_come_and_go_between_the_rounds_of_an_image() {
+fn snapshots_can_be_taken_and_deleted_between_the_rounds_of_a_full_rebuild() {
     let (_, from) = pool(2000);
     let (_disks, to) = pool(2000);
     let (source, target) = (create(&from, 1), create(&to, 1));
@@ -505,20 +507,20 @@ fn snapshots_come_and_go_between_the_rounds_of_an_image() {
         last
     };
     let id = |n: u8| SnapshotId::from_bytes([n; 16]);
-    let (take, drop_it) = (|n| LogOp::Snapshot(id(n)), |n| LogOp::DropSnapshot(id(n)));
+    let (take, delete) = (|n| LogOp::Snapshot(id(n)), |n| LogOp::DropSnapshot(id(n)));
     let put = |lba: u64, tag: u64| write(0, lba, &[tag, tag + 1000]).op;
     step((0..20).map(|n| put(n * 400, n)).collect());
     step(vec![take(1), put(400, 50), take(2), put(400, 51), put(9000, 52)]);
     let mut export = ready(source.begin_export()).unwrap();
     let mut installer = target.begin_install(mark(25), Bytes::new(), export.history()).unwrap();
-    hand_over(&mut export, &mut installer);
+    transfer(&mut export, &mut installer);
     let between = [
-        // The newest one goes, and two come with something between them.
-        vec![put(400, 60), put(401, 61), drop_it(2), take(3), put(400, 62), put(800, 63), take(4), put(9000, 64)],
+        // The newest snapshot is deleted, and two are taken with writes between them.
+        vec![put(400, 60), put(401, 61), delete(2), take(3), put(400, 62), put(800, 63), take(4), put(9000, 64)],
         vec![put(800, 70)],
-        // One that no round ever saw.
-        vec![put(800, 80), take(5), put(800, 81), drop_it(5), drop_it(1), put(0, 82)],
-        vec![take(6), put(0, 90), put(1200, 91), drop_it(3)],
+        // A snapshot that no round sees.
+        vec![put(800, 80), take(5), put(800, 81), delete(5), delete(1), put(0, 82)],
+        vec![take(6), put(0, 90), put(1200, 91), delete(3)],
         vec![put(400, 95), LogOp::Unmap { lba: Lba(800), count: BlockCount(2) }, take(7)],
     ];
     for ops in between {
@@ -526,7 +528,7 @@ fn snapshots_come_and_go_between_the_rounds_of_an_image() {
         ready(from.checkpoint()).unwrap();
         let mut next = ready(source.begin_next_export(&export)).unwrap().expect("the volume has its size");
         installer.go_on(mark(at), Bytes::from_static(b"state"), next.history()).unwrap();
-        hand_over(&mut next, &mut installer);
+        transfer(&mut next, &mut installer);
         export = next;
         ready(to.checkpoint()).unwrap();
     }
@@ -546,7 +548,7 @@ fn snapshots_come_and_go_between_the_rounds_of_an_image() {
         }
     };
     compare();
-    // What only dropped snapshots had is given back, and nothing else.
+    // Only the blocks that belonged to deleted snapshots alone are freed.
     source.purge(ready(source.checkpoint()).unwrap().unwrap()).unwrap();
     for pool in (0..9).flat_map(|_| [&from, &to]) {
         while pool.write_batch().unwrap() {}
@@ -562,50 +564,50 @@ fn snapshots_come_and_go_between_the_rounds_of_an_image() {
 }
 
 #[test]
-fn another_round_does_not_tell_that_a_volume_went_back() {
+fn an_export_round_fails_after_a_rollback() {
     let (_disks, pool) = pool(2000);
-    let one = create(&pool, 1);
+    let store = create(&pool, 1);
     let id = SnapshotId::from_bytes([1; 16]);
     let step = |records: Vec<LogRecord>| {
         let last = records.last().unwrap().mark.index;
-        put(&pool, &one, records).unwrap();
-        ready(one.apply(last, &[], None)).unwrap();
+        put(&pool, &store, records).unwrap();
+        ready(store.apply(last, &[], None)).unwrap();
     };
     let op = |index, op| LogRecord { op, ..nothing(index) };
     step(vec![write(1, 7, &[1]), write(2, 8, &[2]), op(3, LogOp::Snapshot(id)), write(4, 7, &[3])]);
-    let export = ready(one.begin_export()).unwrap();
+    let export = ready(store.begin_export()).unwrap();
     step(vec![op(5, LogOp::Rollback(id))]);
-    let went_back = |export: &mut Exporter| {
+    let assert_rolled_back = |export: &mut Exporter| {
         let error = ready(export.next(9)).unwrap_err().to_string();
         assert!(error.contains("rolled back while it was exported"), "{error}");
     };
-    went_back(&mut ready(one.begin_next_export(&export)).unwrap().unwrap());
-    // Also when that is gone since.
+    assert_rolled_back(&mut ready(store.begin_next_export(&export)).unwrap().unwrap());
+    // It also fails if that snapshot has since been deleted.
     step(vec![op(6, LogOp::DropSnapshot(id)), op(7, LogOp::Snapshot(SnapshotId::from_bytes([2; 16])))]);
-    went_back(&mut ready(one.begin_next_export(&export)).unwrap().unwrap());
+    assert_rolled_back(&mut ready(store.begin_next_export(&export)).unwrap().unwrap());
 }
 
 #[test]
-fn an_image_does_not_take_the_place_of_what_is_newer() {
+fn a_full_rebuild_does_not_replace_newer_state() {
     let (_disks, pool) = pool(300);
-    let one = create(&pool, 1);
-    put(&pool, &one, vec![write(1, 0, &[5]), write(2, 1, &[6])]).unwrap();
-    let image = || one.begin_install(mark(2), Bytes::new(), &History::default()).unwrap();
-    let late = image();
-    put(&pool, &one, vec![write(3, 2, &[7])]).unwrap();
+    let store = create(&pool, 1);
+    put(&pool, &store, vec![write(1, 0, &[5]), write(2, 1, &[6])]).unwrap();
+    let begin_rebuild = || store.begin_install(mark(2), Bytes::new(), &History::default()).unwrap();
+    let late = begin_rebuild();
+    put(&pool, &store, vec![write(3, 2, &[7])]).unwrap();
     let refused = ready(late.finish()).unwrap_err().to_string();
     assert!(refused.contains("a full rebuild to entry 2 is older than entry 3"), "{refused}");
-    ready(one.apply(3, &[], None)).unwrap();
-    assert_eq!(get(&one, 2).unwrap(), block(7));
+    ready(store.apply(3, &[], None)).unwrap();
+    assert_eq!(get(&store, 2).unwrap(), block(7));
     // Applied, and no longer in the log.
-    one.purge(ready(one.checkpoint()).unwrap().unwrap()).unwrap();
-    assert!(ready(image().finish()).is_err());
-    assert_eq!(get(&one, 1).unwrap(), block(6));
-    ready(one.begin_install(mark(3), Bytes::new(), &History::default()).unwrap().finish()).unwrap();
-    assert_eq!(get(&one, 1).unwrap(), vec![0; 4096]);
+    store.purge(ready(store.checkpoint()).unwrap().unwrap()).unwrap();
+    assert!(ready(begin_rebuild().finish()).is_err());
+    assert_eq!(get(&store, 1).unwrap(), block(6));
+    ready(store.begin_install(mark(3), Bytes::new(), &History::default()).unwrap().finish()).unwrap();
+    assert_eq!(get(&store, 1).unwrap(), vec![0; 4096]);
 }
 
-/// An image file behind a loop device is a disk, and later a file again.
+/// A file is used as a disk through a loop device, and later as a file again.
 #[test]
 fn a_sparse_file_that_was_a_disk_for_a_while_loses_nothing() {
     let sparse = |disks: SimDisks| {
@@ -616,39 +618,39 @@ fn a_sparse_file_that_was_a_disk_for_a_while_loses_nothing() {
     Pool::create_on(&disks.devices(), &small_config("image")).unwrap();
     let open = |disks: &SimDisks| {
         let pool = Pool::open_on(disks.devices(), options()).unwrap();
-        let one = pool.replica(volume(1)).ok();
-        (pool, one)
+        let store = pool.replica(volume(1)).ok();
+        (pool, store)
     };
-    // A copy is a disk. Nothing was prepared yet.
+    // A copy behaves as a block device. Nothing is preallocated yet.
     let disks = disks.copy();
     let (pool, _) = open(&disks);
-    let one = create(&pool, 1);
+    let store = create(&pool, 1);
     let tags = |from: u64| (from..from + 250).collect::<Vec<_>>();
     for index in 1..=8 {
-        put(&pool, &one, vec![write(index, index * 250, &tags(index * 250))]).unwrap();
+        put(&pool, &store, vec![write(index, index * 250, &tags(index * 250))]).unwrap();
     }
-    // The first half is given back, so that there are whole pieces to be prepared.
-    put(&pool, &one, vec![unmap(9, 250, 1000)]).unwrap();
-    ready(one.apply(9, &[], None)).unwrap();
-    one.purge(ready(one.checkpoint()).unwrap().unwrap()).unwrap();
-    put(&pool, &one, vec![nothing(10)]).unwrap();
-    drop((one, pool));
+    // Free the first half, so that whole pieces need preallocation.
+    put(&pool, &store, vec![unmap(9, 250, 1000)]).unwrap();
+    ready(store.apply(9, &[], None)).unwrap();
+    store.purge(ready(store.checkpoint()).unwrap().unwrap()).unwrap();
+    put(&pool, &store, vec![nothing(10)]).unwrap();
+    drop((store, pool));
     let disks = sparse(disks.copy());
-    let (pool, one) = open(&disks);
+    let (pool, store) = open(&disks);
     let stats = pool.stats();
     assert_eq!(stats.devices[0].prepared_bytes, 5 * MIB, "the pieces that hold something: {stats:?}");
-    let one = one.unwrap();
+    let store = store.unwrap();
     for index in 11..=50 {
-        put(&pool, &one, vec![write(index, 3000 + (index % 20) * 250, &tags(index))]).unwrap();
+        put(&pool, &store, vec![write(index, 3000 + (index % 20) * 250, &tags(index))]).unwrap();
     }
-    let check = |pool: &Pool, one: &Replica| {
-        (1250..2250).for_each(|lba| assert_eq!(get(one, lba).unwrap(), block(lba)));
+    let check = |pool: &Pool, store: &Replica| {
+        (1250..2250).for_each(|lba| assert_eq!(get(store, lba).unwrap(), block(lba)));
         assert_eq!(pool.check(true).unwrap(), Vec::<String>::new());
     };
-    check(&pool, &one);
-    drop((one, pool));
-    let (pool, one) = open(&disks);
-    check(&pool, &one.unwrap());
+    check(&pool, &store);
+    drop((store, pool));
+    let (pool, store) = open(&disks);
+    check(&pool, &store.unwrap());
 }
 
 #[test]
@@ -658,7 +660,7 @@ fn an_interrupted_creation_can_be_repeated() {
     disks.record();
     Pool::create_on(&disks.devices(), &config).unwrap();
     let mut rng = Rng::new(1);
-    let (mut made, mut repeated) = (0, 0);
+    let (mut created, mut repeated) = (0, 0);
     disks.crashes(
         |_| true,
         |n| rng.below(n),
@@ -669,12 +671,12 @@ fn an_interrupted_creation_can_be_repeated() {
             }
             Err(PoolError::ForeignDevice { found, .. }) => {
                 assert!(found.contains("pool again") || found.contains("unknown"), "crash point {point}: {found}");
-                made += 1;
+                created += 1;
             }
             Err(e) => panic!("crash point {point}: {e}"),
         },
     );
-    assert!(repeated > 5 && made > 0, "repeated {repeated}, made {made}");
+    assert!(repeated > 5 && created > 0, "repeated {repeated}, created {created}");
 }
 
 #[test]
@@ -685,23 +687,23 @@ fn a_full_file_system_under_a_sparse_pool_is_a_full_pool() {
     Pool::create_on(&disks.devices(), &config).unwrap();
     let pool = Pool::open_on(disks.devices(), options()).unwrap();
     let config = ReplicaConfig { blocks: BlockCount(1 << 20), user: Bytes::new() };
-    let one = ready(pool.create_replica(volume(1), config)).unwrap();
+    let store = ready(pool.create_replica(volume(1), config)).unwrap();
     let zeroes = vec![0; 256];
     let mut index = 1;
     let full = loop {
-        match put(&pool, &one, vec![write(index, index * 256, &zeroes)]) {
+        match put(&pool, &store, vec![write(index, index * 256, &zeroes)]) {
             Ok(()) => index += 1,
             Err(e) => break e,
         }
     };
-    // One chunk of 16384 blocks was prepared, the second one did not fit.
+    // One chunk of 16384 blocks was preallocated, and the second did not fit.
     assert!(matches!(full, PoolError::NoSpace { needed: 256, .. }), "{full}");
     assert_eq!(index - 1, 16384 / 256);
-    ready(one.apply(index - 1, &[], None)).unwrap();
-    put(&pool, &one, vec![unmap(index, 0, 1 << 20)]).unwrap();
-    ready(one.apply(index, &[], None)).unwrap();
-    let covered = ready(one.checkpoint()).unwrap().unwrap();
-    one.purge(covered).unwrap();
-    put(&pool, &one, vec![write(index + 1, 0, &zeroes)]).unwrap();
+    ready(store.apply(index - 1, &[], None)).unwrap();
+    put(&pool, &store, vec![unmap(index, 0, 1 << 20)]).unwrap();
+    ready(store.apply(index, &[], None)).unwrap();
+    let covered = ready(store.checkpoint()).unwrap().unwrap();
+    store.purge(covered).unwrap();
+    put(&pool, &store, vec![write(index + 1, 0, &zeroes)]).unwrap();
     assert!(pool.stats().devices[0].fenced.is_none());
 }

@@ -7,43 +7,43 @@ use crate::support::*;
 #[test]
 fn written_data_survives_closing_and_dropping() {
     let dir = tempfile::tempdir().unwrap();
-    let paths = make(dir.path(), &[128 * MIB]);
+    let paths = create_file_pool(dir.path(), &[128 * MIB]);
     let pool = Pool::open(&paths, OpenOptions::default()).unwrap();
-    let one = replica(&pool, 1, 1000);
-    append(&one, vec![write(1, 10, &[1, 2, 3]), nothing(2), write(3, 11, &[4])]).unwrap();
-    assert!(read(&one, 10, 3).payload.iter().all(|byte| *byte == 0), "not applied yet");
-    wait(one.apply(3, &[], None)).unwrap();
-    assert_eq!(read(&one, 10, 3).payload, [block(1), block(4), block(3)].concat());
-    wait(one.save_hard_state("vote".into())).unwrap();
+    let store = replica(&pool, 1, 1000);
+    append(&store, vec![write(1, 10, &[1, 2, 3]), nothing(2), write(3, 11, &[4])]).unwrap();
+    assert!(read(&store, 10, 3).payload.iter().all(|byte| *byte == 0), "not applied yet");
+    wait(store.apply(3, &[], None)).unwrap();
+    assert_eq!(read(&store, 10, 3).payload, [block(1), block(4), block(3)].concat());
+    wait(store.save_hard_state("vote".into())).unwrap();
     pool.close().unwrap();
-    assert!(matches!(append(&one, vec![nothing(4)]), Err(PoolError::Closed)));
+    assert!(matches!(append(&store, vec![nothing(4)]), Err(PoolError::Closed)));
 
     let pool = Pool::open(&paths, OpenOptions::default()).unwrap();
-    let one = pool.replica(volume(1)).unwrap();
-    assert_eq!(one.applied(), Some(mark(3)));
-    assert_eq!(one.hard_state().unwrap(), "vote");
-    assert_eq!(read(&one, 10, 3).payload, [block(1), block(4), block(3)].concat());
-    append(&one, vec![write(4, 500, &[9])]).unwrap();
-    drop((one, pool));
+    let store = pool.replica(volume(1)).unwrap();
+    assert_eq!(store.applied(), Some(mark(3)));
+    assert_eq!(store.hard_state().unwrap(), "vote");
+    assert_eq!(read(&store, 10, 3).payload, [block(1), block(4), block(3)].concat());
+    append(&store, vec![write(4, 500, &[9])]).unwrap();
+    drop((store, pool));
 
     let pool = Pool::open(&paths, OpenOptions::default()).unwrap();
-    let one = pool.replica(volume(1)).unwrap();
-    assert_eq!(one.log_state(), LogState { purged: None, last: Some(mark(4)), durable: Some(4) });
-    let log = wait(one.read_log(1..10, 1 << 20)).unwrap();
+    let store = pool.replica(volume(1)).unwrap();
+    assert_eq!(store.log_state(), LogState { purged: None, last: Some(mark(4)), durable: Some(4) });
+    let log = wait(store.read_log(1..10, 1 << 20)).unwrap();
     assert_eq!(log.len(), 4);
     assert!(matches!(&log[3].op, LogOp::Write { payload, .. } if *payload == block(9)));
-    wait(one.apply(4, &[], None)).unwrap();
-    assert_eq!(read(&one, 500, 1).payload, block(9));
+    wait(store.apply(4, &[], None)).unwrap();
+    assert_eq!(read(&store, 500, 1).payload, block(9));
     pool.close().unwrap();
 }
 
-/// One append of more than the preparer keeps ahead waits for it; it does not wait for ever.
+/// An append that exceeds the preallocated space waits for more, but not forever.
 #[test]
-fn an_append_larger_than_what_is_prepared_gets_its_space() {
+fn an_append_larger_than_the_preallocated_space_completes() {
     let dir = tempfile::tempdir().unwrap();
-    let paths = make(dir.path(), &[512 * MIB]);
+    let paths = create_file_pool(dir.path(), &[512 * MIB]);
     let pool = Pool::open(&paths, OpenOptions::default()).unwrap();
-    let one = replica(&pool, 1, 100_000);
+    let store = replica(&pool, 1, 100_000);
     let LogOp::Write { crcs, payload, .. } = write(1, 0, &[7; 256]).op else { unreachable!() };
     let records = (1..=100).map(|index| {
         let op = LogOp::Write { lba: ballast_api::Lba(index * 256), crcs: crcs.clone(), payload: payload.clone() };
@@ -51,18 +51,18 @@ fn an_append_larger_than_what_is_prepared_gets_its_space() {
     });
     let records: Vec<LogRecord> = records.collect();
     let (tx, rx) = std::sync::mpsc::channel();
-    let writer = one.clone();
+    let writer = store.clone();
     std::thread::spawn(move || tx.send(append(&writer, records)));
-    rx.recv_timeout(std::time::Duration::from_secs(120)).expect("it gets its space").unwrap();
-    wait(one.apply(100, &[], None)).unwrap();
-    assert_eq!(read(&one, 100 * 256 + 255, 1).payload, block(7));
+    rx.recv_timeout(std::time::Duration::from_secs(120)).expect("the append hangs").unwrap();
+    wait(store.apply(100, &[], None)).unwrap();
+    assert_eq!(read(&store, 100 * 256 + 255, 1).payload, block(7));
     pool.close().unwrap();
 }
 
 #[test]
 fn a_pool_has_one_owner() {
     let dir = tempfile::tempdir().unwrap();
-    let paths = make(dir.path(), &[64 * MIB]);
+    let paths = create_file_pool(dir.path(), &[64 * MIB]);
     let pool = Pool::open(&paths, OpenOptions::default()).unwrap();
     let refused = Pool::open(&paths, OpenOptions::default()).unwrap_err();
     assert!(matches!(refused, PoolError::Locked { .. }));
@@ -76,7 +76,7 @@ fn a_pool_has_one_owner() {
 #[test]
 fn devices_with_data_are_left_alone() {
     let dir = tempfile::tempdir().unwrap();
-    let paths = make(dir.path(), &[64 * MIB]);
+    let paths = create_file_pool(dir.path(), &[64 * MIB]);
     let create = |path: &std::path::Path| {
         let devices = vec![DeviceConfig { path: path.to_owned(), size: Some(64 * MIB) }];
         Pool::create(&PoolConfig { name: String::from("x"), devices, ..PoolConfig::default() })
@@ -93,13 +93,13 @@ fn devices_with_data_are_left_alone() {
 }
 
 #[test]
-fn wrong_sets_of_devices_are_told_apart() {
+fn incomplete_mixed_and_blank_device_sets_get_distinct_errors() {
     let dir = tempfile::tempdir().unwrap();
     let (one, two) = (dir.path().join("one"), dir.path().join("two"));
     std::fs::create_dir_all(&one).unwrap();
     std::fs::create_dir_all(&two).unwrap();
-    let a = make(&one, &[64 * MIB, 32 * MIB, 32 * MIB]);
-    let b = make(&two, &[64 * MIB, 32 * MIB, 32 * MIB]);
+    let a = create_file_pool(&one, &[64 * MIB, 32 * MIB, 32 * MIB]);
+    let b = create_file_pool(&two, &[64 * MIB, 32 * MIB, 32 * MIB]);
     let open = |paths: &[std::path::PathBuf]| Pool::open(paths, OpenOptions::default());
     assert!(matches!(open(&a[..2]), Err(PoolError::DeviceMissing { index: 2, count: 3, .. })));
     assert!(matches!(open(&a[1..]), Err(PoolError::DeviceMissing { index: 0, .. })));
@@ -107,7 +107,7 @@ fn wrong_sets_of_devices_are_told_apart() {
     let empty = dir.path().join("empty");
     std::fs::write(&empty, vec![0; 1 << 20]).unwrap();
     assert!(matches!(open(&[empty]), Err(PoolError::BadLabel { .. })));
-    // Order does not matter: the labels tell.
+    // The labels determine the order.
     let pool = open(&[a[2].clone(), a[0].clone(), a[1].clone()]).unwrap();
     let replica = replica(&pool, 1, 3000);
     for index in 1..=300 {
@@ -138,28 +138,28 @@ fn set_version(path: &std::path::Path, version: u8) {
 }
 
 #[test]
-fn unknown_versions_are_refused_and_older_ones_are_brought_up_to_date() {
+fn unknown_versions_are_refused_and_older_ones_are_upgraded() {
     let dir = tempfile::tempdir().unwrap();
-    let paths = make(dir.path(), &[64 * MIB]);
+    let paths = create_file_pool(dir.path(), &[64 * MIB]);
     set_version(&paths[0], 9);
     let refused = Pool::open(&paths, OpenOptions::default()).unwrap_err();
     assert!(matches!(refused, PoolError::WrongVersion { found: 9, supported: 7, .. }), "{refused}");
     set_version(&paths[0], 1);
     Pool::open(&paths, OpenOptions::default()).unwrap().close().unwrap();
     let head = std::fs::read(&paths[0]).unwrap();
-    assert_eq!((head[8], head[(64 << 10) + 8]), (7, 7), "older programs are told not to read what comes now");
+    assert_eq!((head[8], head[(64 << 10) + 8]), (7, 7), "both labels lock out older releases");
 }
 
 #[test]
-fn sparse_files_grow_with_use_and_writes_wait_for_that() {
+fn sparse_files_grow_with_use_and_writes_wait_for_preallocation() {
     use std::os::unix::fs::MetadataExt;
     let dir = tempfile::tempdir().unwrap();
-    let paths = make(dir.path(), &[1 << 30]);
+    let paths = create_file_pool(dir.path(), &[1 << 30]);
     let on_disk = || std::fs::metadata(&paths[0]).unwrap().blocks() * 512;
     assert!(on_disk() < 32 * MIB, "only labels, journal and a little metadata: {}", on_disk());
     let pool = Pool::open(&paths, OpenOptions::default()).unwrap();
     let replica = replica(&pool, 1, 1 << 20);
-    // More than one chunk of 64 MiB, as fast as it goes.
+    // More than one chunk of 64 MiB, at full speed.
     let tags: Vec<u64> = (1..=256).collect();
     for index in 1..=100 {
         replica.append(vec![write(index, index * 256, &tags)], Box::new(|result| result.unwrap())).unwrap();
@@ -176,7 +176,7 @@ fn sparse_files_grow_with_use_and_writes_wait_for_that() {
 #[test]
 fn a_sparse_file_does_not_grow_into_the_space_that_is_kept_free() {
     let dir = tempfile::tempdir().unwrap();
-    let pool = Pool::open(&make(dir.path(), &[1 << 30]), OpenOptions::default()).unwrap();
+    let pool = Pool::open(&create_file_pool(dir.path(), &[1 << 30]), OpenOptions::default()).unwrap();
     let half = 512 * MIB / 4096;
     pool.set_keep_free_percent(100);
     assert!(matches!(pool.admit(half), Err(PoolError::NoSpace { .. })));
@@ -188,7 +188,7 @@ fn a_sparse_file_does_not_grow_into_the_space_that_is_kept_free() {
 #[test]
 fn batches_share_flushes_and_small_writes_cost_little() {
     let dir = tempfile::tempdir().unwrap();
-    let paths = make(dir.path(), &[256 * MIB]);
+    let paths = create_file_pool(dir.path(), &[256 * MIB]);
     let pool = Pool::open(&paths, OpenOptions::default()).unwrap();
     let replica = replica(&pool, 1, 1 << 16);
     let before = pool.stats();

@@ -1,4 +1,5 @@
-//! Pools that run full: of data, of metadata, of journal, and of what is below them. Nobody is hurt, and all space comes back.
+//! Pools that run out of data, metadata, journal or file system space. No data is lost, and all
+//! space can be reclaimed.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +16,7 @@ use crate::support::workload::options;
 use crate::support::*;
 
 const BLOCKS: u64 = 20_000;
-/// How often the pool runs full.
+/// The number of times that the pool fills up.
 const FILLS: u64 = 100;
 /// Snapshots of each volume at a time.
 const SNAPSHOTS: usize = 3;
@@ -41,7 +42,7 @@ impl Volume {
         Self { pool, replica, n, index: 0, map: Map::new(), snapshots: Vec::new(), rng }
     }
 
-    /// `false`: there was no room, and nothing has happened.
+    /// Returns `false` if the write was refused for lack of space.
     fn write(&mut self) -> bool {
         let (lba, count) = (self.rng.below(BLOCKS - 256), 1 + self.rng.below(256));
         let index = self.index + 1;
@@ -62,7 +63,7 @@ impl Volume {
         }
     }
 
-    /// What takes no room is never refused.
+    /// Operations that need no space are never refused.
     fn put(&mut self, op: LogOp) {
         self.index += 1;
         append(&self.replica, vec![plain(self.index, op)]).unwrap();
@@ -85,14 +86,14 @@ impl Volume {
         self.put(LogOp::DropSnapshot(id));
     }
 
-    /// The log lets go of what it holds.
+    /// Frees the blocks that the log holds.
     fn purge(&self) {
         if let Some(covered) = wait(self.replica.checkpoint()).unwrap() {
             self.replica.purge(covered).unwrap();
         }
     }
 
-    fn make_room(&mut self) {
+    fn free_space(&mut self) {
         match self.rng.below(10) {
             0 => {
                 wait(self.pool.delete_replica(volume(self.n))).unwrap();
@@ -130,7 +131,7 @@ impl Volume {
     }
 }
 
-/// Runs a test on a thread of its own, so that one that hangs fails.
+/// Runs a test on its own thread, so that a hang fails it.
 fn within(seconds: u64, test: impl FnOnce() + Send + 'static) {
     let (tx, rx) = mpsc::channel();
     let thread = std::thread::spawn(move || {
@@ -138,7 +139,7 @@ fn within(seconds: u64, test: impl FnOnce() + Send + 'static) {
         let _ = tx.send(());
     });
     if rx.recv_timeout(Duration::from_secs(seconds)) == Err(mpsc::RecvTimeoutError::Timeout) {
-        panic!("it hangs");
+        panic!("the test timed out");
     }
     thread.join().unwrap();
 }
@@ -147,7 +148,7 @@ fn within(seconds: u64, test: impl FnOnce() + Send + 'static) {
 fn a_pool_that_is_filled_again_and_again_loses_nothing() {
     within(300, || {
         let dir = tempfile::tempdir().unwrap();
-        let paths = make(dir.path(), &[64 * MIB, 32 * MIB]);
+        let paths = create_file_pool(dir.path(), &[64 * MIB, 32 * MIB]);
         let pool = Pool::open(&paths, OpenOptions::default()).unwrap();
         let empty = pool.stats().allocated_bytes;
         let (fills, snapshots) = (AtomicU64::new(0), AtomicU64::new(0));
@@ -162,13 +163,14 @@ fn a_pool_that_is_filled_again_and_again_loses_nothing() {
                             if volume.snapshots.len() == SNAPSHOTS {
                                 volume.drop_snapshot(0);
                             }
-                            // Takes no room, and what it holds no longer comes back with an unmap.
+                            // A snapshot needs no space, but keeps an unmap from freeing its
+                            // blocks.
                             volume.take_snapshot();
                             snapshots.fetch_add(1, Ordering::Relaxed);
                             volume.verify(7);
-                            // It is full once, however much has to go until there is room again.
+                            // This counts as one fill, however many steps it takes to free space.
                             while !volume.write() {
-                                volume.make_room();
+                                volume.free_space();
                             }
                         } else if volume.snapshots.len() < SNAPSHOTS && volume.rng.percent(2) {
                             volume.take_snapshot();
@@ -185,12 +187,12 @@ fn a_pool_that_is_filled_again_and_again_loses_nothing() {
         println!("{FILLS} times full, with {snapshots:?} snapshots");
         assert!(snapshots.into_inner() >= FILLS);
 
-        // Full, and the power fails.
+        // Crash while the pool is full.
         volumes.iter_mut().for_each(Volume::take_snapshot);
         while volumes[0].write() {}
         let keep = |volume: Volume| ((volume.n, volume.index, volume.map, volume.snapshots), volume.pool);
-        let (kept, mut given): (Vec<_>, Vec<_>) = volumes.into_iter().map(keep).unzip();
-        given.clear();
+        let (kept, mut pools): (Vec<_>, Vec<_>) = volumes.into_iter().map(keep).unzip();
+        pools.clear();
         drop(pool);
         let pool = Pool::open(&paths, OpenOptions::default()).unwrap();
         let mut volumes: Vec<Volume> = kept
@@ -209,8 +211,8 @@ fn a_pool_that_is_filled_again_and_again_loses_nothing() {
             (0..volume.snapshots.len()).for_each(|_| volume.drop_snapshot(0));
             volume.purge();
         }
-        // What only snapshots held comes back with the next checkpoints.
-        let comes_to = |bytes: u64| {
+        // The next checkpoints free the blocks that only snapshots held.
+        let shrinks_to = |bytes: u64| {
             for _ in 0..50 {
                 if pool.stats().allocated_bytes <= bytes {
                     return true;
@@ -219,14 +221,14 @@ fn a_pool_that_is_filled_again_and_again_loses_nothing() {
             }
             false
         };
-        // But for what a purge has just let go of, which counts until something is written.
-        assert!(comes_to(empty + 2 * MIB), "{:?}", pool.stats());
-        assert!(volumes.iter_mut().all(Volume::write), "there is room again");
+        // Blocks that a purge has just released count as allocated until the next write.
+        assert!(shrinks_to(empty + 2 * MIB), "{:?}", pool.stats());
+        assert!(volumes.iter_mut().all(Volume::write), "space is free again");
         volumes.iter().for_each(|volume| volume.verify(1));
         for n in 1..=4 {
             wait(pool.delete_replica(volume(n))).unwrap();
         }
-        assert!(comes_to(empty), "{:?}", pool.stats());
+        assert!(shrinks_to(empty), "{:?}", pool.stats());
         assert_eq!(pool.stats().allocated_bytes, empty);
         assert_eq!(pool.check(true).unwrap(), Vec::<String>::new());
     });
@@ -259,7 +261,8 @@ fn is_metadata(error: &PoolError) -> bool {
     matches!(error, PoolError::NoSpace { limit: SpaceLimit::Metadata, .. }) && error.to_string().contains("metadata")
 }
 
-/// Every block in a leaf of its own, in a log that nobody purges: the region for metadata runs full long before the data's.
+/// Each block has its own leaf, and the log is never purged, so the metadata region fills long
+/// before the extent area.
 #[test]
 fn a_full_metadata_region_refuses_writes_and_nothing_else() {
     let (disks, pool) = small(60_000, options());
@@ -281,7 +284,8 @@ fn a_full_metadata_region_refuses_writes_and_nothing_else() {
     assert!(is_metadata(&full), "{full}");
     assert!(index > 10_000, "{index}");
     assert!(is_metadata(&create(&pool, 3, 0).unwrap_err()));
-    // What was admitted before may still come, and be refused in time if it is too much.
+    // Writes that were admitted earlier may still arrive. An excess is refused before a checkpoint
+    // can fail.
     let late = loop {
         let records = (index + 1..=index + 8).map(|index| write(index, scattered(index), &[index])).collect();
         match put(&pool, &one, records) {
@@ -291,7 +295,7 @@ fn a_full_metadata_region_refuses_writes_and_nothing_else() {
         ready(one.apply(index, &[], None)).unwrap();
     };
     assert!(is_metadata(&late), "{late}");
-    // Everything that makes room, and what Raft needs.
+    // Operations that free space or that Raft needs still succeed.
     ready(one.save_hard_state(Bytes::from(vec![7; 60_000]))).unwrap();
     ready(two.save_hard_state(Bytes::from(vec![7; 60_000]))).unwrap();
     put(&pool, &one, vec![nothing(index + 1), nothing(index + 2)]).unwrap();
@@ -306,7 +310,7 @@ fn a_full_metadata_region_refuses_writes_and_nothing_else() {
         assert_eq!(ready(one.read(ballast_api::Lba(scattered(index)), BlockCount(1))).unwrap().payload, block(index));
     }
     assert!(is_metadata(&pool.admit(1).unwrap_err()), "after a crash as well");
-    // The log lets go, then half of the map goes.
+    // Purge the log, and then unmap half of the map.
     let covered = ready(one.checkpoint()).unwrap().unwrap();
     one.purge(covered).unwrap();
     put(&pool, &one, vec![unmap(index + 1, 0, 1 << 30)]).unwrap();
@@ -316,13 +320,14 @@ fn a_full_metadata_region_refuses_writes_and_nothing_else() {
     put(&pool, &one, vec![write(index + 2, 5, &[5])]).unwrap();
     assert_eq!(pool.check(true).unwrap(), Vec::<String>::new());
     ready(pool.delete_replica(one.volume())).unwrap();
-    // Each gives back a part.
+    // Each checkpoint frees a part.
     (0..20).for_each(|_| ready(pool.checkpoint()).unwrap());
     assert_eq!(pool.stats().allocated_bytes, 0);
 }
 
-/// Each snapshot of a volume with writes all over has a map of its own, until checkpoints store it as what changed. Writes may be quicker than
-/// those: then they wait, and are not refused for want of room that the next checkpoint makes.
+/// With scattered writes, each snapshot has its own copy of the map until checkpoints convert it to
+/// deltas. Writes that outpace this must wait, and not be refused for space that the next
+/// checkpoint frees.
 #[test]
 fn snapshots_in_quick_succession_do_not_fill_the_metadata_region() {
     const LEAVES: u64 = 40;
@@ -331,7 +336,7 @@ fn snapshots_in_quick_succession_do_not_fill_the_metadata_region() {
         let dir = tempfile::tempdir().unwrap();
         let other = tempfile::tempdir().unwrap();
         let open = |dir: &tempfile::TempDir| {
-            let pool = Pool::open(&make(dir.path(), &[256 * MIB]), OpenOptions::default()).unwrap();
+            let pool = Pool::open(&create_file_pool(dir.path(), &[256 * MIB]), OpenOptions::default()).unwrap();
             (replica(&pool, 1, LEAVES * 512), pool)
         };
         let ((replica, pool), (target, receiver)) = (open(&dir), open(&other));
@@ -366,14 +371,14 @@ fn snapshots_in_quick_succession_do_not_fill_the_metadata_region() {
             assert_eq!(pool.check(true).unwrap(), Vec::<String>::new());
         };
         check(&pool, &replica);
-        // Nor do they where the volume is filled anew.
+        // The same holds for the receiver of a full rebuild.
         let mut export = wait(replica.begin_export()).unwrap();
         let at = replica.applied().unwrap();
-        let mut image = target.begin_install(at, Bytes::new(), export.history()).unwrap();
+        let mut installer = target.begin_install(at, Bytes::new(), export.history()).unwrap();
         while let Some(chunk) = wait(export.next(256)).unwrap() {
-            wait(image.write(chunk)).unwrap();
+            wait(installer.write(chunk)).unwrap();
         }
-        wait(image.finish()).unwrap();
+        wait(installer.finish()).unwrap();
         check(&receiver, &target);
         let stats = receiver.stats();
         assert!(stats.metadata_bytes < whole / 4, "{stats:?}");
@@ -384,24 +389,24 @@ fn snapshots_in_quick_succession_do_not_fill_the_metadata_region() {
 fn replicas_are_refused_before_they_fill_the_metadata_region() {
     for user in [0, 3000, 60_000] {
         let (disks, pool) = small(100, options());
-        let mut made = 0;
+        let mut created = 0;
         let full = loop {
-            match create(&pool, made, user) {
+            match create(&pool, created, user) {
                 Ok(replica) => {
                     replica.note_committed(mark(1));
-                    made += 1;
+                    created += 1;
                 }
                 Err(full) => break full,
             }
-            // Nobody makes checkpoints: the refusal counts what the next one adds.
+            // No checkpoint runs, so the refusal must account for what the next one adds.
         };
-        assert!(is_metadata(&full) && made > 10, "{made}: {full}");
-        println!("{made} replicas with {user} bytes each");
+        assert!(is_metadata(&full) && created > 10, "{created}: {full}");
+        println!("{created} replicas with {user} bytes each");
         ready(pool.checkpoint()).unwrap();
         drop(pool);
         let pool = Pool::open_on(disks.devices(), options()).unwrap();
-        assert_eq!(pool.replicas().len(), made as usize);
-        // All of them at once in one batch of a small journal.
+        assert_eq!(pool.replicas().len(), created as usize);
+        // All replicas append at once, to a small journal.
         for id in pool.replicas() {
             let replica = pool.replica(id).unwrap();
             replica.append(vec![nothing(1)], Box::new(|result| result.unwrap())).unwrap();
@@ -418,16 +423,16 @@ fn replicas_are_refused_before_they_fill_the_metadata_region() {
 }
 
 #[test]
-fn over_its_threshold_a_pool_takes_only_what_is_in_a_log() {
+fn a_pool_over_its_threshold_accepts_only_writes_that_are_already_logged() {
     let (_disks, pool) = small(1000, OpenOptions { read_only_percent: 50, ..options() });
-    let one = create(&pool, 1, 0).unwrap();
+    let store = create(&pool, 1, 0).unwrap();
     let mut index = 0;
     let refused = loop {
         match pool.admit_write(10) {
             Err(refused) => break refused,
             Ok(_) => index += 1,
         }
-        put(&pool, &one, vec![write(index, index * 10, &[index; 10])]).unwrap();
+        put(&pool, &store, vec![write(index, index * 10, &[index; 10])]).unwrap();
     };
     assert!(matches!(refused, PoolError::NoSpace { limit: SpaceLimit::Threshold(50), .. }), "{refused}");
     assert!(refused.to_string().contains("more than 50%"), "{refused}");
@@ -436,27 +441,29 @@ fn over_its_threshold_a_pool_takes_only_what_is_in_a_log() {
     assert!(stats.read_only);
     assert_eq!((stats.mapped_bytes, stats.log_bytes, stats.logical_bytes), (0, 510 * 4096, 4096 << 40));
     drop(pool.admit_write(0).unwrap());
-    // What comes from another replica's log.
+    // Entries from another replica's log are accepted.
     drop(pool.admit(10).unwrap());
-    put(&pool, &one, vec![write(index + 1, 0, &[1; 10]), unmap(index + 2, 0, 25)]).unwrap();
-    ready(one.apply(index + 2, &[], None)).unwrap();
-    assert_eq!(one.usage(), Usage { logical: 1 << 40, mapped: 495, inherited: 0, snapshots: 0, log: 25 });
-    let covered = ready(one.checkpoint()).unwrap().unwrap();
-    one.purge(covered).unwrap();
+    put(&pool, &store, vec![write(index + 1, 0, &[1; 10]), unmap(index + 2, 0, 25)]).unwrap();
+    ready(store.apply(index + 2, &[], None)).unwrap();
+    assert_eq!(store.usage(), Usage { logical: 1 << 40, mapped: 495, inherited: 0, snapshots: 0, log: 25 });
+    let covered = ready(store.checkpoint()).unwrap().unwrap();
+    store.purge(covered).unwrap();
     assert!(pool.write_batch().unwrap());
-    // 495 of 1000 are in use: it ends only one percent below.
+    // With 495 of 1000 blocks in use the pool stays read-only, until one percent below the
+    // threshold.
     assert!(pool.stats().read_only && pool.admit_write(1).is_err());
-    put(&pool, &one, vec![unmap(index + 3, 0, 30)]).unwrap();
-    ready(one.apply(index + 3, &[], None)).unwrap();
+    put(&pool, &store, vec![unmap(index + 3, 0, 30)]).unwrap();
+    ready(store.apply(index + 3, &[], None)).unwrap();
     while pool.write_batch().unwrap() {}
     assert!(!pool.stats().read_only);
     drop(pool.admit_write(10).unwrap());
 }
 
-/// The file system below says how much is left: no more than that is promised, and what was promised is there.
+/// Admissions never exceed the free space that the file system reports, and every admitted write
+/// succeeds.
 #[test]
-fn a_sparse_file_promises_only_what_it_can_grow_by() {
-    // Both sides of a mirror may be on the same file system.
+fn a_sparse_pool_admits_only_writes_that_fit_in_its_file_system() {
+    // Both legs of a mirror may be on the same file system.
     for sides in [1, 2_u8] {
         let disks = SimDisks::new(&vec![MIB + 8 * MIB + (512 << 10) + 60_000 * 4096; sides.into()]);
         disks.set_host_limit(MIB + 8 * MIB + (512 << 10) + 10_000 * 4096);
@@ -464,14 +471,14 @@ fn a_sparse_file_promises_only_what_it_can_grow_by() {
         let config = PoolConfig { sides, ..small_config("thin") };
         Pool::create_on(&disks.devices(), &config).unwrap();
         let pool = Pool::open_on(disks.devices(), options()).unwrap();
-        let one = create(&pool, 1, 0).unwrap();
-        let mut promised = Vec::new();
+        let store = create(&pool, 1, 0).unwrap();
+        let mut admissions = Vec::new();
         while let Ok(admission) = pool.admit(100) {
-            promised.push(admission);
+            admissions.push(admission);
         }
-        assert!((70..100).contains(&promised.len()), "{sides} sides: {}", promised.len());
-        for (index, admission) in (1..).zip(promised) {
-            put(&pool, &one, vec![write(index, index * 100, &[index; 100])]).unwrap();
+        assert!((70..100).contains(&admissions.len()), "{sides} legs: {}", admissions.len());
+        for (index, admission) in (1..).zip(admissions) {
+            put(&pool, &store, vec![write(index, index * 100, &[index; 100])]).unwrap();
             drop(admission);
         }
         assert!(pool.stats().devices[0].fenced.is_none());

@@ -1,4 +1,4 @@
-//! A pool grows by devices: nothing that was there is lost, whenever it is interrupted; and nothing grows by mistake.
+//! Adding devices to a pool. No crash loses data, and no device is added by mistake.
 
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -26,57 +26,58 @@ fn start(paths: &[PathBuf]) -> Result<Pool, PoolError> {
     Pool::open_or_create(&config(paths), OpenOptions::default())
 }
 
-/// Disks that have room for this many blocks; the first one also for the metadata, the others for a little.
+/// Disks with space for this many blocks. The first also fits the metadata, and the others a little
+/// of it.
 fn disks(count: usize, blocks: u64) -> SimDisks {
     let mut sizes = vec![MIB + MIB + JOURNAL + blocks * 4096; count];
     sizes[0] += META - MIB;
     SimDisks::new(&sizes)
 }
 
-fn some(disks: &SimDisks, which: &[usize]) -> Vec<Arc<dyn Device>> {
+fn select_devices(disks: &SimDisks, which: &[usize]) -> Vec<Arc<dyn Device>> {
     let all = disks.devices();
     which.iter().map(|at| Arc::clone(&all[*at])).collect()
 }
 
 fn start_on(disks: &SimDisks, which: &[usize]) -> Result<Pool, PoolError> {
-    Pool::open_or_create_on(some(disks, which), &config(&[]), options())
+    Pool::open_or_create_on(select_devices(disks, which), &config(&[]), options())
 }
 
 fn open_on(disks: &SimDisks, which: &[usize]) -> Result<Pool, PoolError> {
-    Pool::open_on(some(disks, which), options())
+    Pool::open_on(select_devices(disks, which), options())
 }
 
 #[test]
-fn a_pool_grows_by_the_blank_devices_that_it_is_given() {
+fn a_pool_adds_the_blank_devices_that_it_is_started_with() {
     let dir = tempfile::tempdir().unwrap();
     let [a, b, c, d] = ["a", "b", "c", "d"].map(|name| dir.path().join(name));
     let pool = start(std::slice::from_ref(&a)).unwrap();
     let (id, capacity) = (pool.id(), pool.stats().capacity_bytes);
-    let one = replica(&pool, 1, 100_000);
+    let store = replica(&pool, 1, 100_000);
     for index in 1..=20 {
-        append(&one, vec![write(index, index, &[index])]).unwrap();
+        append(&store, vec![write(index, index, &[index])]).unwrap();
     }
-    wait(one.apply(10, &[], None)).unwrap();
+    wait(store.apply(10, &[], None)).unwrap();
     // Not closed: the journal has a tail.
-    drop((one, pool));
+    drop((store, pool));
 
-    // By one that is missing and has a size.
+    // Add a file that does not exist yet and has a configured size.
     let pool = start(&[b.clone(), a.clone()]).unwrap();
     assert_eq!(pool.id(), id);
     let grown = pool.stats();
     assert!(grown.capacity_bytes > capacity + 30 * MIB, "{grown:?}");
-    let one = pool.replica(volume(1)).unwrap();
+    let store = pool.replica(volume(1)).unwrap();
     let written = |pool: &Pool| pool.stats().devices.iter().map(|d| d.written_bytes).collect::<Vec<_>>();
     let before = written(&pool);
     for index in 21..=40 {
-        append(&one, vec![write(index, index, &[index; 16])]).unwrap();
+        append(&store, vec![write(index, index, &[index; 16])]).unwrap();
     }
     let after = written(&pool);
     assert!(after[1] - before[1] > 8 * 65536, "it is used at once: {before:?} {after:?}");
-    wait(one.apply(40, &[], None)).unwrap();
+    wait(store.apply(40, &[], None)).unwrap();
     pool.close().unwrap();
 
-    // By two, of which one is there and blank, in any order.
+    // Add two devices in any order, of which one exists and is blank.
     std::fs::File::create(&c).unwrap().set_len(32 * MIB).unwrap();
     assert!(matches!(
         Pool::open(&[a.clone(), b.clone(), c.clone()], OpenOptions::default()),
@@ -85,36 +86,36 @@ fn a_pool_grows_by_the_blank_devices_that_it_is_given() {
     let pool = start(&[d.clone(), b.clone(), c.clone(), a.clone()]).unwrap();
     let last = pool.stats();
     assert!(pool.id() == id && last.devices.len() == 4 && last.capacity_bytes > grown.capacity_bytes + 60 * MIB);
-    let one = pool.replica(volume(1)).unwrap();
-    // Sparse files are used as soon as some of them is prepared.
-    let is_everywhere = || pool.stats().devices.iter().all(|device| device.written_bytes > 8 * 65536);
+    let store = pool.replica(volume(1)).unwrap();
+    // A sparse file is used as soon as a part of it is preallocated.
+    let are_all_used = || pool.stats().devices.iter().all(|device| device.written_bytes > 8 * 65536);
     let mut newest = 40;
-    while newest < 80 || !is_everywhere() {
+    while newest < 80 || !are_all_used() {
         newest += 1;
-        append(&one, vec![write(newest, newest, &[newest; 16])]).unwrap();
-        wait(one.apply(newest, &[], None)).unwrap();
+        append(&store, vec![write(newest, newest, &[newest; 16])]).unwrap();
+        wait(store.apply(newest, &[], None)).unwrap();
     }
-    drop((one, pool));
+    drop((store, pool));
 
     let all = [c.clone(), d.clone(), a.clone(), b.clone()];
     let report = inspect(&all, true).unwrap();
     assert!(report.problems.is_empty(), "{report}");
     let indexes: Vec<(u8, &str)> = report.devices.iter().map(|d| (d.index, d.name.as_str())).collect();
-    // The order given when it grew: d came before c.
+    // The devices are in the order in which they were added: d before c.
     let expected: Vec<String> = [&a, &b, &d, &c].iter().map(|path| path.display().to_string()).collect();
     assert_eq!(indexes, (0..).zip(expected.iter().map(String::as_str)).collect::<Vec<_>>());
     assert_eq!(label_of(&a).unwrap().map(|label| (label.index, label.devices)), Some((0, 4)));
-    // Alone it is no pool, and says of which it is a part.
+    // One device alone is no pool, but its label names the pool.
     assert!(inspect(std::slice::from_ref(&d), false).is_err());
     let (part_of, _) = inspect_device(&d).unwrap();
     assert!(part_of.contains(&format!("({id}), device 2 of 4")), "{part_of}");
     for open in [|all: &[PathBuf]| Pool::open(all, OpenOptions::default()), start] {
         let pool = open(&all).unwrap();
         assert!(pool.id() == id && pool.stats().capacity_bytes == last.capacity_bytes);
-        let one = pool.replica(volume(1)).unwrap();
-        wait(one.apply(newest, &[], None)).unwrap();
+        let store = pool.replica(volume(1)).unwrap();
+        wait(store.apply(newest, &[], None)).unwrap();
         for index in 1..=newest {
-            assert_eq!(read(&one, index, 1).payload, block(index));
+            assert_eq!(read(&store, index, 1).payload, block(index));
         }
         assert_eq!(pool.check(true).unwrap(), Vec::<String>::new());
         pool.close().unwrap();
@@ -139,18 +140,18 @@ fn a_pool_grows_while_it_is_in_use() {
     let [a, b, c, foreign] = ["a", "b", "c", "foreign"].map(|name| dir.path().join(name));
     let pool = start(std::slice::from_ref(&a)).unwrap();
     let capacity = pool.stats().capacity_bytes;
-    let one = replica(&pool, 1, 100_000);
+    let store = replica(&pool, 1, 100_000);
     let stop = AtomicBool::new(false);
     let last = std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
             let mut index = 0;
             while !stop.load(Ordering::Relaxed) || index < 300 {
                 index += 1;
-                append(&one, vec![write(index, index % 500 * 8, &[index; 8])]).unwrap();
-                wait(one.apply(index, &[], None)).unwrap();
-                let covered = *one.checkpointed().borrow();
+                append(&store, vec![write(index, index % 500 * 8, &[index; 8])]).unwrap();
+                wait(store.apply(index, &[], None)).unwrap();
+                let covered = *store.checkpointed().borrow();
                 if let Some(covered) = covered {
-                    one.purge(covered).unwrap();
+                    store.purge(covered).unwrap();
                 }
             }
             index
@@ -176,38 +177,39 @@ fn a_pool_grows_while_it_is_in_use() {
     assert!(grown.devices.len() == 3 && grown.capacity_bytes > capacity + 40 * MIB, "{grown:?}");
     assert_eq!(std::fs::read(&foreign).unwrap(), vec![7; 32 << 20], "it was not touched");
     // As after a crash.
-    drop((one, pool));
+    drop((store, pool));
     assert!(matches!(start(std::slice::from_ref(&a)), Err(PoolError::DeviceMissing { .. })));
     let pool = start(&[a, b, c]).unwrap();
     assert_eq!(pool.stats().capacity_bytes, grown.capacity_bytes);
-    let one = pool.replica(volume(1)).unwrap();
-    wait(one.apply(last, &[], None)).unwrap();
+    let store = pool.replica(volume(1)).unwrap();
+    wait(store.apply(last, &[], None)).unwrap();
     for index in last - 299..=last {
-        assert_eq!(read(&one, index % 500 * 8, 1).payload, block(index));
+        assert_eq!(read(&store, index % 500 * 8, 1).payload, block(index));
     }
     assert_eq!(pool.check(true).unwrap(), Vec::<String>::new());
 }
 
-/// The power fails while a pool in use grows, before, and after: it opens with what it had, or with all.
+/// The power fails before, during and after an online expansion. The pool opens with either its old
+/// devices or all of them.
 #[test]
-fn whenever_a_growing_pool_crashes_nothing_is_missing() {
+fn a_crash_at_any_point_of_an_online_expansion_loses_nothing() {
     let (mut without, mut only_with) = (0, 0);
     for seed in 0..12 {
         let disks = disks(2, 100);
         let pool = start_on(&disks, &[0]).unwrap();
         let mut work = Workload::new(disks.clone(), pool, seed);
-        work.given = 1;
+        work.members = 1;
         (0..40).for_each(|_| work.step());
         disks.record();
         (0..5).for_each(|_| work.step());
-        work.pool.as_ref().unwrap().add_devices_on(some(&disks, &[1])).unwrap();
-        work.given = 2;
+        work.pool.as_ref().unwrap().add_devices_on(select_devices(&disks, &[1])).unwrap();
+        work.members = 2;
         (0..25).for_each(|_| work.step());
         work.pool = None;
-        let mut fate = Rng::new(seed);
+        let mut crash_rng = Rng::new(seed);
         disks.crashes(
             |point| point > 0 && disks.is_write(point - 1),
-            |n| fate.below(n),
+            |n| crash_rng.below(n),
             |point, left| {
                 let check = |pool: Pool, what: &str| {
                     work.verify(&pool, point).unwrap_or_else(|e| panic!("seed {seed}, point {point}, {what}: {e}"));
@@ -230,34 +232,34 @@ fn whenever_a_growing_pool_crashes_nothing_is_missing() {
 }
 
 #[derive(Default, Debug)]
-struct Seen {
+struct Outcomes {
     points: u64,
     whole_without: u64,
     missing: u64,
     violations: Vec<String>,
 }
 
-/// Random work, a growth (perhaps behind one that was interrupted), more random work; and a crash at each point since the
-/// growth began.
-fn growth(seed: u64, seen: &mut Seen) {
+/// Runs a random workload, an expansion (possibly after an interrupted one) and more workload. Then
+/// crashes at each point since the expansion started.
+fn crash_expansion(seed: u64, outcomes: &mut Outcomes) {
     let mut rng = Rng::new(seed ^ 0x9209);
     let (old, new) = (1 + seed as usize % 2, 1 + seed as usize / 2 % 2);
     let all: Vec<usize> = (0..old + new).rev().collect();
     let disks = disks(old + new, 66 + 20 * (seed % 3));
     let before: Vec<usize> = (0..old).collect();
-    // Half of them are sparse files, which are prepared first.
+    // Half of the seeds use sparse files, which need preallocation.
     let sparse = |disks: &SimDisks| {
         if seed / 16 % 2 == 1 {
             disks.set_host_limit(1 << 40);
         }
     };
     sparse(&disks);
-    // Some of the new devices have room for metadata.
+    // Some of the new devices have a metadata region.
     let growth = PoolConfig { meta_bytes: Some(META + MIB * (seed / 4 % 2)), ..config(&[]) };
-    let start = |disks: &SimDisks| Pool::open_or_create_on(some(disks, &all), &growth, options());
-    let id = Pool::create_on(&some(&disks, &before), &config(&[])).unwrap();
+    let start = |disks: &SimDisks| Pool::open_or_create_on(select_devices(disks, &all), &growth, options());
+    let id = Pool::create_on(&select_devices(&disks, &before), &config(&[])).unwrap();
     let mut work = Workload::new(disks.clone(), open_on(&disks, &before).unwrap(), seed);
-    work.given = old;
+    work.members = old;
     for _ in 0..rng.below(200) {
         work.step();
     }
@@ -282,18 +284,18 @@ fn growth(seed: u64, seen: &mut Seen) {
     assert!(pool.id() == id && pool.stats().capacity_bytes >= capacity + new as u64 * 66 * 4096);
     let grown = (disks.events(), pool.stats().capacity_bytes);
     work.pool = Some(pool);
-    work.given = old + new;
-    // The model does not know what a pool that was not closed has forgotten.
+    work.members = old + new;
+    // The model does not track what an unclean shutdown has lost.
     for _ in 0..if clean { 40 } else { 0 } {
         work.step();
     }
     work.pool = None;
-    let mut fate = rng.clone();
+    let mut crash_rng = rng.clone();
     disks.crashes(
         |_| true,
-        |n| fate.below(n),
+        |n| crash_rng.below(n),
         |point, after| {
-            seen.points += 1;
+            outcomes.points += 1;
             sparse(&after);
             let check = |pool: Pool| -> Result<Pool, String> {
                 if pool.id() != id {
@@ -309,12 +311,12 @@ fn growth(seed: u64, seen: &mut Seen) {
             };
             let failed = |e: PoolError| e.to_string();
             let mut run = || -> Result<(), String> {
-                // Without the new devices: whole, or refused.
+                // Without the new devices, the pool is either complete or refused.
                 let left = after.copy();
                 sparse(&left);
                 match open_on(&left, &before) {
                     Ok(pool) => {
-                        seen.whole_without += 1;
+                        outcomes.whole_without += 1;
                         if point >= grown.0 {
                             return Err(String::from("it opens without devices that are in use"));
                         }
@@ -331,10 +333,10 @@ fn growth(seed: u64, seen: &mut Seen) {
                             return Err(format!("{kept:?} is left of what was written without the new devices"));
                         }
                     }
-                    Err(PoolError::DeviceMissing { index, .. }) if usize::from(index) >= old => seen.missing += 1,
+                    Err(PoolError::DeviceMissing { index, .. }) if usize::from(index) >= old => outcomes.missing += 1,
                     Err(e) => return Err(format!("without the new devices: {e}")),
                 }
-                // With them: grown.
+                // With them, the expansion completes.
                 let pool = check(whole(start(&after).map_err(failed)?)?)?;
                 let more = replica(&pool, 9, 100);
                 for index in 1..=4 {
@@ -350,42 +352,46 @@ fn growth(seed: u64, seen: &mut Seen) {
                 let more = pool.replica(volume(9)).map_err(failed)?;
                 ready(more.apply(last, &[], None)).map_err(failed)?;
                 for index in 1..=last {
-                    let one = ready(more.read(ballast_api::Lba(index), ballast_api::BlockCount(1))).map_err(failed)?;
-                    if one.payload != block(index) {
+                    let data = ready(more.read(ballast_api::Lba(index), ballast_api::BlockCount(1))).map_err(failed)?;
+                    if data.payload != block(index) {
                         return Err(format!("block {index} written after the growth is not there"));
                     }
                 }
                 Ok(())
             };
             if let Err(what) = run() {
-                seen.violations.push(format!("seed {seed}, crash point {point} of {}: {what}", grown.0));
+                outcomes.violations.push(format!("seed {seed}, crash point {point} of {}: {what}", grown.0));
             }
         },
     );
 }
 
 #[test]
-fn a_growth_that_was_interrupted_anywhere_loses_nothing_and_is_finished() {
+fn an_expansion_completes_without_loss_after_a_crash_at_any_point() {
     let setting = |name: &str| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
     let seeds = match setting("CRASH_SEED") {
         Some(seed) => seed..seed + 1,
         None => 0..setting("CRASH_SEEDS").unwrap_or(32),
     };
     let single = seeds.end - seeds.start == 1;
-    let mut seen = Seen::default();
+    let mut outcomes = Outcomes::default();
     for seed in seeds {
-        growth(seed, &mut seen);
+        crash_expansion(seed, &mut outcomes);
     }
-    println!("{seen:?}");
-    assert!(seen.violations.is_empty(), "{}", seen.violations.join("\n\n"));
-    assert!(single || (seen.whole_without > 50 && seen.missing > 100 && seen.points > 1000), "{seen:?}");
+    println!("{outcomes:?}");
+    assert!(outcomes.violations.is_empty(), "{}", outcomes.violations.join("\n\n"));
+    assert!(
+        single || (outcomes.whole_without > 50 && outcomes.missing > 100 && outcomes.points > 1000),
+        "{outcomes:?}"
+    );
 }
 
-/// The pool began to grow by a device, was started without it, and grew by another one. The first device has a good label.
+/// An expansion was interrupted, and the pool then added another device instead. The first device
+/// still has a valid label.
 #[test]
-fn a_device_that_another_one_has_replaced_does_not_come_back() {
+fn a_device_from_an_abandoned_expansion_is_refused() {
     let disks = disks(4, 100);
-    Pool::create_on(&some(&disks, &[0]), &config(&[])).unwrap();
+    Pool::create_on(&select_devices(&disks, &[0]), &config(&[])).unwrap();
     start_on(&disks, &[0]).unwrap().close().unwrap();
     disks.record();
     drop(start_on(&disks, &[0, 1]).unwrap());
@@ -412,7 +418,10 @@ fn a_device_that_another_one_has_replaced_does_not_come_back() {
             stray(open_on(&left, &[0, 1]));
             stray(start_on(&left, &[0, 1]));
             stray(start_on(&left, &[3, 0, 1]));
-            assert!(matches!(start_on(&left, &[0, 1, 2]), Err(PoolError::BadLabel { .. })), "two with one number");
+            assert!(
+                matches!(start_on(&left, &[0, 1, 2]), Err(PoolError::BadLabel { .. })),
+                "two devices have one index"
+            );
             assert_eq!(left.events(), 0, "nothing was written");
             start_on(&left, &[3, 0, 2]).unwrap().close().unwrap();
             left.record();
@@ -430,7 +439,7 @@ fn a_device_that_another_one_has_replaced_does_not_come_back() {
 fn devices_that_cannot_be_added_are_refused_before_anything_is_written() {
     let (other, disks) = (disks(1, 100), disks(5, 100));
     start_on(&other, &[0]).unwrap().close().unwrap();
-    Pool::create_on(&some(&disks, &[0, 1]), &config(&[])).unwrap();
+    Pool::create_on(&select_devices(&disks, &[0, 1]), &config(&[])).unwrap();
     start_on(&disks, &[0, 1]).unwrap().close().unwrap();
     disks.damage(4, 0, |page| page[0x438..0x43a].copy_from_slice(&[0x53, 0xef]));
     let refused = |which: &[usize]| {
@@ -439,7 +448,7 @@ fn devices_that_cannot_be_added_are_refused_before_anything_is_written() {
         error
     };
     disks.record();
-    // Somebody's data; another pool's device; a device of this pool is missing.
+    // Foreign data, another pool's device, and a missing member.
     let foreign = refused(&[2, 0, 1, 4]);
     assert!(
         matches!(&foreign, PoolError::ForeignDevice { device, found } if device == "sim4" && found.contains("ext"))
@@ -447,21 +456,24 @@ fn devices_that_cannot_be_added_are_refused_before_anything_is_written() {
     assert!(matches!(refused(&[2, 3, 0]), PoolError::DeviceMissing { index: 1, count: 2, .. }));
     assert!(matches!(refused(&[2, 1]), PoolError::DeviceMissing { index: 0, count: 2, .. }));
     assert!(matches!(refused(&[0, 4]), PoolError::BadLabel { .. }), "it may be the missing one");
-    // Without creating, a blank device is none of the pool's.
+    // A plain open does not add a blank device.
     assert!(matches!(open_on(&disks, &[0, 1, 2]), Err(PoolError::BadLabel { .. })));
-    assert!(matches!(Pool::create_on(&some(&disks, &[0, 1, 2]), &config(&[])), Err(PoolError::ForeignDevice { .. })));
+    assert!(matches!(
+        Pool::create_on(&select_devices(&disks, &[0, 1, 2]), &config(&[])),
+        Err(PoolError::ForeignDevice { .. })
+    ));
     assert_eq!(disks.events(), 0);
     other.record();
-    let devices = [some(&disks, &[0, 1, 2]), other.devices()].concat();
+    let devices = [select_devices(&disks, &[0, 1, 2]), other.devices()].concat();
     assert!(matches!(Pool::open_or_create_on(devices, &config(&[]), options()), Err(PoolError::BadLabel { .. })));
     assert_eq!(other.events(), 0);
-    // A device that is too small, behind one that is not.
+    // A device that is too small, after one that is large enough.
     let small = SimDisks::new(&[MIB + JOURNAL]).devices();
-    let devices = [some(&disks, &[0, 1, 2]), small].concat();
+    let devices = [select_devices(&disks, &[0, 1, 2]), small].concat();
     assert!(matches!(Pool::open_or_create_on(devices, &config(&[]), options()), Err(PoolError::BadLabel { .. })));
     // More than a pool can have.
     let many = SimDisks::new(&[MIB; 199]).devices();
-    let devices = [some(&disks, &[0, 1]), many].concat();
+    let devices = [select_devices(&disks, &[0, 1]), many].concat();
     let error = Pool::open_or_create_on(devices, &config(&[]), options()).unwrap_err();
     assert!(matches!(error, PoolError::TooManyDevices { given: 201, limit: 200 }), "{error}");
     assert_eq!(disks.events(), 0);
@@ -469,7 +481,7 @@ fn devices_that_cannot_be_added_are_refused_before_anything_is_written() {
 }
 
 #[test]
-fn files_are_not_made_for_a_pool_that_cannot_grow() {
+fn a_refused_expansion_creates_no_files() {
     let dir = tempfile::tempdir().unwrap();
     let [a, b, c, ext4] = ["a", "b", "c", "ext4"].map(|name| dir.path().join(name));
     start(&[a.clone(), b.clone()]).unwrap().close().unwrap();
@@ -486,15 +498,15 @@ fn files_are_not_made_for_a_pool_that_cannot_grow() {
     start(&[a, b, c]).unwrap().close().unwrap();
 }
 
-/// A pool that has grown has more to keep books about than its first device has room for.
+/// A pool that has grown needs more metadata than its first device can hold.
 #[test]
-fn metadata_goes_on_on_new_devices() {
+fn metadata_extends_to_added_devices() {
     let run = |more: u64| -> Result<(), PoolError> {
         let sizes = [2 * MIB + META, 2 * MIB + more];
         let disks = SimDisks::new(&sizes);
-        Pool::create_on(&some(&disks, &[0]), &config(&[]))?;
+        Pool::create_on(&select_devices(&disks, &[0]), &config(&[]))?;
         let growth = PoolConfig { meta_bytes: Some(META + more), ..config(&[]) };
-        let start = |disks: &SimDisks| Pool::open_or_create_on(some(disks, &[1, 0]), &growth, options());
+        let start = |disks: &SimDisks| Pool::open_or_create_on(select_devices(disks, &[1, 0]), &growth, options());
         let pool = start(&disks)?;
         let state = |n: u8| bytes::Bytes::from(vec![n; 60_000]);
         for n in 1..=160 {
@@ -503,9 +515,9 @@ fn metadata_goes_on_on_new_devices() {
         }
         ready(pool.checkpoint())?;
         drop(pool);
-        let found = inspect_on(some(&disks.copy(), &[0, 1]), true)?;
+        let found = inspect_on(select_devices(&disks.copy(), &[0, 1]), true)?;
         assert!(found.problems.is_empty() && found.devices[1].metadata.1 == more, "{found}");
-        // Crashed, and closed.
+        // Open it after a crash, and after a clean shutdown.
         for _ in 0..2 {
             let pool = open_on(&disks, &[1, 0])?;
             for n in 1..=160 {
@@ -515,7 +527,7 @@ fn metadata_goes_on_on_new_devices() {
         }
         Ok(())
     };
-    // Records of replicas are stored twice.
+    // Replica records are stored twice.
     run(50 * MIB).unwrap();
     let full = run(0).unwrap_err().to_string();
     assert!(full.contains("metadata region"), "{full}");

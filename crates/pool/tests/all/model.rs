@@ -1,4 +1,5 @@
-//! Long random work on a pool without crashes, compared with the model all the time; and with crashes that lose nothing.
+//! Long random workloads that are compared with the model throughout, and crashes that lose
+//! nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,10 +23,10 @@ fn config(sides: u8) -> PoolConfig {
     }
 }
 
-/// `layout`: how many devices, and how many sides each of them has.
+/// `layout` is the number of devices, and the number of legs of each.
 fn run(seed: u64, layout: (usize, u8), steps: usize) {
     let (devices, sides) = layout;
-    println!("seed {seed}, {devices} devices of {sides} sides, {steps} steps");
+    println!("seed {seed}, {devices} devices of {sides} legs, {steps} steps");
     let mut sizes = vec![MIB + (512 << 10) + 100 * 4096; devices];
     sizes[0] += 8 * MIB;
     let sizes: Vec<u64> = sizes.into_iter().flat_map(|size| vec![size; usize::from(sides)]).collect();
@@ -34,15 +35,16 @@ fn run(seed: u64, layout: (usize, u8), steps: usize) {
     let pool = Pool::open_on(disks.devices(), options()).unwrap();
     disks.record();
     let mut work = Workload::new(disks.clone(), pool, seed);
-    let mut sick = 0;
+    let mut failed = 0;
     for step in 0..steps {
         work.step();
         if sides > 1 {
-            sick = side_trouble(&work, step, sick, sides);
+            failed = cycle_leg_failure(&work, step, failed, sides);
         }
         if step % 50 == 49 {
             let pool = work.pool.clone().unwrap();
-            // Write what is queued, so that "now" has one meaning; verifying applies again, so let a copy do it.
+            // Write the queued batches, so that the expected state is unambiguous. Verification
+            // applies entries, so it runs on a copy.
             while pool.write_batch().unwrap() {}
             let problems = pool.check(true).unwrap();
             assert!(problems.is_empty(), "seed {seed}, step {step}: {problems:?}");
@@ -57,36 +59,38 @@ fn run(seed: u64, layout: (usize, u8), steps: usize) {
     let report = inspect_on(disks.devices(), true).unwrap();
     assert!(report.problems.is_empty(), "seed {seed}: {report}");
     assert!(report.devices.iter().all(|device| device.clean));
-    everything_comes_back(seed, &disks.copy());
+    assert_all_blocks_are_freed(seed, &disks.copy());
 }
 
-/// Now and then a side of a mirror fails, comes back a while later, and is filled while the work goes on. Returns which one.
-fn side_trouble(work: &Workload, step: usize, sick: usize, sides: u8) -> usize {
+/// Periodically fails a mirror leg, restores it later, and resilvers it under load. Returns the
+/// index of the affected disk.
+fn cycle_leg_failure(work: &Workload, step: usize, failed: usize, sides: u8) -> usize {
     let (disks, pool) = (&work.disks, work.pool.as_ref().unwrap());
     match step % 300 {
         100 => {
-            let sick = (sick + step / 100) % work.given;
-            disks.set_fault_of(sick, SimFault::FailWrites);
-            return sick;
+            let failed = (failed + step / 100) % work.members;
+            disks.set_fault_of(failed, SimFault::FailWrites);
+            return failed;
         }
         200 => {
-            disks.set_fault_of(sick, SimFault::None);
-            let (device, side) = (sick / usize::from(sides), sick % usize::from(sides));
-            pool.replace_side_on(device, side, Arc::clone(&disks.devices()[sick])).unwrap();
+            disks.set_fault_of(failed, SimFault::None);
+            let (device, leg) = (failed / usize::from(sides), failed % usize::from(sides));
+            pool.replace_side_on(device, leg, Arc::clone(&disks.devices()[failed])).unwrap();
         }
         201.. => drop(pool.resilver_step().unwrap()),
         _ => {}
     }
-    sick
+    failed
 }
 
-/// When all volumes are gone, whatever clones and snapshots they had, every block is free.
-fn everything_comes_back(seed: u64, disks: &SimDisks) {
+/// Deletes all volumes, and asserts that every block is freed, whatever clones and snapshots they
+/// had.
+fn assert_all_blocks_are_freed(seed: u64, disks: &SimDisks) {
     let pool = Pool::open_on(disks.devices(), options()).unwrap();
     for volume in pool.replicas() {
         ready(pool.delete_replica(volume)).unwrap();
     }
-    // A clone, its origin and what died behind each snapshot take a few checkpoints each.
+    // A clone, its origin and the dead list of each snapshot take a few checkpoints each.
     for _ in 0..200 {
         ready(pool.checkpoint()).unwrap();
         if pool.stats().allocated_bytes == 0 {
@@ -105,32 +109,32 @@ fn random_work_agrees_with_the_model() {
 }
 
 #[test]
-fn thousands_of_snapshots_of_one_volume() {
+fn thousands_of_snapshots_can_be_read_scrubbed_and_deleted() {
     const SNAPSHOTS: u64 = 4000;
     let disks = SimDisks::new(&[MIB + 32 * MIB + (512 << 10) + (SNAPSHOTS + 500) * 4096]);
     Pool::create_on(&disks.devices(), &PoolConfig { meta_bytes: Some(32 * MIB), ..config(1) }).unwrap();
     let pool = Pool::open_on(disks.devices(), options()).unwrap();
     let config = ReplicaConfig { blocks: BlockCount(CAPACITY), user: Bytes::new() };
-    let one = ready(pool.create_replica(volume(1), config)).unwrap();
+    let store = ready(pool.create_replica(volume(1), config)).unwrap();
     let mut index = 0;
     let mut put = |op: &Op| {
         index += 1;
-        one.append(vec![op.record(index)], Box::new(|result| result.unwrap())).unwrap();
+        store.append(vec![op.record(index)], Box::new(|result| result.unwrap())).unwrap();
         while pool.write_batch().unwrap() {}
-        ready(one.apply(index, &[], None)).unwrap();
+        ready(store.apply(index, &[], None)).unwrap();
         if index % 100 == 0 {
-            ready(one.checkpoint()).unwrap();
-            one.purge(mark(index)).unwrap();
+            ready(store.checkpoint()).unwrap();
+            store.purge(mark(index)).unwrap();
         }
     };
     for number in 1..=SNAPSHOTS {
         put(&Op::Write(number % 20, vec![number]));
         put(&Op::Snapshot(number));
     }
-    assert_eq!(one.snapshots().len() as u64, SNAPSHOTS);
+    assert_eq!(store.snapshots().len() as u64, SNAPSHOTS);
     let newest = |number: u64, lba: u64| (1..=number).rev().find(|tag| tag % 20 == lba).unwrap_or(0);
     for number in (1..=SNAPSHOTS).step_by(97) {
-        let view = ready(one.open_snapshot(snapshot_id(number))).unwrap();
+        let view = ready(store.open_snapshot(snapshot_id(number))).unwrap();
         let shown = ready(view.read(Lba(0), BlockCount(20))).unwrap();
         assert_eq!(
             crate::support::model::tags(&shown.payload),
@@ -146,34 +150,38 @@ fn thousands_of_snapshots_of_one_volume() {
         put(&Op::DropSnapshot(number * 7 % (SNAPSHOTS + 1)));
     }
     (0..50).for_each(|_| ready(pool.checkpoint()).unwrap());
-    assert_eq!((one.snapshots().len(), pool.stats().allocated_bytes), (0, 20 * 4096), "what the volume shows now");
-    drop(one);
+    assert_eq!(
+        (store.snapshots().len(), pool.stats().allocated_bytes),
+        (0, 20 * 4096),
+        "only the head's blocks remain"
+    );
+    drop(store);
     pool.close().unwrap();
-    everything_comes_back(0, &disks);
+    assert_all_blocks_are_freed(0, &disks);
 }
 
 #[test]
-fn what_a_snapshot_holds_alone_comes_free_with_it() {
+fn deleting_a_snapshot_frees_its_unique_blocks() {
     let disks = SimDisks::new(&[MIB + 8 * MIB + (512 << 10) + 100 * 4096]);
     Pool::create_on(&disks.devices(), &config(1)).unwrap();
     let pool = Pool::open_on(disks.devices(), options()).unwrap();
     let config = ReplicaConfig { blocks: BlockCount(CAPACITY), user: Bytes::new() };
-    let one = ready(pool.create_replica(volume(1), config)).unwrap();
+    let store = ready(pool.create_replica(volume(1), config)).unwrap();
     let mut index = 0;
-    // What is there when the log has nothing of its own.
+    // Applies the operations, purges the log, and returns the allocated blocks.
     let mut put = |ops: &[Op]| {
         for op in ops {
             index += 1;
-            one.append(vec![op.record(index)], Box::new(|result| result.unwrap())).unwrap();
+            store.append(vec![op.record(index)], Box::new(|result| result.unwrap())).unwrap();
         }
         while pool.write_batch().unwrap() {}
-        ready(one.apply(index, &[], None)).unwrap();
-        ready(one.checkpoint()).unwrap();
-        one.purge(mark(index)).unwrap();
+        ready(store.apply(index, &[], None)).unwrap();
+        ready(store.checkpoint()).unwrap();
+        store.purge(mark(index)).unwrap();
         (0..8).for_each(|_| ready(pool.checkpoint()).unwrap());
         pool.stats().allocated_bytes / 4096
     };
-    let unique = || ready(one.unique_blocks()).unwrap().into_iter().map(|(_, blocks)| blocks).collect::<Vec<_>>();
+    let unique = || ready(store.unique_blocks()).unwrap().into_iter().map(|(_, blocks)| blocks).collect::<Vec<_>>();
     let write = |tags: &[u64]| Op::Write(510, tags.to_vec());
     let used =
         put(&[write(&[1, 2, 3]), Op::Snapshot(1), write(&[4]), Op::Snapshot(2), write(&[5, 6]), Op::Snapshot(3)]);
@@ -194,17 +202,17 @@ fn seeds() -> std::ops::Range<u64> {
     }
 }
 
-/// Writes, and takes and drops snapshots, while a checkpoint is on its way to the store; and looks at everything afterwards, also behind
-/// a crash.
+/// Writes, and takes and deletes snapshots, while a checkpoint is being committed. Then checks
+/// everything, also after a crash.
 #[test]
-fn what_changes_while_a_checkpoint_is_stored_is_not_lost() {
+fn changes_during_a_checkpoint_are_not_lost() {
     type Map = BTreeMap<u64, u64>;
     for seed in 0..150 {
         let disks = SimDisks::new(&[MIB + 8 * MIB + (512 << 10) + 3000 * 4096]);
         Pool::create_on(&disks.devices(), &config(1)).unwrap();
         let pool = Pool::open_on(disks.devices(), options()).unwrap();
         let config = ReplicaConfig { blocks: BlockCount(CAPACITY), user: Bytes::new() };
-        let one = ready(pool.create_replica(volume(1), config)).unwrap();
+        let store = ready(pool.create_replica(volume(1), config)).unwrap();
         let mut rng = Rng::new(seed);
         let (mut index, mut map, mut snapshots) = (0, Map::new(), Vec::<(u64, Map)>::new());
         let mut work = |rng: &mut Rng, map: &mut Map, snapshots: &mut Vec<(u64, Map)>| {
@@ -228,9 +236,9 @@ fn what_changes_while_a_checkpoint_is_stored_is_not_lost() {
                         Op::Write(lba, vec![index])
                     }
                 };
-                one.append(vec![op.record(index)], Box::new(|result| result.unwrap())).unwrap();
+                store.append(vec![op.record(index)], Box::new(|result| result.unwrap())).unwrap();
                 while pool.write_batch().unwrap() {}
-                ready(one.apply(index, &[], None)).unwrap();
+                ready(store.apply(index, &[], None)).unwrap();
             }
         };
         for round in 0..25 {
@@ -240,17 +248,18 @@ fn what_changes_while_a_checkpoint_is_stored_is_not_lost() {
                 continue;
             }
             let crashed = Pool::open_on(disks.copy().devices(), options()).unwrap();
-            // Replays do not apply: what was applied behind the checkpoint is only in the pool that goes on.
+            // Replay does not apply entries, so only the running pool has those applied since the
+            // checkpoint.
             assert_eq!(crashed.check(true).unwrap(), Vec::<String>::new(), "seed {seed}, after a crash");
             assert_eq!(pool.check(true).unwrap(), Vec::<String>::new(), "seed {seed}");
             let tags = |map: &Map, first: u64| {
                 (first..first + 4).map(|lba| map.get(&lba).copied().unwrap_or(0)).collect::<Vec<_>>()
             };
             for first in [0, 512, 1024] {
-                let head = ready(one.read(Lba(first), BlockCount(4))).unwrap();
+                let head = ready(store.read(Lba(first), BlockCount(4))).unwrap();
                 assert_eq!(crate::support::model::tags(&head.payload), tags(&map, first), "seed {seed}");
                 for (number, then) in &snapshots {
-                    let view = ready(one.open_snapshot(snapshot_id(*number))).unwrap();
+                    let view = ready(store.open_snapshot(snapshot_id(*number))).unwrap();
                     let shown = ready(view.read(Lba(first), BlockCount(4))).unwrap();
                     assert_eq!(
                         crate::support::model::tags(&shown.payload),

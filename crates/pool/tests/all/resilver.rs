@@ -1,4 +1,4 @@
-//! Replacing sides of mirrors, and growing by mirrors: under load, with crashes, and on files.
+//! Replacing mirror legs and adding mirrors: under load, with crashes, and on files.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,13 +24,13 @@ fn config(paths: &[PathBuf], sides: u8) -> PoolConfig {
     }
 }
 
-fn some(disks: &SimDisks, which: &[usize]) -> Vec<Arc<dyn Device>> {
+fn select_devices(disks: &SimDisks, which: &[usize]) -> Vec<Arc<dyn Device>> {
     let all = disks.devices();
     which.iter().map(|at| Arc::clone(&all[*at])).collect()
 }
 
 fn open(disks: &SimDisks, which: &[usize]) -> Result<Pool, PoolError> {
-    Pool::open_on(some(disks, which), options())
+    Pool::open_on(select_devices(disks, which), options())
 }
 
 fn states(pool: &Pool) -> Vec<SideState> {
@@ -41,7 +41,7 @@ fn all_online(pool: &Pool) -> bool {
     states(pool).iter().all(|state| *state == SideState::Online)
 }
 
-/// Some appends, applications and checkpoints, but never a reopening.
+/// One random append, apply, batch or checkpoint. It never reopens the pool.
 fn load(work: &mut Workload, rng: &mut Rng) {
     let at = work.lives.iter().rposition(|life| life.deleted.is_none()).unwrap();
     let pool = work.pool.clone().unwrap();
@@ -55,21 +55,21 @@ fn load(work: &mut Workload, rng: &mut Rng) {
 }
 
 #[test]
-fn a_replaced_side_is_filled_under_load_and_a_crash_does_not_stop_that() {
+fn a_replaced_leg_is_resilvered_under_load_and_resumes_after_a_crash() {
     let (mut points, mut resumed, mut violations) = (0, 0, Vec::new());
     for seed in 0..24 {
         let mut rng = Rng::new(seed ^ 0x5eed);
         let disks = SimDisks::new(&[EXTENTS + 1000 * 4096; 3]);
-        // Half of them are sparse files, of which only the prepared part is used.
+        // Half of the seeds use sparse files, of which only the preallocated part is used.
         let sparse = |disks: &SimDisks| {
             if seed % 2 == 1 {
                 disks.set_host_limit(1 << 40);
             }
         };
         sparse(&disks);
-        Pool::create_on(&some(&disks, &[0, 1]), &config(&[], 2)).unwrap();
+        Pool::create_on(&select_devices(&disks, &[0, 1]), &config(&[], 2)).unwrap();
         let mut work = Workload::new(disks.clone(), open(&disks, &[0, 1]).unwrap(), seed);
-        work.given = 2;
+        work.members = 2;
         for _ in 0..rng.below(150) {
             work.step();
         }
@@ -88,10 +88,10 @@ fn a_replaced_side_is_filled_under_load_and_a_crash_does_not_stop_that() {
             }
         }
         work.pool = None;
-        let mut fate = rng.clone();
+        let mut crash_rng = rng.clone();
         disks.crashes(
             |_| rng.percent(15),
-            |n| fate.below(n),
+            |n| crash_rng.below(n),
             |point, left| {
                 points += 1;
                 sparse(&left);
@@ -102,17 +102,17 @@ fn a_replaced_side_is_filled_under_load_and_a_crash_does_not_stop_that() {
                         Ok(pool)
                     };
                     let lost = || OpenOptions { lost_sides: true, ..options() };
-                    // The new side alone, as long as it is not complete: never, not even by force.
-                    let alone = Pool::open_on(some(&left.copy(), &[2]), lost());
+                    // An incomplete new leg never opens alone, even by force.
+                    let alone = Pool::open_on(select_devices(&left.copy(), &[2]), lost());
                     if point < complete && alone.is_ok() && !all_online(&open(&left.copy(), &[0, 2]).unwrap()) {
-                        return Err(String::from("half a side was accepted"));
+                        return Err(String::from("an incomplete leg was accepted"));
                     }
-                    // Before the new one has its label, the old one is still the other side.
+                    // Until the new device has its label, the old one is still a leg.
                     let pool = match open(&left, &[0, 2]) {
                         Err(PoolError::BadLabel { .. }) => {
-                            return verify(open(&left, &[0, 1]), "the old sides").map(drop);
+                            return verify(open(&left, &[0, 1]), "the old legs").map(drop);
                         }
-                        pool => verify(pool, "both sides")?,
+                        pool => verify(pool, "both legs")?,
                     };
                     if let SideState::Resilvering { done: 1.., .. } = states(&pool)[1] {
                         resumed += 1;
@@ -122,7 +122,7 @@ fn a_replaced_side_is_filled_under_load_and_a_crash_does_not_stop_that() {
                         return Err(format!("{:?}", states(&pool)));
                     }
                     drop(pool);
-                    verify(Pool::open_on(some(&left, &[2]), lost()), "the new side").map(drop)
+                    verify(Pool::open_on(select_devices(&left, &[2]), lost()), "the new leg").map(drop)
                 };
                 if let Err(what) = run() {
                     violations.push(format!("seed {seed}, crash point {point}: {what}"));
@@ -135,21 +135,23 @@ fn a_replaced_side_is_filled_under_load_and_a_crash_does_not_stop_that() {
     assert!(points > 300 && resumed > 50, "{points} {resumed}");
 }
 
-/// The journal was copied already when the power fails: its last batch may be on the good side only, and counts.
+/// The power fails after the journal was copied. The last batch may be only on the current leg, and
+/// is still valid.
 #[test]
-fn what_a_crash_left_on_the_good_side_reaches_the_one_that_is_being_filled() {
+fn a_batch_that_a_crash_left_on_the_current_leg_reaches_the_resilvering_leg() {
     let disks = SimDisks::new(&[EXTENTS + 1200 * 4096; 3]);
-    Pool::create_on(&some(&disks, &[0, 1]), &config(&[], 2)).unwrap();
+    Pool::create_on(&select_devices(&disks, &[0, 1]), &config(&[], 2)).unwrap();
     let pool = open(&disks, &[0, 1]).unwrap();
-    let one =
+    let store =
         ready(pool.create_replica(
             volume(1),
             ReplicaConfig { blocks: ballast_api::BlockCount(4096), user: bytes::Bytes::new() },
         ));
-    let one = one.unwrap();
+    let store = store.unwrap();
     let put = |index: u64| {
         let (tx, rx) = std::sync::mpsc::channel();
-        one.append(vec![write(index, index * 8, &[index; 8])], Box::new(move |result| tx.send(result).unwrap()))
+        store
+            .append(vec![write(index, index * 8, &[index; 8])], Box::new(move |result| tx.send(result).unwrap()))
             .unwrap();
         while pool.write_batch().unwrap() {}
         rx.recv().unwrap().unwrap();
@@ -162,12 +164,12 @@ fn what_a_crash_left_on_the_good_side_reaches_the_one_that_is_being_filled() {
     disks.record();
     disks.set_own_fates();
     (121..=123).for_each(put);
-    let mut only_there = 0;
+    let mut recovered_batches = 0;
     for trial in 0..40 {
-        let mut fate = Rng::new(trial);
+        let mut crash_rng = Rng::new(trial);
         disks.crashes(
             |_| true,
-            |n| fate.below(n),
+            |n| crash_rng.below(n),
             |point, left| {
                 let last = |pool: &Pool| pool.replica(volume(1)).unwrap().log_state().last;
                 let pool = open(&left, &[0, 2]).unwrap();
@@ -177,22 +179,22 @@ fn what_a_crash_left_on_the_good_side_reaches_the_one_that_is_being_filled() {
                 assert!(all_online(&pool));
                 drop(pool);
                 let lost = OpenOptions { lost_sides: true, ..options() };
-                let pool = Pool::open_on(some(&left, &[2]), lost).unwrap();
+                let pool = Pool::open_on(select_devices(&left, &[2]), lost).unwrap();
                 assert_eq!(last(&pool), shown, "trial {trial}, crash point {point}");
                 assert_eq!(pool.check(true).unwrap(), Vec::<String>::new());
-                only_there += usize::from(point > 0 && shown != Some(mark(120)));
+                recovered_batches += usize::from(point > 0 && shown != Some(mark(120)));
             },
         );
     }
-    assert!(only_there > 100, "{only_there}");
+    assert!(recovered_batches > 100, "{recovered_batches}");
 }
 
 #[test]
-fn devices_that_cannot_be_a_side_are_refused() {
+fn unsuitable_replacement_legs_are_refused() {
     let blocks = EXTENTS + 100 * 4096;
     let disks = SimDisks::new(&[blocks, blocks + 4096, blocks - 4096, blocks, blocks, blocks]);
-    Pool::create_on(&some(&disks, &[0, 1]), &config(&[], 2)).unwrap();
-    Pool::create_on(&some(&disks, &[3]), &config(&[], 1)).unwrap();
+    Pool::create_on(&select_devices(&disks, &[0, 1]), &config(&[], 2)).unwrap();
+    Pool::create_on(&select_devices(&disks, &[3]), &config(&[], 1)).unwrap();
     disks.damage(4, 0, |page| page[0x438..0x43a].copy_from_slice(&[0x53, 0xef]));
     let pool = open(&disks, &[0, 1]).unwrap();
     let replace = |device, side, disk: usize| pool.replace_side_on(device, side, Arc::clone(&disks.devices()[disk]));
@@ -206,7 +208,7 @@ fn devices_that_cannot_be_a_side_are_refused() {
     replace(0, 1, 5).unwrap();
     assert!(
         matches!(replace(0, 0, 1), Err(PoolError::Io { .. } | PoolError::ForeignDevice { .. })),
-        "the only good one"
+        "the only current leg cannot be replaced"
     );
     while pool.resilver_step().unwrap() {}
     drop(pool);
@@ -215,23 +217,24 @@ fn devices_that_cannot_be_a_side_are_refused() {
 }
 
 #[test]
-fn a_pool_of_mirrors_grows_by_mirrors_whenever_that_is_interrupted() {
+fn adding_a_mirror_completes_after_a_crash_at_any_point() {
     let sizes = [EXTENTS + 100 * 4096, EXTENTS + 130 * 4096, 2 * MIB + 100 * 4096, 2 * MIB + 200 * 4096];
     let disks = SimDisks::new(&sizes);
     for (given, sides) in [(3, 2), (4, 4), (2, 3)] {
         let all = disks.devices();
         assert!(matches!(Pool::create_on(&all[..given], &config(&[], sides)), Err(PoolError::WrongSides { .. })));
     }
-    let start =
-        |disks: &SimDisks, which: &[usize]| Pool::open_or_create_on(some(disks, which), &config(&[], 2), options());
+    let start = |disks: &SimDisks, which: &[usize]| {
+        Pool::open_or_create_on(select_devices(disks, which), &config(&[], 2), options())
+    };
     disks.record();
     disks.set_own_fates();
     let pool = start(&disks, &[0, 1]).unwrap();
     let id = pool.id();
-    // Unequal sides: the smaller one counts.
+    // The smaller leg determines the capacity.
     assert_eq!(pool.stats().capacity_bytes, 100 * 4096);
     let vote = bytes::Bytes::from_static(b"vote");
-    let made = disks.events();
+    let created = disks.events();
     ready(replica(&pool, 1, 100).save_hard_state(vote.clone())).unwrap();
     pool.close().unwrap();
     assert!(matches!(start(&disks, &[0, 1, 2]), Err(PoolError::WrongSides { .. })));
@@ -250,7 +253,7 @@ fn a_pool_of_mirrors_grows_by_mirrors_whenever_that_is_interrupted() {
             let which: &[usize] = if point < before { &[0, 1] } else { &[0, 1, 2, 3] };
             points[usize::from(point >= before)] += 1;
             let pool = start(&left, which).unwrap_or_else(|e| panic!("crash point {point}: {e}"));
-            assert!(point < made || pool.id() == id);
+            assert!(point < created || pool.id() == id);
             assert!(all_online(&pool));
             if point >= before {
                 assert_eq!(pool.replica(volume(1)).unwrap().hard_state(), Some(vote.clone()), "{point}");
@@ -268,12 +271,12 @@ fn a_lost_file_is_replaced_while_the_pool_is_in_use() {
     let [a, b, c, d] = ["a", "b", "c", "d"].map(|name| dir.path().join(name));
     let both = [a.clone(), b.clone()];
     let pool = Pool::open_or_create(&config(&both, 2), OpenOptions::default()).unwrap();
-    let one = replica(&pool, 1, 100_000);
+    let store = replica(&pool, 1, 100_000);
     for index in 1..=100 {
-        append(&one, vec![write(index, index, &[index; 8])]).unwrap();
+        append(&store, vec![write(index, index, &[index; 8])]).unwrap();
     }
-    wait(one.apply(100, &[], None)).unwrap();
-    drop(one);
+    wait(store.apply(100, &[], None)).unwrap();
+    drop(store);
     pool.close().unwrap();
     std::fs::remove_file(&b).unwrap();
     let refused = Pool::open(&both, OpenOptions::default()).unwrap_err();
@@ -282,32 +285,32 @@ fn a_lost_file_is_replaced_while_the_pool_is_in_use() {
     assert!(matches!(refused, PoolError::SideMissing { .. }) && !b.exists(), "{refused}");
     let lost = OpenOptions { lost_sides: true, ..OpenOptions::default() };
     Pool::open_or_create(&config(&both, 2), lost).unwrap().close().unwrap();
-    // From now on it is on record.
+    // The labels now record the leg as out.
     let slow = OpenOptions { resilver_rate: 32 * MIB, ..OpenOptions::default() };
     let pool = Pool::open_or_create(&config(&both, 2), slow).unwrap();
     assert!(matches!(&states(&pool)[..], [SideState::Online, SideState::Out { .. }]) && !b.exists());
     std::fs::File::create(&c).unwrap().set_len(32 * MIB).unwrap();
     let began = Instant::now();
     pool.replace_side(0, 1, &c).unwrap();
-    let one = pool.replica(volume(1)).unwrap();
+    let store = pool.replica(volume(1)).unwrap();
     let mut index = 100;
     let mut seen = false;
     while !all_online(&pool) {
         if index < 400 {
             index += 1;
-            append(&one, vec![write(index, index, &[index; 8])]).unwrap();
+            append(&store, vec![write(index, index, &[index; 8])]).unwrap();
         }
         seen |= matches!(states(&pool)[1], SideState::Resilvering { done: 1.., .. });
         assert!(began.elapsed() < Duration::from_secs(120), "{:?}", states(&pool));
     }
-    // A sparse file is filled as a whole, here more than 20 MiB, at no more than 32 MiB a second.
+    // A sparse file is copied in full: here more than 20 MiB, at no more than 32 MiB/s.
     assert!(seen && began.elapsed() > Duration::from_millis(500), "{:?}", began.elapsed());
-    wait(one.apply(index, &[], None)).unwrap();
-    drop(one);
+    wait(store.apply(index, &[], None)).unwrap();
+    drop(store);
     pool.close().unwrap();
     std::fs::remove_file(&a).unwrap();
 
-    // The next one takes the lost one's place when the pool starts.
+    // Another blank file replaces the lost leg at startup.
     std::fs::File::create(&d).unwrap().set_len(32 * MIB).unwrap();
     let next = config(&[d.clone(), c.clone()], 2);
     let refused = Pool::open_or_create(&next, OpenOptions::default()).unwrap_err();
@@ -318,26 +321,26 @@ fn a_lost_file_is_replaced_while_the_pool_is_in_use() {
         assert!(began.elapsed() < Duration::from_secs(240), "{:?}", states(&pool));
         std::thread::sleep(Duration::from_millis(5));
     }
-    let one = pool.replica(volume(1)).unwrap();
+    let store = pool.replica(volume(1)).unwrap();
     for at in 1..=index {
-        assert_eq!(read(&one, at, 1).payload, block(at));
+        assert_eq!(read(&store, at, 1).payload, block(at));
     }
     assert_eq!(pool.check(true).unwrap(), Vec::<String>::new());
-    drop(one);
+    drop(store);
     pool.close().unwrap();
     let report = inspect(&[c, d], true).unwrap();
     assert!(report.problems.is_empty(), "{report}");
 }
 
-/// As it is said to a pool's process at every start by whoever replaces a device.
+/// The administrator passes the same replacement options at every start.
 #[test]
-fn a_good_side_is_replaced_across_restarts() {
+fn a_healthy_leg_is_replaced_across_restarts() {
     let dir = tempfile::tempdir().unwrap();
     let [a, b, c] = ["a", "b", "c"].map(|name| dir.path().join(name));
     let pool = Pool::open_or_create(&config(&[a.clone(), b.clone()], 2), OpenOptions::default()).unwrap();
-    let one = replica(&pool, 1, 100_000);
-    append(&one, vec![write(1, 1, &[1; 8])]).unwrap();
-    drop(one);
+    let store = replica(&pool, 1, 100_000);
+    append(&store, vec![write(1, 1, &[1; 8])]).unwrap();
+    drop(store);
     pool.close().unwrap();
     let next = config(&[c.clone(), b.clone()], 2);
     let refused = Pool::open_or_create(&next, OpenOptions::default()).unwrap_err();
@@ -351,11 +354,11 @@ fn a_good_side_is_replaced_across_restarts() {
             sides.iter().map(|side| side.name.clone()).collect::<Vec<_>>(),
             [&c, &b].map(|p| p.display().to_string())
         );
-        let one = pool.replica(volume(1)).unwrap();
-        wait(one.apply(1, &[], None)).unwrap();
-        assert_eq!(read(&one, 1, 1).payload, block(1));
-        drop(one);
-        // The first time it is interrupted at once.
+        let store = pool.replica(volume(1)).unwrap();
+        wait(store.apply(1, &[], None)).unwrap();
+        assert_eq!(read(&store, 1, 1).payload, block(1));
+        drop(store);
+        // The first resilver is interrupted immediately.
         let began = Instant::now();
         while start > 0 && !all_online(&pool) {
             assert!(began.elapsed() < Duration::from_secs(120), "{:?}", states(&pool));
@@ -370,15 +373,15 @@ fn a_good_side_is_replaced_across_restarts() {
     }
 }
 
-/// Two at once, of which one is dead, and another mirror beside them: each new device takes the place that it is meant for.
+/// Two legs, one of them dead, are replaced while another mirror is added.
 #[test]
-fn new_devices_take_the_places_that_they_are_meant_for() {
+fn each_new_device_takes_its_intended_position() {
     let dir = tempfile::tempdir().unwrap();
     let [a, b, c, d, new_a, new_c, e, f] =
         ["a", "b", "c", "d", "new-a", "new-c", "e", "f"].map(|name| dir.path().join(name));
     let pool = Pool::open_or_create(&config(&[a.clone(), b.clone(), c.clone(), d.clone()], 2), OpenOptions::default());
     pool.unwrap().close().unwrap();
-    // The first one dies and is on record as out.
+    // The first device fails and is recorded as out.
     std::fs::remove_file(&a).unwrap();
     let rest = [b.clone(), c.clone(), d.clone()];
     let lost = OpenOptions { lost_sides: true, ..OpenOptions::default() };
@@ -397,9 +400,9 @@ fn new_devices_take_the_places_that_they_are_meant_for() {
     Pool::open_replacing(&next, &leaving, OpenOptions::default()).unwrap().close().unwrap();
 }
 
-/// The smaller side must fit when it comes back.
+/// The smaller leg must still fit when it returns.
 #[test]
-fn a_mirror_does_not_grow_while_a_side_is_away() {
+fn a_mirror_does_not_grow_while_a_leg_is_missing() {
     let dir = tempfile::tempdir().unwrap();
     let [small, large] = ["small", "large"].map(|name| dir.path().join(name));
     std::fs::File::create(&small).unwrap().set_len(32 * MIB).unwrap();

@@ -1,4 +1,4 @@
-//! The scrub: finds every damaged block and nothing else, has them repaired, and goes on where it was.
+//! The scrub finds exactly the damaged blocks, has them repaired, and resumes after a restart.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -34,18 +34,18 @@ fn put(pool: &Pool, replica: &Replica, lba: u64, tags: &[u64]) {
     ready(replica.apply(index, &[], None)).unwrap();
 }
 
-/// Where the nth block that was written is: a new pool gives them out in order.
+/// The offset of the `nth` block written. A new pool allocates blocks in order.
 fn address(nth: u64) -> u64 {
     EXTENTS + nth * 4096
 }
 
-/// Scrubs to the end, and repairs damaged blocks with what `right` says.
-fn scrub(pool: &Pool, mut right: impl FnMut(&Damage) -> Option<Vec<u8>>) -> ScrubResult {
+/// Runs a whole scrub, and repairs each damaged block with the contents that `good_copy` returns.
+fn scrub(pool: &Pool, mut good_copy: impl FnMut(&Damage) -> Option<Vec<u8>>) -> ScrubResult {
     let mut damages = pool.damages();
     assert!(pool.start_scrub().unwrap());
     while pool.scrub_step().unwrap() {
         while let Ok(damage) = damages.try_recv() {
-            if let Some(bytes) = right(&damage) {
+            if let Some(bytes) = good_copy(&damage) {
                 assert!(ready(pool.replica(damage.volume).unwrap().mend(damage.lba, bytes.into())).unwrap());
             }
         }
@@ -57,7 +57,7 @@ fn nothing_to_repair(damage: &Damage) -> Option<Vec<u8>> {
     panic!("{damage:?}")
 }
 
-/// Changes a block as disks do: one bit, a sector of something else, zeroes, the contents of another block.
+/// Corrupts a block as disks do: a bit flip, a foreign sector, zeroes, or another block's contents.
 fn corrupt(disks: &SimDisks, rng: &mut Rng, nth: u64) {
     let (kind, at, other) = (rng.below(4), rng.below(4096), 1_000_000 + rng.below(1000));
     disks.damage(0, address(nth), |page| match kind {
@@ -100,7 +100,8 @@ fn ten_thousand_damaged_blocks_are_found_and_none_is_returned() {
             assert!(matches!(read, Err(PoolError::Corrupt { .. })), "round {round}: {volume} {lba} was returned");
         }
         let result = scrub(&pool, |damage| {
-            let (nth, tag) = damaged.remove(&(damage.volume, damage.lba.0)).expect("each one once, and no other");
+            let (nth, tag) =
+                damaged.remove(&(damage.volume, damage.lba.0)).expect("only damaged blocks are reported, once each");
             assert_eq!((damage.device.as_str(), damage.block * 4096), ("sim0", address(nth)));
             Some(block(tag))
         });
@@ -116,26 +117,26 @@ fn ten_thousand_damaged_blocks_are_found_and_none_is_returned() {
 }
 
 #[test]
-fn what_nobody_repairs_is_found_again() {
+fn unrepaired_damage_is_found_again_by_the_next_scrub() {
     let (disks, pool) = pool(200);
-    let one = create(&pool, 1);
-    (0..10).for_each(|nth| put(&pool, &one, nth * 1000, &[nth + 1]));
+    let store = create(&pool, 1);
+    (0..10).for_each(|nth| put(&pool, &store, nth * 1000, &[nth + 1]));
     for nth in [2, 5, 7] {
         disks.damage(0, address(nth), |page| page[77] ^= 1);
     }
-    // Nobody is there.
+    // No repairer is subscribed.
     assert!(pool.start_scrub().unwrap());
     while pool.scrub_step().unwrap() {}
     let last = pool.scrub_status().last.unwrap();
     assert_eq!((last.checked, last.damaged, last.repaired, last.unrepaired), (10, 3, 0, 3));
-    // One is repaired, one overwritten, one cannot be had anywhere.
+    // One block is repaired, one is overwritten, and one has no good copy.
     let last = scrub(&pool, |damage| match damage.lba.0 {
         2000 => Some(block(3)),
         5000 => {
-            put(&pool, &one, 5000, &[99]);
-            // Nor is it in the log any more.
-            ready(one.checkpoint()).unwrap();
-            one.purge(one.log_state().last.unwrap()).unwrap();
+            put(&pool, &store, 5000, &[99]);
+            // Remove it from the log too.
+            ready(store.checkpoint()).unwrap();
+            store.purge(store.log_state().last.unwrap()).unwrap();
             None
         }
         7000 => None,
@@ -151,16 +152,16 @@ fn what_nobody_repairs_is_found_again() {
 }
 
 #[test]
-fn what_only_a_snapshot_or_the_log_has_is_found_and_mended_too() {
+fn damage_in_snapshots_and_logs_is_found_and_repaired() {
     let (disks, pool) = pool(200);
-    let one = create(&pool, 1);
-    put(&pool, &one, 7, &[1]);
+    let store = create(&pool, 1);
+    put(&pool, &store, 7, &[1]);
     let snapshot = SnapshotId::from_bytes([3; 16]);
-    one.append(vec![plain(2, LogOp::Snapshot(snapshot))], Box::new(|result| result.unwrap())).unwrap();
+    store.append(vec![plain(2, LogOp::Snapshot(snapshot))], Box::new(|result| result.unwrap())).unwrap();
     while pool.write_batch().unwrap() {}
-    ready(one.apply(2, &[], None)).unwrap();
-    put(&pool, &one, 7, &[2]);
-    put(&pool, &one, 7, &[3]);
+    ready(store.apply(2, &[], None)).unwrap();
+    put(&pool, &store, 7, &[2]);
+    put(&pool, &store, 7, &[3]);
     (0..3).for_each(|nth| disks.damage(0, address(nth), |page| page[77] ^= 1));
     let mut found = Vec::new();
     let last = scrub(&pool, |damage| {
@@ -170,28 +171,28 @@ fn what_only_a_snapshot_or_the_log_has_is_found_and_mended_too() {
     });
     found.sort_unstable();
     assert_eq!((found, last.checked, last.damaged, last.unrepaired), (vec![1, 2, 3], 3, 3, 0));
-    let view = ready(one.open_snapshot(snapshot)).unwrap();
+    let view = ready(store.open_snapshot(snapshot)).unwrap();
     assert_eq!(ready(view.read(Lba(7), BlockCount(1))).unwrap().payload, block(1));
-    assert_eq!(ready(one.read_log(3..4, 1 << 20)).unwrap().len(), 1);
-    assert_eq!(ready(one.read(Lba(7), BlockCount(1))).unwrap().payload, block(3));
+    assert_eq!(ready(store.read_log(3..4, 1 << 20)).unwrap().len(), 1);
+    assert_eq!(ready(store.read(Lba(7), BlockCount(1))).unwrap().payload, block(3));
     assert_eq!(pool.check(true).unwrap(), Vec::<String>::new());
-    // Each of them can be had for another replica.
+    // Each version can be served to another replica.
     for tag in 1..=3 {
-        let copy = ready(one.copy_of(Lba(7), crc32fast::hash(&block(tag)))).unwrap();
+        let copy = ready(store.copy_of(Lba(7), crc32fast::hash(&block(tag)))).unwrap();
         assert_eq!(copy.unwrap(), block(tag));
     }
-    assert!(ready(one.copy_of(Lba(7), 1)).unwrap().is_none() && ready(one.copy_of(Lba(8), 0)).unwrap().is_none());
+    assert!(ready(store.copy_of(Lba(7), 1)).unwrap().is_none() && ready(store.copy_of(Lba(8), 0)).unwrap().is_none());
 }
 
 #[test]
-fn ten_thousand_flipped_bits_on_the_sides_of_a_mirror_are_found_and_repaired() {
+fn ten_thousand_bit_flips_on_mirror_legs_are_found_and_repaired() {
     let disks = SimDisks::new(&[EXTENTS + 200 * 4096; 2]);
     let config = PoolConfig { sides: 2, ..small_config("scrub") };
     Pool::create_on(&disks.devices(), &config).unwrap();
     let pool = Pool::open_on(disks.devices(), OpenOptions { tail_memory: 0, ..options() }).unwrap();
-    let one = create(&pool, 1);
+    let store = create(&pool, 1);
     const BLOCKS: u64 = 100;
-    (0..BLOCKS).for_each(|nth| put(&pool, &one, nth, &[nth + 1]));
+    (0..BLOCKS).for_each(|nth| put(&pool, &store, nth, &[nth + 1]));
     let mut rng = Rng::new(5);
     for round in 0..100 {
         for nth in 0..BLOCKS {
@@ -202,22 +203,22 @@ fn ten_thousand_flipped_bits_on_the_sides_of_a_mirror_are_found_and_repaired() {
         let last = scrub(&pool, nothing_to_repair);
         assert_eq!((last.checked, last.damaged, last.repaired), (BLOCKS, BLOCKS, BLOCKS), "round {round}");
     }
-    assert_eq!(pool.check(true).unwrap(), Vec::<String>::new(), "every side is good");
+    assert_eq!(pool.check(true).unwrap(), Vec::<String>::new(), "every leg is good");
 }
 
 #[test]
-fn a_scrub_goes_on_where_it_was_and_its_result_stays() {
+fn a_scrub_resumes_after_a_restart_and_its_result_persists() {
     let (disks, pool) = pool(200);
-    let one = create(&pool, 1);
+    let store = create(&pool, 1);
     // Each in a leaf of its own.
-    (0..20).for_each(|nth| put(&pool, &one, nth * 1000, &[nth + 1]));
+    (0..20).for_each(|nth| put(&pool, &store, nth * 1000, &[nth + 1]));
     let idle = pool.scrub_status();
     assert_eq!((idle.state, idle.last, idle.total_bytes), (ScrubState::Idle, None, 0));
     assert!(!pool.pause_scrub().unwrap() && !pool.resume_scrub().unwrap() && !pool.cancel_scrub().unwrap());
     assert!(pool.start_scrub().unwrap());
     assert!(!pool.start_scrub().unwrap(), "one at a time");
     (0..8).for_each(|_| assert!(pool.scrub_step().unwrap()));
-    drop(one);
+    drop(store);
     pool.close().unwrap();
 
     let pool = Pool::open_on(disks.devices(), options()).unwrap();
@@ -226,12 +227,12 @@ fn a_scrub_goes_on_where_it_was_and_its_result_stays() {
     assert_eq!((status.done_bytes, status.total_bytes), (8 * 4096, 20 * 4096));
     assert!(pool.pause_scrub().unwrap());
     assert!(!pool.scrub_step().unwrap());
-    // Not closed: the pause counts all the same.
+    // The pause survives a crash.
     drop(pool);
     let pool = Pool::open_on(disks.devices(), options()).unwrap();
     assert_eq!(pool.scrub_status().state, ScrubState::Paused);
     assert!(pool.resume_scrub().unwrap());
-    // A replica that is younger than the scrub is left to the next one.
+    // A replica that is created during a scrub is left to the next one.
     put(&pool, &create(&pool, 2), 0, &[1]);
     let mut steps = 0;
     while pool.scrub_step().unwrap() {
@@ -244,64 +245,64 @@ fn a_scrub_goes_on_where_it_was_and_its_result_stays() {
     let last = status.last.unwrap();
     assert_eq!((status.state, last.checked, last.damaged), (ScrubState::Idle, 20, 0));
     assert!(last.started <= last.finished);
-    // One that is given up says nothing.
+    // A cancelled scrub leaves no result.
     assert!(pool.start_scrub().unwrap() && pool.scrub_step().unwrap() && pool.cancel_scrub().unwrap());
     assert!(!pool.scrub_step().unwrap());
     assert_eq!(pool.scrub_status().last, Some(last));
     assert_eq!(scrub(&pool, nothing_to_repair).checked, 21);
 }
 
-/// Waits for something that comes by itself.
-fn until(what: &str, mut come: impl FnMut() -> bool) {
+/// Polls until a condition holds.
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let begun = Instant::now();
-    while !come() {
-        assert!(begun.elapsed() < Duration::from_secs(120), "{what} does not come");
+    while !condition() {
+        assert!(begun.elapsed() < Duration::from_secs(120), "timed out waiting for {what}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
 #[test]
-fn blocks_that_are_overwritten_meanwhile_are_not_damaged() {
+fn blocks_that_are_overwritten_during_a_scrub_are_not_reported() {
     let dir = tempfile::tempdir().unwrap();
-    let paths = make(dir.path(), &[64 * MIB]);
-    // Everything that is written is soon free and used again, while the scrub takes two seconds for the one leaf that there is.
+    let paths = create_file_pool(dir.path(), &[64 * MIB]);
+    // Every block is soon freed and reused, while the scrub takes two seconds for the only leaf.
     let options = OpenOptions { checkpoint_records: 50, scrub_rate: MIB, ..OpenOptions::default() };
     let pool = Pool::open(&paths, options).unwrap();
-    let one = replica(&pool, 1, 20_000);
+    let store = replica(&pool, 1, 20_000);
     let mut damages = pool.damages();
     let (mut index, mut scrubs) = (0, 0);
     while scrubs < 3 || index * 8 * 4096 < 128 * MIB {
         scrubs += u32::from(pool.start_scrub().unwrap());
         for _ in 0..20 {
             index += 1;
-            append(&one, vec![write(index, index * 37 % 64 * 8, &[index; 8])]).unwrap();
-            wait(one.apply(index, &[], None)).unwrap();
+            append(&store, vec![write(index, index * 37 % 64 * 8, &[index; 8])]).unwrap();
+            wait(store.apply(index, &[], None)).unwrap();
         }
-        // A borrowed mark holds up the checkpointer.
-        let covered = *one.checkpointed().borrow();
+        // Holding the borrow would block the checkpointer.
+        let covered = *store.checkpointed().borrow();
         if let Some(covered) = covered {
-            one.purge(covered).unwrap();
+            store.purge(covered).unwrap();
         }
         assert!(damages.try_recv().is_err(), "nothing is damaged");
     }
-    until("the last scrub", || pool.scrub_status().state == ScrubState::Idle);
+    wait_until("the last scrub", || pool.scrub_status().state == ScrubState::Idle);
     let last = pool.scrub_status().last.unwrap();
     assert!(last.checked > 0 && last.damaged == 0, "{last:?}");
     pool.close().unwrap();
-    assert!(wait(damages.recv()).is_none(), "whoever repairs hears of the end");
+    assert!(wait(damages.recv()).is_none(), "closing the pool ends the stream");
 }
 
 #[test]
-fn the_thread_repairs_keeps_its_rate_and_begins_by_itself() {
+fn the_scrub_thread_repairs_keeps_to_its_rate_and_starts_on_schedule() {
     let dir = tempfile::tempdir().unwrap();
-    let paths = make(dir.path(), &[64 * MIB]);
+    let paths = create_file_pool(dir.path(), &[64 * MIB]);
     let pool = Pool::open(&paths, OpenOptions { scrub_rate: 4 << 20, ..OpenOptions::default() }).unwrap();
-    let one = replica(&pool, 1, 10_000);
+    let store = replica(&pool, 1, 10_000);
     for index in 1..=8 {
-        append(&one, vec![write(index, index * 256, &[index; 256])]).unwrap();
+        append(&store, vec![write(index, index * 256, &[index; 256])]).unwrap();
     }
-    wait(one.apply(8, &[], None)).unwrap();
-    // Behind the pool's back, at the end of the device, where nothing else is.
+    wait(store.apply(8, &[], None)).unwrap();
+    // Corrupt the file directly, near its end, where nothing else is stored.
     let data = std::fs::read(&paths[0]).unwrap();
     let at = data.chunks_exact(4096).rposition(|page| page == block(8)).unwrap() as u64 * 4096;
     let file = std::fs::OpenOptions::new().write(true).open(&paths[0]).unwrap();
@@ -309,11 +310,11 @@ fn the_thread_repairs_keeps_its_rate_and_begins_by_itself() {
     file.sync_all().unwrap();
     let mut damages = pool.damages();
     let repairer = std::thread::spawn({
-        let one = one.clone();
+        let store = store.clone();
         move || {
             let mut repaired = 0;
             while let Some(damage) = wait(damages.recv()) {
-                assert!(wait(one.mend(damage.lba, block(damage.lba.0 / 256).into())).unwrap());
+                assert!(wait(store.mend(damage.lba, block(damage.lba.0 / 256).into())).unwrap());
                 repaired += 1;
                 if repaired == 1 {
                     break;
@@ -324,24 +325,24 @@ fn the_thread_repairs_keeps_its_rate_and_begins_by_itself() {
     });
     let begun = Instant::now();
     assert!(pool.start_scrub().unwrap());
-    until("the end of the scrub", || pool.scrub_status().last.is_some());
-    // 8 MiB at 4 MiB/s, but for the first and the last piece.
+    wait_until("the end of the scrub", || pool.scrub_status().last.is_some());
+    // 8 MiB at 4 MiB/s, less the first and the last piece.
     assert!(begun.elapsed() > Duration::from_millis(1800), "{:?}", begun.elapsed());
     let last = pool.scrub_status().last.unwrap();
     assert_eq!((last.checked, last.damaged, last.unrepaired), (2048, 1, 0));
     assert_eq!(repairer.join().unwrap(), 1);
-    // So slow that it would take days; the new rate counts at once.
+    // This rate would take days. A new rate takes effect immediately.
     pool.set_scrub_rate(100);
     assert!(pool.start_scrub().unwrap());
-    until("the first piece", || pool.scrub_status().state == ScrubState::Running);
+    wait_until("the first piece", || pool.scrub_status().state == ScrubState::Running);
     pool.set_scrub_rate(0);
-    until("the end of the second scrub", || pool.scrub_status().state == ScrubState::Idle);
-    drop(one);
+    wait_until("the end of the second scrub", || pool.scrub_status().state == ScrubState::Idle);
+    drop(store);
     pool.close().unwrap();
 
     let before = last.finished;
     let every = Duration::from_secs(1);
     let pool = Pool::open(&paths, OpenOptions { scrub_rate: 0, scrub_every: every, ..OpenOptions::default() }).unwrap();
-    until("a scheduled scrub", || pool.scrub_status().last.is_some_and(|last| last.started > before + every));
+    wait_until("a scheduled scrub", || pool.scrub_status().last.is_some_and(|last| last.started > before + every));
     pool.close().unwrap();
 }

@@ -22,7 +22,7 @@ fn open(disks: &SimDisks) -> Pool {
 }
 
 fn new_replica(blocks: u64) -> (SimDisks, Replica) {
-    let disks = make_on(&[256 * MIB]);
+    let disks = create_sim_pool(&[256 * MIB]);
     let replica = replica(&open(&disks), 1, blocks);
     (disks, replica)
 }
@@ -201,7 +201,7 @@ fn a_clone_lists_the_blocks_of_its_origin() {
 }
 
 #[test]
-fn a_rebuilt_replica_answers_the_same_and_a_half_rebuilt_one_refuses() {
+fn a_rebuilt_replica_lists_the_same_changes_and_refuses_during_the_rebuild() {
     for seed in 0..6 {
         let mut model = Model::new(seed);
         let ((_a, source), (_b, receiver)) = (new_replica(model.capacity), new_replica(model.capacity));

@@ -9,7 +9,8 @@ use crate::support::*;
 
 const BLOCKS: u64 = 40_000;
 
-/// One replica's life: appends in bursts, applies, reads back, purges behind checkpoints.
+/// The workload of one replica: it appends in bursts, applies, reads back, and purges after
+/// checkpoints.
 fn work(replica: &Replica, seed: u64, rounds: u64) -> (u64, BTreeMap<u64, u64>) {
     let mut rng = Rng::new(seed);
     let mut map = BTreeMap::new();
@@ -72,12 +73,12 @@ fn verify(replica: &Replica, index: u64, map: &BTreeMap<u64, u64>) {
 }
 
 #[test]
-fn replicas_at_work_side_by_side() {
+fn concurrent_replicas_keep_their_data_across_checkpoints_and_a_crash() {
     let dir = tempfile::tempdir().unwrap();
     for (io, sizes) in [(IoBackend::Threads, vec![256 * MIB]), (IoBackend::Auto, vec![128 * MIB, 64 * MIB])] {
         let dir = dir.path().join(format!("{io:?}"));
         std::fs::create_dir_all(&dir).unwrap();
-        let paths = make(&dir, &sizes);
+        let paths = create_file_pool(&dir, &sizes);
         // Few leaves in memory, many checkpoints.
         let options = OpenOptions { io, map_memory: 1 << 18, checkpoint_records: 400, ..OpenOptions::default() };
         let pool = Pool::open(&paths, options.clone()).unwrap();

@@ -1,4 +1,4 @@
-//! Devices that are not those of the pool, or not as they were: refused with a clear word, and not written to.
+//! Foreign or altered devices are refused with a clear error, and are not written to.
 
 use std::sync::Arc;
 
@@ -9,86 +9,89 @@ use ballast_pool::*;
 use crate::support::workload::options;
 use crate::support::*;
 
-/// Opens what is not a whole pool: it must say so, and write nothing to any of these disks.
+/// Asserts that opening fails without writing to any of these disks.
 fn refused(disks: &[&SimDisks], devices: Vec<Arc<dyn Device>>) -> PoolError {
     disks.iter().for_each(|disks| disks.record());
     let error = Pool::open_on(devices, options()).unwrap_err();
-    assert!(disks.iter().all(|disks| disks.events() == 0), "written to, although: {error}");
+    assert!(disks.iter().all(|disks| disks.events() == 0), "a disk was written to despite the error: {error}");
     error
 }
 
-/// The same, also for a start that makes pools where there are none.
+/// Like [`refused`], and also for a start that may create a pool.
 fn always_refused(disks: &[&SimDisks], devices: Vec<Arc<dyn Device>>) -> PoolError {
     let error = refused(disks, devices.clone());
     let also = Pool::open_or_create_on(devices, &small_config("devices"), options()).unwrap_err();
-    assert!(disks.iter().all(|disks| disks.events() == 0), "written to, although: {also}");
+    assert!(disks.iter().all(|disks| disks.events() == 0), "a disk was written to despite the error: {also}");
     error
 }
 
-fn says(error: &PoolError, words: &[&str]) {
+fn assert_mentions(error: &PoolError, words: &[&str]) {
     let text = error.to_string();
     assert!(words.iter().all(|word| text.contains(word)), "{text}");
 }
 
 const SIZES: [u64; 3] = [32 * MIB, 24 * MIB, 24 * MIB];
 
-/// A pool of three that was in use.
-fn used() -> SimDisks {
-    let disks = make_on(&SIZES);
+/// A closed pool of three devices with some data.
+fn used_pool() -> SimDisks {
+    let disks = create_sim_pool(&SIZES);
     let pool = Pool::open_on(disks.devices(), options()).unwrap();
-    let one = create(&pool, 1);
-    (0..9).for_each(|nth| put(&pool, &one, nth, &[nth + 1]));
-    drop(one);
+    let store = create(&pool, 1);
+    (0..9).for_each(|nth| put(&pool, &store, nth, &[nth + 1]));
+    drop(store);
     pool.close().unwrap();
     disks
 }
 
-fn is_whole(disks: &SimDisks) {
+fn assert_intact(disks: &SimDisks) {
     let pool = Pool::open_on(disks.devices(), options()).unwrap();
-    let one = pool.replica(volume(1)).unwrap();
-    (0..9).for_each(|nth| assert_eq!(ready(one.read(Lba(nth), BlockCount(1))).unwrap().payload, block(nth + 1)));
+    let store = pool.replica(volume(1)).unwrap();
+    (0..9).for_each(|nth| assert_eq!(ready(store.read(Lba(nth), BlockCount(1))).unwrap().payload, block(nth + 1)));
 }
 
 #[test]
-fn wrong_devices_are_told_apart_and_not_written_to() {
-    let (disks, other) = (used(), used());
+fn wrong_devices_get_distinct_errors_and_are_not_written_to() {
+    let (disks, other) = (used_pool(), used_pool());
     let [a, b, c]: [Arc<dyn Device>; 3] = disks.devices().try_into().unwrap();
     let foreign = other.devices().remove(1);
     let both = [&disks, &other];
 
-    // One is missing, or another pool's is in its place, or beside it.
-    says(&always_refused(&both, vec![a.clone(), b.clone()]), &["device 2 of 3 is missing"]);
-    says(&always_refused(&both, vec![c.clone(), b.clone()]), &["device 0 of 3 is missing"]);
-    says(&always_refused(&both, vec![a.clone(), foreign.clone(), c.clone()]), &["it belongs to pool"]);
-    says(&always_refused(&both, vec![a.clone(), b.clone(), c.clone(), foreign]), &["it belongs to pool"]);
-    // A copy of one, as a snapshot of a disk is.
+    // A device is missing, or another pool's device replaces it or is added.
+    assert_mentions(&always_refused(&both, vec![a.clone(), b.clone()]), &["device 2 of 3 is missing"]);
+    assert_mentions(&always_refused(&both, vec![c.clone(), b.clone()]), &["device 0 of 3 is missing"]);
+    assert_mentions(&always_refused(&both, vec![a.clone(), foreign.clone(), c.clone()]), &["it belongs to pool"]);
+    assert_mentions(&always_refused(&both, vec![a.clone(), b.clone(), c.clone(), foreign]), &["it belongs to pool"]);
+    // A duplicate device, such as a disk snapshot.
     let copy = disks.copy();
     let twice = vec![a.clone(), b.clone(), copy.devices().remove(1)];
-    says(&always_refused(&[&disks, &copy], twice), &["two devices have the same position, 1"]);
+    assert_mentions(&always_refused(&[&disks, &copy], twice), &["two devices have the same position, 1"]);
 
-    // Somebody's file system, and one that is blank.
-    let strangers = SimDisks::new(&[24 * MIB, 24 * MIB]);
-    strangers.damage(0, 0, |page| page[0x438..0x43a].copy_from_slice(&[0x53, 0xef]));
-    let [ext4, blank]: [Arc<dyn Device>; 2] = strangers.devices().try_into().unwrap();
-    let all = [&disks, &strangers];
-    says(&always_refused(&all, vec![a.clone(), b.clone(), ext4]), &["sim0: it has no pool label", "ext2/3/4"]);
-    says(&always_refused(&all, vec![a, b, blank]), &["sim1: it has no pool label", "blank"]);
-    is_whole(&disks);
+    // A foreign file system, and a blank device.
+    let unrelated = SimDisks::new(&[24 * MIB, 24 * MIB]);
+    unrelated.damage(0, 0, |page| page[0x438..0x43a].copy_from_slice(&[0x53, 0xef]));
+    let [ext4, blank]: [Arc<dyn Device>; 2] = unrelated.devices().try_into().unwrap();
+    let all = [&disks, &unrelated];
+    assert_mentions(
+        &always_refused(&all, vec![a.clone(), b.clone(), ext4]),
+        &["sim0: it has no pool label", "ext2/3/4"],
+    );
+    assert_mentions(&always_refused(&all, vec![a, b, blank]), &["sim1: it has no pool label", "blank"]);
+    assert_intact(&disks);
 
-    // Somebody has partitioned a pool's disk, which leaves the second label.
-    let taken = used();
+    // A member was partitioned, which leaves its second label.
+    let taken = used_pool();
     taken.damage(1, 0, |page| page[512..520].copy_from_slice(b"EFI PART"));
-    says(&always_refused(&[&taken], taken.devices()), &["sim1 carries data", "GPT"]);
+    assert_mentions(&always_refused(&[&taken], taken.devices()), &["sim1 carries data", "GPT"]);
 }
 
 #[test]
-fn one_label_that_cannot_be_read_is_made_good_by_the_other() {
-    let disks = used();
+fn an_unreadable_label_falls_back_to_the_second_copy() {
+    let disks = used_pool();
     disks.make_unreadable(1, 0);
-    is_whole(&disks);
+    assert_intact(&disks);
 }
 
-/// Changes a label and makes its checksum right.
+/// Modifies both copies of a label, and recomputes their checksums.
 fn change_label(disks: &SimDisks, disk: usize, change: impl Fn(&mut [u8])) {
     for offset in [0, 64 << 10] {
         disks.damage(disk, offset, |label| {
@@ -101,59 +104,62 @@ fn change_label(disks: &SimDisks, disk: usize, change: impl Fn(&mut [u8])) {
 
 #[test]
 fn newer_and_unfinished_pools_are_not_written_to() {
-    let newer = used();
+    let newer = used_pool();
     change_label(&newer, 1, |label| label[8] = 77);
-    says(&always_refused(&[&newer], newer.devices()), &["sim1: format version 77", "Use the program that wrote it"]);
+    assert_mentions(
+        &always_refused(&[&newer], newer.devices()),
+        &["sim1: format version 77", "Use the program that wrote it"],
+    );
     change_label(&newer, 1, |label| label[8] = 2);
-    is_whole(&newer);
+    assert_intact(&newer);
 
-    // Its making was interrupted before the last device had its label.
-    let half = make_on(&SIZES);
+    // Creation was interrupted before the last device got its label.
+    let half = create_sim_pool(&SIZES);
     [0, 64 << 10].iter().for_each(|offset| half.damage(2, *offset, |label| label.fill(0)));
-    says(&refused(&[&half], half.devices()), &["sim2", "interrupted", "--create"]);
+    assert_mentions(&refused(&[&half], half.devices()), &["sim2", "interrupted", "--create"]);
     Pool::open_or_create_on(half.devices(), &small_config("devices"), options()).unwrap().close().unwrap();
 
-    // Both superblocks.
-    let damaged = used();
+    // Both superblocks are damaged.
+    let damaged = used_pool();
     [4 << 10, 68 << 10].iter().for_each(|offset| damaged.damage(1, *offset, |block| block[50] ^= 1));
-    says(&always_refused(&[&damaged], damaged.devices()), &["sim1: both superblocks are damaged"]);
+    assert_mentions(&always_refused(&[&damaged], damaged.devices()), &["sim1: both superblocks are damaged"]);
 }
 
 #[test]
 fn a_device_that_shrank_is_refused_and_one_that_grew_is_used() {
-    let disks = used();
+    let disks = used_pool();
     for (size, words) in [
         (20 * MIB, ["it has 20971520 bytes, its label says 25165824"]),
         (100 << 10, ["it has only 102400 bytes"]),
         (0, ["it has only 0 bytes"]),
     ] {
         let short = disks.resized(&[SIZES[0], size, SIZES[2]]);
-        says(&always_refused(&[&short], short.devices()), &["sim1"]);
-        says(&refused(&[&short], short.devices()), &words);
+        assert_mentions(&always_refused(&[&short], short.devices()), &["sim1"]);
+        assert_mentions(&refused(&[&short], short.devices()), &words);
     }
-    is_whole(&disks);
+    assert_intact(&disks);
 
     let capacity = |disks: &SimDisks| Pool::open_on(disks.devices(), options()).unwrap().stats().capacity_bytes;
     let before = capacity(&disks);
     let larger = disks.resized(&[SIZES[0], 100 * MIB + 512, SIZES[2]]);
     assert_eq!(capacity(&larger), before + 76 * MIB);
-    is_whole(&larger);
-    // Filled to the new end, and opened again.
+    assert_intact(&larger);
+    // Fill the pool into the new space, and reopen it.
     let pool = Pool::open_on(larger.devices(), options()).unwrap();
-    let one = pool.replica(volume(1)).unwrap();
+    let store = pool.replica(volume(1)).unwrap();
     let tags: Vec<u64> = (1..=250).collect();
     for nth in 0..(before + 60 * MIB) / 4096 / 250 {
         // The log keeps them all.
-        put(&pool, &one, 9 + nth % 30 * 250, &tags);
+        put(&pool, &store, 9 + nth % 30 * 250, &tags);
     }
     assert!(pool.stats().allocated_bytes > before, "{:?}", pool.stats());
-    drop(one);
+    drop(store);
     pool.close().unwrap();
-    is_whole(&larger);
+    assert_intact(&larger);
     assert_eq!(Pool::open_on(larger.devices(), options()).unwrap().check(true).unwrap(), Vec::<String>::new());
-    // From now on it is too small at its old size.
+    // The old size is now too small.
     let short = larger.resized(&SIZES);
-    says(&refused(&[&short], short.devices()), &["its label says 104857600"]);
+    assert_mentions(&refused(&[&short], short.devices()), &["its label says 104857600"]);
 
     // The metadata space grows too, and keeps its pages through further growth.
     let (mut grown, mut metadata) = (larger, 0);
@@ -173,45 +179,45 @@ fn a_device_that_shrank_is_refused_and_one_that_grew_is_used() {
     }
 }
 
-/// Each of them was closed cleanly at that time, so nothing seems to be missing.
+/// Each device was closed cleanly at the time of its copy, so nothing appears to be missing.
 #[test]
-fn a_device_that_was_put_back_as_it_was_is_refused() {
-    let disks = used();
+fn a_device_restored_from_an_old_copy_is_refused() {
+    let disks = used_pool();
     let before = disks.copy();
     let pool = Pool::open_on(disks.devices(), options()).unwrap();
-    let one = pool.replica(volume(1)).unwrap();
-    (0..4).for_each(|_| put(&pool, &one, 3, &[77]));
+    let store = pool.replica(volume(1)).unwrap();
+    (0..4).for_each(|_| put(&pool, &store, 3, &[77]));
     let crashed = disks.copy();
-    drop(one);
+    drop(store);
     pool.close().unwrap();
     for (disks, old) in [&disks, &crashed].into_iter().flat_map(|disks| (0..3).map(move |old| (disks, old))) {
         let mut devices = disks.devices();
         devices[old] = before.devices().remove(old);
-        says(&always_refused(&[disks, &before], devices.clone()), &["as it was at opening", "restore all"]);
-        // Nor does the pool grow before that is found out.
+        assert_mentions(&always_refused(&[disks, &before], devices.clone()), &["as it was at opening", "restore all"]);
+        // The check precedes any expansion.
         let blank = SimDisks::new(&[24 * MIB]);
         blank.record();
         devices.extend(blank.devices());
         let error = Pool::open_or_create_on(devices, &small_config("devices"), options()).unwrap_err();
-        says(&error, &["as it was at opening"]);
+        assert_mentions(&error, &["as it was at opening"]);
         assert!([disks, &before, &blank].iter().all(|disks| disks.events() == 0));
     }
     let pool = Pool::open_on(disks.devices(), options()).unwrap();
     assert_eq!(ready(pool.replica(volume(1)).unwrap().read(Lba(3), BlockCount(1))).unwrap().payload, block(77));
-    is_whole(&before);
+    assert_intact(&before);
 }
 
 #[test]
-fn so_is_a_side_of_a_mirror() {
+fn a_mirror_leg_restored_from_an_old_copy_is_refused() {
     let disks = SimDisks::new(&[32 * MIB; 2]);
     Pool::create_on(&disks.devices(), &PoolConfig { sides: 2, ..small_config("devices") }).unwrap();
     let pool = Pool::open_on(disks.devices(), options()).unwrap();
-    let one = create(&pool, 1);
-    put(&pool, &one, 3, &[7]);
-    drop(one);
+    let store = create(&pool, 1);
+    put(&pool, &store, 3, &[7]);
+    drop(store);
     pool.close().unwrap();
     let closed = disks.copy();
-    // Nothing is written but what every opening and closing writes.
+    // The only writes are those of opening and closing.
     let pool = Pool::open_on(disks.devices(), options()).unwrap();
     let crashed = disks.copy();
     pool.close().unwrap();
@@ -222,9 +228,9 @@ fn so_is_a_side_of_a_mirror() {
         let mut devices = now.devices();
         devices[old] = before.devices().remove(old);
         let error = always_refused(&[now, before], devices);
-        says(&error, &[&format!("sim{old}"), "an outdated copy of a mirror leg", "--lost-sides once"]);
+        assert_mentions(&error, &[&format!("sim{old}"), "an outdated copy of a mirror leg", "--lost-sides once"]);
     }
-    // As the message says.
+    // Follow the advice in the error.
     let options = OpenOptions { lost_sides: true, ..options() };
     let pool = Pool::open_on(vec![disks.devices().remove(1)], options).unwrap();
     assert_eq!(ready(pool.replica(volume(1)).unwrap().read(Lba(3), BlockCount(1))).unwrap().payload, block(7));

@@ -31,8 +31,8 @@ pub fn small_config(name: &str) -> PoolConfig {
     }
 }
 
-/// Simulated disks of these sizes with a small pool on them.
-pub fn make_on(sizes: &[u64]) -> SimDisks {
+/// Creates simulated disks of these sizes with a small pool on them.
+pub fn create_sim_pool(sizes: &[u64]) -> SimDisks {
     let disks = SimDisks::new(sizes);
     Pool::create_on(&disks.devices(), &small_config("devices")).unwrap();
     disks
@@ -42,7 +42,7 @@ pub fn create(pool: &Pool, n: u8) -> Replica {
     replica(pool, n, 10_000)
 }
 
-/// Writes behind what is there, and applies; for a manual pool.
+/// Appends a write to the log and applies it, in a manual pool.
 pub fn put(pool: &Pool, replica: &Replica, lba: u64, tags: &[u64]) {
     let index = replica.log_state().last.map_or(1, |last| last.index + 1);
     replica.append(vec![write(index, lba, tags)], Box::new(|result| result.unwrap())).unwrap();
@@ -50,7 +50,7 @@ pub fn put(pool: &Pool, replica: &Replica, lba: u64, tags: &[u64]) {
     ready(replica.apply(index, &[], None)).unwrap();
 }
 
-/// A block whose content tells what it is.
+/// A block whose contents are derived from `tag`.
 pub fn block(tag: u64) -> Vec<u8> {
     let mut out = vec![0; BLOCK_SIZE];
     for (at, word) in out.chunks_exact_mut(8).enumerate().step_by(32) {
@@ -108,8 +108,8 @@ pub fn replica(pool: &Pool, n: u8, blocks: u64) -> Replica {
     wait(pool.create_replica(volume(n), ReplicaConfig { blocks: BlockCount(blocks), user: Bytes::new() })).unwrap()
 }
 
-/// A pool of sparse files in a directory.
-pub fn make(dir: &Path, sizes: &[u64]) -> Vec<PathBuf> {
+/// Creates a pool of sparse files in a directory.
+pub fn create_file_pool(dir: &Path, sizes: &[u64]) -> Vec<PathBuf> {
     let devices: Vec<DeviceConfig> = sizes
         .iter()
         .enumerate()

@@ -1,8 +1,9 @@
-//! What a pool must be after a crash: everything acknowledged, perhaps what was under way, nothing else.
+//! The model of a pool after a crash: it has everything acknowledged, possibly what was in flight,
+//! and nothing else.
 //!
-//! Every operation on the pool is noted with the number of device events before it was issued and when it was
-//! acknowledged. A crash at event `p` may show any state between "all that was acknowledged at `p`" and "all that was
-//! issued at `p`".
+//! Each operation is recorded with the device event counts at which it was issued and acknowledged.
+//! A crash at event `p` may leave any state between the operations acknowledged by `p` and those
+//! issued by `p`.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -23,7 +24,7 @@ pub enum Op {
     Rollback(u64),
 }
 
-/// A snapshot's id, made of a number.
+/// Derives a snapshot id from a number.
 pub fn snapshot_id(number: u64) -> SnapshotId {
     let mut bytes = [9; 16];
     bytes[..8].copy_from_slice(&number.to_le_bytes());
@@ -34,10 +35,10 @@ fn snapshot_number(id: &SnapshotId) -> u64 {
     u64::from_le_bytes(id.as_bytes()[..8].try_into().unwrap())
 }
 
-/// What a volume shows: block to tag.
+/// The tag of each mapped block.
 pub type Map = BTreeMap<u64, u64>;
 
-/// What a volume has.
+/// A volume's head and snapshots.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Contents {
     pub head: Map,
@@ -87,20 +88,20 @@ impl Op {
     }
 }
 
-/// The tags of blocks; panics when a block is not one that a test made.
+/// The tags of these blocks. Panics on a block that no test wrote.
 pub fn tags(payload: &[u8]) -> Vec<u64> {
-    let one = |bytes: &[u8]| {
+    let tag_of = |bytes: &[u8]| {
         let tag = u64::from_le_bytes(bytes[..8].try_into().unwrap());
         let good = if tag == 0 { bytes.iter().all(|byte| *byte == 0) } else { bytes == super::block(tag) };
-        assert!(good, "a block that nobody wrote");
+        assert!(good, "a block that no test wrote");
         tag
     };
-    payload.chunks_exact(4096).map(one).collect()
+    payload.chunks_exact(4096).map(tag_of).collect()
 }
 
 pub type Log = BTreeMap<u64, Op>;
 
-/// When something was acknowledged.
+/// The event count at which an operation was acknowledged.
 pub type Acked = Arc<AtomicUsize>;
 
 pub fn not_acked() -> Acked {
@@ -111,7 +112,7 @@ fn at(acked: &Acked) -> usize {
     acked.load(Ordering::Relaxed)
 }
 
-/// A value that was true from `issued` on, and certainly from `acked` on.
+/// A value that a crash may show from event `issued` on, and that is durable from `acked` on.
 #[derive(Clone, Debug)]
 pub struct Version<T> {
     pub issued: usize,
@@ -155,7 +156,7 @@ impl Era {
         contents
     }
 
-    /// Snapshots that there are, or were, or will be.
+    /// The snapshots that exist or that the log takes.
     pub fn named(&self) -> Vec<u64> {
         let log = self.log();
         let taken = log.values().filter_map(|op| if let Op::Snapshot(number) = op { Some(*number) } else { None });
@@ -172,7 +173,7 @@ impl Era {
     }
 }
 
-/// One life of a replica, from creation to deletion.
+/// One incarnation of a replica, from creation to deletion.
 #[derive(Clone, Debug)]
 pub struct Life {
     pub volume: u8,
@@ -217,7 +218,7 @@ impl Life {
         at(&self.created.1) <= point && self.deleted.as_ref().is_none_or(|(issued, _)| *issued > point)
     }
 
-    /// Compares a recovered replica with what it may be; applies the rest again.
+    /// Compares a recovered replica with its possible states, and reapplies the remaining entries.
     pub fn check(&self, point: usize, replica: &Replica, blocks: &[u64]) -> Result<(), String> {
         let fail = |what: String| Err(format!("volume {} life {}: {what}", self.volume, self.number));
         let vote = replica.hard_state().map_or(0, |vote| u64::from_le_bytes(vote[..8].try_into().unwrap()));
@@ -268,7 +269,7 @@ impl Life {
             return fail(format!("log {log:?}\nexpected one of {all:?}"));
         }
         self.compare(era, replica, applied, blocks)?;
-        // Apply again what had been applied when the crash came.
+        // Reapply the entries that were applied before the crash.
         if let Some(upto) = high.filter(|high| applied < Some(*high)) {
             let skips: Vec<u64> = self.skips(era);
             if let Err(e) = super::ready(replica.apply(upto, &skips, None)) {
@@ -286,32 +287,32 @@ impl Life {
     }
 
     fn compare(&self, era: &Era, replica: &Replica, applied: Option<u64>, blocks: &[u64]) -> Result<(), String> {
-        let who = format!("volume {} life {} at applied {applied:?}", self.volume, self.number);
+        let context = format!("volume {} life {} at applied {applied:?}", self.volume, self.number);
         let contents = era.contents_at(applied);
-        let same = |what: String, lba: u64, read: Result<BlockData, PoolError>, map: &Map| {
-            let data = read.map_err(|e| format!("{who}: {what}, read {lba}: {e}"))?;
+        let check_block = |what: String, lba: u64, read: Result<BlockData, PoolError>, map: &Map| {
+            let data = read.map_err(|e| format!("{context}: {what}, read {lba}: {e}"))?;
             let (got, expected) = (tags(&data.payload)[0], map.get(&lba).copied().unwrap_or(0));
             if got == expected {
                 Ok(())
             } else {
-                Err(format!("{who}: {what}, block {lba}: {got:x}, expected {expected:x}"))
+                Err(format!("{context}: {what}, block {lba}: {got:x}, expected {expected:x}"))
             }
         };
         for lba in blocks {
             let data = super::ready(replica.read(Lba(*lba), BlockCount(1)));
-            same(String::from("head"), *lba, data, &contents.head)?;
+            check_block(String::from("head"), *lba, data, &contents.head)?;
         }
         let found: Vec<u64> = replica.snapshots().iter().map(|snapshot| snapshot_number(&snapshot.id)).collect();
         let expected: Vec<u64> = contents.snapshots.iter().map(|(number, _)| *number).collect();
         if found != expected {
-            return Err(format!("{who}: snapshots {found:?}, expected {expected:?}"));
+            return Err(format!("{context}: snapshots {found:?}, expected {expected:?}"));
         }
         for (number, map) in &contents.snapshots {
             let what = format!("snapshot {number}");
             let view = super::ready(replica.open_snapshot(snapshot_id(*number)));
-            let view = view.map_err(|e| format!("{who}: {what}: {e}"))?;
+            let view = view.map_err(|e| format!("{context}: {what}: {e}"))?;
             for lba in blocks {
-                same(what.clone(), *lba, super::ready(view.read(Lba(*lba), BlockCount(1))), map)?;
+                check_block(what.clone(), *lba, super::ready(view.read(Lba(*lba), BlockCount(1))), map)?;
             }
         }
         Ok(())

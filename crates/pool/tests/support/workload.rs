@@ -1,4 +1,4 @@
-//! Random work on a manual pool, noted in a model.
+//! A random workload on a manual pool, recorded in a model.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -31,8 +31,8 @@ pub fn options() -> OpenOptions {
 /// A pool under test and what it must hold.
 pub struct Workload {
     pub disks: SimDisks,
-    /// How many of the disks are the pool's.
-    pub given: usize,
+    /// How many of the disks belong to the pool.
+    pub members: usize,
     pub pool: Option<Pool>,
     pub rng: Rng,
     pub lives: Vec<Life>,
@@ -42,8 +42,8 @@ pub struct Workload {
 
 impl Workload {
     pub fn new(disks: SimDisks, pool: Pool, seed: u64) -> Self {
-        let given = disks.devices().len();
-        Self { disks, given, pool: Some(pool), rng: Rng::new(seed), lives: Vec::new(), next_life: 1, next_tag: 1 }
+        let members = disks.devices().len();
+        Self { disks, members, pool: Some(pool), rng: Rng::new(seed), lives: Vec::new(), next_life: 1, next_tag: 1 }
     }
 
     fn pool(&self) -> Pool {
@@ -89,7 +89,7 @@ impl Workload {
         self.lives.push(life);
     }
 
-    /// A snapshot of any volume, and what it shows.
+    /// A random snapshot of any volume, with its contents.
     fn any_snapshot(&mut self) -> Option<(u8, u64, Map)> {
         let mut all: Vec<(u8, u64, Map)> = Vec::new();
         for life in self.lives.iter_mut().filter(|life| life.deleted.is_none()) {
@@ -122,8 +122,8 @@ impl Workload {
 
     fn op(&mut self, named: &[u64]) -> Op {
         let lba = BLOCKS[self.rng.below(24) as usize];
-        let mut one = || named[self.rng.below(named.len() as u64) as usize];
-        let snapshot = if named.is_empty() { None } else { Some(one()) };
+        let mut pick = || named[self.rng.below(named.len() as u64) as usize];
+        let snapshot = if named.is_empty() { None } else { Some(pick()) };
         match (self.rng.below(20), snapshot) {
             (0 | 1, _) => Op::Nothing,
             (2, _) => Op::Unmap(lba, 1 + self.rng.below(20)),
@@ -157,7 +157,7 @@ impl Workload {
                 acked.store(disks.events(), Ordering::Relaxed);
             }
         });
-        // Before the call: making room may write batches, and those may not contain this one.
+        // `issued` is taken before the call, which may write other batches to free space.
         match replica.append(records, done) {
             Ok(()) => self.lives[at].era().logs.push(version),
             Err(PoolError::NoSpace { .. }) => {}
@@ -179,7 +179,7 @@ impl Workload {
         let upto = from + self.rng.below(last.index - from + 1);
         let skips: Vec<u64> = (from..=upto).filter(|_| self.rng.percent(10)).collect();
         let blob = self.rng.percent(30).then(|| Bytes::copy_from_slice(&upto.to_le_bytes()));
-        // It first waits until the entries are durable.
+        // This first waits until the entries are durable.
         ready(replica.apply(upto, &skips, blob)).unwrap();
         let issued = self.now();
         let era = self.lives[at].era();
@@ -188,7 +188,7 @@ impl Workload {
             let op = if skips.contains(&index) { Op::Nothing } else { log[&index].clone() };
             era.history.push((index, op));
         }
-        // Not acknowledged by itself: a crash may forget it, a checkpoint makes it last.
+        // An apply is not acknowledged. A crash may lose it until a checkpoint makes it durable.
         era.applied.push(Version { issued, acked: not_acked(), value: Some(upto) });
     }
 
@@ -243,18 +243,19 @@ impl Workload {
         }
     }
 
-    /// An image, in some rounds, between which snapshots come and go.
+    /// Runs a full rebuild in several rounds, with snapshots taken and deleted between them.
     fn install(&mut self, at: usize, replica: &Replica) {
         let mut index = replica.log_state().last.map_or(0, |mark| mark.index) + 1000;
         let (mut contents, mut history) = (Contents::default(), History::default());
-        let mut image: Option<Installer> = None;
+        let mut unfinished: Option<Installer> = None;
         let installer = loop {
             if !history.snapshots.is_empty() && self.rng.percent(30) {
-                let gone = self.rng.below(history.snapshots.len() as u64) as usize;
-                history.snapshots.remove(gone);
-                contents.snapshots.remove(gone);
+                let deleted = self.rng.below(history.snapshots.len() as u64) as usize;
+                history.snapshots.remove(deleted);
+                contents.snapshots.remove(deleted);
             }
-            // What is there already; then new snapshots, each with other blocks than the one before; and the volume.
+            // The current state, then new snapshots that each differ from the previous one, then
+            // the head.
             let (known, new, first) = (history.snapshots.len(), self.rng.below(3), index);
             let mut states = vec![contents.head.clone()];
             for view in 0..=new {
@@ -279,20 +280,20 @@ impl Workload {
                 states.push(map);
             }
             let state = Bytes::from_static(b"state");
-            let mut installer = match image.take() {
+            let mut installer = match unfinished.take() {
                 None => replica.begin_install(mark(index), state, &history).unwrap(),
-                Some(mut image) => {
-                    image.go_on(mark(index), state, &history).unwrap();
-                    image
+                Some(mut unfinished) => {
+                    unfinished.go_on(mark(index), state, &history).unwrap();
+                    unfinished
                 }
             };
             for leaf in BLOCKS.chunk_by(|a, b| a / 512 == b / 512) {
-                for (view, two) in states.windows(2).enumerate() {
+                for (view, pair) in states.windows(2).enumerate() {
                     let birth = first + 10 * view as u64 + 5;
-                    for lba in leaf.iter().filter(|lba| two[0].get(lba) != two[1].get(lba)) {
+                    for lba in leaf.iter().filter(|lba| pair[0].get(lba) != pair[1].get(lba)) {
                         let chunk =
                             ExportChunk { view: (known + view) as u32, lba: Lba(*lba), ..ExportChunk::default() };
-                        let chunk = match two[1].get(lba) {
+                        let chunk = match pair[1].get(lba) {
                             None => ExportChunk { holes: 1, ..chunk },
                             Some(tag) => {
                                 let bytes = super::block(*tag);
@@ -314,10 +315,10 @@ impl Workload {
             if self.rng.percent(60) {
                 break installer;
             }
-            image = Some(installer);
+            unfinished = Some(installer);
         };
         if self.rng.percent(30) {
-            return; // given up
+            return; // Abandon the rebuild.
         }
         let issued = self.now();
         let acked = self.lives[at].install(issued, index, contents);
@@ -332,7 +333,7 @@ impl Workload {
         self.ack(&acked);
     }
 
-    /// Deletes all volumes and gives their blocks back.
+    /// Deletes all volumes and frees their blocks.
     pub fn delete_everything(&mut self) {
         for n in 1..=3 {
             if let Some(at) = self.live(n) {
@@ -346,7 +347,7 @@ impl Workload {
     fn reopen(&mut self) {
         self.close();
         let mut devices = self.disks.devices();
-        devices.truncate(self.given);
+        devices.truncate(self.members);
         self.pool = Some(Pool::open_on(devices, options()).unwrap());
     }
 
@@ -355,7 +356,7 @@ impl Workload {
         self.checkpointed();
     }
 
-    /// Compares everything with the model, as it must be now.
+    /// Compares the pool with the states that the model allows at `point`.
     pub fn verify(&self, pool: &Pool, point: usize) -> Result<(), String> {
         let problems = pool.check(true).map_err(|e| format!("check: {e}"))?;
         if !problems.is_empty() {

@@ -1,8 +1,8 @@
-//! Who may write while a piece of a mirror is being copied to a side that is behind.
+//! Keeps writes away from the range that a resilver is copying.
 //!
-//! The copy of a piece reads it from a good side and writes it to the other one. A write to the same place in between would
-//! be undone there. So writes that touch the piece wait, and the copy begins when every write that was under way before it
-//! has ended. All others go on.
+//! The copy reads a range from a current leg and writes it to the resilvering leg, which would undo
+//! a write to that range in between. Overlapping writes therefore wait, and the copy starts only
+//! when all earlier writes have completed. Other writes proceed.
 
 use std::ops::Range;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -15,24 +15,25 @@ pub(super) struct Gate {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The piece that is being copied.
+    /// The range being copied; empty if there is none.
     copying: Range<u64>,
-    /// Writes that are under way: those that began before the last copy, and those after, by turns.
-    under_way: [u64; 2],
-    turn: usize,
+    /// Writes in flight, counted separately for those that started before and after the latest
+    /// copy. `phase` is the index for new writes.
+    in_flight: [u64; 2],
+    phase: usize,
 }
 
-/// A write that is under way.
-pub(super) struct Pass<'a> {
+/// Counts a write as in flight until it is dropped.
+pub(super) struct WriteGuard<'a> {
     gate: &'a Gate,
-    turn: usize,
+    phase: usize,
 }
 
-impl Drop for Pass<'_> {
+impl Drop for WriteGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.gate.state();
-        state.under_way[self.turn] -= 1;
-        if state.under_way[self.turn] == 0 && !state.copying.is_empty() {
+        state.in_flight[self.phase] -= 1;
+        if state.in_flight[self.phase] == 0 && !state.copying.is_empty() {
             self.gate.changed.notify_all();
         }
     }
@@ -47,28 +48,28 @@ impl Gate {
         self.changed.wait(state).unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Begins writes to these places.
-    pub(super) fn enter(&self, writes: &[(u64, &[u8])]) -> Pass<'_> {
+    /// Waits until no copy overlaps these writes, and registers them.
+    pub(super) fn enter(&self, writes: &[(u64, &[u8])]) -> WriteGuard<'_> {
         let mut state = self.state();
-        let touches = |piece: &Range<u64>| {
-            let touched = |(at, bytes): &(u64, &[u8])| *at < piece.end && piece.start < at + bytes.len() as u64;
-            !piece.is_empty() && writes.iter().any(touched)
+        let overlaps = |range: &Range<u64>| {
+            let overlapping = |(at, bytes): &(u64, &[u8])| *at < range.end && range.start < at + bytes.len() as u64;
+            !range.is_empty() && writes.iter().any(overlapping)
         };
-        while touches(&state.copying) {
+        while overlaps(&state.copying) {
             state = self.wait(state);
         }
-        let turn = state.turn;
-        state.under_way[turn] += 1;
-        Pass { gate: self, turn }
+        let phase = state.phase;
+        state.in_flight[phase] += 1;
+        WriteGuard { gate: self, phase }
     }
 
-    /// Runs the copy of a piece. One at a time.
-    pub(super) fn copy<T>(&self, piece: Range<u64>, run: impl FnOnce() -> T) -> T {
+    /// Runs `run` with writes to `range` excluded. Only one copy may run at a time.
+    pub(super) fn copy<T>(&self, range: Range<u64>, run: impl FnOnce() -> T) -> T {
         let mut state = self.state();
-        state.copying = piece;
-        let before = state.turn;
-        state.turn = 1 - before;
-        while state.under_way[before] > 0 {
+        state.copying = range;
+        let before = state.phase;
+        state.phase = 1 - before;
+        while state.in_flight[before] > 0 {
             state = self.wait(state);
         }
         drop(state);
@@ -87,28 +88,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_waits_for_earlier_writes_and_only_those_it_touches_wait_for_it() {
+    fn a_copy_waits_for_earlier_writes_and_blocks_only_overlapping_ones() {
         let gate = Gate::default();
         let block: &[u8] = &[0; 4096];
         let (earlier_done, copied) = (AtomicBool::new(false), AtomicBool::new(false));
         let earlier = gate.enter(&[(0, block)]);
-        let (tell, told) = mpsc::channel();
+        let (started_tx, started_rx) = mpsc::channel();
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 gate.copy(4096..8192, || {
-                    assert!(earlier_done.load(Ordering::SeqCst), "a write from before is still under way");
-                    // Others go on, on both sides of the piece.
+                    assert!(earlier_done.load(Ordering::SeqCst), "an earlier write is still in flight");
+                    // Writes before and after the range proceed.
                     drop(gate.enter(&[(0, block), (8192, block)]));
-                    tell.send(()).unwrap();
+                    started_tx.send(()).unwrap();
                     std::thread::yield_now();
                     copied.store(true, Ordering::SeqCst);
                 });
             });
             earlier_done.store(true, Ordering::SeqCst);
             drop(earlier);
-            told.recv().unwrap();
+            started_rx.recv().unwrap();
             drop(gate.enter(&[(0, block), (4096, block)]));
-            assert!(copied.load(Ordering::SeqCst), "a write got into the piece while it was copied");
+            assert!(copied.load(Ordering::SeqCst), "a write entered the range during the copy");
         });
     }
 }

@@ -1,11 +1,13 @@
-//! The threads of a side, so that a device which does not answer holds up nobody for good.
+//! The I/O threads of a leg, which keep a hung device from blocking callers indefinitely.
 //!
-//! A call that hangs in the kernel cannot be ended. So sides are not called by those who need them: a thread of the side
-//! does that, with memory of its own, and the caller waits for it only so long. The thread is left behind with its call; it keeps
-//! the device, and with it the lock, until the call returns: what it still writes must not come into a pool that was opened again.
+//! A call that hangs in the kernel cannot be cancelled. Each operation therefore runs on one of the
+//! leg's threads, with its own buffer, and the caller waits with a timeout. A hung thread is
+//! abandoned. It keeps the device and its lock until the call returns, because a late write must
+//! not reach a reopened pool.
 //!
-//! Patience is counted in looks, not in time: a process or a machine that was stopped for an hour has not seen its devices hang.
-//! Manual pools have no threads: everything is done by the caller, at once.
+//! The timeout is counted in polls, not in elapsed time, so that suspending the process or the
+//! machine does not make devices appear hung. Manual pools have no threads, and run every operation
+//! on the caller's.
 
 use std::io;
 use std::ops::Range;
@@ -18,21 +20,21 @@ use crate::device::jobs::Jobs;
 use crate::device::threads::Threads;
 use crate::device::{AlignedBuf, Device};
 
-/// Operations of a side that are under way at the same time.
+/// The most concurrent operations on one leg.
 const THREADS: usize = 16;
-/// Looks within the limit.
-const LOOKS: u32 = 8;
+/// Polls per timeout.
+const POLLS: u32 = 8;
 
-/// The threads of one side; they are started when they are needed.
+/// The threads of one leg, started on demand.
 #[derive(Default)]
 pub(super) struct Worker {
     jobs: OnceLock<Jobs>,
-    under_way: Arc<AtomicUsize>,
+    in_flight: Arc<AtomicUsize>,
 }
 
 impl std::fmt::Debug for Worker {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Worker").field("under_way", &self.under_way).finish()
+        f.debug_struct("Worker").field("in_flight", &self.in_flight).finish()
     }
 }
 
@@ -42,51 +44,51 @@ impl Drop for Worker {
     }
 }
 
-/// Counts an operation, and keeps its device, until it has come back.
-struct UnderWay(Arc<AtomicUsize>);
+/// Counts an operation as in flight until it is dropped.
+struct InFlightGuard(Arc<AtomicUsize>);
 
-impl Drop for UnderWay {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
 impl Worker {
-    /// Does something with the device, on a thread.
+    /// Runs `work` on one of the leg's threads.
     pub(super) fn start<T: Send + 'static>(
         &self,
         device: &Arc<dyn Device>,
         work: impl FnOnce(&dyn Device) -> io::Result<T> + Send + 'static,
     ) -> Pending<T> {
         let jobs = self.jobs.get_or_init(|| Jobs::new("pool-side", THREADS, Arc::<Threads>::default()));
-        let (answer, answers) = mpsc::channel();
-        self.under_way.fetch_add(1, Ordering::SeqCst);
-        let (device, under_way) = (Arc::clone(device), UnderWay(Arc::clone(&self.under_way)));
+        let (sender, receiver) = mpsc::channel();
+        self.in_flight.fetch_add(1, Ordering::SeqCst);
+        let (device, in_flight) = (Arc::clone(device), InFlightGuard(Arc::clone(&self.in_flight)));
         jobs.run(move || {
             let result = work(&*device);
             drop(device);
-            drop(under_way);
-            let _ = answer.send(result);
+            drop(in_flight);
+            let _ = sender.send(result);
         });
-        Pending { answers: Some(answers), result: None }
+        Pending { receiver: Some(receiver), result: None }
     }
 
-    /// Whether an operation has not come back yet.
+    /// Whether an operation is in flight.
     pub(super) fn is_busy(&self) -> bool {
-        self.under_way.load(Ordering::SeqCst) > 0
+        self.in_flight.load(Ordering::SeqCst) > 0
     }
 }
 
-/// An operation of a side, or what came of it.
+/// An operation on a leg, and its result once it has completed.
 pub(super) struct Pending<T> {
-    answers: Option<Receiver<io::Result<T>>>,
+    receiver: Option<Receiver<io::Result<T>>>,
     result: Option<io::Result<T>>,
 }
 
 impl<T> Pending<T> {
-    /// One that was done at once.
+    /// An operation that completed synchronously.
     pub(super) fn done(result: io::Result<T>) -> Self {
-        Self { answers: None, result: Some(result) }
+        Self { receiver: None, result: Some(result) }
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -101,9 +103,9 @@ impl<T> Pending<T> {
         self.result
     }
 
-    fn look(&mut self, until: Instant) {
-        let (None, Some(answers)) = (&self.result, &self.answers) else { return };
-        match answers.recv_timeout(until.saturating_duration_since(Instant::now())) {
+    fn poll(&mut self, until: Instant) {
+        let (None, Some(receiver)) = (&self.result, &self.receiver) else { return };
+        match receiver.recv_timeout(until.saturating_duration_since(Instant::now())) {
             Ok(result) => self.result = Some(result),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => self.result = Some(Err(io::Error::other("a thread panicked"))),
@@ -111,25 +113,27 @@ impl<T> Pending<T> {
     }
 }
 
-/// Waits until all are done; behind the limit, until `enough` says that the others can be done without. A limit of zero is none.
+/// Waits until all operations complete or, once `limit` has passed, until `enough` returns true. A
+/// zero limit waits indefinitely.
 pub(super) fn wait<T>(pending: &mut [Pending<T>], limit: Duration, mut enough: impl FnMut(&[Pending<T>]) -> bool) {
-    let mut looks = 0;
+    let mut polls = 0;
     while !pending.iter().all(Pending::is_done) {
-        // The first look may have come to an end right behind the beginning.
-        if looks > LOOKS && enough(pending) {
+        // One extra poll, because the first may have ended just after the operations started.
+        if polls > POLLS && enough(pending) {
             return;
         }
-        let look = if limit.is_zero() { Duration::from_secs(3600) } else { limit / LOOKS };
-        let until = Instant::now() + look;
-        pending.iter_mut().for_each(|one| one.look(until));
-        looks += u32::from(!limit.is_zero());
+        let interval = if limit.is_zero() { Duration::from_secs(3600) } else { limit / POLLS };
+        let until = Instant::now() + interval;
+        pending.iter_mut().for_each(|operation| operation.poll(until));
+        polls += u32::from(!limit.is_zero());
     }
 }
 
-/// Writes whose bytes belong to whoever does them: one copy for all sides, where direct I/O wants it.
+/// A copy of a batch of writes that can outlive the caller. All legs share it, and it is aligned
+/// for direct I/O.
 pub(super) struct OwnedWrites {
     bytes: AlignedBuf,
-    places: Vec<(u64, Range<usize>)>,
+    ranges: Vec<(u64, Range<usize>)>,
     /// See [`Device::write_to_cache`].
     cached: bool,
 }
@@ -137,20 +141,20 @@ pub(super) struct OwnedWrites {
 impl OwnedWrites {
     pub(super) fn copy(writes: &[(u64, &[u8])], cached: bool) -> Self {
         let mut bytes = AlignedBuf::new(writes.iter().map(|(_, bytes)| bytes.len()).sum());
-        let mut places = Vec::with_capacity(writes.len());
+        let mut ranges = Vec::with_capacity(writes.len());
         let mut at = 0;
         for (offset, piece) in writes {
             bytes.as_mut_slice()[at..at + piece.len()].copy_from_slice(piece);
-            places.push((*offset, at..at + piece.len()));
+            ranges.push((*offset, at..at + piece.len()));
             at += piece.len();
         }
-        Self { bytes, places, cached }
+        Self { bytes, ranges, cached }
     }
 
     pub(super) fn write_to(&self, device: &dyn Device) -> io::Result<()> {
         let bytes = self.bytes.as_slice();
         let writes: Vec<(u64, &[u8])> =
-            self.places.iter().map(|(offset, place)| (*offset, &bytes[place.clone()])).collect();
+            self.ranges.iter().map(|(offset, range)| (*offset, &bytes[range.clone()])).collect();
         if self.cached { device.write_to_cache(&writes) } else { device.write_many(&writes) }
     }
 }

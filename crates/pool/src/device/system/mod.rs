@@ -1,11 +1,11 @@
-//! What only the system's own interface can do. The only module with unsafe code.
+//! System calls without a safe wrapper. This is the only module with unsafe code.
 //!
-//! *io_uring*: all pieces of a batch in one submission, one system call to send them and wait for them. A ring is used by one caller at a
-//! time and is empty between calls.
+//! *io_uring* submits all writes of a batch and waits for them with one system call. A ring has one
+//! user at a time, and is empty between calls.
 //!
-//! *sync_file_range*: what was written through the page cache goes to the device, and stays in the cache.
+//! *sync_file_range* writes dirty pages back to the device, and keeps them in the page cache.
 //!
-//! *BLKDISCARD*: a disk learns that blocks hold nothing any more.
+//! *BLKDISCARD* marks blocks of a disk as unused.
 #![allow(unsafe_code)]
 
 pub(super) mod aio;
@@ -31,7 +31,7 @@ impl VectoredWrite<'_> {
     }
 }
 
-/// Idle rings; a caller takes one, or makes one.
+/// Idle rings. A caller takes one, or creates one if there is none.
 pub(crate) struct Rings {
     idle: Mutex<Vec<IoUring>>,
 }
@@ -45,7 +45,7 @@ impl Rings {
         probe.is_supported(opcode::Writev::CODE).then(|| Self { idle: Mutex::new(vec![ring]) })
     }
 
-    /// Writes everything; returns how many bytes each write took, or its error.
+    /// Submits all writes. Returns the byte count or the error of each.
     pub(crate) fn write(&self, fd: BorrowedFd<'_>, writes: &[VectoredWrite<'_>]) -> io::Result<Vec<io::Result<usize>>> {
         let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
         let mut ring = match idle {
@@ -61,12 +61,13 @@ impl Rings {
     }
 }
 
-/// What happens to the pages of a range that were written to (sync_file_range(2)).
+/// A writeback step for the dirty pages of a range (sync_file_range(2)).
 #[derive(Clone, Copy)]
 pub(crate) enum WriteBack {
-    /// They begin their way to the device.
+    /// Starts writeback.
     Start,
-    /// Those have arrived there. All are durable after a flush, also what was written to meanwhile.
+    /// Waits for writeback that has started. A flush then makes all pages durable, including any
+    /// that were modified meanwhile.
     Wait,
 }
 
@@ -80,14 +81,14 @@ pub(crate) fn write_back(fd: BorrowedFd<'_>, offset: u64, len: u64, step: WriteB
     match unsafe { libc::sync_file_range(fd.as_raw_fd(), offset, len, flags) } {
         0 => Ok(()),
         _ => match io::Error::last_os_error() {
-            // Where there is no such call (gVisor), the flush does it all.
+            // Where the call is missing (gVisor), the flush does the writeback.
             error if error.kind() == io::ErrorKind::Unsupported => Ok(()),
             error => Err(error),
         },
     }
 }
 
-/// What the blocks read as afterwards is up to the device.
+/// Discards a range of a block device. Its contents afterwards depend on the device.
 pub(crate) fn discard_blocks(fd: BorrowedFd<'_>, offset: u64, len: u64) -> io::Result<()> {
     const BLKDISCARD: Opcode = ioctl::opcode::none(0x12, 119);
     // SAFETY: the request reads two numbers, the first byte and the length, and writes no memory (linux/fs.h).
@@ -152,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_learns_which_blocks_are_free() {
+    fn discarding_blocks_of_a_loop_device_frees_them_in_its_file() {
         const MIB: usize = 1 << 20;
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("disk");
@@ -165,7 +166,7 @@ mod tests {
             return println!("SKIPPED: no loop devices here");
         };
         let disk = File::options().read(true).write(true).open(&device);
-        // It goes with its last user.
+        // The detach takes effect when the last descriptor is closed.
         losetup(&["--detach", &device]);
         let on_disk = || path.metadata().unwrap().blocks() * 512;
         let before = on_disk();

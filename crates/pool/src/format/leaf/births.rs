@@ -1,22 +1,26 @@
-//! What is stored of the births of blocks.
+//! Rounds block births for storage.
 //!
-//! The log index that wrote a block matters as long as the entry is in the log. After that a birth is only compared with those of snapshots, to
-//! tell which of them have the block (`state/lineage.rs`). So a checkpoint stores for old blocks the lowest birth that all these comparisons
-//! take for the same: between two snapshots all blocks have one, and a volume without snapshots has a single one.
+//! The exact log index that wrote a block matters only while the entry is in the log. Afterwards a
+//! birth is only compared with those of snapshots, to find which of them contain the block
+//! (`blockmap/lineage.rs`). For old blocks, a checkpoint therefore stores the lowest birth that
+//! gives the same result in all these comparisons. All blocks between two snapshots then share one
+//! birth, as do all blocks of a volume without snapshots.
 //!
 //! ```text
 //! births:  1 ......... snapshot A ......... snapshot B ......... purged, applied ......
-//! stored:  1           A + 1                B + 1                as they are
+//! stored:  1           A + 1                B + 1                unchanged
 //! ```
-//! Invariant: *up to* is neither behind the end of the purged log nor behind what was applied. So a snapshot that is taken later, or again
-//! in a replay, has all blocks that were changed here; and the map names no entry of the log that did not write the block.
+//! Invariant: `upto` is at most the last purged index and the last applied index. A snapshot that
+//! is taken later, or again during replay, therefore includes every rounded birth, and the map
+//! never refers to a log entry that did not write the block.
 
-/// See the module.
+/// The rounding rule of one checkpoint.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Births {
-    /// Later ones are stored as they are.
+    /// Later births are stored exactly.
     upto: u64,
-    /// The youngest birth in each snapshot, and whatever else births are compared with; in ascending order.
+    /// The newest birth in each snapshot, and any other value that births are compared with, in
+    /// ascending order.
     bounds: Vec<u64>,
 }
 
@@ -26,7 +30,7 @@ impl Births {
         Self { upto, bounds }
     }
 
-    /// What is stored for a birth.
+    /// The rounded value to store for a birth.
     pub(super) fn stored(&self, birth: u64) -> u64 {
         if birth > self.upto {
             return birth;
@@ -42,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_comparison_that_is_made_comes_out_otherwise() {
+    fn rounding_preserves_every_comparison_with_a_bound() {
         let bounds = [0, 10, 11, 40, 90];
         let births = Births::new(70, bounds.to_vec());
         for birth in 0..100 {

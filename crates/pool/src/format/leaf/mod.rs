@@ -1,6 +1,7 @@
 //! A map leaf: 512 blocks (2 MiB) of a volume's address space.
 //!
-//! In memory every entry has 20 bytes. `packed.rs` says how a leaf is stored, `bytes.rs` how earlier programs did it.
+//! Each entry takes 20 bytes in memory. `packed.rs` has the current encoding, and `bytes.rs` that
+//! of earlier versions.
 
 mod births;
 pub(super) mod bytes;
@@ -17,10 +18,10 @@ use super::codec::{Reader, unseal};
 pub(crate) const LEAF_BLOCKS: u64 = 512;
 const ENTRIES: usize = LEAF_BLOCKS as usize;
 const MAX48: u64 = (1 << 48) - 1;
-/// With fewer entries than this a list of places is shorter than the bitmap.
+/// With fewer entries than this, a list of positions is shorter than the bitmap.
 const LIST_BELOW: usize = 32;
 
-/// Where a volume's block is, and what is in it.
+/// The location, birth and checksums of a volume's block.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct MapEntry {
     addr_low: u32,
@@ -64,7 +65,8 @@ impl MapEntry {
         u64::from(self.addr_high) << 32 | u64::from(self.addr_low)
     }
 
-    /// The log index that wrote the block, plus what births of this volume count from, or what stands for it ([`Births`]).
+    /// The log index that wrote the block plus the volume's birth offset, possibly rounded
+    /// ([`Births`]).
     pub(crate) fn birth(&self) -> u64 {
         u64::from(self.birth_high) << 32 | u64::from(self.birth_low)
     }
@@ -105,51 +107,51 @@ impl Leaf {
         self.entries.iter().enumerate().filter(|(_, entry)| entry.is_some())
     }
 
-    /// Its stored form, with these births.
+    /// Encodes the leaf, with births rounded by `births`.
     pub(crate) fn encode(&self, births: &Births) -> Vec<u8> {
         packed::encode(self, births)
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let stored = Stored::of(bytes)?;
+        let stored = Stored::parse(bytes)?;
         let (mut leaf, mut nth) = (Self::default(), 0);
-        for at in (0..ENTRIES).filter(|at| stored.places().has(*at)) {
+        for at in (0..ENTRIES).filter(|at| stored.positions().has(*at)) {
             leaf.entries[at] = stored.entry(nth)?;
             nth += 1;
         }
         Some(leaf)
     }
 
-    /// Some entries of a stored leaf, which is checked as a whole.
+    /// Decodes a range of entries. The checksum of the whole leaf is verified.
     pub(crate) fn decode_part(bytes: &[u8], part: Range<usize>) -> Option<Vec<MapEntry>> {
-        let stored = Stored::of(bytes)?;
-        let places = stored.places();
-        let entry = |at| if places.has(at) { stored.entry(places.before(at)) } else { Some(MapEntry::default()) };
+        let stored = Stored::parse(bytes)?;
+        let positions = stored.positions();
+        let entry = |at| if positions.has(at) { stored.entry(positions.before(at)) } else { Some(MapEntry::default()) };
         part.map(entry).collect()
     }
 }
 
-/// A leaf as it is stored, with the right checksum.
+/// An encoded leaf whose checksum has been verified.
 enum Stored<'a> {
     Packed(packed::Stored<'a>),
     Bytes(bytes::Stored<'a>),
 }
 
 impl<'a> Stored<'a> {
-    fn of(bytes: &'a [u8]) -> Option<Self> {
+    fn parse(bytes: &'a [u8]) -> Option<Self> {
         let body = unseal(bytes)?;
         let reader = Reader::new(body);
         if packed::is_packed(*body.first()?) {
-            packed::Stored::of(reader).map(Self::Packed)
+            packed::Stored::parse(reader).map(Self::Packed)
         } else {
-            bytes::Stored::of(reader).map(Self::Bytes)
+            bytes::Stored::parse(reader).map(Self::Bytes)
         }
     }
 
-    fn places(&self) -> &Places {
+    fn positions(&self) -> &Positions {
         match self {
-            Self::Packed(stored) => &stored.places,
-            Self::Bytes(stored) => &stored.places,
+            Self::Packed(stored) => &stored.positions,
+            Self::Bytes(stored) => &stored.positions,
         }
     }
 
@@ -162,13 +164,13 @@ impl<'a> Stored<'a> {
 }
 
 /// Which blocks of a leaf are mapped: a bit for each.
-struct Places([u64; ENTRIES / 64]);
+struct Positions([u64; ENTRIES / 64]);
 
-impl Places {
+impl Positions {
     fn of(leaf: &Leaf) -> Self {
-        let mut places = Self([0; ENTRIES / 64]);
-        leaf.present().for_each(|(at, _)| places.0[at / 64] |= 1 << (at % 64));
-        places
+        let mut positions = Self([0; ENTRIES / 64]);
+        leaf.present().for_each(|(at, _)| positions.0[at / 64] |= 1 << (at % 64));
+        positions
     }
 
     fn all() -> Self {
@@ -176,27 +178,27 @@ impl Places {
     }
 
     fn bitmap(r: &mut Reader<'_>) -> Option<Self> {
-        let mut places = [0; ENTRIES / 64];
-        for word in &mut places {
+        let mut positions = [0; ENTRIES / 64];
+        for word in &mut positions {
             *word = r.u64()?;
         }
-        Some(Self(places))
+        Some(Self(positions))
     }
 
     fn list(r: &mut Reader<'_>) -> Option<Self> {
-        let mut places = [0; ENTRIES / 64];
+        let mut positions = [0; ENTRIES / 64];
         for _ in 0..r.u8()? {
             let at = r.u16()?;
-            *places.get_mut(usize::from(at / 64))? |= 1 << (at % 64);
+            *positions.get_mut(usize::from(at / 64))? |= 1 << (at % 64);
         }
-        Some(Self(places))
+        Some(Self(positions))
     }
 
     fn put(&self, out: &mut Vec<u8>, is_list: bool) {
         if is_list {
             out.push(self.count() as u8);
-            let places = (0..ENTRIES).filter(|at| self.has(*at));
-            places.for_each(|at| out.extend_from_slice(&(at as u16).to_le_bytes()));
+            let positions = (0..ENTRIES).filter(|at| self.has(*at));
+            positions.for_each(|at| out.extend_from_slice(&(at as u16).to_le_bytes()));
         } else {
             self.0.iter().for_each(|word| out.extend_from_slice(&word.to_le_bytes()));
         }
@@ -210,14 +212,14 @@ impl Places {
         self.0[at / 64] & (1 << (at % 64)) != 0
     }
 
-    /// How many there are before this one.
+    /// The number of mapped blocks before position `at`.
     fn before(&self, at: usize) -> usize {
         let whole: u32 = self.0[..at / 64].iter().map(|word| word.count_ones()).sum();
         (whole + (self.0[at / 64] & ((1 << (at % 64)) - 1)).count_ones()) as usize
     }
 }
 
-/// Eight bytes from here on, or what is left of them.
+/// Reads a little-endian word at `at`, padded with zeroes past the end.
 fn word_at(bytes: &[u8], at: usize) -> u64 {
     match bytes.get(at..at + size_of::<u64>()) {
         Some(word) => u64::from_le_bytes(word.try_into().unwrap_or_default()),

@@ -1,40 +1,41 @@
-//! How a map leaf is stored.
+//! The bit-packed encoding of a map leaf.
 //!
 //! ```text
-//! | places: 0x0f all, 0x1f bitmap, 0x2f list | devices 1, n x device 1 | lowest block (var), bits of a block 1
-//! | births (var), the first (var), n-1 x difference (var) | places: none; 64 bytes; or their number 1 and 2 bytes each
+//! | positions: 0x0f all, 0x1f bitmap, 0x2f list | devices 1, n x device 1 | lowest block (var), bits of a block 1
+//! | births (var), the first (var), n-1 x difference (var) | positions: none; 64 bytes; or count 1 and 2 bytes each
 //! | n x (block - lowest, which device, which birth), without gaps between the bits | n x crc 4
 //! | for each content hash, ascending: hash 4, count (var), count x distance to the previous entry (var) | crc |
 //! ```
-//! A leaf whose blocks are all over a pool of a TiB or two takes 3.9 KiB, so that it has one page of the metadata store and not two. That needs both:
-//! fields of bits instead of bytes, and births that are hardly ever different ([`super::Births`]).
+//! A leaf whose blocks are spread over a pool of one or two TiB takes 3.9 KiB, so it needs one
+//! metadata page instead of two. That requires both bit fields and few distinct births
+//! ([`super::Births`]).
 
-use super::{Births, Leaf, MAX48, MapEntry, Places, word_at};
+use super::{Births, Leaf, MAX48, MapEntry, Positions, word_at};
 use crate::format::checksum::NO_HASH;
 use crate::format::codec::{Reader, put_varint, seal};
 use crate::format::{pool_block, split_block};
 
-/// The first byte of versions before was never one of these.
+/// The encoding of earlier versions never starts with one of these bytes.
 const ALL: u8 = 0x0f;
 const BITMAP: u8 = 0x1f;
 const LIST: u8 = 0x2f;
 const WORD: usize = size_of::<u64>();
 const CRC: usize = size_of::<u32>();
-/// A block number of a device.
+/// The width of a block number within a device.
 const BLOCK_BITS: u32 = 40;
 
 pub(super) fn is_packed(first: u8) -> bool {
     matches!(first, ALL | BITMAP | LIST)
 }
 
-/// Bits that numbers up to this one need.
-fn bits(most: u64) -> u32 {
-    u64::BITS - most.leading_zeros()
+/// The bits needed for values up to `max`.
+fn bits(max: u64) -> u32 {
+    u64::BITS - max.leading_zeros()
 }
 
-/// Where a value is in a sorted list that has it.
-fn place(sorted: &[u64], value: u64) -> u64 {
-    // Neighbours are mostly alike, and the list short.
+/// The index of `value` in a sorted list that contains it.
+fn index_of(sorted: &[u64], value: u64) -> u64 {
+    // Neighbouring entries usually have the same value, and the list is short.
     if sorted.first() == Some(&value) { 0 } else { sorted.partition_point(|other| *other < value) as u64 }
 }
 
@@ -51,8 +52,8 @@ fn sorted(values: impl Iterator<Item = u64>) -> Vec<u64> {
 }
 
 pub(super) fn encode(leaf: &Leaf, births: &Births) -> Vec<u8> {
-    let places = Places::of(leaf);
-    let count = places.count();
+    let positions = Positions::of(leaf);
+    let count = positions.count();
     // Device, block and birth.
     let entries: Vec<(u64, u64, u64)> = leaf
         .present()
@@ -74,7 +75,7 @@ pub(super) fn encode(leaf: &Leaf, births: &Births) -> Vec<u8> {
         _ => BITMAP,
     };
     out.push(kind);
-    // At most 256 of them; none counts as 256 would, and the places say which.
+    // There are at most 256 devices. Both 0 and 256 are stored as 0, and `kind` distinguishes them.
     out.push(devices.len() as u8);
     out.extend(devices.iter().map(|device| *device as u8));
     put_varint(&mut out, lowest);
@@ -83,15 +84,15 @@ pub(super) fn encode(leaf: &Leaf, births: &Births) -> Vec<u8> {
     let before = std::iter::once(&0).chain(&births);
     births.iter().zip(before).for_each(|(birth, before)| put_varint(&mut out, birth - before));
     if kind != ALL {
-        places.put(&mut out, kind == LIST);
+        positions.put(&mut out, kind == LIST);
     }
 
     let start = out.len();
     out.resize(start + widths.bytes(count) + WORD, 0);
     for (nth, (device, block, birth)) in entries.iter().enumerate() {
         let field = (block - lowest)
-            | place(&devices, *device) << widths.block
-            | place(&births, *birth) << (widths.block + widths.device);
+            | index_of(&devices, *device) << widths.block
+            | index_of(&births, *birth) << (widths.block + widths.device);
         let bit = nth * widths.all() as usize;
         let bytes = &mut out[start + bit / 8..][..WORD];
         let word = word_at(bytes, 0) | field << (bit % 8);
@@ -131,7 +132,8 @@ fn get_hashes(r: &mut Reader<'_>, count: usize) -> Option<Vec<u32>> {
     Some(hashes)
 }
 
-/// Bits of the fields of an entry: together at most 57, so that they fit into a word wherever in a byte they begin.
+/// The bit widths of an entry's fields. They total at most 57, so an entry fits in a word at any
+/// bit offset.
 #[derive(Clone, Copy)]
 struct Widths {
     block: u32,
@@ -154,9 +156,9 @@ impl Widths {
     }
 }
 
-/// Such a leaf.
+/// A parsed leaf in this encoding.
 pub(super) struct Stored<'a> {
-    pub(super) places: Places,
+    pub(super) positions: Positions,
     devices: &'a [u8],
     births: Vec<u64>,
     lowest: u64,
@@ -167,8 +169,8 @@ pub(super) struct Stored<'a> {
 }
 
 impl<'a> Stored<'a> {
-    /// Of all but the checksum.
-    pub(super) fn of(mut r: Reader<'a>) -> Option<Self> {
+    /// Parses a leaf without its trailing checksum.
+    pub(super) fn parse(mut r: Reader<'a>) -> Option<Self> {
         let kind = r.u8()?;
         let mut devices = usize::from(r.u8()?);
         if devices == 0 && kind != LIST {
@@ -183,21 +185,21 @@ impl<'a> Stored<'a> {
             Some(birth)
         });
         let births: Vec<u64> = births.collect::<Option<_>>()?;
-        let places = match kind {
-            ALL => Places::all(),
-            BITMAP => Places::bitmap(&mut r)?,
-            LIST => Places::list(&mut r)?,
+        let positions = match kind {
+            ALL => Positions::all(),
+            BITMAP => Positions::bitmap(&mut r)?,
+            LIST => Positions::list(&mut r)?,
             _ => return None,
         };
         let widths = Widths::new(block, devices.len(), births.len());
-        let count = places.count();
-        let is_sound = block <= BLOCK_BITS && (count == 0 || !devices.is_empty() && !births.is_empty());
-        let fields = if is_sound { r.take(widths.bytes(count))? } else { return None };
+        let count = positions.count();
+        let is_valid = block <= BLOCK_BITS && (count == 0 || !devices.is_empty() && !births.is_empty());
+        let fields = if is_valid { r.take(widths.bytes(count))? } else { return None };
         let (crcs, hashes) = (r.take(count * CRC)?, get_hashes(&mut r, count)?);
-        Some(Self { places, devices, births, lowest, widths, fields, crcs, hashes })
+        Some(Self { positions, devices, births, lowest, widths, fields, crcs, hashes })
     }
 
-    /// The entry that is stored in this place.
+    /// Decodes the `nth` stored entry.
     pub(super) fn entry(&self, nth: usize) -> Option<MapEntry> {
         let Widths { block, device, birth } = self.widths;
         let bit = nth * self.widths.all() as usize;

@@ -1,4 +1,4 @@
-//! Pools whose store is put back into redb, as version 4 had it.
+//! Converts pools whose metadata was moved into redb, as version 4 stored it.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::format::codec::seal;
 use crate::format::label::DATA_START;
 use crate::format::superblock::SUPERBLOCK_OFFSETS;
 use crate::format::tree::HEAD_OFFSETS;
-use crate::meta::damage_tests::{Loss, META_BYTES, loss, written};
+use crate::meta::damage_tests::{Loss, META_BYTES, loss, populated_pool};
 use crate::meta::tests::all;
 use crate::sim::SimDisks;
 use crate::testing::open;
@@ -18,7 +18,7 @@ use crate::{OpenOptions, Pool, PoolConfig};
 
 type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// A file that was not closed.
+/// The contents of a redb file that was not closed cleanly.
 fn in_redb(pairs: &Pairs) -> Vec<u8> {
     let file = tempfile::NamedTempFile::new().unwrap();
     let db = Database::create(file.path()).unwrap();
@@ -32,9 +32,9 @@ fn in_redb(pairs: &Pairs) -> Vec<u8> {
     std::fs::read(file.path()).unwrap()
 }
 
-/// With so many more values of this size, which the pool does not look at.
+/// A pool with a redb store, padded with `more` values of `size` bytes that the pool ignores.
 fn old_pool(sides: u8, more: u32, size: usize) -> (SimDisks, Pairs) {
-    let disks = written(sides);
+    let disks = populated_pool(sides);
     let mut pairs = all(&*open(&disks.copy()).engine().meta);
     pairs.extend((0..more).map(|nth| ([b"L\xff".as_slice(), &nth.to_be_bytes()].concat(), vec![nth as u8; size])));
     let mut region = in_redb(&pairs);
@@ -49,11 +49,11 @@ fn old_pool(sides: u8, more: u32, size: usize) -> (SimDisks, Pairs) {
         region.extend(sector);
     }
     region.resize(META_BYTES as usize, 0);
-    for (side, device) in disks.devices().into_iter().enumerate() {
+    for (leg, device) in disks.devices().into_iter().enumerate() {
         device.write_many(&[(DATA_START, &region)]).unwrap();
-        HEAD_OFFSETS.as_flattened().iter().for_each(|at| disks.damage(side, *at, |head| head.fill(0)));
+        HEAD_OFFSETS.as_flattened().iter().for_each(|at| disks.damage(leg, *at, |head| head.fill(0)));
         for at in SUPERBLOCK_OFFSETS {
-            disks.damage(side, at, |block| {
+            disks.damage(leg, at, |block| {
                 block.copy_from_slice(&Superblock { meta_len, ..Superblock::decode(block).unwrap() }.encode());
             });
         }
@@ -66,7 +66,7 @@ fn refusal(disks: &SimDisks) -> PoolError {
 }
 
 #[test]
-fn everything_is_there_wherever_the_conversion_is_interrupted() {
+fn a_crash_at_any_point_of_the_conversion_loses_nothing() {
     for sides in [1, 2] {
         let ((disks, pairs), mut rng) = (old_pool(sides, 2200, 90), Rng::new(1));
         disks.set_own_fates();
@@ -79,21 +79,21 @@ fn everything_is_there_wherever_the_conversion_is_interrupted() {
 }
 
 #[test]
-fn pages_come_from_the_side_that_has_them_right() {
+fn the_conversion_reads_each_page_from_an_intact_leg() {
     let (disks, pairs) = old_pool(2, 500, 3000);
     (0..2300).for_each(|nth| disks.damage(nth % 2, DATA_START + nth as u64 * BLOCK, |page| page[70] ^= 1));
     assert!(all(&*open(&disks).engine().meta) == pairs);
 }
 
 #[test]
-fn a_store_that_is_as_full_as_it_may_be_is_converted_in_a_sparse_file() {
+fn a_store_at_its_size_limit_is_converted_in_a_sparse_file() {
     let (disks, pairs) = old_pool(1, 500, 4000);
     disks.set_host_limit(u64::MAX);
     assert!(all(&*open(&disks).engine().meta) == pairs);
 }
 
 #[test]
-fn a_store_that_cannot_be_converted_is_left_to_the_old_program() {
+fn a_store_that_cannot_be_converted_is_left_unchanged() {
     let (full, _) = old_pool(1, 700, 1300);
     let (damaged, _) = old_pool(1, 0, 0);
     damaged.damage(0, DATA_START, |page| page.fill(7));
