@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use ballast_target::DeviceError;
+use ballast_client::DeviceError;
 
 /// A snapshot cannot be read, or a restored volume cannot be written. Each message is complete.
 #[derive(Debug, thiserror::Error)]

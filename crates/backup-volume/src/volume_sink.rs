@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use ballast_api::{BlockCount, Epoch, PoolId, TargetId, VolumeId};
 use ballast_backup::volume::{Checkpoint, Sink, SnapshotInfo, VolumeError};
+use ballast_client::{BlockDevice as _, RaftVolume, VolumeOptions};
 use ballast_rpc::Endpoint;
-use ballast_target::BlockDevice as _;
-use ballast_target::volume::{RaftVolume, VolumeOptions};
 use bytes::Bytes;
 
 use crate::error::{Error, check_range};

@@ -1,16 +1,15 @@
-//! An iSCSI target: RFC 7143 over TCP, SPC-4/SBC-3 above a [`BlockDevice`].
+//! An iSCSI target: RFC 7143 over TCP, and SPC-4 and SBC-3 on top of a [`BlockDevice`].
 //!
 //! ```text
-//! server/   tokio shell: sockets, sessions of all targets, shutdown
-//! iscsi/    PDU codec, login and session state machines, no I/O
+//! volume/   the target process: serves Raft volumes, with its control service and standby
+//! server/   sockets, the sessions of all targets, shutdown
+//! iscsi/    PDU codec, login and session state machines; no I/O
 //! scsi/     CDB -> command -> device call -> status and sense
-//! BlockDevice   what is served: a trait
-//! volume/   one implementation of it: the client of a volume's Raft group
 //! ```
-//! Arrows point down. Nothing in `iscsi`, `scsi` or `server` knows what stands behind the trait.
+//! Each layer imports only from those below it. `server`, `iscsi` and `scsi` access a volume only
+//! through the trait, which [`ballast_client`] defines and implements.
 
-pub mod attachments;
-pub mod block_device;
+mod compat;
 pub mod iscsi;
 pub mod latency;
 pub mod memory;
@@ -19,6 +18,6 @@ pub mod scsi;
 pub mod server;
 pub mod volume;
 
-pub use block_device::{BlockDevice, DeviceError, Extent, Geometry};
+pub use compat::{BlockDevice, DeviceError, Extent, Geometry, attachments, block_device};
 pub use memory::MemoryDevice;
 pub use server::{ServerConfig, ServerError, SessionInfo, TargetAccess, TargetServer};

@@ -2,9 +2,8 @@
 
 use std::sync::{Mutex, PoisonError, RwLock};
 
+use ballast_client::{BlockDevice, DeviceError, Extent, Geometry, LOGICAL_BLOCK};
 use bytes::{Bytes, BytesMut};
-
-use crate::block_device::{BlockDevice, DeviceError, Extent, Geometry, LOGICAL_BLOCK};
 
 const PAGE: u64 = 4096;
 

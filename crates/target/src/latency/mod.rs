@@ -34,12 +34,11 @@
 mod histogram;
 mod wire;
 
-use std::cell::Cell;
-use std::future::Future;
 use std::time::Instant;
 
 pub use histogram::{Bucket, Histogram, Snapshot};
 
+pub use crate::compat::latency::*;
 use crate::scsi::Command;
 
 /// What a command does.
@@ -111,15 +110,6 @@ impl Stage {
     }
 }
 
-/// A question to the leader that was answered.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Exchange {
-    /// When it was sent, the last time.
-    pub sent: Instant,
-    /// When the answer was there.
-    pub answered: Instant,
-}
-
 /// The moments of a command, up to its answer.
 #[derive(Debug, Clone, Copy)]
 pub struct Trace {
@@ -131,29 +121,6 @@ pub struct Trace {
     pub started: Instant,
     /// The last answer of the leader, if it was asked.
     pub exchange: Option<Exchange>,
-}
-
-tokio::task_local! {
-    /// Of the command whose future is being polled.
-    static EXCHANGE: Cell<Option<Exchange>>;
-}
-
-/// Runs a command; tells also which answer of the leader came last.
-pub async fn traced<F: Future>(command: F) -> (F::Output, Option<Exchange>) {
-    let noted = async {
-        let output = command.await;
-        (output, EXCHANGE.with(Cell::get))
-    };
-    EXCHANGE.scope(Cell::new(None), noted).await
-}
-
-/// The command that is being polled was answered by the leader. Does nothing outside of [`traced`].
-pub fn leader_answered(exchange: Exchange) {
-    _ = EXCHANGE.try_with(|last| {
-        if last.get().is_none_or(|last| last.answered <= exchange.answered) {
-            last.set(Some(exchange));
-        }
-    });
 }
 
 /// The histograms of one volume.

@@ -7,10 +7,9 @@ use std::collections::HashMap;
 use std::fmt::{self, Write as _};
 
 use ballast_api::control::{LatencyReport, TargetVolumeStatus, VolumeLatency};
+use ballast_client::{LOGICAL_BLOCK, VolumeState};
 
-use crate::block_device::LOGICAL_BLOCK;
 use crate::latency::{Kind, Snapshot, Stage};
-use crate::volume::VolumeState;
 
 /// Bounds: 16 us, 32 us ... 16.8 s.
 const POWERS: std::ops::RangeInclusive<u32> = 4..=24;

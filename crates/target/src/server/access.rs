@@ -5,7 +5,9 @@
 
 use std::sync::Arc;
 
-use crate::iscsi::login::{Access, ChapAccount, LoginStatus};
+use ballast_client::Attachments;
+
+use crate::iscsi::login::{Access, ChapAccount, Credentials, LoginStatus};
 
 /// Who may log in to a target; the default is everybody.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -34,6 +36,12 @@ impl TargetAccess {
 
 pub(super) fn of(chap: Option<&Arc<ChapAccount>>) -> Access {
     chap.map_or(Access::Open, |account| Access::Chap(account.clone()))
+}
+
+/// Requires one-way CHAP as any of the attached users.
+pub(super) fn for_attachments(list: &Attachments) -> Access {
+    let users = list.credentials().filter_map(|(user, secret)| Credentials::new(user, secret).ok());
+    Access::Chap(Arc::new(ChapAccount::any_of(users.collect())))
 }
 
 #[cfg(test)]

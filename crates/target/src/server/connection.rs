@@ -4,48 +4,24 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use ballast_rpc::accept::{Expired, Slot};
+use ballast_client::BlockDevice;
+use ballast_rpc::accept::Slot;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use super::engine::{self, Ends, Engine};
+use super::reason::EndReason;
 use super::registry::{Control, Registration, Shared};
 use super::writer::Writer;
-use crate::block_device::BlockDevice;
-use crate::iscsi::framing::{Deframer, FrameError};
+use crate::iscsi::framing::Deframer;
 use crate::iscsi::keys::DEFAULT_RECV_DATA;
 use crate::iscsi::login::{LoginMachine, LoginOutcome, LoginStatus, LoginStep};
 use crate::iscsi::pdu::OutPdu;
-use crate::iscsi::session::{Session, SessionError};
+use crate::iscsi::session::Session;
 use crate::iscsi::text;
 use crate::scsi::Attention;
-
-/// Why a connection ended.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum Ended {
-    #[error("the initiator closed the connection")]
-    Closed,
-    #[error("logged out")]
-    Logout,
-    #[error("{0}")]
-    Told(&'static str),
-    #[error("the initiator did not respond to a ping")]
-    Silent,
-    #[error("login: {0}")]
-    Login(LoginStatus),
-    #[error("not an iSCSI login")]
-    NotLogin,
-    #[error(transparent)]
-    Expired(#[from] Expired),
-    #[error(transparent)]
-    Frame(#[from] FrameError),
-    #[error(transparent)]
-    Session(#[from] SessionError),
-    #[error(transparent)]
-    Io(#[from] io::Error),
-}
 
 /// A session that was claimed: its place and its control messages. Discovery sessions have neither.
 type Place<D> = Option<(Registration<D>, mpsc::UnboundedReceiver<Control>)>;
@@ -91,7 +67,7 @@ pub(super) async fn serve<D: BlockDevice>(
         reason = engine::run(engine) => reason,
         expired = slot.expired(), if discovery => expired.into(),
         // Sessions are asked to log out by their control messages; a discovery session has no state to save.
-        () = super::stopped(&mut stop), if discovery => Ended::Told("the target is shutting down"),
+        () = super::stopped(&mut stop), if discovery => EndReason::ClosedByTarget("the target is shutting down"),
     };
     tracing::info!(%peer, initiator = %outcome.initiator, target = %name, tsih = outcome.tsih, %reason, "session ended");
 }
@@ -101,12 +77,12 @@ async fn login<D: BlockDevice>(
     stream: &mut TcpStream,
     deframer: &mut Deframer,
     peer: SocketAddr,
-) -> Result<(LoginOutcome, Place<D>, Attention), Ended> {
+) -> Result<(LoginOutcome, Place<D>, Attention), EndReason> {
     let mut machine = LoginMachine::new(shared.config.offer.clone(), shared.new_tsih(), shared.new_challenge()?);
     loop {
         let Some(pdu) = deframer.next_pdu()? else {
             if stream.read_buf(&mut deframer.space()).await? == 0 {
-                return Err(Ended::Closed);
+                return Err(EndReason::ClosedByInitiator);
             }
             continue;
         };
@@ -120,9 +96,9 @@ async fn login<D: BlockDevice>(
             LoginStep::Continue(reply) => send(stream, reply).await?,
             LoginStep::Fail(reply, status) => {
                 send(stream, reply).await?;
-                return Err(Ended::Login(status));
+                return Err(EndReason::Login(status));
             }
-            LoginStep::Drop => return Err(Ended::NotLogin),
+            LoginStep::Drop => return Err(EndReason::NotLogin),
             LoginStep::Done(reply, outcome) => {
                 let claimed = match outcome.target.as_deref() {
                     None => Ok(None),
@@ -142,7 +118,7 @@ async fn login<D: BlockDevice>(
                     Err(status) => {
                         // The refusal takes the StatSN after the answer that is not sent; no initiator minds.
                         send(stream, machine.refuse(status)).await?;
-                        return Err(Ended::Login(status));
+                        return Err(EndReason::Login(status));
                     }
                 };
                 send(stream, reply).await?;

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Instant;
 
+use ballast_client::{BlockDevice, traced};
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::FuturesUnordered;
@@ -22,14 +23,13 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Interval, MissedTickBehavior, Sleep, interval_at, sleep};
 
 use super::budget::Share;
-use super::connection::Ended;
+use super::reason::EndReason;
 use super::registry::{Control, Portal, Registration, Shared, Target};
 use super::throttle::{Gate, Throttle};
 use super::writer::Writer;
-use crate::block_device::BlockDevice;
 use crate::iscsi::framing::Deframer;
 use crate::iscsi::session::{AsyncEvent, Env, Event, MAX_SESSION_DATA, Session, Work};
-use crate::latency::{Kind, Trace, traced};
+use crate::latency::{Kind, Trace};
 use crate::scsi::{Completion, InitiatorPort, LogicalUnit, execute};
 
 /// Seconds an initiator should wait before it comes back to a target that dropped it.
@@ -66,9 +66,9 @@ pub(super) struct Engine<D> {
     /// Set when the session has to end whatever the initiator does.
     deadline: Option<Pin<Box<Sleep>>>,
     /// Send what is queued, then end with this.
-    ending: Option<Ended>,
+    ending: Option<EndReason>,
     /// End with this at once: the initiator takes nothing any more.
-    cut: Option<Ended>,
+    cut: Option<EndReason>,
     /// Resets of other sessions under way; yield their ticket.
     resets: FuturesUnordered<BoxFuture<'static, u64>>,
     /// Other sessions that wait for ours, by ticket.
@@ -149,7 +149,7 @@ async fn start<D: BlockDevice>(
 }
 
 /// Runs a connection to its end; returns when no device call of it is left.
-pub(super) async fn run<D: BlockDevice>(mut engine: Engine<D>) -> Ended {
+pub(super) async fn run<D: BlockDevice>(mut engine: Engine<D>) -> EndReason {
     let target = engine.place.as_ref().map(|place| (place.target.clone(), place.port.clone()));
     let unit = target.as_ref().map(|(target, _)| target.unit.clone());
     let mut running = FuturesUnordered::new();
@@ -182,7 +182,7 @@ impl<D: BlockDevice> Engine<D> {
         running: &mut FuturesUnordered<F>,
         begin: impl Fn(Instant, Work) -> Option<F>,
         unit: Option<&LogicalUnit<D>>,
-    ) -> Poll<Ended> {
+    ) -> Poll<EndReason> {
         self.poll_control(cx);
         self.poll_timers(cx);
         if let Some(reason) = self.cut.take() {
@@ -197,7 +197,7 @@ impl<D: BlockDevice> Engine<D> {
             }
             if self.session.is_fenced() && self.ending.is_none() {
                 self.session.announce(AsyncEvent::DropSession(RECONNECT_AFTER));
-                self.end(Ended::Told("another target has taken over the volume"));
+                self.end(EndReason::ClosedByTarget("another target has taken over the volume"));
             }
             self.queue_output(); // counts for the memory that the next commands may take
             self.session.set_room(self.memory.room(self.session.held() + self.writer.backlog()));
@@ -220,7 +220,7 @@ impl<D: BlockDevice> Engine<D> {
             self.queue_output();
             let before = self.writer.backlog();
             if let Poll::Ready(Err(error)) = self.writer.poll_flush(cx, &mut self.stream) {
-                return Poll::Ready(Ended::Io(error));
+                return Poll::Ready(EndReason::Io(error));
             }
             self.note_written();
             if self.writer.is_empty() {
@@ -228,7 +228,7 @@ impl<D: BlockDevice> Engine<D> {
                     return Poll::Ready(reason);
                 }
                 if self.session.is_closing() {
-                    return Poll::Ready(Ended::Logout);
+                    return Poll::Ready(EndReason::Logout);
                 }
             }
             let room = self.writer.backlog() < before;
@@ -242,7 +242,7 @@ impl<D: BlockDevice> Engine<D> {
     }
 
     /// Reads once and takes all PDUs that are whole. Pending also while the initiator does not take our answers.
-    fn poll_input(&mut self, cx: &mut Context<'_>, unit: Option<&LogicalUnit<D>>) -> Poll<Result<(), Ended>> {
+    fn poll_input(&mut self, cx: &mut Context<'_>, unit: Option<&LogicalUnit<D>>) -> Poll<Result<(), EndReason>> {
         if self.ending.is_some() || self.session.is_closing() || self.writer.backlog() > MAX_SESSION_DATA {
             return Poll::Pending;
         }
@@ -251,12 +251,12 @@ impl<D: BlockDevice> Engine<D> {
             let mut read = pin!(self.stream.read_buf(&mut space));
             match read.poll_unpin(cx) {
                 Poll::Ready(Ok(n)) => n,
-                Poll::Ready(Err(error)) => return Poll::Ready(Err(Ended::Io(error))),
+                Poll::Ready(Err(error)) => return Poll::Ready(Err(EndReason::Io(error))),
                 Poll::Pending => return Poll::Pending,
             }
         };
         if n == 0 {
-            return Poll::Ready(Err(Ended::Closed));
+            return Poll::Ready(Err(EndReason::ClosedByInitiator));
         }
         self.heard = true;
         let now = Instant::now();
@@ -306,7 +306,7 @@ impl<D: BlockDevice> Engine<D> {
         }
     }
 
-    fn end(&mut self, reason: Ended) {
+    fn end(&mut self, reason: EndReason) {
         self.ending.get_or_insert(reason);
         self.deadline.get_or_insert_with(|| Box::pin(sleep(self.shared.config.logout_grace)));
     }
@@ -315,7 +315,7 @@ impl<D: BlockDevice> Engine<D> {
         let Some(mut control) = self.control.take() else { return };
         while let Poll::Ready(Some(message)) = control.poll_recv(cx) {
             match message {
-                Control::Close(why) => self.end(Ended::Told(why)),
+                Control::Close(why) => self.end(EndReason::ClosedByTarget(why)),
                 Control::RequestLogout => {
                     let grace = self.shared.config.logout_grace;
                     let seconds = u16::try_from(grace.as_secs()).unwrap_or(u16::MAX).max(1);
@@ -324,7 +324,7 @@ impl<D: BlockDevice> Engine<D> {
                 }
                 Control::Drop => {
                     self.session.announce(AsyncEvent::DropSession(RECONNECT_AFTER));
-                    self.end(Ended::Told("dropped by the target"));
+                    self.end(EndReason::ClosedByTarget("dropped by the target"));
                 }
                 Control::Reset(attention, ack) => {
                     self.next_ack += 1;
@@ -373,7 +373,7 @@ impl<D: BlockDevice> Engine<D> {
             && deadline.as_mut().poll(cx).is_ready()
         {
             self.deadline = None;
-            self.cut = self.ending.take().or(Some(Ended::Told("the target is shutting down")));
+            self.cut = self.ending.take().or(Some(EndReason::ClosedByTarget("the target is shutting down")));
         }
         while self.ticks.poll_tick(cx).is_ready() {
             let waits =
@@ -387,7 +387,7 @@ impl<D: BlockDevice> Engine<D> {
                 }
             }
             if waits || (!heard && !self.session.ping()) {
-                self.cut = Some(Ended::Silent);
+                self.cut = Some(EndReason::PingTimeout);
             }
         }
     }

@@ -12,6 +12,7 @@ mod budget;
 mod config;
 mod connection;
 mod engine;
+mod reason;
 mod registry;
 pub mod secrets;
 mod throttle;
@@ -23,6 +24,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ballast_api::IoLimits;
+use ballast_client::BlockDevice;
 use ballast_rpc::accept::{Acceptor, Limits};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -33,7 +35,6 @@ pub use access::TargetAccess;
 pub use config::ServerConfig;
 pub use registry::SessionInfo;
 
-use crate::block_device::BlockDevice;
 use crate::iscsi::login::ChapAccount;
 use crate::latency::{Kind, Snapshot, Stage};
 use registry::Shared;

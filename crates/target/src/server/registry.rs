@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 
+use ballast_client::{Attachments, BlockDevice};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Duration, sleep, timeout};
 
@@ -16,8 +17,6 @@ use super::access::{self, TargetAccess};
 use super::budget::Budget;
 use super::throttle::Throttle;
 use super::{ServerConfig, ServerError};
-use crate::attachments::Attachments;
-use crate::block_device::BlockDevice;
 use crate::iscsi::digest::Digests;
 use crate::iscsi::login::{Access, Challenge, ChapAccount, Directory, LoginOutcome, LoginStatus, PORTAL_GROUP};
 use crate::iscsi::session::TargetList;
@@ -414,7 +413,7 @@ impl<D: BlockDevice> Directory for Shared<D> {
             Some(iqn) => {
                 let target = self.locate(iqn, initiator)?;
                 let configured = target.ask(initiator)?;
-                Ok(target.attachments()?.map_or(configured, |list| Access::Chap(list.account())))
+                Ok(target.attachments()?.map_or(configured, |list| access::for_attachments(&list)))
             }
         }
     }

@@ -10,6 +10,7 @@
 mod attach;
 mod control;
 mod observe;
+mod owner;
 mod standby;
 mod volumes;
 

@@ -5,12 +5,10 @@ use std::sync::Arc;
 use ballast_api::VolumeId;
 use ballast_api::attachment::target_attachments_server::TargetAttachments;
 use ballast_api::attachment::{ReplaceRequest, ReplaceResponse, VersionRequest, VersionResponse};
+use ballast_client::{AttachmentsError, BlockDevice as _, RaftVolume};
 use tonic::{Request, Response, Status};
 
 use super::volumes::{Volumes, invalid};
-use crate::attachments::AttachmentsError;
-use crate::block_device::BlockDevice as _;
-use crate::volume::RaftVolume;
 
 pub(super) struct AttachmentService(pub(super) Arc<Volumes>);
 
@@ -39,11 +37,10 @@ impl TargetAttachments for AttachmentService {
         let request = request.into_inner();
         let (iqn, device) = self.served(&request.volume)?;
         let server = self.0.server.clone();
-        let exclusive = device.attaching.clone().lock_owned().await;
+        let attachments = device.lock_attachments().await;
         // A separate task finishes the change even if the caller disconnects.
         let change = tokio::spawn(async move {
-            let _exclusive = exclusive;
-            let current = device.attachments().unwrap_or_default();
+            let current = attachments.current();
             if current.version() != request.version {
                 return Err(Status::aborted("the attachments have changed; read their version again"));
             }
@@ -54,9 +51,9 @@ impl TargetAttachments for AttachmentService {
             let secrets = next.credentials().collect();
             // Drain before saving: the log entry then follows every write of the revoked sessions.
             // An unchanged list is saved too, which proves that this target still owns the volume.
-            device.restrict_attachments(current.limited_to(&next));
+            attachments.restrict_to(&next);
             server.close_revoked(&iqn).await;
-            device.save_attachments(next).await.map_err(|error| Status::unavailable(error.to_string()))?;
+            attachments.save(next).await.map_err(|error| Status::unavailable(error.to_string()))?;
             tracing::info!(iqn, users = ?request.users, "attachments replaced");
             Ok(Response::new(ReplaceResponse { secrets }))
         });

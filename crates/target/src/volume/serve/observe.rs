@@ -4,26 +4,10 @@ use std::collections::BTreeSet;
 
 use ballast_api::control::{LatencyReport, TargetVolumeStatus, VolumeLatency};
 use ballast_api::{Epoch, VolumeId};
+use ballast_client::{VolumeState, VolumeStats};
 use bytes::Bytes;
 
-use super::super::{VolumeState, VolumeStats};
 use super::volumes::{Entry, Volumes};
-
-impl VolumeState {
-    /// All there are.
-    pub(crate) const ALL: [Self; 5] = [Self::Opening, Self::Online, Self::Waiting, Self::Fenced, Self::Standby];
-
-    /// As it is told.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Opening => "opening",
-            Self::Online => "online",
-            Self::Waiting => "waiting",
-            Self::Fenced => "fenced",
-            Self::Standby => "standby",
-        }
-    }
-}
 
 impl Entry {
     fn stats(&self) -> VolumeStats {

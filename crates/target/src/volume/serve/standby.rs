@@ -12,12 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::{Epoch, VolumeId};
+use ballast_client::{RaftVolume, VolumeState};
 use ballast_rpc::Endpoint;
 use tokio::time::Instant;
 
-use super::super::owner::{Inquiry, Owner};
-use super::super::{RaftVolume, VolumeState};
-use super::volumes::Volumes;
+use super::owner::{Inquiry, Owner};
 
 /// How often the leader is asked.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -32,6 +31,21 @@ const REVIEW: Duration = Duration::from_millis(500);
 
 /// A target that reaches no replica for this long gives the volume up: the other one may.
 const CUT_OFF: Duration = Duration::from_secs(10);
+
+/// The operations on the process's volume table that a change of role needs.
+pub(super) trait Failover {
+    /// The endpoints of the volume's replicas; `None` if the volume has been removed.
+    fn endpoints(&self, id: VolumeId) -> Option<Vec<Endpoint>>;
+
+    /// Redirects logins to `portal`. With `None`, logins fail with a retryable status.
+    fn point_to(&self, id: VolumeId, portal: Option<SocketAddr>);
+
+    /// Takes the volume over and serves it. `known_epoch` is the newest epoch that the leader reported.
+    fn step_in(&self, id: VolumeId, known_epoch: Epoch) -> Option<Arc<RaftVolume>>;
+
+    /// Stops serving the volume and ends its sessions.
+    fn step_back(&self, id: VolumeId);
+}
 
 /// Since when nobody serves the volume.
 #[derive(Debug, Default)]
@@ -55,7 +69,7 @@ impl Vacancy {
 }
 
 /// Serves the volume whenever nobody else does, until it is not among ours any more.
-pub(super) async fn keep_role(volumes: Arc<Volumes>, id: VolumeId) {
+pub(super) async fn keep_role(volumes: Arc<impl Failover>, id: VolumeId) {
     let mut inquiry = Inquiry::new(id);
     loop {
         let vacancy = wait_for_vacancy(&mut inquiry, || volumes.endpoints(id), |portal| volumes.point_to(id, portal));
@@ -63,7 +77,7 @@ pub(super) async fn keep_role(volumes: Arc<Volumes>, id: VolumeId) {
         let Some(device) = volumes.step_in(id, epoch) else { return };
         tokio::select! {
             () = device.fenced() => {}
-            () = taken_over(&volumes, id, &device, &mut inquiry) => {}
+            () = taken_over(&*volumes, id, &device, &mut inquiry) => {}
         }
         volumes.step_back(id);
     }
@@ -94,7 +108,7 @@ async fn wait_for_vacancy(
 }
 
 /// Returns when the volume has a newer owner, or when it can be served by others only.
-async fn taken_over(volumes: &Volumes, id: VolumeId, device: &RaftVolume, inquiry: &mut Inquiry) {
+async fn taken_over(volumes: &impl Failover, id: VolumeId, device: &RaftVolume, inquiry: &mut Inquiry) {
     let mut reached = Instant::now();
     loop {
         tokio::time::sleep(REVIEW).await;

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use ballast_api::control::{Peer, TargetVolume};
 use ballast_api::{BlockCount, Epoch, IoLimits, PoolId, TargetId, VolumeId};
+use ballast_client::{RaftVolume, VolumeOptions, VolumeState};
 use ballast_rpc::{Endpoint, EndpointError};
 use tokio::task::JoinSet;
 use tonic::Status;
 use tonic_health::ServingStatus;
 
-use super::super::{RaftVolume, VolumeOptions, VolumeState};
-use super::standby;
+use super::standby::{self, Failover};
 use crate::server::secrets::Accounts;
 use crate::server::{TargetAccess, TargetServer};
 
@@ -234,15 +234,20 @@ impl Volumes {
         Ok(device)
     }
 
-    /// Where to ask who serves a volume; `None` when it is not among ours any more.
-    pub(super) fn endpoints(&self, id: VolumeId) -> Option<Vec<Endpoint>> {
+    /// Drops all volumes at shutdown.
+    pub(super) fn close(&self) {
+        self.table().clear();
+    }
+}
+
+impl Failover for Volumes {
+    fn endpoints(&self, id: VolumeId) -> Option<Vec<Endpoint>> {
         let table = self.table();
         let replicas = parse(&table.get(&id)?.replicas).unwrap_or_default();
         Some(replicas.into_iter().map(|(_, endpoint)| endpoint).collect())
     }
 
-    /// Initiators that come here for the volume are sent there.
-    pub(super) fn point_to(&self, id: VolumeId, portal: Option<SocketAddr>) {
+    fn point_to(&self, id: VolumeId, portal: Option<SocketAddr>) {
         // Ours it is when an earlier run of this process has not been missed yet.
         let portal = portal.filter(|portal| self.rules.standby != Some(*portal));
         if let Some(entry) = self.table().get(&id) {
@@ -250,16 +255,14 @@ impl Volumes {
         }
     }
 
-    /// Nobody serves the volume: this process does from now on.
-    pub(super) fn step_in(&self, id: VolumeId, heard: Epoch) -> Option<Arc<RaftVolume>> {
+    fn step_in(&self, id: VolumeId, heard: Epoch) -> Option<Arc<RaftVolume>> {
         let mut table = self.table();
         let entry = table.get_mut(&id)?;
         let opened = self.open(id, heard, entry);
         opened.inspect_err(|status| tracing::error!(volume = entry.name, error = status.message(), "not served")).ok()
     }
 
-    /// Another one has taken the volume over: initiators go there.
-    pub(super) fn step_back(&self, id: VolumeId) {
+    fn step_back(&self, id: VolumeId) {
         let mut table = self.table();
         let Some(entry) = table.get_mut(&id) else { return };
         // In this order: at no moment may an initiator hear that there is no such target.
@@ -268,10 +271,5 @@ impl Volumes {
         if let Some(device) = entry.device.take() {
             entry.blocks = entry.blocks.max(device.blocks());
         }
-    }
-
-    /// The process ends.
-    pub(super) fn close(&self) {
-        self.table().clear();
     }
 }

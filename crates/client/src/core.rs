@@ -30,21 +30,21 @@ use ballast_api::replica::{self as wire, Failure, VolumeRequest, VolumeResponse}
 use ballast_api::{BlockCount, Epoch, PoolId, TargetId, VolumeId};
 use bytes::Bytes;
 
-use super::detour::Detours;
 use crate::block_device::DeviceError;
+use crate::detour::Detours;
 
 /// An attempt to connect and open that takes longer is given up for the next replica. To open takes a log entry, behind all that the leader's
 /// disk has to write: once a replica was asked for that, this doubles each time, up to [`STALL_MAX`].
-pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// When operations wait and the leader answers none for this long, the client looks for another one.
-pub(super) const STALL: Duration = Duration::from_secs(3);
+pub(crate) const STALL: Duration = Duration::from_secs(3);
 /// The upper bound of the stall time, which doubles each time a new stream did not help: a slow disk is
 /// not a dead one. Also the longest that one operation stays the oldest while others complete.
-pub(super) const STALL_MAX: Duration = Duration::from_secs(24);
+pub(crate) const STALL_MAX: Duration = Duration::from_secs(24);
 /// How long a follower may take to become the leader.
-pub(super) const LEAD_TIMEOUT: Duration = Duration::from_secs(6);
+pub(crate) const LEAD_TIMEOUT: Duration = Duration::from_secs(6);
 /// Pause between attempts.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Hints followed before the next replica of the list has its turn.
 const MAX_HINTS: u8 = 2;
 /// Times a block may arrive damaged at the replica before this is an error.
@@ -52,7 +52,7 @@ const DAMAGED_RETRIES: u8 = 3;
 
 /// What is asked of the volume.
 #[derive(Clone, Debug)]
-pub(super) enum Op {
+pub(crate) enum Op {
     Write { lba: u64, crcs: Vec<u32>, payload: Bytes },
     Read { lba: u64, blocks: u32 },
     Unmap { lba: u64, blocks: u64 },
@@ -62,17 +62,17 @@ pub(super) enum Op {
 
 /// What comes back.
 #[derive(Debug)]
-pub(super) enum Reply {
+pub(crate) enum Reply {
     Done,
     Data { crcs: Vec<u32>, payload: Bytes },
     Extents { mapped_first: bool, runs: Vec<u32> },
 }
 
-pub(super) type OpResult = Result<Reply, DeviceError>;
+pub(crate) type OpResult = Result<Reply, DeviceError>;
 
 /// What the shell has to do.
 #[derive(Debug)]
-pub(super) enum Action<T> {
+pub(crate) enum Action<T> {
     /// Drop the stream, if any; wait; connect to this pool, listed or said to be `at`; report `connected` or `lost`.
     Connect { pool: PoolId, at: Option<String>, pause: Duration },
     /// Like `Connect`, after asking that pool to take the lead.
@@ -108,7 +108,7 @@ enum Phase {
 }
 
 /// See the module's text. `T` is what the shell needs to answer an asker.
-pub(super) struct Core<T> {
+pub(crate) struct Core<T> {
     volume: VolumeId,
     target: TargetId,
     replicas: Vec<PoolId>,
@@ -143,7 +143,7 @@ pub(super) struct Core<T> {
 }
 
 impl<T> Core<T> {
-    pub(super) fn new(volume: VolumeId, target: TargetId, replicas: Vec<PoolId>, io_wait: Duration) -> Self {
+    pub(crate) fn new(volume: VolumeId, target: TargetId, replicas: Vec<PoolId>, io_wait: Duration) -> Self {
         Self {
             volume,
             target,
@@ -172,16 +172,16 @@ impl<T> Core<T> {
 
     /// The same for one of several targets, to which the others send initiators. It gives way when another one takes the volume
     /// over at the same moment.
-    pub(super) fn reached_at(self, portal: String, heard: Epoch) -> Self {
+    pub(crate) fn reached_at(self, portal: String, heard: Epoch) -> Self {
         Self { portal, heard, ..self }
     }
 
-    pub(super) fn is_online(&self) -> bool {
+    pub(crate) fn is_online(&self) -> bool {
         self.phase == Phase::Online
     }
 
     /// Whether anything has a deadline: an unanswered operation, or the search for the leader.
-    pub(super) fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         match self.phase {
             Phase::Seeking { .. } => true,
             Phase::Online => !self.ops.is_empty(),
@@ -189,24 +189,24 @@ impl<T> Core<T> {
         }
     }
 
-    pub(super) fn is_fenced(&self) -> bool {
+    pub(crate) fn is_fenced(&self) -> bool {
         self.phase == Phase::Fenced
     }
 
-    pub(super) fn epoch(&self) -> Epoch {
+    pub(crate) fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    pub(super) fn leader(&self) -> Option<PoolId> {
+    pub(crate) fn leader(&self) -> Option<PoolId> {
         if self.is_online() { self.candidate } else { None }
     }
 
-    pub(super) fn retries(&self) -> u64 {
+    pub(crate) fn retries(&self) -> u64 {
         self.retries
     }
 
     /// Begins to look for the leader.
-    pub(super) fn start(&mut self, now: Instant) -> Vec<Action<T>> {
+    pub(crate) fn start(&mut self, now: Instant) -> Vec<Action<T>> {
         self.answered = now;
         self.phase = Phase::Seeking { since: now };
         self.connect(None, Duration::ZERO)
@@ -214,7 +214,7 @@ impl<T> Core<T> {
 
     /// The replicas moved. A stream that stands stays, also when its replica is not listed any more: the group may still
     /// be led from there.
-    pub(super) fn set_replicas(&mut self, replicas: Vec<PoolId>) {
+    pub(crate) fn set_replicas(&mut self, replicas: Vec<PoolId>) {
         self.turn = replicas.iter().position(|pool| Some(*pool) == self.candidate).unwrap_or(0);
         self.replicas = replicas;
     }
@@ -227,7 +227,7 @@ impl<T> Core<T> {
     }
 
     /// A new operation.
-    pub(super) fn submit(&mut self, now: Instant, op: Op, ticket: T) -> Option<Action<T>> {
+    pub(crate) fn submit(&mut self, now: Instant, op: Op, ticket: T) -> Option<Action<T>> {
         if self.phase == Phase::Fenced {
             return Some(Action::Complete(ticket, Err(DeviceError::Fenced), None));
         }
@@ -254,7 +254,7 @@ impl<T> Core<T> {
     }
 
     /// The stream to the candidate stands.
-    pub(super) fn connected(&mut self) -> Action<T> {
+    pub(crate) fn connected(&mut self) -> Action<T> {
         self.asked = true;
         self.open_id = self.next_id;
         self.next_id += 1;
@@ -269,7 +269,7 @@ impl<T> Core<T> {
     }
 
     /// The stream broke, or could not be made.
-    pub(super) fn lost(&mut self, now: Instant) -> Vec<Action<T>> {
+    pub(crate) fn lost(&mut self, now: Instant) -> Vec<Action<T>> {
         if self.phase == Phase::Fenced {
             return Vec::new();
         }
@@ -305,7 +305,7 @@ impl<T> Core<T> {
     }
 
     /// The request of [`Action::Detour`] has ended.
-    pub(super) fn detoured(&mut self, now: Instant) -> Vec<Action<T>> {
+    pub(crate) fn detoured(&mut self, now: Instant) -> Vec<Action<T>> {
         self.phase = Phase::Seeking { since: now };
         self.connect(None, Duration::ZERO)
     }
@@ -339,7 +339,7 @@ impl<T> Core<T> {
     }
 
     /// An answer on the current stream.
-    pub(super) fn response(&mut self, now: Instant, response: VolumeResponse) -> Vec<Action<T>> {
+    pub(crate) fn response(&mut self, now: Instant, response: VolumeResponse) -> Vec<Action<T>> {
         if self.phase == Phase::Fenced {
             return Vec::new();
         }
@@ -464,7 +464,7 @@ impl<T> Core<T> {
     }
 
     /// Time passed. Called now and then; what is due is found here.
-    pub(super) fn tick(&mut self, now: Instant) -> Vec<Action<T>> {
+    pub(crate) fn tick(&mut self, now: Instant) -> Vec<Action<T>> {
         let mut actions = Vec::new();
         let expired: Vec<u64> =
             self.ops.iter().filter(|(_, pending)| pending.deadline <= now).map(|(id, _)| *id).collect();
@@ -519,3 +519,6 @@ enum Verdict<T> {
     Answer(DeviceError),
     Act(Vec<Action<T>>),
 }
+
+#[cfg(test)]
+mod tests;

@@ -18,10 +18,10 @@ use futures_util::stream::BoxStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
-use super::core::{Action, Core, LEAD_TIMEOUT, Op, OpResult};
-use super::device::{Shared, VolumeState};
-use super::saved::Saved;
-use crate::latency::Exchange;
+use crate::core::{Action, Core, LEAD_TIMEOUT, Op, OpResult};
+use crate::saved::Saved;
+use crate::status::{Shared, VolumeState};
+use crate::trace::Exchange;
 
 /// How often deadlines are looked at. An idle volume with nothing unanswered is not woken at all.
 const TICK: Duration = Duration::from_millis(250);
@@ -32,17 +32,17 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Operations taken from the channel in one go.
 const BATCH: usize = 64;
 
-pub(super) type Ticket = oneshot::Sender<Answer>;
+pub(crate) type Ticket = oneshot::Sender<Answer>;
 
 /// What the asker gets.
-pub(super) struct Answer {
-    pub(super) result: OpResult,
+pub(crate) struct Answer {
+    pub(crate) result: OpResult,
     /// When the leader was asked and had answered, if it was one.
-    pub(super) exchange: Option<Exchange>,
+    pub(crate) exchange: Option<Exchange>,
 }
 
 /// What reaches the actor from outside.
-pub(super) enum Command {
+pub(crate) enum Command {
     Submit(Op, Ticket),
     Replicas(Vec<(PoolId, Endpoint)>),
     LookAgain,
@@ -62,7 +62,7 @@ struct Stream {
 }
 
 /// Runs until all handles of the volume are gone.
-pub(super) async fn run(
+pub(crate) async fn run(
     mut core: Core<Ticket>,
     mut replicas: HashMap<PoolId, Endpoint>,
     mut commands: mpsc::UnboundedReceiver<Command>,

@@ -9,15 +9,16 @@ use ballast_api::{BLOCK_SIZE, BlockCount, Epoch, PoolId, TargetId, VolumeId};
 use ballast_rpc::Endpoint;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::{join_all, try_join_all};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{OwnedMutexGuard, mpsc, oneshot};
 
-use super::actor::{self, Command};
-use super::core::{Core, Op, Reply};
-use super::locks::RangeLocks;
-use super::saved::Saved;
+use crate::actor::{self, Command};
 use crate::attachments::Attachments;
 use crate::block_device::{ATOMIC, BlockDevice, DeviceError, Extent, Geometry, LOGICAL_BLOCK};
-use crate::latency;
+use crate::core::{Core, Op, Reply};
+use crate::locks::RangeLocks;
+use crate::saved::Saved;
+use crate::status::{Shared, VolumeState, VolumeStats};
+use crate::trace;
 
 const BLOCK: u64 = BLOCK_SIZE as u64;
 
@@ -59,47 +60,8 @@ pub struct VolumeOptions {
     pub portal: String,
 }
 
-/// What a volume is doing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum VolumeState {
-    /// Looking for the leader for the first time.
-    Opening,
-    /// A leader serves it.
-    Online,
-    /// Looking for the leader again; I/O waits.
-    Waiting,
-    /// Another target has taken the volume over. This one serves nothing any more.
-    Fenced,
-    /// Another target serves it, and this process waits beside that one.
-    Standby,
-}
-
-/// State and counters of a volume.
-#[derive(Clone, Copy, Debug)]
-pub struct VolumeStats {
-    /// See [`VolumeState`].
-    pub state: VolumeState,
-    /// The newest epoch this target holds.
-    pub epoch: Epoch,
-    /// Who leads, while online.
-    pub leader: Option<PoolId>,
-    /// Reads answered or under way.
-    pub reads: u64,
-    /// Writes answered or under way.
-    pub writes: u64,
-    /// Times the leader was lost.
-    pub retries: u64,
-}
-
-pub(super) struct Shared {
-    pub(super) name: String,
-    /// Capacity in blocks; only grows.
-    pub(super) blocks: AtomicU64,
-    pub(super) status: watch::Sender<(VolumeState, Epoch, Option<PoolId>)>,
-    pub(super) retries: AtomicU64,
-    read_only: AtomicBool,
-    /// The state in force; `None` until the volume has been taken over.
-    pub(super) kept: watch::Sender<Option<Saved>>,
+#[derive(Default)]
+struct Counters {
     reads: AtomicU64,
     writes: AtomicU64,
     read_bytes: AtomicU64,
@@ -111,11 +73,13 @@ pub struct RaftVolume {
     volume: VolumeId,
     commands: mpsc::UnboundedSender<Command>,
     shared: Arc<Shared>,
+    read_only: AtomicBool,
+    counters: Counters,
     locks: RangeLocks,
     /// Serializes saves, because reservations and attachments share one record.
     saving: tokio::sync::Mutex<()>,
     /// Held for a whole change of attachments.
-    pub(super) attaching: Arc<tokio::sync::Mutex<()>>,
+    attaching: Arc<tokio::sync::Mutex<()>>,
     require_attachment: bool,
     io_wait: Duration,
 }
@@ -124,18 +88,7 @@ impl RaftVolume {
     /// Starts to look for the leader; I/O may be submitted at once. Must be called inside a tokio runtime.
     pub fn open(options: VolumeOptions) -> Self {
         let (commands, receiver) = mpsc::unbounded_channel();
-        let shared = Arc::new(Shared {
-            name: options.name,
-            blocks: AtomicU64::new(options.blocks.0),
-            status: watch::Sender::new((VolumeState::Opening, Epoch(0), None)),
-            retries: AtomicU64::new(0),
-            read_only: AtomicBool::new(options.read_only),
-            kept: watch::Sender::new(None),
-            reads: AtomicU64::new(0),
-            writes: AtomicU64::new(0),
-            read_bytes: AtomicU64::new(0),
-            written_bytes: AtomicU64::new(0),
-        });
+        let shared = Arc::new(Shared::new(options.name, options.blocks));
         let io_wait = options.io_wait;
         let pools = options.replicas.iter().map(|(pool, _)| *pool).collect();
         let core = Core::new(options.volume, options.target, pools, options.io_wait);
@@ -146,6 +99,8 @@ impl RaftVolume {
             volume: options.volume,
             commands,
             shared,
+            read_only: AtomicBool::new(options.read_only),
+            counters: Counters::default(),
             locks: RangeLocks::default(),
             saving: tokio::sync::Mutex::default(),
             attaching: Arc::default(),
@@ -154,20 +109,15 @@ impl RaftVolume {
         }
     }
 
-    /// Whether a volume that was never attached refuses all logins.
-    pub(super) fn requiring_attachment(self, require_attachment: bool) -> Self {
+    /// Sets whether a volume that was never attached refuses all logins. The default is `false`.
+    pub fn requiring_attachment(self, require_attachment: bool) -> Self {
         Self { require_attachment, ..self }
     }
 
-    /// Takes effect at once, in this process only.
-    pub(super) fn restrict_attachments(&self, list: Attachments) {
-        self.change_saved(|saved| saved.attachments = Some(Arc::new(list)));
-    }
-
-    /// Takes effect once the list is in the volume's log.
-    pub(super) async fn save_attachments(&self, list: Attachments) -> Result<(), DeviceError> {
-        let list = Arc::new(list);
-        self.save(|saved| saved.attachments = Some(list.clone())).await
+    /// Waits for exclusive access to change the attachments.
+    pub async fn lock_attachments(self: Arc<Self>) -> AttachmentsGuard {
+        let lock = self.attaching.clone().lock_owned().await;
+        AttachmentsGuard { volume: self, _lock: lock }
     }
 
     async fn save(&self, change: impl Fn(&mut Saved)) -> Result<(), DeviceError> {
@@ -196,6 +146,7 @@ impl RaftVolume {
     }
 
     /// Capacity.
+    #[inline]
     pub fn blocks(&self) -> BlockCount {
         BlockCount(self.shared.blocks.load(Ordering::Acquire))
     }
@@ -207,7 +158,7 @@ impl RaftVolume {
 
     /// Whether initiators may write, from their next command on. They ask for it when they log in or scan again.
     pub fn set_read_only(&self, read_only: bool) {
-        self.shared.read_only.store(read_only, Ordering::Relaxed);
+        self.read_only.store(read_only, Ordering::Relaxed);
     }
 
     /// The leader is another one by now: looks for it, as after a lost connection.
@@ -228,15 +179,15 @@ impl RaftVolume {
             state,
             epoch,
             leader,
-            reads: self.shared.reads.load(Ordering::Relaxed),
-            writes: self.shared.writes.load(Ordering::Relaxed),
+            reads: self.counters.reads.load(Ordering::Relaxed),
+            writes: self.counters.writes.load(Ordering::Relaxed),
             retries: self.shared.retries.load(Ordering::Relaxed),
         }
     }
 
     /// Bytes read and bytes written, by the commands that [`Self::stats`] counts.
-    pub(crate) fn transferred(&self) -> (u64, u64) {
-        (self.shared.read_bytes.load(Ordering::Relaxed), self.shared.written_bytes.load(Ordering::Relaxed))
+    pub fn transferred(&self) -> (u64, u64) {
+        (self.counters.read_bytes.load(Ordering::Relaxed), self.counters.written_bytes.load(Ordering::Relaxed))
     }
 
     async fn submit(&self, op: Op) -> Result<Reply, DeviceError> {
@@ -245,7 +196,7 @@ impl RaftVolume {
         self.commands.send(Command::Submit(op, ticket)).map_err(|_| gone())?;
         let answer = reply.await.map_err(|_| gone())?;
         if let Some(exchange) = answer.exchange {
-            latency::leader_answered(exchange);
+            trace::leader_answered(exchange);
         }
         answer.result
     }
@@ -318,6 +269,31 @@ impl RaftVolume {
     }
 }
 
+/// Exclusive access to a volume's attachments, from [`RaftVolume::lock_attachments`].
+pub struct AttachmentsGuard {
+    volume: Arc<RaftVolume>,
+    _lock: OwnedMutexGuard<()>,
+}
+
+impl AttachmentsGuard {
+    /// The list in effect; empty if the volume was never attached.
+    pub fn current(&self) -> Arc<Attachments> {
+        self.volume.attachments().unwrap_or_default()
+    }
+
+    /// Revokes the users that are not in `next`. Takes effect immediately, in this process only.
+    pub fn restrict_to(&self, next: &Attachments) {
+        let list = Arc::new(self.current().limited_to(next));
+        self.volume.change_saved(|saved| saved.attachments = Some(list));
+    }
+
+    /// Replaces the list. Takes effect when the new list is in the volume's log.
+    pub async fn save(&self, list: Attachments) -> Result<(), DeviceError> {
+        let list = Arc::new(list);
+        self.volume.save(|saved| saved.attachments = Some(list.clone())).await
+    }
+}
+
 /// Waits for the end of all of them, also when one fails: the caller's lock ends with that, and what is still under way could land after the
 /// next write to the same blocks.
 async fn every(
@@ -327,6 +303,7 @@ async fn every(
 }
 
 /// Blocks that cover a range of bytes: first, end.
+#[inline]
 fn cover(offset: u64, len: u64) -> (u64, u64) {
     (offset / BLOCK, (offset + len).div_ceil(BLOCK))
 }
@@ -344,6 +321,7 @@ fn clip(first: u64, mapped_first: bool, runs: &[u32], offset: u64, len: u64) -> 
     parts.filter(|extent| extent.len > 0).collect()
 }
 
+#[inline]
 fn pieces(lba: u64, blocks: u64, max: u64) -> impl Iterator<Item = (u64, u64)> {
     (0..blocks).step_by(max as usize).map(move |at| (lba + at, max.min(blocks - at)))
 }
@@ -353,6 +331,7 @@ impl BlockDevice for RaftVolume {
         Geometry { blocks512: self.blocks512(), serial: self.volume.to_string(), naa: *self.volume.as_bytes() }
     }
 
+    #[inline]
     fn blocks512(&self) -> u64 {
         self.blocks().bytes() / LOGICAL_BLOCK
     }
@@ -366,13 +345,14 @@ impl BlockDevice for RaftVolume {
         stored.or_else(|| self.require_attachment.then(Arc::default))
     }
 
+    #[inline]
     fn read_only(&self) -> bool {
-        self.shared.read_only.load(Ordering::Relaxed)
+        self.read_only.load(Ordering::Relaxed)
     }
 
     async fn read(&self, offset: u64, len: u32) -> Result<Bytes, DeviceError> {
-        self.shared.reads.fetch_add(1, Ordering::Relaxed);
-        self.shared.read_bytes.fetch_add(len.into(), Ordering::Relaxed);
+        self.counters.reads.fetch_add(1, Ordering::Relaxed);
+        self.counters.read_bytes.fetch_add(len.into(), Ordering::Relaxed);
         if len == 0 {
             return Ok(Bytes::new());
         }
@@ -382,8 +362,8 @@ impl BlockDevice for RaftVolume {
     }
 
     async fn write(&self, offset: u64, data: Bytes, _fua: bool) -> Result<(), DeviceError> {
-        self.shared.writes.fetch_add(1, Ordering::Relaxed);
-        self.shared.written_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
+        self.counters.writes.fetch_add(1, Ordering::Relaxed);
+        self.counters.written_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
         if data.is_empty() {
             return Ok(());
         }
@@ -405,8 +385,8 @@ impl BlockDevice for RaftVolume {
         if len == 0 {
             return Ok(());
         }
-        self.shared.writes.fetch_add(1, Ordering::Relaxed);
-        self.shared.written_bytes.fetch_add(len.into(), Ordering::Relaxed);
+        self.counters.writes.fetch_add(1, Ordering::Relaxed);
+        self.counters.written_bytes.fetch_add(len.into(), Ordering::Relaxed);
         let (first, end) = cover(offset, u64::from(len));
         // Writes of this target wait at the lock. A write of another target took a newer epoch first, and then ours is
         // refused; so nothing comes between the read and the write, also when the write has to be sent again.

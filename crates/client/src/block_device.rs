@@ -37,8 +37,7 @@ pub struct Extent {
     pub mapped: bool,
 }
 
-/// Why a device could not do what it was asked; [`crate::scsi::sense::device_error`] is the one table that maps it
-/// to SCSI status and sense.
+/// The failure of a device operation.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum DeviceError {
     /// A pool is full; reads, unmaps and deletes still work.

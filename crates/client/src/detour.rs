@@ -14,14 +14,14 @@ const FAILURES: u32 = 2;
 const ASK_EVERY: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
-pub(super) struct Detours {
+pub(crate) struct Detours {
     failures: BTreeMap<PoolId, u32>,
     asked: BTreeMap<PoolId, Instant>,
 }
 
 impl Detours {
     /// Returns the number of failures through `pool` since the last progress.
-    pub(super) fn note_failure(&mut self, pool: PoolId) -> u32 {
+    pub(crate) fn note_failure(&mut self, pool: PoolId) -> u32 {
         let failures = self.failures.entry(pool).or_default();
         *failures = failures.saturating_add(1);
         *failures
@@ -29,17 +29,17 @@ impl Detours {
 
     /// `pool` responds and does not lead. Its earlier failures may have been a restart, so it gets one
     /// more try if it is elected.
-    pub(super) fn note_follower(&mut self, pool: PoolId) {
+    pub(crate) fn note_follower(&mut self, pool: PoolId) {
         self.failures.entry(pool).and_modify(|failures| *failures = (FAILURES - 1).min(*failures));
     }
 
-    pub(super) fn note_progress(&mut self) {
+    pub(crate) fn note_progress(&mut self) {
         self.failures.clear();
         self.asked.clear();
     }
 
     /// Whether to ask `follower`, which has named `leader`, to take over. `true` counts as asking.
-    pub(super) fn should_ask(&mut self, follower: PoolId, leader: PoolId, now: Instant) -> bool {
+    pub(crate) fn should_ask(&mut self, follower: PoolId, leader: PoolId, now: Instant) -> bool {
         let failures = |pool| self.failures.get(&pool).copied().unwrap_or(0);
         let is_due = self.asked.get(&follower).is_none_or(|at| now.duration_since(*at) >= ASK_EVERY);
         let asks = is_due && failures(leader) >= FAILURES;
@@ -50,7 +50,7 @@ impl Detours {
     }
 
     /// Whether hints to `leader` are pointless while another of `replicas` has not been asked yet.
-    pub(super) fn prefers_others(&self, leader: PoolId, replicas: &[PoolId]) -> bool {
+    pub(crate) fn prefers_others(&self, leader: PoolId, replicas: &[PoolId]) -> bool {
         let is_untried =
             |pool: &PoolId| *pool != leader && !self.asked.contains_key(pool) && !self.failures.contains_key(pool);
         self.failures.get(&leader).is_some_and(|failures| *failures >= FAILURES) && replicas.iter().any(is_untried)

@@ -9,7 +9,7 @@ use ballast_api::replica::{Done, Failure, Opened, VolumeRequest, VolumeResponse}
 use ballast_api::{PoolId, TargetId, VolumeId};
 use bytes::Bytes;
 
-use super::core::{Action, Core, OPEN_TIMEOUT, Op, STALL, STALL_MAX};
+use super::{Action, Core, OPEN_TIMEOUT, Op, STALL, STALL_MAX};
 use crate::block_device::DeviceError;
 
 type Actions = Vec<Action<u32>>;

@@ -17,21 +17,21 @@ use crate::attachments::Attachments;
 const MAGIC: &[u8] = b"\xa7ATTACH1";
 
 #[derive(Clone, Default, PartialEq, Eq)]
-pub(super) struct Saved {
-    pub(super) attachments: Option<Arc<Attachments>>,
-    pub(super) reservations: Bytes,
+pub(crate) struct Saved {
+    pub(crate) attachments: Option<Arc<Attachments>>,
+    pub(crate) reservations: Bytes,
 }
 
 impl Saved {
     /// Bytes in an unknown form are passed on whole, so that the SCSI layer refuses all I/O.
-    pub(super) fn decode(bytes: Bytes) -> Self {
+    pub(crate) fn decode(bytes: Bytes) -> Self {
         match bytes.strip_prefix(MAGIC).map(postcard::take_from_bytes::<Option<Attachments>>) {
             Some(Ok((list, rest))) => Self { attachments: list.map(Arc::new), reservations: bytes.slice_ref(rest) },
             Some(Err(_)) | None => Self { attachments: None, reservations: bytes },
         }
     }
 
-    pub(super) fn encode(&self) -> Result<Bytes, postcard::Error> {
+    pub(crate) fn encode(&self) -> Result<Bytes, postcard::Error> {
         if self.attachments.is_none() && !self.reservations.starts_with(MAGIC) {
             return Ok(self.reservations.clone());
         }

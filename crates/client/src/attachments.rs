@@ -1,12 +1,9 @@
 //! The CHAP users that may log in to a device, one for each node that it is attached to.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
-
-use crate::iscsi::login::{ChapAccount, Credentials};
 
 /// The list shares one log record with the reservations, which bounds its size.
 const MAX_USERS: usize = 32;
@@ -64,13 +61,8 @@ impl Attachments {
         limited
     }
 
-    /// `None` is a session that logged in without CHAP.
-    pub(crate) fn admits(&self, user: Option<&str>) -> bool {
+    /// Whether `user` is in the list. `None`, a session that logged in without CHAP, never is.
+    pub fn admits(&self, user: Option<&str>) -> bool {
         user.is_some_and(|user| self.secrets.contains_key(user))
-    }
-
-    pub(crate) fn account(&self) -> Arc<ChapAccount> {
-        let users = self.credentials().filter_map(|(user, secret)| Credentials::new(user, secret).ok());
-        Arc::new(ChapAccount::any_of(users.collect()))
     }
 }

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 /// Locked ranges of blocks.
 #[derive(Default)]
-pub(super) struct RangeLocks {
+pub(crate) struct RangeLocks {
     table: Mutex<Table>,
 }
 
@@ -29,6 +29,7 @@ struct Waiter {
 }
 
 impl Table {
+    #[inline]
     fn conflicts(&self, start: u64, end: u64) -> bool {
         self.held.range(..end).next_back().is_some_and(|(_, held_end)| *held_end > start)
     }
@@ -52,19 +53,20 @@ impl Table {
 }
 
 /// Unlocks when dropped.
-pub(super) struct RangeGuard<'a> {
+pub(crate) struct RangeGuard<'a> {
     locks: &'a RangeLocks,
     start: u64,
 }
 
 impl RangeLocks {
+    #[inline]
     fn table(&self) -> MutexGuard<'_, Table> {
         // Only moved between consistent states inside single calls.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits until no overlapping range is locked.
-    pub(super) async fn lock(&self, start: u64, end: u64) -> RangeGuard<'_> {
+    pub(crate) async fn lock(&self, start: u64, end: u64) -> RangeGuard<'_> {
         let wait = {
             let mut table = self.table();
             let queued = table.waiting.iter().any(|w| start < w.end && w.start < end);
@@ -109,6 +111,7 @@ impl<'a> Granted<'a> {
         self
     }
 
+    #[inline]
     fn into_guard(mut self) -> RangeGuard<'a> {
         self.armed = false;
         RangeGuard { locks: self.locks, start: self.start }
@@ -116,6 +119,7 @@ impl<'a> Granted<'a> {
 }
 
 impl Drop for Granted<'_> {
+    #[inline]
     fn drop(&mut self) {
         if self.armed {
             self.locks.unlock(self.start);
@@ -150,6 +154,7 @@ impl Drop for Waiting<'_> {
 }
 
 impl Drop for RangeGuard<'_> {
+    #[inline]
     fn drop(&mut self) {
         self.locks.unlock(self.start);
     }

@@ -1,0 +1,34 @@
+//! The reasons for which a connection ends.
+
+use std::io;
+
+use ballast_rpc::accept::Expired;
+
+use crate::iscsi::framing::FrameError;
+use crate::iscsi::login::LoginStatus;
+use crate::iscsi::session::SessionError;
+
+/// Why a connection ended; used for the log.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum EndReason {
+    #[error("the initiator closed the connection")]
+    ClosedByInitiator,
+    #[error("logged out")]
+    Logout,
+    #[error("{0}")]
+    ClosedByTarget(&'static str),
+    #[error("the initiator did not respond to a ping")]
+    PingTimeout,
+    #[error("login: {0}")]
+    Login(LoginStatus),
+    #[error("not an iSCSI login")]
+    NotLogin,
+    #[error(transparent)]
+    Expired(#[from] Expired),
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    #[error(transparent)]
+    Session(#[from] SessionError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
