@@ -8,6 +8,7 @@ use ballast_client::{VolumeState, VolumeStats};
 use bytes::Bytes;
 
 use super::volumes::{Entry, Volumes};
+use crate::metrics::text::{self, Scrape};
 
 impl Entry {
     fn stats(&self) -> VolumeStats {
@@ -71,6 +72,6 @@ impl Volumes {
     pub(super) fn metrics(&self) -> String {
         let of = |served: &Entry| (served.iqn.clone(), served.device.as_ref().map_or((0, 0), |d| d.transferred()));
         let transferred = self.table().values().map(of).collect();
-        crate::metrics::text::render(&self.status(), &self.latencies(None), &transferred)
+        text::render(Scrape { volumes: self.status(), latencies: self.latencies(None).volumes, transferred })
     }
 }
