@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_is_overwritten() {
+    async fn existing_file_is_never_overwritten() {
         let temp = tempfile::tempdir().unwrap();
         let (path, link) = (temp.path().join("disk.img"), temp.path().join("link"));
         std::os::unix::fs::symlink("nowhere", &link).unwrap();

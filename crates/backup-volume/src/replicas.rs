@@ -1,4 +1,4 @@
-//! Sends each call to whichever of a volume's pools can answer it.
+//! Sends each call to one of a volume's pools, and fails over to the others.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -32,7 +32,7 @@ impl Pool {
             return Ok(client);
         }
         let channel = self.endpoint.connect().await.map_err(|error| Status::unavailable(root_cause(&error)))?;
-        // The channel reconnects by itself from now on.
+        // An established channel reconnects by itself.
         Ok(self.client.lock().unwrap_or_else(PoisonError::into_inner).insert(Client::new(channel)).clone())
     }
 }
@@ -52,7 +52,7 @@ fn describe(status: &Status) -> &str {
     }
 }
 
-/// Whether asking the same pool again would give the same result.
+/// Whether a retry on the same pool would give the same result.
 fn is_permanent(status: &Status) -> bool {
     use Code::{DataLoss, InvalidArgument, PermissionDenied, Unauthenticated, Unimplemented};
     matches!(status.code(), DataLoss | InvalidArgument | PermissionDenied | Unauthenticated | Unimplemented)
@@ -60,7 +60,7 @@ fn is_permanent(status: &Status) -> bool {
 
 pub(crate) struct Replicas {
     pools: Vec<Pool>,
-    /// The pool that answered last.
+    /// The pool that last succeeded.
     preferred: AtomicUsize,
 }
 
@@ -104,7 +104,7 @@ impl Replicas {
             if failures.iter().flatten().all(is_permanent) || now >= *deadline.get_or_insert(now + RETRY_FOR) {
                 let reasons = self.pools.iter().zip(failures.iter().flatten());
                 let reasons: Vec<_> =
-                    reasons.map(|(pool, why)| format!("{}: {}", pool.endpoint, describe(why))).collect();
+                    reasons.map(|(pool, status)| format!("{}: {}", pool.endpoint, describe(status))).collect();
                 return Err(Error::NoReplica(reasons.join("; ")));
             }
             sleep(RETRY_PAUSE).await;

@@ -70,7 +70,7 @@ impl PoolSource {
         Ok(Self { replicas, volume, snapshot: id, info })
     }
 
-    /// Records this name in the backup, instead of the one that the pools know.
+    /// Records this name in the backup, instead of the name stored on the pools.
     pub fn with_volume_name(mut self, name: String) -> Self {
         self.info.volume_name = name;
         self

@@ -1,8 +1,9 @@
 //! A volume that no target serves yet, as the destination of a restore.
 //!
-//! While a restore is incomplete, the volume's log holds [`INCOMPLETE`] and an optional checkpoint as
-//! the target's saved state. Only such a volume is ever erased, so an attempt that starts late cannot destroy a volume that is
-//! in use. Targets of all versions refuse I/O to a volume whose saved state they cannot decode.
+//! While a restore is incomplete, the volume's log holds [`INCOMPLETE`] and an optional checkpoint
+//! as the target's saved state. Only such a volume is ever erased, so an attempt that starts late
+//! cannot destroy a volume that is in use. Targets of all versions refuse I/O to a volume whose
+//! saved state they cannot decode.
 
 use std::time::Duration;
 
@@ -76,7 +77,7 @@ impl VolumeSink {
             if checkpoint.is_some() {
                 return Ok(Self { volume, size, checkpoint });
             }
-            // First, because the erasing may be interrupted.
+            // Discard the checkpoint first, because the erase may be interrupted.
             volume.save_state(Bytes::from_static(INCOMPLETE)).await.map_err(Error::Volume)?;
             for offset in (0..actual).step_by(ERASE_STEP as usize) {
                 volume.unmap(offset, ERASE_STEP.min(actual - offset)).await.map_err(Error::Volume)?;
@@ -91,7 +92,7 @@ impl VolumeSink {
 }
 
 async fn is_empty(volume: &RaftVolume) -> Result<bool, Error> {
-    // Nobody can have written before the first epoch.
+    // No write can precede the first epoch.
     if volume.stats().epoch == Epoch(1) {
         return Ok(true);
     }

@@ -109,8 +109,9 @@ impl Group {
     fn corrupt(&self, pool: usize, content: u8) {
         let file = File::options().read(true).write(true).open(&self.devices[pool]).unwrap();
         let mut block = [0; BLOCK_SIZE];
-        let is_it = |offset: &u64| file.read_exact_at(&mut block, *offset).is_ok() && block == [content; BLOCK_SIZE];
-        let offset = (0..DEVICE).step_by(BLOCK_SIZE).find(is_it).unwrap();
+        let has_content =
+            |offset: &u64| file.read_exact_at(&mut block, *offset).is_ok() && block == [content; BLOCK_SIZE];
+        let offset = (0..DEVICE).step_by(BLOCK_SIZE).find(has_content).unwrap();
         file.write_all_at(b"corrupt", offset).unwrap();
         file.sync_all().unwrap();
     }

@@ -1,4 +1,4 @@
-//! The shell around [`Core`]: one task owns the stream, the timers and the unanswered operations.
+//! The task that drives [`Core`]. It owns the stream, the timers and the pending operations.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,42 +23,42 @@ use crate::saved::Saved;
 use crate::status::{Shared, VolumeState};
 use crate::trace::Exchange;
 
-/// How often deadlines are looked at. An idle volume with nothing unanswered is not woken at all.
+/// How often deadlines are checked. An idle volume is never woken.
 const TICK: Duration = Duration::from_millis(250);
 
 /// Longer than any reachable machine takes to accept a connection.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Operations taken from the channel in one go.
+/// The most commands received from the channel at once.
 const BATCH: usize = 64;
 
-pub(crate) type Ticket = oneshot::Sender<Answer>;
+pub(crate) type Ticket = oneshot::Sender<Completion>;
 
-/// What the asker gets.
-pub(crate) struct Answer {
+/// The outcome of an operation, as sent to its submitter.
+pub(crate) struct Completion {
     pub(crate) result: OpResult,
-    /// When the leader was asked and had answered, if it was one.
+    /// The timing of the request, if a leader responded.
     pub(crate) exchange: Option<Exchange>,
 }
 
-/// What reaches the actor from outside.
+/// A message from the volume's handle to the actor.
 pub(crate) enum Command {
     Submit(Op, Ticket),
     Replicas(Vec<(PoolId, Endpoint)>),
-    LookAgain,
+    Reconnect,
 }
 
 type Connected = Result<Stream, String>;
 
-/// How a step towards the leader has ended.
+/// The outcome of a connection attempt or a detour.
 enum Step {
     Connected(Connected),
     Detoured,
 }
 
 struct Stream {
-    out: mpsc::UnboundedSender<VolumeRequest>,
-    answers: BoxStream<'static, Result<VolumeResponse, tonic::Status>>,
+    sender: mpsc::UnboundedSender<VolumeRequest>,
+    responses: BoxStream<'static, Result<VolumeResponse, tonic::Status>>,
 }
 
 /// Runs until all handles of the volume are gone.
@@ -73,7 +73,7 @@ pub(crate) async fn run(
     let mut batch = Vec::with_capacity(BATCH);
     let mut timer = tokio::time::interval(TICK);
     timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    // When what is being done became known.
+    // The time of the event that produced `actions`.
     let mut now = clock();
     let mut actions = core.start(now);
     loop {
@@ -81,30 +81,32 @@ pub(crate) async fn run(
             match action {
                 Action::Send(request) => {
                     busy_poll::message(Next::Answer);
-                    // The channel is bounded by the unanswered operations. If the stream is gone its reader says so.
+                    // The pending operations bound this channel. A closed stream is detected on the
+                    // receiving side.
                     if let Some(stream) = &stream {
-                        _ = stream.out.send(request);
+                        _ = stream.sender.send(request);
                     }
                 }
                 Action::Complete(ticket, result, sent) => {
                     busy_poll::message(if core.is_busy() { Next::Answer } else { Next::Request });
                     let exchange = sent.map(|sent| Exchange { sent, answered: now });
-                    _ = ticket.send(Answer { result, exchange });
+                    _ = ticket.send(Completion { result, exchange });
                 }
                 Action::Capacity(blocks) => _ = shared.blocks.fetch_max(blocks.0, Ordering::AcqRel),
-                Action::Kept(state) => _ = shared.kept.send_replace(Some(Saved::decode(state))),
+                Action::SavedState(state) => _ = shared.saved.send_replace(Some(Saved::decode(state))),
                 Action::Connect { pool, at, pause } => {
                     stream = None;
-                    // Where our own list has it, it is tried when its turn comes.
-                    let said = at.as_deref().and_then(|at| at.parse().ok());
-                    let endpoint = said.or_else(|| replicas.get(&pool).cloned());
+                    // Prefer the hinted endpoint. The listed endpoint is tried later, in
+                    // round-robin order.
+                    let hinted = at.as_deref().and_then(|at| at.parse().ok());
+                    let endpoint = hinted.or_else(|| replicas.get(&pool).cloned());
                     connecting = Some(Box::pin(async move { Step::Connected(connect(endpoint, pool, pause).await) }));
                 }
                 Action::Detour { pool, request } => {
                     stream = None;
                     let (endpoint, volume) = (replicas.get(&pool).cloned(), shared.name.clone());
                     connecting = Some(Box::pin(async move {
-                        let result = tokio::time::timeout(LEAD_TIMEOUT, ask_to_lead(endpoint, request)).await;
+                        let result = tokio::time::timeout(LEAD_TIMEOUT, request_leadership(endpoint, request)).await;
                         let refusal = result.unwrap_or_else(|_| Err(String::from("no response"))).err();
                         tracing::info!(%volume, %pool, refusal, "no progress through the leader; asked another pool to lead");
                         Step::Detoured
@@ -113,8 +115,8 @@ pub(crate) async fn run(
             }
         }
         publish(&core, &shared);
-        // Deadlines exist only while something is unanswered or no leader is known.
-        let timed = core.is_busy();
+        // Deadlines exist only while an operation is pending or the leader is unknown.
+        let has_deadlines = core.is_busy();
         tokio::select! {
             count = commands.recv_many(&mut batch, BATCH) => {
                 if count == 0 {
@@ -124,8 +126,8 @@ pub(crate) async fn run(
                 for command in batch.drain(..) {
                     match command {
                         Command::Submit(op, ticket) => actions.extend(core.submit(now, op, ticket)),
-                        Command::LookAgain if core.is_online() => actions.extend(core.lost(now)),
-                        Command::LookAgain => {}
+                        Command::Reconnect if core.is_online() => actions.extend(core.on_disconnected(now)),
+                        Command::Reconnect => {}
                         Command::Replicas(new) => {
                             core.set_replicas(new.iter().map(|(pool, _)| *pool).collect());
                             replicas = new.into_iter().collect();
@@ -133,33 +135,33 @@ pub(crate) async fn run(
                     }
                 }
             }
-            answer = next_answer(&mut stream), if stream.is_some() => match answer {
+            received = next_response(&mut stream), if stream.is_some() => match received {
                 Ok(response) => {
                     now = clock();
-                    actions = core.response(now, response);
+                    actions = core.on_response(now, response);
                 }
                 Err(why) => {
                     tracing::info!(volume = %shared.name, why, "the stream to the leader ended");
-                    // A fenced core asks for no other one, and an ended stream would say so again and again, without rest.
+                    // A fenced core never reconnects, and polling the ended stream would spin.
                     stream = None;
-                    actions = core.lost(clock());
+                    actions = core.on_disconnected(clock());
                 }
             },
             result = poll_connecting(&mut connecting), if connecting.is_some() => {
                 connecting = None;
                 match result {
-                    Step::Detoured => actions = core.detoured(clock()),
+                    Step::Detoured => actions = core.on_detour_finished(clock()),
                     Step::Connected(Ok(new)) => {
                         stream = Some(new);
-                        actions.push(core.connected());
+                        actions.push(core.on_connected());
                     }
                     Step::Connected(Err(why)) => {
                         tracing::debug!(volume = %shared.name, why, "no stream");
-                        actions = core.lost(clock());
+                        actions = core.on_disconnected(clock());
                     }
                 }
             }
-            _ = timer.tick(), if timed => actions = core.tick(clock()),
+            _ = timer.tick(), if has_deadlines => actions = core.tick(clock()),
         }
     }
 }
@@ -191,9 +193,9 @@ fn publish(core: &Core<Ticket>, shared: &Shared) {
     });
 }
 
-async fn next_answer(stream: &mut Option<Stream>) -> Result<VolumeResponse, String> {
+async fn next_response(stream: &mut Option<Stream>) -> Result<VolumeResponse, String> {
     match stream {
-        Some(stream) => match stream.answers.next().await.transpose() {
+        Some(stream) => match stream.responses.next().await.transpose() {
             Ok(Some(response)) => Ok(response),
             Ok(None) => Err("closed by the replica".to_owned()),
             Err(status) => Err(status.message().to_owned()),
@@ -202,7 +204,7 @@ async fn next_answer(stream: &mut Option<Stream>) -> Result<VolumeResponse, Stri
     }
 }
 
-async fn ask_to_lead(endpoint: Option<Endpoint>, request: TakeLeadRequest) -> Result<(), String> {
+async fn request_leadership(endpoint: Option<Endpoint>, request: TakeLeadRequest) -> Result<(), String> {
     let endpoint = endpoint.ok_or("its address is not known")?;
     let channel = endpoint.connect().await.map_err(|error| error.to_string())?;
     DetourClient::new(channel).take_lead(request).await.map(drop).map_err(|status| status.message().to_owned())
@@ -218,14 +220,14 @@ async fn poll_connecting(connecting: &mut Option<BoxFuture<'static, Step>>) -> S
 async fn connect(endpoint: Option<Endpoint>, pool: PoolId, pause: Duration) -> Connected {
     tokio::time::sleep(pause).await;
     let endpoint = endpoint.ok_or_else(|| format!("the address of pool {pool} is not known"))?;
-    let (out, requests) = mpsc::unbounded_channel();
+    let (sender, requests) = mpsc::unbounded_channel();
     let (requests, failed) = (UnboundedReceiverStream::new(requests), |error| format!("{endpoint}: {error}"));
     if let Some(connection) = Connection::open(&endpoint, Service::Volume, DIAL_TIMEOUT).await.map_err(failed)? {
-        return Ok(Stream { out, answers: connection.start(requests).boxed() });
+        return Ok(Stream { sender, responses: connection.start(requests).boxed() });
     }
     let mut client = ReplicaClient::new(endpoint.connect().await.map_err(failed)?)
         .max_decoding_message_size(ballast_rpc::MAX_MESSAGE)
         .max_encoding_message_size(ballast_rpc::MAX_MESSAGE);
     let response = client.volume(requests).await.map_err(|status| format!("{endpoint}: {}", status.message()))?;
-    Ok(Stream { out, answers: response.into_inner().boxed() })
+    Ok(Stream { sender, responses: response.into_inner().boxed() })
 }

@@ -9,26 +9,26 @@ use serde::{Deserialize, Serialize};
 const MAX_USERS: usize = 32;
 const MAX_USER_BYTES: usize = 36;
 
-/// A versioned list of users and their secrets. An empty list admits nobody.
+/// A versioned list of users and their secrets. An empty list refuses all logins.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attachments {
     version: u64,
     secrets: BTreeMap<String, [u8; 16]>,
 }
 
-/// Why a new list cannot be built.
+/// A failure to build a new list.
 #[derive(Debug, thiserror::Error)]
 pub enum AttachmentsError {
     /// Too many users, or a malformed name.
     #[error("users must list at most {MAX_USERS} names of 1 to {MAX_USER_BYTES} printable ASCII characters")]
     Users,
-    /// The system has no random numbers.
+    /// The system's random number generator failed.
     #[error("cannot generate a CHAP secret: {0}")]
     Random(#[from] getrandom::Error),
 }
 
 impl Attachments {
-    /// Counts replacements; 0 before the first.
+    /// The number of replacements so far.
     pub fn version(&self) -> u64 {
         self.version
     }
@@ -49,7 +49,7 @@ impl Attachments {
         Ok(Self { version: self.version + 1, secrets })
     }
 
-    /// Each user with its secret, as an initiator is configured with it.
+    /// Each user and its secret, in the form used to configure an initiator.
     pub fn credentials(&self) -> impl Iterator<Item = (String, String)> {
         self.secrets.iter().map(|(user, secret)| (user.clone(), HEXLOWER.encode(secret)))
     }

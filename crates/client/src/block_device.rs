@@ -1,7 +1,7 @@
-//! What the SCSI layer serves: an address space of 512-byte blocks behind an asynchronous trait.
+//! An address space of 512-byte blocks behind an asynchronous trait.
 //!
-//! Nothing here knows where the bytes are. A device answers a write only when it is durable: the target reports no
-//! volatile write cache (WCE=0), so that initiators need no flush for what was answered.
+//! A device acknowledges a write only when it is durable. The target therefore reports no volatile
+//! write cache (WCE=0), and initiators need not flush acknowledged writes.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use thiserror::Error;
 
 use crate::attachments::Attachments;
 
-/// Bytes of a logical block as initiators see it.
+/// The size in bytes of a logical block, as reported to initiators.
 pub const LOGICAL_BLOCK: u64 = 512;
 
-/// Bytes that one write changes in one step.
+/// The size in bytes of the largest write that is guaranteed to be atomic.
 pub const ATOMIC: u64 = 512 * 1024;
 
 /// Size and identity of a device.
@@ -28,12 +28,12 @@ pub struct Geometry {
     pub naa: [u8; 16],
 }
 
-/// A part of a device.
+/// A run of bytes that is either entirely mapped or entirely unmapped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Extent {
-    /// Bytes.
+    /// Length in bytes.
     pub len: u64,
-    /// It takes space.
+    /// Whether space is allocated for the run.
     pub mapped: bool,
 }
 
@@ -46,7 +46,7 @@ pub enum DeviceError {
     /// A newer target serves the volume.
     #[error("another target has taken over this volume; reconnect")]
     Fenced,
-    /// For the moment; the initiator may retry.
+    /// A transient failure; the initiator may retry.
     #[error("volume unavailable, retry: {0}")]
     Unavailable(String),
     /// Every copy of this block is damaged.
@@ -55,30 +55,31 @@ pub enum DeviceError {
         /// The first damaged 512-byte block.
         lba512: u64,
     },
-    /// Beyond the capacity.
+    /// The range extends beyond the capacity.
     #[error("beyond the end of the volume")]
     OutOfRange,
-    /// A bug or an I/O error below.
+    /// A bug, or an I/O error in a lower layer.
     #[error("internal error: {0}")]
     Internal(String),
 }
 
-/// A block device. Offsets and lengths are in bytes, multiples of 512 and inside the capacity: the SCSI layer has
-/// checked them. Calls run concurrently; overlapping ones in any order.
+/// A block device. Offsets and lengths are in bytes. The caller ensures that they are multiples of
+/// 512 and within the capacity. Calls run concurrently, and overlapping calls may take effect in
+/// any order.
 ///
-/// A call that was started is always driven to its end, also when its command was aborted or its connection lost:
-/// an operation that is still under way must never land after a later one that the initiator saw finished.
+/// The caller must poll every started call to completion, even if its command was aborted or its
+/// connection lost. Otherwise an operation in flight could overwrite a later, acknowledged one.
 pub trait BlockDevice: Send + Sync + 'static {
     /// Size and identity.
     fn geometry(&self) -> Geometry;
 
-    /// Capacity in 512-byte blocks; asked for every command, so override it when `geometry` is not free.
+    /// Capacity in 512-byte blocks. Called for every command, so override it if `geometry` is costly.
     fn blocks512(&self) -> u64 {
         self.geometry().blocks512
     }
 
-    /// Whether anything has been heard of it yet. Before, nobody may log in: who reads from a device that does not answer takes it for a
-    /// blank one in the end, and Kubernetes then makes a file system on it.
+    /// Whether the backing storage has responded yet. Logins are refused until then: reads from an
+    /// unresponsive device time out, and Kubernetes would take it for blank and format it.
     fn is_ready(&self) -> bool {
         true
     }
@@ -89,7 +90,7 @@ pub trait BlockDevice: Send + Sync + 'static {
         None
     }
 
-    /// Whether writes are refused at the moment.
+    /// Whether writes are currently refused.
     fn read_only(&self) -> bool {
         false
     }
@@ -97,12 +98,12 @@ pub trait BlockDevice: Send + Sync + 'static {
     /// Reads `len` bytes.
     fn read(&self, offset: u64, len: u32) -> impl Future<Output = Result<Bytes, DeviceError>> + Send;
 
-    /// Writes; durable when it returns, with or without `fua`. Up to [`ATOMIC`] bytes are there as a whole or not at all, for
-    /// readers as well as after a crash.
+    /// Writes `data`, which is durable on return regardless of `fua`. A write of up to [`ATOMIC`]
+    /// bytes is atomic, both for readers and across a crash.
     fn write(&self, offset: u64, data: Bytes, fua: bool) -> impl Future<Output = Result<(), DeviceError>> + Send;
 
-    /// Reads a range, shows it to `change`, and writes what that returns over it; nobody else's write comes between. With
-    /// `None` nothing is written. Durable when it returns.
+    /// Atomically reads a range, passes it to `change`, and overwrites it with the result. If
+    /// `change` returns `None`, nothing is written. The write is durable on return.
     fn update(
         &self,
         offset: u64,
@@ -110,8 +111,8 @@ pub trait BlockDevice: Send + Sync + 'static {
         change: impl FnOnce(&[u8]) -> Option<Bytes> + Send,
     ) -> impl Future<Output = Result<(), DeviceError>> + Send;
 
-    /// Which parts of a range take space, in order from its beginning; may end before the range does, but not before one
-    /// part of it is told. A part that takes none reads as zeroes.
+    /// The extents of a range, in order from its start. The list may cover only a prefix of the
+    /// range, but has at least one extent. Unmapped extents read as zeroes.
     fn extents(&self, offset: u64, len: u64) -> impl Future<Output = Result<Vec<Extent>, DeviceError>> + Send;
 
     /// Frees a range; it reads as zeroes afterwards. Partial allocation blocks at its ends are zeroed.
@@ -120,13 +121,14 @@ pub trait BlockDevice: Send + Sync + 'static {
     /// Makes a range read as zeroes.
     fn write_zeroes(&self, offset: u64, len: u64) -> impl Future<Output = Result<(), DeviceError>> + Send;
 
-    /// What [`Self::save_state`] kept last, also by an earlier target; empty when nothing was. Waits until it is known.
+    /// The last state stored by [`Self::save_state`], possibly by an earlier target; empty if there
+    /// is none. Waits until the state is available.
     fn load_state(&self) -> impl Future<Output = Result<Bytes, DeviceError>> + Send;
 
-    /// Keeps bytes with the device, beside its contents, for whoever serves it next; durable when it returns. After
-    /// [`DeviceError::Unavailable`] either the old or the new ones are kept.
+    /// Stores opaque state with the device for the next target that serves it; durable on return.
+    /// After [`DeviceError::Unavailable`], either the old or the new state is stored.
     fn save_state(&self, state: Bytes) -> impl Future<Output = Result<(), DeviceError>> + Send;
 
-    /// Returns when everything answered before is durable.
+    /// Returns when all previously acknowledged writes are durable.
     fn flush(&self) -> impl Future<Output = Result<(), DeviceError>> + Send;
 }

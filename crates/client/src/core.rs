@@ -1,24 +1,26 @@
-//! What the client of a volume knows, as plain functions of events. No I/O, no clock of its own.
+//! The client's state machine. It does no I/O; the caller passes in events and the time.
 //!
 //! ```text
-//!            Connect(replica) --> [connecting] --stream up--> [opening] --Opened--> [online]
-//!                  ^                   |                          |                    |
-//!                  +---- next replica, after a pause -------------+---- stream lost, --+
-//!                                                                      not leader, stalled
+//! Connect(replica) --> [connecting] --stream up--> [opening] --Opened--> [online]
+//!       ^                   |                          |                    |
+//!       +---- next replica, after a pause -------------+---- stream lost, --+
+//!                                                           not leader, stalled
 //! ```
 //!
-//! Invariants, restored after each event
-//! * Every operation is unanswered exactly once: it is in `ops` until its reply is given.
-//! * Online means: one stream, one epoch, every operation of `ops` sent on it under that epoch, in order of its id.
-//! * Every replica of the list is tried again and again, whatever the others say: a hint at the leader is followed, but at
-//!   most [`MAX_HINTS`] in a row, because replicas that were removed from the group name leaders of long ago.
-//! * A leader through which nothing succeeds is replaced, with the help of a follower (`detour.rs`).
-//! * The list may be out of date. A hint that says where the leader listens leads to it although it is not in the list.
-//! * The volume is taken over only once, at the first open; a reconnect asks for a new epoch as the owner. If somebody
-//!   else owns the volume by then, this client is fenced for good. An operation that is refused for its epoch says less: the newer one
-//!   may be this client's own, by a request to open that the network delivered late.
-//! * A take-over says which epoch it has heard of, and is refused when there is a newer one: a request that the network
-//!   delivers late takes the volume from nobody. Then it is asked again, with what the refusal said.
+//! These invariants hold after each event:
+//! * Each operation completes exactly once, and stays in `ops` until then.
+//! * While online, there is one stream and one epoch. Every operation in `ops` has been sent on that
+//!   stream under that epoch, in order of its id.
+//! * Every listed replica is retried indefinitely. At most [`MAX_HINTS`] leader hints are followed in
+//!   a row, because replicas that were removed from the group return stale hints.
+//! * A leader through which no operation succeeds is replaced by a follower (see [`Detours`]).
+//! * The replica list may be stale. A hint with an endpoint is followed even to an unlisted pool.
+//! * Only the first open takes the volume over. A reconnect requests a new epoch as the owner, and
+//!   fences this client permanently if the volume has another owner by then. An operation that is
+//!   rejected for its epoch causes only a reconnect: the newer epoch may be this client's own, from
+//!   an open request that the network delayed.
+//! * A takeover carries the newest known epoch and is rejected if a newer one exists, so a delayed
+//!   request cannot displace the owner. It is retried with the epoch from the rejection.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -33,24 +35,26 @@ use bytes::Bytes;
 use crate::block_device::DeviceError;
 use crate::detour::Detours;
 
-/// An attempt to connect and open that takes longer is given up for the next replica. To open takes a log entry, behind all that the leader's
-/// disk has to write: once a replica was asked for that, this doubles each time, up to [`STALL_MAX`].
+/// The time to connect to a replica and open the volume, before the next replica is tried. Opening
+/// appends a log entry, which queues behind the leader's other writes. The timeout therefore
+/// doubles, up to [`STALL_TIMEOUT_MAX`], each time that an open request gets no response.
 pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
-/// When operations wait and the leader answers none for this long, the client looks for another one.
-pub(crate) const STALL: Duration = Duration::from_secs(3);
-/// The upper bound of the stall time, which doubles each time a new stream did not help: a slow disk is
-/// not a dead one. Also the longest that one operation stays the oldest while others complete.
-pub(crate) const STALL_MAX: Duration = Duration::from_secs(24);
+/// If the leader responds to no pending operation for this long, the client searches for another
+/// leader.
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The limit of the stall timeout, which doubles whenever a new stream does not help, to tolerate a
+/// slow disk. Also the longest time that one operation may remain the oldest while others complete.
+pub(crate) const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(24);
 /// How long a follower may take to become the leader.
 pub(crate) const LEAD_TIMEOUT: Duration = Duration::from_secs(6);
-/// Pause between attempts.
+/// The delay between connection attempts.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// Hints followed before the next replica of the list has its turn.
+/// Consecutive leader hints that are followed before the next listed replica is tried.
 const MAX_HINTS: u8 = 2;
-/// Times a block may arrive damaged at the replica before this is an error.
-const DAMAGED_RETRIES: u8 = 3;
+/// Times a write is resent after the replica reports a checksum mismatch.
+const CHECKSUM_RETRIES: u8 = 3;
 
-/// What is asked of the volume.
+/// An operation on the volume. Addresses and counts are in 4 KiB blocks.
 #[derive(Clone, Debug)]
 pub(crate) enum Op {
     Write { lba: u64, crcs: Vec<u32>, payload: Bytes },
@@ -60,7 +64,7 @@ pub(crate) enum Op {
     Extents { lba: u64, blocks: u32 },
 }
 
-/// What comes back.
+/// The result of a successful [`Op`].
 #[derive(Debug)]
 pub(crate) enum Reply {
     Done,
@@ -70,36 +74,37 @@ pub(crate) enum Reply {
 
 pub(crate) type OpResult = Result<Reply, DeviceError>;
 
-/// What the shell has to do.
+/// An effect for the actor to perform.
 #[derive(Debug)]
 pub(crate) enum Action<T> {
-    /// Drop the stream, if any; wait; connect to this pool, listed or said to be `at`; report `connected` or `lost`.
+    /// Drop the stream, wait for `pause`, and connect to `pool`, at the hinted endpoint `at` if
+    /// there is one. Then call [`Core::on_connected`] or [`Core::on_disconnected`].
     Connect { pool: PoolId, at: Option<String>, pause: Duration },
-    /// Like `Connect`, after asking that pool to take the lead.
+    /// Drop the stream and send `request` to `pool`. Then call [`Core::on_detour_finished`].
     Detour { pool: PoolId, request: wire::TakeLeadRequest },
     /// Send on the stream.
     Send(VolumeRequest),
-    /// Answer the asker; when a leader answered, with the time at which it was asked.
+    /// Complete an operation. If a leader responded, the last field is when the request was sent.
     Complete(T, OpResult, Option<Instant>),
-    /// The volume was taken over; this is what targets kept with it.
-    Kept(Bytes),
-    /// The volume has so many blocks.
+    /// The volume was taken over; publish the state that earlier targets saved.
+    SavedState(Bytes),
+    /// Publish the capacity that the leader reported.
     Capacity(BlockCount),
 }
 
 struct Pending<T> {
     op: Op,
     ticket: T,
-    /// It fails with a retryable error after this.
+    /// When the operation fails with a retryable error.
     deadline: Instant,
-    /// When it was last sent.
+    /// When the operation was last sent.
     sent: Instant,
-    damaged: u8,
+    checksum_retries: u8,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
-    /// Connecting or opening since.
+    /// Connecting to the candidate or opening the volume.
     Seeking {
         since: Instant,
     },
@@ -107,39 +112,39 @@ enum Phase {
     Fenced,
 }
 
-/// See the module's text. `T` is what the shell needs to answer an asker.
+/// The state machine. `T` is the caller's handle for completing an operation.
 pub(crate) struct Core<T> {
     volume: VolumeId,
     target: TargetId,
     replicas: Vec<PoolId>,
-    /// Whose turn it is in the list.
-    turn: usize,
-    /// Who is tried or used.
+    /// The round-robin position in `replicas`.
+    cursor: usize,
+    /// The replica that is being tried or used.
     candidate: Option<PoolId>,
-    /// Hints followed since the last turn.
+    /// Hints followed since `cursor` last advanced.
     hints: u8,
     phase: Phase,
     epoch: Epoch,
     took_over: bool,
-    /// The newest epoch that replicas have told of before the volume was taken over.
-    heard: Epoch,
-    /// Where initiators reach this target, for others that stand by.
+    /// The newest epoch that replicas reported before the takeover.
+    known_epoch: Epoch,
+    /// This target's portal, to which standby targets redirect initiators.
     portal: String,
     next_id: u64,
     open_id: u64,
     ops: BTreeMap<u64, Pending<T>>,
-    stall: Duration,
-    /// When the leader answered last.
-    answered: Instant,
-    /// How long the next answer to a request to open is waited for.
-    patience: Duration,
-    /// The candidate was asked to open.
-    asked: bool,
+    stall_timeout: Duration,
+    /// When the leader last responded.
+    last_response: Instant,
+    /// The timeout of the next open request.
+    open_timeout: Duration,
+    /// Whether an open request has been sent to the candidate.
+    open_sent: bool,
     io_wait: Duration,
     retries: u64,
     detours: Detours,
     /// When the oldest operation last completed.
-    advanced: Instant,
+    last_progress: Instant,
 }
 
 impl<T> Core<T> {
@@ -149,38 +154,38 @@ impl<T> Core<T> {
             target,
             candidate: replicas.first().copied(),
             replicas,
-            turn: 0,
+            cursor: 0,
             hints: 0,
             phase: Phase::Seeking { since: Instant::now() },
             epoch: Epoch(0),
             took_over: false,
-            heard: Epoch(0),
+            known_epoch: Epoch(0),
             portal: String::new(),
             next_id: 1,
             open_id: 0,
             ops: BTreeMap::new(),
-            stall: STALL,
-            answered: Instant::now(),
-            patience: OPEN_TIMEOUT,
-            asked: false,
+            stall_timeout: STALL_TIMEOUT,
+            last_response: Instant::now(),
+            open_timeout: OPEN_TIMEOUT,
+            open_sent: false,
             io_wait,
             retries: 0,
             detours: Detours::default(),
-            advanced: Instant::now(),
+            last_progress: Instant::now(),
         }
     }
 
-    /// The same for one of several targets, to which the others send initiators. It gives way when another one takes the volume
-    /// over at the same moment.
-    pub(crate) fn reached_at(self, portal: String, heard: Epoch) -> Self {
-        Self { portal, heard, ..self }
+    /// Sets the portal and the newest known epoch. A client with a portal belongs to one of several
+    /// targets, and yields if another one takes the volume over concurrently.
+    pub(crate) fn with_portal(self, portal: String, known_epoch: Epoch) -> Self {
+        Self { portal, known_epoch, ..self }
     }
 
     pub(crate) fn is_online(&self) -> bool {
         self.phase == Phase::Online
     }
 
-    /// Whether anything has a deadline: an unanswered operation, or the search for the leader.
+    /// Whether a deadline is running, for a pending operation or the search for the leader.
     pub(crate) fn is_busy(&self) -> bool {
         match self.phase {
             Phase::Seeking { .. } => true,
@@ -205,17 +210,17 @@ impl<T> Core<T> {
         self.retries
     }
 
-    /// Begins to look for the leader.
+    /// Starts the search for the leader.
     pub(crate) fn start(&mut self, now: Instant) -> Vec<Action<T>> {
-        self.answered = now;
+        self.last_response = now;
         self.phase = Phase::Seeking { since: now };
         self.connect(None, Duration::ZERO)
     }
 
-    /// The replicas moved. A stream that stands stays, also when its replica is not listed any more: the group may still
-    /// be led from there.
+    /// Replaces the replica list. An established stream is kept even if its replica is no longer
+    /// listed, because that replica may still be the leader.
     pub(crate) fn set_replicas(&mut self, replicas: Vec<PoolId>) {
-        self.turn = replicas.iter().position(|pool| Some(*pool) == self.candidate).unwrap_or(0);
+        self.cursor = replicas.iter().position(|pool| Some(*pool) == self.candidate).unwrap_or(0);
         self.replicas = replicas;
     }
 
@@ -226,7 +231,7 @@ impl<T> Core<T> {
         }
     }
 
-    /// A new operation.
+    /// Queues an operation, and sends it if the client is online.
     pub(crate) fn submit(&mut self, now: Instant, op: Op, ticket: T) -> Option<Action<T>> {
         if self.phase == Phase::Fenced {
             return Some(Action::Complete(ticket, Err(DeviceError::Fenced), None));
@@ -235,7 +240,7 @@ impl<T> Core<T> {
         self.next_id += 1;
         let online = self.is_online();
         let request = online.then(|| self.request(id, &op));
-        self.ops.insert(id, Pending { op, ticket, deadline: now + self.io_wait, sent: now, damaged: 0 });
+        self.ops.insert(id, Pending { op, ticket, deadline: now + self.io_wait, sent: now, checksum_retries: 0 });
         request.map(Action::Send)
     }
 
@@ -253,39 +258,39 @@ impl<T> Core<T> {
         VolumeRequest { id, op: Some(op) }
     }
 
-    /// The stream to the candidate stands.
-    pub(crate) fn connected(&mut self) -> Action<T> {
-        self.asked = true;
+    /// Handles a new stream to the candidate by sending the open request.
+    pub(crate) fn on_connected(&mut self) -> Action<T> {
+        self.open_sent = true;
         self.open_id = self.next_id;
         self.next_id += 1;
         let open = wire::Open {
             volume: self.volume.to_bytes(),
             target: self.target.to_bytes(),
             take_over: !self.took_over,
-            heard_epoch: (!self.took_over).then_some(self.heard.0),
+            heard_epoch: (!self.took_over).then_some(self.known_epoch.0),
             portal: self.portal.clone(),
         };
         Action::Send(VolumeRequest { id: self.open_id, op: Some(WireOp::Open(open)) })
     }
 
-    /// The stream broke, or could not be made.
-    pub(crate) fn lost(&mut self, now: Instant) -> Vec<Action<T>> {
+    /// Handles a broken stream or a failed connection attempt.
+    pub(crate) fn on_disconnected(&mut self, now: Instant) -> Vec<Action<T>> {
         if self.phase == Phase::Fenced {
             return Vec::new();
         }
-        // A stream that breaks says nothing about the next one.
+        // The loss of an established stream does not predict that the next stream will fail.
         if !self.is_online() {
             self.note_failure();
         }
         self.seek(now, None)
     }
 
-    /// Counts a failure through the candidate, and returns how many there were.
+    /// Records a failure through the candidate. Returns its failures since the last progress.
     fn note_failure(&mut self) -> u32 {
         self.candidate.map_or(0, |pool| self.detours.note_failure(pool))
     }
 
-    /// The candidate has refused to open the volume, because it does not lead.
+    /// Handles an open request that was rejected because the candidate is not the leader.
     fn redirect(&mut self, now: Instant, hint: Option<Hint>) -> Vec<Action<T>> {
         if let Some(pool) = self.candidate {
             self.detours.note_follower(pool);
@@ -293,9 +298,9 @@ impl<T> Core<T> {
         let Some((pool, leader)) = self.candidate.zip(hint.as_ref().map(|hint| hint.pool)) else {
             return self.seek(now, hint);
         };
-        if pool != leader && self.replicas.contains(&pool) && self.detours.should_ask(pool, leader, now) {
-            // The time to connect and open starts when the request has ended.
-            (self.phase, self.asked) = (Phase::Seeking { since: now + LEAD_TIMEOUT }, false);
+        if pool != leader && self.replicas.contains(&pool) && self.detours.should_request(pool, leader, now) {
+            // The open timeout starts only after the `TakeLead` request has ended.
+            (self.phase, self.open_sent) = (Phase::Seeking { since: now + LEAD_TIMEOUT }, false);
             let target = if self.took_over { self.target.to_bytes() } else { Bytes::new() };
             let request =
                 wire::TakeLeadRequest { volume: self.volume.to_bytes(), leader_pool: leader.to_bytes(), target };
@@ -304,23 +309,23 @@ impl<T> Core<T> {
         self.seek(now, hint.filter(|_| !self.detours.prefers_others(leader, &self.replicas)))
     }
 
-    /// The request of [`Action::Detour`] has ended.
-    pub(crate) fn detoured(&mut self, now: Instant) -> Vec<Action<T>> {
+    /// Handles the end of an [`Action::Detour`], successful or not, by reconnecting to the candidate.
+    pub(crate) fn on_detour_finished(&mut self, now: Instant) -> Vec<Action<T>> {
         self.phase = Phase::Seeking { since: now };
         self.connect(None, Duration::ZERO)
     }
 
-    /// Goes on to another replica: the one that leads, if somebody said which, or the next of the list.
+    /// Moves on to the hinted leader, or else to the next listed replica.
     fn seek(&mut self, now: Instant, hint: Option<Hint>) -> Vec<Action<T>> {
         let was_online = self.is_online();
         if was_online {
             self.retries += 1;
         }
         self.phase = Phase::Seeking { since: now };
-        self.asked = false;
-        let can_be_reached = |hint: &Hint| hint.endpoint.is_some() || self.replicas.contains(&hint.pool);
-        // A replica that names itself has just refused.
-        let hint = hint.filter(|hint| Some(hint.pool) != self.candidate && can_be_reached(hint));
+        self.open_sent = false;
+        let is_reachable = |hint: &Hint| hint.endpoint.is_some() || self.replicas.contains(&hint.pool);
+        // Ignore a hint to the replica that has just rejected the request.
+        let hint = hint.filter(|hint| Some(hint.pool) != self.candidate && is_reachable(hint));
         let at = match hint.filter(|_| self.hints < MAX_HINTS) {
             Some(hint) => {
                 self.hints += 1;
@@ -329,22 +334,23 @@ impl<T> Core<T> {
             }
             None => {
                 self.hints = 0;
-                self.turn = (self.turn + 1) % self.replicas.len().max(1);
-                self.candidate = self.replicas.get(self.turn).copied();
+                self.cursor = (self.cursor + 1) % self.replicas.len().max(1);
+                self.candidate = self.replicas.get(self.cursor).copied();
                 None
             }
         };
-        // The first step after a loss is taken at once; during an election all steps fail, so the next ones wait.
+        // Reconnect immediately after losing the leader. Delay later attempts, because all of them
+        // fail during an election.
         self.connect(at, if was_online { Duration::ZERO } else { RETRY_PAUSE })
     }
 
-    /// An answer on the current stream.
-    pub(crate) fn response(&mut self, now: Instant, response: VolumeResponse) -> Vec<Action<T>> {
+    /// Handles a response on the current stream.
+    pub(crate) fn on_response(&mut self, now: Instant, response: VolumeResponse) -> Vec<Action<T>> {
         if self.phase == Phase::Fenced {
             return Vec::new();
         }
         if response.id == self.open_id && !self.is_online() {
-            return self.open_answered(now, response.result);
+            return self.on_open_response(now, response.result);
         }
         let id = response.id;
         let result = match response.result {
@@ -353,48 +359,49 @@ impl<T> Core<T> {
             Some(WireResult::Extents(extents)) => {
                 Ok(Reply::Extents { mapped_first: extents.mapped_first, runs: extents.runs })
             }
-            Some(WireResult::Failure(failure)) => match self.failed(now, id, failure) {
-                Verdict::Answer(error) => Err(error),
-                Verdict::Act(actions) => return actions,
+            Some(WireResult::Failure(failure)) => match self.on_failure(now, id, failure) {
+                Verdict::Fail(error) => Err(error),
+                Verdict::Retry(actions) => return actions,
             },
             Some(WireResult::Opened(_)) | None => {
                 Err(DeviceError::Internal("the replica's response does not match the request".to_owned()))
             }
         };
-        self.answered = now;
+        self.last_response = now;
         self.detours.note_progress();
         if self.ops.first_key_value().is_some_and(|(oldest, _)| *oldest == id) {
-            self.advanced = now;
+            self.last_progress = now;
         }
         match self.ops.remove(&id) {
             Some(pending) => {
-                if now.duration_since(pending.sent) < STALL {
-                    self.stall = STALL;
+                if now.duration_since(pending.sent) < STALL_TIMEOUT {
+                    self.stall_timeout = STALL_TIMEOUT;
                 }
                 vec![Action::Complete(pending.ticket, result, Some(pending.sent))]
             }
-            // It had reached its deadline before.
+            // The operation has already timed out.
             None => Vec::new(),
         }
     }
 
-    fn open_answered(&mut self, now: Instant, result: Option<WireResult>) -> Vec<Action<T>> {
+    fn on_open_response(&mut self, now: Instant, result: Option<WireResult>) -> Vec<Action<T>> {
         match result {
             Some(WireResult::Opened(opened)) => {
                 self.phase = Phase::Online;
-                (self.answered, self.patience) = (now, OPEN_TIMEOUT);
+                (self.last_response, self.open_timeout) = (now, OPEN_TIMEOUT);
                 self.hints = 0;
                 if self.ops.is_empty() {
                     self.detours.note_progress();
                 }
-                self.turn = self.replicas.iter().position(|pool| Some(*pool) == self.candidate).unwrap_or(self.turn);
+                self.cursor =
+                    self.replicas.iter().position(|pool| Some(*pool) == self.candidate).unwrap_or(self.cursor);
                 self.epoch = Epoch(opened.epoch);
                 let ids: Vec<u64> = self.ops.keys().copied().collect();
                 let mut actions = Vec::with_capacity(ids.len() + 2);
                 actions.push(Action::Capacity(BlockCount(opened.blocks)));
-                // As the owner we know it better: what we saved last may be under way still.
+                // On a reconnect the local copy is authoritative: the last save may still be in flight.
                 if !std::mem::replace(&mut self.took_over, true) {
-                    actions.push(Action::Kept(opened.state));
+                    actions.push(Action::SavedState(opened.state));
                 }
                 for id in ids {
                     let Some(pending) = self.ops.get_mut(&id) else { continue };
@@ -406,12 +413,12 @@ impl<T> Core<T> {
             }
             Some(WireResult::Failure(failure)) => match failure.code() {
                 Code::Fenced => self.fence(),
-                Code::NotLeader => self.redirect(now, Hint::of(failure)),
-                // Somebody else has stepped in, and one is enough.
+                Code::NotLeader => self.redirect(now, Hint::from_failure(failure)),
+                // Another target has taken over concurrently, so this target yields.
                 Code::Superseded if !self.portal.is_empty() => self.fence(),
-                Code::Superseded if failure.epoch > self.heard.0 => {
-                    self.heard = Epoch(failure.epoch);
-                    vec![self.connected()]
+                Code::Superseded if failure.epoch > self.known_epoch.0 => {
+                    self.known_epoch = Epoch(failure.epoch);
+                    vec![self.on_connected()]
                 }
                 _ => self.seek(now, None),
             },
@@ -419,31 +426,31 @@ impl<T> Core<T> {
         }
     }
 
-    fn failed(&mut self, now: Instant, id: u64, failure: Failure) -> Verdict<T> {
+    fn on_failure(&mut self, now: Instant, id: u64, failure: Failure) -> Verdict<T> {
         match failure.code() {
-            Code::NotLeader => Verdict::Act(self.seek(now, Hint::of(failure))),
+            Code::NotLeader => Verdict::Retry(self.seek(now, Hint::from_failure(failure))),
             Code::Unavailable | Code::UnknownVolume | Code::Unspecified | Code::Superseded => {
                 self.note_failure();
-                Verdict::Act(self.seek(now, None))
+                Verdict::Retry(self.seek(now, None))
             }
             Code::Fenced => {
                 self.phase = Phase::Seeking { since: now };
-                self.asked = false;
-                Verdict::Act(self.connect(None, Duration::ZERO))
+                self.open_sent = false;
+                Verdict::Retry(self.connect(None, Duration::ZERO))
             }
             Code::BadChecksum => {
                 if let Some(pending) = self.ops.get_mut(&id)
-                    && pending.damaged < DAMAGED_RETRIES
+                    && pending.checksum_retries < CHECKSUM_RETRIES
                 {
-                    pending.damaged += 1;
+                    pending.checksum_retries += 1;
                     pending.sent = now;
                     let op = pending.op.clone();
-                    return Verdict::Act(vec![Action::Send(self.request(id, &op))]);
+                    return Verdict::Retry(vec![Action::Send(self.request(id, &op))]);
                 }
-                Verdict::Answer(DeviceError::Internal(format!("data was corrupted in transit: {}", failure.message)))
+                Verdict::Fail(DeviceError::Internal(format!("data was corrupted in transit: {}", failure.message)))
             }
-            Code::NoSpace => Verdict::Answer(DeviceError::NoSpace),
-            Code::OutOfRange => Verdict::Answer(DeviceError::OutOfRange),
+            Code::NoSpace => Verdict::Fail(DeviceError::NoSpace),
+            Code::OutOfRange => Verdict::Fail(DeviceError::OutOfRange),
             Code::Corrupt => {
                 let lba = match self.ops.get(&id).map(|pending| &pending.op) {
                     Some(
@@ -451,9 +458,9 @@ impl<T> Core<T> {
                     ) => *lba,
                     Some(Op::SaveState(_)) | None => 0,
                 };
-                Verdict::Answer(DeviceError::Corrupt { lba512: lba * 8 })
+                Verdict::Fail(DeviceError::Corrupt { lba512: lba * 8 })
             }
-            Code::Internal => Verdict::Answer(DeviceError::Internal(failure.message)),
+            Code::Internal => Verdict::Fail(DeviceError::Internal(failure.message)),
         }
     }
 
@@ -463,35 +470,36 @@ impl<T> Core<T> {
         ops.into_values().map(|pending| Action::Complete(pending.ticket, Err(DeviceError::Fenced), None)).collect()
     }
 
-    /// Time passed. Called now and then; what is due is found here.
+    /// Handles expired deadlines. Must be called periodically while [`Self::is_busy`].
     pub(crate) fn tick(&mut self, now: Instant) -> Vec<Action<T>> {
         let mut actions = Vec::new();
         let expired: Vec<u64> =
             self.ops.iter().filter(|(_, pending)| pending.deadline <= now).map(|(id, _)| *id).collect();
         for id in expired {
             if let Some(pending) = self.ops.remove(&id) {
-                let why = format!("no leader confirmed the operation within {:?}", self.io_wait);
-                actions.push(Action::Complete(pending.ticket, Err(DeviceError::Unavailable(why)), None));
+                let reason = format!("no leader confirmed the operation within {:?}", self.io_wait);
+                actions.push(Action::Complete(pending.ticket, Err(DeviceError::Unavailable(reason)), None));
             }
         }
         match self.phase {
             Phase::Seeking { since }
-                if now.duration_since(since) > if self.asked { self.patience } else { OPEN_TIMEOUT } =>
+                if now.duration_since(since) > if self.open_sent { self.open_timeout } else { OPEN_TIMEOUT } =>
             {
-                if self.asked {
-                    self.patience = (self.patience * 2).min(STALL_MAX);
+                if self.open_sent {
+                    self.open_timeout = (self.open_timeout * 2).min(STALL_TIMEOUT_MAX);
                 }
                 self.note_failure();
                 actions.extend(self.seek(now, None));
             }
             Phase::Online => {
                 let oldest = self.ops.values().map(|pending| pending.sent).min();
-                let is_silent = |sent: Instant| now.duration_since(sent.max(self.answered)) > self.stall;
-                if oldest.is_some_and(|sent| is_silent(sent) || now.duration_since(sent.max(self.advanced)) > STALL_MAX)
-                {
-                    // The second try is as short as the first, so that another leader is asked for soon.
+                let is_silent = |sent: Instant| now.duration_since(sent.max(self.last_response)) > self.stall_timeout;
+                if oldest.is_some_and(|sent| {
+                    is_silent(sent) || now.duration_since(sent.max(self.last_progress)) > STALL_TIMEOUT_MAX
+                }) {
+                    // The first stall does not raise the timeout, so that a detour is requested soon.
                     if self.note_failure() > 1 {
-                        self.stall = (self.stall * 2).min(STALL_MAX);
+                        self.stall_timeout = (self.stall_timeout * 2).min(STALL_TIMEOUT_MAX);
                     }
                     actions.extend(self.seek(now, None));
                 }
@@ -502,22 +510,23 @@ impl<T> Core<T> {
     }
 }
 
-/// Who leads, as a replica said that does not.
+/// The leader, as reported by a replica that is not the leader.
 struct Hint {
     pool: PoolId,
     endpoint: Option<String>,
 }
 
 impl Hint {
-    fn of(failure: Failure) -> Option<Self> {
+    fn from_failure(failure: Failure) -> Option<Self> {
         let pool = PoolId::from_slice(&failure.leader_pool).ok()?;
         Some(Self { pool, endpoint: Some(failure.leader_endpoint).filter(|endpoint| !endpoint.is_empty()) })
     }
 }
 
+/// How an operation proceeds after a failure response.
 enum Verdict<T> {
-    Answer(DeviceError),
-    Act(Vec<Action<T>>),
+    Fail(DeviceError),
+    Retry(Vec<Action<T>>),
 }
 
 #[cfg(test)]

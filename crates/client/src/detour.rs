@@ -1,22 +1,24 @@
-//! Decides when the client asks a follower to take the lead. No I/O.
+//! Decides when the client requests a leadership transfer to a follower. No I/O.
 //!
-//! The group cannot see that its leader is useless to the target: the route between them may be down,
-//! or may drop large packets. After two failures through a pool without any progress in between, the
-//! client stops following hints to it, and asks the replica that gave the hint to take over.
+//! The group cannot detect that the target is unable to use its leader: the route between them may
+//! be down, or may drop large packets. After two failures through a pool without progress in
+//! between, the client stops following hints to that pool. It sends `TakeLead` to the replica that
+//! gave the hint.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use ballast_api::PoolId;
 
-const FAILURES: u32 = 2;
-/// The same replica is asked again only after this long. Meanwhile its hints are followed.
-const ASK_EVERY: Duration = Duration::from_secs(3);
+/// Failures through a leader before the client tries to replace it.
+const FAILURE_THRESHOLD: u32 = 2;
+/// The minimum time between requests to one replica. Its hints are followed in the meantime.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(crate) struct Detours {
     failures: BTreeMap<PoolId, u32>,
-    asked: BTreeMap<PoolId, Instant>,
+    last_request: BTreeMap<PoolId, Instant>,
 }
 
 impl Detours {
@@ -27,33 +29,35 @@ impl Detours {
         *failures
     }
 
-    /// `pool` responds and does not lead. Its earlier failures may have been a restart, so it gets one
-    /// more try if it is elected.
+    /// Records that `pool` responded as a follower. Its earlier failures may have been a restart,
+    /// so it gets one more attempt if it is elected.
     pub(crate) fn note_follower(&mut self, pool: PoolId) {
-        self.failures.entry(pool).and_modify(|failures| *failures = (FAILURES - 1).min(*failures));
+        self.failures.entry(pool).and_modify(|failures| *failures = (FAILURE_THRESHOLD - 1).min(*failures));
     }
 
     pub(crate) fn note_progress(&mut self) {
         self.failures.clear();
-        self.asked.clear();
+        self.last_request.clear();
     }
 
-    /// Whether to ask `follower`, which has named `leader`, to take over. `true` counts as asking.
-    pub(crate) fn should_ask(&mut self, follower: PoolId, leader: PoolId, now: Instant) -> bool {
+    /// Whether to request that `follower` replace `leader`. Returning `true` records the request.
+    pub(crate) fn should_request(&mut self, follower: PoolId, leader: PoolId, now: Instant) -> bool {
         let failures = |pool| self.failures.get(&pool).copied().unwrap_or(0);
-        let is_due = self.asked.get(&follower).is_none_or(|at| now.duration_since(*at) >= ASK_EVERY);
-        let asks = is_due && failures(leader) >= FAILURES;
-        if asks {
-            self.asked.insert(follower, now);
+        let is_due = self.last_request.get(&follower).is_none_or(|at| now.duration_since(*at) >= REQUEST_INTERVAL);
+        let is_needed = is_due && failures(leader) >= FAILURE_THRESHOLD;
+        if is_needed {
+            self.last_request.insert(follower, now);
         }
-        asks
+        is_needed
     }
 
-    /// Whether hints to `leader` are pointless while another of `replicas` has not been asked yet.
+    /// Whether to ignore hints to `leader`, because it has failed and another replica is still untried.
     pub(crate) fn prefers_others(&self, leader: PoolId, replicas: &[PoolId]) -> bool {
-        let is_untried =
-            |pool: &PoolId| *pool != leader && !self.asked.contains_key(pool) && !self.failures.contains_key(pool);
-        self.failures.get(&leader).is_some_and(|failures| *failures >= FAILURES) && replicas.iter().any(is_untried)
+        let is_untried = |pool: &PoolId| {
+            *pool != leader && !self.last_request.contains_key(pool) && !self.failures.contains_key(pool)
+        };
+        self.failures.get(&leader).is_some_and(|failures| *failures >= FAILURE_THRESHOLD)
+            && replicas.iter().any(is_untried)
     }
 }
 
@@ -68,8 +72,8 @@ mod tests {
             detours.note_failure(leader);
         }
         detours.note_follower(leader);
-        assert!(!detours.should_ask(follower, leader, Instant::now()));
+        assert!(!detours.should_request(follower, leader, Instant::now()));
         detours.note_failure(leader);
-        assert!(detours.should_ask(follower, leader, Instant::now()));
+        assert!(detours.should_request(follower, leader, Instant::now()));
     }
 }

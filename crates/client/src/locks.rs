@@ -1,7 +1,7 @@
-//! Range locks: writes of one target that overlap are done one after the other.
+//! Range locks that serialize a client's overlapping writes.
 //!
-//! This keeps the order of overlapping writes the order of their answers, also through retries, and makes the
-//! read-modify-write of partial blocks atomic. Reads take no lock.
+//! Overlapping writes take effect in the order of their acknowledgements, even across retries, and
+//! the read-modify-write of a partial block is atomic. Reads take no lock.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -34,21 +34,22 @@ impl Table {
         self.held.range(..end).next_back().is_some_and(|(_, held_end)| *held_end > start)
     }
 
-    /// Grants what can be granted now. A waiter also waits for earlier waiters it overlaps, so none starves.
+    /// Grants every waiter without a conflict. A waiter also queues behind earlier waiters that it
+    /// overlaps, which prevents starvation.
     fn grant(&mut self) {
         let mut blocked: Vec<(u64, u64)> = Vec::new();
-        let mut still = Vec::with_capacity(self.waiting.len());
+        let mut still_waiting = Vec::with_capacity(self.waiting.len());
         for waiter in std::mem::take(&mut self.waiting) {
             let (start, end) = (waiter.start, waiter.end);
             let behind = blocked.iter().any(|(s, e)| start < *e && *s < end);
             if behind || self.conflicts(start, end) {
                 blocked.push((start, end));
-                still.push(waiter);
+                still_waiting.push(waiter);
             } else if waiter.granted.send(()).is_ok() {
                 self.held.insert(start, end);
             }
         }
-        self.waiting = still;
+        self.waiting = still_waiting;
     }
 }
 
@@ -61,7 +62,7 @@ pub(crate) struct RangeGuard<'a> {
 impl RangeLocks {
     #[inline]
     fn table(&self) -> MutexGuard<'_, Table> {
-        // Only moved between consistent states inside single calls.
+        // Every update leaves the table consistent, so poisoning can be ignored.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -79,7 +80,7 @@ impl RangeLocks {
                 Some(wait)
             }
         };
-        // Made before waiting: if this future is dropped after the grant, the range is released again.
+        // Created before waiting, so the range is released if this future is dropped after the grant.
         let guard = Granted { locks: self, start, armed: wait.is_none() };
         let guard = match wait {
             None => guard,
@@ -104,7 +105,7 @@ struct Granted<'a> {
 impl<'a> Granted<'a> {
     async fn wait(mut self, wait: oneshot::Receiver<()>) -> Self {
         let mut wait = Waiting { locks: self.locks, start: self.start, inner: wait, done: false };
-        // The sender lives in the table until it grants.
+        // The sender stays in the table until the range is granted.
         _ = (&mut wait.inner).await;
         wait.done = true;
         self.armed = true;
@@ -127,8 +128,8 @@ impl Drop for Granted<'_> {
     }
 }
 
-/// A waiter whose future may be dropped: before the grant its entry is skipped (the send fails), after it the range
-/// has to be given back.
+/// Cleans up after a cancelled `lock` call. Before the grant, it removes the queue entry. After the
+/// grant, it releases the range.
 struct Waiting<'a> {
     locks: &'a RangeLocks,
     start: u64,
@@ -145,7 +146,7 @@ impl Drop for Waiting<'_> {
         if self.inner.try_recv().is_ok() {
             self.locks.unlock(self.start);
         } else {
-            // An abandoned waiter may have held others back.
+            // A cancelled waiter may have been blocking later waiters.
             let mut table = self.locks.table();
             table.waiting.retain(|waiter| !waiter.granted.is_closed());
             table.grant();
@@ -174,13 +175,13 @@ mod tests {
     }
 
     #[test]
-    fn overlapping_ranges_follow_each_other_in_order() {
+    fn overlapping_ranges_are_granted_in_arrival_order() {
         let locks = RangeLocks::default();
         let a = locks.lock(0, 8).now_or_never().unwrap();
         let mut b = Box::pin(locks.lock(4, 12));
         let mut c = Box::pin(locks.lock(10, 14));
         assert!((&mut b).now_or_never().is_none());
-        // c overlaps only b, which waits before it.
+        // c overlaps only b, which is ahead of it in the queue.
         assert!((&mut c).now_or_never().is_none());
         drop(a);
         let b = b.now_or_never().unwrap();
@@ -190,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiter_that_gives_up_holds_nobody_back() {
+    fn cancelled_waiter_does_not_block_later_waiters() {
         let locks = RangeLocks::default();
         let a = locks.lock(0, 8).now_or_never().unwrap();
         let mut b = Box::pin(locks.lock(0, 16));
@@ -200,7 +201,7 @@ mod tests {
         drop(b);
         assert!((&mut c).now_or_never().is_some());
         drop(a);
-        // Granted but never polled again: the range must come back.
+        // A range that was granted to a future that is never polled again must be released.
         let a = locks.lock(0, 8).now_or_never().unwrap();
         let mut d = Box::pin(locks.lock(0, 8));
         assert!((&mut d).now_or_never().is_none());

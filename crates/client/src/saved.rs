@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! never attached:   reservations
-//! attached once:    A7h "ATTACH1" | optional attachments (postcard) | reservations
+//! ever attached:    A7h "ATTACH1" | optional attachments (postcard) | reservations
 //! ```
 //! Reservations are empty or start with their own format byte, 01h. A target that predates
 //! attachments rejects the second form and serves no I/O, so a downgrade cannot undo a revocation.
@@ -13,7 +13,8 @@ use bytes::Bytes;
 
 use crate::attachments::Attachments;
 
-/// `save_state` takes arbitrary bytes. Any that start with this are stored in the second form too.
+/// `save_state` takes arbitrary bytes. State that starts with this magic is also stored in the
+/// second form.
 const MAGIC: &[u8] = b"\xa7ATTACH1";
 
 #[derive(Clone, Default, PartialEq, Eq)]

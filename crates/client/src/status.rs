@@ -64,7 +64,7 @@ pub(crate) struct Shared {
     pub(crate) status: watch::Sender<(VolumeState, Epoch, Option<PoolId>)>,
     pub(crate) retries: AtomicU64,
     /// The saved state in effect; `None` until the volume has been taken over.
-    pub(crate) kept: watch::Sender<Option<Saved>>,
+    pub(crate) saved: watch::Sender<Option<Saved>>,
 }
 
 impl Shared {
@@ -74,7 +74,7 @@ impl Shared {
             blocks: AtomicU64::new(blocks.0),
             status: watch::Sender::new((VolumeState::Opening, Epoch(0), None)),
             retries: AtomicU64::new(0),
-            kept: watch::Sender::new(None),
+            saved: watch::Sender::new(None),
         }
     }
 }

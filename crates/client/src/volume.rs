@@ -1,4 +1,4 @@
-//! A volume as a [`BlockDevice`]: bytes to 4 KiB blocks, checksums both ways.
+//! A volume as a [`BlockDevice`]. Maps byte ranges to 4 KiB blocks, and checksums reads and writes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,39 +24,39 @@ const BLOCK: u64 = BLOCK_SIZE as u64;
 
 /// Blocks in one write or read request: 1 MiB.
 const MAX_BLOCKS: u64 = 256;
-// Wherever an atomic write begins, one request holds all of it.
+// An atomic write fits in one request at any alignment.
 const _: () = assert!(ATOMIC + BLOCK <= MAX_BLOCKS * BLOCK);
 
-/// Blocks in one question for extents: 64 MiB.
+/// Blocks in one extents request: 64 MiB.
 const MAX_EXTENT_BLOCKS: u64 = 16_384;
 
-/// Blocks in one unmap request: 512 MiB, so that applying one never holds the log up for long.
-const MAX_UNMAP: u64 = 128 * 1024;
+/// Blocks in one unmap request: 512 MiB, so that applying it does not stall the log for long.
+const MAX_UNMAP_BLOCKS: u64 = 128 * 1024;
 
-/// Times a block may arrive damaged before the read fails.
-const DAMAGED_RETRIES: u32 = 3;
+/// Times a read is retried after a checksum mismatch.
+const CHECKSUM_RETRIES: u32 = 3;
 
-/// What is needed to serve a volume.
+/// The parameters of [`RaftVolume::open`].
 #[derive(Clone, Debug)]
 pub struct VolumeOptions {
-    /// Its id.
+    /// The volume's UUID.
     pub volume: VolumeId,
-    /// Its name, for people.
+    /// The volume's name, for the log.
     pub name: String,
-    /// Its capacity, as far as it is known; the group may say more.
+    /// The last known capacity. The leader may report a larger one.
     pub blocks: BlockCount,
-    /// This process.
+    /// Identifies this client as the volume's owner.
     pub target: TargetId,
-    /// The pools that hold a copy, and where they listen.
+    /// The pools that hold a replica, and their endpoints.
     pub replicas: Vec<(PoolId, Endpoint)>,
-    /// How long I/O waits for a leader before it fails with a retryable error. Below the 120 s after which Linux'
-    /// initiator gives a session up.
+    /// How long I/O waits for a leader before it fails with a retryable error. Keep it below 120 s,
+    /// after which the Linux initiator abandons a session.
     pub io_wait: Duration,
-    /// Initiators may not write.
+    /// Whether initiators are denied writes.
     pub read_only: bool,
-    /// The newest epoch that is known; 0: none.
+    /// The newest known epoch, or 0 if none is known.
     pub heard: Epoch,
-    /// Where initiators reach this process, for targets that stand by beside it; empty when there are none.
+    /// The portal to which standby targets redirect initiators; empty if there is no standby.
     pub portal: String,
 }
 
@@ -85,14 +85,15 @@ pub struct RaftVolume {
 }
 
 impl RaftVolume {
-    /// Starts to look for the leader; I/O may be submitted at once. Must be called inside a tokio runtime.
+    /// Starts the search for the leader. I/O may be submitted immediately. Must be called inside a
+    /// tokio runtime.
     pub fn open(options: VolumeOptions) -> Self {
         let (commands, receiver) = mpsc::unbounded_channel();
         let shared = Arc::new(Shared::new(options.name, options.blocks));
         let io_wait = options.io_wait;
         let pools = options.replicas.iter().map(|(pool, _)| *pool).collect();
         let core = Core::new(options.volume, options.target, pools, options.io_wait);
-        let core = core.reached_at(options.portal, options.heard);
+        let core = core.with_portal(options.portal, options.heard);
         let replicas: HashMap<_, _> = options.replicas.into_iter().collect();
         tokio::spawn(actor::run(core, replicas, receiver, shared.clone()));
         Self {
@@ -121,10 +122,10 @@ impl RaftVolume {
     }
 
     async fn save(&self, change: impl Fn(&mut Saved)) -> Result<(), DeviceError> {
-        // The part that is not being changed must be known, or it would be erased.
+        // Wait for the stored state, or the part that `change` leaves alone would be erased.
         self.load_state().await?;
         let _saving = self.saving.lock().await;
-        let mut next = self.shared.kept.borrow().clone().unwrap_or_default();
+        let mut next = self.shared.saved.borrow().clone().unwrap_or_default();
         change(&mut next);
         let bytes = next.encode().map_err(|error| DeviceError::Internal(error.to_string()))?;
         self.submit(Op::SaveState(bytes)).await?;
@@ -133,37 +134,39 @@ impl RaftVolume {
     }
 
     fn change_saved(&self, change: impl FnOnce(&mut Saved)) {
-        self.shared.kept.send_modify(|saved| {
+        self.shared.saved.send_modify(|saved| {
             if let Some(saved) = saved {
                 change(saved);
             }
         });
     }
 
-    /// The replicas listen elsewhere now.
+    /// Replaces the list of replicas and their endpoints.
     pub fn set_replicas(&self, replicas: Vec<(PoolId, Endpoint)>) {
         _ = self.commands.send(Command::Replicas(replicas));
     }
 
-    /// Capacity.
+    /// The largest capacity reported so far.
     #[inline]
     pub fn blocks(&self) -> BlockCount {
         BlockCount(self.shared.blocks.load(Ordering::Acquire))
     }
 
-    /// The group has agreed on more blocks. Initiators are told with their next command; fewer blocks change nothing.
+    /// Raises the capacity after the group has committed an expansion. Initiators are notified with
+    /// their next command. A smaller size is ignored.
     pub fn grow(&self, blocks: BlockCount) {
         self.shared.blocks.fetch_max(blocks.0, Ordering::AcqRel);
     }
 
-    /// Whether initiators may write, from their next command on. They ask for it when they log in or scan again.
+    /// Sets write protection for subsequent commands. Initiators read the flag only at login or on
+    /// a rescan.
     pub fn set_read_only(&self, read_only: bool) {
         self.read_only.store(read_only, Ordering::Relaxed);
     }
 
-    /// The leader is another one by now: looks for it, as after a lost connection.
+    /// Searches for the leader again, as after a lost connection. Call it when the leader has changed.
     pub fn look_again(&self) {
-        _ = self.commands.send(Command::LookAgain);
+        _ = self.commands.send(Command::Reconnect);
     }
 
     /// Returns when another target has taken the volume over.
@@ -191,14 +194,14 @@ impl RaftVolume {
     }
 
     async fn submit(&self, op: Op) -> Result<Reply, DeviceError> {
-        let gone = || DeviceError::Unavailable("the volume is being closed".to_owned());
+        let closed = || DeviceError::Unavailable("the volume is being closed".to_owned());
         let (ticket, reply) = oneshot::channel();
-        self.commands.send(Command::Submit(op, ticket)).map_err(|_| gone())?;
-        let answer = reply.await.map_err(|_| gone())?;
-        if let Some(exchange) = answer.exchange {
+        self.commands.send(Command::Submit(op, ticket)).map_err(|_| closed())?;
+        let completion = reply.await.map_err(|_| closed())?;
+        if let Some(exchange) = completion.exchange {
             trace::leader_answered(exchange);
         }
-        answer.result
+        completion.result
     }
 
     async fn read_blocks(&self, lba: u64, blocks: u64) -> Result<Bytes, DeviceError> {
@@ -221,7 +224,7 @@ impl RaftVolume {
                     attempt += 1;
                     let lba512 = (lba + bad as u64) * (BLOCK / LOGICAL_BLOCK);
                     tracing::warn!(volume = %self.shared.name, lba512, attempt, "a block was corrupted in transit");
-                    if attempt > DAMAGED_RETRIES {
+                    if attempt > CHECKSUM_RETRIES {
                         return Err(DeviceError::Corrupt { lba512 });
                     }
                 }
@@ -229,8 +232,8 @@ impl RaftVolume {
         }
     }
 
-    /// Any number of whole blocks.
-    async fn read_cover(&self, first: u64, end: u64) -> Result<Bytes, DeviceError> {
+    /// Reads the blocks `first..end`, in as many requests as necessary.
+    async fn read_range(&self, first: u64, end: u64) -> Result<Bytes, DeviceError> {
         if end - first <= MAX_BLOCKS {
             return self.read_blocks(first, end - first).await;
         }
@@ -241,7 +244,7 @@ impl RaftVolume {
         Ok(whole.freeze())
     }
 
-    /// Whole blocks, locked by the caller.
+    /// Writes whole blocks. The caller holds the range lock.
     async fn write_blocks(&self, lba: u64, data: Bytes) -> Result<(), DeviceError> {
         let pieces = pieces(lba, data.len() as u64 / BLOCK, MAX_BLOCKS).map(|(at, count)| {
             let from = ((at - lba) * BLOCK) as usize;
@@ -249,12 +252,13 @@ impl RaftVolume {
             let crcs = payload.chunks_exact(BLOCK_SIZE).map(crc32fast::hash).collect();
             self.submit(Op::Write { lba: at, crcs, payload })
         });
-        every(pieces).await
+        complete_all(pieces).await
     }
 
-    /// Data that begins or ends inside a block: the rest of that block is read and written with it.
+    /// Writes unaligned data with a read-modify-write of its first and last block. The caller holds
+    /// the range lock.
     async fn write_partial(&self, offset: u64, data: Bytes) -> Result<(), DeviceError> {
-        let (first, end) = cover(offset, data.len() as u64);
+        let (first, end) = covering_blocks(offset, data.len() as u64);
         let mut whole = BytesMut::with_capacity(((end - first) * BLOCK) as usize);
         let head = (offset - first * BLOCK) as usize;
         if head > 0 {
@@ -294,21 +298,21 @@ impl AttachmentsGuard {
     }
 }
 
-/// Waits for the end of all of them, also when one fails: the caller's lock ends with that, and what is still under way could land after the
-/// next write to the same blocks.
-async fn every(
-    changes: impl Iterator<Item = impl Future<Output = Result<Reply, DeviceError>>>,
+/// Waits for all requests, even after one fails. The caller then releases its range lock, and a
+/// request still in flight could overwrite the next write to the same blocks.
+async fn complete_all(
+    requests: impl Iterator<Item = impl Future<Output = Result<Reply, DeviceError>>>,
 ) -> Result<(), DeviceError> {
-    join_all(changes).await.into_iter().try_for_each(|result| result.map(drop))
+    join_all(requests).await.into_iter().try_for_each(|result| result.map(drop))
 }
 
-/// Blocks that cover a range of bytes: first, end.
+/// The first block and the exclusive end of the blocks that cover a byte range.
 #[inline]
-fn cover(offset: u64, len: u64) -> (u64, u64) {
+fn covering_blocks(offset: u64, len: u64) -> (u64, u64) {
     (offset / BLOCK, (offset + len).div_ceil(BLOCK))
 }
 
-/// Runs of whole blocks as parts of a range of bytes.
+/// Converts alternating runs of mapped and unmapped blocks to extents, clipped to a byte range.
 fn clip(first: u64, mapped_first: bool, runs: &[u32], offset: u64, len: u64) -> Vec<Extent> {
     let mut at = first * BLOCK;
     let mut mapped = !mapped_first;
@@ -321,6 +325,7 @@ fn clip(first: u64, mapped_first: bool, runs: &[u32], offset: u64, len: u64) -> 
     parts.filter(|extent| extent.len > 0).collect()
 }
 
+/// Splits a run of blocks into `(lba, count)` pieces of at most `max` blocks.
 #[inline]
 fn pieces(lba: u64, blocks: u64, max: u64) -> impl Iterator<Item = (u64, u64)> {
     (0..blocks).step_by(max as usize).map(move |at| (lba + at, max.min(blocks - at)))
@@ -337,11 +342,11 @@ impl BlockDevice for RaftVolume {
     }
 
     fn is_ready(&self) -> bool {
-        self.shared.kept.borrow().is_some()
+        self.shared.saved.borrow().is_some()
     }
 
     fn attachments(&self) -> Option<Arc<Attachments>> {
-        let stored = self.shared.kept.borrow().as_ref().and_then(|saved| saved.attachments.clone());
+        let stored = self.shared.saved.borrow().as_ref().and_then(|saved| saved.attachments.clone());
         stored.or_else(|| self.require_attachment.then(Arc::default))
     }
 
@@ -356,9 +361,9 @@ impl BlockDevice for RaftVolume {
         if len == 0 {
             return Ok(Bytes::new());
         }
-        let (first, end) = cover(offset, u64::from(len));
+        let (first, end) = covering_blocks(offset, u64::from(len));
         let head = (offset - first * BLOCK) as usize;
-        Ok(self.read_cover(first, end).await?.slice(head..head + len as usize))
+        Ok(self.read_range(first, end).await?.slice(head..head + len as usize))
     }
 
     async fn write(&self, offset: u64, data: Bytes, _fua: bool) -> Result<(), DeviceError> {
@@ -367,7 +372,7 @@ impl BlockDevice for RaftVolume {
         if data.is_empty() {
             return Ok(());
         }
-        let (first, end) = cover(offset, data.len() as u64);
+        let (first, end) = covering_blocks(offset, data.len() as u64);
         let _lock = self.locks.lock(first, end).await;
         if offset.is_multiple_of(BLOCK) && (data.len() as u64).is_multiple_of(BLOCK) {
             self.write_blocks(first, data).await
@@ -387,11 +392,11 @@ impl BlockDevice for RaftVolume {
         }
         self.counters.writes.fetch_add(1, Ordering::Relaxed);
         self.counters.written_bytes.fetch_add(len.into(), Ordering::Relaxed);
-        let (first, end) = cover(offset, u64::from(len));
-        // Writes of this target wait at the lock. A write of another target took a newer epoch first, and then ours is
-        // refused; so nothing comes between the read and the write, also when the write has to be sent again.
+        let (first, end) = covering_blocks(offset, u64::from(len));
+        // The lock excludes this client's writes. Another client must first take a newer epoch,
+        // which makes this write fail. The update is therefore atomic, even if the write is resent.
         let _lock = self.locks.lock(first, end).await;
-        let whole = self.read_cover(first, end).await?;
+        let whole = self.read_range(first, end).await?;
         let range = (offset - first * BLOCK) as usize..(offset - first * BLOCK) as usize + len as usize;
         let Some(new) = change(&whole[range.clone()]) else { return Ok(()) };
         if new.len() != range.len() {
@@ -406,7 +411,7 @@ impl BlockDevice for RaftVolume {
         if len == 0 {
             return Ok(Vec::new());
         }
-        let (first, end) = cover(offset, len);
+        let (first, end) = covering_blocks(offset, len);
         let blocks = (end - first).min(MAX_EXTENT_BLOCKS);
         let Reply::Extents { mapped_first, runs } =
             self.submit(Op::Extents { lba: first, blocks: blocks as u32 }).await?
@@ -420,18 +425,18 @@ impl BlockDevice for RaftVolume {
         if len == 0 {
             return Ok(());
         }
-        let (first, end) = cover(offset, len);
+        let (first, end) = covering_blocks(offset, len);
         let _lock = self.locks.lock(first, end).await;
-        // Whole blocks are given back, the parts of blocks at the ends become zeroes.
+        // Whole blocks are deallocated. Partial blocks at the ends are zeroed.
         let (inner, inner_end) = (offset.div_ceil(BLOCK), (offset + len) / BLOCK);
         if inner >= inner_end {
-            return self.zero_inside(offset, len).await;
+            return self.zero_partial(offset, len).await;
         }
-        // The blocks first: on a full pool that is what makes room.
-        let pieces = pieces(inner, inner_end - inner, MAX_UNMAP);
-        every(pieces.map(|(lba, blocks)| self.submit(Op::Unmap { lba, blocks }))).await?;
-        self.zero_inside(offset, inner * BLOCK - offset).await?;
-        self.zero_inside(inner_end * BLOCK, offset + len - inner_end * BLOCK).await
+        // Deallocate first: on a full pool, that frees the space for the zeroed blocks.
+        let pieces = pieces(inner, inner_end - inner, MAX_UNMAP_BLOCKS);
+        complete_all(pieces.map(|(lba, blocks)| self.submit(Op::Unmap { lba, blocks }))).await?;
+        self.zero_partial(offset, inner * BLOCK - offset).await?;
+        self.zero_partial(inner_end * BLOCK, offset + len - inner_end * BLOCK).await
     }
 
     async fn write_zeroes(&self, offset: u64, len: u64) -> Result<(), DeviceError> {
@@ -440,16 +445,16 @@ impl BlockDevice for RaftVolume {
     }
 
     async fn load_state(&self) -> Result<Bytes, DeviceError> {
-        let mut kept = self.shared.kept.subscribe();
+        let mut saved = self.shared.saved.subscribe();
         let mut status = self.shared.status.subscribe();
         let taken_over = async {
             tokio::select! {
-                kept = kept.wait_for(Option::is_some) => kept.ok().and_then(|kept| kept.clone()).ok_or(DeviceError::Fenced),
+                saved = saved.wait_for(Option::is_some) => saved.ok().and_then(|saved| saved.clone()).ok_or(DeviceError::Fenced),
                 _ = status.wait_for(|(state, ..)| *state == VolumeState::Fenced) => Err(DeviceError::Fenced),
             }
         };
-        let why = || DeviceError::Unavailable(format!("no leader was found within {:?}", self.io_wait));
-        tokio::time::timeout(self.io_wait, taken_over).await.map_err(|_| why())?.map(|saved| saved.reservations)
+        let timed_out = || DeviceError::Unavailable(format!("no leader was found within {:?}", self.io_wait));
+        tokio::time::timeout(self.io_wait, taken_over).await.map_err(|_| timed_out())?.map(|saved| saved.reservations)
     }
 
     async fn save_state(&self, state: Bytes) -> Result<(), DeviceError> {
@@ -457,7 +462,7 @@ impl BlockDevice for RaftVolume {
     }
 
     async fn flush(&self) -> Result<(), DeviceError> {
-        // Every answered write is on the stable media of a majority already.
+        // Every acknowledged write is already durable on a majority.
         match self.shared.status.borrow().0 {
             VolumeState::Fenced => Err(DeviceError::Fenced),
             _ => Ok(()),
@@ -467,7 +472,7 @@ impl BlockDevice for RaftVolume {
 
 impl RaftVolume {
     /// Zeroes less than two blocks' worth of bytes. The caller holds the lock.
-    async fn zero_inside(&self, offset: u64, len: u64) -> Result<(), DeviceError> {
+    async fn zero_partial(&self, offset: u64, len: u64) -> Result<(), DeviceError> {
         if len == 0 {
             return Ok(());
         }
@@ -480,19 +485,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_are_cut_at_the_limits() {
-        assert_eq!(cover(0, 4096), (0, 1));
-        assert_eq!(cover(512, 4096), (0, 2));
-        assert_eq!(cover(8192, 1), (2, 3));
+    fn ranges_round_to_blocks_and_split_at_the_request_limit() {
+        assert_eq!(covering_blocks(0, 4096), (0, 1));
+        assert_eq!(covering_blocks(512, 4096), (0, 2));
+        assert_eq!(covering_blocks(8192, 1), (2, 3));
         assert_eq!(pieces(10, 5, 2).collect::<Vec<_>>(), [(10, 2), (12, 2), (14, 1)]);
         assert_eq!(pieces(10, 2, 2).collect::<Vec<_>>(), [(10, 2)]);
         assert_eq!(pieces(0, 0, 2).count(), 0);
     }
 
     #[test]
-    fn extents_are_cut_to_what_was_asked() {
+    fn extents_are_clipped_to_the_requested_range() {
         let extent = |len, mapped| Extent { len, mapped };
-        // Blocks 2 and 3 are mapped, 4 is not; asked from the middle of 2 to the middle of 4.
+        // Blocks 2 and 3 are mapped and 4 is not. The range starts inside block 2 and ends inside
+        // block 4.
         assert_eq!(clip(2, true, &[2, 1], 2 * 4096 + 512, 9216), [extent(7680, true), extent(1536, false)]);
         assert_eq!(clip(0, false, &[5], 0, 4096), [extent(4096, false)]);
     }

@@ -1,4 +1,5 @@
-//! Serves a device in memory: `memory_target [ADDRESS] [MIB] [TARGETS]`, by default 127.0.0.1:3260, 64 MiB, one target.
+//! Serves in-memory devices: `memory_target [ADDRESS] [MIB] [TARGETS]`. The defaults are
+//! 127.0.0.1:3260, 64 MiB and one target.
 //!
 //! Try it with `iscsi-ls -s iscsi://127.0.0.1:3260`.
 

@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 
 const PAGE: u64 = 4096;
 
-/// A device in memory. Pages are shared with readers by reference count; a write replaces whole pages.
+/// An in-memory device. Readers share pages by reference count; a write replaces whole pages.
 pub struct MemoryDevice {
     geometry: Geometry,
     pages: RwLock<Vec<Option<Bytes>>>,
@@ -26,19 +26,19 @@ impl MemoryDevice {
         Self { geometry, pages: RwLock::new(pages), state: Mutex::default(), read_only: false }
     }
 
-    /// The same device, refusing writes.
+    /// Makes the device read-only.
     pub fn protected(mut self) -> Self {
         self.read_only = true;
         self
     }
 
-    fn check(&self, offset: u64, len: u64) -> Result<(), DeviceError> {
+    fn check_range(&self, offset: u64, len: u64) -> Result<(), DeviceError> {
         let end = offset.checked_add(len).ok_or(DeviceError::OutOfRange)?;
         if end > self.geometry.blocks512 * LOGICAL_BLOCK { Err(DeviceError::OutOfRange) } else { Ok(()) }
     }
 
     fn zero(&self, offset: u64, len: u64) -> Result<(), DeviceError> {
-        self.check(offset, len)?;
+        self.check_range(offset, len)?;
         let mut pages = self.pages.write().unwrap_or_else(PoisonError::into_inner);
         for (index, start, n) in parts(offset, len) {
             pages[index] = match pages[index].take() {
@@ -50,7 +50,7 @@ impl MemoryDevice {
     }
 }
 
-/// The pages of a range: index, first byte within the page, bytes.
+/// Splits a range by page into `(page index, offset in the page, length)`.
 fn parts(offset: u64, len: u64) -> impl Iterator<Item = (usize, usize, usize)> {
     let mut at = offset;
     let end = offset + len;
@@ -65,7 +65,7 @@ fn parts(offset: u64, len: u64) -> impl Iterator<Item = (usize, usize, usize)> {
     })
 }
 
-/// A range inside the device.
+/// Reads a range that the caller has checked.
 fn get(pages: &[Option<Bytes>], offset: u64, len: u32) -> Bytes {
     let page = |index: usize| pages[index].clone().unwrap_or_else(|| Bytes::from_static(&ZEROES));
     if offset % PAGE + u64::from(len) <= PAGE && len > 0 {
@@ -79,7 +79,7 @@ fn get(pages: &[Option<Bytes>], offset: u64, len: u32) -> Bytes {
     out.freeze()
 }
 
-/// Writes inside the device.
+/// Writes a range that the caller has checked.
 fn put(pages: &mut [Option<Bytes>], offset: u64, mut data: Bytes) {
     for (index, start, n) in parts(offset, data.len() as u64) {
         let piece = data.split_to(n);
@@ -111,12 +111,12 @@ impl BlockDevice for MemoryDevice {
     }
 
     async fn read(&self, offset: u64, len: u32) -> Result<Bytes, DeviceError> {
-        self.check(offset, u64::from(len))?;
+        self.check_range(offset, u64::from(len))?;
         Ok(get(&self.pages.read().unwrap_or_else(PoisonError::into_inner), offset, len))
     }
 
     async fn write(&self, offset: u64, data: Bytes, _fua: bool) -> Result<(), DeviceError> {
-        self.check(offset, data.len() as u64)?;
+        self.check_range(offset, data.len() as u64)?;
         put(&mut self.pages.write().unwrap_or_else(PoisonError::into_inner), offset, data);
         Ok(())
     }
@@ -127,7 +127,7 @@ impl BlockDevice for MemoryDevice {
         len: u32,
         change: impl FnOnce(&[u8]) -> Option<Bytes> + Send,
     ) -> Result<(), DeviceError> {
-        self.check(offset, u64::from(len))?;
+        self.check_range(offset, u64::from(len))?;
         let mut pages = self.pages.write().unwrap_or_else(PoisonError::into_inner);
         if let Some(data) = change(&get(&pages, offset, len)) {
             put(&mut pages, offset, data);
@@ -136,7 +136,7 @@ impl BlockDevice for MemoryDevice {
     }
 
     async fn extents(&self, offset: u64, len: u64) -> Result<Vec<Extent>, DeviceError> {
-        self.check(offset, len)?;
+        self.check_range(offset, len)?;
         let pages = self.pages.read().unwrap_or_else(PoisonError::into_inner);
         let mut extents: Vec<Extent> = Vec::new();
         for (index, _, n) in parts(offset, len) {
@@ -196,7 +196,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn behaves_like_an_array(ops in ops()) {
+        fn memory_device_matches_a_byte_array_model(ops in ops()) {
             let size = 64 * 512;
             let device = MemoryDevice::new(size, "m", [0; 16]);
             let mut model = vec![0u8; size as usize];

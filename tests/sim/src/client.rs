@@ -36,12 +36,12 @@ pub(crate) fn blocks() -> impl Iterator<Item = u64> {
     runs().flat_map(|start| start..start + RUN)
 }
 
-/// What all clients of a seed have in common.
+/// Settings shared by all clients of a seed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Workload {
     /// All blocks have the same CRC.
     pub shares_crcs: bool,
-    /// A read may fail while the only intact copy is out of reach.
+    /// A read may fail while the only intact copy is unreachable.
     pub expects_rot: bool,
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct Client {
 }
 
 struct Load {
-    /// Empty while the client stands by.
+    /// Empty while the client is a standby.
     volume: OnceLock<RaftVolume>,
     workload: Workload,
     history: Arc<Mutex<History>>,
@@ -62,7 +62,8 @@ struct Load {
 }
 
 impl Client {
-    /// Takes the volume over from any earlier client. A standby first waits until none serves it.
+    /// Takes the volume over from any earlier client. A standby first waits until the volume has no
+    /// owner.
     pub(crate) fn start(
         (volume, history): (VolumeId, Arc<Mutex<History>>),
         replicas: Vec<(PoolId, Endpoint)>,
@@ -74,7 +75,7 @@ impl Client {
         let shared = load.clone();
         let task = host.runtime.spawn(async move {
             let endpoints = replicas.iter().map(|(_, endpoint)| endpoint.clone()).collect();
-            let heard = if is_standby { stand_by(volume, endpoints).await.unwrap() } else { Epoch(0) };
+            let known_epoch = if is_standby { stand_by(volume, endpoints).await.unwrap() } else { Epoch(0) };
             let options = VolumeOptions {
                 volume,
                 name: String::new(),
@@ -83,7 +84,7 @@ impl Client {
                 replicas,
                 io_wait: Duration::from_secs(3600),
                 read_only: false,
-                heard,
+                heard: known_epoch,
                 portal: String::new(),
             };
             shared.volume.get_or_init(|| RaftVolume::open(options));
@@ -104,7 +105,7 @@ impl Client {
         self.load.idle.store(is_idle, Ordering::Relaxed);
     }
 
-    /// Starts more reads than the buffers on the way back can hold.
+    /// Starts more reads than the buffers for their responses can hold.
     pub(crate) fn flood(&self) {
         for _ in 0..FLOOD {
             let load = self.load.clone();
@@ -141,9 +142,9 @@ impl Load {
             let (run, offset) = (region + RUNS[random.below(2) as usize], random.below(RUN));
             let (lba, count) = (run + offset, (1 + random.below(3)).min(RUN - offset));
             let result = match random.below(40) {
-                0 => self.change(region, REGION, true).await,
-                1..7 => self.change(lba, count, true).await,
-                7..28 => self.change(lba, count, false).await,
+                0 => self.write_or_trim(region, REGION, true).await,
+                1..7 => self.write_or_trim(lba, count, true).await,
+                7..28 => self.write_or_trim(lba, count, false).await,
                 _ => self.read(run).await,
             };
             match result {
@@ -157,7 +158,7 @@ impl Load {
         }
     }
 
-    async fn change(&self, lba: u64, count: u64, is_trim: bool) -> Result<(), DeviceError> {
+    async fn write_or_trim(&self, lba: u64, count: u64, is_trim: bool) -> Result<(), DeviceError> {
         let start = self.history.lock().unwrap().tick();
         let value = |block| if is_trim { 0 } else { start * 10_000 + block };
         for block in blocks().filter(|block| (lba..lba + count).contains(block)) {

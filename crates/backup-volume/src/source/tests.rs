@@ -21,7 +21,7 @@ fn id(number: u8) -> SnapshotId {
 #[derive(Default)]
 struct Fake {
     flips_a_bit: bool,
-    /// It has no snapshots in this many responses.
+    /// The number of initial responses that list no snapshots.
     lags: u32,
     listed: AtomicU32,
 }
@@ -52,7 +52,7 @@ fn page(changes: &[(u64, u64)], next: Option<u64>) -> ChangesReply {
     ChangesReply { changes, next }
 }
 
-/// `None` is a pool from before the service.
+/// `None` simulates a pool that predates the snapshot service.
 async fn serve(socket: &Path, fake: Option<Fake>) -> Endpoint {
     let endpoint = Endpoint::Unix(socket.to_owned());
     let routes = fake.map_or_else(Routes::default, |fake| Routes::new(SnapshotReaderServer::new(fake)));
@@ -64,7 +64,7 @@ async fn serve(socket: &Path, fake: Option<Fake>) -> Endpoint {
 const RANGES: [Range<u64>; 2] = [BLOCK..2 * BLOCK, 7 * BLOCK..8 * BLOCK];
 
 #[tokio::test]
-async fn dead_old_lagging_and_corrupting_pools_are_passed_over() {
+async fn dead_old_lagging_and_corrupting_pools_are_skipped() {
     let temp = tempfile::tempdir().unwrap();
     let pools = vec![
         Endpoint::Unix(temp.path().join("dead")),

@@ -1,4 +1,4 @@
-//! The client's decisions, event by event.
+//! Tests of the state machine, driven by scripted events.
 
 use std::time::{Duration, Instant};
 
@@ -9,21 +9,21 @@ use ballast_api::replica::{Done, Failure, Opened, VolumeRequest, VolumeResponse}
 use ballast_api::{PoolId, TargetId, VolumeId};
 use bytes::Bytes;
 
-use super::{Action, Core, OPEN_TIMEOUT, Op, STALL, STALL_MAX};
+use super::{Action, Core, OPEN_TIMEOUT, Op, STALL_TIMEOUT, STALL_TIMEOUT_MAX};
 use crate::block_device::DeviceError;
 
 type Actions = Vec<Action<u32>>;
 
-struct Bench {
+struct Fixture {
     core: Core<u32>,
     pools: Vec<PoolId>,
     now: Instant,
 }
 
-fn bench() -> Bench {
+fn fixture() -> Fixture {
     let pools: Vec<_> = (0..3).map(|_| PoolId::random()).collect();
     let core = Core::new(VolumeId::random(), TargetId::random(), pools.clone(), Duration::from_secs(100));
-    Bench { core, pools, now: Instant::now() }
+    Fixture { core, pools, now: Instant::now() }
 }
 
 fn sent(actions: &Actions) -> Vec<&VolumeRequest> {
@@ -47,7 +47,7 @@ fn failure(id: u64, code: Code, leader: Option<PoolId>) -> VolumeResponse {
     VolumeResponse { id, result: Some(WireResult::Failure(failure)) }
 }
 
-/// "The leader is `leader`, listening at `endpoint`."
+/// A rejection with a hint that `leader` listens at `endpoint`.
 fn not_leader(id: u64, leader: PoolId, endpoint: &str) -> VolumeResponse {
     let failure = Failure {
         code: Code::NotLeader.into(),
@@ -62,14 +62,14 @@ fn write(lba: u64) -> Op {
     Op::Write { lba, crcs: vec![0], payload: vec![0; 4096].into() }
 }
 
-/// What the group says that earlier targets kept.
-const KEPT: Bytes = Bytes::from_static(b"reservations");
+/// The state saved by earlier targets, as reported by the leader.
+const SAVED_STATE: Bytes = Bytes::from_static(b"reservations");
 
-impl Bench {
+impl Fixture {
     fn online(&mut self, epoch: u64) -> Actions {
-        let (id, _) = open_request(self.core.connected());
-        let opened = WireResult::Opened(Opened { epoch, blocks: 10, state: KEPT });
-        self.core.response(self.now, VolumeResponse { id, result: Some(opened) })
+        let (id, _) = open_request(self.core.on_connected());
+        let opened = WireResult::Opened(Opened { epoch, blocks: 10, state: SAVED_STATE });
+        self.core.on_response(self.now, VolumeResponse { id, result: Some(opened) })
     }
 
     fn submit(&mut self, op: Op, ticket: u32) -> Actions {
@@ -89,86 +89,93 @@ fn epoch_of(request: &VolumeRequest) -> u64 {
 
 #[test]
 fn operations_wait_for_the_leader_and_are_sent_in_order() {
-    let mut b = bench();
-    let start = b.core.start(b.now);
-    assert_eq!(connects(&start), [b.pools[0]]);
-    assert!(b.submit(write(1), 1).is_empty());
-    assert!(b.submit(write(2), 2).is_empty());
-    b.now += Duration::from_secs(1);
-    let actions = b.online(7);
+    let mut f = fixture();
+    let start = f.core.start(f.now);
+    assert_eq!(connects(&start), [f.pools[0]]);
+    assert!(f.submit(write(1), 1).is_empty());
+    assert!(f.submit(write(2), 2).is_empty());
+    f.now += Duration::from_secs(1);
+    let actions = f.online(7);
     let requests = sent(&actions);
     assert_eq!(requests.iter().map(|r| epoch_of(r)).collect::<Vec<_>>(), [7, 7]);
     assert!(requests[0].id < requests[1].id);
     let id = requests[0].id;
-    let opened = b.now;
-    b.now += Duration::from_secs(1);
-    let done = b.core.response(b.now, VolumeResponse { id, result: Some(WireResult::Done(Done {})) });
+    let opened = f.now;
+    f.now += Duration::from_secs(1);
+    let done = f.core.on_response(f.now, VolumeResponse { id, result: Some(WireResult::Done(Done {})) });
     assert!(
         matches!(done[..], [Action::Complete(1, Ok(_), Some(sent))] if sent == opened),
-        "not when it was submitted"
+        "the send time must be that of the open, not of the submission"
     );
-    // The same answer again finds nobody.
-    assert!(b.core.response(b.now, VolumeResponse { id, result: Some(WireResult::Done(Done {})) }).is_empty());
+    // A duplicate response is ignored.
+    assert!(f.core.on_response(f.now, VolumeResponse { id, result: Some(WireResult::Done(Done {})) }).is_empty());
 }
 
 #[test]
-fn a_lost_stream_is_a_pause_and_a_new_epoch_not_an_error() {
-    let mut b = bench();
-    b.core.start(b.now);
-    assert!(open_request(b.core.connected()).1, "the first open takes over");
-    b.online(1);
-    b.submit(write(5), 1);
-    let actions = b.core.lost(b.now);
-    assert_eq!(connects(&actions), [b.pools[1]]);
-    let (_, take_over) = open_request(b.core.connected());
+fn lost_stream_resends_operations_under_a_new_epoch() {
+    let mut f = fixture();
+    f.core.start(f.now);
+    assert!(open_request(f.core.on_connected()).1, "the first open takes over");
+    f.online(1);
+    f.submit(write(5), 1);
+    let actions = f.core.on_disconnected(f.now);
+    assert_eq!(connects(&actions), [f.pools[1]]);
+    let (_, take_over) = open_request(f.core.on_connected());
     assert!(!take_over, "a reconnect must not take the volume back from a newer target");
-    let actions = b.online(2);
+    let actions = f.online(2);
     assert_eq!(sent(&actions).iter().map(|r| epoch_of(r)).collect::<Vec<_>>(), [2]);
 }
 
 #[test]
-fn the_hint_names_the_next_candidate() {
-    let mut b = bench();
-    b.core.start(b.now);
-    let (id, _) = open_request(b.core.connected());
-    let actions = b.core.response(b.now, failure(id, Code::NotLeader, Some(b.pools[2])));
-    assert_eq!(connects(&actions), [b.pools[2]]);
-    // A hint at the replica that just refused would go round in circles.
-    let (id, _) = open_request(b.core.connected());
-    let actions = b.core.response(b.now, failure(id, Code::NotLeader, Some(b.pools[2])));
-    assert_eq!(connects(&actions), [b.pools[1]]);
+fn leader_hint_selects_the_next_candidate() {
+    let mut f = fixture();
+    f.core.start(f.now);
+    let (id, _) = open_request(f.core.on_connected());
+    let actions = f.core.on_response(f.now, failure(id, Code::NotLeader, Some(f.pools[2])));
+    assert_eq!(connects(&actions), [f.pools[2]]);
+    // Following a hint to the replica that has just rejected the request would loop.
+    let (id, _) = open_request(f.core.on_connected());
+    let actions = f.core.on_response(f.now, failure(id, Code::NotLeader, Some(f.pools[2])));
+    assert_eq!(connects(&actions), [f.pools[1]]);
 }
 
-/// The steps of a client whose replicas answer as `answer` says, until it has tried the pool `goal`.
-fn steps_until(b: &mut Bench, goal: PoolId, answer: impl Fn(PoolId) -> Option<(PoolId, &'static str)>) -> usize {
-    let mut actions = b.core.start(b.now);
-    for step in 0..100 {
-        let [Action::Connect { pool, pause, .. }] = actions[..] else { panic!("not one step: {actions:?}") };
-        assert!(step == 0 || !pause.is_zero(), "it must not spin");
+/// Counts connection attempts until the client tries `goal`. `hint_from` returns each replica's
+/// hint, or `None` if the replica is unreachable.
+fn attempts_until(
+    f: &mut Fixture,
+    goal: PoolId,
+    hint_from: impl Fn(PoolId) -> Option<(PoolId, &'static str)>,
+) -> usize {
+    let mut actions = f.core.start(f.now);
+    for attempt in 0..100 {
+        let [Action::Connect { pool, pause, .. }] = actions[..] else {
+            panic!("expected one connection attempt: {actions:?}")
+        };
+        assert!(attempt == 0 || !pause.is_zero(), "retries must be delayed");
         if pool == goal {
-            return step;
+            return attempt;
         }
-        let (id, _) = open_request(b.core.connected());
-        actions = match answer(pool) {
-            Some((leader, endpoint)) => b.core.response(b.now, not_leader(id, leader, endpoint)),
-            None => b.core.lost(b.now),
+        let (id, _) = open_request(f.core.on_connected());
+        actions = match hint_from(pool) {
+            Some((leader, endpoint)) => f.core.on_response(f.now, not_leader(id, leader, endpoint)),
+            None => f.core.on_disconnected(f.now),
         };
     }
     panic!("the replica was never tried");
 }
 
 #[test]
-fn replicas_that_name_leaders_of_long_ago_cannot_keep_the_client_from_the_others() {
-    // Two that name each other.
-    let mut b = bench();
-    let [x, y, z] = b.pools[..] else { panic!() };
-    let steps = steps_until(&mut b, z, |pool| Some((if pool == x { y } else { x }, "")));
-    assert!(steps < 10, "{steps}");
-    // Three in a circle, and one that is dead; the list is in the worst order.
+fn stale_leader_hints_do_not_starve_other_replicas() {
+    // Two replicas hint at each other.
+    let mut f = fixture();
+    let [x, y, z] = f.pools[..] else { panic!() };
+    let attempts = attempts_until(&mut f, z, |pool| Some((if pool == x { y } else { x }, "")));
+    assert!(attempts < 10, "{attempts}");
+    // Three replicas hint in a cycle, and the goal is last in the list.
     let w = PoolId::random();
     for pools in [vec![x, y, z, w], vec![y, z, x, w], vec![z, y, x, w]] {
-        b.core = Core::new(VolumeId::random(), TargetId::random(), pools, Duration::from_secs(100));
-        let steps = steps_until(&mut b, w, |pool| {
+        f.core = Core::new(VolumeId::random(), TargetId::random(), pools, Duration::from_secs(100));
+        let attempts = attempts_until(&mut f, w, |pool| {
             Some((
                 if pool == x {
                     y
@@ -180,155 +187,156 @@ fn replicas_that_name_leaders_of_long_ago_cannot_keep_the_client_from_the_others
                 "",
             ))
         });
-        assert!(steps < 20, "{steps}");
+        assert!(attempts < 20, "{attempts}");
     }
 }
 
 #[test]
-fn what_targets_kept_is_told_once_and_what_is_saved_is_repeated_like_a_write() {
-    let mut b = bench();
-    b.core.start(b.now);
+fn reconnect_resends_a_pending_save_and_ignores_the_stored_state() {
+    let mut f = fixture();
+    f.core.start(f.now);
     assert!(
-        matches!(&b.online(1)[..], [Action::Capacity(ballast_api::BlockCount(10)), Action::Kept(kept)] if *kept == KEPT)
+        matches!(&f.online(1)[..], [Action::Capacity(ballast_api::BlockCount(10)), Action::SavedState(state)] if *state == SAVED_STATE)
     );
-    b.submit(Op::SaveState(Bytes::from_static(b"new")), 1);
-    b.core.lost(b.now);
-    // What the group says now may be from before the save.
-    let again = b.online(2);
-    let requests = sent(&again);
-    assert_eq!((again.len(), requests.len(), epoch_of(requests[0])), (2, 1, 2));
+    f.submit(Op::SaveState(Bytes::from_static(b"new")), 1);
+    f.core.on_disconnected(f.now);
+    // The state that the leader reports on a reconnect may predate the save.
+    let resent = f.online(2);
+    let requests = sent(&resent);
+    assert_eq!((resent.len(), requests.len(), epoch_of(requests[0])), (2, 1, 2));
     let id = requests[0].id;
-    let done = b.core.response(b.now, VolumeResponse { id, result: Some(WireResult::Done(Done {})) });
+    let done = f.core.on_response(f.now, VolumeResponse { id, result: Some(WireResult::Done(Done {})) });
     assert!(matches!(done[..], [Action::Complete(1, Ok(_), Some(_))]));
 }
 
 #[test]
-fn a_leader_that_is_not_listed_is_found_where_a_replica_says() {
-    let mut b = bench();
-    let stranger = PoolId::random();
-    let (first, last) = (b.pools[0], b.pools[2]);
-    // Only the last of the list answers.
-    steps_until(&mut b, stranger, |pool| (pool == last).then_some((stranger, "10.0.0.9:7000")));
-    assert!(sent(&b.online(3)).is_empty());
-    assert_eq!(b.core.leader(), Some(stranger));
-    // A new list changes nothing for a stream that stands.
-    b.core.set_replicas(vec![first]);
-    assert_eq!(b.core.leader(), Some(stranger));
-    assert_eq!(connects(&b.core.lost(b.now)), [first], "and then the list has its turn");
+fn unlisted_leader_is_reached_at_its_hinted_endpoint() {
+    let mut f = fixture();
+    let unlisted = PoolId::random();
+    let (first, last) = (f.pools[0], f.pools[2]);
+    // Only the last listed replica responds.
+    attempts_until(&mut f, unlisted, |pool| (pool == last).then_some((unlisted, "10.0.0.9:7000")));
+    assert!(sent(&f.online(3)).is_empty());
+    assert_eq!(f.core.leader(), Some(unlisted));
+    // A new list does not affect an established stream.
+    f.core.set_replicas(vec![first]);
+    assert_eq!(f.core.leader(), Some(unlisted));
+    assert_eq!(connects(&f.core.on_disconnected(f.now)), [first], "a reconnect uses the new list");
 }
 
 #[test]
-fn a_leader_that_cannot_be_reached_is_not_waited_for() {
-    let mut b = bench();
-    let (stranger, last) = (PoolId::random(), b.pools[2]);
-    // Nobody says where it is: the list goes round.
-    let steps = steps_until(&mut b, last, |_| Some((stranger, "")));
-    assert_eq!(steps, 2);
-    let mut b = bench();
-    // It does not answer where it is said to be: it is tried in between.
-    let last = b.pools[2];
-    let steps = steps_until(&mut b, last, |pool| (pool != stranger).then_some((stranger, "10.0.0.9:7000")));
-    assert_eq!(steps, 4);
+fn unreachable_hinted_leader_does_not_stall_the_search() {
+    let mut f = fixture();
+    let (unlisted, last) = (PoolId::random(), f.pools[2]);
+    // The hints have no endpoint, so the client cycles through the list.
+    let attempts = attempts_until(&mut f, last, |_| Some((unlisted, "")));
+    assert_eq!(attempts, 2);
+    let mut f = fixture();
+    // The hinted endpoint is unreachable, and is tried between the listed replicas.
+    let last = f.pools[2];
+    let attempts = attempts_until(&mut f, last, |pool| (pool != unlisted).then_some((unlisted, "10.0.0.9:7000")));
+    assert_eq!(attempts, 4);
 }
 
-/// The network delivered a request to open late, on a stream that was given up: the volume is still this client's.
+/// An open request that was delayed on an abandoned stream raises the epoch, but this client still
+/// owns the volume.
 #[test]
-fn an_epoch_of_its_own_fences_nobody() {
-    let mut b = bench();
-    b.core.start(b.now);
-    b.online(1);
-    let id = sent(&b.submit(write(5), 1))[0].id;
-    let actions = b.core.response(b.now, failure(id, Code::Fenced, None));
-    assert_eq!(connects(&actions), [b.pools[0]], "the same one is asked");
-    let again = b.online(3);
-    assert_eq!((sent(&again)[0].id, epoch_of(sent(&again)[0])), (id, 3));
+fn newer_epoch_from_its_own_delayed_open_does_not_fence_the_client() {
+    let mut f = fixture();
+    f.core.start(f.now);
+    f.online(1);
+    let id = sent(&f.submit(write(5), 1))[0].id;
+    let actions = f.core.on_response(f.now, failure(id, Code::Fenced, None));
+    assert_eq!(connects(&actions), [f.pools[0]], "the client reconnects to the same replica");
+    let resent = f.online(3);
+    assert_eq!((sent(&resent)[0].id, epoch_of(sent(&resent)[0])), (id, 3));
 }
 
 #[test]
-fn fenced_is_final() {
-    let mut b = bench();
-    b.core.start(b.now);
-    b.online(1);
-    let actions = b.submit(write(5), 1);
+fn fenced_client_fails_all_operations_and_never_reconnects() {
+    let mut f = fixture();
+    f.core.start(f.now);
+    f.online(1);
+    let actions = f.submit(write(5), 1);
     let id = sent(&actions)[0].id;
-    b.core.response(b.now, failure(id, Code::Fenced, None));
-    let (id, _) = open_request(b.core.connected());
-    let actions = b.core.response(b.now, failure(id, Code::Fenced, None));
+    f.core.on_response(f.now, failure(id, Code::Fenced, None));
+    let (id, _) = open_request(f.core.on_connected());
+    let actions = f.core.on_response(f.now, failure(id, Code::Fenced, None));
     assert!(matches!(actions[..], [Action::Complete(1, Err(DeviceError::Fenced), None)]));
-    assert!(matches!(b.submit(write(6), 2)[..], [Action::Complete(2, Err(DeviceError::Fenced), None)]));
-    assert!(b.core.lost(b.now).is_empty());
-    assert!(b.core.tick(b.now + OPEN_TIMEOUT * 2).is_empty());
+    assert!(matches!(f.submit(write(6), 2)[..], [Action::Complete(2, Err(DeviceError::Fenced), None)]));
+    assert!(f.core.on_disconnected(f.now).is_empty());
+    assert!(f.core.tick(f.now + OPEN_TIMEOUT * 2).is_empty());
 }
 
 #[test]
-fn a_silent_leader_is_left_and_patience_grows() {
-    let mut b = bench();
-    b.core.start(b.now);
-    b.online(1);
-    b.submit(write(5), 1);
-    assert!(b.core.tick(b.now + STALL / 2).is_empty());
-    b.now += STALL + Duration::from_millis(1);
-    assert_eq!(connects(&b.core.tick(b.now)).len(), 1);
+fn stalled_leader_is_abandoned_and_the_stall_timeout_doubles() {
+    let mut f = fixture();
+    f.core.start(f.now);
+    f.online(1);
+    f.submit(write(5), 1);
+    assert!(f.core.tick(f.now + STALL_TIMEOUT / 2).is_empty());
+    f.now += STALL_TIMEOUT + Duration::from_millis(1);
+    assert_eq!(connects(&f.core.tick(f.now)).len(), 1);
     // The timeout grows when a pool stalls for the second time.
     for epoch in 2..=4 {
-        b.online(epoch);
-        b.now += STALL + Duration::from_millis(1);
-        assert_eq!(connects(&b.core.tick(b.now)).len(), 1);
+        f.online(epoch);
+        f.now += STALL_TIMEOUT + Duration::from_millis(1);
+        assert_eq!(connects(&f.core.tick(f.now)).len(), 1);
     }
-    b.online(5);
-    b.now += STALL + Duration::from_millis(1);
-    assert!(b.core.tick(b.now).is_empty(), "twice the time");
-    b.now += STALL;
-    assert_eq!(connects(&b.core.tick(b.now)).len(), 1);
+    f.online(5);
+    f.now += STALL_TIMEOUT + Duration::from_millis(1);
+    assert!(f.core.tick(f.now).is_empty(), "the timeout has doubled");
+    f.now += STALL_TIMEOUT;
+    assert_eq!(connects(&f.core.tick(f.now)).len(), 1);
 }
 
 #[test]
-fn a_slow_disk_is_not_left_while_it_answers() {
-    let mut b = bench();
-    b.core.start(b.now);
-    b.online(1);
-    b.submit(write(5), 1);
-    // Reads are answered beside a write that takes long.
-    for _ in 0..STALL_MAX.as_secs() / 2 {
-        b.now += Duration::from_secs(2);
-        let id = sent(&b.submit(Op::Read { lba: 9, blocks: 1 }, 2))[0].id;
-        assert!(b.core.tick(b.now).is_empty());
-        b.core.response(b.now, VolumeResponse { id, result: Some(WireResult::Done(Done {})) });
+fn slow_leader_is_kept_until_the_maximum_stall_timeout() {
+    let mut f = fixture();
+    f.core.start(f.now);
+    f.online(1);
+    f.submit(write(5), 1);
+    // Reads complete while one write is slow.
+    for _ in 0..STALL_TIMEOUT_MAX.as_secs() / 2 {
+        f.now += Duration::from_secs(2);
+        let id = sent(&f.submit(Op::Read { lba: 9, blocks: 1 }, 2))[0].id;
+        assert!(f.core.tick(f.now).is_empty());
+        f.core.on_response(f.now, VolumeResponse { id, result: Some(WireResult::Done(Done {})) });
     }
-    b.now += Duration::from_millis(1);
-    assert_eq!(connects(&b.core.tick(b.now)).len(), 1, "but not for ever");
-    // To open takes as long as a write: each time it is waited for longer.
-    for patience in [OPEN_TIMEOUT, OPEN_TIMEOUT * 2, OPEN_TIMEOUT * 4] {
-        b.core.connected();
-        assert!(b.core.tick(b.now + patience).is_empty());
-        b.now += patience + Duration::from_millis(1);
-        assert_eq!(connects(&b.core.tick(b.now)).len(), 1);
+    f.now += Duration::from_millis(1);
+    assert_eq!(connects(&f.core.tick(f.now)).len(), 1, "the oldest operation must time out eventually");
+    // An open is as slow as a write, so its timeout doubles each time.
+    for timeout in [OPEN_TIMEOUT, OPEN_TIMEOUT * 2, OPEN_TIMEOUT * 4] {
+        f.core.on_connected();
+        assert!(f.core.tick(f.now + timeout).is_empty());
+        f.now += timeout + Duration::from_millis(1);
+        assert_eq!(connects(&f.core.tick(f.now)).len(), 1);
     }
 }
 
 #[test]
-fn what_nobody_can_do_in_time_fails_retryably() {
-    let mut b = bench();
-    b.core.start(b.now);
-    b.submit(write(5), 1);
-    b.now += Duration::from_secs(101);
-    let actions = b.core.tick(b.now);
+fn operation_past_its_deadline_fails_with_a_retryable_error() {
+    let mut f = fixture();
+    f.core.start(f.now);
+    f.submit(write(5), 1);
+    f.now += Duration::from_secs(101);
+    let actions = f.core.tick(f.now);
     assert!(matches!(actions[0], Action::Complete(1, Err(DeviceError::Unavailable(_)), None)));
 }
 
 #[test]
-fn errors_of_the_volume_reach_the_initiator() {
+fn replica_failures_map_to_device_errors() {
     let cases = [
         (Code::NoSpace, DeviceError::NoSpace),
         (Code::OutOfRange, DeviceError::OutOfRange),
         (Code::Corrupt, DeviceError::Corrupt { lba512: 40 }),
     ];
     for (code, expected) in cases {
-        let mut b = bench();
-        b.core.start(b.now);
-        b.online(1);
-        let id = sent(&b.submit(write(5), 1))[0].id;
-        match &b.core.response(b.now, failure(id, code, None))[..] {
+        let mut f = fixture();
+        f.core.start(f.now);
+        f.online(1);
+        let id = sent(&f.submit(write(5), 1))[0].id;
+        match &f.core.on_response(f.now, failure(id, code, None))[..] {
             [Action::Complete(1, Err(error), Some(_))] => assert_eq!(*error, expected),
             other => panic!("{other:?}"),
         }
@@ -336,15 +344,15 @@ fn errors_of_the_volume_reach_the_initiator() {
 }
 
 #[test]
-fn a_block_damaged_on_the_way_is_sent_again_a_few_times() {
-    let mut b = bench();
-    b.core.start(b.now);
-    b.online(1);
-    let id = sent(&b.submit(write(5), 1))[0].id;
+fn write_corrupted_in_transit_is_resent_three_times() {
+    let mut f = fixture();
+    f.core.start(f.now);
+    f.online(1);
+    let id = sent(&f.submit(write(5), 1))[0].id;
     for _ in 0..3 {
-        let actions = b.core.response(b.now, failure(id, Code::BadChecksum, None));
+        let actions = f.core.on_response(f.now, failure(id, Code::BadChecksum, None));
         assert_eq!(sent(&actions)[0].id, id);
     }
-    let actions = b.core.response(b.now, failure(id, Code::BadChecksum, None));
+    let actions = f.core.on_response(f.now, failure(id, Code::BadChecksum, None));
     assert!(matches!(actions[..], [Action::Complete(1, Err(DeviceError::Internal(_)), Some(_))]));
 }

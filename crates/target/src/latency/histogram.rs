@@ -1,53 +1,53 @@
-//! Times in buckets of fixed bounds: powers of two, each cut into four, from 1 us to 134 s.
+//! A latency histogram with fixed bounds: four buckets per power of two, from 1 us to 134 s.
 //!
 //! ```text
 //! 0 1 2 3 | 4 5 6 7 | 8 10 12 14 | 16 20 24 28 | ... | 2^26 .. | 2^27 and more      microseconds
 //! ```
-//! Recording is two additions to atomics and a look at a third: no lock, no allocation, and the memory does not grow.
-//! What is asked for is computed from a copy ([`Snapshot`]). A percentile and the time that it stands for are in the same
-//! bucket, and a bucket is at most a quarter as wide as its lower bound (1 us below 4 us): that is its error.
+//! Recording costs two atomic additions and one atomic load, with no lock or allocation. Statistics
+//! are computed from a [`Snapshot`]. An estimated percentile lies in the same bucket as the true
+//! value, so its error is at most the bucket's width: a quarter of the lower bound, or 1 us below 4 us.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Buckets of one power of two.
-const PARTS: usize = 4;
-const PART_BITS: u32 = PARTS.ilog2();
-/// The first power of two that is not told apart any more: 134 s. I/O fails earlier.
-const TOP: u32 = 27;
-/// Those of 0 to 3 us, those of each power of two from 4 us on, and one for everything beyond.
-const BUCKETS: usize = PARTS * (TOP - PART_BITS + 1) as usize + 1;
+/// Buckets per power of two.
+const SUB_BUCKETS: usize = 4;
+const SUB_BUCKET_BITS: u32 = SUB_BUCKETS.ilog2();
+/// The exponent at which the overflow bucket starts: 2^27 us is 134 s. I/O times out before that.
+const OVERFLOW_EXPONENT: u32 = 27;
+/// Four buckets for 0 to 3 us, four for each power of two from 4 us, and the overflow bucket.
+const BUCKETS: usize = SUB_BUCKETS * (OVERFLOW_EXPONENT - SUB_BUCKET_BITS + 1) as usize + 1;
 
-const NANOS: u64 = 1000;
+const NANOS_PER_MICRO: u64 = 1000;
 
-/// The bucket of a time in microseconds.
+/// The bucket index of a duration in microseconds.
 const fn bucket_of(us: u64) -> usize {
-    if us < PARTS as u64 {
+    if us < SUB_BUCKETS as u64 {
         return us as usize;
     }
     let power = us.ilog2();
-    if power >= TOP {
+    if power >= OVERFLOW_EXPONENT {
         return BUCKETS - 1;
     }
-    // The two bits below the highest say which quarter.
-    let part = (us >> (power - PART_BITS)) as usize % PARTS;
-    PARTS * (power - PART_BITS + 1) as usize + part
+    // The two bits below the highest set bit select the quarter.
+    let sub_bucket = (us >> (power - SUB_BUCKET_BITS)) as usize % SUB_BUCKETS;
+    SUB_BUCKETS * (power - SUB_BUCKET_BITS + 1) as usize + sub_bucket
 }
 
-/// What a bucket holds: from, and up to but not including.
+/// The inclusive lower and exclusive upper bound of a bucket, in microseconds.
 const fn bounds_of(bucket: usize) -> (u64, u64) {
-    if bucket < PARTS {
+    if bucket < SUB_BUCKETS {
         return (bucket as u64, bucket as u64 + 1);
     }
     if bucket == BUCKETS - 1 {
-        return (1 << TOP, u64::MAX);
+        return (1 << OVERFLOW_EXPONENT, u64::MAX);
     }
-    let shift = (bucket / PARTS - 1) as u32;
-    let from = ((PARTS + bucket % PARTS) as u64) << shift;
+    let shift = (bucket / SUB_BUCKETS - 1) as u32;
+    let from = ((SUB_BUCKETS + bucket % SUB_BUCKETS) as u64) << shift;
     (from, from + (1 << shift))
 }
 
-/// Counts of times; filled by many threads, read by any.
+/// A histogram of durations that threads can update and read concurrently.
 #[derive(Debug)]
 pub struct Histogram {
     buckets: [AtomicU64; BUCKETS],
@@ -62,18 +62,19 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    /// Counts one.
+    /// Records one sample.
     pub fn record(&self, time: Duration) {
         let ns = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-        self.buckets[bucket_of(ns / NANOS)].fetch_add(1, Ordering::Relaxed);
+        self.buckets[bucket_of(ns / NANOS_PER_MICRO)].fetch_add(1, Ordering::Relaxed);
         self.sum_ns.fetch_add(ns, Ordering::Relaxed);
-        // A new longest time is rare; a look costs next to nothing.
+        // A new maximum is rare, and a load is cheaper than a read-modify-write.
         if ns > self.max_ns.load(Ordering::Relaxed) {
             self.max_ns.fetch_max(ns, Ordering::Relaxed);
         }
     }
 
-    /// What there is by now. A time that is being recorded meanwhile may be in one part of it and not yet in another.
+    /// Copies the histogram. The copy is not atomic, so it may include only part of a concurrent
+    /// sample.
     pub fn snapshot(&self) -> Snapshot {
         let counts = self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).enumerate();
         let buckets = counts.filter(|(_, count)| *count > 0).map(|(bucket, count)| {
@@ -88,54 +89,54 @@ impl Histogram {
     }
 }
 
-/// One bucket with something in it.
+/// A non-empty bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bucket {
-    /// The shortest time in it, in microseconds.
+    /// The inclusive lower bound in microseconds.
     pub from_us: u64,
-    /// The first time that is too long for it; `u64::MAX` for none.
+    /// The exclusive upper bound in microseconds; `u64::MAX` for the overflow bucket.
     pub to_us: u64,
-    /// How many.
+    /// The number of samples.
     pub count: u64,
 }
 
-/// A copy of a histogram. It carries its bounds with it, so that one of another version of the program can be read.
+/// A copy of a histogram. It includes the bucket bounds, so snapshots from other versions are readable.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Snapshot {
-    /// In order; empty ones are left out.
+    /// The non-empty buckets in ascending order.
     pub buckets: Vec<Bucket>,
-    /// All times together.
+    /// The sum of all samples in nanoseconds.
     pub sum_ns: u64,
-    /// The longest.
+    /// The largest sample in nanoseconds.
     pub max_ns: u64,
 }
 
 impl Snapshot {
-    /// How many times were recorded.
+    /// The number of samples.
     pub fn count(&self) -> u64 {
         self.buckets.iter().map(|bucket| bucket.count).sum()
     }
 
-    /// The mean; `None` without any.
+    /// The mean; `None` without samples.
     pub fn mean(&self) -> Option<Duration> {
         self.sum_ns.checked_div(self.count()).map(Duration::from_nanos)
     }
 
-    /// The longest; `None` without any.
+    /// The largest sample; `None` without samples.
     pub fn max(&self) -> Option<Duration> {
         (self.count() > 0).then(|| Duration::from_nanos(self.max_ns))
     }
 
-    /// The time that a share `q` of all (0.99 for p99) did not exceed; `None` without any. Within a bucket they are taken to
-    /// be spread evenly.
+    /// The quantile `q` (0.99 for p99), interpolated linearly within its bucket; `None` without
+    /// samples.
     pub fn percentile(&self, q: f64) -> Option<Duration> {
         let rank = ((self.count() as f64 * q).ceil() as u64).max(1);
         let mut before = 0;
         for bucket in &self.buckets {
             if before + bucket.count >= rank {
-                let from = bucket.from_us.saturating_mul(NANOS);
-                // The last bucket ends with the longest time.
-                let to = bucket.to_us.saturating_mul(NANOS).min(self.max_ns).max(from);
+                let from = bucket.from_us.saturating_mul(NANOS_PER_MICRO);
+                // The maximum bounds the last bucket.
+                let to = bucket.to_us.saturating_mul(NANOS_PER_MICRO).min(self.max_ns).max(from);
                 let share = ((rank - before) as f64 - 0.5) / bucket.count as f64;
                 return Some(Duration::from_nanos(from + ((to - from) as f64 * share) as u64));
             }
@@ -144,12 +145,12 @@ impl Snapshot {
         None
     }
 
-    /// How many took less than this; exact where a bucket begins.
+    /// The number of samples below `us` microseconds; exact if `us` is a bucket bound.
     pub fn below(&self, us: u64) -> u64 {
         self.buckets.iter().take_while(|bucket| bucket.to_us <= us).map(|bucket| bucket.count).sum()
     }
 
-    /// Adds those of another one.
+    /// Adds the samples of `other`.
     pub fn merge(&mut self, other: &Self) {
         for new in &other.buckets {
             match self.buckets.binary_search_by_key(&new.from_us, |bucket| bucket.from_us) {
@@ -161,9 +162,10 @@ impl Snapshot {
         self.max_ns = self.max_ns.max(other.max_ns);
     }
 
-    /// What came since an earlier copy of the same histogram; `None` when it is not that: something became less.
+    /// The samples recorded since `earlier`. Returns `None` if a count or the sum has decreased,
+    /// which means that `earlier` is not an older copy of this histogram.
     ///
-    /// Whether the longest time is a new one is only known when it grew; else it is told as far as the buckets do.
+    /// The maximum is exact only if it has grown. Otherwise it is estimated from the bucket bounds.
     pub fn since(&self, earlier: &Self) -> Option<Self> {
         let mut buckets = Vec::with_capacity(self.buckets.len());
         let mut old = earlier.buckets.iter().peekable();
@@ -178,7 +180,7 @@ impl Snapshot {
             return None;
         }
         let max_ns = match buckets.last() {
-            Some(last) if self.max_ns == earlier.max_ns => last.to_us.saturating_mul(NANOS).min(self.max_ns),
+            Some(last) if self.max_ns == earlier.max_ns => last.to_us.saturating_mul(NANOS_PER_MICRO).min(self.max_ns),
             Some(_) => self.max_ns,
             None => 0,
         };
@@ -191,31 +193,31 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn of(times: &[u64]) -> Snapshot {
+    fn snapshot_of(times: &[u64]) -> Snapshot {
         let histogram = Histogram::default();
         times.iter().for_each(|us| histogram.record(Duration::from_micros(*us)));
         histogram.snapshot()
     }
 
     #[test]
-    fn buckets_follow_each_other_without_gaps() {
+    fn buckets_are_contiguous() {
         for bucket in 0..BUCKETS - 1 {
             let (from, to) = bounds_of(bucket);
             assert_eq!((bucket_of(from), bucket_of(to - 1)), (bucket, bucket));
             assert_eq!(bounds_of(bucket + 1).0, to);
-            assert!(to - from == 1 || (to - from) * PARTS as u64 <= from, "{from} {to}");
+            assert!(to - from == 1 || (to - from) * SUB_BUCKETS as u64 <= from, "{from} {to}");
         }
-        assert_eq!((bucket_of(u64::MAX), bucket_of((1 << TOP) - 1)), (BUCKETS - 1, BUCKETS - 2));
+        assert_eq!((bucket_of(u64::MAX), bucket_of((1 << OVERFLOW_EXPONENT) - 1)), (BUCKETS - 1, BUCKETS - 2));
     }
 
     #[test]
-    fn nothing_recorded_has_no_percentiles() {
-        let empty = of(&[]);
+    fn empty_histogram_has_no_statistics() {
+        let empty = snapshot_of(&[]);
         assert_eq!((empty.count(), empty.mean(), empty.max(), empty.percentile(0.5)), (0, None, None, None));
     }
 
     #[test]
-    fn what_is_beyond_the_last_bound_is_counted_and_does_not_overflow() {
+    fn samples_beyond_the_last_bound_are_counted_without_overflow() {
         let histogram = Histogram::default();
         histogram.record(Duration::MAX);
         histogram.record(Duration::from_secs(200));
@@ -224,12 +226,12 @@ mod tests {
         assert_eq!((snapshot.count(), snapshot.max_ns), (3, u64::MAX));
         assert!(snapshot.percentile(0.999).unwrap() > Duration::from_secs(134));
         assert!(snapshot.percentile(0.1).unwrap() < Duration::from_micros(1));
-        let one = of(&[300_000_000]);
-        assert!(one.percentile(0.99).unwrap() <= one.max().unwrap());
+        let single = snapshot_of(&[300_000_000]);
+        assert!(single.percentile(0.99).unwrap() <= single.max().unwrap());
     }
 
     #[test]
-    fn differences_tell_what_came_since_and_whether_it_began_again() {
+    fn since_returns_new_samples_and_detects_a_reset() {
         let histogram = Histogram::default();
         histogram.record(Duration::from_micros(900));
         let first = histogram.snapshot();
@@ -237,18 +239,18 @@ mod tests {
         let second = histogram.snapshot();
         let new = second.since(&first).unwrap();
         assert_eq!((new.count(), new.sum_ns), (1, 100_000));
-        assert!((100_000..=112_000).contains(&new.max_ns), "as far as the bucket tells: {new:?}");
+        assert!((100_000..=112_000).contains(&new.max_ns), "the maximum must lie within the bucket: {new:?}");
         histogram.record(Duration::from_micros(950));
         assert_eq!(histogram.snapshot().since(&second).unwrap().max_ns, 950_000);
         assert_eq!(second.since(&second).unwrap(), Snapshot::default());
         assert_eq!(first.since(&second), None);
-        assert_eq!(of(&[100]).since(&first), None);
+        assert_eq!(snapshot_of(&[100]).since(&first), None);
     }
 
     #[test]
     fn counts_below_a_power_of_two_are_exact() {
-        let some = of(&[0, 15, 16, 17, 63, 64, 1 << 30]);
-        assert_eq!([16, 64, 1 << 20, u64::MAX].map(|us| some.below(us)), [2, 5, 6, 7]);
+        let snapshot = snapshot_of(&[0, 15, 16, 17, 63, 64, 1 << 30]);
+        assert_eq!([16, 64, 1 << 20, u64::MAX].map(|us| snapshot.below(us)), [2, 5, 6, 7]);
     }
 
     proptest! {
@@ -257,23 +259,23 @@ mod tests {
             mut times in prop::collection::vec(prop_oneof![0u64..100, 0u64..10_000, 0u64..100_000_000], 1..300),
             q in 0.0f64..1.0,
         ) {
-            let told = of(&times).percentile(q).unwrap().as_nanos() as f64 / 1000.0;
+            let estimate = snapshot_of(&times).percentile(q).unwrap().as_nanos() as f64 / 1000.0;
             times.sort_unstable();
             let rank = ((times.len() as f64 * q).ceil() as usize).max(1);
             let exact = times[rank - 1] as f64;
-            prop_assert!((told - exact).abs() <= (exact / 4.0).max(1.0), "{} for {}", told, exact);
+            prop_assert!((estimate - exact).abs() <= (exact / 4.0).max(1.0), "{} for {}", estimate, exact);
         }
 
         #[test]
-        fn merged_copies_are_those_of_all_times_together(
+        fn merged_snapshots_equal_the_snapshot_of_all_samples(
             a in prop::collection::vec(0u64..1 << 40, 0..50), b in prop::collection::vec(0u64..1 << 40, 0..50),
         ) {
-            let mut merged = of(&a);
-            merged.merge(&of(&b));
-            let all = of(&[&a[..], &b[..]].concat());
+            let mut merged = snapshot_of(&a);
+            merged.merge(&snapshot_of(&b));
+            let all = snapshot_of(&[&a[..], &b[..]].concat());
             prop_assert_eq!(&merged, &all);
-            let rest = all.since(&of(&a)).unwrap();
-            prop_assert_eq!(rest.buckets, of(&b).buckets);
+            let rest = all.since(&snapshot_of(&a)).unwrap();
+            prop_assert_eq!(rest.buckets, snapshot_of(&b).buckets);
         }
     }
 }

@@ -1,35 +1,35 @@
-//! Where the time of a command goes: one histogram for each kind and stage, for each volume.
+//! Command latency by stage. Each volume has one histogram for each kind of command and each stage.
 //!
 //! ```text
 //! read ----queue----> started ----send----> sent ----replicate----> answered ----answer----> written
 //!  '-------------------------------------- total ---------------------------------------------'
 //! ```
-//! | moment | exactly | its clock is read |
+//! | timestamp | event | clock reads |
 //! |---|---|---|
-//! | read | the last byte of the command and its data came out of the socket | once for each read of the socket |
-//! | started | the session gave the command out to run | once for all that start in the same turn |
-//! | sent | the volume's actor handed the request to the stream to the leader | was read before, for deadlines |
-//! | answered | the actor had the leader's answer | was read before, for deadlines |
-//! | written | the socket has taken the last byte of the response | once for each write of the socket |
+//! | read | the last byte of the command and its data was read from the socket | one per socket read |
+//! | started | the session released the command for execution | one per batch of commands |
+//! | sent | the client's actor queued the request on the stream to the leader | shared with deadlines |
+//! | answered | the actor received the leader's response | shared with deadlines |
+//! | written | the socket accepted the last byte of the response | one per socket write |
 //!
-//! * `queue`: parsing; waiting for older commands (ORDERED) and for memory. Waiting for data that the initiator was asked
-//!   for (R2T) is before it: that is the initiator's and the network's time.
-//! * `send`: reservations, the range lock, the old contents of partial blocks, checksums, the actor's channel; while there
-//!   is no leader, the wait for one; and all tries before the one that was answered.
-//! * `replicate`: HTTP/2 both ways and all that the leader does: for a write its followers and the flushes of a majority, for
-//!   a read the medium.
-//! * `answer`: the way back to the session, the checksums of what was read, what is sent before it, an initiator or a
-//!   network that takes no more.
-//! * `total`: from read to written. It is the sum of the four others.
+//! * `queue`: parsing, and waiting for older commands (ORDERED) and for memory. Waiting for solicited
+//!   data (R2T) precedes this stage, because it depends on the initiator and the network.
+//! * `send`: reservations, the range lock, reading partial blocks, checksums and the actor's channel.
+//!   It includes the wait for a leader and all attempts before the last.
+//! * `replicate`: the round trip to the leader and the leader's work. For a write, that is replication
+//!   and the flushes of a majority. For a read, it is the device read.
+//! * `answer`: the return to the session, verifying the checksums of read data, earlier responses in
+//!   the send queue, and backpressure from the initiator or the network.
+//! * `total`: the sum of the other four.
 //!
-//! A command in several requests (more than 1 MiB, a partial block, COMPARE AND WRITE) has the moments of the one that
-//! was answered last. What asks the leader nothing (INQUIRY, SYNCHRONIZE CACHE), or got no answer of one within the time that I/O
-//! waits, is only in `queue` and `total`. Commands that are not answered (aborted, the session ended) are nowhere.
+//! A command that needs several requests (more than 1 MiB, a partial block, COMPARE AND WRITE) uses
+//! the timestamps of the request that completed last. A command counts only in `queue` and `total` if
+//! it sends no request (INQUIRY, SYNCHRONIZE CACHE) or times out without a leader's response. A
+//! command without a SCSI response (aborted, or its session ended) is not recorded.
 //!
-//! Cost for each command: three readings of the clock when it comes alone, shared with its neighbours when many are under
-//! way; ten atomic additions, all at the end, in the session's task; two words kept beside its future. No lock, no allocation.
-//! The moments between are told from below by a task-local value: what stands behind the trait `BlockDevice` may say when it
-//! asked and was answered ([`leader_answered`]) and need not.
+//! Each command costs three clock reads, which concurrent commands share. It also costs ten atomic
+//! additions in the session's task on completion, and two words beside its future. There is no lock
+//! or allocation. A `BlockDevice` may report `sent` and `answered` through [`leader_answered`].
 
 mod histogram;
 mod wire;
@@ -41,7 +41,7 @@ pub use histogram::{Bucket, Histogram, Snapshot};
 pub use crate::compat::latency::*;
 use crate::scsi::Command;
 
-/// What a command does.
+/// The class of a command, for latency statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// READ.
@@ -53,10 +53,10 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// All, in the order in which they are shown.
+    /// Every kind, in display order.
     pub const ALL: [Self; 3] = [Self::Read, Self::Write, Self::Other];
 
-    /// Of a command.
+    /// Classifies a command.
     pub fn of(command: &Command) -> Self {
         match command {
             Command::Read { .. } => Self::Read,
@@ -69,7 +69,7 @@ impl Kind {
         }
     }
 
-    /// As it is shown.
+    /// The name in reports and metric labels.
     pub fn name(self) -> &'static str {
         match self {
             Self::Read => "read",
@@ -79,7 +79,7 @@ impl Kind {
     }
 }
 
-/// A part of a command's time; see the module's text.
+/// An interval of a command's latency, as defined in the [module documentation](self).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
     /// read -> started
@@ -95,10 +95,10 @@ pub enum Stage {
 }
 
 impl Stage {
-    /// All, in order.
+    /// Every stage, in display order.
     pub const ALL: [Self; 5] = [Self::Queue, Self::Send, Self::Replicate, Self::Answer, Self::Total];
 
-    /// As it is shown.
+    /// The name in reports and metric labels.
     pub fn name(self) -> &'static str {
         match self {
             Self::Queue => "queue",
@@ -110,16 +110,16 @@ impl Stage {
     }
 }
 
-/// The moments of a command, up to its answer.
+/// The timestamps of a command before its response is written.
 #[derive(Debug, Clone, Copy)]
 pub struct Trace {
-    /// What it does.
+    /// The class of the command.
     pub kind: Kind,
-    /// See the module's text.
+    /// When the last byte of the command and its data was read.
     pub read: Instant,
-    /// See the module's text.
+    /// When execution started.
     pub started: Instant,
-    /// The last answer of the leader, if it was asked.
+    /// The last exchange with the leader, if there was one.
     pub exchange: Option<Exchange>,
 }
 
@@ -130,11 +130,11 @@ pub struct Latency {
 }
 
 impl Latency {
-    /// A command's response is written.
+    /// Records a command whose response the socket accepted at `written`.
     pub fn record(&self, trace: &Trace, written: Instant) {
         let Trace { kind, read, started, exchange } = *trace;
         let count = |stage: Stage, from: Instant, to: Instant| {
-            // Of one clock, but taken by different threads.
+            // Different threads take the timestamps, so they may be slightly out of order.
             self.histograms[kind as usize][stage as usize].record(to.saturating_duration_since(from));
         };
         count(Stage::Queue, read, started);
@@ -146,7 +146,7 @@ impl Latency {
         count(Stage::Total, read, written);
     }
 
-    /// What was recorded so far.
+    /// Copies one of the histograms.
     pub fn snapshot(&self, kind: Kind, stage: Stage) -> Snapshot {
         self.histograms[kind as usize][stage as usize].snapshot()
     }

@@ -1,4 +1,4 @@
-//! Stages of commands with moments of our own.
+//! Tests of the latency stages, with synthetic timestamps.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use futures_util::future::{join, try_join_all};
 
 use super::*;
 
-/// Moments in microseconds after some start.
+/// Creates timestamps from microsecond offsets.
 struct Clock(Instant);
 
 impl Clock {
@@ -35,7 +35,7 @@ fn the_stages_add_up_to_the_total() {
 }
 
 #[test]
-fn what_asked_nobody_is_only_queued_and_answered() {
+fn command_without_a_leader_request_counts_only_in_queue_and_total() {
     let clock = Clock(Instant::now());
     let latency = Latency::default();
     let trace = Trace { kind: Kind::Other, read: clock.at(0), started: clock.at(7), exchange: None };
@@ -45,7 +45,7 @@ fn what_asked_nobody_is_only_queued_and_answered() {
 }
 
 #[test]
-fn a_moment_before_the_one_that_caused_it_counts_as_no_time() {
+fn out_of_order_timestamps_count_as_zero() {
     let clock = Clock(Instant::now());
     let latency = Latency::default();
     let exchange = Some(clock.exchange(4, 3));
@@ -54,13 +54,13 @@ fn a_moment_before_the_one_that_caused_it_counts_as_no_time() {
 }
 
 #[tokio::test]
-async fn each_command_keeps_the_answer_that_came_last_to_itself() {
+async fn concurrent_commands_each_record_their_own_last_exchange() {
     let clock = Clock(Instant::now());
-    let parts = |answers: [(u64, u64); 3]| {
-        traced(try_join_all(answers.map(|(sent, answered)| {
+    let parts = |exchanges: [(u64, u64); 3]| {
+        traced(try_join_all(exchanges.map(|(sent, answered)| {
             let exchange = clock.exchange(sent, answered);
             async move {
-                // Others are polled in between.
+                // Interleave with the other command.
                 tokio::task::yield_now().await;
                 leader_answered(exchange);
                 Ok::<_, ()>(())

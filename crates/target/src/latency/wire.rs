@@ -1,11 +1,11 @@
-//! Snapshots as messages, both ways.
+//! Conversion between snapshots and protobuf messages.
 
 use ballast_api::control::{LatencyBucket, StageLatency};
 
 use super::{Bucket, Kind, Snapshot, Stage};
 
 impl Snapshot {
-    /// As it is told.
+    /// Converts the snapshot to a message of the control service.
     pub fn to_message(&self, kind: Kind, stage: Stage) -> StageLatency {
         let bucket = |b: &Bucket| LatencyBucket { from_us: b.from_us, to_us: b.to_us, count: b.count };
         StageLatency {
@@ -17,7 +17,7 @@ impl Snapshot {
         }
     }
 
-    /// As it was told. Bounds may be others than this program's.
+    /// Converts a message to a snapshot. The sender's bucket bounds may differ from this version's.
     pub fn from_message(message: &StageLatency) -> Self {
         let bucket = |b: &LatencyBucket| Bucket { from_us: b.from_us, to_us: b.to_us, count: b.count };
         let mut buckets: Vec<_> = message.buckets.iter().map(bucket).filter(|b| b.count > 0).collect();
@@ -34,7 +34,7 @@ mod tests {
     use crate::latency::Histogram;
 
     #[test]
-    fn a_snapshot_survives_the_way() {
+    fn snapshot_round_trips_through_its_message() {
         let histogram = Histogram::default();
         for us in [1, 5, 5, 100_000, 1 << 40] {
             histogram.record(Duration::from_micros(us));

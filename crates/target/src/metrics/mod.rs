@@ -1,8 +1,9 @@
-//! `GET /metrics` over HTTP/1.1, for a monitoring system. The other Ballast processes use this server too.
+//! An HTTP/1.1 server for `GET /metrics`. The other Ballast processes use it too.
 //!
-//! It shares its process with the I/O, so it is kept small: 64 connections, one request each, ten seconds for all of it, and a
-//! header of at most 8 KiB. The text is rendered on a blocking thread, one at a time. An address that cannot be bound does not
-//! stop volumes from being served: it is logged and tried again.
+//! It shares a process with the I/O path, so its resources are bounded: 64 connections, each with
+//! one request, a header of at most 8 KiB, and a timeout of ten seconds. Responses are rendered on
+//! a blocking thread, one at a time. A failure to bind the address is logged and retried, and does
+//! not affect volumes.
 
 pub(crate) mod text;
 
@@ -25,41 +26,43 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
-const CONNECTIONS: usize = 64;
-/// For a request and its answer.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// For the header of the request.
-const HEADER: Duration = Duration::from_secs(5);
-/// hyper takes no less.
-const BUFFER: usize = 8 * 1024;
-/// Between attempts to listen.
-const PAUSE: Duration = Duration::from_secs(5);
+const MAX_CONNECTIONS: usize = 64;
+/// The timeout for a request and its response.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout for reading the request's header.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The smallest buffer that hyper accepts.
+const BUFFER_BYTES: usize = 8 * 1024;
+/// The delay between attempts to bind the address.
+const BIND_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Makes the text.
+/// Renders the response body in the Prometheus text format 0.0.4. It may block.
 pub type Render = Arc<dyn Fn() -> String + Send + Sync>;
 
-/// The same for all connections.
+/// State shared by all connections.
 struct Source {
     render: Render,
-    /// One text at a time.
-    busy: Arc<Mutex<()>>,
+    /// Held while rendering.
+    render_lock: Arc<Mutex<()>>,
 }
 
-/// Serves until it is dropped.
+/// Serves metrics until the future is dropped.
 pub async fn serve(address: SocketAddr, render: Render) {
-    let mut acceptor = Acceptor::new(listen(address).await, Limits::auxiliary("metrics", CONNECTIONS, HEADER));
-    let source = Arc::new(Source { render, busy: Arc::default() });
-    // Aborted when this is dropped.
+    let mut acceptor =
+        Acceptor::new(listen(address).await, Limits::auxiliary("metrics", MAX_CONNECTIONS, HEADER_TIMEOUT));
+    let source = Arc::new(Source { render, render_lock: Arc::default() });
+    // Dropping the set aborts the connection tasks.
     let mut connections = tokio::task::JoinSet::new();
     loop {
         tokio::select! {
             ((stream, _), mut slot) = acceptor.accept() => {
                 let source = source.clone();
                 connections.spawn(async move {
-                    // Once a request arrives, idle sockets must not evict it while it waits for the text.
+                    // After a request arrives, idle sockets must not evict it while it waits for
+                    // rendering.
                     if slot.guard(stream.readable()).await.is_ok() {
                         slot.set_anonymous();
-                        _ = slot.guard(timeout(PATIENCE, answer(stream, source))).await;
+                        _ = slot.guard(timeout(REQUEST_TIMEOUT, handle_connection(stream, source))).await;
                     }
                 });
             }
@@ -69,32 +72,32 @@ pub async fn serve(address: SocketAddr, render: Render) {
 }
 
 async fn listen(address: SocketAddr) -> TcpListener {
-    let mut told = false;
+    let mut logged = false;
     loop {
         match TcpListener::bind(address).await {
             Ok(listener) => {
                 tracing::info!(%address, "serving metrics");
                 return listener;
             }
-            Err(error) if !told => {
+            Err(error) if !logged => {
                 tracing::error!(%address, %error, "cannot serve metrics on this address; volumes are not affected. Free the port or change --metrics");
-                told = true;
+                logged = true;
             }
             Err(_) => {}
         }
-        sleep(PAUSE).await;
+        sleep(BIND_RETRY_DELAY).await;
     }
 }
 
-async fn answer(stream: TcpStream, source: Arc<Source>) {
+async fn handle_connection(stream: TcpStream, source: Arc<Source>) {
     let service = service_fn(move |request: Request<Incoming>| {
         let source = source.clone();
         async move { Ok::<_, Infallible>(respond(&request, &source).await) }
     });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEADER)
-        .max_buf_size(BUFFER)
+        .header_read_timeout(HEADER_TIMEOUT)
+        .max_buf_size(BUFFER_BYTES)
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service)
         .await;
@@ -112,11 +115,12 @@ async fn respond(request: &Request<Incoming>, source: &Source) -> Response<Full<
         response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
         return response;
     }
-    let one_at_a_time = source.busy.clone().lock_owned().await;
+    let guard = source.render_lock.clone().lock_owned().await;
     let render = source.render.clone();
-    // The thread holds the lock: it outlives a request that times out, and such threads must not pile up.
+    // The thread holds the lock because it can outlive a request that times out. Such threads must
+    // not accumulate.
     let rendering = tokio::task::spawn_blocking(move || {
-        let _held = one_at_a_time;
+        let _guard = guard;
         render()
     });
     match rendering.await {

@@ -1,7 +1,7 @@
-//! Who may use a target: initiator names and a CHAP account.
+//! Access control for a target: initiator names and a CHAP account.
 //!
-//! The name is what an initiator says of itself, so a list of names keeps mistakes away and not attackers; those are kept away
-//! by the account, in a network that nobody else writes into.
+//! An initiator reports its own name, so the list of names only prevents mistakes. CHAP keeps
+//! attackers out, provided that they cannot inject traffic into the network.
 
 use std::sync::Arc;
 
@@ -9,32 +9,33 @@ use ballast_client::Attachments;
 
 use crate::iscsi::login::{Access, ChapAccount, Credentials, LoginStatus};
 
-/// Who may log in to a target; the default is everybody.
+/// The access rules of a target. The default admits every initiator.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TargetAccess {
-    /// Initiator names, or beginnings of names with `*` at the end; empty: all.
+    /// Allowed initiator names, or name prefixes followed by `*`. An empty list allows all names.
     pub initiators: Vec<String>,
-    /// The name and secret that they have to know, and the target's own.
+    /// The credentials required of initiators, and the target's own for mutual CHAP.
     pub chap: Option<Arc<ChapAccount>>,
 }
 
 impl TargetAccess {
-    /// Is this initiator one of those?
+    /// Whether [`Self::initiators`] allows this name.
     pub fn admits(&self, initiator: &str) -> bool {
-        let fits = |allowed: &String| match allowed.strip_suffix('*') {
+        let is_match = |allowed: &String| match allowed.strip_suffix('*') {
             // Names are compared in lower case (RFC 7143 section 4.2.7.2).
-            Some(start) => initiator.get(..start.len()).is_some_and(|name| name.eq_ignore_ascii_case(start)),
+            Some(prefix) => initiator.get(..prefix.len()).is_some_and(|name| name.eq_ignore_ascii_case(prefix)),
             None => initiator.eq_ignore_ascii_case(allowed),
         };
-        self.initiators.is_empty() || self.initiators.iter().any(fits)
+        self.initiators.is_empty() || self.initiators.iter().any(is_match)
     }
 
-    pub(super) fn ask(&self, initiator: &str) -> Result<Access, LoginStatus> {
-        if self.admits(initiator) { Ok(of(self.chap.as_ref())) } else { Err(LoginStatus::Forbidden) }
+    /// The authentication required of `initiator`, or the status that rejects its login.
+    pub(super) fn authorize(&self, initiator: &str) -> Result<Access, LoginStatus> {
+        if self.admits(initiator) { Ok(for_account(self.chap.as_ref())) } else { Err(LoginStatus::Forbidden) }
     }
 }
 
-pub(super) fn of(chap: Option<&Arc<ChapAccount>>) -> Access {
+pub(super) fn for_account(chap: Option<&Arc<ChapAccount>>) -> Access {
     chap.map_or(Access::Open, |account| Access::Chap(account.clone()))
 }
 
@@ -49,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names() {
+    fn initiator_names_match_exactly_or_by_prefix_ignoring_case() {
         let access =
             |names: &[&str]| TargetAccess { initiators: names.iter().map(|n| (*n).to_owned()).collect(), chap: None };
         assert!(access(&[]).admits("iqn.any"));
@@ -58,6 +59,6 @@ mod tests {
         assert!(access(&["iqn.1993-08.org.debian:*"]).admits("iqn.1993-08.org.debian:01:abc"));
         assert!(!access(&["iqn.1993-08.org.debian:*"]).admits("iqn.1993-08.org"));
         assert!(!access(&["iqn.é*"]).admits("iqn.e"));
-        assert_eq!(access(&["iqn.a"]).ask("iqn.b"), Err(LoginStatus::Forbidden));
+        assert_eq!(access(&["iqn.a"]).authorize("iqn.b"), Err(LoginStatus::Forbidden));
     }
 }

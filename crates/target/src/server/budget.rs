@@ -1,24 +1,25 @@
-//! Memory for the data of all sessions together.
+//! The memory budget that all sessions share.
 //!
-//! A session alone may hold [`MAX_SESSION_DATA`]; a thousand of them may not. While much is in use, each gets little room. It never
-//! gets none: one command of a session may always go on, so nobody waits for another session's initiator.
+//! One session may buffer up to [`MAX_SESSION_DATA`], but a thousand sessions may not. A session's
+//! allowance shrinks as the others use more. It never reaches zero: every session can always run
+//! one command, so no session waits for another session's initiator.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::iscsi::session::MAX_SESSION_DATA;
 
-/// What a session may hold while memory is scarce.
-const LEAST_ROOM: usize = 512 * 1024;
+/// A session's allowance in bytes when the budget is exhausted.
+const MIN_ALLOWANCE: usize = 512 * 1024;
 
-/// What all sessions hold.
+/// The limit and the current use of all sessions, in bytes.
 #[derive(Debug)]
 pub(super) struct Budget {
     limit: usize,
     used: AtomicUsize,
 }
 
-/// One session's part of it; given back when dropped.
+/// One session's use of the budget; released on drop.
 #[derive(Debug)]
 pub(super) struct Share {
     budget: Arc<Budget>,
@@ -36,17 +37,17 @@ impl Budget {
 }
 
 impl Share {
-    /// Takes note of what the session holds now, and says how much that may become.
-    pub(super) fn room(&mut self, held: usize) -> usize {
+    /// Records that the session holds `held` bytes, and returns its allowance.
+    pub(super) fn update(&mut self, held: usize) -> usize {
         let used = &self.budget.used;
-        // Nothing else is ordered by these numbers.
+        // The counter synchronizes no other memory, so relaxed ordering is sufficient.
         let others = match held.checked_sub(self.held) {
             Some(0) => used.load(Ordering::Relaxed) - held,
             Some(more) => used.fetch_add(more, Ordering::Relaxed) - self.held,
             None => used.fetch_sub(self.held - held, Ordering::Relaxed) - self.held,
         };
         self.held = held;
-        self.budget.limit.saturating_sub(others).clamp(LEAST_ROOM, MAX_SESSION_DATA)
+        self.budget.limit.saturating_sub(others).clamp(MIN_ALLOWANCE, MAX_SESSION_DATA)
     }
 }
 
@@ -61,16 +62,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_more_others_hold_the_less_room_there_is_and_never_none() {
+    fn allowance_shrinks_with_other_sessions_but_never_to_zero() {
         const MIB: usize = 1 << 20;
         let budget = Budget::new(100 * MIB);
         let (mut a, mut b) = (budget.share(), budget.share());
-        assert_eq!(a.room(0), MAX_SESSION_DATA);
-        assert_eq!(a.room(60 * MIB), MAX_SESSION_DATA, "what it holds itself does not count against it");
-        assert_eq!(b.room(0), 40 * MIB);
-        assert_eq!(b.room(40 * MIB), 40 * MIB);
-        assert_eq!(budget.share().room(0), LEAST_ROOM);
-        assert_eq!(a.room(10 * MIB), 60 * MIB);
+        assert_eq!(a.update(0), MAX_SESSION_DATA);
+        assert_eq!(a.update(60 * MIB), MAX_SESSION_DATA, "a session's own use does not reduce its allowance");
+        assert_eq!(b.update(0), 40 * MIB);
+        assert_eq!(b.update(40 * MIB), 40 * MIB);
+        assert_eq!(budget.share().update(0), MIN_ALLOWANCE);
+        assert_eq!(a.update(10 * MIB), 60 * MIB);
         drop(a);
         drop(b);
         assert_eq!(budget.used.load(Ordering::Relaxed), 0);

@@ -7,42 +7,45 @@ use std::time::Duration;
 use crate::iscsi::keys::Offer;
 use crate::iscsi::login::ChapAccount;
 
-/// Settings of the server; [`ServerConfig::new`] has good values for all but the portals.
+/// Settings of the server. [`ServerConfig::new`] has defaults for everything but the portals.
 #[derive(Debug, Clone)]
 pub struct ServerConfig {
-    /// Addresses to listen on; port 0 takes a free one.
+    /// Addresses to listen on. Port 0 selects a free port.
     pub portals: Vec<SocketAddr>,
-    /// TargetAddress to tell in discovery; by default the address that the initiator connected to. Needed behind a
-    /// Service, where that address is the pod's own.
+    /// The TargetAddress reported in discovery; by default the connection's local address. Required
+    /// behind a Service, where the local address is the pod's.
     pub advertised: Option<SocketAddr>,
-    /// Targets are still to be added: initiators that ask for one that is not there are asked to try again, until
-    /// [`super::TargetServer::settle`].
+    /// Whether targets are still being added. Logins to unknown targets then fail with a retryable
+    /// status, until [`super::TargetServer::settle`].
     pub starting: bool,
-    /// What discovery sessions have to show at first; without it everybody may ask which targets there are.
+    /// The initial CHAP account for discovery sessions. `None` allows unauthenticated discovery.
     pub discovery_chap: Option<Arc<ChapAccount>>,
-    /// Digests allowed and transfer limits.
+    /// The digests and transfer limits offered at login.
     pub offer: Offer,
-    /// A silent initiator is pinged after this time and given up after as much again.
+    /// An initiator is pinged after this much silence, and disconnected after the same time again.
     pub nop_interval: Duration,
-    /// Time for a whole login.
+    /// The timeout for a whole login.
     pub login_timeout: Duration,
     /// Time for initiators to log out at shutdown, and to reconnect elsewhere.
     pub logout_grace: Duration,
     /// Time for commands in flight to finish when a session is replaced or the server stops.
     pub drain_timeout: Duration,
-    /// Connections of all targets, including those in login. It is capped at half of the file descriptors.
+    /// The connection limit across all targets, including logins in progress. It is capped at half
+    /// of the file descriptor limit.
     pub max_connections: usize,
-    /// Sessions per target.
+    /// The session limit per target.
     pub max_sessions: usize,
-    /// Data of all sessions in memory, in bytes. When it is reached, each session works on one command after the other.
+    /// The limit in bytes for the buffered data of all sessions. At the limit, each session runs
+    /// one command at a time.
     pub max_memory: usize,
     /// Pause after a failed accept.
     pub accept_backoff: Duration,
 }
 
 impl ServerConfig {
-    /// An initiator that has said nothing for so long, and then does not answer for as long again, may have forgotten its session.
-    pub(super) fn quiet(&self) -> Duration {
+    /// A session may be stale if its initiator is silent for this long, and then does not respond
+    /// to a ping within the same time.
+    pub(super) fn idle_threshold(&self) -> Duration {
         self.nop_interval / 3
     }
 

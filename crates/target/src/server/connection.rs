@@ -1,4 +1,4 @@
-//! One connection: login, then the full feature phase, then waiting for what the device still does.
+//! The life of one connection: login, the full feature phase, and draining its device calls.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use super::engine::{self, Ends, Engine};
+use super::engine::{self, ConnectionInfo, Engine};
 use super::reason::EndReason;
 use super::registry::{Control, Registration, Shared};
 use super::writer::Writer;
@@ -23,10 +23,10 @@ use crate::iscsi::session::Session;
 use crate::iscsi::text;
 use crate::scsi::Attention;
 
-/// A session that was claimed: its place and its control messages. Discovery sessions have neither.
-type Place<D> = Option<(Registration<D>, mpsc::UnboundedReceiver<Control>)>;
+/// A normal session's registration and control channel; `None` for a discovery session.
+type Claim<D> = Option<(Registration<D>, mpsc::UnboundedReceiver<Control>)>;
 
-/// Serves a connection to its end.
+/// Serves a connection until it closes.
 pub(super) async fn serve<D: BlockDevice>(
     shared: Arc<Shared<D>>,
     mut stream: TcpStream,
@@ -40,7 +40,7 @@ pub(super) async fn serve<D: BlockDevice>(
         done = login => done,
         () = super::stopped(&mut stop) => return,
     };
-    let (outcome, place, attention) = match done {
+    let (outcome, claim, attention) = match done {
         Ok(done) => done,
         Err(reason) => {
             tracing::debug!(%peer, %reason, "connection ended before login was complete");
@@ -54,19 +54,20 @@ pub(super) async fn serve<D: BlockDevice>(
     let mut writer = Writer::new();
     writer.set_digests(digests);
     let session = Session::new(&outcome, attention);
-    let ends = Ends { local: stream.local_addr().unwrap_or(peer), initiator: outcome.initiator.clone() };
-    let discovery = place.is_none();
+    let info = ConnectionInfo { local: stream.local_addr().unwrap_or(peer), initiator: outcome.initiator.clone() };
+    let discovery = claim.is_none();
     // Discovery often needs no credentials, so such sessions must not be able to use up the slots.
     if discovery {
         slot.set_anonymous()
     } else {
         slot.set_trusted()
     }
-    let engine = Engine::new(shared, stream, ends, deframer, writer, session, place);
+    let engine = Engine::new(shared, stream, info, deframer, writer, session, claim);
     let reason = tokio::select! {
         reason = engine::run(engine) => reason,
         expired = slot.expired(), if discovery => expired.into(),
-        // Sessions are asked to log out by their control messages; a discovery session has no state to save.
+        // Normal sessions get a logout request on their control channel. A discovery session has no
+        // state to save.
         () = super::stopped(&mut stop), if discovery => EndReason::ClosedByTarget("the target is shutting down"),
     };
     tracing::info!(%peer, initiator = %outcome.initiator, target = %name, tsih = outcome.tsih, %reason, "session ended");
@@ -77,7 +78,7 @@ async fn login<D: BlockDevice>(
     stream: &mut TcpStream,
     deframer: &mut Deframer,
     peer: SocketAddr,
-) -> Result<(LoginOutcome, Place<D>, Attention), EndReason> {
+) -> Result<(LoginOutcome, Claim<D>, Attention), EndReason> {
     let mut machine = LoginMachine::new(shared.config.offer.clone(), shared.new_tsih(), shared.new_challenge()?);
     loop {
         let Some(pdu) = deframer.next_pdu()? else {
@@ -86,7 +87,7 @@ async fn login<D: BlockDevice>(
             }
             continue;
         };
-        // The device knows who may log in, so it must be ready before authentication starts.
+        // The device stores the attached users, so it must be ready before authentication starts.
         if let Some((_, iqn)) =
             text::parse(&pdu.data).unwrap_or_default().into_iter().find(|(key, _)| key == "TargetName")
         {
@@ -103,32 +104,34 @@ async fn login<D: BlockDevice>(
                 let claimed = match outcome.target.as_deref() {
                     None => Ok(None),
                     Some(iqn) => {
-                        // It may wait for what older sessions have under way. The initiator is to hear of that before its time is up.
-                        let claim = timeout(
+                        // The claim may wait for older sessions to drain. Respond before the login
+                        // times out.
+                        let pending = timeout(
                             shared.config.login_timeout * 3 / 4,
                             shared.claim(iqn, &outcome, machine.chap_user(), peer),
                         );
-                        claim.await.unwrap_or(Err(LoginStatus::ServiceUnavailable)).map(Some)
+                        pending.await.unwrap_or(Err(LoginStatus::ServiceUnavailable)).map(Some)
                     }
                 };
-                let (place, attention) = match claimed {
+                let (claim, attention) = match claimed {
                     Ok(None) => (None, Attention::PowerOn),
-                    Ok(Some((place, control, true))) => (Some((place, control)), Attention::NexusLoss),
-                    Ok(Some((place, control, false))) => (Some((place, control)), Attention::PowerOn),
+                    Ok(Some((registration, control, true))) => (Some((registration, control)), Attention::NexusLoss),
+                    Ok(Some((registration, control, false))) => (Some((registration, control)), Attention::PowerOn),
                     Err(status) => {
-                        // The refusal takes the StatSN after the answer that is not sent; no initiator minds.
+                        // The rejection skips the StatSN of the unsent response. Initiators
+                        // tolerate that.
                         send(stream, machine.refuse(status)).await?;
                         return Err(EndReason::Login(status));
                     }
                 };
                 send(stream, reply).await?;
-                return Ok((*outcome, place, attention));
+                return Ok((*outcome, claim, attention));
             }
         }
     }
 }
 
-/// Login answers have no digests (RFC 7143 section 6.3: they start with the full feature phase).
+/// Sends a login response. Digests start with the full feature phase (RFC 7143 section 6.3).
 async fn send(stream: &mut TcpStream, pdu: OutPdu) -> io::Result<()> {
     let mut writer = Writer::new();
     writer.push(pdu);

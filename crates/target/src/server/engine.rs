@@ -1,8 +1,8 @@
-//! The full feature phase of a connection in one task: read, run, write, without hand-over to other tasks.
+//! The full feature phase of a connection. One task reads, executes and writes, with no handoff.
 //!
-//! One turn: take what the device finished, start what is admitted, send all answers in one gathered write, read
-//! once, parse everything that came. Turns go on until nothing moves; then the task sleeps until the socket, the
-//! device, a control message or the timer wakes it.
+//! Each iteration collects device completions, starts admitted commands, sends all responses in one
+//! vectored write, reads once, and parses the input. The loop repeats until it makes no progress.
+//! The task then sleeps until the socket, the device, a control message or a timer wakes it.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -32,11 +32,11 @@ use crate::iscsi::session::{AsyncEvent, Env, Event, MAX_SESSION_DATA, Session, W
 use crate::latency::{Kind, Trace};
 use crate::scsi::{Completion, InitiatorPort, LogicalUnit, execute};
 
-/// Seconds an initiator should wait before it comes back to a target that dropped it.
+/// Seconds that an initiator should wait before it reconnects to a target that dropped it.
 const RECONNECT_AFTER: u16 = 1;
 
-/// Who talks to whom.
-pub(super) struct Ends {
+/// The local address and the initiator name of a connection.
+pub(super) struct ConnectionInfo {
     pub(super) local: SocketAddr,
     pub(super) initiator: String,
 }
@@ -45,83 +45,87 @@ pub(super) struct Ends {
 pub(super) struct Engine<D> {
     shared: Arc<Shared<D>>,
     stream: TcpStream,
-    ends: Ends,
+    info: ConnectionInfo,
     deframer: Deframer,
     writer: Writer,
     session: Session,
     memory: Share,
     gate: Gate,
-    place: Option<Registration<D>>,
+    registration: Option<Registration<D>>,
     control: Option<mpsc::UnboundedReceiver<Control>>,
     ticks: Interval,
-    heard: bool,
-    since: Instant,
-    last_heard: Instant,
-    /// It was silent for long, and was asked whether it is there: what it has to answer before its next command begins, and since when.
-    asked: Option<(u32, Instant)>,
-    /// It has answered such a question before. The firmware of some machines never does.
-    answers: bool,
-    /// When the initiator was heard again after it had been silent for long.
-    back: Option<Instant>,
-    /// Set when the session has to end whatever the initiator does.
+    /// Whether any input has arrived since the last tick.
+    received_input: bool,
+    opened_at: Instant,
+    last_input: Instant,
+    /// The tag and send time of the outstanding liveness probe. It may delay new commands; see
+    /// [`Self::may_start_commands`].
+    probe: Option<(u32, Instant)>,
+    /// Whether the initiator has ever responded to a probe. Some firmware initiators never do.
+    responds_to_probes: bool,
+    /// When input resumed after the connection had been idle.
+    resumed_at: Option<Instant>,
+    /// When the connection closes, even if the initiator does not cooperate.
     deadline: Option<Pin<Box<Sleep>>>,
-    /// Send what is queued, then end with this.
-    ending: Option<EndReason>,
-    /// End with this at once: the initiator takes nothing any more.
-    cut: Option<EndReason>,
-    /// Resets of other sessions under way; yield their ticket.
+    /// Close with this reason after the send queue is flushed.
+    closing: Option<EndReason>,
+    /// Close with this reason immediately, because the initiator is unresponsive.
+    aborting: Option<EndReason>,
+    /// Resets of other sessions in flight. Each yields its ticket.
     resets: FuturesUnordered<BoxFuture<'static, u64>>,
-    /// Other sessions that wait for ours, by ticket.
+    /// Acknowledgements, by ticket, for other sessions that wait for a reset of this session.
     acks: Vec<(u64, oneshot::Sender<()>)>,
     next_ack: u64,
-    /// Logins that want to know whether the initiator still uses this session, by the tag of the question.
-    questions: Vec<(u32, oneshot::Sender<()>)>,
-    /// Commands whose response waits for the socket, and where in the stream it ends; in order.
-    answering: VecDeque<(u64, Trace)>,
+    /// Logins that wait for the response to a probe of this session, by tag.
+    probe_waiters: Vec<(u32, oneshot::Sender<()>)>,
+    /// Commands with a queued response, ordered by the stream offset at which the response ends.
+    queued_responses: VecDeque<(u64, Trace)>,
 }
 
 impl<D: BlockDevice> Engine<D> {
     pub(super) fn new(
         shared: Arc<Shared<D>>,
         stream: TcpStream,
-        ends: Ends,
+        info: ConnectionInfo,
         deframer: Deframer,
         writer: Writer,
         session: Session,
-        place: Option<(Registration<D>, mpsc::UnboundedReceiver<Control>)>,
+        claim: Option<(Registration<D>, mpsc::UnboundedReceiver<Control>)>,
     ) -> Self {
-        let every = shared.config.nop_interval;
-        let mut ticks = interval_at(tokio::time::Instant::now() + every, every);
+        let period = shared.config.nop_interval;
+        let mut ticks = interval_at(tokio::time::Instant::now() + period, period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (place, control) = place.unzip();
+        let (registration, control) = claim.unzip();
         let memory = shared.budget.share();
-        let gate = Gate::new(place.as_ref().map_or_else(Throttle::unlimited, |place| place.target.throttle.clone()));
+        let gate = Gate::new(
+            registration.as_ref().map_or_else(Throttle::unlimited, |registration| registration.target.throttle.clone()),
+        );
         Self {
             shared,
             stream,
-            ends,
+            info,
             deframer,
             writer,
             session,
             memory,
             gate,
-            place,
+            registration,
             control,
             ticks,
-            heard: false,
-            since: Instant::now(),
-            last_heard: Instant::now(),
-            asked: None,
-            answers: false,
-            back: None,
+            received_input: false,
+            opened_at: Instant::now(),
+            last_input: Instant::now(),
+            probe: None,
+            responds_to_probes: false,
+            resumed_at: None,
             deadline: None,
-            ending: None,
-            cut: None,
+            closing: None,
+            aborting: None,
             resets: FuturesUnordered::new(),
             acks: Vec::new(),
             next_ack: 0,
-            questions: Vec::new(),
-            answering: VecDeque::new(),
+            probe_waiters: Vec::new(),
+            queued_responses: VecDeque::new(),
         }
     }
 }
@@ -137,8 +141,8 @@ async fn start<D: BlockDevice>(
     let (mut completion, exchange) = traced(execute(target.unit.clone(), &port, command, data)).await;
     if !completion.abort.is_empty() {
         let preempted = std::mem::take(&mut completion.abort);
-        // However long the device takes: GOOD says that nothing of the preempted can land any more, and others rely on it. The
-        // device ends each of its calls.
+        // Wait without a timeout: GOOD guarantees that no preempted command can still take effect.
+        // Every device call ends eventually.
         preempting.fetch_add(1, Ordering::Relaxed);
         for ack in target.abort_tasks(&preempted) {
             let _ = ack.await;
@@ -148,22 +152,24 @@ async fn start<D: BlockDevice>(
     (itt, completion, Trace { kind: Kind::of(&command), read, started, exchange })
 }
 
-/// Runs a connection to its end; returns when no device call of it is left.
+/// Runs a connection until it closes and its last device call has returned.
 pub(super) async fn run<D: BlockDevice>(mut engine: Engine<D>) -> EndReason {
-    let target = engine.place.as_ref().map(|place| (place.target.clone(), place.port.clone()));
+    let target =
+        engine.registration.as_ref().map(|registration| (registration.target.clone(), registration.port.clone()));
     let unit = target.as_ref().map(|(target, _)| target.unit.clone());
     let mut running = FuturesUnordered::new();
     let preempting = Arc::new(AtomicUsize::new(0));
     let reason = std::future::poll_fn(|cx| {
-        let begin =
+        let launch =
             |started, work| target.clone().map(|(target, port)| start(target, port, started, work, preempting.clone()));
-        engine.poll(cx, &mut running, begin, unit.as_deref())
+        engine.poll(cx, &mut running, launch, unit.as_deref())
     })
     .await;
-    // The initiator is told at once; its place stays taken until the device is done with its commands.
-    let Engine { stream, place, control, acks, writer, gate, .. } = engine;
+    // Close the socket immediately. The session stays registered until its device calls return.
+    let Engine { stream, registration, control, acks, writer, gate, .. } = engine;
     drop((stream, writer, gate));
-    // What only waits for those that it has preempted writes nothing any more. They may wait for us in turn.
+    // A command that is only waiting for preempted sessions writes nothing more. Those sessions may
+    // be waiting for this one, so acknowledge their resets before waiting for such commands.
     std::future::poll_fn(|cx| {
         while let Poll::Ready(Some(_)) = running.poll_next_unpin(cx) {}
         if running.len() == preempting.load(Ordering::Relaxed) { Poll::Ready(()) } else { Poll::Pending }
@@ -171,7 +177,7 @@ pub(super) async fn run<D: BlockDevice>(mut engine: Engine<D>) -> EndReason {
     .await;
     drop((control, acks));
     while running.next().await.is_some() {}
-    drop(place);
+    drop(registration);
     reason
 }
 
@@ -180,70 +186,70 @@ impl<D: BlockDevice> Engine<D> {
         &mut self,
         cx: &mut Context<'_>,
         running: &mut FuturesUnordered<F>,
-        begin: impl Fn(Instant, Work) -> Option<F>,
+        launch: impl Fn(Instant, Work) -> Option<F>,
         unit: Option<&LogicalUnit<D>>,
     ) -> Poll<EndReason> {
         self.poll_control(cx);
         self.poll_timers(cx);
-        if let Some(reason) = self.cut.take() {
+        if let Some(reason) = self.aborting.take() {
             return Poll::Ready(reason);
         }
         loop {
             while let Poll::Ready(Some((itt, completion, trace))) = running.poll_next_unpin(cx) {
                 if self.session.on_completion(itt, completion) {
                     self.queue_output();
-                    self.answering.push_back((self.writer.end(), trace));
+                    self.queued_responses.push_back((self.writer.end(), trace));
                 }
             }
-            if self.session.is_fenced() && self.ending.is_none() {
+            if self.session.is_fenced() && self.closing.is_none() {
                 self.session.announce(AsyncEvent::DropSession(RECONNECT_AFTER));
-                self.end(EndReason::ClosedByTarget("another target has taken over the volume"));
+                self.close_after_flush(EndReason::ClosedByTarget("another target has taken over the volume"));
             }
-            self.queue_output(); // counts for the memory that the next commands may take
-            self.session.set_room(self.memory.room(self.session.held() + self.writer.backlog()));
+            self.queue_output(); // queued output counts against the memory allowance
+            self.session.set_room(self.memory.update(self.session.held() + self.writer.backlog()));
             let mut started = None;
-            self.take_events(); // one of them may be what commands wait for
-            let may_begin = self.ending.is_none() && self.session.has_ready() && self.may_begin();
-            if !may_begin {
+            self.handle_events(); // commands may be waiting for one of these events
+            let may_start = self.closing.is_none() && self.session.has_ready() && self.may_start_commands();
+            if !may_start {
                 self.gate.leave_queue();
             }
-            while may_begin && let Some(work) = self.gate.next_work(cx, &mut self.session, self.writer.backlog()) {
-                running.extend(begin(*started.get_or_insert_with(Instant::now), work));
+            while may_start && let Some(work) = self.gate.next_work(cx, &mut self.session, self.writer.backlog()) {
+                running.extend(launch(*started.get_or_insert_with(Instant::now), work));
             }
-            self.take_events(); // before the poll: a reset that just began has to know whom to wake
+            self.handle_events(); // first, so that the poll registers a waker for new resets
             while let Poll::Ready(Some(ticket)) = self.resets.poll_next_unpin(cx) {
                 self.session.on_others_done(ticket);
             }
             if started.is_some() {
-                continue; // poll what was started: much of it is done at once, and its answers share a write
+                continue; // many commands complete immediately, and their responses can share a write
             }
             self.queue_output();
             let before = self.writer.backlog();
             if let Poll::Ready(Err(error)) = self.writer.poll_flush(cx, &mut self.stream) {
                 return Poll::Ready(EndReason::Io(error));
             }
-            self.note_written();
+            self.record_written();
             if self.writer.is_empty() {
-                if let Some(reason) = self.ending.take() {
+                if let Some(reason) = self.closing.take() {
                     return Poll::Ready(reason);
                 }
                 if self.session.is_closing() {
                     return Poll::Ready(EndReason::Logout);
                 }
             }
-            let room = self.writer.backlog() < before;
+            let flushed_some = self.writer.backlog() < before;
             match self.poll_input(cx, unit) {
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(reason)) => return Poll::Ready(reason),
-                Poll::Pending if room => {}
+                Poll::Pending if flushed_some => {}
                 Poll::Pending => return Poll::Pending,
             }
         }
     }
 
-    /// Reads once and takes all PDUs that are whole. Pending also while the initiator does not take our answers.
+    /// Reads once and handles all complete PDUs. Also returns `Pending` while the send queue is full.
     fn poll_input(&mut self, cx: &mut Context<'_>, unit: Option<&LogicalUnit<D>>) -> Poll<Result<(), EndReason>> {
-        if self.ending.is_some() || self.session.is_closing() || self.writer.backlog() > MAX_SESSION_DATA {
+        if self.closing.is_some() || self.session.is_closing() || self.writer.backlog() > MAX_SESSION_DATA {
             return Poll::Pending;
         }
         let n = {
@@ -258,17 +264,17 @@ impl<D: BlockDevice> Engine<D> {
         if n == 0 {
             return Poll::Ready(Err(EndReason::ClosedByInitiator));
         }
-        self.heard = true;
+        self.received_input = true;
         let now = Instant::now();
-        if now.duration_since(self.last_heard) >= self.shared.config.quiet() {
-            self.back = Some(now);
+        if now.duration_since(self.last_input) >= self.shared.config.idle_threshold() {
+            self.resumed_at = Some(now);
         }
-        self.last_heard = now;
+        self.last_input = now;
         self.session.set_now(now);
-        let Ends { local, initiator } = &self.ends;
+        let ConnectionInfo { local, initiator } = &self.info;
         let portal = Portal { shared: &*self.shared, initiator, local: *local };
         let env = Env { unit: unit.map(LogicalUnit::state), targets: &portal };
-        let taken = loop {
+        let parsed = loop {
             match self.deframer.next_pdu() {
                 Ok(None) => break Ok(()),
                 Ok(Some(pdu)) => match self.session.on_pdu(pdu, &env) {
@@ -278,9 +284,9 @@ impl<D: BlockDevice> Engine<D> {
                 Err(error) => break Err(error.into()),
             }
         };
-        if let Err(reason) = taken {
-            // What is queued, a Reject among it, is still sent.
-            self.end(reason);
+        if let Err(reason) = parsed {
+            // Queued PDUs, including any Reject, are still sent.
+            self.close_after_flush(reason);
         }
         Poll::Ready(Ok(()))
     }
@@ -291,23 +297,23 @@ impl<D: BlockDevice> Engine<D> {
         }
     }
 
-    /// Commands whose response the socket has taken are done.
-    fn note_written(&mut self) {
+    /// Records the latency of the commands whose responses have been written.
+    fn record_written(&mut self) {
         let written = self.writer.written();
-        let done = self.answering.iter().take_while(|(end, _)| *end <= written).count();
+        let done = self.queued_responses.iter().take_while(|(end, _)| *end <= written).count();
         if done == 0 {
             return;
         }
         let now = Instant::now();
-        for (_, trace) in self.answering.drain(..done) {
-            if let Some(place) = &self.place {
-                place.target.latency.record(&trace, now);
+        for (_, trace) in self.queued_responses.drain(..done) {
+            if let Some(registration) = &self.registration {
+                registration.target.latency.record(&trace, now);
             }
         }
     }
 
-    fn end(&mut self, reason: EndReason) {
-        self.ending.get_or_insert(reason);
+    fn close_after_flush(&mut self, reason: EndReason) {
+        self.closing.get_or_insert(reason);
         self.deadline.get_or_insert_with(|| Box::pin(sleep(self.shared.config.logout_grace)));
     }
 
@@ -315,7 +321,7 @@ impl<D: BlockDevice> Engine<D> {
         let Some(mut control) = self.control.take() else { return };
         while let Poll::Ready(Some(message)) = control.poll_recv(cx) {
             match message {
-                Control::Close(why) => self.end(EndReason::ClosedByTarget(why)),
+                Control::Close(why) => self.close_after_flush(EndReason::ClosedByTarget(why)),
                 Control::RequestLogout => {
                     let grace = self.shared.config.logout_grace;
                     let seconds = u16::try_from(grace.as_secs()).unwrap_or(u16::MAX).max(1);
@@ -324,48 +330,55 @@ impl<D: BlockDevice> Engine<D> {
                 }
                 Control::Drop => {
                     self.session.announce(AsyncEvent::DropSession(RECONNECT_AFTER));
-                    self.end(EndReason::ClosedByTarget("dropped by the target"));
+                    self.close_after_flush(EndReason::ClosedByTarget("dropped by the target"));
                 }
                 Control::Reset(attention, ack) => {
                     self.next_ack += 1;
                     self.acks.push((self.next_ack, ack));
                     self.session.reset_by_other(attention, self.next_ack);
                 }
-                Control::Ask(alive) if self.is_in_use() => {
+                Control::Probe(alive) if self.is_active() => {
                     let _ = alive.send(());
                 }
-                Control::Ask(alive) => self.questions.push((self.session.ask_alive(), alive)),
+                Control::Probe(alive) => self.probe_waiters.push((self.session.ask_alive(), alive)),
             }
         }
         self.control = Some(control);
     }
 
-    /// Whether commands may begin. After a silence the initiator is asked first, and has to answer just that: what has waited for memory
-    /// meanwhile, or was on its way, may have been done over another path by now, and its blocks written anew. Whether it answers at all has to
-    /// be known by then: it is asked once while it is in use, and nothing waits for that.
-    fn may_begin(&mut self) -> bool {
-        let is_unknown = !self.answers && self.since.elapsed() >= self.shared.config.quiet();
-        if self.asked.is_none() && (is_unknown || !self.is_in_use()) {
-            self.asked = Some((self.session.ask_alive(), Instant::now()));
+    /// Whether new commands may start. After an idle period, the initiator must first respond to a
+    /// probe. Commands that were waiting for memory or were in transit may have been retried on
+    /// another path, and their blocks overwritten since.
+    ///
+    /// This requires knowing whether the initiator responds to probes at all. It is therefore
+    /// probed once while it is active, and no command waits for that probe.
+    fn may_start_commands(&mut self) -> bool {
+        let needs_first_probe =
+            !self.responds_to_probes && self.opened_at.elapsed() >= self.shared.config.idle_threshold();
+        if self.probe.is_none() && (needs_first_probe || !self.is_active()) {
+            self.probe = Some((self.session.ask_alive(), Instant::now()));
         }
-        self.asked.is_none() || !self.answers
+        self.probe.is_none() || !self.responds_to_probes
     }
 
-    /// The initiator has answered a question. After a silence an answer that was on its way for long says no more than a command that was.
-    fn answered(&mut self, tag: u32) {
-        let Some((_, at)) = self.asked.take_if(|(asked, _)| *asked == tag) else { return };
-        self.answers = true;
-        if at.elapsed() < self.shared.config.quiet() || self.back.is_none() {
-            self.back = None;
+    /// Handles the response to a probe. After an idle period, a late response may be as stale as
+    /// the commands, so the probe is repeated.
+    fn on_probe_response(&mut self, tag: u32) {
+        let Some((_, at)) = self.probe.take_if(|(expected, _)| *expected == tag) else { return };
+        self.responds_to_probes = true;
+        if at.elapsed() < self.shared.config.idle_threshold() || self.resumed_at.is_none() {
+            self.resumed_at = None;
         } else {
-            self.asked = Some((self.session.ask_alive(), Instant::now()));
+            self.probe = Some((self.session.ask_alive(), Instant::now()));
         }
     }
 
-    /// Whether the initiator was heard all the time. What comes first after an outage may have been on its way since before that.
-    fn is_in_use(&self) -> bool {
-        let quiet = self.shared.config.quiet();
-        self.last_heard.elapsed() < quiet && self.back.is_none_or(|back| back.elapsed() >= quiet)
+    /// Whether input has been arriving without a recent gap. The first input after an outage may
+    /// have been sent before the outage.
+    fn is_active(&self) -> bool {
+        let idle_threshold = self.shared.config.idle_threshold();
+        self.last_input.elapsed() < idle_threshold
+            && self.resumed_at.is_none_or(|resumed_at| resumed_at.elapsed() >= idle_threshold)
     }
 
     fn poll_timers(&mut self, cx: &mut Context<'_>) {
@@ -373,26 +386,27 @@ impl<D: BlockDevice> Engine<D> {
             && deadline.as_mut().poll(cx).is_ready()
         {
             self.deadline = None;
-            self.cut = self.ending.take().or(Some(EndReason::ClosedByTarget("the target is shutting down")));
+            self.aborting = self.closing.take().or(Some(EndReason::ClosedByTarget("the target is shutting down")));
         }
         while self.ticks.poll_tick(cx).is_ready() {
-            let waits =
-                self.asked.is_some_and(|(_, at)| self.answers && at.elapsed() >= self.shared.config.nop_interval);
-            let heard = std::mem::take(&mut self.heard);
-            if heard {
+            let probe_expired = self
+                .probe
+                .is_some_and(|(_, at)| self.responds_to_probes && at.elapsed() >= self.shared.config.nop_interval);
+            let received_input = std::mem::take(&mut self.received_input);
+            if received_input {
                 self.session.forgive_ping();
-                // Also one that is idle.
-                if !self.answers && self.asked.is_none() && self.place.is_some() {
-                    self.asked = Some((self.session.ask_alive(), Instant::now()));
+                // Probe an initiator that sends no commands, too.
+                if !self.responds_to_probes && self.probe.is_none() && self.registration.is_some() {
+                    self.probe = Some((self.session.ask_alive(), Instant::now()));
                 }
             }
-            if waits || (!heard && !self.session.ping()) {
-                self.cut = Some(EndReason::PingTimeout);
+            if probe_expired || (!received_input && !self.session.ping()) {
+                self.aborting = Some(EndReason::PingTimeout);
             }
         }
     }
 
-    fn take_events(&mut self) {
+    fn handle_events(&mut self) {
         while let Some(event) = self.session.next_event() {
             match event {
                 Event::ResetDone(ticket) => {
@@ -401,20 +415,21 @@ impl<D: BlockDevice> Engine<D> {
                     }
                 }
                 Event::Alive(tag) => {
-                    self.answered(tag);
-                    if let Some(i) = self.questions.iter().position(|(t, _)| *t == tag) {
-                        let _ = self.questions.swap_remove(i).1.send(());
+                    self.on_probe_response(tag);
+                    if let Some(i) = self.probe_waiters.iter().position(|(t, _)| *t == tag) {
+                        let _ = self.probe_waiters.swap_remove(i).1.send(());
                     }
                 }
                 Event::ResetOthers { ticket, attention, drop_sessions } => {
-                    let acks = match &self.place {
-                        Some(place) => place.target.reset_others(place, attention, drop_sessions),
+                    let acks = match &self.registration {
+                        Some(registration) => registration.target.reset_others(registration, attention, drop_sessions),
                         None => Vec::new(),
                     };
                     self.resets.push(
                         async move {
-                            // Before that their writes may still land. Every one of them ends by itself. A session that ends
-                            // meanwhile drops its end: that is done as well.
+                            // Their writes can take effect until they acknowledge, which each does
+                            // eventually. A session that ends meanwhile drops its sender, which
+                            // counts as an acknowledgement.
                             for ack in acks {
                                 let _ = ack.await;
                             }

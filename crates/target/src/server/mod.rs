@@ -1,11 +1,11 @@
-//! The tokio shell around the state machines: listeners, targets, sessions, shutdown.
+//! The I/O layer around the iSCSI state machines: listeners, targets, sessions and shutdown.
 //!
 //! ```text
 //! run future: accept --spawn--> connection task: login -> claim session -> full feature loop -> drain
 //! TargetServer (clones) --control messages--> connection tasks
 //! ```
-//! A connection task owns its socket, its session machine and its commands in flight: no locks and no hand-over
-//! between tasks on the I/O path.
+//! A connection task owns its socket, its session state and its commands in flight. The I/O path
+//! therefore needs no locks and no handoff between tasks.
 
 mod access;
 mod budget;
@@ -39,7 +39,7 @@ use crate::iscsi::login::ChapAccount;
 use crate::latency::{Kind, Snapshot, Stage};
 use registry::Shared;
 
-/// Why the server could not do something.
+/// A failure to start the server or to add a target.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
     /// A portal cannot be bound.
@@ -47,7 +47,7 @@ pub enum ServerError {
     Bind {
         /// The portal.
         addr: SocketAddr,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// The accept task panicked.
@@ -59,7 +59,7 @@ pub enum ServerError {
     /// A target of this name is already served.
     #[error("target {0} is already served; remove it first")]
     Duplicate(String),
-    /// Not a name that an initiator could log in to.
+    /// The name is not a valid iSCSI name.
     #[error("{0:?} is not an iSCSI name: use iqn.YYYY-MM.domain:name, lower case, at most 223 bytes")]
     BadName(String),
 }
@@ -67,7 +67,7 @@ pub enum ServerError {
 /// A running server; clones share it.
 pub struct TargetServer<D> {
     shared: Arc<Shared<D>>,
-    locals: Arc<[SocketAddr]>,
+    local_addrs: Arc<[SocketAddr]>,
     stop: Arc<watch::Sender<bool>>,
     stopped: watch::Receiver<bool>,
 }
@@ -76,7 +76,7 @@ impl<D> Clone for TargetServer<D> {
     fn clone(&self) -> Self {
         Self {
             shared: self.shared.clone(),
-            locals: self.locals.clone(),
+            local_addrs: self.local_addrs.clone(),
             stop: self.stop.clone(),
             stopped: self.stopped.clone(),
         }
@@ -84,8 +84,9 @@ impl<D> Clone for TargetServer<D> {
 }
 
 impl<D: BlockDevice> TargetServer<D> {
-    /// Binds the portals and serves them. The returned future ends after [`Self::shutdown`]; dropping it earlier cuts
-    /// all connections. It need not be polled for the server to work or to shut down.
+    /// Binds the portals and serves them. The returned future resolves after [`Self::shutdown`].
+    /// Dropping it earlier closes all connections. The server runs and shuts down even if the
+    /// future is never polled.
     pub async fn bind(
         mut config: ServerConfig,
     ) -> Result<(Self, impl Future<Output = Result<(), ServerError>> + Send), ServerError> {
@@ -93,18 +94,18 @@ impl<D: BlockDevice> TargetServer<D> {
             return Err(ServerError::NoPortals);
         }
         let mut listeners = Vec::new();
-        let mut locals = Vec::new();
+        let mut local_addrs = Vec::new();
         for addr in config.portals.iter().copied() {
             let failed = |source| ServerError::Bind { addr, source };
             let listener = TcpListener::bind(addr).await.map_err(failed)?;
-            locals.push(listener.local_addr().map_err(failed)?);
+            local_addrs.push(listener.local_addr().map_err(failed)?);
             listeners.push(listener);
         }
         let (stop, stopping) = watch::channel(false);
         let (has_stopped, stopped) = watch::channel(false);
-        config.portals.clone_from(&locals);
+        config.portals.clone_from(&local_addrs);
         let shared = Arc::new(Shared::new(config));
-        let server = Self { shared: shared.clone(), locals: locals.into(), stop: Arc::new(stop), stopped };
+        let server = Self { shared: shared.clone(), local_addrs: local_addrs.into(), stop: Arc::new(stop), stopped };
         let mut task = JoinSet::new(); // aborts on drop
         task.spawn(async move {
             serve(shared, listeners, stopping).await;
@@ -119,27 +120,27 @@ impl<D: BlockDevice> TargetServer<D> {
         Ok((server, run))
     }
 
-    /// The addresses listened on, with the ports that port 0 became.
+    /// The bound addresses, with port 0 replaced by the assigned port.
     pub fn local_addrs(&self) -> Vec<SocketAddr> {
-        self.locals.to_vec()
+        self.local_addrs.to_vec()
     }
 
     /// Serves a device as LUN 0 of a target.
     pub fn add_target(&self, iqn: String, device: Arc<D>, access: TargetAccess) -> Result<(), ServerError> {
-        let fits = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b".-:".contains(&b);
+        let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b".-:".contains(&b);
         let scheme = ["iqn.", "eui.", "naa."].iter().any(|s| iqn.starts_with(s));
-        if !scheme || iqn.len() > 223 || !iqn.bytes().all(fits) {
+        if !scheme || iqn.len() > 223 || !iqn.bytes().all(is_allowed) {
             return Err(ServerError::BadName(iqn)); // RFC 7143 section 4.2.7
         }
         self.shared.add(iqn, device, access)
     }
 
-    /// Changes what discovery sessions have to show.
+    /// Sets the CHAP account for discovery sessions. `None` allows unauthenticated discovery.
     pub fn set_discovery_chap(&self, account: Option<Arc<ChapAccount>>) {
         self.shared.set_discovery(account);
     }
 
-    /// Changes who may log in to a target from now on; sessions that are open stay.
+    /// Sets the access rules for new logins to a target. Open sessions are unaffected.
     pub fn set_access(&self, iqn: &str, access: TargetAccess) {
         if let Some(target) = self.shared.find(iqn) {
             target.set_access(access);
@@ -153,15 +154,15 @@ impl<D: BlockDevice> TargetServer<D> {
         }
     }
 
-    /// Closes the sessions that [`BlockDevice::attachments`] no longer admits, and returns when
-    /// their last device call has.
+    /// Closes the sessions that [`BlockDevice::attachments`] no longer admits, and waits for their
+    /// last device call to return.
     pub async fn close_revoked(&self, iqn: &str) {
         if let Some(target) = self.shared.find(iqn) {
             target.close_revoked().await;
         }
     }
 
-    /// Whoever logs in to a closed target is asked to try again. Its sessions stay.
+    /// While a target is closed, logins fail with a retryable status. Open sessions are unaffected.
     pub fn set_closed(&self, iqn: &str, closed: bool) {
         if let Some(target) = self.shared.find(iqn) {
             target.set_closed(closed);
@@ -173,40 +174,44 @@ impl<D: BlockDevice> TargetServer<D> {
         self.shared.remove(iqn);
     }
 
-    /// All targets are known: one that is not there does not exist.
+    /// Ends the startup phase of [`ServerConfig::starting`]. Logins to unknown targets then fail
+    /// permanently.
     pub fn settle(&self) {
-        self.shared.settle();
+        self.shared.finish_startup();
     }
 
-    /// Whenever this process does not serve the target another one does: initiators are sent to `address` (RFC 7143 section
-    /// 11.13.5), or asked to try again while that is not known. Until [`Self::forget_elsewhere`].
+    /// Redirects logins to `address` whenever this process does not serve the target (RFC 7143
+    /// section 11.13.5). With `None`, logins fail with a retryable status. This applies until
+    /// [`Self::forget_elsewhere`].
     pub fn send_elsewhere(&self, iqn: &str, address: Option<SocketAddr>, access: TargetAccess) {
-        self.shared.send_elsewhere(iqn, address, access);
+        self.shared.set_redirect(iqn, address, access);
     }
 
-    /// The target does not exist anywhere, as far as initiators are told.
+    /// Removes the redirect of [`Self::send_elsewhere`].
     pub fn forget_elsewhere(&self, iqn: &str) {
-        self.shared.forget_elsewhere(iqn);
+        self.shared.remove_redirect(iqn);
     }
 
-    /// The sessions of a target; none when there is no such target.
+    /// The sessions of a target; empty if the target does not exist.
     pub fn sessions(&self, iqn: &str) -> Vec<SessionInfo> {
-        self.shared.find(iqn).map(|t| t.infos()).unwrap_or_default()
+        self.shared.find(iqn).map(|t| t.session_infos()).unwrap_or_default()
     }
 
-    /// How long the commands of a target took, since it was added; nothing when there is no such target.
+    /// A target's latency histograms since it was added; empty if the target does not exist.
     pub fn latencies(&self, iqn: &str) -> Vec<(Kind, Stage, Snapshot)> {
         let Some(target) = self.shared.find(iqn) else { return Vec::new() };
         let stages = Kind::ALL.into_iter().flat_map(|kind| Stage::ALL.map(|stage| (kind, stage)));
         stages.map(|(kind, stage)| (kind, stage, target.latency.snapshot(kind, stage))).collect()
     }
 
-    /// Asks all initiators to log out, lets commands in flight finish, closes. Bounded by the configured times.
+    /// Requests a logout from all initiators, drains commands in flight, and closes the
+    /// connections. [`ServerConfig::logout_grace`] and [`ServerConfig::drain_timeout`] bound the
+    /// wait.
     pub async fn shutdown(&self) {
         let _ = self.stop.send(true);
         let mut stopped = self.stopped.clone();
-        let bound = self.shared.config.logout_grace + 2 * self.shared.config.drain_timeout;
-        let _ = timeout(bound, stopped.wait_for(|s| *s)).await;
+        let max_wait = self.shared.config.logout_grace + 2 * self.shared.config.drain_timeout;
+        let _ = timeout(max_wait, stopped.wait_for(|s| *s)).await;
     }
 }
 
@@ -215,11 +220,11 @@ async fn serve<D: BlockDevice>(shared: Arc<Shared<D>>, listeners: Vec<TcpListene
     limits.backoff = shared.config.accept_backoff;
     let mut acceptor = Acceptor::new(listeners, limits);
     let mut connections = JoinSet::new();
-    let for_connections = stop.clone();
+    let connection_stop = stop.clone();
     loop {
         tokio::select! {
             ((stream, peer), slot) = acceptor.accept() => {
-                connections.spawn(connection::serve(shared.clone(), stream, peer, slot, for_connections.clone()));
+                connections.spawn(connection::serve(shared.clone(), stream, peer, slot, connection_stop.clone()));
             }
             Some(ended) = connections.join_next(), if !connections.is_empty() => {
                 if let Err(error) = ended {
@@ -231,14 +236,14 @@ async fn serve<D: BlockDevice>(shared: Arc<Shared<D>>, listeners: Vec<TcpListene
     }
     drop(acceptor);
     shared.request_logout();
-    let bound = shared.config.logout_grace + shared.config.drain_timeout;
+    let max_wait = shared.config.logout_grace + shared.config.drain_timeout;
     let all = async { while connections.join_next().await.is_some() {} };
-    if timeout(bound, all).await.is_err() {
+    if timeout(max_wait, all).await.is_err() {
         tracing::warn!("closing connections that were still busy at shutdown");
     }
 }
 
-/// Returns when the server is told to stop, or is gone.
+/// Returns when shutdown is requested or the last server handle is dropped.
 async fn stopped(stop: &mut watch::Receiver<bool>) {
     let _ = stop.wait_for(|s| *s).await;
 }

@@ -1,7 +1,8 @@
-//! Targets and their sessions.
+//! The registry of targets and their sessions.
 //!
-//! A session is in its target's list from its login until its last device call has returned. A new login of the
-//! same initiator port (name + ISID) waits for that (session reinstatement, RFC 7143 section 6.3.5).
+//! A session is listed from its login until its last device call has returned. A new login from the
+//! same initiator port (name and ISID) waits for that (session reinstatement, RFC 7143 section
+//! 6.3.5).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,25 +24,25 @@ use crate::iscsi::session::TargetList;
 use crate::latency::Latency;
 use crate::scsi::{Attention, InitiatorPort, LogicalUnit};
 
-/// How often a login looks whether its device is ready. After a third of its time the initiator is asked to try again.
-const LOOK: Duration = Duration::from_millis(20);
+/// How often a login checks whether its device is ready.
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What a session is told from outside.
+/// A message to a session's task.
 #[derive(Debug)]
 pub(super) enum Control {
-    /// End now; the reason is for the log.
+    /// Close the session. The reason is logged.
     Close(&'static str),
-    /// Ask the initiator to log out, then end.
+    /// Request a logout from the initiator, then close.
     RequestLogout,
-    /// Tell the initiator that the session is dropped, then end.
+    /// Notify the initiator that the session is dropped, then close.
     Drop,
-    /// Another session ends all tasks, by a reset or by preempting this initiator; answer when no task is left.
+    /// Abort all tasks, after another session's reset or preemption. Acknowledge when none is left.
     Reset(Option<Attention>, oneshot::Sender<()>),
-    /// Answer when the initiator has shown that it still uses the session.
-    Ask(oneshot::Sender<()>),
+    /// Acknowledge when the initiator has proved that it still uses the session.
+    Probe(oneshot::Sender<()>),
 }
 
-/// A session as the operator sees it.
+/// The identity of a session, for status reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionInfo {
     /// InitiatorName.
@@ -56,7 +57,7 @@ pub struct SessionInfo {
     pub digests: Digests,
 }
 
-struct Handle {
+struct SessionHandle {
     id: u64,
     port: Arc<InitiatorPort>,
     info: SessionInfo,
@@ -65,7 +66,7 @@ struct Handle {
     ended: watch::Receiver<()>,
 }
 
-impl Handle {
+impl SessionHandle {
     fn reset(&self, attention: Option<Attention>) -> Option<oneshot::Receiver<()>> {
         let (ack, done) = oneshot::channel();
         self.control.send(Control::Reset(attention, ack)).is_ok().then_some(done)
@@ -83,14 +84,15 @@ pub(super) struct Target<D> {
 
 #[derive(Default)]
 struct Sessions {
-    list: Vec<Handle>,
-    /// The target has gone: who waited for a place here gets none.
+    list: Vec<SessionHandle>,
+    /// The target has been removed, so logins in progress must fail.
     removed: bool,
-    /// No new ones for now.
+    /// New logins fail with a retryable status.
     closed: bool,
 }
 
-/// A session's place in the list; dropping it ends the session for everybody else.
+/// A session's entry in its target's list. Dropping it removes the entry and wakes the tasks that
+/// wait for the session to end.
 pub(super) struct Registration<D> {
     pub(super) target: Arc<Target<D>>,
     pub(super) port: Arc<InitiatorPort>,
@@ -118,21 +120,21 @@ impl<D> Target<D> {
         self.lock().closed = closed;
     }
 
-    fn ask(&self, initiator: &str) -> Result<Access, LoginStatus> {
-        self.access.read().unwrap_or_else(PoisonError::into_inner).ask(initiator)
+    fn authorize(&self, initiator: &str) -> Result<Access, LoginStatus> {
+        self.access.read().unwrap_or_else(PoisonError::into_inner).authorize(initiator)
     }
 
-    pub(super) fn infos(&self) -> Vec<SessionInfo> {
+    pub(super) fn session_infos(&self) -> Vec<SessionInfo> {
         self.lock().list.iter().map(|h| h.info.clone()).collect()
     }
 
-    fn tell_all(&self, mut message: impl FnMut() -> Control) {
+    fn broadcast(&self, mut message: impl FnMut() -> Control) {
         for handle in &self.lock().list {
             let _ = handle.control.send(message());
         }
     }
 
-    /// Resets all sessions but `own`; the receivers answer when their tasks are gone.
+    /// Resets all sessions except `own`. Each receiver resolves when its session has no tasks left.
     pub(super) fn reset_others(
         &self,
         own: &Registration<D>,
@@ -152,20 +154,21 @@ impl<D> Target<D> {
         acks
     }
 
-    /// Ends the tasks of some initiators' sessions.
-    pub(super) fn abort_tasks(&self, of: &[InitiatorPort]) -> Vec<oneshot::Receiver<()>> {
+    /// Aborts the tasks of the sessions of these initiator ports.
+    pub(super) fn abort_tasks(&self, ports: &[InitiatorPort]) -> Vec<oneshot::Receiver<()>> {
         let sessions = self.lock();
         sessions
             .list
             .iter()
-            .filter(|handle| of.contains(&handle.port))
+            .filter(|handle| ports.contains(&handle.port))
             .filter_map(|handle| handle.reset(None))
             .collect()
     }
 }
 
 impl<D: BlockDevice> Target<D> {
-    /// While the list is unknown, initiators are told to retry; an authentication failure is final.
+    /// Fails with a retryable status until the list is loaded, because initiators do not retry an
+    /// authentication failure.
     fn attachments(&self) -> Result<Option<Arc<Attachments>>, LoginStatus> {
         let device = &self.unit.device;
         if device.is_ready() { Ok(device.attachments()) } else { Err(LoginStatus::ServiceUnavailable) }
@@ -192,9 +195,9 @@ impl<D: BlockDevice> Target<D> {
     }
 }
 
-/// A target that another process serves.
-struct Elsewhere {
-    /// Where, if that is known.
+/// The redirect for a target that another process serves.
+struct Redirect {
+    /// The portal of that process, if known.
     address: Option<SocketAddr>,
     access: TargetAccess,
 }
@@ -204,10 +207,10 @@ pub(super) struct Shared<D> {
     pub(super) config: ServerConfig,
     pub(super) budget: Arc<Budget>,
     targets: RwLock<BTreeMap<String, Arc<Target<D>>>>,
-    /// Targets that another process serves.
-    elsewhere: RwLock<BTreeMap<String, Elsewhere>>,
-    /// All targets are known; before, one that is not there may come yet.
-    settled: AtomicBool,
+    /// Redirects by IQN, used when the IQN is not in `targets`.
+    redirects: RwLock<BTreeMap<String, Redirect>>,
+    /// Whether the initial targets have all been added.
+    started: AtomicBool,
     discovery: RwLock<Option<Arc<ChapAccount>>>,
     next_tsih: AtomicU16,
     next_id: AtomicU64,
@@ -218,41 +221,40 @@ impl<D> Shared<D> {
         self.targets.read().unwrap_or_else(PoisonError::into_inner).get(iqn).cloned()
     }
 
-    fn elsewhere(&self) -> RwLockWriteGuard<'_, BTreeMap<String, Elsewhere>> {
-        self.elsewhere.write().unwrap_or_else(PoisonError::into_inner)
+    fn redirects(&self) -> RwLockWriteGuard<'_, BTreeMap<String, Redirect>> {
+        self.redirects.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The target, or what an initiator is told instead.
+    /// The target, or the login status for its absence.
     fn locate(&self, iqn: &str, initiator: &str) -> Result<Arc<Target<D>>, LoginStatus> {
         self.find(iqn).ok_or_else(|| self.absent(iqn, initiator))
     }
 
-    /// Why a target is not here. "Not found" makes initiators give up.
+    /// The login status for a target that is not served here. Initiators do not retry `NotFound`.
     fn absent(&self, iqn: &str, initiator: &str) -> LoginStatus {
-        match self.elsewhere().get(iqn) {
-            Some(elsewhere) => match (elsewhere.access.ask(initiator), elsewhere.address) {
+        match self.redirects().get(iqn) {
+            Some(redirect) => match (redirect.access.authorize(initiator), redirect.address) {
                 (Err(refused), _) => refused,
                 (Ok(_), Some(address)) => LoginStatus::Moved(address),
                 (Ok(_), None) => LoginStatus::ServiceUnavailable,
             },
-            None if !self.settled.load(Ordering::Acquire) => LoginStatus::ServiceUnavailable,
+            None if !self.started.load(Ordering::Acquire) => LoginStatus::ServiceUnavailable,
             None => LoginStatus::NotFound,
         }
     }
 
-    /// From now on a target that is not there does not exist.
-    pub(super) fn settle(&self) {
-        self.settled.store(true, Ordering::Release);
+    /// Makes logins to unknown targets fail with `NotFound`.
+    pub(super) fn finish_startup(&self) {
+        self.started.store(true, Ordering::Release);
     }
 
-    /// Initiators that ask for the target are sent there, or asked to try again while nobody knows where it is.
-    pub(super) fn send_elsewhere(&self, iqn: &str, address: Option<SocketAddr>, access: TargetAccess) {
-        self.elsewhere().insert(iqn.to_owned(), Elsewhere { address, access });
+    /// Redirects logins to `address`. With `None`, they fail with a retryable status.
+    pub(super) fn set_redirect(&self, iqn: &str, address: Option<SocketAddr>, access: TargetAccess) {
+        self.redirects().insert(iqn.to_owned(), Redirect { address, access });
     }
 
-    /// Nobody is sent anywhere any more.
-    pub(super) fn forget_elsewhere(&self, iqn: &str) {
-        self.elsewhere().remove(iqn);
+    pub(super) fn remove_redirect(&self, iqn: &str) {
+        self.redirects().remove(iqn);
     }
 }
 
@@ -260,10 +262,10 @@ impl<D: BlockDevice> Shared<D> {
     pub(super) fn new(config: ServerConfig) -> Self {
         let discovery = RwLock::new(config.discovery_chap.clone());
         let budget = Budget::new(config.max_memory);
-        let (targets, elsewhere) = (RwLock::default(), RwLock::default());
+        let (targets, redirects) = (RwLock::default(), RwLock::default());
         let (next_tsih, next_id) = (AtomicU16::new(1), AtomicU64::new(1));
-        let settled = AtomicBool::new(!config.starting);
-        Self { config, budget, targets, elsewhere, settled, discovery, next_tsih, next_id }
+        let started = AtomicBool::new(!config.starting);
+        Self { config, budget, targets, redirects, started, discovery, next_tsih, next_id }
     }
 
     pub(super) fn set_discovery(&self, account: Option<Arc<ChapAccount>>) {
@@ -298,31 +300,32 @@ impl<D: BlockDevice> Shared<D> {
     }
 
     pub(super) fn remove(&self, iqn: &str) {
-        let gone = self.targets.write().unwrap_or_else(PoisonError::into_inner).remove(iqn);
-        if let Some(target) = gone {
+        let removed = self.targets.write().unwrap_or_else(PoisonError::into_inner).remove(iqn);
+        if let Some(target) = removed {
             target.lock().removed = true;
-            target.tell_all(|| Control::Drop);
+            target.broadcast(|| Control::Drop);
         }
     }
 
     pub(super) fn request_logout(&self) {
         for target in self.targets.read().unwrap_or_else(PoisonError::into_inner).values() {
-            target.tell_all(|| Control::RequestLogout);
+            target.broadcast(|| Control::RequestLogout);
         }
     }
 
-    /// Ends sessions that this initiator does not use any more. libiscsi comes back from an outage under a new ISID, and says everything
-    /// again; what its old connection still has on its way would land after newer writes.
-    async fn end_forgotten(&self, target: &Target<D>, login: &LoginOutcome) -> Result<(), LoginStatus> {
-        let ask = |handle: &Handle| {
-            let (alive, answer) = oneshot::channel();
-            let asked = handle.control.send(Control::Ask(alive)).is_ok();
-            asked.then(|| (answer, handle.control.clone(), handle.ended.clone()))
+    /// Closes the sessions that this initiator has abandoned. After an outage, libiscsi reconnects
+    /// with a new ISID and resends its commands. Delayed commands on the old connection could
+    /// otherwise overwrite newer writes.
+    async fn close_stale_sessions(&self, target: &Target<D>, login: &LoginOutcome) -> Result<(), LoginStatus> {
+        let probe = |handle: &SessionHandle| {
+            let (alive, response) = oneshot::channel();
+            let sent = handle.control.send(Control::Probe(alive)).is_ok();
+            sent.then(|| (response, handle.control.clone(), handle.ended.clone()))
         };
-        let others = |h: &&Handle| h.info.initiator == login.initiator && h.info.isid != login.isid;
-        let asked: Vec<_> = target.lock().list.iter().filter(others).filter_map(ask).collect();
-        let done = asked.into_iter().map(async |(answer, control, mut ended)| {
-            if matches!(timeout(self.config.quiet(), answer).await, Ok(Ok(()))) {
+        let others = |h: &&SessionHandle| h.info.initiator == login.initiator && h.info.isid != login.isid;
+        let probes: Vec<_> = target.lock().list.iter().filter(others).filter_map(probe).collect();
+        let done = probes.into_iter().map(async |(response, control, mut ended)| {
+            if matches!(timeout(self.config.idle_threshold(), response).await, Ok(Ok(()))) {
                 return true;
             }
             let _ =
@@ -337,13 +340,14 @@ impl<D: BlockDevice> Shared<D> {
     pub(super) async fn wait_ready(&self, iqn: &str) {
         let ready = async {
             while self.find(iqn).is_some_and(|target| !target.unit.device.is_ready()) {
-                sleep(LOOK).await;
+                sleep(READY_POLL_INTERVAL).await;
             }
         };
         _ = timeout(self.config.login_timeout / 3, ready).await;
     }
 
-    /// Enters a session, after an older one of the same initiator port has ended. True: it replaced one.
+    /// Registers a session, after closing any older session of the same initiator port. The flag
+    /// reports whether a session was replaced.
     pub(super) async fn claim(
         &self,
         iqn: &str,
@@ -353,7 +357,7 @@ impl<D: BlockDevice> Shared<D> {
     ) -> Result<(Registration<D>, mpsc::UnboundedReceiver<Control>, bool), LoginStatus> {
         let target = self.locate(iqn, &login.initiator)?;
         target.check_attached(chap_user)?;
-        self.end_forgotten(&target, login).await?;
+        self.close_stale_sessions(&target, login).await?;
         let mut replaced = false;
         loop {
             let mut old = {
@@ -366,7 +370,7 @@ impl<D: BlockDevice> Shared<D> {
                 }
                 // Checked again under the lock: a revocation either sees this session or refuses it.
                 target.check_attached(chap_user)?;
-                let same = |h: &&Handle| h.info.isid == login.isid && h.info.initiator == login.initiator;
+                let same = |h: &&SessionHandle| h.info.isid == login.isid && h.info.initiator == login.initiator;
                 match sessions.list.iter().find(same) {
                     None if sessions.list.len() >= self.config.max_sessions => {
                         return Err(LoginStatus::OutOfResources);
@@ -384,7 +388,7 @@ impl<D: BlockDevice> Shared<D> {
                         };
                         let port = Arc::new(InitiatorPort::new(&login.initiator, login.isid));
                         let chap_user = chap_user.map(str::to_owned);
-                        sessions.list.push(Handle { id, port: port.clone(), info, chap_user, control, ended });
+                        sessions.list.push(SessionHandle { id, port: port.clone(), info, chap_user, control, ended });
                         drop(sessions);
                         return Ok((Registration { target, port, id, _ended: ended_tx }, messages, replaced));
                     }
@@ -395,11 +399,11 @@ impl<D: BlockDevice> Shared<D> {
                 }
             };
             replaced = true;
-            // The sender is dropped when the old session is out of the list.
-            let gone = async { while old.changed().await.is_ok() {} };
-            if timeout(self.config.drain_timeout, gone).await.is_err() {
-                // Its commands hang on the device. Starting over beside them could let an old write land after a
-                // new one, so the initiator has to try again.
+            // The sender is dropped when the old session leaves the list.
+            let drained = async { while old.changed().await.is_ok() {} };
+            if timeout(self.config.drain_timeout, drained).await.is_err() {
+                // The old session's commands are stuck in the device and could overwrite the new
+                // session's writes. The initiator must retry the login.
                 return Err(LoginStatus::ServiceUnavailable);
             }
         }
@@ -409,17 +413,17 @@ impl<D: BlockDevice> Shared<D> {
 impl<D: BlockDevice> Directory for Shared<D> {
     fn access(&self, initiator: &str, target: Option<&str>) -> Result<Access, LoginStatus> {
         match target {
-            None => Ok(access::of(self.discovery.read().unwrap_or_else(PoisonError::into_inner).as_ref())),
+            None => Ok(access::for_account(self.discovery.read().unwrap_or_else(PoisonError::into_inner).as_ref())),
             Some(iqn) => {
                 let target = self.locate(iqn, initiator)?;
-                let configured = target.ask(initiator)?;
+                let configured = target.authorize(initiator)?;
                 Ok(target.attachments()?.map_or(configured, |list| access::for_attachments(&list)))
             }
         }
     }
 }
 
-/// The target list as seen through one connection: what the initiator may not use, it is not told of.
+/// The target list for one connection. It omits the targets that the initiator may not access.
 pub(super) struct Portal<'a, D> {
     pub(super) shared: &'a Shared<D>,
     pub(super) initiator: &'a str,
@@ -427,13 +431,13 @@ pub(super) struct Portal<'a, D> {
 }
 
 impl<D> Portal<'_, D> {
-    /// Where the targets can be reached from here. The address that the initiator came by is the last: libiscsi's programs take
-    /// that one.
+    /// The portals that the initiator can reach. The connection's own address comes last, because
+    /// libiscsi's tools use the last address.
     fn addresses(&self) -> Vec<String> {
         let config = &self.shared.config;
         let own = unmapped(config.advertised.unwrap_or(self.local));
-        // A Service stands for all portals. One that listens on every address is known by the one that was used, and nobody
-        // elsewhere reaches a loopback address.
+        // A Service's address replaces all portals. A wildcard portal is represented by the
+        // connection's address. Loopback portals are unreachable from other hosts.
         let usable = |portal: &&SocketAddr| {
             !portal.ip().is_unspecified() && (!portal.ip().is_loopback() || own.ip().is_loopback())
         };
@@ -443,7 +447,8 @@ impl<D> Portal<'_, D> {
     }
 }
 
-/// An IPv4 initiator on a dual-stack socket is told an IPv4 address.
+/// Converts an IPv4-mapped address, so that an IPv4 initiator on a dual-stack socket gets an IPv4
+/// address.
 fn unmapped(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
@@ -453,10 +458,10 @@ impl<D: BlockDevice> TargetList for Portal<'_, D> {
         let addresses = self.addresses();
         let targets = self.shared.targets.read().unwrap_or_else(PoisonError::into_inner);
         let named = |iqn: &str| name.is_none_or(|name| name == iqn);
-        let open = targets.iter().filter(|(iqn, target)| named(iqn) && target.ask(self.initiator).is_ok());
-        let elsewhere = self.shared.elsewhere();
-        let others = elsewhere.iter().filter(|(iqn, _)| named(iqn) && !targets.contains_key(*iqn));
-        let others = others.filter(|(_, target)| target.access.ask(self.initiator).is_ok());
+        let open = targets.iter().filter(|(iqn, target)| named(iqn) && target.authorize(self.initiator).is_ok());
+        let redirects = self.shared.redirects();
+        let others = redirects.iter().filter(|(iqn, _)| named(iqn) && !targets.contains_key(*iqn));
+        let others = others.filter(|(_, target)| target.access.authorize(self.initiator).is_ok());
         let names = open.map(|(iqn, _)| iqn).chain(others.map(|(iqn, _)| iqn));
         names.flat_map(|iqn| addresses.iter().map(|address| (iqn.clone(), address.clone()))).collect()
     }

@@ -1,13 +1,13 @@
-//! CHAP accounts as files: a directory with one file a key, as Kubernetes mounts a Secret of the type
-//! `kubernetes.io/iscsi-chap`. So secrets stand in no command line, no environment and no configuration.
+//! Reads CHAP accounts from a directory with one file per key, as Kubernetes mounts a Secret of type
+//! `kubernetes.io/iscsi-chap`. This keeps secrets out of command lines, environments and configuration.
 //!
-//! | file | whose | for |
+//! | file | credentials of | used for |
 //! |---|---|---|
-//! | `node.session.auth.username`, `.password` | the initiator's | sessions with targets |
-//! | `node.session.auth.username_in`, `.password_in` | the target's (mutual CHAP) | the same |
+//! | `node.session.auth.username`, `.password` | the initiator | normal sessions |
+//! | `node.session.auth.username_in`, `.password_in` | the target (mutual CHAP) | normal sessions |
 //! | `discovery.sendtargets.auth.username`, ... `_in` | both | discovery sessions |
 //!
-//! The names are those of open-iscsi's configuration. A byte order mark, and blanks around a value, do not count.
+//! The names follow open-iscsi's configuration. A byte order mark and surrounding blanks are ignored.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -20,7 +20,7 @@ use crate::iscsi::login::{ChapAccount, Credentials, CredentialsError};
 
 const SESSION: &str = "node.session.auth";
 const DISCOVERY: &str = "discovery.sendtargets.auth";
-const MAX_FILE: usize = 4096;
+const MAX_FILE_BYTES: usize = 4096;
 const FILES: Keys = Keys::new(
     "file",
     &[
@@ -36,46 +36,47 @@ const FILES: Keys = Keys::new(
 )
 .safety(&["username", "password"]);
 
-/// The directory is read again every few seconds.
+/// Suppresses repeated warnings, because the directory is reloaded every few seconds.
 static WARNINGS: WarningLog = WarningLog::new();
 
 /// The accounts of a target process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Accounts {
-    /// For sessions with targets.
+    /// The account for normal sessions.
     pub session: Arc<ChapAccount>,
-    /// For discovery sessions; without it everybody may ask which targets there are.
+    /// The account for discovery sessions. `None` allows unauthenticated discovery.
     pub discovery: Option<Arc<ChapAccount>>,
 }
 
-/// Why a directory gives no accounts.
+/// A failure to read the accounts from a directory.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretsError {
     /// A file cannot be read.
     #[error("{}: {source}", path.display())]
     Read {
-        /// Which.
+        /// The file or directory.
         path: PathBuf,
-        /// Why.
+        /// The operating system's error, or the invalid file name.
         source: io::Error,
     },
-    /// A name without a secret, the other way round, or no account at all.
+    /// A username lacks its password, a password lacks its username, or the required account is absent.
     #[error("{}: the file is missing; a CHAP account needs a username and a password", .0.display())]
     Missing(PathBuf),
-    /// Names and secrets are text here, because initiators take them so.
+    /// A file is not valid UTF-8. Initiators accept usernames and secrets only as text.
     #[error("{}: not valid UTF-8", .0.display())]
     Text(PathBuf),
     /// The account cannot be used.
     #[error("{}: {source}", directory.display())]
     Credentials {
-        /// Where.
+        /// The directory of the account's files.
         directory: PathBuf,
-        /// Why.
+        /// The rule that the credentials violate.
         source: CredentialsError,
     },
 }
 
-/// Reads a directory. It must have the account for sessions, so that a mistake cannot turn CHAP off.
+/// Reads the accounts in a directory. The session account is required, so that a mistake cannot
+/// disable CHAP.
 pub fn read_accounts(directory: &Path) -> Result<Accounts, SecretsError> {
     let required = directory.join(format!("{SESSION}.username"));
     let names = text::file_names(directory).map_err(|source| SecretsError::Read { path: required.clone(), source })?;
@@ -105,7 +106,7 @@ impl Files<'_> {
             let missing = SecretsError::Missing(self.directory.join(format!("{prefix}.username")));
             return if target.is_some() { Err(missing) } else { Ok(None) };
         };
-        // A secret that is long enough only with its spaces has them on purpose.
+        // If a secret reaches the minimum length only with its spaces, the spaces are intentional.
         let clean = |name: &str, secret: &str| {
             Credentials::new(text::trim(name), text::trim(secret)).or_else(|_| Credentials::new(name, secret))
         };
@@ -119,9 +120,9 @@ impl Files<'_> {
         account().map(|account| Some(Arc::new(account))).map_err(unusable)
     }
 
-    /// A name and its secret.
-    fn pair(&self, prefix: &str, side: &str) -> Result<Option<[String; 2]>, SecretsError> {
-        let [name_key, secret_key] = ["username", "password"].map(|key| format!("{prefix}.{key}{side}"));
+    /// Reads a username and its secret. `suffix` is `_in` for the target's credentials.
+    fn pair(&self, prefix: &str, suffix: &str) -> Result<Option<[String; 2]>, SecretsError> {
+        let [name_key, secret_key] = ["username", "password"].map(|key| format!("{prefix}.{key}{suffix}"));
         match (self.text(&name_key)?, self.text(&secret_key)?) {
             (None, None) => Ok(None),
             (None, Some(_)) => Err(SecretsError::Missing(self.directory.join(name_key))),
@@ -132,7 +133,7 @@ impl Files<'_> {
 
     fn text(&self, key: &str) -> Result<Option<String>, SecretsError> {
         let Some(path) = self.names.get(key).map(|name| self.directory.join(name)) else { return Ok(None) };
-        match text::read(&path, MAX_FILE) {
+        match text::read(&path, MAX_FILE_BYTES) {
             Ok(text) => Ok(Some(text.trim_end_matches(['\n', '\r']).to_owned())),
             Err(error) if error.kind() == ErrorKind::InvalidData => Err(SecretsError::Text(path)),
             Err(source) => Err(SecretsError::Read { path, source }),
@@ -153,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_secret_says() {
+    fn session_and_discovery_accounts_are_read_from_files() {
         let files = [
             ("node.session.auth.username", "user\n"),
             ("node.session.auth.password", "initiator-secret\n"),
@@ -162,16 +163,16 @@ mod tests {
         ];
         let accounts = read_accounts(directory(&files).path()).unwrap();
         let account = |name: &str, secret: &str| Credentials::new(name, secret).unwrap();
-        let wanted = ChapAccount::new(account("user", "initiator-secret"), Some(account("me", "the-target-secret")));
-        assert_eq!(accounts, Accounts { session: Arc::new(wanted.unwrap()), discovery: None });
+        let expected = ChapAccount::new(account("user", "initiator-secret"), Some(account("me", "the-target-secret")));
+        assert_eq!(accounts, Accounts { session: Arc::new(expected.unwrap()), discovery: None });
 
         let discovery = [
             ("discovery.sendtargets.auth.username", "finder"),
             ("discovery.sendtargets.auth.password", "discovery-secret"),
         ];
         let accounts = read_accounts(directory(&[&files[..2], &discovery[..]].concat()).path()).unwrap();
-        let wanted = ChapAccount::new(account("finder", "discovery-secret"), None).unwrap();
-        assert_eq!(accounts.discovery, Some(Arc::new(wanted)));
+        let expected = ChapAccount::new(account("finder", "discovery-secret"), None).unwrap();
+        assert_eq!(accounts.discovery, Some(Arc::new(expected)));
     }
 
     #[test]
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_or_wrong_is_told_without_the_secret() {
+    fn errors_name_the_problem_without_revealing_the_secret() {
         let error = |files: &[(&str, &str)]| read_accounts(directory(files).path()).unwrap_err().to_string();
         let (name, secret) = ("node.session.auth.username", "node.session.auth.password");
         assert!(error(&[]).contains(name));

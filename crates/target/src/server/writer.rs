@@ -1,4 +1,4 @@
-//! The send queue of a connection: all PDUs that are ready go into one gathered write.
+//! The send queue of a connection. Queued PDUs are batched into vectored writes.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -11,16 +11,16 @@ use crate::iscsi::digest::Digests;
 use crate::iscsi::framing::WirePdu;
 use crate::iscsi::pdu::OutPdu;
 
-/// Pieces of one gathered write; 32 answers of header and data are 64.
-const MAX_PIECES: usize = 128;
+/// The most slices in one vectored write. 32 responses with header and data need 64.
+const MAX_SLICES: usize = 128;
 
-/// PDUs that wait for the socket.
+/// PDUs that have not been fully written to the socket.
 pub(super) struct Writer {
     queue: VecDeque<WirePdu>,
     /// Bytes of the first PDU that are already sent.
     sent: usize,
     bytes: usize,
-    /// Bytes that the socket has taken since the beginning.
+    /// Total bytes written to the socket.
     written: u64,
     digests: Digests,
 }
@@ -40,17 +40,17 @@ impl Writer {
         self.queue.push_back(pdu);
     }
 
-    /// Bytes that wait.
+    /// Bytes queued and not yet written.
     pub(super) fn backlog(&self) -> usize {
         self.bytes
     }
 
-    /// Where in the stream the socket is.
+    /// The stream offset up to which the socket has accepted data.
     pub(super) fn written(&self) -> u64 {
         self.written
     }
 
-    /// Where in the stream the last PDU ends.
+    /// The stream offset of the end of the last queued PDU.
     pub(super) fn end(&self) -> u64 {
         self.written + self.bytes as u64
     }
@@ -67,11 +67,11 @@ impl Writer {
     ) -> Poll<io::Result<()>> {
         while !self.queue.is_empty() {
             let n = {
-                let mut slices = [IoSlice::new(&[]); MAX_PIECES];
+                let mut slices = [IoSlice::new(&[]); MAX_SLICES];
                 let mut used = 0;
                 let mut skip = self.sent;
                 for pdu in &self.queue {
-                    if used + 3 > MAX_PIECES {
+                    if used + 3 > MAX_SLICES {
                         break;
                     }
                     for piece in pdu.pieces() {
@@ -113,16 +113,16 @@ mod tests {
     use proptest::prelude::*;
     use std::task::Waker;
 
-    /// Takes a few bytes at a time.
-    struct Slow {
-        got: Vec<u8>,
+    /// A socket that accepts at most `step` bytes per write.
+    struct ShortWriter {
+        received: Vec<u8>,
         step: usize,
     }
 
-    impl AsyncWrite for Slow {
+    impl AsyncWrite for ShortWriter {
         fn poll_write(mut self: Pin<&mut Self>, _: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
             let n = buf.len().min(self.step);
-            self.got.extend_from_slice(&buf[..n]);
+            self.received.extend_from_slice(&buf[..n]);
             Poll::Ready(Ok(n))
         }
 
@@ -133,7 +133,7 @@ mod tests {
         ) -> Poll<io::Result<usize>> {
             let all: Vec<u8> = bufs.iter().flat_map(|b| b.iter().copied()).collect();
             let n = all.len().min(self.step);
-            self.got.extend_from_slice(&all[..n]);
+            self.received.extend_from_slice(&all[..n]);
             Poll::Ready(Ok(n))
         }
 
@@ -154,18 +154,18 @@ mod tests {
             let digests = Digests { header, data };
             let mut writer = Writer::new();
             writer.set_digests(digests);
-            let mut want = Vec::new();
+            let mut expected = Vec::new();
             for (i, len) in lens.iter().enumerate() {
                 let pdu = OutPdu::new([i as u8; 48], Bytes::from(vec![!(i as u8); *len]));
-                want.extend(WirePdu::new(pdu.clone(), digests).pieces().concat());
+                expected.extend(WirePdu::new(pdu.clone(), digests).pieces().concat());
                 writer.push(pdu);
             }
-            prop_assert_eq!((writer.backlog(), writer.written(), writer.end()), (want.len(), 0, want.len() as u64));
-            let mut slow = Slow { got: Vec::new(), step };
-            let done = writer.poll_flush(&mut Context::from_waker(Waker::noop()), &mut slow);
+            prop_assert_eq!((writer.backlog(), writer.written(), writer.end()), (expected.len(), 0, expected.len() as u64));
+            let mut socket = ShortWriter { received: Vec::new(), step };
+            let done = writer.poll_flush(&mut Context::from_waker(Waker::noop()), &mut socket);
             prop_assert!(matches!(done, Poll::Ready(Ok(()))));
-            prop_assert!(slow.got == want && writer.is_empty() && writer.backlog() == 0);
-            prop_assert_eq!((writer.written(), writer.end()), (want.len() as u64, want.len() as u64));
+            prop_assert!(socket.received == expected && writer.is_empty() && writer.backlog() == 0);
+            prop_assert_eq!((writer.written(), writer.end()), (expected.len() as u64, expected.len() as u64));
         }
     }
 }

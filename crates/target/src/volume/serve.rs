@@ -1,11 +1,12 @@
-//! A target process: the iSCSI server over its volumes, and the control service that says which.
+//! A target process: the iSCSI server, and the control service that configures its volumes.
 //!
-//! Health (`grpc.health.v1.Health`, on the control socket)
-//! * `""`: SERVING while the process is up.
-//! * `"ready"`: SERVING from the moment it knows its volumes, by a hint at start or by SetVolumes, until it stops. Before,
-//!   initiators would be told that there is no such volume. A volume that waits for its group's leader does not change it: a
-//!   Kubernetes Service without ready endpoints refuses initiators, and their I/O would fail instead of waiting. Only a
-//!   target that has lost all its volumes to newer targets makes way for those.
+//! The control socket serves `grpc.health.v1.Health`:
+//! * `""` is SERVING while the process runs.
+//! * `"ready"` is SERVING from the first volume list, given at startup or by SetVolumes, until
+//!   shutdown. Before that, initiators could not find their volumes. A volume that waits for a
+//!   leader does not affect readiness: a Kubernetes Service without ready endpoints refuses
+//!   connections, so I/O would fail instead of waiting. A target becomes unready only if newer
+//!   targets have taken over all its volumes.
 
 mod attach;
 mod control;
@@ -33,7 +34,7 @@ use tonic_health::server::health_reporter;
 
 use self::attach::AttachmentService;
 use self::control::ControlService;
-use self::volumes::{Rules, Volumes};
+use self::volumes::{Settings, Volumes};
 use crate::metrics;
 use crate::server::secrets::{SecretsError, read_accounts};
 use crate::server::{ServerConfig, ServerError, TargetServer};
@@ -41,28 +42,28 @@ use crate::server::{ServerConfig, ServerError, TargetServer};
 #[cfg(feature = "sim")]
 pub use standby::stand_by;
 
-/// Default of [`TargetOptions::io_wait`]: Linux' initiator gives a session up after 120 s.
+/// The default of [`TargetOptions::io_wait`]. The Linux initiator abandons a session after 120 s.
 pub const IO_WAIT: Duration = Duration::from_secs(100);
 
-/// Commands in flight are waited for this long when the process stops.
-const DRAIN: Duration = Duration::from_secs(10);
+/// How long shutdown waits for commands in flight.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often the volumes are looked at for the readiness.
+/// How often readiness is updated.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often the secrets are read again, so that a changed one counts without a restart.
+/// How often the CHAP secrets are reloaded, so that a change needs no restart.
 const SECRETS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The service name that a readiness probe asks for.
+/// The service name of the readiness probe.
 const READY: &str = "ready";
 
-/// Open control streams are cut after this when the process stops.
-const GRACE: Duration = Duration::from_secs(1);
+/// How long shutdown waits for open control streams.
+const CONTROL_GRACE: Duration = Duration::from_secs(1);
 
-/// How often [`TargetOptions::changes`] and [`Features::limits`] are asked.
+/// How often [`TargetOptions::changes`] and [`Features::limits`] are polled.
 const CHANGES_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What the volumes are now, as far as somebody has written it down.
+/// Returns the current volume list, or `None` if it is unavailable. It may block.
 pub type Changes = Arc<dyn Fn() -> Option<Vec<TargetVolume>> + Send + Sync>;
 
 /// Returns the current I/O limits by volume, or `None` to keep the previous ones. It may block.
@@ -74,40 +75,41 @@ pub type LimitSource = Arc<dyn Fn() -> Option<HashMap<VolumeId, IoLimits>> + Sen
 pub struct Features {
     /// A volume refuses all logins until its first attachment.
     pub require_attachment: bool,
-    /// Asked before any volume is served, and periodically afterwards.
+    /// Called before any volume is served, and periodically afterwards.
     pub limits: Option<LimitSource>,
 }
 
-/// What a target process needs.
+/// The configuration of a target process.
 pub struct TargetOptions {
-    /// Where initiators connect; more than one makes as many paths to each volume.
+    /// The iSCSI addresses to listen on. Each provides one path to every volume.
     pub portals: Vec<SocketAddr>,
-    /// The address that discovery tells, when it is another one than initiators connect to: a Service's.
+    /// The address to report in discovery instead of the local one, such as a Service's.
     pub advertise: Option<SocketAddr>,
-    /// CHAP accounts that initiators have to know ([`crate::server::secrets`]); `None`: everybody is let in.
+    /// The directory of the [CHAP accounts](crate::server::secrets). `None` configures no account.
     pub chap: Option<PathBuf>,
     /// Where the control service listens.
     pub control: Endpoint,
-    /// The volumes to serve until SetVolumes says more, so that a restarted target finds its volumes while nobody is there
-    /// to tell it. `None`: it waits for SetVolumes.
+    /// The volumes to serve until the first SetVolumes call, so that a target can restart while the
+    /// control plane is down. With `None`, the target waits for SetVolumes.
     pub volumes: Option<Vec<TargetVolume>>,
-    /// Asked now and then for volumes that have changed. Of several targets behind one address, SetVolumes reaches only one.
+    /// Polled for changes to the volumes, because SetVolumes reaches only one of the targets behind
+    /// an address.
     pub changes: Option<Changes>,
     /// I/O waits this long for a leader before it fails with a retryable error.
     pub io_wait: Duration,
-    /// Names of the initiators that may log in; none: all.
+    /// The allowed initiator names. An empty list allows all names.
     pub initiators: Vec<String>,
-    /// Where initiators reach this process itself. With it the process stands by while another target serves its volumes, sends
-    /// initiators there, and takes over when that one is gone ([`crate::volume`]).
+    /// This process's own portal; enables standby mode. While another target serves a volume, this
+    /// process redirects initiators there. It takes over when that target fails.
     pub standby: Option<SocketAddr>,
-    /// Where metrics are served ([`crate::metrics`]); `None`: nowhere.
+    /// The address of the [metrics server](crate::metrics). `None` disables it.
     pub metrics: Option<SocketAddr>,
-    /// Resolves when the process shall stop.
+    /// Resolves to request shutdown.
     pub shutdown: BoxFuture<'static, ()>,
 }
 
 impl TargetOptions {
-    /// A target that lets everybody in and waits to be told its volumes.
+    /// Options for a target that admits every initiator and waits for SetVolumes.
     pub fn new(portals: Vec<SocketAddr>, control: Endpoint, shutdown: BoxFuture<'static, ()>) -> Self {
         Self {
             portals,
@@ -125,26 +127,26 @@ impl TargetOptions {
     }
 }
 
-/// Why the process ends other than by request.
+/// A failure that ends the target process.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeTargetError {
-    /// The iSCSI server.
+    /// The iSCSI server failed.
     #[error(transparent)]
     Server(#[from] ServerError),
-    /// The CHAP accounts.
+    /// The CHAP accounts cannot be read.
     #[error("CHAP accounts: {0}")]
     Secrets(#[from] SecretsError),
-    /// The control socket.
+    /// The control socket cannot be bound.
     #[error(transparent)]
     Control(#[from] EndpointError),
-    /// The control server ended.
+    /// The control server failed.
     #[error("the control server failed: {0}")]
     Grpc(#[from] tonic::transport::Error),
 }
 
-/// Serves until `shutdown`; then sessions are asked to log out and what is in flight is finished.
+/// Serves until `shutdown` resolves, then requests logouts and drains the commands in flight.
 ///
-/// A boxed future is compiled here, once, and not in the crate of each caller.
+/// The future is boxed so that it is compiled once, in this crate, and not in each caller's.
 pub fn serve_target(options: TargetOptions) -> BoxFuture<'static, Result<(), ServeTargetError>> {
     serve_target_with(options, Features::default())
 }
@@ -166,11 +168,11 @@ async fn run(options: TargetOptions, features: Features) -> Result<(), ServeTarg
     let Features { require_attachment, limits } = features;
     let TargetOptions { portals, advertise, chap, control, volumes, metrics, mut shutdown, .. } = options;
     let TargetOptions { io_wait, initiators, standby, changes, .. } = options;
-    let rules = Rules { io_wait, initiators, standby, require_attachment };
+    let settings = Settings { io_wait, initiators, standby, require_attachment };
     let accounts = chap.as_deref().map(read_accounts).transpose()?;
     let config = ServerConfig {
-        // Below the time that the supervisor gives a process to stop.
-        drain_timeout: DRAIN,
+        // Shorter than the time that the supervisor allows a process to stop.
+        drain_timeout: DRAIN_TIMEOUT,
         advertised: advertise,
         starting: true,
         discovery_chap: accounts.as_ref().and_then(|accounts| accounts.discovery.clone()),
@@ -179,17 +181,17 @@ async fn run(options: TargetOptions, features: Features) -> Result<(), ServeTarg
     let (server, running) = TargetServer::bind(config).await?;
     let portals = server.local_addrs();
     tracing::info!(?portals, %control, "target is serving");
-    let served = Volumes::new(server.clone(), accounts, rules);
+    let served = Volumes::new(server.clone(), accounts, settings);
     if let Some(source) = &limits {
         load_limits(source.clone(), &served).await;
     }
     if let Some(volumes) = volumes.clone() {
-        served.begin(volumes);
+        served.apply_hints(volumes);
     }
-    let told = served.clone();
+    let observed = served.clone();
     let mut metrics = pin!(async move {
         match metrics {
-            Some(address) => metrics::serve(address, Arc::new(move || told.metrics())).await,
+            Some(address) => metrics::serve(address, Arc::new(move || observed.metrics())).await,
             None => std::future::pending().await,
         }
     });
@@ -205,10 +207,10 @@ async fn run(options: TargetOptions, features: Features) -> Result<(), ServeTarg
     let listener = Listener::bind(&control).await?;
     let mut grpc = tokio::spawn(listener.serve(router, async move { _ = stopped.wait_for(|stop| *stop).await }));
     let mut running = pin!(running);
-    let mut look = tokio::time::interval(HEALTH_INTERVAL);
-    let mut secrets = pin!(refresh(chap, &served));
-    let mut changes = pin!(follow(changes, volumes, &served));
-    let mut limits = pin!(follow_limits(limits, &served));
+    let mut health_timer = tokio::time::interval(HEALTH_INTERVAL);
+    let mut secrets = pin!(reload_secrets(chap, &served));
+    let mut changes = pin!(poll_changes(changes, volumes, &served));
+    let mut limits = pin!(poll_limits(limits, &served));
     loop {
         tokio::select! {
             () = &mut shutdown => break,
@@ -218,21 +220,22 @@ async fn run(options: TargetOptions, features: Features) -> Result<(), ServeTarg
             () = &mut changes => {}
             () = &mut limits => {}
             () = &mut metrics => {}
-            _ = look.tick() => health.set_service_status(READY, served.readiness()).await,
+            _ = health_timer.tick() => health.set_service_status(READY, served.readiness()).await,
         }
     }
     health.set_service_status(READY, ServingStatus::NotServing).await;
     server.shutdown().await;
     served.close();
     _ = stop.send(true);
-    if tokio::time::timeout(GRACE, &mut grpc).await.is_err() {
+    if tokio::time::timeout(CONTROL_GRACE, &mut grpc).await.is_err() {
         grpc.abort();
     }
     Ok(())
 }
 
-/// Takes over what has become of the secrets, for ever. What cannot be read changes nothing: nobody is let in by that.
-async fn refresh(directory: Option<PathBuf>, volumes: &Volumes) {
+/// Reloads the CHAP accounts periodically. A read error keeps the previous accounts, so it cannot
+/// disable authentication. Never returns.
+async fn reload_secrets(directory: Option<PathBuf>, volumes: &Volumes) {
     let Some(directory) = directory else { return std::future::pending().await };
     loop {
         tokio::time::sleep(SECRETS_INTERVAL).await;
@@ -245,21 +248,22 @@ async fn refresh(directory: Option<PathBuf>, volumes: &Volumes) {
     }
 }
 
-/// Takes over what has changed, for ever. Who is gone is not for this to say.
-async fn follow(changes: Option<Changes>, mut last: Option<Vec<TargetVolume>>, volumes: &Arc<Volumes>) {
+/// Adds and updates volumes from `changes` periodically. Only SetVolumes removes volumes. Never
+/// returns.
+async fn poll_changes(changes: Option<Changes>, mut last: Option<Vec<TargetVolume>>, volumes: &Arc<Volumes>) {
     let Some(changes) = changes else { return std::future::pending().await };
     loop {
         tokio::time::sleep(CHANGES_INTERVAL).await;
-        let ask = changes.clone();
-        let now = tokio::task::spawn_blocking(move || ask()).await.unwrap_or_default();
-        if let Some(now) = now.filter(|now| last.as_ref() != Some(now)) {
-            volumes.begin(now.clone());
-            last = Some(now);
+        let source = changes.clone();
+        let current = tokio::task::spawn_blocking(move || source()).await.unwrap_or_default();
+        if let Some(current) = current.filter(|current| last.as_ref() != Some(current)) {
+            volumes.apply_hints(current.clone());
+            last = Some(current);
         }
     }
 }
 
-async fn follow_limits(source: Option<LimitSource>, volumes: &Volumes) {
+async fn poll_limits(source: Option<LimitSource>, volumes: &Volumes) {
     let Some(source) = source else { return std::future::pending().await };
     loop {
         tokio::time::sleep(CHANGES_INTERVAL).await;

@@ -1,4 +1,4 @@
-//! What a target process tells its control plane, and how it starts without one.
+//! The control service of a target process, and startup without a control plane.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 fn volume(name: &str, dir: &Path) -> TargetVolume {
-    // Nobody listens there.
+    // The replica is unreachable.
     let replica = Peer { pool: PoolId::random().to_bytes(), endpoint: format!("unix:{}/none", dir.display()) };
     TargetVolume {
         volume: VolumeId::random().to_bytes(),
@@ -48,7 +48,7 @@ impl Target {
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        panic!("the target does not answer");
+        panic!("the target did not start");
     }
 
     async fn health(&self, service: &str) -> ServingStatus {
@@ -67,12 +67,12 @@ impl Target {
 }
 
 #[tokio::test]
-async fn a_target_that_was_told_nothing_is_not_ready() {
+async fn target_is_not_ready_until_it_has_a_volume_list() {
     let dir = tempfile::tempdir().unwrap();
     let target = Target::start(dir.path(), None).await;
     assert_eq!(target.health("").await, ServingStatus::Serving);
     assert_eq!(target.health("ready").await, ServingStatus::NotServing);
-    // Its volume has no leader that could be found: it is ready, and the I/O waits.
+    // The target becomes ready although the volume has no leader; I/O waits for one.
     let table = VolumeTable { volumes: vec![volume("a", dir.path())] };
     target.control().set_volumes(table).await.unwrap();
     let wait = async {
@@ -87,26 +87,26 @@ async fn a_target_that_was_told_nothing_is_not_ready() {
 }
 
 #[tokio::test]
-async fn hints_are_served_and_replaced_by_what_is_told() {
+async fn hinted_volumes_are_served_until_set_volumes_replaces_them() {
     let dir = tempfile::tempdir().unwrap();
     let (mut a, b) = (volume("a", dir.path()), volume("b", dir.path()));
-    let refused = TargetVolume { iqn: "no name".to_owned(), ..volume("c", dir.path()) };
-    let target = Target::start(dir.path(), Some(vec![a.clone(), refused, b])).await;
+    let invalid = TargetVolume { iqn: "no name".to_owned(), ..volume("c", dir.path()) };
+    let target = Target::start(dir.path(), Some(vec![a.clone(), invalid, b])).await;
     assert_eq!(target.health("ready").await, ServingStatus::Serving);
     let served = async || target.control().status(Empty {}).await.unwrap().into_inner().volumes;
     let names: Vec<String> = served().await.into_iter().map(|volume| volume.name).collect();
-    assert_eq!(names, ["a", "b"], "one that cannot be served keeps none away");
+    assert_eq!(names, ["a", "b"], "an invalid volume must not affect the others");
 
     a.replicas[0].endpoint = format!("unix:{}/other", dir.path().display());
     target.control().set_volumes(VolumeTable { volumes: vec![a.clone()] }).await.unwrap();
-    let [now] = &served().await[..] else { panic!("one volume") };
-    assert_eq!((now.blocks, &now.replicas), (1024, &a.replicas));
+    let [updated] = &served().await[..] else { panic!("expected one volume") };
+    assert_eq!((updated.blocks, &updated.replicas), (1024, &a.replicas));
 
-    // It grows, and does not shrink for somebody who has not heard of it.
-    for (blocks, is) in [(2048, 2048), (1024, 2048)] {
+    // The volume grows, and a stale caller cannot shrink it.
+    for (blocks, expected) in [(2048, 2048), (1024, 2048)] {
         a.blocks = blocks;
         target.control().set_volumes(VolumeTable { volumes: vec![a.clone()] }).await.unwrap();
-        assert_eq!(served().await[0].blocks, is);
+        assert_eq!(served().await[0].blocks, expected);
     }
     a.iqn.push('x');
     let renamed = target.control().set_volumes(VolumeTable { volumes: vec![a] }).await.unwrap_err();

@@ -1,4 +1,4 @@
-//! What a target process tells monitoring: over HTTP, and by its control service.
+//! Monitoring of a target process, over HTTP and through the control service.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -15,12 +15,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tonic::transport::Channel;
 
-/// An address that nobody listens on.
-async fn free() -> SocketAddr {
+/// An unused loopback address.
+async fn free_address() -> SocketAddr {
     TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap()
 }
 
-/// A target with one volume whose replica is not there. It ends when the sender is dropped.
+/// Starts a target with one volume whose replica is unreachable. Dropping the sender stops it.
 async fn start(dir: &Path, metrics: SocketAddr) -> (Channel, VolumeId, oneshot::Sender<()>) {
     let id = VolumeId::random();
     let replica = Peer { pool: PoolId::random().to_bytes(), endpoint: format!("unix:{}/none", dir.display()) };
@@ -48,7 +48,7 @@ async fn start(dir: &Path, metrics: SocketAddr) -> (Channel, VolumeId, oneshot::
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    panic!("the target does not answer");
+    panic!("the target did not start");
 }
 
 async fn connect(address: SocketAddr) -> TcpStream {
@@ -58,33 +58,33 @@ async fn connect(address: SocketAddr) -> TcpStream {
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    panic!("nobody listens on {address}");
+    panic!("cannot connect to {address}");
 }
 
-/// Sends something; returns all that comes back.
-async fn send(address: SocketAddr, what: &str) -> String {
+/// Sends a raw request and returns the whole response.
+async fn send(address: SocketAddr, request: &str) -> String {
     let mut stream = connect(address).await;
-    // Who is refused may be cut while it sends.
-    _ = stream.write_all(what.as_bytes()).await;
-    let mut answer = Vec::new();
-    _ = stream.read_to_end(&mut answer).await;
-    String::from_utf8(answer).unwrap()
+    // The server may close the connection while a rejected request is still being sent.
+    _ = stream.write_all(request.as_bytes()).await;
+    let mut response = Vec::new();
+    _ = stream.read_to_end(&mut response).await;
+    String::from_utf8(response).unwrap()
 }
 
 async fn get(address: SocketAddr) -> String {
     send(address, "GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n").await
 }
 
-/// The numbers of an answer by series; everything else is an error.
-fn parse(answer: &str) -> HashMap<&str, f64> {
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+/// Parses a response into values by series. Panics if it is malformed.
+fn parse(response: &str) -> HashMap<&str, f64> {
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     assert!(head.starts_with("HTTP/1.1 200") && head.contains("text/plain; version=0.0.4"), "{head}");
     let mut declared = Vec::new();
     let mut series = HashMap::new();
     for line in body.lines() {
         if let Some(comment) = line.strip_prefix("# ") {
-            let [what, name, text] = comment.splitn(3, ' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
-            if what == "TYPE" {
+            let [keyword, name, text] = comment.splitn(3, ' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
+            if keyword == "TYPE" {
                 assert!(["gauge", "counter", "histogram"].contains(&text) && !declared.contains(&name), "{line}");
                 declared.push(name);
             }
@@ -95,18 +95,18 @@ fn parse(answer: &str) -> HashMap<&str, f64> {
         let base = ["_bucket", "_sum", "_count"].iter().find_map(|part| family.strip_suffix(part)).unwrap_or(family);
         assert!(declared.last().is_some_and(|last| *last == family || *last == base), "{line}");
         assert!(name.ends_with('}') && name.matches('"').count() % 2 == 0, "{line}");
-        assert!(series.insert(name, value.parse().unwrap()).is_none(), "twice: {line}");
+        assert!(series.insert(name, value.parse().unwrap()).is_none(), "duplicate series: {line}");
     }
     series
 }
 
 #[tokio::test]
-async fn the_metrics_of_a_target_parse_and_name_every_volume() {
+async fn metrics_are_well_formed_and_labelled_by_volume() {
     let dir = tempfile::tempdir().unwrap();
-    let address = free().await;
+    let address = free_address().await;
     let (_channel, _, _stop) = start(dir.path(), address).await;
-    let answer = get(address).await;
-    let series = parse(&answer);
+    let response = get(address).await;
+    let series = parse(&response);
     assert_eq!(series["ballast_volume_state{volume=\"demo\",state=\"opening\"}"], 1.0);
     assert_eq!(series["ballast_volume_size_bytes{volume=\"demo\"}"], 4_194_304.0);
     assert_eq!(series["ballast_volume_sessions{volume=\"demo\"}"], 0.0);
@@ -117,9 +117,9 @@ async fn the_metrics_of_a_target_parse_and_name_every_volume() {
 }
 
 #[tokio::test]
-async fn whoever_asks_badly_is_refused_and_keeps_nobody_else_away() {
+async fn bad_requests_and_idle_sockets_do_not_block_scrapes() {
     let dir = tempfile::tempdir().unwrap();
-    let address = free().await;
+    let address = free_address().await;
     let (_channel, _, _stop) = start(dir.path(), address).await;
     for (request, status) in [
         ("GET / HTTP/1.1\r\nHost: a\r\n\r\n".to_owned(), "404"),
@@ -127,39 +127,39 @@ async fn whoever_asks_badly_is_refused_and_keeps_nobody_else_away() {
         ("nonsense\r\n\r\n".to_owned(), "400"),
         (format!("GET /metrics HTTP/1.1\r\nA: {}\r\n\r\n", "x".repeat(20_000)), "431"),
     ] {
-        let answer = send(address, &request).await;
-        // A request that is cut while it is sent may lose its answer.
+        let response = send(address, &request).await;
+        // The response may be lost if the server closes the connection during the request.
         assert!(
-            answer.starts_with(&format!("HTTP/1.1 {status}")) || (status == "431" && answer.is_empty()),
-            "{answer}"
+            response.starts_with(&format!("HTTP/1.1 {status}")) || (status == "431" && response.is_empty()),
+            "{response}"
         );
     }
-    let mut silent = Vec::new();
+    let mut idle = Vec::new();
     for _ in 0..100 {
-        silent.push(connect(address).await);
+        idle.push(connect(address).await);
     }
     assert!(get(address).await.starts_with("HTTP/1.1 200"));
-    assert_eq!(silent[0].read(&mut [0]).await.unwrap(), 0, "the oldest idle socket is closed");
+    assert_eq!(idle[0].read(&mut [0]).await.unwrap(), 0, "the oldest idle socket is closed");
 }
 
 #[tokio::test]
-async fn a_port_that_is_taken_keeps_no_volume_away_and_is_tried_again() {
+async fn metrics_port_in_use_is_retried_and_does_not_affect_volumes() {
     let dir = tempfile::tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = taken.local_addr().unwrap();
     let (channel, id, _stop) = start(dir.path(), address).await;
     let mut control = TargetControlClient::new(channel);
-    let mut ask = async |volume: Vec<u8>| {
+    let mut latencies = async |volume: Vec<u8>| {
         let request = LatencyRequest { volume: volume.into() };
         control.latencies(request).await.map(tonic::Response::into_inner)
     };
-    let report = ask(Vec::new()).await.unwrap();
+    let report = latencies(Vec::new()).await.unwrap();
     let [volume] = &report.volumes[..] else { panic!("{report:?}") };
     assert_eq!((&*volume.name, volume.stages.len(), report.target.len()), ("demo", 15, 16));
     assert!(volume.stages.iter().all(|stage| stage.buckets.is_empty() && stage.sum_ns == 0));
-    assert_eq!(ask(id.to_bytes().to_vec()).await.unwrap(), report);
-    assert!(ask(VolumeId::random().to_bytes().to_vec()).await.unwrap().volumes.is_empty());
-    assert_eq!(ask(vec![1]).await.unwrap_err().code(), tonic::Code::InvalidArgument);
+    assert_eq!(latencies(id.to_bytes().to_vec()).await.unwrap(), report);
+    assert!(latencies(VolumeId::random().to_bytes().to_vec()).await.unwrap().volumes.is_empty());
+    assert_eq!(latencies(vec![1]).await.unwrap_err().code(), tonic::Code::InvalidArgument);
     drop(taken);
     assert!(parse(&get(address).await).len() > 15);
 }

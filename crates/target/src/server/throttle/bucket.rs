@@ -9,7 +9,7 @@ use std::time::Duration;
 use ballast_api::IoLimits;
 use tokio::time::Instant;
 
-/// An idle volume saves up this much of its rate. It also absorbs late timers.
+/// An idle volume accumulates tokens for at most this long. The burst also absorbs late timers.
 const BURST: Duration = Duration::from_millis(100);
 /// Balances count billionths of a token, so that a refill per nanosecond is exact.
 const SCALE: i128 = 1_000_000_000;

@@ -22,7 +22,7 @@ use crate::scsi::io_bytes;
 
 /// The limits of one volume, shared by its sessions.
 pub(super) struct Throttle {
-    /// All that an unlimited volume's commands read.
+    /// The fast path: commands of an unlimited volume read only this flag.
     is_limited: AtomicBool,
     buckets: Mutex<Buckets>,
     /// Held by the session whose command is next. The lock is fair, so busy sessions take turns.
@@ -67,7 +67,7 @@ impl Throttle {
 /// One session's access to a [`Throttle`].
 pub(super) struct Gate {
     throttle: Arc<Throttle>,
-    /// Its place in the queue. It blocks other sessions, so it must be polled or dropped.
+    /// The session's queue entry. It blocks other sessions, so it must be polled or dropped.
     waiting: Option<BoxFuture<'static, OwnedMutexGuard<()>>>,
 }
 

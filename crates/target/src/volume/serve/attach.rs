@@ -13,7 +13,7 @@ use super::volumes::{Volumes, invalid};
 pub(super) struct AttachmentService(pub(super) Arc<Volumes>);
 
 impl AttachmentService {
-    /// The volume's IQN and device, once its stored attachments are known.
+    /// The volume's IQN and device. Fails until the stored attachments have been loaded.
     fn served(&self, volume: &[u8]) -> Result<(String, Arc<RaftVolume>), Status> {
         let id = VolumeId::from_slice(volume).map_err(invalid)?;
         let table = self.0.table();

@@ -1,4 +1,4 @@
-//! `ballast.control.v1.TargetControl`: which volumes to serve, and how they are.
+//! `ballast.control.v1.TargetControl`: sets the volumes to serve and reports their status.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -11,29 +11,29 @@ use tonic::{Request, Response, Status};
 
 use super::volumes::{Volumes, invalid};
 
-/// The service over the volumes of this process.
+/// The control service of this process.
 pub(super) struct ControlService {
     portals: Vec<SocketAddr>,
     volumes: Arc<Volumes>,
-    /// One table at a time.
-    changing: tokio::sync::Mutex<()>,
+    /// Serializes SetVolumes calls.
+    update_lock: tokio::sync::Mutex<()>,
 }
 
 impl ControlService {
     pub(super) fn new(portals: Vec<SocketAddr>, volumes: Arc<Volumes>) -> Self {
-        Self { portals, volumes, changing: tokio::sync::Mutex::default() }
+        Self { portals, volumes, update_lock: tokio::sync::Mutex::default() }
     }
 }
 
 #[tonic::async_trait]
 impl TargetControl for ControlService {
     async fn set_volumes(&self, request: Request<VolumeTable>) -> Result<Response<Empty>, Status> {
-        let _one_at_a_time = self.changing.lock().await;
-        let mut wanted = HashMap::new();
+        let _guard = self.update_lock.lock().await;
+        let mut desired = HashMap::new();
         for volume in request.into_inner().volumes {
-            wanted.insert(VolumeId::from_slice(&volume.volume).map_err(invalid)?, volume);
+            desired.insert(VolumeId::from_slice(&volume.volume).map_err(invalid)?, volume);
         }
-        self.volumes.replace(wanted)?;
+        self.volumes.replace(desired)?;
         Ok(Response::new(Empty {}))
     }
 
@@ -44,8 +44,8 @@ impl TargetControl for ControlService {
     }
 
     async fn latencies(&self, request: Request<LatencyRequest>) -> Result<Response<LatencyReport>, Status> {
-        let which = request.into_inner().volume;
-        let which = (!which.is_empty()).then(|| VolumeId::from_slice(&which)).transpose().map_err(invalid)?;
-        Ok(Response::new(self.volumes.latencies(which)))
+        let volume = request.into_inner().volume;
+        let volume = (!volume.is_empty()).then(|| VolumeId::from_slice(&volume)).transpose().map_err(invalid)?;
+        Ok(Response::new(self.volumes.latencies(volume)))
     }
 }

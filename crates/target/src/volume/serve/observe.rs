@@ -1,4 +1,4 @@
-//! What the process tells of its volumes.
+//! Status, latency and metrics reports for the volumes of a target process.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ impl Entry {
 }
 
 impl Volumes {
-    /// Every volume, by name.
+    /// The status of every volume, sorted by name.
     pub(super) fn status(&self) -> Vec<TargetVolumeStatus> {
         let mut volumes: Vec<_> = self
             .table()
@@ -50,28 +50,29 @@ impl Volumes {
         volumes
     }
 
-    /// How long the commands of one volume, or of all, took.
-    pub(super) fn latencies(&self, which: Option<VolumeId>) -> LatencyReport {
-        // The table is not kept while the histograms are copied.
+    /// The latency histograms of one volume, or of all volumes if `filter` is `None`.
+    pub(super) fn latencies(&self, filter: Option<VolumeId>) -> LatencyReport {
+        // Release the table's lock before copying the histograms.
         let served: Vec<_> = {
             let table = self.table();
-            let wanted = table.iter().filter(|(id, _)| which.is_none_or(|which| which == **id));
-            wanted.map(|(id, served)| (id.to_bytes(), served.name.clone(), served.iqn.clone())).collect()
+            let selected = table.iter().filter(|(id, _)| filter.is_none_or(|selected| selected == **id));
+            selected.map(|(id, served)| (id.to_bytes(), served.name.clone(), served.iqn.clone())).collect()
         };
-        let of = |(volume, name, iqn): (Bytes, String, String)| {
+        let report = |(volume, name, iqn): (Bytes, String, String)| {
             let stages = self.server.latencies(&iqn).into_iter();
             let stages = stages.map(|(kind, stage, snapshot)| snapshot.to_message(kind, stage)).collect();
             VolumeLatency { volume, name, iqn, stages }
         };
-        let mut volumes: Vec<_> = served.into_iter().map(of).collect();
+        let mut volumes: Vec<_> = served.into_iter().map(report).collect();
         volumes.sort_by(|a, b| a.name.cmp(&b.name));
-        LatencyReport { target: self.run.to_bytes(), volumes }
+        LatencyReport { target: self.instance.to_bytes(), volumes }
     }
 
-    /// All of it for a monitoring system.
+    /// The metrics of all volumes in the Prometheus text format.
     pub(super) fn metrics(&self) -> String {
-        let of = |served: &Entry| (served.iqn.clone(), served.device.as_ref().map_or((0, 0), |d| d.transferred()));
-        let transferred = self.table().values().map(of).collect();
+        let counters =
+            |served: &Entry| (served.iqn.clone(), served.device.as_ref().map_or((0, 0), |d| d.transferred()));
+        let transferred = self.table().values().map(counters).collect();
         text::render(Scrape { volumes: self.status(), latencies: self.latencies(None).volumes, transferred })
     }
 }

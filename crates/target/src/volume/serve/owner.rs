@@ -1,4 +1,4 @@
-//! Asks the leader of a volume's group which target serves the volume.
+//! Queries a volume's Raft leader for the target that owns the volume.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,17 +11,17 @@ use ballast_rpc::Endpoint;
 use tonic::Code;
 use tonic::transport::Channel;
 
-/// A replica that takes longer is passed over.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// The timeout for connecting to one replica, and for each request.
+const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Who serves a volume.
+/// The target that owns a volume, as reported by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Owner {
-    /// The newest epoch; 0: nobody has served the volume yet.
+    /// The newest epoch; 0 if the volume has never been served.
     pub(super) epoch: Epoch,
-    /// Whether its owner is there.
+    /// Whether the owner of that epoch is connected to the leader.
     pub(super) present: bool,
-    /// Where initiators reach it, if it said so.
+    /// The owner's portal, if it registered one.
     pub(super) portal: Option<SocketAddr>,
 }
 
@@ -31,44 +31,44 @@ impl From<OwnerReply> for Owner {
     }
 }
 
-/// Remembers who leads from one question to the next.
-pub(super) struct Inquiry {
+/// Looks up a volume's owner, and caches the connection to the leader between lookups.
+pub(super) struct OwnerLookup {
     volume: VolumeId,
     leader: Option<ReplicaClient<Channel>>,
     reached: bool,
 }
 
-impl Inquiry {
+impl OwnerLookup {
     pub(super) fn new(volume: VolumeId) -> Self {
         Self { volume, leader: None, reached: false }
     }
 
-    /// Whether any replica answered the last question.
+    /// Whether any replica responded during the last lookup.
     pub(super) fn reached_any(&self) -> bool {
         self.reached
     }
 
-    /// Asks who led last, then everybody; `None` when nobody leads, or nobody can be reached.
-    pub(super) async fn ask(&mut self, replicas: &[Endpoint]) -> Option<Owner> {
+    /// Queries the cached leader, then every replica. `None` if no leader can be reached.
+    pub(super) async fn find(&mut self, replicas: &[Endpoint]) -> Option<Owner> {
         self.reached = false;
         if let Some(leader) = self.leader.take()
-            && let Some(owner) = self.question(leader).await
+            && let Some(owner) = self.query(leader).await
         {
             return Some(owner);
         }
         let mut followers = Vec::new();
         for endpoint in replicas {
-            let client = tokio::time::timeout(PATIENCE, endpoint.connect()).await;
+            let client = tokio::time::timeout(TIMEOUT, endpoint.connect()).await;
             let Ok(Ok(channel)) = client else { continue };
-            if let Some(owner) = self.question(ReplicaClient::new(channel.clone())).await {
+            if let Some(owner) = self.query(ReplicaClient::new(channel.clone())).await {
                 return Some(owner);
             }
             followers.push(DetourClient::new(channel));
         }
         // The group may have a leader that only this target cannot reach.
         for mut follower in followers {
-            let asked = follower.find_owner(OwnerRequest { volume: self.volume.to_bytes() });
-            if let Ok(Ok(reply)) = tokio::time::timeout(PATIENCE, asked).await
+            let call = follower.find_owner(OwnerRequest { volume: self.volume.to_bytes() });
+            if let Ok(Ok(reply)) = tokio::time::timeout(TIMEOUT, call).await
                 && reply.get_ref().failure.is_none()
             {
                 return Some(reply.into_inner().into());
@@ -77,10 +77,10 @@ impl Inquiry {
         None
     }
 
-    /// Only the leader answers.
-    async fn question(&mut self, mut client: ReplicaClient<Channel>) -> Option<Owner> {
+    /// Queries one replica. Only the leader reports the owner.
+    async fn query(&mut self, mut client: ReplicaClient<Channel>) -> Option<Owner> {
         let request = OwnerRequest { volume: self.volume.to_bytes() };
-        let reply = tokio::time::timeout(PATIENCE, client.owner(request)).await.ok()?;
+        let reply = tokio::time::timeout(TIMEOUT, client.owner(request)).await.ok()?;
         let reply = match reply {
             Ok(reply) => reply.into_inner(),
             Err(status) => {

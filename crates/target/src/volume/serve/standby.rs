@@ -1,11 +1,13 @@
-//! Which of several targets serves a volume.
+//! Failover between the targets of a volume.
 //!
 //! ```text
-//!      +--> stands by --nobody serves it for OWNER_GRACE--> serves --another has taken it over--+
-//!      +----------------------------------------------------------------------------------------+
+//! +--> standby --no owner for OWNER_GRACE--> active --another target took over--+
+//! +-----------------------------------------------------------------------------+
 //! ```
-//! The group's leader says who serves ([`crate::volume::owner`]); the volume's log says who may. So a wrong decision here costs
-//! initiators a reconnect, and nobody any data: when two step in at the same time, one of them gives way and stands by again. Nothing but the pools is asked: it works while the Kubernetes API is down.
+//! The leader reports the current [`Owner`], but only the volume's log grants ownership. A wrong
+//! decision here therefore costs initiators a reconnect, and never loses data. If two targets take
+//! over concurrently, one yields and returns to standby. Failover contacts only the pools, so it
+//! works while the Kubernetes API is down.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,21 +18,23 @@ use ballast_client::{RaftVolume, VolumeState};
 use ballast_rpc::Endpoint;
 use tokio::time::Instant;
 
-use super::owner::{Inquiry, Owner};
+use super::owner::{Owner, OwnerLookup};
 
-/// How often the leader is asked.
-const INTERVAL: Duration = Duration::from_millis(500);
+/// How often a standby queries the leader.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// An owner that was not there for this long is gone. One that lost its leader finds the next one sooner: the group needs time
-/// to elect, not the owner to connect.
+/// An owner that is absent for this long has failed. A live owner reconnects sooner after a change
+/// of leader, because the election does not count towards this time.
 const OWNER_GRACE: Duration = Duration::from_secs(2);
 
-/// How often a target that serves asks whether it still does: without any I/O it would notice neither a newer owner nor a new
-/// leader. Well below the grace, so that it is back before it is missed.
-const REVIEW: Duration = Duration::from_millis(500);
+/// How often the active target verifies its ownership. Without I/O, it would detect neither a newer
+/// owner nor a new leader. Well below [`OWNER_GRACE`], so that it reconnects before a standby takes
+/// over.
+const OWNERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A target that reaches no replica for this long gives the volume up: the other one may.
-const CUT_OFF: Duration = Duration::from_secs(10);
+/// A target that reaches no replica for this long releases the volume, because the other target may
+/// still reach them.
+const ISOLATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The operations on the process's volume table that a change of role needs.
 pub(super) trait Failover {
@@ -38,28 +42,29 @@ pub(super) trait Failover {
     fn endpoints(&self, id: VolumeId) -> Option<Vec<Endpoint>>;
 
     /// Redirects logins to `portal`. With `None`, logins fail with a retryable status.
-    fn point_to(&self, id: VolumeId, portal: Option<SocketAddr>);
+    fn redirect(&self, id: VolumeId, portal: Option<SocketAddr>);
 
     /// Takes the volume over and serves it. `known_epoch` is the newest epoch that the leader reported.
-    fn step_in(&self, id: VolumeId, known_epoch: Epoch) -> Option<Arc<RaftVolume>>;
+    fn promote(&self, id: VolumeId, known_epoch: Epoch) -> Option<Arc<RaftVolume>>;
 
     /// Stops serving the volume and ends its sessions.
-    fn step_back(&self, id: VolumeId);
+    fn demote(&self, id: VolumeId);
 }
 
-/// Since when nobody serves the volume.
+/// Tracks how long the volume has had no connected owner.
 #[derive(Debug, Default)]
 struct Vacancy {
     since: Option<Instant>,
 }
 
 impl Vacancy {
-    /// Takes note of what was heard; true when somebody should step in.
-    fn heard(&mut self, now: Instant, owner: Option<&Owner>) -> bool {
+    /// Records the result of a lookup. Returns whether a standby should take over.
+    fn observe(&mut self, now: Instant, owner: Option<&Owner>) -> bool {
         match owner {
             Some(owner) if owner.epoch == Epoch(0) => true,
             Some(owner) if !owner.present => now.duration_since(*self.since.get_or_insert(now)) >= OWNER_GRACE,
-            // After a time without leader the owner has to find the new one first, as we had.
+            // After an election the owner needs time to find the new leader, so the grace period
+            // restarts.
             Some(_) | None => {
                 self.since = None;
                 false
@@ -68,61 +73,62 @@ impl Vacancy {
     }
 }
 
-/// Serves the volume whenever nobody else does, until it is not among ours any more.
-pub(super) async fn keep_role(volumes: Arc<impl Failover>, id: VolumeId) {
-    let mut inquiry = Inquiry::new(id);
+/// Alternates between the standby and active roles until the volume is removed.
+pub(super) async fn run(volumes: Arc<impl Failover>, id: VolumeId) {
+    let mut lookup = OwnerLookup::new(id);
     loop {
-        let vacancy = wait_for_vacancy(&mut inquiry, || volumes.endpoints(id), |portal| volumes.point_to(id, portal));
+        let vacancy = wait_for_vacancy(&mut lookup, || volumes.endpoints(id), |portal| volumes.redirect(id, portal));
         let Some(epoch) = vacancy.await else { return };
-        let Some(device) = volumes.step_in(id, epoch) else { return };
+        let Some(device) = volumes.promote(id, epoch) else { return };
         tokio::select! {
             () = device.fenced() => {}
-            () = taken_over(&*volumes, id, &device, &mut inquiry) => {}
+            () = wait_for_ownership_loss(&*volumes, id, &device, &mut lookup) => {}
         }
-        volumes.step_back(id);
+        volumes.demote(id);
     }
 }
 
-/// Returns the newest epoch when no target serves the volume.
+/// Waits until no target serves the volume, and returns the newest epoch.
 #[cfg(feature = "sim")]
 pub async fn stand_by(id: VolumeId, replicas: Vec<Endpoint>) -> Option<Epoch> {
-    wait_for_vacancy(&mut Inquiry::new(id), || Some(replicas.clone()), |_| {}).await
+    wait_for_vacancy(&mut OwnerLookup::new(id), || Some(replicas.clone()), |_| {}).await
 }
 
-/// Stands by; returns the newest epoch when somebody should step in.
+/// Redirects initiators to the owner until a takeover is due, then returns the newest epoch.
+/// Returns `None` if the volume has been removed.
 async fn wait_for_vacancy(
-    inquiry: &mut Inquiry,
+    lookup: &mut OwnerLookup,
     replicas: impl Fn() -> Option<Vec<Endpoint>>,
-    point_to: impl Fn(Option<SocketAddr>),
+    redirect: impl Fn(Option<SocketAddr>),
 ) -> Option<Epoch> {
     let mut vacancy = Vacancy::default();
-    let mut pause = tokio::time::interval(INTERVAL);
+    let mut timer = tokio::time::interval(POLL_INTERVAL);
     loop {
-        pause.tick().await;
-        let owner = inquiry.ask(&replicas()?).await;
-        if vacancy.heard(Instant::now(), owner.as_ref()) {
+        timer.tick().await;
+        let owner = lookup.find(&replicas()?).await;
+        if vacancy.observe(Instant::now(), owner.as_ref()) {
             return owner.map(|owner| owner.epoch);
         }
-        point_to(owner.filter(|owner| owner.present).and_then(|owner| owner.portal));
+        redirect(owner.filter(|owner| owner.present).and_then(|owner| owner.portal));
     }
 }
 
-/// Returns when the volume has a newer owner, or when it can be served by others only.
-async fn taken_over(volumes: &impl Failover, id: VolumeId, device: &RaftVolume, inquiry: &mut Inquiry) {
-    let mut reached = Instant::now();
+/// Returns when the volume has a newer owner or has been removed, or when this target is isolated.
+async fn wait_for_ownership_loss(volumes: &impl Failover, id: VolumeId, device: &RaftVolume, lookup: &mut OwnerLookup) {
+    let mut last_contact = Instant::now();
     loop {
-        tokio::time::sleep(REVIEW).await;
+        tokio::time::sleep(OWNERSHIP_CHECK_INTERVAL).await;
         let Some(replicas) = volumes.endpoints(id) else { return };
-        let owner = inquiry.ask(&replicas).await;
+        let owner = lookup.find(&replicas).await;
         let stats = device.stats();
-        if inquiry.reached_any() || stats.state == VolumeState::Online {
-            reached = Instant::now();
+        if lookup.reached_any() || stats.state == VolumeState::Online {
+            last_contact = Instant::now();
         }
         match owner {
-            // While it looks for the leader, the newest epoch may be the one that it is being given.
+            // During a reconnect, the newest epoch may be the one being granted to this target.
             Some(owner) if stats.state == VolumeState::Online && owner.epoch > stats.epoch => return,
             Some(owner) if stats.state == VolumeState::Online && !owner.present => device.look_again(),
-            None if reached.elapsed() > CUT_OFF => return,
+            None if last_contact.elapsed() > ISOLATION_TIMEOUT => return,
             _ => {}
         }
     }
@@ -133,20 +139,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_owner_may_be_away_for_a_moment() {
+    fn takeover_waits_for_an_uninterrupted_grace_period() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let owner = |epoch, present| Some(Owner { epoch: Epoch(epoch), present, portal: None });
         let (absent, present) = (owner(3, false), owner(3, true));
         let mut vacancy = Vacancy::default();
-        assert!(!vacancy.heard(at(0), absent.as_ref()));
-        assert!(!vacancy.heard(at(1900), absent.as_ref()));
-        // It was only looking for the new leader.
-        assert!(!vacancy.heard(at(1950), present.as_ref()));
-        assert!(!vacancy.heard(at(2100), absent.as_ref()));
-        assert!(!vacancy.heard(at(3000), None));
-        assert!(!vacancy.heard(at(4200), absent.as_ref()), "time without a leader does not count");
-        assert!(vacancy.heard(at(6200), absent.as_ref()));
-        assert!(Vacancy::default().heard(start, owner(0, false).as_ref()), "nobody has ever served it");
+        assert!(!vacancy.observe(at(0), absent.as_ref()));
+        assert!(!vacancy.observe(at(1900), absent.as_ref()));
+        // The owner was only reconnecting to a new leader.
+        assert!(!vacancy.observe(at(1950), present.as_ref()));
+        assert!(!vacancy.observe(at(2100), absent.as_ref()));
+        assert!(!vacancy.observe(at(3000), None));
+        assert!(!vacancy.observe(at(4200), absent.as_ref()), "time without a leader does not count");
+        assert!(vacancy.observe(at(6200), absent.as_ref()));
+        assert!(
+            Vacancy::default().observe(start, owner(0, false).as_ref()),
+            "a volume that was never served has no grace period"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! The volumes of a target process: which there are, who may use them, and whether this process serves them now.
+//! The volume table of a target process, with each volume's access rules, limits and role.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -18,49 +18,49 @@ use super::standby::{self, Failover};
 use crate::server::secrets::Accounts;
 use crate::server::{TargetAccess, TargetServer};
 
-/// What holds for every volume of the process; the options say more.
-pub(super) struct Rules {
+/// Settings for all volumes of the process; see [`super::TargetOptions`] and [`super::Features`].
+pub(super) struct Settings {
     pub(super) io_wait: Duration,
     pub(super) initiators: Vec<String>,
     pub(super) standby: Option<SocketAddr>,
     pub(super) require_attachment: bool,
 }
 
-/// One volume.
+/// A volume in the table.
 pub(super) struct Entry {
     pub(super) iqn: String,
     pub(super) name: String,
     pub(super) replicas: Vec<Peer>,
-    /// As it was told; the device may know of more.
+    /// The configured capacity. The device may report a larger one.
     pub(super) blocks: BlockCount,
     pub(super) read_only: bool,
-    /// Nobody may log in for now.
+    /// New logins fail with a retryable status.
     closed: bool,
     /// `None` while another target serves the volume.
     pub(super) device: Option<Arc<RaftVolume>>,
-    /// With a standby: the task that decides which of them serves. It ends with the entry.
-    role: JoinSet<()>,
+    /// In standby mode, the failover task. Dropping the entry aborts it.
+    failover: JoinSet<()>,
 }
 
-/// All of them.
+/// The volumes of the process.
 pub(super) struct Volumes {
-    /// This run of the process.
-    pub(super) run: TargetId,
+    /// Identifies this run of the process in latency reports.
+    pub(super) instance: TargetId,
     pub(super) server: TargetServer<RaftVolume>,
-    pub(super) rules: Rules,
+    pub(super) settings: Settings,
     table: Mutex<HashMap<VolumeId, Entry>>,
     accounts: Mutex<Option<Accounts>>,
-    /// Kept apart from the table, which SetVolumes replaces. Locked after it.
+    /// Separate from `table`, which SetVolumes replaces. Lock order: `table`, then `limits`.
     limits: Mutex<HashMap<VolumeId, IoLimits>>,
-    /// Somebody has said which volumes these are.
-    told: AtomicBool,
+    /// Whether a volume list has been received, from hints or from SetVolumes.
+    configured: AtomicBool,
 }
 
 pub(super) fn invalid(error: impl ToString) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-fn parse(peers: &[Peer]) -> Result<Vec<(PoolId, Endpoint)>, Status> {
+fn parse_peers(peers: &[Peer]) -> Result<Vec<(PoolId, Endpoint)>, Status> {
     let parse = |peer: &Peer| {
         let pool = PoolId::from_slice(&peer.pool).map_err(invalid)?;
         Ok((pool, peer.endpoint.parse().map_err(|error: EndpointError| invalid(error))?))
@@ -69,15 +69,15 @@ fn parse(peers: &[Peer]) -> Result<Vec<(PoolId, Endpoint)>, Status> {
 }
 
 impl Volumes {
-    pub(super) fn new(server: TargetServer<RaftVolume>, accounts: Option<Accounts>, rules: Rules) -> Arc<Self> {
+    pub(super) fn new(server: TargetServer<RaftVolume>, accounts: Option<Accounts>, settings: Settings) -> Arc<Self> {
         Arc::new(Self {
-            run: TargetId::random(),
+            instance: TargetId::random(),
             server,
-            rules,
+            settings,
             table: Mutex::default(),
             accounts: Mutex::new(accounts),
             limits: Mutex::default(),
-            told: AtomicBool::default(),
+            configured: AtomicBool::default(),
         })
     }
 
@@ -88,7 +88,7 @@ impl Volumes {
     fn access(&self) -> TargetAccess {
         let accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
         let chap = accounts.as_ref().map(|accounts| accounts.session.clone());
-        TargetAccess { initiators: self.rules.initiators.clone(), chap }
+        TargetAccess { initiators: self.settings.initiators.clone(), chap }
     }
 
     pub(super) fn set_accounts(&self, new: Accounts) {
@@ -128,8 +128,8 @@ impl Volumes {
         self.server.set_limits(&entry.iqn, limits);
     }
 
-    /// Serves what a hint says; a volume that cannot be served keeps none of the others away.
-    pub(super) fn begin(self: &Arc<Self>, volumes: Vec<TargetVolume>) {
+    /// Adds or updates the listed volumes. An invalid volume is logged and does not affect the others.
+    pub(super) fn apply_hints(self: &Arc<Self>, volumes: Vec<TargetVolume>) {
         for volume in volumes {
             let name = volume.name.clone();
             let id = VolumeId::from_slice(&volume.volume).map_err(invalid);
@@ -137,43 +137,47 @@ impl Volumes {
                 tracing::error!(volume = name, error = status.message(), "cannot serve a volume listed in the hints");
             }
         }
-        self.told.store(true, Ordering::Release);
+        self.configured.store(true, Ordering::Release);
         self.server.settle();
     }
 
-    /// Serves exactly these.
-    pub(super) fn replace(self: &Arc<Self>, wanted: HashMap<VolumeId, TargetVolume>) -> Result<(), Status> {
-        let gone: Vec<_> = {
+    /// Serves exactly the volumes in `desired`, and removes all others.
+    pub(super) fn replace(self: &Arc<Self>, desired: HashMap<VolumeId, TargetVolume>) -> Result<(), Status> {
+        let removed: Vec<_> = {
             let mut table = self.table();
-            let ids: Vec<_> = table.keys().filter(|id| !wanted.contains_key(id)).copied().collect();
+            let ids: Vec<_> = table.keys().filter(|id| !desired.contains_key(id)).copied().collect();
             ids.into_iter().filter_map(|id| table.remove(&id)).collect()
         };
-        for entry in gone {
+        for entry in removed {
             tracing::info!(volume = %entry.name, "volume is no longer served");
             self.server.remove_target(&entry.iqn);
             self.server.forget_elsewhere(&entry.iqn);
         }
-        for (id, volume) in wanted {
+        for (id, volume) in desired {
             self.add(id, volume)?;
         }
-        self.told.store(true, Ordering::Release);
+        self.configured.store(true, Ordering::Release);
         self.server.settle();
         Ok(())
     }
 
     pub(super) fn readiness(&self) -> ServingStatus {
         let table = self.table();
-        let lost =
+        let is_fenced =
             |entry: &Entry| entry.device.as_ref().is_some_and(|device| device.stats().state == VolumeState::Fenced);
-        // Whoever stands by comes back to a volume that was taken from it.
-        let made_way = self.rules.standby.is_none() && !table.is_empty() && table.values().all(lost);
-        if self.told.load(Ordering::Acquire) && !made_way { ServingStatus::Serving } else { ServingStatus::NotServing }
+        // In standby mode a lost volume may be taken back, so the process stays ready.
+        let superseded = self.settings.standby.is_none() && !table.is_empty() && table.values().all(is_fenced);
+        if self.configured.load(Ordering::Acquire) && !superseded {
+            ServingStatus::Serving
+        } else {
+            ServingStatus::NotServing
+        }
     }
 
     fn add(self: &Arc<Self>, id: VolumeId, volume: TargetVolume) -> Result<(), Status> {
-        let replicas = parse(&volume.replicas)?;
-        // In the form in which it is told again.
-        let known: Vec<Peer> = replicas
+        let replicas = parse_peers(&volume.replicas)?;
+        // The normalized form, for status reports.
+        let peers: Vec<Peer> = replicas
             .iter()
             .map(|(pool, endpoint)| Peer { pool: pool.to_bytes(), endpoint: endpoint.to_string() })
             .collect();
@@ -184,9 +188,9 @@ impl Volumes {
                 let text = format!("volume {} is served with another name; remove it first", entry.name);
                 return Err(Status::failed_precondition(text));
             }
-            // Fewer than it has says somebody who does not know yet that it has grown.
+            // A smaller size comes from a stale caller; volumes never shrink.
             entry.blocks = entry.blocks.max(blocks);
-            entry.replicas = known;
+            entry.replicas = peers;
             entry.read_only = volume.read_only;
             entry.closed = volume.closed;
             self.server.set_closed(&entry.iqn, volume.closed);
@@ -198,11 +202,11 @@ impl Volumes {
             return Ok(());
         }
         let TargetVolume { iqn, name, read_only, closed, .. } = volume;
-        let (device, role) = (None, JoinSet::new());
-        let mut entry = Entry { iqn, name, replicas: known, blocks, read_only, closed, device, role };
-        if self.rules.standby.is_some() {
+        let (device, failover) = (None, JoinSet::new());
+        let mut entry = Entry { iqn, name, replicas: peers, blocks, read_only, closed, device, failover };
+        if self.settings.standby.is_some() {
             self.server.send_elsewhere(&entry.iqn, None, self.access());
-            entry.role.spawn(standby::keep_role(self.clone(), id));
+            entry.failover.spawn(standby::run(self.clone(), id));
         } else {
             self.open(id, Epoch(0), &mut entry)?;
         }
@@ -210,21 +214,22 @@ impl Volumes {
         Ok(())
     }
 
-    /// Takes a volume over and serves it; `heard` is the newest epoch that is known.
-    fn open(&self, id: VolumeId, heard: Epoch, entry: &mut Entry) -> Result<Arc<RaftVolume>, Status> {
+    /// Takes a volume over and serves it.
+    fn open(&self, id: VolumeId, known_epoch: Epoch, entry: &mut Entry) -> Result<Arc<RaftVolume>, Status> {
         let device = RaftVolume::open(VolumeOptions {
             volume: id,
             name: entry.name.clone(),
             blocks: entry.blocks,
-            // Each time another one: a late message of the time before must not speak for this one.
+            // A new id for each takeover, so that a delayed message from an earlier one is not
+            // attributed to it.
             target: TargetId::random(),
-            replicas: parse(&entry.replicas)?,
-            io_wait: self.rules.io_wait,
+            replicas: parse_peers(&entry.replicas)?,
+            io_wait: self.settings.io_wait,
             read_only: entry.read_only,
-            heard,
-            portal: self.rules.standby.as_ref().map(SocketAddr::to_string).unwrap_or_default(),
+            heard: known_epoch,
+            portal: self.settings.standby.as_ref().map(SocketAddr::to_string).unwrap_or_default(),
         });
-        let device = Arc::new(device.requiring_attachment(self.rules.require_attachment));
+        let device = Arc::new(device.requiring_attachment(self.settings.require_attachment));
         self.server.add_target(entry.iqn.clone(), device.clone(), self.access()).map_err(invalid)?;
         self.server.set_closed(&entry.iqn, entry.closed);
         if let Some(limits) = self.limits().get(&id).filter(|limits| **limits != IoLimits::default()) {
@@ -243,29 +248,30 @@ impl Volumes {
 impl Failover for Volumes {
     fn endpoints(&self, id: VolumeId) -> Option<Vec<Endpoint>> {
         let table = self.table();
-        let replicas = parse(&table.get(&id)?.replicas).unwrap_or_default();
+        let replicas = parse_peers(&table.get(&id)?.replicas).unwrap_or_default();
         Some(replicas.into_iter().map(|(_, endpoint)| endpoint).collect())
     }
 
-    fn point_to(&self, id: VolumeId, portal: Option<SocketAddr>) {
-        // Ours it is when an earlier run of this process has not been missed yet.
-        let portal = portal.filter(|portal| self.rules.standby != Some(*portal));
+    fn redirect(&self, id: VolumeId, portal: Option<SocketAddr>) {
+        // The leader reports this process's own portal until it detects that the previous run has
+        // ended.
+        let portal = portal.filter(|portal| self.settings.standby != Some(*portal));
         if let Some(entry) = self.table().get(&id) {
             self.server.send_elsewhere(&entry.iqn, portal, self.access());
         }
     }
 
-    fn step_in(&self, id: VolumeId, heard: Epoch) -> Option<Arc<RaftVolume>> {
+    fn promote(&self, id: VolumeId, known_epoch: Epoch) -> Option<Arc<RaftVolume>> {
         let mut table = self.table();
         let entry = table.get_mut(&id)?;
-        let opened = self.open(id, heard, entry);
+        let opened = self.open(id, known_epoch, entry);
         opened.inspect_err(|status| tracing::error!(volume = entry.name, error = status.message(), "not served")).ok()
     }
 
-    fn step_back(&self, id: VolumeId) {
+    fn demote(&self, id: VolumeId) {
         let mut table = self.table();
         let Some(entry) = table.get_mut(&id) else { return };
-        // In this order: at no moment may an initiator hear that there is no such target.
+        // Set the redirect first, so that no login fails with "target not found".
         self.server.send_elsewhere(&entry.iqn, None, self.access());
         self.server.remove_target(&entry.iqn);
         if let Some(device) = entry.device.take() {
