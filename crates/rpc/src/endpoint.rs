@@ -117,8 +117,8 @@ impl Endpoint {
     pub(crate) async fn dial(&self) -> std::io::Result<Box<dyn Socket>> {
         Ok(match self {
             #[cfg(feature = "sim")]
-            Self::Tcp(address) if crate::sim::is_installed() => {
-                Box::new(crate::sim::dial(address.rsplit_once(':').map_or(address, |(host, _)| host))?)
+            Self::Tcp(address) if crate::sim_network::is_installed() => {
+                Box::new(crate::sim_network::dial(address.rsplit_once(':').map_or(address, |(host, _)| host))?)
             }
             Self::Tcp(address) => Box::new(tls::dial(address, Role::Pool).await?),
             Self::Unix(path) => Box::new(tokio::net::UnixStream::connect(path).await?),
@@ -141,8 +141,8 @@ impl Endpoint {
             .http2_keep_alive_interval(Duration::from_secs(5))
             .keep_alive_timeout(Duration::from_secs(5));
         #[cfg(feature = "sim")]
-        if crate::sim::is_installed() {
-            return crate::sim::connect(endpoint).await;
+        if crate::sim_network::is_installed() {
+            return crate::sim_network::connect(endpoint).await;
         }
         let Self::Tcp(address) = self.clone() else { return endpoint.connect().await };
         let dial = move |_| {

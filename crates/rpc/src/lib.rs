@@ -10,6 +10,8 @@ pub mod framed;
 mod listen;
 #[cfg(feature = "sim")]
 pub mod sim;
+#[cfg(feature = "sim")]
+mod sim_network;
 pub mod tls;
 
 pub use endpoint::{Endpoint, EndpointError};

@@ -130,7 +130,7 @@ async fn unless_blocked<T>(
             ready!(ticks.poll_tick(cx));
             blocked_ticks += 1;
             #[cfg(feature = "sim")]
-            if crate::sim::blocks_for_ever() {
+            if crate::sim_network::blocks_for_ever() {
                 continue;
             }
             if blocked_ticks > SILENT_TICKS {
