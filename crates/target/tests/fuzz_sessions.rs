@@ -279,7 +279,7 @@ async fn disconnect_with_writes_in_flight_tears_no_write() {
                 for n in 0..64 {
                     me.start(rw16(0x8a, n * 8, 8), &[i + 1; 4096], 0, 4096).await;
                 }
-                fixture.other.begun((u64::from(i) + 1) * 64).await;
+                fixture.other.wait_for_writes((u64::from(i) + 1) * 64).await;
             }
             fixture.other.release();
             fixture.wait_for_other_sessions_to_end().await;

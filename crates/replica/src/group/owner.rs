@@ -1,7 +1,7 @@
 //! Tracks the target that serves a volume: the one that holds the newest epoch and has a stream to
 //! this leader.
 //!
-//! This is only a hint for standby targets (`volume/standby` in `ballast-target`); the log alone
+//! This is only a hint for standby targets (`volume/serve/standby` in `ballast-target`); the log alone
 //! decides which target may write. A new leader reports no owner until the owner reconnects, and
 //! callers must allow for that delay.
 

@@ -1,6 +1,6 @@
 //! READ CAPACITY, READ DEFECT DATA and GET LBA STATUS parameter data (SBC-3 sections 5.4, 5.15-5.18).
 
-use crate::block_device::Extent;
+use ballast_client::Extent;
 
 /// A physical block is 4 KiB, or 2^3 logical blocks.
 pub(super) const PHYSICAL_EXPONENT: u8 = 3;

@@ -1,8 +1,9 @@
 //! What a command counts against a volume's I/O limits.
 
+use ballast_client::LOGICAL_BLOCK;
+
 use super::command::Command;
 use super::copy;
-use crate::block_device::LOGICAL_BLOCK;
 
 /// The bytes that `command` reads or writes, given its Data-Out. `None` for a command that touches
 /// no blocks: path checks and reservations must work while I/O is throttled.

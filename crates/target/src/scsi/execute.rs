@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use ballast_client::{BlockDevice, DeviceError};
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
@@ -12,7 +13,6 @@ use super::port::InitiatorPort;
 use super::sense::{Sense, SenseKey, code, device_error};
 use super::unit::LogicalUnit;
 use super::{Completion, capacity, copy, inquiry, log, mode, report, unmap, vpd};
-use crate::block_device::{BlockDevice, DeviceError};
 
 /// Chunk size for long ranges, in bytes: large enough to be efficient, and small enough to share
 /// the device.

@@ -1,8 +1,9 @@
 //! INQUIRY (SPC-4 section 6.6): standard data; vital product data is in `vpd`.
 
+use ballast_client::Geometry;
+
 use super::sense::Sense;
 use super::vpd::{self, VENDOR};
-use crate::block_device::Geometry;
 
 const PRODUCT: &[u8; 16] = b"VOLUME          ";
 const REVISION: &[u8; 4] = b"0001";

@@ -1,11 +1,12 @@
 //! The I_T nexus: admission checks for commands. The checks run in this order: LUN, operation code,
 //! unit attention, fields, write protection, range (SAM-5 sections 5.7-5.14, SPC-4 section 5.6).
 
+use ballast_client::ATOMIC;
+
 use super::command::{Cdb, Command, Compare};
 use super::opcodes;
 use super::sense::{Sense, SenseKey, code};
 use super::unit::UnitState;
-use crate::block_device::ATOMIC;
 
 /// Longest transfer in blocks (16 MiB), reported in VPD B0h. Bounds the memory of one command.
 pub const MAX_TRANSFER: u32 = 32_768;

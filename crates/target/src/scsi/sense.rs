@@ -1,7 +1,8 @@
 //! Sense data (SPC-4 section 4.5), and the mapping from device errors to SCSI status.
 
+use ballast_client::DeviceError;
+
 use super::Completion;
-use crate::block_device::DeviceError;
 
 /// Sense keys (SPC-4 table 48).
 #[allow(missing_docs)]

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use ballast_client::{BlockDevice, Geometry};
+
 use super::copy::CopyResults;
 use super::reservations::Reservations;
-use crate::block_device::{BlockDevice, Geometry};
 
 /// The current state of a unit, for admission checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

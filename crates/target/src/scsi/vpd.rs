@@ -1,11 +1,12 @@
 //! Vital product data (SPC-4 section 7.8, SBC-3 section 6.6): pages 00h 80h 83h B0h B1h B2h.
 
+use ballast_client::Geometry;
+
 use super::nexus::{MAX_ATOMIC, MAX_COMPARE, MAX_TRANSFER, MAX_WRITE_SAME};
 use super::port::TARGET_PORTAL_GROUP;
 use super::report::RELATIVE_PORT;
 use super::sense::Sense;
 use super::unmap::{MAX_BLOCKS, MAX_DESCRIPTORS};
-use crate::block_device::Geometry;
 
 /// T10 vendor identification.
 pub(super) const VENDOR: &[u8; 8] = b"BALLAST ";

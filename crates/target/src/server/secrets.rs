@@ -114,7 +114,7 @@ impl Files<'_> {
             let target = target.map(|[name, secret]| clean(&name, &secret)).transpose()?;
             let account = ChapAccount::new(clean(&name, &secret)?, target)?;
             // An initiator that reads the same Secret may keep the spaces.
-            Ok(account.also(Credentials::new(name, secret).ok()))
+            Ok(account.with_alternative(Credentials::new(name, secret).ok()))
         };
         let unusable = |source| SecretsError::Credentials { directory: self.directory.to_owned(), source };
         account().map(|account| Some(Arc::new(account))).map_err(unusable)
@@ -185,7 +185,7 @@ mod tests {
         let clean = ChapAccount::new(credentials("user", "initiator-secret"), None).unwrap();
         assert_eq!(read("\u{feff}user\r\n", "\u{feff}initiator-secret\r\n"), clean);
         let as_written = credentials("user ", "initiator-secret  ");
-        assert_eq!(read("user \n", "initiator-secret  \n"), clean.also(Some(as_written)));
+        assert_eq!(read("user \n", "initiator-secret  \n"), clean.with_alternative(Some(as_written)));
     }
 
     #[test]

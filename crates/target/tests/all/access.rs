@@ -64,7 +64,7 @@ async fn discovery_has_its_own_chap_account() {
 async fn initiators_discover_and_use_only_permitted_targets() {
     let (server, address, _) = serve(|_| {}).await;
     let only = |name: &str| TargetAccess { initiators: vec![name.to_owned()], chap: None };
-    server.add_target("iqn.2026-01.test:other".into(), Arc::new(Held::new()), only("iqn.node-2*")).unwrap();
+    server.add_target("iqn.2026-01.test:other".into(), Arc::new(GatedDevice::new()), only("iqn.node-2*")).unwrap();
     server.set_access(IQN, only("iqn.node-1"));
     let mut me = Initiator::login(address, "iqn.node-1", 1, None, "").await.unwrap();
     assert_eq!(me.targets("All").await, [(IQN.to_owned(), format!("{address},1"))]);
@@ -110,7 +110,7 @@ async fn revoking_an_attachment_drains_its_writes_and_spares_the_others() {
 
     device.hold();
     a.start(rw16(0x8a, 0, 1), &[7; 512], 512, 512).await;
-    device.begun(1).await;
+    device.wait_for_writes(1).await;
     *device.attachments.lock().unwrap() = Some(Arc::new(both.replaced_by(&["b".into()]).unwrap()));
     let revoking = tokio::spawn(async move {
         server.close_revoked(IQN).await;

@@ -61,7 +61,7 @@ async fn a_full_window_of_commands_completes_out_of_order() {
     for i in 0..64 {
         writes.push(me.start(rw16(0x8a, i * 8, 8), &pattern(4096, i as u32), 0, 4096).await);
     }
-    device.begun(64).await;
+    device.wait_for_writes(64).await;
     // Reads overtake the blocked writes.
     for i in 64..128 {
         let itt = me.start(rw16(0x88, i * 8, 8), &[], 4096, 0).await;

@@ -6,22 +6,22 @@ use ballast_target::iscsi::pdu::TaskFunction;
 use ballast_target::latency::{Kind, Snapshot};
 use ballast_target::{DeviceError, TargetServer};
 
-use crate::common::{Held, IQN, Initiator, cdb, rw16, serve};
+use crate::common::{GatedDevice, IQN, Initiator, cdb, rw16, serve};
 
 /// The snapshots of one kind, stage by stage.
-fn stages(server: &TargetServer<Held>, expected: Kind) -> [Snapshot; 5] {
+fn stages(server: &TargetServer<GatedDevice>, expected: Kind) -> [Snapshot; 5] {
     let all = server.latencies(IQN).into_iter();
     let of_kind: Vec<_> = all.filter(|(kind, ..)| *kind == expected).map(|(.., snapshot)| snapshot).collect();
     of_kind.try_into().expect("one snapshot per stage")
 }
 
-fn counts(server: &TargetServer<Held>, kind: Kind) -> [u64; 5] {
+fn counts(server: &TargetServer<GatedDevice>, kind: Kind) -> [u64; 5] {
     stages(server, kind).map(|snapshot| snapshot.count())
 }
 
 /// Polls for the counts. A command is recorded after its response is written, so the initiator may
 /// see the response first.
-async fn until_counted(server: &TargetServer<Held>, kind: Kind, expected: [u64; 5]) {
+async fn until_counted(server: &TargetServer<GatedDevice>, kind: Kind, expected: [u64; 5]) {
     let counted = async {
         while counts(server, kind) != expected {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -85,7 +85,7 @@ async fn leader_delay_counts_as_replicate_and_aborted_commands_are_not_counted()
     let mut initiator = Initiator::ready(address, "iqn.i", 1, "").await;
     device.hold();
     let itt = initiator.start(rw16(0x8a, 0, 8), &[1; 4096], 0, 4096).await;
-    device.begun(1).await;
+    device.wait_for_writes(1).await;
     let held = Duration::from_millis(50);
     tokio::time::sleep(held).await;
     device.release();
@@ -96,7 +96,7 @@ async fn leader_delay_counts_as_replicate_and_aborted_commands_are_not_counted()
 
     device.hold();
     let itt = initiator.start(rw16(0x8a, 0, 8), &[1; 4096], 0, 4096).await;
-    device.begun(2).await;
+    device.wait_for_writes(2).await;
     initiator.task_management(TaskFunction::AbortTask, itt).await;
     // The response to this read proves that the target has received the abort.
     initiator.read(8, 512).await;

@@ -21,7 +21,7 @@ fn freeze_clock() -> std::sync::mpsc::Sender<()> {
 
 /// Returns a session that has used up its limit, and the tag of its delayed write of 0x02 bytes to
 /// block 0.
-async fn throttled() -> (TargetServer<Held>, SocketAddr, Initiator, u32) {
+async fn throttled() -> (TargetServer<GatedDevice>, SocketAddr, Initiator, u32) {
     let (server, address, _) = serve(|_| {}).await;
     let mut me = Initiator::ready(address, "iqn.i", 1, "").await;
     server.set_limits(IQN, IoLimits::new(Some(1), None));

@@ -28,7 +28,7 @@ async fn preempt_and_abort_completes_only_after_the_preempted_writes() {
     assert_eq!(reserve_out(&mut old, RESERVE, 1, 1, 0).await, 0);
     device.hold();
     let write = old.start(rw16(0x8a, 0, 8), &[1; 4096], 0, 4096).await;
-    device.begun(1).await;
+    device.wait_for_writes(1).await;
     let list = [2u64.to_be_bytes(), 1u64.to_be_bytes(), [0; 8]].concat();
     let itt = new.start(cdb(&[0x5f, PREEMPT_AND_ABORT, 1, 0, 0, 0, 0, 0, 24]), &list, 0, 24).await;
     let early = tokio::time::timeout(Duration::from_millis(300), new.recv()).await;
@@ -67,7 +67,7 @@ async fn preempting_initiator_reconnects_only_after_the_preempted_writes() {
     assert_eq!(reserve_out(&mut new, REGISTER_IGNORE, 0, 0, 2).await, 0);
     device.hold();
     let write = old.start(rw16(0x8a, 0, 8), &[1; 4096], 0, 4096).await;
-    device.begun(1).await;
+    device.wait_for_writes(1).await;
     preempt(&mut new, 2, 1).await;
     assert!(tokio::time::timeout(Duration::from_millis(300), new.recv()).await.is_err());
     drop(new);
@@ -91,7 +91,7 @@ async fn mutual_preemption_does_not_deadlock() {
     device.hold();
     one.start(rw16(0x8a, 0, 8), &[1; 4096], 0, 4096).await;
     two.start(rw16(0x8a, 8, 8), &[2; 4096], 0, 4096).await;
-    device.begun(2).await;
+    device.wait_for_writes(2).await;
     preempt(&mut one, 1, 2).await;
     assert!(tokio::time::timeout(Duration::from_millis(300), one.recv()).await.is_err());
     // The second initiator registers again and preempts the first.

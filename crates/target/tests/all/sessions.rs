@@ -14,7 +14,7 @@ async fn discovery_reports_all_targets_at_the_connected_address() {
     let (server, address, _) = serve(|_| {}).await;
     for i in 0..300 {
         server
-            .add_target(format!("iqn.2026-01.test:more{i:03}"), Arc::new(Held::new()), TargetAccess::default())
+            .add_target(format!("iqn.2026-01.test:more{i:03}"), Arc::new(GatedDevice::new()), TargetAccess::default())
             .unwrap();
     }
     let mut me = Initiator::login(address, "iqn.i", 1, None, "").await.unwrap();
@@ -58,8 +58,11 @@ async fn server_enforces_target_names_session_limits_and_portals() {
         tokio::task::yield_now().await;
     }
     Initiator::ready(address, "iqn.i", 3, "").await;
-    assert!(matches!(TargetServer::<Held>::bind(ServerConfig::new(vec![])).await.err(), Some(ServerError::NoPortals)));
-    let taken = TargetServer::<Held>::bind(ServerConfig::new(vec![address])).await;
+    assert!(matches!(
+        TargetServer::<GatedDevice>::bind(ServerConfig::new(vec![])).await.err(),
+        Some(ServerError::NoPortals)
+    ));
+    let taken = TargetServer::<GatedDevice>::bind(ServerConfig::new(vec![address])).await;
     assert!(matches!(taken.err(), Some(ServerError::Bind { .. })));
 }
 
@@ -84,7 +87,7 @@ async fn abandoned_session_ends_before_its_initiator_logs_in_again() {
     let _other = Initiator::ready(address, "iqn.j", 1, "").await;
     tokio::time::sleep(Duration::from_millis(2100)).await;
     let _reconnected = Initiator::ready(address, "iqn.i", 2, "").await;
-    let remaining = |server: &TargetServer<Held>| -> Vec<_> {
+    let remaining = |server: &TargetServer<GatedDevice>| -> Vec<_> {
         server.sessions(IQN).into_iter().map(|session| (session.initiator, session.isid[5])).collect()
     };
     assert_eq!(remaining(&server), [("iqn.j".to_owned(), 1), ("iqn.i".to_owned(), 2)]);
@@ -99,7 +102,7 @@ async fn reinstatement_waits_for_the_old_sessions_writes() {
     let mut old = Initiator::ready(address, "iqn.i", 1, "").await;
     device.hold();
     old.start(rw16(0x8a, 0, 8), &[1; 4096], 0, 4096).await;
-    device.begun(1).await;
+    device.wait_for_writes(1).await;
     let login = tokio::spawn(async move { Initiator::login(address, "iqn.i", 1, Some(IQN), "").await });
     assert!(old.recv_until_closed().await.is_empty()); // closed without a response to the write
     assert!(!login.is_finished());
@@ -123,7 +126,7 @@ async fn reinstatement_is_refused_while_the_device_hangs() {
         let mut old = Initiator::ready(address, "iqn.i", 1, "").await;
         device.hold();
         old.start(rw16(0x8a, 0, 8), &[1; 4096], 0, 4096).await;
-        device.begun(1).await;
+        device.wait_for_writes(1).await;
         let refused = Initiator::login(address, "iqn.i", 1, Some(IQN), "").await;
         assert_eq!(refused.err(), Some(Refused(0x0301)));
         device.release();
@@ -159,7 +162,7 @@ async fn a_reset_covers_all_sessions_and_waits_for_their_writes() {
     let mut b = Initiator::ready(address, "iqn.b", 1, "").await;
     device.hold();
     let write = b.start(rw16(0x8a, 0, 8), &[1; 4096], 0, 4096).await;
-    device.begun(1).await;
+    device.wait_for_writes(1).await;
     a.task_management(TaskFunction::LogicalUnitReset, 0).await;
     // This unit attention shows that the reset has started. The reset's own response is deferred.
     assert_eq!(a.command(cdb(&[0]), &[], 0).await.code(), 0x2903);
@@ -204,7 +207,7 @@ async fn abort_is_acknowledged_after_the_write_completes() {
     let mut me = Initiator::ready(address, "iqn.i", 1, "").await;
     device.hold();
     let itt = me.start(rw16(0x8a, 0, 8), &[1; 4096], 0, 4096).await;
-    device.begun(1).await;
+    device.wait_for_writes(1).await;
     me.task_management(TaskFunction::AbortTask, itt).await;
     // A read completes while the abort is still waiting.
     assert_eq!(me.read(8, 512).await, [0; 512]);
@@ -221,7 +224,7 @@ async fn removing_a_target_ends_its_sessions() {
     let last = me.recv_until_closed().await;
     assert_eq!(last.iter().map(|p| (opcode_of(&p.bhs), p.bhs[36])).collect::<Vec<_>>(), [(opcode::ASYNC_MESSAGE, 3)]);
     assert_eq!(Initiator::login(address, "iqn.i", 1, Some(IQN), "").await.err(), Some(Refused(0x0203)));
-    server.add_target(IQN.into(), Arc::new(Held::new()), TargetAccess::default()).unwrap();
+    server.add_target(IQN.into(), Arc::new(GatedDevice::new()), TargetAccess::default()).unwrap();
     Initiator::ready(address, "iqn.i", 1, "").await;
 }
 
@@ -231,7 +234,7 @@ async fn shutdown_requests_logout_and_lets_writes_finish() {
     let mut initiator = Initiator::ready(address, "iqn.i", 1, "").await;
     device.hold();
     let itt = initiator.start(rw16(0x8a, 0, 8), &[1; 4096], 0, 4096).await;
-    device.begun(1).await;
+    device.wait_for_writes(1).await;
     let down = tokio::spawn(async move { server.shutdown().await });
     let pdu = initiator.recv().await.unwrap();
     let message = AsyncMessage::decode(&pdu.bhs);
@@ -248,7 +251,7 @@ async fn shutdown_requests_logout_and_lets_writes_finish() {
 async fn the_server_runs_and_stops_without_its_future_being_polled() {
     let config = ServerConfig::new(vec!["127.0.0.1:0".parse().unwrap()]);
     let (server, run) = TargetServer::bind(config).await.unwrap();
-    server.add_target(IQN.into(), Arc::new(Held::new()), TargetAccess::default()).unwrap();
+    server.add_target(IQN.into(), Arc::new(GatedDevice::new()), TargetAccess::default()).unwrap();
     let address = server.local_addrs()[0];
     Initiator::ready(address, "iqn.i", 1, "").await.logout().await;
     let discovery = Initiator::login(address, "iqn.i", 1, None, "").await.unwrap();
@@ -338,7 +341,7 @@ async fn command_after_a_silence_starts_only_after_a_probe_response() {
     let nop =
         NopOut { immediate: true, lun: 0, itt: RESERVED_TAG, ttt: probe.ttt, cmd_sn: late.cmd_sn, exp_stat_sn: 0 };
     late.send(nop.encode(), &[]).await;
-    device.begun(1).await;
+    device.wait_for_writes(1).await;
     device.release();
     assert_eq!(late.finish(write, &[]).await.status, 0);
     // An active session is not probed again.

@@ -10,7 +10,7 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
-use crate::common::{Held, IQN, Initiator, serve};
+use crate::common::{GatedDevice, IQN, Initiator, serve};
 
 /// The target that bad initiators use.
 pub const OTHER: &str = "iqn.2026-01.test:other";
@@ -22,9 +22,9 @@ const LIMIT: Duration = Duration::from_secs(180);
 static SERIAL: Mutex<()> = Mutex::const_new(());
 
 pub struct Fixture {
-    pub server: TargetServer<Held>,
+    pub server: TargetServer<GatedDevice>,
     pub address: SocketAddr,
-    pub other: Arc<Held>,
+    pub other: Arc<GatedDevice>,
     rounds: watch::Receiver<u64>,
 }
 
@@ -89,7 +89,7 @@ async fn work(mut me: Initiator, mut stop: watch::Receiver<bool>, rounds: watch:
 pub async fn beside(config: impl FnOnce(&mut ServerConfig), scenario: impl AsyncFnOnce(&Fixture)) {
     let _serial = SERIAL.lock().await;
     let (server, address, _) = serve(config).await;
-    let other = Arc::new(Held::new());
+    let other = Arc::new(GatedDevice::new());
     server.add_target(OTHER.into(), other.clone(), TargetAccess::default()).expect("a second target");
     let keys = "HeaderDigest=CRC32C\nDataDigest=CRC32C\nInitialR2T=No\nImmediateData=Yes\n";
     let mut good = Initiator::ready(address, "iqn.good", 1, keys).await;

@@ -25,7 +25,7 @@ pub const IQN: &str = "iqn.2026-01.test:one";
 pub const SIZE: u64 = 64 << 20;
 
 /// A memory device that can block writes and inject errors.
-pub struct Held {
+pub struct GatedDevice {
     pub memory: MemoryDevice,
     pub attachments: Mutex<Option<Arc<Attachments>>>,
     open: watch::Sender<bool>,
@@ -35,7 +35,7 @@ pub struct Held {
     not_ready: AtomicBool,
 }
 
-impl Held {
+impl GatedDevice {
     pub fn new() -> Self {
         Self {
             memory: MemoryDevice::new(SIZE, "held", [7; 16]),
@@ -79,7 +79,7 @@ impl Held {
     }
 
     /// Waits until `n` writes in total have started.
-    pub async fn begun(&self, n: u64) {
+    pub async fn wait_for_writes(&self, n: u64) {
         self.started.subscribe().wait_for(|s| *s >= n).await.unwrap();
     }
 
@@ -88,7 +88,7 @@ impl Held {
     }
 }
 
-impl BlockDevice for Held {
+impl BlockDevice for GatedDevice {
     fn geometry(&self) -> Geometry {
         self.memory.geometry()
     }
@@ -158,12 +158,14 @@ impl BlockDevice for Held {
 }
 
 /// Starts a server with one target on a free port.
-pub async fn serve(change: impl FnOnce(&mut ServerConfig)) -> (TargetServer<Held>, SocketAddr, Arc<Held>) {
+pub async fn serve(
+    change: impl FnOnce(&mut ServerConfig),
+) -> (TargetServer<GatedDevice>, SocketAddr, Arc<GatedDevice>) {
     let mut config = ServerConfig::new(vec!["127.0.0.1:0".parse().unwrap()]);
     change(&mut config);
     let (server, run) = TargetServer::bind(config).await.unwrap();
     tokio::spawn(run);
-    let device = Arc::new(Held::new());
+    let device = Arc::new(GatedDevice::new());
     server.add_target(IQN.into(), device.clone(), TargetAccess::default()).unwrap();
     let address = server.local_addrs()[0];
     (server, address, device)

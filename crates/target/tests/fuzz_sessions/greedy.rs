@@ -137,7 +137,7 @@ async fn floods_of_immediate_requests_are_bounded() {
 async fn endless_text_requests_and_unread_responses_are_bounded() {
     beside(short_nop_interval, async |fixture: &Fixture| {
         for i in 0..300 {
-            let device = Arc::new(Held::new());
+            let device = Arc::new(GatedDevice::new());
             fixture.server.add_target(format!("iqn.2026-01.test:more{i:03}"), device, TargetAccess::default()).unwrap();
         }
         let before = resident();

@@ -97,7 +97,7 @@ impl ChapAccount {
     }
 
     /// Also accepts another spelling of the initiator's credentials, unless it has the target's secret.
-    pub(crate) fn also(mut self, other: Option<Credentials>) -> Self {
+    pub(crate) fn with_alternative(mut self, other: Option<Credentials>) -> Self {
         let is_target = |other: &Credentials| self.target.as_ref().is_some_and(|target| target.secret == other.secret);
         let other = other.filter(|other| !self.initiators.contains(other) && !is_target(other));
         self.initiators.extend(other);

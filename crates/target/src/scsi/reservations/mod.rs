@@ -24,6 +24,7 @@ mod tests;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use ballast_client::{BlockDevice, DeviceError};
 use bytes::Bytes;
 use tokio::sync::OnceCell;
 
@@ -34,7 +35,6 @@ use super::command::{Command, ReserveIn};
 use super::port::InitiatorPort;
 use super::sense::{Sense, SenseKey, code, device_error};
 use super::{Completion, Status};
-use crate::block_device::{BlockDevice, DeviceError};
 
 /// Format version, stored as the first byte of the state.
 const FORMAT_VERSION: u8 = 1;
