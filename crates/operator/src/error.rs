@@ -2,6 +2,7 @@
 
 use ballast_api::k8s::config::ConfigError;
 use ballast_api::k8s::records::RecordError;
+use ballast_planner::placement;
 
 use crate::ids::NoId;
 use crate::processes::CallError;
@@ -57,6 +58,12 @@ pub struct TooFewPools {
     pub wanted: usize,
     /// Pools that can take a replica.
     pub found: usize,
+}
+
+impl From<placement::TooFewPools> for TooFewPools {
+    fn from(error: placement::TooFewPools) -> Self {
+        Self { wanted: error.wanted, found: error.found }
+    }
 }
 
 impl From<kube::Error> for Error {

@@ -8,7 +8,7 @@
 //! ```
 //! Controllers are level-triggered: each look at an object takes what is and does the next steps towards what is wanted. They
 //! may be killed between any two steps. What must not be done twice is noted on an object before it is done. Decisions
-//! (`select`, `place`, `plan`, `status`, `objects`) are pure functions; the controllers are thin shells around them.
+//! (`select`, `status`, `objects`, [`ballast_planner`]) are pure functions; the controllers are thin shells around them.
 //!
 //! `pools` and `volumes` do not import each other. Both build on `context`, which holds the shared
 //! state, and on the helper modules below it.
@@ -22,6 +22,7 @@
 
 mod api;
 pub mod clock;
+mod compat;
 mod context;
 pub mod error;
 mod ids;

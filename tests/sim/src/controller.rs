@@ -1,4 +1,4 @@
-//! Carries out the steps of the operator's planner. It sees every running pool, even across a partition.
+//! Carries out the steps of the planner. It sees every running pool, even across a partition.
 
 use std::time::Duration;
 
@@ -8,9 +8,10 @@ use ballast_api::control::{
     ReplicaStatus, SnapshotRef, VolumeRef,
 };
 use ballast_api::{ReplicaId, VolumeId};
-use ballast_operator::volumes::plan::{Plan, Step, plan, rebuild_in_place};
-use ballast_operator::volumes::view::{Group, Replica, State, View};
-use ballast_operator::volumes::witness;
+use ballast_planner::repair::{Action, resolve};
+use ballast_planner::step::{Plan, Step, plan};
+use ballast_planner::view::{Group, Replica, State, View};
+use ballast_planner::witness;
 use tonic::Request;
 
 use crate::client::BLOCKS;
@@ -92,12 +93,13 @@ impl Controller {
         let is_recovering = statuses.iter().flatten().any(|status| status.recovering);
         self.is_settled = next == Plan::default() && !needs_witness && !has_strays && !is_recovering;
         tracing::debug!(now, ?next, ?statuses);
-        let step = match (next.step, free) {
-            (Some(Step::AddReplica), Some(node)) => Some(self.add(ReplicaId, node, now)),
-            (None, Some(node)) if needs_witness => Some(self.add(ReplicaId::witness, node, now)),
-            (Some(Step::AddReplica), None) => rebuild_in_place(&view)
-                .or_else(|| witness::vacate(&view).map(|(_, voters)| Step::ChangeVoters { voters })),
-            (step, _) => step,
+        let step = match resolve(&view, self.wanted, next.step, |_| free, |_| true) {
+            Action::Add(role, node) => {
+                self.last_id += 1;
+                Some(self.add(role.replica_id(self.last_id), node, now))
+            }
+            Action::Take(step) => Some(step),
+            _ => None,
         };
         if let (Some(step), Some((leader, _))) = (step, leader) {
             tracing::info!(now, leader, ?step);
@@ -158,10 +160,9 @@ impl Controller {
         found
     }
 
-    fn add(&mut self, role: fn(u64) -> ReplicaId, node: usize, now: u64) -> Step {
-        self.last_id += 1;
-        self.objects.push(Object { id: role(self.last_id).0, node, heard_at: now });
-        Step::Join { replica: role(self.last_id).0 }
+    fn add(&mut self, ReplicaId(id): ReplicaId, node: usize, now: u64) -> Step {
+        self.objects.push(Object { id, node, heard_at: now });
+        Step::Join { replica: id }
     }
 
     fn take(&mut self, step: Step, leader: &Node, nodes: &[Node]) {

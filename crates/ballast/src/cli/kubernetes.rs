@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use ballast_operator::tls::TlsOptions;
+use ballast_operator::options::TlsOptions;
 use ballast_rpc::Endpoint;
 use clap::{Args, Subcommand};
 

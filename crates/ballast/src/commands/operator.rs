@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ballast_backup_k8s::services::Network;
 use ballast_kubeutil::lease::LeaseOptions;
-use ballast_operator::tls::{TlsOptions, Wanted};
+use ballast_operator::options::{TlsOptions, Wanted};
 use ballast_operator::{Features, Grpc, Options};
 
 use super::leading;

@@ -1,7 +1,8 @@
 //! The control plane of local mode: tracks pools and volumes and configures the processes.
 //!
-//! `Cluster` does the I/O. The decisions are pure functions in `reconcile`, `placement`,
-//! `repair_plan` and `health`. One change runs at a time; a status request never waits for a change.
+//! `Cluster` does the I/O. The decisions are pure functions in `reconcile`, `health` and
+//! [`ballast_planner`], which `placement` and `repair_plan` adapt. One change runs at a time; a
+//! status request never waits for a change.
 
 mod duplicates;
 mod health;

@@ -1,26 +1,22 @@
-//! Which pools get the replicas of a new volume: those with the most free space, each at most one.
+//! Turns the planner's choice of pools into the members of a volume.
 //!
-//! Volumes are thin, so a new volume leaves the free space as it was; among equals the pool with fewer replicas, then
-//! the lower name, so that the same input always gives the same answer.
+//! All pools share one machine, so they are ranked by free bytes, then by replica count and name.
 
+use ballast_api::control::PoolStatus;
 use ballast_api::{PoolId, ReplicaId};
+use ballast_planner::placement::{self, Candidate, PlacementRequest, SpaceRanking};
 
 use super::model::Member;
+use super::reconcile::PoolScan;
 
-/// A pool that can take a replica.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Candidate {
-    /// Its identity.
-    pub(crate) pool: PoolId,
-    /// Its name.
-    pub(crate) name: String,
-    /// Free bytes.
-    pub(crate) free_bytes: u64,
-    /// Replicas it holds.
-    pub(crate) replicas: usize,
+/// The pools that may take a replica.
+pub(super) struct Candidates {
+    ids: Vec<PoolId>,
+    /// In the order of `ids`.
+    pools: Vec<Candidate>,
 }
 
-/// There is no room for the volume.
+/// The replicas of a volume cannot be placed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlacementError {
     /// A volume needs at least one replica.
@@ -39,52 +35,75 @@ pub enum PlacementError {
     },
 }
 
-/// Chooses `replicas` pools. The members get the ids 1 to n.
-pub(crate) fn place(mut candidates: Vec<Candidate>, replicas: usize) -> Result<Vec<Member>, PlacementError> {
-    if replicas == 0 {
-        return Err(PlacementError::None);
+impl Candidates {
+    pub(super) fn new<'a>(scans: impl IntoIterator<Item = &'a (PoolScan, PoolStatus)>) -> Self {
+        let candidate = |(scan, status): &(PoolScan, PoolStatus)| {
+            let replicas = scan.replicas.len();
+            (scan.pool, Candidate::new(status.name.clone(), status.free_bytes, status.capacity_bytes, replicas))
+        };
+        let (ids, pools) = scans.into_iter().map(candidate).unzip();
+        Self { ids, pools }
     }
-    candidates.retain(|candidate| candidate.free_bytes > 0);
-    if candidates.len() < replicas {
-        return Err(PlacementError::TooFew { wanted: replicas, found: candidates.len() });
+
+    /// Chooses `replicas` pools. The members get the ids 1 to n.
+    pub(super) fn place(&self, replicas: usize) -> Result<Vec<Member>, PlacementError> {
+        if replicas == 0 {
+            return Err(PlacementError::None);
+        }
+        let chosen = placement::place(&self.pools, &request(replicas))
+            .map_err(|error| PlacementError::TooFew { wanted: error.wanted, found: error.found })?;
+        let member = |(index, id): (usize, u64)| Member { replica: ReplicaId(id), pool: self.ids[index] };
+        Ok(chosen.into_iter().zip(1..).map(member).collect())
     }
-    candidates.sort_by(|a, b| {
-        b.free_bytes.cmp(&a.free_bytes).then(a.replicas.cmp(&b.replicas)).then_with(|| a.name.cmp(&b.name))
-    });
-    let members = candidates.iter().take(replicas).zip(1..);
-    Ok(members.map(|(candidate, id)| Member { replica: ReplicaId(id), pool: candidate.pool }).collect())
+
+    /// The witness for a new volume with this many replicas, if a pool is left over.
+    pub(super) fn place_witness(&self, replicas: usize) -> Option<Member> {
+        let index = placement::place_witness(&self.pools, &request(replicas))?;
+        Some(Member { replica: ReplicaId::witness(replicas as u64 + 1), pool: self.ids[index] })
+    }
+}
+
+fn request(replicas: usize) -> PlacementRequest {
+    let mut request = PlacementRequest::new(replicas);
+    request.space = SpaceRanking::Bytes;
+    request
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn pool(n: u8, free_bytes: u64, replicas: usize) -> Candidate {
-        Candidate { pool: PoolId::from_bytes([n; 16]), name: format!("pool-{n}"), free_bytes, replicas }
+    fn pool(n: u8, free_bytes: u64, replicas: usize) -> (PoolId, Candidate) {
+        (PoolId::from_bytes([n; 16]), Candidate::new(format!("pool-{n}"), free_bytes, 1000, replicas))
     }
 
-    fn placed(candidates: Vec<Candidate>, replicas: usize) -> Vec<u8> {
+    fn place(candidates: Vec<(PoolId, Candidate)>, replicas: usize) -> Result<Vec<Member>, PlacementError> {
+        let (ids, pools) = candidates.into_iter().unzip();
+        Candidates { ids, pools }.place(replicas)
+    }
+
+    fn placed(candidates: Vec<(PoolId, Candidate)>, replicas: usize) -> Vec<u8> {
         place(candidates, replicas).unwrap().iter().map(|member| member.pool.as_bytes()[0]).collect()
     }
 
     #[test]
-    fn most_free_space_first() {
+    fn pools_with_the_most_free_space_come_first() {
         assert_eq!(placed(vec![pool(0, 5, 0), pool(1, 9, 9), pool(2, 7, 0)], 2), [1, 2]);
     }
 
     #[test]
-    fn equals_share_the_load() {
+    fn the_replica_count_breaks_ties_in_free_space() {
         assert_eq!(placed(vec![pool(0, 5, 2), pool(1, 5, 1), pool(2, 5, 1)], 2), [1, 2]);
     }
 
     #[test]
-    fn ids_count_from_one() {
+    fn replica_ids_count_from_one() {
         let members = place(vec![pool(0, 5, 0), pool(1, 5, 0), pool(2, 5, 0)], 3).unwrap();
         assert_eq!(members.iter().map(|m| m.replica.0).collect::<Vec<_>>(), [1, 2, 3]);
     }
 
     #[test]
-    fn refused_when_pools_are_missing_or_full() {
+    fn placement_fails_when_pools_are_missing_or_full() {
         let wanted = PlacementError::TooFew { wanted: 3, found: 2 };
         assert_eq!(place(vec![pool(0, 5, 0), pool(1, 5, 0)], 3), Err(PlacementError::TooFew { wanted: 3, found: 2 }));
         assert_eq!(place(vec![pool(0, 5, 0), pool(1, 5, 0), pool(2, 0, 0)], 3), Err(wanted));

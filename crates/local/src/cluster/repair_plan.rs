@@ -1,4 +1,4 @@
-//! Decides the next membership change of a volume with the operator's planner. No I/O.
+//! Presents a volume to [`ballast_planner`], and translates its next action. No I/O.
 //!
 //! The operator keeps an object for each replica. Here the leader's member list takes that role,
 //! and a replica that a pool holds outside of that list is a stray, to be deleted.
@@ -10,12 +10,12 @@ use ballast_api::ReplicaId;
 use ballast_api::control::{PoolStatus, ReplicaStatus};
 use ballast_api::health::ReplicaHealth;
 use ballast_api::protocol;
-use ballast_operator::volumes::plan::{Step, plan, rebuild_in_place};
-use ballast_operator::volumes::view::{Group, Replica, State, View};
-use ballast_operator::volumes::witness;
+use ballast_planner::repair::{Action, Role, resolve};
+use ballast_planner::step::{Step, plan};
+use ballast_planner::view::{Group, Replica, State, View};
 
 use super::model::{Member, Position, Table, Volume};
-use super::placement::{Candidate, place};
+use super::placement::Candidates;
 use super::reconcile::PoolScan;
 use crate::report::RepairProgress;
 use crate::size::ByteSize;
@@ -96,24 +96,19 @@ impl<'a> Observed<'a> {
     pub(super) fn decide(&self, table: &Table) -> Decision {
         let view = self.view(table);
         // A pool that is merely away is never given up without `ballast volume repair`.
-        let mut step = plan(&view, self.wanted(), Duration::MAX).step;
-        if step == Some(Step::AddReplica) {
-            match self.free_pool(table, |pool| self.fits(pool)) {
-                Some(pool) => return Decision::Make(Change::Add(Member { replica: self.unused_id(), pool })),
-                None => step = rebuild_in_place(&view).or_else(|| self.vacate_witness(&view)).or(step),
+        let step = plan(&view, self.wanted(), Duration::MAX).step;
+        let can_hold_data = |witness: &Replica| {
+            self.scans.iter().any(|(scan, pool)| Some(scan.pool) == witness.pool_id && self.fits(pool))
+        };
+        let action = resolve(&view, self.wanted(), step, |role| self.free_pool(table, role), can_hold_data);
+        match (action, self.stray()) {
+            (Action::Add(role, pool), _) => {
+                Decision::Make(Change::Add(Member { replica: role.replica_id(self.unused_id().0), pool }))
             }
-        }
-        if step.is_none()
-            && witness::is_missing(&view, self.wanted())
-            && let Some(pool) = self.free_pool(table, |pool| pool.protocol >= protocol::WITNESS)
-        {
-            return Decision::Make(Change::Add(Member { replica: ReplicaId::witness(self.unused_id().0), pool }));
-        }
-        match (step, self.stray()) {
-            (Some(Step::ChangeVoters { voters }), _) => Decision::Make(Change::SetVoters(voters)),
-            (Some(Step::RemoveLearner { replica }), _) => Decision::Make(Change::RemoveLearner(replica)),
-            (Some(Step::Drop { replica: STRAY }), Some(stray)) => Decision::Make(Change::Delete(stray)),
-            (Some(Step::AddReplica), _) => Decision::Report(RepairProgress::Blocked(format!(
+            (Action::Take(Step::ChangeVoters { voters }), _) => Decision::Make(Change::SetVoters(voters)),
+            (Action::Take(Step::RemoveLearner { replica }), _) => Decision::Make(Change::RemoveLearner(replica)),
+            (Action::Take(Step::Drop { replica: STRAY }), Some(stray)) => Decision::Make(Change::Delete(stray)),
+            (Action::NoFreePool, _) => Decision::Report(RepairProgress::Blocked(format!(
                 "no pool can hold another replica of {}; free some space, or add a pool with `ballast up --pools N`",
                 ByteSize(self.data_bytes())
             ))),
@@ -141,12 +136,7 @@ impl<'a> Observed<'a> {
 
     fn state(&self, member: &Member) -> State {
         match self.replicas.iter().find(|(pool, replica)| *pool == member.pool && member.is(replica)) {
-            Some((_, replica)) => State::Here {
-                role: replica.role.clone(),
-                allocated: replica.allocated_bytes,
-                detail: replica.detail.clone(),
-                last_index: replica.last_index,
-            },
+            Some((_, replica)) => State::from(*replica),
             None if self.scans.iter().any(|(scan, _)| scan.pool == member.pool) => State::Absent,
             None if self.volume.repair.abandoned.contains(&member.replica) => State::PoolGone,
             None => State::NotAsked,
@@ -174,24 +164,14 @@ impl<'a> Observed<'a> {
         !pool.read_only && pool.free_bytes > self.data_bytes()
     }
 
-    fn vacate_witness(&self, view: &View) -> Option<Step> {
-        let (witness, voters) = witness::vacate(view)?;
-        let fits = self.scans.iter().any(|(scan, pool)| Some(scan.pool) == witness.pool_id && self.fits(pool));
-        fits.then_some(Step::ChangeVoters { voters })
-    }
-
-    fn free_pool(&self, table: &Table, suits: impl Fn(&PoolStatus) -> bool) -> Option<PoolId> {
-        let candidates = self.scans.iter().filter_map(|(scan, status)| {
-            let taken =
-                table.is_draining(scan.pool) || self.volume.members.iter().any(|member| member.pool == scan.pool);
-            (!taken && suits(status)).then(|| Candidate {
-                pool: scan.pool,
-                name: status.name.clone(),
-                free_bytes: status.free_bytes,
-                replicas: scan.replicas.len(),
-            })
-        });
-        place(candidates.collect(), 1).ok()?.first().map(|member| member.pool)
+    fn free_pool(&self, table: &Table, role: Role) -> Option<PoolId> {
+        let is_taken = |id| table.is_draining(id) || self.volume.members.iter().any(|member| member.pool == id);
+        let suits = |pool: &PoolStatus| match role {
+            Role::Data => self.fits(pool),
+            Role::Witness => pool.protocol >= protocol::WITNESS,
+        };
+        let free = self.scans.iter().filter(|(scan, status)| !is_taken(scan.pool) && suits(status));
+        Candidates::new(free).place(1).ok()?.first().map(|member| member.pool)
     }
 
     /// The progress when there is no step to take. Replacements have the highest ids and come first.

@@ -9,11 +9,11 @@
 //! A creation that fails becomes a deletion.
 
 use ballast_api::control::{CreateReplicaRequest, FormGroupRequest, SnapshotRef, VolumeRef};
-use ballast_api::{BLOCK_SIZE, PoolId, ReplicaId, VolumeId};
-use ballast_operator::volumes::witness;
+use ballast_api::{BLOCK_SIZE, PoolId, VolumeId};
+use ballast_planner::witness;
 
 use super::model::{Member, Phase, RepairState, Volume};
-use super::placement::{Candidate, PlacementError, place};
+use super::placement::{Candidates, PlacementError};
 use super::snapshots::Change;
 use super::{Cluster, ClusterError, Location};
 use crate::backups::RestoreMarker;
@@ -134,17 +134,10 @@ impl Cluster {
         let mut scans = self.scan().await;
         scans.retain(|(scan, _)| !self.table.borrow().is_draining(scan.pool));
         let supports_witness = scans.iter().all(|(_, status)| status.protocol >= ballast_api::protocol::WITNESS);
-        let candidates = scans.into_iter().map(|(scan, status)| Candidate {
-            pool: scan.pool,
-            name: status.name,
-            free_bytes: status.free_bytes,
-            replicas: scan.replicas.len(),
-        });
-        let candidates: Vec<_> = candidates.collect();
-        let mut members = place(candidates.clone(), replicas)?;
+        let candidates = Candidates::new(&scans);
+        let mut members = candidates.place(replicas)?;
         if replicas == witness::REPLICAS && supports_witness {
-            let next = place(candidates, replicas + 1).ok().and_then(|mut all| all.pop());
-            members.extend(next.map(|member| Member { replica: ReplicaId::witness(member.replica.0), ..member }));
+            members.extend(candidates.place_witness(replicas));
         }
         Ok(Volume {
             id: VolumeId::random(),

@@ -23,7 +23,6 @@ use tokio::time::Instant;
 use self::node_leases::NodeLeases;
 pub(crate) use self::orphans::Orphans;
 use self::transfers::Schedules;
-pub(crate) use self::transfers::Serving;
 use crate::api::{Object, event};
 use crate::observe::{Heartbeats, Observations};
 use crate::options::{Features, Options};

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use ballast_planner::leader::Serving;
 use tokio::time::Instant;
 
 /// A volume must be steady for this long, under one leader and one target.
@@ -18,13 +19,6 @@ const FIRST_BACKOFF: Duration = Duration::from_secs(10 * 60);
 const MAX_BACKOFF: Duration = Duration::from_secs(6 * 3600);
 /// After this long without a transfer, the back-off starts again from [`FIRST_BACKOFF`].
 const FORGET: Duration = Duration::from_secs(24 * 3600);
-
-/// Who serves a steady volume. A target that starts or takes over changes the epoch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Serving {
-    pub(crate) leader: u64,
-    pub(crate) epoch: u64,
-}
 
 /// The history of one volume.
 #[derive(Debug, Default)]

@@ -19,7 +19,7 @@ use kube::ResourceExt as _;
 
 use super::device::{host_of, is_sparse, lasting_path, path_of, unfit};
 use super::mirrors::{self, Swap};
-pub use crate::error::SelectError;
+pub use crate::compat::select::*;
 
 /// Pools of a claim that does not say how many.
 const DEFAULT_MAX_POOLS: usize = 3;

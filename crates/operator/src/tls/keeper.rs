@@ -16,12 +16,12 @@ use kube::{Api, Client, ResourceExt as _};
 use super::authority::Authority;
 use super::plan::{self, Issued, Policy};
 use super::secrets::{self, Holder, Leaf};
-use super::{TlsOptions, Wanted};
 use crate::api;
 use crate::error::Error;
 use crate::ids::volume_id;
 use crate::objects::MANAGED;
 use crate::options::Options;
+use crate::options::{TlsOptions, Wanted};
 
 const INTERVAL: Duration = Duration::from_secs(15);
 const RETRY: Duration = Duration::from_secs(2);

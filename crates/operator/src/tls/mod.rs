@@ -9,4 +9,4 @@ mod secrets;
 
 pub(crate) use keeper::Keeper;
 
-pub use crate::options::{TlsOptions, Wanted};
+pub use crate::compat::tls::*;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use ballast_rpc::tls::Mode;
 use jiff::Timestamp;
 
-use super::{TlsOptions, Wanted};
+use crate::options::{TlsOptions, Wanted};
 
 /// What every Secret carries besides its certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]

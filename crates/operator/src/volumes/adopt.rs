@@ -7,10 +7,11 @@ use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
 use super::objects;
-use super::view::{generation, volume_id};
+use super::view::generation;
 use crate::api;
 use crate::context::Context;
 use crate::error::Error;
+use crate::ids::volume_id;
 
 /// Writes a CStorVolumeReplica for each member that is found. No pool is changed.
 pub(super) async fn adopt(

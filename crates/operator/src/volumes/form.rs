@@ -14,15 +14,15 @@ use ballast_api::k8s::config::Config;
 use ballast_api::k8s::records::{ADOPT, Origin, Placement, Record as _};
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels, quantity};
 use ballast_api::{BLOCK_SIZE, PoolId, VolumeId, protocol};
+use ballast_planner::placement::{Candidate, Location, PlacementRequest, place};
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::place::{Candidate, Wish, place};
 use super::{adopt, objects, origin, repair};
 use crate::api;
 use crate::context::{Context, is_closed, is_cordoned};
-use crate::error::Error;
+use crate::error::{Error, TooFewPools};
 use crate::ids::{is_witness, pool_of, volume_id};
 use crate::pending_deletion::pending_deletions;
 use crate::processes::CallError;
@@ -261,8 +261,10 @@ fn choose_among(
         };
         all_replicas.iter().filter(|replica| pool_of(replica) == name).filter(of_others).count()
     };
-    let zone_of =
-        |host: &str| context.node(host).and_then(|node| node.labels().get(labels::ZONE).cloned()).unwrap_or_default();
+    let location = |pool: &CStorPool| {
+        let zone = context.node(&pool.spec.host_name).and_then(|node| node.labels().get(labels::ZONE).cloned());
+        Location::new(pool.spec.host_name.clone(), zone.unwrap_or_default())
+    };
     let pools = context.pools.state();
     let candidates = pools.iter().filter_map(|pool| {
         let name = pool.name_any();
@@ -275,27 +277,23 @@ fn choose_among(
         if !eligible(pool) || has || held || doomed {
             return None;
         }
-        Some(Candidate {
-            node: pool.spec.host_name.clone(),
-            zone: zone_of(&pool.spec.host_name),
-            free_bytes: heard.status.free_bytes,
-            capacity_bytes: heard.status.capacity_bytes,
-            replicas: in_pool(&name),
-            kept_apart: kept_apart(&name),
-            cordoned: is_closed(pool) || context.node(&pool.spec.host_name).is_some_and(|node| is_cordoned(&node)),
-            pool: name,
-        })
+        let mut candidate =
+            Candidate::new(name.clone(), heard.status.free_bytes, heard.status.capacity_bytes, in_pool(&name));
+        candidate.location = location(pool);
+        candidate.anti_affine_replicas = kept_apart(&name);
+        candidate.cordoned =
+            is_closed(pool) || context.node(&pool.spec.host_name).is_some_and(|node| is_cordoned(&node));
+        Some(candidate)
     });
-    let stay = replicas.iter().filter_map(|replica| context.pool(&pool_of(replica)));
-    let wish = Wish {
-        count,
-        present: stay.map(|pool| (pool.spec.host_name.clone(), zone_of(&pool.spec.host_name))).collect(),
-        preferred_node: volume.spec.preferred_node.clone(),
-        apart_required: apart.is_some_and(|apart| apart.required),
-    };
-    let chosen = place(candidates.collect(), &wish)?;
+    let candidates: Vec<Candidate> = candidates.collect();
+    let mut request = PlacementRequest::new(count);
+    request.occupied =
+        replicas.iter().filter_map(|replica| context.pool(&pool_of(replica))).map(|pool| location(&pool)).collect();
+    request.preferred_node.clone_from(&volume.spec.preferred_node);
+    request.anti_affinity_required = apart.is_some_and(|apart| apart.required);
+    let chosen = place(&candidates, &request).map_err(TooFewPools::from)?;
     let found = |name: &String| Some((CStorPool::clone(&*context.pool(name)?), context.observations.fresh(name)?.id));
-    Ok(chosen.iter().filter_map(found).collect())
+    Ok(chosen.into_iter().filter_map(|index| found(&candidates[index].pool)).collect())
 }
 
 /// The size that the volume shall have, in blocks.

@@ -1,7 +1,7 @@
 //! From a CStorVolume to its replicas and its target.
 //!
-//! `volume` is the controller; `form`, `repair`, `target` and `locality` act for it; [`view`], [`plan`], [`status`], [`place`] and
-//! [`objects`] are pure.
+//! `volume` is the controller. `form`, `repair`, `target` and `locality` carry out its steps, which
+//! [`ballast_planner`] decides. [`view`], [`status`] and [`objects`] do no I/O.
 
 mod adopt;
 pub(crate) mod evacuate;
@@ -9,12 +9,11 @@ pub(crate) mod form;
 mod locality;
 pub mod objects;
 mod origin;
-pub mod place;
-pub mod plan;
 pub(crate) mod repair;
 mod salvage;
 pub mod status;
 pub(crate) mod target;
 pub mod view;
 pub(crate) mod volume;
-pub mod witness;
+
+pub use crate::compat::volumes::*;

@@ -1,4 +1,4 @@
-//! Takes one step of [`super::plan`].
+//! Carries out one [`Step`] of the planner.
 
 use ballast_api::control::{
     AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, GrowVolumeRequest, Member, RemoveLearnerRequest,
@@ -6,17 +6,19 @@ use ballast_api::control::{
 };
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels};
 use ballast_api::{PoolId, ReplicaId};
+use ballast_planner::repair::{Role, free_a_pool};
+use ballast_planner::step::Step;
+use ballast_planner::view::{Group, Replica, State, View};
 use bytes::Bytes;
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
 use super::form::{ask_again, choose, choose_witness, endpoint_of, give_ids, introduce, wanted_blocks};
-use super::plan::{Step, rebuild_in_place};
-use super::view::{Group, State, View, pool_of, volume_id};
-use super::{objects, witness};
+use super::objects;
 use crate::api;
 use crate::context::{Context, is_closed};
 use crate::error::Error;
+use crate::ids::{pool_of, volume_id};
 use crate::pending_deletion::PendingDeletion;
 
 /// Takes the step.
@@ -30,9 +32,9 @@ pub(crate) async fn take(
 ) -> Result<(), Error> {
     match step {
         Step::AddReplica => match choose(volume, replicas, 1, context) {
-            Ok(chosen) => add(volumes, volume, replicas, chosen.first(), ReplicaId, context).await,
+            Ok(chosen) => add(volumes, volume, replicas, chosen.first(), Role::Data, context).await,
             Err(error @ Error::Place(_)) => {
-                let voters = voters_that_free_a_pool(seen, context).ok_or(error)?;
+                let voters = free_a_pool(seen, |witness| can_hold_data(witness, seen, context)).ok_or(error)?;
                 change_voters(volume, seen, &voters, context).await
             }
             Err(error) => Err(error),
@@ -58,18 +60,13 @@ pub(crate) async fn take(
     }
 }
 
-/// The voters that remain when a failed replica or the witness makes way for a new replica.
-fn voters_that_free_a_pool(seen: &View, context: &Context) -> Option<Vec<u64>> {
-    if let Some(Step::ChangeVoters { voters }) = rebuild_in_place(seen) {
-        return Some(voters);
-    }
-    let (witness, voters) = witness::vacate(seen)?;
-    let pool = context.observations.fresh(&witness.pool)?.status;
-    let fits = seen
-        .replicas
-        .iter()
-        .all(|replica| !matches!(replica.state, State::Here { allocated, .. } if allocated > pool.free_bytes));
-    (fits && !pool.read_only && !is_closed(&*context.pool(&witness.pool)?)).then_some(voters)
+/// Whether the witness's pool is open and has space for the volume's largest replica.
+fn can_hold_data(witness: &Replica, view: &View, context: &Context) -> bool {
+    let Some(status) = context.observations.fresh(&witness.pool).map(|observed| observed.status) else { return false };
+    let is_too_large =
+        |replica: &Replica| matches!(replica.state, State::Here { allocated, .. } if allocated > status.free_bytes);
+    let is_open = context.pool(&witness.pool).is_some_and(|pool| !is_closed(&pool));
+    is_open && !status.read_only && !view.replicas.iter().any(is_too_large)
 }
 
 /// Writes the object of a witness, if a pool is free and all pools support it.
@@ -79,8 +76,7 @@ pub(crate) async fn add_witness(
     replicas: &[CStorVolumeReplica],
     context: &Context,
 ) -> Result<(), Error> {
-    add(volumes, volume, replicas, choose_witness(volume, replicas, context).as_ref(), ReplicaId::witness, context)
-        .await
+    add(volumes, volume, replicas, choose_witness(volume, replicas, context).as_ref(), Role::Witness, context).await
 }
 
 async fn change_voters(volume: &CStorVolume, seen: &View, voters: &[u64], context: &Context) -> Result<(), Error> {
@@ -145,11 +141,11 @@ async fn add(
     volume: &mut CStorVolume,
     replicas: &[CStorVolumeReplica],
     chosen: Option<&(CStorPool, PoolId)>,
-    role: fn(u64) -> ReplicaId,
+    role: Role,
     context: &Context,
 ) -> Result<(), Error> {
     let Some((pool, pool_id)) = chosen else { return Ok(()) };
-    let id = role(give_ids(volumes, volume, 1, context).await?).0;
+    let id = role.replica_id(give_ids(volumes, volume, 1, context).await?).0;
     let mut replica = objects::replica(volume, (pool, *pool_id), id, false);
     // The name may still be that of the replica which this pool has lost.
     if replicas.iter().any(|other| pool_of(other) == pool.name_any()) {

@@ -9,17 +9,19 @@ use ballast_api::ReplicaId;
 use ballast_api::control::SalvageRequest;
 use ballast_api::k8s::records::{Record as _, SALVAGE_CONFIRM, SALVAGE_FROM, Salvage, is_set};
 use ballast_api::k8s::{CStorVolume, CStorVolumeReplica};
+use ballast_planner::view::{Group, Replica, State, View};
 use k8s_openapi::api::apps::v1::Deployment;
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 use tonic::Code;
 
 use super::form::{ask_again, endpoint_of};
-use super::view::{Group, Replica, State, View, generation, volume_id};
+use super::view::generation;
 use super::{objects, repair, target};
 use crate::api;
 use crate::context::Context;
 use crate::error::Error;
+use crate::ids::volume_id;
 
 /// Takes the next step of a salvage. `Some`: the text for the status; nothing else may be changed.
 pub(super) async fn advance(

@@ -10,11 +10,11 @@ use ballast_api::k8s::replica::{CStorVolumeReplicaStatus, RebuildProgress, Repli
 use ballast_api::k8s::volume::{CStorVolumeStatus, ReplicaStatus};
 use ballast_api::k8s::{CStorVolume, Condition, labels, quantity};
 use ballast_api::{BLOCK_SIZE, ReplicaId};
+use ballast_planner::step::Plan;
+use ballast_planner::view::{Group, Replica, State, Target, View};
 use kube::ResourceExt as _;
 
 use super::form::in_blocks;
-use super::plan::Plan;
-use super::view::{Group, Replica, State, Target, View};
 
 /// The new status of the volume, but for what only its controller writes (formed, lastReplicaID).
 pub fn volume_status(
@@ -71,7 +71,7 @@ pub fn volume_status(
             State::Here { last_index, .. } => coarse(*last_index),
             _ => String::new(),
         },
-        quorum: String::from(if group.is_some_and(|group| votes(group, replica.id)) { "1" } else { "0" }),
+        quorum: String::from(if group.is_some_and(|group| group.is_voter(replica.id)) { "1" } else { "0" }),
     });
     let changed = phase != old.phase;
     let redundant = match &view.group {
@@ -139,10 +139,6 @@ fn capacity(volume: &CStorVolume, group: Option<&Group>, old: &CStorVolumeStatus
 fn coarse(index: u64) -> String {
     let unit = 10_u64.pow(index.checked_ilog10().unwrap_or(0).saturating_sub(2));
     (index / unit * unit).to_string()
-}
-
-fn votes(group: &Group, id: u64) -> bool {
-    group.member(id).is_some_and(|member| member.voter)
 }
 
 /// One word for a replica, and what to do about it.

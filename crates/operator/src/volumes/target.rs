@@ -6,17 +6,18 @@ use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::config::{Config, VolumeSettings};
 use ballast_api::k8s::records::{REQUIRE_ATTACHMENT, SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::{CStorVolume, labels};
+use ballast_planner::view::{Target, View};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 
 use super::form::blocks;
-use super::view::{Target, View, volume_id};
 use super::{evacuate, objects};
 use crate::api;
 use crate::context::Context;
 use crate::error::Error;
+use crate::ids::volume_id;
 
 /// Makes the target be there and know the replicas. Returns whether it serves, and what the API server has against its objects. Without settings it
 /// keeps those it has.

@@ -14,6 +14,9 @@ use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::config::{Config, VolumeSettings};
 use ballast_api::k8s::records::{Origin, Record as _, SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels};
+use ballast_planner::step::{Plan, Step, plan};
+use ballast_planner::view::{Group, Replica, Target, View};
+use ballast_planner::witness;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Service;
 use kube::api::ListParams;
@@ -22,14 +25,14 @@ use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
 use super::objects;
-use super::plan::{Plan, Step, plan};
 use super::status::{replica_statuses, volume_status};
-use super::view::{Group, Replica, Target, View, view, volume_id};
-use super::{form, locality, repair, salvage, target, witness};
+use super::view::view;
+use super::{form, locality, repair, salvage, target};
 use crate::api;
 use crate::clock;
 use crate::context::{Context, is_draining};
 use crate::error::Error;
+use crate::ids::volume_id;
 
 /// How often a volume is looked at: what the pools say changes without a word to us.
 const LOOK: Duration = Duration::from_secs(3);

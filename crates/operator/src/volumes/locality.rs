@@ -1,26 +1,25 @@
 //! Moves a volume's leader to its target's node, which saves a network round trip per command.
 //!
-//! [`plan`] chooses the successor, and `context/transfers.rs` the time. The target is never moved.
-
-mod plan;
+//! [`leader`] chooses the successor, and `context/transfers.rs` the time. The target is never moved.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use ballast_api::control::TransferLeadershipRequest;
 use ballast_api::k8s::{CStorVolume, labels};
+use ballast_planner::leader::{self, Site};
+use ballast_planner::view::{Replica, View};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-use self::plan::Site;
 use super::form::{ask_again, endpoint_of};
-use super::view::{Replica, View, volume_id};
 use super::{objects, repair};
 use crate::context::{Context, is_closed, is_cordoned};
 use crate::error::Error;
+use crate::ids::volume_id;
 
 /// A new leader needs a moment to learn its followers' positions. Before that they look degraded.
 const PROBING: Duration = Duration::from_secs(1);
@@ -29,7 +28,7 @@ const PROBING: Duration = Duration::from_secs(1);
 /// Failures are only logged, because the volume works either way.
 pub(super) async fn improve(volume: &CStorVolume, seen: &View, is_idle: bool, context: &Context) {
     let name = volume.name_any();
-    let serving = plan::steady(seen).filter(|_| is_idle && seen.replicas.len() > 1);
+    let serving = leader::steady(seen).filter(|_| is_idle && seen.replicas.len() > 1);
     if context.transfers.with(&name, |schedule| schedule.is_due(Instant::now(), serving))
         && let Err(error) = check(volume, seen, context).await
     {
@@ -39,7 +38,7 @@ pub(super) async fn improve(volume: &CStorVolume, seen: &View, is_idle: bool, co
 
 async fn check(volume: &CStorVolume, seen: &View, context: &Context) -> Result<(), Error> {
     let Some(node) = target_node(volume, context).await? else { return Ok(()) };
-    let Some(successor) = plan::successor(seen, &node, |pool| site(pool, context)) else { return Ok(()) };
+    let Some(successor) = leader::successor(seen, &node, |pool| site(pool, context)) else { return Ok(()) };
     transfer(volume, seen, successor, context).await?;
     let note = format!("moved the leader to pool {}, on the target's node {node}", successor.pool);
     context.say(volume, false, "LeaderMoved", &note).await;
@@ -68,7 +67,7 @@ fn site(name: &str, context: &Context) -> Option<Site> {
     let deployment = context.own(&context.deployments, name)?;
     let containers = &deployment.spec.template.spec.as_ref()?.containers;
     let is_upgraded = containers.iter().any(|container| container.image.as_ref() == Some(&context.options.image));
-    Some(Site { node: node.name_any(), in_maintenance: is_closed(&pool) || is_cordoned(&node) || !is_upgraded })
+    Some(Site::new(node.name_any(), is_closed(&pool) || is_cordoned(&node) || !is_upgraded))
 }
 
 /// The node of the target that serves the volume; `None` while one of its pods starts or stops.

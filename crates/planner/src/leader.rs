@@ -1,37 +1,48 @@
-//! Which replica should lead a volume, given its target's node. No I/O.
+//! Chooses the replica that should lead a volume. A leader on the target's node saves a network
+//! round trip per command.
 
-use super::super::view::{Replica, State, Target, View};
-use crate::context::Serving;
+use crate::view::{Replica, State, Target, View};
 
-/// What the decision needs to know about a replica's pool.
+/// Where a replica's pool runs.
 #[derive(Clone, Debug)]
-pub(super) struct Site {
-    /// The name of its Node.
-    pub(super) node: String,
+#[non_exhaustive]
+pub struct Site {
+    /// The name of the node.
+    pub node: String,
     /// The pool or its node is cordoned or draining, or the pool is due for an upgrade.
-    pub(super) in_maintenance: bool,
+    pub in_maintenance: bool,
 }
 
-/// Who serves the volume, if it is steady: every replica votes, is current and has no fault, and
-/// the target serves.
-pub(super) fn steady(view: &View) -> Option<Serving> {
+impl Site {
+    /// A pool on `node`.
+    pub fn new(node: String, in_maintenance: bool) -> Self {
+        Self { node, in_maintenance }
+    }
+}
+
+/// The leader and the target of a steady volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Serving {
+    /// The leader's Raft id.
+    pub leader: u64,
+    /// The target's epoch. It changes when a target starts or takes over.
+    pub epoch: u64,
+}
+
+/// `Some` if the volume is steady: every replica votes, is current and has no fault, no pool is
+/// full, and the target serves.
+pub fn steady(view: &View) -> Option<Serving> {
     let group = view.group.as_ref().filter(|group| !group.changing && group.members.len() == view.replicas.len())?;
     let is_sound = |replica: &Replica| {
-        let runs = matches!(&replica.state, State::Here { role, detail, .. }
-            if (role == "leader" || role == "follower") && detail.is_empty());
-        let votes = group.member(replica.id).is_some_and(|member| member.voter);
-        runs && votes && !replica.deleting && group.caught_up(replica.id)
+        let runs = matches!(&replica.state, State::Here { role, .. } if role == "leader" || role == "follower");
+        runs && replica.is_intact(group) && group.is_voter(replica.id) && !replica.deleting
     };
     let is_steady = view.target == Target::Serves && view.full.is_empty() && view.replicas.iter().all(is_sound);
     is_steady.then_some(Serving { leader: group.leader, epoch: group.epoch })
 }
 
 /// The replica that should take over from the leader, if any. `site` looks up a pool by name.
-pub(super) fn successor<'a>(
-    view: &'a View,
-    target_node: &str,
-    site: impl Fn(&str) -> Option<Site>,
-) -> Option<&'a Replica> {
+pub fn successor<'a>(view: &'a View, target_node: &str, site: impl Fn(&str) -> Option<Site>) -> Option<&'a Replica> {
     let leader = steady(view)?.leader;
     let mut local = Vec::new();
     for replica in &view.replicas {
@@ -49,8 +60,8 @@ mod tests {
     use ballast_api::ReplicaId;
     use ballast_api::control::{Lag, MemberStatus};
 
-    use super::super::super::view::Group;
     use super::*;
+    use crate::view::Group;
 
     fn here(role: &str, detail: &str) -> State {
         State::Here { role: role.to_owned(), allocated: 0, detail: detail.to_owned(), last_index: 100 }

@@ -1,7 +1,7 @@
 use ballast_api::control::{MemberStatus, SnapshotProgress};
 
-use super::super::view::Replica;
 use super::*;
+use crate::repair::{Action, Role, rebuild_in_place, resolve};
 
 const GRACE: Duration = Duration::from_secs(60);
 
@@ -36,7 +36,7 @@ fn member(replica: u64, voter: bool, matched: u64, in_contact: bool) -> MemberSt
     }
 }
 
-/// Three voters, 1 leads.
+/// Three voters. Replica 1 leads.
 fn healthy() -> View {
     let replicas = [(1, "leader"), (2, "follower"), (3, "follower")];
     View {
@@ -62,7 +62,7 @@ fn a_healthy_volume_needs_nothing() {
 }
 
 #[test]
-fn a_replica_that_is_away_for_long_is_replaced_step_by_step() {
+fn an_unresponsive_replica_is_replaced_after_the_grace_period() {
     let mut view = healthy();
     let group = view.group.as_mut().unwrap();
     group.members[2] = member(3, true, 50, false);
@@ -70,10 +70,10 @@ fn a_replica_that_is_away_for_long_is_replaced_step_by_step() {
     assert_eq!(plan(&view, 3, GRACE).step, None, "the grace period is not over");
     view.replicas[2].state = silent(60);
     assert_eq!(next(&view, 3), Some(Step::AddReplica));
-    // Its object is written.
+    // The replacement is recorded.
     view.replicas.push(replica(4, State::Absent));
     assert_eq!(next(&view, 3), Some(Step::Join { replica: 4 }));
-    // It is filled: the lost one keeps its vote until then.
+    // The lost replica keeps its vote during the rebuild.
     let group = view.group.as_mut().unwrap();
     group.members.push(MemberStatus { snapshot: Some(SnapshotProgress::default()), ..member(4, false, 100, true) });
     view.replicas[3].state = here("learner");
@@ -81,7 +81,7 @@ fn a_replica_that_is_away_for_long_is_replaced_step_by_step() {
     assert!(plan(&view, 3, GRACE).waiting.unwrap().contains("replica 4"));
     view.group.as_mut().unwrap().members[3] = member(4, false, 99, true);
     assert_eq!(next(&view, 3), Some(Step::ChangeVoters { voters: vec![1, 2, 4] }));
-    // The lost one has left the group: only now its object goes.
+    // Its record is dropped only after it has left the group.
     let group = view.group.as_mut().unwrap();
     group.members = [1, 2, 4].map(|id| member(id, true, 100, true)).to_vec();
     assert_eq!(next(&view, 3), Some(Step::Drop { replica: 3 }));
@@ -90,13 +90,13 @@ fn a_replica_that_is_away_for_long_is_replaced_step_by_step() {
 }
 
 #[test]
-fn a_replica_that_comes_back_in_time_makes_its_replacement_superfluous() {
+fn a_rebuild_is_cancelled_when_the_original_replica_works_again() {
     let mut view = healthy();
     view.replicas.push(replica(4, here("learner")));
-    let filled = MemberStatus { snapshot: Some(SnapshotProgress::default()), ..member(4, false, 10, true) };
-    view.group.as_mut().unwrap().members.push(filled);
+    let rebuilding = MemberStatus { snapshot: Some(SnapshotProgress::default()), ..member(4, false, 10, true) };
+    view.group.as_mut().unwrap().members.push(rebuilding);
     assert_eq!(next(&view, 3), Some(Step::RemoveLearner { replica: 4 }));
-    // It answers again, and no more than that.
+    // The original's pool responds, but the replica is unreachable or stopped.
     view.group.as_mut().unwrap().members[2] = member(3, true, 50, false);
     assert_eq!(next(&view, 3), None);
     view.group.as_mut().unwrap().members[2] = member(3, true, 100, true);
@@ -105,7 +105,7 @@ fn a_replica_that_comes_back_in_time_makes_its_replacement_superfluous() {
 }
 
 #[test]
-fn a_single_replica_is_joined_by_two_at_once() {
+fn a_single_voter_gains_two_voters_in_one_change() {
     let mut view = healthy();
     let group = view.group.as_mut().unwrap();
     group.members[1] = member(2, false, 100, true);
@@ -113,25 +113,25 @@ fn a_single_replica_is_joined_by_two_at_once() {
     assert_eq!(next(&view, 3), None);
     view.group.as_mut().unwrap().members[2] = member(3, false, 100, true);
     assert_eq!(next(&view, 3), Some(Step::ChangeVoters { voters: vec![1, 2, 3] }));
-    // There is no third one.
+    // Without a third replica, two voters are accepted.
     view.group.as_mut().unwrap().members.truncate(2);
     view.replicas.truncate(2);
     assert_eq!(next(&view, 3), Some(Step::ChangeVoters { voters: vec![1, 2] }));
 }
 
 #[test]
-fn a_replica_that_its_pool_lost_is_never_made_again_under_its_id() {
+fn a_replica_missing_from_its_pool_is_never_recreated_under_its_id() {
     let mut view = healthy();
     view.replicas[2].state = State::Absent;
     view.group.as_mut().unwrap().members[2] = member(3, true, 50, false);
     assert_eq!(next(&view, 3), Some(Step::AddReplica));
-    // A new one whose creation was noted and that is not there.
+    // The same applies to a replacement whose creation was recorded.
     view.replicas.push(Replica { made: true, ..replica(4, State::Absent) });
     assert_eq!(next(&view, 3), Some(Step::Drop { replica: 4 }));
 }
 
 #[test]
-fn a_pool_on_new_devices_is_a_loss_at_once() {
+fn a_replica_in_a_replaced_pool_is_lost_without_a_grace_period() {
     let mut view = healthy();
     view.replicas[1].state = State::PoolReplaced;
     view.group.as_mut().unwrap().members[1] = member(2, true, 50, false);
@@ -139,27 +139,26 @@ fn a_pool_on_new_devices_is_a_loss_at_once() {
 }
 
 #[test]
-fn growing_and_shrinking() {
+fn scaling_keeps_the_leader_and_then_the_lowest_ids() {
     assert_eq!(next(&healthy(), 5), Some(Step::AddReplica));
-    // The leader stays, then the lower ids.
     let mut view = healthy();
     view.group.as_mut().unwrap().leader = 3;
     assert_eq!(next(&view, 1), Some(Step::ChangeVoters { voters: vec![3] }));
     assert_eq!(next(&view, 2), Some(Step::ChangeVoters { voters: vec![1, 3] }));
     view.group.as_mut().unwrap().members.remove(1);
     assert_eq!(next(&view, 2), Some(Step::Drop { replica: 2 }));
-    // Three are wanted again before it was dropped: it has all it had, and comes back.
+    // The count returns to three before the replica is dropped, so it rejoins with its data.
     assert_eq!(next(&view, 3), Some(Step::Join { replica: 2 }));
 }
 
 #[test]
-fn a_deleted_object_is_a_wish_to_move_the_replica() {
+fn a_replica_that_is_being_deleted_is_moved() {
     let mut view = healthy();
     view.replicas[0].deleting = true;
     assert_eq!(next(&view, 3), Some(Step::AddReplica));
     view.replicas.push(replica(4, here("learner")));
     view.group.as_mut().unwrap().members.push(member(4, false, 100, true));
-    // Even the leader can be moved: it hands over.
+    // Even the leader can be moved.
     assert_eq!(next(&view, 3), Some(Step::ChangeVoters { voters: vec![2, 3, 4] }));
 }
 
@@ -181,10 +180,10 @@ fn an_unfinished_change_of_voters_is_finished() {
     assert_eq!(next(&view, 3), Some(Step::ChangeVoters { voters: vec![1, 2, 3] }));
 }
 
-/// Whatever the state, a step never leaves fewer good, caught-up voters than there were, up to the wanted number.
+/// No step reduces the number of usable, current voters below the wanted count.
 #[test]
 fn no_step_weakens_a_volume() {
-    // Every combination of: member (voter, learner, none), caught up or not, here or lost, deleting or not, for 4 replicas.
+    // Each of three followers is a voter, a learner or no member; current or not; and usable, lost or leaving.
     let options: Vec<(u8, bool, bool, bool)> = (0..3)
         .flat_map(|kind| [false, true].map(|up| (kind, up)))
         .flat_map(|(kind, up)| [(kind, up, false, false), (kind, up, true, false), (kind, up, false, true)])
@@ -208,22 +207,22 @@ fn no_step_weakens_a_volume() {
                         members.push(member(id, *kind == 0, matched, *up && !*lost));
                     }
                 }
-                // LAG is larger than these indexes; contact decides what is caught up.
+                // The lag limit exceeds these indexes, so only contact decides which members are current.
                 let group = view.group.as_mut().unwrap();
                 group.members = members;
-                let good = |id: &u64| {
+                let is_usable = |id: &u64| {
                     let replica = view.replicas.iter().find(|replica| replica.id == *id).unwrap();
                     !replica.deleting && !replica.lost(GRACE) && view.group.as_ref().unwrap().caught_up(*id)
                 };
                 let group = view.group.as_ref().unwrap();
                 let voters: BTreeSet<u64> = group.members.iter().filter(|m| m.voter).map(|m| m.replica).collect();
-                let before = voters.iter().filter(|id| good(id)).count();
+                let before = voters.iter().filter(|id| is_usable(id)).count();
                 match next(&view, 3) {
                     Some(Step::ChangeVoters { voters: new }) => {
-                        let after = new.iter().filter(|id| good(id)).count();
+                        let after = new.iter().filter(|id| is_usable(id)).count();
                         assert!(after >= before.min(3), "{view:?}: {voters:?} -> {new:?}");
                         assert!(new.iter().all(|id| group.member(*id).is_some()));
-                        assert!(new.contains(&1), "the leader is good and stays");
+                        assert!(new.contains(&1), "a usable leader stays");
                     }
                     Some(Step::Drop { replica }) => {
                         assert!(group.member(replica).is_none(), "{view:?}");
@@ -257,4 +256,35 @@ fn a_rebuild_in_place_needs_a_working_pool_and_a_current_majority() {
     }
     view.group.as_mut().unwrap().members[1].snapshot = Some(SnapshotProgress::default());
     assert_eq!(rebuild_in_place(&view), None, "only the leader is current");
+}
+
+fn action(view: &View, wanted: usize, free_pool: Option<&'static str>, can_hold_data: bool) -> Action<&'static str> {
+    resolve(view, wanted, next(view, wanted), |_| free_pool, |_| can_hold_data)
+}
+
+#[test]
+fn a_free_pool_is_preferred_to_a_rebuild_in_place() {
+    let mut view = healthy();
+    assert_eq!(action(&view, 3, Some("p4"), true), Action::Wait);
+    view.replicas[2].state = here("failed");
+    assert_eq!(action(&view, 3, Some("p4"), true), Action::Add(Role::Data, "p4"));
+    assert_eq!(action(&view, 3, None, true), Action::Take(Step::ChangeVoters { voters: vec![1, 2] }));
+    view.replicas[2].state = State::PoolGone;
+    assert_eq!(action(&view, 3, None, true), Action::NoFreePool);
+}
+
+#[test]
+fn a_witness_takes_a_free_pool_and_gives_it_up_for_a_lost_replica() {
+    let mut view = healthy();
+    view.replicas.pop();
+    view.group.as_mut().unwrap().members.pop();
+    assert_eq!(action(&view, 2, None, true), Action::Wait);
+    assert_eq!(action(&view, 2, Some("p3"), true), Action::Add(Role::Witness, "p3"));
+    let witness = Role::Witness.replica_id(3).0;
+    view.replicas.push(replica(witness, here("follower")));
+    view.group.as_mut().unwrap().members.push(member(witness, true, 100, true));
+    view.replicas[1].state = State::PoolGone;
+    view.group.as_mut().unwrap().members[1].in_contact = Some(false);
+    assert_eq!(action(&view, 2, None, false), Action::NoFreePool);
+    assert_eq!(action(&view, 2, None, true), Action::Take(Step::ChangeVoters { voters: vec![1] }));
 }

@@ -1,11 +1,11 @@
-//! When a volume gets, keeps and gives up its witness: the third voter of two replicas. No I/O.
+//! When a volume gets, keeps and gives up its witness, the third voter beside two replicas.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ballast_api::ReplicaId;
 
-use super::view::{Group, Replica, State, View};
+use crate::view::{Group, Replica, View};
 
 /// The replica count that needs a witness to survive a loss.
 pub const REPLICAS: usize = 2;
@@ -24,31 +24,25 @@ pub fn is_missing(view: &View, wanted: usize) -> bool {
 }
 
 /// For a volume that needs a replica and has no free pool: the witness whose pool could take it,
-/// and the voters that remain. Replicas that are not current go too, because the remaining voters
-/// have to form a quorum without the witness.
+/// and the voters that remain. Replicas that are not current are removed too, because the remaining
+/// voters have to form a quorum without the witness.
 pub fn vacate(view: &View) -> Option<(&Replica, Vec<u64>)> {
     let group = view.group.as_ref().filter(|group| !group.changing)?;
-    let voters = || view.replicas.iter().filter(|replica| group.member(replica.id).is_some_and(|member| member.voter));
-    let witness = voters().find(|replica| replica.is_witness() && replica.here() && !replica.deleting)?;
-    let is_intact = |replica: &&Replica| {
-        replica.here()
-            && group.caught_up(replica.id)
-            && matches!(&replica.state, State::Here { detail, .. } if detail.is_empty())
-    };
-    let remaining: Vec<u64> =
-        voters().filter(|replica| !replica.is_witness()).filter(is_intact).map(|replica| replica.id).collect();
+    let witness = view.voters(group).find(|replica| replica.is_witness() && replica.here() && !replica.deleting)?;
+    let intact = view.voters(group).filter(|replica| !replica.is_witness() && replica.is_intact(group));
+    let remaining: Vec<u64> = intact.map(|replica| replica.id).collect();
     remaining.contains(&group.leader).then_some((witness, remaining))
 }
 
-/// The witness that stays. One that does not vote yet must not take a pool from a missing replica.
-pub(super) fn kept<'a>(view: &'a View, group: &Group, may_join: bool, grace: Duration) -> Option<&'a Replica> {
+/// The witness to keep. A witness that does not vote yet must not take a pool from a missing replica.
+pub(crate) fn kept<'a>(view: &'a View, group: &Group, may_join: bool, grace: Duration) -> Option<&'a Replica> {
     let mut usable =
         view.replicas.iter().filter(|replica| replica.is_witness() && !replica.deleting && !replica.lost(grace));
-    usable.find(|replica| may_join || group.member(replica.id).is_some_and(|member| member.voter))
+    usable.find(|replica| may_join || group.is_voter(replica.id))
 }
 
 /// The witness that votes beside these replicas.
-pub(super) fn voter(group: &Group, replicas: &BTreeSet<u64>, kept: Option<u64>) -> Option<u64> {
+pub(crate) fn voter(group: &Group, replicas: &BTreeSet<u64>, kept: Option<u64>) -> Option<u64> {
     let current = group.voters().map(|member| member.replica).find(|id| ReplicaId(*id).is_witness());
     let is_needed = !replicas.iter().all(|id| group.caught_up(*id));
     let next = kept.filter(|id| current == Some(*id) || group.caught_up(*id));

@@ -1,0 +1,22 @@
+//! Decides where a volume's replicas go and how its Raft group changes. The operator, local mode and
+//! the simulator share it.
+//!
+//! Every function is deterministic, and none does I/O or reads a clock. A controller builds a
+//! [`view::View`] from its records and the pools' status, carries out one decision, and starts
+//! over. So it can be killed between any two steps.
+//!
+//! | Module | Question |
+//! |---|---|
+//! | [`view`] | What state is the volume in? |
+//! | [`placement`] | Which pools get new replicas? |
+//! | [`step`] | What is the next membership change? |
+//! | [`witness`] | When does a volume get, keep or give up a witness? |
+//! | [`repair`] | What is the next action, given the pools that are free? |
+//! | [`leader`] | Which replica should lead? |
+
+pub mod leader;
+pub mod placement;
+pub mod repair;
+pub mod step;
+pub mod view;
+pub mod witness;
