@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::BLOCK_SIZE;
 use crate::control::{PoolStatus, ReplicaStatus, Slowness};
+use crate::{BLOCK_SIZE, Cause};
 
 /// Further ranges are only counted, so that a status stays readable.
 const MAX_RANGES: usize = 4;
@@ -34,6 +34,17 @@ pub enum Finding {
         /// What is slow.
         cause: Slowness,
     },
+}
+
+impl Finding {
+    /// The finding without its details.
+    pub fn cause(&self) -> Cause {
+        match self {
+            Self::Lost { .. } | Self::MoreLost(_) => Cause::BlocksLost,
+            Self::Undecided(_) => Cause::ReplicasDiffer,
+            Self::Slow { cause, .. } => Cause::of_slowness(*cause).unwrap_or(Cause::SlowWrites),
+        }
+    }
 }
 
 /// The findings of one volume. `pool_of` names the pool of a replica id.
@@ -73,6 +84,12 @@ pub fn of_pool(status: &PoolStatus) -> Option<&'static str> {
         Slowness::Reads => Some("much slower to read than its peers"),
         Slowness::None | Slowness::Link => None,
     }
+}
+
+/// The text for [`Cause::PoolFull`] in the status of a volume.
+pub fn writes_refused(full_pools: &[impl AsRef<str>]) -> String {
+    let names: Vec<&str> = full_pools.iter().map(AsRef::as_ref).collect();
+    format!("new writes are refused: no free space in {}", names.join(", "))
 }
 
 /// `detail`, followed by the findings.

@@ -5,7 +5,10 @@
 
 use std::fmt;
 
-use crate::control::{Lag, MemberStatus};
+use serde::{Deserialize, Serialize};
+
+use crate::Cause;
+use crate::control::{Lag, MemberStatus, ReplicaStatus};
 
 /// Log entries that a current replica may lack. A follower under load is hundreds behind.
 pub const MAX_LAG_ENTRIES: u64 = 1000;
@@ -68,6 +71,61 @@ impl ReplicaHealth {
         };
         if member.error.is_empty() { behind } else { Self::Stalled(member.error.clone()) }
     }
+
+    /// Judges replica `id` by the `leader`'s status. If the leader has no record of it, the log
+    /// position in its `own` status is used.
+    pub fn of_replica(id: u64, own: &ReplicaStatus, leader: &ReplicaStatus) -> Self {
+        let unlisted = MemberStatus {
+            replica: id,
+            matched_index: Some(own.last_index),
+            in_contact: Some(true),
+            ..MemberStatus::default()
+        };
+        let member = leader.members.iter().find(|member| member.replica == id).unwrap_or(&unlisted);
+        Self::of(member, leader.replica, leader.last_index)
+    }
+
+    /// `None` for a current replica.
+    pub fn cause(&self) -> Option<Cause> {
+        match self {
+            Self::Current => None,
+            Self::Unreachable => Some(Cause::Unreachable),
+            Self::Probing => Some(Cause::Probing),
+            Self::CatchingUp { .. } => Some(Cause::CatchingUp),
+            Self::Rebuilding { .. } => Some(Cause::Rebuilding),
+            Self::Stalled(_) => Some(Cause::RebuildStalled),
+        }
+    }
+
+    /// The figures that `Display` shows for a replica that is catching up or rebuilding.
+    pub fn progress(&self) -> Option<Progress> {
+        let remaining = |lag: &Lag| lag.bytes.div_ceil(1 << 20).checked_mul(1 << 20);
+        match self {
+            Self::CatchingUp { lag, .. } => {
+                Some(Progress { remaining_bytes: lag.as_ref().and_then(remaining), ..Progress::default() })
+            }
+            Self::Rebuilding { percent, lag } => Some(Progress {
+                percent: u8::try_from(*percent).ok(),
+                remaining_bytes: lag.eta_seconds.and(remaining(lag)),
+                eta_seconds: lag.eta_seconds,
+            }),
+            Self::Current | Self::Unreachable | Self::Probing | Self::Stalled(_) => None,
+        }
+    }
+}
+
+/// How far a replica is from being current.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "kubernetes", derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Progress {
+    /// Share of a rebuild that was sent. Absent while the replica reads the leader's log.
+    pub percent: Option<u8>,
+    /// Data that is still to be sent, rounded up to whole MiB.
+    pub remaining_bytes: Option<u64>,
+    /// The leader's estimate of the time left.
+    pub eta_seconds: Option<u64>,
 }
 
 impl fmt::Display for ReplicaHealth {
@@ -163,6 +221,17 @@ mod tests {
         assert_eq!(health(&member), "rebuilding, 25%");
         member.in_contact = Some(false);
         assert_eq!(health(&member), "the leader does not reach it");
+    }
+
+    #[test]
+    fn only_a_replica_that_is_being_updated_has_progress() {
+        let lag = Lag { bytes: (3 << 20) - 1, eta_seconds: Some(7), ..Lag::default() };
+        let rebuilding = ReplicaHealth::Rebuilding { percent: 25, lag };
+        let expected = Progress { percent: Some(25), remaining_bytes: Some(3 << 20), eta_seconds: Some(7) };
+        assert_eq!((rebuilding.cause(), rebuilding.progress()), (Some(Cause::Rebuilding), Some(expected)));
+        let stalled = ReplicaHealth::Stalled(String::from("rebuilding, 5%"));
+        assert_eq!((stalled.cause(), stalled.progress()), (Some(Cause::RebuildStalled), None));
+        assert_eq!((ReplicaHealth::Current.cause(), ReplicaHealth::Current.progress()), (None, None));
     }
 
     #[test]

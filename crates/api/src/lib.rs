@@ -2,6 +2,7 @@
 //!
 //! The words are those of the field, one meaning each: see `docs/ARCHITECTURE.md`, "Terms".
 
+mod cause;
 pub mod findings;
 pub mod health;
 mod ids;
@@ -11,6 +12,7 @@ mod limits;
 pub mod protocol;
 mod units;
 
+pub use cause::Cause;
 pub use ids::{Epoch, PoolId, ReplicaId, SnapshotId, TargetId, VolumeId};
 pub use limits::IoLimits;
 pub use units::{BLOCK_SIZE, BlockCount, Lba};

@@ -1,5 +1,6 @@
 //! Validation of volume capabilities and required request fields.
 
+use ballast_api::k8s::class::csi::fs_type;
 use tonic::Status;
 
 use crate::proto::VolumeCapability;
@@ -8,8 +9,6 @@ use crate::proto::volume_capability::access_mode::Mode;
 
 /// The volume context key that names the file system when the capability does not.
 pub(crate) const FS_TYPE: &str = "fsType";
-/// A StorageClass parameter and a key of the volume context.
-pub(crate) const ENCRYPTED: &str = "encrypted";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum FsType {
@@ -21,12 +20,8 @@ pub(crate) enum FsType {
 impl FsType {
     /// An empty name means that the caller has no preference.
     pub(crate) fn parse(name: &str) -> Result<Option<Self>, Status> {
-        match name.trim().to_ascii_lowercase().as_str() {
-            "" => Ok(None),
-            "ext4" => Ok(Some(Self::Ext4)),
-            "xfs" => Ok(Some(Self::Xfs)),
-            _ => Err(Status::invalid_argument(format!("fsType {name:?} is not supported; use ext4 or xfs"))),
-        }
+        let name = fs_type(name)?;
+        Ok([Self::Ext4, Self::Xfs].into_iter().find(|known| Some(known.name()) == name))
     }
 
     pub(crate) fn name(self) -> &'static str {

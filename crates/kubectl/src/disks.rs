@@ -1,5 +1,6 @@
 //! `kubectl ballast disks`: the devices that the node disk manager found, and whether a pool can take them.
 
+use ballast_api::k8s::device::DeviceHealth;
 use ballast_api::k8s::{BlockDevice, CStorPool, labels};
 use ballast_overview::kubernetes::{Collector, FetchError, Query};
 use kube::ResourceExt as _;
@@ -103,9 +104,10 @@ fn obstacle(device: &BlockDevice) -> Option<String> {
 /// Why a free device is taken only by a claim that lists it.
 fn caveat(device: &BlockDevice) -> Option<String> {
     let sparse = device.labels().get(labels::DEVICE_TYPE).is_some_and(|kind| kind == "sparse");
-    let message = device.status.as_ref().and_then(|status| status.message.as_deref()).unwrap_or_default();
-    let why = if message.contains("it is failing") {
+    let why = if device.health() == Some(DeviceHealth::Failing) {
         "it is failing"
+    } else if device.health().is_none() {
+        "its node disk manager has not labelled its health"
     } else if !sparse && device.spec.capacity.storage < MIN_DISK_BYTES {
         "it is smaller than 1 GiB"
     } else if !sparse && device.spec.devlinks.iter().all(|kind| kind.links.is_empty()) {

@@ -146,7 +146,7 @@ impl Session {
     async fn read(&self, detail: Detail, needed: &str, related: &[&str]) -> Result<(Overview, Vec<Gap>), Error> {
         let overview = self.collector.collect(detail).await;
         readable(&overview, needed)?;
-        let concerns = |gap: &&Gap| gap.what == "current states" || related.contains(&gap.what.as_str());
+        let concerns = |gap: &&Gap| gap.what == Gap::CURRENT_STATES || related.contains(&gap.what.as_str());
         let gaps = overview.gaps.iter().filter(concerns).cloned().collect();
         Ok((overview, gaps))
     }

@@ -1,10 +1,8 @@
 //! The series of a pool process: the pool, its devices, its scrub and its replicas.
 
-use ballast_api::control::{
-    DeviceStatus, MemberStatus, PoolStatus, ReplicaStatus, ScrubStatus, Slowness, Verification,
-};
+use ballast_api::control::{DeviceStatus, MemberStatus, PoolStatus, ReplicaStatus, ScrubStatus, Verification};
 use ballast_api::health::{Redundancy, ReplicaHealth};
-use ballast_api::{BLOCK_SIZE, PoolId, ReplicaId, VolumeId};
+use ballast_api::{BLOCK_SIZE, Cause, PoolId, ReplicaId, VolumeId};
 
 use crate::Samples;
 
@@ -32,7 +30,8 @@ fn pool_id(bytes: &[u8]) -> String {
 
 fn space(samples: &mut Samples, pool: &PoolStatus) {
     let percent = (pool.capacity_bytes > 0).then(|| 100.0 * pool.allocated_bytes as f64 / pool.capacity_bytes as f64);
-    let degraded = pool.devices.iter().any(|device| !device.healthy);
+    let causes = Cause::of_pool(pool);
+    let degraded = causes.contains(&Cause::DeviceUnhealthy);
     samples
         .with(&[("pool", &pool.name)])
         .set("ballast_pool_capacity_bytes", "Space for data.", pool.capacity_bytes)
@@ -40,8 +39,8 @@ fn space(samples: &mut Samples, pool: &PoolStatus) {
         .set("ballast_pool_free_bytes", "Free space.", pool.free_bytes)
         .set("ballast_pool_journal_bytes", "Size of the journal.", pool.journal_bytes)
         .set("ballast_pool_journal_used_bytes", "Journal space in use.", pool.journal_used_bytes)
-        .set("ballast_pool_full", "1 if new writes are refused.", pool.read_only)
-        .set("ballast_pool_nearly_full", "1 if new writes will soon be refused.", pool.filling)
+        .set("ballast_pool_full", "1 if new writes are refused.", causes.contains(&Cause::PoolFull))
+        .set("ballast_pool_nearly_full", "1 if new writes will soon be refused.", causes.contains(&Cause::Filling))
         .set("ballast_pool_written_bytes_total", "Bytes written to the devices.", pool.device_bytes_written)
         .set("ballast_pool_payload_bytes_total", "Bytes of volume data written.", pool.payload_bytes_written)
         .set("ballast_pool_flushes_total", "Device flushes.", pool.device_flushes)
@@ -56,13 +55,15 @@ fn space(samples: &mut Samples, pool: &PoolStatus) {
 }
 
 fn speed(samples: &mut Samples, pool: &PoolStatus) {
+    let causes = Cause::of_pool(pool);
+    let is_slow = causes.iter().any(|cause| cause.is_slowness());
     let seconds = |micros: Option<u64>| micros.map(|micros| micros as f64 / 1e6);
     samples
         .with(&[("pool", &pool.name)])
-        .set("ballast_pool_slow", "1 if its disks are much slower than its peers'.", pool.slow() != Slowness::None)
+        .set("ballast_pool_slow", "1 if its disks are much slower than its peers'.", is_slow)
         .set("ballast_pool_write_seconds", "Typical time of a journal write.", seconds(pool.write_latency_us))
         .set("ballast_pool_read_seconds", "Typical time of a read.", seconds(pool.read_latency_us))
-        .set("ballast_pool_duplicate", "1 if another running pool has its id.", pool.duplicate);
+        .set("ballast_pool_duplicate", "1 if another running pool has its id.", causes.contains(&Cause::DuplicatePool));
     for peer in &pool.slow_links {
         let labels = [("pool", pool.name.as_str()), ("peer_pool_id", &pool_id(peer))];
         samples.with(&labels).set("ballast_link_slow", "1 while the link is slow or drops large packets.", 1);

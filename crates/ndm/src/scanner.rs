@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ballast_api::k8s::device::DeviceHealth;
+
 use crate::config::Config;
 use crate::content::{Content, Probes};
 use crate::device::{Selection, devices, path, select};
@@ -39,6 +41,11 @@ impl Scanner {
     /// Where a device is for this process.
     pub fn device(&self, path: &str) -> PathBuf {
         self.roots.device(path)
+    }
+
+    /// The SMART results behind the text in the last [`Scan::health`], by path.
+    pub fn health(&self) -> BTreeMap<String, DeviceHealth> {
+        self.smart.as_ref().map(Smart::results).unwrap_or_default()
     }
 
     /// Looks at everything.

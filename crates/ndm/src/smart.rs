@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use ballast_api::k8s::device::DeviceHealth;
 use serde::Deserialize;
 use tokio::process::Command;
 
@@ -32,23 +33,40 @@ struct Smartctl {
     exit_status: i32,
 }
 
-/// What is bad, if anything is, in the output of `smartctl --json -H -i`. The exit status is a bit mask: bit 3 says that
-/// the disk is failing, bit 4 that it was (smartctl(8), "EXIT STATUS").
-pub fn verdict(json: &[u8]) -> Option<String> {
-    let report: Report = serde_json::from_slice(json).ok()?;
-    let failing = report.smart_status.is_some_and(|status| !status.passed) || report.smartctl.exit_status & 8 != 0;
-    if failing {
-        return Some("SMART: the disk reports that it is failing; replace it".to_owned());
+/// Reads the output of `smartctl --json -H -i`. The exit status is a bit mask: bit 3 means that the
+/// disk is failing, and bit 4 that an attribute has reached its threshold (smartctl(8), "EXIT STATUS").
+fn health(json: &[u8]) -> DeviceHealth {
+    let Ok(report) = serde_json::from_slice::<Report>(json) else { return DeviceHealth::NoKnownFault };
+    if report.smart_status.is_some_and(|status| !status.passed) || report.smartctl.exit_status & 8 != 0 {
+        DeviceHealth::Failing
+    } else if report.smartctl.exit_status & 16 != 0 {
+        DeviceHealth::ThresholdReached
+    } else {
+        DeviceHealth::NoKnownFault
     }
-    (report.smartctl.exit_status & 16 != 0)
-        .then(|| "SMART: an attribute has reached its threshold; monitor this disk".to_owned())
+}
+
+/// The text for a device's status. An older operator looks for "it is failing" in it.
+fn describe(health: DeviceHealth) -> Option<String> {
+    let text = match health {
+        DeviceHealth::Failing => "the disk reports that it is failing; replace it",
+        DeviceHealth::ThresholdReached => "an attribute has reached its threshold; monitor this disk",
+        DeviceHealth::NotResponding => &format!("the disk did not respond within {} s", LIMIT.as_secs()),
+        _ => return None,
+    };
+    Some(format!("SMART: {text}"))
+}
+
+/// Describes the fault in the output of `smartctl --json -H -i`, if there is one.
+pub fn verdict(json: &[u8]) -> Option<String> {
+    describe(health(json))
 }
 
 /// Asks about disks, each at most once an hour.
 #[derive(Debug)]
 pub struct Smart {
     program: String,
-    known: HashMap<String, (Instant, Option<String>)>,
+    known: HashMap<String, (Instant, DeviceHealth)>,
 }
 
 impl Smart {
@@ -65,20 +83,25 @@ impl Smart {
         let verdicts = futures_util::future::join_all(due.iter().map(|(_, path)| self.ask(path))).await;
         let now = Instant::now();
         self.known.extend(due.into_iter().zip(verdicts).map(|((name, _), verdict)| (name.clone(), (now, verdict))));
-        let bad = self.known.iter().filter_map(|(path, (_, verdict))| Some((path.clone(), verdict.clone()?)));
+        let bad = self.known.iter().filter_map(|(path, (_, verdict))| Some((path.clone(), describe(*verdict)?)));
         bad.collect()
     }
 
-    async fn ask(&self, path: &Path) -> Option<String> {
+    /// The results of the last [`Self::check`], by name.
+    pub(crate) fn results(&self) -> BTreeMap<String, DeviceHealth> {
+        self.known.iter().map(|(name, (_, health))| (name.clone(), *health)).collect()
+    }
+
+    async fn ask(&self, path: &Path) -> DeviceHealth {
         let mut command = Command::new(&self.program);
         command.args(["--json", "-H", "-i"]).arg(path).stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
         match tokio::time::timeout(LIMIT, command.output()).await {
-            Ok(Ok(output)) => verdict(&output.stdout),
+            Ok(Ok(output)) => health(&output.stdout),
             Ok(Err(error)) => {
                 tracing::warn!(path = %path.display(), %error, "cannot run smartctl, so disk health is not checked");
-                None
+                DeviceHealth::NoKnownFault
             }
-            Err(_) => Some(format!("SMART: the disk did not respond within {} s", LIMIT.as_secs())),
+            Err(_) => DeviceHealth::NotResponding,
         }
     }
 }
@@ -94,6 +117,8 @@ mod tests {
         let failing = r#"{"smartctl":{"exit_status":8},"smart_status":{"passed":false}}"#;
         assert!(verdict(failing.as_bytes()).is_some_and(|text| text.contains("failing")));
         assert!(verdict(br#"{"smartctl":{"exit_status":16}}"#).is_some_and(|text| text.contains("threshold")));
+        assert_eq!(health(failing.as_bytes()), DeviceHealth::Failing);
+        assert_eq!(health(br#"{"smartctl":{"exit_status":16}}"#), DeviceHealth::ThresholdReached);
         // A disk without SMART, and no JSON at all.
         assert_eq!(verdict(br#"{"smartctl":{"exit_status":4}}"#), None);
         assert_eq!(verdict(b"smartctl: not found"), None);

@@ -77,10 +77,19 @@ pub(crate) async fn set_status<K: Object, S: Serialize + PartialEq + Default>(
     old: Option<&S>,
     new: &S,
 ) -> kube::Result<()> {
-    if old == Some(new) {
-        return Ok(());
+    match status_patch(old, new) {
+        Some(patch) => patch_status(api, name, patch).await,
+        None => Ok(()),
     }
-    let patch = changes(json!({ "status": old.unwrap_or(&S::default()) }), json!({ "status": new }));
+}
+
+/// The merge patch from status `old` to `new`; `None` if they are equal.
+pub(crate) fn status_patch<S: Serialize + PartialEq + Default>(old: Option<&S>, new: &S) -> Option<Value> {
+    (old != Some(new)).then(|| changes(json!({ "status": old.unwrap_or(&S::default()) }), json!({ "status": new })))
+}
+
+/// Sends a merge patch to the status subresource.
+pub(crate) async fn patch_status<K: Object>(api: &Api<K>, name: &str, patch: Value) -> kube::Result<()> {
     match api.patch_status(name, &PatchParams::default(), &Patch::Merge(patch)).await {
         // Gone meanwhile: nothing is left that could have a status.
         Err(error) if is_code(&error, 404) => Ok(()),

@@ -1,8 +1,9 @@
 //! A read-only summary of a cluster, for the kubectl plugin and the dashboard.
 
+mod compat;
 mod judge;
 pub mod kubernetes;
 pub mod model;
-pub mod progress;
 
+pub use compat::progress;
 pub use model::{IoSample, Overview};

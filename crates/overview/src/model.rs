@@ -5,6 +5,7 @@
 
 use std::fmt;
 
+use ballast_api::health::Progress;
 use serde::{Deserialize, Serialize};
 
 /// The state of a cluster at one time.
@@ -89,7 +90,7 @@ pub struct Problem {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Gap {
-    /// The missing part, such as `volumes` or `events`.
+    /// The missing part, such as `volumes` or `events`. It is a stable key that programs may compare.
     pub what: String,
     /// The reason, such as a missing permission.
     pub why: String,
@@ -341,6 +342,20 @@ pub struct Counters {
     pub seconds: f64,
     /// Their payload, if the target counts it.
     pub bytes: Option<u64>,
+}
+
+impl Gap {
+    /// The value of `what` if Ballast's own workloads could not be listed.
+    pub const COMPONENTS: &str = "components";
+    /// The value of `what` if the operator may have stopped updating the statuses.
+    pub const CURRENT_STATES: &str = "current states";
+}
+
+impl From<Progress> for Rebuild {
+    fn from(progress: Progress) -> Self {
+        let Progress { percent, remaining_bytes, eta_seconds, .. } = progress;
+        Self { percent: percent.filter(|percent| *percent <= 100), remaining_bytes, eta_seconds }
+    }
 }
 
 impl Volume {

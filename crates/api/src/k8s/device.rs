@@ -4,6 +4,8 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::labels;
+
 /// A device of a node. Made and kept true by the node disk manager.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[kube(group = "openebs.io", version = "v1alpha1", kind = "BlockDevice", plural = "blockdevices")]
@@ -161,6 +163,50 @@ pub struct BlockDeviceStatus {
     /// The pool whose label is on it.
     #[serde(default, rename = "poolID", skip_serializing_if = "Option::is_none")]
     pub pool_id: Option<String>,
+}
+
+/// The result of a device's SMART check. It is stored in the label [`labels::DEVICE_HEALTH`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum DeviceHealth {
+    /// The device passed the check, or cannot be checked.
+    NoKnownFault,
+    /// An attribute has reached its threshold.
+    ThresholdReached,
+    /// The check timed out.
+    NotResponding,
+    /// The disk predicts its own failure.
+    Failing,
+}
+
+impl DeviceHealth {
+    const ALL: [Self; 4] = [Self::NoKnownFault, Self::ThresholdReached, Self::NotResponding, Self::Failing];
+
+    /// The value of the label.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::NoKnownFault => "NoKnownFault",
+            Self::ThresholdReached => "ThresholdReached",
+            Self::NotResponding => "NotResponding",
+            Self::Failing => "Failing",
+        }
+    }
+}
+
+impl BlockDevice {
+    /// `None` if the health is unknown, in which case the device may be failing.
+    ///
+    /// An older node disk manager sets no label, and reports a fault only in `status.message`. So
+    /// a device without the label has no known fault only if it has no message either.
+    pub fn health(&self) -> Option<DeviceHealth> {
+        match self.metadata.labels.as_ref().and_then(|all| all.get(labels::DEVICE_HEALTH)) {
+            Some(name) => DeviceHealth::ALL.into_iter().find(|health| health.as_str() == name),
+            None => {
+                let message = self.status.as_ref().and_then(|status| status.message.as_deref());
+                message.is_none_or(str::is_empty).then_some(DeviceHealth::NoKnownFault)
+            }
+        }
+    }
 }
 
 /// A request for a device. Made by the operator for each device of a pool.

@@ -50,6 +50,8 @@ pub const DEVICE_TYPE: &str = "ndm.io/blockdevice-type";
 pub const DISK_TYPE: &str = "ndm.io/disk-type";
 /// On devices: "false" takes the object out of the node disk manager's hands.
 pub const NDM_MANAGED: &str = "ndm.io/managed";
+/// On devices: the name of a [`super::device::DeviceHealth`].
+pub const DEVICE_HEALTH: &str = "ndm.io/health";
 /// On devices, set by an administrator: pools take only devices with a tag that they ask for.
 pub const DEVICE_TAG: &str = "openebs.io/block-device-tag";
 

@@ -9,6 +9,8 @@
 
 pub mod backup;
 pub mod claim;
+pub mod class;
+pub mod conditions;
 pub mod config;
 pub mod device;
 pub mod disk;
@@ -49,7 +51,7 @@ pub fn crds() -> Vec<CustomResourceDefinition> {
         StoragePoolClaim::crd(),
         CStorPool::crd(),
         CStorVolume::crd(),
-        CStorVolumeReplica::crd(),
+        backup::extended::crd::<CStorVolumeReplica, replica::extended::CStorVolumeReplica>(),
         BlockDevice::crd(),
         BlockDeviceClaim::crd(),
         Disk::crd(),

@@ -89,3 +89,24 @@ pub struct RebuildProgress {
     #[serde(default)]
     pub percent: i32,
 }
+
+/// The key of a replica's [`Progress`](crate::health::Progress) in its status.
+pub const PROGRESS: &str = "progress";
+
+/// The schema of later fields. They are not in [`CStorVolumeReplicaStatus`], because a new field
+/// would break struct literals.
+#[expect(unreachable_pub, reason = "the derived resource is always declared `pub`")]
+pub(super) mod extended {
+    use super::{CustomResource, Deserialize, JsonSchema, Serialize};
+    use crate::health::Progress;
+
+    #[derive(CustomResource, Clone, Debug, Serialize, Deserialize, JsonSchema)]
+    #[kube(group = "openebs.io", version = "v1alpha1", kind = "CStorVolumeReplica", namespaced, status = "Status")]
+    pub struct Spec {}
+
+    #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+    pub struct Status {
+        /// How far the replica is from being current. Present while it catches up or is rebuilt.
+        progress: Option<Progress>,
+    }
+}

@@ -1,11 +1,11 @@
 //! Volume sizes, expansion and free space.
 
+use ballast_api::k8s::class::csi::Parameters;
 use ballast_api::k8s::{CStorPool, labels};
 use kube::ResourceExt as _;
 use tonic::Status;
 
 use super::cluster::{Cluster, no_volume, retry, waiting};
-use super::parameters::Parameters;
 use super::records::{bytes, is_live};
 use crate::capability::{Capability, missing, required};
 use crate::proto::{CapacityRange, ControllerExpandVolumeRequest, ControllerExpandVolumeResponse, GetCapacityRequest};

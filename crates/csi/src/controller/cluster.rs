@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
+use ballast_api::k8s::class::csi::is_object_name;
 use ballast_api::k8s::{CStorPool, CStorVolume, labels};
 use ballast_kubeutil::Reporter;
 use kube::api::{ListParams, PostParams};
@@ -15,7 +16,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::data_plane::DataPlane;
-use super::records::{is_live, is_object_name};
+use super::records::is_live;
 use crate::identity::DRIVER;
 
 /// How long a call waits for the cluster before it reports what it is waiting for.

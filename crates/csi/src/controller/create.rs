@@ -3,6 +3,7 @@
 //! The provisioner treats most error codes as "nothing was created". So everything that can be
 //! refused is checked first, and later failures are UNAVAILABLE, which it retries.
 
+use ballast_api::k8s::class::csi::{KNOWN, Parameters};
 use ballast_api::k8s::config::{Config, MAX_IOPS, MAX_MIB_PER_SECOND, check, typed};
 use ballast_api::k8s::policy::{CStorVolumePolicy, CStorVolumePolicySpec};
 use ballast_api::k8s::records::{Origin, Placement, REQUIRE_ATTACHMENT, Record as _, is_set};
@@ -15,13 +16,12 @@ use tonic::Status;
 
 use super::capacity::{quantity, size_for};
 use super::cluster::{Cluster, api_error, get, retry, waiting};
-use super::parameters::{KNOWN, Parameters};
 use super::records::{
     CLONE_PREFIX, LUKS, SnapshotRecord, SnapshotState, Snapshots, Taken, bytes, check_name, is_formed, is_live,
     read_or_empty, split_snapshot_handle, volume_handle, volume_id,
 };
 use super::{delete, list, snapshots};
-use crate::capability::{Capability, FsType, missing};
+use crate::capability::{Capability, missing};
 use crate::content::{self, Content};
 use crate::identity::{DRIVER, TOPOLOGY_NODE};
 use crate::new_volume::{NewVolume, SELECTED_NODE};
@@ -219,7 +219,7 @@ async fn warn_ignored(
     policy: &CStorVolumePolicySpec,
 ) {
     let unknown = |name: &String| {
-        let nearest = typed::nearest(name, KNOWN).unwrap_or_default();
+        let nearest = typed::nearest(name, KNOWN.iter().copied()).unwrap_or_default();
         format!("StorageClass parameter {name:?} (the nearest known name is {nearest})")
     };
     let mut ignored: Vec<String> = parameters.unknown.iter().map(unknown).collect();
@@ -283,7 +283,7 @@ fn config(parameters: &Parameters, policy: &CStorVolumePolicySpec) -> Config {
     let settings = [
         ("StoragePoolClaim", json!(parameters.pool_claim)),
         ("ReplicaCount", json!(parameters.replicas)),
-        ("FSType", json!(parameters.fs_type.map(FsType::name))),
+        ("FSType", json!(parameters.fs_type)),
         ("TargetReplicas", json!(parameters.target_replicas)),
         ("IOWaitSeconds", json!(parameters.io_wait)),
         (MAX_IOPS, json!(parameters.limits.iops)),

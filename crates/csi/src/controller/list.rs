@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use ballast_api::Cause;
+use ballast_api::k8s::class::csi::ENCRYPTED;
+use ballast_api::k8s::conditions::has_cause;
 use ballast_api::k8s::config::Config;
 use ballast_api::k8s::records::{Origin, REQUIRE_ATTACHMENT, Record as _, is_set};
 use ballast_api::k8s::{CStorVolume, labels};
@@ -13,7 +16,7 @@ use super::records::{
     CLONE_PREFIX, LUKS, Published, SnapshotState, Snapshots, bytes, is_live, read, read_or_empty, split_snapshot_handle,
 };
 use super::snapshots;
-use crate::capability::{ENCRYPTED, FS_TYPE};
+use crate::capability::FS_TYPE;
 use crate::proto::volume_content_source::{SnapshotSource, Type, VolumeSource};
 use crate::proto::{
     ListSnapshotsRequest, ListSnapshotsResponse, ListVolumesRequest, ListVolumesResponse, SnapshotEntry, Volume,
@@ -42,7 +45,7 @@ pub(super) fn entry(volume: &CStorVolume) -> Result<VolumeEntry, Status> {
     let status = volume.status.clone().unwrap_or_default();
     let phase = if status.phase.is_empty() { "Init" } else { &status.phase };
     // A volume on a full pool stays Healthy, so that the pool can restart, but it rejects writes.
-    let abnormal = phase != "Healthy" || status.message.contains("writes are refused");
+    let abnormal = phase != "Healthy" || has_cause(&status.conditions, Cause::PoolFull);
     let message = if status.message.is_empty() { phase.to_owned() } else { format!("{phase}: {}", status.message) };
     let status = VolumeStatus {
         published_node_ids: read_or_empty::<Published>(volume)?.0.into_keys().collect(),
@@ -93,4 +96,24 @@ fn page<T>(mut all: BTreeMap<String, T>, max_entries: i32, token: &str) -> Resul
     let mut rest = all.split_off(first.ok_or_else(|| Status::aborted("starting_token is not valid"))?).into_iter();
     let entries = rest.by_ref().take(if max == 0 { usize::MAX } else { max }).map(|(_, entry)| entry).collect();
     Ok((entries, rest.next().map(|(handle, _)| format!("{TOKEN_PREFIX}{handle}")).unwrap_or_default()))
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_api::k8s::conditions::{READ_ONLY, problem};
+    use ballast_api::k8s::volume::{CStorVolumeSpec, CStorVolumeStatus};
+
+    use super::*;
+
+    #[test]
+    fn a_healthy_volume_is_abnormal_only_if_its_conditions_name_a_full_pool() {
+        let is_abnormal = |conditions, message: &str| {
+            let mut volume = CStorVolume::new("v", CStorVolumeSpec::default());
+            let (phase, message) = (String::from("Healthy"), message.to_owned());
+            volume.status = Some(CStorVolumeStatus { phase, message, conditions, ..CStorVolumeStatus::default() });
+            entry(&volume).unwrap().status.unwrap().volume_condition.unwrap().abnormal
+        };
+        assert!(is_abnormal(vec![problem(READ_ONLY, Cause::PoolFull, "")], ""));
+        assert!(!is_abnormal(Vec::new(), "8 KiB of snapshot writes are refused cannot be read"));
+    }
 }

@@ -11,7 +11,6 @@ mod create;
 mod data_plane;
 mod delete;
 mod list;
-mod parameters;
 mod publish;
 mod records;
 mod service;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use ballast_api::k8s::backup::RESTORING;
+use ballast_api::k8s::class::csi::is_object_name;
 use ballast_api::k8s::records::{Record, SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::{CStorVolume, quantity};
 use ballast_api::{SnapshotId, VolumeId};
@@ -95,15 +96,6 @@ pub(super) fn check_name(name: &str) -> Result<&str, Status> {
         return Err(Status::invalid_argument(format!("name must have 1 to {MAX_NAME} bytes")));
     }
     Ok(name)
-}
-
-/// Whether the text can name a Kubernetes object. Anything else must stay out of request paths.
-pub(super) fn is_object_name(name: &str) -> bool {
-    let alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-    name.len() <= 253
-        && name.starts_with(alphanumeric)
-        && name.ends_with(alphanumeric)
-        && name.chars().all(|c| alphanumeric(c) || c == '-' || c == '.')
 }
 
 /// The requested name if `<name>-target` is a valid DNS label, otherwise a digest of it.

@@ -2,13 +2,13 @@
 
 use ballast_api::control::SnapshotRequest;
 use ballast_api::control::snapshot_request::Action;
+use ballast_api::k8s::class::csi::RESERVED;
 use ballast_api::k8s::records::{Origin, Record as _};
 use ballast_api::{BLOCK_SIZE, SnapshotId, VolumeId};
 use kube::ResourceExt as _;
 use tonic::Status;
 
 use super::cluster::{Cluster, no_volume, retry};
-use super::parameters::RESERVED;
 use super::records::{
     CLONE_PREFIX, SnapshotRecord, SnapshotState, Snapshots, Taken, check_name, check_restored, is_formed, is_live,
     read, read_or_empty, volume_id,

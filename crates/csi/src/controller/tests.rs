@@ -8,6 +8,7 @@ use ballast_api::attachment::{ReplaceRequest, VersionRequest};
 use ballast_api::control::snapshot_request::Action;
 use ballast_api::control::{PoolStatus, ReplicaStatus, SnapshotRequest, SnapshotStatus};
 use ballast_api::k8s::backup::RESTORING;
+use ballast_api::k8s::class::csi::{Parameters, is_object_name};
 use ballast_api::k8s::config::{Config, VolumeSettings};
 use ballast_api::k8s::policy::CStorVolumePolicy;
 use ballast_api::k8s::records::{Placement, Record as _};
@@ -22,7 +23,6 @@ use tonic::{Code, Status};
 
 use super::cluster::Cluster;
 use super::data_plane::DataPlane;
-use super::parameters::Parameters;
 use super::{capacity, create, delete, list, publish, records, snapshots};
 use crate::content::{self, Content};
 use crate::proto::volume_capability::access_mode::Mode;
@@ -362,7 +362,7 @@ proptest! {
     #[test]
     fn every_name_gives_a_valid_service_name(name in "[a-z0-9.-]{1,70}|.{1,40}") {
         let handle = records::volume_handle(&name);
-        prop_assert!(handle.len() <= 56 && records::is_object_name(&handle) && !handle.contains('.'));
+        prop_assert!(handle.len() <= 56 && is_object_name(&handle) && !handle.contains('.'));
         prop_assert!(handle.as_bytes()[0].is_ascii_lowercase());
     }
 
@@ -383,7 +383,7 @@ proptest! {
         match Parameters::parse(&parameters) {
             Ok(parsed) if name.starts_with('x') => prop_assert_eq!(parsed.unknown, [name]),
             Ok(parsed) => prop_assert_eq!(parsed.target_replicas, Some(value.trim().parse().unwrap())),
-            Err(error) => prop_assert!(error.message().contains("targetReplicas")),
+            Err(error) => prop_assert!(error.to_string().contains("targetReplicas")),
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::path::PathBuf;
 
+use ballast_api::k8s::class::csi::ENCRYPTED;
 use ballast_api::k8s::labels::IQN_PREFIX;
 use tonic::Status;
 
@@ -10,7 +11,7 @@ use super::error::Fault;
 use super::mount_options::MountOptions;
 use super::paths::KubeletDir;
 use crate::attachment::Attachment;
-use crate::capability::{Access, Capability, ENCRYPTED, FS_TYPE, FsType, required};
+use crate::capability::{Access, Capability, FS_TYPE, FsType, required};
 use crate::proto::volume_capability::access_mode::Mode;
 use crate::proto::{NodePublishVolumeRequest, NodeStageVolumeRequest};
 

@@ -1,10 +1,8 @@
 //! What a claim asks for, and why it may not get it.
 
-use ballast_api::k8s::config::typed::{self, Typed};
-use ballast_api::k8s::config::{Config, VolumeSettings, bounds, check};
-use ballast_api::k8s::labels;
+use ballast_api::k8s::class::in_tree::{self, SettingsError};
+use ballast_api::k8s::config::{Config, ConfigError, VolumeSettings, check};
 use ballast_api::k8s::quantity::parse_bytes;
-use ballast_input::resembles;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt as _;
@@ -36,7 +34,7 @@ pub(super) struct Wish {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refusal {
     #[error("{0}")]
-    Config(#[from] ballast_api::k8s::config::ConfigError),
+    Settings(#[from] SettingsError),
     #[error("the StorageClass {0} no longer exists: create it again, or delete this claim")]
     NoClass(String),
     #[error(
@@ -67,8 +65,6 @@ pub(super) enum Refusal {
     Selector,
     #[error("this provisioner creates only empty volumes: remove spec.dataSource and spec.dataSourceRef")]
     Source,
-    #[error("encryption needs the CSI driver: use a StorageClass with the provisioner cstor.csi.openebs.io")]
-    Encrypted,
     #[error(
         "CStorVolume {0} exists but was not created by this provisioner: delete it, or create its PersistentVolume manually"
     )]
@@ -76,6 +72,12 @@ pub(super) enum Refusal {
     /// `soon`: it may be a matter of seconds.
     #[error("volume {name} is not ready yet: {message}")]
     NotFormed { name: String, message: String, soon: bool },
+}
+
+impl From<ConfigError> for Refusal {
+    fn from(error: ConfigError) -> Self {
+        Self::Settings(error.into())
+    }
 }
 
 /// The volume that a claim is bound to, or should be.
@@ -94,37 +96,13 @@ pub(super) fn asks(claim: &PersistentVolumeClaim, class: &StorageClass, provisio
         && (!waits || claim.annotations().contains_key(SELECTED_NODE))
 }
 
-/// The settings of the claim, over those in the class's annotation, over the class's parameters.
-pub(super) fn configure(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<Typed, Refusal> {
-    let annotation = |annotations: &std::collections::BTreeMap<String, String>| {
-        typed::read_volume(annotations.get(labels::CONFIG).map_or("", String::as_str))
-    };
-    let parameters = typed::read_parameters(&class.parameters.clone().unwrap_or_default())?;
-    let (of_class, of_claim) = (annotation(class.annotations())?, annotation(claim.annotations())?);
-    let mut warnings = [parameters.warnings, of_class.warnings, of_claim.warnings].concat();
-    for name in parameters.config.names().filter(|name| of_class.config.names().any(|other| other == *name)) {
-        if parameters.config.text(name) != of_class.config.text(name) {
-            warnings.push(format!("parameter {name} is ignored: the StorageClass's annotation also sets it"));
-        }
-    }
-    if class.allow_volume_expansion == Some(true) {
-        warnings.push(String::from("allowVolumeExpansion has no effect: Kubernetes expands only CSI volumes"));
-    }
-    let config = bounds::merge(of_claim.config, of_class.config.over(parameters.config))?;
-    let on = |name: &str| config.text(name).is_some_and(|value| !value.eq_ignore_ascii_case("false"));
-    if config.names().any(|name| typed::ENCRYPTION.iter().any(|word| resembles(name, word)) && on(name)) {
-        return Err(Refusal::Encrypted);
-    }
-    Ok(Typed { config, warnings })
-}
-
 /// What the claim asks for.
 pub(super) fn wish(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
     pool_claim_exists: impl Fn(&str) -> bool,
 ) -> Result<Wish, Refusal> {
-    let config = configure(claim, class)?.config;
+    let config = in_tree::settings(class, claim.annotations())?.config;
     let settings = check::volume(&config)?;
     let spec = claim.spec.clone().unwrap_or_default();
     access(spec.access_modes.as_deref().unwrap_or_default())?;
@@ -189,6 +167,7 @@ fn capacity(text: &str, is_raw: bool) -> Result<String, Refusal> {
 
 #[cfg(test)]
 pub(super) mod tests {
+    use ballast_api::k8s::labels;
     use serde_json::{Value, json};
 
     use super::*;
@@ -239,12 +218,12 @@ pub(super) mod tests {
         let settings = wish(&claim, &class, |_| true).unwrap().settings;
         assert_eq!((settings.replica_count, settings.fs_type.as_str()), (1, "xfs"));
         assert_eq!(settings.chap_secret.as_deref(), Some("chap"));
-        let warnings = configure(&claim, &class).unwrap().warnings;
+        let warnings = in_tree::settings(&class, claim.annotations()).unwrap().warnings;
         assert_eq!(warnings, ["unknown setting \"lunn\" is ignored; the nearest known name is Lun"]);
         claim.annotations_mut().insert(labels::CONFIG.into(), "[{name: chapsecret, value: none}]".into());
-        assert!(matches!(wish(&claim, &class, |_| true), Err(Refusal::Config(_))));
+        assert!(matches!(wish(&claim, &class, |_| true), Err(Refusal::Settings(SettingsError::Config(_)))));
         claim.annotations_mut().insert(labels::CONFIG.into(), "[{name: Encrypted, value: true}]".into());
-        assert_eq!(wish(&claim, &class, |_| true), Err(Refusal::Encrypted));
+        assert_eq!(wish(&claim, &class, |_| true), Err(Refusal::Settings(SettingsError::Encrypted)));
     }
 
     #[test]
@@ -270,7 +249,7 @@ pub(super) mod tests {
         let elsewhere = wished(&claim(), "[{name: StoragePoolClaim, value: others}]");
         assert_eq!(elsewhere, Err(Refusal::NoPoolClaim("others".into())));
         for config in ["", "x", "[{name: StoragePoolClaim, value: pools}, {name: ReplicaCount, value: 9}]"] {
-            assert!(matches!(wished(&claim(), config), Err(Refusal::Config(_))), "{config}");
+            assert!(matches!(wished(&claim(), config), Err(Refusal::Settings(SettingsError::Config(_)))), "{config}");
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use ballast_api::k8s::class::in_tree::{self, SettingsError};
 use ballast_api::k8s::{CStorPool, CStorVolume, labels, quantity};
 use ballast_kubeutil::{Reporter, write};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -15,7 +16,7 @@ use serde_json::json;
 use tokio::time::{Instant, timeout};
 
 use super::cache::Cache;
-use super::claim::{Refusal, configure};
+use super::claim::Refusal;
 use super::objects::{self, KEPT};
 use super::plan::{self, Step, View};
 use super::{FINALIZER, MANAGER, Options};
@@ -79,7 +80,7 @@ impl Worker {
             Step::Refuse(refusal) => {
                 self.refuse(cached.claim.as_ref(), &refusal.to_string()).await;
                 // A misspelt name is the usual cause of a missing setting.
-                if let (Refusal::Config(_), Some(claim)) = (&refusal, &cached.claim) {
+                if let (Refusal::Settings(SettingsError::Config(_)), Some(claim)) = (&refusal, &cached.claim) {
                     self.warn_of_settings(claim, cached.class.as_ref()).await;
                 }
                 Ok(Action::requeue(REFUSED))
@@ -235,7 +236,7 @@ impl Worker {
     }
 
     async fn warn_of_settings(&self, claim: &PersistentVolumeClaim, class: Option<&StorageClass>) {
-        let typed = class.and_then(|class| configure(claim, class).ok());
+        let typed = class.and_then(|class| in_tree::settings(class, claim.annotations()).ok());
         for warning in typed.unwrap_or_default().warnings {
             self.reporter.warning(claim, "IgnoredSetting", &warning).await;
         }

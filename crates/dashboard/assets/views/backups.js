@@ -58,8 +58,14 @@ export function snapshotsView(page) {
         ? filtered(page, snapshots, texts, (found) => snapshotTable(page, found))
         : noSnapshots(page),
     ),
-    unavailable(page.overview.gaps.filter((gap) => gap.what.startsWith("snapshots of "))),
+    unavailable(snapshotGaps(page.overview)),
   ];
+}
+
+/** The gaps of the volumes whose snapshots could not be listed. */
+function snapshotGaps({ gaps, volumes }) {
+  const keys = new Set(volumes.map((volume) => `snapshots of ${volume.name}`));
+  return gaps.filter((gap) => keys.has(gap.what));
 }
 
 /** The snapshots of these volumes, newest first. */

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 
 use ballast_api::BLOCK_SIZE;
-use ballast_api::control::{PoolStatus, SnapshotStatus};
+use ballast_api::control::{PoolStatus, ReplicaStatus, SnapshotStatus};
+use ballast_api::health::ReplicaHealth;
 use ballast_local::backups::BackupRecord;
 use ballast_local::report::{
     PoolReport, PoolState, ProcessKind, ProcessReport, ProcessState, ReplicaReport, StatusReport, VolumeReport,
     VolumeState,
 };
-use ballast_overview::model::{Backup, BackupState, Component, Gap, Pool, Replica, Snapshot, State, Volume};
-use ballast_overview::{Overview, progress};
+use ballast_overview::Overview;
+use ballast_overview::model::{Backup, BackupState, Component, Gap, Pool, Rebuild, Replica, Snapshot, State, Volume};
 
 /// The components, pools and volumes of `report`. `statuses` has the pools that responded, by name.
 pub(super) fn overview(report: &StatusReport, statuses: &BTreeMap<String, PoolStatus>) -> Overview {
@@ -23,7 +24,7 @@ pub(super) fn overview(report: &StatusReport, statuses: &BTreeMap<String, PoolSt
             gaps.push(Gap { what: format!("snapshots of {}", report.name), why, essential: false });
             Vec::new()
         });
-        volumes.push(Volume { snapshots, ..volume(report, &pools) });
+        volumes.push(Volume { snapshots, ..volume(report, &pools, statuses) });
     }
     let targets = report.processes.iter().filter(|process| process.kind == ProcessKind::Target);
     Overview { components: targets.map(component).collect(), pools, volumes, gaps, ..Overview::default() }
@@ -83,10 +84,35 @@ fn pool(report: &PoolReport, status: Option<&PoolStatus>) -> Pool {
     }
 }
 
-fn volume(report: &VolumeReport, pools: &[Pool]) -> Volume {
+/// A member's status, from its own pool.
+fn status_of<'a>(
+    volume: &VolumeReport,
+    member: &ReplicaReport,
+    statuses: &'a BTreeMap<String, PoolStatus>,
+) -> Option<&'a ReplicaStatus> {
+    let is_volume = |id: &[u8]| ballast_api::VolumeId::from_slice(id).is_ok_and(|id| id.to_string() == volume.id);
+    let mut held = statuses.get(&member.pool)?.replicas.iter();
+    held.find(|status| status.replica == member.replica && is_volume(&status.volume[..]))
+}
+
+/// The leader's view of a member that it updates. A follower that is recovering is judged by its own status.
+fn health_of(
+    volume: &VolumeReport,
+    member: &ReplicaReport,
+    statuses: &BTreeMap<String, PoolStatus>,
+) -> Option<ReplicaHealth> {
+    let own = status_of(volume, member, statuses)
+        .filter(|own| own.role == "learner" || (own.role == "follower" && !own.recovering))?;
+    let all = volume.replicas.iter().filter_map(|other| status_of(volume, other, statuses));
+    let leader = all.filter(|status| status.role == "leader").max_by_key(|status| status.term)?;
+    Some(ReplicaHealth::of_replica(member.replica, own, leader))
+}
+
+fn volume(report: &VolumeReport, pools: &[Pool], statuses: &BTreeMap<String, PoolStatus>) -> Volume {
     let pool_of = |replica: &ReplicaReport| pools.iter().find(|pool| pool.name == replica.pool);
+    let members = report.replicas.iter().chain(&report.witness);
     let replicas: Vec<_> =
-        report.replicas.iter().chain(&report.witness).map(|one| replica(one, pool_of(one))).collect();
+        members.map(|member| replica(member, health_of(report, member, statuses), pool_of(member))).collect();
     let state = match report.state {
         VolumeState::Healthy => State::Healthy,
         VolumeState::Degraded if replicas.iter().any(|replica| replica.state == State::Rebuilding) => State::Rebuilding,
@@ -110,8 +136,10 @@ fn volume(report: &VolumeReport, pools: &[Pool]) -> Volume {
     }
 }
 
-fn replica(report: &ReplicaReport, pool: Option<&Pool>) -> Replica {
-    let rebuild = progress::parse(&report.detail);
+fn replica(report: &ReplicaReport, health: Option<ReplicaHealth>, pool: Option<&Pool>) -> Replica {
+    // The health was read a moment after the report, and must not contradict a report without faults.
+    let health = health.filter(|_| !report.detail.is_empty());
+    let rebuild = health.as_ref().and_then(ReplicaHealth::progress).map(Rebuild::from);
     let state = match report.role.as_str() {
         // Without an index, its pool did not report it.
         _ if report.applied_index.is_none() && pool.is_some_and(|pool| pool.state == State::Unknown) => State::Unknown,
@@ -120,7 +148,7 @@ fn replica(report: &ReplicaReport, pool: Option<&Pool>) -> Replica {
         _ if rebuild.is_some() => State::Rebuilding,
         "leader" | "follower" | "witness" if report.detail.is_empty() => State::Healthy,
         "candidate" => State::Pending,
-        "learner" if report.detail.is_empty() || report.detail == "current" => State::Pending,
+        "learner" if report.detail.is_empty() || health == Some(ReplicaHealth::Current) => State::Pending,
         _ => State::Degraded,
     };
     Replica {
@@ -137,11 +165,7 @@ fn replica(report: &ReplicaReport, pool: Option<&Pool>) -> Replica {
 
 /// The snapshots that the volume's most current replica knows, newest first. `None` if no replica responded.
 fn snapshots(volume: &VolumeReport, statuses: &BTreeMap<String, PoolStatus>) -> Option<Vec<Snapshot>> {
-    let is_volume = |id: &[u8]| ballast_api::VolumeId::from_slice(id).is_ok_and(|id| id.to_string() == volume.id);
-    let replicas = volume.replicas.iter().filter_map(|member| {
-        let mut held = statuses.get(&member.pool)?.replicas.iter();
-        held.find(|status| status.replica == member.replica && is_volume(&status.volume[..]))
-    });
+    let replicas = volume.replicas.iter().filter_map(|member| status_of(volume, member, statuses));
     let snapshot = |status: &SnapshotStatus| Snapshot {
         name: status.name.clone(),
         created_ms: Some(status.taken_ms),
@@ -154,6 +178,8 @@ fn snapshots(volume: &VolumeReport, statuses: &BTreeMap<String, PoolStatus>) -> 
 
 #[cfg(test)]
 mod tests {
+    use ballast_api::control::{Lag, MemberStatus, SnapshotProgress};
+
     use super::*;
 
     fn report(role: &str, applied_index: Option<u64>, detail: &str) -> ReplicaReport {
@@ -176,20 +202,53 @@ mod tests {
 
     #[test]
     fn a_replica_is_healthy_only_if_it_responds_and_is_current() {
-        for (role, index, detail, pool, expected) in [
-            ("leader", Some(9), "", State::Healthy, State::Healthy),
-            ("witness", Some(9), "", State::Healthy, State::Healthy),
-            ("witness", None, "pool is not running", State::Offline, State::Offline),
-            ("unknown", None, "pool is not responding", State::Unknown, State::Unknown),
-            ("missing", None, "", State::Healthy, State::Offline),
-            ("failed", Some(9), "corrupt map", State::Healthy, State::Offline),
-            ("follower", Some(1), "rebuilding, 25%", State::Healthy, State::Rebuilding),
-            ("follower", Some(1), "rebuild stalled: no space", State::Healthy, State::Degraded),
-            ("follower", Some(1), "the leader does not reach it", State::Healthy, State::Degraded),
-            ("learner", Some(9), "current", State::Healthy, State::Pending),
+        let rebuilding = ReplicaHealth::Rebuilding { percent: 25, lag: Lag::default() };
+        let stalled = ReplicaHealth::Stalled(String::from("no space"));
+        for (role, index, detail, health, pool, expected) in [
+            ("leader", Some(9), "", None, State::Healthy, State::Healthy),
+            ("witness", Some(9), "", None, State::Healthy, State::Healthy),
+            ("witness", None, "pool is not running", None, State::Offline, State::Offline),
+            ("unknown", None, "pool is not responding", None, State::Unknown, State::Unknown),
+            ("missing", None, "", None, State::Healthy, State::Offline),
+            ("failed", Some(9), "corrupt map", None, State::Healthy, State::Offline),
+            ("follower", Some(1), "rebuilding, 25%", Some(rebuilding), State::Healthy, State::Rebuilding),
+            ("follower", Some(1), "rebuild stalled: no space", Some(stalled), State::Healthy, State::Degraded),
+            ("follower", Some(1), "not reached", Some(ReplicaHealth::Unreachable), State::Healthy, State::Degraded),
+            ("learner", Some(9), "current", Some(ReplicaHealth::Current), State::Healthy, State::Pending),
         ] {
             let pool = Pool { state: pool, ..Pool::default() };
-            assert_eq!(replica(&report(role, index, detail), Some(&pool)).state, expected, "{role}: {detail}");
+            assert_eq!(replica(&report(role, index, detail), health, Some(&pool)).state, expected, "{role}: {detail}");
         }
+    }
+
+    #[test]
+    fn the_progress_of_a_rebuild_comes_from_the_leaders_status() {
+        let id = ballast_api::VolumeId::from_bytes([1; 16]);
+        let snapshot = Some(SnapshotProgress { blocks_sent: 1, blocks_total: 4 });
+        let members = vec![MemberStatus { replica: 2, in_contact: Some(true), snapshot, ..MemberStatus::default() }];
+        let (mut replicas, mut statuses) = (Vec::new(), BTreeMap::new());
+        for (replica, role, detail) in [(1, "leader", ""), (2, "learner", "any text")] {
+            let (pool, volume, members) = (format!("pool-{replica}"), id.to_bytes(), members.clone());
+            replicas.push(ReplicaReport { pool: pool.clone(), replica, ..report(role, Some(1), detail) });
+            let status = ReplicaStatus { volume, replica, role: role.to_owned(), members, ..ReplicaStatus::default() };
+            statuses.insert(pool, PoolStatus { replicas: vec![status], ..PoolStatus::default() });
+        }
+        let report = VolumeReport {
+            name: String::from("demo"),
+            id: id.to_string(),
+            iqn: String::new(),
+            size_bytes: 0,
+            state: VolumeState::Degraded,
+            detail: String::new(),
+            target_state: String::from("online"),
+            sessions: None,
+            epoch: None,
+            tolerated_losses: None,
+            replicas,
+            witness: None,
+        };
+        let volume = volume(&report, &[], &statuses);
+        assert_eq!(volume.state, State::Rebuilding);
+        assert_eq!(volume.replicas[1].rebuild, Some(Rebuild { percent: Some(25), ..Rebuild::default() }));
     }
 }

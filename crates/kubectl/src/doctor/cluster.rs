@@ -1,16 +1,19 @@
 //! The checks of the installation.
 
-use ballast_api::k8s::config::Config;
-use ballast_api::k8s::labels;
+use std::collections::{BTreeMap, HashMap};
+use std::error::Error;
+
+use ballast_api::k8s::class::{csi, in_tree};
+use ballast_api::k8s::{config, labels};
 use ballast_overview::kubernetes::{DRIVER, FetchError};
 use ballast_overview::model::{Health, State};
+use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::Value;
 
 use super::{Check, Facts, Finding, Verdict, check, items, major_minor, name, string};
 
 const OLDEST_KUBERNETES: (u32, u32) = (1, 25);
 const IN_TREE: &str = "openebs.io/provisioner-iscsi";
-const DEFAULT_REPLICAS: usize = 3;
 
 pub(super) fn checks(facts: &Facts) -> Vec<Check> {
     let mut checks = vec![
@@ -111,27 +114,26 @@ fn snapshots(facts: &Facts) -> Result<Finding, &FetchError> {
     }
 }
 
-/// Whether a StorageClass has enough healthy pools for a new volume.
-fn class(class: &Value, pools: &[Value]) -> Finding {
-    let (claim, replicas) = if class["provisioner"] == DRIVER {
-        // The driver reads parameter names without regard to case.
-        let parameter = |key: &str| {
-            let mut all = class["parameters"].as_object().into_iter().flatten();
-            all.find(|(name, _)| name.eq_ignore_ascii_case(key)).map(|(_, value)| string(value).to_owned())
-        };
-        (parameter("cstorPoolCluster").or_else(|| parameter("storagePoolClaim")), parameter("replicaCount"))
+/// The StoragePoolClaim and the replica count of a class, as its provisioner reads them for a claim
+/// without settings of its own.
+fn read_class(class: &Value) -> Result<(String, u32), Box<dyn Error>> {
+    let class: StorageClass = serde_json::from_value(class.clone())?;
+    if class.provisioner == DRIVER {
+        let all: HashMap<String, String> = class.parameters.into_iter().flatten().collect();
+        csi::fs_type(all.get(csi::CAPABILITY_FS_TYPE).map_or("", String::as_str))?;
+        let parameters = csi::Parameters::parse(&all)?;
+        Ok((parameters.pool_claim, parameters.replicas))
     } else {
-        match Config::parse(string(&class["metadata"]["annotations"][labels::CONFIG])) {
-            Ok(config) => (config.text("StoragePoolClaim"), config.text("ReplicaCount")),
-            Err(error) => return (Verdict::Failed, error.to_string()),
-        }
-    };
-    let Some(claim) = claim else {
-        return (Verdict::Failed, String::from("it names no CStorPoolCluster or StoragePoolClaim"));
-    };
-    let replicas = replicas.map_or(Some(DEFAULT_REPLICAS), |text| text.trim().parse().ok());
-    let Some(replicas) = replicas.filter(|replicas| (1..=5).contains(replicas)) else {
-        return (Verdict::Failed, String::from("its replica count is not a number from 1 to 5"));
+        let settings = config::check::volume(&in_tree::settings(&class, &BTreeMap::new())?.config)?;
+        Ok((settings.storage_pool_claim, settings.replica_count))
+    }
+}
+
+/// Whether a StorageClass is valid, and has enough healthy pools for a new volume.
+fn class(class: &Value, pools: &[Value]) -> Finding {
+    let (claim, replicas) = match read_class(class) {
+        Ok((claim, replicas)) => (claim, replicas as usize),
+        Err(error) => return (Verdict::Failed, error.to_string()),
     };
     let own = || pools.iter().filter(|pool| pool["metadata"]["labels"][labels::STORAGE_POOL_CLAIM] == claim.as_str());
     let healthy = own().filter(|pool| pool["status"]["phase"] == "Healthy").count();

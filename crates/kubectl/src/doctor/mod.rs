@@ -5,7 +5,7 @@ mod nodes;
 
 use ballast_overview::Overview;
 use ballast_overview::kubernetes::{COMPONENT, Collector, Detail, FetchError, PART_OF, Query, SNAPSHOT_API};
-use ballast_overview::model::Event;
+use ballast_overview::model::{Event, Gap};
 use futures_util::future::try_join_all;
 use kube::ResourceExt as _;
 use serde::Serialize;
@@ -58,7 +58,7 @@ impl Facts {
     /// Whether the chart was installed without CSI. If that is unknown, the CSI checks run.
     fn without_csi(&self) -> bool {
         let overview = &self.overview;
-        overview.gaps.iter().all(|gap| gap.what != "components")
+        overview.gaps.iter().all(|gap| gap.what != Gap::COMPONENTS)
             && !overview.components.iter().any(|component| component.name.starts_with("csi-"))
     }
 }

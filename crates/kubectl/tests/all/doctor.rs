@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, SNAPSHOTS, STORAGE, ago, assert_has};
+use crate::cluster::{BALLAST, Cluster, DRIVER, SNAPSHOTS, STORAGE, ago, assert_has};
 
 /// The checks that are not ok, as `NAME RESULT: DETAIL`.
 async fn findings(cluster: &Cluster) -> Vec<String> {
@@ -51,6 +51,27 @@ async fn faults_are_found() {
     assert_has(&found.join("\n"), &expected);
     assert_eq!(found.len(), expected.len(), "{found:?}");
     assert_has(&cluster.run("doctor").await.unwrap().failure.unwrap(), &["5 failed"]);
+}
+
+#[tokio::test]
+async fn classes_are_judged_by_their_provisioners_parsers() {
+    let cluster = Cluster::new().await;
+    let labels = json!({"openebs.io/storage-pool-claim": "cstor-pool"});
+    let pool = json!({"metadata": {"labels": labels}, "spec": {"hostName": "host1"}, "status": {"phase": "Healthy"}});
+    for name in ["a", "b", "c"] {
+        cluster.put(BALLAST, "CStorPool", name, pool.clone()).await;
+    }
+    for document in include_str!("classes.yaml").split("---\n") {
+        let class: Value = serde_saphyr::from_str(document).unwrap();
+        cluster.put(STORAGE, "StorageClass", class["metadata"]["name"].as_str().unwrap(), class.clone()).await;
+    }
+    let refused = "class btrfs failed: fsType \"btrfs\" is not supported; use ext4 or xfs";
+    assert_eq!(findings(&cluster).await, [refused]);
+    assert_has(&cluster.words("doctor").await, &["ok class by-parameters 1 replicas, and 3 of 3 pools of cstor-pool"]);
+
+    let parameters = json!({"storagePoolClaim": "cstor-pool", "csi.storage.k8s.io/fstype": "zfs"});
+    cluster.put(STORAGE, "StorageClass", "zfs", json!({"provisioner": DRIVER, "parameters": parameters})).await;
+    assert_has(&findings(&cluster).await.join("\n"), &["class zfs failed: fsType \"zfs\""]);
 }
 
 #[tokio::test]

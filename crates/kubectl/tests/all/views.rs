@@ -1,5 +1,7 @@
 //! status, the lists and describe.
 
+use ballast_api::Cause;
+use ballast_api::k8s::conditions::{IMPAIRED, READ_ONLY, UNAVAILABLE, problem};
 use ballast_apisim::Fault;
 use serde_json::json;
 
@@ -66,6 +68,9 @@ async fn a_pool_stops_and_its_replica_is_rebuilt() {
     cluster.set_phase("CStorPool", "fast-3", "Healthy", "").await;
     let progress = "rebuilding, 25%, 768 MiB and about 180 s left";
     cluster.set_phase("CStorVolumeReplica", "storage/pvc-1-3", "Rebuilding", progress).await;
+    let progress = json!({"percent": 25, "remainingBytes": 768 << 20, "etaSeconds": 180});
+    let status = json!({"progress": progress, "conditions": [problem(IMPAIRED, Cause::Rebuilding, "")]});
+    cluster.put(BALLAST, "CStorVolumeReplica", "storage/pvc-1-3", json!({"status": status})).await;
     let parts = ["State: Rebuilding", "ETA: about 3m", "Next step: Wait for the rebuild", "follower Rebuilding 25%"];
     assert_has(&cluster.words("describe volume data").await, &parts);
     assert_has(&cluster.words("volumes").await, &["data Rebuilding", "about 3m left"]);
@@ -73,7 +78,31 @@ async fn a_pool_stops_and_its_replica_is_rebuilt() {
 }
 
 #[tokio::test]
-async fn a_volume_that_refuses_writes_is_critical() {
+async fn the_next_step_follows_from_the_cause_and_not_from_the_message() {
+    let cluster = Cluster::new().await;
+    let set = async |kind, name, phase: &str, type_, cause| {
+        let status = json!({"phase": phase, "message": "reworded", "conditions": [problem(type_, cause, "")]});
+        cluster.put(BALLAST, kind, name, json!({"status": status})).await;
+    };
+    set("CStorVolume", "storage/pvc-1", "Healthy", READ_ONLY, Cause::PoolFull).await;
+    assert_has(&cluster.words("status").await, &["Health: Critical", "Free space in the full pool"]);
+    set("CStorVolume", "storage/pvc-1", "Offline", UNAVAILABLE, Cause::TargetNotServing).await;
+    assert_has(&cluster.words("status").await, &["Find out why its target is not serving"]);
+    set("CStorVolume", "storage/pvc-1", "Degraded", "Redundant", Cause::ReplicasMissing).await;
+    set("CStorVolumeReplica", "storage/pvc-1-2", "Degraded", IMPAIRED, Cause::RebuildStalled).await;
+    assert_has(&cluster.words("status").await, &["Remove the cause of the stall", "describe pool fast-2"]);
+}
+
+#[tokio::test]
+async fn a_rebuild_under_an_older_operator_shows_its_percentage() {
+    let cluster = Cluster::new().await;
+    let status = json!({"phase": "Rebuilding", "rebuild": {"percent": 40}});
+    cluster.put(BALLAST, "CStorVolumeReplica", "storage/pvc-1-3", json!({"status": status})).await;
+    assert_has(&cluster.words("describe volume data").await, &["follower Rebuilding 40%"]);
+}
+
+#[tokio::test]
+async fn a_volume_on_a_full_pool_is_critical_under_an_older_operator() {
     let cluster = Cluster::new().await;
     cluster.put(BALLAST, "CStorPool", "fast-2", json!({"status": {"readOnly": true}})).await;
     cluster.set_phase("CStorVolume", "storage/pvc-1", "Healthy", "new writes are refused: no free space").await;
@@ -177,6 +206,11 @@ async fn disks_say_why_they_are_not_usable() {
         ("foreign", json!({"status": {"poolID": "abc"}}), "Unusable /dev/sdb: it holds pool abc"),
         ("wiped", json!({"status": {"claimState": "Released"}}), "Unusable /dev/sdb: it is being wiped"),
         ("ill", json!({"status": {"message": "it is failing"}}), "Free /dev/sdb: it is used only if listed by name"),
+        (
+            "failing",
+            json!({"metadata": {"labels": {"ndm.io/health": "Failing"}}}),
+            "Free /dev/sdb: it is used only if listed by name, because it is failing",
+        ),
     ];
     for (name, change, expected) in cases {
         let spec = json!({

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use ballast_api::PoolId;
-use ballast_api::control::{MemberStatus, PoolStatus, ReplicaStatus, TargetVolumeStatus};
+use ballast_api::control::{PoolStatus, ReplicaStatus, TargetVolumeStatus};
 use ballast_api::findings;
 use ballast_api::health::{Redundancy, ReplicaHealth};
 
@@ -105,7 +105,7 @@ pub(crate) fn volume_report(
             Answer::Said(None) if volume.phase == Phase::Creating => (Part::Impaired, "missing", String::new()),
             Answer::Said(None) => (Part::Impaired, "missing", "replica is missing from its pool".to_owned()),
             Answer::Said(Some(status)) => {
-                judge(status, leader.map(|leader| replica_health(member.replica.0, status, leader)))
+                judge(status, leader.map(|leader| ReplicaHealth::of_replica(member.replica.0, status, leader)))
             }
         };
         let status = answer.said().copied().flatten();
@@ -177,18 +177,6 @@ pub(crate) fn volume_report(
     }
 }
 
-/// The condition of replica `id`. If the leader has no record of it, its own log position is used.
-fn replica_health(id: u64, status: &ReplicaStatus, leader: &ReplicaStatus) -> ReplicaHealth {
-    let own = MemberStatus {
-        replica: id,
-        matched_index: Some(status.last_index),
-        in_contact: Some(true),
-        ..MemberStatus::default()
-    };
-    let member = leader.members.iter().find(|member| member.replica == id).unwrap_or(&own);
-    ReplicaHealth::of(member, leader.replica, leader.last_index)
-}
-
 fn judge(status: &ReplicaStatus, health: Option<ReplicaHealth>) -> (Part, &str, String) {
     let (role, detail) = (status.role.as_str(), status.detail.clone());
     let (part, detail) = match (role, health) {
@@ -211,7 +199,7 @@ fn with_full_pools((state, detail): (VolumeState, String), full: &[&str]) -> (Vo
     if full.is_empty() || !matches!(state, VolumeState::Healthy | VolumeState::Degraded) {
         return (state, detail);
     }
-    let refuses = format!("new writes are refused: no free space in {}", full.join(", "));
+    let refuses = findings::writes_refused(full);
     let detail = if detail.is_empty() { refuses } else { format!("{detail}; {refuses}") };
     (VolumeState::Degraded, detail)
 }

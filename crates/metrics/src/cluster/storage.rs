@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 
 use ballast_api::k8s::backup::RESTORING;
+use ballast_api::k8s::conditions::causes;
+use ballast_api::k8s::device::DeviceHealth;
 use ballast_api::k8s::records::WITNESS;
 use ballast_api::k8s::{BlockDevice, CStorPool, CStorVolume, CStorVolumeReplica, labels};
 use kube::ResourceExt;
@@ -63,6 +65,10 @@ fn volume_health(samples: &mut Samples, volume: &CStorVolume) {
         .set("openebs_total_replica_count", "Replicas that are running.", healthy + degraded)
         .and(&[("storage_class", named(volume, labels::STORAGE_CLASS))])
         .set("ballast_volume_info", "Always 1. Maps a volume to its PVC.", 1);
+    for cause in status.into_iter().flat_map(|status| causes(&status.conditions)) {
+        let series = samples.with(&volume_labels(volume)).and(&[("cause", cause.as_str())]);
+        series.set("ballast_volume_cause", "1 for each cause in the CStorVolume's conditions.", 1);
+    }
 }
 
 fn replica_health(samples: &mut Samples, volume: &CStorVolume, replica: &CStorVolumeReplica) {
@@ -97,6 +103,10 @@ pub(crate) fn pools(samples: &mut Samples, pools: &Objects<CStorPool>) {
             ("phase", &POOL_PHASES),
             phase,
         );
+        for cause in pool.status.iter().flat_map(|status| causes(&status.conditions)) {
+            let series = samples.with(&labels).and(&[("cause", cause.as_str())]);
+            series.set("ballast_pool_cause", "1 for each cause in the CStorPool's conditions.", 1);
+        }
     }
 }
 
@@ -108,6 +118,10 @@ pub(crate) fn devices(samples: &mut Samples, devices: &Objects<BlockDevice>) {
         let claim_state = phase_or(status.map(|status| &status.claim_state), "Unclaimed");
         let labels = [("node", named(&**device, labels::HOSTNAME)), ("state", state), ("claim_state", claim_state)];
         *counts.entry(labels).or_default() += 1;
+        if let Some(fault) = device.health().filter(|health| *health != DeviceHealth::NoKnownFault) {
+            let labels = [labels[0], ("block_device", &device.name_any()), ("cause", fault.as_str())];
+            samples.with(&labels).set("ballast_block_device_cause", "1 for a fault that SMART reports.", 1);
+        }
     }
     for (labels, count) in counts {
         samples.with(&labels).set("ballast_block_devices", "Number of BlockDevices.", count);

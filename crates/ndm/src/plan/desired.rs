@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_api::k8s::device::{
-    BlockDeviceSpec, DevLink, DeviceCapacity, DeviceDetails, FileSystemInfo, NodeAttributes,
+    BlockDeviceSpec, DevLink, DeviceCapacity, DeviceDetails, DeviceHealth, FileSystemInfo, NodeAttributes,
 };
 use ballast_api::k8s::disk::{DiskCapacity, DiskDetails, DiskSpec};
 use ballast_api::k8s::labels;
@@ -51,6 +51,14 @@ pub fn desired(node: &Node, scan: &Scan, objects: &Objects, gone: &Gone) -> (Vec
     });
     let blocks = blocks.iter().zip(&found.verdicts).map(|(device, verdict)| one(node, device, verdict, scan));
     (blocks.chain(files).collect(), found.contested)
+}
+
+/// Adds the label [`labels::DEVICE_HEALTH`] to every device. `health` has the SMART results by path.
+pub fn label_health(devices: &mut [Desired], health: &BTreeMap<String, DeviceHealth>) {
+    for device in devices {
+        let health = health.get(&device.spec.path).unwrap_or(&DeviceHealth::NoKnownFault);
+        device.labels.insert(labels::DEVICE_HEALTH.to_owned(), health.as_str().to_owned());
+    }
 }
 
 fn one(node: &Node, device: &Device, verdict: &Verdict, scan: &Scan) -> Desired {

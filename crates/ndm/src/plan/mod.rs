@@ -3,7 +3,7 @@
 mod desired;
 mod writes;
 
-pub use desired::{Desired, desired};
+pub use desired::{Desired, desired, label_health};
 pub use writes::{Release, Wipes, Write, farewell, releases, writes};
 
 use std::collections::{BTreeMap, BTreeSet};

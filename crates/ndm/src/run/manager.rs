@@ -13,7 +13,8 @@ use super::cache::Cache;
 use super::cluster::{Cluster, Written};
 use crate::error::NdmError;
 use crate::plan::{
-    Desired, Gone, Node, Objects, Release, Scan, Wipes, Write, desired, farewell, is_released, releases, writes,
+    Desired, Gone, Node, Objects, Release, Scan, Wipes, Write, desired, farewell, is_released, label_health, releases,
+    writes,
 };
 use crate::scanner::Scanner;
 use crate::sparse;
@@ -159,7 +160,8 @@ impl Manager {
         let mut wiped = false;
         for _ in 0..ROUNDS {
             let objects = self.objects();
-            let wanted = self.wanted(&scan, &objects).await;
+            let mut wanted = self.wanted(&scan, &objects).await;
+            label_health(&mut wanted, &self.scanner.health());
             // What is claimed again, or for the first time, is not clean for ever.
             let released = |name: &String| objects.devices.get(name).is_some_and(is_released);
             self.wipes.cleaned.retain(released);

@@ -334,3 +334,33 @@ async fn an_api_server_with_bad_days() {
         ndm.stop().await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_device_is_labelled_with_its_health() {
+    let (sim, mut fake) = (cluster(&["a"]), Fake::new());
+    fake.add(disk("vdb", GIB));
+    let running = start(&sim, "a", &fake);
+    let device = wait_at(&sim, "a", "/dev/vdb", |object| claim(object) == "Unclaimed").await;
+    assert!(device.status.as_ref().unwrap().message.is_some(), "the disk has no serial number");
+    assert_eq!(device.health(), Some(ballast_api::k8s::device::DeviceHealth::NoKnownFault));
+    running.stop().await;
+}
+
+#[test]
+fn a_change_of_health_alone_rewrites_the_label() {
+    use ballast_api::k8s::device::DeviceHealth;
+    use ballast_ndm::plan::{Objects, Scan, Wipes, Write, desired, label_health, writes};
+
+    let (node, mut fake, mut objects) = (crate::support::world::node("a"), Fake::new(), Objects::default());
+    fake.add(disk("vdb", GIB));
+    let scan = Scan { devices: fake.on("a"), ..Scan::default() };
+    for health in [DeviceHealth::NoKnownFault, DeviceHealth::Failing] {
+        let (mut wanted, _) = desired(&node, &scan, &objects, &Default::default());
+        label_health(&mut wanted, &[(String::from("/dev/vdb"), health)].into());
+        let due = writes(&node, &wanted, &objects, true, &Wipes::default());
+        let Some(Write::Device(name, body)) = due.first() else { panic!("{due:?}") };
+        let device: BlockDevice = serde_json::from_value(body.clone()).unwrap();
+        assert_eq!(device.health(), Some(health));
+        objects.devices.insert(name.clone(), device);
+    }
+}

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use ballast_api::VolumeId;
 use ballast_api::control::PoolStatus;
+use ballast_api::k8s::conditions::{IMPAIRED, READ_ONLY, SLOW, problem};
 use ballast_api::k8s::pool::CStorPoolStatus;
 use ballast_api::k8s::{CStorPool, Condition, labels};
+use ballast_api::{Cause, VolumeId};
 use kube::ResourceExt as _;
 
 use crate::context::{Orphans, is_closed, is_draining};
@@ -35,7 +36,8 @@ pub(crate) fn conditions(
         Some(answer) => {
             new.extend(orphaned(pool, answer, known, orphans));
             let filling = answer.filling && !answer.read_only;
-            new.extend(filling.then(|| Condition::new(NEARLY_FULL, "True", "Filling", String::from(FILLING))));
+            new.extend(filling.then(|| problem(NEARLY_FULL, Cause::Filling, FILLING)));
+            new.extend(problems(answer, &status.message));
         }
         // Not known now: what was known stays, it is about the disk and not about the process.
         None => new.extend(old.iter().filter(|old| [ORPHANED, NEARLY_FULL].contains(&old.type_.as_str())).cloned()),
@@ -45,8 +47,24 @@ pub(crate) fn conditions(
 
 const ORPHANED: &str = "OrphanedReplicas";
 const NEARLY_FULL: &str = "NearlyFull";
+/// The text for [`Cause::PoolFull`], in a pool's condition and event.
+pub(super) const FULL: &str = "pool usage exceeds spec.poolSpec.roThresholdLimit, or metadata space is exhausted; \
+    reads continue, but new writes are refused until you delete data or snapshots, or add a device";
 const FILLING: &str = "the pool's volumes will refuse new writes when usage exceeds \
     spec.poolSpec.roThresholdLimit; delete data or snapshots, or add a device";
+
+/// The most serious cause of each kind in the pool's status.
+fn problems(pool: &PoolStatus, message: &str) -> impl Iterator<Item = Condition> {
+    let causes = Cause::of_pool(pool);
+    let first = |is_kind: fn(Cause) -> bool| causes.iter().copied().find(|cause| is_kind(*cause));
+    let impaired = first(|cause| matches!(cause, Cause::DuplicatePool | Cause::DeviceUnhealthy | Cause::ReplicaFailed));
+    let found = [
+        impaired.map(|cause| problem(IMPAIRED, cause, message)),
+        first(|cause| cause == Cause::PoolFull).map(|cause| problem(READ_ONLY, cause, FULL)),
+        first(Cause::is_slowness).map(|cause| problem(SLOW, cause, message)),
+    ];
+    found.into_iter().flatten()
+}
 
 /// What to say when the pool has begun to be nearly full.
 pub(crate) fn begins_to_fill<'a>(old: &CStorPoolStatus, new: &'a CStorPoolStatus) -> Option<&'a str> {
@@ -144,6 +162,19 @@ mod tests {
         let full = PoolStatus { replicas: vec![ReplicaStatus::default()], ..PoolStatus::default() };
         assert_eq!(reasons(&of(&pool, Some(&full), &[], &orphans)), ["Draining"]);
         assert_eq!(reasons(&of(&pool, Some(&PoolStatus::default()), &[], &orphans)), ["Drained"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_causes_in_a_pools_status_become_reasons() {
+        let (pool, orphans) = (CStorPool::new("p", CStorPoolSpec::default()), Orphans::default());
+        let status = PoolStatus {
+            devices: vec![ballast_api::control::DeviceStatus::default()],
+            read_only: true,
+            slow: ballast_api::control::Slowness::Writes.into(),
+            ..PoolStatus::default()
+        };
+        let conditions = of(&pool, Some(&status), &[], &orphans);
+        assert_eq!(reasons(&conditions), ["Open", "DeviceUnhealthy", "PoolFull", "SlowWrites"]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,6 +1,6 @@
 //! What a device is to a pool: where it is, how it is opened, and why it cannot be taken.
 
-use ballast_api::k8s::device::BlockDevice;
+use ballast_api::k8s::device::{BlockDevice, DeviceHealth};
 use ballast_api::k8s::labels;
 use kube::ResourceExt as _;
 
@@ -58,8 +58,12 @@ pub(crate) fn unfit(device: &BlockDevice, sparse: bool, by_name: bool) -> Option
     {
         return Some(format!("it has the label of pool {pool}"));
     }
-    // What refuses a device says so in the fields above as well; but for its health, this is for people.
-    status.message.filter(|message| message.contains("it is failing") && !by_name)
+    match device.health() {
+        _ if by_name => None,
+        Some(DeviceHealth::Failing) => Some(String::from("it is failing")),
+        Some(_) => None,
+        None => Some(String::from("its node disk manager has not labelled its health")),
+    }
 }
 
 /// The name that does not change when disks are added: by-id, else by-path, else the kernel's.

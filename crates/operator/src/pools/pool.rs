@@ -17,7 +17,7 @@ use kube::{Api, ResourceExt as _};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::conditions::{begins_to_fill, conditions, holds_unknown};
+use super::conditions::{FULL, begins_to_fill, conditions, holds_unknown};
 use super::devices::{bind_devices, release_devices, release_replaced};
 use super::replicas::release_ownerless;
 use super::status::{Known, status};
@@ -32,10 +32,6 @@ use crate::pending_deletion::pending_deletions;
 
 /// A pool is asked this often. With the time until it counts as silent, an object says so within 15 s.
 const ASK: Duration = Duration::from_secs(3);
-
-/// What to do about a pool without room.
-const READ_ONLY: &str = "pool usage exceeds spec.poolSpec.roThresholdLimit, or metadata space is exhausted; \
-    reads continue, but new writes are refused until you delete data or snapshots, or add a device";
 
 /// Why a pool is not deleted that no object needs.
 const NOT_HEARD: &str = "this pool has not responded since the operator started, so its contents are unknown; \
@@ -70,7 +66,7 @@ pub(crate) async fn reconcile(pool: Arc<CStorPool>, context: Arc<Context>) -> Re
     }
     if new.read_only != old.read_only {
         let (reason, note) = match new.read_only {
-            true => ("ReadOnly", READ_ONLY),
+            true => ("ReadOnly", FULL),
             false => ("Writable", "free space is available again; new writes are accepted"),
         };
         context.say(&*pool, new.read_only, reason, note).await;

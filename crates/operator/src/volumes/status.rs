@@ -5,11 +5,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ballast_api::health::{Redundancy, ReplicaHealth};
+use ballast_api::findings::{self, Finding};
+use ballast_api::health::{Progress, Redundancy, ReplicaHealth};
+use ballast_api::k8s::conditions::{DAMAGED, IMPAIRED, READ_ONLY, SLOW, UNAVAILABLE, problem};
 use ballast_api::k8s::replica::{CStorVolumeReplicaStatus, RebuildProgress, ReplicaCapacity};
 use ballast_api::k8s::volume::{CStorVolumeStatus, ReplicaStatus};
 use ballast_api::k8s::{CStorVolume, Condition, labels, quantity};
-use ballast_api::{BLOCK_SIZE, ReplicaId};
+use ballast_api::{BLOCK_SIZE, Cause, ReplicaId};
 use ballast_planner::step::Plan;
 use ballast_planner::view::{Group, Replica, State, Target, View};
 use kube::ResourceExt as _;
@@ -26,7 +28,7 @@ pub fn volume_status(
     minute: &dyn Fn() -> String,
 ) -> CStorVolumeStatus {
     let wanted = usize::try_from(volume.spec.replication_factor).unwrap_or(0);
-    let current = view.replicas.iter().filter(|replica| mode(replica, view.group.as_ref()).0 == "Healthy");
+    let current = view.replicas.iter().filter(|replica| mode(replica, view.group.as_ref()).phase == "Healthy");
     let healthy = current.clone().filter(|replica| !replica.is_witness()).count();
     let voting = || view.group.iter().flat_map(Group::voters);
     let witnesses = voting().filter(|member| ReplicaId(member.replica).is_witness()).count();
@@ -34,39 +36,45 @@ pub fn volume_status(
     let voters = redundancy.voters - witnesses;
     let wanted = wanted.max(voters);
     let unknown = view.replicas.iter().filter(|replica| matches!(replica.state, State::NotAsked)).count();
-    let (phase, message) = if !old.formed {
-        ("Init", plan.waiting.clone().unwrap_or_default())
+    let (phase, outage, message) = if !old.formed {
+        ("Init", None, plan.waiting.clone().unwrap_or_default())
     } else {
         match (&view.group, away(volume, old, &view.target)) {
             // The target cannot serve without a quorum, so it is not the cause.
             (Some(group), Some(("Offline", _))) if !group.has_quorum() => {
-                ("Offline", format!("no quorum: {healthy} of {voters} replicas are healthy; restore their pools"))
+                let message = format!("no quorum: {healthy} of {voters} replicas are healthy; restore their pools");
+                ("Offline", Some(Cause::NoQuorum), message)
             }
-            (Some(_), Some(away)) => away,
+            (Some(_), Some((phase, message))) => (phase, Some(Cause::TargetNotServing), message),
             (Some(_), None) if redundancy.is_healthy() => {
                 let notes: Vec<&str> = plan.waiting.as_deref().into_iter().chain(redundancy.warning()).collect();
-                ("Healthy", notes.join("; "))
+                ("Healthy", None, notes.join("; "))
             }
             (Some(_), None) => {
                 let repair = plan.waiting.clone().unwrap_or_else(|| String::from("automatic repair is in progress"));
-                ("Degraded", format!("{healthy} of {wanted} replicas are healthy: {repair}"))
+                ("Degraded", None, format!("{healthy} of {wanted} replicas are healthy: {repair}"))
             }
-            (None, _) if unknown > 0 => ("Unknown", String::from("waiting for the pools' status")),
-            (None, _) => ("Offline", plan.waiting.clone().unwrap_or_else(|| String::from("the volume has no leader"))),
+            (None, _) if unknown > 0 => ("Unknown", None, String::from("waiting for the pools' status")),
+            (None, _) => {
+                let message = plan.waiting.clone().unwrap_or_else(|| String::from("the volume has no leader"));
+                ("Offline", Some(Cause::NoLeader), message)
+            }
         }
     };
-    // It stays what it is, Healthy for example: a pool must be able to restart with a higher threshold.
-    let message = match (phase, view.full.is_empty()) {
+    // A full pool does not change the phase, because it must be able to restart with a higher threshold.
+    let (read_only, message) = match (phase, view.full.is_empty()) {
         ("Healthy" | "Degraded", false) => {
-            let refuses = format!("new writes are refused: no free space in {}", view.full.join(", "));
-            if message.is_empty() { refuses } else { format!("{refuses}; {message}") }
+            let refuses = findings::writes_refused(&view.full);
+            let condition = problem(READ_ONLY, Cause::PoolFull, &refuses);
+            (condition, if message.is_empty() { refuses } else { format!("{refuses}; {message}") })
         }
-        _ => message,
+        ("Healthy" | "Degraded", true) => (Condition::new(READ_ONLY, "False", "Writable", ""), message),
+        _ => (Condition::new(READ_ONLY, "Unknown", phase, ""), message),
     };
     let group = view.group.as_ref();
     let replica_statuses = view.replicas.iter().filter(|replica| !replica.is_witness()).map(|replica| ReplicaStatus {
         replica_id: replica.id.to_string(),
-        mode: mode(replica, group).0.to_owned(),
+        mode: mode(replica, group).phase.to_owned(),
         checkpointed_io_seq: match &replica.state {
             State::Here { last_index, .. } => coarse(*last_index),
             _ => String::new(),
@@ -79,22 +87,23 @@ pub fn volume_status(
             Condition::new("Redundant", "True", "AllReplicasHealthy", redundancy.warning().unwrap_or_default())
         }
         Some(_) if healthy >= wanted => {
-            Condition::new("Redundant", "False", "WitnessMissing", "the witness is unavailable or behind")
+            Condition::new("Redundant", "False", Cause::WitnessMissing.as_str(), "the witness is unavailable or behind")
         }
         Some(_) => {
             let message = format!("{healthy} of {wanted} replicas are healthy");
-            Condition::new("Redundant", "False", "ReplicasMissing", message)
+            Condition::new("Redundant", "False", Cause::ReplicasMissing.as_str(), message)
         }
         None => Condition::new(
             "Redundant",
             "Unknown",
-            "NoLeader",
+            Cause::NoLeader.as_str(),
             "replica health is unknown because the volume has no leader",
         ),
     };
-    let conditions = [Condition::ready(phase, &["Healthy", "Degraded"], &message), redundant];
+    let conditions = [Condition::ready(phase, &["Healthy", "Degraded"], &message), redundant, read_only];
+    let conditions = conditions.into_iter().chain(outage.map(|cause| problem(UNAVAILABLE, cause, &message)));
     CStorVolumeStatus {
-        conditions: conditions.map(|condition| condition.keep_time(&old.conditions, now)).to_vec(),
+        conditions: conditions.map(|condition| condition.keep_time(&old.conditions, now)).collect(),
         phase: phase.to_owned(),
         capacity: capacity(volume, view.group.as_ref(), old),
         leader: group.map(|group| group.pool.clone()),
@@ -104,6 +113,23 @@ pub fn volume_status(
         last_transition_time: if changed { Some(now()) } else { old.last_transition_time.clone() },
         last_update_time: if group.is_some() { Some(minute()) } else { old.last_update_time.clone() },
         ..old.clone()
+    }
+}
+
+/// Adds `findings` to the message and the conditions of the `new` status.
+pub(crate) fn add_findings(
+    new: &mut CStorVolumeStatus,
+    old: &CStorVolumeStatus,
+    findings: &[Finding],
+    now: &dyn Fn() -> String,
+) {
+    new.message = findings::append(std::mem::take(&mut new.message), findings);
+    let (slow, damage): (Vec<_>, Vec<_>) = findings.iter().cloned().partition(|finding| finding.cause().is_slowness());
+    for (type_, findings) in [(DAMAGED, damage), (SLOW, slow)] {
+        if let Some(first) = findings.first() {
+            let condition = problem(type_, first.cause(), findings::append(String::new(), &findings));
+            new.conditions.push(condition.keep_time(&old.conditions, now));
+        }
     }
 }
 
@@ -141,36 +167,62 @@ fn coarse(index: u64) -> String {
     (index / unit * unit).to_string()
 }
 
-/// One word for a replica, and what to do about it.
-fn mode(replica: &Replica, group: Option<&Group>) -> (&'static str, String) {
-    let member = group.and_then(|group| group.member(replica.id));
+/// What the status of a replica shows.
+struct Mode {
+    phase: &'static str,
+    cause: Option<Cause>,
+    message: String,
+    progress: Option<Progress>,
+}
+
+fn mode(replica: &Replica, group: Option<&Group>) -> Mode {
+    let plain = |phase, message: &str| Mode { phase, cause: None, message: message.to_owned(), progress: None };
+    let impaired = |phase, cause, message: &str| Mode { cause: Some(cause), ..plain(phase, message) };
+    let behind = |phase, health: ReplicaHealth| Mode {
+        phase,
+        cause: health.cause(),
+        message: health.to_string(),
+        progress: health.progress(),
+    };
     match &replica.state {
-        State::PoolGone => ("Offline", String::from("its pool was deleted; it will be rebuilt in another pool")),
+        State::PoolGone => {
+            impaired("Offline", Cause::PoolGone, "its pool was deleted; it will be rebuilt in another pool")
+        }
         State::PoolReplaced => {
-            ("Offline", String::from("its pool was recreated on other devices; it will be rebuilt with a new id"))
+            let message = "its pool was recreated on other devices; it will be rebuilt with a new id";
+            impaired("Offline", Cause::PoolReplaced, message)
         }
-        State::Silent { since, error } => (
-            "Unknown",
-            format!("its pool has not responded for {} s ({error}); check the pool's pod and node", round(*since)),
-        ),
-        State::NotAsked => ("Unknown", String::from("its pool has not responded yet")),
-        State::Absent if replica.made => ("Error", String::from("it is missing from its pool and will be rebuilt")),
-        State::Absent => ("Init", String::new()),
+        State::Silent { since, error } => {
+            let seconds = round(*since);
+            let message =
+                format!("its pool has not responded for {seconds} s ({error}); check the pool's pod and node");
+            impaired("Unknown", Cause::PoolNotResponding, &message)
+        }
+        State::NotAsked => plain("Unknown", "its pool has not responded yet"),
+        State::Absent if replica.made => {
+            impaired("Error", Cause::ReplicaAbsent, "it is missing from its pool and will be rebuilt")
+        }
+        State::Absent => plain("Init", ""),
         State::Here { role, detail, .. } if role == "failed" => {
-            ("Error", format!("{detail}; it will be rebuilt unless it recovers"))
+            impaired("Error", Cause::ReplicaFailed, &format!("{detail}; it will be rebuilt unless it recovers"))
         }
-        State::Here { detail, .. } if !detail.is_empty() => ("Degraded", detail.clone()),
-        State::Here { .. } => match (group, member) {
-            (None, _) => ("Degraded", String::from("its Raft group has no leader")),
-            (Some(_), None) => ("Init", String::from("it has not joined the volume's Raft group yet")),
+        State::Here { detail, .. } if !detail.is_empty() => impaired("Degraded", Cause::ReplicaDamaged, detail),
+        State::Here { .. } => match (group, group.and_then(|group| group.member(replica.id))) {
+            (None, _) => impaired("Degraded", Cause::NoLeader, "its Raft group has no leader"),
+            (Some(_), None) => plain("Init", "it has not joined the volume's Raft group yet"),
             (Some(group), Some(member)) => match group.health(member) {
-                ReplicaHealth::Current if member.voter => ("Healthy", String::new()),
-                ReplicaHealth::Current => ("Rebuilding", String::from("it is up to date but not a voter yet")),
-                health @ (ReplicaHealth::Unreachable | ReplicaHealth::Stalled(_)) => ("Degraded", health.to_string()),
-                health => ("Rebuilding", health.to_string()),
+                ReplicaHealth::Current if member.voter => plain("Healthy", ""),
+                ReplicaHealth::Current => plain("Rebuilding", "it is up to date but not a voter yet"),
+                health @ (ReplicaHealth::Unreachable | ReplicaHealth::Stalled(_)) => behind("Degraded", health),
+                health => behind("Rebuilding", health),
             },
         },
     }
+}
+
+/// The progress of the replica with this object name, while it catches up or is rebuilt.
+pub(crate) fn replica_progress(view: &View, name: &str) -> Option<Progress> {
+    mode(view.replicas.iter().find(|replica| replica.name == name)?, view.group.as_ref()).progress
 }
 
 /// Seconds of a growing duration, in steps, so that the message does not change with every look.
@@ -190,7 +242,7 @@ pub fn replica_statuses(
 ) -> BTreeMap<String, CStorVolumeReplicaStatus> {
     let status = |replica: &Replica| {
         let old = old(&replica.name);
-        let (phase, message) = mode(replica, view.group.as_ref());
+        let Mode { phase, cause, message, .. } = mode(replica, view.group.as_ref());
         let capacity = match &replica.state {
             State::Here { allocated, .. } => {
                 let text = quantity::short(*allocated);
@@ -210,13 +262,14 @@ pub fn replica_statuses(
         });
         let changed = phase != old.phase;
         let ready = Condition::ready(phase, &["Healthy"], &message);
+        let conditions = [ready].into_iter().chain(cause.map(|cause| problem(IMPAIRED, cause, &message)));
         let status = CStorVolumeReplicaStatus {
             phase: phase.to_owned(),
             capacity,
             rebuild,
             message,
             last_transition_time: if changed { Some(now()) } else { old.last_transition_time.clone() },
-            conditions: vec![ready.keep_time(&old.conditions, now)],
+            conditions: conditions.map(|condition| condition.keep_time(&old.conditions, now)).collect(),
             ..old
         };
         (replica.name.clone(), status)
@@ -227,6 +280,7 @@ pub fn replica_statuses(
 #[cfg(test)]
 mod tests {
     use ballast_api::control::{MemberStatus, SnapshotProgress};
+    use ballast_api::k8s::conditions::causes;
     use ballast_api::k8s::volume::CStorVolumeSpec;
 
     use super::*;
@@ -285,7 +339,14 @@ mod tests {
         assert!(degraded.message.contains("2 of 3"), "{}", degraded.message);
         assert_eq!(degraded.replica_statuses[2].mode, "Unknown");
         let reasons: Vec<_> = degraded.conditions.iter().map(|c| (&*c.type_, &*c.status, &*c.reason)).collect();
-        assert_eq!(reasons, [("Ready", "True", "Degraded"), ("Redundant", "False", "ReplicasMissing")]);
+        assert_eq!(
+            reasons,
+            [
+                ("Ready", "True", "Degraded"),
+                ("Redundant", "False", "ReplicasMissing"),
+                ("ReadOnly", "False", "Writable")
+            ]
+        );
         view.target = Target::Away(String::from("refused"));
         let offline = status(&view, true);
         assert!(offline.phase == "Offline" && offline.message.contains("refused"), "{}", offline.message);
@@ -308,6 +369,44 @@ mod tests {
         view.group.as_mut().unwrap().members[1].in_contact = Some(false);
         view.target = Target::Away(String::from("waiting"));
         assert!(status(&view, true).message.starts_with("no quorum: 1 of 2"));
+    }
+
+    #[test]
+    fn each_fault_of_a_volume_is_the_reason_of_a_condition() {
+        let causes_in = |view: &View| Vec::from_iter(causes(&status(view, true).conditions));
+        let mut view = view();
+        assert_eq!(causes_in(&view), []);
+        view.full = vec![String::from("p2")];
+        assert_eq!(causes_in(&view), [Cause::PoolFull]);
+        view.target = Target::Away(String::new());
+        assert_eq!(causes_in(&view), [Cause::TargetNotServing]);
+        view.group.as_mut().unwrap().members.iter_mut().for_each(|member| member.in_contact = Some(false));
+        assert_eq!(causes_in(&view), [Cause::ReplicasMissing, Cause::NoQuorum]);
+        view.group = None;
+        assert_eq!(causes_in(&view), [Cause::NoLeader, Cause::NoLeader]);
+    }
+
+    #[test]
+    fn findings_become_conditions_and_extend_the_message() {
+        let old = status(&view(), true);
+        let slow = Finding::Slow { pool: String::from("p2"), cause: ballast_api::control::Slowness::Reads };
+        let mut new = old.clone();
+        add_findings(&mut new, &old, &[Finding::MoreLost(2), slow], &String::new);
+        assert_eq!(Vec::from_iter(causes(&new.conditions)), [Cause::BlocksLost, Cause::SlowReads]);
+        assert_eq!(new.message, "2 more ranges are lost; p2 is slow to read");
+    }
+
+    #[test]
+    fn a_replica_that_is_behind_has_a_cause_and_has_progress_unless_it_is_stalled() {
+        let mut view = view();
+        let members = &mut view.group.as_mut().unwrap().members;
+        members[1].snapshot = Some(SnapshotProgress { blocks_sent: 1, blocks_total: 4 });
+        (members[2].snapshot, members[2].error) = (members[1].snapshot, String::from("no space"));
+        let statuses = replica_statuses(&view, &|_| CStorVolumeReplicaStatus::default(), &String::new);
+        let found = ["r1", "r2", "r3"].map(|name| {
+            (causes(&statuses[name].conditions).next(), replica_progress(&view, name).and_then(|left| left.percent))
+        });
+        assert_eq!(found, [(None, None), (Some(Cause::Rebuilding), Some(25)), (Some(Cause::RebuildStalled), None)]);
     }
 
     #[test]

@@ -13,6 +13,7 @@ use ballast_api::findings::{self, Finding};
 use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::config::{Config, VolumeSettings};
 use ballast_api::k8s::records::{Origin, Record as _, SNAPSHOTS_ONLY, is_set};
+use ballast_api::k8s::replica::PROGRESS;
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels};
 use ballast_planner::step::{Plan, Step, plan};
 use ballast_planner::view::{Group, Replica, Target, View};
@@ -25,7 +26,7 @@ use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
 use super::objects;
-use super::status::{replica_statuses, volume_status};
+use super::status::{add_findings, replica_progress, replica_statuses, volume_status};
 use super::view::view;
 use super::{form, locality, repair, salvage, target};
 use crate::api;
@@ -268,7 +269,7 @@ async fn report(
 ) -> Result<(), Error> {
     let now = volume.status.clone().unwrap_or_default();
     let mut new = volume_status(volume, &now, seen, next, &clock::now, &clock::this_minute);
-    new.message = findings::append(new.message, &findings_of(volume, seen, context));
+    add_findings(&mut new, &now, &findings_of(volume, seen, context), &clock::now);
     if new.phase != old.phase && !old.phase.is_empty() && new.phase != "Unknown" {
         let note = format!("{} -> {} {}", old.phase, new.phase, new.message);
         context.say(volume, new.phase != "Healthy", &new.phase, note.trim()).await;
@@ -280,7 +281,11 @@ async fn report(
     let before = |name: &str| find(name).and_then(|replica| replica.status.clone()).unwrap_or_default();
     for (name, status) in replica_statuses(seen, &before, &clock::now) {
         let old = find(&name).and_then(|replica| replica.status.as_ref());
-        api::set_status(&objects, &name, old, &status).await?;
+        // The typed status lacks the progress. The message has the same figures, so both change together.
+        if let Some(mut patch) = api::status_patch(old, &status) {
+            patch["status"][PROGRESS] = json!(replica_progress(seen, &name));
+            api::patch_status(&objects, &name, patch).await?;
+        }
     }
     // Objects that somebody deleted and whose replica has left the group.
     Ok(())

@@ -207,6 +207,19 @@ async fn a_side_of_a_mirror_is_replaced_by_editing_the_claim() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_replica_has_its_progress_in_its_status_only_during_its_rebuild() {
+    let (cluster, operator) = cluster(12, 4).await;
+    let has_progress = |c: &Cluster| {
+        c.sim.snapshot(&["cstorvolumereplicas"]).iter().any(|replica| replica["status"]["progress"]["percent"].is_u64())
+    };
+    assert!(!has_progress(&cluster));
+    cluster.world.stop(&pools_of(&cluster, "pvc-1")[0]);
+    cluster.until("the replacement shows its progress", has_progress).await;
+    cluster.until("the volume is healthy again", |c| c.phase("pvc-1") == "Healthy" && !has_progress(c)).await;
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_pool_over_its_threshold_is_told() {
     let (cluster, operator) = cluster(12, 3).await;
     let pool = cluster.pools()[0].name_any();
@@ -219,8 +232,14 @@ async fn a_pool_over_its_threshold_is_told() {
     assert!(!read_only(&cluster));
     cluster.world.set_read_only(&pool, true);
     cluster.until("it says that it is full", |c| read_only(c) && events(c) == ["ReadOnly"]).await;
+    let is_refusing = |c: &Cluster| {
+        let volume = c.sim.get::<CStorVolume>(NAMESPACE, "pvc-1").unwrap();
+        ballast_api::k8s::conditions::is_read_only(&volume.status.unwrap().conditions)
+    };
+    cluster.until("the volume has the condition ReadOnly", |c| is_refusing(c) == Some(true)).await;
     cluster.world.set_read_only(&pool, false);
     cluster.until("it says that there is room", |c| !read_only(c) && events(c).len() == 2).await;
+    cluster.until("the volume's condition is cleared", |c| is_refusing(c) == Some(false)).await;
     operator.stop().await;
 }
 

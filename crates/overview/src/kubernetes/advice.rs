@@ -3,6 +3,7 @@
 use ballast_api::k8s::labels;
 
 use super::COMPONENT;
+use super::volumes::Diagnosis;
 use crate::model::{Node, Pool, Replica, State, Volume};
 
 pub(super) fn component(name: &str, namespace: &str) -> String {
@@ -28,8 +29,7 @@ pub(super) fn pool(pool: &Pool, node: &Node, namespace: &str) -> Option<String> 
     })
 }
 
-pub(super) fn volume(volume: &Volume, pools: &[Pool], namespace: &str) -> Option<String> {
-    let says = |cause: &Option<String>, text: &str| cause.as_ref().is_some_and(|cause| cause.contains(text));
+pub(super) fn volume(volume: &Volume, diagnosis: &Diagnosis, pools: &[Pool], namespace: &str) -> Option<String> {
     let pool_of = |replica: &Replica| pools.iter().find(|pool| pool.name == replica.pool);
     let own_pools = || volume.replicas.iter().filter_map(pool_of);
     let see = |pool: &str| format!("See `kubectl ballast describe pool {pool}`.");
@@ -41,11 +41,11 @@ pub(super) fn volume(volume: &Volume, pools: &[Pool], namespace: &str) -> Option
     if matches!(volume.state, State::Healthy | State::Deleting) {
         return None;
     }
-    if says(&volume.cause, "the target is not serving") {
+    if diagnosis.target_not_serving {
         let pods = format!("-l {}={}", labels::PERSISTENT_VOLUME, volume.name);
         return Some(format!("Find out why its target is not serving: `kubectl -n {namespace} describe pods {pods}`."));
     }
-    if let Some(stalled) = volume.replicas.iter().find(|replica| says(&replica.cause, "rebuild stalled")) {
+    if let Some(stalled) = volume.replicas.iter().find(|replica| diagnosis.stalled_pools.contains(&replica.pool)) {
         return Some(format!("Remove the cause of the stall, usually a lack of space. {}", see(&stalled.pool)));
     }
     let down: Vec<&Pool> = own_pools().filter(|pool| matches!(pool.state, State::Offline | State::Unknown)).collect();

@@ -3,6 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use ballast_api::Cause;
+use ballast_api::k8s::conditions::has_cause;
 use ballast_api::k8s::labels;
 
 use super::fetch::FetchError;
@@ -61,10 +63,10 @@ pub(super) fn overview(seen: Seen, cluster: &str, namespace: &str, now_ms: u64) 
         Err(error) => Some(format!("cannot tell whether the operator keeps the states current: {error}")),
     };
     if let Some(why) = &stale {
-        gaps.add("current states", true, why.clone());
+        gaps.add(Gap::CURRENT_STATES, true, why.clone());
     }
-    let mut workloads = gaps.take("components", true, seen.deployments);
-    workloads.extend(gaps.take("components", true, seen.daemon_sets));
+    let mut workloads = gaps.take(Gap::COMPONENTS, true, seen.deployments);
+    workloads.extend(gaps.take(Gap::COMPONENTS, true, seen.daemon_sets));
     let mut components: Vec<Component> = workloads.iter().map(|workload| component(workload, namespace)).collect();
     components.sort_by(|a, b| a.name.cmp(&b.name));
 
@@ -92,8 +94,8 @@ pub(super) fn overview(seen: Seen, cluster: &str, namespace: &str, now_ms: u64) 
         contents: gaps.take("snapshots", false, seen.contents),
         snapshots: gaps.take("snapshots", false, seen.snapshots),
     };
-    let mut volumes = volumes::assemble(&listed_volumes, &related, &pools);
-    for volume in &mut volumes {
+    let mut volumes = Vec::new();
+    for (mut volume, diagnosis) in volumes::assemble(&listed_volumes, &related, &pools) {
         if stale.is_some() {
             outdate(&mut volume.state, &mut volume.cause);
             volume.since_ms = None;
@@ -104,8 +106,9 @@ pub(super) fn overview(seen: Seen, cluster: &str, namespace: &str, now_ms: u64) 
         }
         volume.next_step = match stale {
             Some(_) => Some(advice::component("operator", namespace)),
-            None => advice::volume(volume, &pools, namespace),
+            None => advice::volume(&volume, &diagnosis, &pools, namespace),
         };
+        volumes.push(volume);
     }
 
     // Without the CRD there are no backups, so none can have failed.
@@ -193,7 +196,7 @@ fn pool(pool: &objects::Pool) -> Pool {
         status.conditions.iter().find(|condition| condition.type_ == name && condition.status == value)
     };
     let read_only = responds && status.read_only;
-    let nearly_full = responds && condition("NearlyFull", "True").is_some();
+    let nearly_full = responds && has_cause(&status.conditions, Cause::Filling);
     let causes = [
         non_empty(&status.message),
         read_only.then(|| String::from("it is full and refuses new writes")),

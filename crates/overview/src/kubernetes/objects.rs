@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use ballast_api::health::Progress;
+use ballast_api::k8s::Condition;
 use ballast_api::k8s::backup::{VolumeBackupSpec, VolumeBackupStatus};
 use ballast_api::k8s::pool::{CStorPoolSpec, CStorPoolStatus};
+use ballast_api::k8s::replica::{RebuildProgress, ReplicaCapacity};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -56,6 +59,7 @@ pub(super) struct Phase {
     pub(super) leader: Option<String>,
     pub(super) capacity: String,
     pub(super) last_transition_time: Option<String>,
+    pub(super) conditions: Vec<Condition>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -63,13 +67,16 @@ pub(super) struct Phase {
 pub(super) struct ReplicaStatus {
     pub(super) phase: String,
     pub(super) message: String,
-    pub(super) capacity: ballast_api::k8s::replica::ReplicaCapacity,
+    pub(super) capacity: ReplicaCapacity,
+    pub(super) rebuild: Option<RebuildProgress>,
+    pub(super) progress: Option<Progress>,
+    pub(super) conditions: Vec<Condition>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct NodeStatus {
-    pub(super) conditions: Vec<ballast_api::k8s::Condition>,
+    pub(super) conditions: Vec<Condition>,
 }
 
 #[derive(Debug, Default, Deserialize)]

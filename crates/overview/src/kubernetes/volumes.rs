@@ -3,17 +3,22 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use ballast_api::Cause;
 use ballast_api::k8s::backup::RESTORING;
+use ballast_api::k8s::conditions::{has_cause, is_read_only};
 use ballast_api::k8s::records::{SNAPSHOTS_ONLY, WITNESS};
 use ballast_api::k8s::{labels, quantity};
 
 use super::DRIVER;
 use super::objects::{self, non_empty, short_bytes, time_ms};
-use crate::model::{Pool, Replica, Snapshot, State, Volume};
-use crate::progress;
+use crate::model::{Pool, Rebuild, Replica, Snapshot, State, Volume};
 
-/// How the operator's message begins when a pool of the volume is full.
-const REFUSES_WRITES: &str = "new writes are refused";
+/// The causes that change the advice for a volume. The model has only their text.
+pub(super) struct Diagnosis {
+    pub(super) target_not_serving: bool,
+    /// The pools of the replicas whose rebuild is stalled.
+    pub(super) stalled_pools: Vec<String>,
+}
 
 pub(super) struct Related {
     pub(super) replicas: Vec<objects::Replica>,
@@ -35,13 +40,36 @@ pub(super) fn state(phase: &str) -> State {
     }
 }
 
-/// Whether the volume will be named among the problems.
+/// Whether the volume may be named among the problems.
 pub(super) fn is_troubled(volume: &objects::Volume) -> bool {
-    volume.status.as_ref().is_none_or(|status| status.phase != "Healthy" || status.message.starts_with(REFUSES_WRITES))
+    volume.status.as_ref().is_none_or(|status| {
+        status.phase != "Healthy" || is_read_only(&status.conditions).unwrap_or(!status.message.is_empty())
+    })
+}
+
+/// Whether the volume refuses new writes. An older operator sets no condition, so the pools decide.
+fn refuses_writes(status: &objects::Phase, replicas: &[Replica], pools: &[Pool]) -> bool {
+    is_read_only(&status.conditions).unwrap_or_else(|| {
+        let is_full = |replica: &Replica| pools.iter().any(|pool| pool.name == replica.pool && pool.read_only);
+        matches!(state(&status.phase), State::Healthy | State::Degraded)
+            && replicas.iter().any(|replica| !replica.witness && is_full(replica))
+    })
+}
+
+fn diagnose(volume: &objects::Volume, replicas: &[&objects::Replica]) -> Diagnosis {
+    let stalled = replicas.iter().filter(|replica| {
+        replica.status.as_ref().is_some_and(|status| has_cause(&status.conditions, Cause::RebuildStalled))
+    });
+    let pools = stalled.filter_map(|replica| replica.metadata.label(labels::REPLICA_POOL_NAME));
+    let status = volume.status.as_ref();
+    Diagnosis {
+        target_not_serving: status.is_some_and(|status| has_cause(&status.conditions, Cause::TargetNotServing)),
+        stalled_pools: pools.map(str::to_owned).collect(),
+    }
 }
 
 /// Sorted by namespace and claim. `next_step` is left empty.
-pub(super) fn assemble(listed: &[objects::Volume], related: &Related, pools: &[Pool]) -> Vec<Volume> {
+pub(super) fn assemble(listed: &[objects::Volume], related: &Related, pools: &[Pool]) -> Vec<(Volume, Diagnosis)> {
     let replicas = by_volume(&related.replicas, |replica| replica.metadata.label(labels::CSTOR_VOLUME));
     let persistent = by_volume(&related.persistent_volumes, |volume| match &volume.spec.csi {
         Some(csi) => csi.volume_handle.as_deref().filter(|_| csi.driver == DRIVER),
@@ -52,15 +80,18 @@ pub(super) fn assemble(listed: &[objects::Volume], related: &Related, pools: &[P
         let imported = || Some(source.snapshot_handle.as_deref()?.split_once('@')?.0);
         source.volume_handle.as_deref().or_else(imported).filter(|_| content.spec.driver == DRIVER)
     });
-    let mut volumes: Vec<Volume> = listed
+    let mut volumes: Vec<(Volume, Diagnosis)> = listed
         .iter()
         .map(|listed| {
             let name = listed.metadata.name.as_str();
             let bound = persistent.get(name).and_then(|found| found.first().copied());
             let mut volume = volume(listed, bound);
             let leader = listed.status.as_ref().and_then(|status| status.leader.as_deref());
-            volume.replicas = replicas.get(name).into_iter().flatten().map(|r| replica(r, leader, pools)).collect();
+            let own_replicas = replicas.get(name).map_or(&[][..], Vec::as_slice);
+            volume.replicas = own_replicas.iter().map(|r| replica(r, leader, pools)).collect();
             volume.replicas.sort_by(|a, b| (a.witness, &a.node, &a.pool).cmp(&(b.witness, &b.node, &b.pool)));
+            volume.read_only =
+                listed.status.as_ref().is_some_and(|status| refuses_writes(status, &volume.replicas, pools));
             volume.used_bytes = volume.replicas.iter().filter_map(|replica| replica.used_bytes).max();
             if volume.state == State::Degraded && volume.replicas.iter().any(|r| r.state == State::Rebuilding) {
                 volume.state = State::Rebuilding;
@@ -69,10 +100,10 @@ pub(super) fn assemble(listed: &[objects::Volume], related: &Related, pools: &[P
             let waiting = waiting_snapshots(&volume, related);
             volume.snapshots.extend(waiting);
             volume.snapshots.sort_by_key(|snapshot| Reverse(snapshot.created_ms.unwrap_or(u64::MAX)));
-            volume
+            (volume, diagnose(listed, own_replicas))
         })
         .collect();
-    volumes.sort_by(|a, b| (&a.namespace, &a.pvc, &a.name).cmp(&(&b.namespace, &b.pvc, &b.name)));
+    volumes.sort_by(|(a, _), (b, _)| (&a.namespace, &a.pvc, &a.name).cmp(&(&b.namespace, &b.pvc, &b.name)));
     volumes
 }
 
@@ -117,7 +148,6 @@ fn volume(listed: &objects::Volume, persistent: Option<&objects::PersistentVolum
         namespace,
         state: if meta.deletion_timestamp.is_some() { State::Deleting } else { state(&status.phase) },
         cause: non_empty(&causes.into_iter().flatten().collect::<Vec<_>>().join("; ")),
-        read_only: status.message.starts_with(REFUSES_WRITES),
         since_ms: time_ms(status.last_transition_time.as_ref()),
         size_bytes: size(&status.capacity).or_else(|| size(&listed.spec.capacity)),
         wanted_replicas: listed.spec.replication_factor,
@@ -145,8 +175,16 @@ fn replica(listed: &objects::Replica, leader: Option<&str>, pools: &[Pool]) -> R
         leader: !witness && leader == Some(pool),
         witness,
         used_bytes: short_bytes(&status.capacity.used).filter(|_| responds),
-        rebuild: progress::parse(&status.message).filter(|_| state == State::Rebuilding),
+        rebuild: rebuild(status).filter(|_| state == State::Rebuilding),
     }
+}
+
+/// An older operator records only the percentage of a rebuild.
+fn rebuild(status: &objects::ReplicaStatus) -> Option<Rebuild> {
+    status.progress.map(Rebuild::from).or_else(|| {
+        let percent = u8::try_from(status.rebuild.as_ref()?.percent).ok().filter(|percent| *percent <= 100);
+        Some(Rebuild { percent, ..Rebuild::default() })
+    })
 }
 
 fn snapshot(content: &objects::Content) -> Snapshot {

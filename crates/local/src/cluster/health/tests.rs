@@ -1,3 +1,4 @@
+use ballast_api::control::MemberStatus;
 use ballast_api::{ReplicaId, VolumeId};
 
 use super::super::model::{Member, PoolRecord};

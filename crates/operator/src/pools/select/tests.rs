@@ -100,8 +100,30 @@ fn what_carries_something_or_is_away_is_not_taken() {
 }
 
 #[test]
+fn a_disk_that_may_be_failing_is_picked_only_by_name() {
+    for (label, message, is_picked) in [
+        (Some("Failing"), None, false),
+        (Some("ThresholdReached"), Some("any text"), true),
+        (Some("NoKnownFault"), Some("it is failing"), true),
+        (Some("FromALaterVersion"), None, false),
+        // An older node disk manager sets no label.
+        (None, Some("any text"), false),
+        (None, None, true),
+    ] {
+        let mut disk = device("a0", "a", false);
+        disk.labels_mut().extend(label.map(|value| (labels::DEVICE_HEALTH.to_owned(), value.to_owned())));
+        disk.status.as_mut().unwrap().message = message.map(str::to_owned);
+        let (mut claim, disks) = (claim("disk", None), [disk]);
+        assert_eq!(select(&claim, &disks, &[], ALL).unwrap().picks.len(), usize::from(is_picked), "{label:?}");
+        claim.spec.block_devices = Some(BlockDeviceList { block_device_list: vec![String::from("a0")] });
+        assert_eq!(select(&claim, &disks, &[], ALL).unwrap().picks.len(), 1, "{label:?}");
+    }
+}
+
+#[test]
 fn a_disk_needs_a_name_that_stays_and_no_serial_number() {
     let mut disk = device("a0", "a", false);
+    disk.labels_mut().insert(labels::DEVICE_HEALTH.to_owned(), String::from("NoKnownFault"));
     disk.status.as_mut().unwrap().message = Some(String::from("it has no serial number"));
     assert_eq!(select(&claim("disk", None), &[disk.clone()], &[], ALL).unwrap().picks.len(), 1);
     disk.spec.devlinks.clear();

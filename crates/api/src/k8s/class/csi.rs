@@ -1,21 +1,23 @@
-//! StorageClass parameters. Names ignore letter case and separators, and surrounding white space is dropped.
+//! The parameters of a class with the provisioner `cstor.csi.openebs.io`. Names ignore letter case
+//! and separators, and surrounding white space is dropped.
 
 use std::collections::{BTreeMap, HashMap};
 
-use ballast_api::IoLimits;
-use ballast_api::k8s::config::typed::{ENCRYPTION, PERMISSIONS, RESTRICTIONS};
 use ballast_input::{Keys, Warnings, fold, text};
-use tonic::Status;
 
-use super::records::is_object_name;
-use crate::capability::{ENCRYPTED, FsType};
+use crate::IoLimits;
+use crate::k8s::config::typed::{ENCRYPTION, PERMISSIONS, RESTRICTIONS};
 
+/// The parameter that turns encryption on. It is also a key of the volume context.
+pub const ENCRYPTED: &str = "encrypted";
+/// The parameter that the external provisioner moves into the volume capability.
+pub const CAPABILITY_FS_TYPE: &str = "csi.storage.k8s.io/fstype";
 /// The CSI specification's limit for a map.
 const MAX_BYTES: usize = 4096;
-/// Parameters that the sidecars add or consume.
-pub(super) const RESERVED: &str = "csi.storage.k8s.io/";
-/// For suggestions.
-pub(super) const KNOWN: [&str; 11] = [
+/// The prefix of the parameters that the sidecars add or consume.
+pub const RESERVED: &str = "csi.storage.k8s.io/";
+/// The names of all parameters, for suggestions.
+pub const KNOWN: &[&str] = &[
     "cas-type",
     "cstorPoolCluster",
     "storagePoolClaim",
@@ -29,42 +31,80 @@ pub(super) const KNOWN: [&str; 11] = [
     ENCRYPTED,
 ];
 
+/// The parameters of a CreateVolume or GetCapacity request.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Parameters {
+#[non_exhaustive]
+pub struct Parameters {
     /// The parameter that named the pools: `cstorPoolCluster` or `storagePoolClaim`.
-    pub(super) pools_parameter: &'static str,
-    /// A CStorPoolCluster is backed by a StoragePoolClaim of the same name.
-    pub(super) pool_claim: String,
-    pub(super) replicas: u32,
-    pub(super) policy: Option<String>,
-    pub(super) fs_type: Option<FsType>,
-    pub(super) target_replicas: Option<u32>,
-    pub(super) io_wait: Option<u32>,
-    pub(super) limits: IoLimits,
-    pub(super) encrypted: bool,
-    /// Namespace and name.
-    pub(super) pvc: Option<(String, String)>,
-    pub(super) unknown: Vec<String>,
+    pub pools_parameter: &'static str,
+    /// Its value. A CStorPoolCluster is backed by a StoragePoolClaim of the same name.
+    pub pool_claim: String,
+    /// The replica count, 1 to 5.
+    pub replicas: u32,
+    /// The name of a CStorVolumePolicy.
+    pub policy: Option<String>,
+    /// See [`fs_type`].
+    pub fs_type: Option<&'static str>,
+    /// The number of target pods, 1 or 2.
+    pub target_replicas: Option<u32>,
+    /// `ioWaitSeconds`.
+    pub io_wait: Option<u32>,
+    /// Limits on the volume's I/O.
+    pub limits: IoLimits,
+    /// Whether the node encrypts the volume with LUKS.
+    pub encrypted: bool,
+    /// The namespace and name of the claim.
+    pub pvc: Option<(String, String)>,
+    /// The names of the parameters that are ignored.
+    pub unknown: Vec<String>,
+}
+
+/// A parameter that the driver refuses. It converts to the status INVALID_ARGUMENT.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ParameterError(String);
+
+impl From<ParameterError> for tonic::Status {
+    fn from(error: ParameterError) -> Self {
+        Self::invalid_argument(error.0)
+    }
+}
+
+/// The standard name of a supported file system. An empty name means no preference.
+pub fn fs_type(name: &str) -> Result<Option<&'static str>, ParameterError> {
+    match name.trim().to_ascii_lowercase().as_str() {
+        "" => Ok(None),
+        "ext4" => Ok(Some("ext4")),
+        "xfs" => Ok(Some("xfs")),
+        _ => Err(ParameterError(format!("fsType {name:?} is not supported; use ext4 or xfs"))),
+    }
+}
+
+/// Whether the text can name a Kubernetes object. Anything else must stay out of request paths.
+pub fn is_object_name(name: &str) -> bool {
+    let alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    name.len() <= 253
+        && name.starts_with(alphanumeric)
+        && name.ends_with(alphanumeric)
+        && name.chars().all(|c| alphanumeric(c) || c == '-' || c == '.')
 }
 
 /// Parameters that are not consumed yet: the name as written and the value, by folded name.
 struct Unread<'a>(BTreeMap<String, (&'a str, &'a str)>);
 
-fn invalid(name: &str, value: &str, expected: &str) -> Status {
-    Status::invalid_argument(format!("parameter {name} is {value:?}; expected {expected}"))
+fn invalid(name: &str, value: &str, expected: &str) -> ParameterError {
+    ParameterError(format!("parameter {name} is {value:?}; expected {expected}"))
 }
 
 impl<'a> Unread<'a> {
-    fn new(parameters: &'a HashMap<String, String>) -> Result<Self, Status> {
+    fn new(parameters: &'a HashMap<String, String>) -> Result<Self, ParameterError> {
         if parameters.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > MAX_BYTES {
-            return Err(Status::invalid_argument(format!("parameters exceed {MAX_BYTES} bytes")));
+            return Err(ParameterError(format!("parameters exceed {MAX_BYTES} bytes")));
         }
         let mut unread = BTreeMap::new();
         for (name, value) in parameters {
             if let Some((other, _)) = unread.insert(fold(name), (name.as_str(), text::trim(value))) {
-                return Err(Status::invalid_argument(format!(
-                    "parameters {name:?} and {other:?} are the same; remove one"
-                )));
+                return Err(ParameterError(format!("parameters {name:?} and {other:?} are the same; remove one")));
             }
         }
         Ok(Self(unread))
@@ -74,30 +114,30 @@ impl<'a> Unread<'a> {
         self.0.remove(&fold(name)).map(|(_, value)| value).filter(|value| !value.is_empty())
     }
 
-    fn object(&mut self, name: &str) -> Result<Option<String>, Status> {
+    fn object(&mut self, name: &str) -> Result<Option<String>, ParameterError> {
         match self.text(name) {
             Some(value) if !is_object_name(value) => Err(invalid(name, value, "the name of a Kubernetes object")),
             value => Ok(value.map(str::to_owned)),
         }
     }
 
-    fn flag(&mut self, name: &str) -> Result<bool, Status> {
+    fn flag(&mut self, name: &str) -> Result<bool, ParameterError> {
         let Some(value) = self.text(name) else { return Ok(false) };
         text::flag(value).ok_or_else(|| invalid(name, value, "true or false"))
     }
 
     /// The names of the remaining parameters. Fails if one looks like a safety setting.
-    fn into_unknown(self) -> Result<Vec<String>, Status> {
+    fn into_unknown(self) -> Result<Vec<String>, ParameterError> {
         let safety = [RESTRICTIONS, ENCRYPTION].concat();
-        let keys = Keys::new("parameter", &KNOWN).safety(&safety).permissions(PERMISSIONS);
+        let keys = Keys::new("parameter", KNOWN).safety(&safety).permissions(PERMISSIONS);
         let check = |(name, value): (&str, &str)| match keys.resolve(name, &value.into(), &mut Warnings::default()) {
             Ok(_) => Ok(name.to_owned()),
-            Err(error) => Err(Status::invalid_argument(error.to_string())),
+            Err(error) => Err(ParameterError(error.to_string())),
         };
         self.0.into_values().filter(|(name, _)| !name.starts_with(RESERVED)).map(check).collect()
     }
 
-    fn number(&mut self, name: &str, max: u32) -> Result<Option<u32>, Status> {
+    fn number(&mut self, name: &str, max: u32) -> Result<Option<u32>, ParameterError> {
         let Some(value) = self.text(name) else { return Ok(None) };
         let number = value.parse().ok().filter(|number| (1..=max).contains(number));
         number.map(Some).ok_or_else(|| invalid(name, value, &format!("a number from 1 to {max}")))
@@ -105,7 +145,8 @@ impl<'a> Unread<'a> {
 }
 
 impl Parameters {
-    pub(super) fn parse(parameters: &HashMap<String, String>) -> Result<Self, Status> {
+    /// Fails on an invalid value, and on an unknown name that looks like a safety setting.
+    pub fn parse(parameters: &HashMap<String, String>) -> Result<Self, ParameterError> {
         let mut unread = Unread::new(parameters)?;
         if let Some(engine) = unread.text("cas-type").filter(|engine| !engine.eq_ignore_ascii_case("cstor")) {
             return Err(invalid("cas-type", engine, "cstor"));
@@ -115,9 +156,9 @@ impl Parameters {
                 (Some(name), None) => ("cstorPoolCluster", name),
                 (None, Some(name)) => ("storagePoolClaim", name),
                 _ => {
-                    return Err(Status::invalid_argument(
+                    return Err(ParameterError(String::from(
                         "set exactly one of the parameters cstorPoolCluster and storagePoolClaim",
-                    ));
+                    )));
                 }
             };
         Ok(Self {
@@ -125,7 +166,7 @@ impl Parameters {
             pool_claim,
             replicas: unread.number("replicaCount", 5)?.unwrap_or(3),
             policy: unread.object("cstorVolumePolicy")?,
-            fs_type: FsType::parse(unread.text("fsType").unwrap_or_default())?,
+            fs_type: fs_type(unread.text("fsType").unwrap_or_default())?,
             target_replicas: unread.number("targetReplicas", 2)?,
             io_wait: unread.number("ioWaitSeconds", 86_400)?,
             limits: IoLimits::new(
@@ -153,7 +194,7 @@ mod tests {
         assert!(with("Encrypted ", "Yes").unwrap().encrypted);
         assert_eq!(with("encryption", "false").unwrap().unknown, ["encryption"]);
         for name in ["encrypt", "encryption", "encypted"] {
-            assert!(with(name, "true").unwrap_err().message().contains("nearest known name is encrypted"), "{name}");
+            assert!(with(name, "true").unwrap_err().to_string().contains("nearest known name is encrypted"), "{name}");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Reads the progress of a rebuild from a replica's status text, the only place that has the ETA.
+//! Reads the progress of a rebuild from a replica's status text. Use
+//! [`ballast_api::health::ReplicaHealth::progress`] instead.
 
 use crate::model::Rebuild;
 
@@ -45,6 +46,8 @@ mod tests {
         fn reads_what_the_operator_writes(percent in 0..=100u8, mib in 0..1u64 << 40, eta_seconds: Option<u64>) {
             let lag = Lag { bytes: mib << 20, eta_seconds, ..Lag::default() };
             let text = ReplicaHealth::Rebuilding { percent: percent.into(), lag }.to_string();
+            let typed = ReplicaHealth::Rebuilding { percent: percent.into(), lag }.progress();
+            prop_assert_eq!(parse(&text), typed.map(Rebuild::from));
             let remaining_bytes = eta_seconds.map(|_| lag.bytes);
             prop_assert_eq!(parse(&text), Some(Rebuild { percent: Some(percent), remaining_bytes, eta_seconds }));
             let text = ReplicaHealth::CatchingUp { entries: 1, lag: Some(lag) }.to_string();

@@ -1,0 +1,3 @@
+//! Released items that Ballast no longer uses.
+
+pub mod progress;
