@@ -3,6 +3,8 @@
 //! The words are those of the field, one meaning each: see `docs/ARCHITECTURE.md`, "Terms".
 
 mod cause;
+#[cfg(feature = "kubernetes")]
+mod compat;
 pub mod findings;
 pub mod health;
 mod ids;
@@ -10,6 +12,7 @@ mod ids;
 pub mod k8s;
 mod limits;
 pub mod protocol;
+pub mod size;
 mod units;
 
 pub use cause::Cause;

@@ -1,6 +1,7 @@
 //! Warns about a thin volume that could never be filled.
 
 use ballast_api::k8s::{CStorPool, quantity};
+use ballast_api::size::short;
 
 /// A warning if fewer than `replicas` of the pools are as large as the volume.
 pub(crate) fn warning(bytes: u64, replicas: u32, pools: &[CStorPool]) -> Option<String> {
@@ -11,8 +12,8 @@ pub(crate) fn warning(bytes: u64, replicas: u32, pools: &[CStorPool]) -> Option<
     let limit = sizes.into_iter().nth_back((replicas as usize).checked_sub(1)?).filter(|limit| *limit < bytes)?;
     Some(format!(
         "the claim asks for {}, but its pools hold only {} per replica; writes fail when a pool is full",
-        quantity::short(bytes),
-        quantity::short(limit)
+        short(bytes),
+        short(limit)
     ))
 }
 

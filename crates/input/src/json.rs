@@ -5,7 +5,9 @@ use std::fmt;
 use serde::de::{self, Deserialize, DeserializeOwned, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
-use crate::{quoted, text, words};
+use crate::names::quoted;
+pub use crate::scalar::{flag, number};
+use crate::{text, words};
 
 /// How often an object may repeat a key that is not a comment.
 const MAX_REPEATS: usize = 64;
@@ -24,18 +26,6 @@ pub fn typed<T: DeserializeOwned>(value: Value) -> serde_json::Result<T> {
 /// The items of the list under `key`, if there is one.
 pub fn items<'a>(object: &'a mut Value, key: &str) -> impl Iterator<Item = &'a mut Value> + use<'a> {
     object.get_mut(key).and_then(Value::as_array_mut).into_iter().flatten()
-}
-
-/// A boolean, which may be quoted.
-pub fn flag(value: &Value) -> Option<bool> {
-    value.as_bool().or_else(|| text::flag(value.as_str()?))
-}
-
-/// A whole number, which may be quoted or end in `.0`.
-pub fn number(value: &Value) -> Option<u64> {
-    let exact = |float: &f64| float.fract() == 0.0 && (0.0..(1u64 << f64::MANTISSA_DIGITS) as f64).contains(float);
-    let float = || value.as_f64().filter(exact).map(|float| float as u64);
-    value.as_u64().or_else(float).or_else(|| text::trim(value.as_str()?).parse().ok())
 }
 
 /// A value in which repeated keys have been made unique.

@@ -4,33 +4,12 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
+use crate::names::{fold, nearest, quoted};
 use crate::words::{self, is_off, is_on, resembles};
 use crate::{json, text};
 
 /// A Kubernetes event is limited to 1 KiB, and each warning may be one API request.
 const MAX_WARNINGS: usize = 16;
-pub(crate) const MAX_QUOTED_CHARS: usize = 64;
-
-/// A name without letter case, blanks and separators.
-pub fn fold(name: &str) -> String {
-    name.chars().filter(|c| !text::is_blank(*c) && !matches!(c, '-' | '_')).flat_map(char::to_lowercase).collect()
-}
-
-/// The start of a user's text, escaped for a message.
-pub fn quoted(text: &str) -> String {
-    format!("{:?}", text.chars().take(MAX_QUOTED_CHARS).collect::<String>())
-}
-
-/// From 0 for unrelated names to 1 for names that [`fold`] makes equal.
-pub fn similarity(written: &str, name: &str) -> f64 {
-    let written: String = fold(written).chars().take(MAX_QUOTED_CHARS).collect();
-    strsim::normalized_damerau_levenshtein(&written, &fold(name))
-}
-
-/// The name in `known` that is closest to `written`.
-pub fn nearest<'a>(written: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    known.into_iter().max_by(|a, b| similarity(written, a).total_cmp(&similarity(written, b)))
-}
 
 /// A key that must not be ignored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -8,11 +8,14 @@
 pub mod json;
 mod keys;
 mod log;
+mod names;
+mod scalar;
 #[cfg(test)]
 mod tests;
 pub mod text;
 mod words;
 
-pub use keys::{KeyError, Keys, Warnings, fold, nearest, quoted, similarity};
+pub use keys::{KeyError, Keys, Warnings};
 pub use log::WarningLog;
+pub use names::{fold, nearest, quoted, similarity};
 pub use words::resembles;

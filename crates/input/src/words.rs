@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use crate::keys::{MAX_QUOTED_CHARS, fold, similarity};
-use crate::text;
+use crate::names::{MAX_QUOTED_CHARS, fold, similarity};
+use crate::{scalar, text};
 
 /// One wrong letter in four.
 const MIN_RESEMBLANCE: f64 = 0.75;
@@ -98,7 +98,7 @@ pub(crate) fn asks_for_read_only(key: &str, value: &Value) -> bool {
 }
 
 pub(crate) fn is_on(value: &Value) -> bool {
-    crate::json::flag(value) == Some(true) || crate::json::number(value) == Some(1)
+    scalar::flag(value) == Some(true) || scalar::number(value) == Some(1)
 }
 
 pub(crate) fn is_off(value: &Value) -> bool {

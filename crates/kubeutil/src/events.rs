@@ -41,6 +41,7 @@ struct Written {
 pub struct Reporter {
     client: Client,
     source: events::Reporter,
+    logs: bool,
     written: Arc<Mutex<HashMap<Message, Written>>>,
 }
 
@@ -48,7 +49,14 @@ impl Reporter {
     /// `controller` is shown under "From" ("openebs.io/provisioner-iscsi"); `instance` names the process.
     pub fn new(client: Client, controller: &str, instance: &str) -> Self {
         let source = events::Reporter { controller: controller.to_owned(), instance: Some(instance.to_owned()) };
-        Self { client, source, written: Arc::default() }
+        Self { client, source, logs: false, written: Arc::default() }
+    }
+
+    /// Also logs each event. An event that cannot be written is then still in the log, so it is
+    /// rate-limited as if it had been written.
+    #[must_use]
+    pub fn with_logging(self) -> Self {
+        Self { logs: true, ..self }
     }
 
     /// Writes an event of type Normal.
@@ -70,7 +78,7 @@ impl Reporter {
         // The event is about the object, not about one version of it.
         object.resource_version = None;
         object.name = object.name.map(|name| shorten(&name, MAX_OBJECT_NAME).trim_end_matches(['.', '-']).to_owned());
-        let note = shorten(note, MAX_NOTE);
+        let (full_note, note) = (note, shorten(note, MAX_NOTE));
         let uid = object.uid.clone().unwrap_or_default();
         let message = Message { uid, reason: reason.to_owned(), note: note.to_owned() };
         let now = Instant::now();
@@ -81,6 +89,13 @@ impl Reporter {
         };
         if previous.as_ref().is_some_and(|written| written.at + REPEAT_AFTER > now) {
             return;
+        }
+        if self.logs {
+            let (kind, name) = (K::kind(&()), about.meta().name.as_deref());
+            match type_ {
+                EventType::Warning => tracing::warn!(%kind, name, reason, "{full_note}"),
+                EventType::Normal => tracing::info!(%kind, name, reason, "{full_note}"),
+            }
         }
         let event = Event {
             type_,
@@ -98,11 +113,11 @@ impl Reporter {
             recorder = new_recorder();
             result = recorder.publish(&event, &object).await;
         }
-        match result {
-            Ok(()) => {
-                self.written().insert(message, Written { recorder, at: Instant::now() });
-            }
-            Err(error) => tracing::warn!(%error, reason, note, "cannot write an event"),
+        if let Err(error) = &result {
+            tracing::warn!(%error, reason, note, "cannot write an event");
+        }
+        if result.is_ok() || self.logs {
+            self.written().insert(message, Written { recorder, at: Instant::now() });
         }
     }
 }

@@ -4,11 +4,14 @@
 //! * [`lease`]: one active controller among several processes;
 //! * [`Stop`]: how work hears that it should end;
 //! * [`Reporter`]: events that people see in `kubectl describe`;
-//! * [`mod@write`]: server-side apply, finalizers;
+//! * [`mod@write`]: server-side apply;
+//! * [`finalizer`]: adding and removing finalizers;
 //! * [`queue`]: a work queue, deprecated in favour of kube's controller runtime.
 
 mod client;
+mod compat;
 mod events;
+pub mod finalizer;
 pub mod lease;
 pub mod queue;
 mod stop;

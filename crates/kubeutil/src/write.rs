@@ -1,13 +1,14 @@
-//! Writes that controllers do: server-side apply under one name, finalizers with the version that was read.
+//! Server-side apply under one field manager.
 
 use std::fmt::Debug;
 use std::time::Duration;
 
+use kube::Error;
 use kube::api::{Api, Patch, PatchParams};
-use kube::{Error, Resource};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::json;
+
+pub use crate::compat::write::*;
 
 /// A conflict of an apply is one of timing and goes away when it is sent again.
 const TRIES: u32 = 4;
@@ -66,44 +67,4 @@ async fn again<T, F: Future<Output = Result<T, Error>>>(request: impl Fn() -> F)
         tokio::time::sleep(Duration::from_millis(50) * attempt).await;
     }
     request().await
-}
-
-/// Puts a finalizer on an object as it was read; a conflict when it changed since.
-pub async fn add_finalizer<K>(api: &Api<K>, object: &K, finalizer: &str) -> Result<(), Error>
-where
-    K: Resource + Clone + DeserializeOwned + Debug,
-{
-    let mut list = object.meta().finalizers.clone().unwrap_or_default();
-    if list.iter().any(|there| there == finalizer) {
-        return Ok(());
-    }
-    list.push(finalizer.to_owned());
-    set_finalizers(api, object, &list).await
-}
-
-/// Takes a finalizer off an object as it was read; a conflict when it changed since, nothing when the object is gone.
-pub async fn remove_finalizer<K>(api: &Api<K>, object: &K, finalizer: &str) -> Result<(), Error>
-where
-    K: Resource + Clone + DeserializeOwned + Debug,
-{
-    let mut list = object.meta().finalizers.clone().unwrap_or_default();
-    let before = list.len();
-    list.retain(|there| there != finalizer);
-    if list.len() == before {
-        return Ok(());
-    }
-    let result = set_finalizers(api, object, &list).await;
-    if is_status(&result, 404) { Ok(()) } else { result }
-}
-
-async fn set_finalizers<K>(api: &Api<K>, object: &K, list: &[String]) -> Result<(), Error>
-where
-    K: Resource + Clone + DeserializeOwned + Debug,
-{
-    let meta = object.meta();
-    let patch = json!({"metadata": {
-        "finalizers": list, "resourceVersion": meta.resource_version, "uid": meta.uid,
-    }});
-    let name = meta.name.clone().unwrap_or_default();
-    api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await.map(|_| ())
 }

@@ -70,19 +70,7 @@ impl FromStr for ByteSize {
 impl fmt::Display for ByteSize {
     /// The largest unit of 1024 that leaves at least 1, with up to two digits: `1.50 GiB`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const NAMES: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
-        let bytes = self.0;
-        if bytes < 1024 {
-            return write!(f, "{bytes} B");
-        }
-        let power = (63 - bytes.leading_zeros()) / 10;
-        let unit = 1u64 << (10 * power);
-        let name = NAMES[power as usize - 1];
-        if bytes.is_multiple_of(unit) {
-            write!(f, "{} {name}", bytes / unit)
-        } else {
-            write!(f, "{:.2} {name}", bytes as f64 / unit as f64)
-        }
+        f.write_str(&ballast_api::size::human(self.0))
     }
 }
 

@@ -1,10 +1,9 @@
-//! Writing to the API server: server-side apply, status patches, finalizers, events. Every write can be repeated.
+//! Writing to the API server: server-side apply, status and merge patches. Every write can be repeated.
 
 use std::fmt::Debug;
 
 use k8s_openapi::NamespaceResourceScope;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
-use kube::runtime::events::{Event, EventType, Recorder};
 use kube::{Api, Client, Resource, ResourceExt as _};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -118,43 +117,6 @@ pub(crate) async fn merge<K: Object>(api: &Api<K>, name: &str, patch: &Value) ->
     api.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await.map(|_| ())
 }
 
-/// Adds the finalizer if it is missing.
-pub(crate) async fn add_finalizer<K: Object>(api: &Api<K>, object: &K, finalizer: &str) -> kube::Result<()> {
-    change_finalizers(api, object, finalizer, true).await
-}
-
-/// Takes the finalizer away; then the object may go.
-pub(crate) async fn remove_finalizer<K: Object>(api: &Api<K>, object: &K, finalizer: &str) -> kube::Result<()> {
-    change_finalizers(api, object, finalizer, false).await
-}
-
-/// With the version that was read: somebody else's finalizer is never overwritten. When that version is old (a store may be),
-/// once more with the newest.
-async fn change_finalizers<K: Object>(api: &Api<K>, object: &K, finalizer: &str, wanted: bool) -> kube::Result<()> {
-    match try_finalizers(api, object, finalizer, wanted).await {
-        Err(error) if is_code(&error, 409) => match api.get_opt(&object.name_any()).await? {
-            Some(fresh) => try_finalizers(api, &fresh, finalizer, wanted).await,
-            None => Ok(()),
-        },
-        other => other,
-    }
-}
-
-async fn try_finalizers<K: Object>(api: &Api<K>, object: &K, finalizer: &str, wanted: bool) -> kube::Result<()> {
-    let present = object.finalizers().iter().any(|present| present == finalizer);
-    if present == wanted {
-        return Ok(());
-    }
-    let others = object.finalizers().iter().map(String::as_str).filter(|present| *present != finalizer);
-    let finalizers: Vec<&str> = others.chain(wanted.then_some(finalizer)).collect();
-    let patch = json!({ "metadata": { "finalizers": finalizers, "resourceVersion": object.resource_version() } });
-    match merge(api, &object.name_any(), &patch).await {
-        // Gone already.
-        Err(error) if !wanted && is_code(&error, 404) => Ok(()),
-        other => other,
-    }
-}
-
 /// Deletes the object; one that is not there is deleted already.
 pub(crate) async fn delete<K: Object>(api: &Api<K>, name: &str) -> kube::Result<()> {
     match api.delete(name, &DeleteParams::background()).await {
@@ -166,21 +128,6 @@ pub(crate) async fn delete<K: Object>(api: &Api<K>, name: &str) -> kube::Result<
 /// Whether the API server answered with this code.
 pub(crate) fn is_code(error: &kube::Error, code: u16) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == code)
-}
-
-/// Says something about an object, for people. Lost when the API server does not take it: an event is no state.
-pub(crate) async fn event<K: Object>(recorder: &Recorder, object: &K, warning: bool, reason: &str, note: String) {
-    let event = Event {
-        type_: if warning { EventType::Warning } else { EventType::Normal },
-        reason: reason.to_owned(),
-        // The recorder merges events with the same reason and action, and keeps only the first note.
-        action: format!("{reason}-{}", digest(&json!(note))),
-        note: Some(note),
-        secondary: None,
-    };
-    if let Err(error) = recorder.publish(&event, &object.object_ref(&())).await {
-        tracing::debug!(%error, reason, "cannot publish an event");
-    }
 }
 
 #[cfg(test)]

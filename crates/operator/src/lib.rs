@@ -40,10 +40,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::k8s::{CStorPool, CStorPoolCluster, CStorVolume, StoragePoolClaim};
+use ballast_kubeutil::Reporter;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _};
 use kube::runtime::controller::{Action, Config, Controller};
-use kube::runtime::events::{Recorder, Reporter};
 use kube::runtime::reflector::{self, Store};
 use kube::runtime::{WatchStreamExt as _, watcher};
 use kube::{Api, Client};
@@ -129,9 +129,8 @@ async fn operate(
         () = shutdown.clone() => return Ok(()),
     }
 
-    let reporter = Reporter { controller: String::from("ballast-operator"), instance: Some(options.identity.clone()) };
-    let recorder = Recorder::new(client.clone(), reporter);
-    let context = Arc::new(Context::new(client.clone(), (options, features), processes, recorder, stores));
+    let events = Reporter::new(client.clone(), "ballast-operator", &options.identity).with_logging();
+    let context = Arc::new(Context::new(client.clone(), (options, features), processes, events, stores));
     if let Some(keeper) = context.tls.clone() {
         tokio::select! {
             () = keeper.start() => {}
@@ -182,7 +181,7 @@ where
             let result = tokio::time::timeout(LONGEST_LOOK, look).await.map_err(late)?;
             // Nobody looks for that in the operator's log.
             if let Some(note) = result.as_ref().err().and_then(Error::refusal) {
-                context.say(&*object, true, "Refused", &note).await;
+                context.publish_event(&*object, true, "Refused", &note).await;
             }
             result
         }

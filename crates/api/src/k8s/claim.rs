@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Condition;
 use super::pool::PoolSpec;
+pub use crate::compat::claim::*;
 
 /// A request for pools. Without a list of devices, one pool is made on each of up to `maxPools` nodes, of as many free
 /// devices as the pool type needs (striped: one). With a list, one pool is made on each node that has listed devices.
@@ -80,15 +81,6 @@ impl StoragePoolClaimSpec {
             .map(|(_, field, why)| format!("{field} is ignored: {why}"))
             .collect()
     }
-}
-
-/// Devices by name of their Disk object.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct DiskList {
-    /// The names.
-    #[serde(default)]
-    pub disk_list: Vec<String>,
 }
 
 /// Devices by name of their BlockDevice object.

@@ -61,3 +61,12 @@ pub struct DiskStatus {
     #[serde(default)]
     pub state: String,
 }
+
+/// Devices by name of their Disk object.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct DiskList {
+    /// The names.
+    #[serde(default)]
+    pub disk_list: Vec<String>,
+}

@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Condition;
-use super::claim::DiskList;
+use super::disk::DiskList;
 
 /// A pool: the storage of one pool pod. Made by the operator from a StoragePoolClaim.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -1,4 +1,6 @@
-//! Sizes as Kubernetes writes them ("1Gi", "500M", "1.5e9"), and as cStor's columns show them ("1.58M", "9.94G").
+//! Parses sizes as Kubernetes writes them: "1Gi", "500M", "1.5e9". [`crate::size`] formats them.
+
+pub use crate::compat::quantity::*;
 
 /// A size that cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -68,28 +70,6 @@ fn parse_scaled(text: &str, scale: i32) -> Result<u128, QuantityError> {
     Ok(times(factor >> common)?.div_ceil(ten >> common))
 }
 
-/// Bytes with three digits and one letter, in powers of 1024, as zfs and so cStor's columns show them.
-pub fn short(bytes: u64) -> String {
-    const LETTERS: [&str; 6] = ["K", "M", "G", "T", "P", "E"];
-    if bytes < 1024 {
-        return bytes.to_string();
-    }
-    let mut value = bytes as f64 / 1024.0;
-    let mut letter = 0;
-    while value >= 999.5 && letter + 1 < LETTERS.len() {
-        value /= 1024.0;
-        letter += 1;
-    }
-    let places = match value {
-        value if value >= 99.95 => 0,
-        value if value >= 9.995 => 1,
-        _ => 2,
-    };
-    let text = format!("{value:.places$}");
-    let text = if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { &text };
-    format!("{text}{}", LETTERS[letter])
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -113,23 +93,6 @@ mod tests {
         }
         for text in ["", "Gi", "-1Gi", "1 Gi", "1GB", "x", "1e99", "99999Ei", "1..2", "1.2.3", "0x10"] {
             assert!(parse_bytes(text).is_err(), "{text}");
-        }
-    }
-
-    #[test]
-    fn columns_look_like_those_of_cstor() {
-        for (bytes, text) in [
-            (0, "0"),
-            (512, "512"),
-            (1 << 10, "1K"),
-            (1_656_750, "1.58M"),
-            (10_672_000_000, "9.94G"),
-            (10 << 30, "10G"),
-            (100 << 30, "100G"),
-            (1023 << 20, "1G"),
-            (u64::MAX, "16E"),
-        ] {
-            assert_eq!(short(bytes), text);
         }
     }
 }

@@ -27,8 +27,8 @@ use crate::job::Action;
 use crate::job::object::{Kind, NewJob};
 use crate::job::state::{State, has_failed};
 use crate::model::{
-    COMPLETED, FAILED, PENDING, PURGING, RUNNING, access, claim, created, is_finished, is_in_progress, is_purged,
-    names, pending_verification, rfc3339,
+    COMPLETED, FAILED, PENDING, PURGING, RUNNING, claim, created, is_finished, is_in_progress, is_purged, names,
+    pending_verification, rfc3339,
 };
 
 /// A backup fails if its snapshot cannot be taken within this time.
@@ -251,7 +251,7 @@ async fn purge(context: &Context, backup: &VolumeBackup, status: &VolumeBackupSt
         return Ok(None);
     }
     let Some(observed) = jobs::observe(context, Kind::Purge, &backup.uid().unwrap_or_default()).await? else {
-        start_on_stored(context, backup, status, Action::Purge, BTreeMap::new()).await?;
+        jobs::start_on_stored(context, backup, status, Action::Purge, BTreeMap::new()).await?;
         return Ok(Some(String::new()));
     };
     match observed.state {
@@ -265,23 +265,4 @@ async fn purge(context: &Context, backup: &VolumeBackup, status: &VolumeBackupSt
             Err(Error::Blocked(reason))
         }
     }
-}
-
-/// Starts a Job on the stored backup that the status names, if that belongs to the same namespace.
-pub(super) async fn start_on_stored(
-    context: &Context,
-    backup: &VolumeBackup,
-    status: &VolumeBackupStatus,
-    action: Action,
-    annotations: BTreeMap<String, String>,
-) -> Result<(), Error> {
-    let (namespace, name) = (&backup.namespace().unwrap_or_default(), &status.stored_name);
-    let location = context.location(&backup.spec.location, backup).await?;
-    if !access::may_purge(&location.spec, namespace, name) {
-        return Err(Error::Blocked(format!("backup {name} belongs to another namespace")));
-    }
-    context.bucket(&location).await?;
-    let (owner, volume) = (&backup.uid().unwrap_or_default(), &status.volume);
-    let job = NewJob { location: &location.spec, name, action, owner, namespace, volume, tls: false };
-    jobs::start(context, job, annotations).await
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ballast_api::k8s::backup::extended::{VolumeBackup, VolumeBackupStatus};
 use ballast_rpc::tls::Mode;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Pod, Secret};
@@ -11,9 +12,10 @@ use kube::api::{DeleteParams, ListParams, LogParams, PostParams};
 
 use super::context::Context;
 use super::error::Error;
-use crate::job::Report;
 use crate::job::object::{KIND, Kind, NewJob, OWNER, SELECTOR};
 use crate::job::state::{self, State};
+use crate::job::{Action, Report};
+use crate::model::access;
 
 /// The operator records the cluster's TLS mode in its own certificate's Secret.
 const CONTROL_SECRET: &str = "ballast-tls-control";
@@ -83,4 +85,23 @@ pub(super) async fn start(
     check_queue(context, Kind::of(&new.action), new.namespace, new.volume).await?;
     context.own::<Job>().create(&PostParams::default(), &job).await?;
     Ok(())
+}
+
+/// Starts a Job on the stored backup that the status names, if that belongs to the same namespace.
+pub(super) async fn start_on_stored(
+    context: &Context,
+    backup: &VolumeBackup,
+    status: &VolumeBackupStatus,
+    action: Action,
+    annotations: BTreeMap<String, String>,
+) -> Result<(), Error> {
+    let (namespace, name) = (&backup.namespace().unwrap_or_default(), &status.stored_name);
+    let location = context.location(&backup.spec.location, backup).await?;
+    if !access::may_purge(&location.spec, namespace, name) {
+        return Err(Error::Blocked(format!("backup {name} belongs to another namespace")));
+    }
+    context.bucket(&location).await?;
+    let (owner, volume) = (&backup.uid().unwrap_or_default(), &status.volume);
+    let job = NewJob { location: &location.spec, name, action, owner, namespace, volume, tls: false };
+    start(context, job, annotations).await
 }

@@ -5,7 +5,7 @@ use kube::ResourceExt as _;
 
 use super::context::Context;
 use super::error::Error;
-use super::{Next, SOON, backup, jobs};
+use super::{Next, SOON, jobs};
 use crate::job::Action;
 use crate::job::object::{Kind, REQUEST};
 use crate::job::state::State;
@@ -54,7 +54,7 @@ async fn advance(
 ) -> Result<(&'static str, String), Error> {
     let Some(observed) = jobs::observe(context, Kind::Verify, &backup.uid().unwrap_or_default()).await? else {
         let annotations = [(REQUEST.to_owned(), request.to_owned())].into();
-        backup::start_on_stored(context, backup, status, Action::Verify, annotations).await?;
+        jobs::start_on_stored(context, backup, status, Action::Verify, annotations).await?;
         return Err(Error::Waiting(String::from("0%")));
     };
     if observed.job.annotations().get(REQUEST).is_none_or(|served| served != request) {

@@ -6,6 +6,7 @@ use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::backup::extended::VolumeRestore;
 use ballast_api::k8s::records::is_set;
 use ballast_api::k8s::{CStorVolume, labels, quantity};
+use ballast_api::size::exact_quantity;
 use ballast_input::{fold, text};
 use k8s_openapi::api::core::v1::{
     PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec, VolumeResourceRequirements,
@@ -132,7 +133,7 @@ pub(crate) fn for_restore(
     let size = match &spec.size {
         Some(size) if quantity::parse_bytes(size)? < stored.size => return Err(Mismatch::TooSmall(stored.size)),
         Some(size) => size.trim().to_owned(),
-        None => binary_quantity(stored.size),
+        None => exact_quantity(stored.size),
     };
     // The shared modes are valid only for raw block volumes of the CSI driver.
     let keeps_access = stored.label(key::MODE) == Some(mode) && class.provisioner == CSI_DRIVER;
@@ -181,13 +182,6 @@ fn check_class(class: &StorageClass, stored: &Stored, mode: &str) -> Result<(), 
         }
         _ => Ok(()),
     }
-}
-
-/// Exact, in the largest binary unit.
-fn binary_quantity(bytes: u64) -> String {
-    let units = [("Ti", 40), ("Gi", 30), ("Mi", 20), ("Ki", 10)];
-    let unit = units.into_iter().find(|(_, shift)| bytes.trailing_zeros() >= *shift);
-    unit.map_or_else(|| bytes.to_string(), |(unit, shift)| format!("{}{unit}", bytes >> shift))
 }
 
 #[cfg(test)]

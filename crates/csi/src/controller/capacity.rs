@@ -31,7 +31,7 @@ pub(super) fn size_for(range: CapacityRange, minimum: i64) -> Result<i64, Status
 }
 
 pub(super) fn quantity(bytes: i64) -> String {
-    if bytes % GIB == 0 { format!("{}Gi", bytes / GIB) } else { bytes.to_string() }
+    ballast_api::size::gibibyte_quantity(bytes.unsigned_abs())
 }
 
 pub(super) async fn expand(

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ballast_api::k8s::class::in_tree::{self, SettingsError};
 use ballast_api::k8s::{CStorPool, CStorVolume, labels, quantity};
-use ballast_kubeutil::{Reporter, write};
+use ballast_kubeutil::{Reporter, finalizer, write};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
@@ -185,12 +185,12 @@ impl Worker {
             }
             Step::Hold => {
                 if let Some(persistent) = persistent {
-                    write::add_finalizer(&self.persistents, persistent, FINALIZER).await?;
+                    finalizer::try_add(&self.persistents, persistent, FINALIZER).await?;
                 }
             }
             Step::LetGo => {
                 if let Some(persistent) = persistent {
-                    write::remove_finalizer(&self.persistents, persistent, FINALIZER).await?;
+                    finalizer::try_remove(&self.persistents, persistent, FINALIZER).await?;
                 }
             }
             Step::DeleteVolume => {

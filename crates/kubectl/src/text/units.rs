@@ -6,10 +6,7 @@ pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
 
 /// Three digits, with the units of a Kubernetes quantity.
 pub(crate) fn size(bytes: Option<u64>) -> String {
-    or_dash(bytes.map(|bytes| match bytes {
-        0..1024 => bytes.to_string(),
-        _ => ballast_api::k8s::quantity::short(bytes) + "i",
-    }))
+    or_dash(bytes.map(ballast_api::size::short_quantity))
 }
 
 pub(crate) fn duration(seconds: u64) -> String {

@@ -5,8 +5,10 @@
 //! status request never waits for a change.
 
 mod duplicates;
+mod error;
 mod health;
 mod keeper;
+mod leader;
 mod model;
 mod placement;
 mod reconcile;
@@ -29,6 +31,7 @@ use ballast_api::control::{Peer, PeerTable, PoolStatus, TargetVolume, VolumeTabl
 use ballast_api::{PoolId, VolumeId};
 use tokio::sync::{Mutex, Notify, watch};
 
+pub use error::VolumeError;
 pub(crate) use keeper::keep;
 use model::Table;
 pub(crate) use registry::Registry;
@@ -36,7 +39,6 @@ pub use registry::RegistryError;
 pub use scrub::scrub;
 pub use status::pool_report;
 pub(crate) use volumes::NewVolume;
-pub use volumes::VolumeError;
 
 use self::model::{Member, Phase, PoolRecord, Volume};
 use self::reconcile::{Action, FoundReplica, PoolScan};

@@ -9,9 +9,10 @@ use ballast_api::control::{
     self, AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, RemoveLearnerRequest, VolumeRef,
 };
 
+use super::error::{RepairError, VolumeError};
 use super::model::Volume;
 use super::repair_plan::{Change, Decision, MAX_REPLICAS, Observed};
-use super::{Cluster, ClusterError, Location, Node, VolumeError};
+use super::{Cluster, ClusterError, Location, Node};
 use crate::names::VolumeName;
 use crate::report::RepairProgress;
 
@@ -20,21 +21,6 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 const BUSY_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a command waits for processes that are starting.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// A request to change replicas was refused.
-#[derive(Debug, thiserror::Error)]
-pub enum RepairError {
-    #[error("there is no pool {0}; see `ballast pool list`")]
-    NoSuchPool(String),
-    #[error("the replica count must be between 1 and {MAX_REPLICAS}, not {0}")]
-    Count(usize),
-    #[error("volume {volume} needs {wanted} pools and would have {pools}; add pools with `ballast up --pools N`")]
-    TooFewPools { volume: VolumeName, wanted: usize, pools: usize },
-    #[error("volume {0} has no quorum; restore a majority of its pools, or see `ballast volume salvage`")]
-    NoQuorum(VolumeName),
-    #[error("scaling would keep the leader's replica, which is damaged: {0}")]
-    DamagedLeader(String),
-}
 
 /// Advances every volume that needs it, for as long as the supervisor runs.
 pub(super) async fn keep_repairing(cluster: Arc<Cluster>) {

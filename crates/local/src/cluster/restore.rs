@@ -9,8 +9,9 @@ use std::io;
 
 use ballast_api::{PoolId, VolumeId};
 
+use super::error::VolumeError;
 use super::model::Phase;
-use super::volumes::{NewVolume, VolumeError};
+use super::volumes::NewVolume;
 use super::{Cluster, Location};
 use crate::backups::RestoreMarker;
 use crate::report::{VolumeReport, VolumeState};

@@ -3,25 +3,12 @@
 use ballast_api::ReplicaId;
 use ballast_api::control::{ReplicaStatus, SalvageRequest};
 
+use super::Cluster;
+use super::error::{RepairError, SalvageError, VolumeError};
 use super::model::{Member, Position, Volume, quorum};
-use super::repair::RepairError;
 use super::repair_plan::replicas_of;
-use super::{Cluster, VolumeError};
 use crate::names::VolumeName;
 use crate::report::SalvageReport;
-
-/// A salvage was refused.
-#[derive(Debug, thiserror::Error)]
-pub enum SalvageError {
-    #[error("{pool} runs no replica of volume {volume}; see `ballast status`, or use `ballast pool export`")]
-    NoReplica { pool: String, volume: VolumeName },
-    #[error(
-        "a majority of the replicas of volume {0} is running; use `ballast volume repair {0}`, which loses nothing"
-    )]
-    HasMajority(VolumeName),
-    #[error("volume {0} is being rolled back; wait for the rollback to finish")]
-    Busy(VolumeName),
-}
 
 impl Cluster {
     /// Reports what a salvage from the pool `from` loses and, if `confirmed`, carries it out.

@@ -6,97 +6,18 @@
 use std::time::Duration;
 
 use ballast_api::control::snapshot_request::Action;
-use ballast_api::control::{
-    GrowVolumeRequest, ReplicaStatus, SnapshotRequest, SnapshotStatus, SnapshotUsageReply, VolumeRef,
-};
+use ballast_api::control::{ReplicaStatus, SnapshotStatus, SnapshotUsageReply, VolumeRef};
 use ballast_api::{BLOCK_SIZE, ReplicaId, SnapshotId, VolumeId};
 
+use super::error::{SnapshotError, VolumeError};
+use super::leader::Change;
 use super::model::{Member, Origin, Phase, RepairState, Volume};
-use super::volumes::VolumeError;
-use super::{Cluster, Location, Node};
+use super::{Cluster, Location};
 use crate::names::VolumeName;
 use crate::report::SnapshotReport;
-use crate::rpc::RpcError;
 
 /// The other replicas hear of a new snapshot with the next message of their leader.
 const LAG: Duration = Duration::from_secs(10);
-
-/// Something is wrong with a snapshot.
-#[derive(Debug, thiserror::Error)]
-pub enum SnapshotError {
-    /// No such snapshot.
-    #[error("volume {volume} has no snapshot {name}; see `ballast volume snapshot list {volume}`")]
-    NotFound {
-        /// The volume.
-        volume: VolumeName,
-        /// The snapshot.
-        name: String,
-    },
-    /// The name is taken.
-    #[error("snapshot {name} of volume {volume} already exists; choose another name or delete it")]
-    Exists {
-        /// The volume.
-        volume: VolumeName,
-        /// The snapshot.
-        name: String,
-    },
-    /// Somebody uses the volume.
-    #[error(
-        "volume {volume} is in use by {sessions} initiators; log them out first, because its contents would change"
-    )]
-    InUse {
-        /// The volume.
-        volume: VolumeName,
-        /// Connected initiators.
-        sessions: u32,
-    },
-    /// The target did not say who uses the volume.
-    #[error(
-        "cannot determine whether volume {0} is in use, so nothing was changed; check the target in `ballast status`"
-    )]
-    UseUnknown(VolumeName),
-    /// It is being done.
-    #[error("volume {0} is already being rolled back; wait for the rollback to finish")]
-    GoesBack(VolumeName),
-    /// They would be lost.
-    #[error(
-        "rollback would delete newer snapshots ({}); add --delete-newer, or clone {name} instead",
-        newer.join(", ")
-    )]
-    Newer {
-        /// The snapshot to go back to.
-        name: String,
-        /// Those after it.
-        newer: Vec<String>,
-    },
-    /// No pool that responds has the snapshot.
-    #[error("the snapshot is not available in any pool of volume {0}; check `ballast status` and retry")]
-    NotEverywhere(VolumeName),
-    /// A clone or backup of the snapshot would pass partial data off as whole.
-    #[error("the restore of volume {0} is incomplete; finish it before taking a snapshot")]
-    Restoring(VolumeName),
-}
-
-/// What only the leader of a volume's group does.
-pub(super) enum Change {
-    /// The volume gets so many blocks.
-    Grow(u64),
-    /// Something is done with a snapshot; `name` is that of a new one.
-    Snapshot { action: Action, id: SnapshotId, name: String },
-}
-
-impl Change {
-    async fn ask(&self, node: &Node, volume: &Volume, member: &Member) -> Result<(), RpcError> {
-        let (volume, pool) = (volume.id.to_bytes(), member.pool.to_bytes());
-        match self {
-            Self::Grow(blocks) => node.rpc.grow_volume(GrowVolumeRequest { volume, pool, blocks: *blocks }).await,
-            Self::Snapshot { action, id, name } => {
-                let (action, snapshot, name) = ((*action).into(), id.to_bytes(), name.clone());
-                node.rpc.change_snapshot(SnapshotRequest { volume, pool, action, snapshot, name }).await
-            }
-        }
-    }
-}
 
 /// The snapshots of a volume, the oldest first.
 pub(crate) struct Snapshots {
@@ -137,27 +58,6 @@ impl Cluster {
     pub(super) fn ready_volume(&self, name: &VolumeName) -> Result<Volume, VolumeError> {
         let volume = self.table.borrow().by_name(name).cloned();
         volume.ok_or_else(|| VolumeError::NotFound(name.clone()))
-    }
-
-    /// Asks the pools of a volume, one after another, until one of them leads it. Where nobody knows what came of the question, going back to a
-    /// snapshot is not asked of another one: it could be done a second time, after somebody has written again.
-    pub(super) async fn ask_leader(&self, volume: &Volume, change: &Change) -> Result<(), VolumeError> {
-        let mut refused = None;
-        for member in &volume.members {
-            let Location::Here(node) = self.locate(member.pool) else { continue };
-            match change.ask(node, volume, member).await {
-                Ok(()) => return Ok(()),
-                // It does not lead, or is not there: another one does.
-                Err(RpcError::Refused { status, .. }) if status.code() == tonic::Code::FailedPrecondition => {}
-                Err(RpcError::Connect { .. }) => {}
-                Err(error) if matches!(change, Change::Snapshot { action: Action::Rollback, .. }) => {
-                    return Err(VolumeError::Rpc(error));
-                }
-                Err(RpcError::Refused { status, .. }) if status.code() == tonic::Code::Unavailable => {}
-                Err(error) => refused = Some(error),
-            }
-        }
-        Err(refused.map_or_else(|| VolumeError::NoLeader { name: volume.name.clone() }, VolumeError::Rpc))
     }
 
     /// The snapshots as the volume's leader knows them.

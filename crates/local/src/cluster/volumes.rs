@@ -12,97 +12,18 @@ use ballast_api::control::{CreateReplicaRequest, FormGroupRequest, SnapshotRef, 
 use ballast_api::{BLOCK_SIZE, PoolId, VolumeId};
 use ballast_planner::witness;
 
+use super::error::VolumeError;
+use super::leader::Change;
 use super::model::{Member, Phase, RepairState, Volume};
-use super::placement::{Candidates, PlacementError};
-use super::snapshots::Change;
+use super::placement::Candidates;
 use super::{Cluster, ClusterError, Location};
 use crate::backups::RestoreMarker;
 use crate::names::VolumeName;
-use crate::rpc::RpcError;
-use crate::size::ByteSize;
 
 /// Replicas of a volume when nothing is said and there are enough pools.
 const DEFAULT_REPLICAS: usize = 3;
 /// The largest volume: its 512-byte sectors must fit the signed 64-bit offsets of initiators, with room to spare.
 const LARGEST: u64 = 1 << 50;
-
-/// A volume could not be made or deleted.
-#[derive(Debug, thiserror::Error)]
-pub enum VolumeError {
-    /// The name is taken.
-    #[error(
-        "volume {name} already exists ({}); choose another name, or delete it with `ballast volume delete {name}`",
-        ByteSize(*bytes)
-    )]
-    Exists {
-        /// The name.
-        name: VolumeName,
-        /// Its size.
-        bytes: u64,
-    },
-    /// No such volume.
-    #[error("there is no volume {0}; see `ballast volume list`")]
-    NotFound(VolumeName),
-    /// Not a size for a volume.
-    #[error("invalid volume size {}; use a size from 4Ki to 1Pi", ByteSize(*.0))]
-    Size(u64),
-    /// Smaller than it is.
-    #[error("volume {name} is {} and cannot be shrunk, because data would be lost", ByteSize(*bytes))]
-    Smaller {
-        /// The volume.
-        name: VolumeName,
-        /// Its size.
-        bytes: u64,
-    },
-    /// Nobody could take part in changing it.
-    #[error("volume {name} has no leader, so nothing was changed; check `ballast status` and retry")]
-    NoLeader {
-        /// The volume.
-        name: VolumeName,
-    },
-    /// Its snapshots are not what was expected.
-    #[error(transparent)]
-    Snapshot(#[from] super::snapshots::SnapshotError),
-    /// Its members cannot be changed as requested.
-    #[error(transparent)]
-    Repair(#[from] super::repair::RepairError),
-    /// It cannot be salvaged.
-    #[error(transparent)]
-    Salvage(#[from] super::salvage::SalvageError),
-    /// No pools for it.
-    #[error(transparent)]
-    Placement(#[from] PlacementError),
-    /// Too few pools answer for a deletion that lasts.
-    #[error(
-        "only {answered} of the {total} pools of volume {name} are responding; deletion needs a majority, or \
-         the volume could reappear. Start the missing pools (see `ballast status`) and retry"
-    )]
-    TooFewToDelete {
-        /// The volume.
-        name: VolumeName,
-        /// Pools that answer.
-        answered: usize,
-        /// Pools that hold it.
-        total: usize,
-    },
-    /// A pool did not do its part; nothing is left of the volume, or will be soon.
-    #[error("cannot create volume {name}; its replicas are being removed: {source}")]
-    NotCreated {
-        /// The volume.
-        name: VolumeName,
-        /// What went wrong.
-        source: RpcError,
-    },
-    /// A process or the registry failed.
-    #[error(transparent)]
-    Cluster(#[from] ClusterError),
-    /// A pool that is needed is not known.
-    #[error("pool {0} has not responded since startup; check `ballast status` and the logs of stopped pools")]
-    UnknownPool(PoolId),
-    /// A process failed.
-    #[error(transparent)]
-    Rpc(#[from] RpcError),
-}
 
 /// A volume to make.
 #[derive(Clone, Debug)]

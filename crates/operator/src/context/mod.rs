@@ -11,10 +11,10 @@ use std::time::Duration;
 use ballast_api::PoolId;
 use ballast_api::control::{Peer, PeerTable};
 use ballast_api::k8s::{BlockDevice, BlockDeviceClaim, CStorPool, CStorVolume, CStorVolumeReplica, labels};
+use ballast_kubeutil::Reporter;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolume, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use kube::runtime::events::Recorder;
 use kube::runtime::reflector::store::WriterDropped;
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::{Client, ResourceExt as _};
@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use self::node_leases::NodeLeases;
 pub(crate) use self::orphans::Orphans;
 use self::transfers::Schedules;
-use crate::api::{Object, event};
+use crate::api::Object;
 use crate::observe::{Heartbeats, Observations};
 use crate::options::{Features, Options};
 use crate::processes::Processes;
@@ -31,8 +31,6 @@ use crate::tls::Keeper;
 
 /// After a pod was changed, the next one waits so long: its own trouble shows by then.
 const BETWEEN_RESTARTS: Duration = Duration::from_secs(20);
-/// The same event about the same object is not repeated within this time.
-const BETWEEN_EVENTS: Duration = Duration::from_secs(300);
 
 /// The operator's memory of the cluster. Stores may be a moment old; what must not be is read from the API server.
 pub(crate) struct Context {
@@ -56,8 +54,7 @@ pub(crate) struct Context {
     pub(crate) transfers: Schedules,
     /// Volumes that this process has found healthy, and not otherwise since. What their objects say may be its predecessor's.
     healthy: Mutex<BTreeSet<String>>,
-    /// The way to events.
-    pub(crate) recorder: Recorder,
+    events: Reporter,
     /// All pools.
     pub(crate) pools: Store<CStorPool>,
     /// All volumes.
@@ -79,8 +76,6 @@ pub(crate) struct Context {
     pub(crate) config_maps: Store<ConfigMap>,
     /// Our PodDisruptionBudgets.
     pub(crate) budgets: Store<PodDisruptionBudget>,
-    /// What was said about which object, and when.
-    said: Mutex<HashMap<String, Instant>>,
     /// The last change of a running pod, by kind.
     restarted: Mutex<HashMap<&'static str, Instant>>,
 }
@@ -123,7 +118,7 @@ impl Context {
         client: Client,
         (options, features): (Options, Features),
         processes: Arc<dyn Processes>,
-        recorder: Recorder,
+        events: Reporter,
         stores: Stores,
     ) -> Self {
         let Stores {
@@ -152,7 +147,7 @@ impl Context {
             node_leases: NodeLeases::default(),
             transfers: Schedules::default(),
             healthy: Mutex::default(),
-            recorder,
+            events,
             pools,
             volumes,
             replicas,
@@ -164,7 +159,6 @@ impl Context {
             services,
             config_maps,
             budgets,
-            said: Mutex::default(),
             restarted: Mutex::default(),
         }
     }
@@ -194,22 +188,13 @@ impl Context {
         PeerTable { peers }
     }
 
-    /// Tells people something about an object, not again and again.
-    pub(crate) async fn say<K: Object>(&self, object: &K, warning: bool, reason: &str, note: &str) {
-        let key = format!("{}/{}/{reason}/{note}", K::kind(&()), object.name_any());
-        {
-            let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-            said.retain(|_, at| at.elapsed() < BETWEEN_EVENTS);
-            if said.insert(key, Instant::now()).is_some() {
-                return;
-            }
-        }
+    /// Logs and publishes an event. Repeats are rate-limited.
+    pub(crate) async fn publish_event<K: Object>(&self, object: &K, warning: bool, reason: &str, note: &str) {
         if warning {
-            tracing::warn!(kind = %K::kind(&()), name = object.name_any(), reason, "{note}");
+            self.events.warning(object, reason, note).await;
         } else {
-            tracing::info!(kind = %K::kind(&()), name = object.name_any(), reason, "{note}");
+            self.events.normal(object, reason, note).await;
         }
-        event(&self.recorder, object, warning, reason, note.to_owned()).await;
     }
 
     /// Notes how a volume was found.

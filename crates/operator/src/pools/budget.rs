@@ -37,7 +37,7 @@ pub(crate) async fn ensure(claim: &StoragePoolClaim, pools: &[CStorPool], contex
     };
     if let Err(error) = result {
         let note = format!("cannot update the PodDisruptionBudget of the pools: {error}");
-        context.say(claim, true, "NoDisruptionBudget", &note).await;
+        context.publish_event(claim, true, "NoDisruptionBudget", &note).await;
     }
 }
 

@@ -10,6 +10,7 @@ use ballast_api::k8s::claim::StoragePoolClaimStatus;
 use ballast_api::k8s::config::typed;
 use ballast_api::k8s::pool::CStorPoolSpec;
 use ballast_api::k8s::{BlockDevice, CStorPool, Condition, StoragePoolClaim, labels};
+use ballast_kubeutil::finalizer;
 use kube::api::ListParams;
 use kube::runtime::controller::Action;
 use kube::{Api, ResourceExt as _};
@@ -36,17 +37,17 @@ pub(crate) async fn reconcile(claim: Arc<StoragePoolClaim>, context: Arc<Context
     if claim.metadata.deletion_timestamp.is_some() {
         return delete(&claims, &claim, &context).await;
     }
-    api::add_finalizer(&claims, &*claim, labels::CLAIM_FINALIZER).await?;
+    finalizer::add(&claims, &*claim, labels::CLAIM_FINALIZER).await?;
 
     let all: Api<CStorPool> = Api::all(context.client.clone());
     let config = claim.annotations().get(labels::CONFIG).map_or("", String::as_str);
     let checked = typed::read_pool(config);
     for warning in checked.iter().flat_map(|typed| &typed.warnings) {
-        context.say(&*claim, true, "IgnoredSetting", warning).await;
+        context.publish_event(&*claim, true, "IgnoredSetting", warning).await;
     }
     let ignored = claim.spec.ignored_fields();
     if !ignored.is_empty() {
-        context.say(&*claim, true, "IgnoredField", &ignored.join("; ")).await;
+        context.publish_event(&*claim, true, "IgnoredField", &ignored.join("; ")).await;
     }
     let mut pools: Vec<CStorPool> = context.pools.state().iter().map(|pool| CStorPool::clone(pool)).collect();
     // Whatever becomes of the claim, nodes are drained.
@@ -60,7 +61,7 @@ pub(crate) async fn reconcile(claim: Arc<StoragePoolClaim>, context: Arc<Context
     let mut selection = match selected {
         Ok(selection) => selection,
         Err(problem) => {
-            context.say(&*claim, true, "InvalidClaim", &problem).await;
+            context.publish_event(&*claim, true, "InvalidClaim", &problem).await;
             let condition = condition("False", "InvalidClaim", &problem);
             let status =
                 StoragePoolClaimStatus { phase: String::from("Invalid"), conditions: vec![condition], ..of(&claim) };
@@ -74,10 +75,10 @@ pub(crate) async fn reconcile(claim: Arc<StoragePoolClaim>, context: Arc<Context
         let note = format!("Provisioning pool {number}/{} for storagepoolclaim {}", selection.wanted, claim.name_any());
         if claim.spec.type_.is_empty() && listed(&claim).is_none() {
             let note = "spec.type is not set and no devices are listed, so the pools use sparse files";
-            context.say(&*claim, false, "DefaultType", note).await;
+            context.publish_event(&*claim, false, "DefaultType", note).await;
         }
         make(&all, &claim, pick).await?;
-        context.say(&*claim, false, "Provisioning", &note).await;
+        context.publish_event(&*claim, false, "Provisioning", &note).await;
     }
     for growth in &selection.growths {
         if let Some(pool) = own.iter().find(|pool| pool.name_any() == growth.pool) {
@@ -88,14 +89,14 @@ pub(crate) async fn reconcile(claim: Arc<StoragePoolClaim>, context: Arc<Context
             .await?;
             let names: Vec<&str> = growth.devices.iter().map(|device| device.name.as_str()).collect();
             let note = format!("restarting pool {} to add {}", growth.pool, names.join(", "));
-            context.say(&*claim, false, "Growing", &note).await;
+            context.publish_event(&*claim, false, "Growing", &note).await;
         }
     }
     for swap in &selection.swaps {
         let Some(pool) = own.iter().find(|pool| pool.name_any() == swap.pool) else { continue };
         if change(&all, pool, |spec| mirrors::swap(spec, swap)).await? {
             let note = format!("{} replaces {} in pool {}; the pool will restart", swap.new.name, swap.old, swap.pool);
-            context.say(&*claim, false, "ReplacingDevice", &note).await;
+            context.publish_event(&*claim, false, "ReplacingDevice", &note).await;
         }
     }
     let retire = selection.retire.take();
@@ -109,7 +110,7 @@ pub(crate) async fn reconcile(claim: Arc<StoragePoolClaim>, context: Arc<Context
             "pool {pool} has devices that the claim no longer lists; it will be deleted after its \
                  replicas have moved"
         );
-        context.say(&*claim, false, "Replacing", &note).await;
+        context.publish_event(&*claim, false, "Replacing", &note).await;
     }
     let status = status(&claim, &own, &selection);
     api::set_status(&claims, &claim.name_any(), claim.status.as_ref(), &status).await?;
@@ -242,11 +243,11 @@ async fn delete(claims: &Api<StoragePoolClaim>, claim: &StoragePoolClaim, contex
              {}=true`",
             labels::FORCE_DELETE
         );
-        context.say(claim, true, "InUse", &note).await;
+        context.publish_event(claim, true, "InUse", &note).await;
         return Ok(Action::requeue(LOOK_AGAIN));
     }
     if pools.is_empty() {
-        api::remove_finalizer(claims, claim, labels::CLAIM_FINALIZER).await?;
+        finalizer::remove(claims, claim, labels::CLAIM_FINALIZER).await?;
         return Ok(Action::await_change());
     }
     for pool in pools {

@@ -7,6 +7,15 @@ use kube::ResourceExt as _;
 /// Smaller disks and partitions are used only when a claim lists them.
 const MIN_DISK_BYTES: u64 = 1 << 30;
 
+/// A device of a pool to make.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PickedDevice {
+    /// Name of the BlockDevice.
+    pub name: String,
+    /// Path by which the pool opens it.
+    pub path: String,
+}
+
 /// Whether the device is a file.
 pub(crate) fn is_sparse(device: &BlockDevice) -> bool {
     device.labels().get(labels::DEVICE_TYPE).is_some_and(|kind| kind == "sparse")

@@ -6,6 +6,7 @@
 use ballast_api::k8s::device::{BlockDevice, ClaimRef};
 use ballast_api::k8s::pool::{CStorPool, PoolDevice};
 use ballast_api::k8s::{BlockDeviceClaim, labels};
+use ballast_kubeutil::finalizer;
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
@@ -60,7 +61,7 @@ pub(crate) async fn bind_devices(pool: &CStorPool, context: &Context) -> Result<
 /// Somebody has deleted the claim of a device in use, or the pool's object was made anew and the claim was its predecessor's. The device is
 /// the pool's as before, so the claim is written again; the next look binds it.
 async fn renew(claims: &Api<BlockDeviceClaim>, old: &BlockDeviceClaim, wanted: &BlockDeviceClaim) -> Result<(), Error> {
-    api::remove_finalizer(claims, old, labels::DEVICE_CLAIM_FINALIZER).await?;
+    finalizer::remove(claims, old, labels::DEVICE_CLAIM_FINALIZER).await?;
     Ok(api::create(claims, wanted).await.map(drop)?)
 }
 
@@ -116,6 +117,6 @@ async fn release(pool: &CStorPool, device: &str, context: &Context) -> Result<()
         api::set_status(&devices, device, object.status.as_ref(), &status).await?;
         api::merge(&devices, device, &json!({ "spec": { "claimRef": null } })).await?;
     }
-    api::remove_finalizer(&claims, &claim, labels::DEVICE_CLAIM_FINALIZER).await?;
+    finalizer::remove(&claims, &claim, labels::DEVICE_CLAIM_FINALIZER).await?;
     Ok(api::delete(&claims, &name).await?)
 }

@@ -13,8 +13,7 @@ use ballast_api::k8s::pool::{CStorPoolSpec, DeviceGroup, PoolDevice};
 use ballast_api::k8s::{CStorPool, labels};
 use kube::ResourceExt as _;
 
-use super::device::{path_of, same_disk};
-use super::select::PickedDevice;
+use super::device::{PickedDevice, path_of, same_disk};
 
 /// How many devices hold the same in a pool of this type; `None`: there is no such type.
 pub(crate) fn sides(pool_type: &str) -> Option<usize> {

@@ -9,6 +9,7 @@ use ballast_api::control::{PoolStatus, VolumeRef};
 use ballast_api::k8s::config::{Config, PoolSettings};
 use ballast_api::k8s::pool::CStorPoolStatus;
 use ballast_api::k8s::{CStorPool, CStorVolumeReplica, labels};
+use ballast_kubeutil::finalizer;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use kube::api::ListParams;
@@ -45,12 +46,12 @@ pub(crate) async fn reconcile(pool: Arc<CStorPool>, context: Arc<Context>) -> Re
     if pool.metadata.deletion_timestamp.is_some() {
         return delete(&pools, &pool, &context).await;
     }
-    api::add_finalizer(&pools, &*pool, labels::POOL_FINALIZER).await?;
+    finalizer::add(&pools, &*pool, labels::POOL_FINALIZER).await?;
     let old = pool.status.clone().unwrap_or_default();
     let (known, new) = match serve(&pool, &context, &old).await {
         Ok((known, new)) => (known, new),
         Err(Error::NotYet(problem)) => {
-            context.say(&*pool, true, "CannotServe", &problem).await;
+            context.publish_event(&*pool, true, "CannotServe", &problem).await;
             (Known::Broken(problem), old.clone())
         }
         Err(Error::Config(problem)) => (Known::Broken(problem.to_string()), old.clone()),
@@ -59,20 +60,20 @@ pub(crate) async fn reconcile(pool: Arc<CStorPool>, context: Arc<Context>) -> Re
     let new = report(&pool, &known, &new, &context);
     if new.phase != old.phase && !old.phase.is_empty() {
         let note = format!("{} -> {} {}", old.phase, new.phase, new.message);
-        context.say(&*pool, new.phase != "Healthy", &new.phase, note.trim()).await;
+        context.publish_event(&*pool, new.phase != "Healthy", &new.phase, note.trim()).await;
     }
     if matches!(known, Known::Starting { .. }) && old.message.is_empty() && !new.message.is_empty() {
-        context.say(&*pool, true, "NotStarted", &new.message).await;
+        context.publish_event(&*pool, true, "NotStarted", &new.message).await;
     }
     if new.read_only != old.read_only {
         let (reason, note) = match new.read_only {
             true => ("ReadOnly", FULL),
             false => ("Writable", "free space is available again; new writes are accepted"),
         };
-        context.say(&*pool, new.read_only, reason, note).await;
+        context.publish_event(&*pool, new.read_only, reason, note).await;
     }
     if let Some(message) = begins_to_fill(&old, &new) {
-        context.say(&*pool, true, "Filling", message).await;
+        context.publish_event(&*pool, true, "Filling", message).await;
     }
     api::set_status(&pools, &pool.name_any(), pool.status.as_ref(), &new).await?;
     Ok(Action::requeue(ASK))
@@ -139,7 +140,7 @@ async fn serve(pool: &CStorPool, context: &Context, old: &CStorPoolStatus) -> Re
                 let note = format!(
                     "the devices now hold a different, empty pool ({id}); the replicas of the old pool will be rebuilt"
                 );
-                context.say(pool, true, "PoolReplaced", &note).await;
+                context.publish_event(pool, true, "PoolReplaced", &note).await;
             }
             new.pool_id = Some(id.to_string());
             tell(pool, context, endpoint, id, &answer.peers).await;
@@ -306,7 +307,7 @@ async fn ensure_deployment(
         if !down {
             if let Some(why) = cordoned(pool, context).or_else(|| needed_for(&name, context)) {
                 let note = format!("the pool's pod needs a restart, which is postponed: {why}");
-                context.say(pool, false, "RestartWaits", &note).await;
+                context.publish_event(pool, false, "RestartWaits", &note).await;
                 return Ok(());
             }
             if !context.take_restart("pool") {
@@ -375,7 +376,7 @@ async fn delete(pools: &Api<CStorPool>, pool: &CStorPool, context: &Context) -> 
                 "{what}. To delete the pool and destroy its data, run `kubectl annotate csp {name} {}=true`",
                 labels::FORCE_DELETE
             );
-            context.say(pool, true, "InUse", &note).await;
+            context.publish_event(pool, true, "InUse", &note).await;
         }
         // It must serve until they are moved.
         let old = pool.status.clone().unwrap_or_default();
@@ -393,6 +394,6 @@ async fn delete(pools: &Api<CStorPool>, pool: &CStorPool, context: &Context) -> 
     api::delete(&services, &objects::service_name(&name)).await?;
     release_devices(pool, context).await?;
     context.observations.forget(&name);
-    api::remove_finalizer(pools, pool, labels::POOL_FINALIZER).await?;
+    finalizer::remove(pools, pool, labels::POOL_FINALIZER).await?;
     Ok(Action::await_change())
 }

@@ -1,6 +1,7 @@
 //! Finalizes the replica objects of a pool that no volume controller handles any more.
 
 use ballast_api::k8s::{CStorVolume, CStorVolumeReplica, labels};
+use ballast_kubeutil::finalizer;
 use kube::{Api, ResourceExt as _};
 
 use crate::api;
@@ -20,7 +21,7 @@ pub(super) async fn release_ownerless(pool: &str, context: &Context) -> Result<(
         let volumes: Api<CStorVolume> = api::namespaced(&context.client, &context.options.namespace);
         if volumes.get_opt(&owner.name).await?.is_none_or(|volume| volume.uid().as_deref() != Some(&owner.uid)) {
             let objects: Api<CStorVolumeReplica> = api::namespaced(&context.client, &context.options.namespace);
-            api::remove_finalizer(&objects, &*replica, labels::REPLICA_FINALIZER).await?;
+            finalizer::remove(&objects, &*replica, labels::REPLICA_FINALIZER).await?;
         }
     }
     Ok(())

@@ -17,6 +17,7 @@ use ballast_api::k8s::pool::{DeviceGroup, PoolDevice};
 use ballast_api::k8s::{CStorPool, StoragePoolClaim};
 use kube::ResourceExt as _;
 
+pub use super::device::PickedDevice;
 use super::device::{host_of, is_sparse, lasting_path, path_of, unfit};
 use super::mirrors::{self, Swap};
 pub use crate::compat::select::*;
@@ -31,15 +32,6 @@ pub struct Pick {
     pub host_name: String,
     /// Names and paths of the devices, sorted by name; of a pool of mirrors, one mirror behind the other.
     pub devices: Vec<PickedDevice>,
-}
-
-/// A device of a pool to make.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PickedDevice {
-    /// Name of the BlockDevice.
-    pub name: String,
-    /// Path by which the pool opens it.
-    pub path: String,
 }
 
 /// Devices that a pool gets in addition.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ballast_api::control::PoolStatus;
 use ballast_api::k8s::pool::{CStorPoolStatus, PoolCapacity};
-use ballast_api::k8s::quantity::short;
+use ballast_api::size::short;
 
 /// What is known of a pool.
 #[derive(Clone, Debug, PartialEq)]

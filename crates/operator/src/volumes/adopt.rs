@@ -51,6 +51,6 @@ pub(super) async fn adopt(
         * BLOCK_SIZE as u64;
     let status = json!({ "formed": true, "lastReplicaID": context.observations.highest_replica(id), "capacity": bytes.to_string() });
     *volume = volumes.patch_status(&name, &PatchParams::default(), &Patch::Merge(json!({ "status": status }))).await?;
-    context.say(volume, false, "Adopted", &format!("found {} members of volume {id}", replicas.len())).await;
+    context.publish_event(volume, false, "Adopted", &format!("found {} members of volume {id}", replicas.len())).await;
     Ok(())
 }

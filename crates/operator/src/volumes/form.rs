@@ -12,20 +12,20 @@ use std::collections::BTreeSet;
 use ballast_api::control::{CreateReplicaRequest, FormGroupRequest, Member, SnapshotRef, VolumeRef};
 use ballast_api::k8s::config::Config;
 use ballast_api::k8s::records::{ADOPT, Origin, Placement, Record as _};
-use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels, quantity};
-use ballast_api::{BLOCK_SIZE, PoolId, VolumeId, protocol};
+use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels};
+use ballast_api::{PoolId, VolumeId, protocol};
 use ballast_planner::placement::{Candidate, Location, PlacementRequest, place};
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
-use tokio::time::Instant;
 
-use super::{adopt, objects, origin, repair};
+use super::capacity::blocks;
+use super::pool_calls::{ask_again, endpoint_of, introduce};
+use super::{adopt, objects, origin, removal};
 use crate::api;
 use crate::context::{Context, is_closed, is_cordoned};
 use crate::error::{Error, TooFewPools};
 use crate::ids::{is_witness, pool_of, volume_id};
 use crate::pending_deletion::pending_deletions;
-use crate::processes::CallError;
 
 /// Takes the volume as far as its group.
 pub(crate) async fn form(
@@ -151,7 +151,7 @@ async fn drop_unusable(
     let (first, then): (Vec<_>, Vec<_>) = replicas.drain(..).partition(usable);
     let all = [first, then].concat();
     for replica in &all {
-        repair::drop_replica(volume, replica, &all, context).await?;
+        removal::drop_replica(volume, replica, &all, context).await?;
     }
     Ok(())
 }
@@ -296,42 +296,6 @@ fn choose_among(
     Ok(chosen.into_iter().filter_map(|index| found(&candidates[index].pool)).collect())
 }
 
-/// The size that the volume shall have, in blocks.
-pub(crate) fn wanted_blocks(volume: &CStorVolume) -> Result<u64, Error> {
-    in_blocks(&volume.spec.capacity)
-}
-
-/// The size that it has: what its group has agreed on, or what its first replicas are made with.
-pub(crate) fn blocks(volume: &CStorVolume) -> Result<u64, Error> {
-    let has = volume.status.as_ref().map(|status| status.capacity.as_str()).filter(|capacity| !capacity.is_empty());
-    in_blocks(has.unwrap_or(&volume.spec.capacity))
-}
-
-/// A quantity in blocks.
-pub(crate) fn in_blocks(capacity: &str) -> Result<u64, Error> {
-    let bytes = quantity::parse_bytes(capacity).map_err(|error| Error::NotYet(error.to_string()))?;
-    if bytes == 0 {
-        return Err(Error::NotYet(String::from("spec.capacity is 0; set a size, for example 10Gi")));
-    }
-    Ok(bytes.div_ceil(BLOCK_SIZE as u64))
-}
-
-/// Asks a pool again at once, so that what was just made there is known.
-pub(crate) async fn ask_again(context: &Context, pool: &str, endpoint: &str) -> Result<(), CallError> {
-    let asked = Instant::now();
-    let status = context.processes.pool_status(endpoint).await?;
-    if let Ok(id) = PoolId::from_slice(&status.pool) {
-        context.observations.answered(pool, id, status, asked);
-    }
-    Ok(())
-}
-
-/// Where a replica's pool listens.
-pub(crate) fn endpoint_of(context: &Context, pool: &str) -> Result<String, Error> {
-    let endpoint = context.pool(pool).and_then(|pool| pool.status.as_ref()?.endpoint.clone());
-    endpoint.ok_or_else(|| Error::NotYet(format!("pool {pool} has no address yet")))
-}
-
 /// Makes the replicas in their pools and the group of them.
 async fn make(volume: &CStorVolume, replicas: &[CStorVolumeReplica], context: &Context) -> Result<(), Error> {
     let id = volume_id(volume)?;
@@ -397,18 +361,6 @@ async fn make(volume: &CStorVolume, replicas: &[CStorVolumeReplica], context: &C
     context.processes.form_group(endpoint, request).await?;
     for (pool, endpoint, _) in &members {
         _ = ask_again(context, pool, endpoint).await;
-    }
-    Ok(())
-}
-
-/// Tells a pool where the others are, unless it knows.
-pub(crate) async fn introduce(context: &Context, pool: &str, endpoint: &str, group: &[Member]) -> Result<(), Error> {
-    let known = context.observations.fresh(pool);
-    let knows = |member: &Member| {
-        known.as_ref().is_some_and(|heard| heard.status.peers.iter().any(|peer| peer.pool == member.pool))
-    };
-    if !group.iter().all(knows) {
-        context.processes.set_peers(endpoint, context.peers()).await?;
     }
     Ok(())
 }

@@ -15,8 +15,8 @@ use kube::{Api, ResourceExt as _};
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-use super::form::{ask_again, endpoint_of};
-use super::{objects, repair};
+use super::objects;
+use super::pool_calls::{self, ask_again, endpoint_of};
 use crate::context::{Context, is_closed, is_cordoned};
 use crate::error::Error;
 use crate::ids::volume_id;
@@ -41,12 +41,12 @@ async fn check(volume: &CStorVolume, seen: &View, context: &Context) -> Result<(
     let Some(successor) = leader::successor(seen, &node, |pool| site(pool, context)) else { return Ok(()) };
     transfer(volume, seen, successor, context).await?;
     let note = format!("moved the leader to pool {}, on the target's node {node}", successor.pool);
-    context.say(volume, false, "LeaderMoved", &note).await;
+    context.publish_event(volume, false, "LeaderMoved", &note).await;
     Ok(())
 }
 
 async fn transfer(volume: &CStorVolume, seen: &View, successor: &Replica, context: &Context) -> Result<(), Error> {
-    let (endpoint, pool) = repair::leader(seen, context)?;
+    let (endpoint, pool) = pool_calls::leader(seen, context)?;
     let request = TransferLeadershipRequest { volume: volume_id(volume)?.to_bytes(), pool, replica: successor.id };
     let result = context.processes.transfer_leadership(&endpoint, request).await;
     let unchanged = [Code::Unimplemented, Code::FailedPrecondition, Code::Aborted];

@@ -4,11 +4,14 @@
 //! [`ballast_planner`] decides. [`view`], [`status`] and [`objects`] do no I/O.
 
 mod adopt;
+mod capacity;
 pub(crate) mod evacuate;
 pub(crate) mod form;
 mod locality;
 pub mod objects;
 mod origin;
+mod pool_calls;
+mod removal;
 pub(crate) mod repair;
 mod salvage;
 pub mod status;

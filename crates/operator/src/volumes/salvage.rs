@@ -15,9 +15,9 @@ use kube::{Api, ResourceExt as _};
 use serde_json::json;
 use tonic::Code;
 
-use super::form::{ask_again, endpoint_of};
+use super::pool_calls::{ask_again, endpoint_of};
 use super::view::generation;
-use super::{objects, repair, target};
+use super::{objects, removal, target};
 use crate::api;
 use crate::context::Context;
 use crate::error::Error;
@@ -96,7 +96,7 @@ impl Request<'_> {
             done: false,
         }))
         .await?;
-        self.context.say(self.volume, true, "Salvaging", &loss).await;
+        self.context.publish_event(self.volume, true, "Salvaging", &loss).await;
         Ok(loss)
     }
 
@@ -122,18 +122,18 @@ impl Request<'_> {
             result => result?,
         }
         for other in replicas.iter().filter(|other| other.name_any() != survivor.name) {
-            repair::drop_replica(volume, other, replicas, context).await?;
+            removal::drop_replica(volume, other, replicas, context).await?;
         }
         _ = ask_again(context, &survivor.pool, &endpoint).await;
         self.record(done).await?;
         let text = format!("restarting the volume from pool {}", survivor.pool);
-        context.say(volume, true, "Salvaged", &text).await;
+        context.publish_event(volume, true, "Salvaged", &text).await;
         Ok(text)
     }
 
     /// The request is withdrawn, so that it cannot take effect during a later outage.
     async fn refuse(&self, reason: &str, record: Option<Salvage>) -> Result<String, Error> {
-        self.context.say(self.volume, true, "SalvageRefused", reason).await;
+        self.context.publish_event(self.volume, true, "SalvageRefused", reason).await;
         self.record(record).await?;
         Ok(format!("refused: {reason}"))
     }

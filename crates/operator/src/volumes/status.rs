@@ -10,13 +10,13 @@ use ballast_api::health::{Progress, Redundancy, ReplicaHealth};
 use ballast_api::k8s::conditions::{DAMAGED, IMPAIRED, READ_ONLY, SLOW, UNAVAILABLE, problem};
 use ballast_api::k8s::replica::{CStorVolumeReplicaStatus, RebuildProgress, ReplicaCapacity};
 use ballast_api::k8s::volume::{CStorVolumeStatus, ReplicaStatus};
-use ballast_api::k8s::{CStorVolume, Condition, labels, quantity};
-use ballast_api::{BLOCK_SIZE, Cause, ReplicaId};
+use ballast_api::k8s::{CStorVolume, Condition, labels};
+use ballast_api::{BLOCK_SIZE, Cause, ReplicaId, size};
 use ballast_planner::step::Plan;
 use ballast_planner::view::{Group, Replica, State, Target, View};
 use kube::ResourceExt as _;
 
-use super::form::in_blocks;
+use super::capacity::in_blocks;
 
 /// The new status of the volume, but for what only its controller writes (formed, lastReplicaID).
 pub fn volume_status(
@@ -245,7 +245,7 @@ pub fn replica_statuses(
         let Mode { phase, cause, message, .. } = mode(replica, view.group.as_ref());
         let capacity = match &replica.state {
             State::Here { allocated, .. } => {
-                let text = quantity::short(*allocated);
+                let text = size::short(*allocated);
                 ReplicaCapacity { total_allocated: text.clone(), used: text }
             }
             _ => old.capacity.clone(),
@@ -255,8 +255,8 @@ pub fn replica_statuses(
             let total = progress.blocks_total.max(1);
             let percent = progress.blocks_sent.saturating_mul(100) / total;
             RebuildProgress {
-                done: quantity::short(progress.blocks_sent.saturating_mul(BLOCK_SIZE as u64)),
-                total: quantity::short(progress.blocks_total.saturating_mul(BLOCK_SIZE as u64)),
+                done: size::short(progress.blocks_sent.saturating_mul(BLOCK_SIZE as u64)),
+                total: size::short(progress.blocks_total.saturating_mul(BLOCK_SIZE as u64)),
                 percent: i32::try_from(percent.min(100)).unwrap_or(100),
             }
         });

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 
-use super::form::blocks;
+use super::capacity::blocks;
 use super::{evacuate, objects};
 use crate::api;
 use crate::context::Context;
@@ -86,7 +86,7 @@ async fn warn_of_two_nodes(volume: &CStorVolume, status: &TargetStatus, context:
              docs/csi-migration.md)",
             served.initiators.join(", ")
         );
-        context.say(volume, true, "MultipleInitiators", &note).await;
+        context.publish_event(volume, true, "MultipleInitiators", &note).await;
     }
 }
 
@@ -124,7 +124,7 @@ async fn ensure_deployment(
                 evacuates = true;
                 if !dead.is_empty() {
                     let note = format!("moving the target off unresponsive node {}", Vec::from_iter(dead).join(", "));
-                    context.say(volume, true, "TargetMoved", &note).await;
+                    context.publish_event(volume, true, "TargetMoved", &note).await;
                 }
             }
             Ok(_) => {}

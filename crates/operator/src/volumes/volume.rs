@@ -15,6 +15,7 @@ use ballast_api::k8s::config::{Config, VolumeSettings};
 use ballast_api::k8s::records::{Origin, Record as _, SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::replica::PROGRESS;
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels};
+use ballast_kubeutil::finalizer;
 use ballast_planner::step::{Plan, Step, plan};
 use ballast_planner::view::{Group, Replica, Target, View};
 use ballast_planner::witness;
@@ -28,7 +29,7 @@ use serde_json::json;
 use super::objects;
 use super::status::{add_findings, replica_progress, replica_statuses, volume_status};
 use super::view::view;
-use super::{form, locality, repair, salvage, target};
+use super::{form, locality, pool_calls, removal, repair, salvage, target};
 use crate::api;
 use crate::clock;
 use crate::context::{Context, is_draining};
@@ -46,7 +47,7 @@ pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
     if volume.metadata.deletion_timestamp.is_some() {
         return delete(&volumes, &volume, &context).await;
     }
-    api::add_finalizer(&volumes, &*volume, labels::VOLUME_FINALIZER).await?;
+    finalizer::add(&volumes, &*volume, labels::VOLUME_FINALIZER).await?;
     let mut volume = CStorVolume::clone(&volume);
     if !volume.status.as_ref().is_some_and(|status| status.formed) {
         let fresh = volumes.get_opt(&volume.name_any()).await?;
@@ -60,7 +61,7 @@ pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
         .and_then(|config| VolumeSettings::from_config(&config));
     let wrong = settings.as_ref().err().map(ToString::to_string);
     if let Some(problem) = &wrong {
-        context.say(&volume, true, "InvalidSettings", problem).await;
+        context.publish_event(&volume, true, "InvalidSettings", problem).await;
         if !old.formed {
             return invalid(&volumes, &volume, problem).await;
         }
@@ -83,7 +84,7 @@ pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
         match form::form(&volumes, &mut volume, &mut replicas, &context).await {
             Ok(()) => {}
             Err(error @ (Error::Place(_) | Error::NotYet(_) | Error::Call(_))) => {
-                context.say(&volume, true, "CannotCreate", &error.to_string()).await;
+                context.publish_event(&volume, true, "CannotCreate", &error.to_string()).await;
                 hindered = Some(error.to_string());
             }
             Err(error) => return Err(error),
@@ -141,7 +142,7 @@ pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
         }
     }
     if let Some(note) = refusal {
-        context.say(&volume, true, "Refused", &note).await;
+        context.publish_event(&volume, true, "Refused", &note).await;
         if let Target::Late(why) | Target::Away(why) = &mut seen.target {
             why.clone_from(&note);
         }
@@ -175,8 +176,8 @@ fn look(volume: &CStorVolume, formed: bool, replicas: &[CStorVolumeReplica], con
 async fn ask_all(seen: &View, context: &Context) -> Result<(), Error> {
     let here = seen.replicas.iter().filter(|replica| context.observations.fresh(&replica.pool).is_some());
     let asked = here.map(async |replica| {
-        let endpoint = form::endpoint_of(context, &replica.pool)?;
-        form::ask_again(context, &replica.pool, &endpoint).await.map_err(Error::from)
+        let endpoint = pool_calls::endpoint_of(context, &replica.pool)?;
+        pool_calls::ask_again(context, &replica.pool, &endpoint).await.map_err(Error::from)
     });
     futures_util::future::try_join_all(asked).await.map(drop)
 }
@@ -272,7 +273,7 @@ async fn report(
     add_findings(&mut new, &now, &findings_of(volume, seen, context), &clock::now);
     if new.phase != old.phase && !old.phase.is_empty() && new.phase != "Unknown" {
         let note = format!("{} -> {} {}", old.phase, new.phase, new.message);
-        context.say(volume, new.phase != "Healthy", &new.phase, note.trim()).await;
+        context.publish_event(volume, new.phase != "Healthy", &new.phase, note.trim()).await;
     }
     api::set_status(volumes, &volume.name_any(), volume.status.as_ref(), &new).await?;
     context.found(&volume.name_any(), new.phase == "Healthy");
@@ -298,7 +299,7 @@ async fn delete(volumes: &Api<CStorVolume>, volume: &CStorVolume, context: &Cont
     let objects: Api<CStorVolumeReplica> = api::namespaced(&context.client, &context.options.namespace);
     let list = ListParams::default().labels(&format!("{}={}", labels::CSTOR_VOLUME, volume.name_any()));
     let replicas = objects.list(&list).await?.items;
-    let gone = replicas.iter().map(|replica| repair::drop_replica(volume, replica, &replicas, context));
+    let gone = replicas.iter().map(|replica| removal::drop_replica(volume, replica, &replicas, context));
     futures_util::future::try_join_all(gone).await?;
     let config_maps: Api<k8s_openapi::api::core::v1::ConfigMap> =
         api::namespaced(&context.client, &context.options.namespace);
@@ -308,6 +309,6 @@ async fn delete(volumes: &Api<CStorVolume>, volume: &CStorVolume, context: &Cont
     context.targets.forget(&volume.name_any());
     context.transfers.forget(&volume.name_any());
     context.found(&volume.name_any(), false);
-    api::remove_finalizer(volumes, volume, labels::VOLUME_FINALIZER).await?;
+    finalizer::remove(volumes, volume, labels::VOLUME_FINALIZER).await?;
     Ok(Action::await_change())
 }

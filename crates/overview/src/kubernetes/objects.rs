@@ -188,7 +188,7 @@ pub(super) fn time_ms(text: Option<&String>) -> Option<u64> {
     u64::try_from(text?.parse::<jiff::Timestamp>().ok()?.as_millisecond()).ok()
 }
 
-/// The inverse of [`ballast_api::k8s::quantity::short`], whose letters stand for powers of 1024.
+/// The inverse of [`ballast_api::size::short`], whose letters stand for powers of 1024.
 pub(super) fn short_bytes(text: &str) -> Option<u64> {
     let binary = if text.ends_with(char::is_alphabetic) { "i" } else { "" };
     ballast_api::k8s::quantity::parse_bytes(&format!("{text}{binary}")).ok()
@@ -200,7 +200,7 @@ pub(super) fn non_empty(text: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use ballast_api::k8s::quantity::short;
+    use ballast_api::size::short;
 
     use super::*;
 

@@ -1,5 +1,6 @@
 //! LUKS2 on a volume's disk, through the kernel's dm-crypt.
 
+use super::mapping_name::mapping;
 use super::program::Program;
 use super::sysfs;
 use crate::node::error::{Fault, Result};
@@ -7,20 +8,10 @@ use crate::node::request::{Passphrase, VolumeId};
 
 /// cryptsetup's exit code for a passphrase that opens no key slot.
 const WRONG_PASSPHRASE: i32 = 2;
-const PREFIX: &str = "ballast-";
 
 /// The plugin's container cannot wait for the host's udev, or take its locks.
 fn program<'a>(name: &'a str, passphrase: Option<&'a Passphrase>) -> Program<'a> {
     Program { env: &[("DM_DISABLE_UDEV", "1")], input: passphrase.map(Passphrase::as_str), ..Program::new(name) }
-}
-
-/// Includes the disk's name, because an earlier session's mapping lives until its last unmount.
-fn mapping(volume: &VolumeId, disk: &str) -> String {
-    format!("{PREFIX}{}_{disk}", volume.as_str())
-}
-
-pub(super) fn is_mapping(name: &str) -> bool {
-    name.starts_with(PREFIX) && name.rsplit_once('_').is_some_and(|(_, disk)| disk.starts_with("sd"))
 }
 
 pub(super) fn format(device: &str, passphrase: &Passphrase) -> Result<()> {

@@ -4,6 +4,7 @@ mod cryptsetup;
 mod file_system;
 mod iscsiadm;
 mod iscsid;
+mod mapping_name;
 mod mount;
 mod mountinfo;
 mod program;

@@ -58,7 +58,7 @@ fn bytes(block: &Path) -> Option<u64> {
 }
 
 fn is_own_mapping(block: &Path) -> bool {
-    attribute(block, "dm/name").is_some_and(|name| super::cryptsetup::is_mapping(&name))
+    attribute(block, "dm/name").is_some_and(|name| super::mapping_name::is_mapping(&name))
 }
 
 /// The names of all device-mapper devices.

@@ -1,4 +1,3 @@
-use ballast_api::control::MemberStatus;
 use ballast_api::{ReplicaId, VolumeId};
 
 use super::super::model::{Member, PoolRecord};

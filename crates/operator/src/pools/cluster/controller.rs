@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::k8s::{CStorPool, CStorPoolCluster, CStorPoolInstance, StoragePoolClaim, labels};
+use ballast_kubeutil::finalizer;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::ListParams;
 use kube::runtime::controller::Action;
@@ -32,10 +33,10 @@ pub(crate) async fn reconcile(cluster: Arc<CStorPoolCluster>, context: Arc<Conte
     pools.sort_by_key(|pool| pool.name_any());
 
     let progress = if cluster.metadata.deletion_timestamp.is_none() {
-        api::add_finalizer(&clusters, &*cluster, labels::POOL_CLUSTER_FINALIZER).await?;
+        finalizer::add(&clusters, &*cluster, labels::POOL_CLUSTER_FINALIZER).await?;
         let ignored = translate::ignored(&cluster);
         if !ignored.is_empty() {
-            context.say(&*cluster, true, "IgnoredField", &ignored.join("; ")).await;
+            context.publish_event(&*cluster, true, "IgnoredField", &ignored.join("; ")).await;
         }
         apply(&claims, &cluster, claim, &pools, &context).await?
     } else if let Some(claim) = claim.filter(|claim| belongs(claim, &name))
@@ -44,12 +45,12 @@ pub(crate) async fn reconcile(cluster: Arc<CStorPoolCluster>, context: Arc<Conte
         delete(&claims, &cluster, &claim, &context).await?
     } else {
         // The garbage collector removes any remaining CStorPoolInstances.
-        api::remove_finalizer(&clusters, &*cluster, labels::POOL_CLUSTER_FINALIZER).await?;
+        finalizer::remove(&clusters, &*cluster, labels::POOL_CLUSTER_FINALIZER).await?;
         return Ok(Action::await_change());
     };
     if let Progress::Blocked(reason, note) = &progress {
         let end = (0..=MAX_NOTE_BYTES).rfind(|end| note.is_char_boundary(*end)).unwrap_or(0);
-        context.say(&*cluster, true, reason, &note[..end]).await;
+        context.publish_event(&*cluster, true, reason, &note[..end]).await;
     }
     // A name that is too long for a label selector has no claim and no instances.
     if name.len() <= translate::MAX_NAME {

@@ -11,6 +11,7 @@ use ballast_api::k8s::pool_instance::{
 use ballast_api::k8s::{
     CStorPool, CStorPoolCluster, CStorPoolInstance, CStorVolumeReplica, Condition, StoragePoolClaim, labels,
 };
+use ballast_api::size::decimal_quantity;
 use kube::ResourceExt as _;
 
 use crate::ids::{is_witness, pool_of};
@@ -39,15 +40,6 @@ fn phase(pool: &CStorPool) -> &'static str {
         "Offline" => "OFFLINE",
         "Unknown" => "UNAVAIL",
         _ => "Error",
-    }
-}
-
-/// Rounded down, so that small writes do not each cause a status update.
-fn quantity(bytes: u64) -> String {
-    match bytes {
-        0..1_000 => bytes.to_string(),
-        1_000..10_000_000 => format!("{}k", bytes / 1_000),
-        _ => format!("{}M", bytes / 1_000_000),
     }
 }
 
@@ -132,9 +124,9 @@ pub(super) fn instance_status(
     let here: Vec<_> = replicas.iter().filter(|replica| pool_of(replica) == name && !is_witness(replica)).collect();
     let healthy = here.iter().filter(|replica| replica.status.as_ref().is_some_and(|status| status.phase == "Healthy"));
     let capacity = |response: &PoolStatus| InstanceCapacity {
-        total: quantity(response.capacity_bytes),
-        free: quantity(response.free_bytes),
-        used: quantity(response.allocated_bytes),
+        total: decimal_quantity(response.capacity_bytes),
+        free: decimal_quantity(response.free_bytes),
+        used: decimal_quantity(response.allocated_bytes),
     };
     let mut conditions = status.conditions;
     if mirrors::sides_of(&pool.spec) > 1 {

@@ -1,0 +1,172 @@
+//! The errors of volume commands.
+
+use ballast_api::PoolId;
+
+use super::ClusterError;
+use super::placement::PlacementError;
+use super::repair_plan::MAX_REPLICAS;
+use crate::names::VolumeName;
+use crate::rpc::RpcError;
+use crate::size::ByteSize;
+
+/// A volume could not be made or deleted.
+#[derive(Debug, thiserror::Error)]
+pub enum VolumeError {
+    /// The name is taken.
+    #[error(
+        "volume {name} already exists ({}); choose another name, or delete it with `ballast volume delete {name}`",
+        ByteSize(*bytes)
+    )]
+    Exists {
+        /// The name.
+        name: VolumeName,
+        /// Its size.
+        bytes: u64,
+    },
+    /// No such volume.
+    #[error("there is no volume {0}; see `ballast volume list`")]
+    NotFound(VolumeName),
+    /// Not a size for a volume.
+    #[error("invalid volume size {}; use a size from 4Ki to 1Pi", ByteSize(*.0))]
+    Size(u64),
+    /// Smaller than it is.
+    #[error("volume {name} is {} and cannot be shrunk, because data would be lost", ByteSize(*bytes))]
+    Smaller {
+        /// The volume.
+        name: VolumeName,
+        /// Its size.
+        bytes: u64,
+    },
+    /// Nobody could take part in changing it.
+    #[error("volume {name} has no leader, so nothing was changed; check `ballast status` and retry")]
+    NoLeader {
+        /// The volume.
+        name: VolumeName,
+    },
+    /// Its snapshots are not what was expected.
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotError),
+    /// Its members cannot be changed as requested.
+    #[error(transparent)]
+    Repair(#[from] RepairError),
+    /// It cannot be salvaged.
+    #[error(transparent)]
+    Salvage(#[from] SalvageError),
+    /// No pools for it.
+    #[error(transparent)]
+    Placement(#[from] PlacementError),
+    /// Too few pools answer for a deletion that lasts.
+    #[error(
+        "only {answered} of the {total} pools of volume {name} are responding; deletion needs a majority, or \
+         the volume could reappear. Start the missing pools (see `ballast status`) and retry"
+    )]
+    TooFewToDelete {
+        /// The volume.
+        name: VolumeName,
+        /// Pools that answer.
+        answered: usize,
+        /// Pools that hold it.
+        total: usize,
+    },
+    /// A pool did not do its part; nothing is left of the volume, or will be soon.
+    #[error("cannot create volume {name}; its replicas are being removed: {source}")]
+    NotCreated {
+        /// The volume.
+        name: VolumeName,
+        /// What went wrong.
+        source: RpcError,
+    },
+    /// A process or the registry failed.
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+    /// A pool that is needed is not known.
+    #[error("pool {0} has not responded since startup; check `ballast status` and the logs of stopped pools")]
+    UnknownPool(PoolId),
+    /// A process failed.
+    #[error(transparent)]
+    Rpc(#[from] RpcError),
+}
+
+/// Something is wrong with a snapshot.
+#[derive(Debug, thiserror::Error)]
+pub enum SnapshotError {
+    /// No such snapshot.
+    #[error("volume {volume} has no snapshot {name}; see `ballast volume snapshot list {volume}`")]
+    NotFound {
+        /// The volume.
+        volume: VolumeName,
+        /// The snapshot.
+        name: String,
+    },
+    /// The name is taken.
+    #[error("snapshot {name} of volume {volume} already exists; choose another name or delete it")]
+    Exists {
+        /// The volume.
+        volume: VolumeName,
+        /// The snapshot.
+        name: String,
+    },
+    /// Somebody uses the volume.
+    #[error(
+        "volume {volume} is in use by {sessions} initiators; log them out first, because its contents would change"
+    )]
+    InUse {
+        /// The volume.
+        volume: VolumeName,
+        /// Connected initiators.
+        sessions: u32,
+    },
+    /// The target did not say who uses the volume.
+    #[error(
+        "cannot determine whether volume {0} is in use, so nothing was changed; check the target in `ballast status`"
+    )]
+    UseUnknown(VolumeName),
+    /// It is being done.
+    #[error("volume {0} is already being rolled back; wait for the rollback to finish")]
+    GoesBack(VolumeName),
+    /// They would be lost.
+    #[error(
+        "rollback would delete newer snapshots ({}); add --delete-newer, or clone {name} instead",
+        newer.join(", ")
+    )]
+    Newer {
+        /// The snapshot to go back to.
+        name: String,
+        /// Those after it.
+        newer: Vec<String>,
+    },
+    /// No pool that responds has the snapshot.
+    #[error("the snapshot is not available in any pool of volume {0}; check `ballast status` and retry")]
+    NotEverywhere(VolumeName),
+    /// A clone or backup of the snapshot would pass partial data off as whole.
+    #[error("the restore of volume {0} is incomplete; finish it before taking a snapshot")]
+    Restoring(VolumeName),
+}
+
+/// A request to change replicas was refused.
+#[derive(Debug, thiserror::Error)]
+pub enum RepairError {
+    #[error("there is no pool {0}; see `ballast pool list`")]
+    NoSuchPool(String),
+    #[error("the replica count must be between 1 and {MAX_REPLICAS}, not {0}")]
+    Count(usize),
+    #[error("volume {volume} needs {wanted} pools and would have {pools}; add pools with `ballast up --pools N`")]
+    TooFewPools { volume: VolumeName, wanted: usize, pools: usize },
+    #[error("volume {0} has no quorum; restore a majority of its pools, or see `ballast volume salvage`")]
+    NoQuorum(VolumeName),
+    #[error("scaling would keep the leader's replica, which is damaged: {0}")]
+    DamagedLeader(String),
+}
+
+/// A salvage was refused.
+#[derive(Debug, thiserror::Error)]
+pub enum SalvageError {
+    #[error("{pool} runs no replica of volume {volume}; see `ballast status`, or use `ballast pool export`")]
+    NoReplica { pool: String, volume: VolumeName },
+    #[error(
+        "a majority of the replicas of volume {0} is running; use `ballast volume repair {0}`, which loses nothing"
+    )]
+    HasMajority(VolumeName),
+    #[error("volume {0} is being rolled back; wait for the rollback to finish")]
+    Busy(VolumeName),
+}
