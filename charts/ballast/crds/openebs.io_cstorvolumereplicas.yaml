@@ -127,6 +127,31 @@ spec:
                 default: ""
                 description: "\"Init\", \"Healthy\", \"Degraded\", \"Rebuilding\", \"Offline\", \"Unknown\" or \"Error\"."
                 type: string
+              progress:
+                description: >-
+                  How far the replica is from being current. Present while it catches up or is
+                  rebuilt.
+                nullable: true
+                properties:
+                  etaSeconds:
+                    description: The leader's estimate of the time left.
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
+                  percent:
+                    description: >-
+                      Share of a rebuild that was sent. Absent while the replica reads the leader's
+                      log.
+                    maximum: 255.0
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
+                  remainingBytes:
+                    description: Data that is still to be sent, rounded up to whole MiB.
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
+                type: object
               rebuild:
                 description: Progress of a rebuild.
                 nullable: true

@@ -168,8 +168,7 @@ fn volume_series_name_the_whole_pvc() {
     assert_eq!(value(&text, "ballast_block_devices", &[]), Some(2.0));
 }
 
-#[test]
-fn causes_are_exported_as_labels() {
+fn causes_text() -> String {
     let status = json!({"conditions": [
         {"type": "Ready", "status": "True", "reason": "Healthy"},
         {"type": "ReadOnly", "status": "True", "reason": "PoolFull"},
@@ -179,11 +178,16 @@ fn causes_are_exported_as_labels() {
     let pools = objects([json!({"metadata": {"name": "p"}, "spec": {}, "status": status})]);
     let device = |health| json!({"metadata": {"name": health, "labels": {"ndm.io/health": health}}, "spec": {}});
     let devices = objects(["Failing", "NoKnownFault"].map(device));
-    let text = render(move |samples| {
+    render(move |samples| {
         storage::volumes(samples, &volumes, &[]);
         storage::pools(samples, &pools);
         storage::devices(samples, &devices);
-    });
+    })
+}
+
+#[test]
+fn causes_are_exported_as_labels() {
+    let text = causes_text();
     for (name, cause) in [("volume", "PoolFull"), ("pool", "PoolFull"), ("block_device", "Failing")] {
         let name = format!("ballast_{name}_cause");
         assert_eq!((value(&text, &name, &[]), value(&text, &name, &[cause])), (Some(1.0), Some(1.0)), "{name}");
