@@ -1,4 +1,4 @@
-# Adopts a volume that exists only in its pools; see docs/recovery.md.
+# Adopts a volume that exists only in its pools; see docs/operate/recovery.md.
 # Replace volume-name, volume-id and pool-claim, and adjust the size, replica count and PVC.
 apiVersion: openebs.io/v1alpha1
 kind: CStorVolume

@@ -1,4 +1,4 @@
-# An S3 bucket for backups; see docs/kubernetes-backups.md. First create the Secret:
+# An S3 bucket for backups; see docs/operate/kubernetes-backups.md. First create the Secret:
 #   kubectl -n openebs create secret generic backup-keys --from-literal AWS_ACCESS_KEY_ID=... \
 #     --from-literal AWS_SECRET_ACCESS_KEY=... --from-file passphrase
 apiVersion: openebs.io/v1alpha1

@@ -1,4 +1,4 @@
-# Encrypted volumes; see docs/security.md. First create the Secret in the namespace of each PVC:
+# Encrypted volumes; see docs/operate/security.md. First create the Secret in the namespace of each PVC:
 #   kubectl create secret generic volume-key --from-literal passphrase="$(openssl rand -base64 32)"
 apiVersion: storage.k8s.io/v1
 kind: StorageClass

@@ -13,7 +13,7 @@ metadata:
         value: "3"
       - name: FSType
         value: xfs
-      # Two target pods, of which one stands by; docs/settings.md says more of these four and of ChapSecret
+      # Two target pods, of which one stands by; docs/reference/settings.md says more of these four and of ChapSecret
       - name: TargetReplicas
         value: "2"
       - name: IOWaitSeconds

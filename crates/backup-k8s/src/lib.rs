@@ -1,4 +1,4 @@
-//! Backups, restores and schedules on Kubernetes. See `docs/kubernetes-backups.md`.
+//! Backups, restores and schedules on Kubernetes. See `docs/operate/kubernetes-backups.md`.
 //!
 //! Each layer imports only from those before it:
 //!

@@ -2,7 +2,7 @@
 //!
 //! A backup is a manifest that lists *runs*: immutable sequences of packs, in which later runs
 //! override earlier ones. An incremental backup lists the runs of its base and adds its own, so no
-//! manifest depends on another. `docs/backup-format.md` describes the format.
+//! manifest depends on another. `docs/internals/backup-format.md` describes the format.
 //!
 //! Each layer imports only from those before it: the public types, `format` (no I/O), `store`,
 //! `run`, `repository`, `inventory`, and `ops`, which holds the operations of [`Repository`].

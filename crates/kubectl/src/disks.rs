@@ -97,7 +97,9 @@ fn obstacle(device: &BlockDevice) -> Option<String> {
     } else if spec.partitioned == "Yes" {
         Some(String::from("it has partitions"))
     } else {
-        foreign.map(|id| format!("it holds pool {id}, which has no CStorPool; adopt or wipe it (docs/recovery.md)"))
+        foreign.map(|id| {
+            format!("it holds pool {id}, which has no CStorPool; adopt or wipe it (docs/operate/recovery.md)")
+        })
     }
 }
 

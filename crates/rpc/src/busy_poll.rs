@@ -1,7 +1,7 @@
 //! Staying awake between the messages of a busy stream.
 //!
 //! A thread that sleeps until its socket has something costs the message a wake-up on another processor: 20 to 30 us on a
-//! virtual machine, several times on the way of one command, which at depth 1 is most of its time (docs/performance.md). So
+//! virtual machine, several times on the way of one command, which at depth 1 is most of its time (docs/reference/performance.md). So
 //! a process that carries data looks at its sockets again and again instead of sleeping, as long as the next message is
 //! about to come: within the window, by how long it took the last times. Between looks it offers its processor to everybody
 //! who wants it.

@@ -207,7 +207,7 @@ pub(crate) struct PoolServeArgs {
     #[arg(long, default_value = "1", value_parser = clap::value_parser!(u8).range(1..=3))]
     pub(crate) sides: u8,
     /// Treat missing mirror legs as permanently lost and start without them. Use for one start only;
-    /// see docs/mirrors.md
+    /// see docs/operate/mirrors.md
     #[arg(long)]
     pub(crate) lost_sides: bool,
     /// With --create: a mirror leg to replace with a blank device. It may be passed until it is wiped

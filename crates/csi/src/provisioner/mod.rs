@@ -1,5 +1,5 @@
 //! The provisioner of in-tree iSCSI volumes: from a PersistentVolumeClaim to a CStorVolume to a PersistentVolume, and back
-//! (docs/kubernetes.md, "Volume lifecycle", "In-tree iSCSI volumes").
+//! (docs/start/kubernetes.md, "Volume lifecycle", "In-tree iSCSI volumes").
 //!
 //! Everything about one volume has one key, the name `pvc-<uid of the claim>`: that of its CStorVolume and of its
 //! PersistentVolume. `plan::next` looks at what there is under a key and says the one next step; it has no I/O. The

@@ -91,7 +91,9 @@ fn driver(drivers: &[Value]) -> Finding {
 fn snapshots(facts: &Facts) -> Result<Finding, &FetchError> {
     let warning = |detail: &str| Ok((Verdict::Warning, detail.to_owned()));
     let classes = match &facts.snapshot_classes {
-        Err(FetchError::NotFound) => return warning("the VolumeSnapshot CRDs are not installed; see docs/csi.md"),
+        Err(FetchError::NotFound) => {
+            return warning("the VolumeSnapshot CRDs are not installed; see docs/operate/csi.md");
+        }
         listed => listed.as_deref()?,
     };
     let is_controller = |deployment: &&Value| {

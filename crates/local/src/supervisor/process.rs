@@ -20,7 +20,7 @@ use crate::datadir::DataDir;
 use crate::parent::SUPERVISOR_PID;
 use crate::report::{ProcessKind, ProcessState};
 
-/// glibc otherwise keeps free memory apart for each thread: a third more for large maps (docs/performance.md).
+/// glibc otherwise keeps free memory apart for each thread: a third more for large maps (docs/reference/performance.md).
 const ARENAS: (&str, &str) = ("MALLOC_ARENA_MAX", "2");
 
 /// What to start.

@@ -238,7 +238,7 @@ pub fn deployment(options: &Options, settings: &PoolSettings, pool: &CStorPool, 
         args: Some(args),
         env: Some(vec![
             env("RUST_LOG", "info"),
-            // glibc otherwise keeps free memory apart for each thread: a third more for large maps (docs/performance.md).
+            // glibc otherwise keeps free memory apart for each thread: a third more for large maps (docs/reference/performance.md).
             env("MALLOC_ARENA_MAX", "2"),
             // Not a flag, which an older image would refuse.
             env("BALLAST_METRICS", &format!("[::]:{}", labels::METRICS_PORT)),

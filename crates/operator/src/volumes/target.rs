@@ -83,7 +83,7 @@ async fn warn_of_two_nodes(volume: &CStorVolume, status: &TargetStatus, context:
         let note = format!(
             "several initiators are logged in ({}); mounting one file system on two nodes corrupts it. Power \
              off the stale node, and migrate the volume to CSI, which fences stale nodes (see \
-             docs/csi-migration.md)",
+             docs/operate/csi-migration.md)",
             served.initiators.join(", ")
         );
         context.publish_event(volume, true, "MultipleInitiators", &note).await;

@@ -56,7 +56,7 @@ pub(super) fn volume(volume: &Volume, diagnosis: &Diagnosis, pools: &[Pool], nam
     Some(match (volume.state, restore) {
         (State::Rebuilding, _) => String::from("Wait for the rebuild. The volume stays in service."),
         (State::Offline, Some(restore)) => {
-            format!("{restore} If the disks are lost, salvage the volume as described in docs/recovery.md.")
+            format!("{restore} If the disks are lost, salvage the volume as described in docs/operate/recovery.md.")
         }
         (State::Degraded, Some(restore)) => {
             format!("{restore} If it stays down, the operator rebuilds the replica in another pool, if one is free.")

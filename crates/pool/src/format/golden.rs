@@ -1,4 +1,4 @@
-//! Builds every structure byte by byte from docs/format.md, and compares it with the encoder's
+//! Builds every structure byte by byte from docs/internals/format.md, and compares it with the encoder's
 //! output, which must never change within a format version.
 
 use std::sync::Arc;

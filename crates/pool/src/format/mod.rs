@@ -1,6 +1,6 @@
 //! The disk format: pure encoders and decoders, without I/O.
 //!
-//! docs/format.md specifies the format, and `golden.rs` checks the encoders against it.
+//! docs/internals/format.md specifies the format, and `golden.rs` checks the encoders against it.
 //!
 //! All numbers are little-endian. Every stored structure has a CRC-32, and is rejected if that does
 //! not match. Decoders return `None` for any input that an encoder cannot have produced, and never

@@ -1,7 +1,7 @@
 //! The metadata store: an ordered map of keys to values that changes in atomic, durable steps.
 //!
 //! It is a copy-on-write B+ tree in which each pointer holds the checksum of its page.
-//! docs/metadata.md explains why the pool has its own store. `format/root.rs` defines the keys and
+//! docs/internals/metadata.md explains why the pool has its own store. `format/root.rs` defines the keys and
 //! values, and `format/tree.rs` the tree's encoding.
 //!
 //! ```text

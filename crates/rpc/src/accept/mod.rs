@@ -2,7 +2,7 @@
 //!
 //! A connection starts in its handshake, which has a deadline. The server then marks it as anonymous
 //! or trusted. At the connection limit, a new connection takes the place of an old one that is not
-//! trusted, so idle sockets cannot lock a real client out. `docs/security.md` lists the limits.
+//! trusted, so idle sockets cannot lock a real client out. `docs/operate/security.md` lists the limits.
 
 mod connection;
 mod descriptors;

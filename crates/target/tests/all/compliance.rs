@@ -134,8 +134,8 @@ fn crate_directory() -> &'static Path {
 }
 
 fn rows() -> Vec<Row> {
-    let path = crate_directory().join("../../docs/compliance.md");
-    let text = fs::read_to_string(&path).expect("docs/compliance.md can be read");
+    let path = crate_directory().join("../../docs/reference/compliance.md");
+    let text = fs::read_to_string(&path).expect("docs/reference/compliance.md can be read");
     let mut rows = Vec::new();
     let (mut standard, mut columns) = (STANDARDS[0], Vec::new());
     for line in text.lines() {
@@ -182,7 +182,7 @@ fn is_word_of(text: &str, word: &str) -> bool {
 }
 
 fn report(problems: &[String]) {
-    assert!(problems.is_empty(), "docs/compliance.md:\n{}", problems.join("\n"));
+    assert!(problems.is_empty(), "docs/reference/compliance.md:\n{}", problems.join("\n"));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The rules in docs/csi-node.md, by number. Rule 10 is tested with the real mkfs in `linux::file_system`.
+//! The rules in docs/operate/csi-node.md, by number. Rule 10 is tested with the real mkfs in `linux::file_system`.
 
 use super::fake::World;
 use super::*;

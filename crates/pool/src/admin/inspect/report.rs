@@ -1,4 +1,4 @@
-//! The result of an inspection, in the order of the structures on the devices (docs/format.md).
+//! The result of an inspection, in the order of the structures on the devices (docs/internals/format.md).
 
 use std::fmt;
 
