@@ -14,6 +14,8 @@ mod types;
 
 mod error;
 
+mod invariant;
+
 mod format;
 
 mod device;
@@ -38,6 +40,8 @@ mod admin;
 
 mod handle;
 
+mod compat;
+
 pub use admin::inspect::{
     DeviceReport, InspectReport, KindReport, ReplicaReport, SnapshotReport, inspect, inspect_device, inspect_on,
 };
@@ -56,6 +60,7 @@ pub use handle::{
     Admission, ChangePage, ChangedRange, Exporter, Installer, MapDigest, Pool, Replica, SnapshotReadError,
     SnapshotReader, SnapshotView, rebuild,
 };
+pub use invariant::Invariant;
 #[cfg(feature = "sim")]
 pub use planted::PoolBug;
 pub use replica::version::BlockVersion;

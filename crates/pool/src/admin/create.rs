@@ -7,22 +7,16 @@ use std::sync::Arc;
 use ballast_api::PoolId;
 
 use super::add_device::Growth;
+use super::initialize::{check_count, clear_label, first_label, first_superblock, grouped, layout, new_id};
 use crate::device::labels::{is_side, lock, read_label};
-use crate::device::mirror::Mirror;
 use crate::device::probe::{Probe, probe};
-use crate::device::{AlignedBuf, Device, MAX_DEVICES, PoolDevice, Purpose, SuperblockStore};
+use crate::device::{Device, PoolDevice};
 use crate::error::{PoolError, Result};
 use crate::format::BLOCK;
-use crate::format::label::{DATA_START, LABEL_OFFSETS, Label, Layout, MAX_SIDES, roster};
+use crate::format::label::{Label, roster};
 use crate::format::root::{ROOT_KEY, Root};
-use crate::format::superblock::{Owner, Superblock};
-use crate::journal::MIN_RING_BYTES;
 use crate::meta::{Change, MetaStore, Pages, TreeStore, region_len};
 use crate::types::{DeviceConfig, PoolConfig};
-
-const MIB: u64 = 1 << 20;
-/// The least room for data that a device must have.
-const MIN_EXTENTS: u64 = 256 << 10;
 
 /// Makes a missing file, sparse.
 pub(crate) fn make_file(device: &DeviceConfig) -> io::Result<()> {
@@ -46,40 +40,6 @@ pub(crate) fn make_file(device: &DeviceConfig) -> io::Result<()> {
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         Err(e) => Err(e),
     }
-}
-
-/// Where things go on a new device that has so much of the pool's metadata.
-pub(crate) fn layout(device: &PoolDevice, meta_bytes: u64, config: &PoolConfig) -> Result<Layout> {
-    let size = device.raw().len();
-    let journal = config.journal_bytes.unwrap_or((size / 32).clamp(32 * MIB, 256 * MIB).min(size / 4));
-    let journal_bytes = journal.max(MIN_RING_BYTES) / BLOCK * BLOCK;
-    let meta_bytes = meta_bytes / BLOCK * BLOCK;
-    let journal_offset = DATA_START + meta_bytes;
-    let layout = Layout {
-        annexes: Default::default(),
-        size: size / BLOCK * BLOCK,
-        meta_offset: DATA_START,
-        meta_bytes,
-        journal_offset,
-        journal_bytes,
-        extents_offset: journal_offset + journal_bytes,
-    };
-    if layout.extents_offset + MIN_EXTENTS > layout.size {
-        return Err(PoolError::BadLabel {
-            device: device.name.clone(),
-            why: format!(
-                "the device has {} bytes but needs at least {}",
-                layout.size,
-                layout.extents_offset + MIN_EXTENTS
-            ),
-        });
-    }
-    Ok(layout)
-}
-
-/// Refuses more devices than a pool can have.
-pub(crate) fn check_count(given: usize) -> Result<()> {
-    if given > MAX_DEVICES { Err(PoolError::TooManyDevices { given, limit: MAX_DEVICES }) } else { Ok(()) }
 }
 
 /// Makes a pool on blank devices, or on those where its making was interrupted.
@@ -168,45 +128,12 @@ fn locked<T>(devices: &[Arc<PoolDevice>], work: impl FnOnce() -> Result<T>) -> R
     result
 }
 
-/// What a pool is made of: these devices, or mirrors of so many of them, in their order.
-pub(crate) fn grouped(devices: &[Arc<PoolDevice>], sides: usize) -> Result<Vec<Arc<PoolDevice>>> {
-    if sides <= 1 {
-        return Ok(devices.to_vec());
-    }
-    if sides > MAX_SIDES {
-        return Err(PoolError::WrongSides { why: format!("a mirror has at most {MAX_SIDES} legs, not {sides}") });
-    }
-    if !devices.len().is_multiple_of(sides) {
-        let why = format!("{} devices cannot be divided into mirrors of {sides} legs", devices.len());
-        return Err(PoolError::WrongSides { why });
-    }
-    let mirror = |sides: &[Arc<PoolDevice>]| Arc::new(PoolDevice::mirrored(Arc::new(Mirror::of_blank(sides))));
-    Ok(devices.chunks(sides).map(mirror).collect())
-}
-
 fn clear_labels(devices: &[Arc<PoolDevice>]) -> Result<()> {
     for device in devices {
         tracing::warn!(device = device.name, "pool creation was interrupted; starting again");
         clear_label(device)?;
     }
     Ok(())
-}
-
-/// Removes a label, or what is left of one, while the superblocks still say that it was never used.
-pub(crate) fn clear_label(device: &PoolDevice) -> Result<()> {
-    let zeroes = AlignedBuf::new(BLOCK as usize);
-    let copies: Vec<(u64, &[u8])> = LABEL_OFFSETS.iter().map(|offset| (*offset, zeroes.as_slice())).collect();
-    let mut blank = true;
-    for offset in LABEL_OFFSETS {
-        let mut bytes = vec![0; BLOCK as usize];
-        device.read_at(offset, &mut bytes)?;
-        blank &= bytes.iter().all(|byte| *byte == 0);
-    }
-    if blank {
-        return Ok(());
-    }
-    device.write_many(&copies, |_| Purpose::Superblock)?;
-    device.flush()
 }
 
 fn make(devices: &[Arc<PoolDevice>], config: &PoolConfig) -> Result<PoolId> {
@@ -246,47 +173,4 @@ fn make(devices: &[Arc<PoolDevice>], config: &PoolConfig) -> Result<PoolId> {
     }
     tracing::info!(%pool, name = config.name, devices = devices.len(), "pool created");
     Ok(pool)
-}
-
-/// Makes a blank device ready for its label: it has a superblock that says "never opened".
-pub(crate) fn first_superblock(
-    device: &Arc<PoolDevice>,
-    pool: PoolId,
-    layout: &Layout,
-) -> Result<Arc<SuperblockStore>> {
-    clear_label(device)?;
-    let sparse = device.raw().needs_preparation();
-    if sparse {
-        device.preallocate(0, DATA_START, || MIB)?;
-        device.preallocate(layout.journal_offset, layout.journal_bytes, || MIB)?;
-        device.flush()?;
-    }
-    let superblock = Superblock {
-        pool,
-        generation: 0,
-        incarnation: 0,
-        clean: true,
-        prepared: if sparse { 0 } else { layout.extent_blocks() },
-        meta_len: 0,
-        owner: Owner::default(),
-    };
-    let supers = Arc::new(SuperblockStore::new(Arc::clone(device), superblock));
-    supers.update(|_| {})?;
-    Ok(supers)
-}
-
-/// The id of a new device of a pool.
-pub(crate) fn new_id(device: &PoolDevice) -> [u8; 16] {
-    device.mirror().and_then(|mirror| mirror.label()).map_or_else(|| *PoolId::random().as_bytes(), |mirror| mirror.id)
-}
-
-/// Writes both copies of the label of a device that has none; of a mirror, those of all sides.
-pub(crate) fn first_label(device: &PoolDevice, label: &Label) -> Result<()> {
-    if let Some(mirror) = device.mirror() {
-        return mirror.first_labels(label);
-    }
-    let bytes = label.encode();
-    let copies: Vec<(u64, &[u8])> = LABEL_OFFSETS.iter().map(|offset| (*offset, bytes.as_slice())).collect();
-    device.write_many(&copies, |_| Purpose::Superblock)?;
-    device.flush()
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod add_device;
 pub(crate) mod create;
+pub(crate) mod initialize;
 pub(crate) mod inspect;
 mod load;
 pub(crate) mod open;

@@ -91,25 +91,22 @@ fn open_locked(devices: Vec<Arc<PoolDevice>>, options: OpenOptions) -> Result<En
     let (label, name) = (&members.labels[0], options.name.clone());
     let mut state = load(&meta, &devices, &options, label.pool_hash())?;
 
-    let mut journal = state.journal.clone();
+    let mut journal = state.journal().clone();
     let mut replay = Replay::new(&mut state, &meta);
     let reader = BatchReader { devices: &members.devices, layouts: &layouts };
     let tail = reader.replay(&mut journal, clean, &mut |batch| replay.batch(batch))?;
-    replay.cut_tail(&tail);
-    replay.finish(&devices)?;
-    holes::load(&mut state.alloc.bitmap, &meta, &devices)?;
-    holes::cover_used_blocks(&mut state.alloc.bitmap, &meta, &devices)?;
+    replay.finish(&tail, &devices)?;
+    holes::load(&mut state, &meta, &devices)?;
+    holes::cover_used_blocks(&mut state, &meta, &devices)?;
     let (replayed, known) = (journal.live_batches(), journal.devices());
     journal.set_incarnation(incarnation);
     journal.add_rings(layouts[known..].iter().map(|layout| layout.journal_bytes));
-    state.stamps.open_at(journal.durable().seq);
-    state.journal = journal;
+    state.adopt_journal(journal);
     if replayed > 0 {
-        state.checkpoints.note_change();
         tracing::info!(pool = %name, batches = replayed, "journal replayed");
     }
 
-    let has_lost = !state.health.lost_replicas().is_empty();
+    let has_lost = state.has_lost_replicas();
     let engine = Engine::new(label.pool, options, devices, Box::new(meta), state);
     if known < layouts.len() {
         // Before anything is written to the new devices; see `Journal::add_rings`.
@@ -187,7 +184,7 @@ mod tests {
         append(1, 6..=7);
         {
             let mut state = pool.engine().state();
-            let slot = state.replicas.slot_of(volume).unwrap();
+            let slot = state.replicas().slot_of(volume).unwrap();
             state.truncate(slot, Some(3), Box::new(|result| result.unwrap())).unwrap();
         }
         append(2, 4..=4);

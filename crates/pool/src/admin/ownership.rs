@@ -21,12 +21,30 @@ use crate::format::leaf::MapEntry;
 use crate::format::leaf::{LEAF_BLOCKS, Leaf};
 use crate::format::{BLOCK, split_block};
 use crate::meta::MetaStore;
-use crate::state::{Kind, PENDING, ReplicaState, State};
+use crate::state::{Kind, ReplicaState, State};
 
-/// What a check found.
+/// An inconsistency that a check found.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Problem {
+    #[error("block {addr:#x} is marked used, but nothing refers to it")]
+    Leaked { addr: u64 },
+    #[error("block {addr:#x} is marked free, but referred to")]
+    Unallocated { addr: u64 },
+    /// A replica's maps, log, counters or payload contradict each other.
+    #[error("{0}")]
+    Replica(String),
+    /// Recovery gave up a replica.
+    #[error("{0}")]
+    LostReplica(String),
+    /// The metadata store is inconsistent.
+    #[error("{0}")]
+    Store(String),
+}
+
+/// The result of a check.
 pub(crate) struct Check {
     pub(crate) verified: u64,
-    pub(crate) problems: Vec<String>,
+    pub(crate) problems: Vec<Problem>,
 }
 
 struct Checker<'a> {
@@ -46,13 +64,10 @@ pub(crate) fn owned(state: &State, meta: &dyn MetaStore, devices: &DeviceSet) ->
 /// Runs over a pool that does nothing else.
 pub(crate) fn check(state: &State, meta: &dyn MetaStore, devices: &DeviceSet, verify: bool) -> Result<Check> {
     let Checker { seen, mut found, .. } = Checker::run(state, meta, devices, verify)?;
-    found.problems.extend(meta.check()?);
-    found.problems.extend(state.health.lost_replicas().iter().cloned());
-    for (addr, here) in state.alloc.bitmap.differences(&seen) {
-        found.problems.push(format!(
-            "block {addr:#x} is marked {}",
-            if here { "used, but nothing refers to it" } else { "free, but referred to" }
-        ));
+    found.problems.extend(meta.check()?.into_iter().map(Problem::Store));
+    found.problems.extend(state.health().lost_replicas().iter().cloned().map(Problem::LostReplica));
+    for (addr, is_used) in state.bitmap().differences(&seen) {
+        found.problems.push(if is_used { Problem::Leaked { addr } } else { Problem::Unallocated { addr } });
         if found.problems.len() > 100 {
             break;
         }
@@ -63,17 +78,22 @@ pub(crate) fn check(state: &State, meta: &dyn MetaStore, devices: &DeviceSet, ve
 impl<'a> Checker<'a> {
     fn run(state: &'a State, meta: &'a dyn MetaStore, devices: &'a DeviceSet, verify: bool) -> Result<Self> {
         let found = Check { verified: 0, problems: Vec::new() };
-        let mut checker = Self { state, meta, devices, verify, seen: state.alloc.bitmap.empty_copy(), found };
+        let mut checker = Self { state, meta, devices, verify, seen: state.bitmap().empty_copy(), found };
         super::resize::claim_annexes(&mut checker.seen, devices);
-        for rs in state.replicas.values().filter(|rs| !matches!(rs.kind, Kind::Staging | Kind::Abandoned)) {
+        for rs in state.replicas().values().filter(|rs| !matches!(rs.kind(), Kind::Staging | Kind::Abandoned)) {
             checker.replica(rs)?;
         }
         Ok(checker)
     }
+
+    fn report(&mut self, problem: String) {
+        self.found.problems.push(Problem::Replica(problem));
+    }
+
     fn claim(&mut self, who: &str, addr: u64, what: impl Fn() -> String) {
         if !self.seen.claim(addr) {
             let what = what();
-            self.found.problems.push(format!("{who}: block {addr:#x} of {what} has another owner, or is outside"));
+            self.report(format!("{who}: block {addr:#x} of {what} has another owner, or is outside"));
         }
     }
 
@@ -91,25 +111,23 @@ impl<'a> Checker<'a> {
             if got != crc {
                 let what = what();
                 let problem = format!("{who}: block {addr:#x} of {what}: checksum {got:08x}, expected {crc:08x}");
-                self.found.problems.push(problem);
+                self.report(problem);
             } else if !entry.matches(&bytes) {
-                self.found
-                    .problems
-                    .push(format!("{who}: block {addr:#x} of {} has another version's contents", what()));
+                self.report(format!("{who}: block {addr:#x} of {} has another version's contents", what()));
             }
         }
         Ok(())
     }
 
     fn replica(&mut self, rs: &ReplicaState) -> Result<()> {
-        let who = format!("volume {} (slot {})", rs.volume, rs.slot);
+        let who = format!("volume {} (slot {})", rs.volume(), rs.slot());
         let (mapped, inherited, dead) = self.maps(rs, &who)?;
         let log_only = self.log(rs, &who)?;
-        let pending: u64 = rs.log.iter().filter(|entry| entry.seq == PENDING).map(|entry| entry.blocks()).sum();
+        let pending: u64 = rs.log().entries().filter(|entry| entry.is_pending()).map(|entry| entry.blocks()).sum();
         let found = (mapped, inherited, dead, log_only + pending);
-        let counted = (rs.map.mapped(), rs.map.lineage().inherited, rs.map.lineage().held, rs.log_only);
-        if rs.kind == Kind::Live && found != counted {
-            self.found.problems.push(format!(
+        let counted = (rs.map().mapped(), rs.map().lineage().inherited, rs.map().lineage().held, rs.log().log_only());
+        if rs.kind() == Kind::Live && found != counted {
+            self.report(format!(
                 "{who}: counts {counted:?} blocks mapped, inherited, held by snapshots and by the log, has {found:?}"
             ));
         }
@@ -122,19 +140,19 @@ impl<'a> Checker<'a> {
         let different = dead.len();
         let mut dead: HashSet<u64> = dead.into_iter().collect();
         if dead.len() != different {
-            self.found.problems.push(format!("{who}: a block died twice"));
+            self.report(format!("{who}: a block died twice"));
         }
         // In the middle of going back to a snapshot, or of being taken down to one, the dead come back.
         let next = rs.applied_index().and_then(|index| rs.entry(index + 1));
-        let goes_back = next.is_some_and(|entry| matches!(entry.stored.op, StoredOp::Rollback(_)));
-        let settled = rs.kind == Kind::Live && !rs.bulk_apply && !goes_back;
+        let goes_back = next.is_some_and(|entry| matches!(entry.stored().op, StoredOp::Rollback(_)));
+        let settled = rs.kind() == Kind::Live && !rs.is_bulk_applying() && !goes_back;
         let (mut mapped, mut inherited) = (0, 0);
-        for number in LeafListing::from_memory(&self.state.replicas, rs.slot, 0..u64::MAX).with_stored(self.meta)? {
-            let (version, head) = leaf_of(&self.state.replicas, self.meta, (rs.slot, HEAD), number)?;
+        for number in LeafListing::from_memory(self.state.replicas(), rs.slot(), 0..u64::MAX).with_stored(self.meta)? {
+            let (version, head) = leaf_of(self.state.replicas(), self.meta, (rs.slot(), HEAD), number)?;
             for (at, entry) in head.present() {
                 let what = || format!("lba {}", number * LEAF_BLOCKS + at as u64);
                 mapped += 1;
-                if rs.map.lineage().is_inherited(entry.birth()) {
+                if rs.map().lineage().is_inherited(entry.birth()) {
                     inherited += 1;
                     continue;
                 }
@@ -156,31 +174,31 @@ impl<'a> Checker<'a> {
 
     /// How many blocks are noted as dead, and those of them that have not come back to life.
     fn dead(&self, rs: &ReplicaState) -> Result<(u64, Vec<u64>)> {
-        let mut dead: Vec<(u32, DeadBlock)> = rs.map.lineage().dead.clone();
-        let (from, to) = pieces_after(rs.slot, None);
+        let mut dead: Vec<(u32, DeadBlock)> = rs.map().lineage().dead.clone();
+        let (from, to) = pieces_after(rs.slot(), None);
         let pieces = self.meta.scan(&from, &to, usize::MAX)?;
         for (key, value) in pieces {
-            let blocks = decode_piece(rs.slot, &value)?.blocks;
+            let blocks = decode_piece(rs.slot(), &value)?.blocks;
             dead.extend(blocks.into_iter().map(|block| (generation_of(&key), block)));
         }
         let count = dead.len() as u64;
         dead.retain(|(generation, block)| {
-            !rs.map.lineage().revived.iter().any(|revived| revived.covers(*generation, block.birth))
+            !rs.map().lineage().revived.iter().any(|revived| revived.covers(*generation, block.birth))
         });
         Ok((count, dead.into_iter().map(|(_, block)| block.addr).collect()))
     }
 
     /// Versions of a leaf that snapshots show and the head does not.
     fn older_leaves(&self, rs: &ReplicaState, number: u64, head: u32) -> Result<Vec<(u32, Arc<Leaf>)>> {
-        let stored = all_versions(self.meta, rs.volume, rs.slot, number)?;
+        let stored = all_versions(self.meta, rs.volume(), rs.slot(), number)?;
         let mut versions: BTreeMap<u32, Arc<Leaf>> =
             stored.into_iter().map(|stored| (stored.version, stored.leaf)).collect();
-        let past = rs.map.lineage().past.range((number, 0)..(number + 1, 0));
+        let past = rs.map().lineage().past.range((number, 0)..(number + 1, 0));
         versions.extend(past.map(|((_, version), leaf)| (*version, Arc::clone(leaf))));
         versions.retain(|version, _| *version < head);
         let next: Vec<u32> = versions.keys().copied().skip(1).chain([head]).collect();
         let shown =
-            versions.into_iter().zip(next).filter(|((version, _), next)| rs.map.lineage().shows(*version, *next));
+            versions.into_iter().zip(next).filter(|((version, _), next)| rs.map().lineage().shows(*version, *next));
         Ok(shown.map(|(version, _)| version).collect())
     }
 
@@ -193,14 +211,14 @@ impl<'a> Checker<'a> {
         (leaf, head): (&Leaf, &Leaf),
         dead: &HashSet<u64>,
     ) -> Result<()> {
-        for (at, entry) in leaf.present().filter(|(_, entry)| !rs.map.lineage().is_inherited(entry.birth())) {
+        for (at, entry) in leaf.present().filter(|(_, entry)| !rs.map().lineage().is_inherited(entry.birth())) {
             let what = || format!("lba {} in generation {version}", number * LEAF_BLOCKS + at as u64);
             if head.entries[at].addr() == entry.addr() {
                 continue;
             }
             if !dead.contains(&entry.addr()) {
                 let what = what();
-                self.found.problems.push(format!("{who}: block {:#x} of {what} has no owner", entry.addr()));
+                self.report(format!("{who}: block {:#x} of {what} has no owner", entry.addr()));
             }
             self.verify(who, *entry, what)?;
         }
@@ -209,11 +227,11 @@ impl<'a> Checker<'a> {
 
     fn log(&mut self, rs: &ReplicaState, who: &str) -> Result<u64> {
         let mut log_only = 0;
-        for entry in rs.log.iter().filter(|entry| entry.seq != PENDING) {
-            let applied = Some(entry.stored.mark.index) <= rs.applied_index();
-            for (at, (_, block)) in entry.stored.op.blocks(0).enumerate() {
+        for entry in rs.log().entries().filter(|entry| !entry.is_pending()) {
+            let applied = Some(entry.index()) <= rs.applied_index();
+            for (at, (_, block)) in entry.stored().op.blocks(0).enumerate() {
                 if !applied || entry.is_dead(at) {
-                    let what = || format!("log index {}", entry.stored.mark.index);
+                    let what = || format!("log index {}", entry.index());
                     log_only += 1;
                     self.claim(who, block.addr(), what);
                     self.verify(who, block, what)?;

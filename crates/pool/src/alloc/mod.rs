@@ -12,6 +12,7 @@ pub(crate) use bitmap::{Bitmap, RegionImage, Run, Unallocated, decode_region, en
 pub(crate) use threshold::Threshold;
 
 use crate::error::{PoolError, Result};
+use crate::invariant::{Invariant, Monitor};
 
 /// Sparse files are preallocated in chunks of 64 MiB, and at least one chunk is kept ready.
 pub(crate) const PREALLOCATION_BLOCKS: u64 = 16384;
@@ -39,7 +40,7 @@ pub(crate) struct Allocator {
     /// Freed by applying entries. Their cause is the Applied record that starts the next batch.
     freed_by_apply: Vec<u64>,
     /// Counts all freed blocks whose cause is a batch.
-    awaiting_batch: usize,
+    awaiting_batch: u64,
     awaiting_checkpoint: Vec<u64>,
     /// Counts the blocks that the checkpoint in progress frees.
     in_checkpoint: usize,
@@ -48,6 +49,7 @@ pub(crate) struct Allocator {
     admitted: u64,
     /// The largest request that is waiting.
     demand: u64,
+    monitor: Monitor,
     #[cfg(feature = "sim")]
     early_reuse: bool,
 }
@@ -63,9 +65,16 @@ impl Allocator {
             in_checkpoint: 0,
             admitted: 0,
             demand: 0,
+            monitor: Monitor::default(),
             #[cfg(feature = "sim")]
             early_reuse: false,
         }
+    }
+
+    /// Starts to check invariants.
+    pub(crate) fn attach(&mut self, monitor: &Monitor) {
+        self.monitor = monitor.clone();
+        self.bitmap.attach(monitor);
     }
 
     pub(crate) fn add_device(&mut self, first_block: u64, blocks: u64, preallocated: u64) {
@@ -80,7 +89,7 @@ impl Allocator {
         let suffices = |total: u64| total.saturating_sub(self.reserve) >= blocks;
         if suffices(free) && self.bitmap.free_preallocated() >= blocks {
             Ok(Availability::Now)
-        } else if suffices(free + self.awaiting_batch as u64) {
+        } else if suffices(free + self.awaiting_batch) {
             Ok(Availability::Later { needs_checkpoint: false })
         } else if suffices(after_checkpoint) {
             Ok(Availability::Later { needs_checkpoint: true })
@@ -104,7 +113,7 @@ impl Allocator {
     }
 
     pub(crate) fn end_admission(&mut self, blocks: u64) {
-        self.admitted -= blocks;
+        self.monitor.subtract(&mut self.admitted, blocks, Invariant::AllocatorCounters);
     }
 
     /// Records that a request is waiting for this many blocks.
@@ -128,13 +137,13 @@ impl Allocator {
 
     /// Blocks that are freed but not reusable yet.
     pub(crate) fn pending_frees(&self) -> u64 {
-        (self.awaiting_batch + self.awaiting_checkpoint.len() + self.in_checkpoint) as u64
+        self.awaiting_batch + (self.awaiting_checkpoint.len() + self.in_checkpoint) as u64
     }
 
     /// Frees blocks that the caller passes to [`Self::batch_durable`] later.
     pub(crate) fn free_after_batch(&mut self, blocks: &[u64]) {
         self.exclude_from_checkpoints(blocks);
-        self.awaiting_batch += blocks.len();
+        self.awaiting_batch += blocks.len() as u64;
     }
 
     /// Frees blocks that applying entries released.
@@ -143,7 +152,7 @@ impl Allocator {
         #[cfg(feature = "sim")]
         if self.early_reuse {
             blocks.iter().for_each(|addr| self.bitmap.release_and_offer(*addr));
-            self.awaiting_batch -= blocks.len();
+            self.awaiting_batch -= blocks.len() as u64;
             return;
         }
         self.freed_by_apply.extend(blocks);
@@ -175,16 +184,25 @@ impl Allocator {
 
     pub(crate) fn batch_durable(&mut self, freed: &[u64]) {
         freed.iter().for_each(|addr| self.bitmap.release(*addr));
-        self.awaiting_batch -= freed.len();
+        self.monitor.subtract(&mut self.awaiting_batch, freed.len() as u64, Invariant::AllocatorCounters);
+        let (counted, listed) = (self.awaiting_batch, self.freed_by_apply.len() as u64);
+        let details = || format!("{counted} blocks await a batch, but applies have freed {listed}");
+        self.monitor.check(listed <= counted, Invariant::AllocatorCounters, details);
     }
 
     pub(crate) fn freeze(&mut self) -> FrozenAllocations {
+        if cfg!(debug_assertions) {
+            self.bitmap.audit();
+        }
         let frees = std::mem::take(&mut self.awaiting_checkpoint);
         self.in_checkpoint = frees.len();
         FrozenAllocations { regions: self.bitmap.take_dirty(), frees }
     }
 
     pub(crate) fn checkpoint_durable(&mut self, frozen: FrozenAllocations) {
+        let (counted, listed) = (self.in_checkpoint, frozen.frees.len());
+        let details = || format!("a checkpoint frees {listed} blocks, but {counted} await it");
+        self.monitor.check(listed == counted, Invariant::AllocatorCounters, details);
         frozen.frees.into_iter().for_each(|addr| self.bitmap.release(addr));
         self.in_checkpoint = 0;
     }

@@ -49,15 +49,14 @@ impl Discarder {
             let mut state = engine.state();
             state.check()?;
             // A manual pool preallocates on demand.
-            let target = if engine.is_manual() { 0 } else { state.alloc.preallocation_target() };
-            let bitmap = &mut state.alloc.bitmap;
+            let target = if engine.is_manual() { 0 } else { state.alloc().preallocation_target() };
             runs = Vec::new();
             for run in wanted {
-                let run = if is_sparse(&run) { run.at_most(bitmap.surplus(run.device, target)) } else { run };
-                runs.push(bitmap.make_holes(run));
+                let run = if is_sparse(&run) { run.at_most(state.bitmap().surplus(run.device, target)) } else { run };
+                runs.push(state.make_holes(run));
             }
             runs.retain(|run| run.pieces != 0);
-            changes = runs.iter().filter(|run| is_sparse(run)).map(|run| holes::record(bitmap, *run)).collect();
+            changes = runs.iter().filter(|run| is_sparse(run)).map(|run| holes::record(state.bitmap(), *run)).collect();
         }
         if !changes.is_empty() {
             engine.meta.commit(changes)?;
@@ -74,7 +73,7 @@ impl Discarder {
                 }
             }
             if !is_sparse(&run) {
-                engine.state().alloc.bitmap.fill_holes(run);
+                engine.state().fill_holes(run);
             } else if kept != 0 {
                 holes::fill(engine, Run { pieces: kept, ..run })?;
             }
@@ -95,9 +94,9 @@ fn punch(engine: &Engine, run: Run) -> Discarded {
 fn idle_runs(engine: &Engine) -> Vec<Run> {
     let mut runs = Vec::new();
     for device in (0..engine.devices.len()).filter(|number| engine.devices[*number].can_discard()) {
-        let regions = engine.state().alloc.bitmap.regions(device);
+        let regions = engine.state().bitmap().regions(device);
         for first in (0..regions).step_by(SCAN as usize) {
-            runs.extend(engine.state().alloc.bitmap.look_for_idle(device, first..first + SCAN));
+            runs.extend(engine.state().scan_idle(device, first..first + SCAN));
         }
     }
     runs.sort_by_key(|run| run.pieces.count_ones());
@@ -131,7 +130,7 @@ pub(super) struct Schedule {
 impl Schedule {
     pub(super) fn new(engine: &Engine) -> Self {
         let state = engine.state();
-        let bitmap = &state.alloc.bitmap;
+        let bitmap = state.bitmap();
         let sparse = (0..engine.devices.len()).filter(|number| engine.devices.is_sparse(*number));
         let regions = sparse.flat_map(|device| (0..bitmap.regions(device)).map(move |region| (device, region)));
         let holes = regions.map(|(device, region)| Run { device, region, pieces: bitmap.holes(device, region) });
@@ -143,7 +142,7 @@ impl Schedule {
         let Some(interval) = engine.options.discard_after else { return Ok(Duration::from_secs(3600)) };
         if !self.holes.is_empty() {
             for run in self.holes.drain(self.holes.len().saturating_sub(RUNS)..) {
-                let pieces = run.pieces & engine.state().alloc.bitmap.holes(run.device, run.region);
+                let pieces = run.pieces & engine.state().bitmap().holes(run.device, run.region);
                 (Run { pieces, ..run }).split().for_each(|part| _ = punch(engine, part));
             }
             return Ok(PAUSE);

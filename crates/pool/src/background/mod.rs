@@ -90,10 +90,10 @@ fn manage_space(engine: &Engine, discarder: &Discarder) -> Result<()> {
             continue;
         }
         let state = engine.state();
-        if state.health.is_stopped() {
+        if state.health().is_stopped() {
             return Ok(());
         }
-        if state.alloc.bitmap.wants_preallocation(state.alloc.preallocation_target()).is_none() {
+        if state.bitmap().wants_preallocation(state.alloc().preallocation_target()).is_none() {
             let pause = if engine.devices.has_sparse() { pause.min(Duration::from_secs(1)) } else { pause };
             drop(engine.signals.preallocator.wait_timeout(state, pause));
         }

@@ -117,7 +117,7 @@ mod tests {
         let (all, space) = (asked(), pool.engine().meta.space());
         assert!(all.windows(2).all(|two| two[0].end == two[1].start), "{all:?}");
         assert_eq!((all[0].start, all[all.len() - 1].end), (space[0].1.start, space[0].1.end));
-        pool.engine().state().health.drain();
+        pool.engine().state().drain(Box::new(drop));
         thread(pool.engine());
         assert_eq!(asked().len(), 1);
     }

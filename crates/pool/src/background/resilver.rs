@@ -70,14 +70,14 @@ fn next_piece(engine: &Engine, device: usize, from: u64) -> Option<Range<u64>> {
     let first = (from / BLOCK).max(layout.extents_offset / BLOCK);
     if engine.devices[device].raw().needs_preparation() {
         // A sparse file: all that is prepared must be there. A hole is prepared on all sides when it is needed.
-        let blocks = state.alloc.bitmap.next_preallocated(device, first)?;
+        let blocks = state.bitmap().next_preallocated(device, first)?;
         return Some(blocks.start * BLOCK..blocks.end * BLOCK);
     }
-    let first = state.alloc.bitmap.next_used(device, first)?;
+    let first = state.bitmap().next_used(device, first)?;
     Some(first * BLOCK..((first * BLOCK) + PIECE).min(layout.size))
 }
 
-pub(crate) fn replace_side(engine: &Engine, device: usize, side: usize, new: Arc<dyn Device>) -> Result<()> {
+pub(crate) fn replace_leg(engine: &Engine, device: usize, side: usize, new: Arc<dyn Device>) -> Result<()> {
     engine.state().check()?;
     let mirror = engine.devices.get(device).and_then(|device| device.mirror());
     let Some(mirror) = mirror.filter(|mirror| side < mirror.sides().len()) else {
@@ -124,7 +124,7 @@ pub(crate) fn thread(engine: &Engine) {
             Err(e) => return engine.fault(&e.to_string()),
         };
         let state = engine.state();
-        if state.health.is_stopped() {
+        if state.health().is_stopped() {
             return;
         }
         let Some(bytes) = copied else {
@@ -147,7 +147,7 @@ pub(crate) fn thread(engine: &Engine) {
         }
         let mut state = state;
         while let Some(rest) =
-            next.checked_duration_since(Instant::now()).filter(|rest| !rest.is_zero() && !state.health.is_stopped())
+            next.checked_duration_since(Instant::now()).filter(|rest| !rest.is_zero() && !state.health().is_stopped())
         {
             state = engine.signals.resilver.wait_timeout(state, rest).unwrap_or_else(PoisonError::into_inner).0;
         }

@@ -19,7 +19,7 @@ pub(super) fn thread(engine: &Engine) {
     let mut sentinel = Sentinel::default();
     loop {
         let waited =
-            engine.signals.stop.wait_timeout_while(engine.state(), INTERVAL, |state| !state.health.is_stopped());
+            engine.signals.stop.wait_timeout_while(engine.state(), INTERVAL, |state| !state.health().is_stopped());
         if waited.unwrap_or_else(PoisonError::into_inner).0.check().is_err() || sentinel.step(engine).is_err() {
             return;
         }

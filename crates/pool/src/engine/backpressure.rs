@@ -17,8 +17,8 @@ pub(crate) fn wait_for_space(
     loop {
         state.check()?;
         let Availability::Later { needs_checkpoint } = availability(&state, blocks)? else {
-            state.alloc.clear_demand();
-            if !engine.is_manual() && state.alloc.bitmap.wants_preallocation(PREALLOCATION_BLOCKS).is_some() {
+            state.end_space_wait();
+            if !engine.is_manual() && state.bitmap().wants_preallocation(PREALLOCATION_BLOCKS).is_some() {
                 engine.signals.preallocator.notify_one();
             }
             return Ok(state);
@@ -33,13 +33,7 @@ pub(crate) fn wait_for_space(
             state = engine.state();
             continue;
         }
-        state.alloc.raise_demand(blocks);
-        if state.alloc.awaits_batch() {
-            state.queue.set_urgent(true);
-        }
-        if needs_checkpoint {
-            state.checkpoints.demand();
-        }
+        state.begin_space_wait(blocks, needs_checkpoint);
         engine.signals.wake_all();
         engine.meta.pace().hurry();
         state = engine.wait(&engine.signals.space, state);
@@ -50,7 +44,7 @@ pub(crate) fn wait_for_space(
 pub(crate) fn wait_for_clean_leaves(engine: &Engine) -> Result<()> {
     loop {
         let state = engine.state();
-        if !state.leaves.is_full() {
+        if !state.leaves().is_full() {
             return Ok(());
         }
         if engine.is_manual() {
@@ -58,15 +52,7 @@ pub(crate) fn wait_for_clean_leaves(engine: &Engine) -> Result<()> {
             checkpoint::run(engine)?;
         } else {
             state.check()?;
-            wait_for_checkpoint(engine, state);
+            checkpoint::demand_and_wait(engine, state);
         }
     }
-}
-
-/// Demands a checkpoint and waits once. The caller must check its condition again.
-pub(super) fn wait_for_checkpoint(engine: &Engine, mut state: MutexGuard<'_, State>) {
-    state.checkpoints.demand();
-    engine.signals.checkpointer.notify_all();
-    engine.meta.pace().hurry();
-    drop(engine.wait(&engine.signals.space, state));
 }

@@ -5,20 +5,22 @@
 //! 3. *Commit* the transaction while I/O continues.
 //! 4. *Release* journal space, freed blocks and clean leaves, under the lock.
 
+use std::sync::MutexGuard;
+
 use super::{Engine, gc};
 use crate::error::{PoolError, Result};
 use crate::format::integrity::STAMPS_KEY;
 use crate::meta::Change;
-use crate::state::Frozen;
+use crate::state::{Frozen, State};
 
 /// The checkpointer thread.
 pub(crate) fn thread(engine: &Engine) {
     loop {
         let state = engine.state();
-        if state.health.is_stopped() {
+        if state.health().is_stopped() {
             return;
         }
-        if !state.checkpoints.is_due() {
+        if !state.checkpoints().is_due() {
             drop(engine.wait(&engine.signals.checkpointer, state));
             if store_stamps(engine).is_err() {
                 return;
@@ -38,8 +40,8 @@ pub(crate) fn store_stamps(engine: &Engine) -> Result<()> {
     let _exclusive = engine.exclude_checkpoints();
     let stamps = {
         let mut state = engine.state();
-        let can_wait = state.check().is_err() || state.checkpoints.is_awaited();
-        if can_wait { None } else { state.stamps.freeze() }
+        let can_wait = state.check().is_err() || state.checkpoints().is_awaited();
+        if can_wait { None } else { state.take_changed_stamps() }
     };
     let Some(stamps) = stamps else { return Ok(()) };
     let stored = engine.meta.commit(vec![Change::Put(STAMPS_KEY.to_vec(), stamps)]);
@@ -52,17 +54,18 @@ pub(crate) fn run(engine: &Engine) -> Result<()> {
     let pace = engine.meta.pace();
     let waiters = {
         let mut state = engine.state();
-        state.health.check_not_faulted()?;
+        state.health().check_not_faulted()?;
         pace.note_used(state.checkpoint_pressure());
-        if !engine.is_manual() && !state.health.is_closing() && !state.checkpoints.is_awaited() {
+        if !engine.is_manual() && !state.health().is_closing() && !state.checkpoints().is_awaited() {
             pace.take_time();
         }
-        state.checkpoints.take_waiters()
+        state.take_checkpoint_waiters()
     };
     let result = gc::step(engine).and_then(|more| write(engine).map(|()| more));
     pace.hurry();
     match &result {
-        Ok(more) => engine.state().checkpoints.request_if(*more),
+        Ok(true) => engine.state().request_checkpoint(),
+        Ok(false) => {}
         Err(error) => engine.fault(&format!("checkpoint failed: {error}")),
     }
     for waiter in waiters {
@@ -89,10 +92,13 @@ fn commit(engine: &Engine, mut frozen: Frozen) -> Result<()> {
     if frozen.needs_flush() {
         engine.devices.flush()?;
     }
-    engine.meta.commit(frozen.take_changes())?;
+    let changes = frozen.take_changes();
+    // Garbage collection or the freeze itself may have found the state inconsistent.
+    engine.state().health().check_invariants()?;
+    engine.meta.commit(changes)?;
     let mut state = engine.state();
     state.checkpoint_durable(frozen, engine.meta.room());
-    Ok(())
+    state.health().check_invariants()
 }
 
 /// A checkpoint of a manual pool that runs `work` between freezing and committing.
@@ -103,8 +109,18 @@ pub(crate) fn run_around(engine: &Engine, work: impl FnOnce()) -> Result<()> {
     let frozen = engine.state().freeze();
     work();
     commit(engine, frozen)?;
-    engine.state().checkpoints.request_if(more);
+    if more {
+        engine.state().request_checkpoint();
+    }
     Ok(())
+}
+
+/// Demands a checkpoint and waits once. The caller must check its condition again.
+pub(super) fn demand_and_wait(engine: &Engine, mut state: MutexGuard<'_, State>) {
+    state.demand_checkpoint();
+    engine.signals.checkpointer.notify_all();
+    engine.meta.pace().hurry();
+    drop(engine.wait(&engine.signals.space, state));
 }
 
 /// Requests a checkpoint and waits until it is durable.
@@ -115,7 +131,7 @@ pub(crate) async fn run_and_wait(engine: &Engine) -> Result<()> {
     let result = {
         let mut state = engine.state();
         state.check()?;
-        state.checkpoints.subscribe()
+        state.await_checkpoint()
     };
     engine.meta.pace().hurry();
     engine.signals.checkpointer.notify_all();

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-use super::{Engine, PANICKED, backpressure, checkpoint};
+use super::{Engine, PANICKED, checkpoint};
 use crate::error::{PoolError, Result};
 use crate::format::batch::{MAX_BATCH_BLOCKS, Record};
 use crate::journal::{Done, EncodedBatch, Pending, Reservation};
@@ -37,10 +37,11 @@ fn write_until_stopped(engine: &Engine) {
             Ok(true) => busy_at = Instant::now(),
             Ok(false) => {
                 let state = engine.state();
-                if state.health.is_stopped() {
-                    return;
+                if state.health().is_stopped() {
+                    drop(state);
+                    return engine.finish_violation();
                 }
-                if !state.queue.is_urgent() {
+                if !state.queue().is_urgent() {
                     drop(engine.wait(&engine.signals.writer, state));
                 }
             }
@@ -63,29 +64,34 @@ pub(crate) fn write_idle(engine: &Engine) -> Result<bool> {
 /// Only one thread calls this.
 pub(crate) fn write_batch(engine: &Engine, force: bool) -> Result<bool> {
     let next = engine.state().next_batch(force);
-    let Some(NextBatch { applied, items, committed, frees }) = next else { return Ok(false) };
+    let Some(NextBatch { applied, items, committed, frees }) = next else {
+        engine.finish_violation();
+        return Ok(false);
+    };
     let mut batch = EncodedBatch::new(&applied, items, &committed);
     let place = match reserve(engine, &batch) {
         Ok(place) => place,
         Err(error) => {
+            engine.finish_violation();
             Pending::fail_all(batch.items, || PoolError::faulted(&error));
             return Err(error);
         }
     };
     let written =
         engine.latency.write(batch.payload_blocks(), || engine.writer.write(&engine.devices, &mut batch, &place));
-    let crc = written.inspect_err(|error| {
-        engine.fault(&error.to_string());
-        engine.writer.acknowledge(|| Err(PoolError::faulted(error)));
-    })?;
-    {
+    let completed = written.and_then(|crc| {
         let mut state = engine.state();
-        state.batch_durable(&place, crc, &batch.items, &frees);
-        if state.checkpoints.is_requested() {
+        state.batch_durable(&place, crc, &batch.items, &frees)?;
+        if state.checkpoints().is_requested() {
             engine.signals.checkpointer.notify_all();
         }
         engine.meta.pace().note_used(state.checkpoint_pressure());
-    }
+        Ok(())
+    });
+    completed.inspect_err(|error| {
+        engine.fault(&error.to_string());
+        engine.writer.acknowledge(|| Err(PoolError::faulted(error)));
+    })?;
     engine.signals.space.notify_all();
     engine.writer.acknowledge(|| Ok(()));
     Ok(true)
@@ -102,16 +108,16 @@ fn reserve(engine: &Engine, batch: &EncodedBatch) -> Result<Reservation> {
     }
     loop {
         let mut state = engine.state();
-        state.health.check_running()?;
-        if state.journal.is_paused() {
+        state.health().check_running()?;
+        if state.journal().is_paused() {
             drop(engine.wait(&engine.signals.space, state));
-        } else if let Some(place) = state.journal.reserve(blocks, batch.records()) {
+        } else if let Some(place) = state.reserve_batch(blocks, batch.records())? {
             return Ok(place);
         } else if engine.is_manual() {
             drop(state);
             checkpoint::run(engine)?;
         } else {
-            backpressure::wait_for_checkpoint(engine, state);
+            checkpoint::demand_and_wait(engine, state);
         }
     }
 }
@@ -156,7 +162,7 @@ pub(crate) async fn wait_written(engine: &Engine) -> Result<()> {
     {
         let mut state = engine.state();
         state.check()?;
-        state.queue.push_barrier(done);
+        state.push_barrier(done);
     }
     drive(engine)?;
     engine.receive(result).await
@@ -164,20 +170,7 @@ pub(crate) async fn wait_written(engine: &Engine) -> Result<()> {
 
 /// Waits until a log entry is durable.
 pub(crate) async fn wait_durable(engine: &Engine, slot: u32, index: u64) -> Result<()> {
-    let waiter = {
-        let mut state = engine.state();
-        state.check()?;
-        let rs = state.replicas.live_mut(slot)?;
-        if rs.durable >= Some(index) {
-            return Ok(());
-        }
-        if rs.last().is_none_or(|last| last.index < index) {
-            return Err(rs.gap(index, "Append the entry first"));
-        }
-        let (tx, rx) = oneshot::channel();
-        rs.waiters.push((index, tx));
-        rx
-    };
+    let Some(waiter) = engine.state().await_durable(slot, index)? else { return Ok(()) };
     drive(engine)?;
     if waiter.await.is_err() {
         engine.state().check()?;
@@ -191,8 +184,9 @@ pub(crate) fn drain(engine: &Engine) -> Result<()> {
     let (tx, rx) = std::sync::mpsc::channel();
     {
         let mut state = engine.state();
-        state.health.drain();
-        state.queue.push_barrier(Box::new(move |result| drop(tx.send(result))));
+        // Nothing would write or fail a barrier that is queued after a fault.
+        state.health().check_not_faulted()?;
+        state.drain(Box::new(move |result| drop(tx.send(result))));
     }
     drive(engine)?;
     rx.recv().map_err(|_| PoolError::Closed)?
@@ -201,10 +195,10 @@ pub(crate) fn drain(engine: &Engine) -> Result<()> {
 /// Pauses the journal, and blocks until no batch is in flight. On success the caller must resume it.
 pub(crate) fn pause(engine: &Engine) -> Result<()> {
     let mut state = engine.state();
-    state.journal.set_paused(true);
-    while state.journal.has_batch_in_flight() {
+    state.pause_journal();
+    while state.journal().has_batch_in_flight() {
         if let Err(error) = state.check() {
-            state.journal.set_paused(false);
+            state.resume_journal();
             return Err(error);
         }
         state = engine.wait(&engine.signals.space, state);

@@ -17,19 +17,13 @@ const MANUAL_LEAVES: usize = 16;
 
 /// Takes a step for every slot. Returns whether work remains for the next checkpoint.
 pub(super) fn step(engine: &Engine) -> Result<bool> {
-    let slots: Vec<(u32, Kind)> = engine.state().replicas.values().map(|rs| (rs.slot, rs.kind)).collect();
+    let slots: Vec<(u32, Kind)> = engine.state().replicas().values().map(|rs| (rs.slot(), rs.kind())).collect();
     // Simulations have small volumes, and need small steps to see the states in between.
-    let mut budget = if engine.is_manual() { 1 << (engine.state().checkpoints.count() % 14) } else { teardown::LEAVES };
+    let mut budget =
+        if engine.is_manual() { 1 << (engine.state().checkpoints().count() % 14) } else { teardown::LEAVES };
     let (begun, mut more, mut waits) = (engine.meta.pace().begin(), false, false);
     for (slot, kind) in slots {
-        let work = {
-            let mut state = engine.state();
-            let checkpoints = state.checkpoints.count();
-            state
-                .replicas
-                .get_mut(slot)
-                .map_or(Work::Nothing, |rs| rs.map.begin_gc_step(checkpoints, rs.purged_index()))
-        };
+        let work = engine.state().begin_gc_step(slot);
         // One kind of work per slot, because they change the same keys.
         match work {
             Work::Job(job) => {
@@ -41,32 +35,26 @@ pub(super) fn step(engine: &Engine) -> Result<bool> {
             Work::Nothing => more |= !compact(engine, slot, begun)?,
         }
     }
-    engine.state().budget.set_gc_unfinished(more);
+    engine.state().end_gc_round(more);
     Ok(more || waits)
 }
 
 fn collect(engine: &Engine, slot: u32, mut job: Job) -> Result<()> {
     let meta = &*engine.meta;
-    let stored_pieces = engine.state().replicas.get(slot).map_or(0, |rs| rs.map.lineage().pieces);
+    let stored_pieces = engine.state().replicas().get(slot).map_or(0, |rs| rs.map().lineage().pieces);
     job.measure(meta, stored_pieces)?;
     // Decided first: the lists are not dropped in a step that has changed the same pieces.
     let is_finishing = job.is_finishing();
     for (key, value) in job.read_pieces(meta)? {
         let Some(piece) = unless_damaged(decode_piece(slot, &value))? else { continue };
-        let state = &mut *engine.state();
-        let Some(rs) = state.replicas.get_mut(slot) else { continue };
-        let (change, freed) = rs.map.collect_piece(&mut job, (key, piece), rs.logged());
-        state.checkpoints.stage(change);
-        state.alloc.free_after_checkpoint(freed);
+        engine.state().collect_piece(slot, &mut job, key, piece);
     }
     drop_unused_versions(engine, slot, &mut job)?;
     if is_finishing {
         let changes = job.drop_lists(meta)?;
-        engine.state().checkpoints.stage(changes);
+        engine.state().stage(changes);
     }
-    if let Some(rs) = engine.state().replicas.get_mut(slot) {
-        rs.map.end_gc_step(job, rs.logged());
-    }
+    engine.state().end_gc_step(slot, job);
     Ok(())
 }
 
@@ -74,22 +62,22 @@ fn drop_unused_versions(engine: &Engine, slot: u32, job: &mut Job) -> Result<()>
     let pace = engine.meta.pace();
     let begun = pace.begin();
     for _ in 0..STEP_LEAVES {
-        if !engine.is_manual() && pace.worked_since(begun) > engine.state().budget.gc_time() {
+        if !engine.is_manual() && pace.worked_since(begun) > engine.state().budget().gc_time() {
             break;
         }
         let Some(number) = job.next_leaf() else { break };
         pace.rest();
-        let Some(volume) = engine.state().replicas.get(slot).map(|rs| rs.volume) else { break };
+        let Some(volume) = engine.state().replicas().get(slot).map(|rs| rs.volume()) else { break };
         let all = unless_damaged(all_versions(&*engine.meta, volume, slot, number))?.unwrap_or_default();
         let keep: Vec<bool> = {
             let state = engine.state();
-            let Some(rs) = state.replicas.get(slot) else { break };
+            let Some(rs) = state.replicas().get(slot) else { break };
             let is_shown =
-                |at: usize| all.get(at + 1).is_none_or(|next| rs.map.lineage().shows(all[at].version, next.version));
+                |at: usize| all.get(at + 1).is_none_or(|next| rs.map().lineage().shows(all[at].version, next.version));
             (0..all.len()).map(is_shown).collect()
         };
         let changes = relink(slot, number, &all, |at| keep[at]);
-        engine.state().checkpoints.stage(changes);
+        engine.state().stage(changes);
     }
     Ok(())
 }
@@ -97,28 +85,25 @@ fn drop_unused_versions(engine: &Engine, slot: u32, job: &mut Job) -> Result<()>
 /// Turns old leaf versions into deltas. Returns whether no candidate is left.
 fn compact(engine: &Engine, slot: u32, begun: Begun) -> Result<bool> {
     let (meta, mut visited) = (&*engine.meta, 0);
-    if let Some(rs) = engine.state().replicas.get_mut(slot).filter(|rs| !rs.map.has_deltas()) {
-        rs.map.clear_compaction();
-    }
+    engine.state().begin_compaction(slot);
     loop {
         let (next, volume) = {
             let mut state = engine.state();
             let must_stop =
                 if engine.is_manual() { visited == MANUAL_LEAVES } else { is_out_of_time(engine, &state, begun) };
-            let Some(rs) = state.replicas.get_mut(slot) else { return Ok(true) };
+            let Some(rs) = state.replicas().get(slot) else { return Ok(true) };
             if must_stop {
-                return Ok(!rs.map.has_compaction_candidates());
+                return Ok(!rs.map().has_compaction_candidates());
             }
-            (rs.map.next_compaction(), rs.volume)
+            let volume = rs.volume();
+            (state.next_compaction(slot), volume)
         };
         match next {
             None => return Ok(true),
             Some(Compaction::Scan(from)) => {
                 let stored = whole_versions(meta, slot, from, u64::MAX, SCAN)?;
                 let next = stored.get(SCAN - 1).map(|(number, _)| number + 1);
-                if let Some(rs) = engine.state().replicas.get_mut(slot) {
-                    rs.map.add_compaction_candidates(stored.iter().map(|(number, _)| *number), next);
-                }
+                engine.state().add_compaction_candidates(slot, stored.iter().map(|(number, _)| *number), next);
             }
             Some(Compaction::Leaf(number)) => {
                 visited += 1;
@@ -126,7 +111,7 @@ fn compact(engine: &Engine, slot: u32, begun: Begun) -> Result<bool> {
                 if whole_versions(meta, slot, number, number + 1, WHOLE + 1)?.len() > WHOLE {
                     let all = unless_damaged(all_versions(meta, volume, slot, number))?.unwrap_or_default();
                     let changes = relink(slot, number, &all, |_| true);
-                    engine.state().checkpoints.stage(changes);
+                    engine.state().stage(changes);
                 }
             }
         }
@@ -135,8 +120,8 @@ fn compact(engine: &Engine, slot: u32, begun: Begun) -> Result<bool> {
 
 fn is_out_of_time(engine: &Engine, state: &State, begun: Begun) -> bool {
     // Yield to writes that are about to wait, but not once the region is half full.
-    let is_urgent = state.budget.pressure() > 0.75 && !state.budget.is_half_full();
-    is_urgent || engine.meta.pace().worked_since(begun) > state.budget.gc_time()
+    let is_urgent = state.budget().pressure() > 0.75 && !state.budget().is_half_full();
+    is_urgent || engine.meta.pace().worked_since(begun) > state.budget().gc_time()
 }
 
 #[cfg(test)]
@@ -145,6 +130,7 @@ mod tests {
 
     use super::*;
     use crate::LogOp;
+    use crate::admin::ownership::Problem;
     use crate::format::root::leaf_key;
     use crate::inspect_on;
     use crate::meta::Change;
@@ -170,7 +156,7 @@ mod tests {
         run(&pool, &one, writes(MANY, 2));
         assert_eq!(stored(&disks.copy()).0, 2 * MANY);
         run(&pool, &one, [LogOp::DropSnapshot(snapshot)]);
-        let mut progress = vec![one.clearing().unwrap()];
+        let mut progress = vec![one.gc_progress().unwrap()];
         for _ in 0..7 {
             let crashed = disks.copy();
             let again = open(&crashed);
@@ -178,9 +164,9 @@ mod tests {
             again.close().unwrap();
             assert_eq!(stored(&crashed), (MANY, 0));
             wait(pool.checkpoint()).unwrap();
-            progress.extend(one.clearing());
+            progress.extend(one.gc_progress());
         }
-        assert_eq!(one.clearing(), None, "it is done");
+        assert_eq!(one.gc_progress(), None, "it is done");
         assert!(
             progress.is_sorted() && progress[0] == 0 && progress[1..].iter().any(|done| *done > 50),
             "{progress:?}"
@@ -206,8 +192,9 @@ mod tests {
         wait(pool.delete_replica(clone)).unwrap();
         (0..9).for_each(|_| wait(pool.checkpoint()).unwrap());
         run(&pool, &other, writes(3, 4));
-        let twice = |problem: &String| !problem.contains("nothing refers to it");
-        assert_eq!(pool.check(true).unwrap().into_iter().find(twice), None);
+        // The blocks of the damaged leaf stay allocated.
+        let is_unexpected = |problem: &Problem| !matches!(problem, Problem::Leaked { .. });
+        assert_eq!(pool.problems(true).unwrap().into_iter().find(is_unexpected), None);
     }
 
     #[test]

@@ -10,6 +10,7 @@ use crate::device::DeviceSet;
 use crate::error::{PoolError, Result};
 use crate::format::holes::{decode_holes, encode_holes, holes_key};
 use crate::meta::{Change, MetaStore};
+use crate::state::State;
 
 fn change(run: Run, holes: u64) -> Change {
     let key = holes_key(run.device, run.region);
@@ -23,14 +24,14 @@ pub(crate) fn record(bitmap: &Bitmap, run: Run) -> Change {
 
 /// Returns a run to the allocator once it is preallocated.
 pub(crate) fn fill(engine: &Engine, run: Run) -> Result<()> {
-    let rest = engine.state().alloc.bitmap.holes(run.device, run.region) & !run.pieces;
+    let rest = engine.state().bitmap().holes(run.device, run.region) & !run.pieces;
     engine.meta.commit(vec![change(run, rest)])?;
-    engine.state().alloc.bitmap.fill_holes(run);
+    engine.state().fill_holes(run);
     Ok(())
 }
 
 /// Loads the holes. Call it after the replay, which frees the last blocks in them.
-pub(crate) fn load(bitmap: &mut Bitmap, meta: &dyn MetaStore, devices: &DeviceSet) -> Result<()> {
+pub(crate) fn load(state: &mut State, meta: &dyn MetaStore, devices: &DeviceSet) -> Result<()> {
     let bad = |why: &str| PoolError::metadata("the holes of a device", why);
     for (key, value) in meta.scan(b"H", b"I", usize::MAX)? {
         let place = match key.as_slice() {
@@ -41,16 +42,16 @@ pub(crate) fn load(bitmap: &mut Bitmap, meta: &dyn MetaStore, devices: &DeviceSe
             return Err(bad("a value is missing or its checksum is wrong"));
         };
         let run = Run { device: usize::from(device), region, pieces };
-        if run.device >= devices.len() || region >= bitmap.regions(run.device) {
+        if run.device >= devices.len() || region >= state.bitmap().regions(run.device) {
             return Err(bad("one lies outside the device"));
         }
-        let made = bitmap.make_holes(run);
+        let made = state.make_holes(run);
         if made != run {
             // A read of that block fails its checksum.
             tracing::error!(device, region, pieces = run.pieces & !made.pieces, "a block in use lies in a hole");
         }
     }
-    (0..devices.len()).filter(|number| devices.is_sparse(*number)).for_each(|number| bitmap.forget_discards(number));
+    (0..devices.len()).filter(|number| devices.is_sparse(*number)).for_each(|number| state.forget_discards(number));
     Ok(())
 }
 
@@ -58,9 +59,9 @@ pub(crate) fn load(bitmap: &mut Bitmap, meta: &dyn MetaStore, devices: &DeviceSe
 ///
 /// A sparse file may have been used without preallocation for a while: behind a loop device, or as the
 /// missing leg of a mirror with a disk. Call this after [`load`].
-pub(crate) fn cover_used_blocks(bitmap: &mut Bitmap, meta: &dyn MetaStore, devices: &DeviceSet) -> Result<()> {
+pub(crate) fn cover_used_blocks(state: &mut State, meta: &dyn MetaStore, devices: &DeviceSet) -> Result<()> {
     for number in (0..devices.len()).filter(|number| devices.is_sparse(*number)) {
-        let (used, superblock) = (bitmap.used_end(number), devices.superblock(number));
+        let (used, superblock) = (state.bitmap().used_end(number), devices.superblock(number));
         if used <= superblock.get().prepared {
             continue;
         }
@@ -68,7 +69,8 @@ pub(crate) fn cover_used_blocks(bitmap: &mut Bitmap, meta: &dyn MetaStore, devic
             device = devices[number].name,
             "used blocks lie beyond the preallocated part, which is extended"
         );
-        let holes = bitmap.preallocate_with_holes(number, used);
+        let holes = state.preallocate_with_holes(number, used);
+        let bitmap = state.bitmap();
         // A crash between these two writes costs speed, but no data.
         superblock.update(|sb| sb.prepared = bitmap.preallocated_end(number))?;
         meta.commit(holes.into_iter().map(|run| record(bitmap, run)).collect())?;

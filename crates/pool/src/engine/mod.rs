@@ -36,9 +36,10 @@ use crate::device::jobs::Jobs;
 use crate::device::latency::Meter;
 use crate::device::threads::Threads;
 use crate::error::{PoolError, Result};
-use crate::journal::{Pending, Writer};
+use crate::invariant::Monitor;
+use crate::journal::Writer;
 use crate::meta::MetaStore;
-use crate::state::State;
+use crate::state::{Fault, State};
 use crate::types::OpenOptions;
 use prealloc::Preallocator;
 
@@ -82,6 +83,8 @@ pub(crate) struct Engine {
     /// Set if reads bypass the page cache and the reader threads.
     pub(crate) async_reader: OnceLock<AsyncReader>,
     state: Mutex<State>,
+    /// Shared with the state, and readable without its lock.
+    monitor: Monitor,
     writer: Writer,
     readers: Jobs,
     checkpointing: Mutex<()>,
@@ -109,6 +112,7 @@ impl Engine {
             repaired_blocks: AtomicU64::new(0),
             async_reader: OnceLock::new(),
             state: Mutex::new(state),
+            monitor: Monitor::default(),
             writer: Writer::new(!options.manual),
             readers: Jobs::new("pool-read", READ_THREADS, Arc::clone(&threads)),
             checkpointing: Mutex::new(()),
@@ -116,6 +120,12 @@ impl Engine {
             threads,
             options,
         }
+    }
+
+    /// Starts to check invariants. Recovery and inspection run without that.
+    pub(crate) fn attach_monitor(&mut self, monitor: Monitor) {
+        self.state().attach_monitor(&monitor);
+        self.monitor = monitor;
     }
 
     pub(crate) fn is_manual(&self) -> bool {
@@ -184,21 +194,23 @@ impl Engine {
 
     /// Stops all writing for good, and fails everything that is queued.
     pub(crate) fn fault(&self, reason: &str) {
-        let (items, waiters) = {
-            let mut state = self.state();
-            if state.health.is_faulted() {
-                return;
-            }
-            tracing::error!(pool = %self.options.name, reason, "pool faulted");
-            state.health.set_faulted(reason);
-            for rs in state.replicas.values_mut() {
-                rs.waiters.clear();
-                rs.end_bulk_apply();
-            }
-            (state.queue.take_all(), state.checkpoints.take_waiters())
-        };
-        Pending::fail_all(items, || PoolError::faulted(reason));
-        waiters.into_iter().for_each(|waiter| drop(waiter.send(Err(PoolError::faulted(reason)))));
+        self.enter_fault(Fault::Failure(reason.to_owned()));
+    }
+
+    /// Fails everything that is queued, if an invariant was violated.
+    ///
+    /// A violation stops batches and checkpoints at once, but it is found under the lock, where no callback
+    /// may run. The journal writer calls this, at the latest a second later.
+    fn finish_violation(&self) {
+        if let Some(invariant) = self.monitor.violation() {
+            self.enter_fault(Fault::Violation(invariant));
+        }
+    }
+
+    fn enter_fault(&self, fault: Fault) {
+        let Some((fault, abandoned)) = self.state().fault(fault) else { return };
+        tracing::error!(pool = %self.options.name, reason = fault.to_string(), "pool faulted");
+        abandoned.fail(|| PoolError::faulted(&fault));
         self.wake_threads_to_stop();
     }
 
@@ -211,7 +223,7 @@ impl Engine {
 
     /// Stops the threads. Returns `false` if some were abandoned because a device hangs.
     pub(crate) fn stop_threads(&self) -> bool {
-        self.state().health.close();
+        self.state().close();
         self.meta.pace().hurry();
         self.wake_threads_to_stop();
         self.readers.close();
@@ -220,13 +232,8 @@ impl Engine {
 
     /// Fails the remaining operations, after [`Self::stop_threads`].
     pub(crate) fn fail_waiting(&self) {
-        let items = {
-            let mut state = self.state();
-            state.replicas.values_mut().for_each(|rs| rs.waiters.clear());
-            state.checkpoints.take_waiters();
-            state.queue.take_all()
-        };
-        Pending::fail_all(items, || PoolError::Closed);
+        let abandoned = self.state().abandon_waits();
+        abandoned.fail(|| PoolError::Closed);
     }
 
     /// Lets another process open the pool. No thread may be left.

@@ -19,7 +19,7 @@ use crate::state::{Kind, State};
 fn resident(engine: &Engine, slot: u32, generation: u32, number: u64) -> Result<Resident> {
     let state = engine.state();
     state.check()?;
-    view::resident(&state.replicas, slot, generation, number)
+    view::resident(state.replicas(), slot, generation, number)
 }
 
 /// The leaf that a view shows. It is not cached.
@@ -29,7 +29,7 @@ pub(crate) fn view_leaf(engine: &Engine, slot: u32, generation: u32, number: u64
 
 /// The leaves in a range that any view of a slot may use.
 pub(crate) fn leaves_of_view(engine: &Engine, slot: u32, range: Range<u64>) -> Result<BTreeSet<u64>> {
-    let listing = LeafListing::from_memory(&engine.state().replicas, slot, range);
+    let listing = LeafListing::from_memory(engine.state().replicas(), slot, range);
     listing.with_stored(&*engine.meta)
 }
 
@@ -38,7 +38,7 @@ pub(crate) fn leaves_since(engine: &Engine, slot: u32, generation: u32) -> Resul
     let mut leaves = {
         // What a checkpoint in progress has taken is neither in memory nor stored.
         let _exclusive = engine.exclude_checkpoints();
-        engine.state().replicas.live(slot)?.map.recently_changed(generation)
+        engine.state().replicas().live(slot)?.map().recently_changed(generation)
     };
     leaves.extend(leaves_changed(&*engine.meta, slot, generation)?);
     Ok(leaves)
@@ -50,18 +50,13 @@ pub(crate) fn load_leaf(engine: &Engine, slot: u32, number: u64) -> Result<()> {
         let checkpoints = {
             let state = engine.state();
             state.check()?;
-            if state.replicas.get(slot).ok_or(PoolError::Closed)?.map.has_leaf(number) {
+            if state.replicas().get(slot).ok_or(PoolError::Closed)?.map().has_leaf(number) {
                 return Ok(());
             }
-            state.checkpoints.count()
+            state.checkpoints().count()
         };
         let found = view_leaf(engine, slot, HEAD, number)?;
-        let state = &mut *engine.state();
-        // A teardown may have freed this leaf's blocks, and would free them again if it were in memory.
-        let rs = state.replicas.get(slot);
-        rs.filter(|rs| !rs.kind.is_gone() || rs.map.lineage().last_shows(found.0)).ok_or(PoolError::Closed)?;
-        if state.checkpoints.count() == checkpoints {
-            state.checkpoints.request_if(state.leaves.insert(&mut state.replicas, slot, number, found));
+        if engine.state().insert_leaf(slot, number, found, checkpoints)? {
             return Ok(());
         }
     }
@@ -73,14 +68,14 @@ pub(crate) async fn load_leaves(engine: &Arc<Engine>, slot: u32, leaves: Vec<u64
 
 /// Records a read's miss. Returns whether it should [`peek`] rather than load the leaf.
 pub(crate) fn should_peek(engine: &Engine, slot: u32, lba: u64, count: u64) -> bool {
-    lba % LEAF_BLOCKS + count <= LEAF_BLOCKS && !engine.state().leaves.missed_again(slot, lba / LEAF_BLOCKS)
+    lba % LEAF_BLOCKS + count <= LEAF_BLOCKS && !engine.state().missed_again(slot, lba / LEAF_BLOCKS)
 }
 
 /// Reads entries of one leaf without caching it. `None` if the leaf changed or is unreadable, or if the
 /// read would block and `may_block` is false; the device has then started that read.
 pub(crate) fn peek(engine: &Engine, slot: u32, lba: u64, count: u64, may_block: bool) -> Option<Vec<MapEntry>> {
     let (number, first) = (lba / LEAF_BLOCKS, (lba % LEAF_BLOCKS) as usize);
-    let checkpoints = engine.state().checkpoints.count();
+    let checkpoints = engine.state().checkpoints().count();
     let mut entries = None;
     let mut read = |meta: &dyn MetaRead| {
         let memory = |slot, generation| resident(engine, slot, generation, number);
@@ -92,7 +87,7 @@ pub(crate) fn peek(engine: &Engine, slot: u32, lba: u64, count: u64, may_block: 
         engine.meta.without_waiting(&mut read);
     }
     let (entries, state) = (entries?, engine.state());
-    let is_current = state.checkpoints.count() == checkpoints && !state.replicas.get(slot)?.map.has_leaf(number);
+    let is_current = state.checkpoints().count() == checkpoints && !state.replicas().get(slot)?.map().has_leaf(number);
     is_current.then_some(entries)
 }
 
@@ -109,10 +104,10 @@ pub(crate) fn with_views<T>(
         let (checkpoints, generations) = {
             let state = engine.state();
             state.check()?;
-            let Some(rs) = state.replicas.get(slot) else { return Ok(None) };
-            let snapshots = rs.map.lineage().snapshots.iter().rev().map(|s| s.generation);
-            let head = (rs.kind != Kind::Deleted).then_some(HEAD);
-            (state.checkpoints.count(), head.into_iter().chain(snapshots).collect::<Vec<_>>())
+            let Some(rs) = state.replicas().get(slot) else { return Ok(None) };
+            let snapshots = rs.map().lineage().snapshots.iter().rev().map(|s| s.generation);
+            let head = (rs.kind() != Kind::Deleted).then_some(HEAD);
+            (state.checkpoints().count(), head.into_iter().chain(snapshots).collect::<Vec<_>>())
         };
         let (mut leaves, mut shown) = (Vec::new(), None::<Version>);
         for generation in generations {
@@ -125,12 +120,12 @@ pub(crate) fn with_views<T>(
             shown = Some(found);
         }
         let mut state = engine.state();
-        let Some(rs) = state.replicas.get(slot) else { return Ok(None) };
+        let Some(rs) = state.replicas().get(slot) else { return Ok(None) };
         let is_same = |(now, (_, read)): (&Arc<Leaf>, &(u32, Arc<Leaf>))| {
             now.entries.iter().zip(&read.entries).all(|(now, read)| now.is_identical(read))
         };
-        let is_current = rs.kind == Kind::Deleted || rs.map.leaf(number).zip(leaves.first()).is_none_or(is_same);
-        if is_current && state.checkpoints.count() == checkpoints {
+        let is_current = rs.kind() == Kind::Deleted || rs.map().leaf(number).zip(leaves.first()).is_none_or(is_same);
+        if is_current && state.checkpoints().count() == checkpoints {
             return Ok(Some(inspect(&mut state, &leaves)));
         }
     }

@@ -40,7 +40,7 @@ pub(crate) fn measure_free_space(engine: &Engine) {
         let free = device.room_below().unwrap_or(None).map(|free| free.saturating_sub(kept));
         // Leave a margin for what other programs write before the next measurement.
         let blocks = free.map_or(u64::MAX, |bytes| (bytes - (bytes / 8).min(PREALLOCATION_BLOCKS * BLOCK)) / BLOCK);
-        engine.state().alloc.bitmap.set_growth(number, blocks);
+        engine.state().limit_growth(number, blocks);
     }
 }
 
@@ -49,7 +49,7 @@ pub(crate) fn step(engine: &Engine, force: bool) -> Result<bool> {
     let (number, next) = {
         let state = engine.state();
         state.check()?;
-        let (bitmap, target) = (&state.alloc.bitmap, if force { u64::MAX } else { state.alloc.preallocation_target() });
+        let (bitmap, target) = (state.bitmap(), if force { u64::MAX } else { state.alloc().preallocation_target() });
         let Some(number) = bitmap.wants_preallocation(target) else { return Ok(false) };
         let next = bitmap.next_unallocated(number, PREALLOCATION_BLOCKS);
         if matches!(next, Unallocated::Behind { from, to } if bitmap.is_used(number, from..to)) {
@@ -65,7 +65,7 @@ pub(crate) fn step(engine: &Engine, force: bool) -> Result<bool> {
     };
     let has_time = || {
         let state = engine.state();
-        !force && !state.health.is_closing() && state.alloc.has_headroom(number)
+        !force && !state.health().is_closing() && state.alloc().has_headroom(number)
     };
     let mut begun = Instant::now();
     let piece = || {
@@ -79,7 +79,7 @@ pub(crate) fn step(engine: &Engine, force: bool) -> Result<bool> {
     match device.preallocate(engine.devices.layout(number).extents_offset + first * BLOCK, blocks * BLOCK, piece) {
         Err(PoolError::Io { source, .. }) if is_full(&source) => {
             tracing::warn!(device = %device.name, "the file system under the pool is full; the pool cannot grow");
-            engine.state().alloc.bitmap.set_growth(number, 0);
+            engine.state().limit_growth(number, 0);
             engine.signals.space.notify_all();
             return Ok(false);
         }
@@ -89,7 +89,7 @@ pub(crate) fn step(engine: &Engine, force: bool) -> Result<bool> {
     match next {
         Unallocated::Behind { to, .. } => {
             engine.devices.superblock(number).update(|sb| sb.prepared = to)?;
-            engine.state().alloc.bitmap.set_preallocated(number, to);
+            engine.state().extend_preallocation(number, to);
         }
         Unallocated::Hole(run) => holes::fill(engine, run)?,
     }

@@ -6,25 +6,20 @@ use super::Engine;
 use crate::blockmap::gc::{STEP_PIECES, decode_piece, generation_of, pieces_after};
 use crate::blockmap::teardown::{Floor, Teardown};
 use crate::blockmap::versions::{all_versions, relink, whole_version, whole_versions};
-use crate::blockmap::{BlockMap, LeafCache};
 use crate::error::{Result, unless_damaged};
-use crate::format::root::{chunk_key, delta_key, leaf_key};
+use crate::format::root::{delta_key, leaf_key};
 use crate::meta::Change;
-use crate::state::Kind;
 
 /// Leaf versions in one step, for all slots together.
 pub(super) const LEAVES: usize = 2048;
 
 /// Takes leaf versions from `budget`. Returns whether nothing more can be freed.
 pub(super) fn step(engine: &Engine, slot: u32, budget: &mut usize) -> Result<bool> {
-    let (floor, mut from) = {
-        let state = engine.state();
-        let Some(rs) = state.replicas.get(slot) else { return Ok(true) };
-        match rs.map.plan_teardown(rs.kind == Kind::Deleted || rs.staged_here) {
-            Teardown::Finished => return Ok(true),
-            Teardown::AfterCheckpoint => return Ok(false),
-            Teardown::To(floor) => (floor, rs.map.teardown_cursor()),
-        }
+    let (plan, mut from) = engine.state().plan_teardown(slot);
+    let floor = match plan {
+        Teardown::Finished => return Ok(true),
+        Teardown::AfterCheckpoint => return Ok(false),
+        Teardown::To(floor) => floor,
     };
     while *budget > 0 {
         let mut versions = whole_versions(&*engine.meta, slot, from, u64::MAX, *budget)?;
@@ -40,32 +35,16 @@ pub(super) fn step(engine: &Engine, slot: u32, budget: &mut usize) -> Result<boo
             remove_leaf(engine, slot, floor, leaf)?;
         }
         from = last + 1;
-        if let Some(rs) = engine.state().replicas.get_mut(slot) {
-            rs.map.set_teardown_cursor(from);
-        }
+        engine.state().advance_teardown(slot, from);
     }
     Ok(false)
-}
-
-/// Stages `changes` and frees the blocks that `remove` returns, for the same checkpoint.
-fn stage(
-    engine: &Engine,
-    slot: u32,
-    changes: Vec<Change>,
-    remove: impl FnOnce(&mut BlockMap, &mut LeafCache) -> Vec<u64>,
-) {
-    let state = &mut *engine.state();
-    state.checkpoints.stage(changes);
-    if let Some(rs) = state.replicas.get_mut(slot) {
-        state.alloc.free_after_checkpoint(remove(&mut rs.map, &mut state.leaves));
-    }
 }
 
 /// `versions` are the number and version of one leaf's whole versions.
 fn remove_leaf(engine: &Engine, slot: u32, floor: Floor, versions: &[(u64, u32)]) -> Result<()> {
     let meta = &*engine.meta;
     let Some((number, newest)) = versions.last().copied() else { return Ok(()) };
-    let found = engine.state().replicas.get(slot).map(|rs| (rs.map.leaf_above(floor, number), rs.volume));
+    let found = engine.state().replicas().get(slot).map(|rs| (rs.map().leaf_above(floor, number), rs.volume()));
     let Some((mut leaf, volume)) = found else { return Ok(()) };
     if leaf.is_none() && floor.is_above(newest) {
         // The blocks of a damaged leaf are unknown, and stay allocated.
@@ -78,27 +57,22 @@ fn remove_leaf(engine: &Engine, slot: u32, floor: Floor, versions: &[(u64, u32)]
     } else if floor.is_above(newest) {
         let Some(all) = unless_damaged(all_versions(meta, volume, slot, number))? else {
             // The leaf stays in the store, so freeing its blocks now would free them twice.
-            stage(engine, slot, changes, |map, cache| {
-                cache.remove(map, number);
-                Vec::new()
-            });
+            engine.state().evict_leaf(slot, number);
             return Ok(());
         };
         changes = relink(slot, number, &all, |at| !floor.is_above(all[at].version));
     }
-    stage(engine, slot, changes, |map, cache| {
-        leaf.map_or_else(Vec::new, |leaf| map.tear_down_leaf(cache, floor, number, &leaf))
-    });
+    engine.state().tear_down_leaf(slot, floor, number, leaf.as_deref(), changes);
     Ok(())
 }
 
 /// Removes what was never stored, the deltas, the dead lists, and finally the slot.
 fn finish(engine: &Engine, slot: u32, floor: Floor) -> Result<bool> {
-    stage(engine, slot, Vec::new(), |map, cache| map.tear_down_unstored(cache, floor));
+    engine.state().tear_down_unstored(slot, floor);
     if floor.generation.is_none() {
         let deltas = engine.meta.keys(&delta_key(slot, 0, 0), &delta_key(slot + 1, 0, 0), LEAVES)?;
         let has_more = deltas.len() == LEAVES;
-        engine.state().checkpoints.stage(deltas.into_iter().map(Change::Delete));
+        engine.state().stage(deltas.into_iter().map(Change::Delete));
         if has_more {
             return Ok(false);
         }
@@ -109,18 +83,11 @@ fn finish(engine: &Engine, slot: u32, floor: Floor) -> Result<bool> {
     for (key, value) in pieces {
         debug_assert!(floor.is_above(generation_of(&key)));
         let piece = unless_damaged(decode_piece(slot, &value))?.unwrap_or_default();
-        stage(engine, slot, vec![Change::Delete(key)], |map, _| map.tear_down_dead(floor, &piece.blocks));
+        engine.state().tear_down_piece(slot, floor, key, &piece.blocks);
     }
     if has_more {
         return Ok(false);
     }
-    let state = &mut *engine.state();
-    if let Some(rs) = state.replicas.get_mut(slot)
-        && rs.map.finish_teardown(floor)
-    {
-        let chunks = rs.stored_chunks.into_iter().flat_map(|(low, high)| low..=high);
-        state.checkpoints.stage(chunks.map(|chunk| Change::Delete(chunk_key(slot, chunk))));
-        state.checkpoints.stage_removal(slot);
-    }
+    engine.state().finish_teardown(slot, floor);
     Ok(true)
 }

@@ -27,7 +27,7 @@ impl Pool {
         let before = self.engine().devices.len();
         let added = opened.and_then(|opened| self.add_devices_on(opened));
         // Unless the pool has taken one of them, or knows it and is faulted.
-        let untouched = self.engine().devices.len() == before && !self.engine().state().health.is_faulted();
+        let untouched = self.engine().devices.len() == before && !self.engine().state().health().is_faulted();
         if added.is_err() && untouched {
             absent.into_iter().for_each(|device| drop(std::fs::remove_file(&device.path)));
         }
@@ -57,17 +57,17 @@ impl Pool {
     }
 
     /// Replaces a mirror leg while the pool is in use. `device` is the mirror's position in
-    /// [`PoolStats::devices`](crate::PoolStats::devices), and `side` the leg's position in the mirror. The new device must
+    /// [`PoolStats::devices`](crate::PoolStats::devices), and `leg` the leg's position in the mirror. The new device must
     /// be blank, and at least as large as the part of the old one that is used. The old leg is released at once, even if
     /// it is healthy, so the mirror has one leg less until the resilver completes.
-    pub fn replace_side(&self, device: usize, side: usize, path: &Path) -> Result<(), PoolError> {
+    pub fn replace_leg(&self, device: usize, leg: usize, path: &Path) -> Result<(), PoolError> {
         let new = FileDevice::open(path, self.engine().options.io);
         let new = new.map_err(|e| PoolError::io(&path.display().to_string(), "open", e))?;
-        self.replace_side_on(device, side, Arc::new(new))
+        self.replace_leg_on(device, leg, Arc::new(new))
     }
 
-    /// Like [`Pool::replace_side`], with an open device.
-    pub fn replace_side_on(&self, device: usize, side: usize, new: Arc<dyn Device>) -> Result<(), PoolError> {
-        resilver::replace_side(self.engine(), device, side, new)
+    /// Like [`Pool::replace_leg`], with an open device.
+    pub fn replace_leg_on(&self, device: usize, leg: usize, new: Arc<dyn Device>) -> Result<(), PoolError> {
+        resilver::replace_leg(self.engine(), device, leg, new)
     }
 }

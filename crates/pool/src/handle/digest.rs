@@ -27,11 +27,11 @@ impl Replica {
     /// Holds the maps as they are now. `None` if a rebuild has taken them beyond the applied entry.
     pub async fn begin_digest(&self) -> Result<Option<MapDigest>, PoolError> {
         let views = self.look(|rs| {
-            let (lineage, applied) = (rs.map.lineage(), rs.applied_index().unwrap_or(0));
-            let newest = rs.changes.newest.max(lineage.youngest.saturating_sub(lineage.base));
+            let (lineage, applied) = (rs.map().lineage(), rs.applied_index().unwrap_or(0));
+            let newest = rs.changes().newest.max(lineage.youngest.saturating_sub(lineage.base));
             let snapshots = lineage.snapshots.iter().filter(|s| s.standing == Standing::Visible);
             let views = snapshots.map(|s| (s.generation, XxHash3_64::oneshot_with_seed(s.mark.index, s.id.as_bytes())));
-            (rs.changes.rebuild.is_none() && newest <= applied).then(|| views.collect::<Vec<_>>())
+            (!rs.is_rebuilding() && newest <= applied).then(|| views.collect::<Vec<_>>())
         });
         let Some(mut views) = views.flatten() else { return Ok(None) };
         let hold = Hold::take(self).await?;
@@ -41,12 +41,12 @@ impl Replica {
 
     /// Whether [`Replica::mark_diverged`] was called.
     pub fn has_diverged(&self) -> bool {
-        self.look(|rs| rs.integrity.diverged_at.is_some()).unwrap_or(false)
+        self.look(|rs| rs.integrity().diverged_at.is_some()).unwrap_or(false)
     }
 
     /// Records, durably, that the map differed from those of the other replicas at `index`.
     pub async fn mark_diverged(&self, index: u64) -> Result<(), PoolError> {
-        self.change(|rs| rs.integrity.diverged_at = Some(index));
+        self.change(|rs| rs.mark_diverged(index));
         self.pool().checkpoint().await
     }
 }

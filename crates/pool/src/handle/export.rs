@@ -89,15 +89,15 @@ impl Replica {
         let slot = hold.slot;
         let (history, mut views) = {
             let state = self.pool().engine().state();
-            let rs = state.replicas.live(slot)?;
-            let snapshots = rs.map.lineage().visible();
+            let rs = state.replicas().live(slot)?;
+            let snapshots = rs.map().lineage().visible();
             let generations: Vec<u32> = snapshots
                 .iter()
-                .filter_map(|info| rs.map.lineage().find(info.id).map(|s| s.generation))
+                .filter_map(|info| rs.map().lineage().find(info.id).map(|s| s.generation))
                 .filter(|generation| *generation < hold.snapshot.generation)
                 .collect();
             let snapshots = snapshots.into_iter().take(generations.len()).collect();
-            (History { base: rs.map.lineage().base, snapshots }, generations)
+            (History { base: rs.map().lineage().base, snapshots }, generations)
         };
         views.push(hold.snapshot.generation);
         let capacity = hold.snapshot.blocks;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ballast_api::{BLOCK_SIZE, VolumeId};
 use bytes::Bytes;
 
-use super::Pool;
+use super::{Pool, Replica};
 use crate::engine::{backpressure, checkpoint, commit, paging};
 use crate::error::{PoolError, Result};
 use crate::format::leaf::{LEAF_BLOCKS, MapEntry};
@@ -30,20 +30,25 @@ pub struct Installer {
     views: Vec<u32>,
 }
 
-impl Installer {
-    pub(crate) fn begin(pool: Pool, volume: VolumeId, at: LogMark, blob: Bytes, history: &History) -> Result<Self> {
-        let mut state = pool.engine().state();
-        state.check()?;
-        let first_slot = state.replicas.of(volume).ok_or(PoolError::UnknownReplica { volume })?.first_slot;
-        let (slot, views) = state.begin_staging(volume, history)?;
-        drop(state);
-        Ok(Self { pool, volume, first_slot, slot, at, state: blob, views })
+impl Replica {
+    /// Starts a full rebuild from another replica, as of entry `at` ([`crate::Exporter`]).
+    pub fn begin_install(&self, at: LogMark, state: Bytes, history: &History) -> Result<Installer, PoolError> {
+        let (pool, volume) = (self.pool().clone(), self.volume());
+        let (first_slot, (slot, views)) = {
+            let mut state = pool.engine().state();
+            state.check()?;
+            let first_slot = state.replicas().of(volume).ok_or(PoolError::UnknownReplica { volume })?.first_slot();
+            (first_slot, state.begin_staging(volume, history)?)
+        };
+        Ok(Installer { pool, volume, first_slot, slot, at, state, views })
     }
+}
 
+impl Installer {
     /// Starts the next round ([`crate::Replica::begin_next_export`]), which brings the replica up to `at` and
     /// to these snapshots.
-    pub fn go_on(&mut self, at: LogMark, state: Bytes, history: &History) -> Result<(), PoolError> {
-        self.views = self.pool.engine().state().replicas.staging_mut(self.slot)?.map.adopt_history(history)?;
+    pub fn next_round(&mut self, at: LogMark, state: Bytes, history: &History) -> Result<(), PoolError> {
+        self.views = self.pool.engine().state().begin_staging_round(self.slot, history)?;
         (self.at, self.state) = (at, state);
         Ok(())
     }
@@ -63,7 +68,7 @@ impl Installer {
                 return Err(PoolError::PayloadMismatch { lba: lba.0 + at as u64, volume: self.volume });
             }
         }
-        let capacity = self.pool.engine().state().replicas.get(self.slot).map_or(0, |rs| rs.capacity);
+        let capacity = self.pool.engine().state().replicas().get(self.slot).map_or(0, |rs| rs.capacity());
         if lba.0.checked_add(count).is_none_or(|end| end > capacity) {
             return Err(PoolError::OutOfRange { lba: lba.0, count, capacity });
         }
@@ -96,8 +101,7 @@ impl Installer {
                         (*lba, entry.for_map(MapEntry::default(), [at.checked_sub(1).and_then(nth), nth(at + 1)]))
                     });
                     if let Err(e) = install::map_entries(engine, slot, view, entries.collect()) {
-                        let mut state = engine.state();
-                        written.iter().for_each(|(_, entry)| state.alloc.bitmap.release(entry.addr()));
+                        engine.state().release_unlogged(written.iter().map(|(_, entry)| entry.addr()));
                         return Err(e);
                     }
                 }
@@ -116,8 +120,8 @@ impl Installer {
         loop {
             let old = {
                 let state = engine.state();
-                let old = state.replicas.slot_of(volume)?;
-                if state.replicas.live(old)?.first_slot != self.first_slot {
+                let old = state.replicas().slot_of(volume)?;
+                if state.replicas().live(old)?.first_slot() != self.first_slot {
                     // It was deleted, and this one is a different replica.
                     return Err(PoolError::UnknownReplica { volume });
                 }

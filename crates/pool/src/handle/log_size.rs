@@ -13,7 +13,8 @@ const ENTRY_BYTES: u64 = 350;
 
 /// Payload blocks of the retained entries in `range`, from at most `samples` of them.
 fn payload_blocks(replica: &ReplicaState, range: Range<u64>, samples: u64) -> u64 {
-    let range = range.start.max(replica.first)..range.end.min(replica.first + replica.log.len() as u64);
+    let logged = replica.log().indices();
+    let range = range.start.max(logged.start)..range.end.min(logged.end);
     let entries = range.end.saturating_sub(range.start);
     if entries == 0 {
         return 0;
@@ -40,8 +41,8 @@ impl Pool {
     /// with [`Replica::purge`].
     pub fn max_log_entries(&self) -> u64 {
         let state = self.engine().state();
-        let entries: u64 = state.replicas.values().map(|replica| replica.log.len() as u64).sum();
-        let blocks: u64 = state.replicas.values().map(|replica| payload_blocks(replica, 0..u64::MAX, 16)).sum();
+        let entries: u64 = state.replicas().values().map(|replica| replica.log().len()).sum();
+        let blocks: u64 = state.replicas().values().map(|replica| payload_blocks(replica, 0..u64::MAX, 16)).sum();
         let checksum_bytes = 2 * blocks * size_of::<u32>() as u64 / entries.max(1);
         self.inner.log_memory.load(Ordering::Relaxed) / (ENTRY_BYTES + checksum_bytes)
     }

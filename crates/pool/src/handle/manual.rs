@@ -24,7 +24,7 @@ impl Pool {
 
     /// Whether a checkpoint is due. The caller of a manual pool must make it.
     pub fn wants_checkpoint(&self) -> bool {
-        self.engine().state().checkpoints.is_requested()
+        self.engine().state().checkpoints().is_requested()
     }
 
     /// Writes one batch of a manual pool, including lazy records. Returns `false` if there was nothing to write.
@@ -58,21 +58,22 @@ impl Pool {
     #[cfg(feature = "sim")]
     pub fn simulate_full(&self, is_full: bool) {
         let percent = if is_full { 0 } else { crate::OpenOptions::default().read_only_percent };
-        self.engine().state().set_threshold(percent);
+        self.engine().state().simulate_threshold(percent);
     }
 
     /// Makes the next allocation take the lowest free blocks, as it does after a wrap-around.
     #[cfg(feature = "sim")]
     pub fn rewind_allocator(&self) {
         let first = self.engine().devices.layout(0).extent_range().start;
-        self.engine().state().alloc.bitmap.offer(first);
+        self.engine().state().offer_block(first);
     }
 
     /// The device and byte offset of each block that a replica's log holds, with the entry's index.
     #[cfg(feature = "sim")]
     pub fn logged_blocks(&self, volume: ballast_api::VolumeId) -> Vec<(u64, usize, u64)> {
         let state = self.engine().state();
-        let entries = state.replicas.of(volume).into_iter().flat_map(|rs| &rs.log).map(|entry| &entry.stored);
+        let entries =
+            state.replicas().of(volume).into_iter().flat_map(|rs| rs.log().entries()).map(|entry| entry.stored());
         let blocks = entries.flat_map(|entry| entry.op.blocks(entry.mark.index)).map(|(_, block)| {
             let (device, at) = crate::format::split_block(block.addr());
             (block.birth(), device, at * crate::format::BLOCK)
@@ -105,6 +106,6 @@ impl Pool {
     /// Reuses freed blocks before their cause is durable. A crash test must notice.
     #[cfg(feature = "sim")]
     pub fn break_reuse_rule(&self) {
-        self.engine().state().alloc.break_reuse_rule();
+        self.engine().state().break_reuse_rule();
     }
 }

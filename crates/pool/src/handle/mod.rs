@@ -4,6 +4,8 @@ mod devices;
 mod digest;
 mod export;
 mod install;
+#[cfg(test)]
+mod invariant_tests;
 mod log_size;
 mod manual;
 mod open;
@@ -14,6 +16,7 @@ mod recovery;
 mod repair;
 mod replace;
 mod replica;
+mod replicas;
 #[cfg(feature = "sim")]
 mod scale;
 mod scrub;

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use ballast_api::PoolId;
 
 use super::Pool;
-use crate::admin::{create, inspect, open};
+use crate::admin::{create, initialize, inspect, open};
 use crate::device::labels::has_mirrors;
 use crate::device::{Device, FileDevice, Overlay};
 use crate::error::PoolError;
 use crate::format::BLOCK;
+use crate::invariant::Monitor;
 use crate::types::{OpenOptions, PoolConfig};
 
 impl Pool {
@@ -37,7 +38,7 @@ impl Pool {
     /// those: they get the next numbers, in the order given, and belong to it from then on; what `config` says about
     /// journal and metadata is for them. Anything else is the error of [`Pool::open`] or [`Pool::create`]; nothing is wiped.
     pub fn open_or_create(config: &PoolConfig, options: OpenOptions) -> Result<Pool, PoolError> {
-        create::check_count(config.devices.len())?;
+        initialize::check_count(config.devices.len())?;
         let paths: Vec<PathBuf> = config.devices.iter().map(|device| device.path.clone()).collect();
         let file = |path: &PathBuf| -> Result<Arc<dyn Device>, PoolError> {
             let failed = |error| PoolError::io(&path.display().to_string(), "open", error);
@@ -112,7 +113,8 @@ impl Pool {
 
     /// Like [`Pool::open`], with open devices.
     pub fn open_on(devices: Vec<Arc<dyn Device>>, options: OpenOptions) -> Result<Pool, PoolError> {
-        Self::start(open::open(devices, options)?)
+        let monitor = Monitor::new(&options.name);
+        Self::start(open::open(devices, options)?, monitor)
     }
 
     /// Opens a stopped pool without writing to its devices. The pool is manual, and all changes,

@@ -1,21 +1,16 @@
-//! The pool handle: lifetime, replicas, admission and settings.
+//! The pool handle: lifetime, admission and settings.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use ballast_api::{PoolId, SnapshotId, VolumeId};
+use ballast_api::PoolId;
 
-use super::Replica;
-use crate::admin::ownership;
+use crate::admin::ownership::{self, Problem};
 use crate::background::Background;
 use crate::device::async_read::AsyncReader;
 use crate::engine::{Engine, checkpoint, commit, prealloc};
 use crate::error::{PoolError, Result};
-use crate::format::batch::Record;
-use crate::format::lineage::{Origin, Standing};
-use crate::replica::{apply, install};
-use crate::state::{Kind, ReplicaState, State};
-use crate::types::{MAX_HARD_STATE_BYTES, ReplicaConfig};
+use crate::invariant::{Invariant, Monitor};
 
 /// An open pool. Clones refer to the same pool. It stays open until [`Pool::close`], or until the last
 /// handle to it or to one of its replicas is dropped.
@@ -47,7 +42,8 @@ impl std::fmt::Debug for Pool {
 
 impl Pool {
     /// Starts a recovered pool.
-    pub(super) fn start(engine: Engine) -> Result<Self> {
+    pub(super) fn start(mut engine: Engine, monitor: Monitor) -> Result<Self> {
+        engine.attach_monitor(monitor);
         prealloc::measure_free_space(&engine);
         // From here on, an error stops the pool.
         let pool = Self {
@@ -65,12 +61,12 @@ impl Pool {
             let mirrors = engine.devices.iter().filter_map(|device| device.mirror());
             mirrors.for_each(|mirror| mirror.use_threads(engine.options.hung_after));
         }
-        let has_replayed = engine.state().journal.live_batches() > 0;
+        let has_replayed = engine.state().journal().live_batches() > 0;
         if has_replayed {
             // Otherwise the next recovery would verify the last batch again, after peers have learned of it.
             engine.meta.pace().hurry();
             checkpoint::write(engine)?;
-            engine.state().checkpoints.request();
+            engine.state().request_checkpoint();
         }
         if !engine.is_manual() {
             pool.inner.background.start(engine)?;
@@ -112,94 +108,21 @@ impl Pool {
         self.engine().id
     }
 
-    /// Creates a volume's replica, durably. It succeeds if one with the same configuration exists.
-    pub async fn create_replica(&self, volume: VolumeId, config: ReplicaConfig) -> Result<Replica, PoolError> {
-        check_config(&config)?;
-        let create = |state: &mut State| {
-            if let Some(rs) = state.replicas.of(volume) {
-                return if matches(rs, &config) { Ok(None) } else { Err(PoolError::ReplicaExists { volume }) };
-            }
-            state.admit_replica(config.user.len())?;
-            let (slot, blocks) = (state.replicas.next_slot(), config.blocks.0);
-            state.replicas.insert(ReplicaState::new(slot, Kind::Live, volume, blocks, config.user.clone()));
-            Ok(Some(Record::Create { slot, volume, blocks, user: config.user.clone() }))
-        };
-        commit::record(self.engine(), create).await?;
-        self.replica(volume)
-    }
-
-    /// Creates a replica of a new volume from a snapshot of `source`, durably. It shares the snapshot's blocks
-    /// and has an empty log. The snapshot and its volume may be deleted later; the clone keeps what it needs.
-    pub async fn clone_replica(
-        &self,
-        source: VolumeId,
-        snapshot: SnapshotId,
-        volume: VolumeId,
-        config: ReplicaConfig,
-    ) -> Result<Replica, PoolError> {
-        check_config(&config)?;
-        let mut retry = true;
-        while retry {
-            install::wait_until_durable(self.engine(), source).await?;
-            let clone = |state: &mut State| {
-                retry = state.replicas.is_installing(source);
-                if retry { Ok(None) } else { add_clone(state, source, snapshot, volume, &config) }
-            };
-            commit::record(self.engine(), clone).await?;
-        }
-        self.replica(volume)
-    }
-
-    /// Deletes a replica, durably. The following checkpoints free its blocks.
-    pub async fn delete_replica(&self, volume: VolumeId) -> Result<(), PoolError> {
-        let engine = self.engine();
-        let (done, result) = commit::callback();
-        loop {
-            let slot = engine.state().replicas.slot_of(volume)?;
-            install::wait_until_durable(engine, volume).await?;
-            if apply::wait_for_bulk_apply(engine, slot).await {
-                continue;
-            }
-            let mut state = engine.state();
-            state.check()?;
-            let rs = state.replicas.of(volume).ok_or(PoolError::UnknownReplica { volume })?;
-            if rs.slot == slot && !rs.bulk_apply && rs.installing.is_none() {
-                state.delete_replica(slot, done);
-                break;
-            }
-        }
-        commit::wait(engine, result).await?;
-        engine.signals.checkpointer.notify_all();
-        Ok(())
-    }
-
-    /// A handle to a replica.
-    pub fn replica(&self, volume: VolumeId) -> Result<Replica, PoolError> {
-        let state = self.engine().state();
-        state.check()?;
-        state.replicas.slot_of(volume)?;
-        Ok(Replica::new(self.clone(), volume))
-    }
-
-    /// The volumes that have a replica here.
-    pub fn replicas(&self) -> Vec<VolumeId> {
-        let mut volumes: Vec<VolumeId> = self.engine().state().replicas.volumes().collect();
-        volumes.sort_unstable();
-        volumes
-    }
-
     /// Fails if the pool is faulted or closed.
     pub fn check_open(&self) -> Result<(), PoolError> {
         self.engine().state().check()
     }
 
+    /// The invariant whose violation has faulted the pool, if that is the cause. It shows a bug in Ballast,
+    /// not a failed device.
+    pub fn violated_invariant(&self) -> Option<Invariant> {
+        self.engine().state().health().violation()
+    }
+
     /// Reserves space for a write. A log cannot tolerate a failed append, so each write is admitted before
     /// it is proposed. Keep the admission until the write is in the log or has failed.
     pub fn admit(&self, blocks: u64) -> Result<Admission, PoolError> {
-        let mut state = self.engine().state();
-        state.check()?;
-        state.unpromised_availability(blocks)?;
-        state.alloc.admit(blocks);
+        self.engine().state().admit(blocks)?;
         Ok(Admission { pool: self.clone(), blocks })
     }
 
@@ -251,50 +174,14 @@ impl Pool {
     /// Compares the allocator with the maps and logs, as [`inspect`](crate::inspect()) does, and returns the
     /// problems. The pool must be idle.
     pub fn check(&self, verify: bool) -> Result<Vec<String>, PoolError> {
+        Ok(self.problems(verify)?.iter().map(Problem::to_string).collect())
+    }
+
+    pub(crate) fn problems(&self, verify: bool) -> Result<Vec<Problem>> {
         let engine = self.engine();
         let _exclusive = engine.exclude_checkpoints();
         ownership::check(&engine.state(), &*engine.meta, &engine.devices, verify).map(|check| check.problems)
     }
-}
-
-fn check_config(config: &ReplicaConfig) -> Result<()> {
-    if config.user.len() > MAX_HARD_STATE_BYTES {
-        return Err(PoolError::invalid("the user part of a replica's configuration has at most 64 KiB"));
-    }
-    Ok(())
-}
-
-/// The replica may have grown since it was created.
-fn matches(rs: &ReplicaState, config: &ReplicaConfig) -> bool {
-    rs.capacity >= config.blocks.0 && rs.user == config.user
-}
-
-fn add_clone(
-    state: &mut State,
-    source: VolumeId,
-    snapshot: SnapshotId,
-    volume: VolumeId,
-    config: &ReplicaConfig,
-) -> Result<Option<Record>> {
-    let unknown = || PoolError::UnknownSnapshot { volume: source, snapshot };
-    let from = state.replicas.of(source).ok_or(PoolError::UnknownReplica { volume: source })?;
-    // The snapshots that a rebuild takes are not journalled, so a replay might not find this one.
-    let found =
-        from.map.lineage().find(snapshot).filter(|s| s.standing == Standing::Visible && from.changes.rebuild.is_none());
-    let (found, source, blocks) = (*found.ok_or_else(unknown)?, from.slot, config.blocks.0);
-    if let Some(rs) = state.replicas.of(volume) {
-        let same_origin = rs.map.lineage().origin == Some(Origin { slot: source, generation: found.generation });
-        return if same_origin && matches(rs, config) { Ok(None) } else { Err(PoolError::ReplicaExists { volume }) };
-    }
-    if blocks < found.blocks {
-        return Err(PoolError::invalid(format!("a clone of {blocks} blocks of a snapshot of {} blocks", found.blocks)));
-    }
-    state.admit_replica(config.user.len())?;
-    let (slot, user) = (state.replicas.next_slot(), config.user.clone());
-    state.replicas.insert_clone(slot, volume, (blocks, user.clone()), (source, snapshot)).ok_or_else(unknown)?;
-    // A replay must take the snapshot before it meets the clone.
-    state.queue_applied(source);
-    Ok(Some(Record::Clone { slot, volume, blocks, user, source, snapshot }))
 }
 
 /// Space that is reserved for a write, until this is dropped.
@@ -306,6 +193,6 @@ pub struct Admission {
 
 impl Drop for Admission {
     fn drop(&mut self) {
-        self.pool.engine().state().alloc.end_admission(self.blocks);
+        self.pool.engine().state().end_admission(self.blocks);
     }
 }

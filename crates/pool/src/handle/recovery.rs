@@ -10,17 +10,13 @@ impl Replica {
     /// What the replica may have acknowledged and no longer has. The pool only records this. The caller
     /// must keep the replica from vouching for its log until the loss is made good.
     pub fn lost_tail(&self) -> Option<LostTail> {
-        self.look(|rs| rs.integrity.lost_tail)?
+        self.look(|rs| rs.integrity().lost_tail)?
     }
 
     /// Replaces [`Replica::lost_tail`] with a smaller loss, if it still is `known`. That is durable with
     /// the next checkpoint.
     pub fn narrow_lost_tail(&self, known: LostTail, remaining: Option<LostTail>) {
-        self.change(|rs| {
-            if rs.integrity.lost_tail == Some(known) {
-                rs.integrity.lost_tail = remaining;
-            }
-        });
+        self.change(|rs| rs.narrow_lost_tail(known, remaining));
         self.request_checkpoint();
     }
 }
@@ -29,20 +25,18 @@ impl Pool {
     /// How far this pool's journal has got.
     pub fn stamp(&self) -> Stamp {
         let state = self.engine().state();
-        state.stamps.own(state.journal.durable().seq)
+        state.stamps().own(state.journal().durable().seq)
     }
 
     /// The latest stamp that was seen of another pool.
     pub fn stamp_of(&self, peer: PoolId) -> Option<Stamp> {
-        self.engine().state().stamps.of(peer)
+        self.engine().state().stamps().of(peer)
     }
 
     /// Remembers another pool's stamp, durably within a second. Up to 1024 pools are remembered; beyond
     /// that, those that are not `known` are forgotten.
     pub fn note_stamp(&self, peer: PoolId, stamp: Stamp, known: &[PoolId]) {
-        let stamps = &mut self.engine().state().stamps;
-        stamps.prune(|pool| known.contains(pool));
-        stamps.note(peer, stamp);
+        self.engine().state().note_stamp(peer, stamp, known);
     }
 
     /// Compares what another pool has seen of this one with what recovery found. If batches are
@@ -50,13 +44,13 @@ impl Pool {
     pub async fn check_stamp(&self, seen: Stamp) -> Result<bool, PoolError> {
         {
             let mut state = self.engine().state();
-            if !state.stamps.shows_reversion(seen) {
+            if !state.stamps().shows_reversion(seen) {
                 return Ok(false);
             }
             state.lose_all_tails(LostTail::Flushed);
         }
         self.checkpoint().await?;
-        self.engine().state().stamps.accept_reversion();
+        self.engine().state().accept_reversion();
         Ok(true)
     }
 }

@@ -46,7 +46,7 @@ impl Replica {
             let (mut places, _pinned) = repair::pin_places(engine, slot, lba.0, crc)?;
             places.retain(|place| repair::read_place(engine, place).is_none());
             let state = engine.state();
-            let snapshots = &state.replicas.live(slot)?.map.lineage().snapshots;
+            let snapshots = &state.replicas().live(slot)?.map().lineage().snapshots;
             let name = |generation: &u32| match *generation {
                 HEAD => Some(None),
                 _ => snapshots
@@ -62,18 +62,18 @@ impl Replica {
 
     /// The address and CRC of up to 1024 blocks that could not be repaired. Checkpoints store the list.
     pub fn known_damage(&self) -> Vec<(Lba, u32)> {
-        self.look(|rs| rs.integrity.damaged.iter().map(|(lba, crc)| (Lba(*lba), *crc)).collect()).unwrap_or_default()
+        self.look(|rs| rs.integrity().damaged.iter().map(|(lba, crc)| (Lba(*lba), *crc)).collect()).unwrap_or_default()
     }
 
     /// Adds a block to [`Replica::known_damage`].
     pub fn note_damage(&self, lba: Lba, crc: u32) {
-        self.change(|rs| rs.integrity.note_damaged(lba.0, crc));
-        self.pool().engine().state().checkpoints.note_change();
+        self.change(|rs| rs.note_damaged(lba.0, crc));
+        self.pool().engine().state().schedule_checkpoint();
     }
 
     /// Removes a block from [`Replica::known_damage`].
     pub fn forget_damage(&self, lba: Lba, crc: u32) {
-        self.change(|rs| _ = rs.integrity.damaged.remove(&(lba.0, crc)));
+        self.change(|rs| rs.forget_damaged(lba.0, crc));
     }
 
     /// An intact copy of a version that another replica has asked for.
@@ -102,7 +102,7 @@ impl Replica {
 
     /// Writes `data` over every damaged version of a block that has its checksums. Returns `false` if
     /// there is no such version. Prefer [`Replica::repair_version`], because versions can share a CRC.
-    pub async fn mend(&self, lba: Lba, data: Bytes) -> Result<bool, PoolError> {
+    pub async fn repair_block(&self, lba: Lba, data: Bytes) -> Result<bool, PoolError> {
         self.blocking(move |engine, slot| repair::rewrite(engine, slot, lba.0, &data, |_| true)).await
     }
 }

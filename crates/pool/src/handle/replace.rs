@@ -94,7 +94,7 @@ impl Pool {
             let (_, device) = new.remove(at);
             let replaced = crate::admin::create::make_file(device)
                 .map_err(|e| PoolError::io(&device.path.display().to_string(), "create", e))
-                .and_then(|()| self.replace_side(place / sides, place % sides, &device.path));
+                .and_then(|()| self.replace_leg(place / sides, place % sides, &device.path));
             if let Err(error) = replaced {
                 // It goes on with the old one: that is as good as before.
                 tracing::warn!(%error, old = side.name, "a side of a mirror is replaced later");

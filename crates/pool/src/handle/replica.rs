@@ -7,18 +7,18 @@ use ballast_api::{BLOCK_SIZE, BlockCount, Lba, VolumeId};
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use super::{Installer, Pool};
+use super::Pool;
 use crate::alloc::Availability;
 use crate::engine::{backpressure, checkpoint, commit};
 use crate::error::{PoolError, Result};
-use crate::format::batch::{Record, StoredOp};
+use crate::format::batch::StoredOp;
 use crate::format::checksum::verify_received;
 use crate::replica::read::OnDamage;
 use crate::replica::{apply, install, read};
 use crate::state::{Entry, Kind, ReplicaState, State};
 use crate::types::{
-    BlockData, Extents, History, LogMark, LogOp, LogRecord, LogState, MAX_HARD_STATE_BYTES, MAX_HEADER_BYTES,
-    MAX_RECORD_BLOCKS, ReplicaConfig, Usage,
+    BlockData, Extents, LogMark, LogOp, LogRecord, LogState, MAX_HARD_STATE_BYTES, MAX_HEADER_BYTES, MAX_RECORD_BLOCKS,
+    ReplicaConfig, Usage,
 };
 
 /// One volume's replica in a pool. Clones are the same replica.
@@ -35,22 +35,18 @@ impl Replica {
 
     /// Looked up each time, because a rebuild moves the replica to a new slot.
     pub(crate) fn slot(&self) -> u32 {
-        self.pool.engine().state().replicas.slot_of(self.volume).unwrap_or(u32::MAX)
+        self.pool.engine().state().replicas().slot_of(self.volume).unwrap_or(u32::MAX)
     }
 
     /// Looks at the state; `None` when the replica is gone.
     pub(crate) fn look<T>(&self, look: impl FnOnce(&ReplicaState) -> T) -> Option<T> {
         let state = self.pool.engine().state();
-        state.replicas.of(self.volume).map(look)
+        state.replicas().of(self.volume).map(look)
     }
 
     /// Changes the state; the next checkpoint holds it.
     pub(crate) fn change(&self, change: impl FnOnce(&mut ReplicaState)) {
-        let mut state = self.pool.engine().state();
-        if let Some(rs) = state.replicas.of_mut(self.volume) {
-            change(rs);
-            rs.dirty = true;
-        }
+        self.pool.engine().state().update_replica(self.volume, change);
     }
 
     /// Whether a rebuild has replaced this slot meanwhile.
@@ -78,7 +74,7 @@ impl Replica {
 
     /// What it was created with.
     pub fn config(&self) -> ReplicaConfig {
-        self.look(|rs| ReplicaConfig { blocks: BlockCount(rs.capacity), user: rs.user.clone() })
+        self.look(|rs| ReplicaConfig { blocks: BlockCount(rs.capacity()), user: rs.user().clone() })
             .unwrap_or(ReplicaConfig { blocks: BlockCount(0), user: Bytes::new() })
     }
 
@@ -113,7 +109,7 @@ impl Replica {
         records: Vec<LogRecord>,
         done: Box<dyn FnOnce(Result<(), PoolError>) + Send>,
     ) -> Result<(), PoolError> {
-        let capacity = self.look(|rs| rs.log_capacity).ok_or(PoolError::UnknownReplica { volume: self.volume })?;
+        let capacity = self.look(|rs| rs.log_capacity()).ok_or(PoolError::UnknownReplica { volume: self.volume })?;
         for pair in records.windows(2) {
             if pair[0].mark.index.checked_add(1) != Some(pair[1].mark.index) {
                 return Err(PoolError::invalid("the indices of the records are not consecutive"));
@@ -124,9 +120,9 @@ impl Replica {
         let written: Vec<Range<u64>> = records.iter().filter_map(written_range).collect();
         let engine = self.pool.engine();
         let mut state = backpressure::wait_for_space(engine, blocks, State::availability)?;
-        let slot = state.replicas.slot_of(self.volume)?;
-        let rs = state.replicas.live(slot).map_err(|e| self.unknown(e))?;
-        if rs.installing.is_some() {
+        let slot = state.replicas().slot_of(self.volume)?;
+        let rs = state.replicas().live(slot).map_err(|e| self.unknown(e))?;
+        if rs.is_installing() {
             return Err(PoolError::invalid("a full rebuild of this replica is being completed"));
         }
         rs.check_not_rebuilding()?;
@@ -145,25 +141,25 @@ impl Replica {
 
     /// Whether [`Replica::append`] of that many blocks would return at once. Otherwise it waits, on the calling thread,
     /// until space is preallocated or freed.
-    pub fn has_room_now(&self, blocks: u64) -> bool {
+    pub fn has_space_now(&self, blocks: u64) -> bool {
         !matches!(self.pool.engine().state().availability(blocks), Ok(Availability::Later { .. }))
     }
 
     /// Whether the entry with index `next` must wait for a full rebuild that is in progress.
-    pub fn awaits_image(&self, next: u64) -> bool {
+    pub fn awaits_full_rebuild(&self, next: u64) -> bool {
         let state = self.pool.engine().state();
-        let Some(rs) = state.replicas.of(self.volume) else { return false };
-        let fills = |rs: &ReplicaState| rs.volume == self.volume && rs.kind == Kind::Staging;
+        let Some(rs) = state.replicas().of(self.volume) else { return false };
+        let fills = |rs: &ReplicaState| rs.volume() == self.volume && rs.kind() == Kind::Staging;
         let follows = rs.check_next(next).is_ok() && (next == 0 || rs.last().is_some());
-        rs.installing.is_some() || (!follows && state.replicas.values().any(fills))
+        rs.is_installing() || (!follows && state.replicas().values().any(fills))
     }
 
     /// The bounds of the log.
     pub fn log_state(&self) -> LogState {
         self.look(|rs| LogState {
-            purged: rs.purged,
+            purged: rs.log().purged(),
             last: rs.last(),
-            durable: rs.durable.or(rs.purged.map(|mark| mark.index)),
+            durable: rs.log().durable().or(rs.log().purged().map(|mark| mark.index)),
         })
         .unwrap_or_default()
     }
@@ -208,9 +204,9 @@ impl Replica {
     /// to go through after a restart.
     pub fn records_without_data(&self, range: Range<u64>) -> Vec<LogRecord> {
         self.look(|rs| {
-            let entries = (range.start.max(rs.first)..range.end).map_while(|index| rs.entry(index));
+            let entries = (range.start.max(rs.log().indices().start)..range.end).map_while(|index| rs.entry(index));
             entries
-                .filter(|entry| !matches!(entry.stored.op, StoredOp::Write { .. } | StoredOp::Unmap { .. }))
+                .filter(|entry| !matches!(entry.stored().op, StoredOp::Write { .. } | StoredOp::Unmap { .. }))
                 .map(without_payload)
                 .collect()
         })
@@ -220,7 +216,7 @@ impl Replica {
     /// The first `count` entries of a range, as far as they exist, but for the payload of writes: without any I/O.
     pub fn records_without_payload(&self, range: Range<u64>, count: usize) -> Vec<LogRecord> {
         self.look(|rs| {
-            let entries = (range.start.max(rs.first)..range.end).map_while(|index| rs.entry(index));
+            let entries = (range.start.max(rs.log().indices().start)..range.end).map_while(|index| rs.entry(index));
             entries.take(count).map(without_payload).collect()
         })
         .unwrap_or_default()
@@ -228,7 +224,9 @@ impl Replica {
 
     /// The mark of an entry, or of the last purged one.
     pub fn log_mark(&self, index: u64) -> Option<LogMark> {
-        self.look(|rs| rs.entry(index).map(|entry| entry.stored.mark).or(rs.purged.filter(|mark| mark.index == index)))?
+        self.look(|rs| {
+            rs.entry(index).map(|entry| entry.stored().mark).or(rs.log().purged().filter(|mark| mark.index == index))
+        })?
     }
 
     /// Drops the entries behind `index` (all, when `None`); durable on return. Applied entries cannot be dropped.
@@ -239,10 +237,10 @@ impl Replica {
             install::wait_until_durable(engine, self.volume).await?;
             let mut state = engine.state();
             state.check()?;
-            if state.replicas.is_installing(self.volume) {
+            if state.replicas().is_installing(self.volume) {
                 continue;
             }
-            let slot = state.replicas.slot_of(self.volume)?;
+            let slot = state.replicas().slot_of(self.volume)?;
             state.truncate(slot, index, done).map_err(|e| self.unknown(e))?;
             break;
         }
@@ -253,7 +251,7 @@ impl Replica {
     pub fn purge(&self, upto: LogMark) -> Result<(), PoolError> {
         let mut state = self.pool.engine().state();
         state.check()?;
-        let slot = state.replicas.slot_of(self.volume)?;
+        let slot = state.replicas().slot_of(self.volume)?;
         state.purge(slot, upto)
     }
 
@@ -263,32 +261,25 @@ impl Replica {
             return Err(PoolError::invalid(format!("a hard state of {} bytes", state.len())));
         }
         let value = Bytes::copy_from_slice(&state);
-        let save = |state: &mut State| {
-            let rs = state.replicas.of_mut(self.volume).ok_or(PoolError::UnknownReplica { volume: self.volume })?;
-            rs.hard_state = Some(value.clone());
-            rs.dirty = true;
-            // Until a swap is durable, a replay knows only the old slot.
-            Ok(Some(Record::HardState { slot: rs.installing.unwrap_or(rs.slot), state: value }))
-        };
-        commit::record(self.pool.engine(), save).await
+        commit::record(self.pool.engine(), |state| state.save_hard_state(self.volume, value).map(Some)).await
     }
 
     /// The value kept last.
     pub fn hard_state(&self) -> Option<Bytes> {
-        self.look(|rs| rs.hard_state.clone())?
+        self.look(|rs| rs.log().hard_state().cloned())?
     }
 
     /// Remembers how far the log is committed; written along with the next batch.
     pub fn note_committed(&self, mark: LogMark) {
         let mut state = self.pool.engine().state();
-        if let Ok(slot) = state.replicas.slot_of(self.volume) {
+        if let Ok(slot) = state.replicas().slot_of(self.volume) {
             state.note_committed(slot, mark);
         }
     }
 
     /// The last committed mark that is known.
     pub fn committed(&self) -> Option<LogMark> {
-        self.look(|rs| rs.committed)?
+        self.look(|rs| rs.log().committed())?
     }
 
     /// Applies the entries up to `upto` to the map, in order; those in `skip` without effect. Waits until they are
@@ -299,12 +290,12 @@ impl Replica {
 
     /// How far the log is applied.
     pub fn applied(&self) -> Option<LogMark> {
-        self.look(|rs| rs.applied)?
+        self.look(|rs| rs.applied())?
     }
 
     /// The state in the last checkpoint, and where it was valid.
     pub fn state_at_checkpoint(&self) -> (Option<LogMark>, Option<Bytes>) {
-        self.look(|rs| rs.saved_blob.clone()).flatten().unzip()
+        self.look(|rs| rs.checkpoint().saved_blob().cloned()).flatten().unzip()
     }
 
     /// Reads blocks; unmapped ones are zeroes.
@@ -330,9 +321,10 @@ impl Replica {
     }
 
     /// Keeps the payload of an applied entry in memory, for reads that come soon. For the replica that is read from.
-    pub fn remember(&self, lba: Lba, index: u64, payload: &Bytes) {
-        let op =
-            |rs: &ReplicaState| rs.entry(index).map(|entry| (rs.slot, rs.map.lineage().base, entry.stored.op.clone()));
+    pub fn cache_payload(&self, lba: Lba, index: u64, payload: &Bytes) {
+        let op = |rs: &ReplicaState| {
+            rs.entry(index).map(|entry| (rs.slot(), rs.map().lineage().base, entry.stored().op.clone()))
+        };
         let Some((slot, base, written)) = self.look(op).flatten() else { return };
         if written.blocks(0).next().is_none_or(|(first, _)| first != lba.0) {
             return;
@@ -340,7 +332,7 @@ impl Replica {
         let cache = &self.pool.engine().cache;
         cache.put(slot, lba.0, written.blocks(base + index).map(|(_, block)| block), payload);
         // The log keeps the blocks allocated only for as long as it has the entry.
-        if self.look(|rs| rs.entry(index).is_some_and(|entry| entry.stored.op == written)) != Some(true) {
+        if self.look(|rs| rs.entry(index).is_some_and(|entry| entry.stored().op == written)) != Some(true) {
             cache.evict(slot, written.blocks(0).map(|(lba, _)| lba));
         }
     }
@@ -352,39 +344,31 @@ impl Replica {
 
     /// What the last checkpoint covers: up to there the log may be purged.
     pub fn checkpointed(&self) -> watch::Receiver<Option<LogMark>> {
-        self.look(|rs| rs.checkpointed.subscribe()).unwrap_or_else(|| watch::channel(None).1)
+        self.look(|rs| rs.checkpoint().subscribe()).unwrap_or_else(|| watch::channel(None).1)
     }
 
     /// Asks for a checkpoint soon.
     pub fn request_checkpoint(&self) {
         let engine = self.pool.engine();
-        engine.state().checkpoints.request();
+        engine.state().request_checkpoint();
         engine.signals.checkpointer.notify_all();
     }
 
     /// Makes a checkpoint; returns what it covers of this replica.
     pub async fn checkpoint(&self) -> Result<Option<LogMark>, PoolError> {
         checkpoint::run_and_wait(self.pool.engine()).await?;
-        self.look(|rs| *rs.checkpointed.borrow()).ok_or(PoolError::UnknownReplica { volume: self.volume })
-    }
-
-    /// Starts a full rebuild from another replica, as of entry `at` ([`crate::Exporter`]).
-    pub fn begin_install(&self, at: LogMark, state: Bytes, history: &History) -> Result<Installer, PoolError> {
-        Installer::begin(self.pool.clone(), self.volume, at, state, history)
+        self.look(|rs| rs.checkpoint().covered()).ok_or(PoolError::UnknownReplica { volume: self.volume })
     }
 
     /// From now on entries may name blocks up to here: the log holds a growth that may be agreed on. Never less than before.
     pub fn expect_capacity(&self, blocks: BlockCount) {
-        self.change(|rs| rs.log_capacity = rs.log_capacity.max(blocks.0));
+        self.change(|rs| rs.expect_capacity(blocks.0));
     }
 
     /// The volume has grown to this; less than it has changes nothing. Durable with the next checkpoint: until then the log has
     /// the growth, and whoever applies it calls this again after a crash.
     pub fn grow(&self, blocks: BlockCount) {
-        self.change(|rs| {
-            rs.capacity = rs.capacity.max(blocks.0);
-            rs.log_capacity = rs.log_capacity.max(blocks.0);
-        });
+        self.change(|rs| rs.grow(blocks.0));
     }
 
     /// The error, if a scrub has found the map corrupt since the pool was opened, or if the map has
@@ -396,11 +380,11 @@ impl Replica {
     /// What this replica holds.
     pub fn usage(&self) -> Usage {
         let usage = |rs: &ReplicaState| Usage {
-            logical: rs.capacity,
-            mapped: rs.map.mapped(),
-            inherited: rs.map.lineage().inherited,
-            snapshots: rs.map.lineage().held,
-            log: rs.log_only,
+            logical: rs.capacity(),
+            mapped: rs.map().mapped(),
+            inherited: rs.map().lineage().inherited,
+            snapshots: rs.map().lineage().held,
+            log: rs.log().log_only(),
         };
         self.look(usage).unwrap_or_default()
     }
@@ -408,12 +392,12 @@ impl Replica {
     /// How many blocks have been overwritten since the pool was opened that nobody needed any more but who reads at the moment, as an
     /// [`Exporter`](crate::Exporter) does. It only grows.
     pub fn held_for_readers(&self) -> u64 {
-        self.look(|rs| rs.map.lineage().held_for_readers).unwrap_or_default()
+        self.look(|rs| rs.map().lineage().held_for_readers).unwrap_or_default()
     }
 
     /// What deleted snapshots held is being given back: how much of that is done, in percent. `None`: there is nothing to do.
-    pub fn clearing(&self) -> Option<u8> {
-        self.look(|rs| rs.map.gc_progress(rs.purged_index())).flatten()
+    pub fn gc_progress(&self) -> Option<u8> {
+        self.look(|rs| rs.map().gc_progress(rs.purged_index())).flatten()
     }
 
     /// Blocks this replica holds: mapped, or kept for the log or for snapshots; without those that belong to the origin of a clone.
@@ -430,6 +414,6 @@ fn written_range(record: &LogRecord) -> Option<Range<u64>> {
 }
 
 fn without_payload(entry: &Entry) -> LogRecord {
-    let stored = &entry.stored;
+    let stored = entry.stored();
     LogRecord { mark: stored.mark, header: stored.header.clone(), op: stored.op.without_payload() }
 }

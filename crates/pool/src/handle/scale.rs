@@ -12,7 +12,6 @@ use crate::format::leaf::{Births, LEAF_BLOCKS, Leaf, MapEntry};
 use crate::format::root::leaf_key;
 use crate::format::{BLOCK, pool_block, zero_crc};
 use crate::meta::Change;
-use crate::types::LogMark;
 
 /// Leaves in one commit.
 const AT_ONCE: u64 = 4096;
@@ -32,8 +31,8 @@ impl super::Pool {
         let place = |lba: u64| ((u128::from(lba) * u128::from(step)) % u128::from(space)) as u64;
         let (slot, log) = {
             let state = engine.state();
-            let slot = state.replicas.slot_of(volume)?;
-            (slot, state.replicas.live(slot)?.applied)
+            let slot = state.replicas().slot_of(volume)?;
+            (slot, state.replicas().live(slot)?.applied())
         };
         let births = log.map_or(blocks, |mark| mark.index);
         let leaves = blocks.div_ceil(LEAF_BLOCKS);
@@ -59,27 +58,7 @@ impl super::Pool {
         for block in (0..blocks).map(place) {
             used[(block / 64) as usize] |= 1 << (block % 64);
         }
-        let mut state = engine.state();
-        for (region, image) in used.chunks_exact((REGION_BLOCKS / 64) as usize).enumerate() {
-            state.alloc.bitmap.load_region(0, region as u32, image);
-        }
-        state.alloc.bitmap.store_all();
-        // A sparse file counts as prepared where it is used now, as it will when it is opened again.
-        let end = state.alloc.bitmap.used_end(0);
-        state.alloc.bitmap.preallocate_with_holes(0, end);
-        let rs = state.replicas.live_mut(slot)?;
-        rs.map.set_mapped(blocks);
-        if log.is_none() {
-            let at = LogMark { index: blocks, tag: [1; 16] };
-            rs.purged = Some(at);
-            rs.applied = Some(at);
-            rs.durable = Some(at.index);
-            rs.unstored_from = at.index + 1;
-            rs.first = at.index + 1;
-        }
-        rs.dirty = true;
-        state.checkpoints.note_change();
-        drop(state);
+        engine.state().fabricate_map(slot, blocks, &used)?;
         engine.repaired_blocks.store(0, Ordering::Relaxed);
         checkpoint::run(engine)
     }

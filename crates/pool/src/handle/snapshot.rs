@@ -13,7 +13,7 @@ use crate::format::lineage::{Snapshot, Standing};
 use crate::format::zero_crc;
 use crate::replica::{accounting, apply, read};
 use crate::state::ReplicaState;
-use crate::types::{BlockData, LogMark, SnapshotInfo};
+use crate::types::{BlockData, SnapshotInfo};
 
 /// Keeps everything readable that was there when it was taken.
 #[derive(Debug)]
@@ -39,19 +39,12 @@ impl Hold {
             }
             let mut state = engine.state();
             state.check()?;
-            let rs =
-                state.replicas.live_mut(slot).map_err(|_| PoolError::UnknownReplica { volume: replica.volume() })?;
-            if rs.bulk_apply {
+            let rs = state.replicas().live(slot).map_err(|_| PoolError::UnknownReplica { volume: replica.volume() })?;
+            if rs.is_bulk_applying() {
                 continue;
             }
             check(rs)?;
-            let mut mark = rs.applied.unwrap_or(LogMark { index: 0, tag: [0; 16] });
-            // An image is somewhat newer than it says, so there may be blocks that are younger than what was applied. After a restart only
-            // the log tells how much: whoever leads, and sends images, has all of it.
-            let youngest = rs.map.lineage().youngest.saturating_sub(rs.map.lineage().base);
-            mark.index = mark.index.max(youngest).max(rs.last().map_or(0, |last| last.index));
-            rs.map.take_snapshot(SnapshotId::random(), mark, rs.capacity, Standing::Held);
-            let Some(snapshot) = rs.map.lineage().snapshots.last().copied() else { continue };
+            let Some(snapshot) = state.take_hold(slot) else { continue };
             return Ok(Self { pool: replica.pool().clone(), slot, snapshot });
         }
     }
@@ -60,14 +53,7 @@ impl Hold {
 impl Drop for Hold {
     fn drop(&mut self) {
         let engine = self.pool.engine();
-        let mut state = engine.state();
-        let checkpoints = state.checkpoints.count();
-        let Some(rs) = state.replicas.get_mut(self.slot) else { return };
-        rs.map.retire(self.snapshot.generation, checkpoints);
-        rs.dirty = true;
-        state.checkpoints.request();
-        state.checkpoints.note_change();
-        drop(state);
+        engine.state().release_hold(self.slot, self.snapshot.generation);
         engine.signals.checkpointer.notify_all();
     }
 }
@@ -116,7 +102,7 @@ impl SnapshotView {
 impl Replica {
     /// The volume's snapshots, the oldest first, as far as its log is applied here.
     pub fn snapshots(&self) -> Vec<SnapshotInfo> {
-        self.look(|rs| rs.map.lineage().visible()).unwrap_or_default()
+        self.look(|rs| rs.map().lineage().visible()).unwrap_or_default()
     }
 
     /// For each snapshot, oldest first, the blocks that only it shows. Deleting it frees those, unless a clone
@@ -139,9 +125,9 @@ impl Replica {
         loop {
             let hold = Hold::take_if(self, check).await?;
             let find =
-                |rs: &ReplicaState| rs.map.lineage().find(id).filter(|s| s.standing == Standing::Visible).copied();
+                |rs: &ReplicaState| rs.map().lineage().find(id).filter(|s| s.standing == Standing::Visible).copied();
             // Of the slot that is held, and older: the volume may have another one by now, or a newer snapshot.
-            let held = self.pool().engine().state().replicas.get(hold.slot).and_then(find);
+            let held = self.pool().engine().state().replicas().get(hold.slot).and_then(find);
             if let Some(snapshot) = held.filter(|found| found.generation < hold.snapshot.generation) {
                 return Ok(SnapshotView { hold: Arc::new(hold), snapshot });
             }
@@ -153,15 +139,15 @@ impl Replica {
 
     /// Whether this one began as a clone: then its log does not tell all that it holds, however far it reaches back.
     pub fn began_as_clone(&self) -> bool {
-        self.look(|rs| rs.map.lineage().base > 0).unwrap_or(false)
+        self.look(|rs| rs.map().lineage().base > 0).unwrap_or(false)
     }
 
     /// The volume and the snapshot that this one was cloned from, as long as something of them is kept for it.
     pub fn origin(&self) -> Option<(VolumeId, SnapshotId)> {
         let state = self.pool().engine().state();
-        let origin = state.replicas.of(self.volume())?.map.lineage().origin?;
-        let source = state.replicas.get(origin.slot)?;
-        let snapshot = source.map.lineage().snapshots.iter().find(|s| s.generation == origin.generation)?;
-        Some((source.volume, snapshot.id))
+        let origin = state.replicas().of(self.volume())?.map().lineage().origin?;
+        let source = state.replicas().get(origin.slot)?;
+        let snapshot = source.map().lineage().snapshots.iter().find(|s| s.generation == origin.generation)?;
+        Some((source.volume(), snapshot.id))
     }
 }

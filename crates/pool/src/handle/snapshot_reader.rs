@@ -75,9 +75,9 @@ struct View {
 
 /// Whether the map may be a mixture of states, or ahead of the applied entry.
 fn is_rebuilding(rs: &ReplicaState) -> bool {
-    let lineage = rs.map.lineage();
-    let copied = rs.changes.newest.max(lineage.youngest.saturating_sub(lineage.base));
-    rs.changes.rebuild.is_some() || rs.installing.is_some() || copied > rs.applied_index().unwrap_or(0)
+    let lineage = rs.map().lineage();
+    let copied = rs.changes().newest.max(lineage.youngest.saturating_sub(lineage.base));
+    rs.is_rebuilding() || rs.is_installing() || copied > rs.applied_index().unwrap_or(0)
 }
 
 fn find(replica: &Replica, id: SnapshotId) -> Result<View, SnapshotReadError> {
@@ -86,9 +86,9 @@ fn find(replica: &Replica, id: SnapshotId) -> Result<View, SnapshotReadError> {
         if is_rebuilding(rs) {
             return Err(SnapshotReadError::Rebuilding);
         }
-        let snapshot = rs.map.lineage().find(id).filter(|snapshot| snapshot.standing == Standing::Visible);
+        let snapshot = rs.map().lineage().find(id).filter(|snapshot| snapshot.standing == Standing::Visible);
         let snapshot = snapshot.ok_or(PoolError::UnknownSnapshot { volume, snapshot: id })?;
-        Ok(View { id, slot: rs.slot, generation: snapshot.generation, blocks: snapshot.blocks })
+        Ok(View { id, slot: rs.slot(), generation: snapshot.generation, blocks: snapshot.blocks })
     });
     view.ok_or(PoolError::UnknownReplica { volume })?
 }

@@ -19,15 +19,15 @@ impl Pool {
         let engine = self.engine();
         let mut state = engine.state();
         let (read_only, is_filling) = (state.exceeded_limit().is_some(), state.is_near_threshold());
-        let bitmap = &state.alloc.bitmap;
-        let live = || state.replicas.values().filter(|rs| rs.kind == Kind::Live);
-        let own = |rs: &ReplicaState| rs.map.mapped() - rs.map.lineage().inherited;
-        let present = state.replicas.values().filter(|rs| !rs.kind.is_gone());
-        let accounted: u64 = present.map(|rs| own(rs) + rs.log_only + rs.map.lineage().held).sum();
+        let bitmap = state.bitmap();
+        let live = || state.replicas().values().filter(|rs| rs.kind() == Kind::Live);
+        let own = |rs: &ReplicaState| rs.map().mapped() - rs.map().lineage().inherited;
+        let present = state.replicas().values().filter(|rs| !rs.kind().is_gone());
+        let accounted: u64 = present.map(|rs| own(rs) + rs.log().log_only() + rs.map().lineage().held).sum();
         let written = |purpose: Purpose| -> u64 {
             engine.devices.iter().map(|device| device.written[purpose as usize].load(Ordering::Relaxed)).sum()
         };
-        let ((journal_used, journal), (batches, records)) = (state.journal.usage(), state.journal.written());
+        let ((journal_used, journal), (batches, records)) = (state.journal().usage(), state.journal().written());
         let devices = engine.devices.iter().enumerate().map(|(number, device)| {
             let (preallocated, blocks) = bitmap.preallocated(number);
             DeviceStats {
@@ -48,16 +48,16 @@ impl Pool {
             capacity_bytes: (bitmap.capacity() * BLOCK).saturating_sub(annexes),
             allocated_bytes: bitmap.used() * BLOCK - annexes,
             free_bytes: bitmap.free() * BLOCK,
-            logical_bytes: live().map(|rs| rs.capacity * BLOCK).sum(),
+            logical_bytes: live().map(|rs| rs.capacity() * BLOCK).sum(),
             mapped_bytes: live().map(|rs| own(rs) * BLOCK).sum(),
-            log_bytes: live().map(|rs| rs.log_only * BLOCK).sum(),
-            log_entries: live().map(|rs| rs.log.len() as u64).sum(),
-            snapshot_bytes: live().map(|rs| rs.map.lineage().held * BLOCK).sum(),
+            log_bytes: live().map(|rs| rs.log().log_only() * BLOCK).sum(),
+            log_entries: live().map(|rs| rs.log().len()).sum(),
+            snapshot_bytes: live().map(|rs| rs.map().lineage().held * BLOCK).sum(),
             deleted_bytes: bitmap.used().saturating_sub(accounted + annexes / BLOCK) * BLOCK,
             is_filling,
             read_only,
-            metadata_bytes: state.budget.room().usable,
-            metadata_used_bytes: state.budget.room().stored,
+            metadata_bytes: state.budget().room().usable,
+            metadata_used_bytes: state.budget().room().stored,
             discarded_bytes: self.inner.background.discarder.discarded(),
             journal_bytes: journal * BLOCK,
             journal_used_bytes: journal_used * BLOCK,
@@ -70,8 +70,8 @@ impl Pool {
             mended_blocks: engine.repaired_blocks.load(Ordering::Relaxed),
             batches,
             records,
-            checkpoints: state.checkpoints.count(),
-            map_bytes: state.leaves.bytes(),
+            checkpoints: state.checkpoints().count(),
+            map_bytes: state.leaves().bytes(),
             devices,
         }
     }

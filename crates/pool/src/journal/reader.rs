@@ -56,13 +56,13 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
         // The blocks behind it may be unreadable, and none of its own.
         let first = self.read(device, copy, block, (ring - block).min(4));
         let first = first.or_else(|_| self.read(device, copy, block, 1))?;
-        let Some(blocks) = peek_blocks(&first, journal.pool_hash).filter(|blocks| block + blocks <= ring) else {
+        let Some(blocks) = peek_blocks(&first, journal.pool_hash()).filter(|blocks| block + blocks <= ring) else {
             return Ok(None);
         };
         if (blocks * BLOCK) as usize <= first.len() {
-            return Ok(decode_batch(&first, journal.pool_hash));
+            return Ok(decode_batch(&first, journal.pool_hash()));
         }
-        Ok(decode_batch(&self.read(device, copy, block, blocks)?, journal.pool_hash))
+        Ok(decode_batch(&self.read(device, copy, block, blocks)?, journal.pool_hash()))
     }
 
     /// The batch at this place that is wanted, from any side that has it.
@@ -100,7 +100,7 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
         if first.is_some_and(|first| first.crc == batch.crc) {
             return Ok(());
         }
-        let same = |bytes: &[u8]| decode_batch(bytes, journal.pool_hash).is_some_and(|found| found.crc == batch.crc);
+        let same = |bytes: &[u8]| decode_batch(bytes, journal.pool_hash()).is_some_and(|found| found.crc == batch.crc);
         let mut bytes = vec![0; (batch.blocks * BLOCK) as usize];
         let offset = self.layouts[device].journal_offset + block * BLOCK;
         let cause = if durable { Cause::Damage } else { Cause::Crash };
@@ -115,9 +115,9 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
         let device = journal.next_device();
         let head = journal.head(device);
         let fits = |batch: &Batch| {
-            batch.head.seq == journal.next_seq
-                && batch.head.prev_crc == journal.durable.crc
-                && batch.head.incarnation >= journal.durable.incarnation
+            batch.head.seq == journal.next_seq()
+                && batch.head.prev_crc == journal.durable().crc
+                && batch.head.incarnation >= journal.durable().incarnation
         };
         let here = self.batch_at(journal, device, head, &fits)?;
         // Nothing is asked of block 0 when every batch fits here: it may have become unreadable.
@@ -191,13 +191,14 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
     fn has_remnant(&self, journal: &Journal) -> bool {
         let device = journal.next_device();
         let is_there = |copy: usize, block: u64| {
-            let is_next = |bytes: Vec<u8>| is_remnant(&bytes, journal.pool_hash, journal.next_seq, journal.durable.crc);
+            let is_next =
+                |bytes: Vec<u8>| is_remnant(&bytes, journal.pool_hash(), journal.next_seq(), journal.durable().crc);
             block < journal.ring_blocks(device) && self.read(device, copy, block, 1).is_ok_and(is_next)
         };
         let head = journal.head(device);
         let is_overwritten = |copy: usize| {
             head + 2 <= journal.ring_blocks(device)
-                && self.read(device, copy, head, 2).is_ok_and(|blocks| is_out_of_place(&blocks, journal.pool_hash))
+                && self.read(device, copy, head, 2).is_ok_and(|blocks| is_out_of_place(&blocks, journal.pool_hash()))
         };
         (0..self.devices[device].copies()).all(|copy| is_there(copy, head) || is_there(copy, 0) || is_overwritten(copy))
     }
@@ -208,8 +209,8 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
         let device = journal.next_device();
         let Some(mirror) = self.devices[device].mirror() else { return Ok(()) };
         let is_left = |block: &[u8]| {
-            peek_blocks(block, journal.pool_hash).is_some()
-                && peek_seq(block).is_some_and(|seq| seq >= journal.next_seq)
+            peek_blocks(block, journal.pool_hash()).is_some()
+                && peek_seq(block).is_some_and(|seq| seq >= journal.next_seq())
         };
         for block in [journal.head(device), 0] {
             if block < journal.ring_blocks(device) {
@@ -261,7 +262,7 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
             return blocks?.into_iter().find_map(|at| self.find_in(journal, device, copy, at..at + 1, wanted));
         };
         let blocks = window.zip(bytes.chunks_exact(BLOCK as usize));
-        let mut begins = blocks.filter(|(_, block)| peek_blocks(block, journal.pool_hash).is_some());
+        let mut begins = blocks.filter(|(_, block)| peek_blocks(block, journal.pool_hash()).is_some());
         begins.find_map(|(at, _)| {
             let batch = self.batch_of(journal, device, copy, at).ok().flatten().filter(wanted)?;
             Some(batch.head.seq)
@@ -301,14 +302,14 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
         if clean {
             return Ok(tail);
         }
-        tail.was_flushed = self.later_than(journal, journal.next_seq, |_| true).is_some();
+        tail.was_flushed = self.later_than(journal, journal.next_seq(), |_| true).is_some();
         tail.is_unknown = tail.was_flushed || self.has_remnant(journal);
         // A batch that only seals the journal does not put the damage in the middle.
         let matters = |batch: &Batch| batch.records.iter().any(Record::is_acknowledged);
-        match tail.was_flushed.then(|| self.later_than(journal, journal.next_seq, matters)).flatten() {
+        match tail.was_flushed.then(|| self.later_than(journal, journal.next_seq(), matters)).flatten() {
             Some(later) => Err(PoolError::JournalDamaged {
                 device: self.devices[journal.next_device()].name.clone(),
-                seq: journal.next_seq,
+                seq: journal.next_seq(),
                 later,
             }),
             None => Ok(tail),

@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 
 use crate::format::BLOCK;
 use crate::format::batch::{BatchHead, HEADER_BYTES, MAX_BATCH_BLOCKS};
+use crate::invariant::{Invariant, Monitor};
 use crate::types::{MAX_HARD_STATE_BYTES, MAX_HEADER_BYTES};
 
 /// The smallest ring of a device: four times the largest record.
@@ -60,13 +61,14 @@ pub(crate) struct Journal {
     rings: Vec<Ring>,
     /// Number, device and cost of each batch that no checkpoint covers.
     live: VecDeque<(u64, usize, u64)>,
-    pub(super) next_seq: u64,
-    pub(super) durable: Position,
+    next_seq: u64,
+    durable: Position,
     incarnation: u64,
-    pub(super) pool_hash: u64,
+    pool_hash: u64,
     paused: bool,
     /// Batches and records written since the pool was opened.
     written: (u64, u64),
+    monitor: Monitor,
 }
 
 impl Journal {
@@ -81,7 +83,29 @@ impl Journal {
             pool_hash,
             paused: false,
             written: (0, 0),
+            monitor: Monitor::default(),
         }
+    }
+
+    /// Starts to check invariants.
+    pub(crate) fn attach(&mut self, monitor: &Monitor) {
+        self.monitor = monitor.clone();
+    }
+
+    /// Checks that exactly `batches` are reserved and not durable.
+    #[track_caller]
+    fn check_in_flight(&self, batches: u64) {
+        let (durable, next) = (self.durable.seq, self.next_seq);
+        let details = || format!("batch {durable} is durable and {next} is next, with {batches} in flight");
+        self.monitor.check(durable + batches + 1 == next, Invariant::JournalSequence, details);
+    }
+
+    pub(super) fn next_seq(&self) -> u64 {
+        self.next_seq
+    }
+
+    pub(super) fn pool_hash(&self) -> u64 {
+        self.pool_hash
     }
 
     /// Sets the incarnation of new batches, after the replay.
@@ -112,6 +136,7 @@ impl Journal {
 
     /// Reserves space for the next batch. `None` if its ring needs a checkpoint first.
     pub(crate) fn reserve(&mut self, blocks: u64, records: u32) -> Option<Reservation> {
+        self.check_in_flight(0);
         let place = self.place(blocks)?;
         let head = BatchHead {
             pool_hash: self.pool_hash,
@@ -127,6 +152,9 @@ impl Journal {
 
     /// The batch in flight is durable.
     pub(crate) fn complete(&mut self, batch: &Reservation, crc: u32) {
+        self.check_in_flight(1);
+        let (seq, durable) = (batch.head.seq, self.durable.seq);
+        self.monitor.check(seq == durable + 1, Invariant::JournalSequence, || format!("batch {seq} follows {durable}"));
         self.set_durable(crc, batch.head.incarnation);
         self.written.0 += 1;
         self.written.1 += u64::from(batch.head.records);
@@ -135,6 +163,7 @@ impl Journal {
     /// Adds the rings of new devices, empty. The numbers of all later batches lead to other devices then, so nothing may be
     /// written before a checkpoint says that there are more rings, and covers every batch so far.
     pub(crate) fn add_rings(&mut self, ring_bytes: impl IntoIterator<Item = u64>) {
+        self.check_in_flight(0);
         for bytes in ring_bytes {
             self.rings.push(Ring { blocks: bytes / BLOCK, head: 0, used: 0 });
             self.durable.heads.push(0);
@@ -168,6 +197,8 @@ impl Journal {
         let ring = &mut self.rings[place.device];
         ring.head = place.block + blocks;
         ring.used += place.cost;
+        let fits = ring.head <= ring.blocks && ring.used <= ring.blocks;
+        self.monitor.check(fits, Invariant::JournalSpace, || format!("{ring:?} after a batch at {place:?}"));
         self.live.push_back((self.next_seq, place.device, place.cost));
         self.next_seq += 1;
     }
@@ -184,13 +215,19 @@ impl Journal {
 
     /// A checkpoint covers everything up to `seq`.
     pub(crate) fn release(&mut self, seq: u64) {
+        let durable = self.durable.seq;
+        let details = || format!("batch {seq} is released, but only {durable} is durable");
+        self.monitor.check(seq <= durable, Invariant::JournalSpace, details);
         while let Some((first, device, cost)) = self.live.front().copied() {
             if first > seq {
                 break;
             }
-            self.rings[device].used -= cost;
+            self.monitor.subtract(&mut self.rings[device].used, cost, Invariant::JournalSpace);
             self.live.pop_front();
         }
+        let is_empty = self.rings.iter().all(|ring| ring.used == 0);
+        let details = || format!("{} live batches in {:?}", self.live.len(), self.rings);
+        self.monitor.check(is_empty == self.live.is_empty(), Invariant::JournalSpace, details);
     }
 
     /// Whether a checkpoint should make room.

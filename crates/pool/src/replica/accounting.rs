@@ -42,20 +42,20 @@ pub(crate) fn unique_blocks(engine: &Engine, slot: u32) -> Result<Vec<(SnapshotI
             let _none = engine.exclude_checkpoints();
             let state = engine.state();
             state.check()?;
-            let lineage = &state.replicas.live(slot)?.map.lineage();
+            let lineage = &state.replicas().live(slot)?.map().lineage();
             // Holds are temporary, and may have a later birth than the next snapshot.
             let lasting = lineage.snapshots.iter().filter(|s| s.standing != Standing::Held).copied();
             let (snapshots, revived) = (lasting.collect::<Vec<_>>(), lineage.revived.clone());
             let mut count = Count { unique: vec![0; snapshots.len()], snapshots, revived };
             lineage.dead.iter().for_each(|(generation, block)| count.add(block.birth, *generation));
-            (state.checkpoints.count(), count)
+            (state.checkpoints().count(), count)
         };
         for_each(&*engine.meta, &dead_key(slot, 0, 0), &dead_key(slot, u32::MAX, u64::MAX), |(key, value)| {
             let piece = decode_piece(slot, &value)?;
             piece.blocks.iter().for_each(|block| count.add(block.birth, generation_of(&key)));
             Ok(())
         })?;
-        if engine.state().checkpoints.count() == checkpoints || tries == TRIES {
+        if engine.state().checkpoints().count() == checkpoints || tries == TRIES {
             let all = count.snapshots.iter().zip(&count.unique);
             let visible = all.filter(|(snapshot, _)| snapshot.standing == Standing::Visible);
             return Ok(visible.map(|(snapshot, blocks)| (snapshot.id, *blocks)).collect());

@@ -6,13 +6,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
 
 use crate::engine::{Engine, backpressure, checkpoint, commit, paging};
 use crate::error::{PoolError, Result};
 use crate::format::leaf::LEAF_BLOCKS;
 use crate::format::lineage::Snapshot;
-use crate::state::{Applied, ReplicaState};
+use crate::state::{Applied, LeafChange};
 use crate::types::LogMark;
 
 /// Entries applied each time the lock is held.
@@ -21,29 +20,21 @@ const APPLY_AT_ONCE: u64 = 256;
 /// Applies entries up to `upto`, once they are durable.
 pub(crate) async fn apply(engine: &Arc<Engine>, slot: u32, upto: u64, skip: &[u64], blob: Option<Bytes>) -> Result<()> {
     commit::wait_durable(engine, slot, upto).await?;
-    if engine.state().leaves.is_full() {
+    if engine.state().leaves().is_full() {
         checkpoint::run_and_wait(engine).await?;
     }
     loop {
         let step = {
             let mut state = engine.state();
             state.check()?;
-            let rs = state.replicas.live(slot)?;
+            let rs = state.replicas().live(slot)?;
             if rs.applied_index() > Some(upto) {
                 return Err(PoolError::invalid(format!("apply up to {upto}, but {:?} is applied", rs.applied_index())));
             }
             let stop = upto.min(rs.next_to_apply().saturating_add(APPLY_AT_ONCE));
-            let mut frees = Vec::new();
-            let step = state.apply_resident(slot, stop, skip, &mut frees);
-            state.free_applied(slot, frees);
-            let step = step?;
+            let step = state.apply(slot, stop, skip)?;
             if stop == upto && matches!(step, Applied::All) {
-                let rs = state.replicas.live_mut(slot)?;
-                if let Some(saved) = rs.applied.zip(blob) {
-                    rs.blob = Some(saved);
-                    rs.dirty = true;
-                }
-                return Ok(());
+                return blob.map_or(Ok(()), |blob| state.save_blob(slot, blob));
             }
             step
         };
@@ -68,13 +59,7 @@ pub(crate) async fn apply(engine: &Arc<Engine>, slot: u32, upto: u64, skip: &[u6
 
 /// Waits for a bulk apply of this replica to end. Returns whether there was one.
 pub(crate) async fn wait_for_bulk_apply(engine: &Engine, slot: u32) -> bool {
-    let waiter = {
-        let mut state = engine.state();
-        let Some(rs) = state.replicas.get_mut(slot).filter(|rs| rs.bulk_apply) else { return false };
-        let (tx, rx) = oneshot::channel();
-        rs.bulk_waiters.push(tx);
-        rx
-    };
+    let Some(waiter) = engine.state().await_bulk_apply(slot) else { return false };
     let _ = waiter.await;
     true
 }
@@ -86,47 +71,25 @@ fn bulk_apply(
     mark: LogMark,
     change: impl FnOnce(&mut Vec<u64>) -> Result<()>,
 ) -> Result<()> {
-    {
-        let mut state = engine.state();
-        let rs = state.replicas.live_mut(slot)?;
-        if rs.bulk_apply {
-            return Err(PoolError::invalid("apply was called while another apply of this replica runs"));
-        }
-        if rs.applied_index() >= Some(mark.index) {
-            // The worker of a member that was just stopped has applied it.
-            return Ok(());
-        }
-        rs.check_not_rebuilding()?;
-        rs.bulk_apply = true;
+    if !engine.state().begin_bulk_apply(slot, mark)? {
+        return Ok(());
     }
     let mut frees = Vec::new();
-    let result = change(&mut frees);
-    if result.is_err() {
+    if let Err(error) = change(&mut frees) {
         // A retry finds the changed leaves as they are now, and would not free these blocks. So a checkpoint
         // must free them before anything else happens to this replica.
-        engine.state().alloc.free_after_checkpoint(std::mem::take(&mut frees));
+        engine.state().free_half_applied(frees);
         let _ = checkpoint::run(engine);
+        engine.state().abort_bulk_apply(slot);
+        return Err(error);
     }
-    let mut state = engine.state();
-    if let Some(rs) = state.replicas.get_mut(slot) {
-        rs.end_bulk_apply();
-        if result.is_ok() {
-            rs.applied = Some(mark);
-            rs.dirty = true;
-            // A batch may have taken the flag meanwhile, for an earlier index.
-            rs.needs_applied = true;
-        }
-    }
-    result?;
-    state.free_applied(slot, frees);
-    let purge = state.replicas.get_mut(slot).and_then(|rs| rs.deferred_purge.take());
-    purge.map_or(Ok(()), |upto| state.purge(slot, upto))
+    engine.state().finish_bulk_apply(slot, mark, frees)
 }
 
 fn unmap(engine: &Engine, slot: u32, lba: u64, count: u64, frees: &mut Vec<u64>) -> Result<()> {
     for number in paging::leaves_of_view(engine, slot, lba / LEAF_BLOCKS..(lba + count).div_ceil(LEAF_BLOCKS))? {
         backpressure::wait_for_clean_leaves(engine)?;
-        change_leaf(engine, slot, number, frees, |rs, frees| rs.unmap_in_leaf(number, lba, count, frees))?;
+        change_leaf(engine, slot, number, LeafChange::Unmap { lba, count }, frees)?;
     }
     Ok(())
 }
@@ -135,29 +98,15 @@ fn roll_back(engine: &Engine, slot: u32, to: &Snapshot, frees: &mut Vec<u64>) ->
     for number in paging::leaves_since(engine, slot, to.generation)? {
         backpressure::wait_for_clean_leaves(engine)?;
         let (_, then) = paging::view_leaf(engine, slot, to.generation, number)?;
-        change_leaf(engine, slot, number, frees, |rs, frees| rs.restore_leaf(number, &then, frees))?;
+        change_leaf(engine, slot, number, LeafChange::Restore(&then), frees)?;
     }
-    engine.state().replicas.live_mut(slot)?.map.finish_rollback(to);
-    Ok(())
+    engine.state().finish_rollback(slot, to)
 }
 
-fn change_leaf(
-    engine: &Engine,
-    slot: u32,
-    number: u64,
-    frees: &mut Vec<u64>,
-    change: impl FnOnce(&mut ReplicaState, &mut Vec<u64>),
-) -> Result<()> {
+fn change_leaf(engine: &Engine, slot: u32, number: u64, change: LeafChange<'_>, frees: &mut Vec<u64>) -> Result<()> {
     loop {
         paging::load_leaf(engine, slot, number)?;
-        let mut state = engine.state();
-        state.check()?;
-        let rs = state.replicas.get_mut(slot).ok_or(PoolError::Closed)?;
-        if rs.map.has_leaf(number) {
-            let before = frees.len();
-            change(rs, frees);
-            // A checkpoint that stores the changed leaf must store these as free.
-            state.alloc.exclude_from_checkpoints(&frees[before..]);
+        if engine.state().change_leaf(slot, number, change, frees)? {
             return Ok(());
         }
     }
@@ -198,8 +147,8 @@ mod tests {
         commit::drive(engine).unwrap();
         let (_, then) = paging::view_leaf(engine, one.slot(), generation, 0).unwrap();
         let (restored, mut frees) = (then.entries[0].addr(), Vec::new());
-        change_leaf(engine, one.slot(), 0, &mut frees, |rs, frees| rs.restore_leaf(0, &then, frees)).unwrap();
-        engine.state().alloc.free_after_checkpoint(frees);
+        change_leaf(engine, one.slot(), 0, LeafChange::Restore(&then), &mut frees).unwrap();
+        engine.state().free_half_applied(frees);
         wait(pool.checkpoint()).unwrap();
         assert_eq!(pool.check(true).unwrap(), Vec::<String>::new());
         drop(one);
@@ -209,7 +158,7 @@ mod tests {
                 wait(pool.delete_replica(clone)).unwrap();
             }
             // Whoever writes next gets the block as soon as it is free.
-            engine.state().alloc.bitmap.offer(restored);
+            engine.state().offer_block(restored);
             run(&pool, &other, writes(3, content));
             assert_eq!(pool.check(true).unwrap(), Vec::<String>::new());
         }

@@ -45,13 +45,8 @@ pub(crate) fn write_blocks(
 
 fn write_payload(engine: &Engine, payload: &[u8]) -> Result<Vec<u64>> {
     let count = (payload.len() / BLOCK_SIZE) as u64;
-    let extents = {
-        let mut state = backpressure::wait_for_space(engine, count, State::unpromised_availability)?;
-        let prefer = state.journal.next_device();
-        state.checkpoints.stage_flush();
-        let bitmap = &mut state.alloc.bitmap;
-        bitmap.allocate(count, prefer).ok_or_else(|| PoolError::no_space(count, bitmap.free()))?
-    };
+    let extents =
+        backpressure::wait_for_space(engine, count, State::unpromised_availability)?.allocate_unlogged(count)?;
     let mut rest = payload;
     for extent in &extents {
         let (device, block) = split_block(extent.addr);
@@ -68,7 +63,7 @@ pub(crate) fn map_entries(engine: &Engine, slot: u32, generation: u32, entries: 
     loop {
         let mut state = engine.state();
         state.check()?;
-        let map = &state.replicas.staging_mut(slot)?.map;
+        let map = state.replicas().staging(slot)?.map();
         match entries.iter().map(|(lba, _)| lba / LEAF_BLOCKS).find(|leaf| !map.has_leaf(*leaf)) {
             None => return state.stage_entries(slot, generation, entries),
             Some(leaf) => {
@@ -83,8 +78,8 @@ pub(crate) fn map_entries(engine: &Engine, slot: u32, generation: u32, entries: 
 pub(crate) fn stored_blocks(engine: &Engine, slot: u32) -> Result<Bitmap> {
     let (mut blocks, volume, has_deltas) = {
         let state = engine.state();
-        let rs = state.replicas.get(slot).ok_or(PoolError::Closed)?;
-        (state.alloc.bitmap.empty_copy(), rs.volume, rs.map.has_deltas())
+        let rs = state.replicas().get(slot).ok_or(PoolError::Closed)?;
+        (state.bitmap().empty_copy(), rs.volume(), rs.map().has_deltas())
     };
     let (meta, mut from) = (&*engine.meta, 0);
     loop {
@@ -130,16 +125,14 @@ pub(crate) fn checkpoint(engine: &Engine, slot: u32) -> Result<()> {
     if let Err(error) = &result {
         engine.fault(&format!("checkpoint failed: {error}"));
     }
-    if let Some(rs) = engine.state().replicas.get_mut(slot) {
-        rs.installing = None;
-    }
+    engine.state().end_install(slot);
     engine.signals.space.notify_all();
     result
 }
 
 /// Waits until a swap is durable. Until then a replay knows only the old slot.
 pub(crate) async fn wait_until_durable(engine: &Engine, volume: VolumeId) -> Result<()> {
-    while engine.state().replicas.is_installing(volume) {
+    while engine.state().replicas().is_installing(volume) {
         crate::engine::checkpoint::run_and_wait(engine).await?;
     }
     Ok(())

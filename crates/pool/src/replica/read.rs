@@ -18,7 +18,7 @@ use crate::format::batch::StoredOp;
 use crate::format::checksum::lost_block;
 use crate::format::leaf::{LEAF_BLOCKS, MapEntry};
 use crate::format::{BLOCK, split_block, zero_crc};
-use crate::state::State;
+use crate::state::Lookup;
 use crate::types::{BlockData, Extents, LogMark, LogOp, LogRecord};
 
 /// Direct reads up to this size, a database page, go into the block cache. Larger ones are usually scans.
@@ -34,38 +34,9 @@ enum Mode {
     Direct,
 }
 
-enum Lookup {
-    Entries(Vec<MapEntry>),
-    Missing(Vec<u64>),
-}
-
-fn lookup_resident(state: &mut State, slot: u32, lba: u64, count: u64) -> Result<Lookup> {
-    state.check()?;
-    let rs = state.replicas.live_mut(slot)?;
-    if lba.checked_add(count).is_none_or(|end| end > rs.capacity) {
-        return Err(PoolError::OutOfRange { lba, count, capacity: rs.capacity });
-    }
-    let mut entries = Vec::with_capacity(count as usize);
-    let mut missing = Vec::new();
-    let mut at = lba;
-    while at < lba + count {
-        let leaf = at / LEAF_BLOCKS;
-        let end = ((leaf + 1) * LEAF_BLOCKS).min(lba + count);
-        match rs.map.use_leaf(leaf) {
-            Some(cached) => {
-                let from = (at % LEAF_BLOCKS) as usize;
-                entries.extend_from_slice(&cached.entries[from..from + (end - at) as usize]);
-            }
-            None => missing.push(leaf),
-        }
-        at = end;
-    }
-    Ok(if missing.is_empty() { Lookup::Entries(entries) } else { Lookup::Missing(missing) })
-}
-
 pub(crate) async fn lookup(engine: &Arc<Engine>, slot: u32, lba: u64, count: u64) -> Result<Vec<MapEntry>> {
     loop {
-        let found = lookup_resident(&mut engine.state(), slot, lba, count)?;
+        let found = engine.state().lookup(slot, lba, count)?;
         match found {
             Lookup::Entries(entries) => return Ok(entries),
             Lookup::Missing(leaves) => paging::load_leaves(engine, slot, leaves).await?,
@@ -144,12 +115,12 @@ fn first_bad(entries: &[MapEntry], buf: &[u8]) -> Option<usize> {
 /// checkpoints, a changed leaf stays in memory and no birth is rounded.
 fn is_unchanged(engine: &Engine, slot: u32, lba: u64, entries: &[MapEntry], checkpoints: u64) -> bool {
     let state = engine.state();
-    let Ok(rs) = state.replicas.live(slot) else { return false };
+    let Ok(rs) = state.replicas().live(slot) else { return false };
     let mut leaves = lba / LEAF_BLOCKS..(lba + entries.len() as u64).div_ceil(LEAF_BLOCKS);
-    state.checkpoints.count() == checkpoints
+    state.checkpoints().count() == checkpoints
         && leaves.all(|number| {
             let first = lba.max(number * LEAF_BLOCKS);
-            rs.map.leaf(number).is_none_or(|leaf| {
+            rs.map().leaf(number).is_none_or(|leaf| {
                 let (now, then) = (&leaf.entries[(first % LEAF_BLOCKS) as usize..], &entries[(first - lba) as usize..]);
                 now.iter().zip(then).all(|(now, then)| now.is_identical(then))
             })
@@ -165,7 +136,7 @@ pub(crate) async fn read_mapped(
 ) -> Result<(Vec<MapEntry>, Bytes)> {
     let (found, checkpoints) = {
         let mut state = engine.state();
-        (lookup_resident(&mut state, slot, lba, count)?, state.checkpoints.count())
+        (state.lookup(slot, lba, count)?, state.checkpoints().count())
     };
     let (entries, peek) = match found {
         Lookup::Entries(entries) => (Some(entries), false),
@@ -215,7 +186,7 @@ async fn read_buffered(engine: &Arc<Engine>, slot: u32, lba: u64, entries: &[Map
 /// Reads the map and the blocks it names, on this thread. With `peek`, the leaf is cached only if it changes meanwhile.
 fn read_all(engine: &Engine, slot: u32, lba: u64, count: u64, peek: bool) -> Result<(Vec<MapEntry>, Vec<u8>)> {
     loop {
-        let found = lookup_resident(&mut engine.state(), slot, lba, count)?;
+        let found = engine.state().lookup(slot, lba, count)?;
         let entries = match found {
             Lookup::Entries(entries) => entries,
             Lookup::Missing(leaves) => match peek.then(|| paging::peek(engine, slot, lba, count, true)).flatten() {
@@ -238,7 +209,7 @@ fn read_all(engine: &Engine, slot: u32, lba: u64, count: u64, peek: bool) -> Res
 fn read_pinned(engine: &Engine, slot: u32, lba: u64, count: u64) -> Result<(Vec<MapEntry>, Bytes)> {
     loop {
         let mut state = engine.state();
-        match lookup_resident(&mut state, slot, lba, count)? {
+        match state.lookup(slot, lba, count)? {
             Lookup::Entries(entries) => {
                 let _pinned = Pinned::new(engine, &mut state, entries.iter().map(MapEntry::addr));
                 drop(state);
@@ -254,8 +225,8 @@ fn read_pinned(engine: &Engine, slot: u32, lba: u64, count: u64) -> Result<(Vec<
 
 fn corrupt(engine: &Engine, slot: u32, addr: u64, lba: u64, expected: u32, got: u32) -> PoolError {
     let (device, block) = split_block(addr);
-    let volume = match engine.state().replicas.live(slot) {
-        Ok(rs) => rs.volume,
+    let volume = match engine.state().replicas().live(slot) {
+        Ok(rs) => rs.volume(),
         Err(e) => return e,
     };
     engine.devices[device].bad_blocks.note(&engine.devices[device].name);
@@ -342,23 +313,23 @@ fn collect_log(
 ) -> Result<(Vec<LogRecord>, Vec<AbsentPayload>)> {
     let state = engine.state();
     state.check()?;
-    let rs = state.replicas.live(slot)?;
+    let rs = state.replicas().live(slot)?;
     let (mut records, mut absent, mut bytes) = (Vec::new(), Vec::new(), 0);
-    if rs.purged.is_some_and(|purged| range.start <= purged.index) && !range.is_empty() {
+    if rs.log().is_purged(range.start) && !range.is_empty() {
         return Err(rs.gap(range.start, "These entries were purged; rebuild the replica"));
     }
     // A log may begin at 1.
-    for index in range.start.max(rs.first)..range.end {
+    for index in range.start.max(rs.log().indices().start)..range.end {
         let Some(entry) = rs.entry(index) else { break };
-        let stored = &entry.stored;
+        let stored = entry.stored();
         let op = match &stored.op {
             StoredOp::Write { lba, crcs, .. } => {
                 bytes += crcs.len() * BLOCK_SIZE;
-                if entry.payload.is_none() {
+                if entry.payload().is_none() {
                     let blocks = stored.op.blocks(0).map(|(_, block)| block).collect();
                     absent.push(AbsentPayload { at: records.len(), mark: stored.mark, lba: *lba, blocks });
                 }
-                let payload = entry.payload.clone().unwrap_or_default();
+                let payload = entry.payload().cloned().unwrap_or_default();
                 LogOp::Write { lba: Lba(*lba), crcs: Arc::clone(crcs), payload }
             }
             other => other.without_payload(),
@@ -399,10 +370,10 @@ fn read_payloads(
 fn read_damaged(engine: &Engine, slot: u32, entry: &AbsentPayload, on_damage: OnDamage) -> Result<Bytes> {
     let _pinned = {
         let mut state = engine.state();
-        let rs = state.replicas.live(slot)?;
+        let rs = state.replicas().live(slot)?;
         let blocks = || entry.blocks.iter().map(MapEntry::addr);
-        let now = rs.entry(entry.mark.index).filter(|now| now.stored.mark == entry.mark);
-        if now.is_none_or(|now| !now.stored.op.blocks(0).map(|(_, block)| block.addr()).eq(blocks())) {
+        let now = rs.entry(entry.mark.index).filter(|now| now.stored().mark == entry.mark);
+        if now.is_none_or(|now| !now.stored().op.blocks(0).map(|(_, block)| block.addr()).eq(blocks())) {
             return Err(rs.gap(entry.mark.index, "The entry was dropped while it was read"));
         }
         Pinned::new(engine, &mut state, blocks())

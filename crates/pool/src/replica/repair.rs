@@ -29,28 +29,27 @@ pub(crate) struct Pinned<'a> {
 impl<'a> Pinned<'a> {
     pub(crate) fn new(engine: &'a Engine, state: &mut State, blocks: impl Iterator<Item = u64>) -> Self {
         let blocks: Vec<u64> = blocks.filter(|addr| *addr != 0).collect();
-        blocks.iter().for_each(|addr| state.alloc.bitmap.pin(*addr));
+        state.pin(&blocks);
         Self { engine, blocks }
     }
 }
 
 impl Drop for Pinned<'_> {
     fn drop(&mut self) {
-        let mut state = self.engine.state();
-        self.blocks.iter().for_each(|addr| state.alloc.bitmap.unpin(*addr));
+        self.engine.state().unpin(&self.blocks);
     }
 }
 
 /// The versions of a block with this CRC that the map, the snapshots or the log hold, and their pins.
 pub(crate) fn pin_places(engine: &Engine, slot: u32, lba: u64, crc: u32) -> Result<(Vec<Place>, Pinned<'_>)> {
-    let capacity = engine.state().replicas.live(slot)?.log_capacity;
+    let capacity = engine.state().replicas().live(slot)?.log_capacity();
     if lba >= capacity {
         return Err(PoolError::OutOfRange { lba, count: 1, capacity });
     }
     let found = paging::with_views(engine, slot, lba / LEAF_BLOCKS, |state, views| {
         let views = views.iter().map(|(generation, leaf)| (*generation, leaf.entries[(lba % LEAF_BLOCKS) as usize]));
         // The blocks of a deleted replica may have been reused.
-        let rs = state.replicas.get(slot).filter(|rs| rs.kind == Kind::Live);
+        let rs = state.replicas().get(slot).filter(|rs| rs.kind() == Kind::Live);
         let places = rs.map(|rs| version::places(rs, lba, crc, views)).unwrap_or_default();
         let pinned = Pinned::new(engine, state, places.iter().map(|place| place.addr));
         (places, pinned)
@@ -116,7 +115,8 @@ pub(crate) fn rewrite(
         let written = engine.devices[device].write_at(block * BLOCK, aligned.as_slice(), Purpose::Payload);
         written.inspect_err(|error| engine.fault(&error.to_string()))?;
         engine.repaired_blocks.fetch_add(1, Ordering::Relaxed);
-        let (device, volume) = (&engine.devices[device].name, engine.state().replicas.get(slot).map(|rs| rs.volume));
+        let (device, volume) =
+            (&engine.devices[device].name, engine.state().replicas().get(slot).map(|rs| rs.volume()));
         tracing::warn!(device, block, ?volume, lba, "a damaged block was rewritten");
     }
     Ok(!places.is_empty())
@@ -137,7 +137,7 @@ pub(crate) fn from_mirror(engine: &Engine, slot: u32, lba: u64, entries: &[MapEn
         contents.copy_from_slice(&found.bytes);
         let (volume, _pinned) = {
             let mut state = engine.state();
-            (state.replicas.live(slot)?.volume, Pinned::new(engine, &mut state, [entry.addr()].into_iter()))
+            (state.replicas().live(slot)?.volume(), Pinned::new(engine, &mut state, [entry.addr()].into_iter()))
         };
         if let Err(error) =
             mirror.put_back(block * BLOCK, &found, Cause::Damage, &format!("volume {volume}, lba {lba}"))

@@ -122,10 +122,10 @@ pub(crate) fn places(
     crc: u32,
     views: impl Iterator<Item = (u32, MapEntry)>,
 ) -> Vec<Place> {
-    let (lineage, mut places) = (rs.map.lineage(), Vec::new());
+    let (lineage, mut places) = (rs.map().lineage(), Vec::new());
     for (generation, entry) in views.filter(|(_, entry)| entry.is_some() && entry.crc == crc) {
         let place = place_of(&mut places, lba, entry);
-        let written_by = lineage.index_of(entry.birth()).filter(|index| *index > rs.changes.exact_after);
+        let written_by = lineage.index_of(entry.birth()).filter(|index| *index > rs.changes().exact_after);
         place.version.written_by = place.version.written_by.or(written_by);
         place.version.is_applied = true;
         place.views.push(generation);
@@ -133,13 +133,13 @@ pub(crate) fn places(
             place.version.shown.extend(span(rs, generation, lba, entry));
         }
     }
-    for logged in &rs.log {
+    for logged in rs.log().entries() {
         let Some(entry) = logged.block_at(lba, lineage.base).filter(|entry| entry.crc == crc) else { continue };
         // A truncated entry has left the log, but one that is not written yet has no block to read.
-        if rs.durable < Some(logged.stored.mark.index) {
+        if rs.log().durable() < Some(logged.index()) {
             continue;
         }
-        let (version, mark) = (&mut place_of(&mut places, lba, entry).version, logged.stored.mark);
+        let (version, mark) = (&mut place_of(&mut places, lba, entry).version, logged.stored().mark);
         (version.written_by, version.tag) = (Some(mark.index), Some(mark.tag));
         version.is_applied |= Some(mark.index) <= rs.applied_index();
     }
@@ -160,7 +160,7 @@ fn place_of(places: &mut Vec<Place>, lba: u64, entry: MapEntry) -> &mut Place {
 
 /// The log indices at which the volume certainly showed a view's entry.
 fn span(rs: &ReplicaState, generation: u32, lba: u64, entry: MapEntry) -> Option<RangeInclusive<u64>> {
-    let (lineage, changes) = (rs.map.lineage(), &rs.changes);
+    let (lineage, changes) = (rs.map().lineage(), rs.changes());
     // A rounded birth stands for any index up to `exact_after`. A clone has its origin's blocks from the start.
     let written = lineage.index_of(entry.birth()).map_or(0, |index| index.max(changes.exact_after));
     // A rollback may have brought the block back.

@@ -34,8 +34,20 @@ impl State {
         self.availability(blocks)
     }
 
+    /// Promises `blocks` to a write, until [`Self::end_admission`].
+    pub(crate) fn admit(&mut self, blocks: u64) -> Result<()> {
+        self.check()?;
+        self.unpromised_availability(blocks)?;
+        self.alloc.admit(blocks);
+        Ok(())
+    }
+
+    pub(crate) fn end_admission(&mut self, blocks: u64) {
+        self.alloc.end_admission(blocks);
+    }
+
     /// Checks and charges the metadata of a new replica.
-    pub(crate) fn admit_replica(&mut self, user_bytes: usize) -> Result<()> {
+    pub(super) fn admit_replica(&mut self, user_bytes: usize) -> Result<()> {
         self.budget.check_new_replica(self.replicas.len(), self.alloc.bitmap.free())?;
         self.budget.charge_record(user_bytes);
         Ok(())
@@ -71,7 +83,7 @@ mod tests {
     use crate::{OpenOptions, Pool, PoolConfig, PoolError};
 
     #[test]
-    fn a_checkpoint_that_is_due_promises_no_blocks() {
+    fn admission_checks_free_blocks_even_when_a_checkpoint_is_due() {
         let disks = SimDisks::new(&[64 << 20]);
         Pool::create_on(&disks.devices(), &PoolConfig { name: String::from("test"), ..PoolConfig::default() }).unwrap();
         let options = OpenOptions { manual: true, ..OpenOptions::default() };

@@ -1,11 +1,12 @@
 //! Selects the records of the next journal batch, and applies its completion.
 
-use super::{Kind, State};
-use crate::format::batch::{Record, StoredOp};
-use crate::journal::{Pending, PendingEntries, Reservation, record_bytes};
+use super::State;
+use crate::error::Result;
+use crate::format::batch::Record;
+use crate::journal::{Done, Pending, PendingEntries, Reservation, record_bytes};
 
 /// The payload tails of all replicas together stay within this many bytes.
-const MAX_TAILS: usize = 256 << 20;
+const MAX_TAILS: u64 = 256 << 20;
 
 pub(crate) struct NextBatch {
     pub(crate) applied: Vec<Record>,
@@ -41,20 +42,42 @@ impl State {
         }
     }
 
+    /// Calls `done` when everything that is queued now is durable.
+    pub(crate) fn push_barrier(&mut self, done: Done) {
+        self.queue.push_barrier(done);
+    }
+
     fn applied_record(&mut self, slot: u32) -> Option<Record> {
-        let rs = self.replicas.get_mut(slot)?;
-        rs.needs_applied = false;
-        let upto = rs.applied_index()?;
-        Some(Record::Applied { slot, upto, skips: std::mem::take(&mut rs.skips) })
+        self.replicas.get_mut(slot)?.take_applied_record()
     }
 
     fn committed_record(&mut self, slot: u32) -> Option<Record> {
-        let rs = self.replicas.get_mut(slot).filter(|rs| rs.kind == Kind::Live && rs.committed_dirty)?;
-        rs.committed_dirty = false;
-        rs.committed.map(|mark| Record::Committed { slot, mark })
+        self.replicas.get_mut(slot)?.take_committed_record()
     }
 
-    pub(crate) fn batch_durable(&mut self, at: &Reservation, crc: u32, items: &[Pending], frees: &[u64]) {
+    /// Reserves journal space for the next batch. `None` if its ring needs a checkpoint first.
+    pub(crate) fn reserve_batch(&mut self, blocks: u64, records: u32) -> Result<Option<Reservation>> {
+        let place = self.journal.reserve(blocks, records);
+        self.health.check_invariants().map(|()| place)
+    }
+
+    /// Keeps further batches from starting.
+    pub(crate) fn pause_journal(&mut self) {
+        self.journal.set_paused(true);
+    }
+
+    pub(crate) fn resume_journal(&mut self) {
+        self.journal.set_paused(false);
+    }
+
+    /// Adds a new device's ring to the paused journal. A checkpoint must follow before it resumes.
+    pub(crate) fn add_journal_ring(&mut self, bytes: u64) {
+        self.journal.add_rings([bytes]);
+    }
+
+    /// After an error, the batch must not be acknowledged.
+    pub(crate) fn batch_durable(&mut self, at: &Reservation, crc: u32, items: &[Pending], frees: &[u64]) -> Result<()> {
+        self.health.check_invariants()?;
         self.journal.complete(at, crc);
         self.is_unsealed = items.iter().any(|item| match item {
             Pending::Append { entries, .. } => !entries.is_empty(),
@@ -69,8 +92,7 @@ impl State {
                     if let Record::Truncate { slot, .. } = record
                         && let Some(rs) = self.replicas.get_mut(*slot)
                     {
-                        rs.truncating -= 1;
-                        rs.dirty = true;
+                        rs.truncation_durable();
                     }
                 }
             }
@@ -78,28 +100,18 @@ impl State {
         self.checkpoints.request_if(self.journal.half_full());
         self.checkpoints.note_change();
         self.is_over_threshold();
+        self.health.check_invariants()
     }
 
     fn entries_durable(&mut self, slot: u32, entries: &PendingEntries, seq: u64) {
-        let tail_limit = (self.options.tail_memory as usize).min(MAX_TAILS / self.replicas.len().max(1));
+        let tail_limit = self.options.tail_memory.min(MAX_TAILS / self.replicas.len().max(1) as u64);
         let Some(rs) = self.replicas.get_mut(slot) else { return };
-        // A checkpoint since the append has left these entries out.
-        rs.dirty = true;
-        for (stored, _) in entries {
-            let index = stored.mark.index;
-            // It may have been truncated. Any replacement is in the queue too.
-            let Some(entry) = rs.entry_mut(index).filter(|entry| entry.stored == *stored) else { continue };
-            entry.seq = seq;
-            if let StoredOp::Write { extents, .. } = &stored.op {
-                extents.blocks().for_each(|addr| self.alloc.bitmap.clear_volatile(addr));
-            }
-            rs.durable = rs.durable.max(Some(index));
+        rs.entries_durable(entries, seq, tail_limit, &mut self.alloc.bitmap);
+        if self.health.violation().is_none() {
+            rs.wake_durable_waiters();
         }
-        rs.trim_tail(tail_limit);
-        rs.wake();
         let max_blocks = self.options.checkpoint_blocks.min(self.alloc.bitmap.capacity() / 16);
-        self.checkpoints.request_if(
-            rs.records_since_checkpoint >= self.options.checkpoint_records || rs.blocks_since_checkpoint >= max_blocks,
-        );
+        let (records, blocks) = (rs.checkpoint().new_records(), rs.checkpoint().new_blocks());
+        self.checkpoints.request_if(records >= self.options.checkpoint_records || blocks >= max_blocks);
     }
 }

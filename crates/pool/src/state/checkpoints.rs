@@ -8,7 +8,7 @@ use crate::error::Result;
 use crate::format::root::replica_key;
 use crate::meta::Change;
 
-type Waiter = oneshot::Sender<Result<()>>;
+pub(crate) type Waiter = oneshot::Sender<Result<()>>;
 
 /// Work that other components have left for a checkpoint.
 #[derive(Default)]
@@ -43,33 +43,33 @@ impl Checkpoints {
     }
 
     /// Starts the timer, unless it is running.
-    pub(crate) fn note_change(&mut self) {
+    pub(super) fn note_change(&mut self) {
         if self.changed_at.is_none() && self.interval.is_some() {
             self.changed_at = Some(Instant::now());
         }
     }
 
-    pub(crate) fn request(&mut self) {
+    pub(super) fn request(&mut self) {
         self.requested = true;
     }
 
-    pub(crate) fn request_if(&mut self, condition: bool) {
+    pub(super) fn request_if(&mut self, condition: bool) {
         self.requested |= condition;
     }
 
     /// Requests a checkpoint that runs at full speed, because the caller is blocked on it.
-    pub(crate) fn demand(&mut self) {
+    pub(super) fn demand(&mut self) {
         (self.requested, self.demanded) = (true, true);
     }
 
     /// Requests a checkpoint and returns its result.
-    pub(crate) fn subscribe(&mut self) -> oneshot::Receiver<Result<()>> {
+    pub(super) fn subscribe(&mut self) -> oneshot::Receiver<Result<()>> {
         let (waiter, result) = oneshot::channel();
         self.waiters.push(waiter);
         result
     }
 
-    pub(crate) fn take_waiters(&mut self) -> Vec<Waiter> {
+    pub(super) fn take_waiters(&mut self) -> Vec<Waiter> {
         std::mem::take(&mut self.waiters)
     }
 
@@ -87,19 +87,19 @@ impl Checkpoints {
     }
 
     /// Adds changes to the next checkpoint's transaction.
-    pub(crate) fn stage(&mut self, changes: impl IntoIterator<Item = Change>) {
+    pub(super) fn stage(&mut self, changes: impl IntoIterator<Item = Change>) {
         self.staged.changes.extend(changes);
     }
 
     /// Makes the next checkpoint remove an empty slot.
-    pub(crate) fn stage_removal(&mut self, slot: u32) {
+    pub(super) fn stage_removal(&mut self, slot: u32) {
         if !self.staged.removed_slots.contains(&slot) {
             self.staged.removed_slots.push(slot);
         }
     }
 
     /// Makes the next checkpoint flush all devices first.
-    pub(crate) fn stage_flush(&mut self) {
+    pub(super) fn stage_flush(&mut self) {
         self.staged.needs_flush = true;
     }
 

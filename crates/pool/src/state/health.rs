@@ -1,10 +1,23 @@
 //! Whether a pool is running, closing or faulted.
 
 use crate::error::{PoolError, Result};
+use crate::invariant::{Invariant, Monitor};
+
+/// Why a pool has stopped itself.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum Fault {
+    /// A device, the metadata store or a thread failed.
+    #[error("{0}")]
+    Failure(String),
+    #[error("an internal invariant was violated ({0}), please report this")]
+    Violation(Invariant),
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Health {
-    fault: Option<String>,
+    /// Set once the queued operations have been failed. A violation faults the pool even before that.
+    fault: Option<Fault>,
+    monitor: Monitor,
     /// New operations are refused, and queued ones are still written.
     draining: bool,
     /// The threads must exit.
@@ -20,7 +33,18 @@ impl Health {
     }
 
     pub(crate) fn check_not_faulted(&self) -> Result<()> {
-        self.fault.as_ref().map_or(Ok(()), |reason| Err(PoolError::faulted(reason)))
+        self.check_invariants()?;
+        self.fault.as_ref().map_or(Ok(()), |fault| Err(PoolError::faulted(fault)))
+    }
+
+    /// Fails if an invariant was violated. Nothing derived from the state may be written or acknowledged
+    /// then, whereas work in flight may complete after another kind of fault.
+    pub(crate) fn check_invariants(&self) -> Result<()> {
+        self.violation().map_or(Ok(()), |invariant| Err(PoolError::faulted(Fault::Violation(invariant))))
+    }
+
+    pub(crate) fn violation(&self) -> Option<Invariant> {
+        self.monitor.violation()
     }
 
     /// Like [`Self::check`], but succeeds while the pool drains.
@@ -30,7 +54,7 @@ impl Health {
     }
 
     pub(crate) fn is_faulted(&self) -> bool {
-        self.fault.is_some()
+        self.fault.is_some() || self.violation().is_some()
     }
 
     pub(crate) fn is_closing(&self) -> bool {
@@ -42,23 +66,38 @@ impl Health {
         self.closed || self.is_faulted()
     }
 
-    pub(crate) fn set_faulted(&mut self, reason: &str) {
-        self.fault = Some(reason.to_owned());
+    pub(super) fn attach(&mut self, monitor: &Monitor) {
+        self.monitor = monitor.clone();
+    }
+
+    /// Stops checking invariants.
+    pub(super) fn stop_monitor(&self) {
+        self.monitor.stop();
+    }
+
+    /// Records the first fault, and returns it. A violation takes precedence over the failures that it causes.
+    pub(super) fn enter_fault(&mut self, fault: Fault) -> Option<Fault> {
+        if self.fault.is_some() {
+            return None;
+        }
+        self.stop_monitor();
+        self.fault = Some(self.violation().map_or(fault, Fault::Violation));
+        self.fault.clone()
     }
 
     pub(crate) fn lost_replicas(&self) -> &[String] {
         &self.lost_replicas
     }
 
-    pub(crate) fn add_lost_replica(&mut self, message: String) {
+    pub(super) fn add_lost_replica(&mut self, message: String) {
         self.lost_replicas.push(message);
     }
 
-    pub(crate) fn drain(&mut self) {
+    pub(super) fn drain(&mut self) {
         self.draining = true;
     }
 
-    pub(crate) fn close(&mut self) {
+    pub(super) fn close(&mut self) {
         self.closed = true;
     }
 }

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use ballast_api::VolumeId;
 use bytes::Bytes;
+use tokio::sync::oneshot;
 
-use super::{Entry, PENDING, State};
+use super::{Entry, State};
 use crate::error::{PoolError, Result};
 use crate::format::batch::{Extents, Record, StoredEntry, StoredOp};
-use crate::format::checksum::NO_HASH;
 use crate::journal::{Done, Pending, PendingEntries, entry_bytes};
 use crate::types::{LogMark, LogOp, LogRecord};
 
@@ -37,11 +38,7 @@ impl State {
                 full.push(std::mem::take(&mut entries));
                 (header, bytes) = size;
             }
-            let rs = self.replicas.live_mut(slot)?;
-            // Only a placeholder arrives without a hash.
-            let lost = stored.op.blocks(0).filter(|(_, block)| block.hash == NO_HASH);
-            lost.for_each(|(lba, block)| rs.integrity.note_damaged(lba, block.crc));
-            rs.push(Entry::new(stored.clone(), PENDING, payload.clone()));
+            self.replicas.live_mut(slot)?.append(Entry::pending(stored.clone(), payload.clone()));
             entries.push((stored, payload));
         }
         full.into_iter().for_each(|entries| self.queue.push(Pending::Append { slot, entries, done: None }));
@@ -77,7 +74,7 @@ impl State {
     }
 
     /// Queues a record that frees blocks. It starts a batch only if there is a callback.
-    fn push_freeing(&mut self, slot: u32, record: Record, frees: Vec<u64>, done: Option<Done>) {
+    pub(super) fn push_freeing(&mut self, slot: u32, record: Record, frees: Vec<u64>, done: Option<Done>) {
         // The Applied record goes first, so that a replay knows the same blocks as dead.
         self.queue_applied_if_needed(slot);
         self.alloc.free_after_batch(&frees);
@@ -87,53 +84,36 @@ impl State {
 
     /// Drops the entries after an index, or all of them.
     pub(crate) fn truncate(&mut self, slot: u32, after: Option<u64>, done: Done) -> Result<()> {
-        let rs = self.replicas.live_mut(slot)?;
-        if rs.applied_index() > after && rs.last().map(|mark| mark.index) > after {
-            return Err(rs.gap(after.unwrap_or(0), "Applied entries cannot be truncated"));
-        }
         let mut frees = Vec::new();
-        rs.truncate(after, &mut frees);
-        rs.truncating += 1;
+        self.replicas.live_mut(slot)?.truncate(after, &mut frees)?;
         self.push_freeing(slot, Record::Truncate { slot, after }, frees, Some(done));
         Ok(())
     }
 
     /// Drops entries that a checkpoint covers.
     pub(crate) fn purge(&mut self, slot: u32, upto: LogMark) -> Result<()> {
-        let rs = self.replicas.live_mut(slot)?;
-        if rs.purged.is_some_and(|purged| purged.index >= upto.index) {
-            return Ok(());
-        }
-        let allowed = *rs.checkpointed.borrow();
-        if allowed.is_none_or(|mark| mark.index < upto.index) {
-            return Err(rs.gap(upto.index, "Purge only what a checkpoint covers (see checkpointed)"));
-        }
-        if rs.bulk_apply {
-            rs.deferred_purge = Some(upto);
-            return Ok(());
-        }
         let mut frees = Vec::new();
-        rs.purge(upto, &mut frees);
-        self.push_freeing(slot, Record::Purge { slot, upto }, frees, None);
-        Ok(())
+        if self.replicas.live_mut(slot)?.purge(upto, &mut frees)? {
+            self.push_freeing(slot, Record::Purge { slot, upto }, frees, None);
+        }
+        self.health.check_invariants()
     }
 
     /// Records the commit index with the next batch.
     pub(crate) fn note_committed(&mut self, slot: u32, mark: LogMark) {
-        if let Some(rs) = self.replicas.get_mut(slot)
-            && rs.committed.is_none_or(|now| now.index < mark.index)
-        {
-            rs.committed = Some(mark);
-            rs.committed_dirty = true;
-            rs.dirty = true;
+        if self.replicas.get_mut(slot).is_some_and(|rs| rs.commit(mark)) {
             self.queue.note_committed(slot);
         }
     }
 
-    pub(crate) fn delete_replica(&mut self, slot: u32, done: Done) {
-        let mut frees = Vec::new();
-        self.replicas.delete(slot, &mut frees);
-        self.checkpoints.request();
-        self.push_freeing(slot, Record::Delete { slot }, frees, Some(done));
+    /// Replaces the hard state, and returns the record to queue.
+    pub(crate) fn save_hard_state(&mut self, volume: VolumeId, state: Bytes) -> Result<Record> {
+        self.replicas.of_mut(volume).map(|rs| rs.save_hard_state(state)).ok_or(PoolError::UnknownReplica { volume })
+    }
+
+    /// A receiver that completes when entry `index` is durable. `None` if it already is.
+    pub(crate) fn await_durable(&mut self, slot: u32, index: u64) -> Result<Option<oneshot::Receiver<()>>> {
+        self.check()?;
+        self.replicas.live_mut(slot)?.await_durable(index)
     }
 }

@@ -3,48 +3,64 @@
 //! [`State`] is a set of components that each own their data. This layer holds the transitions that
 //! span several of them, such as an append or the start of a checkpoint. Those must be atomic, so the
 //! engine keeps the whole state behind one mutex and holds it for microseconds.
+//!
+//! Other layers get shared references to the components, and change them only through the transitions.
+//! The components assert their invariants as they change (see [`crate::invariant`]).
 
-mod admission;
-mod apply;
-mod batch;
+// Components.
 mod checkpoints;
-mod entry;
-mod freeze;
 mod health;
-mod install;
-mod log;
 mod replica;
 mod replicas;
 mod stamps;
 
-pub(crate) use apply::Applied;
+// Transitions.
+mod admission;
+mod apply;
+mod batch;
+mod freeze;
+mod gc;
+mod install;
+mod lifecycle;
+mod log;
+mod paging;
+mod rebuild;
+mod recovery;
+#[cfg(feature = "sim")]
+mod simulation;
+mod slots;
+mod space;
+
 pub(crate) use batch::NextBatch;
-pub(crate) use checkpoints::Checkpoints;
-pub(crate) use entry::{Entry, PENDING};
 pub(crate) use freeze::Frozen;
-pub(crate) use health::Health;
-pub(crate) use replica::{Kind, ReplicaState};
-pub(crate) use replicas::Replicas;
+pub(crate) use health::Fault;
+pub(crate) use paging::Lookup;
+pub(crate) use rebuild::PassId;
+pub(crate) use recovery::AppliedRecord;
+pub(crate) use replica::{Applied, Entry, Kind, LeafChange, ReplicaState};
 
 use crate::alloc::{Allocator, Bitmap, Threshold};
 use crate::blockmap::LeafCache;
 use crate::error::Result;
-use crate::format::integrity::LostTail;
 use crate::format::root::Root;
 use crate::journal::{Journal, Queue};
 use crate::meta::{Budget, MetaRoom};
 use crate::types::OpenOptions;
+use checkpoints::Checkpoints;
+use health::Health;
+use replicas::Replicas;
+use stamps::Stamps;
 
 pub(crate) struct State {
-    pub(crate) health: Health,
-    pub(crate) replicas: Replicas,
-    pub(crate) alloc: Allocator,
-    pub(crate) budget: Budget,
-    pub(crate) queue: Queue,
-    pub(crate) journal: Journal,
-    pub(crate) leaves: LeafCache,
-    pub(crate) checkpoints: Checkpoints,
-    pub(crate) stamps: stamps::Stamps,
+    health: Health,
+    replicas: Replicas,
+    alloc: Allocator,
+    budget: Budget,
+    queue: Queue,
+    journal: Journal,
+    leaves: LeafCache,
+    checkpoints: Checkpoints,
+    stamps: Stamps,
     /// The last batch has acknowledged records, and no later one proves that it was flushed.
     is_unsealed: bool,
     threshold: Threshold,
@@ -52,11 +68,6 @@ pub(crate) struct State {
 }
 
 impl State {
-    #[cfg(feature = "sim")]
-    pub(crate) fn set_threshold(&mut self, percent: u8) {
-        self.threshold = Threshold::new(String::new(), percent);
-    }
-
     /// The state at a checkpoint, without its replicas.
     pub(crate) fn new(options: &OpenOptions, root: &Root, bitmap: Bitmap, journal: Journal, room: MetaRoom) -> Self {
         Self {
@@ -68,17 +79,51 @@ impl State {
             journal,
             leaves: LeafCache::new(options.map_memory),
             checkpoints: Checkpoints::new(root.checkpoint, (!options.manual).then_some(options.checkpoint_after)),
-            stamps: stamps::Stamps::new(),
+            stamps: Stamps::new(),
             is_unsealed: false,
             threshold: Threshold::new(options.name.clone(), options.read_only_percent),
             options: options.clone(),
         }
     }
 
-    /// Records that any replica may have lost anything. A checkpoint must follow.
-    pub(crate) fn lose_all_tails(&mut self, lost: LostTail) {
-        let live = self.replicas.values_mut().filter(|rs| rs.kind == Kind::Live);
-        live.for_each(|rs| rs.lose_tail(lost));
+    pub(crate) fn health(&self) -> &Health {
+        &self.health
+    }
+
+    pub(crate) fn replicas(&self) -> &Replicas {
+        &self.replicas
+    }
+
+    pub(crate) fn alloc(&self) -> &Allocator {
+        &self.alloc
+    }
+
+    pub(crate) fn bitmap(&self) -> &Bitmap {
+        &self.alloc.bitmap
+    }
+
+    pub(crate) fn budget(&self) -> &Budget {
+        &self.budget
+    }
+
+    pub(crate) fn queue(&self) -> &Queue {
+        &self.queue
+    }
+
+    pub(crate) fn journal(&self) -> &Journal {
+        &self.journal
+    }
+
+    pub(crate) fn leaves(&self) -> &LeafCache {
+        &self.leaves
+    }
+
+    pub(crate) fn checkpoints(&self) -> &Checkpoints {
+        &self.checkpoints
+    }
+
+    pub(crate) fn stamps(&self) -> &Stamps {
+        &self.stamps
     }
 
     /// Fails if the pool accepts no more operations.

@@ -11,16 +11,24 @@ use bytes::Bytes;
 use super::{Kind, ReplicaState};
 use crate::blockmap::{BlockMap, Maps};
 use crate::error::{PoolError, Result};
+use crate::invariant::{Invariant, Monitor};
+use crate::types::LogMark;
 
 pub(crate) struct Replicas {
     slots: HashMap<u32, ReplicaState>,
     live: HashMap<VolumeId, u32>,
     next_slot: u32,
+    monitor: Monitor,
 }
 
 impl Replicas {
     pub(super) fn new(next_slot: u32) -> Self {
-        Self { slots: HashMap::new(), live: HashMap::new(), next_slot }
+        Self { slots: HashMap::new(), live: HashMap::new(), next_slot, monitor: Monitor::default() }
+    }
+
+    pub(super) fn attach(&mut self, monitor: &Monitor) {
+        self.monitor = monitor.clone();
+        self.slots.values_mut().for_each(|replica| replica.attach(monitor));
     }
 
     /// The slot for the next [`Self::insert`].
@@ -29,56 +37,85 @@ impl Replicas {
     }
 
     /// Marks a slot number as used.
-    pub(crate) fn claim(&mut self, slot: u32) {
+    pub(super) fn claim(&mut self, slot: u32) {
         self.next_slot = self.next_slot.max(slot + 1);
     }
 
     /// Adds a replica. A live one becomes the volume's current replica.
-    pub(crate) fn insert(&mut self, replica: ReplicaState) {
-        self.claim(replica.slot);
-        if replica.kind == Kind::Live {
-            self.live.insert(replica.volume, replica.slot);
+    pub(super) fn insert(&mut self, mut replica: ReplicaState) {
+        let (slot, next) = (replica.slot(), self.next_slot);
+        self.monitor.check(slot >= next, Invariant::UniqueSlots, || format!("slot {slot} added, the next is {next}"));
+        self.claim(slot);
+        if replica.kind() == Kind::Live {
+            self.make_live(replica.volume(), slot);
         }
-        self.slots.insert(replica.slot, replica);
+        replica.attach(&self.monitor);
+        self.slots.insert(slot, replica);
+    }
+
+    fn make_live(&mut self, volume: VolumeId, slot: u32) {
+        let other = self.live.insert(volume, slot);
+        let details = || format!("volume {volume} is live in slots {slot} and {other:?}");
+        self.monitor.check(other.is_none(), Invariant::UniqueSlots, details);
     }
 
     /// Adds a clone of a snapshot in slot `source`. `None` if the snapshot does not exist.
-    pub(crate) fn insert_clone(
+    pub(super) fn insert_clone(
         &mut self,
         slot: u32,
         volume: VolumeId,
         (blocks, user): (u64, Bytes),
         (source, snapshot): (u32, SnapshotId),
     ) -> Option<()> {
-        let snapshot = self.get(source)?.map.lineage().find(snapshot)?;
-        let mut replica = ReplicaState::new(slot, Kind::Live, volume, blocks, user);
-        replica.map.set_origin(source, snapshot);
+        let snapshot = self.get(source)?.map().lineage().find(snapshot)?;
+        let mut replica = ReplicaState::new(slot, volume, blocks, user);
+        replica.map_mut().set_origin(source, snapshot);
         self.insert(replica);
         Some(())
     }
 
+    /// Removes a slot that has been torn down.
     pub(super) fn remove(&mut self, slot: u32) -> Option<ReplicaState> {
-        self.slots.remove(&slot)
+        let replica = self.slots.remove(&slot)?;
+        let details = || format!("slot {slot} removed while it is {:?}", replica.kind());
+        self.monitor.check(replica.kind().is_gone(), Invariant::UniqueSlots, details);
+        Some(replica)
     }
 
-    /// Changes the kind of a replica.
-    pub(crate) fn set_kind(&mut self, slot: u32, kind: Kind) -> Option<&mut ReplicaState> {
+    /// Takes a slot out of the table of live replicas. The caller must change its kind.
+    fn withdraw(&mut self, slot: u32) -> Option<&mut ReplicaState> {
         let replica = self.slots.get_mut(&slot)?;
-        replica.kind = kind;
-        if kind == Kind::Live {
-            self.live.insert(replica.volume, slot);
-        } else if self.live.get(&replica.volume) == Some(&slot) {
-            self.live.remove(&replica.volume);
+        if self.live.get(&replica.volume()) == Some(&slot) {
+            self.live.remove(&replica.volume());
         }
         Some(replica)
     }
 
     /// Marks a replica as deleted and drops its log. Checkpoints free its map later.
-    pub(crate) fn delete(&mut self, slot: u32, frees: &mut Vec<u64>) {
-        let Some(replica) = self.set_kind(slot, Kind::Deleted) else { return };
-        replica.map.hide_snapshots();
-        replica.waiters.clear();
-        replica.drop_log(frees);
+    pub(super) fn delete(&mut self, slot: u32, frees: &mut Vec<u64>) {
+        if let Some(replica) = self.withdraw(slot) {
+            replica.delete(frees);
+        }
+    }
+
+    /// Abandons a replica whose map a replay cannot read.
+    pub(super) fn give_up(&mut self, slot: u32) {
+        if let Some(replica) = self.withdraw(slot) {
+            replica.give_up();
+        }
+    }
+
+    /// Makes staging slot `new` the live replica as of entry `at`, and deletes `old`.
+    pub(super) fn swap(&mut self, old: u32, new: u32, at: LogMark, blob: Bytes, frees: &mut Vec<u64>) -> Result<()> {
+        self.staging(new)?;
+        let volume = self.live(old)?.volume();
+        let [Some(replaced), Some(staged)] = self.slots.get_disjoint_mut([&old, &new]) else {
+            return Err(PoolError::Closed);
+        };
+        staged.replace(replaced, at, blob);
+        self.delete(old, frees);
+        self.make_live(volume, new);
+        Ok(())
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -89,7 +126,7 @@ impl Replicas {
         self.slots.values()
     }
 
-    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut ReplicaState> {
+    pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut ReplicaState> {
         self.slots.values_mut()
     }
 
@@ -102,25 +139,29 @@ impl Replicas {
         self.slots.get(&slot)
     }
 
-    pub(crate) fn get_mut(&mut self, slot: u32) -> Option<&mut ReplicaState> {
+    pub(super) fn get_mut(&mut self, slot: u32) -> Option<&mut ReplicaState> {
         self.slots.get_mut(&slot)
     }
 
     pub(crate) fn live(&self, slot: u32) -> Result<&ReplicaState> {
         match self.slots.get(&slot) {
-            Some(replica) if replica.kind == Kind::Live => Ok(replica),
-            other => Err(unknown(other.map(|replica| replica.volume))),
+            Some(replica) if replica.kind() == Kind::Live => Ok(replica),
+            other => Err(unknown(other.map(|replica| replica.volume()))),
         }
     }
 
-    pub(crate) fn live_mut(&mut self, slot: u32) -> Result<&mut ReplicaState> {
+    pub(super) fn live_mut(&mut self, slot: u32) -> Result<&mut ReplicaState> {
         let replica = self.slots.get_mut(&slot).ok_or_else(|| unknown(None))?;
-        if replica.kind == Kind::Live { Ok(replica) } else { Err(unknown(Some(replica.volume))) }
+        if replica.kind() == Kind::Live { Ok(replica) } else { Err(unknown(Some(replica.volume()))) }
     }
 
     /// The replica that a full rebuild is filling. Fails if the rebuild was abandoned.
-    pub(crate) fn staging_mut(&mut self, slot: u32) -> Result<&mut ReplicaState> {
-        self.get_mut(slot).filter(|replica| replica.kind == Kind::Staging).ok_or(PoolError::Closed)
+    pub(crate) fn staging(&self, slot: u32) -> Result<&ReplicaState> {
+        self.get(slot).filter(|replica| replica.kind() == Kind::Staging).ok_or(PoolError::Closed)
+    }
+
+    pub(super) fn staging_mut(&mut self, slot: u32) -> Result<&mut ReplicaState> {
+        self.get_mut(slot).filter(|replica| replica.kind() == Kind::Staging).ok_or(PoolError::Closed)
     }
 
     pub(crate) fn slot_of(&self, volume: VolumeId) -> Result<u32> {
@@ -132,24 +173,25 @@ impl Replicas {
         self.slots.get(self.live.get(&volume)?)
     }
 
-    pub(crate) fn of_mut(&mut self, volume: VolumeId) -> Option<&mut ReplicaState> {
+    pub(super) fn of_mut(&mut self, volume: VolumeId) -> Option<&mut ReplicaState> {
         self.slots.get_mut(self.live.get(&volume)?)
     }
 
     /// Whether a rebuild has replaced the volume's replica, and that is not durable yet.
     pub(crate) fn is_installing(&self, volume: VolumeId) -> bool {
-        self.of(volume).is_some_and(|replica| replica.installing.is_some())
+        self.of(volume).is_some_and(ReplicaState::is_installing)
     }
 
     /// The live replicas that may use a slot's blocks: the slot itself, or its clones if it is deleted.
     pub(crate) fn users_of(&self, slot: u32) -> Vec<(u32, VolumeId)> {
         if let Ok(own) = self.live(slot) {
-            return vec![(slot, own.volume)];
+            return vec![(slot, own.volume())];
         }
-        let origin = |slot: &u32| self.get(*slot)?.map.lineage().origin.map(|origin| origin.slot);
-        let descends = |replica: &&ReplicaState| std::iter::successors(Some(replica.slot), origin).any(|at| at == slot);
-        let live = self.values().filter(|replica| replica.kind == Kind::Live);
-        live.filter(descends).map(|replica| (replica.slot, replica.volume)).collect()
+        let origin = |slot: &u32| self.get(*slot)?.map().lineage().origin.map(|origin| origin.slot);
+        let descends =
+            |replica: &&ReplicaState| std::iter::successors(Some(replica.slot()), origin).any(|at| at == slot);
+        let live = self.values().filter(|replica| replica.kind() == Kind::Live);
+        live.filter(descends).map(|replica| (replica.slot(), replica.volume())).collect()
     }
 }
 
@@ -159,10 +201,10 @@ fn unknown(volume: Option<VolumeId>) -> PoolError {
 
 impl Maps for Replicas {
     fn map(&self, slot: u32) -> Option<&BlockMap> {
-        self.get(slot).map(|replica| &replica.map)
+        self.get(slot).map(ReplicaState::map)
     }
 
     fn map_mut(&mut self, slot: u32) -> Option<&mut BlockMap> {
-        self.get_mut(slot).map(|replica| &mut replica.map)
+        self.get_mut(slot).map(ReplicaState::map_mut)
     }
 }

@@ -22,11 +22,11 @@ impl Stamps {
         Self { opening, opened_at: 0, peers: BTreeMap::new(), is_dirty: false }
     }
 
-    pub(crate) fn load(&mut self, peers: BTreeMap<PoolId, Stamp>) {
+    pub(super) fn load(&mut self, peers: BTreeMap<PoolId, Stamp>) {
         self.peers = peers;
     }
 
-    pub(crate) fn open_at(&mut self, batch: u64) {
+    pub(super) fn open_at(&mut self, batch: u64) {
         self.opened_at = batch;
     }
 
@@ -40,7 +40,7 @@ impl Stamps {
     }
 
     /// Every replica has a durable record of an unknown loss, which covers whatever else is revealed.
-    pub(crate) fn accept_reversion(&mut self) {
+    pub(super) fn accept_reversion(&mut self) {
         self.opened_at = u64::MAX;
     }
 
@@ -48,21 +48,21 @@ impl Stamps {
         self.peers.get(&peer).copied()
     }
 
-    pub(crate) fn note(&mut self, peer: PoolId, stamp: Stamp) {
+    pub(super) fn note(&mut self, peer: PoolId, stamp: Stamp) {
         if self.peers.len() < MAX_STAMPS || self.peers.contains_key(&peer) {
             self.is_dirty |= self.peers.insert(peer, stamp) != Some(stamp);
         }
     }
 
     /// Makes space for new pools when the table is full.
-    pub(crate) fn prune(&mut self, is_known: impl Fn(&PoolId) -> bool) {
+    pub(super) fn prune(&mut self, is_known: impl Fn(&PoolId) -> bool) {
         if self.peers.len() == MAX_STAMPS {
             self.peers.retain(|peer, _| is_known(peer));
         }
     }
 
     /// The value to store, if it has changed.
-    pub(crate) fn freeze(&mut self) -> Option<Vec<u8>> {
+    pub(super) fn freeze(&mut self) -> Option<Vec<u8>> {
         std::mem::take(&mut self.is_dirty).then(|| encode_stamps(&self.peers))
     }
 }

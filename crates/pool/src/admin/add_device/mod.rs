@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use ballast_api::PoolId;
 
-use super::create::{check_count, clear_label, first_label, first_superblock, grouped, layout, new_id};
+use super::initialize::{check_count, clear_label, first_label, first_superblock, grouped, layout, new_id};
 use super::open::check_openings;
 use crate::device::PoolDevice;
 use crate::device::labels::{Members, members_without, settle};

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use super::{add, metadata_for};
-use crate::admin::create::{check_count, grouped, layout};
+use crate::admin::initialize::{check_count, grouped, layout};
 use crate::device::labels::{Members, read_label, settle_labels};
 use crate::device::probe::{Probe, probe};
 use crate::device::{PoolDevice, SuperblockStore};
@@ -74,7 +74,7 @@ fn attach(engine: &Engine, device: Arc<PoolDevice>, layout: Layout, supers: Supe
     }
     checkpoint::run(engine)?;
     commit::pause(engine)?;
-    engine.state().journal.add_rings([layout.journal_bytes]);
+    engine.state().add_journal_ring(layout.journal_bytes);
     // Nothing but the checkpoint: appends wait for it.
     let covered = {
         let _one = engine.exclude_checkpoints();
@@ -85,10 +85,10 @@ fn attach(engine: &Engine, device: Arc<PoolDevice>, layout: Layout, supers: Supe
         engine.fault(&format!("checkpoint failed: {error}"));
     }
     let mut state = engine.state();
-    state.journal.set_paused(false);
+    state.resume_journal();
     if covered.is_ok() {
         // All of it under the lock: whoever meets the new number finds everything that belongs to it.
-        state.alloc.add_device(layout.extents_offset / BLOCK, layout.extent_blocks(), prepared);
+        state.add_device(layout.extents_offset / BLOCK, layout.extent_blocks(), prepared);
         if let Some(watchdog) = engine.devices[0].in_flight.watchdog() {
             device.in_flight.watched_by(watchdog.clone());
             // It sleeps until a device that it knows has something to do.

@@ -69,7 +69,7 @@ pub fn inspect_on(devices: Vec<Arc<dyn Device>>, verify: bool) -> Result<Inspect
     let engine = open(overlays, OpenOptions { manual: true, ..OpenOptions::default() })?;
     let state = engine.state();
     let check = check(&state, &*engine.meta, &engine.devices, verify)?;
-    let mut replicas: Vec<ReplicaReport> = state.replicas.values().map(report).collect();
+    let mut replicas: Vec<ReplicaReport> = state.replicas().values().map(report).collect();
     replicas.sort_by_key(|replica| replica.volume);
     Ok(InspectReport {
         pool: name,
@@ -77,11 +77,11 @@ pub fn inspect_on(devices: Vec<Arc<dyn Device>>, verify: bool) -> Result<Inspect
         devices: reports,
         metadata: KINDS.into_iter().map(|kind| weigh(&*engine.meta, kind)).collect::<Result<_>>()?,
         scrub: Scrub::load(&*engine.meta, &engine.options).last(),
-        journal: (state.journal.durable().seq - state.journal.live_batches(), state.journal.durable().seq),
+        journal: (state.journal().durable().seq - state.journal().live_batches(), state.journal().durable().seq),
         replicas,
-        used_blocks: state.alloc.bitmap.used(),
+        used_blocks: state.bitmap().used(),
         verified_blocks: check.verified,
-        problems: check.problems,
+        problems: check.problems.iter().map(ToString::to_string).collect(),
     })
 }
 
@@ -137,22 +137,22 @@ fn report(rs: &ReplicaState) -> ReplicaReport {
         hidden: snapshot.standing != Standing::Visible,
     };
     ReplicaReport {
-        volume: rs.volume,
-        kind: match rs.kind {
+        volume: rs.volume(),
+        kind: match rs.kind() {
             Kind::Live => "replica",
             Kind::Deleted => "deleted replica",
             Kind::Staging | Kind::Abandoned => "unfinished install",
         },
-        slot: rs.slot,
-        blocks: rs.capacity,
-        mapped: rs.map.mapped(),
-        inherited: rs.map.lineage().inherited,
-        held: rs.map.lineage().held,
-        log_only: rs.log_only,
-        log: rs.log.front().zip(rs.log.back()).map(|(first, last)| (first.stored.mark.index, last.stored.mark.index)),
+        slot: rs.slot(),
+        blocks: rs.capacity(),
+        mapped: rs.map().mapped(),
+        inherited: rs.map().lineage().inherited,
+        held: rs.map().lineage().held,
+        log_only: rs.log().log_only(),
+        log: rs.log().bounds(),
         applied: rs.applied_index(),
-        committed: rs.committed.map(|mark| mark.index),
-        snapshots: rs.map.lineage().snapshots.iter().map(snapshot).collect(),
-        origin: rs.map.lineage().origin.map(|origin| (origin.slot, origin.generation)),
+        committed: rs.log().committed().map(|mark| mark.index),
+        snapshots: rs.map().lineage().snapshots.iter().map(snapshot).collect(),
+        origin: rs.map().lineage().origin.map(|origin| (origin.slot, origin.generation)),
     }
 }

@@ -12,12 +12,12 @@
 //! allocated and checkpoints store them as free. The statistics count them as free.
 
 mod bits;
+mod pins;
 
 use std::ops::Range;
 
-mod pins;
-
 use crate::format::{Extent, pool_block, split_block};
+use crate::invariant::{Invariant, Monitor};
 use bits::Bits;
 use pins::Pins;
 
@@ -44,6 +44,11 @@ struct Region {
 }
 
 impl Region {
+    /// Whether a block is used, and not just part of a hole.
+    fn is_allocated(&self, word: usize, bit: u64) -> bool {
+        self.used.word(word) & bit != 0 && self.holes & (1 << (word / PIECE_WORDS)) == 0
+    }
+
     /// Pieces without any block in use.
     fn free_pieces(&self) -> u64 {
         match u64::from(self.used.ones()) {
@@ -103,6 +108,7 @@ struct DeviceBlocks {
 pub(crate) struct Bitmap {
     devices: Vec<DeviceBlocks>,
     pins: Pins,
+    monitor: Monitor,
 }
 
 /// Pieces of one region in a row.
@@ -119,9 +125,7 @@ impl Run {
         let first = u64::from(self.region) * REGION_BLOCKS + u64::from(self.pieces.trailing_zeros()) * PIECE_BLOCKS;
         (first, u64::from(self.pieces.count_ones()) * PIECE_BLOCKS)
     }
-}
 
-impl Run {
     /// What is left of it when some pieces are gone.
     pub(crate) fn split(self) -> impl Iterator<Item = Self> {
         runs(self.pieces).map(move |pieces| Self { pieces, ..self })
@@ -180,8 +184,8 @@ impl DeviceBlocks {
     }
 
     /// Takes up to `want` blocks in `from..to`; returns how many.
-    fn take(&mut self, device: usize, from: u64, to: u64, want: u64, out: &mut Vec<Extent>) -> u64 {
-        let (mut at, mut got) = (from, 0);
+    fn take(&mut self, device: usize, range: Range<u64>, want: u64, out: &mut Vec<Extent>, monitor: &Monitor) -> u64 {
+        let (mut at, to, mut got) = (range.start, range.end, 0);
         while at < to && got < want {
             let number = at / REGION_BLOCKS;
             let region = &mut self.regions[number as usize];
@@ -204,8 +208,10 @@ impl DeviceBlocks {
             }
             let len = run.min(to - start).min(want - got);
             let mask = if len == 64 { u64::MAX } else { ((1 << len) - 1) << first };
-            region.used.change(inside, mask, true);
-            region.volatile.change(inside, mask, true);
+            let changed = [region.used.change(inside, mask, true), region.volatile.change(inside, mask, true)];
+            let details =
+                || format!("blocks {start}+{len} of device {device}: {changed:?} used and volatile bits were clear");
+            monitor.check(changed == [len as u32; 2], Invariant::NoDoubleAllocation, details);
             region.idle &= !(1 << (inside / PIECE_WORDS));
             self.used_count += len;
             let addr = pool_block(device, self.base + start);
@@ -222,6 +228,21 @@ impl DeviceBlocks {
 }
 
 impl Bitmap {
+    pub(super) fn attach(&mut self, monitor: &Monitor) {
+        self.monitor = monitor.clone();
+    }
+
+    /// Recounts the used blocks and the holes of every region.
+    pub(super) fn audit(&self) {
+        for (device, d) in self.devices.iter().enumerate() {
+            let used: u64 = d.regions.iter().map(|region| u64::from(region.used.ones())).sum();
+            let pieces: u64 = d.regions.iter().map(|region| u64::from(region.holes.count_ones())).sum();
+            let (counted, found) = ((d.used_count, d.hole_blocks), (used, pieces * PIECE_BLOCKS));
+            let details = || format!("device {device} counts {counted:?} used and hole blocks, and has {found:?}");
+            self.monitor.check(counted == found, Invariant::AllocatorCounters, details);
+        }
+    }
+
     /// Adds a device; `base` is the device block where its extent area starts.
     pub(crate) fn add_device(&mut self, base: u64, blocks: u64, preallocated: u64) {
         self.devices.push(DeviceBlocks {
@@ -312,15 +333,16 @@ impl Bitmap {
             let d = &mut self.devices[device];
             let cursor = if d.cursor >= d.preallocated { 0 } else { d.cursor };
             let preallocated = d.preallocated;
-            left -= d.take(device, cursor, preallocated, left, &mut out);
+            left -= d.take(device, cursor..preallocated, left, &mut out, &self.monitor);
             if left > 0 {
-                left -= d.take(device, 0, cursor, left, &mut out);
+                left -= d.take(device, 0..cursor, left, &mut out, &self.monitor);
             }
             if left == 0 {
                 return Some(out);
             }
         }
-        // Not reached while the counts are right; give back rather than lose blocks.
+        let details = format!("{left} of {count} blocks were counted as free, but not found");
+        self.monitor.violated(Invariant::AllocatorCounters, &details);
         for extent in out {
             (0..u64::from(extent.len)).for_each(|i| self.release(extent.addr + i));
         }
@@ -405,11 +427,13 @@ impl Bitmap {
         true
     }
 
-    /// A used block: checkpoints count it as free from now on.
+    /// Makes checkpoints store a used block as free. Every deferred free starts here, so a block that is
+    /// already free is caught before any record of this second free is written.
     pub(crate) fn set_volatile(&mut self, addr: u64) {
-        if let Some((region, _, word, bit)) = self.region_of(addr) {
-            region.dirty |= region.volatile.change(word, bit, true) > 0;
-        }
+        let Some((region, _, word, bit)) = self.region_of(addr) else { return };
+        let is_allocated = region.is_allocated(word, bit);
+        region.dirty |= region.volatile.change(word, bit, true) > 0;
+        self.monitor.check(is_allocated, Invariant::NoDoubleFree, || format!("block {addr:#x} is already free"));
     }
 
     /// A used block: checkpoints count it as used from now on.
@@ -448,7 +472,7 @@ impl Bitmap {
         }
         let Some((region, used_count, word, bit)) = self.region_of(addr) else { return };
         if region.used.change(word, bit, false) == 0 {
-            return;
+            return self.monitor.violated(Invariant::NoDoubleFree, &format!("block {addr:#x} is already free"));
         }
         region.dirty |= region.volatile.change(word, bit, false) == 0;
         region.freed |= 1 << (word / PIECE_WORDS);
@@ -568,7 +592,7 @@ impl Bitmap {
     }
 
     /// Pieces of some regions that are free, were so at the last look, and have something to give back. Looks anew.
-    pub(crate) fn look_for_idle(&mut self, device: usize, regions: Range<u32>) -> Vec<Run> {
+    pub(crate) fn scan_idle(&mut self, device: usize, regions: Range<u32>) -> Vec<Run> {
         let d = &mut self.devices[device];
         // The last region may be shorter, and what is not preallocated has nothing.
         let whole = d.preallocated / PIECE_BLOCKS;

@@ -122,14 +122,14 @@ fn regions_that_are_full_or_empty_need_no_bitmap() {
 fn holes_are_free_and_not_given_out() {
     let mut alloc = Bitmap::default();
     alloc.add_device(8, 2 * REGION_BLOCKS, REGION_BLOCKS + 3 * PIECE_BLOCKS + 7);
-    assert_eq!(alloc.look_for_idle(0, 0..9), [], "nothing was ever used");
+    assert_eq!(alloc.scan_idle(0, 0..9), [], "nothing was ever used");
     let all = alloc.allocate(REGION_BLOCKS + 3 * PIECE_BLOCKS + 7, 0).unwrap();
     let blocks: Vec<u64> = all.iter().flat_map(|e| (0..u64::from(e.len)).map(|at| e.addr + at)).collect();
     // One block in the second piece stays.
     let kept = 8 + PIECE_BLOCKS + 3;
     blocks.iter().filter(|addr| **addr != kept).for_each(|addr| alloc.release(*addr));
-    assert_eq!(alloc.look_for_idle(0, 0..9), [], "only just seen");
-    let runs = alloc.look_for_idle(0, 0..9);
+    assert_eq!(alloc.scan_idle(0, 0..9), [], "only just seen");
+    let runs = alloc.scan_idle(0, 0..9);
     assert_eq!(runs.iter().map(|run| run.pieces.count_ones()).collect::<Vec<_>>(), [1, 62, 3]);
     assert_eq!(runs[1].blocks(), (2 * PIECE_BLOCKS, 62 * PIECE_BLOCKS));
     assert_eq!(runs[2].blocks(), (REGION_BLOCKS, 3 * PIECE_BLOCKS));

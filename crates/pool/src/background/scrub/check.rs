@@ -10,12 +10,12 @@ use std::sync::Arc;
 use ballast_api::BLOCK_SIZE;
 
 use super::Scrubber;
-use super::state::Position;
+use super::state::{Position, Target};
 use crate::blockmap::versions::whole_versions;
 use crate::device::mirror::Cause;
 use crate::engine::paging;
 use crate::error::Result;
-use crate::format::leaf::{LEAF_BLOCKS, MapEntry};
+use crate::format::leaf::LEAF_BLOCKS;
 use crate::format::{BLOCK, split_block};
 use crate::replica::repair;
 use crate::state::{Entry, Kind, ReplicaState, State};
@@ -27,28 +27,21 @@ const LOG: u64 = 1 << 63;
 
 /// A deleted volume still has the blocks that clones of its snapshots need.
 fn is_checked(rs: &ReplicaState) -> bool {
-    rs.kind == Kind::Live || (rs.kind == Kind::Deleted && !rs.map.lineage().snapshots.is_empty())
-}
-
-/// A block and what it must hold.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Target {
-    pub(super) lba: u64,
-    pub(super) entry: MapEntry,
+    rs.kind() == Kind::Live || (rs.kind() == Kind::Deleted && !rs.map().lineage().snapshots.is_empty())
 }
 
 /// Whether a log entry is on the media and has blocks that no map shows.
 fn is_alone(state: &State, rs: &ReplicaState, entry: &Entry) -> bool {
-    let is_applied = Some(entry.stored.mark.index) <= rs.applied_index();
-    entry.blocks() > 0 && entry.seq <= state.journal.durable().seq && (entry.has_dead() || !is_applied)
+    let is_applied = Some(entry.index()) <= rs.applied_index();
+    entry.blocks() > 0 && entry.is_written_by(state.journal().durable().seq) && (entry.has_dead() || !is_applied)
 }
 
 /// The blocks that only this log entry has.
 fn log_targets(state: &State, slot: u32, index: u64) -> Vec<Target> {
-    let Some(rs) = state.replicas.get(slot) else { return Vec::new() };
+    let Some(rs) = state.replicas().get(slot) else { return Vec::new() };
     let Some(entry) = rs.entry(index).filter(|entry| is_alone(state, rs, entry)) else { return Vec::new() };
     let is_applied = Some(index) <= rs.applied_index();
-    let blocks = entry.stored.op.blocks(rs.map.lineage().base + index).enumerate();
+    let blocks = entry.stored().op.blocks(rs.map().lineage().base + index).enumerate();
     let alone = blocks.filter(|(at, _)| !is_applied || entry.is_dead(*at));
     alone.map(|(_, (lba, entry))| Target { lba, entry }).collect()
 }
@@ -63,11 +56,11 @@ impl Scrubber<'_> {
             return Ok(log_targets(&self.engine.state(), slot, index));
         }
         let targets = paging::with_views(self.engine, slot, number, |state, views| {
-            let Some(rs) = state.replicas.get(slot).filter(|rs| is_checked(rs)) else { return Vec::new() };
+            let Some(rs) = state.replicas().get(slot).filter(|rs| is_checked(rs)) else { return Vec::new() };
             let mut targets: HashMap<u64, Target> = HashMap::new();
             let versions = views.chunk_by(|a, b| Arc::ptr_eq(&a.1, &b.1));
             for (at, entry) in versions.flat_map(|same| same[0].1.present()) {
-                if !rs.map.lineage().is_inherited(entry.birth()) {
+                if !rs.map().lineage().is_inherited(entry.birth()) {
                     targets.insert(entry.addr(), Target { lba: number * LEAF_BLOCKS + at as u64, entry: *entry });
                 }
             }
@@ -82,16 +75,15 @@ impl Scrubber<'_> {
             let (in_memory, in_log) = {
                 let state = self.engine.state();
                 state.check()?;
-                let live = state.replicas.values().filter(|rs| is_checked(rs) && (slot..end).contains(&rs.slot));
-                let Some(rs) = live.min_by_key(|rs| rs.slot) else { return Ok(None) };
-                if rs.slot != slot {
-                    (slot, leaf) = (rs.slot, 0);
+                let live = state.replicas().values().filter(|rs| is_checked(rs) && (slot..end).contains(&rs.slot()));
+                let Some(rs) = live.min_by_key(|rs| rs.slot()) else { return Ok(None) };
+                if rs.slot() != slot {
+                    (slot, leaf) = (rs.slot(), 0);
                 }
                 let behind = leaf.saturating_sub(LOG);
-                let mut log =
-                    rs.log.iter().filter(|entry| entry.stored.mark.index >= behind && is_alone(&state, rs, entry));
-                let in_log = log.next().map(|entry| LOG + entry.stored.mark.index);
-                (rs.map.resident().filter(|number| *number >= leaf).min(), in_log)
+                let mut log = rs.log().entries().filter(|entry| entry.index() >= behind && is_alone(&state, rs, entry));
+                let in_log = log.next().map(|entry| LOG + entry.index());
+                (rs.map().resident().filter(|number| *number >= leaf).min(), in_log)
             };
             let stored = if leaf < LOG { whole_versions(&*self.engine.meta, slot, leaf, LOG, 1)? } else { Vec::new() };
             let stored = stored.into_iter().map(|(number, _)| number);

@@ -87,7 +87,7 @@ impl Scrubber<'_> {
         let end = {
             let pool = self.engine.state();
             pool.check()?;
-            pool.replicas.next_slot()
+            pool.replicas().next_slot()
         };
         let mut state = self.scrub.state();
         let in_progress = state.record.round.is_some();
@@ -130,8 +130,11 @@ impl Scrubber<'_> {
             None => 0,
             Some(_) => {
                 let state = self.engine.state();
-                let there = state.replicas.values().filter(|rs| rs.kind == Kind::Live && rs.slot < round.end);
-                there.map(|rs| rs.map.mapped() + rs.map.lineage().held + rs.log_only).sum::<u64>().max(round.checked)
+                let there = state.replicas().values().filter(|rs| rs.kind() == Kind::Live && rs.slot() < round.end);
+                there
+                    .map(|rs| rs.map().mapped() + rs.map().lineage().held + rs.log().log_only())
+                    .sum::<u64>()
+                    .max(round.checked)
                     * block
             }
         };

@@ -6,8 +6,7 @@ use std::time::Instant;
 use ballast_api::Lba;
 
 use super::Scrubber;
-use super::check::Target;
-use super::state::{Damage, Position, now};
+use super::state::{Damage, Position, Target, now};
 use crate::error::{PoolError, Result};
 use crate::format::scrub::{Round, SCRUB_KEY, ScrubRecord};
 use crate::format::{BLOCK, split_block};
@@ -16,7 +15,7 @@ use crate::meta::Change;
 impl Scrubber<'_> {
     /// The scrub thread.
     pub(crate) fn run(&self) {
-        while self.scrub.wait_for_work(self.engine.id, || self.engine.state().replicas.next_slot()) {
+        while self.scrub.wait_for_work(self.engine.id, || self.engine.state().replicas().next_slot()) {
             match self.step() {
                 Ok(_) => {}
                 Err(PoolError::Closed | PoolError::Fenced { .. }) => return,
@@ -73,9 +72,7 @@ impl Scrubber<'_> {
             Ok(Some((checked, damaged))) => self.hand_out(at, checked, damaged),
             Err(error @ PoolError::BadMetadata { .. }) => {
                 tracing::error!(%error, "a part of a volume's map cannot be read; its blocks are not scrubbed");
-                if let Some(replica) = self.engine.state().replicas.get_mut(slot) {
-                    replica.corrupt_map = Some(error.to_string());
-                }
+                self.engine.state().mark_map_corrupt(slot, &error);
                 self.scrub.leaf_done(at, |round| round.damaged += 1);
             }
             Err(error) => return Err(error),
@@ -109,7 +106,7 @@ impl Scrubber<'_> {
 
     /// Tells of damaged blocks: once in the log, and to whoever repairs.
     fn hand_out(&self, at: Position, checked: u64, damaged: Vec<Target>) {
-        let heirs = self.engine.state().replicas.users_of(at.slot);
+        let heirs = self.engine.state().replicas().users_of(at.slot);
         let Some((_, volume)) = heirs.first().copied() else {
             // Deleted meanwhile.
             return self.scrub.leaf_done(at, |round| round.checked += checked);

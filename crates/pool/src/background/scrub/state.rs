@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use ballast_api::{Lba, PoolId, VolumeId};
 use tokio::sync::mpsc;
 
-use super::check::Target;
+use crate::format::leaf::MapEntry;
 use crate::format::scrub::{Round, SCRUB_KEY, ScrubRecord};
 use crate::meta::MetaStore;
 use crate::types::OpenOptions;
@@ -86,7 +86,14 @@ pub(super) struct State {
     pub(super) progress: Instant,
 }
 
-/// Where a thread works.
+/// A block to verify, and its checksums.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Target {
+    pub(super) lba: u64,
+    pub(super) entry: MapEntry,
+}
+
+/// The leaf or log entry that a run of the scrub has reached. It ends before slot `end`.
 #[derive(Clone, Copy)]
 pub(super) struct Position {
     pub(super) run: u64,

@@ -1,10 +1,7 @@
-//! What a receiver can keep, and how its progress is recorded. No I/O.
+//! Decides what a receiver can keep. No I/O.
 
 use super::{Offer, Request, Segment};
 use crate::types::History;
-
-/// Each interruption can add a segment. Forgetting one only sends its recent changes again.
-const MAX_SEGMENTS: usize = 16;
 
 /// The next pass for a receiver whose contents are as of `segments`, and no later than `newest`.
 /// `None`: the source cannot tell what differs, so the receiver has to start empty.
@@ -21,15 +18,6 @@ pub(super) fn next_pass(offer: &Offer, own: &History, segments: &[Segment], newe
 /// Whether a source's births show what changed since each segment.
 pub(super) fn is_tracked(segments: &[Segment], exact_after: u64, bookmarks: &[u64]) -> bool {
     segments.iter().all(|segment| segment.index >= exact_after || bookmarks.contains(&segment.index))
-}
-
-/// Records that a pass has brought all blocks before `done.end` up to `done.index`.
-pub(super) fn advance(segments: &mut Vec<Segment>, done: Segment) {
-    segments.retain(|segment| segment.end > done.end);
-    if segments.len() >= MAX_SEGMENTS {
-        segments.remove(0);
-    }
-    segments.insert(0, done);
 }
 
 impl Offer {

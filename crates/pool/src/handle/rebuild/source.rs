@@ -66,32 +66,33 @@ struct Found {
 }
 
 fn bookmarks(rs: &ReplicaState) -> Vec<u64> {
-    let snapshots = rs.map.lineage().snapshots.iter().filter(|s| s.standing == Standing::Visible).map(|s| s.mark.index);
-    snapshots.chain(rs.changes.bookmarks.iter().map(|bookmark| bookmark.taken)).collect()
+    let snapshots =
+        rs.map().lineage().snapshots.iter().filter(|s| s.standing == Standing::Visible).map(|s| s.mark.index);
+    snapshots.chain(rs.changes().bookmarks.iter().map(|bookmark| bookmark.taken)).collect()
 }
 
 impl Source {
     /// Describes `replica` as it is now.
     pub fn new(replica: &Replica) -> Result<Self, RebuildError> {
         let source = replica.look(|rs| {
-            let (state_at, state) = rs.blob.clone()?;
+            let (state_at, state) = rs.blob().cloned()?;
             // A rollback is complete only when the caller's state has followed it.
-            if rs.changes.rebuild.is_some() || rs.changes.rolled_back > state_at.index {
+            if rs.is_rebuilding() || rs.changes().rolled_back > state_at.index {
                 return None;
             }
             let offer = Offer {
-                applied: rs.applied?,
-                capacity: BlockCount(rs.capacity),
-                history: rs.map.lineage().history(),
-                blocks: rs.map.mapped() + rs.map.lineage().held,
-                exact_after: rs.changes.exact_after,
+                applied: rs.applied()?,
+                capacity: BlockCount(rs.capacity()),
+                history: rs.map().lineage().history(),
+                blocks: rs.map().mapped() + rs.map().lineage().held,
+                exact_after: rs.changes().exact_after,
                 bookmarks: bookmarks(rs),
-                rolled_back: rs.changes.rolled_back,
+                rolled_back: rs.changes().rolled_back,
             };
             Some(Self {
                 replica: replica.clone(),
-                slot: rs.slot,
-                generation: rs.map.lineage().generation,
+                slot: rs.slot(),
+                generation: rs.map().lineage().generation,
                 offer,
                 state,
             })
@@ -112,7 +113,7 @@ impl Source {
     /// Starts the pass that the receiver asked for.
     pub async fn pass(self, request: Request) -> Result<Pass, RebuildError> {
         let find =
-            |id| self.replica.look(|rs| rs.map.lineage().find(id).copied()).flatten().ok_or(RebuildError::Changed);
+            |id| self.replica.look(|rs| rs.map().lineage().find(id).copied()).flatten().ok_or(RebuildError::Changed);
         let snapshot = self.offer.history.snapshots.get(request.view).map(|info| find(info.id)).transpose()?;
         let (slot, capacity) = (self.slot, self.offer.capacity.0);
         let list = move |engine: &Engine| paging::leaves_of_view(engine, slot, 0..capacity.div_ceil(LEAF_BLOCKS));
@@ -167,20 +168,20 @@ impl Pass {
     fn validate(&self, rs: &ReplicaState) -> Option<(u64, u64)> {
         let same_view = match self.snapshot {
             Some(snapshot) => rs
-                .map
+                .map()
                 .lineage()
                 .snapshots
                 .iter()
                 .any(|s| s.generation == snapshot.generation && s.standing == Standing::Visible),
-            None => rs.map.lineage().generation == self.source.generation,
+            None => rs.map().lineage().generation == self.source.generation,
         };
         let valid = same_view
-            && rs.slot == self.source.slot
-            && rs.changes.rebuild.is_none()
-            && rs.changes.rolled_back == self.source.offer.rolled_back
-            && is_tracked(&self.scan.segments, rs.changes.exact_after, &bookmarks(rs));
-        let newest = rs.changes.newest.max(rs.applied_index()? + u64::from(rs.bulk_apply));
-        valid.then_some((newest, rs.changes.exact_after))
+            && rs.slot() == self.source.slot
+            && !rs.is_rebuilding()
+            && rs.changes().rolled_back == self.source.offer.rolled_back
+            && is_tracked(&self.scan.segments, rs.changes().exact_after, &bookmarks(rs));
+        let newest = rs.changes().newest.max(rs.applied_index()? + u64::from(rs.is_bulk_applying()));
+        valid.then_some((newest, rs.changes().exact_after))
     }
 
     fn engine(&self) -> &Arc<Engine> {

@@ -8,26 +8,23 @@ impl Replica {
     /// Tracks which blocks change after entry `index`, which all other replicas have durably
     /// applied. A lower index than before changes nothing.
     pub fn track_changes_after(&self, index: u64) {
-        self.change(|rs| {
-            rs.changes.keep_after = rs.changes.keep_after.max(Some(index));
-            rs.changes.bookmarks.retain(|bookmark| bookmark.deleted > index);
-        });
+        self.change(|rs| rs.track_changes_after(index));
     }
 
     /// Whether a rebuild is unfinished. The log neither grows nor is applied meanwhile.
     pub fn is_rebuilding(&self) -> bool {
-        self.look(|rs| rs.changes.rebuild.is_some()).unwrap_or(false)
+        self.look(|rs| rs.is_rebuilding()).unwrap_or(false)
     }
 
     /// The last entry that a rebuild may have copied data of. A source must have applied it.
     pub fn rebuilt_upto(&self) -> u64 {
-        self.look(|rs| rs.changes.newest).unwrap_or(0)
+        self.look(|rs| rs.changes().newest).unwrap_or(0)
     }
 
     /// Whether applying the whole log gives a state that the volume really had. That is not so
     /// during a rebuild, and until the entries written meanwhile have arrived.
     pub fn is_consistent(&self) -> bool {
-        self.look(|rs| rs.changes.rebuild.is_none() && rs.changes.newest <= rs.last().map_or(0, |mark| mark.index))
+        self.look(|rs| !rs.is_rebuilding() && rs.changes().newest <= rs.last().map_or(0, |mark| mark.index))
             .unwrap_or(false)
     }
 }
