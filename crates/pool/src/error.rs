@@ -1,4 +1,4 @@
-//! What can go wrong in a pool. Every message says where it happened and what to do next.
+//! The errors of a pool. Each message names where the error happened and what to do next.
 
 use std::io;
 
@@ -6,67 +6,68 @@ use ballast_api::{SnapshotId, VolumeId};
 
 use crate::types::SpaceLimit;
 
-/// Who has a locked device, when nothing else is known.
+/// The owner to report for a locked device whose superblock names none.
 pub(crate) const SOMEBODY: &str = "another process or the kernel (mounted, or part of another device)";
 
 /// An error of a pool.
 #[derive(Debug, thiserror::Error)]
 pub enum PoolError {
-    /// A device refused an operation.
+    /// A device operation failed.
     #[error("{device}: {op} failed: {source}. Check the device (kernel log, SMART), then restart the pool")]
     Io {
-        /// Which device.
+        /// The device's name.
         device: String,
-        /// What was tried.
+        /// The operation that failed.
         op: &'static str,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The pool is faulted: it stopped itself after a device failed, and writes nothing more.
+    /// The pool is faulted: it stopped itself after a device failed or an invariant was violated, and
+    /// writes nothing more.
     #[error("the pool is faulted: {reason}. Repair the device and restart the pool; its replicas then catch up")]
     Fenced {
-        /// Why.
+        /// The cause of the fault.
         reason: String,
     },
     /// The pool was closed.
     #[error("the pool is closed. Open it again before using it")]
     Closed,
-    /// No room for new blocks.
+    /// No free space for new blocks.
     #[error("the pool has no space: {needed} blocks needed, {free} free{limit}. Unmap or delete data, or add a device")]
     NoSpace {
-        /// Blocks asked for.
+        /// Blocks requested.
         needed: u64,
-        /// Blocks that may be given to writes.
+        /// Blocks available to writes.
         free: u64,
-        /// What has run out.
+        /// The limit that was reached.
         limit: SpaceLimit,
     },
-    /// A device carries somebody's data.
+    /// A device holds data that does not belong to this pool.
     #[error(
         "{device} carries data ({found}); it was not changed. To erase it for a pool, run `wipefs -a` on it and zero its first MiB"
     )]
     ForeignDevice {
-        /// Which device.
+        /// The device's name.
         device: String,
-        /// What was found there.
+        /// A description of that data.
         found: String,
     },
     /// Written by another version of the format.
     #[error("{device}: format version {found}, this program reads version {supported}. Use the program that wrote it")]
     WrongVersion {
-        /// Which device.
+        /// The device's name.
         device: String,
         /// The version on the device.
         found: u16,
-        /// The version this program knows.
+        /// The version that this program supports.
         supported: u16,
     },
-    /// Another process has the device.
+    /// Another process has locked the device.
     #[error("{device} is in use by {owner}. Stop that process first; a pool has one owner at a time")]
     Locked {
-        /// Which device.
+        /// The device's name.
         device: String,
-        /// Who owns it, as far as its superblock tells.
+        /// The owner, as recorded in the device's superblock.
         owner: String,
     },
     /// A device of the pool was not given.
@@ -74,27 +75,27 @@ pub enum PoolError {
     DeviceMissing {
         /// The pool's id.
         pool: String,
-        /// Which of its devices.
+        /// The device's position in the pool.
         index: u8,
-        /// How many it has.
+        /// The number of devices in the pool.
         count: u8,
     },
-    /// A side of a mirror was not given, and the other sides do not have it on record that they can do without it.
+    /// A mirror leg was not given, and the other legs have not recorded it as failed.
     #[error("pool {pool}: leg {side} of mirror {index} is missing. {advice}")]
     SideMissing {
         /// The pool's id.
         pool: String,
-        /// Which of its devices.
+        /// The device's position in the pool.
         index: u8,
-        /// Which side of it.
+        /// The leg's position in the mirror.
         side: u8,
-        /// What that means, and what to do.
+        /// The consequence, and what to do.
         advice: &'static str,
     },
-    /// Devices that cannot be put together to mirrors.
+    /// The devices cannot be assembled into mirrors.
     #[error("{why}; nothing was changed. Provide all legs of each mirror")]
     WrongSides {
-        /// What does not fit.
+        /// The mismatch.
         why: String,
     },
     /// More devices than a pool can have.
@@ -102,17 +103,17 @@ pub enum PoolError {
         "a pool has at most {limit} devices, {given} were given; nothing was changed. Create a second pool for the rest"
     )]
     TooManyDevices {
-        /// How many were given.
+        /// The number of devices given.
         given: usize,
-        /// How many a pool can have.
+        /// The maximum number of devices.
         limit: usize,
     },
-    /// No good label, or one that does not fit the others.
+    /// A device has no valid label, or its label does not match the others.
     #[error("{device}: {why}. Check that this is a device of the pool (`ballast pool inspect` shows its label)")]
     BadLabel {
-        /// Which device.
+        /// The device's name.
         device: String,
-        /// What is wrong.
+        /// A description of the problem.
         why: String,
     },
     /// A batch in the middle of the journal cannot be read: acknowledged data may be missing.
@@ -120,11 +121,11 @@ pub enum PoolError {
         "{device}: journal batch {seq} is damaged, but the later batch {later} is intact: acknowledged records are lost. Do not open this pool for writing; rebuild its replicas from their peers"
     )]
     JournalDamaged {
-        /// Which device.
+        /// The device's name.
         device: String,
         /// The batch that cannot be read.
         seq: u64,
-        /// A later good batch.
+        /// A later batch that is intact.
         later: u64,
     },
     /// A block does not have the checksum it was written with.
@@ -132,7 +133,7 @@ pub enum PoolError {
         "{device} block {block}: checksum {got:08x}, expected {expected:08x} (volume {volume}, lba {lba}). Read it from another replica and repair it"
     )]
     Corrupt {
-        /// Which device.
+        /// The device's name.
         device: String,
         /// The block on the device.
         block: u64,
@@ -150,28 +151,28 @@ pub enum PoolError {
         "metadata of {what} is damaged: {why}. Run `ballast pool inspect`; rebuild the replica or the pool from its peers"
     )]
     BadMetadata {
-        /// Of what.
+        /// The damaged object.
         what: String,
-        /// What is wrong.
+        /// A description of the problem.
         why: String,
     },
     /// The metadata store failed.
     #[error("metadata store: {why}. Check device 0 of the pool")]
     Meta {
-        /// What it said.
+        /// The store's error.
         why: String,
     },
-    /// The metadata of an earlier format version cannot be converted within their region.
+    /// Metadata of an earlier format version cannot be converted within its region.
     #[error(
         "the pool's metadata needs {needed} bytes in the new format, but only {room} are available; nothing was changed. Start the earlier version, delete snapshots or move replicas away, and then upgrade"
     )]
     TooFullToUpgrade {
-        /// Bytes that they would take.
+        /// Bytes that the converted metadata would take.
         needed: u64,
-        /// Bytes that they may take.
+        /// Bytes available for it.
         room: u64,
     },
-    /// A payload handed in does not match its checksums.
+    /// A payload from the caller does not match its checksums.
     #[error(
         "payload of lba {lba} does not match its checksum (volume {volume}); it was damaged in transit. Send it again"
     )]
@@ -186,18 +187,18 @@ pub enum PoolError {
     OutOfRange {
         /// First block.
         lba: u64,
-        /// How many.
+        /// The number of blocks.
         count: u64,
-        /// Size of the volume.
+        /// The size of the volume in blocks.
         capacity: u64,
     },
-    /// No replica of this volume here.
+    /// The pool has no replica of this volume.
     #[error("no replica of volume {volume} in this pool. Create it first")]
     UnknownReplica {
         /// The volume.
         volume: VolumeId,
     },
-    /// No such snapshot here.
+    /// The replica has no such snapshot.
     #[error(
         "volume {volume} has no snapshot {snapshot} in this pool. List its snapshots; a lagging replica receives it later"
     )]
@@ -207,7 +208,7 @@ pub enum PoolError {
         /// The snapshot.
         snapshot: SnapshotId,
     },
-    /// The replica exists, made otherwise.
+    /// The replica exists with a different configuration.
     #[error("a replica of volume {volume} exists with another configuration. Delete it first, or use it as it is")]
     ReplicaExists {
         /// The volume.
@@ -218,17 +219,17 @@ pub enum PoolError {
     LogGap {
         /// The volume.
         volume: VolumeId,
-        /// The index asked for.
+        /// The requested index.
         got: u64,
-        /// What the log holds.
+        /// A description of the log's bounds.
         log: String,
         /// What to do.
         hint: &'static str,
     },
-    /// A request that cannot be meant.
+    /// A request is malformed, or is not allowed in the current state.
     #[error("invalid request: {why}")]
     Invalid {
-        /// What is wrong with it.
+        /// A description of the problem.
         why: String,
     },
 }
@@ -255,8 +256,8 @@ impl PoolError {
     }
 }
 
-/// For work in the background, which goes on without a value of the metadata store that is damaged: `None`. That costs space at worst, and
-/// a pool that stopped for it would stop at every start.
+/// Turns damaged metadata into `None`, so that background work continues without that value. This at
+/// worst leaks space, whereas a pool that faulted here would fault at every start.
 pub(crate) fn unless_damaged<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),

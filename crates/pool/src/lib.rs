@@ -4,8 +4,8 @@
 //! volume's blocks. A payload is written once, to newly allocated blocks. The log entry points at
 //! them first, and the map does once the entry is applied.
 //!
-//! The pool knows nothing of Raft. It has its own threads, and its futures run on any executor.
-//! Start with [`Pool::create`] and [`Pool::open`]; a [`Replica`] is a handle to one volume's copy.
+//! The pool is independent of Raft. It has its own threads, and its futures run on any executor. Start
+//! with [`Pool::create`] and [`Pool::open`]; a [`Replica`] is a handle to one volume's copy.
 
 // The layers, lowest first. Each imports only from those above it in this list.
 mod planted;

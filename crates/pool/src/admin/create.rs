@@ -18,8 +18,8 @@ use crate::format::root::{ROOT_KEY, Root};
 use crate::meta::{Change, MetaStore, Pages, TreeStore, region_len};
 use crate::types::{DeviceConfig, PoolConfig};
 
-/// Makes a missing file, sparse.
-pub(crate) fn make_file(device: &DeviceConfig) -> io::Result<()> {
+/// Creates a missing file, sparse.
+pub(crate) fn create_file(device: &DeviceConfig) -> io::Result<()> {
     let Some(size) = device.size else { return Ok(()) };
     match OpenOptions::new().write(true).create_new(true).open(&device.path) {
         Ok(file) => {
@@ -31,7 +31,7 @@ pub(crate) fn make_file(device: &DeviceConfig) -> io::Result<()> {
                 None => std::fs::File::open(".")?.sync_all(),
             }
         }
-        // Between these two steps it may have been interrupted.
+        // An earlier attempt may have stopped between creating the file and setting its size.
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists && is_absent(device) => {
             let file = OpenOptions::new().write(true).open(&device.path)?;
             file.set_len(size / BLOCK * BLOCK)?;
@@ -42,20 +42,21 @@ pub(crate) fn make_file(device: &DeviceConfig) -> io::Result<()> {
     }
 }
 
-/// Makes a pool on blank devices, or on those where its making was interrupted.
+/// Creates a pool on blank devices, or on those of an interrupted creation.
 pub(crate) fn create_on(devices: &[Arc<dyn Device>], config: &PoolConfig) -> Result<PoolId> {
     let devices = wrap(devices);
     locked(&devices, || match probe(&devices)? {
         Probe::Pool { device, label, .. } => Err(PoolError::ForeignDevice { device, found: label }),
         Probe::Unfinished => {
             clear_labels(&devices)?;
-            make(&devices, config)
+            format_devices(&devices, config)
         }
-        Probe::Blank => make(&devices, config),
+        Probe::Blank => format_devices(&devices, config),
     })
 }
 
-/// The same, unless there is a pool: then it grows by those devices that are blank. Opening tells whether it is whole.
+/// Like [`create_on`], but adds the blank devices to a pool that exists. Opening checks that the pool
+/// is complete.
 pub(crate) fn create_or_grow(devices: &[Arc<dyn Device>], config: &PoolConfig, lost_sides: bool) -> Result<()> {
     let devices = wrap(devices);
     let grown = locked(&devices, || {
@@ -70,16 +71,17 @@ pub(crate) fn create_or_grow(devices: &[Arc<dyn Device>], config: &PoolConfig, l
             Probe::Unfinished => clear_labels(&devices)?,
             Probe::Blank => {}
         }
-        make(&devices, config).map(drop)
+        format_devices(&devices, config).map(drop)
     });
     match grown {
-        // Opening tells whether the pool can do without it.
+        // Opening decides whether the pool needs the locked leg.
         Err(PoolError::Locked { .. }) if devices.iter().all(|device| is_side(device)) => Ok(()),
         grown => grown,
     }
 }
 
-/// `None`: a part of a device cannot be read, and there is a pool. Opening tells whether that can do without it.
+/// Returns `None` if a pool exists and a part of a device is unreadable. Opening decides whether the
+/// pool needs that device.
 fn probe_unless_dead(devices: &[Arc<PoolDevice>]) -> Result<Option<Probe>> {
     match probe(devices) {
         Err(PoolError::Io { .. }) if devices.iter().any(|device| read_label(device).is_ok()) => Ok(None),
@@ -87,22 +89,22 @@ fn probe_unless_dead(devices: &[Arc<PoolDevice>]) -> Result<Option<Probe>> {
     }
 }
 
-/// Whether files may be made beside these devices, for a new pool or for one that grows. A file that is missing from a
-/// pool is not made up for by an empty one.
-pub(crate) fn takes_new_files(devices: &[Arc<dyn Device>], lost_sides: bool) -> Result<bool> {
+/// Whether files may be created beside these devices, for a new or a growing pool. An empty file never
+/// replaces a pool's missing device.
+pub(crate) fn accepts_new_files(devices: &[Arc<dyn Device>], lost_sides: bool) -> Result<bool> {
     let devices = wrap(devices);
     locked(&devices, || match probe_unless_dead(&devices)? {
         Some(Probe::Blank) => Ok(true),
         Some(Probe::Unfinished) | None => Ok(false),
         Some(Probe::Pool { contents, .. }) => match Growth::of(&devices, &contents, lost_sides) {
             Err(PoolError::DeviceMissing { .. }) => Ok(false),
-            // Nor is a side of a mirror.
-            growth => Ok(growth?.is_some_and(|growth| growth.missing_sides().is_empty())),
+            // Neither does it replace a missing mirror leg.
+            growth => Ok(growth?.is_some_and(|growth| growth.missing_legs().is_empty())),
         },
     })
 }
 
-/// Whether a file has to be made: it is missing, or its making was interrupted.
+/// Whether a file must be created, because it is missing or its creation was interrupted.
 pub(crate) fn is_absent(device: &DeviceConfig) -> bool {
     device.size.is_some()
         && match std::fs::metadata(&device.path) {
@@ -136,7 +138,7 @@ fn clear_labels(devices: &[Arc<PoolDevice>]) -> Result<()> {
     Ok(())
 }
 
-fn make(devices: &[Arc<PoolDevice>], config: &PoolConfig) -> Result<PoolId> {
+fn format_devices(devices: &[Arc<PoolDevice>], config: &PoolConfig) -> Result<PoolId> {
     if devices.is_empty() {
         return Err(PoolError::invalid("a pool has at least one device"));
     }
@@ -156,7 +158,7 @@ fn make(devices: &[Arc<PoolDevice>], config: &PoolConfig) -> Result<PoolId> {
     let root = Root { heads: vec![0; devices.len()], next_slot: 1, ..Root::default() };
     store.commit(vec![Change::Put(ROOT_KEY.to_vec(), root.encode())])?;
     drop(store);
-    // The labels last: a pool that was half made is no pool.
+    // Write the labels last, so that an interrupted creation leaves no pool.
     let ids: Vec<[u8; 16]> = devices.iter().map(|device| new_id(device)).collect();
     for (index, (device, layout)) in devices.iter().zip(&layouts).enumerate() {
         let label = Label {

@@ -14,10 +14,10 @@ use crate::journal::MIN_RING_BYTES;
 use crate::types::PoolConfig;
 
 const MIB: u64 = 1 << 20;
-/// The least room for data that a device must have.
+/// The smallest extent area of a device, in bytes.
 const MIN_EXTENTS: u64 = 256 << 10;
 
-/// Where things go on a new device that has so much of the pool's metadata.
+/// The layout of a new device that holds `meta_bytes` of the pool's metadata.
 pub(crate) fn layout(device: &PoolDevice, meta_bytes: u64, config: &PoolConfig) -> Result<Layout> {
     let size = device.raw().len();
     let journal = config.journal_bytes.unwrap_or((size / 32).clamp(32 * MIB, 256 * MIB).min(size / 4));
@@ -51,23 +51,23 @@ pub(crate) fn check_count(given: usize) -> Result<()> {
     if given > MAX_DEVICES { Err(PoolError::TooManyDevices { given, limit: MAX_DEVICES }) } else { Ok(()) }
 }
 
-/// What a pool is made of: these devices, or mirrors of so many of them, in their order.
-pub(crate) fn grouped(devices: &[Arc<PoolDevice>], sides: usize) -> Result<Vec<Arc<PoolDevice>>> {
-    if sides <= 1 {
+/// Groups devices, in order, into mirrors of `legs` legs. With one leg they stay as they are.
+pub(crate) fn grouped(devices: &[Arc<PoolDevice>], legs: usize) -> Result<Vec<Arc<PoolDevice>>> {
+    if legs <= 1 {
         return Ok(devices.to_vec());
     }
-    if sides > MAX_SIDES {
-        return Err(PoolError::WrongSides { why: format!("a mirror has at most {MAX_SIDES} legs, not {sides}") });
+    if legs > MAX_SIDES {
+        return Err(PoolError::WrongSides { why: format!("a mirror has at most {MAX_SIDES} legs, not {legs}") });
     }
-    if !devices.len().is_multiple_of(sides) {
-        let why = format!("{} devices cannot be divided into mirrors of {sides} legs", devices.len());
+    if !devices.len().is_multiple_of(legs) {
+        let why = format!("{} devices cannot be divided into mirrors of {legs} legs", devices.len());
         return Err(PoolError::WrongSides { why });
     }
-    let mirror = |sides: &[Arc<PoolDevice>]| Arc::new(PoolDevice::mirrored(Arc::new(Mirror::of_blank(sides))));
-    Ok(devices.chunks(sides).map(mirror).collect())
+    let mirror = |legs: &[Arc<PoolDevice>]| Arc::new(PoolDevice::mirrored(Arc::new(Mirror::of_blank(legs))));
+    Ok(devices.chunks(legs).map(mirror).collect())
 }
 
-/// Removes a label, or what is left of one, while the superblocks still say that it was never used.
+/// Erases a label or its remains. The superblocks must still be marked as never opened.
 pub(crate) fn clear_label(device: &PoolDevice) -> Result<()> {
     let zeroes = AlignedBuf::new(BLOCK as usize);
     let copies: Vec<(u64, &[u8])> = LABEL_OFFSETS.iter().map(|offset| (*offset, zeroes.as_slice())).collect();
@@ -84,7 +84,7 @@ pub(crate) fn clear_label(device: &PoolDevice) -> Result<()> {
     device.flush()
 }
 
-/// Makes a blank device ready for its label: it has a superblock that says "never opened".
+/// Gives a blank device a superblock that is marked as never opened. Its label comes next.
 pub(crate) fn first_superblock(
     device: &Arc<PoolDevice>,
     pool: PoolId,
@@ -116,7 +116,7 @@ pub(crate) fn new_id(device: &PoolDevice) -> [u8; 16] {
     device.mirror().and_then(|mirror| mirror.label()).map_or_else(|| *PoolId::random().as_bytes(), |mirror| mirror.id)
 }
 
-/// Writes both copies of the label of a device that has none; of a mirror, those of all sides.
+/// Writes both copies of an unlabelled device's label, on every leg if it is a mirror.
 pub(crate) fn first_label(device: &PoolDevice, label: &Label) -> Result<()> {
     if let Some(mirror) = device.mirror() {
         return mirror.first_labels(label);

@@ -75,12 +75,12 @@ fn open_locked(devices: Vec<Arc<PoolDevice>>, options: OpenOptions) -> Result<En
         .zip(members.supers)
         .map(|(device, sb)| Arc::new(SuperblockStore::new(Arc::clone(device), sb)))
         .collect();
-    let me = owner();
+    let this_process = owner();
     for store in &supers {
         store.update(|sb| {
             sb.incarnation = incarnation;
             sb.clean = false;
-            sb.owner = me.clone();
+            sb.owner = this_process.clone();
         })?;
     }
     supers.iter().try_for_each(|store| store.rewrite())?;
@@ -159,9 +159,10 @@ mod tests {
     use crate::sim::SimDisks;
     use crate::{LogMark, LogOp, LogRecord, OpenOptions, Pool, PoolConfig, ReplicaConfig};
 
-    /// The checkpoint has the log without its end, the journal an entry that came behind that.
+    /// The checkpoint has the truncated log, and the journal then gets entries from before the
+    /// truncation.
     #[test]
-    fn a_log_may_be_truncated_while_entries_are_on_their_way() {
+    fn a_truncation_checkpointed_with_entries_in_flight_is_recovered() {
         let disks = SimDisks::new(&[64 << 20]);
         let config = PoolConfig { name: String::from("test"), journal_bytes: Some(4 << 20), ..PoolConfig::default() };
         Pool::create_on(&disks.devices(), &config).unwrap();
@@ -190,7 +191,7 @@ mod tests {
         append(2, 4..=4);
         checkpoint::run(pool.engine()).unwrap();
         let last = |disks: SimDisks| open(&disks).replica(volume).unwrap().log_state().last.unwrap();
-        assert_eq!(last(disks.copy()).index, 3, "nothing of it has arrived");
+        assert_eq!(last(disks.copy()).index, 3, "no queued entry is durable yet");
         commit::drive(pool.engine()).unwrap();
         assert_eq!(last(disks.copy()), LogMark { index: 4, tag: [2; 16] });
         checkpoint::run(pool.engine()).unwrap();

@@ -61,7 +61,7 @@ pub(crate) fn owned(state: &State, meta: &dyn MetaStore, devices: &DeviceSet) ->
     Checker::run(state, meta, devices, false).map(|checker| checker.seen)
 }
 
-/// Runs over a pool that does nothing else.
+/// Checks a pool, which must be idle.
 pub(crate) fn check(state: &State, meta: &dyn MetaStore, devices: &DeviceSet, verify: bool) -> Result<Check> {
     let Checker { seen, mut found, .. } = Checker::run(state, meta, devices, verify)?;
     found.problems.extend(meta.check()?.into_iter().map(Problem::Store));
@@ -90,14 +90,14 @@ impl<'a> Checker<'a> {
         self.found.problems.push(Problem::Replica(problem));
     }
 
-    fn claim(&mut self, who: &str, addr: u64, what: impl Fn() -> String) {
+    fn claim(&mut self, owner: &str, addr: u64, what: impl Fn() -> String) {
         if !self.seen.claim(addr) {
             let what = what();
-            self.report(format!("{who}: block {addr:#x} of {what} has another owner, or is outside"));
+            self.report(format!("{owner}: block {addr:#x} of {what} has another owner, or is outside"));
         }
     }
 
-    fn verify(&mut self, who: &str, entry: MapEntry, what: impl Fn() -> String) -> Result<()> {
+    fn verify(&mut self, owner: &str, entry: MapEntry, what: impl Fn() -> String) -> Result<()> {
         if !self.verify {
             return Ok(());
         }
@@ -110,42 +110,44 @@ impl<'a> Checker<'a> {
             let got = crc32fast::hash(&bytes);
             if got != crc {
                 let what = what();
-                let problem = format!("{who}: block {addr:#x} of {what}: checksum {got:08x}, expected {crc:08x}");
+                let problem = format!("{owner}: block {addr:#x} of {what}: checksum {got:08x}, expected {crc:08x}");
                 self.report(problem);
             } else if !entry.matches(&bytes) {
-                self.report(format!("{who}: block {addr:#x} of {} has another version's contents", what()));
+                self.report(format!("{owner}: block {addr:#x} of {} has another version's contents", what()));
             }
         }
         Ok(())
     }
 
     fn replica(&mut self, rs: &ReplicaState) -> Result<()> {
-        let who = format!("volume {} (slot {})", rs.volume(), rs.slot());
-        let (mapped, inherited, dead) = self.maps(rs, &who)?;
-        let log_only = self.log(rs, &who)?;
+        let owner = format!("volume {} (slot {})", rs.volume(), rs.slot());
+        let (mapped, inherited, dead) = self.maps(rs, &owner)?;
+        let log_only = self.log(rs, &owner)?;
         let pending: u64 = rs.log().entries().filter(|entry| entry.is_pending()).map(|entry| entry.blocks()).sum();
         let found = (mapped, inherited, dead, log_only + pending);
         let counted = (rs.map().mapped(), rs.map().lineage().inherited, rs.map().lineage().held, rs.log().log_only());
         if rs.kind() == Kind::Live && found != counted {
             self.report(format!(
-                "{who}: counts {counted:?} blocks mapped, inherited, held by snapshots and by the log, has {found:?}"
+                "{owner}: counts {counted:?} blocks mapped, inherited, held by snapshots and by the log, has {found:?}"
             ));
         }
         Ok(())
     }
 
-    /// The head, what died behind snapshots, and what the snapshots show.
-    fn maps(&mut self, rs: &ReplicaState, who: &str) -> Result<(u64, u64, u64)> {
+    /// Checks the head, the dead lists and the snapshots. Returns the counts of mapped, inherited and
+    /// dead blocks.
+    fn maps(&mut self, rs: &ReplicaState, owner: &str) -> Result<(u64, u64, u64)> {
         let (count, dead) = self.dead(rs)?;
-        let different = dead.len();
+        let listed = dead.len();
         let mut dead: HashSet<u64> = dead.into_iter().collect();
-        if dead.len() != different {
-            self.report(format!("{who}: a block died twice"));
+        if dead.len() != listed {
+            self.report(format!("{owner}: a block died twice"));
         }
-        // In the middle of going back to a snapshot, or of being taken down to one, the dead come back.
+        // During a rollback, or a teardown to a snapshot, blocks on the dead lists are in the head
+        // again.
         let next = rs.applied_index().and_then(|index| rs.entry(index + 1));
-        let goes_back = next.is_some_and(|entry| matches!(entry.stored().op, StoredOp::Rollback(_)));
-        let settled = rs.kind() == Kind::Live && !rs.is_bulk_applying() && !goes_back;
+        let is_rolling_back = next.is_some_and(|entry| matches!(entry.stored().op, StoredOp::Rollback(_)));
+        let settled = rs.kind() == Kind::Live && !rs.is_bulk_applying() && !is_rolling_back;
         let (mut mapped, mut inherited) = (0, 0);
         for number in LeafListing::from_memory(self.state.replicas(), rs.slot(), 0..u64::MAX).with_stored(self.meta)? {
             let (version, head) = leaf_of(self.state.replicas(), self.meta, (rs.slot(), HEAD), number)?;
@@ -156,23 +158,23 @@ impl<'a> Checker<'a> {
                     inherited += 1;
                     continue;
                 }
-                self.claim(who, entry.addr(), what);
-                self.verify(who, *entry, what)?;
+                self.claim(owner, entry.addr(), what);
+                self.verify(owner, *entry, what)?;
                 if !settled {
                     dead.remove(&entry.addr());
                 }
             }
             for (older, leaf) in self.older_leaves(rs, number, version)? {
-                self.older_leaf(rs, who, number, older, (&leaf, &head), &dead)?;
+                self.older_leaf(rs, owner, number, older, (&leaf, &head), &dead)?;
             }
         }
         for addr in dead {
-            self.claim(who, addr, || String::from("a snapshot"));
+            self.claim(owner, addr, || String::from("a snapshot"));
         }
         Ok((mapped, inherited, count))
     }
 
-    /// How many blocks are noted as dead, and those of them that have not come back to life.
+    /// The number of blocks on the dead lists, and the addresses of those that no rollback has revived.
     fn dead(&self, rs: &ReplicaState) -> Result<(u64, Vec<u64>)> {
         let mut dead: Vec<(u32, DeadBlock)> = rs.map().lineage().dead.clone();
         let (from, to) = pieces_after(rs.slot(), None);
@@ -205,7 +207,7 @@ impl<'a> Checker<'a> {
     fn older_leaf(
         &mut self,
         rs: &ReplicaState,
-        who: &str,
+        owner: &str,
         number: u64,
         version: u32,
         (leaf, head): (&Leaf, &Leaf),
@@ -218,14 +220,14 @@ impl<'a> Checker<'a> {
             }
             if !dead.contains(&entry.addr()) {
                 let what = what();
-                self.report(format!("{who}: block {:#x} of {what} has no owner", entry.addr()));
+                self.report(format!("{owner}: block {:#x} of {what} has no owner", entry.addr()));
             }
-            self.verify(who, *entry, what)?;
+            self.verify(owner, *entry, what)?;
         }
         Ok(())
     }
 
-    fn log(&mut self, rs: &ReplicaState, who: &str) -> Result<u64> {
+    fn log(&mut self, rs: &ReplicaState, owner: &str) -> Result<u64> {
         let mut log_only = 0;
         for entry in rs.log().entries().filter(|entry| !entry.is_pending()) {
             let applied = Some(entry.index()) <= rs.applied_index();
@@ -233,8 +235,8 @@ impl<'a> Checker<'a> {
                 if !applied || entry.is_dead(at) {
                     let what = || format!("log index {}", entry.index());
                     log_only += 1;
-                    self.claim(who, block.addr(), what);
-                    self.verify(who, block, what)?;
+                    self.claim(owner, block.addr(), what);
+                    self.verify(owner, block, what)?;
                 }
             }
         }

@@ -120,7 +120,7 @@ mod tests {
     use crate::testing::{open, pool, records, replica, run, wait, writes};
 
     #[test]
-    fn a_damaged_map_costs_one_replica_and_its_clones_and_not_the_pool() {
+    fn a_damaged_map_loses_only_its_replica_and_its_clones() {
         let (disks, pool) = pool();
         let (lost, other) = (replica(&pool, 1, 3), replica(&pool, 2, 3));
         let (volume, clone, snapshot) = (lost.volume(), VolumeId::from_bytes([3; 16]), SnapshotId::random());
@@ -129,7 +129,7 @@ mod tests {
         wait(pool.clone_replica(volume, snapshot, clone, lost.config())).unwrap();
         run(&pool, &other, writes(3, 2));
         run(&pool, &lost, writes(3, 3));
-        // The leaf is in memory: what is written now is in the journal alone.
+        // The leaf is in memory, so the following writes succeed, and only the journal has them.
         let damaged = Change::Put(leaf_key(lost.slot(), 1, 1), vec![7; 99]);
         pool.engine().meta.commit(vec![damaged]).unwrap();
         for (content, replica) in [(4, &lost), (5, &other), (6, &lost), (7, &other)] {
@@ -141,15 +141,15 @@ mod tests {
         let pool = open(&disks);
         assert_eq!(pool.replicas(), [VolumeId::from_bytes([2; 16])]);
         let other = pool.replica(VolumeId::from_bytes([2; 16])).unwrap();
-        // The last of it was appended, and nobody knows any more that it was applied.
+        // The last entries were appended, but their Applied record was lost.
         wait(other.apply(other.log_state().last.unwrap().index, &[], None)).unwrap();
         let data = wait(other.read(Lba(LEAF_BLOCKS), BlockCount(1))).unwrap();
         assert_eq!(data.payload[0], 7);
         let problems = pool.problems(true).unwrap();
         assert!(matches!(problems[..], [Problem::LostReplica(_), Problem::LostReplica(_)]), "{problems:?}");
-        // Made anew, by the same name.
-        let again = replica(&pool, 1, 3);
-        run(&pool, &again, writes(3, 20));
+        // Create the same volume again.
+        let recreated = replica(&pool, 1, 3);
+        run(&pool, &recreated, writes(3, 20));
         (0..9).for_each(|_| wait(pool.checkpoint()).unwrap());
         pool.close().unwrap();
         assert_eq!(open(&disks).check(true).unwrap(), Vec::<String>::new());

@@ -14,7 +14,7 @@ use crate::meta::{data_for, region_len};
 /// Annexes are whole multiples of this. A smaller one is not worth its place in the label.
 const ANNEX_UNIT: u64 = 1 << 20;
 
-/// Notes the new sizes in the labels that are in memory.
+/// Updates the sizes in the in-memory labels.
 pub(crate) fn enlarge(members: &mut Members) {
     // The conversion of an older metadata store needs its regions as they were. The next opening grows.
     if members.supers[0].meta_len > 0 {
@@ -52,7 +52,7 @@ pub(crate) fn enlarge(members: &mut Members) {
     }
 }
 
-/// Keeps the allocator away from the annexes.
+/// Marks the blocks of the annexes as used.
 pub(crate) fn claim_annexes(bitmap: &mut Bitmap, devices: &DeviceSet) {
     for number in 0..devices.len() {
         devices.layout(number).annexes.blocks().for_each(|block| _ = bitmap.claim(pool_block(number, block)));

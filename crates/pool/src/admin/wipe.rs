@@ -11,34 +11,34 @@ use crate::format::BLOCK;
 use crate::format::label::{DATA_START, Found, LABEL_OFFSETS, Label};
 use crate::types::IoBackend;
 
-/// What the label of a device says.
+/// The contents of a device's label.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DeviceLabel {
-    /// The pool it belongs to.
+    /// The pool that the device belongs to.
     pub pool: PoolId,
-    /// The pool's name, for people.
+    /// The pool's human-readable name.
     pub pool_name: String,
-    /// Random, unlike that of any other device.
+    /// The device's random, unique id.
     pub device: [u8; 16],
-    /// Its place in the pool.
+    /// The device's position in the pool.
     pub index: u8,
-    /// How many devices the pool has.
+    /// The number of devices in the pool.
     pub devices: u8,
-    /// It is a side of a mirror: others have the same place.
+    /// Whether the device is a mirror leg. The other legs have the same position.
     pub is_side: bool,
 }
 
 /// What [`wipe`] found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wiped {
-    /// A device of a pool; it is blank now.
+    /// The device belonged to a pool, and has been erased.
     Label,
-    /// It was blank already; nothing was written.
+    /// The device was already blank; nothing was written.
     Nothing,
 }
 
-/// Reads the label of a file or block device, without waiting for a pool that has it open. `None` when it has none;
-/// [`PoolError::WrongVersion`] when its label is of another version.
+/// Reads the label of a file or block device, even while a pool has it open. Returns `None` if there is
+/// no label, and [`PoolError::WrongVersion`] for a label of another format version.
 pub fn label_of(path: &Path) -> Result<Option<DeviceLabel>, PoolError> {
     let name = path.display().to_string();
     let device = FileDevice::open_read_only(path).map_err(|e| PoolError::io(&name, "open", e))?;
@@ -56,7 +56,7 @@ fn label_on(device: &dyn Device) -> Result<Option<DeviceLabel>> {
                 return Ok(Some(DeviceLabel { pool, pool_name: name, device, index, devices, is_side }));
             }
             Found::OtherVersion(version) => other = Some(version),
-            // Whatever the second one says: somebody else has the device now.
+            // Another program has taken over the device, so the second copy of the label is stale.
             Found::Nothing if taken_over(offset, &bytes).is_some() => return Ok(None),
             Found::Nothing => {}
         }
@@ -69,10 +69,10 @@ fn label_on(device: &dyn Device) -> Result<Option<DeviceLabel>> {
     }
 }
 
-/// Takes a device back from its pool: afterwards it is blank, and [`Pool::create`](crate::Pool::create) accepts it.
+/// Erases a pool's device, so that it is blank and [`Pool::create`](crate::Pool::create) accepts it.
 ///
-/// Refuses when a pool has it open, when the kernel uses it (mounted, part of a device-mapper or RAID device), and when
-/// it carries anything but a pool's label.
+/// Fails if a pool has the device open, if the kernel uses it (mounted, or part of a device-mapper or
+/// RAID device), or if it holds anything but a pool's label.
 pub fn wipe(path: &Path) -> Result<Wiped, PoolError> {
     let name = path.display().to_string();
     let device = FileDevice::open(path, IoBackend::Threads).map_err(|e| PoolError::io(&name, "open", e))?;
@@ -92,7 +92,7 @@ fn wipe_on(device: &dyn Device) -> Result<Wiped> {
 fn wipe_locked(device: &dyn Device, name: &str) -> Result<Wiped> {
     let len = DATA_START.min(device.len() / BLOCK * BLOCK) as usize;
     let mut head = vec![0; DATA_START as usize];
-    // From the medium: the pool wrote its label past the page cache.
+    // Read directly, because the pool wrote its label without the page cache.
     device.read_direct_at(0, &mut head[..len]).map_err(|e| PoolError::io(name, "read", e))?;
     let labelled = LABEL_OFFSETS.iter().any(|offset| {
         let at = *offset as usize;
@@ -136,7 +136,7 @@ mod tests {
 
     const SIZE: u64 = 128 << 20;
 
-    fn make(path: &Path) -> PoolId {
+    fn create_pool(path: &Path) -> PoolId {
         let devices = vec![DeviceConfig { path: path.to_owned(), size: Some(SIZE) }];
         Pool::create(&PoolConfig { name: "p".into(), devices, ..PoolConfig::default() }).unwrap()
     }
@@ -145,22 +145,22 @@ mod tests {
     fn a_wiped_device_is_blank_and_can_be_used_again() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("device");
-        let pool = make(&path);
+        let pool = create_pool(&path);
         let label = label_of(&path).unwrap().expect("a label");
         assert_eq!((label.pool, label.pool_name.as_str(), label.index, label.devices), (pool, "p", 0, 1));
         assert_eq!(wipe(&path).unwrap(), Wiped::Label);
         assert_eq!(label_of(&path).unwrap(), None);
         assert_eq!(wipe(&path).unwrap(), Wiped::Nothing);
-        let again = make(&path);
+        let again = create_pool(&path);
         assert_ne!(again, pool);
         Pool::open(&[path], crate::OpenOptions::default()).unwrap().close().unwrap();
     }
 
     #[test]
-    fn an_open_pool_keeps_its_device() {
+    fn wipe_refuses_a_device_of_an_open_pool() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("device");
-        make(&path);
+        create_pool(&path);
         let pool = Pool::open(std::slice::from_ref(&path), crate::OpenOptions::default()).unwrap();
         assert!(matches!(wipe(&path), Err(PoolError::Locked { .. })));
         assert!(label_of(&path).unwrap().is_some());
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn anybody_elses_data_is_left_alone() {
+    fn wipe_refuses_a_device_with_foreign_data() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("device");
         let mut bytes = vec![0; 2 << 20];
@@ -218,10 +218,10 @@ mod tests {
     fn an_interrupted_wipe_leaves_a_label_and_is_repeated() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("device");
-        let pool = make(&path);
-        let made = std::fs::read(&path).unwrap();
+        let pool = create_pool(&path);
+        let image = std::fs::read(&path).unwrap();
         for writes in 0..4 {
-            let device = Failing { bytes: Mutex::new(made[..2 << 20].to_vec()), writes: Mutex::new(writes) };
+            let device = Failing { bytes: Mutex::new(image[..2 << 20].to_vec()), writes: Mutex::new(writes) };
             assert!(wipe_on(&device).is_err());
             assert_eq!(label_on(&device).unwrap().map(|label| label.pool), Some(pool), "after {writes} writes");
             *device.writes.lock().unwrap() = 4;

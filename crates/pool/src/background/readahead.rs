@@ -1,20 +1,20 @@
 //! Reads the metadata into the page cache after a pool is opened.
 //!
 //! Otherwise each first read of a leaf would wait for the device twice, which in a large volume goes on
-//! for hours. The thread asks the kernel to read ahead in device order, with pauses, and then exits.
-//! Errors are ignored here; the reads that need the data report them.
+//! for hours. The thread requests kernel readahead in device order, with pauses, and then exits. Errors
+//! are ignored here; the reads that need the data report them.
 
 use std::time::{Duration, Instant};
 
 use crate::engine::Engine;
 
-/// Bytes that are asked for at a time.
+/// Bytes per readahead request.
 const PIECE: u64 = 1 << 20;
 /// The pause after a piece, as a multiple of its read time: on idle devices, and on busy ones.
-const REST: u32 = 1;
-const REST_OF_BUSY: u32 = 3;
+const PAUSE_IDLE: u32 = 1;
+const PAUSE_BUSY: u32 = 3;
 /// The polling interval and the timeout for one piece.
-const LOOK: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 const TIMEOUT: Duration = Duration::from_millis(200);
 /// The longest that closing the pool waits for this thread.
 const SLICE: Duration = Duration::from_millis(50);
@@ -27,13 +27,13 @@ pub(crate) fn thread(engine: &Engine) {
             device.raw().read_ahead(at, end - at);
             let mut last = [0; 512];
             while begun.elapsed() < TIMEOUT && !device.raw().try_read_at(end - 512, &mut last).unwrap_or(true) {
-                if !rest(engine, LOOK) {
+                if !pause(engine, POLL_INTERVAL) {
                     return;
                 }
             }
             bytes += end - at;
             let is_busy = engine.devices.iter().any(|device| device.in_flight.any());
-            if !rest(engine, begun.elapsed() * if is_busy { REST_OF_BUSY } else { REST }) {
+            if !pause(engine, begun.elapsed() * if is_busy { PAUSE_BUSY } else { PAUSE_IDLE }) {
                 return;
             }
         }
@@ -44,8 +44,8 @@ pub(crate) fn thread(engine: &Engine) {
     }
 }
 
-/// `false`: the pool is being closed.
-fn rest(engine: &Engine, mut time: Duration) -> bool {
+/// Sleeps for `time`. Returns `false` if the pool is closing.
+fn pause(engine: &Engine, mut time: Duration) -> bool {
     loop {
         {
             let state = engine.state();
@@ -74,11 +74,11 @@ mod tests {
     use crate::testing::{replica, run, wait, writes};
     use crate::{OpenOptions, Pool, PoolConfig};
 
-    /// Remembers what is asked for.
+    /// A device that records readahead requests.
     #[derive(Debug)]
-    struct Asked(Arc<dyn Device>, Mutex<Vec<Range<u64>>>);
+    struct RecordingDevice(Arc<dyn Device>, Mutex<Vec<Range<u64>>>);
 
-    impl Device for Asked {
+    impl Device for RecordingDevice {
         fn name(&self) -> String {
             self.0.name()
         }
@@ -103,8 +103,8 @@ mod tests {
     }
 
     #[test]
-    fn all_metadata_are_asked_for_unless_the_pool_is_being_closed() {
-        let device = Arc::new(Asked(SimDisks::new(&[1 << 30]).devices().remove(0), Mutex::default()));
+    fn all_metadata_is_read_ahead_unless_the_pool_is_closing() {
+        let device = Arc::new(RecordingDevice(SimDisks::new(&[1 << 30]).devices().remove(0), Mutex::default()));
         let config = PoolConfig { name: String::from("test"), journal_bytes: Some(16 << 20), ..PoolConfig::default() };
         Pool::create_on(&[Arc::clone(&device) as Arc<dyn Device>], &config).unwrap();
         let options = OpenOptions { manual: true, ..OpenOptions::default() };
@@ -112,13 +112,13 @@ mod tests {
         let one = replica(&pool, 1, 500);
         run(&pool, &one, writes(500, 1));
         wait(pool.checkpoint()).unwrap();
-        let asked = || std::mem::take(&mut *device.1.lock().unwrap());
+        let requested = || std::mem::take(&mut *device.1.lock().unwrap());
         thread(pool.engine());
-        let (all, space) = (asked(), pool.engine().meta.space());
+        let (all, space) = (requested(), pool.engine().meta.space());
         assert!(all.windows(2).all(|two| two[0].end == two[1].start), "{all:?}");
         assert_eq!((all[0].start, all[all.len() - 1].end), (space[0].1.start, space[0].1.end));
         pool.engine().state().drain(Box::new(drop));
         thread(pool.engine());
-        assert_eq!(asked().len(), 1);
+        assert_eq!(requested().len(), 1);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The leg receives all new writes, so only older data is copied, from the start of the device to its
 //! end. Free blocks and unused metadata pages are skipped. The labels record the progress, so that an
-//! interrupted resilver resumes. The leg is read only after everything is flushed and the labels say
+//! interrupted resilver resumes. The leg is read only after everything is flushed and the labels record
 //! that it is current.
 //!
 //! The copy is not verified. A block that is damaged on the only good leg is damaged on the new one too,
@@ -23,35 +23,35 @@ use crate::error::{PoolError, Result};
 use crate::format::BLOCK;
 use crate::format::label::{DATA_START, LABEL_OFFSETS, SideLabel};
 
-/// The most bytes that are copied in one go: writes to them wait as long.
+/// The most bytes per copy. Writes to that range wait for the copy.
 const PIECE: u64 = 1 << 20;
 
-/// The labels say how far a side is filled after so many bytes of a device of this size.
-fn note_every(size: u64) -> u64 {
+/// Bytes between two updates of the progress in the labels, for a device of this size.
+fn progress_interval(size: u64) -> u64 {
     (size / 16).clamp(PIECE, 4 << 30)
 }
 
-/// Copies one piece to a side that is behind, and says how many bytes that were; `None`: all sides are current.
+/// Copies one piece to an outdated leg, and returns its size in bytes. `None` if all legs are current.
 pub(crate) fn step(engine: &Engine) -> Result<Option<u64>> {
     for (device, target) in engine.devices.iter().enumerate() {
         let Some(mirror) = target.mirror() else { continue };
-        let Some((at, side, from)) = mirror.filling() else { continue };
+        let Some((at, leg, from)) = mirror.filling() else { continue };
         let failed = |e| PoolError::io(&target.name, "resilver", e);
         let Some(piece) = next_piece(engine, device, from) else {
-            mirror.filled(at, &side, SideLabel::CURRENT).map_err(failed)?;
+            mirror.filled(at, &leg, SideLabel::CURRENT).map_err(failed)?;
             return Ok(Some(0));
         };
-        let every = note_every(engine.devices.layout(device).size);
-        mirror.copy(at, &side, piece.clone()).map_err(failed)?;
-        if from / every != piece.end / every {
-            mirror.filled(at, &side, piece.end).map_err(failed)?;
+        let interval = progress_interval(engine.devices.layout(device).size);
+        mirror.copy(at, &leg, piece.clone()).map_err(failed)?;
+        if from / interval != piece.end / interval {
+            mirror.filled(at, &leg, piece.end).map_err(failed)?;
         }
         return Ok(Some(piece.end - piece.start));
     }
     Ok(None)
 }
 
-/// The first piece at or behind this place that holds something.
+/// The first byte range at or after `from` that holds data.
 fn next_piece(engine: &Engine, device: usize, from: u64) -> Option<Range<u64>> {
     let layout = engine.devices.layout(device);
     let [_, second] = LABEL_OFFSETS;
@@ -69,7 +69,8 @@ fn next_piece(engine: &Engine, device: usize, from: u64) -> Option<Range<u64>> {
     let state = engine.state();
     let first = (from / BLOCK).max(layout.extents_offset / BLOCK);
     if engine.devices[device].raw().needs_preparation() {
-        // A sparse file: all that is prepared must be there. A hole is prepared on all sides when it is needed.
+        // A sparse file needs all of its preallocated part. A hole is preallocated on all legs when it
+        // is needed.
         let blocks = state.bitmap().next_preallocated(device, first)?;
         return Some(blocks.start * BLOCK..blocks.end * BLOCK);
     }
@@ -77,27 +78,27 @@ fn next_piece(engine: &Engine, device: usize, from: u64) -> Option<Range<u64>> {
     Some(first * BLOCK..((first * BLOCK) + PIECE).min(layout.size))
 }
 
-pub(crate) fn replace_leg(engine: &Engine, device: usize, side: usize, new: Arc<dyn Device>) -> Result<()> {
+pub(crate) fn replace_leg(engine: &Engine, device: usize, leg: usize, new: Arc<dyn Device>) -> Result<()> {
     engine.state().check()?;
     let mirror = engine.devices.get(device).and_then(|device| device.mirror());
-    let Some(mirror) = mirror.filter(|mirror| side < mirror.sides().len()) else {
-        return Err(PoolError::WrongSides { why: format!("device {device} is not a mirror with a leg {side}") });
+    let Some(mirror) = mirror.filter(|mirror| leg < mirror.sides().len()) else {
+        return Err(PoolError::WrongSides { why: format!("device {device} is not a mirror with a leg {leg}") });
     };
-    // Perhaps it is the same device, which works again.
-    mirror.let_go(side);
+    // Release the old leg first, because the new one may be the same device, working again.
+    mirror.let_go(leg);
     let checked = Arc::new(PoolDevice::new(Arc::clone(&new)));
     lock(&checked)?;
-    let checked_side = match mirror.label() {
+    let compatible = match mirror.label() {
         Some(label) => check_new_side(&checked, engine.devices.layout(device), &label),
         None => Ok(()),
     };
-    let replaced = checked_side.and_then(|()| {
-        let replaced = mirror.replace(side, Arc::clone(&new), *PoolId::random().as_bytes());
+    let replaced = compatible.and_then(|()| {
+        let replaced = mirror.replace(leg, Arc::clone(&new), *PoolId::random().as_bytes());
         replaced.map_err(|e| PoolError::io(&checked.name, "use as a mirror leg", e))
     });
     match replaced {
         Ok(()) => {
-            tracing::info!(pool = %engine.id, device, side, new = checked.name, "a mirror leg was replaced");
+            tracing::info!(pool = %engine.id, device, side = leg, new = checked.name, "a mirror leg was replaced");
             engine.signals.resilver.notify_all();
             Ok(())
         }
@@ -108,13 +109,13 @@ pub(crate) fn replace_leg(engine: &Engine, device: usize, side: usize, new: Arc<
     }
 }
 
-/// Measures how fast a side is filled.
+/// Measures the resilver rate.
 struct Meter {
     since: Instant,
     bytes: u64,
 }
 
-/// The resilverer; only pools with mirrors have one.
+/// The resilver thread, which only pools with mirrors have.
 pub(crate) fn thread(engine: &Engine) {
     let mut meter = Meter { since: Instant::now(), bytes: 0 };
     let mut next = Instant::now();
@@ -136,8 +137,8 @@ pub(crate) fn thread(engine: &Engine) {
         if meter.since.elapsed() >= Duration::from_secs(1) {
             let rate = (meter.bytes as f64 / meter.since.elapsed().as_secs_f64()) as u64;
             let filling = engine.devices.iter().find_map(|device| device.mirror()?.filling());
-            if let Some((_, side, _)) = filling {
-                side.rate.store(rate, Ordering::Relaxed);
+            if let Some((_, leg, _)) = filling {
+                leg.rate.store(rate, Ordering::Relaxed);
             }
             meter = Meter { since: Instant::now(), bytes: 0 };
         }

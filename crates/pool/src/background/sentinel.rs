@@ -1,8 +1,8 @@
 //! Notices devices that are wiped, deleted or reverted under a running pool.
 //!
-//! Such a device goes on accepting writes, so nothing else fails until the next start. The sentinel
+//! Such a device keeps accepting writes, so nothing else fails until the next start. The sentinel
 //! rereads each device's label and superblock. While a device is being written, it also advances the
-//! superblock's generation, so that an older image of the device shows an older one.
+//! superblock's generation, so that an older image of the device shows an older generation.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -39,7 +39,7 @@ impl Sentinel {
         self.rounds += 1;
         self.written.resize(engine.devices.len(), 0);
         for (superblock, written) in engine.devices.superblocks().zip(&mut self.written) {
-            // A follower serves no reads, so this is what its read latency is known by.
+            // A follower serves no reads, so this is the only sample of its read latency.
             let timed = engine.latency.begin_read(1);
             let mut result = superblock.verify_medium();
             drop(timed);

@@ -88,7 +88,7 @@ pub(crate) fn pieces_after(slot: u32, generation: Option<u32>) -> KeyRange {
     (dead_key(slot, generation.map_or(0, |generation| generation + 1), 0), dead_key(slot, u32::MAX, u64::MAX))
 }
 
-/// The leaves that changed after a generation, as far as the store knows.
+/// The leaves that changed after a generation, according to the stored dead lists.
 pub(crate) fn leaves_changed(meta: &dyn MetaStore, slot: u32, generation: u32) -> Result<BTreeSet<u64>> {
     let (mut from, to) = pieces_after(slot, Some(generation));
     let mut leaves = BTreeSet::new();
@@ -195,7 +195,7 @@ impl Job {
 }
 
 impl BlockMap {
-    /// Hands out the current job or a new one. `purged` is the last purged log index.
+    /// Takes out the current job or starts a new one. `purged` is the last purged log index.
     pub(crate) fn begin_gc_step(&mut self, checkpoints: u64, purged: u64) -> Work {
         // Revived blocks come first, or another job would free them.
         let job = self.gc.job.take().filter(|job| job.revived > 0 || self.lineage.revived.is_empty());
@@ -223,7 +223,7 @@ impl BlockMap {
             if lineage.needs(block.birth, generation) {
                 return true;
             }
-            // Followers may still ask for the entry.
+            // Followers may still request the entry.
             let index = lineage.index_of(block.birth).filter(|index| logged.contains(index));
             match index {
                 Some(index) => job.purge = job.purge.max(index),

@@ -10,7 +10,7 @@ use super::{BlockMap, Maps, Version};
 use crate::format::leaf::Leaf;
 
 /// Eviction candidates that one insertion considers. The pool's lock is held meanwhile.
-const EVICT_LOOKS: usize = 64;
+const EVICTION_CANDIDATES: usize = 64;
 /// Adjacent leaves that one log entry may need in memory at once.
 const ENTRY_LEAVES: u64 = 4;
 
@@ -70,7 +70,7 @@ impl LeafCache {
         self.order.push_back((slot, number));
         // In a cache of dirty leaves, those that one entry needs would otherwise evict each other for ever.
         let is_needed = |of: u32, other: u64| of == slot && other.abs_diff(number) < ENTRY_LEAVES;
-        self.evict(maps, self.order.len().min(EVICT_LOOKS), is_needed)
+        self.evict(maps, self.order.len().min(EVICTION_CANDIDATES), is_needed)
     }
 
     /// Evicts as much as possible. Returns whether a checkpoint should clean some leaves.
@@ -83,9 +83,9 @@ impl LeafCache {
         self.count -= u64::from(map.leaves.remove(&number).is_some());
     }
 
-    fn evict(&mut self, maps: &mut impl Maps, mut looks: usize, is_needed: impl Fn(u32, u64) -> bool) -> bool {
-        while self.count > self.limit && looks > 0 {
-            looks -= 1;
+    fn evict(&mut self, maps: &mut impl Maps, mut candidates: usize, is_needed: impl Fn(u32, u64) -> bool) -> bool {
+        while self.count > self.limit && candidates > 0 {
+            candidates -= 1;
             let Some((slot, number)) = self.order.pop_front() else { break };
             let Some(map) = maps.map_mut(slot) else { continue };
             let Some(cached) = map.leaves.get_mut(&number) else { continue };
@@ -107,10 +107,10 @@ mod tests {
     fn a_leaf_is_cached_on_its_second_miss() {
         let mut cache = LeafCache::new(64 << 20);
         assert!((0..1000).all(|number| !cache.missed_again(1, number)));
-        assert!(!cache.missed_again(2, 7), "of another replica");
+        assert!(!cache.missed_again(2, 7), "the leaf belongs to another replica");
         let kept = (0..1000).filter(|number| cache.missed_again(1, *number)).count();
         assert!(kept > 900, "{kept}");
         assert!((0..1_000_000).all(|number| !cache.missed_again(3, number)));
-        assert!((0..1000).all(|number| !cache.missed_again(1, number)), "long ago");
+        assert!((0..1000).all(|number| !cache.missed_again(1, number)), "old misses are forgotten");
     }
 }

@@ -92,7 +92,7 @@ impl BlockMap {
         self.dirty = true;
     }
 
-    /// Leaves that changed after a generation, as far as memory knows. The rest are in the dead lists.
+    /// The leaves in memory that changed after a generation. The rest are in the stored dead lists.
     pub(crate) fn recently_changed(&self, generation: u32) -> BTreeSet<u64> {
         let touched = self.lineage.touched.iter().filter(|(at, _)| *at > generation).map(|(_, number)| *number);
         let cached = self.leaves.iter().filter(|(_, cached)| cached.version > generation).map(|(number, _)| *number);

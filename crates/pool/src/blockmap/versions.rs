@@ -22,10 +22,11 @@ use crate::format::leaf::{LEAF_BLOCKS, Leaf};
 use crate::format::root::{behind_leaf, delta_key, leaf_key, leaf_of_key};
 use crate::meta::{Change, MetaRead, MetaStore, Pair};
 
-/// Versions that stay whole, the newest ones.
+/// The number of newest versions that stay whole.
 pub(crate) const WHOLE: usize = 2;
 
-/// Whether a version is never a delta: one in 32, in no order that snapshots could be taken in.
+/// Whether a version is never a delta. A hash selects one in 32, so that no regular snapshot schedule
+/// avoids them.
 fn stays_whole(version: u32) -> bool {
     version.wrapping_mul(0x9e37_79b1) >> 27 == 0
 }
@@ -34,11 +35,11 @@ pub(crate) fn damaged(volume: VolumeId, leaf: u64) -> PoolError {
     PoolError::metadata(format!("volume {volume}"), format!("the map leaf of block {} is damaged", leaf * LEAF_BLOCKS))
 }
 
-/// A version as it is stored, and what it stands for.
+/// A stored version and its decoded leaf.
 pub(crate) struct Stored {
     pub(crate) version: u32,
     is_delta: bool,
-    /// Of the value.
+    /// The size of the stored value.
     bytes: usize,
     pub(crate) leaf: Arc<Leaf>,
 }
@@ -54,7 +55,8 @@ fn version_of(pair: &Pair) -> Option<u32> {
     leaf_of_key(&pair.0).map(|(_, version)| version)
 }
 
-/// What these values of a leaf stand for, the oldest first; `None`: one is damaged, or nothing whole follows a delta.
+/// Decodes the stored values of a leaf, oldest first. Returns `None` if one is damaged, or if no whole
+/// version follows a delta.
 fn assemble(whole: Vec<Pair>, deltas: Vec<Pair>) -> Option<Vec<Stored>> {
     let whole = whole.into_iter().map(|pair| (pair, false));
     let mut pairs: Vec<(Pair, bool)> = whole.chain(deltas.into_iter().map(|pair| (pair, true))).collect();
@@ -71,7 +73,8 @@ fn assemble(whole: Vec<Pair>, deltas: Vec<Pair>) -> Option<Vec<Stored>> {
     Some(all)
 }
 
-/// Number and version of those of the leaves `from..to` that are whole, in this order: the newest of each is among them.
+/// The leaf number and version of each whole version of the leaves `from..to`, in that order. They
+/// include the newest version of every leaf.
 pub(crate) fn whole_versions(
     meta: &dyn MetaStore,
     slot: u32,
@@ -83,7 +86,7 @@ pub(crate) fn whole_versions(
     Ok(keys.iter().filter_map(|key| leaf_of_key(key)).collect())
 }
 
-/// A version that is whole.
+/// Reads a version that is stored whole.
 pub(crate) fn whole_version(
     meta: &dyn MetaStore,
     volume: VolumeId,
@@ -117,8 +120,8 @@ pub(crate) fn version_at(
     let (mut whole, mut deltas) = (Vec::new(), Vec::new());
     meta.at_once(&mut |meta| {
         let newest = meta.last(&leaf_key(slot, number, 0), &behind_leaf(slot, number, generation))?;
-        let behind = [delta_key(slot, number, generation), vec![0]].concat();
-        let delta = meta.last(&delta_key(slot, number, 0), &behind)?.as_ref().and_then(version_of);
+        let after = [delta_key(slot, number, generation), vec![0]].concat();
+        let delta = meta.last(&delta_key(slot, number, 0), &after)?.as_ref().and_then(version_of);
         let Some(version) = delta.filter(|version| newest.as_ref().and_then(version_of) < Some(*version)) else {
             whole = newest.into_iter().collect();
             return Ok(());
@@ -132,26 +135,27 @@ pub(crate) fn version_at(
     Ok(found.into_iter().next().map(|oldest| (oldest.version, oldest.leaf)))
 }
 
-/// What has to change so that of all versions only those stay that `keep` says, each as it is to be stored.
+/// The changes that delete the versions which `keep` rejects, and store each remaining one whole or as
+/// a delta, as the invariant requires.
 pub(crate) fn relink(slot: u32, number: u64, all: &[Stored], keep: impl Fn(usize) -> bool) -> Vec<Change> {
     let mut changes = Vec::new();
     let mut kept: Vec<&Stored> = Vec::new();
-    let mut next_went = false;
+    let mut next_is_deleted = false;
     for (at, stored) in all.iter().enumerate().rev() {
         let key = stored.key(slot, number);
         if !keep(at) {
             changes.push(Change::Delete(key));
-            next_went = true;
+            next_is_deleted = true;
             continue;
         }
         let next = kept.last().filter(|_| kept.len() >= WHOLE && !stays_whole(stored.version));
         match next {
-            Some(next) if !stored.is_delta || next_went => {
+            Some(next) if !stored.is_delta || next_is_deleted => {
                 let delta = Delta::between(&stored.leaf, &next.leaf).encode();
                 if stored.is_delta {
                     changes.push(Change::Put(key, delta));
                 } else if delta.len() < stored.bytes / 4 * 3 {
-                    // With most of it changed there would be nothing to gain.
+                    // A delta saves too little if most entries have changed.
                     changes.push(Change::Delete(key));
                     changes.push(Change::Put(delta_key(slot, number, stored.version), delta));
                 }
@@ -163,7 +167,7 @@ pub(crate) fn relink(slot: u32, number: u64, all: &[Stored], keep: impl Fn(usize
             }
             _ => {}
         }
-        next_went = false;
+        next_is_deleted = false;
         kept.push(stored);
     }
     changes
@@ -179,7 +183,7 @@ mod tests {
     fn leaf(version: u64) -> Arc<Leaf> {
         let mut leaf = Leaf::default();
         for at in 0..300_u64 {
-            // Each version changes three blocks, and unmaps one for the time being.
+            // Each version changes three blocks, and temporarily unmaps one.
             let newest = (1..=version).rev().find(|version| (at + version).is_multiple_of(100)).unwrap_or(0);
             if !(at + version).is_multiple_of(301) {
                 leaf.entries[at as usize] = MapEntry::new(1 + at * 1000 + newest, newest, 5);
@@ -188,9 +192,9 @@ mod tests {
         Arc::new(leaf)
     }
 
-    /// Stores versions 1 to 12, as checkpoints do, and takes some out: each one left is what it was.
+    /// Stores versions 1 to 12, as checkpoints do, and deletes some of them.
     #[test]
-    fn versions_are_what_they_were_whichever_go() {
+    fn deleting_any_versions_preserves_the_others() {
         let read = |stored: &BTreeMap<Vec<u8>, Vec<u8>>| {
             let pairs = stored.iter().map(|(key, value)| (key.clone(), value.clone()));
             let (whole, deltas) = pairs.partition(|(key, _)| key[0] == b'L');
@@ -220,7 +224,7 @@ mod tests {
                 assert!(whole >= all.len().min(WHOLE));
                 let old = all.iter().rev().skip(WHOLE).filter(|stored| !stays_whole(stored.version));
                 assert!(old.into_iter().all(|stored| stored.is_delta && stored.bytes < 200));
-                assert!(relink(1, 9, &all, |_| true).is_empty(), "nothing is left to do");
+                assert!(relink(1, 9, &all, |_| true).is_empty(), "relinking is idempotent");
             }
         }
     }

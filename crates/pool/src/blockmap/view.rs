@@ -25,7 +25,7 @@ pub(crate) const HEAD: u32 = u32::MAX;
 /// A leaf and the generation that last changed it.
 pub(crate) type Version = (u32, Arc<Leaf>);
 
-/// What memory knows about a leaf of one slot.
+/// The in-memory state of one slot's leaf.
 pub(crate) struct Resident {
     found: Option<Version>,
     /// The map never had a snapshot, so only version 0 can exist.

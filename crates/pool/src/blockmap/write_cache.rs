@@ -18,7 +18,7 @@ use quick_cache::sync::Cache;
 use crate::format::leaf::MapEntry;
 use crate::planted::PoolBug;
 
-/// What a block takes beside its contents: the cache's own entry and the allocator's header, rounded up.
+/// Bytes per block besides its contents: the cache's entry and the allocator's header, rounded up.
 const OVERHEAD: usize = 160;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -36,14 +36,14 @@ struct Block {
 /// Recently written blocks of all replicas of a pool.
 #[derive(Debug)]
 pub(crate) struct WriteCache {
-    /// `None`: switched off.
+    /// `None` if the cache is disabled.
     blocks: Option<Cache<Key, Block>>,
     /// Lets a pool that never served a read skip evictions.
     was_used: AtomicBool,
 }
 
 impl WriteCache {
-    /// At most this much memory.
+    /// A cache that uses at most `bytes` of memory.
     pub(crate) fn new(bytes: u64) -> Self {
         let blocks = usize::try_from(bytes).unwrap_or(usize::MAX) / (BLOCK_SIZE + OVERHEAD);
         Self { blocks: (blocks > 0).then(|| Cache::new(blocks)), was_used: AtomicBool::new(false) }
@@ -57,19 +57,20 @@ impl WriteCache {
         }
     }
 
-    /// The blocks of a write, for which the map has these entries or newer ones.
+    /// Caches the blocks of a write. The map must have these entries or newer ones.
     pub(crate) fn put(&self, slot: u32, lba: u64, entries: impl Iterator<Item = MapEntry>, payload: &Bytes) {
         let Some(blocks) = &self.blocks else { return };
         if !self.was_used.load(Ordering::SeqCst) {
             self.was_used.store(true, Ordering::SeqCst);
         }
         for ((lba, entry), block) in (lba..).zip(entries).zip(payload.chunks_exact(BLOCK_SIZE)) {
-            // A copy: a slice would keep the whole network buffer.
+            // Copied, because a slice would keep the whole network buffer alive.
             blocks.insert(Key { slot, lba }, Block { entry, data: block.into() });
         }
     }
 
-    /// Copies what is here into `buf` and sets its address in `wanted` to zero, so that only the rest is read.
+    /// Copies each cached block into `buf` and zeroes its address in `wanted`, so that only the rest is
+    /// read.
     pub(crate) fn fill(&self, slot: u32, lba: u64, entries: &[MapEntry], wanted: &mut [u64], buf: &mut [u8]) {
         let Some(blocks) = &self.blocks else { return };
         for (at, (entry, piece)) in entries.iter().zip(buf.chunks_exact_mut(BLOCK_SIZE)).enumerate() {
@@ -91,7 +92,7 @@ impl WriteCache {
 mod tests {
     use super::*;
 
-    /// Blocks whose checksums are 7, at these places.
+    /// Entries with these addresses and checksum 7.
     fn entries(addrs: impl Iterator<Item = u64>) -> impl Iterator<Item = MapEntry> {
         addrs.map(|addr| MapEntry::new(addr, 1, 7))
     }
@@ -115,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_the_map_names_is_served() {
+    fn a_block_is_served_only_for_its_current_map_entry() {
         let cache = WriteCache::new(1 << 20);
         cache.put(1, 10, entries(50..), &Bytes::from([[1; BLOCK_SIZE], [2; BLOCK_SIZE]].concat()));
         assert_eq!(read(&cache, 1, 9, &[49, 50, 51, 52]), [None, Some(1), Some(2), None]);
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn it_stays_within_its_memory_and_may_be_switched_off() {
+    fn the_cache_respects_its_memory_limit_and_can_be_disabled() {
         let cache = WriteCache::new(100 * (BLOCK_SIZE + OVERHEAD) as u64);
         (0..10_000).for_each(|lba| cache.put(1, lba, entries(1..), &Bytes::from(vec![1; BLOCK_SIZE])));
         let held = (0..10_000).filter(|lba| read(&cache, 1, *lba, &[1])[0].is_some()).count();

@@ -21,7 +21,7 @@ pub(super) fn step(engine: &Engine) -> Result<bool> {
     // Simulations have small volumes, and need small steps to see the states in between.
     let mut budget =
         if engine.is_manual() { 1 << (engine.state().checkpoints().count() % 14) } else { teardown::LEAVES };
-    let (begun, mut more, mut waits) = (engine.meta.pace().begin(), false, false);
+    let (begun, mut more, mut awaits_checkpoint) = (engine.meta.pace().begin(), false, false);
     for (slot, kind) in slots {
         let work = engine.state().begin_gc_step(slot);
         // One kind of work per slot, because they change the same keys.
@@ -30,13 +30,13 @@ pub(super) fn step(engine: &Engine) -> Result<bool> {
                 collect(engine, slot, job)?;
                 more = true;
             }
-            Work::AfterCheckpoint => waits = true,
+            Work::AfterCheckpoint => awaits_checkpoint = true,
             Work::Nothing if kind.is_gone() => more |= !teardown::step(engine, slot, &mut budget)?,
             Work::Nothing => more |= !compact(engine, slot, begun)?,
         }
     }
     engine.state().end_gc_round(more);
-    Ok(more || waits)
+    Ok(more || awaits_checkpoint)
 }
 
 fn collect(engine: &Engine, slot: u32, mut job: Job) -> Result<()> {
@@ -137,7 +137,7 @@ mod tests {
     use crate::sim::SimDisks;
     use crate::testing::{open, pool, replica, run, wait, writes};
 
-    /// Versions of leaves, and pieces of the dead.
+    /// Counts the stored leaf versions and dead list pieces.
     fn stored(disks: &SimDisks) -> (u64, u64) {
         let report = inspect_on(disks.devices(), false).unwrap();
         assert_eq!(report.problems, Vec::<String>::new());
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_anywhere_leaves_no_versions_that_nobody_needs() {
+    fn gc_removes_all_unneeded_versions_after_a_crash_at_any_step() {
         const MANY: u64 = STEP_LEAVES as u64 + 500;
         let (disks, pool) = pool();
         let one = replica(&pool, 1, MANY);
@@ -159,21 +159,22 @@ mod tests {
         let mut progress = vec![one.gc_progress().unwrap()];
         for _ in 0..7 {
             let crashed = disks.copy();
-            let again = open(&crashed);
-            (0..9).for_each(|_| wait(again.checkpoint()).unwrap());
-            again.close().unwrap();
+            let recovered = open(&crashed);
+            (0..9).for_each(|_| wait(recovered.checkpoint()).unwrap());
+            recovered.close().unwrap();
             assert_eq!(stored(&crashed), (MANY, 0));
             wait(pool.checkpoint()).unwrap();
             progress.extend(one.gc_progress());
         }
-        assert_eq!(one.gc_progress(), None, "it is done");
+        assert_eq!(one.gc_progress(), None, "garbage collection has finished");
         assert!(
             progress.is_sorted() && progress[0] == 0 && progress[1..].iter().any(|done| *done > 50),
             "{progress:?}"
         );
     }
 
-    /// The rest of a deleted volume is what a clone needs; it is given back once, when the clone is gone as well.
+    /// A clone keeps part of its deleted origin. That part is freed once, when the clone is deleted
+    /// too.
     #[test]
     fn a_damaged_old_version_frees_nothing_twice() {
         let (_disks, pool) = pool();
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_leaves_of_deleted_volumes_and_dropped_snapshots_stop_nobody() {
+    fn damaged_leaves_of_deleted_volumes_and_snapshots_do_not_fault_the_pool() {
         let (disks, pool) = pool();
         let (one, two, other) = (replica(&pool, 1, 3), replica(&pool, 2, 3), replica(&pool, 3, 3));
         let snapshot = SnapshotId::random();

@@ -92,8 +92,9 @@ pub(crate) fn peek(engine: &Engine, slot: u32, lba: u64, count: u64, may_block: 
 }
 
 /// Calls `inspect`, under the lock, with the generation and the leaf of the head (first) and of each
-/// snapshot. Views that show the same version share its `Arc`. Meanwhile their blocks belong to this slot or its origin. The head of a deleted replica is
-/// omitted, because some of its blocks may be free. Returns `None` if the slot does not exist.
+/// snapshot. Views that show the same version share its `Arc`. During the call their blocks belong to
+/// this slot or its origin. The head of a deleted replica is omitted, because some of its blocks may be
+/// free. Returns `None` if the slot does not exist.
 pub(crate) fn with_views<T>(
     engine: &Engine,
     slot: u32,

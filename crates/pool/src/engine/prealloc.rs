@@ -31,7 +31,7 @@ impl Preallocator {
     }
 }
 
-/// Tells the allocator how much each sparse file can grow.
+/// Updates the allocator's limit on how much each sparse file can grow.
 pub(crate) fn measure_free_space(engine: &Engine) {
     let percent = u64::from(engine.preallocator.keep_free_percent.load(Ordering::Relaxed));
     for number in (0..engine.devices.len()).filter(|number| engine.devices.is_sparse(*number)) {
@@ -52,7 +52,7 @@ pub(crate) fn step(engine: &Engine, force: bool) -> Result<bool> {
         let (bitmap, target) = (state.bitmap(), if force { u64::MAX } else { state.alloc().preallocation_target() });
         let Some(number) = bitmap.wants_preallocation(target) else { return Ok(false) };
         let next = bitmap.next_unallocated(number, PREALLOCATION_BLOCKS);
-        if matches!(next, Unallocated::Behind { from, to } if bitmap.is_used(number, from..to)) {
+        if matches!(next, Unallocated::Tail { from, to } if bitmap.is_used(number, from..to)) {
             let what = format!("the preallocated part of {}", engine.devices[number].name);
             return Err(PoolError::metadata(what, "blocks beyond it are in use; they were not overwritten"));
         }
@@ -60,7 +60,7 @@ pub(crate) fn step(engine: &Engine, force: bool) -> Result<bool> {
     };
     let device = &engine.devices[number];
     let (first, blocks) = match next {
-        Unallocated::Behind { from, to } => (from, to - from),
+        Unallocated::Tail { from, to } => (from, to - from),
         Unallocated::Hole(run) => run.blocks(),
     };
     let has_time = || {
@@ -87,7 +87,7 @@ pub(crate) fn step(engine: &Engine, force: bool) -> Result<bool> {
     }
     if has_time() { device.flush_with_others() } else { device.flush() }?;
     match next {
-        Unallocated::Behind { to, .. } => {
+        Unallocated::Tail { to, .. } => {
             engine.devices.superblock(number).update(|sb| sb.prepared = to)?;
             engine.state().extend_preallocation(number, to);
         }

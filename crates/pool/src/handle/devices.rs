@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError};
 
 use super::Pool;
 use crate::admin::add_device::online;
-use crate::admin::create::{is_absent, make_file};
+use crate::admin::create::{create_file, is_absent};
 use crate::background::resilver;
 use crate::device::labels::lock;
 use crate::device::{Device, FileDevice, PoolDevice};
@@ -13,20 +13,21 @@ use crate::error::{PoolError, Result};
 use crate::types::DeviceConfig;
 
 impl Pool {
-    /// Adds devices, or mirrors of them, while the pool is in use; appends wait for a moment. Missing files are made when they have a
-    /// size. Anything but blank devices is refused. From now on the pool needs them at every opening.
+    /// Adds devices, or mirrors of them, while the pool is in use. Appends pause briefly. Missing files
+    /// are created if they have a size. Devices that are not blank are refused. Every later opening
+    /// needs the new devices.
     pub fn add_devices(&self, devices: &[DeviceConfig]) -> Result<(), PoolError> {
         let io = self.engine().options.io;
         let absent: Vec<&DeviceConfig> = devices.iter().filter(|device| is_absent(device)).collect();
         let open = |device: &DeviceConfig| -> Result<Arc<dyn Device>> {
             let name = device.path.display().to_string();
-            make_file(device).map_err(|e| PoolError::io(&name, "create", e))?;
+            create_file(device).map_err(|e| PoolError::io(&name, "create", e))?;
             Ok(Arc::new(FileDevice::open(&device.path, io).map_err(|e| PoolError::io(&name, "open", e))?))
         };
         let opened: Result<Vec<_>> = devices.iter().map(open).collect();
         let before = self.engine().devices.len();
         let added = opened.and_then(|opened| self.add_devices_on(opened));
-        // Unless the pool has taken one of them, or knows it and is faulted.
+        // Keep the new files if the pool uses one of them, or has faulted and may have recorded one.
         let untouched = self.engine().devices.len() == before && !self.engine().state().health().is_faulted();
         if added.is_err() && untouched {
             absent.into_iter().for_each(|device| drop(std::fs::remove_file(&device.path)));
@@ -34,7 +35,7 @@ impl Pool {
         added
     }
 
-    /// The same on given devices.
+    /// Like [`Pool::add_devices`], with open devices.
     pub fn add_devices_on(&self, devices: Vec<Arc<dyn Device>>) -> Result<(), PoolError> {
         let engine = self.engine();
         let devices: Vec<Arc<PoolDevice>> =

@@ -26,7 +26,7 @@ pub struct MapDigest {
 impl Replica {
     /// Holds the maps as they are now. `None` if a rebuild has taken them beyond the applied entry.
     pub async fn begin_digest(&self) -> Result<Option<MapDigest>, PoolError> {
-        let views = self.look(|rs| {
+        let views = self.with_state(|rs| {
             let (lineage, applied) = (rs.map().lineage(), rs.applied_index().unwrap_or(0));
             let newest = rs.changes().newest.max(lineage.youngest.saturating_sub(lineage.base));
             let snapshots = lineage.snapshots.iter().filter(|s| s.standing == Standing::Visible);
@@ -41,7 +41,7 @@ impl Replica {
 
     /// Whether [`Replica::mark_diverged`] was called.
     pub fn has_diverged(&self) -> bool {
-        self.look(|rs| rs.integrity().diverged_at.is_some()).unwrap_or(false)
+        self.with_state(|rs| rs.integrity().diverged_at.is_some()).unwrap_or(false)
     }
 
     /// Records, durably, that the map differed from those of the other replicas at `index`.

@@ -20,7 +20,7 @@ use crate::format::leaf::{LEAF_BLOCKS, Leaf, MapEntry};
 use crate::replica::read;
 use crate::types::{ExportChunk, History};
 
-/// Blocks of one view that differ from the view before: neighbours, all mapped or all not.
+/// Adjacent blocks of one view that differ from the previous view. Either all are mapped or none is.
 #[derive(Debug)]
 struct Run {
     view: u32,
@@ -35,10 +35,10 @@ pub struct Exporter {
     history: History,
     /// The generations of the snapshots, and that of the head.
     views: Vec<u32>,
-    /// What the receiver has already.
+    /// The previous round's hold, whose contents the receiver already has.
     before: Option<Arc<Hold>>,
-    /// The youngest birth in any snapshot that it has or had.
-    old: Option<u64>,
+    /// The latest birth in any snapshot that the receiver has or had.
+    latest_snapshot_birth: Option<u64>,
     leaves: IntoIter<u64>,
     runs: VecDeque<Run>,
 }
@@ -70,16 +70,17 @@ impl Replica {
         Ok(leaves.into_iter().map(|leaf| leaf * LEAF_BLOCKS..((leaf + 1) * LEAF_BLOCKS).min(capacity)).collect())
     }
 
-    /// Begins to hand out this replica, with its snapshots, as it is now.
+    /// Starts to export the replica's current contents and its snapshots.
     pub async fn begin_export(&self) -> Result<Exporter, PoolError> {
         self.export(None).await
     }
 
-    /// Begins to hand out what has changed since an earlier export began, which has come to its end. `None`: the volume has grown since then, or
-    /// was rebuilt, and only a whole export tells of that.
+    /// Starts to export the changes since the start of `before`, which must be complete. Returns `None`
+    /// if the volume has grown or was rebuilt since then, because only a full export conveys that.
     pub async fn begin_next_export(&self, before: &Exporter) -> Result<Option<Exporter>, PoolError> {
         let mut next = self.export(Some(Arc::clone(&before.hold))).await?;
-        next.old = before.old.max(before.history.snapshots.last().map(|snapshot| snapshot.birth));
+        next.latest_snapshot_birth =
+            before.latest_snapshot_birth.max(before.history.snapshots.last().map(|snapshot| snapshot.birth));
         let is_same = next.hold.slot == before.hold.slot && next.hold.snapshot.blocks == before.hold.snapshot.blocks;
         Ok(is_same.then_some(next))
     }
@@ -108,42 +109,43 @@ impl Replica {
         };
         let leaves: Vec<u64> = self.pool().engine().blocking(find).await?.into_iter().collect();
         let (hold, leaves) = (Arc::new(hold), leaves.into_iter());
-        Ok(Exporter { hold, history, views, before, old: None, leaves, runs: VecDeque::new() })
+        Ok(Exporter { hold, history, views, before, latest_snapshot_birth: None, leaves, runs: VecDeque::new() })
     }
 }
 
 impl Exporter {
-    /// What the receiver has to know first.
+    /// The history that the receiver needs before the first chunk.
     pub fn history(&self) -> &History {
         &self.history
     }
 
-    /// Whether a block that is new in a view is an older snapshot's, or of the origin of a clone. The receiver could not tell that from blocks of
-    /// the same age.
+    /// Whether a block that is new in a view belongs to an older snapshot or to a clone's origin. The
+    /// receiver could not distinguish it from other blocks with the same birth.
     fn is_old(&self, view: u32, entry: &MapEntry) -> bool {
         let last = (view as usize).checked_sub(1).and_then(|last| self.history.snapshots.get(last));
-        let youngest = self.old.max(last.map(|snapshot| snapshot.birth));
+        let youngest = self.latest_snapshot_birth.max(last.map(|snapshot| snapshot.birth));
         entry.is_some()
             && (entry.birth() < self.history.base || youngest.is_some_and(|youngest| entry.birth() <= youngest))
     }
 
-    /// The next piece, at most that many blocks; `None` at the end. After an error the same piece comes again.
+    /// The next chunk of at most `max_blocks`, or `None` at the end. After an error the same chunk is
+    /// read again.
     pub async fn next(&mut self, max_blocks: u32) -> Result<Option<ExportChunk>, PoolError> {
         let (engine, slot) = (self.hold.pool.engine(), self.hold.slot);
         while self.runs.is_empty() {
             let Some(number) = self.leaves.as_slice().first().copied() else {
-                // From now on the receiver has what this one holds.
+                // The receiver has this round's contents, so the previous hold can go.
                 self.before = None;
                 return Ok(None);
             };
             let (views, known) = (self.views.clone(), self.before.as_ref().map(|before| before.snapshot.generation));
-            let look = move |engine: &Engine| {
+            let compare = move |engine: &Engine| {
                 let mut runs = VecDeque::new();
                 let mut before = match known {
                     Some(generation) => paging::view_leaf(engine, slot, generation, number)?.1,
                     None => Arc::<Leaf>::default(),
                 };
-                // Older snapshots the receiver has.
+                // The receiver already has the older snapshots.
                 let new = views
                     .into_iter()
                     .enumerate()
@@ -155,7 +157,7 @@ impl Exporter {
                 }
                 Ok(runs)
             };
-            let runs: VecDeque<Run> = engine.blocking(look).await?;
+            let runs: VecDeque<Run> = engine.blocking(compare).await?;
             if self.before.is_some() && runs.iter().any(|run| run.entries.iter().any(|e| self.is_old(run.view, e))) {
                 return Err(PoolError::invalid("the volume was rolled back while it was exported"));
             }
@@ -172,7 +174,7 @@ impl Exporter {
         let entries = run.entries[..count].to_vec();
         let births = entries.iter().map(MapEntry::birth).collect();
         let crcs = entries.iter().map(|entry| entry.crc).collect();
-        // Whoever asked may be gone before this ends.
+        // The caller may be cancelled before this read ends.
         let hold = Arc::clone(&self.hold);
         let read = move |engine: &Engine| {
             let _hold = hold;

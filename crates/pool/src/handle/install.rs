@@ -16,7 +16,7 @@ use crate::types::{ExportChunk, History, LogMark, MAX_RECORD_BLOCKS};
 /// A chunk waits for at most this many checkpoints, because other volumes can keep them busy forever.
 const CHECKPOINTS: usize = 16;
 
-/// A replica being filled. Dropped before [`Installer::finish`], it leaves no trace.
+/// A full rebuild in progress. If it is dropped before [`Installer::finish`], the replica is unchanged.
 #[derive(Debug)]
 pub struct Installer {
     pool: Pool,
@@ -53,7 +53,7 @@ impl Installer {
         Ok(())
     }
 
-    /// Writes a run of blocks, as [`crate::Exporter::next`] gave them, and in that order.
+    /// Writes a chunk. Chunks must come in the order in which [`crate::Exporter::next`] returned them.
     pub async fn write(&mut self, chunk: ExportChunk) -> Result<(), PoolError> {
         let ExportChunk { view, lba, holes, births, crcs, payload } = chunk;
         let count = crcs.len() as u64 + u64::from(holes);
@@ -114,7 +114,8 @@ impl Installer {
     pub async fn finish(self) -> Result<(), PoolError> {
         let engine = self.pool.engine();
         let (volume, slot, at) = (self.volume, self.slot, self.at);
-        // All leaves have to be read for the blocks they name. That takes long, and checkpoints, which all volumes need, go on meanwhile.
+        // Reading all leaves for their blocks takes long. It is done before the swap, so that
+        // checkpoints, which all volumes need, continue meanwhile.
         checkpoint::run_and_wait(engine).await?;
         let blocks = Arc::new(engine.blocking(move |engine| install::stored_blocks(engine, slot)).await?);
         loop {
@@ -130,7 +131,7 @@ impl Installer {
             if apply::wait_for_bulk_apply(engine, old).await {
                 continue;
             }
-            // Entries on their way to the journal are written to blocks that the old replica is about to give back.
+            // Queued entries are written to blocks that the old replica is about to free.
             commit::wait_written(engine).await?;
             let (state, blocks) = (self.state.clone(), Arc::clone(&blocks));
             if engine.blocking(move |engine| install::swap(engine, old, slot, at, state, &blocks)).await? {

@@ -27,7 +27,7 @@ fn payload_blocks(replica: &ReplicaState, range: Range<u64>, samples: u64) -> u6
 impl Replica {
     /// Payload blocks of the retained log entries in `range`. Exact for up to 4096 entries.
     pub fn log_blocks(&self, range: Range<u64>) -> u64 {
-        self.look(|replica| payload_blocks(replica, range, 4096)).unwrap_or(0)
+        self.with_state(|replica| payload_blocks(replica, range, 4096)).unwrap_or(0)
     }
 }
 
@@ -59,6 +59,6 @@ mod tests {
         let replica = replica(&pool, 1, 100);
         replica.append(records(&replica, writes(100, 1)), Box::new(drop)).unwrap();
         assert_eq!([0..u64::MAX, 91..200, 200..300].map(|range| replica.log_blocks(range)), [100, 10, 0]);
-        assert_eq!(replica.look(|state| payload_blocks(state, 0..u64::MAX, 7)), Some(100));
+        assert_eq!(replica.with_state(|state| payload_blocks(state, 0..u64::MAX, 7)), Some(100));
     }
 }

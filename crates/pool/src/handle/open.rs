@@ -15,12 +15,12 @@ use crate::invariant::Monitor;
 use crate::types::{OpenOptions, PoolConfig};
 
 impl Pool {
-    /// Makes a pool. Refuses devices that carry data; missing files are made, sparse.
+    /// Creates a pool. Refuses devices that hold data. Missing files are created sparse.
     pub fn create(config: &PoolConfig) -> Result<PoolId, PoolError> {
         let mut devices: Vec<Arc<dyn Device>> = Vec::new();
         for device in &config.devices {
             let name = device.path.display().to_string();
-            create::make_file(device).map_err(|e| PoolError::io(&name, "create", e))?;
+            create::create_file(device).map_err(|e| PoolError::io(&name, "create", e))?;
             let file =
                 FileDevice::open(&device.path, Default::default()).map_err(|e| PoolError::io(&name, "open", e))?;
             devices.push(Arc::new(file));
@@ -28,22 +28,22 @@ impl Pool {
         Self::create_on(&devices, config)
     }
 
-    /// Makes a pool on these devices; the paths of `config` are not looked at.
+    /// Like [`Pool::create`], with open devices. The paths in `config` are ignored.
     pub fn create_on(devices: &[Arc<dyn Device>], config: &PoolConfig) -> Result<PoolId, PoolError> {
         create::create_on(devices, config)
     }
 
-    /// Opens the pool on the devices of `config`, or makes it there when all of them are blank or missing. A creation that
-    /// was interrupted begins again. When all devices of a pool are there and others are blank or missing, the pool grows by
-    /// those: they get the next numbers, in the order given, and belong to it from then on; what `config` says about
-    /// journal and metadata is for them. Anything else is the error of [`Pool::open`] or [`Pool::create`]; nothing is wiped.
+    /// Opens the pool on the devices of `config`, or creates it if all of them are blank or missing. An
+    /// interrupted creation starts again. If all devices of a pool are present and others are blank or
+    /// missing, those are added permanently, in the order given, with the journal and metadata sizes of
+    /// `config`. Any other case fails as [`Pool::open`] or [`Pool::create`] does; nothing is wiped.
     pub fn open_or_create(config: &PoolConfig, options: OpenOptions) -> Result<Pool, PoolError> {
         initialize::check_count(config.devices.len())?;
         let paths: Vec<PathBuf> = config.devices.iter().map(|device| device.path.clone()).collect();
         let file = |path: &PathBuf| -> Result<Arc<dyn Device>, PoolError> {
             let failed = |error| PoolError::io(&path.display().to_string(), "open", error);
             let device = FileDevice::open(path, options.io).map_err(failed)?;
-            // A dead disk may well be opened.
+            // Opening succeeds even on a dead disk, so test it with a read.
             if device.len() >= BLOCK {
                 device.read_at(0, &mut [0; BLOCK as usize]).map_err(failed)?;
             }
@@ -52,32 +52,32 @@ impl Pool {
         let open = |paths: &[&PathBuf]| paths.iter().map(|path| file(path)).collect::<Result<Vec<_>, PoolError>>();
         let (absent, present): (Vec<_>, Vec<_>) = config.devices.iter().partition(|device| create::is_absent(device));
         let present: Vec<&PathBuf> = present.into_iter().map(|device| &device.path).collect();
-        let there = match open(&present) {
-            Ok(there) => there,
+        let opened = match open(&present) {
+            Ok(opened) => opened,
             Err(failed) => {
-                // A pool of mirrors may do without a dead disk, and take new ones all the same.
-                let there: Vec<_> = present.into_iter().filter_map(|path| file(path).ok()).collect();
-                if !absent.is_empty() || !has_mirrors(&there) {
+                // A mirrored pool may open without a dead disk, and still accept new ones.
+                let opened: Vec<_> = present.into_iter().filter_map(|path| file(path).ok()).collect();
+                if !absent.is_empty() || !has_mirrors(&opened) {
                     return Self::open(&paths, options);
                 }
-                return match Self::open_or_create_on(there, config, options) {
+                return match Self::open_or_create_on(opened, config, options) {
                     Err(PoolError::DeviceMissing { .. }) => Err(failed),
                     result => result,
                 };
             }
         };
-        if !absent.is_empty() && !create::takes_new_files(&there, options.lost_sides)? {
+        if !absent.is_empty() && !create::accepts_new_files(&opened, options.lost_sides)? {
             return Self::open(&paths, options);
         }
-        drop(there);
+        drop(opened);
         for device in absent {
             let name = device.path.display().to_string();
-            create::make_file(device).map_err(|e| PoolError::io(&name, "create", e))?;
+            create::create_file(device).map_err(|e| PoolError::io(&name, "create", e))?;
         }
         Self::open_or_create_on(open(&paths.iter().collect::<Vec<_>>())?, config, options)
     }
 
-    /// The same on given devices; the paths of `config` are not looked at.
+    /// Like [`Pool::open_or_create`], with open devices. The paths in `config` are ignored.
     pub fn open_or_create_on(
         devices: Vec<Arc<dyn Device>>,
         config: &PoolConfig,
@@ -87,8 +87,8 @@ impl Pool {
         Self::open_on(devices, options)
     }
 
-    /// Opens a pool: takes it over, recovers, starts its threads. The order of the paths does not matter. A device that cannot be
-    /// opened is no obstacle when it is a side of a mirror that can do without it.
+    /// Locks a pool's devices, recovers it and starts its threads. The order of the paths does not
+    /// matter. A mirror leg that cannot be opened is tolerated if its mirror can run without it.
     pub fn open(paths: &[PathBuf], options: OpenOptions) -> Result<Pool, PoolError> {
         let mut devices: Vec<Arc<dyn Device>> = Vec::new();
         let mut failed = None;

@@ -11,7 +11,7 @@ impl Replica {
     /// overwriting it frees as much as it allocates once the log is purged.
     pub async fn owns_exclusively(&self, lba: Lba, count: BlockCount) -> Result<bool, PoolError> {
         let entries = read::lookup(self.pool().engine(), self.slot(), lba.0, count.0).await?;
-        self.look(|replica| {
+        self.with_state(|replica| {
             entries.iter().all(|entry| entry.is_some() && !replica.map().lineage().is_shared(entry.birth()))
         })
         .ok_or(PoolError::UnknownReplica { volume: self.volume() })

@@ -63,7 +63,7 @@ impl Pool {
         }
         let has_replayed = engine.state().journal().live_batches() > 0;
         if has_replayed {
-            // Otherwise the next recovery would verify the last batch again, after peers have learned of it.
+            // Otherwise the next recovery would verify the last batch again, after peers have seen it.
             engine.meta.pace().hurry();
             checkpoint::write(engine)?;
             engine.state().request_checkpoint();

@@ -10,7 +10,7 @@ impl Replica {
     /// What the replica may have acknowledged and no longer has. The pool only records this. The caller
     /// must keep the replica from vouching for its log until the loss is made good.
     pub fn lost_tail(&self) -> Option<LostTail> {
-        self.look(|rs| rs.integrity().lost_tail)?
+        self.with_state(|rs| rs.integrity().lost_tail)?
     }
 
     /// Replaces [`Replica::lost_tail`] with a smaller loss, if it still is `known`. That is durable with
@@ -22,7 +22,7 @@ impl Replica {
 }
 
 impl Pool {
-    /// How far this pool's journal has got.
+    /// The position of this pool's journal.
     pub fn stamp(&self) -> Stamp {
         let state = self.engine().state();
         state.stamps().own(state.journal().durable().seq)

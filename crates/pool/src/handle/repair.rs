@@ -62,7 +62,8 @@ impl Replica {
 
     /// The address and CRC of up to 1024 blocks that could not be repaired. Checkpoints store the list.
     pub fn known_damage(&self) -> Vec<(Lba, u32)> {
-        self.look(|rs| rs.integrity().damaged.iter().map(|(lba, crc)| (Lba(*lba), *crc)).collect()).unwrap_or_default()
+        self.with_state(|rs| rs.integrity().damaged.iter().map(|(lba, crc)| (Lba(*lba), *crc)).collect())
+            .unwrap_or_default()
     }
 
     /// Adds a block to [`Replica::known_damage`].
@@ -76,7 +77,7 @@ impl Replica {
         self.change(|rs| rs.forget_damaged(lba.0, crc));
     }
 
-    /// An intact copy of a version that another replica has asked for.
+    /// An intact copy of a version that another replica has requested.
     pub async fn copy_of_version(&self, version: BlockVersion) -> Result<Option<Bytes>, PoolError> {
         self.blocking(move |engine, slot| repair::copy_of(engine, slot, &version)).await
     }
@@ -84,12 +85,12 @@ impl Replica {
     /// Repairs one of [`Replica::damaged_versions`]. Returns `false` if the replica no longer has it.
     pub async fn repair_version(&self, version: BlockVersion, data: Bytes) -> Result<bool, PoolError> {
         self.blocking(move |engine, slot| {
-            let is_meant = |place: &crate::replica::version::Place| {
+            let is_selected = |place: &crate::replica::version::Place| {
                 place.version == version
                     || place.version.is_held_by(&version)
                     || (place.version.has_hash() && version.has_hash())
             };
-            repair::rewrite(engine, slot, version.lba().0, &data, is_meant)
+            repair::rewrite(engine, slot, version.lba().0, &data, is_selected)
         })
         .await
     }

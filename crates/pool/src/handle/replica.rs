@@ -38,13 +38,13 @@ impl Replica {
         self.pool.engine().state().replicas().slot_of(self.volume).unwrap_or(u32::MAX)
     }
 
-    /// Looks at the state; `None` when the replica is gone.
-    pub(crate) fn look<T>(&self, look: impl FnOnce(&ReplicaState) -> T) -> Option<T> {
+    /// Reads the replica's state under the pool's lock. `None` if the replica no longer exists.
+    pub(crate) fn with_state<T>(&self, read: impl FnOnce(&ReplicaState) -> T) -> Option<T> {
         let state = self.pool.engine().state();
-        state.replicas().of(self.volume).map(look)
+        state.replicas().of(self.volume).map(read)
     }
 
-    /// Changes the state; the next checkpoint holds it.
+    /// Changes the replica's state. The next checkpoint stores the change.
     pub(crate) fn change(&self, change: impl FnOnce(&mut ReplicaState)) {
         self.pool.engine().state().update_replica(self.volume, change);
     }
@@ -72,9 +72,9 @@ impl Replica {
         &self.pool
     }
 
-    /// What it was created with.
+    /// The replica's configuration, with its current size.
     pub fn config(&self) -> ReplicaConfig {
-        self.look(|rs| ReplicaConfig { blocks: BlockCount(rs.capacity()), user: rs.user().clone() })
+        self.with_state(|rs| ReplicaConfig { blocks: BlockCount(rs.capacity()), user: rs.user().clone() })
             .unwrap_or(ReplicaConfig { blocks: BlockCount(0), user: Bytes::new() })
     }
 
@@ -101,15 +101,17 @@ impl Replica {
         hashes.collect::<Result<_>>().map(Some)
     }
 
-    /// Appends entries with consecutive indices. They are readable at once; `done` is called on a pool thread when they
-    /// are durable, in the order of the appends, and with an error when that will never be. Payloads are checked
-    /// against their checksums. `done` must not block. Waits while space is being preallocated; a full pool is an error and changes nothing.
+    /// Appends entries with consecutive indices, after verifying their payloads. They are readable at
+    /// once. `done` is called on a pool thread, in append order, when they are durable or cannot be
+    /// written; it must not block. The call blocks while space is being preallocated. If the pool is
+    /// full, it fails and changes nothing.
     pub fn append(
         &self,
         records: Vec<LogRecord>,
         done: Box<dyn FnOnce(Result<(), PoolError>) + Send>,
     ) -> Result<(), PoolError> {
-        let capacity = self.look(|rs| rs.log_capacity()).ok_or(PoolError::UnknownReplica { volume: self.volume })?;
+        let capacity =
+            self.with_state(|rs| rs.log_capacity()).ok_or(PoolError::UnknownReplica { volume: self.volume })?;
         for pair in records.windows(2) {
             if pair[0].mark.index.checked_add(1) != Some(pair[1].mark.index) {
                 return Err(PoolError::invalid("the indices of the records are not consecutive"));
@@ -134,7 +136,7 @@ impl Replica {
         if !engine.is_manual() {
             engine.signals.writer.notify_one();
         }
-        // After the allocation: whatever was cached for these addresses before is there by now.
+        // Evict after the allocation, when every earlier version of these blocks has been cached.
         engine.cache.evict(slot, written.into_iter().flatten());
         Ok(())
     }
@@ -149,14 +151,14 @@ impl Replica {
     pub fn awaits_full_rebuild(&self, next: u64) -> bool {
         let state = self.pool.engine().state();
         let Some(rs) = state.replicas().of(self.volume) else { return false };
-        let fills = |rs: &ReplicaState| rs.volume() == self.volume && rs.kind() == Kind::Staging;
+        let is_staging = |rs: &ReplicaState| rs.volume() == self.volume && rs.kind() == Kind::Staging;
         let follows = rs.check_next(next).is_ok() && (next == 0 || rs.last().is_some());
-        rs.is_installing() || (!follows && state.replicas().values().any(fills))
+        rs.is_installing() || (!follows && state.replicas().values().any(is_staging))
     }
 
     /// The bounds of the log.
     pub fn log_state(&self) -> LogState {
-        self.look(|rs| LogState {
+        self.with_state(|rs| LogState {
             purged: rs.log().purged(),
             last: rs.last(),
             durable: rs.log().durable().or(rs.log().purged().map(|mark| mark.index)),
@@ -164,7 +166,8 @@ impl Replica {
         .unwrap_or_default()
     }
 
-    /// Entries of `range`, as far as they exist: at least one if there is one, until `max_bytes` are passed.
+    /// Reads the existing entries of `range`, and stops after the one that exceeds `max_bytes`. It
+    /// returns at least one entry if there is any.
     pub async fn read_log(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<LogRecord>, PoolError> {
         self.read_log_or(range, max_bytes, OnDamage::Fail).await
     }
@@ -184,9 +187,10 @@ impl Replica {
         }
     }
 
-    /// The first index to keep so that what is kept up to `upto` has at most that many entries and blocks of payload.
+    /// The lowest index from which the log up to `upto` has at most `entries` entries and `blocks`
+    /// payload blocks.
     pub fn first_of_tail(&self, upto: u64, entries: u64, blocks: u64) -> u64 {
-        self.look(|rs| {
+        self.with_state(|rs| {
             let (mut first, mut held) = (upto + 1, 0);
             while let Some(entry) = first.checked_sub(1).and_then(|index| rs.entry(index)) {
                 held += entry.blocks();
@@ -200,10 +204,10 @@ impl Replica {
         .unwrap_or(upto + 1)
     }
 
-    /// The entries of a range that neither write nor unmap, without any I/O: what a state machine of the caller's own has
-    /// to go through after a restart.
+    /// The entries of a range that neither write nor unmap, without I/O. The caller's state machine
+    /// replays these after a restart.
     pub fn records_without_data(&self, range: Range<u64>) -> Vec<LogRecord> {
-        self.look(|rs| {
+        self.with_state(|rs| {
             let entries = (range.start.max(rs.log().indices().start)..range.end).map_while(|index| rs.entry(index));
             entries
                 .filter(|entry| !matches!(entry.stored().op, StoredOp::Write { .. } | StoredOp::Unmap { .. }))
@@ -213,9 +217,9 @@ impl Replica {
         .unwrap_or_default()
     }
 
-    /// The first `count` entries of a range, as far as they exist, but for the payload of writes: without any I/O.
+    /// Up to `count` entries from the start of a range, without the payload of writes and without I/O.
     pub fn records_without_payload(&self, range: Range<u64>, count: usize) -> Vec<LogRecord> {
-        self.look(|rs| {
+        self.with_state(|rs| {
             let entries = (range.start.max(rs.log().indices().start)..range.end).map_while(|index| rs.entry(index));
             entries.take(count).map(without_payload).collect()
         })
@@ -224,12 +228,13 @@ impl Replica {
 
     /// The mark of an entry, or of the last purged one.
     pub fn log_mark(&self, index: u64) -> Option<LogMark> {
-        self.look(|rs| {
+        self.with_state(|rs| {
             rs.entry(index).map(|entry| entry.stored().mark).or(rs.log().purged().filter(|mark| mark.index == index))
         })?
     }
 
-    /// Drops the entries behind `index` (all, when `None`); durable on return. Applied entries cannot be dropped.
+    /// Drops the entries after `index`, or all for `None`. Durable on return. Applied entries cannot be
+    /// dropped.
     pub async fn truncate_after(&self, index: Option<u64>) -> Result<(), PoolError> {
         let engine = self.pool.engine();
         let (done, result) = commit::callback();
@@ -255,7 +260,7 @@ impl Replica {
         state.purge(slot, upto)
     }
 
-    /// Keeps a small opaque value; durable on return, ordered with appends.
+    /// Stores a small opaque value, ordered with appends. Durable on return.
     pub async fn save_hard_state(&self, state: Bytes) -> Result<(), PoolError> {
         if state.len() > MAX_HARD_STATE_BYTES {
             return Err(PoolError::invalid(format!("a hard state of {} bytes", state.len())));
@@ -264,12 +269,12 @@ impl Replica {
         commit::record(self.pool.engine(), |state| state.save_hard_state(self.volume, value).map(Some)).await
     }
 
-    /// The value kept last.
+    /// The value of the last [`Replica::save_hard_state`].
     pub fn hard_state(&self) -> Option<Bytes> {
-        self.look(|rs| rs.log().hard_state().cloned())?
+        self.with_state(|rs| rs.log().hard_state().cloned())?
     }
 
-    /// Remembers how far the log is committed; written along with the next batch.
+    /// Records the commit mark. It is written with the next batch.
     pub fn note_committed(&self, mark: LogMark) {
         let mut state = self.pool.engine().state();
         if let Ok(slot) = state.replicas().slot_of(self.volume) {
@@ -279,7 +284,7 @@ impl Replica {
 
     /// The last committed mark that is known.
     pub fn committed(&self) -> Option<LogMark> {
-        self.look(|rs| rs.log().committed())?
+        self.with_state(|rs| rs.log().committed())?
     }
 
     /// Applies the entries up to `upto` to the map, in order; those in `skip` without effect. Waits until they are
@@ -290,12 +295,12 @@ impl Replica {
 
     /// How far the log is applied.
     pub fn applied(&self) -> Option<LogMark> {
-        self.look(|rs| rs.applied())?
+        self.with_state(|rs| rs.applied())?
     }
 
     /// The state in the last checkpoint, and where it was valid.
     pub fn state_at_checkpoint(&self) -> (Option<LogMark>, Option<Bytes>) {
-        self.look(|rs| rs.checkpoint().saved_blob().cloned()).flatten().unzip()
+        self.with_state(|rs| rs.checkpoint().saved_blob().cloned()).flatten().unzip()
     }
 
     /// Reads blocks; unmapped ones are zeroes.
@@ -320,19 +325,20 @@ impl Replica {
         }
     }
 
-    /// Keeps the payload of an applied entry in memory, for reads that come soon. For the replica that is read from.
+    /// Caches the payload of an applied entry for upcoming reads. Call it on the replica that serves
+    /// reads.
     pub fn cache_payload(&self, lba: Lba, index: u64, payload: &Bytes) {
         let op = |rs: &ReplicaState| {
             rs.entry(index).map(|entry| (rs.slot(), rs.map().lineage().base, entry.stored().op.clone()))
         };
-        let Some((slot, base, written)) = self.look(op).flatten() else { return };
+        let Some((slot, base, written)) = self.with_state(op).flatten() else { return };
         if written.blocks(0).next().is_none_or(|(first, _)| first != lba.0) {
             return;
         }
         let cache = &self.pool.engine().cache;
         cache.put(slot, lba.0, written.blocks(base + index).map(|(_, block)| block), payload);
         // The log keeps the blocks allocated only for as long as it has the entry.
-        if self.look(|rs| rs.entry(index).is_some_and(|entry| entry.stored().op == written)) != Some(true) {
+        if self.with_state(|rs| rs.entry(index).is_some_and(|entry| entry.stored().op == written)) != Some(true) {
             cache.evict(slot, written.blocks(0).map(|(lba, _)| lba));
         }
     }
@@ -342,31 +348,33 @@ impl Replica {
         commit::wait_durable(self.pool.engine(), self.slot(), index).await.map_err(|e| self.unknown(e))
     }
 
-    /// What the last checkpoint covers: up to there the log may be purged.
+    /// The applied mark of the last checkpoint. The log may be purged up to there.
     pub fn checkpointed(&self) -> watch::Receiver<Option<LogMark>> {
-        self.look(|rs| rs.checkpoint().subscribe()).unwrap_or_else(|| watch::channel(None).1)
+        self.with_state(|rs| rs.checkpoint().subscribe()).unwrap_or_else(|| watch::channel(None).1)
     }
 
-    /// Asks for a checkpoint soon.
+    /// Requests a checkpoint without waiting for it.
     pub fn request_checkpoint(&self) {
         let engine = self.pool.engine();
         engine.state().request_checkpoint();
         engine.signals.checkpointer.notify_all();
     }
 
-    /// Makes a checkpoint; returns what it covers of this replica.
+    /// Checkpoints the pool, and returns this replica's applied mark in that checkpoint.
     pub async fn checkpoint(&self) -> Result<Option<LogMark>, PoolError> {
         checkpoint::run_and_wait(self.pool.engine()).await?;
-        self.look(|rs| rs.checkpoint().covered()).ok_or(PoolError::UnknownReplica { volume: self.volume })
+        self.with_state(|rs| rs.checkpoint().covered()).ok_or(PoolError::UnknownReplica { volume: self.volume })
     }
 
-    /// From now on entries may name blocks up to here: the log holds a growth that may be agreed on. Never less than before.
+    /// Allows entries that name blocks up to this size, because the log holds a resize that may be
+    /// committed. The limit never shrinks.
     pub fn expect_capacity(&self, blocks: BlockCount) {
         self.change(|rs| rs.expect_capacity(blocks.0));
     }
 
-    /// The volume has grown to this; less than it has changes nothing. Durable with the next checkpoint: until then the log has
-    /// the growth, and whoever applies it calls this again after a crash.
+    /// Extends the volume; a smaller size changes nothing. Durable with the next checkpoint. Until then
+    /// the resize is in the log, and the caller repeats this call when it applies that entry after a
+    /// crash.
     pub fn grow(&self, blocks: BlockCount) {
         self.change(|rs| rs.grow(blocks.0));
     }
@@ -374,10 +382,10 @@ impl Replica {
     /// The error, if a scrub has found the map corrupt since the pool was opened, or if the map has
     /// diverged. Only a rebuild repairs that.
     pub fn corrupt_map(&self) -> Option<String> {
-        self.look(ReplicaState::map_fault)?
+        self.with_state(ReplicaState::map_fault)?
     }
 
-    /// What this replica holds.
+    /// The replica's block counts.
     pub fn usage(&self) -> Usage {
         let usage = |rs: &ReplicaState| Usage {
             logical: rs.capacity(),
@@ -386,21 +394,23 @@ impl Replica {
             snapshots: rs.map().lineage().held,
             log: rs.log().log_only(),
         };
-        self.look(usage).unwrap_or_default()
+        self.with_state(usage).unwrap_or_default()
     }
 
-    /// How many blocks have been overwritten since the pool was opened that nobody needed any more but who reads at the moment, as an
-    /// [`Exporter`](crate::Exporter) does. It only grows.
+    /// Counts the overwritten blocks that were kept only for readers, such as an
+    /// [`Exporter`](crate::Exporter), since the pool was opened. It never decreases.
     pub fn held_for_readers(&self) -> u64 {
-        self.look(|rs| rs.map().lineage().held_for_readers).unwrap_or_default()
+        self.with_state(|rs| rs.map().lineage().held_for_readers).unwrap_or_default()
     }
 
-    /// What deleted snapshots held is being given back: how much of that is done, in percent. `None`: there is nothing to do.
+    /// The progress of freeing the blocks of deleted snapshots, in percent. `None` if there is no such
+    /// work.
     pub fn gc_progress(&self) -> Option<u8> {
-        self.look(|rs| rs.map().gc_progress(rs.purged_index())).flatten()
+        self.with_state(|rs| rs.map().gc_progress(rs.purged_index())).flatten()
     }
 
-    /// Blocks this replica holds: mapped, or kept for the log or for snapshots; without those that belong to the origin of a clone.
+    /// Blocks that are mapped, or kept for the log or for snapshots. Those of a clone's origin do not
+    /// count.
     pub fn allocated_blocks(&self) -> u64 {
         self.usage().allocated()
     }

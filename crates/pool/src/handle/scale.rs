@@ -1,4 +1,4 @@
-//! Makes a pool that has been written to at random for years, in minutes: for measuring how it scales.
+//! Fabricates, in minutes, a pool that has had years of random writes, for measuring how it scales.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,14 +14,14 @@ use crate::format::{BLOCK, pool_block, zero_crc};
 use crate::meta::Change;
 
 /// Leaves in one commit.
-const AT_ONCE: u64 = 4096;
+const COMMIT_LEAVES: u64 = 4096;
 /// Odd primes, so that one of them has no factor in common with any number of blocks.
 const STEPS: [u64; 3] = [2_654_435_761, 2_246_822_519, 3_266_489_917];
 
 impl super::Pool {
-    /// Maps the first `blocks` blocks of a volume that was never written to, as if each had been written by itself, in a
-    /// random order, with zeroes. Their places are all over the first device. Nothing else may use the pool meanwhile. A volume that has a
-    /// log keeps it.
+    /// Maps the first `blocks` blocks of an unwritten volume as if each had been written separately, in
+    /// random order, with zeroes. They are scattered over the first device. Nothing else may use the
+    /// pool meanwhile. An existing log is kept.
     pub fn map_at_random(&self, volume: VolumeId, blocks: u64) -> Result<(), PoolError> {
         let engine = self.engine();
         let base = engine.devices.layout(0).extents_offset / BLOCK;
@@ -36,18 +36,18 @@ impl super::Pool {
         };
         let births = log.map_or(blocks, |mark| mark.index);
         let leaves = blocks.div_ceil(LEAF_BLOCKS);
-        for first in (0..leaves).step_by(AT_ONCE as usize) {
-            let changes = (first..leaves.min(first + AT_ONCE)).map(|number| {
+        for first in (0..leaves).step_by(COMMIT_LEAVES as usize) {
+            let changes = (first..leaves.min(first + COMMIT_LEAVES)).map(|number| {
                 let mut leaf = Leaf::default();
                 for (at, entry) in leaf.entries.iter_mut().enumerate() {
                     let lba = number * LEAF_BLOCKS + at as u64;
                     if lba < blocks {
-                        // Any order does.
+                        // The order of births does not matter.
                         let birth = 1 + lba.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(20) % births;
                         *entry = MapEntry::new(pool_block(0, base + place(lba)), birth, zero_crc());
                     }
                 }
-                // It was stored the last time when its youngest block was written.
+                // The leaf was last stored when its youngest block was written.
                 let youngest = leaf.entries.iter().map(MapEntry::birth).max().unwrap_or(0);
                 let births = Births::new(youngest - 1, Vec::new());
                 Change::PutLeaf(leaf_key(slot, number, 0), Arc::new(leaf), Arc::new(births))

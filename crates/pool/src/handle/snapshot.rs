@@ -1,4 +1,4 @@
-//! Reading snapshots. A *hold* is a temporary snapshot that only this process knows. While it lives,
+//! Reading snapshots. A *hold* is a temporary snapshot that exists only in memory. While it lives,
 //! nothing that it or an older snapshot shows is freed.
 
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::replica::{accounting, apply, read};
 use crate::state::ReplicaState;
 use crate::types::{BlockData, SnapshotInfo};
 
-/// Keeps everything readable that was there when it was taken.
+/// Keeps all blocks readable that the replica had when the hold was taken.
 #[derive(Debug)]
 pub(crate) struct Hold {
     pub(crate) pool: Pool,
@@ -24,7 +24,7 @@ pub(crate) struct Hold {
 }
 
 impl Hold {
-    /// Waits while a change of many leaves is half done.
+    /// Waits for a bulk apply in progress to end first.
     pub(crate) async fn take(replica: &Replica) -> Result<Self> {
         Self::take_if(replica, |_| Ok(())).await
     }
@@ -58,7 +58,7 @@ impl Drop for Hold {
     }
 }
 
-/// A snapshot that is read. It stays readable while this lives, whoever drops it.
+/// An open snapshot. It stays readable while this lives, even if the snapshot is deleted.
 #[derive(Debug)]
 pub struct SnapshotView {
     hold: Arc<Hold>,
@@ -66,19 +66,19 @@ pub struct SnapshotView {
 }
 
 impl SnapshotView {
-    /// Size of the volume then.
+    /// The size of the volume when the snapshot was taken.
     pub fn blocks(&self) -> BlockCount {
         BlockCount(self.snapshot.blocks)
     }
 
-    /// Reads blocks as they were; unmapped ones are zeroes.
+    /// Reads blocks of the snapshot. Unmapped blocks are zeroes.
     pub async fn read(&self, lba: Lba, count: BlockCount) -> Result<BlockData, PoolError> {
         let capacity = self.snapshot.blocks;
         if lba.0.checked_add(count.0).is_none_or(|end| end > capacity) {
             return Err(PoolError::OutOfRange { lba: lba.0, count: count.0, capacity });
         }
         let (slot, generation) = (self.hold.slot, self.snapshot.generation);
-        // Whoever asked may be gone before this ends.
+        // The caller may be cancelled before this read ends.
         let hold = Arc::clone(&self.hold);
         let read = move |engine: &Engine| {
             let _hold = hold;
@@ -100,9 +100,9 @@ impl SnapshotView {
 }
 
 impl Replica {
-    /// The volume's snapshots, the oldest first, as far as its log is applied here.
+    /// The snapshots that this replica has applied, oldest first.
     pub fn snapshots(&self) -> Vec<SnapshotInfo> {
-        self.look(|rs| rs.map().lineage().visible()).unwrap_or_default()
+        self.with_state(|rs| rs.map().lineage().visible()).unwrap_or_default()
     }
 
     /// For each snapshot, oldest first, the blocks that only it shows. Deleting it frees those, unless a clone
@@ -112,7 +112,7 @@ impl Replica {
         self.pool().engine().blocking(move |engine| accounting::unique_blocks(engine, slot)).await
     }
 
-    /// Reads a snapshot.
+    /// Opens a snapshot for reading.
     pub async fn open_snapshot(&self, id: SnapshotId) -> Result<SnapshotView, PoolError> {
         self.open_snapshot_if(id, |_| Ok(())).await
     }
@@ -126,23 +126,26 @@ impl Replica {
             let hold = Hold::take_if(self, check).await?;
             let find =
                 |rs: &ReplicaState| rs.map().lineage().find(id).filter(|s| s.standing == Standing::Visible).copied();
-            // Of the slot that is held, and older: the volume may have another one by now, or a newer snapshot.
+            // The snapshot must be in the held slot and older than the hold. The volume may meanwhile
+            // have moved to another slot, or taken a newer snapshot.
             let held = self.pool().engine().state().replicas().get(hold.slot).and_then(find);
             if let Some(snapshot) = held.filter(|found| found.generation < hold.snapshot.generation) {
                 return Ok(SnapshotView { hold: Arc::new(hold), snapshot });
             }
-            if self.look(find).flatten().is_none() {
+            if self.with_state(find).flatten().is_none() {
                 return Err(PoolError::UnknownSnapshot { volume: self.volume(), snapshot: id });
             }
         }
     }
 
-    /// Whether this one began as a clone: then its log does not tell all that it holds, however far it reaches back.
+    /// Whether the volume was created as a clone. If so, even its complete log does not describe all of
+    /// its contents.
     pub fn began_as_clone(&self) -> bool {
-        self.look(|rs| rs.map().lineage().base > 0).unwrap_or(false)
+        self.with_state(|rs| rs.map().lineage().base > 0).unwrap_or(false)
     }
 
-    /// The volume and the snapshot that this one was cloned from, as long as something of them is kept for it.
+    /// The volume and snapshot that this replica was cloned from, while it still shares blocks with
+    /// them.
     pub fn origin(&self) -> Option<(VolumeId, SnapshotId)> {
         let state = self.pool().engine().state();
         let origin = state.replicas().of(self.volume())?.map().lineage().origin?;

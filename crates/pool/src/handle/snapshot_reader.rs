@@ -82,7 +82,7 @@ fn is_rebuilding(rs: &ReplicaState) -> bool {
 
 fn find(replica: &Replica, id: SnapshotId) -> Result<View, SnapshotReadError> {
     let volume = replica.volume();
-    let view = replica.look(|rs| {
+    let view = replica.with_state(|rs| {
         if is_rebuilding(rs) {
             return Err(SnapshotReadError::Rebuilding);
         }

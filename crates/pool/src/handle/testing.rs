@@ -1,4 +1,4 @@
-//! Small manual pools on simulated disks, for tests that look inside.
+//! Small manual pools on simulated disks, for unit tests.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ pub(crate) fn replica(pool: &Pool, volume: u8, leaves: u64) -> Replica {
     wait(pool.create_replica(VolumeId::from_bytes([volume; 16]), config)).unwrap()
 }
 
-/// What comes next in the log.
+/// Records that continue the replica's log.
 pub(crate) fn records(replica: &Replica, ops: impl IntoIterator<Item = LogOp>) -> Vec<LogRecord> {
     let last = replica.log_state().last.map_or(0, |mark| mark.index);
     (last + 1..)
@@ -40,10 +40,10 @@ pub(crate) fn records(replica: &Replica, ops: impl IntoIterator<Item = LogOp>) -
         .collect()
 }
 
-/// Goes through the log and leaves nothing in it.
+/// Appends, applies, checkpoints and purges the operations.
 pub(crate) fn run(pool: &Pool, replica: &Replica, ops: impl IntoIterator<Item = LogOp>) {
-    for some in records(replica, ops).chunks(500) {
-        replica.append(some.to_vec(), Box::new(|result| result.unwrap())).unwrap();
+    for chunk in records(replica, ops).chunks(500) {
+        replica.append(chunk.to_vec(), Box::new(|result| result.unwrap())).unwrap();
         commit::drive(pool.engine()).unwrap();
     }
     let last = replica.log_state().last.unwrap();

@@ -4,7 +4,7 @@
 //! that it touches is flushed once. The next batch starts after that, so only the last can be torn.
 //!
 //! [`Queue`] collects records, [`Journal`] finds space in the rings, [`Writer`] writes a batch, and
-//! [`BatchReader`] reads batches back. None of them knows about replicas.
+//! [`BatchReader`] reads batches back. None of them depends on the state of replicas.
 
 mod queue;
 mod reader;

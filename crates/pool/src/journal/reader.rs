@@ -3,8 +3,8 @@
 //! Each batch is expected where the previous one on its device ends, or at block 0 if it would not fit
 //! there. The chain continues while sequence number, previous checksum and incarnation match. Later
 //! batches prove that earlier ones were flushed. The last batch has no such proof, so its payload is
-//! verified. Damage there may be a torn write that nobody acknowledged, or corruption of one that was.
-//! The pool cannot tell, so it reports a [`Tail`], and the replicas ask their groups. Acknowledged
+//! verified. Damage there may be an unacknowledged torn write, or corruption of an acknowledged one.
+//! The pool cannot tell, so it reports a [`Tail`], and the replicas check with their groups. Acknowledged
 //! records beyond the end of the chain mean damage in the middle, and the pool refuses to open.
 
 use std::collections::BTreeMap;
@@ -53,7 +53,7 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
         if block >= ring {
             return Ok(None);
         }
-        // The blocks behind it may be unreadable, and none of its own.
+        // The blocks after the first may be unreadable without belonging to this batch.
         let first = self.read(device, copy, block, (ring - block).min(4));
         let first = first.or_else(|_| self.read(device, copy, block, 1))?;
         let Some(blocks) = peek_blocks(&first, journal.pool_hash()).filter(|blocks| block + blocks <= ring) else {
@@ -65,7 +65,7 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
         Ok(decode_batch(&self.read(device, copy, block, blocks)?, journal.pool_hash()))
     }
 
-    /// The batch at this place that is wanted, from any side that has it.
+    /// The batch at this block that satisfies `wanted`, from any mirror leg that has it.
     fn batch_at(
         &self,
         journal: &Journal,
@@ -88,14 +88,15 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
         result
     }
 
-    /// Makes a batch that counts the same on all sides of a mirror. `durable`: it has been on all of them.
-    fn agree(&self, journal: &Journal, device: usize, block: u64, batch: &Batch, durable: bool) -> Result<()> {
+    /// Copies a replayed batch to all legs of a mirror. `durable`: it is known to have been flushed to
+    /// all of them.
+    fn sync_legs(&self, journal: &Journal, device: usize, block: u64, batch: &Batch, durable: bool) -> Result<()> {
         let target = &self.devices[device];
         if target.mirror().is_none() {
             return Ok(());
         }
-        // One that was flushed is on all sides. Where it was read from is good, and the others are looked at when they are
-        // read.
+        // A flushed batch is on all legs. If the first leg has it intact, the others are checked when
+        // they are read.
         let first = if durable { self.batch_of(journal, device, 0, block).ok().flatten() } else { None };
         if first.is_some_and(|first| first.crc == batch.crc) {
             return Ok(());
@@ -114,17 +115,18 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
     pub(crate) fn next(&self, journal: &Journal) -> Result<Option<FoundBatch>> {
         let device = journal.next_device();
         let head = journal.head(device);
-        let fits = |batch: &Batch| {
+        let continues_chain = |batch: &Batch| {
             batch.head.seq == journal.next_seq()
                 && batch.head.prev_crc == journal.durable().crc
                 && batch.head.incarnation >= journal.durable().incarnation
         };
-        let here = self.batch_at(journal, device, head, &fits)?;
-        // Nothing is asked of block 0 when every batch fits here: it may have become unreadable.
+        let here = self.batch_at(journal, device, head, &continues_chain)?;
+        // Block 0 is not read if any batch would fit at the head, because it may have become
+        // unreadable.
         let may_wrap = head > 0 && head + MAX_BATCH_BLOCKS > journal.ring_blocks(device);
-        let start = if may_wrap { self.batch_at(journal, device, 0, &fits)? } else { None };
+        let start = if may_wrap { self.batch_at(journal, device, 0, &continues_chain)? } else { None };
         let start = start.filter(|batch| head + batch.blocks > journal.ring_blocks(device));
-        // Both: one of them is what an earlier incarnation left and a recovery dropped.
+        // If both exist, one is from an earlier incarnation, and a recovery dropped it.
         Ok(match (here, start) {
             (Some(here), Some(start)) if start.head.incarnation > here.head.incarnation => Some((0, start)),
             (Some(here), _) => Some((head, here)),
@@ -138,7 +140,8 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
         let mut damaged = BTreeMap::new();
         for (nth, record) in batch.records.iter().enumerate() {
             let Record::Append { slot, entry } = record else { continue };
-            // What the batch itself drops again was free as soon as it was durable, and may have been used since.
+            // Blocks of entries that the same batch drops were free when it became durable, and may
+            // have been reused.
             let drops = |later: &Record| match later {
                 Record::Delete { slot: gone } => gone == slot,
                 Record::Truncate { slot: cut, after } => {
@@ -190,7 +193,7 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
     /// Whether the next batch was written, but is damaged. A flushed batch is on every mirror leg.
     fn has_remnant(&self, journal: &Journal) -> bool {
         let device = journal.next_device();
-        let is_there = |copy: usize, block: u64| {
+        let has_remnant_at = |copy: usize, block: u64| {
             let is_next =
                 |bytes: Vec<u8>| is_remnant(&bytes, journal.pool_hash(), journal.next_seq(), journal.durable().crc);
             block < journal.ring_blocks(device) && self.read(device, copy, block, 1).is_ok_and(is_next)
@@ -200,39 +203,40 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
             head + 2 <= journal.ring_blocks(device)
                 && self.read(device, copy, head, 2).is_ok_and(|blocks| is_out_of_place(&blocks, journal.pool_hash()))
         };
-        (0..self.devices[device].copies()).all(|copy| is_there(copy, head) || is_there(copy, 0) || is_overwritten(copy))
+        (0..self.devices[device].copies())
+            .all(|copy| has_remnant_at(copy, head) || has_remnant_at(copy, 0) || is_overwritten(copy))
     }
 
-    /// A side of a mirror that is being filled may have a batch that no current side has. It was not asked, so the batch does not
-    /// count; it must not come up when that side is the only one some day.
-    fn forget_rest(&self, journal: &Journal) -> Result<()> {
+    /// Erases a next batch that only a resilvering leg has. Recovery does not read that leg, so the
+    /// batch was not replayed, and it must not appear if that leg is later the only one.
+    fn erase_unreplayed(&self, journal: &Journal) -> Result<()> {
         let device = journal.next_device();
         let Some(mirror) = self.devices[device].mirror() else { return Ok(()) };
-        let is_left = |block: &[u8]| {
+        let is_unreplayed = |block: &[u8]| {
             peek_blocks(block, journal.pool_hash()).is_some()
                 && peek_seq(block).is_some_and(|seq| seq >= journal.next_seq())
         };
         for block in [journal.head(device), 0] {
             if block < journal.ring_blocks(device) {
                 let offset = self.layouts[device].journal_offset + block * BLOCK;
-                let forgotten = mirror.forget_on_filling(offset, &is_left);
+                let forgotten = mirror.forget_on_filling(offset, &is_unreplayed);
                 forgotten.map_err(|e| PoolError::io(&self.devices[device].name, "write", e))?;
             }
         }
         Ok(())
     }
 
-    /// Whether there is a good batch of a later opening than this.
+    /// Whether an intact batch has a later incarnation than this one.
     pub(crate) fn has_since(&self, journal: &Journal, incarnation: u64) -> bool {
         self.find(journal, &|batch| batch.head.incarnation > incarnation).is_some()
     }
 
-    /// Looks through all rings for a good batch that proves batch `seq` durable, and is `wanted`.
+    /// Searches all rings for an intact batch that proves batch `seq` durable and satisfies `wanted`.
     fn later_than(&self, journal: &Journal, seq: u64, wanted: impl Fn(&Batch) -> bool) -> Option<u64> {
         self.find(journal, &|batch| batch.head.seq > seq && batch.head.durable_upto >= seq && wanted(batch))
     }
 
-    /// Looks through all rings for a good batch like that.
+    /// Searches all rings for an intact batch that satisfies `wanted`, and returns its number.
     fn find(&self, journal: &Journal, wanted: &dyn Fn(&Batch) -> bool) -> Option<u64> {
         const WINDOW: u64 = 256;
         for device in 0..journal.devices() {
@@ -248,7 +252,7 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
         None
     }
 
-    /// What cannot be read is no good batch. It may be long out of use, so it does not keep the pool from being opened.
+    /// Skips unreadable blocks. They may be long unused, so they must not keep the pool from opening.
     fn find_in(
         &self,
         journal: &Journal,
@@ -269,7 +273,7 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
         })
     }
 
-    /// Goes through the chain; `replay` gets every batch that counts, in order.
+    /// Follows the chain, and passes each valid batch to `replay`, in order.
     pub(crate) fn replay(
         &self,
         journal: &mut Journal,
@@ -278,7 +282,7 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
     ) -> Result<Tail> {
         let mut tail = Tail::default();
         let mut held = match self.next(journal) {
-            // Nothing came behind the last checkpoint.
+            // The pool was closed cleanly, so no batch follows the last checkpoint.
             Err(_) if clean => None,
             found => found?,
         };
@@ -290,12 +294,12 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
             if !durable {
                 tail.damaged_from = self.damaged_entries(&batch)?;
             }
-            self.agree(journal, journal.next_device(), block, &batch, durable)?;
+            self.sync_legs(journal, journal.next_device(), block, &batch, durable)?;
             *journal = ahead;
             replay(batch)?;
             held = next.filter(|_| tail.damaged_from.is_empty());
         }
-        self.forget_rest(journal)?;
+        self.erase_unreplayed(journal)?;
         for device in self.devices.iter().filter(|device| device.mirror().is_some()) {
             device.flush()?;
         }
@@ -305,8 +309,8 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
         tail.was_flushed = self.later_than(journal, journal.next_seq(), |_| true).is_some();
         tail.is_unknown = tail.was_flushed || self.has_remnant(journal);
         // A batch that only seals the journal does not put the damage in the middle.
-        let matters = |batch: &Batch| batch.records.iter().any(Record::is_acknowledged);
-        match tail.was_flushed.then(|| self.later_than(journal, journal.next_seq(), matters)).flatten() {
+        let has_acknowledged = |batch: &Batch| batch.records.iter().any(Record::is_acknowledged);
+        match tail.was_flushed.then(|| self.later_than(journal, journal.next_seq(), has_acknowledged)).flatten() {
             Some(later) => Err(PoolError::JournalDamaged {
                 device: self.devices[journal.next_device()].name.clone(),
                 seq: journal.next_seq(),

@@ -160,8 +160,8 @@ impl Journal {
         self.written.1 += u64::from(batch.head.records);
     }
 
-    /// Adds the rings of new devices, empty. The numbers of all later batches lead to other devices then, so nothing may be
-    /// written before a checkpoint says that there are more rings, and covers every batch so far.
+    /// Adds empty rings for new devices. This changes the device of every later batch, so no batch may
+    /// be written until a checkpoint has recorded the new rings and covers all batches so far.
     pub(crate) fn add_rings(&mut self, ring_bytes: impl IntoIterator<Item = u64>) {
         self.check_in_flight(0);
         for bytes in ring_bytes {
@@ -192,7 +192,7 @@ impl Journal {
         (ring.used + place.cost <= ring.blocks && blocks <= ring.blocks).then_some(place)
     }
 
-    /// The next batch was put there.
+    /// Assigns `place` to the next batch.
     fn advance(&mut self, place: Place, blocks: u64) {
         let ring = &mut self.rings[place.device];
         ring.head = place.block + blocks;
@@ -203,7 +203,7 @@ impl Journal {
         self.next_seq += 1;
     }
 
-    /// Everything that was placed is durable.
+    /// Marks all placed batches as durable.
     fn set_durable(&mut self, crc: u32, incarnation: u64) {
         self.durable.seq = self.next_seq - 1;
         self.durable.crc = crc;
@@ -213,7 +213,7 @@ impl Journal {
         }
     }
 
-    /// A checkpoint covers everything up to `seq`.
+    /// Frees the batches up to `seq`, which a checkpoint covers.
     pub(crate) fn release(&mut self, seq: u64) {
         let durable = self.durable.seq;
         let details = || format!("batch {seq} is released, but only {durable} is durable");
@@ -230,22 +230,22 @@ impl Journal {
         self.monitor.check(is_empty == self.live.is_empty(), Invariant::JournalSpace, details);
     }
 
-    /// Whether a checkpoint should make room.
+    /// Whether a checkpoint should free journal space.
     pub(crate) fn half_full(&self) -> bool {
         self.used() >= 0.5
     }
 
-    /// The part of the fullest ring that is used.
+    /// The used fraction of the fullest ring.
     pub(crate) fn used(&self) -> f64 {
         self.rings.iter().map(|ring| ring.used as f64 / ring.blocks as f64).fold(0.0, f64::max)
     }
 
-    /// Blocks in use and in all.
+    /// Used and total blocks of all rings.
     pub(crate) fn usage(&self) -> (u64, u64) {
         (self.rings.iter().map(|ring| ring.used).sum(), self.rings.iter().map(|ring| ring.blocks).sum())
     }
 
-    /// Batches behind the checkpoint.
+    /// The number of batches that no checkpoint covers.
     pub(crate) fn live_batches(&self) -> u64 {
         self.live.len() as u64
     }
@@ -262,7 +262,7 @@ impl Journal {
         self.rings.len()
     }
 
-    /// Recovery found the next batch there.
+    /// Advances past the next batch, which recovery found at `block`.
     pub(super) fn replay(&mut self, block: u64, blocks: u64, crc: u32, incarnation: u64) {
         let device = self.next_device();
         let ring = &self.rings[device];
@@ -277,7 +277,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wraps_and_frees() {
+    fn a_ring_wraps_around_once_its_tail_is_released() {
         let mut journal = Journal::new(&[10 * BLOCK], Position { seq: 0, crc: 0, incarnation: 1, heads: vec![0] }, 7);
         for seq in 1..=3 {
             let place = journal.place(3).unwrap();
@@ -293,9 +293,9 @@ mod tests {
     }
 
     #[test]
-    fn new_rings_take_part_behind_the_checkpoint() {
+    fn added_rings_receive_the_following_batches() {
         let mut journal = Journal::new(&[10 * BLOCK], Position { seq: 4, crc: 0, incarnation: 1, heads: vec![8] }, 7);
-        // A batch that a recovery found, at the start since it did not fit before the end.
+        // A replayed batch that wrapped around to block 0.
         journal.replay(0, 3, 1, 1);
         journal.add_rings([20 * BLOCK, 10 * BLOCK]);
         assert_eq!((journal.devices(), journal.durable.heads.as_slice()), (3, [3, 0, 0].as_slice()));
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_take_turns() {
+    fn batches_alternate_between_devices() {
         let mut journal =
             Journal::new(&[10 * BLOCK, 10 * BLOCK], Position { seq: 4, crc: 0, incarnation: 1, heads: vec![0, 0] }, 7);
         let places: Vec<_> = (0..4)

@@ -39,7 +39,7 @@ pub(crate) fn unique_blocks(engine: &Engine, slot: u32) -> Result<Vec<(SnapshotI
         tries += 1;
         let (checkpoints, mut count) = {
             // What a checkpoint in progress has taken is neither in memory nor stored.
-            let _none = engine.exclude_checkpoints();
+            let _exclusive = engine.exclude_checkpoints();
             let state = engine.state();
             state.check()?;
             let lineage = &state.replicas().live(slot)?.map().lineage();

@@ -120,9 +120,10 @@ mod tests {
     use crate::LogOp;
     use crate::testing::{pool, records, replica, run, wait, writes};
 
-    /// A damaged leaf or a crash ends it half way, and then the volume is deleted. `goes_back`: there was another one before, to a snapshot
-    /// that is younger than one that a clone needs.
-    fn half_done(goes_back: bool) {
+    /// Interrupts a rollback halfway, as a damaged leaf or a crash would, and then deletes the volume.
+    /// With `is_repeated`, an earlier rollback has gone to the same snapshot, which is newer than the
+    /// one that a clone needs.
+    fn delete_after_interrupted_rollback(is_repeated: bool) {
         let (_disks, pool) = pool();
         let (one, other) = (replica(&pool, 1, 3), replica(&pool, 3, 3));
         let (volume, clone) = (one.volume(), VolumeId::from_bytes([2; 16]));
@@ -134,15 +135,15 @@ mod tests {
         wait(pool.clone_replica(volume, second, clone, one.config())).unwrap();
         run(&pool, &one, [LogOp::Rollback(first)]);
         run(&pool, &one, writes(3, 3));
-        let (to, generation) = if goes_back { (third, 3) } else { (first, 0) };
-        if goes_back {
+        let (to, generation) = if is_repeated { (third, 3) } else { (first, 0) };
+        if is_repeated {
             run(&pool, &one, [LogOp::Snapshot(third)]);
             run(&pool, &one, writes(3, 4));
             run(&pool, &one, [LogOp::Rollback(third)]);
             run(&pool, &one, writes(3, 5));
         }
-        let again = records(&one, [LogOp::Rollback(to)]);
-        one.append(again, Box::new(|result| result.unwrap())).unwrap();
+        let rollback = records(&one, [LogOp::Rollback(to)]);
+        one.append(rollback, Box::new(|result| result.unwrap())).unwrap();
         let engine = pool.engine();
         commit::drive(engine).unwrap();
         let (_, then) = paging::view_leaf(engine, one.slot(), generation, 0).unwrap();
@@ -157,7 +158,7 @@ mod tests {
             if content == 20 {
                 wait(pool.delete_replica(clone)).unwrap();
             }
-            // Whoever writes next gets the block as soon as it is free.
+            // The next write gets the block as soon as it is free.
             engine.state().offer_block(restored);
             run(&pool, &other, writes(3, content));
             assert_eq!(pool.check(true).unwrap(), Vec::<String>::new());
@@ -168,12 +169,12 @@ mod tests {
     }
 
     #[test]
-    fn what_a_half_done_rollback_restored_is_freed_once() {
-        half_done(false);
+    fn blocks_restored_by_an_interrupted_rollback_are_freed_once() {
+        delete_after_interrupted_rollback(false);
     }
 
     #[test]
-    fn so_is_what_one_restored_that_was_not_the_first() {
-        half_done(true);
+    fn blocks_restored_by_an_interrupted_repeat_of_a_rollback_are_freed_once() {
+        delete_after_interrupted_rollback(true);
     }
 }

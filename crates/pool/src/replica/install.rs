@@ -119,7 +119,8 @@ pub(crate) fn swap(engine: &Engine, old: u32, new: u32, at: LogMark, blob: Bytes
     checkpoint(engine, new).map(|()| true)
 }
 
-/// Checkpoints a slot that is `installing`. The caller excludes other checkpoints.
+/// Checkpoints a slot whose install has begun, and ends the install. The caller excludes other
+/// checkpoints.
 pub(crate) fn checkpoint(engine: &Engine, slot: u32) -> Result<()> {
     let result = crate::engine::checkpoint::write(engine);
     if let Err(error) = &result {
@@ -130,7 +131,7 @@ pub(crate) fn checkpoint(engine: &Engine, slot: u32) -> Result<()> {
     result
 }
 
-/// Waits until a swap is durable. Until then a replay knows only the old slot.
+/// Waits until a swap is durable. Until then a replay finds only the old slot.
 pub(crate) async fn wait_until_durable(engine: &Engine, volume: VolumeId) -> Result<()> {
     while engine.state().replicas().is_installing(volume) {
         crate::engine::checkpoint::run_and_wait(engine).await?;

@@ -99,7 +99,7 @@ pub(crate) fn scan_unchecked(engine: &Engine, addrs: &[u64]) -> Result<Bytes> {
     Ok(buf.into_bytes())
 }
 
-/// Reads blocks without verifying them. Blocks.
+/// Reads blocks synchronously, without verifying them.
 pub(crate) fn read_unchecked(engine: &Engine, addrs: &[u64]) -> Result<Bytes> {
     let mut buf = vec![0; addrs.len() * BLOCK_SIZE];
     fetch(engine, addrs, &mut buf, Mode::Normal)?;
@@ -127,7 +127,7 @@ fn is_unchanged(engine: &Engine, slot: u32, lba: u64, entries: &[MapEntry], chec
         })
 }
 
-/// Blocks with their map entries.
+/// Reads blocks, and returns them with their map entries.
 pub(crate) async fn read_mapped(
     engine: &Arc<Engine>,
     slot: u32,
@@ -183,7 +183,8 @@ async fn read_buffered(engine: &Arc<Engine>, slot: u32, lba: u64, entries: &[Map
     Ok(buf.into())
 }
 
-/// Reads the map and the blocks it names, on this thread. With `peek`, the leaf is cached only if it changes meanwhile.
+/// Reads the map and the blocks it names, on this thread. With `peek`, the leaf is cached only if it
+/// changes meanwhile.
 fn read_all(engine: &Engine, slot: u32, lba: u64, count: u64, peek: bool) -> Result<(Vec<MapEntry>, Vec<u8>)> {
     loop {
         let found = engine.state().lookup(slot, lba, count)?;
@@ -205,7 +206,7 @@ fn read_all(engine: &Engine, slot: u32, lba: u64, count: u64, peek: bool) -> Res
     }
 }
 
-/// Reads blocks that cannot be reused meanwhile, so that a mismatch is damage. Blocks.
+/// Reads blocks synchronously while they are pinned, so that a mismatch is damage.
 fn read_pinned(engine: &Engine, slot: u32, lba: u64, count: u64) -> Result<(Vec<MapEntry>, Bytes)> {
     loop {
         let mut state = engine.state();
@@ -248,7 +249,7 @@ pub(crate) async fn extents(engine: &Arc<Engine>, slot: u32, lba: Lba, count: Bl
     })
 }
 
-/// The blocks of map entries that nothing can free meanwhile. Blocks.
+/// Reads and verifies the blocks of map entries synchronously. The caller must keep them allocated.
 pub(crate) fn read_entries(engine: &Engine, slot: u32, lba: u64, entries: &[MapEntry]) -> Result<Bytes> {
     read_allocated(engine, slot, lba, entries, OnDamage::Fail)
 }
@@ -284,7 +285,7 @@ fn read_allocated(engine: &Engine, slot: u32, lba: u64, entries: &[MapEntry], on
     }
 }
 
-/// Log entries `range`, until `max_bytes` of payload are passed.
+/// Reads the log entries in `range`, and stops after the one that exceeds `max_bytes`.
 pub(crate) async fn read_log(
     engine: &Arc<Engine>,
     slot: u32,
@@ -343,7 +344,8 @@ fn collect_log(
     Ok((records, absent))
 }
 
-/// Reads them together: entries written together are adjacent, and a lagging follower must catch up.
+/// Reads all payloads in one pass: entries written together are adjacent, and a lagging follower must
+/// catch up.
 fn read_payloads(
     engine: &Engine,
     slot: u32,

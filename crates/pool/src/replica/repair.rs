@@ -90,14 +90,14 @@ pub(crate) fn only_copy(engine: &Engine, slot: u32, lba: u64, crc: u32) -> Resul
     Ok(copies.next().filter(|first| copies.all(|other| other == first)))
 }
 
-/// Writes `data` over the damaged versions that it matches and that `is_meant` selects. Returns `false`
+/// Writes `data` over the damaged versions that it matches and that `is_selected` selects. Returns `false`
 /// if the replica no longer has such a version.
 pub(crate) fn rewrite(
     engine: &Engine,
     slot: u32,
     lba: u64,
     data: &[u8],
-    is_meant: impl Fn(&Place) -> bool,
+    is_selected: impl Fn(&Place) -> bool,
 ) -> Result<bool> {
     if data.len() != BLOCK_SIZE {
         return Err(PoolError::invalid(format!("a block of {} bytes", data.len())));
@@ -105,7 +105,7 @@ pub(crate) fn rewrite(
     let mut aligned = AlignedBuf::new(BLOCK_SIZE);
     aligned.as_mut_slice().copy_from_slice(data);
     let (mut places, _pinned) = pin_places(engine, slot, lba, crc32fast::hash(data))?;
-    places.retain(|place| is_meant(place) && place.version.matches(data));
+    places.retain(|place| is_selected(place) && place.version.matches(data));
     for place in &places {
         // A mirror repairs the bad leg alone, if another one is good.
         if is_good(engine, place.addr, |bytes| place.version.matches(bytes)) || read_place(engine, place).is_some() {

@@ -34,8 +34,8 @@ impl State {
         Some(NextBatch { applied, items, committed, frees })
     }
 
-    /// Queues an empty batch, unless the last one needs none. Once it is durable, recovery knows that
-    /// damage to the batch before it is not a torn write.
+    /// Queues an empty batch, unless the last one needs none. When that is durable, recovery can tell
+    /// that damage to the batch before it is not a torn write.
     pub(crate) fn seal(&mut self) {
         if std::mem::take(&mut self.is_unsealed) && self.check().is_ok() {
             self.queue.push_barrier(Box::new(drop));

@@ -48,7 +48,7 @@ impl State {
         self.queue.push_barrier(done);
     }
 
-    /// Tells the pool's threads to exit.
+    /// Makes the pool's threads exit.
     pub(crate) fn close(&mut self) {
         self.health.close();
     }

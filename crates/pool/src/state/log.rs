@@ -75,7 +75,7 @@ impl State {
 
     /// Queues a record that frees blocks. It starts a batch only if there is a callback.
     pub(super) fn push_freeing(&mut self, slot: u32, record: Record, frees: Vec<u64>, done: Option<Done>) {
-        // The Applied record goes first, so that a replay knows the same blocks as dead.
+        // The Applied record goes first, so that a replay marks the same blocks as dead.
         self.queue_applied_if_needed(slot);
         self.alloc.free_after_batch(&frees);
         self.queue.push(Pending::Record { record, urgent: done.is_some(), frees, done });

@@ -54,7 +54,7 @@ impl Stamps {
         }
     }
 
-    /// Makes space for new pools when the table is full.
+    /// Forgets unknown pools when the table is full.
     pub(super) fn prune(&mut self, is_known: impl Fn(&PoolId) -> bool) {
         if self.peers.len() == MAX_STAMPS {
             self.peers.retain(|peer, _| is_known(peer));

@@ -2,8 +2,8 @@
 //!
 //! Devices are added one at a time, with a flush after each step:
 //!
-//! 1. The new device gets a superblock that says "never opened". Without a label it still counts as blank.
-//! 2. It gets its label. No other device knows it yet, so the pool still opens without it.
+//! 1. The new device gets a superblock marked "never opened". Without a label it still counts as blank.
+//! 2. It gets its label. No other label lists it yet, so the pool still opens without it.
 //! 3. The old devices get new labels. From the first of those on, the pool needs the new device.
 //! 4. The journal is replayed from the old rings, and a checkpoint records the new ring. Only then is
 //!    anything written to the new device.
@@ -30,22 +30,26 @@ use crate::format::label::{Found, Label, Layout, roster};
 use crate::meta::{OldStore, Pages, region_len};
 use crate::types::PoolConfig;
 
-/// A pool with all its devices, and blank ones beside it.
+/// A complete pool, and the blank devices to add to it.
 pub(crate) struct Growth {
     members: Members,
     blank: Vec<Arc<PoolDevice>>,
 }
 
 impl Growth {
-    /// What a set of devices with a pool can grow by; perhaps nothing. `None`: opening the pool tells what is wrong.
-    /// An error: the pool is not whole, or one of the other devices carries data.
+    /// Splits the devices into the pool's members and blank ones, of which there may be none. Fails if
+    /// the pool is incomplete or another device holds data. Returns `None` if opening the pool reports
+    /// the problem better.
     pub(crate) fn of(devices: &[Arc<PoolDevice>], contents: &[Contents], lost_sides: bool) -> Result<Option<Self>> {
-        let (blank, labelled): (Vec<_>, Vec<_>) =
-            devices.iter().zip(contents).partition(|(_, one)| one.label == Found::Nothing || is_begun(one, contents));
+        let (blank, labelled): (Vec<_>, Vec<_>) = devices
+            .iter()
+            .zip(contents)
+            .partition(|(_, own)| own.label == Found::Nothing || is_half_added(own, contents));
         let foreign = blank.iter().find_map(|(device, contents)| Some((device, contents.data.clone()?)));
         let labelled = labelled.into_iter().map(|(device, _)| Arc::clone(device)).collect();
         let members = match members_without(labelled, lost_sides) {
-            // Perhaps the one with unknown data is the missing one, and its label is damaged. Nobody is told to wipe it.
+            // The device with unknown data may be the missing one with a damaged label, so do not
+            // advise wiping it.
             Err(PoolError::DeviceMissing { .. }) if foreign.is_some() => return Ok(None),
             members => members?,
         };
@@ -55,14 +59,14 @@ impl Growth {
         Ok(Some(Self { members, blank: blank.into_iter().map(|(device, _)| Arc::clone(device)).collect() }))
     }
 
-    /// Sides of mirrors that are not there, and that the pool can do without: which device, which side.
-    pub(crate) fn missing_sides(&self) -> Vec<(usize, usize)> {
+    /// The mirror and leg number of each missing leg that the pool can open without.
+    pub(crate) fn missing_legs(&self) -> Vec<(usize, usize)> {
         let mirrors = self.members.devices.iter().enumerate().filter_map(|(at, device)| Some((at, device.mirror()?)));
         mirrors.flat_map(|(at, mirror)| mirror.missing().into_iter().map(move |side| (at, side))).collect()
     }
 
-    /// Puts blank devices in the place of missing sides, and adds the others. Writes nothing when one of them cannot be
-    /// used.
+    /// Replaces missing legs with blank devices, and adds the rest. Writes nothing if any of them is
+    /// unusable.
     pub(crate) fn run(self, config: &PoolConfig) -> Result<()> {
         if self.blank.is_empty() {
             return Ok(());
@@ -73,9 +77,9 @@ impl Growth {
             let why = format!("mirrors with {} legs were requested, but the pool uses {sides}", config.sides);
             return Err(PoolError::WrongSides { why });
         }
-        let mut missing = self.missing_sides();
+        let mut missing = self.missing_legs();
         let Self { mut members, mut blank } = self;
-        // Whole mirrors that would be torn apart were not meant for places of missing sides.
+        // If the blank devices form whole mirrors, do not split those up to replace missing legs.
         if blank.len().is_multiple_of(sides) && !blank.len().saturating_sub(missing.len()).is_multiple_of(sides) {
             missing.clear();
         }
@@ -91,9 +95,10 @@ impl Growth {
         for device in &added {
             layouts.push(layout(device, metadata_for(device, &layouts, config), config)?);
         }
-        // New labels leave no way back to the program that can read a store which this one cannot convert.
+        // New labels lock out the earlier version, so first check that its metadata store can be
+        // converted.
         OldStore::find(&members.devices[0], &members.supers[0], &Pages::of(&members.devices, &layouts))?;
-        // What an earlier growth has left to do.
+        // Complete an interrupted addition.
         settle(&mut members)?;
         for ((at, side), device) in missing.into_iter().zip(replacing) {
             let Some(mirror) = members.devices[at].mirror() else { continue };
@@ -117,33 +122,33 @@ impl Growth {
     }
 }
 
-/// Whether a device is a side of a mirror that the pool began to grow by: others have no label yet, and no older device
-/// knows it.
-fn is_begun(one: &Contents, all: &[Contents]) -> bool {
+/// Whether a device is a leg of a mirror whose addition was interrupted: other legs have no label yet,
+/// and no older device lists the mirror.
+fn is_half_added(own: &Contents, all: &[Contents]) -> bool {
     let label_of = |contents: &'_ Contents| match &contents.label {
         Found::Label(label) => Some(label.clone()),
         _ => None,
     };
-    let Some(label) = label_of(one).filter(|label| label.mirror.is_some()) else { return false };
+    let Some(label) = label_of(own).filter(|label| label.mirror.is_some()) else { return false };
     let others: Vec<Label> = all.iter().filter_map(label_of).filter(|other| other.pool == label.pool).collect();
     let labelled = others.iter().filter(|other| other.member() == label.member()).count();
     let is_known = others.iter().any(|other| other.index < label.index && other.devices > label.index);
-    label.index > 0 && labelled < label.sides() && !is_known && one.never_opened.contains(&label.pool)
+    label.index > 0 && labelled < label.sides() && !is_known && own.never_opened.contains(&label.pool)
 }
 
-/// What a new device adds to the room for metadata: as much as a pool of the new size would have more, but not too much
-/// of a small device beside large ones.
+/// The metadata bytes on a new device: what a pool of the new size needs in addition, but at most a
+/// sixteenth of the device.
 fn metadata_for(device: &PoolDevice, old: &[Layout], config: &PoolConfig) -> u64 {
     let size = device.raw().len();
-    let has: u64 = old.iter().map(Layout::all_meta_bytes).sum();
+    let existing: u64 = old.iter().map(Layout::all_meta_bytes).sum();
     let total = old.iter().map(|layout| layout.size).sum::<u64>() + size;
     match config.meta_bytes {
-        Some(wanted) => wanted.saturating_sub(has),
-        None => region_len(total).saturating_sub(has).min(size / 16),
+        Some(wanted) => wanted.saturating_sub(existing),
+        None => region_len(total).saturating_sub(existing).min(size / 16),
     }
 }
 
-/// Makes a blank device the next one of the pool. The others do not know it yet.
+/// Labels a blank device as the pool's next one. The other labels do not list it yet.
 fn add(members: &mut Members, device: Arc<PoolDevice>, layout: Layout, pool: PoolId) -> Result<()> {
     let superblock = first_superblock(&device, pool, &layout)?.get();
     let index = members.devices.len();

@@ -50,9 +50,9 @@ pub(crate) fn add_devices(engine: &Engine, new: &[Arc<PoolDevice>]) -> Result<()
         add(&mut members, Arc::clone(&device), layout, engine.id)?;
         let superblock = members.supers.last().cloned().ok_or(PoolError::Closed)?;
         let supers = SuperblockStore::new(Arc::clone(&device), superblock);
-        // When this has begun, the pool does not open without it.
-        let taken = settle_labels(&mut members).and_then(|()| attach(engine, device, layout, supers));
-        if let Err(error) = taken {
+        // From the first new label on, the pool does not open without this device.
+        let attached = settle_labels(&mut members).and_then(|()| attach(engine, device, layout, supers));
+        if let Err(error) = attached {
             engine.fault(&format!("a new device could not be added: {error}"));
             return Err(error);
         }
@@ -67,7 +67,7 @@ fn attach(engine: &Engine, device: Arc<PoolDevice>, layout: Layout, supers: Supe
         sb.clean = false;
         sb.owner = now.owner;
     })?;
-    let prepared = supers.get().prepared;
+    let preallocated = supers.get().prepared;
     let hung_after = engine.options.hung_after;
     if let Some(mirror) = device.mirror().filter(|_| !engine.is_manual()) {
         mirror.use_threads(hung_after);
@@ -75,23 +75,23 @@ fn attach(engine: &Engine, device: Arc<PoolDevice>, layout: Layout, supers: Supe
     checkpoint::run(engine)?;
     commit::pause(engine)?;
     engine.state().add_journal_ring(layout.journal_bytes);
-    // Nothing but the checkpoint: appends wait for it.
+    // Skip garbage collection, because appends are waiting.
     let covered = {
-        let _one = engine.exclude_checkpoints();
+        let _exclusive = engine.exclude_checkpoints();
         checkpoint::write(engine)
     };
     if let Err(error) = &covered {
-        // Before the journal goes on: the store does not know of the new ring.
+        // Fault before the journal resumes, because the store has no record of the new ring.
         engine.fault(&format!("checkpoint failed: {error}"));
     }
     let mut state = engine.state();
     state.resume_journal();
     if covered.is_ok() {
-        // All of it under the lock: whoever meets the new number finds everything that belongs to it.
-        state.add_device(layout.extents_offset / BLOCK, layout.extent_blocks(), prepared);
+        // Under the lock, so that a thread that sees the new device number also finds the device.
+        state.add_device(layout.extents_offset / BLOCK, layout.extent_blocks(), preallocated);
         if let Some(watchdog) = engine.devices[0].in_flight.watchdog() {
             device.in_flight.watched_by(watchdog.clone());
-            // It sleeps until a device that it knows has something to do.
+            // The watchdog sleeps until one of the devices that it already watches has I/O.
             watchdog.unpark();
         }
         tracing::info!(pool = %engine.id, device = device.name, number = engine.devices.len(), "the pool has grown");

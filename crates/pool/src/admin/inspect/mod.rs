@@ -23,7 +23,7 @@ use crate::meta::MetaStore;
 use crate::state::{Kind, ReplicaState};
 use crate::types::{OpenOptions, SideState, SideStats};
 
-/// What the keys of the metadata store begin with (`format/root.rs`).
+/// The first byte of each kind of key in the metadata store (`format/root.rs`), and its description.
 const KINDS: [(char, &str); 10] = [
     ('R', "the root of the last checkpoint"),
     ('V', "replicas: size, marks, vote, snapshots"),
@@ -37,7 +37,7 @@ const KINDS: [(char, &str); 10] = [
     ('s', "the scrub's record"),
 ];
 
-/// Looks at a pool that nobody has open. With `verify` every payload is read and checked.
+/// Inspects a pool that is not open. With `verify`, every payload is read and checked.
 pub fn inspect(paths: &[PathBuf], verify: bool) -> Result<InspectReport, PoolError> {
     inspect_on(open_read_only(paths)?, verify)
 }
@@ -51,7 +51,7 @@ pub(crate) fn open_read_only(paths: &[PathBuf]) -> Result<Vec<Arc<dyn Device>>> 
     Ok(devices)
 }
 
-/// The same on given devices.
+/// Like [`inspect()`], with open devices.
 pub fn inspect_on(devices: Vec<Arc<dyn Device>>, verify: bool) -> Result<InspectReport, PoolError> {
     let overlays: Vec<Arc<dyn Device>> =
         devices.into_iter().map(|device| Arc::new(Overlay::new(device)) as _).collect();
@@ -75,7 +75,7 @@ pub fn inspect_on(devices: Vec<Arc<dyn Device>>, verify: bool) -> Result<Inspect
         pool: name,
         version: version.unwrap_or(0),
         devices: reports,
-        metadata: KINDS.into_iter().map(|kind| weigh(&*engine.meta, kind)).collect::<Result<_>>()?,
+        metadata: KINDS.into_iter().map(|kind| measure_kind(&*engine.meta, kind)).collect::<Result<_>>()?,
         scrub: Scrub::load(&*engine.meta, &engine.options).last(),
         journal: (state.journal().durable().seq - state.journal().live_batches(), state.journal().durable().seq),
         replicas,
@@ -85,8 +85,8 @@ pub fn inspect_on(devices: Vec<Arc<dyn Device>>, verify: bool) -> Result<Inspect
     })
 }
 
-/// What the label and the superblock of one device say: all there is to see when the others of its pool are missing, or do not fit. Also says
-/// which pool it is of.
+/// Reports one device's label and superblock, for when the rest of its pool is missing or does not
+/// match. Also returns a description of its place in that pool.
 pub fn inspect_device(path: &Path) -> Result<(String, DeviceReport), PoolError> {
     let name = path.display().to_string();
     let device = FileDevice::open_read_only(path).map_err(|e| PoolError::io(&name, "open", e))?;
@@ -94,8 +94,8 @@ pub fn inspect_device(path: &Path) -> Result<(String, DeviceReport), PoolError> 
     let label = read_label(&device)?;
     let superblock = read_superblock(&device, &label)?;
     let side = label.mirror.as_ref().map_or_else(String::new, |mirror| format!(", mirror leg {}", mirror.side));
-    let of = format!("{} ({}), device {} of {}{side}", label.name, label.pool, label.index, label.devices);
-    Ok((of, device_report(&label, &superblock, &device)))
+    let place = format!("{} ({}), device {} of {}{side}", label.name, label.pool, label.index, label.devices);
+    Ok((place, device_report(&label, &superblock, &device)))
 }
 
 fn device_report(label: &Label, sb: &Superblock, device: &PoolDevice) -> DeviceReport {
@@ -118,7 +118,7 @@ fn state_of(side: SideStats) -> (String, SideState) {
     (side.name, side.state)
 }
 
-fn weigh(meta: &dyn MetaStore, (key, what): (char, &'static str)) -> Result<KindReport> {
+fn measure_kind(meta: &dyn MetaStore, (key, what): (char, &'static str)) -> Result<KindReport> {
     let (from, mut found) = (key as u8, KindReport { key, what, count: 0, bytes: 0 });
     crate::meta::for_each(meta, &[from], &[from + 1], |(key, value)| {
         found.count += 1;

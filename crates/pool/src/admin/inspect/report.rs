@@ -7,30 +7,31 @@ use ballast_api::{SnapshotId, VolumeId};
 use crate::background::scrub::ScrubResult;
 use crate::types::SideState;
 
-/// What was found on one device; of a mirror, on all its sides together.
+/// One device, or all legs of a mirror together.
 #[derive(Clone, Debug)]
 pub struct DeviceReport {
-    /// Its name.
+    /// The device's name.
     pub name: String,
-    /// Its place in the pool.
+    /// The device's position in the pool.
     pub index: u8,
-    /// Bytes, as labelled.
+    /// The size in bytes, according to the label.
     pub size: u64,
-    /// Where the metadata region begins, and its length; device 0 has one, and perhaps devices that the pool grew by.
+    /// Byte offset and length of the metadata region. Device 0 has one, and devices that were added
+    /// later may.
     pub metadata: (u64, u64),
-    /// Where the journal ring begins, and its length.
+    /// Byte offset and length of the journal ring.
     pub journal: (u64, u64),
-    /// Where the extent area begins, and its length.
+    /// Byte offset and length of the extent area.
     pub extents: (u64, u64),
-    /// Bytes of the extent area that are prepared.
+    /// Bytes of the extent area that are preallocated.
     pub prepared: u64,
-    /// Whether it was closed properly.
+    /// Whether the pool was closed cleanly.
     pub clean: bool,
     /// How often the pool was opened.
     pub incarnation: u64,
-    /// Who opened it last.
+    /// The process that last opened the pool.
     pub owner: String,
-    /// Of a mirror: its sides and how they are.
+    /// The name and state of each leg, if the device is a mirror.
     pub sides: Vec<(String, SideState)>,
 }
 
@@ -39,22 +40,22 @@ pub struct DeviceReport {
 pub struct KindReport {
     /// The first byte of their keys; `s` is the scrub's record.
     pub key: char,
-    /// What they are.
+    /// A description of the values.
     pub what: &'static str,
-    /// How many there are.
+    /// The number of values.
     pub count: u64,
-    /// Their bytes, with those of the keys.
+    /// The bytes of their keys and values.
     pub bytes: u64,
 }
 
 /// A snapshot that a replica holds.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotReport {
-    /// Its id.
+    /// The snapshot's id.
     pub id: SnapshotId,
     /// The log index that took it.
     pub index: u64,
-    /// The epoch of the map that it ended.
+    /// The map generation that the snapshot ended.
     pub epoch: u32,
     /// Blocks that it shows.
     pub mapped: u64,
@@ -62,20 +63,20 @@ pub struct SnapshotReport {
     pub hidden: bool,
 }
 
-/// What was found of one replica.
+/// One replica in a pool.
 #[derive(Clone, Debug)]
 pub struct ReplicaReport {
     /// The volume.
     pub volume: VolumeId,
-    /// What it is: a replica, a deleted one being reclaimed, an unfinished install.
+    /// Whether this is a replica, a deleted one being reclaimed, or an unfinished full rebuild.
     pub kind: &'static str,
-    /// Its number in the pool: the `slot` of keys and journal records.
+    /// The replica's number in metadata keys and journal records.
     pub slot: u32,
     /// Size of the volume in blocks.
     pub blocks: u64,
     /// Mapped blocks.
     pub mapped: u64,
-    /// Of them, those that belong to the volume that this one is a clone of.
+    /// Mapped blocks that belong to a clone's origin.
     pub inherited: u64,
     /// Blocks that only snapshots hold.
     pub held: u64,
@@ -87,26 +88,26 @@ pub struct ReplicaReport {
     pub applied: Option<u64>,
     /// Last committed index that is known.
     pub committed: Option<u64>,
-    /// The oldest first.
+    /// The snapshots, oldest first.
     pub snapshots: Vec<SnapshotReport>,
-    /// Of a clone: the slot of its origin, and the epoch in which it began.
+    /// For a clone, the slot of its origin and the generation of the cloned snapshot.
     pub origin: Option<(u32, u32)>,
 }
 
-/// What was found in a pool.
+/// The result of inspecting a pool.
 #[derive(Clone, Debug)]
 pub struct InspectReport {
     /// Name and id.
     pub pool: String,
-    /// The version of the format that its labels say.
+    /// The format version in the pool's labels.
     pub version: u16,
-    /// Its devices.
+    /// The devices, in pool order.
     pub devices: Vec<DeviceReport>,
-    /// What the metadata store holds.
+    /// The contents of the metadata store, by kind.
     pub metadata: Vec<KindReport>,
     /// The last batch in the checkpoint, and the last one in the journal.
     pub journal: (u64, u64),
-    /// Its replicas.
+    /// The replicas, ordered by volume.
     pub replicas: Vec<ReplicaReport>,
     /// The last complete scrub.
     pub scrub: Option<ScrubResult>,
@@ -114,7 +115,7 @@ pub struct InspectReport {
     pub used_blocks: u64,
     /// Blocks whose payload was verified.
     pub verified_blocks: u64,
-    /// Everything that is wrong.
+    /// A description of each inconsistency.
     pub problems: Vec<String>,
 }
 
@@ -154,10 +155,10 @@ impl fmt::Display for ReplicaReport {
             index(self.applied),
             index(self.committed)
         )?;
-        if let Some((slot, epoch)) = self.origin {
+        if let Some((slot, generation)) = self.origin {
             writeln!(
                 f,
-                "  clone         of slot {slot} at generation {epoch}; {} blocks are its origin's",
+                "  clone         of slot {slot} at generation {generation}; {} blocks are its origin's",
                 self.inherited
             )?;
         }

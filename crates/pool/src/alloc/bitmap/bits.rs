@@ -1,5 +1,5 @@
-//! One bit per block of a region, in 2 KiB; a region whose bits are all the same needs none of them. A copy shares them until
-//! one of the two changes.
+//! One bit per block of a region, in 2 KiB. A region whose bits are all equal takes no memory. Clones
+//! share the bits until one of them changes.
 
 use std::sync::Arc;
 

@@ -24,7 +24,8 @@ use pins::Pins;
 /// Blocks in a region: the unit in which bitmaps are stored (64 MiB of data, 2 KiB of bitmap).
 pub(crate) const REGION_BLOCKS: u64 = 16384;
 const REGION_WORDS: usize = (REGION_BLOCKS / 64) as usize;
-/// Blocks in a piece (1 MiB): the unit in which space is given back to the device. A region has 64 of them, one bit each.
+/// Blocks in a piece (1 MiB), the unit of discards. A region has 64 pieces, so a `u64` is a set of
+/// them.
 pub(crate) const PIECE_BLOCKS: u64 = REGION_BLOCKS / 64;
 const PIECE_WORDS: usize = (PIECE_BLOCKS / 64) as usize;
 
@@ -39,7 +40,7 @@ struct Region {
     holes: u64,
     /// Pieces where blocks became free since they were last discarded.
     freed: u64,
-    /// Pieces that were free at the last look and have not been used since.
+    /// Pieces that were free at the last scan and have not been used since.
     idle: u64,
 }
 
@@ -66,7 +67,7 @@ impl Region {
     }
 }
 
-/// A region as a checkpoint stores it. Costs nothing to make, and memory only for what changes before it is gone.
+/// A region as a checkpoint stores it. It shares its bits with the region until that changes.
 #[derive(Clone, Debug)]
 pub(crate) struct RegionImage {
     used: Bits,
@@ -74,7 +75,7 @@ pub(crate) struct RegionImage {
 }
 
 impl RegionImage {
-    /// `words`: as many as a region has.
+    /// `words` must have the length of a region.
     #[cfg(test)]
     pub(crate) fn from_words(words: &[u64]) -> Self {
         let words = std::array::from_fn(|at| words[at]);
@@ -93,11 +94,12 @@ struct DeviceBlocks {
     base: u64,
     /// Blocks of the extent area.
     size: u64,
-    /// So many more can be preallocated: the file system below a sparse file may have no room for all. Whole pieces.
+    /// Further blocks that can be preallocated, in whole pieces. The file system under a sparse file
+    /// may have less free space than the file's size.
     growth: u64,
     preallocated: u64,
     cursor: u64,
-    /// Holes included.
+    /// Used blocks, including those of holes.
     used_count: u64,
     hole_blocks: u64,
     regions: Vec<Region>,
@@ -111,7 +113,7 @@ pub(crate) struct Bitmap {
     monitor: Monitor,
 }
 
-/// Pieces of one region in a row.
+/// A set of pieces of one region, usually contiguous.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Run {
     pub(crate) device: usize,
@@ -120,18 +122,18 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// The first block of the extent area, and how many.
+    /// The first block, counted from the start of the extent area, and the number of blocks.
     pub(crate) fn blocks(&self) -> (u64, u64) {
         let first = u64::from(self.region) * REGION_BLOCKS + u64::from(self.pieces.trailing_zeros()) * PIECE_BLOCKS;
         (first, u64::from(self.pieces.count_ones()) * PIECE_BLOCKS)
     }
 
-    /// What is left of it when some pieces are gone.
+    /// Splits the set into contiguous runs.
     pub(crate) fn split(self) -> impl Iterator<Item = Self> {
         runs(self.pieces).map(move |pieces| Self { pieces, ..self })
     }
 
-    /// At most so many blocks of it.
+    /// The first pieces, up to this many blocks.
     pub(crate) fn at_most(self, blocks: u64) -> Self {
         let pieces = (0..64).filter(|piece| self.pieces & (1 << piece) != 0).take((blocks / PIECE_BLOCKS) as usize);
         Self { pieces: pieces.fold(0, |mask, piece| mask | 1 << piece), ..self }
@@ -150,25 +152,25 @@ fn runs(mut mask: u64) -> impl Iterator<Item = u64> {
 }
 
 impl DeviceBlocks {
-    /// Region, word in it and bit of a device's block.
+    /// The region, the word in it, and the bit mask of a device block.
     fn find(&self, addr: u64) -> Option<(usize, usize, u64)> {
         let block = addr.checked_sub(self.base).filter(|block| *block < self.size)?;
         let word = (block / 64) as usize;
         Some((word / REGION_WORDS, word % REGION_WORDS, 1 << (block % 64)))
     }
 
-    /// Blocks that are ready for use or in use.
+    /// Preallocated blocks, free or used, without holes.
     fn ready(&self) -> u64 {
         self.preallocated - self.hole_blocks
     }
 
-    /// Blocks that can be had.
+    /// Blocks that are preallocated or can be.
     fn blocks(&self) -> u64 {
         self.ready().saturating_add(self.growth).min(self.size)
     }
 
-    /// `blocks` more are ready for use.
-    fn grew(&mut self, blocks: u64) {
+    /// Charges newly preallocated blocks against the growth limit.
+    fn charge_growth(&mut self, blocks: u64) {
         if self.growth != u64::MAX {
             self.growth = self.growth.saturating_sub(blocks) / PIECE_BLOCKS * PIECE_BLOCKS;
         }
@@ -178,12 +180,12 @@ impl DeviceBlocks {
         self.preallocated - self.used_count.min(self.preallocated)
     }
 
-    /// Free blocks that should be ready for use: so many, or a quarter of what is in use.
+    /// Free blocks to keep preallocated: a quarter of the used ones, but at least `least`.
     fn wanted_ahead(&self, least: u64) -> u64 {
         least.max((self.used_count - self.hole_blocks) / 4)
     }
 
-    /// Takes up to `want` blocks in `from..to`; returns how many.
+    /// Allocates up to `want` blocks in `range`, and returns how many it found.
     fn take(&mut self, device: usize, range: Range<u64>, want: u64, out: &mut Vec<Extent>, monitor: &Monitor) -> u64 {
         let (mut at, to, mut got) = (range.start, range.end, 0);
         while at < to && got < want {
@@ -271,17 +273,17 @@ impl Bitmap {
         self.capacity().saturating_sub(self.used())
     }
 
-    /// Free blocks that may be used at once.
+    /// Free blocks that are preallocated, and so can be allocated immediately.
     pub(crate) fn free_preallocated(&self) -> u64 {
         self.devices.iter().map(DeviceBlocks::free_preallocated).sum()
     }
 
-    /// The same of one device.
+    /// Like [`Self::free_preallocated`], for one device.
     pub(crate) fn free_preallocated_on(&self, device: usize) -> u64 {
         self.devices[device].free_preallocated()
     }
 
-    /// The device that should be preallocated next, when space is short: its number.
+    /// The device to preallocate next, if any has fewer free blocks ready than it should.
     pub(crate) fn wants_preallocation(&self, ahead: u64) -> Option<usize> {
         (0..self.devices.len())
             .filter(|d| {
@@ -291,13 +293,14 @@ impl Bitmap {
             .min_by_key(|d| self.devices[*d].free_preallocated())
     }
 
-    /// Blocks preallocated, without holes, and blocks in all, of a device.
+    /// A device's preallocated blocks without holes, and its total blocks.
     pub(crate) fn preallocated(&self, device: usize) -> (u64, u64) {
         let d = &self.devices[device];
         (d.ready(), d.blocks())
     }
 
-    /// What should be preallocated next of a device, at most so much: a hole, or else the blocks behind the preallocated ones.
+    /// The next at most `most` blocks to preallocate on a device: a hole, or else those after the
+    /// preallocated part.
     pub(crate) fn next_unallocated(&self, device: usize, most: u64) -> Unallocated {
         let d = &self.devices[device];
         let most = most.min(d.growth);
@@ -305,23 +308,24 @@ impl Bitmap {
         let run = hole.and_then(|at| Some((at, runs(d.regions[at].holes).next()?)));
         match run {
             Some((at, pieces)) => Unallocated::Hole(Run { device, region: at as u32, pieces }.at_most(most)),
-            None => Unallocated::Behind { from: d.preallocated, to: (d.preallocated + most).min(d.size) },
+            None => Unallocated::Tail { from: d.preallocated, to: (d.preallocated + most).min(d.size) },
         }
     }
 
     pub(crate) fn set_preallocated(&mut self, device: usize, preallocated: u64) {
         let d = &mut self.devices[device];
-        d.grew(preallocated.saturating_sub(d.preallocated));
+        d.charge_growth(preallocated.saturating_sub(d.preallocated));
         d.preallocated = preallocated.min(d.size);
     }
 
-    /// The file system below a sparse file has room for so many more blocks: the device ends there for now.
+    /// Limits a sparse file to `more` further blocks, the free space of its file system.
     pub(crate) fn set_growth(&mut self, device: usize, more: u64) {
         let d = &mut self.devices[device];
         d.growth = if more == u64::MAX { more } else { more / PIECE_BLOCKS * PIECE_BLOCKS };
     }
 
-    /// `count` blocks, preferably on one device; `None`, and nothing taken, when there are not enough.
+    /// Allocates `count` blocks, preferably on device `prefer`. Returns `None` and takes nothing if too
+    /// few are free.
     pub(crate) fn allocate(&mut self, count: u64, prefer: usize) -> Option<Vec<Extent>> {
         if self.free_preallocated() < count {
             return None;
@@ -349,7 +353,7 @@ impl Bitmap {
         None
     }
 
-    /// The first block of a device, at or behind this one, that is used.
+    /// The first used block of a device at or after `from`.
     pub(crate) fn next_used(&self, device: usize, from: u64) -> Option<u64> {
         let d = &self.devices[device];
         let first = from.saturating_sub(d.base);
@@ -370,8 +374,8 @@ impl Bitmap {
         })
     }
 
-    /// Blocks from this one on that are preallocated and in no hole, up to the end of their piece. From the start of the device, as
-    /// [`Self::next_used`].
+    /// The first preallocated blocks at or after `from` that are in no hole, up to the end of their
+    /// piece. Blocks count from the start of the device, as in [`Self::next_used`].
     pub(crate) fn next_preallocated(&self, device: usize, from: u64) -> Option<Range<u64>> {
         let d = &self.devices[device];
         let mut first = from.saturating_sub(d.base);
@@ -386,7 +390,7 @@ impl Bitmap {
         None
     }
 
-    /// The first block behind all that was ever preallocated, holes or not.
+    /// The end of the preallocated part, including its holes.
     pub(crate) fn preallocated_end(&self, device: usize) -> u64 {
         self.devices[device].preallocated
     }
@@ -399,7 +403,7 @@ impl Bitmap {
         })
     }
 
-    /// The first block of a device behind all that are in use and all holes.
+    /// The block after a device's last used block or hole.
     pub(crate) fn used_end(&self, device: usize) -> u64 {
         let regions = self.devices[device].regions.iter().enumerate().rev();
         let last = regions.filter(|(_, region)| region.used.ones() > 0).find_map(|(number, region)| {
@@ -416,7 +420,8 @@ impl Bitmap {
         Some((&mut d.regions[region], &mut d.used_count, word, bit))
     }
 
-    /// Marks a block as used by something durable (recovery); `false` when it already is, or does not exist.
+    /// Marks a block as durably used, during recovery or a check. Returns `false` if it is already used
+    /// or does not exist.
     pub(crate) fn claim(&mut self, addr: u64) -> bool {
         let Some((region, used_count, word, bit)) = self.region_of(addr) else { return false };
         if region.used.change(word, bit, true) == 0 {
@@ -436,14 +441,14 @@ impl Bitmap {
         self.monitor.check(is_allocated, Invariant::NoDoubleFree, || format!("block {addr:#x} is already free"));
     }
 
-    /// A used block: checkpoints count it as used from now on.
+    /// Makes checkpoints store a used block as used.
     pub(crate) fn clear_volatile(&mut self, addr: u64) {
         if let Some((region, _, word, bit)) = self.region_of(addr) {
             region.dirty |= region.volatile.change(word, bit, false) > 0;
         }
     }
 
-    /// Checkpoints count all of these blocks as used from now on.
+    /// Like [`Self::clear_volatile`], for all blocks that are used in `these`.
     pub(crate) fn count(&mut self, these: &Self) {
         let devices = self.devices.iter_mut().zip(&these.devices);
         for (region, these) in devices.flat_map(|(own, these)| own.regions.iter_mut().zip(&these.regions)) {
@@ -454,7 +459,7 @@ impl Bitmap {
         }
     }
 
-    /// Nobody else gets this block until it is unpinned, also when it is released.
+    /// Keeps a block from being reallocated until it is unpinned, even if it is released.
     pub(crate) fn pin(&mut self, addr: u64) {
         self.pins.pin(addr);
     }
@@ -467,7 +472,7 @@ impl Bitmap {
 
     /// Makes a block free for new writes.
     pub(crate) fn release(&mut self, addr: u64) {
-        if self.pins.hold_back(addr) {
+        if self.pins.defer_release(addr) {
             return;
         }
         let Some((region, used_count, word, bit)) = self.region_of(addr) else { return };
@@ -479,14 +484,14 @@ impl Bitmap {
         *used_count -= 1;
     }
 
-    /// Makes a block free and the next one to be given out.
+    /// Releases a block, and makes it the next one to be allocated.
     #[cfg(feature = "sim")]
     pub(crate) fn release_and_offer(&mut self, addr: u64) {
         self.release(addr);
         self.offer(addr);
     }
 
-    /// Makes a block the next one to be given out, if it is free.
+    /// Makes a block the next one to be allocated, if it is free.
     #[cfg(feature = "sim")]
     pub(crate) fn offer(&mut self, addr: u64) {
         let (device, block) = split_block(addr);
@@ -497,7 +502,7 @@ impl Bitmap {
         }
     }
 
-    /// The regions whose stored bitmap is out of date, with the bitmap to store; they count as stored then.
+    /// Returns the regions whose stored bitmap is out of date, and marks them as clean.
     pub(crate) fn take_dirty(&mut self) -> Vec<(u8, u32, RegionImage)> {
         let mut out = Vec::new();
         for (device, d) in self.devices.iter_mut().enumerate() {
@@ -510,7 +515,7 @@ impl Bitmap {
         out
     }
 
-    /// The next checkpoint stores everything.
+    /// Makes the next checkpoint store all regions.
     #[cfg(feature = "sim")]
     pub(crate) fn store_all(&mut self) {
         self.devices.iter_mut().for_each(|d| d.regions.iter_mut().for_each(|region| region.dirty = true));
@@ -521,7 +526,7 @@ impl Bitmap {
         self.devices.iter().any(|d| d.regions.iter().any(|region| region.dirty))
     }
 
-    /// Takes a stored bitmap over; `false` when it does not fit the device.
+    /// Loads a stored region. Returns `false` if it does not fit the device.
     pub(crate) fn load_region(&mut self, device: u8, region: u32, image: &[u64]) -> bool {
         let Some(d) = self.devices.get_mut(usize::from(device)) else { return false };
         let (Some(region), Ok(image)) = (d.regions.get_mut(region as usize), image.try_into()) else { return false };
@@ -531,14 +536,14 @@ impl Bitmap {
         true
     }
 
-    /// The same devices, nothing used.
+    /// A bitmap for the same devices in which no block is used.
     pub(crate) fn empty_copy(&self) -> Self {
         let mut copy = Self::default();
         self.devices.iter().for_each(|d| copy.add_device(d.base, d.size, d.preallocated));
         copy
     }
 
-    /// Blocks that are durably used here but not there (`true`), or the other way round.
+    /// Blocks that are durably used here but free in `other` (`true`), or the reverse (`false`).
     pub(crate) fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (u64, bool)> + 'a {
         self.devices.iter().zip(&other.devices).enumerate().flat_map(|(device, (here, there))| {
             (0..here.regions.len() * REGION_WORDS).flat_map(move |word| {
@@ -553,28 +558,29 @@ impl Bitmap {
     }
 }
 
-/// What a device has that is not ready for use.
+/// A part of a device that is not preallocated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Unallocated {
     Hole(Run),
-    /// Blocks that were never written; none when `from == to`.
-    Behind {
+    /// Blocks after the preallocated part; none if `from == to`.
+    Tail {
         from: u64,
         to: u64,
     },
 }
 
-/// What `background/discard.rs` and `engine/prealloc.rs` need.
+/// Holes, for discard and preallocation.
 impl Bitmap {
-    /// Counts a device as preallocated up to here. What is free of that, and was not preallocated before, becomes holes, region by region.
+    /// Extends a device's preallocated part to `upto`. The free pieces of the extension become holes,
+    /// which are returned by region.
     pub(crate) fn preallocate_with_holes(&mut self, device: usize, upto: u64) -> Vec<Run> {
         let from = self.devices[device].preallocated.div_ceil(PIECE_BLOCKS);
         self.set_preallocated(device, upto.next_multiple_of(PIECE_BLOCKS));
         let upto = self.devices[device].preallocated;
         let runs = from / 64..upto.div_ceil(REGION_BLOCKS);
         let runs = runs.map(|region| {
-            let there = (from.max(region * 64)..(upto / PIECE_BLOCKS).min((region + 1) * 64)).map(|piece| piece % 64);
-            let pieces = there.fold(0, |mask, piece| mask | 1 << piece);
+            let present = (from.max(region * 64)..(upto / PIECE_BLOCKS).min((region + 1) * 64)).map(|piece| piece % 64);
+            let pieces = present.fold(0, |mask, piece| mask | 1 << piece);
             self.make_holes(Run { device, region: region as u32, pieces })
         });
         runs.filter(|run| run.pieces != 0).collect()
@@ -585,26 +591,28 @@ impl Bitmap {
         self.devices[device].regions.len() as u32
     }
 
-    /// Free blocks that are ready for use beyond those that should be: so many can go without being wanted again at once.
+    /// Free preallocated blocks beyond the target, which can be discarded without being needed again
+    /// soon.
     pub(crate) fn surplus(&self, device: usize, ahead: u64) -> u64 {
         let d = &self.devices[device];
         d.free_preallocated().saturating_sub(d.wanted_ahead(ahead) / 4 * 5)
     }
 
-    /// Pieces of some regions that are free, were so at the last look, and have something to give back. Looks anew.
+    /// Scans regions, and returns the pieces that were free at this scan and the last, and are not yet
+    /// discarded.
     pub(crate) fn scan_idle(&mut self, device: usize, regions: Range<u32>) -> Vec<Run> {
         let d = &mut self.devices[device];
-        // The last region may be shorter, and what is not preallocated has nothing.
+        // The last region may be shorter, and pieces that are not preallocated have nothing to discard.
         let whole = d.preallocated / PIECE_BLOCKS;
         let mut out = Vec::new();
         for number in regions {
             let Some(region) = d.regions.get_mut(number as usize) else { break };
-            let there = whole.saturating_sub(u64::from(number) * 64).min(64);
-            let there = if there == 64 { u64::MAX } else { (1 << there) - 1 };
-            if region.freed & there == 0 {
+            let present = whole.saturating_sub(u64::from(number) * 64).min(64);
+            let present = if present == 64 { u64::MAX } else { (1 << present) - 1 };
+            if region.freed & present == 0 {
                 continue;
             }
-            let free = region.free_pieces() & there;
+            let free = region.free_pieces() & present;
             let idle = free & region.idle & region.freed;
             region.idle = free;
             out.extend(runs(idle).map(|pieces| Run { device, region: number, pieces }));
@@ -612,12 +620,13 @@ impl Bitmap {
         out
     }
 
-    /// Everything that is free now may have something to give back: nobody knows what it was used for before.
+    /// Makes every free piece a candidate for discard, because it is unknown which ones hold old data.
     pub(crate) fn forget_discards(&mut self, device: usize) {
         self.devices[device].regions.iter_mut().for_each(|region| region.freed = !region.holes);
     }
 
-    /// Makes the pieces of a run holes that are still idle; returns them. Nobody gets their blocks from now on.
+    /// Turns the pieces of a run that are still free into holes, and returns them. Their blocks are not
+    /// allocated until [`Self::fill_holes`].
     pub(crate) fn make_holes(&mut self, run: Run) -> Run {
         let d = &mut self.devices[run.device];
         let region = &mut d.regions[run.region as usize];
@@ -638,7 +647,7 @@ impl Bitmap {
         Run { pieces, ..run }
     }
 
-    /// The pieces may be used again.
+    /// Makes the holes of a run available for allocation again.
     pub(crate) fn fill_holes(&mut self, run: Run) {
         let d = &mut self.devices[run.device];
         let region = &mut d.regions[run.region as usize];
@@ -653,7 +662,7 @@ impl Bitmap {
         let blocks = u64::from(pieces.count_ones()) * PIECE_BLOCKS;
         d.used_count -= blocks;
         d.hole_blocks -= blocks;
-        d.grew(blocks);
+        d.charge_growth(blocks);
     }
 
     /// The holes of a region.

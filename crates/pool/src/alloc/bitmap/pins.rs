@@ -1,9 +1,9 @@
-//! Blocks that are being written in place: nobody else may get them meanwhile, although they may become free.
+//! Blocks that are being read or repaired in place. They may be freed meanwhile, but not reallocated.
 
 /// Pinned blocks; nearly always none.
 #[derive(Debug, Default)]
 pub(super) struct Pins {
-    /// Address, and whether it became free since.
+    /// Each pin's address, and whether the block was freed since.
     blocks: Vec<(u64, bool)>,
 }
 
@@ -12,18 +12,18 @@ impl Pins {
         self.blocks.push((addr, false));
     }
 
-    /// A block becomes free; `true`: later, when it is unpinned.
-    pub(super) fn hold_back(&mut self, addr: u64) -> bool {
+    /// Defers the release of a pinned block. Returns `false` if it is not pinned.
+    pub(super) fn defer_release(&mut self, addr: u64) -> bool {
         let pinned = self.blocks.iter_mut().find(|(pinned, _)| *pinned == addr);
         pinned.map(|(_, freed)| *freed = true).is_some()
     }
 
-    /// Takes one pin away; `true`: the block became free meanwhile, and is to be released now.
+    /// Removes one pin. Returns whether the block was freed meanwhile and must be released.
     pub(super) fn unpin(&mut self, addr: u64) -> bool {
         let Some(at) = self.blocks.iter().position(|(pinned, _)| *pinned == addr) else { return false };
         let (_, freed) = self.blocks.swap_remove(at);
-        // Pinned twice: the other one takes care of it.
-        freed && !self.hold_back(addr)
+        // If the block has another pin, that one inherits the release.
+        freed && !self.defer_release(addr)
     }
 }
 
@@ -32,7 +32,7 @@ mod tests {
     use super::super::Bitmap;
 
     #[test]
-    fn a_pinned_block_is_given_to_nobody_until_the_last_pin_is_gone() {
+    fn a_released_block_stays_allocated_until_its_last_pin_is_removed() {
         let mut alloc = Bitmap::default();
         alloc.add_device(1, 4, 4);
         let extents = alloc.allocate(4, 0).unwrap();
@@ -46,7 +46,7 @@ mod tests {
         assert_eq!(alloc.free(), 1);
         alloc.unpin(addr);
         assert_eq!(alloc.free(), 2);
-        // One that stays in use is not touched.
+        // Unpinning does not free a block that is still in use.
         alloc.pin(addr + 2);
         alloc.unpin(addr + 2);
         assert_eq!(alloc.free(), 2);

@@ -38,7 +38,7 @@ fn next_fit_is_sequential_and_complete() {
 }
 
 #[test]
-fn spills_to_other_devices_only_when_full() {
+fn allocation_spills_to_other_devices_only_when_one_is_full() {
     let mut alloc = allocator(&[10, 10]);
     let extents = alloc.allocate(14, 1).unwrap();
     let on = |device| extents.iter().filter(|e| split_block(e.addr).0 == device).map(|e| e.len).sum::<u32>();
@@ -48,7 +48,7 @@ fn spills_to_other_devices_only_when_full() {
 }
 
 #[test]
-fn unprepared_space_is_not_given_out() {
+fn space_that_is_not_preallocated_is_not_allocated() {
     let mut alloc = Bitmap::default();
     alloc.add_device(8, 1000, 100);
     assert!(alloc.allocate(101, 0).is_none());
@@ -61,7 +61,7 @@ fn unprepared_space_is_not_given_out() {
 }
 
 #[test]
-fn images_hold_what_is_durable() {
+fn region_images_contain_only_durable_blocks() {
     let mut alloc = allocator(&[200]);
     let addr = alloc.allocate(2, 0).unwrap()[0].addr;
     assert!(!alloc.is_dirty(), "a new block changes no image");
@@ -70,7 +70,7 @@ fn images_hold_what_is_durable() {
     assert_eq!(image.words().next(), Some(1));
     alloc.set_volatile(addr);
     assert_eq!(alloc.take_dirty()[0].2.words().next(), Some(0));
-    assert_eq!(image.words().next(), Some(1), "it stays what it was");
+    assert_eq!(image.words().next(), Some(1), "an earlier image does not change");
     assert_eq!(alloc.used(), 2, "a volatile block is not free");
     alloc.release(addr);
     alloc.release(addr);
@@ -79,7 +79,7 @@ fn images_hold_what_is_durable() {
 }
 
 #[test]
-fn claim_refuses_twice() {
+fn claim_refuses_used_and_nonexistent_blocks() {
     let mut alloc = allocator(&[64, 64]);
     assert!(alloc.claim(pool_block(1, 1003)));
     assert!(!alloc.claim(pool_block(1, 1003)));
@@ -119,21 +119,21 @@ fn regions_that_are_full_or_empty_need_no_bitmap() {
 }
 
 #[test]
-fn holes_are_free_and_not_given_out() {
+fn holes_count_as_free_but_are_not_allocated() {
     let mut alloc = Bitmap::default();
     alloc.add_device(8, 2 * REGION_BLOCKS, REGION_BLOCKS + 3 * PIECE_BLOCKS + 7);
     assert_eq!(alloc.scan_idle(0, 0..9), [], "nothing was ever used");
     let all = alloc.allocate(REGION_BLOCKS + 3 * PIECE_BLOCKS + 7, 0).unwrap();
     let blocks: Vec<u64> = all.iter().flat_map(|e| (0..u64::from(e.len)).map(|at| e.addr + at)).collect();
-    // One block in the second piece stays.
+    // One block in the second piece stays in use.
     let kept = 8 + PIECE_BLOCKS + 3;
     blocks.iter().filter(|addr| **addr != kept).for_each(|addr| alloc.release(*addr));
-    assert_eq!(alloc.scan_idle(0, 0..9), [], "only just seen");
+    assert_eq!(alloc.scan_idle(0, 0..9), [], "the pieces were free at only one scan");
     let runs = alloc.scan_idle(0, 0..9);
     assert_eq!(runs.iter().map(|run| run.pieces.count_ones()).collect::<Vec<_>>(), [1, 62, 3]);
     assert_eq!(runs[1].blocks(), (2 * PIECE_BLOCKS, 62 * PIECE_BLOCKS));
     assert_eq!(runs[2].blocks(), (REGION_BLOCKS, 3 * PIECE_BLOCKS));
-    // One is used meanwhile.
+    // One idle piece is used before the holes are made.
     alloc.devices[0].cursor = 5 * PIECE_BLOCKS;
     let late = alloc.allocate(1, 0).unwrap()[0].addr;
     let (free, _) = (alloc.free(), alloc.take_dirty());
@@ -153,18 +153,18 @@ fn holes_are_free_and_not_given_out() {
     assert_eq!(first.blocks(), (2 * PIECE_BLOCKS, 3 * PIECE_BLOCKS));
     alloc.fill_holes(holes);
     assert_eq!(alloc.free_preallocated(), 61 * PIECE_BLOCKS);
-    let behind = REGION_BLOCKS + 3 * PIECE_BLOCKS + 7;
-    assert_eq!(alloc.next_unallocated(0, 1000), Unallocated::Behind { from: behind, to: behind + 1000 });
+    let end = REGION_BLOCKS + 3 * PIECE_BLOCKS + 7;
+    assert_eq!(alloc.next_unallocated(0, 1000), Unallocated::Tail { from: end, to: end + 1000 });
     alloc.set_growth(0, PIECE_BLOCKS + 10);
-    assert_eq!(alloc.next_unallocated(0, 1000), Unallocated::Behind { from: behind, to: behind + PIECE_BLOCKS });
-    assert_eq!(alloc.capacity(), behind + PIECE_BLOCKS);
-    alloc.set_preallocated(0, behind + PIECE_BLOCKS);
-    assert_eq!(alloc.wants_preallocation(u64::MAX), None, "there is nothing to be had");
-    assert_eq!(alloc.capacity(), behind + PIECE_BLOCKS);
+    assert_eq!(alloc.next_unallocated(0, 1000), Unallocated::Tail { from: end, to: end + PIECE_BLOCKS });
+    assert_eq!(alloc.capacity(), end + PIECE_BLOCKS);
+    alloc.set_preallocated(0, end + PIECE_BLOCKS);
+    assert_eq!(alloc.wants_preallocation(u64::MAX), None, "the file system has no free space");
+    assert_eq!(alloc.capacity(), end + PIECE_BLOCKS);
 }
 
 #[test]
-fn what_was_used_without_preparation_counts_as_prepared_and_the_free_pieces_as_holes() {
+fn extending_preallocation_over_used_blocks_turns_free_pieces_into_holes() {
     let mut alloc = Bitmap::default();
     alloc.add_device(8, 3 * REGION_BLOCKS, 2 * PIECE_BLOCKS);
     assert_eq!((alloc.used_end(0), alloc.next_preallocated(0, 0)), (0, Some(8..8 + PIECE_BLOCKS)));
@@ -182,7 +182,7 @@ fn what_was_used_without_preparation_counts_as_prepared_and_the_free_pieces_as_h
     assert_eq!(alloc.next_preallocated(0, 8 + 5 * PIECE_BLOCKS), Some(last..last + PIECE_BLOCKS));
     assert_eq!((alloc.next_preallocated(0, last + PIECE_BLOCKS), alloc.used_end(0)), (None, end));
     assert_eq!(alloc.free_preallocated(), 4 * PIECE_BLOCKS - 3);
-    // Holes behind what counts as preallocated: they were made while the device was a disk.
+    // Holes after the preallocated part, which were made while the device was a disk.
     let mut alloc = Bitmap::default();
     alloc.add_device(8, 3 * REGION_BLOCKS, 2 * PIECE_BLOCKS);
     alloc.make_holes(Run { device: 0, region: 1, pieces: 0b10 });

@@ -20,9 +20,9 @@ use crate::format::{BLOCK, split_block};
 use crate::replica::repair;
 use crate::state::{Entry, Kind, ReplicaState, State};
 
-/// Blocks read at a time (256 KiB): more would keep others waiting.
+/// Blocks per read (256 KiB). Larger reads would delay other I/O.
 const RUN: usize = 64;
-/// Behind the leaves of a map comes the log: this number plus an index stands for the blocks that only this entry has.
+/// The log is scrubbed after the leaves. This number plus an index is the position of that entry.
 const LOG: u64 = 1 << 63;
 
 /// A deleted volume still has the blocks that clones of its snapshots need.
@@ -31,27 +31,27 @@ fn is_checked(rs: &ReplicaState) -> bool {
 }
 
 /// Whether a log entry is on the media and has blocks that no map shows.
-fn is_alone(state: &State, rs: &ReplicaState, entry: &Entry) -> bool {
+fn has_log_only_blocks(state: &State, rs: &ReplicaState, entry: &Entry) -> bool {
     let is_applied = Some(entry.index()) <= rs.applied_index();
     entry.blocks() > 0 && entry.is_written_by(state.journal().durable().seq) && (entry.has_dead() || !is_applied)
 }
 
-/// The blocks that only this log entry has.
+/// The blocks that only this log entry refers to.
 fn log_targets(state: &State, slot: u32, index: u64) -> Vec<Target> {
     let Some(rs) = state.replicas().get(slot) else { return Vec::new() };
-    let Some(entry) = rs.entry(index).filter(|entry| is_alone(state, rs, entry)) else { return Vec::new() };
+    let Some(entry) = rs.entry(index).filter(|entry| has_log_only_blocks(state, rs, entry)) else { return Vec::new() };
     let is_applied = Some(index) <= rs.applied_index();
     let blocks = entry.stored().op.blocks(rs.map().lineage().base + index).enumerate();
-    let alone = blocks.filter(|(at, _)| !is_applied || entry.is_dead(*at));
-    alone.map(|(_, (lba, entry))| Target { lba, entry }).collect()
+    let log_only = blocks.filter(|(at, _)| !is_applied || entry.is_dead(*at));
+    log_only.map(|(_, (lba, entry))| Target { lba, entry }).collect()
 }
 
 impl Scrubber<'_> {
-    /// What has to be checked of one leaf of one slot, as its head and its snapshots show it now, or of one log entry. All that a
-    /// scrub knows of maps is here. What a clone inherited is checked with its origin.
+    /// The blocks to verify in one leaf, as the head and the snapshots show it, or in one log entry. A
+    /// clone's inherited blocks are verified with its origin.
     ///
-    /// The leaf is not kept in memory: a scrub would drive out those that are in use.
-    fn to_check(&self, slot: u32, number: u64) -> Result<Vec<Target>> {
+    /// The leaf is not cached, because a scrub would evict the leaves that are in use.
+    fn targets(&self, slot: u32, number: u64) -> Result<Vec<Target>> {
         if let Some(index) = number.checked_sub(LOG) {
             return Ok(log_targets(&self.engine.state(), slot, index));
         }
@@ -69,8 +69,8 @@ impl Scrubber<'_> {
         Ok(targets?.unwrap_or_default())
     }
 
-    /// The first leaf or log entry at or behind a position: its slot and number.
-    pub(super) fn next_to_check(&self, mut slot: u32, mut leaf: u64, end: u32) -> Result<Option<(u32, u64)>> {
+    /// The slot and number of the first leaf or log entry at or after a position.
+    pub(super) fn next_position(&self, mut slot: u32, mut leaf: u64, end: u32) -> Result<Option<(u32, u64)>> {
         loop {
             let (in_memory, in_log) = {
                 let state = self.engine.state();
@@ -80,8 +80,9 @@ impl Scrubber<'_> {
                 if rs.slot() != slot {
                     (slot, leaf) = (rs.slot(), 0);
                 }
-                let behind = leaf.saturating_sub(LOG);
-                let mut log = rs.log().entries().filter(|entry| entry.index() >= behind && is_alone(&state, rs, entry));
+                let from = leaf.saturating_sub(LOG);
+                let mut log =
+                    rs.log().entries().filter(|entry| entry.index() >= from && has_log_only_blocks(&state, rs, entry));
                 let in_log = log.next().map(|entry| LOG + entry.index());
                 (rs.map().resident().filter(|number| *number >= leaf).min(), in_log)
             };
@@ -94,12 +95,12 @@ impl Scrubber<'_> {
         }
     }
 
-    /// Reads the blocks of a leaf or log entry; returns how many there are, and the damaged ones. `None`: the scrub was paused or
-    /// ended.
+    /// Verifies a leaf or log entry, and returns its number of blocks and the damaged ones. `None` if
+    /// the scrub was paused or cancelled.
     pub(super) fn check_leaf(&self, at: Position) -> Result<Option<(u64, Vec<Target>)>> {
-        let mut targets = self.to_check(at.slot, at.leaf)?;
+        let mut targets = self.targets(at.slot, at.leaf)?;
         let checked = targets.len() as u64;
-        // In the order of the device, neighbours in one go.
+        // Read in device order, and adjacent blocks together.
         targets.sort_unstable_by_key(|target| target.entry.addr());
         let mut suspects = Vec::new();
         let neighbours = targets.chunk_by(|a, b| a.entry.addr() + 1 == b.entry.addr());
@@ -114,24 +115,25 @@ impl Scrubber<'_> {
                 return Ok(None);
             }
             let good = |nth: usize, block: &[u8]| run[nth].entry.matches(block);
-            // When a read fails, one of them cannot be read; which one is found below.
+            // A failed read makes all of its blocks suspects. They are reread singly below.
             suspects.extend(device.bad_copies(block * BLOCK, run.len(), &good).into_iter().map(|nth| run[nth]));
         }
         self.still_damaged(at.slot, at.leaf, suspects).map(|damaged| Some((checked, damaged)))
     }
 
-    /// Those blocks of a leaf that are damaged now.
+    /// The suspects that fail a second read and are still mapped.
     pub(super) fn still_damaged(&self, slot: u32, leaf: u64, mut suspects: Vec<Target>) -> Result<Vec<Target>> {
         suspects
             .retain(|target| !repair::is_good(self.engine, target.entry.addr(), |bytes| target.entry.matches(bytes)));
         if !suspects.is_empty() {
-            let wanted = self.to_check(slot, leaf)?;
+            let wanted = self.targets(slot, leaf)?;
             suspects.retain(|target| wanted.contains(target));
         }
         Ok(suspects)
     }
 
-    /// Puts a block back from another side of its mirror, or from this machine's memory, where a good copy of it may be.
+    /// Repairs a block from the block cache, the page cache or another mirror leg, if one has a good
+    /// copy.
     pub(super) fn repair_locally(&self, slot: u32, target: &Target) -> bool {
         let (device, block) = split_block(target.entry.addr());
         let Some(device) = self.engine.devices.get(device) else { return false };

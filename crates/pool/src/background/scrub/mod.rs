@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! each leaf, then the log -> direct reads -> checksums
-//!   damaged -> Pool::damages -> read from another replica -> Replica::mend -> verified again
+//!   damaged -> Pool::damages -> read from another replica -> Replica::repair_block -> verified again
 //! ```
 //! It continues past a damaged leaf only when the repairs have ended. So at most one leaf's damage is
 //! queued, and the outcome is read from the device. The next scrub finds unrepaired blocks again.
@@ -67,7 +67,7 @@ impl Scrub {
         damages
     }
 
-    /// What the last complete one found.
+    /// The result of the last complete scrub.
     pub(crate) fn last(&self) -> Option<ScrubResult> {
         let last = self.state().record.last;
         last.map(|(round, finished)| ScrubResult {
@@ -123,16 +123,15 @@ impl Scrubber<'_> {
         let state = self.scrub.state();
         let (record, (since, before)) = (state.record, state.measured);
         let mut round = record.round.unwrap_or_default();
-        round.damaged += state.waiting.len() as u64;
+        round.damaged += state.unrepaired.len() as u64;
         drop(state);
         let block = BLOCK_SIZE as u64;
         let total = match record.round {
             None => 0,
             Some(_) => {
                 let state = self.engine.state();
-                let there = state.replicas().values().filter(|rs| rs.kind() == Kind::Live && rs.slot() < round.end);
-                there
-                    .map(|rs| rs.map().mapped() + rs.map().lineage().held + rs.log().log_only())
+                let live = state.replicas().values().filter(|rs| rs.kind() == Kind::Live && rs.slot() < round.end);
+                live.map(|rs| rs.map().mapped() + rs.map().lineage().held + rs.log().log_only())
                     .sum::<u64>()
                     .max(round.checked)
                     * block

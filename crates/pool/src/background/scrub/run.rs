@@ -28,9 +28,10 @@ impl Scrubber<'_> {
         }
     }
 
-    /// Saves the scrub's record when that is due, or now. A failure faults the pool, because the store's state is then unknown.
-    pub(crate) fn save(&self, now: bool) -> Result<()> {
-        let Some(record) = self.scrub.take_unsaved(now) else { return Ok(()) };
+    /// Saves the scrub's record if that is due, or with `force` if it has changed. A failure faults the
+    /// pool, because the store's state is then unknown.
+    pub(crate) fn save(&self, force: bool) -> Result<()> {
+        let Some(record) = self.scrub.take_unsaved(force) else { return Ok(()) };
         let saved = self.engine.meta.commit(vec![Change::Put(SCRUB_KEY.to_vec(), record.encode())]);
         if let Err(error) = &saved {
             self.engine.fault(&format!("the scrub's position could not be saved: {error}"));
@@ -38,18 +39,19 @@ impl Scrubber<'_> {
         saved
     }
 
-    /// Checks one leaf, or looks what came of the damage in the last one; `false` when no scrub runs.
+    /// Verifies one leaf, or rechecks the last leaf's damaged blocks. Returns `false` if no scrub is
+    /// running.
     pub(crate) fn step(&self) -> Result<bool> {
         self.save(false)?;
         let Some(at) = self.scrub.position() else { return Ok(false) };
-        let (waiting, checked) = {
+        let (unrepaired_blocks, checked) = {
             let state = self.scrub.state();
-            (state.waiting.clone(), state.waiting_of)
+            (state.unrepaired.clone(), state.leaf_blocks)
         };
-        if !waiting.is_empty() {
+        if !unrepaired_blocks.is_empty() {
             self.scrub.wait_for_repairs(at.run);
-            let damaged = waiting.len() as u64;
-            let left = self.still_damaged(at.slot, at.leaf, waiting)?.len() as u64;
+            let damaged = unrepaired_blocks.len() as u64;
+            let left = self.still_damaged(at.slot, at.leaf, unrepaired_blocks)?.len() as u64;
             self.scrub.leaf_done(at, |round| {
                 round.checked += checked;
                 round.damaged += damaged;
@@ -57,7 +59,7 @@ impl Scrubber<'_> {
             });
             return Ok(true);
         }
-        let Some((slot, leaf)) = self.next_to_check(at.slot, at.leaf, at.end)? else {
+        let Some((slot, leaf)) = self.next_position(at.slot, at.leaf, at.end)? else {
             if self.scrub_store(at)? {
                 self.finish(at);
             }
@@ -69,7 +71,7 @@ impl Scrubber<'_> {
             Ok(Some((checked, damaged))) if damaged.is_empty() => {
                 self.scrub.leaf_done(at, |round| round.checked += checked);
             }
-            Ok(Some((checked, damaged))) => self.hand_out(at, checked, damaged),
+            Ok(Some((checked, damaged))) => self.report_damage(at, checked, damaged),
             Err(error @ PoolError::BadMetadata { .. }) => {
                 tracing::error!(%error, "a part of a volume's map cannot be read; its blocks are not scrubbed");
                 self.engine.state().mark_map_corrupt(slot, &error);
@@ -80,12 +82,13 @@ impl Scrubber<'_> {
         Ok(true)
     }
 
-    /// Checks the pages of the metadata store, some 0.2 % of all; `false`: the scrub was paused or ended, and begins with them again.
+    /// Verifies the pages of the metadata store, about 0.2 % of the pool. Returns `false` if the scrub
+    /// was paused or cancelled; it then restarts at the first page.
     fn scrub_store(&self, at: Position) -> Result<bool> {
         let (mut from, mut lost) = (Vec::new(), 0);
         loop {
             let found = self.engine.meta.scrub(&from)?;
-            // Those of maps were counted when their blocks could not be checked.
+            // Lost leaves were counted when their blocks could not be verified.
             lost += found.lost.iter().filter(|key| !matches!(key.first(), Some(b'L' | b'O'))).count() as u64;
             let mut state = self.scrub.state();
             if state.run == at.run
@@ -104,10 +107,10 @@ impl Scrubber<'_> {
         }
     }
 
-    /// Tells of damaged blocks: once in the log, and to whoever repairs.
-    fn hand_out(&self, at: Position, checked: u64, damaged: Vec<Target>) {
-        let heirs = self.engine.state().replicas().users_of(at.slot);
-        let Some((_, volume)) = heirs.first().copied() else {
+    /// Logs each damaged block, and repairs it locally or reports it to the subscriber.
+    fn report_damage(&self, at: Position, checked: u64, damaged: Vec<Target>) {
+        let users = self.engine.state().replicas().users_of(at.slot);
+        let Some((_, volume)) = users.first().copied() else {
             // Deleted meanwhile.
             return self.scrub.leaf_done(at, |round| round.checked += checked);
         };
@@ -118,10 +121,10 @@ impl Scrubber<'_> {
             }
             let Some(round) = &mut state.record.round else { return };
             (round.slot, round.leaf) = (at.slot, at.leaf);
-            state.waiting.clone_from(&damaged);
-            state.waiting_of = checked;
+            state.unrepaired.clone_from(&damaged);
+            state.leaf_blocks = checked;
             state.batch += 1;
-            state.open = damaged.len();
+            state.open_reports = damaged.len();
             state.progress = Instant::now();
             (state.repairer.clone(), state.batch)
         };
@@ -132,10 +135,11 @@ impl Scrubber<'_> {
             tracing::warn!(device, block, %volume, lba = target.lba, "the scrub found a damaged block");
             let (lba, crc) = (Lba(target.lba), target.entry.crc);
             let damage = Damage { volume, lba, crc, device, block, scrub: Arc::clone(self.scrub), batch };
-            if heirs.iter().any(|(slot, _)| self.repair_locally(*slot, &target)) {
+            if users.iter().any(|(slot, _)| self.repair_locally(*slot, &target)) {
                 tracing::info!(%volume, lba = target.lba, "the damaged block was repaired from a good copy on this machine");
             } else if let Some(repairer) = &repairer {
-                // Not taken: it is dropped here, and counts as unrepaired.
+                // If the channel is full or closed, the report is dropped and the block counts as
+                // unrepaired.
                 drop(repairer.try_send(damage));
             }
         }

@@ -13,22 +13,23 @@ use crate::types::OpenOptions;
 
 /// How often the position is saved.
 const SAVE_EVERY: Duration = Duration::from_secs(60);
-/// How long the scrub waits for repairs of which not one comes to an end.
+/// How long the scrub waits for repairs if none of them finishes.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The thread looks at the calendar at least this often: clocks are set, machines sleep.
-const LOOK_EVERY: Duration = Duration::from_secs(3600);
+/// The longest sleep between checks of the schedule. The clock may be set, or the machine suspended.
+const MAX_SLEEP: Duration = Duration::from_secs(3600);
 
-/// A block that a scrub found damaged. Whoever takes it reads the block from another replica, calls
-/// [`Replica::mend`](crate::Replica::mend), and drops this: then the scrub looks whether it is good again.
+/// A block that a scrub found damaged. The subscriber reads it from another replica, calls
+/// [`Replica::repair_block`](crate::Replica::repair_block), and drops this report. The scrub then
+/// verifies the block again.
 #[derive(Debug)]
 pub struct Damage {
     /// The volume.
     pub volume: VolumeId,
     /// The block's address in the volume.
     pub lba: Lba,
-    /// The checksum that it must have.
+    /// The expected checksum.
     pub crc: u32,
-    /// The device it is on.
+    /// The name of the block's device.
     pub device: String,
     /// The block on the device.
     pub block: u64,
@@ -40,14 +41,14 @@ impl Drop for Damage {
     fn drop(&mut self) {
         let mut state = self.scrub.state();
         if state.batch == self.batch {
-            state.open -= 1;
+            state.open_reports -= 1;
             state.progress = Instant::now();
             self.scrub.wake.notify_all();
         }
     }
 }
 
-/// What the pool's handles, the scrub's thread and those who repair share.
+/// The state that the pool's handles, the scrub thread and damage reports share.
 #[derive(Debug)]
 pub(crate) struct Scrub {
     pub(super) state: Mutex<State>,
@@ -60,29 +61,29 @@ pub(super) struct State {
     pub(super) record: ScrubRecord,
     /// The store has an older record.
     pub(super) unsaved: bool,
-    /// When it was saved last; `None`: it should be saved at once.
+    /// When the record was last saved; `None` if it should be saved immediately.
     pub(super) saved: Option<Instant>,
     pub(super) closed: bool,
-    /// Counts starts and cancellations: what a thread has read for an earlier one does not count.
+    /// Counts starts, pauses and cancellations. Results from an earlier run are discarded.
     pub(super) run: u64,
     /// Bytes per second; 0 is no limit.
     pub(super) limit: u64,
     pub(super) every: Duration,
-    /// The next read may begin here.
+    /// The earliest time of the next read.
     pub(super) next_read: Instant,
-    /// Until then it may read although others want the device.
+    /// Until this time the scrub reads even if the device is busy.
     pub(super) share: Instant,
-    /// When it began or went on, and how many blocks it had checked then.
+    /// When the scrub started or resumed, and how many blocks it had verified by then.
     pub(super) measured: (Instant, u64),
-    /// Damaged blocks of the leaf at the position, which somebody may be repairing.
-    pub(super) waiting: Vec<Target>,
-    /// How many blocks that leaf has.
-    pub(super) waiting_of: u64,
+    /// Damaged blocks of the current leaf, which may be under repair.
+    pub(super) unrepaired: Vec<Target>,
+    /// The number of blocks in that leaf.
+    pub(super) leaf_blocks: u64,
     pub(super) repairer: Option<mpsc::Sender<Damage>>,
-    /// Damages of this batch that were given out and not dropped yet.
+    /// The number of the current batch of damage reports, and how many of those are not dropped yet.
     pub(super) batch: u64,
-    pub(super) open: usize,
-    /// When the last of them was dropped.
+    pub(super) open_reports: usize,
+    /// When a report was last dropped.
     pub(super) progress: Instant,
 }
 
@@ -107,7 +108,7 @@ pub(super) fn now() -> u64 {
 }
 
 impl State {
-    pub(super) fn runs(&self) -> bool {
+    pub(super) fn is_running(&self) -> bool {
         self.record.round.is_some() && !self.record.paused && !self.closed
     }
 
@@ -124,10 +125,10 @@ impl State {
         self.changed();
     }
 
-    /// Started, paused, cancelled ...: to be saved at once.
+    /// Starts a new run after a command, and makes the record due for saving.
     pub(super) fn changed(&mut self) {
         self.run += 1;
-        self.waiting.clear();
+        self.unrepaired.clear();
         self.measure();
         self.unsaved = true;
         self.saved = None;
@@ -139,7 +140,7 @@ impl State {
 }
 
 impl Scrub {
-    /// As the store remembers it.
+    /// Loads the scrub's record from the store.
     pub(crate) fn load(meta: &dyn MetaStore, options: &OpenOptions) -> Arc<Self> {
         let stored = meta.get(SCRUB_KEY).ok().flatten().as_deref().and_then(ScrubRecord::decode);
         let moment = Instant::now();
@@ -154,14 +155,14 @@ impl Scrub {
             next_read: moment,
             share: moment,
             measured: (moment, 0),
-            waiting: Vec::new(),
-            waiting_of: 0,
+            unrepaired: Vec::new(),
+            leaf_blocks: 0,
             repairer: None,
             batch: 0,
-            open: 0,
+            open_reports: 0,
             progress: moment,
         };
-        // A pool that was never scrubbed: its time counts from its first opening.
+        // The schedule of a pool that was never scrubbed counts from its first opening.
         if !options.manual && state.record.since == 0 {
             state.record.since = now();
             state.unsaved = true;
@@ -174,7 +175,7 @@ impl Scrub {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends the thread, and tells whoever repairs that there is nothing more to come.
+    /// Stops the thread, and closes the channel of damage reports.
     pub(crate) fn close(&self) {
         let repairer = {
             let mut state = self.state();
@@ -185,10 +186,10 @@ impl Scrub {
         self.wake.notify_all();
     }
 
-    /// The record, when the store has an older one; it counts as saved then.
-    pub(super) fn take_unsaved(&self, now: bool) -> Option<ScrubRecord> {
+    /// Returns the record if it is due for saving, and marks it as saved.
+    pub(super) fn take_unsaved(&self, force: bool) -> Option<ScrubRecord> {
         let mut state = self.state();
-        let due = state.must_be_saved() || (now && state.unsaved);
+        let due = state.must_be_saved() || (force && state.unsaved);
         if !due {
             return None;
         }
@@ -199,23 +200,24 @@ impl Scrub {
 
     pub(super) fn position(&self) -> Option<Position> {
         let state = self.state();
-        let round = state.record.round.filter(|_| state.runs())?;
+        let round = state.record.round.filter(|_| state.is_running())?;
         Some(Position { run: state.run, slot: round.slot, leaf: round.leaf, end: round.end })
     }
 
-    /// Waits until there is something to do; `false`: the pool closes. `end` tells the next slot.
+    /// Waits until there is work. Returns `false` if the pool is closing. `end` returns the next unused
+    /// slot.
     pub(super) fn wait_for_work(&self, pool: PoolId, end: impl Fn() -> u32) -> bool {
         loop {
-            // Before the lock: the pool's state has one of its own.
+            // Before taking this lock, because `end` takes the pool's.
             let end = end();
             let mut state = self.state();
             if state.closed {
                 return false;
             }
-            if state.runs() || state.must_be_saved() {
+            if state.is_running() || state.must_be_saved() {
                 return true;
             }
-            let mut wait = if state.unsaved { SAVE_EVERY } else { LOOK_EVERY };
+            let mut wait = if state.unsaved { SAVE_EVERY } else { MAX_SLEEP };
             if state.record.round.is_none() && !state.every.is_zero() {
                 let due = state.record.since.saturating_add(spread(state.every, pool).as_secs());
                 match due.saturating_sub(now()) {
@@ -234,10 +236,11 @@ impl Scrub {
         }
     }
 
-    /// Waits until `bytes` more may be read, by the limit and because others want the device. `false`: the scrub was paused
-    /// or ended meanwhile.
+    /// Waits until the rate limit and other I/O allow a read of `bytes`. Returns `false` if the scrub
+    /// was paused or cancelled meanwhile.
     pub(super) fn pace(&self, run: u64, bytes: u64, busy: impl Fn() -> bool) -> bool {
-        /// While others use the device, the scrub lets them go first so often and so long; then it takes its share all the same.
+        /// On a busy device, the scrub yields `TURNS` times for `TURN`, and then reads for `SHARE`
+        /// regardless.
         const TURNS: u32 = 10;
         const TURN: Duration = Duration::from_millis(5);
         const SHARE: Duration = Duration::from_millis(20);
@@ -247,7 +250,7 @@ impl Scrub {
         }
         let mut turns = 0;
         loop {
-            if state.run != run || !state.runs() {
+            if state.run != run || !state.is_running() {
                 return false;
             }
             let now = Instant::now();
@@ -269,10 +272,10 @@ impl Scrub {
         }
     }
 
-    /// Waits until nobody repairs a block of the last leaf any more, or nothing comes of it.
+    /// Waits until all repairs of the last leaf have ended, or have stalled.
     pub(super) fn wait_for_repairs(&self, run: u64) {
         let mut state = self.state();
-        while !self.manual && state.open > 0 && state.run == run && state.runs() {
+        while !self.manual && state.open_reports > 0 && state.run == run && state.is_running() {
             let left = TIMEOUT.saturating_sub(state.progress.elapsed());
             if left.is_zero() || state.repairer.as_ref().is_none_or(mpsc::Sender::is_closed) {
                 return;
@@ -281,7 +284,7 @@ impl Scrub {
         }
     }
 
-    /// Notes what came of a leaf and goes on behind it.
+    /// Records a leaf's result, and advances past it.
     pub(super) fn leaf_done(&self, at: Position, change: impl FnOnce(&mut Round)) {
         let mut state = self.state();
         if state.run == at.run
@@ -289,14 +292,14 @@ impl Scrub {
         {
             change(round);
             (round.slot, round.leaf) = (at.slot, at.leaf + 1);
-            state.waiting.clear();
+            state.unrepaired.clear();
             state.unsaved = true;
         }
     }
 }
 
-/// A scheduled scrub comes up to a quarter earlier, at another time in every pool: the replicas of a volume are not all
-/// busy with it at once.
+/// Shortens the interval by up to a quarter, differently for each pool, so that the replicas of a
+/// volume are not all scrubbed at once.
 pub(super) fn spread(every: Duration, pool: PoolId) -> Duration {
     every - every / 4 * u32::from(pool.as_bytes()[0]) / 255
 }

@@ -2,58 +2,58 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// What a scrub does at the moment.
+/// Whether a scrub is in progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ScrubState {
-    /// None is in progress.
+    /// No scrub is in progress.
     Idle,
     /// Blocks are being read.
     Running,
-    /// One is in progress and waits for [`Pool::resume_scrub`](crate::Pool::resume_scrub).
+    /// A scrub is paused until [`Pool::resume_scrub`](crate::Pool::resume_scrub).
     Paused,
 }
 
 /// A complete scrub.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ScrubResult {
-    /// When it began.
+    /// When the scrub started.
     pub started: SystemTime,
-    /// When it was complete.
+    /// When the scrub finished.
     pub finished: SystemTime,
     /// Blocks that were read.
     pub checked: u64,
-    /// Of them damaged.
+    /// Blocks that were found damaged.
     pub damaged: u64,
-    /// Of the damaged ones: put back, or overwritten meanwhile.
+    /// Damaged blocks that were repaired, or overwritten meanwhile.
     pub repaired: u64,
-    /// Of the damaged ones: still damaged at the end.
+    /// Damaged blocks that remained so at the end.
     pub unrepaired: u64,
 }
 
-/// How a scrub is getting on.
+/// The progress of a scrub.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ScrubStatus {
-    /// What it does.
+    /// Whether a scrub is running.
     pub state: ScrubState,
-    /// When the one in progress began.
+    /// When the current scrub started.
     pub started: Option<SystemTime>,
     /// Bytes read so far.
     pub done_bytes: u64,
-    /// Bytes there are to read in all; changes as volumes are written.
+    /// Total bytes to read. This changes as volumes are written.
     pub total_bytes: u64,
-    /// Bytes per second, since it began or went on.
+    /// Bytes per second since the scrub started or resumed.
     pub rate: u64,
-    /// How long the rest takes at this rate.
+    /// The remaining time at this rate.
     pub remaining: Option<Duration>,
     /// Blocks that were read so far.
     pub checked: u64,
-    /// Of them damaged.
+    /// Blocks that were found damaged.
     pub damaged: u64,
-    /// Of the damaged ones: put back, or overwritten meanwhile.
+    /// Damaged blocks that were repaired, or overwritten meanwhile.
     pub repaired: u64,
-    /// Of the damaged ones: still damaged.
+    /// Damaged blocks that are not repaired.
     pub unrepaired: u64,
-    /// The last complete one; it outlives restarts.
+    /// The last complete scrub. It is kept across restarts.
     pub last: Option<ScrubResult>,
 }
 

@@ -50,7 +50,7 @@ pub struct Offer {
 pub struct Request {
     /// A position in the offer's snapshots, or their count for the live volume.
     pub view: usize,
-    /// What it has already.
+    /// The ranges that the receiver already has.
     pub segments: Vec<Segment>,
 }
 

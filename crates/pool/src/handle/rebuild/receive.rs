@@ -146,7 +146,7 @@ async fn change_durably(
     change: impl FnOnce(&mut State) -> Result<u32> + Send + 'static,
 ) -> Result<u32> {
     let run = |engine: &Engine| {
-        let _one = engine.exclude_checkpoints();
+        let _exclusive = engine.exclude_checkpoints();
         let slot = change(&mut engine.state())?;
         install::checkpoint(engine, slot).map(|()| slot)
     };

@@ -74,7 +74,7 @@ fn bookmarks(rs: &ReplicaState) -> Vec<u64> {
 impl Source {
     /// Describes `replica` as it is now.
     pub fn new(replica: &Replica) -> Result<Self, RebuildError> {
-        let source = replica.look(|rs| {
+        let source = replica.with_state(|rs| {
             let (state_at, state) = rs.blob().cloned()?;
             // A rollback is complete only when the caller's state has followed it.
             if rs.is_rebuilding() || rs.changes().rolled_back > state_at.index {
@@ -110,10 +110,11 @@ impl Source {
         &self.state
     }
 
-    /// Starts the pass that the receiver asked for.
+    /// Starts the pass that the receiver requested.
     pub async fn pass(self, request: Request) -> Result<Pass, RebuildError> {
-        let find =
-            |id| self.replica.look(|rs| rs.map().lineage().find(id).copied()).flatten().ok_or(RebuildError::Changed);
+        let find = |id| {
+            self.replica.with_state(|rs| rs.map().lineage().find(id).copied()).flatten().ok_or(RebuildError::Changed)
+        };
         let snapshot = self.offer.history.snapshots.get(request.view).map(|info| find(info.id)).transpose()?;
         let (slot, capacity) = (self.slot, self.offer.capacity.0);
         let list = move |engine: &Engine| paging::leaves_of_view(engine, slot, 0..capacity.div_ceil(LEAF_BLOCKS));
@@ -158,13 +159,13 @@ impl Pass {
         let read = self.read().await;
         // After reading, because nothing keeps the view alive. A change explains a read error too.
         let (newest, exact_after) =
-            self.source.replica.look(|rs| self.validate(rs)).flatten().ok_or(RebuildError::Changed)?;
+            self.source.replica.with_state(|rs| self.validate(rs)).flatten().ok_or(RebuildError::Changed)?;
         let piece = Piece { newest, exact_after, ..read? };
         self.next = piece.range.end;
         Ok(Some(piece))
     }
 
-    /// Returns the piece's `newest` and `exact_after`, unless the pass cannot go on.
+    /// Returns the piece's `newest` and `exact_after`, unless the pass cannot continue.
     fn validate(&self, rs: &ReplicaState) -> Option<(u64, u64)> {
         let same_view = match self.snapshot {
             Some(snapshot) => rs

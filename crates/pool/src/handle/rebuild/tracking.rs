@@ -13,18 +13,18 @@ impl Replica {
 
     /// Whether a rebuild is unfinished. The log neither grows nor is applied meanwhile.
     pub fn is_rebuilding(&self) -> bool {
-        self.look(|rs| rs.is_rebuilding()).unwrap_or(false)
+        self.with_state(|rs| rs.is_rebuilding()).unwrap_or(false)
     }
 
     /// The last entry that a rebuild may have copied data of. A source must have applied it.
     pub fn rebuilt_upto(&self) -> u64 {
-        self.look(|rs| rs.changes().newest).unwrap_or(0)
+        self.with_state(|rs| rs.changes().newest).unwrap_or(0)
     }
 
     /// Whether applying the whole log gives a state that the volume really had. That is not so
     /// during a rebuild, and until the entries written meanwhile have arrived.
     pub fn is_consistent(&self) -> bool {
-        self.look(|rs| !rs.is_rebuilding() && rs.changes().newest <= rs.last().map_or(0, |mark| mark.index))
+        self.with_state(|rs| !rs.is_rebuilding() && rs.changes().newest <= rs.last().map_or(0, |mark| mark.index))
             .unwrap_or(false)
     }
 }

@@ -12,7 +12,7 @@ use crate::meta::Change;
 use crate::types::LogMark;
 
 /// A replica's share of the checkpoint in progress.
-pub(in crate::state) struct FrozenReplica {
+pub(crate) struct FrozenReplica {
     slot: u32,
     applied: Option<LogMark>,
     blob: Option<Blob>,
