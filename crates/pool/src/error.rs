@@ -7,7 +7,7 @@ use ballast_api::{SnapshotId, VolumeId};
 use crate::types::SpaceLimit;
 
 /// The owner to report for a locked device whose superblock names none.
-pub(crate) const SOMEBODY: &str = "another process or the kernel (mounted, or part of another device)";
+pub(crate) const UNKNOWN_OWNER: &str = "another process or the kernel (mounted, or part of another device)";
 
 /// An error of a pool.
 #[derive(Debug, thiserror::Error)]

@@ -8,7 +8,7 @@ use ballast_api::PoolId;
 
 use super::add_device::Growth;
 use super::initialize::{check_count, clear_label, first_label, first_superblock, grouped, layout, new_id};
-use crate::device::labels::{is_side, lock, read_label};
+use crate::device::labels::{is_leg, lock, read_label};
 use crate::device::probe::{Probe, probe};
 use crate::device::{Device, PoolDevice};
 use crate::error::{PoolError, Result};
@@ -75,7 +75,7 @@ pub(crate) fn create_or_grow(devices: &[Arc<dyn Device>], config: &PoolConfig, l
     });
     match grown {
         // Opening decides whether the pool needs the locked leg.
-        Err(PoolError::Locked { .. }) if devices.iter().all(|device| is_side(device)) => Ok(()),
+        Err(PoolError::Locked { .. }) if devices.iter().all(|device| is_leg(device)) => Ok(()),
         grown => grown,
     }
 }

@@ -8,7 +8,7 @@ use crate::device::mirror::Mirror;
 use crate::device::{AlignedBuf, MAX_DEVICES, PoolDevice, Purpose, SuperblockStore};
 use crate::error::{PoolError, Result};
 use crate::format::BLOCK;
-use crate::format::label::{DATA_START, LABEL_OFFSETS, Label, Layout, MAX_SIDES};
+use crate::format::label::{DATA_START, LABEL_OFFSETS, Label, Layout, MAX_LEGS};
 use crate::format::superblock::{Owner, Superblock};
 use crate::journal::MIN_RING_BYTES;
 use crate::types::PoolConfig;
@@ -56,14 +56,14 @@ pub(crate) fn grouped(devices: &[Arc<PoolDevice>], legs: usize) -> Result<Vec<Ar
     if legs <= 1 {
         return Ok(devices.to_vec());
     }
-    if legs > MAX_SIDES {
-        return Err(PoolError::WrongSides { why: format!("a mirror has at most {MAX_SIDES} legs, not {legs}") });
+    if legs > MAX_LEGS {
+        return Err(PoolError::WrongSides { why: format!("a mirror has at most {MAX_LEGS} legs, not {legs}") });
     }
     if !devices.len().is_multiple_of(legs) {
         let why = format!("{} devices cannot be divided into mirrors of {legs} legs", devices.len());
         return Err(PoolError::WrongSides { why });
     }
-    let mirror = |legs: &[Arc<PoolDevice>]| Arc::new(PoolDevice::mirrored(Arc::new(Mirror::of_blank(legs))));
+    let mirror = |legs: &[Arc<PoolDevice>]| Arc::new(PoolDevice::mirrored(Arc::new(Mirror::from_blank(legs))));
     Ok(devices.chunks(legs).map(mirror).collect())
 }
 
@@ -102,7 +102,7 @@ pub(crate) fn first_superblock(
         generation: 0,
         incarnation: 0,
         clean: true,
-        prepared: if sparse { 0 } else { layout.extent_blocks() },
+        preallocated: if sparse { 0 } else { layout.extent_blocks() },
         meta_len: 0,
         owner: Owner::default(),
     };
@@ -119,7 +119,7 @@ pub(crate) fn new_id(device: &PoolDevice) -> [u8; 16] {
 /// Writes both copies of an unlabelled device's label, on every leg if it is a mirror.
 pub(crate) fn first_label(device: &PoolDevice, label: &Label) -> Result<()> {
     if let Some(mirror) = device.mirror() {
-        return mirror.first_labels(label);
+        return mirror.write_first_labels(label);
     }
     let bytes = label.encode();
     let copies: Vec<(u64, &[u8])> = LABEL_OFFSETS.iter().map(|offset| (*offset, bytes.as_slice())).collect();

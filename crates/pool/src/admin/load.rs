@@ -22,7 +22,8 @@ pub(super) fn load(meta: &dyn MetaStore, devices: &DeviceSet, options: &OpenOpti
     let mut bitmap = Bitmap::default();
     for number in 0..devices.len() {
         let (layout, blocks) = (devices.layout(number), devices.layout(number).extent_blocks());
-        let preallocated = if devices.is_sparse(number) { devices.superblock(number).get().prepared } else { blocks };
+        let preallocated =
+            if devices.is_sparse(number) { devices.superblock(number).get().preallocated } else { blocks };
         bitmap.add_device(layout.extents_offset / BLOCK, blocks, preallocated);
     }
     crate::meta::for_each(meta, b"A", b"B", |(key, value)| {
@@ -38,7 +39,7 @@ pub(super) fn load(meta: &dyn MetaStore, devices: &DeviceSet, options: &OpenOpti
     super::resize::claim_annexes(&mut bitmap, devices);
     let rings: Vec<u64> = (0..devices.len()).map(|number| devices.layout(number).journal_bytes).collect();
     let position = Position { seq: root.seq, crc: root.crc, incarnation: root.incarnation, heads: root.heads.clone() };
-    let mut state = State::new(options, &root, bitmap, Journal::new(&rings, position, pool_hash), meta.room());
+    let mut state = State::new(options, &root, bitmap, Journal::new(&rings, position, pool_hash), meta.usage());
     state.restore_stamps(meta.get(STAMPS_KEY)?.as_deref().and_then(decode_stamps).unwrap_or_default());
     for (key, value) in meta.scan(b"V", b"W", usize::MAX)? {
         let slot = key.get(1..5).and_then(|slot| slot.try_into().ok()).map(u32::from_be_bytes);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::load::load;
 use super::replay::Replay;
 use super::resize::enlarge;
-use crate::device::labels::{Members, is_side, lock, members_without, settle};
+use crate::device::labels::{Members, is_leg, lock, members_with_lost_legs, reconcile};
 use crate::device::{Device, DeviceSet, PoolDevice, SuperblockStore};
 use crate::engine::{Engine, checkpoint, holes};
 use crate::error::{PoolError, Result};
@@ -36,13 +36,13 @@ pub(crate) fn open(devices: Vec<Arc<dyn Device>>, options: OpenOptions) -> Resul
     let (mut own, mut locked) = (Vec::new(), None);
     for device in devices {
         let mut result = lock(&device);
-        while matches!(result, Err(PoolError::Locked { .. })) && Instant::now() < deadline && is_side(&device) {
+        while matches!(result, Err(PoolError::Locked { .. })) && Instant::now() < deadline && is_leg(&device) {
             std::thread::sleep(Duration::from_millis(20));
             result = lock(&device);
         }
         match result {
             Ok(()) => own.push(device),
-            Err(e @ PoolError::Locked { .. }) if !options.lost_sides && is_side(&device) => locked = Some(e),
+            Err(e @ PoolError::Locked { .. }) if !options.lost_sides && is_leg(&device) => locked = Some(e),
             Err(e) => {
                 own.iter().for_each(|device| drop(device.raw().unlock()));
                 return Err(e);
@@ -60,13 +60,13 @@ pub(crate) fn open(devices: Vec<Arc<dyn Device>>, options: OpenOptions) -> Resul
 }
 
 fn open_locked(devices: Vec<Arc<PoolDevice>>, options: OpenOptions) -> Result<Engine> {
-    let mut members = members_without(devices, options.lost_sides)?;
+    let mut members = members_with_lost_legs(devices, options.lost_sides)?;
     check_openings(&members)?;
     enlarge(&mut members);
     let layouts: Vec<Layout> = members.labels.iter().map(|label| label.layout).collect();
     let pages = Pages::of(&members.devices, &layouts);
     let old_store = OldStore::find(&members.devices[0], &members.supers[0], &pages)?;
-    settle(&mut members)?;
+    reconcile(&mut members)?;
     let incarnation = members.supers.iter().map(|sb| sb.incarnation).max().unwrap_or(0) + 1;
     let clean = members.supers.iter().all(|sb| sb.clean);
     let supers: Vec<Arc<SuperblockStore>> = members

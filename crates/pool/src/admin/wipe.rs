@@ -4,9 +4,9 @@ use std::path::Path;
 
 use ballast_api::PoolId;
 
-use crate::device::probe::{foreign, taken_over};
+use crate::device::probe::{foreign, foreign_signature};
 use crate::device::{AlignedBuf, Device, FileDevice};
-use crate::error::{PoolError, Result, SOMEBODY};
+use crate::error::{PoolError, Result, UNKNOWN_OWNER};
 use crate::format::BLOCK;
 use crate::format::label::{DATA_START, Found, LABEL_OFFSETS, Label};
 use crate::types::IoBackend;
@@ -57,7 +57,7 @@ fn label_on(device: &dyn Device) -> Result<Option<DeviceLabel>> {
             }
             Found::OtherVersion(version) => other = Some(version),
             // Another program has taken over the device, so the second copy of the label is stale.
-            Found::Nothing if taken_over(offset, &bytes).is_some() => return Ok(None),
+            Found::Nothing if foreign_signature(offset, &bytes).is_some() => return Ok(None),
             Found::Nothing => {}
         }
     }
@@ -82,7 +82,7 @@ pub fn wipe(path: &Path) -> Result<Wiped, PoolError> {
 fn wipe_on(device: &dyn Device) -> Result<Wiped> {
     let name = device.name();
     if !device.lock().map_err(|e| PoolError::io(&name, "lock", e))? {
-        return Err(PoolError::Locked { device: name, owner: SOMEBODY.to_owned() });
+        return Err(PoolError::Locked { device: name, owner: UNKNOWN_OWNER.to_owned() });
     }
     let result = wipe_locked(device, &name);
     let unlocked = device.unlock().map_err(|e| PoolError::io(&name, "unlock", e));
@@ -103,7 +103,7 @@ fn wipe_locked(device: &dyn Device, name: &str) -> Result<Wiped> {
         return Ok(Wiped::Nothing);
     }
     let first = &head[..BLOCK as usize];
-    if let (Found::Nothing, Some(found)) = (Label::decode(first), taken_over(0, first)) {
+    if let (Found::Nothing, Some(found)) = (Label::decode(first), foreign_signature(0, first)) {
         return Err(PoolError::ForeignDevice { device: name.to_owned(), found });
     }
     if !labelled && let Some(found) = foreign(&mut head) {

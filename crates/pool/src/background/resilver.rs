@@ -16,12 +16,12 @@ use std::time::{Duration, Instant};
 use ballast_api::PoolId;
 
 use crate::device::labels::lock;
-use crate::device::probe::check_new_side;
+use crate::device::probe::check_new_leg;
 use crate::device::{Device, PoolDevice};
 use crate::engine::Engine;
 use crate::error::{PoolError, Result};
 use crate::format::BLOCK;
-use crate::format::label::{DATA_START, LABEL_OFFSETS, SideLabel};
+use crate::format::label::{DATA_START, LABEL_OFFSETS, LegLabel};
 
 /// The most bytes per copy. Writes to that range wait for the copy.
 const PIECE: u64 = 1 << 20;
@@ -35,16 +35,16 @@ fn progress_interval(size: u64) -> u64 {
 pub(crate) fn step(engine: &Engine) -> Result<Option<u64>> {
     for (device, target) in engine.devices.iter().enumerate() {
         let Some(mirror) = target.mirror() else { continue };
-        let Some((at, leg, from)) = mirror.filling() else { continue };
+        let Some((at, leg, from)) = mirror.resilvering_leg() else { continue };
         let failed = |e| PoolError::io(&target.name, "resilver", e);
         let Some(piece) = next_piece(engine, device, from) else {
-            mirror.filled(at, &leg, SideLabel::CURRENT).map_err(failed)?;
+            mirror.record_progress(at, &leg, LegLabel::CURRENT).map_err(failed)?;
             return Ok(Some(0));
         };
         let interval = progress_interval(engine.devices.layout(device).size);
         mirror.copy(at, &leg, piece.clone()).map_err(failed)?;
         if from / interval != piece.end / interval {
-            mirror.filled(at, &leg, piece.end).map_err(failed)?;
+            mirror.record_progress(at, &leg, piece.end).map_err(failed)?;
         }
         return Ok(Some(piece.end - piece.start));
     }
@@ -81,15 +81,15 @@ fn next_piece(engine: &Engine, device: usize, from: u64) -> Option<Range<u64>> {
 pub(crate) fn replace_leg(engine: &Engine, device: usize, leg: usize, new: Arc<dyn Device>) -> Result<()> {
     engine.state().check()?;
     let mirror = engine.devices.get(device).and_then(|device| device.mirror());
-    let Some(mirror) = mirror.filter(|mirror| leg < mirror.sides().len()) else {
+    let Some(mirror) = mirror.filter(|mirror| leg < mirror.legs().len()) else {
         return Err(PoolError::WrongSides { why: format!("device {device} is not a mirror with a leg {leg}") });
     };
     // Release the old leg first, because the new one may be the same device, working again.
-    mirror.let_go(leg);
+    mirror.unlock_if_out(leg);
     let checked = Arc::new(PoolDevice::new(Arc::clone(&new)));
     lock(&checked)?;
     let compatible = match mirror.label() {
-        Some(label) => check_new_side(&checked, engine.devices.layout(device), &label),
+        Some(label) => check_new_leg(&checked, engine.devices.layout(device), &label),
         None => Ok(()),
     };
     let replaced = compatible.and_then(|()| {
@@ -136,7 +136,7 @@ pub(crate) fn thread(engine: &Engine) {
         meter.bytes += bytes;
         if meter.since.elapsed() >= Duration::from_secs(1) {
             let rate = (meter.bytes as f64 / meter.since.elapsed().as_secs_f64()) as u64;
-            let filling = engine.devices.iter().find_map(|device| device.mirror()?.filling());
+            let filling = engine.devices.iter().find_map(|device| device.mirror()?.resilvering_leg());
             if let Some((_, leg, _)) = filling {
                 leg.rate.store(rate, Ordering::Relaxed);
             }

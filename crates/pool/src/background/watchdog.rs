@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::device::Stuck;
+use crate::device::Samples;
 use crate::engine::Engine;
 use crate::error::{PoolError, Result};
 
@@ -49,13 +49,13 @@ impl Watchdog {
 
 fn watch(engine: &Engine, stopping: &AtomicBool) {
     let (devices, timeout) = (&engine.devices, engine.options.hung_after);
-    devices.iter().for_each(|device| device.in_flight.watched_by(std::thread::current()));
-    let mut stuck: Vec<Stuck> = Vec::new();
+    devices.iter().for_each(|device| device.in_flight.set_watchdog(std::thread::current()));
+    let mut stuck: Vec<Samples> = Vec::new();
     while !stopping.load(Ordering::Acquire) {
         let mut idle = true;
-        stuck.resize_with(devices.len(), Stuck::default);
+        stuck.resize_with(devices.len(), Samples::default);
         for (device, stuck) in devices.iter().zip(&mut stuck) {
-            let samples = device.in_flight.look(stuck);
+            let samples = device.in_flight.sample(stuck);
             idle &= samples == 0;
             let timeouts = if device.mirror().is_some() { 3 } else { 1 };
             // Strictly more, because the first sample may come right after the operation starts. This repeats
@@ -66,7 +66,7 @@ fn watch(engine: &Engine, stopping: &AtomicBool) {
                     device.name,
                     timeout * timeouts
                 );
-                device.give_up(&reason);
+                device.fault(&reason);
                 engine.fault_hung(&reason);
             }
         }

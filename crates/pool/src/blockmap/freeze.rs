@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::BlockMap;
 use crate::format::dead::{DeadPiece, PIECE};
 use crate::format::leaf::{Births, Leaf};
-use crate::format::lineage::{LineageRecord, Standing};
+use crate::format::lineage::{LineageRecord, Visibility};
 use crate::format::root::{dead_key, leaf_key};
 use crate::meta::Change;
 
@@ -41,10 +41,10 @@ impl BlockMap {
         }
         let lineage = &mut self.lineage;
         let snapshots = &lineage.snapshots;
-        let holds = snapshots.iter().filter(|s| s.standing == Standing::Held).map(|s| s.generation);
+        let holds = snapshots.iter().filter(|s| s.visibility == Visibility::Held).map(|s| s.generation);
         let mut dropped: Vec<u32> = lineage.dropped.keys().chain(retiring).copied().chain(holds).collect();
         dropped.sort_unstable();
-        let stored = snapshots.iter().filter(|s| s.standing != Standing::Held && !retiring.contains(&s.generation));
+        let stored = snapshots.iter().filter(|s| s.visibility != Visibility::Held && !retiring.contains(&s.generation));
         lineage.aside.retain(|(from, to)| snapshots.iter().any(|s| *from < s.generation && s.generation <= *to));
         LineageRecord {
             base: lineage.base,

@@ -30,8 +30,8 @@ use ballast_api::{BlockCount, SnapshotId};
 
 use crate::format::dead::DeadBlock;
 use crate::format::leaf::{Leaf, MapEntry};
-use crate::format::lineage::{LineageRecord, Origin, Revived, Snapshot, Standing};
-use crate::meta::room_for;
+use crate::format::lineage::{LineageRecord, Origin, Revived, Snapshot, Visibility};
+use crate::meta::stored_bytes_for;
 use crate::types::{History, SnapshotInfo};
 
 /// When the blocks of a removed snapshot can be collected.
@@ -96,7 +96,7 @@ impl Lineage {
 
     /// A visible or hidden snapshot.
     pub(crate) fn find(&self, id: SnapshotId) -> Option<&Snapshot> {
-        self.snapshots.iter().find(|s| s.id == id && s.standing != Standing::Held)
+        self.snapshots.iter().find(|s| s.id == id && s.visibility != Visibility::Held)
     }
 
     /// The snapshots that users see, oldest first.
@@ -108,7 +108,7 @@ impl Lineage {
             blocks: BlockCount(s.blocks),
             mapped: BlockCount(s.mapped),
         };
-        self.snapshots.iter().filter(|s| s.standing == Standing::Visible).map(info).collect()
+        self.snapshots.iter().filter(|s| s.visibility == Visibility::Visible).map(info).collect()
     }
 
     pub(crate) fn history(&self) -> History {
@@ -122,7 +122,7 @@ impl Lineage {
 
     /// The newest snapshot that is not a hold.
     fn last_lasting(&self) -> Option<&Snapshot> {
-        self.snapshots.iter().rfind(|s| s.standing != Standing::Held)
+        self.snapshots.iter().rfind(|s| s.visibility != Visibility::Held)
     }
 
     /// Whether a snapshot shows a block with this birth that died in generation `death`.
@@ -183,7 +183,7 @@ impl Lineage {
         self.dead.push((self.generation, DeadBlock { addr: old.addr(), birth: old.birth() }));
         self.held += 1;
         self.held_for_readers += u64::from(self.last_lasting().is_none_or(|s| s.birth < old.birth()));
-        *growth += room_for(12);
+        *growth += stored_bytes_for(12);
         true
     }
 }

@@ -36,7 +36,7 @@ use ballast_api::VolumeId;
 
 use crate::format::leaf::{LEAF_BLOCKS, Leaf, MapEntry};
 use crate::format::lineage::{LineageRecord, Origin, Snapshot};
-use crate::meta::room_for;
+use crate::meta::stored_bytes_for;
 
 /// The maps of a pool, by slot.
 pub(crate) trait Maps {
@@ -181,7 +181,7 @@ impl BlockMap {
     fn leaf_to_change(&mut self, number: u64) -> Option<&mut CachedLeaf> {
         let lineage = &mut self.lineage;
         let cached = self.leaves.get_mut(&number)?;
-        let cost = |leaf: &Leaf| room_for(128 + 14 * leaf.present().count());
+        let cost = |leaf: &Leaf| stored_bytes_for(128 + 14 * leaf.present().count());
         if lineage.shows(cached.version, lineage.generation) {
             if !cached.is_stored() {
                 lineage.past.insert((number, cached.version), Arc::clone(&cached.leaf));

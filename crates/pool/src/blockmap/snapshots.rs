@@ -8,14 +8,14 @@ use super::BlockMap;
 use super::lineage::Dropped;
 use crate::error::{PoolError, Result};
 use crate::format::leaf::MapEntry;
-use crate::format::lineage::{Revived, Snapshot, Standing};
+use crate::format::lineage::{Revived, Snapshot, Visibility};
 use crate::types::{History, LogMark};
 
 impl BlockMap {
     /// Ends the current generation, unless the snapshot exists. `blocks` is the volume's size.
-    pub(crate) fn take_snapshot(&mut self, id: SnapshotId, mark: LogMark, blocks: u64, standing: Standing) {
+    pub(crate) fn take_snapshot(&mut self, id: SnapshotId, mark: LogMark, blocks: u64, visibility: Visibility) {
         let lineage = &mut self.lineage;
-        if standing != Standing::Held && lineage.find(id).is_some() {
+        if visibility != Visibility::Held && lineage.find(id).is_some() {
             return;
         }
         lineage.snapshots.push(Snapshot {
@@ -26,7 +26,7 @@ impl BlockMap {
             blocks,
             mapped: self.mapped,
             inherited: lineage.inherited,
-            standing,
+            visibility,
         });
         lineage.generation += 1;
         self.dirty = true;
@@ -34,17 +34,17 @@ impl BlockMap {
 
     /// Deletes a snapshot as far as users are concerned. Returns whether it was visible.
     pub(crate) fn hide_snapshot(&mut self, id: SnapshotId) -> bool {
-        let found = self.lineage.snapshots.iter_mut().find(|s| s.id == id && s.standing == Standing::Visible);
+        let found = self.lineage.snapshots.iter_mut().find(|s| s.id == id && s.visibility == Visibility::Visible);
         let Some(snapshot) = found else { return false };
-        snapshot.standing = Standing::Hidden;
+        snapshot.visibility = Visibility::Hidden;
         self.dirty = true;
         true
     }
 
     /// Hides every snapshot, because the replica is deleted.
     pub(crate) fn hide_snapshots(&mut self) {
-        let visible = self.lineage.snapshots.iter_mut().filter(|s| s.standing == Standing::Visible);
-        visible.for_each(|s| s.standing = Standing::Hidden);
+        let visible = self.lineage.snapshots.iter_mut().filter(|s| s.visibility == Visibility::Visible);
+        visible.for_each(|s| s.visibility = Visibility::Hidden);
     }
 
     /// Forgets the snapshots of an abandoned rebuild, which nothing else refers to.
@@ -63,7 +63,7 @@ impl BlockMap {
     /// its birth and death would no longer identify its owners.
     pub(crate) fn begin_rollback(&mut self, id: SnapshotId) -> Option<Snapshot> {
         let snapshots = &self.lineage.snapshots;
-        let target = *snapshots.iter().find(|s| s.id == id && s.standing == Standing::Visible)?;
+        let target = *snapshots.iter().find(|s| s.id == id && s.visibility == Visibility::Visible)?;
         let later: Vec<SnapshotId> =
             snapshots.iter().filter(|s| s.generation > target.generation).map(|s| s.id).collect();
         for id in later {
@@ -105,7 +105,7 @@ impl BlockMap {
         let lineage = &mut self.lineage;
         for snapshot in &mut lineage.snapshots {
             if history.snapshots.iter().all(|info| info.id != snapshot.id) {
-                snapshot.standing = Standing::Hidden;
+                snapshot.visibility = Visibility::Hidden;
             }
         }
         let known: Vec<SnapshotId> = lineage.visible().iter().map(|info| info.id).collect();
@@ -122,11 +122,11 @@ impl BlockMap {
                 blocks: info.blocks.0,
                 mapped: info.mapped.0,
                 inherited: 0,
-                standing: Standing::Visible,
+                visibility: Visibility::Visible,
             });
             lineage.generation += 1;
         }
-        let visible = lineage.snapshots.iter().filter(|s| s.standing == Standing::Visible);
+        let visible = lineage.snapshots.iter().filter(|s| s.visibility == Visibility::Visible);
         Ok(visible.map(|s| s.generation).chain([lineage.generation]).collect())
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::{BlockMap, LeafCache};
 use crate::format::dead::DeadBlock;
 use crate::format::leaf::Leaf;
-use crate::format::lineage::Standing;
+use crate::format::lineage::Visibility;
 
 /// What remains after a teardown.
 #[derive(Clone, Copy, Debug)]
@@ -56,7 +56,7 @@ impl BlockMap {
         }
         let last = lineage.snapshots.last();
         // Releasing a hold requests a checkpoint. After a rollback, births cannot tell what is shared.
-        if last.is_some_and(|s| s.standing == Standing::Held || self.gc.torn_down_to == Some(s.generation))
+        if last.is_some_and(|s| s.visibility == Visibility::Held || self.gc.torn_down_to == Some(s.generation))
             || !lineage.is_linear()
         {
             return Teardown::Finished;

@@ -19,7 +19,7 @@ use ballast_api::VolumeId;
 use crate::error::{PoolError, Result};
 use crate::format::delta::Delta;
 use crate::format::leaf::{LEAF_BLOCKS, Leaf};
-use crate::format::root::{behind_leaf, delta_key, leaf_key, leaf_of_key};
+use crate::format::root::{delta_key, key_after_leaf, leaf_key, leaf_of_key};
 use crate::meta::{Change, MetaRead, MetaStore, Pair};
 
 /// The number of newest versions that stay whole.
@@ -101,7 +101,7 @@ pub(crate) fn whole_version(
 /// All versions of a leaf, the oldest first.
 pub(crate) fn all_versions(meta: &dyn MetaStore, volume: VolumeId, slot: u32, number: u64) -> Result<Vec<Stored>> {
     let (mut whole, mut deltas) = (Vec::new(), Vec::new());
-    meta.at_once(&mut |meta| {
+    meta.read_consistent(&mut |meta| {
         whole = meta.scan(&leaf_key(slot, number, 0), &leaf_key(slot, number + 1, 0), usize::MAX)?;
         deltas = meta.scan(&delta_key(slot, number, 0), &delta_key(slot, number + 1, 0), usize::MAX)?;
         Ok(())
@@ -118,8 +118,8 @@ pub(crate) fn version_at(
     generation: u32,
 ) -> Result<Option<(u32, Arc<Leaf>)>> {
     let (mut whole, mut deltas) = (Vec::new(), Vec::new());
-    meta.at_once(&mut |meta| {
-        let newest = meta.last(&leaf_key(slot, number, 0), &behind_leaf(slot, number, generation))?;
+    meta.read_consistent(&mut |meta| {
+        let newest = meta.last(&leaf_key(slot, number, 0), &key_after_leaf(slot, number, generation))?;
         let after = [delta_key(slot, number, generation), vec![0]].concat();
         let delta = meta.last(&delta_key(slot, number, 0), &after)?.as_ref().and_then(version_of);
         let Some(version) = delta.filter(|version| newest.as_ref().and_then(version_of) < Some(*version)) else {

@@ -16,7 +16,7 @@ use super::versions::{damaged, version_at, whole_versions};
 use crate::error::{PoolError, Result};
 use crate::format::leaf::{Leaf, MapEntry};
 use crate::format::lineage::Origin;
-use crate::format::root::{behind_leaf, leaf_key, leaf_of_key};
+use crate::format::root::{key_after_leaf, leaf_key, leaf_of_key};
 use crate::meta::{MetaRead, MetaStore};
 
 /// The generation of the live volume, which shows all versions.
@@ -97,7 +97,7 @@ fn find<T>(
         } else if generation != HEAD {
             version_at(meta, volume, slot, number, generation)?.map(|(version, leaf)| Ok((version, select(leaf))))
         } else {
-            let newest = meta.last(&leaf_key(slot, number, 0), &behind_leaf(slot, number, HEAD))?;
+            let newest = meta.last(&leaf_key(slot, number, 0), &key_after_leaf(slot, number, HEAD))?;
             newest.map(|(key, value)| decoded(leaf_of_key(&key).map_or(0, |(_, version)| version), &value))
         };
         match (found.transpose()?, origin) {

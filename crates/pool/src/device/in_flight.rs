@@ -27,9 +27,9 @@ pub(crate) struct InFlight {
 
 /// The last sampled value of each slot, and the number of consecutive samples that found it in use.
 #[derive(Debug)]
-pub(crate) struct Stuck([(u64, u32); SLOTS]);
+pub(crate) struct Samples([(u64, u32); SLOTS]);
 
-impl Default for Stuck {
+impl Default for Samples {
     fn default() -> Self {
         Self([(0, 0); SLOTS])
     }
@@ -85,7 +85,7 @@ impl InFlight {
     }
 
     /// Sets the thread that an operation wakes.
-    pub(crate) fn watched_by(&self, watchdog: Thread) {
+    pub(crate) fn set_watchdog(&self, watchdog: Thread) {
         let _ = self.watchdog.set(watchdog);
     }
 
@@ -105,7 +105,7 @@ impl InFlight {
 
     /// Takes a sample. Returns the number of consecutive samples, including this one, that have
     /// seen the oldest operation.
-    pub(crate) fn look(&self, stuck: &mut Stuck) -> u32 {
+    pub(crate) fn sample(&self, stuck: &mut Samples) -> u32 {
         for (slot, (before, samples)) in self.slots.iter().zip(&mut stuck.0) {
             let now = slot.load(Ordering::Acquire);
             *samples = match (now % 2 == 1, now == *before) {

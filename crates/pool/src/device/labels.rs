@@ -7,9 +7,9 @@ use ballast_api::PoolId;
 
 use crate::device::label_writer::write_label;
 use crate::device::mirror::{Cause, assemble};
-use crate::device::probe::{check_length, no_label, taken_over};
+use crate::device::probe::{check_length, foreign_signature, no_label};
 use crate::device::{Device, PoolDevice};
-use crate::error::{PoolError, Result, SOMEBODY};
+use crate::error::{PoolError, Result, UNKNOWN_OWNER};
 use crate::format::BLOCK;
 use crate::format::label::{Found, LABEL_OFFSETS, Label, roster};
 use crate::format::superblock::{SUPERBLOCK_OFFSETS, Superblock};
@@ -36,7 +36,7 @@ pub(crate) fn read_label(device: &PoolDevice) -> Result<Label> {
                 Some(found) => return Err(PoolError::ForeignDevice { device: device.name.clone(), found }),
             },
             Found::OtherVersion(version) => other = Some(version),
-            Found::Nothing => taken = taken.or(taken_over(offset, &bytes)),
+            Found::Nothing => taken = taken.or(foreign_signature(offset, &bytes)),
         }
     }
     Err(match (other, failed) {
@@ -89,13 +89,13 @@ pub(crate) fn read_superblock(device: &PoolDevice, label: &Label) -> Result<Supe
 }
 
 /// Reads the labels and puts the devices in order. Labels that an interrupted expansion did not
-/// update are accepted; [`settle`] updates them.
+/// update are accepted; [`reconcile`] updates them.
 pub(crate) fn members(devices: Vec<Arc<PoolDevice>>) -> Result<Members> {
-    members_without(devices, false)
+    members_with_lost_legs(devices, false)
 }
 
 /// Like [`members`]. With `lost_sides`, missing mirror legs are abandoned.
-pub(crate) fn members_without(devices: Vec<Arc<PoolDevice>>, lost_sides: bool) -> Result<Members> {
+pub(crate) fn members_with_lost_legs(devices: Vec<Arc<PoolDevice>>, lost_sides: bool) -> Result<Members> {
     let (mut labelled, mut unreadable) = (Vec::new(), Vec::new());
     for device in devices {
         match read_label(&device) {
@@ -160,13 +160,13 @@ fn members_of(labelled: Vec<(Label, Arc<PoolDevice>)>, lost_sides: bool) -> Resu
 }
 
 /// Whether a device is a mirror leg.
-pub(crate) fn is_side(device: &PoolDevice) -> bool {
+pub(crate) fn is_leg(device: &PoolDevice) -> bool {
     read_label(device).is_ok_and(|label| label.mirror.is_some())
 }
 
 /// Whether any of these devices is a mirror leg.
 pub(crate) fn has_mirrors(devices: &[Arc<dyn Device>]) -> bool {
-    devices.iter().any(|device| is_side(&PoolDevice::new(Arc::clone(device))))
+    devices.iter().any(|device| is_leg(&PoolDevice::new(Arc::clone(device))))
 }
 
 impl Members {
@@ -203,7 +203,7 @@ impl Members {
 
 /// Updates the labels that an interrupted expansion left behind, and rewrites unreadable copies.
 /// Writes nothing if all labels are correct.
-pub(crate) fn settle_labels(members: &mut Members) -> Result<()> {
+pub(crate) fn reconcile_labels(members: &mut Members) -> Result<()> {
     let ids = members.ids();
     let (count, roster) = (ids.len() as u8, roster(&ids));
     let known = members.labels.iter().any(|label| label.roster != 0 || label.devices != count);
@@ -213,17 +213,17 @@ pub(crate) fn settle_labels(members: &mut Members) -> Result<()> {
             label.roster = roster;
         }
         match device.mirror() {
-            Some(mirror) => mirror.settle(label)?,
+            Some(mirror) => mirror.reconcile(label)?,
             None => write_label(device, label)?,
         }
     }
     Ok(())
 }
 
-/// Like [`settle_labels`], and also copies the newest superblock to all mirror legs. The pool must
+/// Like [`reconcile_labels`], and also copies the newest superblock to all mirror legs. The pool must
 /// not be open.
-pub(crate) fn settle(members: &mut Members) -> Result<()> {
-    settle_labels(members)?;
+pub(crate) fn reconcile(members: &mut Members) -> Result<()> {
+    reconcile_labels(members)?;
     // The next superblock overwrites the second newest, so a leg without the newest could be left
     // with no valid one.
     for (superblock, device) in
@@ -244,7 +244,7 @@ pub(crate) fn lock(device: &PoolDevice) -> Result<()> {
     let owner = read_label(device).and_then(|label| read_superblock(device, &label)).map(|sb| sb.owner);
     let owner = match owner {
         Ok(owner) if owner.pid != 0 => format!("process {} on {} (boot {})", owner.pid, owner.host, owner.boot),
-        _ => SOMEBODY.to_owned(),
+        _ => UNKNOWN_OWNER.to_owned(),
     };
     Err(PoolError::Locked { device: device.name.clone(), owner })
 }

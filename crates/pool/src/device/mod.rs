@@ -35,7 +35,7 @@ use ballast_api::BLOCK_SIZE;
 
 pub(crate) use aligned::AlignedBuf;
 pub(crate) use file::FileDevice;
-pub(crate) use in_flight::Stuck;
+pub(crate) use in_flight::Samples;
 use mirror::{Cause, Mirror};
 pub(crate) use overlay::Overlay;
 pub(crate) use set::{DeviceSet, MAX_DEVICES};
@@ -300,10 +300,10 @@ impl PoolDevice {
             self.read_direct_at(offset, buf)?;
             return Ok(good(buf));
         };
-        let Some(found) = mirror.look(offset, buf.len(), good, cause) else { return Ok(false) };
+        let Some(found) = mirror.find_good_copy(offset, buf.len(), good, cause) else { return Ok(false) };
         buf.copy_from_slice(&found.bytes);
         if !found.is_on_all_legs() {
-            mirror.put_back(offset, &found, cause, what).map_err(|e| self.fail("write", e))?;
+            mirror.repair_legs(offset, &found, cause, what).map_err(|e| self.fail("write", e))?;
         }
         Ok(true)
     }
@@ -394,7 +394,7 @@ impl PoolDevice {
     }
 
     /// Like [`PoolDevice::flush`], but first waits briefly to share another caller's flush.
-    pub(crate) fn flush_with_others(&self) -> Result<()> {
+    pub(crate) fn flush_shared(&self) -> Result<()> {
         if self.shared_flushes.await_next(SHARED_FLUSH_WAIT) { Ok(()) } else { self.flush() }
     }
 
@@ -419,7 +419,7 @@ impl PoolDevice {
     }
 
     /// Faults a hung or replaced device, so that nothing more is written to it.
-    pub(crate) fn give_up(&self, reason: &str) {
+    pub(crate) fn fault(&self, reason: &str) {
         let _ = self.failed.set(reason.to_owned());
     }
 

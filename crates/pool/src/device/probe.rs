@@ -15,7 +15,7 @@ use ballast_api::PoolId;
 use crate::device::PoolDevice;
 use crate::error::{PoolError, Result};
 use crate::format::BLOCK;
-use crate::format::label::{DATA_START, Found, LABEL_OFFSETS, Label, Layout, MirrorLabel, SideLabel};
+use crate::format::label::{DATA_START, Found, LABEL_OFFSETS, Label, Layout, LegLabel, MirrorLabel};
 use crate::format::superblock::{SUPERBLOCK_OFFSETS, Superblock};
 use crate::format::tree::{HEAD_OFFSETS, Head};
 
@@ -78,8 +78,7 @@ fn is_unfinished(contents: &[Contents]) -> bool {
     };
     let Some(first) = labels().next() else { return false };
     labels().count() < contents.len()
-        && labels()
-            .all(|label| label.pool == first.pool && usize::from(label.devices) * label.sides() == contents.len())
+        && labels().all(|label| label.pool == first.pool && usize::from(label.devices) * label.legs() == contents.len())
         && contents.iter().all(|device| device.data.is_none() && device.never_opened.contains(&first.pool))
 }
 
@@ -91,7 +90,7 @@ fn probe_device(device: &PoolDevice) -> Result<Contents> {
     let mut contents = Contents { label: Found::Nothing, never_opened, data: None };
     for at in LABEL_OFFSETS.map(|offset| offset as usize) {
         let block = &mut head[at..at + BLOCK as usize];
-        if Label::decode(block) == Found::Nothing && taken_over(at as u64, block).is_some() {
+        if Label::decode(block) == Found::Nothing && foreign_signature(at as u64, block).is_some() {
             break;
         }
         match Label::decode(block) {
@@ -164,7 +163,7 @@ pub(crate) fn foreign(head: &mut [u8]) -> Option<String> {
 
 /// Describes a foreign signature in place of the first label. Many programs leave the second label
 /// intact, and it alone must not return the device to the pool.
-pub(crate) fn taken_over(offset: u64, block: &[u8]) -> Option<String> {
+pub(crate) fn foreign_signature(offset: u64, block: &[u8]) -> Option<String> {
     if offset == LABEL_OFFSETS[0] { signature(block).map(str::to_owned) } else { None }
 }
 
@@ -226,12 +225,12 @@ pub(crate) fn no_label(device: &PoolDevice) -> PoolError {
 /// Rejects a device that cannot become a leg of this mirror. It must be large enough, and hold no
 /// needed data: it is either blank, or a former leg that the mirror's label or its own lists as not
 /// current.
-pub(crate) fn check_new_side(device: &Arc<PoolDevice>, layout: &Layout, mirror: &MirrorLabel) -> Result<()> {
+pub(crate) fn check_new_leg(device: &Arc<PoolDevice>, layout: &Layout, mirror: &MirrorLabel) -> Result<()> {
     if let Probe::Pool { label, contents, .. } = probe(std::slice::from_ref(device))? {
         let former = match &contents[0].label {
             Found::Label(label) => label.mirror.as_ref().is_some_and(|own| {
-                let is_out = |leg: &SideLabel| leg.id == label.device && !leg.is_current();
-                own.id == mirror.id && own.sides.iter().chain(&mirror.sides).any(is_out)
+                let is_out = |leg: &LegLabel| leg.id == label.device && !leg.is_current();
+                own.id == mirror.id && own.legs.iter().chain(&mirror.legs).any(is_out)
             }),
             _ => false,
         };

@@ -49,7 +49,7 @@ impl SuperblockStore {
             }
         };
         let Some(reason) = fault else { return Ok(()) };
-        device.give_up(&reason);
+        device.fault(&reason);
         Err(PoolError::faulted(reason))
     }
 

@@ -94,7 +94,7 @@ impl Threads {
     }
 
     /// Reports a hung device, which ends all waits.
-    pub(crate) fn give_up(&self) {
+    pub(crate) fn abandon(&self) {
         self.state().is_hung = true;
         self.changed.notify_all();
         self.abandoned.notify_waiters();

@@ -35,7 +35,7 @@ pub(crate) fn wait_for_space(
         }
         state.begin_space_wait(blocks, needs_checkpoint);
         engine.signals.wake_all();
-        engine.meta.pace().hurry();
+        engine.meta.pace().stop_throttling();
         state = engine.wait(&engine.signals.space, state);
     }
 }

@@ -55,14 +55,14 @@ pub(crate) fn run(engine: &Engine) -> Result<()> {
     let waiters = {
         let mut state = engine.state();
         state.health().check_not_faulted()?;
-        pace.note_used(state.checkpoint_pressure());
+        pace.set_pressure(state.checkpoint_pressure());
         if !engine.is_manual() && !state.health().is_closing() && !state.checkpoints().is_awaited() {
-            pace.take_time();
+            pace.start_throttling();
         }
         state.take_checkpoint_waiters()
     };
     let result = gc::step(engine).and_then(|more| write(engine).map(|()| more));
-    pace.hurry();
+    pace.stop_throttling();
     match &result {
         Ok(true) => engine.state().request_checkpoint(),
         Ok(false) => {}
@@ -80,7 +80,7 @@ pub(crate) fn write(engine: &Engine) -> Result<()> {
     let frozen = {
         let mut state = engine.state();
         let frozen = state.freeze();
-        engine.meta.pace().note_used(state.checkpoint_pressure());
+        engine.meta.pace().set_pressure(state.checkpoint_pressure());
         frozen
     };
     // Freezing renews the metadata allowance.
@@ -97,7 +97,7 @@ fn commit(engine: &Engine, mut frozen: Frozen) -> Result<()> {
     engine.state().health().check_invariants()?;
     engine.meta.commit(changes)?;
     let mut state = engine.state();
-    state.checkpoint_durable(frozen, engine.meta.room());
+    state.checkpoint_durable(frozen, engine.meta.usage());
     state.health().check_invariants()
 }
 
@@ -119,7 +119,7 @@ pub(crate) fn run_around(engine: &Engine, work: impl FnOnce()) -> Result<()> {
 pub(super) fn demand_and_wait(engine: &Engine, mut state: MutexGuard<'_, State>) {
     state.demand_checkpoint();
     engine.signals.checkpointer.notify_all();
-    engine.meta.pace().hurry();
+    engine.meta.pace().stop_throttling();
     drop(engine.wait(&engine.signals.space, state));
 }
 
@@ -133,7 +133,7 @@ pub(crate) async fn run_and_wait(engine: &Engine) -> Result<()> {
         state.check()?;
         state.await_checkpoint()
     };
-    engine.meta.pace().hurry();
+    engine.meta.pace().stop_throttling();
     engine.signals.checkpointer.notify_all();
     engine.receive(result).await
 }

@@ -85,7 +85,7 @@ pub(crate) fn write_batch(engine: &Engine, force: bool) -> Result<bool> {
         if state.checkpoints().is_requested() {
             engine.signals.checkpointer.notify_all();
         }
-        engine.meta.pace().note_used(state.checkpoint_pressure());
+        engine.meta.pace().set_pressure(state.checkpoint_pressure());
         Ok(())
     });
     completed.inspect_err(|error| {

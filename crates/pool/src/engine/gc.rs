@@ -7,7 +7,7 @@ use super::{Engine, teardown};
 use crate::blockmap::gc::{Compaction, Job, STEP_LEAVES, Work, decode_piece};
 use crate::blockmap::versions::{WHOLE, all_versions, relink, whole_versions};
 use crate::error::{Result, unless_damaged};
-use crate::meta::Begun;
+use crate::meta::Stopwatch;
 use crate::state::{Kind, State};
 
 /// Leaf versions in one scan for compaction candidates.
@@ -66,7 +66,7 @@ fn drop_unused_versions(engine: &Engine, slot: u32, job: &mut Job) -> Result<()>
             break;
         }
         let Some(number) = job.next_leaf() else { break };
-        pace.rest();
+        pace.pause();
         let Some(volume) = engine.state().replicas().get(slot).map(|rs| rs.volume()) else { break };
         let all = unless_damaged(all_versions(&*engine.meta, volume, slot, number))?.unwrap_or_default();
         let keep: Vec<bool> = {
@@ -83,7 +83,7 @@ fn drop_unused_versions(engine: &Engine, slot: u32, job: &mut Job) -> Result<()>
 }
 
 /// Turns old leaf versions into deltas. Returns whether no candidate is left.
-fn compact(engine: &Engine, slot: u32, begun: Begun) -> Result<bool> {
+fn compact(engine: &Engine, slot: u32, begun: Stopwatch) -> Result<bool> {
     let (meta, mut visited) = (&*engine.meta, 0);
     engine.state().begin_compaction(slot);
     loop {
@@ -107,7 +107,7 @@ fn compact(engine: &Engine, slot: u32, begun: Begun) -> Result<bool> {
             }
             Some(Compaction::Leaf(number)) => {
                 visited += 1;
-                meta.pace().rest();
+                meta.pace().pause();
                 if whole_versions(meta, slot, number, number + 1, WHOLE + 1)?.len() > WHOLE {
                     let all = unless_damaged(all_versions(meta, volume, slot, number))?.unwrap_or_default();
                     let changes = relink(slot, number, &all, |_| true);
@@ -118,7 +118,7 @@ fn compact(engine: &Engine, slot: u32, begun: Begun) -> Result<bool> {
     }
 }
 
-fn is_out_of_time(engine: &Engine, state: &State, begun: Begun) -> bool {
+fn is_out_of_time(engine: &Engine, state: &State, begun: Stopwatch) -> bool {
     // Yield to writes that are about to wait, but not once the region is half full.
     let is_urgent = state.budget().pressure() > 0.75 && !state.budget().is_half_full();
     is_urgent || engine.meta.pace().worked_since(begun) > state.budget().gc_time()

@@ -62,7 +62,7 @@ pub(crate) fn load(state: &mut State, meta: &dyn MetaStore, devices: &DeviceSet)
 pub(crate) fn cover_used_blocks(state: &mut State, meta: &dyn MetaStore, devices: &DeviceSet) -> Result<()> {
     for number in (0..devices.len()).filter(|number| devices.is_sparse(*number)) {
         let (used, superblock) = (state.bitmap().used_end(number), devices.superblock(number));
-        if used <= superblock.get().prepared {
+        if used <= superblock.get().preallocated {
             continue;
         }
         tracing::info!(
@@ -72,7 +72,7 @@ pub(crate) fn cover_used_blocks(state: &mut State, meta: &dyn MetaStore, devices
         let holes = state.preallocate_with_holes(number, used);
         let bitmap = state.bitmap();
         // A crash between these two writes costs speed, but no data.
-        superblock.update(|sb| sb.prepared = bitmap.preallocated_end(number))?;
+        superblock.update(|sb| sb.preallocated = bitmap.preallocated_end(number))?;
         meta.commit(holes.into_iter().map(|run| record(bitmap, run)).collect())?;
     }
     Ok(())

@@ -138,7 +138,7 @@ impl Engine {
 
     /// No other thread makes a checkpoint while the guard lives. Take it before the state's lock.
     pub(crate) fn exclude_checkpoints(&self) -> MutexGuard<'_, ()> {
-        self.meta.pace().hurry_while(|| self.checkpointing.lock().unwrap_or_else(PoisonError::into_inner))
+        self.meta.pace().unthrottled(|| self.checkpointing.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Waits for a signal, for at most a second. The caller must check its condition again.
@@ -217,14 +217,14 @@ impl Engine {
     /// Faults the pool, and also fails the callers of threads that may never return.
     pub(crate) fn fault_hung(&self, reason: &str) {
         self.fault(reason);
-        self.threads.give_up();
+        self.threads.abandon();
         self.writer.acknowledge(|| Err(PoolError::faulted(reason)));
     }
 
     /// Stops the threads. Returns `false` if some were abandoned because a device hangs.
     pub(crate) fn stop_threads(&self) -> bool {
         self.state().close();
-        self.meta.pace().hurry();
+        self.meta.pace().stop_throttling();
         self.wake_threads_to_stop();
         self.readers.close();
         self.threads.join()

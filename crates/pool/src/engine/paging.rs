@@ -84,7 +84,7 @@ pub(crate) fn peek(engine: &Engine, slot: u32, lba: u64, count: u64, may_block: 
     if may_block {
         read(&*engine.meta);
     } else {
-        engine.meta.without_waiting(&mut read);
+        engine.meta.read_nonblocking(&mut read);
     }
     let (entries, state) = (entries?, engine.state());
     let is_current = state.checkpoints().count() == checkpoints && !state.replicas().get(slot)?.map().has_leaf(number);

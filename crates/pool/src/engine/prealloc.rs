@@ -85,10 +85,10 @@ pub(crate) fn step(engine: &Engine, force: bool) -> Result<bool> {
         }
         result => result?,
     }
-    if has_time() { device.flush_with_others() } else { device.flush() }?;
+    if has_time() { device.flush_shared() } else { device.flush() }?;
     match next {
         Unallocated::Tail { to, .. } => {
-            engine.devices.superblock(number).update(|sb| sb.prepared = to)?;
+            engine.devices.superblock(number).update(|sb| sb.preallocated = to)?;
             engine.state().extend_preallocation(number, to);
         }
         Unallocated::Hole(run) => holes::fill(engine, run)?,

@@ -31,7 +31,7 @@ pub(super) fn step(engine: &Engine, slot: u32, budget: &mut usize) -> Result<boo
             versions.extend(whole_versions(&*engine.meta, slot, last, last + 1, usize::MAX)?);
         }
         for leaf in versions.chunk_by(|a, b| a.0 == b.0) {
-            engine.meta.pace().rest();
+            engine.meta.pace().pause();
             remove_leaf(engine, slot, floor, leaf)?;
         }
         from = last + 1;

@@ -10,9 +10,9 @@ use super::batch::*;
 use super::changes::{Bookmark, Changes, Segment};
 use super::dead::{DeadBlock, DeadPiece};
 use super::delta::Delta;
-use super::label::{Annexes, Label, Layout, MirrorLabel, SideLabel};
+use super::label::{Annexes, Label, Layout, LegLabel, MirrorLabel};
 use super::leaf::{Births, Leaf, MapEntry};
-use super::lineage::{LineageRecord, Origin, Revived, Snapshot, Standing};
+use super::lineage::{LineageRecord, Origin, Revived, Snapshot, Visibility};
 use super::log::encode_chunk;
 use super::root::{ReplicaRecord, Root, SlotKind, chunk_key, dead_key, delta_key, leaf_key, region_key, replica_key};
 use super::scrub::{Round, ScrubRecord};
@@ -70,9 +70,9 @@ fn labels_match_the_specification() {
     let fields = le8(&[mib(64), mib(1), mib(8), mib(9), mib(4), mib(13)]);
     let start: [&[u8]; 8] = [b"BLSTLABL", &[7, 0], &[1; 16], &[2; 16], &[1, 3], &fields, b"\x04tank", &[1, 2, 3, 4]];
     assert_eq!(label.encode(), block(&start));
-    let side = |id, copied| SideLabel { id, copied };
-    let sides = vec![side([2; 16], u64::MAX), side([7; 16], 4096)];
-    let mirror = Some(MirrorLabel { id: [6; 16], side: 0, generation: 5, sides });
+    let leg = |id, copied| LegLabel { id, copied };
+    let legs = vec![leg([2; 16], u64::MAX), leg([7; 16], 4096)];
+    let mirror = Some(MirrorLabel { id: [6; 16], leg: 0, generation: 5, legs });
     let of_mirror: [&[u8]; 7] = [&[2, 0], &[6; 16], &le8(&[5]), &[2; 16], &le8(&[u64::MAX]), &[7; 16], &le8(&[4096])];
     assert_eq!(Label { mirror, ..label }.encode(), block(&[start.concat().as_slice(), &of_mirror.concat()]));
 }
@@ -84,7 +84,7 @@ fn superblocks_match_the_specification() {
         generation: 2,
         incarnation: 3,
         clean: true,
-        prepared: 4,
+        preallocated: 4,
         meta_len: 5,
         owner: Owner { pid: 6, boot: String::from("boot"), host: String::from("h") },
     };
@@ -294,7 +294,7 @@ fn replica_records_match_the_specification() {
         blocks: 4,
         mapped: 5,
         inherited: 6,
-        standing: Standing::Hidden,
+        visibility: Visibility::Hidden,
     };
     replica.lineage = LineageRecord {
         base: 1,

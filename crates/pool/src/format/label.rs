@@ -151,29 +151,29 @@ pub(crate) struct Label {
 }
 
 /// The most legs that a mirror can have.
-pub(crate) const MAX_SIDES: usize = 3;
+pub(crate) const MAX_LEGS: usize = 3;
 
 /// The part of a leg's label that describes its mirror.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct MirrorLabel {
     pub(crate) id: [u8; 16],
     /// The index of this leg.
-    pub(crate) side: u8,
+    pub(crate) leg: u8,
     /// Incremented with each change to the list of legs.
     pub(crate) generation: u64,
-    pub(crate) sides: Vec<SideLabel>,
+    pub(crate) legs: Vec<LegLabel>,
 }
 
 /// One leg of a mirror.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct SideLabel {
-    /// The id of its device, or [`SideLabel::ABANDONED`].
+pub(crate) struct LegLabel {
+    /// The id of its device, or [`LegLabel::ABANDONED`].
     pub(crate) id: [u8; 16],
     /// The offset up to which the leg is up to date.
     pub(crate) copied: u64,
 }
 
-impl SideLabel {
+impl LegLabel {
     pub(crate) const ABANDONED: [u8; 16] = [0; 16];
     /// The value of `copied` for a complete leg.
     pub(crate) const CURRENT: u64 = u64::MAX;
@@ -225,13 +225,13 @@ impl Label {
         put_bytes(&mut out, &self.name.as_bytes()[..end]);
         out.extend_from_slice(&self.roster.to_le_bytes());
         if let Some(mirror) = &self.mirror {
-            out.push(mirror.sides.len() as u8);
-            out.push(mirror.side);
+            out.push(mirror.legs.len() as u8);
+            out.push(mirror.leg);
             out.extend_from_slice(&mirror.id);
             out.extend_from_slice(&mirror.generation.to_le_bytes());
-            for side in &mirror.sides {
-                out.extend_from_slice(&side.id);
-                out.extend_from_slice(&side.copied.to_le_bytes());
+            for leg in &mirror.legs {
+                out.extend_from_slice(&leg.id);
+                out.extend_from_slice(&leg.copied.to_le_bytes());
             }
         } else {
             out.push(0);
@@ -246,8 +246,8 @@ impl Label {
     }
 
     /// The number of legs of each device in this pool.
-    pub(crate) fn sides(&self) -> usize {
-        self.mirror.as_ref().map_or(1, |mirror| mirror.sides.len())
+    pub(crate) fn legs(&self) -> usize {
+        self.mirror.as_ref().map_or(1, |mirror| mirror.legs.len())
     }
 
     /// Whether a block that does not decode may be a label torn at its sectors.
@@ -292,11 +292,11 @@ impl Label {
         let roster = r.u32()?;
         let mirror = match r.u8()? {
             0 => None,
-            sides if (2..=MAX_SIDES as u8).contains(&sides) => Some(MirrorLabel::decode(&mut r, sides)?),
+            legs if (2..=MAX_LEGS as u8).contains(&legs) => Some(MirrorLabel::decode(&mut r, legs)?),
             _ => return None,
         };
         layout.annexes = Annexes::get(&mut r)?;
-        let fits = mirror.as_ref().is_none_or(|mirror| mirror.sides[usize::from(mirror.side)].id == device);
+        let fits = mirror.as_ref().is_none_or(|mirror| mirror.legs[usize::from(mirror.leg)].id == device);
         (index < devices && layout.valid() && fits).then_some(Found::Label(Label {
             pool,
             device,
@@ -311,10 +311,10 @@ impl Label {
 }
 
 impl MirrorLabel {
-    fn decode(r: &mut Reader<'_>, sides: u8) -> Option<Self> {
-        let side = r.u8().filter(|side| *side < sides)?;
+    fn decode(r: &mut Reader<'_>, legs: u8) -> Option<Self> {
+        let leg = r.u8().filter(|leg| *leg < legs)?;
         let (id, generation) = (r.array()?, r.u64()?);
-        let sides = (0..sides).map(|_| Some(SideLabel { id: r.array()?, copied: r.u64()? })).collect::<Option<_>>()?;
-        Some(Self { id, side, generation, sides })
+        let legs = (0..legs).map(|_| Some(LegLabel { id: r.array()?, copied: r.u64()? })).collect::<Option<_>>()?;
+        Some(Self { id, leg, generation, legs })
     }
 }

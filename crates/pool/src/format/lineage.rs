@@ -25,7 +25,7 @@ pub(crate) struct Origin {
 
 /// Why a snapshot is kept.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Standing {
+pub(crate) enum Visibility {
     /// Users can see it.
     Visible,
     /// It was deleted, but clones may still need it.
@@ -48,7 +48,7 @@ pub(crate) struct Snapshot {
     pub(crate) blocks: u64,
     pub(crate) mapped: u64,
     pub(crate) inherited: u64,
-    pub(crate) standing: Standing,
+    pub(crate) visibility: Visibility,
 }
 
 /// Blocks that a rollback restored to the head: those that died in generations `from+1..=to` and
@@ -124,7 +124,7 @@ impl LineageRecord {
             put_varint(out, s.mark.index);
             out.extend_from_slice(&s.mark.tag);
             [s.blocks, s.mapped, s.inherited].iter().for_each(|field| put_varint(out, *field));
-            out.push(u8::from(s.standing != Standing::Visible));
+            out.push(u8::from(s.visibility != Visibility::Visible));
         }
         put_varint(out, self.dropped.len() as u64);
         self.dropped.iter().for_each(|generation| put_varint(out, u64::from(*generation)));
@@ -159,9 +159,9 @@ impl LineageRecord {
                     blocks: r.varint()?,
                     mapped: r.varint()?,
                     inherited: r.varint()?,
-                    standing: match r.u8()? {
-                        0 => Standing::Visible,
-                        1 => Standing::Hidden,
+                    visibility: match r.u8()? {
+                        0 => Visibility::Visible,
+                        1 => Visibility::Hidden,
                         _ => return None,
                     },
                 })

@@ -38,7 +38,7 @@ pub(crate) fn leaf_key(slot: u32, leaf: u64, version: u32) -> Vec<u8> {
 }
 
 /// A key that sorts after this version of a leaf and before the next.
-pub(crate) fn behind_leaf(slot: u32, leaf: u64, version: u32) -> Vec<u8> {
+pub(crate) fn key_after_leaf(slot: u32, leaf: u64, version: u32) -> Vec<u8> {
     [b"L".as_slice(), &slot.to_be_bytes(), &leaf.to_be_bytes(), &version.to_be_bytes(), &[0]].concat()
 }
 

@@ -34,7 +34,7 @@ pub(crate) struct Superblock {
     /// The pool was closed cleanly, so the checkpoint holds everything.
     pub(crate) clean: bool,
     /// Preallocated blocks of the extent area.
-    pub(crate) prepared: u64,
+    pub(crate) preallocated: u64,
     /// Bytes of the metadata store of versions 1 to 4; 0: there is none (`meta/upgrade`).
     pub(crate) meta_len: u64,
     pub(crate) owner: Owner,
@@ -54,7 +54,7 @@ impl Superblock {
         out.extend_from_slice(&self.generation.to_le_bytes());
         out.extend_from_slice(&self.incarnation.to_le_bytes());
         out.push(u8::from(self.clean));
-        out.extend_from_slice(&self.prepared.to_le_bytes());
+        out.extend_from_slice(&self.preallocated.to_le_bytes());
         out.extend_from_slice(&self.meta_len.to_le_bytes());
         out.extend_from_slice(&self.owner.pid.to_le_bytes());
         put_bytes(&mut out, self.owner.boot.as_bytes());
@@ -88,7 +88,7 @@ impl Superblock {
                 1 => true,
                 _ => return None,
             },
-            prepared: r.u64()?,
+            preallocated: r.u64()?,
             meta_len: r.u64()?,
             owner: Owner {
                 pid: r.u32()?,

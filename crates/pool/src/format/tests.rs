@@ -11,9 +11,9 @@ use super::batch::*;
 use super::codec::{Reader, put_varint};
 use super::dead::{DeadBlock, DeadPiece};
 use super::delta::Delta;
-use super::label::{Annexes, DATA_START, Found, Label, Layout, MirrorLabel, SideLabel};
+use super::label::{Annexes, DATA_START, Found, Label, Layout, LegLabel, MirrorLabel};
 use super::leaf::{Births, Leaf, MapEntry};
-use super::lineage::{LineageRecord, Origin, Revived, Snapshot, Standing};
+use super::lineage::{LineageRecord, Origin, Revived, Snapshot, Visibility};
 use super::log::{decode_chunk, encode_chunk};
 use super::root::{ReplicaRecord, Root, SlotKind};
 use super::superblock::{Owner, Superblock};
@@ -299,13 +299,13 @@ fn labels_round_trip_and_notice_damage() {
     assert_flips_detected(&bytes, 1, |bytes| Label::decode(bytes) != Found::Nothing);
     let long = Label { name: "ä".repeat(400), ..label() };
     assert!(matches!(Label::decode(&long.encode()), Found::Label(found) if found.name == "ä".repeat(127)));
-    let side = |n, copied| SideLabel { id: [n; 16], copied };
-    let sides = vec![side(5, 77), side(2, SideLabel::CURRENT), side(0, 0)];
-    let mirror = MirrorLabel { id: [8; 16], side: 1, generation: 4, sides };
+    let leg = |n, copied| LegLabel { id: [n; 16], copied };
+    let legs = vec![leg(5, 77), leg(2, LegLabel::CURRENT), leg(0, 0)];
+    let mirror = MirrorLabel { id: [8; 16], leg: 1, generation: 4, legs };
     let mirrored = Label { mirror: Some(mirror.clone()), ..label() };
     assert_eq!(Label::decode(&mirrored.encode()), Found::Label(mirrored.clone()));
     assert_eq!((mirrored.member(), label().member()), ([8; 16], [2; 16]));
-    let mismatched = Label { mirror: Some(MirrorLabel { side: 0, ..mirror }), ..label() };
+    let mismatched = Label { mirror: Some(MirrorLabel { leg: 0, ..mirror }), ..label() };
     assert_eq!(Label::decode(&mismatched.encode()), Found::Nothing, "the leg's entry has another device id");
 }
 
@@ -316,7 +316,7 @@ fn superblocks_round_trip_and_notice_damage() {
         generation: 5,
         incarnation: 6,
         clean: true,
-        prepared: 7,
+        preallocated: 7,
         meta_len: 8,
         owner: Owner { pid: 9, boot: String::from("boot"), host: String::from("host") },
     };
@@ -359,7 +359,7 @@ fn checkpoint_records_round_trip_and_notice_damage() {
         blocks: 5,
         mapped: 6,
         inherited: 7,
-        standing: Standing::Hidden,
+        visibility: Visibility::Hidden,
     };
     let lineage = LineageRecord {
         base: 1,
@@ -368,7 +368,7 @@ fn checkpoint_records_round_trip_and_notice_damage() {
         held: 4,
         inherited: 5,
         origin: Some(Origin { slot: 6, generation: 7 }),
-        snapshots: vec![snapshot, Snapshot { standing: Standing::Visible, generation: 8, ..snapshot }],
+        snapshots: vec![snapshot, Snapshot { visibility: Visibility::Visible, generation: 8, ..snapshot }],
         dropped: vec![9, 10],
         revived: vec![Revived { from: 11, to: 12, birth: 13 }],
         aside: (14, 15),

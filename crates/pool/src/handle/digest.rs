@@ -10,7 +10,7 @@ use super::snapshot::Hold;
 use crate::engine::{Engine, paging};
 use crate::error::{PoolError, Result};
 use crate::format::leaf::{LEAF_BLOCKS, Leaf};
-use crate::format::lineage::Standing;
+use crate::format::lineage::Visibility;
 
 /// Leaves in one job, so that a reader thread is not kept for long.
 const STEP_LEAVES: usize = 256;
@@ -29,7 +29,7 @@ impl Replica {
         let views = self.with_state(|rs| {
             let (lineage, applied) = (rs.map().lineage(), rs.applied_index().unwrap_or(0));
             let newest = rs.changes().newest.max(lineage.youngest.saturating_sub(lineage.base));
-            let snapshots = lineage.snapshots.iter().filter(|s| s.standing == Standing::Visible);
+            let snapshots = lineage.snapshots.iter().filter(|s| s.visibility == Visibility::Visible);
             let views = snapshots.map(|s| (s.generation, XxHash3_64::oneshot_with_seed(s.mark.index, s.id.as_bytes())));
             (!rs.is_rebuilding() && newest <= applied).then(|| views.collect::<Vec<_>>())
         });

@@ -64,7 +64,7 @@ impl Pool {
         let has_replayed = engine.state().journal().live_batches() > 0;
         if has_replayed {
             // Otherwise the next recovery would verify the last batch again, after peers have seen it.
-            engine.meta.pace().hurry();
+            engine.meta.pace().stop_throttling();
             checkpoint::write(engine)?;
             engine.state().request_checkpoint();
         }

@@ -7,7 +7,7 @@ use super::Replica;
 use crate::blockmap::HEAD;
 use crate::engine::Engine;
 use crate::error::{PoolError, Result};
-use crate::format::lineage::Standing;
+use crate::format::lineage::Visibility;
 use crate::format::zero_crc;
 use crate::replica::version::BlockVersion;
 use crate::replica::{read, repair};
@@ -51,7 +51,7 @@ impl Replica {
                 HEAD => Some(None),
                 _ => snapshots
                     .iter()
-                    .find(|s| s.generation == *generation && s.standing == Standing::Visible)
+                    .find(|s| s.generation == *generation && s.visibility == Visibility::Visible)
                     .map(|s| Some(s.id)),
             };
             let unapplied = places.iter().any(|place| !place.version.is_applied()).then_some(None);

@@ -33,7 +33,7 @@ fn is_needed(own: &Label, all: &[Label]) -> bool {
     let Some(mirror) = &own.mirror else { return false };
     let same = all.iter().filter_map(|label| label.mirror.as_ref()).filter(|other| other.id == mirror.id);
     let newest = same.max_by_key(|other| other.generation);
-    newest.is_some_and(|newest| newest.sides.iter().any(|leg| leg.id == own.device && leg.is_current()))
+    newest.is_some_and(|newest| newest.legs.iter().any(|leg| leg.id == own.device && leg.is_current()))
 }
 
 fn has_name(path: &Path, name: &str) -> bool {

@@ -9,7 +9,7 @@ use super::{Pool, Replica};
 use crate::engine::{Engine, paging};
 use crate::error::{PoolError, Result};
 use crate::format::leaf::{LEAF_BLOCKS, MapEntry};
-use crate::format::lineage::{Snapshot, Standing};
+use crate::format::lineage::{Snapshot, Visibility};
 use crate::format::zero_crc;
 use crate::replica::{accounting, apply, read};
 use crate::state::ReplicaState;
@@ -124,8 +124,9 @@ impl Replica {
     ) -> Result<SnapshotView> {
         loop {
             let hold = Hold::take_if(self, check).await?;
-            let find =
-                |rs: &ReplicaState| rs.map().lineage().find(id).filter(|s| s.standing == Standing::Visible).copied();
+            let find = |rs: &ReplicaState| {
+                rs.map().lineage().find(id).filter(|s| s.visibility == Visibility::Visible).copied()
+            };
             // The snapshot must be in the held slot and older than the hold. The volume may meanwhile
             // have moved to another slot, or taken a newer snapshot.
             let held = self.pool().engine().state().replicas().get(hold.slot).and_then(find);

@@ -15,7 +15,7 @@ use super::Replica;
 use crate::engine::{Engine, paging};
 use crate::error::{PoolError, Result};
 use crate::format::leaf::{LEAF_BLOCKS, Leaf, MapEntry};
-use crate::format::lineage::Standing;
+use crate::format::lineage::Visibility;
 use crate::format::zero_crc;
 use crate::replica::read;
 use crate::state::ReplicaState;
@@ -86,7 +86,7 @@ fn find(replica: &Replica, id: SnapshotId) -> Result<View, SnapshotReadError> {
         if is_rebuilding(rs) {
             return Err(SnapshotReadError::Rebuilding);
         }
-        let snapshot = rs.map().lineage().find(id).filter(|snapshot| snapshot.standing == Standing::Visible);
+        let snapshot = rs.map().lineage().find(id).filter(|snapshot| snapshot.visibility == Visibility::Visible);
         let snapshot = snapshot.ok_or(PoolError::UnknownSnapshot { volume, snapshot: id })?;
         Ok(View { id, slot: rs.slot(), generation: snapshot.generation, blocks: snapshot.blocks })
     });

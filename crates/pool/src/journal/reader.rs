@@ -219,7 +219,7 @@ impl<D: std::ops::Deref<Target = PoolDevice>> BatchReader<'_, D> {
         for block in [journal.head(device), 0] {
             if block < journal.ring_blocks(device) {
                 let offset = self.layouts[device].journal_offset + block * BLOCK;
-                let forgotten = mirror.forget_on_filling(offset, &is_unreplayed);
+                let forgotten = mirror.clear_on_resilvering_legs(offset, &is_unreplayed);
                 forgotten.map_err(|e| PoolError::io(&self.devices[device].name, "write", e))?;
             }
         }

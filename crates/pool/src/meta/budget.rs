@@ -1,6 +1,6 @@
 //! The metadata budget, which ensures that every checkpoint fits in the metadata region.
 //!
-//! The store reports its usage ([`MetaRoom`]), and the budget adds an upper bound for the next
+//! The store reports its usage ([`MetaUsage`]), and the budget adds an upper bound for the next
 //! checkpoint. There are three limits:
 //!
 //! 1. New writes are refused well below the usable size. Entries that a leader has already logged
@@ -13,7 +13,7 @@
 
 use std::time::Duration;
 
-use super::MetaRoom;
+use super::MetaUsage;
 use crate::error::{PoolError, Result};
 use crate::types::{LogOp, LogRecord, SpaceLimit};
 
@@ -29,7 +29,7 @@ const GC_SHARE: u64 = 4;
 #[derive(Debug, Default)]
 pub(crate) struct Budget {
     /// As of the last checkpoint.
-    usage: MetaRoom,
+    usage: MetaUsage,
     /// The most bytes that the next checkpoint adds.
     pending: u64,
     /// The same for the checkpoint in progress.
@@ -41,11 +41,11 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    pub(crate) fn new(usage: MetaRoom) -> Self {
+    pub(crate) fn new(usage: MetaUsage) -> Self {
         Self { usage, ..Self::default() }
     }
 
-    pub(crate) fn room(&self) -> MetaRoom {
+    pub(crate) fn usage(&self) -> MetaUsage {
         self.usage
     }
 
@@ -67,7 +67,7 @@ impl Budget {
 
     /// `compactable`: the checkpoint stored leaf versions that can become deltas. Returns whether
     /// writes need the next checkpoint soon.
-    pub(crate) fn checkpoint_durable(&mut self, usage: MetaRoom, compactable: bool) -> bool {
+    pub(crate) fn checkpoint_durable(&mut self, usage: MetaUsage, compactable: bool) -> bool {
         self.usage = usage;
         self.in_flight = 0;
         self.will_shrink = self.gc_unfinished || compactable;

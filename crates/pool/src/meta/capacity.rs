@@ -20,8 +20,8 @@ pub(crate) fn data_for(region_bytes: u64) -> u64 {
     tree.checked_ilog2().map_or(0, |log| 48 << log)
 }
 
-/// The most that a value of this size, such as a map leaf, adds to [`MetaRoom::stored`].
-pub(crate) fn room_for(bytes: usize) -> u64 {
+/// The most that a value of this size, such as a map leaf, adds to [`MetaUsage::stored`].
+pub(crate) fn stored_bytes_for(bytes: usize) -> u64 {
     if bytes <= MAX_INLINE { in_nodes(2 * bytes as u64) } else { (bytes as u64).next_multiple_of(BLOCK) }
 }
 
@@ -55,13 +55,13 @@ pub(super) fn pages_to_preallocate(used: u32) -> u32 {
 /// Writes in flight and operations that free space then need a little more, so `step` is much less
 /// than the reserve.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct MetaRoom {
+pub(crate) struct MetaUsage {
     pub(crate) stored: u64,
     pub(crate) usable: u64,
     pub(crate) step: u64,
 }
 
-impl MetaRoom {
+impl MetaUsage {
     /// The limit for new writes. Beyond it, they would use the space that logged writes need.
     pub(crate) fn soft_limit(&self) -> u64 {
         // Usage is known only at checkpoints, and the next one may add a step.

@@ -101,7 +101,7 @@ impl Merge<'_> {
     }
 
     fn add(&mut self, change: &Change) -> Result<()> {
-        self.writer.rest();
+        self.writer.pause();
         let (key, Some(mut body)) = (change.key(), change.value()) else { return Ok(()) };
         if key.len() > MAX_KEY {
             return Err(PoolError::invalid(format!("a key of {} bytes", key.len())));

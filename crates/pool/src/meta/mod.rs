@@ -26,8 +26,8 @@ mod verify;
 mod writer;
 
 pub(crate) use budget::Budget;
-pub(crate) use capacity::{MetaRoom, data_for, region_len, room_for};
-pub(crate) use pace::{Begun, Pace};
+pub(crate) use capacity::{MetaUsage, data_for, region_len, stored_bytes_for};
+pub(crate) use pace::{Pace, Stopwatch};
 pub(crate) use pages::Pages;
 pub(crate) use store::TreeStore;
 pub(crate) use upgrade::OldStore;
@@ -88,14 +88,14 @@ pub(crate) trait MetaRead {
     /// Like [`MetaRead::scan`], but returns only the keys.
     fn keys(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Vec<u8>>>;
     /// Runs `read` on one consistent state, regardless of concurrent commits.
-    fn at_once(&self, read: &mut dyn FnMut(&dyn MetaRead) -> Result<()>) -> Result<()>;
+    fn read_consistent(&self, read: &mut dyn FnMut(&dyn MetaRead) -> Result<()>) -> Result<()>;
 }
 
 /// What a pool needs of its metadata store.
 pub(crate) trait MetaStore: MetaRead + Send + Sync {
     /// Runs `read` on a state whose reads fail instead of blocking on a device. Does nothing if the
     /// store is closed.
-    fn without_waiting(&self, read: &mut dyn FnMut(&dyn MetaRead));
+    fn read_nonblocking(&self, read: &mut dyn FnMut(&dyn MetaRead));
     /// Applies all changes atomically. They are durable on return.
     fn commit(&self, changes: Vec<Change>) -> Result<()>;
     /// Verifies every copy of the next few pages on the media, starting at key `from`, and repairs
@@ -108,7 +108,7 @@ pub(crate) trait MetaStore: MetaRead + Send + Sync {
     /// Like [`MetaStore::space`], including the space that is preallocated in sparse files.
     fn written(&self) -> Vec<(Arc<PoolDevice>, Range<u64>)>;
     /// Its usage and capacity.
-    fn room(&self) -> MetaRoom;
+    fn usage(&self) -> MetaUsage;
     /// The throttle for its commits.
     fn pace(&self) -> &Pace;
     /// Stops all device access permanently, so that the pool can be reopened while old handles

@@ -34,14 +34,14 @@ struct State {
 }
 
 impl State {
-    fn has_time(&self) -> bool {
+    fn is_throttled(&self) -> bool {
         self.since.is_some() && self.waiters == 0 && self.pressure < MAX_PRESSURE
     }
 }
 
 /// The start of a measurement; see [`Pace::worked_since`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Begun {
+pub(crate) struct Stopwatch {
     at: Instant,
     paused: Duration,
 }
@@ -69,18 +69,18 @@ impl Pace {
     }
 
     /// Turns throttling on.
-    pub(crate) fn take_time(&self) {
+    pub(crate) fn start_throttling(&self) {
         self.state().since = Some(Instant::now());
     }
 
     /// Turns throttling off, because a caller waits for the checkpoint.
-    pub(crate) fn hurry(&self) {
+    pub(crate) fn stop_throttling(&self) {
         self.state().since = None;
         self.wake.notify_all();
     }
 
     /// Sets the used fraction of the space that the checkpoint frees. At 1, writes wait for it.
-    pub(crate) fn note_used(&self, pressure: f64) {
+    pub(crate) fn set_pressure(&self, pressure: f64) {
         self.state().pressure = pressure;
         if pressure >= MAX_PRESSURE {
             self.wake.notify_all();
@@ -88,37 +88,39 @@ impl Pace {
     }
 
     /// Suspends throttling while `wait` blocks on a lock that a checkpoint may hold.
-    pub(crate) fn hurry_while<T>(&self, wait: impl FnOnce() -> T) -> T {
+    pub(crate) fn unthrottled<T>(&self, wait: impl FnOnce() -> T) -> T {
         let _waiter = Waiter::new(self);
         wait()
     }
 
     /// Whether the checkpoint is being throttled.
-    pub(crate) fn has_time(&self) -> bool {
-        self.state().has_time()
+    pub(crate) fn is_throttled(&self) -> bool {
+        self.state().is_throttled()
     }
 
     /// Pauses between two units of work, if throttled. Other threads may wait for a lock that is
-    /// held across this call only inside [`Pace::hurry_while`].
-    pub(crate) fn rest(&self) {
+    /// held across this call only inside [`Pace::unthrottled`].
+    pub(crate) fn pause(&self) {
         let state = self.state();
-        let Some(since) = state.since.filter(|since| state.has_time() && since.elapsed() >= MIN_WORK) else { return };
+        let Some(since) = state.since.filter(|since| state.is_throttled() && since.elapsed() >= MIN_WORK) else {
+            return;
+        };
         let begun = Instant::now();
-        let rest =
+        let pause =
             since.elapsed().mul_f64(PAUSE_RATIO * (1.0 - state.pressure / MAX_PRESSURE).clamp(0.0, 1.0)).min(MAX_PAUSE);
-        let waited = self.wake.wait_timeout_while(state, rest, |state| state.has_time());
+        let waited = self.wake.wait_timeout_while(state, pause, |state| state.is_throttled());
         let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
         state.paused += begun.elapsed();
         state.since = state.since.map(|_| Instant::now());
     }
 
     /// Starts a measurement for [`Pace::worked_since`].
-    pub(crate) fn begin(&self) -> Begun {
-        Begun { at: Instant::now(), paused: self.state().paused }
+    pub(crate) fn begin(&self) -> Stopwatch {
+        Stopwatch { at: Instant::now(), paused: self.state().paused }
     }
 
     /// The time since `begun`, excluding pauses.
-    pub(crate) fn worked_since(&self, begun: Begun) -> Duration {
+    pub(crate) fn worked_since(&self, begun: Stopwatch) -> Duration {
         begun.at.elapsed().saturating_sub(self.state().paused.saturating_sub(begun.paused))
     }
 }
@@ -128,12 +130,12 @@ mod tests {
     use super::*;
 
     /// Pauses as if after one second of work.
-    fn rest(pace: &Pace) {
+    fn pause(pace: &Pace) {
         {
             let mut state = pace.state();
             state.since = state.since.map(|since| since - Duration::from_secs(1));
         }
-        pace.rest();
+        pace.pause();
     }
 
     #[test]
@@ -141,19 +143,19 @@ mod tests {
         let pace = Pace::default();
         let begun = pace.begin();
         assert!(pace.state().paused.is_zero());
-        pace.rest();
+        pace.pause();
         assert!(pace.state().paused.is_zero(), "throttling is off by default");
-        pace.take_time();
-        rest(&pace);
+        pace.start_throttling();
+        pause(&pace);
         assert!(pace.state().paused >= MAX_PAUSE);
         assert!(pace.worked_since(begun) <= begun.at.elapsed() - MAX_PAUSE);
         let before = pace.state().paused;
-        pace.note_used(1.0);
-        rest(&pace);
-        pace.note_used(0.0);
-        pace.hurry_while(|| rest(&pace));
-        pace.hurry();
-        rest(&pace);
+        pace.set_pressure(1.0);
+        pause(&pace);
+        pace.set_pressure(0.0);
+        pace.unthrottled(|| pause(&pace));
+        pace.stop_throttling();
+        pause(&pace);
         assert_eq!(pace.state().paused, before);
     }
 }

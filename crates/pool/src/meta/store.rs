@@ -19,7 +19,7 @@ use super::merge::merge;
 use super::pages::Pages;
 use super::tree::{Nodes, Tree};
 use super::writer::{HighWater, Writer};
-use super::{Change, MetaRead, MetaRoom, MetaStore, Pace, Pair, Scrubbed};
+use super::{Change, MetaRead, MetaStore, MetaUsage, Pace, Pair, Scrubbed};
 use crate::device::PoolDevice;
 use crate::error::{PoolError, Result};
 use crate::format::tree::{Counts, HEAD_OFFSETS, Head, Paged};
@@ -42,7 +42,7 @@ pub(crate) struct TreeStore {
     pace: Arc<Pace>,
     high_water: Arc<HighWater>,
     /// Locked only briefly. The head is `None` once the store is closed.
-    latest: Mutex<(Option<Arc<Head>>, MetaRoom)>,
+    latest: Mutex<(Option<Arc<Head>>, MetaUsage)>,
     /// Held during a commit.
     committer: Mutex<Committer>,
 }
@@ -118,17 +118,17 @@ impl TreeStore {
             nodes,
             pace,
             high_water: Arc::clone(&writer.high_water),
-            latest: Mutex::new((Some(Arc::new(head)), MetaRoom::default())),
+            latest: Mutex::new((Some(Arc::new(head)), MetaUsage::default())),
             committer: Mutex::new(Committer { writer, previous: None, has_failed: false }),
         })
     }
 
-    fn latest(&self) -> MutexGuard<'_, (Option<Arc<Head>>, MetaRoom)> {
+    fn latest(&self) -> MutexGuard<'_, (Option<Arc<Head>>, MetaUsage)> {
         self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn committer(&self) -> MutexGuard<'_, Committer> {
-        self.pace.hurry_while(|| self.committer.lock().unwrap_or_else(PoisonError::into_inner))
+        self.pace.unthrottled(|| self.committer.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Runs `visit` on the latest state.
@@ -164,7 +164,7 @@ impl TreeStore {
             Ok(next)
         })?;
         *has_failed = false;
-        let usage = MetaRoom::of(next.counts, self.pages.copies(), writer.total);
+        let usage = MetaUsage::of(next.counts, self.pages.copies(), writer.total);
         *previous = std::mem::replace(&mut *self.latest(), (Some(Arc::new(next)), usage)).0;
         Ok(())
     }
@@ -187,13 +187,13 @@ impl MetaRead for TreeStore {
         self.read(|tree, _| tree.keys(from, to, limit))
     }
 
-    fn at_once(&self, read: &mut dyn FnMut(&dyn MetaRead) -> Result<()>) -> Result<()> {
+    fn read_consistent(&self, read: &mut dyn FnMut(&dyn MetaRead) -> Result<()>) -> Result<()> {
         self.read(|tree, _| read(&tree))
     }
 }
 
 impl MetaStore for TreeStore {
-    fn without_waiting(&self, read: &mut dyn FnMut(&dyn MetaRead)) {
+    fn read_nonblocking(&self, read: &mut dyn FnMut(&dyn MetaRead)) {
         let _ = self.read(|tree, _| {
             read(&Tree { may_wait: false, ..tree });
             Ok(())
@@ -221,7 +221,7 @@ impl MetaStore for TreeStore {
             .first(self.high_water.used.load(Ordering::SeqCst).max(self.high_water.preallocated.load(Ordering::SeqCst)))
     }
 
-    fn room(&self) -> MetaRoom {
+    fn usage(&self) -> MetaUsage {
         self.latest().1
     }
 

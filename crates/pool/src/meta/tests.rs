@@ -131,7 +131,7 @@ fn the_store_matches_an_ordered_map_and_frees_every_page() {
             assert!(inner.all(|bytes| *bytes >= NODE_CAPACITY / 4), "{levels:?}");
         }
         store.commit(model.into_keys().map(Change::Delete).collect()).unwrap();
-        assert_eq!((all(&store).len(), store.room().stored), (0, 0));
+        assert_eq!((all(&store).len(), store.usage().stored), (0, 0));
     }
     assert!(height >= 3, "{height}");
 }
@@ -171,7 +171,7 @@ fn a_value_of_any_size_is_stored() {
     store.commit(put(2..3, 1, 5000)).unwrap();
     assert!(all(&store)[&key(1)] == value);
     store.commit(vec![Change::Delete(key(1)), Change::Delete(key(2))]).unwrap();
-    assert_eq!((all(&store).len(), store.room().stored), (0, 0));
+    assert_eq!((all(&store).len(), store.usage().stored), (0, 0));
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn a_reader_keeps_its_state_during_commits() {
             Ok(())
         };
         while !is_done.load(Ordering::SeqCst) {
-            store.at_once(&mut read).unwrap();
+            store.read_consistent(&mut read).unwrap();
         }
     });
     assert!(store.space()[0].1.end < 3 * MIB, "pages are reused");
@@ -205,7 +205,7 @@ fn a_large_value_takes_one_read_and_nonblocking_reads_never_block() {
     store.keys(&[], &[255], usize::MAX).unwrap();
     let try_get = |number| {
         let mut found = None;
-        store.without_waiting(&mut |state| found = state.get(&key(number)).ok());
+        store.read_nonblocking(&mut |state| found = state.get(&key(number)).ok());
         found
     };
     let before = disks.reads();
@@ -293,18 +293,18 @@ fn a_full_region_is_noticed_before_a_commit_fails() {
         }
         let (store, mut rng, [least, most]) = (create(&disks), Rng::new(case as u64), sizes[case / 3]);
         let (mut keys, mut rounds) = (Vec::new(), 0);
-        while store.room().stored <= store.room().usable {
+        while store.usage().stored <= store.usage().usable {
             let from = if rounds % 2 == 0 { 0 } else { keys.len() };
-            let new = 1 + rng.index((store.room().step / room_for(most + 20)) as usize / 2);
+            let new = 1 + rng.index((store.usage().step / stored_bytes_for(most + 20)) as usize / 2);
             keys.extend((0..new).map(|_| key(rng.index(1 << 32))));
             let change = |key: &Vec<u8>| Change::Put(key.clone(), vec![7; least + rng.index(most - least + 1)]);
             store.commit(keys[from..].iter().map(change).collect()).unwrap();
             rounds += 1;
         }
-        let usage = store.room();
+        let usage = store.usage();
         assert!(rounds > 3 && usage.stored < usage.usable + usage.step, "case {case}: {usage:?}");
         store.commit(all(&store).into_iter().map(|(key, value)| Change::Put(key, value)).collect()).unwrap();
         store.commit(keys.into_iter().step_by(2).map(Change::Delete).collect()).unwrap();
-        assert!(store.room().stored < usage.usable * 2 / 3, "case {case}: {:?}", store.room());
+        assert!(store.usage().stored < usage.usable * 2 / 3, "case {case}: {:?}", store.usage());
     }
 }

@@ -185,7 +185,7 @@ impl MetaRead for Tree<'_> {
         self.first(from, to, limit, |entry| Ok(entry.key.to_vec()))
     }
 
-    fn at_once(&self, read: &mut dyn FnMut(&dyn MetaRead) -> Result<()>) -> Result<()> {
+    fn read_consistent(&self, read: &mut dyn FnMut(&dyn MetaRead) -> Result<()>) -> Result<()> {
         read(self)
     }
 }

@@ -116,8 +116,8 @@ impl Writer {
     }
 
     /// Pauses between two units of work, if the checkpoint is throttled.
-    pub(super) fn rest(&self) {
-        self.pace.rest();
+    pub(super) fn pause(&self) {
+        self.pace.pause();
     }
 
     /// Stores at most 4 KiB in a new page.
@@ -229,7 +229,7 @@ impl Writer {
                 self.unflushed.insert(nth);
             }
         }
-        self.rest();
+        self.pause();
         Ok(())
     }
 
@@ -274,6 +274,6 @@ impl Writer {
     }
 
     fn flush(&self, device: &PoolDevice) -> Result<()> {
-        if self.pace.has_time() { device.flush_with_others() } else { device.flush() }
+        if self.pace.is_throttled() { device.flush_shared() } else { device.flush() }
     }
 }

@@ -5,7 +5,7 @@ use ballast_api::SnapshotId;
 use crate::blockmap::gc::{decode_piece, generation_of};
 use crate::engine::Engine;
 use crate::error::Result;
-use crate::format::lineage::{Revived, Snapshot, Standing};
+use crate::format::lineage::{Revived, Snapshot, Visibility};
 use crate::format::root::dead_key;
 use crate::meta::for_each;
 
@@ -44,7 +44,7 @@ pub(crate) fn unique_blocks(engine: &Engine, slot: u32) -> Result<Vec<(SnapshotI
             state.check()?;
             let lineage = &state.replicas().live(slot)?.map().lineage();
             // Holds are temporary, and may have a later birth than the next snapshot.
-            let lasting = lineage.snapshots.iter().filter(|s| s.standing != Standing::Held).copied();
+            let lasting = lineage.snapshots.iter().filter(|s| s.visibility != Visibility::Held).copied();
             let (snapshots, revived) = (lasting.collect::<Vec<_>>(), lineage.revived.clone());
             let mut count = Count { unique: vec![0; snapshots.len()], snapshots, revived };
             lineage.dead.iter().for_each(|(generation, block)| count.add(block.birth, *generation));
@@ -57,7 +57,7 @@ pub(crate) fn unique_blocks(engine: &Engine, slot: u32) -> Result<Vec<(SnapshotI
         })?;
         if engine.state().checkpoints().count() == checkpoints || tries == TRIES {
             let all = count.snapshots.iter().zip(&count.unique);
-            let visible = all.filter(|(snapshot, _)| snapshot.standing == Standing::Visible);
+            let visible = all.filter(|(snapshot, _)| snapshot.visibility == Visibility::Visible);
             return Ok(visible.map(|(snapshot, blocks)| (snapshot.id, *blocks)).collect());
         }
     }

@@ -131,7 +131,9 @@ pub(crate) fn from_mirror(engine: &Engine, slot: u32, lba: u64, entries: &[MapEn
         else {
             continue;
         };
-        let Some(found) = mirror.look(block * BLOCK, BLOCK_SIZE, &|bytes| entry.matches(bytes), Cause::Damage) else {
+        let Some(found) =
+            mirror.find_good_copy(block * BLOCK, BLOCK_SIZE, &|bytes| entry.matches(bytes), Cause::Damage)
+        else {
             continue;
         };
         contents.copy_from_slice(&found.bytes);
@@ -140,7 +142,7 @@ pub(crate) fn from_mirror(engine: &Engine, slot: u32, lba: u64, entries: &[MapEn
             (state.replicas().live(slot)?.volume(), Pinned::new(engine, &mut state, [entry.addr()].into_iter()))
         };
         if let Err(error) =
-            mirror.put_back(block * BLOCK, &found, Cause::Damage, &format!("volume {volume}, lba {lba}"))
+            mirror.repair_legs(block * BLOCK, &found, Cause::Damage, &format!("volume {volume}, lba {lba}"))
         {
             tracing::warn!(device = engine.devices[device].name, %error, "a damaged block could not be rewritten");
         }

@@ -13,7 +13,7 @@ use crate::blockmap::HEAD;
 use crate::format::checksum::{self, NO_HASH};
 use crate::format::codec::{Reader, put_varint};
 use crate::format::leaf::MapEntry;
-use crate::format::lineage::Standing;
+use crate::format::lineage::Visibility;
 use crate::planted::PoolBug;
 use crate::state::ReplicaState;
 
@@ -166,7 +166,8 @@ fn span(rs: &ReplicaState, generation: u32, lba: u64, entry: MapEntry) -> Option
     // A rollback may have brought the block back.
     let since = written.max(changes.rolled_back);
     if generation != HEAD {
-        let snapshot = lineage.snapshots.iter().find(|s| s.generation == generation && s.standing != Standing::Held)?;
+        let snapshot =
+            lineage.snapshots.iter().find(|s| s.generation == generation && s.visibility != Visibility::Held)?;
         return Some(since.min(snapshot.mark.index)..=snapshot.mark.index);
     }
     let complete = match &changes.rebuild {

@@ -17,7 +17,7 @@ use crate::error::Result;
 use crate::format::integrity::STAMPS_KEY;
 use crate::format::lineage::Origin;
 use crate::format::root::{ROOT_KEY, Root, region_key};
-use crate::meta::{Change, MetaRoom};
+use crate::meta::{Change, MetaUsage};
 
 /// A checkpoint in progress.
 pub(crate) struct Frozen {
@@ -124,7 +124,7 @@ impl State {
     }
 
     /// `room` is the store's usage after the transaction.
-    pub(crate) fn checkpoint_durable(&mut self, frozen: Frozen, room: MetaRoom) {
+    pub(crate) fn checkpoint_durable(&mut self, frozen: Frozen, room: MetaUsage) {
         self.journal.release(frozen.seq);
         self.checkpoints.complete();
         self.alloc.checkpoint_durable(frozen.allocations);

@@ -44,7 +44,7 @@ use crate::blockmap::LeafCache;
 use crate::error::Result;
 use crate::format::root::Root;
 use crate::journal::{Journal, Queue};
-use crate::meta::{Budget, MetaRoom};
+use crate::meta::{Budget, MetaUsage};
 use crate::types::OpenOptions;
 use checkpoints::Checkpoints;
 use health::Health;
@@ -69,7 +69,7 @@ pub(crate) struct State {
 
 impl State {
     /// The state at a checkpoint, without its replicas.
-    pub(crate) fn new(options: &OpenOptions, root: &Root, bitmap: Bitmap, journal: Journal, room: MetaRoom) -> Self {
+    pub(crate) fn new(options: &OpenOptions, root: &Root, bitmap: Bitmap, journal: Journal, room: MetaUsage) -> Self {
         Self {
             health: Health::default(),
             replicas: Replicas::new(root.next_slot),

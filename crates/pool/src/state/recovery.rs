@@ -207,7 +207,7 @@ impl State {
             self.checkpoints.request_if(rs.finish_replay());
         }
         if is_half_full {
-            self.budget.checkpoint_durable(self.budget.room(), true);
+            self.budget.checkpoint_durable(self.budget.usage(), true);
             self.checkpoints.request();
         }
     }

@@ -6,7 +6,7 @@ use super::{Kind, ReplicaState, State};
 use crate::error::{PoolError, Result};
 use crate::format::batch::Record;
 use crate::format::integrity::{LostTail, Stamp};
-use crate::format::lineage::{Origin, Snapshot, Standing};
+use crate::format::lineage::{Origin, Snapshot, Visibility};
 use crate::journal::Done;
 use crate::types::{LogMark, ReplicaConfig};
 
@@ -38,8 +38,11 @@ impl State {
         let unknown = || PoolError::UnknownSnapshot { volume: source, snapshot };
         let from = self.replicas.of(source).ok_or(PoolError::UnknownReplica { volume: source })?;
         // The snapshots that a rebuild takes are not journalled, so a replay might not find this one.
-        let found =
-            from.map().lineage().find(snapshot).filter(|s| s.standing == Standing::Visible && !from.is_rebuilding());
+        let found = from
+            .map()
+            .lineage()
+            .find(snapshot)
+            .filter(|s| s.visibility == Visibility::Visible && !from.is_rebuilding());
         let (found, source, blocks) = (*found.ok_or_else(unknown)?, from.slot(), config.blocks.0);
         if let Some(rs) = self.replicas.of(volume) {
             let same_origin = rs.map().lineage().origin == Some(Origin { slot: source, generation: found.generation });
@@ -85,7 +88,7 @@ impl State {
         let youngest = rs.map().lineage().youngest.saturating_sub(rs.map().lineage().base);
         mark.index = mark.index.max(youngest).max(rs.last().map_or(0, |last| last.index));
         let capacity = rs.capacity();
-        rs.map_mut().take_snapshot(SnapshotId::random(), mark, capacity, Standing::Held);
+        rs.map_mut().take_snapshot(SnapshotId::random(), mark, capacity, Visibility::Held);
         rs.map().lineage().snapshots.last().copied()
     }
 

@@ -23,8 +23,8 @@ use ballast_api::PoolId;
 use super::initialize::{check_count, clear_label, first_label, first_superblock, grouped, layout, new_id};
 use super::open::check_openings;
 use crate::device::PoolDevice;
-use crate::device::labels::{Members, members_without, settle};
-use crate::device::probe::{Contents, check_new_side};
+use crate::device::labels::{Members, members_with_lost_legs, reconcile};
+use crate::device::probe::{Contents, check_new_leg};
 use crate::error::{PoolError, Result};
 use crate::format::label::{Found, Label, Layout, roster};
 use crate::meta::{OldStore, Pages, region_len};
@@ -47,7 +47,7 @@ impl Growth {
             .partition(|(_, own)| own.label == Found::Nothing || is_half_added(own, contents));
         let foreign = blank.iter().find_map(|(device, contents)| Some((device, contents.data.clone()?)));
         let labelled = labelled.into_iter().map(|(device, _)| Arc::clone(device)).collect();
-        let members = match members_without(labelled, lost_sides) {
+        let members = match members_with_lost_legs(labelled, lost_sides) {
             // The device with unknown data may be the missing one with a damaged label, so do not
             // advise wiping it.
             Err(PoolError::DeviceMissing { .. }) if foreign.is_some() => return Ok(None),
@@ -72,7 +72,7 @@ impl Growth {
             return Ok(());
         }
         check_openings(&self.members)?;
-        let sides = self.members.labels[0].sides();
+        let sides = self.members.labels[0].legs();
         if config.sides > 1 && usize::from(config.sides) != sides {
             let why = format!("mirrors with {} legs were requested, but the pool uses {sides}", config.sides);
             return Err(PoolError::WrongSides { why });
@@ -86,7 +86,7 @@ impl Growth {
         let replacing: Vec<Arc<PoolDevice>> = blank.drain(..blank.len().min(missing.len())).collect();
         for ((at, _), device) in missing.iter().zip(&replacing) {
             if let Some(mirror) = &members.labels[*at].mirror {
-                check_new_side(device, &members.labels[*at].layout, mirror)?;
+                check_new_leg(device, &members.labels[*at].layout, mirror)?;
             }
         }
         let added = grouped(&blank, sides)?;
@@ -99,7 +99,7 @@ impl Growth {
         // converted.
         OldStore::find(&members.devices[0], &members.supers[0], &Pages::of(&members.devices, &layouts))?;
         // Complete an interrupted addition.
-        settle(&mut members)?;
+        reconcile(&mut members)?;
         for ((at, side), device) in missing.into_iter().zip(replacing) {
             let Some(mirror) = members.devices[at].mirror() else { continue };
             clear_label(&device)?;
@@ -115,7 +115,7 @@ impl Growth {
         for (device, layout) in added.into_iter().zip(layouts) {
             let name = device.name.clone();
             add(&mut members, device, layout, pool)?;
-            settle(&mut members)?;
+            reconcile(&mut members)?;
             tracing::info!(%pool, device = name, devices = members.devices.len(), "a device was added to the pool");
         }
         Ok(())
@@ -133,7 +133,7 @@ fn is_half_added(own: &Contents, all: &[Contents]) -> bool {
     let others: Vec<Label> = all.iter().filter_map(label_of).filter(|other| other.pool == label.pool).collect();
     let labelled = others.iter().filter(|other| other.member() == label.member()).count();
     let is_known = others.iter().any(|other| other.index < label.index && other.devices > label.index);
-    label.index > 0 && labelled < label.sides() && !is_known && own.never_opened.contains(&label.pool)
+    label.index > 0 && labelled < label.legs() && !is_known && own.never_opened.contains(&label.pool)
 }
 
 /// The metadata bytes on a new device: what a pool of the new size needs in addition, but at most a

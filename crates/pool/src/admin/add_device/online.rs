@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use super::{add, metadata_for};
 use crate::admin::initialize::{check_count, grouped, layout};
-use crate::device::labels::{Members, read_label, settle_labels};
+use crate::device::labels::{Members, read_label, reconcile_labels};
 use crate::device::probe::{Probe, probe};
 use crate::device::{PoolDevice, SuperblockStore};
 use crate::engine::{Engine, checkpoint, commit, prealloc};
@@ -38,7 +38,7 @@ pub(crate) fn add_devices(engine: &Engine, new: &[Arc<PoolDevice>]) -> Result<()
         return Err(PoolError::ForeignDevice { device, found: label });
     }
     let mut members = members(engine)?;
-    let added = grouped(new, members.labels[0].sides())?;
+    let added = grouped(new, members.labels[0].legs())?;
     check_count(members.devices.len() + added.len())?;
     let mut layouts: Vec<Layout> = members.labels.iter().map(|label| label.layout).collect();
     for device in &added {
@@ -51,7 +51,7 @@ pub(crate) fn add_devices(engine: &Engine, new: &[Arc<PoolDevice>]) -> Result<()
         let superblock = members.supers.last().cloned().ok_or(PoolError::Closed)?;
         let supers = SuperblockStore::new(Arc::clone(&device), superblock);
         // From the first new label on, the pool does not open without this device.
-        let attached = settle_labels(&mut members).and_then(|()| attach(engine, device, layout, supers));
+        let attached = reconcile_labels(&mut members).and_then(|()| attach(engine, device, layout, supers));
         if let Err(error) = attached {
             engine.fault(&format!("a new device could not be added: {error}"));
             return Err(error);
@@ -67,7 +67,7 @@ fn attach(engine: &Engine, device: Arc<PoolDevice>, layout: Layout, supers: Supe
         sb.clean = false;
         sb.owner = now.owner;
     })?;
-    let preallocated = supers.get().prepared;
+    let preallocated = supers.get().preallocated;
     let hung_after = engine.options.hung_after;
     if let Some(mirror) = device.mirror().filter(|_| !engine.is_manual()) {
         mirror.use_threads(hung_after);
@@ -90,7 +90,7 @@ fn attach(engine: &Engine, device: Arc<PoolDevice>, layout: Layout, supers: Supe
         // Under the lock, so that a thread that sees the new device number also finds the device.
         state.add_device(layout.extents_offset / BLOCK, layout.extent_blocks(), preallocated);
         if let Some(watchdog) = engine.devices[0].in_flight.watchdog() {
-            device.in_flight.watched_by(watchdog.clone());
+            device.in_flight.set_watchdog(watchdog.clone());
             // The watchdog sleeps until one of the devices that it already watches has I/O.
             watchdog.unpark();
         }

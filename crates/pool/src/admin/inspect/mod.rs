@@ -17,7 +17,7 @@ use crate::device::{Device, FileDevice, Overlay, PoolDevice};
 use crate::error::{PoolError, Result};
 use crate::format::BLOCK;
 use crate::format::label::{LABEL_OFFSETS, Label};
-use crate::format::lineage::{Snapshot, Standing};
+use crate::format::lineage::{Snapshot, Visibility};
 use crate::format::superblock::Superblock;
 use crate::meta::MetaStore;
 use crate::state::{Kind, ReplicaState};
@@ -93,7 +93,7 @@ pub fn inspect_device(path: &Path) -> Result<(String, DeviceReport), PoolError> 
     let device = PoolDevice::new(Arc::new(device));
     let label = read_label(&device)?;
     let superblock = read_superblock(&device, &label)?;
-    let side = label.mirror.as_ref().map_or_else(String::new, |mirror| format!(", mirror leg {}", mirror.side));
+    let side = label.mirror.as_ref().map_or_else(String::new, |mirror| format!(", mirror leg {}", mirror.leg));
     let place = format!("{} ({}), device {} of {}{side}", label.name, label.pool, label.index, label.devices);
     Ok((place, device_report(&label, &superblock, &device)))
 }
@@ -106,7 +106,7 @@ fn device_report(label: &Label, sb: &Superblock, device: &PoolDevice) -> DeviceR
         metadata: (label.layout.meta_offset, label.layout.meta_bytes),
         journal: (label.layout.journal_offset, label.layout.journal_bytes),
         extents: (label.layout.extents_offset, label.layout.extent_blocks() * BLOCK),
-        prepared: sb.prepared * BLOCK,
+        prepared: sb.preallocated * BLOCK,
         clean: sb.clean,
         incarnation: sb.incarnation,
         owner: format!("process {} on {}", sb.owner.pid, sb.owner.host),
@@ -134,7 +134,7 @@ fn report(rs: &ReplicaState) -> ReplicaReport {
         index: snapshot.mark.index,
         epoch: snapshot.generation,
         mapped: snapshot.mapped,
-        hidden: snapshot.standing != Standing::Visible,
+        hidden: snapshot.visibility != Visibility::Visible,
     };
     ReplicaReport {
         volume: rs.volume(),

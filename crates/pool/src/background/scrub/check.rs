@@ -144,7 +144,7 @@ impl Scrubber<'_> {
         let found = wanted[0] == 0
             || device.read_at(block * BLOCK, &mut buf).is_ok() && good(&buf)
             || device.mirror().is_some_and(|mirror| {
-                let found = mirror.look(block * BLOCK, BLOCK_SIZE, &good, Cause::Damage);
+                let found = mirror.find_good_copy(block * BLOCK, BLOCK_SIZE, &good, Cause::Damage);
                 found.map(|found| buf.copy_from_slice(&found.bytes)).is_some()
             });
         let rewrite =

@@ -17,7 +17,7 @@ use ballast_api::PoolId;
 use super::{Leg, Mirror, Status};
 use crate::device::PoolDevice;
 use crate::error::{PoolError, Result};
-use crate::format::label::{Label, Layout, MirrorLabel, SideLabel};
+use crate::format::label::{Label, Layout, LegLabel, MirrorLabel};
 
 /// A device and its label.
 type Labelled = (Label, Arc<PoolDevice>);
@@ -43,7 +43,7 @@ pub(crate) fn assemble(found: Vec<Labelled>, lost_sides: bool) -> Result<Vec<Lab
 }
 
 fn assemble_one(found: Vec<(MirrorLabel, Labelled)>, lost_sides: bool) -> Result<Labelled> {
-    let is_own_leg_current = |mirror: &MirrorLabel| mirror.sides[usize::from(mirror.side)].is_current();
+    let is_own_leg_current = |mirror: &MirrorLabel| mirror.legs[usize::from(mirror.leg)].is_current();
     // The label of a resilvering leg is never authoritative: what it records about the other legs
     // may not have taken effect.
     let candidates = found.iter().filter(|(mirror, _)| is_own_leg_current(mirror));
@@ -52,14 +52,14 @@ fn assemble_one(found: Vec<(MirrorLabel, Labelled)>, lost_sides: bool) -> Result
         let Some((mirror, (label, _))) = found.first() else {
             return Err(PoolError::invalid("a mirror without legs"));
         };
-        let leg = mirror.sides.iter().position(SideLabel::is_current).unwrap_or(0);
+        let leg = mirror.legs.iter().position(LegLabel::is_current).unwrap_or(0);
         return Err(missing_leg(label, leg, ADVICE_INCOMPLETE));
     };
-    let mut present: Vec<Option<Arc<PoolDevice>>> = vec![None; record.sides.len()];
+    let mut present: Vec<Option<Arc<PoolDevice>>> = vec![None; record.legs.len()];
     let mut adopted = Vec::new();
     for (mirror, (label, device)) in found {
-        let at = usize::from(mirror.side);
-        let slot = record.sides.get(at).copied().unwrap_or(SideLabel { id: SideLabel::ABANDONED, copied: 0 });
+        let at = usize::from(mirror.leg);
+        let slot = record.legs.get(at).copied().unwrap_or(LegLabel { id: LegLabel::ABANDONED, copied: 0 });
         if slot.id != label.device {
             if is_own_leg_current(&mirror) || slot.is_current() || at >= present.len() {
                 let why = format!(
@@ -81,18 +81,18 @@ fn assemble_one(found: Vec<(MirrorLabel, Labelled)>, lost_sides: bool) -> Result
             let why = format!("{} has replaced it in a mirror. Start the pool without it", other.name);
             return Err(PoolError::BadLabel { device: device.name.clone(), why });
         }
-        record.sides[*at] = SideLabel { id: *id, copied: 0 };
+        record.legs[*at] = LegLabel { id: *id, copied: 0 };
     }
     let missing: Vec<usize> =
-        (0..present.len()).filter(|at| present[*at].is_none() && record.sides[*at].is_current()).collect();
+        (0..present.len()).filter(|at| present[*at].is_none() && record.legs[*at].is_current()).collect();
     if let Some(leg) = missing.first().filter(|_| !lost_sides) {
         return Err(missing_leg(&label, *leg, ADVICE_MAY_BE_STALE));
     }
     let legs = present.iter().enumerate().map(|(at, device)| {
-        let copied = record.sides[at].copied;
+        let copied = record.legs[at].copied;
         let status = match device {
             None => Status::Out,
-            Some(_) if copied == SideLabel::CURRENT => Status::Current,
+            Some(_) if copied == LegLabel::CURRENT => Status::Current,
             Some(_) => Status::Resilvering,
         };
         let name = device.as_ref().map_or_else(|| format!("side {at}"), |device| device.name.clone());
@@ -117,7 +117,7 @@ fn assemble_one(found: Vec<(MirrorLabel, Labelled)>, lost_sides: bool) -> Result
             // A missing leg misses writes from now on, so it needs a full resilver when it returns.
             label_state.set_copied(at, 0);
             if missing.contains(&at) {
-                label_state.assign_leg(at, SideLabel::ABANDONED);
+                label_state.assign_leg(at, LegLabel::ABANDONED);
             }
         }
     }
@@ -135,18 +135,18 @@ fn missing_leg(label: &Label, leg: usize, advice: &'static str) -> PoolError {
 
 impl Mirror {
     /// Creates a mirror of blank devices, without writing labels.
-    pub(crate) fn of_blank(devices: &[Arc<PoolDevice>]) -> Self {
+    pub(crate) fn from_blank(devices: &[Arc<PoolDevice>]) -> Self {
         let legs = devices.iter().map(|device| Leg::new(Some(device.inner()), device.name.clone(), Status::Current));
-        let leg = |_: &Arc<PoolDevice>| SideLabel { id: *PoolId::random().as_bytes(), copied: SideLabel::CURRENT };
+        let leg = |_: &Arc<PoolDevice>| LegLabel { id: *PoolId::random().as_bytes(), copied: LegLabel::CURRENT };
         let mirror = MirrorLabel {
             id: *PoolId::random().as_bytes(),
-            side: 0,
+            leg: 0,
             generation: 1,
-            sides: devices.iter().map(leg).collect(),
+            legs: devices.iter().map(leg).collect(),
         };
         let label = Label {
             pool: PoolId::from_bytes([0; 16]),
-            device: mirror.sides[0].id,
+            device: mirror.legs[0].id,
             index: 0,
             devices: 0,
             layout: Layout::default(),
@@ -163,13 +163,12 @@ mod tests {
     use super::*;
     use crate::sim::SimDisks;
 
-    const CURRENT: u64 = SideLabel::CURRENT;
+    const CURRENT: u64 = LegLabel::CURRENT;
 
     /// Leg `at` with a label of this generation. `legs` holds the id and copied offset of each leg.
     fn leg(at: u8, generation: u64, legs: &[(u8, u64)]) -> Labelled {
         let disks = SimDisks::new(&[1 << 20; 3]);
-        let legs: Vec<SideLabel> =
-            legs.iter().map(|(id, copied)| SideLabel { id: [*id; 16], copied: *copied }).collect();
+        let legs: Vec<LegLabel> = legs.iter().map(|(id, copied)| LegLabel { id: [*id; 16], copied: *copied }).collect();
         let label = Label {
             pool: PoolId::from_bytes([7; 16]),
             device: legs[usize::from(at)].id,
@@ -178,7 +177,7 @@ mod tests {
             layout: Layout::default(),
             name: String::new(),
             roster: 0,
-            mirror: Some(MirrorLabel { id: [9; 16], side: at, generation, sides: legs }),
+            mirror: Some(MirrorLabel { id: [9; 16], leg: at, generation, legs: legs }),
         };
         (label, Arc::new(PoolDevice::new(disks.devices().remove(usize::from(at)))))
     }
@@ -186,7 +185,7 @@ mod tests {
     fn statuses(found: Vec<Labelled>, lost: bool) -> Result<Vec<(Status, u64)>> {
         let assembled = assemble(found, lost)?;
         let mirror = assembled[0].1.mirror().unwrap();
-        Ok(mirror.sides().iter().map(|leg| (leg.status(), leg.copied.load(Ordering::Relaxed))).collect())
+        Ok(mirror.legs().iter().map(|leg| (leg.status(), leg.copied.load(Ordering::Relaxed))).collect())
     }
 
     #[test]
@@ -230,7 +229,7 @@ mod tests {
     fn an_abandoned_leg_is_never_authoritative() {
         let forced = assemble(vec![leg(0, 1, &[(1, CURRENT), (2, CURRENT)])], true).unwrap();
         let label = forced[0].1.mirror().unwrap().label().unwrap();
-        assert_eq!(label.sides[1].id, SideLabel::ABANDONED);
+        assert_eq!(label.legs[1].id, LegLabel::ABANDONED);
         let legs = [(1, CURRENT), (0, 0)];
         for is_reversed in [false, true] {
             let mut found = vec![leg(0, label.generation, &legs), leg(1, 2, &[(1, 0), (2, CURRENT)])];

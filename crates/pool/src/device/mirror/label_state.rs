@@ -9,7 +9,7 @@ use super::{Leg, Legs, Mirror, Status, with_flush_lock};
 use crate::device::label_writer::write_label;
 use crate::device::{Device, PoolDevice};
 use crate::error::{PoolError, Result};
-use crate::format::label::{Label, MirrorLabel, SideLabel};
+use crate::format::label::{Label, LegLabel, MirrorLabel};
 
 /// The in-memory copy of the mirror's label, which may be ahead of the devices.
 #[derive(Debug)]
@@ -24,8 +24,8 @@ impl LabelState {
         Self { label, is_dirty: false }
     }
 
-    pub(super) fn legs(&mut self) -> &mut [SideLabel] {
-        self.label.mirror.as_mut().map_or(&mut [], |mirror| &mut mirror.sides)
+    pub(super) fn legs(&mut self) -> &mut [LegLabel] {
+        self.label.mirror.as_mut().map_or(&mut [], |mirror| &mut mirror.legs)
     }
 
     pub(super) fn set_copied(&mut self, leg: usize, copied: u64) {
@@ -40,7 +40,7 @@ impl LabelState {
     /// Assigns a leg's slot to another device, or to none. The previous device is no longer a
     /// member of the mirror.
     pub(super) fn assign_leg(&mut self, leg: usize, id: [u8; 16]) {
-        self.legs()[leg] = SideLabel { id, copied: 0 };
+        self.legs()[leg] = LegLabel { id, copied: 0 };
         self.is_dirty = true;
     }
 
@@ -57,8 +57,8 @@ impl LabelState {
     pub(super) fn for_leg(&self, leg: usize) -> Label {
         let mut label = self.label.clone();
         if let Some(mirror) = &mut label.mirror {
-            mirror.side = leg as u8;
-            label.device = mirror.sides[leg].id;
+            mirror.leg = leg as u8;
+            label.device = mirror.legs[leg].id;
         }
         label
     }
@@ -75,7 +75,7 @@ impl Mirror {
         let mut label_state = self.label_state();
         for (at, why) in failed {
             // A leg that was replaced in the meantime has not failed.
-            if Arc::ptr_eq(&seen[at], &self.sides()[at]) {
+            if Arc::ptr_eq(&seen[at], &self.legs()[at]) {
                 self.mark_out(&mut label_state, at, why)?;
             }
         }
@@ -83,7 +83,7 @@ impl Mirror {
     }
 
     fn mark_out(&self, label_state: &mut LabelState, at: usize, why: String) -> io::Result<()> {
-        let legs = self.sides();
+        let legs = self.legs();
         let leg = &legs[at];
         if leg.status() == Status::Out {
             return Ok(());
@@ -124,7 +124,7 @@ impl Mirror {
     /// Writes the label to every leg in use. A leg that fails is marked out, which is another
     /// change to write.
     fn write_labels(&self, label_state: &mut LabelState) -> io::Result<()> {
-        let legs = self.sides();
+        let legs = self.legs();
         let write = |(at, leg): (usize, &Arc<Leg>)| {
             let (device, label) = (leg.writable()?, label_state.for_leg(at));
             let own = PoolDevice::new(Arc::clone(device));
@@ -147,10 +147,10 @@ impl Mirror {
     }
 
     /// Writes the first labels of a new mirror. Every leg must accept them.
-    pub(crate) fn first_labels(&self, label: &Label) -> Result<()> {
+    pub(crate) fn write_first_labels(&self, label: &Label) -> Result<()> {
         let mut label_state = self.label_state();
         label_state.label = Label { mirror: label_state.label.mirror.take(), ..label.clone() };
-        for (at, leg) in self.sides().iter().enumerate() {
+        for (at, leg) in self.legs().iter().enumerate() {
             let Some(device) = &leg.device else { continue };
             write_label(&PoolDevice::new(Arc::clone(device)), &label_state.for_leg(at))?;
         }
@@ -159,7 +159,7 @@ impl Mirror {
 
     /// Brings the labels of all legs into agreement. The pool's fields come from `label`, and the
     /// mirror's from its assembly.
-    pub(crate) fn settle(&self, label: &Label) -> Result<()> {
+    pub(crate) fn reconcile(&self, label: &Label) -> Result<()> {
         let mut label_state = self.label_state();
         label_state.label = Label { mirror: label_state.label.mirror.take(), ..label.clone() };
         let written = if label_state.is_dirty { Ok(()) } else { self.write_labels(&mut label_state) };

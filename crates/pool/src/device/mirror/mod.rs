@@ -184,7 +184,7 @@ impl Mirror {
         let _ = self.timeout.set(hung_after);
     }
 
-    pub(crate) fn sides(&self) -> Legs {
+    pub(crate) fn legs(&self) -> Legs {
         Arc::clone(&self.legs.read().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -263,7 +263,7 @@ impl Mirror {
 
     /// Reads from one leg without trying the others, for callers that verify checksums.
     pub(crate) fn read_one(&self, offset: u64, buf: &mut [u8], direct: bool) -> io::Result<()> {
-        let legs = self.sides();
+        let legs = self.legs();
         match Self::read_order(&legs, offset).next() {
             Some(at) => self.read_leg(&legs, at, offset, buf, direct),
             None => Err(io::Error::other("no leg of the mirror can be read")),
@@ -284,22 +284,22 @@ impl Mirror {
             damaged: count(&leg.damaged),
             repaired: count(&leg.repaired),
         };
-        self.sides().iter().map(leg).collect()
+        self.legs().iter().map(leg).collect()
     }
 
     /// The indices of the legs whose devices are missing.
     pub(crate) fn missing(&self) -> Vec<usize> {
-        self.sides().iter().enumerate().filter(|(_, leg)| leg.device.is_none()).map(|(at, _)| at).collect()
+        self.legs().iter().enumerate().filter(|(_, leg)| leg.device.is_none()).map(|(at, _)| at).collect()
     }
 
     /// The number of current legs.
     pub(crate) fn current(&self) -> usize {
-        self.sides().iter().filter(|leg| leg.status() == Status::Current).count()
+        self.legs().iter().filter(|leg| leg.status() == Status::Current).count()
     }
 
     /// Reads from the `nth` current leg.
     pub(crate) fn read_copy(&self, nth: usize, offset: u64, buf: &mut [u8], direct: bool) -> io::Result<()> {
-        let legs = self.sides();
+        let legs = self.legs();
         match (0..legs.len()).filter(|at| legs[*at].readable().is_some()).nth(nth) {
             Some(at) => self.read_leg(&legs, at, offset, buf, direct),
             None => Err(io::Error::other("this mirror leg has failed")),
@@ -308,14 +308,14 @@ impl Mirror {
 
     /// The name of the leg that [`Self::read_copy`] reads.
     pub(crate) fn copy_name(&self, nth: usize) -> String {
-        let legs = self.sides();
+        let legs = self.legs();
         let leg = legs.iter().filter(|leg| leg.readable().is_some()).nth(nth);
         leg.map_or_else(|| self.name(), |leg| leg.name.clone())
     }
 
     /// Tries the current legs in turn until a read succeeds.
     fn read_any(&self, offset: u64, buf: &mut [u8], direct: bool) -> io::Result<()> {
-        let legs = self.sides();
+        let legs = self.legs();
         let mut result = Err(io::Error::other("no leg of the mirror can be read"));
         for at in Self::read_order(&legs, offset) {
             result = self.read_leg(&legs, at, offset, buf, direct);
@@ -362,7 +362,7 @@ impl Mirror {
         growth: bool,
         start: impl Fn(&Leg, &Arc<dyn Device>) -> Pending<()>,
     ) -> io::Result<()> {
-        let legs = self.sides();
+        let legs = self.legs();
         let (used, mut pending): (Vec<usize>, Vec<Pending<()>>) =
             legs.iter().enumerate().filter_map(|(at, leg)| Some((at, start(leg, leg.writable()?)))).unzip();
         self.wait_for_one(&legs, &used, &mut pending);
@@ -386,7 +386,7 @@ impl Mirror {
 
 impl Device for Mirror {
     fn name(&self) -> String {
-        let legs = self.sides();
+        let legs = self.legs();
         let names: Vec<&str> = legs.iter().filter(|leg| leg.device.is_some()).map(|leg| leg.name.as_str()).collect();
         names.join(" + ")
     }
@@ -404,13 +404,13 @@ impl Device for Mirror {
     }
 
     fn try_read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<bool> {
-        let legs = self.sides();
+        let legs = self.legs();
         let leg = Self::read_order(&legs, offset).next().and_then(|at| legs[at].readable());
         leg.map_or(Ok(false), |device| device.try_read_at(offset, buf))
     }
 
     fn read_ahead(&self, offset: u64, len: u64) {
-        let (legs, end) = (self.sides(), offset + len);
+        let (legs, end) = (self.legs(), offset + len);
         let mut at = offset;
         while at < end {
             let next = ((at / READ_STRIPE + 1) * READ_STRIPE).min(end);
@@ -432,7 +432,7 @@ impl Device for Mirror {
     /// Discards on every leg that supports it. Discarded contents are undefined, so a leg may keep
     /// them.
     fn discard(&self, offset: u64, len: u64) -> io::Result<()> {
-        let legs = self.sides();
+        let legs = self.legs();
         let mut result = Err(io::ErrorKind::Unsupported.into());
         for (at, leg) in legs.iter().enumerate() {
             let Some(device) = leg.writable() else { continue };
@@ -453,23 +453,23 @@ impl Device for Mirror {
 
     /// Assumes the worst case, in which all legs share one file system.
     fn room_below(&self) -> io::Result<Option<u64>> {
-        let legs = self.sides();
+        let legs = self.legs();
         let free: Vec<Option<u64>> =
             legs.iter().filter_map(|leg| leg.writable()).map(|device| device.room_below().unwrap_or(None)).collect();
         Ok(free.iter().flatten().min().map(|least| least / free.len() as u64))
     }
 
     fn size_below(&self) -> Option<u64> {
-        let sizes: Vec<u64> = self.sides().iter().filter_map(|leg| leg.writable()?.size_below()).collect();
+        let sizes: Vec<u64> = self.legs().iter().filter_map(|leg| leg.writable()?.size_below()).collect();
         sizes.iter().min().map(|least| least / sizes.len() as u64)
     }
 
     fn needs_preparation(&self) -> bool {
-        self.sides().iter().filter_map(|leg| leg.writable()).any(|device| device.needs_preparation())
+        self.legs().iter().filter_map(|leg| leg.writable()).any(|device| device.needs_preparation())
     }
 
     fn lock(&self) -> io::Result<bool> {
-        let legs = self.sides();
+        let legs = self.legs();
         let devices: Vec<&Arc<dyn Device>> = legs.iter().filter_map(|leg| leg.device.as_ref()).collect();
         for (at, device) in devices.iter().enumerate() {
             let locked = device.lock();
@@ -482,7 +482,7 @@ impl Device for Mirror {
     }
 
     fn unlock(&self) -> io::Result<()> {
-        self.sides().iter().map(|leg| leg.unlock()).fold(Ok(()), Result::and)
+        self.legs().iter().map(|leg| leg.unlock()).fold(Ok(()), Result::and)
     }
 }
 
@@ -496,7 +496,7 @@ mod tests {
 
     fn mirror(disks: &SimDisks) -> Mirror {
         let devices: Vec<_> = disks.devices().into_iter().map(|device| Arc::new(PoolDevice::new(device))).collect();
-        Mirror::of_blank(&devices)
+        Mirror::from_blank(&devices)
     }
 
     /// A disk that delays its reads after fetching the data.
@@ -532,8 +532,8 @@ mod tests {
         let disks = SimDisks::new(&[1 << 20; 2]);
         let [good, new] = [0, 1].map(|at| Arc::clone(&disks.devices()[at]));
         let devices: [Arc<dyn Device>; 2] = [Arc::new(Slow(good)), new];
-        let mirror = Mirror::of_blank(&devices.map(|device| Arc::new(PoolDevice::new(device))));
-        let leg = Arc::clone(&mirror.sides()[1]);
+        let mirror = Mirror::from_blank(&devices.map(|device| Arc::new(PoolDevice::new(device))));
+        let leg = Arc::clone(&mirror.legs()[1]);
         leg.set_status(Status::Resilvering);
         let blocks = 0..64 * BLOCK as u64;
         for round in 1..=50 {
@@ -557,7 +557,7 @@ mod tests {
     fn every_flush_fails_after_a_failed_one() {
         let disks = SimDisks::new(&[1 << 20; 2]);
         let mirror = mirror(&disks);
-        let leg = Arc::clone(&mirror.sides()[1]);
+        let leg = Arc::clone(&mirror.legs()[1]);
         let device = leg.device.clone().unwrap();
         let flush = || flush(&leg.flush_failed, &*device);
         flush().unwrap();

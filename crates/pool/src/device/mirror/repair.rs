@@ -35,10 +35,16 @@ impl GoodCopy {
 impl Mirror {
     /// Reads a range from every current leg, bypassing caches. The first copy that is `good` is
     /// authoritative. Returns `None` if no leg has one.
-    pub(crate) fn look(&self, offset: u64, len: usize, good: &dyn Fn(&[u8]) -> bool, cause: Cause) -> Option<GoodCopy> {
+    pub(crate) fn find_good_copy(
+        &self,
+        offset: u64,
+        len: usize,
+        good: &dyn Fn(&[u8]) -> bool,
+        cause: Cause,
+    ) -> Option<GoodCopy> {
         let (mut best, mut lacking): (Option<Vec<u8>>, _) = (None, Vec::new());
         let mut resilvering = Vec::new();
-        let legs = self.sides();
+        let legs = self.legs();
         for (at, leg) in legs.iter().enumerate() {
             if leg.readable().is_none() {
                 resilvering.extend((leg.status() == Status::Resilvering).then(|| Arc::clone(leg)));
@@ -69,7 +75,7 @@ impl Mirror {
         &self,
         mut examine: impl FnMut(bool, &DirectRead<'_>) -> Option<String>,
     ) -> io::Result<()> {
-        let legs = self.sides();
+        let legs = self.legs();
         let faults = legs.iter().enumerate().filter_map(|(at, leg)| {
             let read = |offset: u64, buf: &mut [u8]| self.read_leg(&legs, at, offset, buf, true);
             Some((at, examine(leg.readable()?.is_deleted(), &read)?))
@@ -80,8 +86,8 @@ impl Mirror {
 
     /// Zeroes the block at `offset` on each resilvering leg where `is_stale` finds contents that
     /// the current legs do not have.
-    pub(crate) fn forget_on_filling(&self, offset: u64, is_stale: &dyn Fn(&[u8]) -> bool) -> io::Result<()> {
-        let legs = self.sides();
+    pub(crate) fn clear_on_resilvering_legs(&self, offset: u64, is_stale: &dyn Fn(&[u8]) -> bool) -> io::Result<()> {
+        let legs = self.legs();
         let mut failed = Vec::new();
         for (at, leg) in legs.iter().enumerate().filter(|(_, leg)| leg.status() == Status::Resilvering) {
             if leg.writable().is_none() {
@@ -103,11 +109,11 @@ impl Mirror {
     /// Writes a good copy to the legs that lack it. The caller must exclude other writes to the
     /// range. There is no flush: if a crash undoes the repair, the damage is found again. `what`
     /// describes the data in the log.
-    pub(crate) fn put_back(&self, offset: u64, found: &GoodCopy, cause: Cause, what: &str) -> io::Result<()> {
+    pub(crate) fn repair_legs(&self, offset: u64, found: &GoodCopy, cause: Cause, what: &str) -> io::Result<()> {
         let mut aligned = AlignedBuf::new(found.bytes.len());
         aligned.as_mut_slice().copy_from_slice(&found.bytes);
         let _guard = self.gate.enter(&[(offset, aligned.as_slice())]);
-        let legs = self.sides();
+        let legs = self.legs();
         let mut failed = Vec::new();
         for leg in &found.lacking {
             let Some(at) = legs.iter().position(|now| Arc::ptr_eq(now, leg)) else { continue };

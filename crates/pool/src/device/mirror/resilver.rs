@@ -11,12 +11,12 @@ use super::{Leg, Legs, Mirror, Status};
 use crate::device::label_writer::write_label;
 use crate::device::{AlignedBuf, Device, PoolDevice};
 use crate::format::BLOCK;
-use crate::format::label::SideLabel;
+use crate::format::label::LegLabel;
 
 impl Mirror {
     /// The first resilvering leg: its index, the leg, and the offset up to which it is complete.
-    pub(crate) fn filling(&self) -> Option<(usize, Arc<Leg>, u64)> {
-        let legs = self.sides();
+    pub(crate) fn resilvering_leg(&self) -> Option<(usize, Arc<Leg>, u64)> {
+        let legs = self.legs();
         let at = legs.iter().position(|leg| leg.status() == Status::Resilvering)?;
         Some((at, Arc::clone(&legs[at]), legs[at].copied.load(Ordering::Relaxed)))
     }
@@ -24,7 +24,7 @@ impl Mirror {
     /// Copies a byte range to a resilvering leg. Unreadable blocks are skipped: there is nothing to
     /// write in their place, and a reader detects them by their checksums.
     pub(crate) fn copy(&self, at: usize, leg: &Arc<Leg>, range: Range<u64>) -> io::Result<()> {
-        let legs = self.sides();
+        let legs = self.legs();
         // The leg may have been replaced since the caller selected it.
         if leg.writable().is_none() || !Arc::ptr_eq(&legs[at], leg) {
             return Ok(());
@@ -50,26 +50,26 @@ impl Mirror {
     }
 
     fn abort_resilver(&self, at: usize, leg: &Arc<Leg>, why: String) -> io::Result<()> {
-        let legs = self.sides();
+        let legs = self.legs();
         if Arc::ptr_eq(&legs[at], leg) { self.take_out(&legs, vec![(at, why)]) } else { Ok(()) }
     }
 
-    /// Records the progress of a resilver durably. [`SideLabel::CURRENT`] marks the leg as
+    /// Records the progress of a resilver durably. [`LegLabel::CURRENT`] marks the leg as
     /// complete, and only then does it serve reads.
-    pub(crate) fn filled(&self, at: usize, leg: &Arc<Leg>, upto: u64) -> io::Result<()> {
-        let legs = self.sides();
+    pub(crate) fn record_progress(&self, at: usize, leg: &Arc<Leg>, upto: u64) -> io::Result<()> {
+        let legs = self.legs();
         let Some(device) = leg.writable().filter(|_| Arc::ptr_eq(&legs[at], leg)) else { return Ok(()) };
         if let Err(e) = self.await_leg(&legs, at, self.start_flush(leg, device)) {
             return self.abort_resilver(at, leg, format!("flush failed: {e}"));
         }
         let mut label_state = self.label_state();
         // The leg may have failed or been replaced since the check above.
-        if !Arc::ptr_eq(&self.sides()[at], leg) || leg.status() != Status::Resilvering {
+        if !Arc::ptr_eq(&self.legs()[at], leg) || leg.status() != Status::Resilvering {
             return Ok(());
         }
         label_state.set_copied(at, upto);
         self.persist_labels(&mut label_state)?;
-        if upto == SideLabel::CURRENT && leg.status() == Status::Resilvering {
+        if upto == LegLabel::CURRENT && leg.status() == Status::Resilvering {
             leg.set_status(Status::Current);
             tracing::info!(device = leg.name, "resilver complete");
         }
@@ -77,8 +77,8 @@ impl Mirror {
     }
 
     /// Unlocks the device of a leg that is out, which receives no more writes.
-    pub(crate) fn let_go(&self, at: usize) {
-        let leg = &self.sides()[at];
+    pub(crate) fn unlock_if_out(&self, at: usize) {
+        let leg = &self.legs()[at];
         if leg.status() == Status::Out {
             let _ = leg.unlock();
         }
@@ -89,7 +89,7 @@ impl Mirror {
         // If the device hangs, it does so here, before any lock is held.
         device.flush()?;
         let mut label_state = self.label_state();
-        let legs = self.sides();
+        let legs = self.legs();
         if !legs.iter().enumerate().any(|(other, leg)| other != at && leg.status() == Status::Current) {
             return Err(io::Error::other("no other leg is current"));
         }
@@ -102,7 +102,7 @@ impl Mirror {
         // The old leg may have failed in the meantime.
         let undo = |label_state: &mut LabelState| {
             let copied = if legs[at].status() == Status::Out { 0 } else { before.copied };
-            label_state.legs()[at] = SideLabel { copied, ..before };
+            label_state.legs()[at] = LegLabel { copied, ..before };
             label_state.is_dirty = true;
         };
         label_state.set_copied(at, 0);
@@ -111,7 +111,7 @@ impl Mirror {
             return Err(error);
         }
         // The last other current leg may have failed during that write.
-        if !self.sides().iter().enumerate().any(|(other, leg)| other != at && leg.status() == Status::Current) {
+        if !self.legs().iter().enumerate().any(|(other, leg)| other != at && leg.status() == Status::Current) {
             undo(&mut label_state);
             self.persist_labels(&mut label_state)?;
             return Err(io::Error::other("no other leg is current"));

@@ -15,7 +15,7 @@ use crate::engine::{Engine, backpressure, checkpoint, commit, paging};
 use crate::error::{PoolError, Result};
 use crate::format::checksum::is_lost_block;
 use crate::format::leaf::{LEAF_BLOCKS, MapEntry};
-use crate::format::lineage::Standing;
+use crate::format::lineage::Visibility;
 use crate::handle::Replica;
 use crate::replica::install;
 use crate::state::{PassId, State};
@@ -115,7 +115,7 @@ fn freeze(state: &mut State, replica: &Replica, offer: &Offer) -> Result<(PassId
         return Err(RebuildError::SourceBehind(rs.changes().newest));
     }
     let has_entry = rs.entry(offer.applied.index).is_some_and(|entry| entry.stored().mark == offer.applied);
-    let is_read = rs.map().lineage().snapshots.iter().any(|s| s.standing == Standing::Held);
+    let is_read = rs.map().lineage().snapshots.iter().any(|s| s.visibility == Visibility::Held);
     if has_entry
         || rs.applied_index() >= Some(offer.applied.index)
         || is_read

@@ -14,7 +14,7 @@ use crate::engine::{Engine, paging};
 use crate::error::{PoolError, Result};
 use crate::format::checksum::lost_block;
 use crate::format::leaf::{LEAF_BLOCKS, MapEntry};
-use crate::format::lineage::{Snapshot, Standing};
+use crate::format::lineage::{Snapshot, Visibility};
 use crate::handle::Replica;
 use crate::replica::read;
 use crate::state::ReplicaState;
@@ -67,7 +67,7 @@ struct Found {
 
 fn bookmarks(rs: &ReplicaState) -> Vec<u64> {
     let snapshots =
-        rs.map().lineage().snapshots.iter().filter(|s| s.standing == Standing::Visible).map(|s| s.mark.index);
+        rs.map().lineage().snapshots.iter().filter(|s| s.visibility == Visibility::Visible).map(|s| s.mark.index);
     snapshots.chain(rs.changes().bookmarks.iter().map(|bookmark| bookmark.taken)).collect()
 }
 
@@ -173,7 +173,7 @@ impl Pass {
                 .lineage()
                 .snapshots
                 .iter()
-                .any(|s| s.generation == snapshot.generation && s.standing == Standing::Visible),
+                .any(|s| s.generation == snapshot.generation && s.visibility == Visibility::Visible),
             None => rs.map().lineage().generation == self.source.generation,
         };
         let valid = same_view

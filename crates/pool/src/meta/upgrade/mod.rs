@@ -21,7 +21,7 @@ use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableErro
 
 use super::capacity::has_ditto;
 use super::store::newest_head;
-use super::{Change, MetaRoom, MetaStore, Pages, TreeStore};
+use super::{Change, MetaStore, MetaUsage, Pages, TreeStore};
 use crate::device::{PoolDevice, SuperblockStore};
 use crate::error::{PoolError, Result};
 use crate::format::BLOCK;
@@ -78,7 +78,7 @@ impl OldStore {
             counts.entries += Entry { key, is_paged: own > 0, body }.len() as u64;
             Ok(())
         })?;
-        let usage = MetaRoom::of(counts, pages.copies(), pages.count());
+        let usage = MetaUsage::of(counts, pages.copies(), pages.count());
         let free = (u64::from(pages.count()) - old.backend.needed().iter().count() as u64) * BLOCK;
         // A pool that refused writes after the conversion would stall its volumes, and there is no
         // downgrade.

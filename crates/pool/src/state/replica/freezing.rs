@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use super::{Blob, Kind, ReplicaState};
 use crate::blockmap::FrozenLeaf;
 use crate::format::leaf::Births;
-use crate::format::lineage::{Origin, Snapshot, Standing};
+use crate::format::lineage::{Origin, Snapshot, Visibility};
 use crate::format::log::encode_chunk;
 use crate::format::root::{ReplicaRecord, SlotKind, chunk_key, replica_key};
 use crate::meta::Change;
@@ -101,10 +101,10 @@ impl ReplicaState {
             return Vec::new();
         }
         let snapshots = &self.map.lineage().snapshots;
-        let hold = snapshots.iter().rfind(|s| s.standing == Standing::Held).map(|s| s.generation);
+        let hold = snapshots.iter().rfind(|s| s.visibility == Visibility::Held).map(|s| s.generation);
         let floor = (self.kind != Kind::Live).then(|| self.map.teardown_target()).flatten();
         let unneeded = |s: &&Snapshot| {
-            s.standing == Standing::Hidden
+            s.visibility == Visibility::Hidden
                 && floor != Some(s.generation)
                 && !origins.contains(&Origin { slot: self.slot, generation: s.generation })
                 // An export may continue from a hold, and it tells births apart by the list.

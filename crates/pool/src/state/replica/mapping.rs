@@ -9,7 +9,7 @@ use super::ReplicaState;
 use crate::error::{PoolError, Result};
 use crate::format::batch::{Record, StoredOp};
 use crate::format::leaf::{LEAF_BLOCKS, Leaf, MapEntry};
-use crate::format::lineage::{Snapshot, Standing};
+use crate::format::lineage::{Snapshot, Visibility};
 use crate::state::checkpoints::Checkpoints;
 use crate::types::LogMark;
 
@@ -59,7 +59,7 @@ impl ReplicaState {
             match stored.op {
                 _ if skip.contains(&index) => self.skip_entry(index),
                 StoredOp::None => {}
-                StoredOp::Snapshot(id) => self.map.take_snapshot(id, mark, self.capacity, Standing::Visible),
+                StoredOp::Snapshot(id) => self.map.take_snapshot(id, mark, self.capacity, Visibility::Visible),
                 StoredOp::DropSnapshot(id) => {
                     if let Some(snapshot) = self.map.lineage().find(id).copied()
                         && self.map.hide_snapshot(id)

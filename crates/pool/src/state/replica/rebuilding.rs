@@ -7,7 +7,7 @@ use crate::error::{PoolError, Result};
 use crate::format::changes::Segment;
 use crate::format::checksum::NO_HASH;
 use crate::format::leaf::MapEntry;
-use crate::format::lineage::Standing;
+use crate::format::lineage::Visibility;
 use crate::types::{History, LogMark, SnapshotInfo};
 
 /// Full rebuild.
@@ -126,7 +126,7 @@ impl ReplicaState {
     pub(in crate::state) fn finish_piece(&mut self, done: Segment, snapshot: Option<&SnapshotInfo>) {
         self.rebuild.finish_piece(done);
         if let Some(info) = snapshot {
-            self.map.take_snapshot(info.id, info.mark, info.blocks.0, Standing::Visible);
+            self.map.take_snapshot(info.id, info.mark, info.blocks.0, Visibility::Visible);
         }
     }
 

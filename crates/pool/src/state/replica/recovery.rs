@@ -7,7 +7,7 @@ use crate::error::{PoolError, Result};
 use crate::format::batch::StoredEntry;
 use crate::format::changes::Changes;
 use crate::format::integrity::LostTail;
-use crate::format::lineage::Standing;
+use crate::format::lineage::Visibility;
 use crate::format::root::{ReplicaRecord, SlotKind};
 use crate::types::LogMark;
 
@@ -128,7 +128,7 @@ impl ReplicaState {
         self.map.take_growth();
         let (was_truncating, lineage) = (self.log.truncations_replayed(), self.map.lineage());
         // The clones that needed a hidden snapshot may be gone by now.
-        if was_truncating || lineage.snapshots.iter().any(|s| s.standing == Standing::Hidden) {
+        if was_truncating || lineage.snapshots.iter().any(|s| s.visibility == Visibility::Hidden) {
             self.checkpoint.mark_dirty();
         }
         was_truncating || self.kind != Kind::Live || !lineage.dropped.is_empty()
