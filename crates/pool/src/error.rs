@@ -24,7 +24,7 @@ pub enum PoolError {
     },
     /// The pool is faulted: it stopped itself after a device failed or an invariant was violated, and
     /// writes nothing more.
-    #[error("the pool is faulted: {reason}. Repair the device and restart the pool; its replicas then catch up")]
+    #[error("the pool is faulted: {reason}. Fix the cause and restart the pool; its replicas then catch up")]
     Fenced {
         /// The cause of the fault.
         reason: String,
