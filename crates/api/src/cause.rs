@@ -75,7 +75,7 @@ causes! {
     ReplicaDamaged,
     /// A replica does not respond to the leader.
     Unreachable,
-    /// The leader does not know a replica's position yet.
+    /// The leader has not determined a replica's position yet.
     Probing,
     /// A replica is reading the leader's log.
     CatchingUp,

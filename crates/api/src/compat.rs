@@ -1,5 +1,5 @@
-//! Released paths of items that have moved. Each module here is re-exported by the module that
-//! used to hold its items.
+//! Released paths of items that have moved. Each module here is re-exported by the module of the
+//! same name.
 
 pub(crate) mod claim {
     pub use crate::k8s::disk::DiskList;

@@ -1,5 +1,5 @@
-//! What a status must mention although it may leave the volume or pool healthy: slow members, lost
-//! blocks and replicas that differ. `ballast status` and the operator both use it.
+//! Findings that a status reports even if the volume or pool is healthy: slow members, lost blocks
+//! and replicas that differ. `ballast status` and the operator both use them.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,7 +10,7 @@ use crate::{BLOCK_SIZE, Cause};
 /// Further ranges are only counted, so that a status stays readable.
 const MAX_RANGES: usize = 4;
 
-/// One thing to mention. `Display` gives the text for a status.
+/// One finding. `Display` gives the text for a status.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Finding {
@@ -18,9 +18,9 @@ pub enum Finding {
     Lost {
         /// `None` for the volume itself.
         snapshot: Option<String>,
-        /// The first byte.
+        /// Offset of the range, in bytes.
         offset: u64,
-        /// The length.
+        /// Length of the range, in bytes.
         bytes: u64,
     },
     /// This many further ranges are lost.
@@ -76,7 +76,7 @@ pub fn of_volume<'a>(
     findings
 }
 
-/// What a pool's status says of its speed and its identity, if anything.
+/// The finding about a pool's speed or duplicate id, if there is one.
 pub fn of_pool(status: &PoolStatus) -> Option<&'static str> {
     match status.slow() {
         _ if status.duplicate => Some("another running pool has the same id; stop the copy and wipe its disks"),

@@ -1,7 +1,7 @@
 //! The definition of a current replica and of a healthy volume.
 //!
 //! `ballast status`, the operator's status, the repair planner, rolling restarts and disruption
-//! budgets all use it. The input is the leader's report: a follower cannot know what it lacks.
+//! budgets all use it. The input is the leader's report: only the leader can measure a follower's lag.
 
 use std::fmt;
 
@@ -25,7 +25,7 @@ pub enum ReplicaHealth {
     Current,
     /// It does not respond to the leader.
     Unreachable,
-    /// The leader does not know its position yet, as after an election.
+    /// The leader has not determined its position yet, as after an election.
     Probing,
     /// It is reading the leader's log.
     CatchingUp {
@@ -38,7 +38,7 @@ pub enum ReplicaHealth {
     Rebuilding {
         /// Share of the copy that was sent.
         percent: u64,
-        /// What is left, and how long that will take.
+        /// The remaining data, and the estimated time to send it.
         lag: Lag,
     },
     /// It is behind, and the last attempt to update it failed for this reason.
@@ -120,11 +120,12 @@ impl ReplicaHealth {
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Progress {
-    /// Share of a rebuild that was sent. Absent while the replica reads the leader's log.
+    /// Percentage of the rebuild that was sent, 0 to 100. Absent while the replica catches up from
+    /// the leader's log.
     pub percent: Option<u8>,
-    /// Data that is still to be sent, rounded up to whole MiB.
+    /// Bytes still to be sent, rounded up to whole MiB.
     pub remaining_bytes: Option<u64>,
-    /// The leader's estimate of the time left.
+    /// The leader's estimate of the time left, in seconds.
     pub eta_seconds: Option<u64>,
 }
 

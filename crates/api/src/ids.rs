@@ -1,4 +1,4 @@
-//! Identities. Each is a type of its own, so that a pool's id cannot be handed over where a volume's is asked for.
+//! Identifiers. Each has its own type, so that a pool's id cannot be passed as a volume's.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,15 +6,15 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// An id that came from outside and has the wrong form.
+/// A malformed id from outside the process.
 #[derive(Debug, thiserror::Error)]
 pub enum IdError {
     /// Binary ids have 16 bytes.
     #[error("a {kind} id has 16 bytes, got {len}")]
     Length {
-        /// Which id.
+        /// The kind of id, such as "volume".
         kind: &'static str,
-        /// What came.
+        /// The received length, in bytes.
         len: usize,
     },
 }
@@ -31,22 +31,22 @@ macro_rules! uuid_id {
                 Self(Uuid::new_v4())
             }
 
-            /// From its 16 bytes.
+            /// Creates an id from its 16 bytes.
             pub const fn from_bytes(bytes: [u8; 16]) -> Self {
                 Self(Uuid::from_bytes(bytes))
             }
 
-            /// From bytes off the wire.
+            /// Decodes an id from a message. Fails unless there are exactly 16 bytes.
             pub fn from_slice(bytes: &[u8]) -> Result<Self, IdError> {
                 Uuid::from_slice(bytes).map(Self).map_err(|_| IdError::Length { kind: $kind, len: bytes.len() })
             }
 
-            /// Its 16 bytes.
+            /// The id's 16 bytes.
             pub const fn as_bytes(&self) -> &[u8; 16] {
                 self.0.as_bytes()
             }
 
-            /// Its 16 bytes, for a message.
+            /// The id's 16 bytes, for a message.
             pub fn to_bytes(self) -> bytes::Bytes {
                 bytes::Bytes::copy_from_slice(self.as_bytes())
             }
@@ -85,17 +85,19 @@ uuid_id!(
     "pool"
 );
 uuid_id!(
-    /// A snapshot of a volume. Never used twice.
+    /// A snapshot of a volume. Never reused.
     SnapshotId,
     "snapshot"
 );
 uuid_id!(
-    /// One run of a target process; new at each start, so that two targets can never be taken for each other.
+    /// One run of a target process. It is new at each start, so that two targets are never
+    /// confused.
     TargetId,
     "target"
 );
 
-/// A member of a volume's Raft group. Never used twice in one volume: a wiped disk joins under a new one.
+/// A member of a volume's Raft group. Never reused within a volume: a wiped disk joins under a new
+/// id.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct ReplicaId(pub u64);
 
@@ -113,7 +115,7 @@ impl ReplicaId {
         Self::WITNESSES.contains(&self.0)
     }
 
-    /// The number that the id was made from.
+    /// The id without the witness offset.
     pub fn number(self) -> u64 {
         if self.is_witness() { self.0 - Self::WITNESSES.start } else { self.0 }
     }
@@ -125,7 +127,8 @@ impl fmt::Display for ReplicaId {
     }
 }
 
-/// The number a target takes, through the log, when it takes over a volume. Older epochs are fenced.
+/// The number that a target commits to the log when it takes over a volume. Older epochs are
+/// fenced.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Epoch(pub u64);
 

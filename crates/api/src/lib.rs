@@ -1,6 +1,6 @@
 //! Names, ids and wire types of Ballast. No I/O.
 //!
-//! The words are those of the field, one meaning each: see `docs/ARCHITECTURE.md`, "Terms".
+//! `docs/ARCHITECTURE.md` defines the terms, under "Terms".
 
 mod cause;
 #[cfg(feature = "kubernetes")]

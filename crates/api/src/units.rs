@@ -16,7 +16,7 @@ pub struct Lba(pub u64);
 pub struct BlockCount(pub u64);
 
 impl BlockCount {
-    /// Blocks that `bytes` fill; `None` when the last one would be partial.
+    /// Converts a size in bytes. `None` unless it is a whole number of blocks.
     pub const fn from_bytes(bytes: u64) -> Option<Self> {
         if bytes.is_multiple_of(BLOCK_SIZE as u64) { Some(Self(bytes / BLOCK_SIZE as u64)) } else { None }
     }

@@ -21,7 +21,7 @@ pub const RESTORING: &str = "openebs.io/restoring";
 /// The names of Kubernetes objects.
 const OBJECT_NAME: &str = "^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$";
 
-/// An S3 bucket that holds backups. Only those in Ballast's namespace are used.
+/// An S3 bucket that holds backups. Only locations in Ballast's namespace are used.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[kube(group = "openebs.io", version = "v1alpha1", kind = "VolumeBackupLocation", plural = "volumebackuplocations")]
 #[kube(namespaced, status = "VolumeBackupLocationStatus")]
@@ -67,11 +67,11 @@ pub struct SharedRestore {
 pub struct VolumeBackupLocationStatus {
     /// "Available" or "Unavailable".
     pub phase: String,
-    /// Why it is unavailable.
+    /// Why the location is unavailable.
     pub message: String,
     /// The number of complete backups in the bucket, from any cluster.
     pub backup_count: i64,
-    /// The names of the newest 500 of them, newest first.
+    /// The names of the 500 newest backups, newest first.
     pub backups: Vec<String>,
 }
 
@@ -104,7 +104,7 @@ pub struct VolumeBackupSpec {
 pub struct VolumeBackupStatus {
     /// "Pending", "Running", "Completed", "Failed" or "Purging".
     pub phase: String,
-    /// What it waits for, or why it failed.
+    /// What the backup is waiting for, or why it failed.
     pub message: String,
     /// The backup's name in the location, which a VolumeRestore refers to.
     pub stored_name: String,
@@ -112,14 +112,14 @@ pub struct VolumeBackupStatus {
     pub volume: String,
     /// Progress of the upload, 0 to 100.
     pub percent: i64,
-    /// The volume's size.
+    /// The volume's size, in bytes.
     pub size_bytes: i64,
-    /// What this backup added to the location.
+    /// Bytes that this backup added to the location.
     pub uploaded_bytes: i64,
     /// When the snapshot was taken, RFC 3339. The backup holds every write acknowledged before then.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot_time: Option<String>,
-    /// When it completed or failed, RFC 3339.
+    /// When the backup completed or failed, RFC 3339.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub completion_time: Option<String>,
 }
@@ -164,16 +164,16 @@ pub struct VolumeRestoreSpec {
 pub struct VolumeRestoreStatus {
     /// "Pending", "Running", "Completed" or "Failed".
     pub phase: String,
-    /// What it waits for, or why it failed.
+    /// What the restore is waiting for, or why it failed.
     pub message: String,
     /// The uid of the PVC that was created.
     #[serde(rename = "claimUID")]
     pub claim_uid: String,
-    /// The CStorVolume that is filled.
+    /// The CStorVolume that is being restored.
     pub volume: String,
     /// Progress of the download, 0 to 100.
     pub percent: i64,
-    /// When it completed or failed, RFC 3339.
+    /// When the restore completed or failed, RFC 3339.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub completion_time: Option<String>,
 }
@@ -206,7 +206,7 @@ pub struct VolumeScheduleSpec {
     /// Create VolumeSnapshots. This needs CSI volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<ScheduledSnapshot>,
-    /// Stops creating and deleting.
+    /// If true, the schedule creates and deletes nothing. The default is false.
     #[serde(default)]
     pub suspend: bool,
 }
@@ -223,7 +223,8 @@ pub struct ScheduledBackup {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ScheduledSnapshot {
-    /// The default is the cluster's default class for Ballast's CSI driver.
+    /// The VolumeSnapshotClass to use. The default is the cluster's default class for Ballast's CSI
+    /// driver.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume_snapshot_class_name: Option<String>,
 }
@@ -234,7 +235,7 @@ pub struct ScheduledSnapshot {
 pub struct VolumeScheduleStatus {
     /// "Active", "Suspended" or "Invalid".
     pub phase: String,
-    /// Why it is invalid, or what its last run skipped.
+    /// Why the schedule is invalid, or what its last run skipped.
     pub message: String,
     /// The scheduled time of the last run, RFC 3339.
     #[serde(skip_serializing_if = "Option::is_none")]

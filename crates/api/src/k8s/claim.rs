@@ -1,4 +1,4 @@
-//! StoragePoolClaim: what an administrator applies to get pools.
+//! StoragePoolClaim: an administrator's request for pools.
 
 use kube::CustomResource;
 use schemars::JsonSchema;
@@ -8,8 +8,9 @@ use super::Condition;
 use super::pool::PoolSpec;
 pub use crate::compat::claim::*;
 
-/// A request for pools. Without a list of devices, one pool is made on each of up to `maxPools` nodes, of as many free
-/// devices as the pool type needs (striped: one). With a list, one pool is made on each node that has listed devices.
+/// A request for pools. Without a list of devices, one pool is created on each of up to `maxPools`
+/// nodes, from as many free devices as the pool type needs: one if striped, two if mirrored. With a
+/// list, one pool is created on each node that has listed devices.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[kube(group = "openebs.io", version = "v1alpha1", kind = "StoragePoolClaim", plural = "storagepoolclaims")]
 #[kube(shortname = "spc", status = "StoragePoolClaimStatus")]
@@ -22,25 +23,27 @@ pub use crate::compat::claim::*;
 #[kube(validation = Rule::new("!has(self.spec.maxPools) || self.spec.maxPools >= 0").message("spec.maxPools cannot be negative"))]
 #[serde(rename_all = "camelCase")]
 pub struct StoragePoolClaimSpec {
-    /// A name for people; the object's own name counts.
+    /// Informational only. The claim is identified by `metadata.name`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// "sparse" (files made by the node disk manager) or "disk". If absent: the type of the listed devices, else "sparse".
+    /// The kind of device to use: "sparse" (files created by the node disk manager) or "disk". The
+    /// default is the type of the listed devices, or "sparse" if none are listed.
     #[serde(rename = "type", default, skip_serializing_if = "String::is_empty")]
     pub type_: String,
-    /// How many pools are made at most when no devices are listed; 3 when absent or 0.
+    /// The maximum number of pools to create when no devices are listed. Absent or 0 means 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_pools: Option<i32>,
     /// Accepted for compatibility; has no effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_pools: Option<i32>,
-    /// Devices to use, by name of their Disk object.
+    /// The devices to use, by the names of their Disk objects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disks: Option<DiskList>,
-    /// Devices to use, by name of their BlockDevice object.
+    /// The devices to use, by the names of their BlockDevice objects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub block_devices: Option<BlockDeviceList>,
-    /// Pools are made only on these nodes, by value of their label kubernetes.io/hostname.
+    /// Restricts the pools to these nodes, given as values of the label kubernetes.io/hostname. The
+    /// default is all nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub node_selector: Vec<String>,
     /// Accepted for compatibility; has no effect.
@@ -55,13 +58,13 @@ pub struct StoragePoolClaimSpec {
     /// Accepted for compatibility; has no effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
-    /// How the pools lay out their devices.
+    /// The layout and write threshold of the pools.
     #[serde(default)]
     pub pool_spec: PoolSpec,
 }
 
 impl StoragePoolClaimSpec {
-    /// A message for each field that asks for something that Ballast does not do.
+    /// A message for each field that requests behaviour that Ballast does not have.
     pub fn ignored_fields(&self) -> Vec<String> {
         let (pool, is_set) =
             (&self.pool_spec, |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty()));
@@ -83,29 +86,30 @@ impl StoragePoolClaimSpec {
     }
 }
 
-/// Devices by name of their BlockDevice object.
+/// A list of BlockDevice objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BlockDeviceList {
-    /// The names.
+    /// Names from `kubectl get blockdevices`.
     #[serde(default)]
     pub block_device_list: Vec<String>,
 }
 
-/// What became of the request.
+/// The state of the claim's pools.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct StoragePoolClaimStatus {
-    /// "Online" when at least one pool serves, else "Pending".
+    /// "Online" if at least one pool is healthy, "Invalid" if the claim cannot be used, and
+    /// otherwise "Pending".
     #[serde(default)]
     pub phase: String,
-    /// Pools that were made.
+    /// The number of pools that were created.
     #[serde(default)]
     pub pools: i32,
-    /// Pools that are healthy now.
+    /// The number of healthy pools.
     #[serde(default)]
     pub healthy_pools: i32,
-    /// Why there are fewer pools than wanted.
+    /// PoolsProvisioned, which explains why there are fewer pools than requested.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
 }
@@ -115,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_fields_that_ask_for_other_behaviour_are_reported() {
+    fn only_fields_that_request_unsupported_behaviour_are_reported() {
         let ignored = |pool| {
             let spec = serde_json::json!({"type": "sparse", "poolSpec": pool});
             serde_json::from_value::<StoragePoolClaimSpec>(spec).unwrap().ignored_fields()

@@ -1,5 +1,6 @@
-//! The annotation `cas.openebs.io/config`: settings of pools (on a StoragePoolClaim) and of volumes (on a StorageClass and
-//! on a PersistentVolumeClaim, which goes before).
+//! The annotation `cas.openebs.io/config`. On a StoragePoolClaim it holds pool settings. On a
+//! StorageClass or a PersistentVolumeClaim it holds volume settings, and the claim's take
+//! precedence.
 //!
 //! ```yaml
 //! - name: ReplicaCount
@@ -8,7 +9,7 @@
 //!   value: |-
 //!       memory: 1Gi
 //! ```
-//! [`Config::parse`] reads stored settings literally. Input from people goes through [`typed`] first.
+//! [`Config::parse`] reads stored settings literally. User input goes through [`typed`] first.
 
 pub mod bounds;
 pub mod check;
@@ -32,25 +33,25 @@ pub const MAX_MIB_PER_SECOND: &str = "MaxMiBPerSecond";
 /// A setting that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// Not the form above.
+    /// The annotation is not a YAML list of settings.
     #[error("the annotation cas.openebs.io/config is not a YAML list of names and values: {0}")]
     Form(String),
-    /// A value of the wrong kind.
+    /// A setting has an invalid value.
     #[error("the setting {name} in cas.openebs.io/config has the value '{value}': {problem}")]
     Value {
-        /// The setting.
+        /// The setting's name.
         name: String,
-        /// What it says.
+        /// The invalid value.
         value: String,
-        /// What it should be.
+        /// How to correct the value.
         problem: String,
     },
-    /// A setting that must be there.
+    /// A required setting is missing.
     #[error("the setting {name} is missing in cas.openebs.io/config: {hint}")]
     Missing {
-        /// The setting.
+        /// The setting's name.
         name: &'static str,
-        /// What to write.
+        /// How to add the setting.
         hint: &'static str,
     },
 }
@@ -72,18 +73,18 @@ pub struct Config {
     entries: BTreeMap<String, Value>,
 }
 
-/// One text for a scalar, however it was quoted.
+/// The text of a scalar, whether or not it was quoted.
 fn scalar(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.trim().to_owned()),
         Value::Number(number) => Some(number.to_string()),
-        Value::Bool(yes) => Some(yes.to_string()),
+        Value::Bool(flag) => Some(flag.to_string()),
         _ => None,
     }
 }
 
 impl Config {
-    /// From the text of the annotation; an empty one has no settings.
+    /// Parses the text of the annotation. An empty annotation has no settings.
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
         if text.trim().is_empty() {
             return Ok(Self::default());
@@ -97,7 +98,7 @@ impl Config {
         Ok(Self { entries: entries.collect() })
     }
 
-    /// These settings, and those of `below` that are not among them.
+    /// Merges two sets of settings. Those of `self` override those of `below`.
     #[must_use]
     pub fn over(mut self, below: Self) -> Self {
         for (name, value) in below.entries {
@@ -119,36 +120,36 @@ impl Config {
         self.entries.keys().map(String::as_str)
     }
 
-    /// A setting that is one word; empty ones count as absent.
+    /// The value of a scalar setting. An empty value and "none" count as absent.
     pub fn text(&self, name: &str) -> Option<String> {
         self.entries.get(name).and_then(scalar).filter(|text| !text.is_empty() && text != "none")
     }
 
-    fn yes(&self, name: &str) -> Result<bool, ConfigError> {
+    fn flag(&self, name: &str) -> Result<bool, ConfigError> {
         match self.text(name).as_deref() {
             None | Some("false") => Ok(false),
             Some("true") => Ok(true),
-            Some(_) => Err(self.wrong(name, "write true or false")),
+            Some(_) => Err(self.invalid_value(name, "write true or false")),
         }
     }
 
-    /// Words with commas or spaces between them.
+    /// Splits a setting at commas, spaces and newlines.
     fn words(&self, name: &str) -> Vec<String> {
         let text = self.text(name).unwrap_or_default();
         text.split([',', ' ', '\n']).filter(|word| !word.is_empty()).map(str::to_owned).collect()
     }
 
-    fn wrong(&self, name: &str, problem: &str) -> ConfigError {
+    fn invalid_value(&self, name: &str, problem: &str) -> ConfigError {
         let value = self.entries.get(name).map(ToString::to_string).unwrap_or_default();
         ConfigError::Value { name: name.to_owned(), value, problem: problem.to_owned() }
     }
 
-    /// A number between two bounds.
-    pub fn number(&self, name: &str, least: u32, most: u32) -> Result<Option<u32>, ConfigError> {
+    /// The value of a numeric setting, which must be in `min..=max`.
+    pub fn number(&self, name: &str, min: u32, max: u32) -> Result<Option<u32>, ConfigError> {
         let Some(text) = self.text(name) else { return Ok(None) };
         match text.parse::<u32>() {
-            Ok(number) if (least..=most).contains(&number) => Ok(Some(number)),
-            _ => Err(self.wrong(name, &format!("write a number from {least} to {most}"))),
+            Ok(number) if (min..=max).contains(&number) => Ok(Some(number)),
+            _ => Err(self.invalid_value(name, &format!("write a number from {min} to {max}"))),
         }
     }
 
@@ -160,20 +161,20 @@ impl Config {
     fn limit(&self, name: &str) -> Result<Option<u32>, ConfigError> {
         // `text` reads a list or a map as absent, which would lift the limit.
         if self.entries.get(name).is_some_and(|value| value.is_array() || value.is_object()) {
-            return Err(self.wrong(name, "write a single number"));
+            return Err(self.invalid_value(name, "write a single number"));
         }
         self.number(name, 1, IoLimits::MAX)
     }
 
-    /// A setting that is YAML in itself: a block string, or the thing itself.
-    fn nested<T: DeserializeOwned>(&self, name: &str, what: &str) -> Result<Option<T>, ConfigError> {
+    /// Decodes a structured setting, given either as a string of YAML or as inline YAML.
+    fn nested<T: DeserializeOwned>(&self, name: &str, expected: &str) -> Result<Option<T>, ConfigError> {
         let parsed = match self.entries.get(name) {
             None | Some(Value::Null) => return Ok(None),
             Some(Value::String(text)) if text.trim().is_empty() || text.trim() == "none" => return Ok(None),
             Some(Value::String(text)) => serde_saphyr::from_str(text).map_err(|error| error.to_string()),
             Some(other) => serde_json::from_value(other.clone()).map_err(|error| error.to_string()),
         };
-        parsed.map(Some).map_err(|error| self.wrong(name, &format!("write {what} ({error})")))
+        parsed.map(Some).map_err(|error| self.invalid_value(name, &format!("write {expected} ({error})")))
     }
 
     fn quantities(&self, name: &str) -> Result<Option<BTreeMap<String, Quantity>>, ConfigError> {
@@ -181,19 +182,19 @@ impl Config {
         let Some(map) = map else { return Ok(None) };
         let quantity = |(resource, value): (String, Value)| match scalar(&value) {
             Some(text) => Ok((resource, Quantity(text))),
-            None => Err(self.wrong(name, "write one quantity for each resource")),
+            None => Err(self.invalid_value(name, "write one quantity for each resource")),
         };
         map.into_iter().map(quantity).collect::<Result<_, _>>().map(Some)
     }
 
-    /// Requests and limits under two names, None when neither is set.
+    /// Combines the settings named `requests` and `limits`. `None` if neither is set.
     pub fn resources(&self, requests: &str, limits: &str) -> Result<Option<ResourceRequirements>, ConfigError> {
         let (requests, limits) = (self.quantities(requests)?, self.quantities(limits)?);
         let any = requests.is_some() || limits.is_some();
         Ok(any.then(|| ResourceRequirements { requests, limits, ..ResourceRequirements::default() }))
     }
 
-    /// Tolerations: a map of names that mean nothing, or a list.
+    /// Reads tolerations from a list, or from a map whose keys are ignored.
     pub fn tolerations(&self, name: &str) -> Result<Vec<Toleration>, ConfigError> {
         #[derive(Deserialize)]
         #[serde(untagged)]
@@ -214,7 +215,7 @@ impl Config {
         let map: Option<BTreeMap<String, Value>> = self.nested(name, "labels, for example `disk: ssd`")?;
         let label = |(key, value): (String, Value)| match scalar(&value) {
             Some(text) => Ok((key, text)),
-            None => Err(self.wrong(name, "write one value for each label")),
+            None => Err(self.invalid_value(name, "write one value for each label")),
         };
         map.unwrap_or_default().into_iter().map(label).collect()
     }
@@ -229,16 +230,16 @@ impl FromIterator<(String, Value)> for Config {
 /// Settings of a pool.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PoolSettings {
-    /// Of the pool's container.
+    /// Requests and limits of the pool container.
     pub resources: Option<ResourceRequirements>,
-    /// Of its pod.
+    /// Tolerations of the pool pod.
     pub tolerations: Vec<Toleration>,
-    /// Where sparse files are; None for the chart's setting.
+    /// The directory of sparse files. `None` uses the chart's setting.
     pub sparse_dir: Option<String>,
 }
 
 impl PoolSettings {
-    /// From a StoragePoolClaim's annotation.
+    /// Reads the settings of a StoragePoolClaim's annotation.
     pub fn from_config(config: &Config) -> Result<Self, ConfigError> {
         Ok(Self {
             resources: config.resources("PoolResourceRequests", "PoolResourceLimits")?,
@@ -251,34 +252,35 @@ impl PoolSettings {
 /// Settings of a volume.
 #[derive(Clone, Debug, PartialEq)]
 pub struct VolumeSettings {
-    /// The claim whose pools hold it.
+    /// The claim whose pools hold the volume.
     pub storage_pool_claim: String,
-    /// Copies.
+    /// The number of replicas, 1 to 5.
     pub replica_count: u32,
     /// "ext4" or "xfs".
     pub fs_type: String,
-    /// Logical unit; only 0 is served.
+    /// The logical unit number. Only 0 is served.
     pub lun: u32,
-    /// Of the target's container.
+    /// Requests and limits of the target container.
     pub resources: Option<ResourceRequirements>,
-    /// Of its pod.
+    /// Tolerations of the target pod.
     pub tolerations: Vec<Toleration>,
-    /// Of its pod.
+    /// Labels that the target pod's node must have.
     pub node_selector: BTreeMap<String, String>,
-    /// Targets: with 2, one stands by for the other.
+    /// The number of target pods, 1 or 2. The second is a standby.
     pub target_replicas: u32,
     /// Initiators may not write.
     pub read_only: bool,
     /// Seconds that I/O waits for a majority of the replicas.
     pub io_wait: Option<u32>,
-    /// Initiators that may log in; none: all.
+    /// The IQNs that may log in. Empty allows all.
     pub initiators: Vec<String>,
     /// The Secret (of type kubernetes.io/iscsi-chap, in the operator's namespace) with the CHAP accounts.
     pub chap_secret: Option<String>,
 }
 
 impl VolumeSettings {
-    /// From the annotations of PVC and StorageClass, merged. Also validates [`Config::io_limits`].
+    /// Reads the merged settings of a PVC and its StorageClass. Also validates
+    /// [`Config::io_limits`].
     pub fn from_config(config: &Config) -> Result<Self, ConfigError> {
         let storage_pool_claim = config.text("StoragePoolClaim").ok_or(ConfigError::Missing {
             name: "StoragePoolClaim",
@@ -286,7 +288,7 @@ impl VolumeSettings {
         })?;
         let fs_type = config.text("FSType").unwrap_or_else(|| String::from("ext4"));
         if !["ext4", "xfs", "ext3", "ext2", "btrfs"].contains(&fs_type.as_str()) {
-            return Err(config.wrong("FSType", "write ext4 or xfs"));
+            return Err(config.invalid_value("FSType", "write ext4 or xfs"));
         }
         config.io_limits()?;
         Ok(Self {
@@ -298,8 +300,8 @@ impl VolumeSettings {
             tolerations: config.tolerations("TargetTolerations")?,
             node_selector: config.node_selector("TargetNodeSelector")?,
             target_replicas: config.number("TargetReplicas", 1, 2)?.unwrap_or(1),
-            read_only: config.yes("ReadOnly")?,
-            // Linux' initiator gives a session up after 120 s.
+            read_only: config.flag("ReadOnly")?,
+            // The Linux initiator abandons a session after 120 s.
             io_wait: config.number("IOWaitSeconds", 1, 86_400)?,
             initiators: config.words("Initiators"),
             chap_secret: config.text("ChapSecret"),
@@ -314,7 +316,7 @@ mod tests {
     const POOL: &str = "- name: PoolResourceRequests\n  value: |-\n      memory: 512Mi\n- name: PoolResourceLimits\n  value: |-\n      memory: 1Gi\n      cpu: 500m\n- name: Tolerations\n  value: |-\n    t1:\n      key: storage\n      operator: Equal\n      value: \"true\"\n      effect: NoSchedule\n";
 
     #[test]
-    fn a_pool_as_in_the_walkthrough() {
+    fn pool_settings_of_the_walkthrough_are_parsed() {
         let settings = PoolSettings::from_config(&Config::parse(POOL).unwrap()).unwrap();
         let resources = settings.resources.unwrap();
         assert_eq!(resources.requests.unwrap()["memory"], Quantity("512Mi".to_owned()));
@@ -324,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_as_in_the_walkthrough_and_the_pvc_goes_before_the_class() {
+    fn pvc_settings_override_those_of_the_class() {
         let class =
             Config::parse("- name: StoragePoolClaim\n  value: \"cstor-pool\"\n- name: ReplicaCount\n  value: \"2\"\n");
         let pvc =
@@ -338,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_log_in_and_who_stands_by() {
+    fn access_and_standby_settings_are_parsed() {
         let text = "- {name: StoragePoolClaim, value: p}\n- {name: TargetReplicas, value: \"2\"}\n- name: Initiators\n  value: \"iqn.a, iqn.b\"\n- {name: ChapSecret, value: accounts}\n- {name: IOWaitSeconds, value: 30}";
         let settings = VolumeSettings::from_config(&Config::parse(text).unwrap()).unwrap();
         assert_eq!((settings.target_replicas, settings.io_wait), (2, Some(30)));
@@ -362,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_used_says_what_to_write() {
+    fn invalid_settings_are_rejected_with_the_matching_error() {
         let volume = |text: &str| VolumeSettings::from_config(&Config::parse(text)?);
         assert!(volume("").unwrap_err().to_string().contains("StoragePoolClaim"));
         for text in ["a: b", "- 1", "- value: x", "- name: [", "x"] {

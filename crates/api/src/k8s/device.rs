@@ -1,4 +1,5 @@
-//! BlockDevice and BlockDeviceClaim: devices that the node disk manager found, and who uses them.
+//! BlockDevice and BlockDeviceClaim: the devices that the node disk manager found, and claims on
+//! them.
 
 use kube::CustomResource;
 use schemars::JsonSchema;
@@ -6,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::labels;
 
-/// A device of a node. Made and kept true by the node disk manager.
+/// A block device or sparse file on a node. The node disk manager creates and updates it.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[kube(group = "openebs.io", version = "v1alpha1", kind = "BlockDevice", plural = "blockdevices")]
 #[kube(namespaced, shortname = "bd", status = "BlockDeviceStatus")]
@@ -19,31 +20,31 @@ use super::labels;
 #[kube(printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"))]
 #[serde(rename_all = "camelCase")]
 pub struct BlockDeviceSpec {
-    /// Where it is.
+    /// The node that the device is attached to.
     #[serde(default)]
     pub node_attributes: NodeAttributes,
-    /// The kernel's name, or the path of a sparse file.
+    /// The kernel's device path, such as /dev/sdb, or the path of a sparse file.
     #[serde(default)]
     pub path: String,
-    /// Size and sectors.
+    /// The device's size and sector sizes.
     #[serde(default)]
     pub capacity: DeviceCapacity,
-    /// What kind of device it is.
+    /// The device's type and hardware details.
     #[serde(default)]
     pub details: DeviceDetails,
-    /// The BlockDeviceClaim that has it.
+    /// The BlockDeviceClaim that is bound to the device. Absent if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim_ref: Option<ClaimRef>,
-    /// Names that do not change, by kind.
+    /// Stable paths of the device, grouped by kind.
     #[serde(default)]
     pub devlinks: Vec<DevLink>,
-    /// The file system that is on it.
+    /// The file system on the device, if any.
     #[serde(default)]
     pub filesystem: FileSystemInfo,
-    /// "Yes" or "No".
+    /// Whether the device has a partition table: "Yes" or "No".
     #[serde(default)]
     pub partitioned: String,
-    /// The whole disk, when it is a partition.
+    /// For a partition, the disk that contains it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent_device: Option<String>,
 }
@@ -52,85 +53,85 @@ pub struct BlockDeviceSpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeAttributes {
-    /// Name of the node.
+    /// The name of the Node.
     #[serde(default)]
     pub node_name: String,
 }
 
-/// Size and sectors of a device.
+/// The size and sector sizes of a device.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeviceCapacity {
-    /// Bytes.
+    /// Size in bytes.
     #[serde(default)]
     pub storage: u64,
-    /// Bytes of a physical sector.
+    /// Physical sector size in bytes.
     #[serde(default)]
     pub physical_sector_size: u32,
-    /// Bytes of a logical sector.
+    /// Logical sector size in bytes.
     #[serde(default)]
     pub logical_sector_size: u32,
 }
 
-/// What kind of device it is.
+/// The type and hardware details of a device.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeviceDetails {
-    /// "disk", "partition", "sparse", "loop", "lvm", "crypt", "mpath", "raid".
+    /// "disk", "partition", "sparse", "loop", "lvm", "crypt", "mpath" or "raid".
     #[serde(default)]
     pub device_type: String,
-    /// "HDD", "SSD" or "".
+    /// "HDD", "SSD", or empty if unknown.
     #[serde(default)]
     pub drive_type: String,
-    /// As the device says.
+    /// The model that the device reports.
     #[serde(default)]
     pub model: String,
-    /// As the device says.
+    /// The serial number that the device reports.
     #[serde(default)]
     pub serial: String,
-    /// As the device says.
+    /// The vendor that the device reports.
     #[serde(default)]
     pub vendor: String,
-    /// Standard it follows, as the device says.
+    /// Present for compatibility; always empty.
     #[serde(default)]
     pub compliance: String,
-    /// As the device says.
+    /// The firmware revision that the device reports.
     #[serde(default)]
     pub firmware_revision: String,
-    /// Bytes.
+    /// Logical block size in bytes.
     #[serde(default)]
     pub logical_block_size: u32,
-    /// Bytes.
+    /// Physical block size in bytes.
     #[serde(default)]
     pub physical_block_size: u32,
-    /// Bytes.
+    /// Hardware sector size in bytes.
     #[serde(default)]
     pub hardware_sector_size: u32,
 }
 
-/// The claim of a device.
+/// A reference to a BlockDeviceClaim.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ClaimRef {
-    /// Name of the BlockDeviceClaim.
+    /// The name of the BlockDeviceClaim.
     #[serde(default)]
     pub name: String,
-    /// Its namespace.
+    /// The namespace of the BlockDeviceClaim.
     #[serde(default)]
     pub namespace: String,
-    /// Its uid.
+    /// The uid of the BlockDeviceClaim.
     #[serde(default)]
     pub uid: String,
 }
 
-/// Names of one kind.
+/// A device's stable paths of one kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DevLink {
-    /// "by-id", "by-path".
+    /// "by-id" or "by-path".
     #[serde(default)]
     pub kind: String,
-    /// The paths.
+    /// Symbolic links to the device.
     #[serde(default)]
     pub links: Vec<String>,
 }
@@ -139,28 +140,28 @@ pub struct DevLink {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FileSystemInfo {
-    /// "ext4", "xfs", ... or "".
+    /// The file system's type, such as "ext4" or "xfs". Empty if there is none.
     #[serde(default)]
     pub fs_type: String,
-    /// Where it is mounted, or "".
+    /// Where the file system is mounted. Empty if it is not mounted.
     #[serde(default)]
     pub mount_point: String,
 }
 
-/// A device as it is now.
+/// The observed state of the device.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BlockDeviceStatus {
     /// "Unclaimed", "Claimed" or "Released" (being wiped).
     #[serde(default)]
     pub claim_state: String,
-    /// "Active", "Inactive" (was here, is gone) or "Unknown" (its node does not answer).
+    /// "Active", "Inactive" (the device has disappeared) or "Unknown" (its node does not report).
     #[serde(default)]
     pub state: String,
-    /// Why it is not offered for use, or what its health says.
+    /// Why the device is not available for pools, or the finding of its health check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// The pool whose label is on it.
+    /// The UUID of the pool whose label is on the device.
     #[serde(default, rename = "poolID", skip_serializing_if = "Option::is_none")]
     pub pool_id: Option<String>,
 }
@@ -209,7 +210,7 @@ impl BlockDevice {
     }
 }
 
-/// A request for a device. Made by the operator for each device of a pool.
+/// A claim on a BlockDevice. The operator creates a claim for each device of a pool.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[kube(group = "openebs.io", version = "v1alpha1", kind = "BlockDeviceClaim", plural = "blockdeviceclaims")]
 #[kube(namespaced, shortname = "bdc", status = "BlockDeviceClaimStatus")]
@@ -218,10 +219,10 @@ impl BlockDevice {
 #[kube(printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"))]
 #[serde(rename_all = "camelCase")]
 pub struct BlockDeviceClaimSpec {
-    /// The device that is wanted.
+    /// The name of the requested BlockDevice.
     #[serde(default)]
     pub block_device_name: String,
-    /// The node it is on.
+    /// The device's node, by its label kubernetes.io/hostname.
     #[serde(default)]
     pub host_name: String,
     /// "sparse" or "blockdevice".
@@ -229,14 +230,14 @@ pub struct BlockDeviceClaimSpec {
     pub device_type: String,
 }
 
-/// What became of the request.
+/// The state of the claim.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BlockDeviceClaimStatus {
     /// "Pending" or "Bound".
     #[serde(default)]
     pub phase: String,
-    /// Why it is not bound.
+    /// Why the claim is not bound.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
 }

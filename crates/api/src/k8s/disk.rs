@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::device::DevLink;
 
-/// A device of a node, in the older form. Made by the node disk manager beside the BlockDevice.
+/// A device on a node, in cStor's older format. The node disk manager creates it beside the
+/// BlockDevice.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[kube(group = "openebs.io", version = "v1alpha1", kind = "Disk", plural = "disks", shortname = "disk")]
 #[kube(status = "DiskStatus")]
@@ -15,16 +16,16 @@ use super::device::DevLink;
 #[kube(printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"))]
 #[serde(rename_all = "camelCase")]
 pub struct DiskSpec {
-    /// The kernel's name, or the path of a sparse file.
+    /// The kernel's device path, such as /dev/sdb, or the path of a sparse file.
     #[serde(default)]
     pub path: String,
-    /// Size.
+    /// The disk's size.
     #[serde(default)]
     pub capacity: DiskCapacity,
-    /// As the device says.
+    /// The disk's hardware details.
     #[serde(default)]
     pub details: DiskDetails,
-    /// Names that do not change, by kind.
+    /// Stable paths of the disk, grouped by kind.
     #[serde(default)]
     pub devlinks: Vec<DevLink>,
 }
@@ -33,40 +34,40 @@ pub struct DiskSpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DiskCapacity {
-    /// Bytes.
+    /// Size in bytes.
     #[serde(default)]
     pub storage: u64,
 }
 
-/// What the device says of itself.
+/// The hardware details of a disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DiskDetails {
-    /// Model.
+    /// The model that the disk reports.
     #[serde(default)]
     pub model: String,
-    /// Serial number.
+    /// The serial number that the disk reports.
     #[serde(default)]
     pub serial: String,
-    /// Vendor.
+    /// The vendor that the disk reports.
     #[serde(default)]
     pub vendor: String,
 }
 
-/// A disk as it is now.
+/// The observed state of the disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DiskStatus {
-    /// "Active", "Inactive" or "Unknown".
+    /// "Active", "Inactive" (the disk has disappeared) or "Unknown" (its node does not report).
     #[serde(default)]
     pub state: String,
 }
 
-/// Devices by name of their Disk object.
+/// A list of devices.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DiskList {
-    /// The names.
+    /// In a StoragePoolClaim, names from `kubectl get disks`. In a CStorPool, device paths.
     #[serde(default)]
     pub disk_list: Vec<String>,
 }

@@ -1,18 +1,18 @@
-//! Labels, annotations, finalizers and names that objects carry. Most are cStor's own.
+//! Labels, annotations, finalizers, names and ports of Ballast's objects. Most come from cStor.
 
-/// On pools and what belongs to them: the name of the StoragePoolClaim.
+/// On pools and their dependent objects: the name of the StoragePoolClaim.
 pub const STORAGE_POOL_CLAIM: &str = "openebs.io/storage-pool-claim";
 /// On the claim, pools, instances and pool pods of a CStorPoolCluster: its name.
 pub const POOL_CLUSTER: &str = "openebs.io/cstor-pool-cluster";
 /// On the pool pods of a CStorPoolCluster: the name of the CStorPoolInstance.
 pub const POOL_INSTANCE: &str = "openebs.io/cstor-pool-instance";
-/// On what belongs to a pool: the name of the CStorPool.
+/// On a pool's dependent objects: the name of the CStorPool.
 pub const CSTOR_POOL: &str = "openebs.io/cstor-pool";
-/// On volumes and what belongs to them: the name of the persistent volume.
+/// On volumes and their dependent objects: the name of the PersistentVolume.
 pub const PERSISTENT_VOLUME: &str = "openebs.io/persistent-volume";
-/// On volumes and what belongs to them: the name of the claim.
+/// On volumes and their dependent objects: the name of the PVC.
 pub const PERSISTENT_VOLUME_CLAIM: &str = "openebs.io/persistent-volume-claim";
-/// The namespace of that claim.
+/// The namespace of the PVC in [`PERSISTENT_VOLUME_CLAIM`].
 pub const PVC_NAMESPACE: &str = "openebs.io/pvc-namespace";
 /// On the objects of a volume: the name of its CStorVolume.
 pub const CSTOR_VOLUME: &str = "cstorvolume.openebs.io/name";
@@ -32,9 +32,9 @@ pub const TARGET_SERVICE: &str = "openebs.io/target-service";
 pub const STORAGE_ENGINE: &str = "openebs.io/storage-engine-type";
 /// On the target's pod: "cstor-target".
 pub const TARGET: &str = "openebs.io/target";
-/// What kind of component a pod is: "cstor-pool", "cstor-volume-manager".
+/// On pods: the component, "cstor-pool" or "cstor-volume-manager".
 pub const APP: &str = "app";
-/// The version of Ballast that made an object.
+/// The version of Ballast that created an object.
 pub const BALLAST_VERSION: &str = "openebs.io/version";
 /// The node of an object, Kubernetes' own label.
 pub const HOSTNAME: &str = "kubernetes.io/hostname";
@@ -48,32 +48,37 @@ pub const CONFIG: &str = "cas.openebs.io/config";
 pub const DEVICE_TYPE: &str = "ndm.io/blockdevice-type";
 /// On disks, the older name: "disk" or "sparse".
 pub const DISK_TYPE: &str = "ndm.io/disk-type";
-/// On devices: "false" takes the object out of the node disk manager's hands.
+/// On devices: "false" stops the node disk manager from updating the object.
 pub const NDM_MANAGED: &str = "ndm.io/managed";
 /// On devices: the name of a [`super::device::DeviceHealth`].
 pub const DEVICE_HEALTH: &str = "ndm.io/health";
-/// On devices, set by an administrator: pools take only devices with a tag that they ask for.
+/// On devices: cStor's label with which an administrator reserves a device. Ballast does not read
+/// it.
 pub const DEVICE_TAG: &str = "openebs.io/block-device-tag";
 
-/// PVC label: replicas of volumes with the same value go to different pools, or the volume is not made.
+/// PVC label: replicas of volumes with the same value must be in different pools. Otherwise the
+/// volume is not created.
 pub const REPLICA_ANTI_AFFINITY: &str = "openebs.io/replica-anti-affinity";
-/// PVC label: the same, where possible.
+/// PVC label: like [`REPLICA_ANTI_AFFINITY`], but only a preference.
 pub const PREFERRED_REPLICA_ANTI_AFFINITY: &str = "openebs.io/preferred-replica-anti-affinity";
 /// PVC label: the target runs beside the application's pods with this label.
 pub const TARGET_AFFINITY: &str = "openebs.io/target-affinity";
 /// PVC or StorageClass label: the target runs beside the StatefulSet pod that owns the claim.
 pub const STS_TARGET_AFFINITY: &str = "openebs.io/sts-target-affinity";
 
-/// Annotation of a CStorPool, followed by a volume's id: its replica here is to be deleted when the pool answers again.
+/// Prefix of an annotation on a CStorPool, followed by a volume's id: delete the volume's replica
+/// when the pool responds again.
 pub const PENDING_DELETION: &str = "deletion.openebs.io/";
-/// Annotation "true" on a StoragePoolClaim, CStorPool or CStorVolume that is being deleted: do not wait for what it holds.
+/// Annotation "true" on a StoragePoolClaim, CStorPool or CStorVolume that is being deleted: do not
+/// wait for its contents to be removed.
 pub const FORCE_DELETE: &str = "openebs.io/force-delete";
 
 /// Annotation "true" on a CStorPool: it gets no new replicas.
 pub const CORDON: &str = "openebs.io/cordon";
-/// Annotation "true" on a CStorPool: it gets no new replicas, and those it has move to other pools.
+/// Annotation "true" on a CStorPool: it gets no new replicas, and its replicas move to other pools.
 pub const DRAIN: &str = "openebs.io/drain";
-/// On a CStorPool of mirrors: "true" when devices that are missing are lost for good. Taken away when the pool answers.
+/// Annotation "true" on a mirrored CStorPool: its missing legs are permanently lost. The operator
+/// removes the annotation when the pool responds.
 pub const LOST_SIDES: &str = "openebs.io/lost-sides";
 
 /// Holds a CStorPool until its Deployment is gone and its devices are released.
@@ -82,23 +87,23 @@ pub const POOL_FINALIZER: &str = "cstorpool.openebs.io/finalizer";
 pub const CLAIM_FINALIZER: &str = "storagepoolclaim.openebs.io/finalizer";
 /// Holds a CStorPoolCluster until its pools are deleted.
 pub const POOL_CLUSTER_FINALIZER: &str = "cstorpoolcluster.openebs.io/finalizer";
-/// Holds a CStorVolume until its replicas are deleted or noted for deletion.
+/// Holds a CStorVolume until its replicas are deleted or marked for deletion.
 pub const VOLUME_FINALIZER: &str = "cstorvolume.openebs.io/finalizer";
-/// Holds a CStorVolumeReplica until its blocks are freed or noted to be.
+/// Holds a CStorVolumeReplica until its blocks are freed or marked for deletion.
 pub const REPLICA_FINALIZER: &str = "cstorvolumereplica.openebs.io/finalizer";
 /// Holds a BlockDeviceClaim until its device is released.
 pub const DEVICE_CLAIM_FINALIZER: &str = "blockdeviceclaim.openebs.io/finalizer";
 
-/// The iSCSI name of a volume begins with this (RFC 7143 section 4.2.7.4 gives the grammar).
+/// The prefix of a volume's iSCSI name (RFC 7143 section 4.2.7.4 gives the grammar).
 pub const IQN_PREFIX: &str = "iqn.2016-09.com.openebs.cstor:";
 
-/// Ports of a pool's Service and pod: its gRPC.
+/// The gRPC port of a pool's Service and pod.
 pub const POOL_PORT: u16 = 12000;
-/// Ports of a volume's Service: iSCSI.
+/// The iSCSI port of a volume's Service.
 pub const ISCSI_PORT: u16 = 3260;
-/// Control of the target, gRPC.
+/// The target's gRPC control port.
 pub const TARGET_CONTROL_PORT: u16 = 7777;
-/// Management; kept because manifests and monitors name it.
+/// cStor's management port, kept because manifests and monitors refer to it.
 pub const MANAGEMENT_PORT: u16 = 6060;
-/// Metrics.
+/// The port that serves Prometheus metrics.
 pub const METRICS_PORT: u16 = 9500;

@@ -1,10 +1,10 @@
-//! The Kubernetes objects of Ballast: names and fields of OpenEBS cStor's StoragePoolClaim generation, so that its
-//! manifests, scripts and dashboards work unchanged, plus what Ballast adds.
+//! Ballast's Kubernetes objects. They keep the names and fields of OpenEBS cStor, so that its
+//! manifests, scripts and dashboards work unchanged, and add some of their own.
 //!
-//! One file for each kind. `ballast crds` prints the definitions that the chart installs; the comments of the fields here
-//! are what `kubectl explain` says.
+//! Each kind has its own file. `ballast crds` prints the definitions that the chart installs. The
+//! doc comments of the fields become the descriptions in `kubectl explain`.
 
-// Several printed columns of one kind: clippy compares their parts without the column they belong to.
+// Clippy mistakes equal arguments of different `printcolumn` attributes for duplicates.
 #![allow(clippy::duplicated_attributes)]
 
 pub mod backup;
@@ -42,7 +42,7 @@ pub use volume::CStorVolume;
 
 /// API group of all kinds except those of cStor 3.x, which are in cstor.openebs.io/v1.
 pub const GROUP: &str = "openebs.io";
-/// Their version.
+/// API version of the kinds in [`GROUP`].
 pub const VERSION: &str = "v1alpha1";
 
 /// All definitions, in the order in which they are installed.
@@ -65,19 +65,19 @@ pub fn crds() -> Vec<CustomResourceDefinition> {
     ]
 }
 
-/// One aspect of an object's state, in the form of all Kubernetes conditions.
+/// One aspect of an object's state, in the standard format of Kubernetes conditions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Condition {
-    /// Which aspect, for example "Ready".
+    /// The name of the condition, such as "Ready".
     #[serde(rename = "type")]
     pub type_: String,
     /// "True", "False" or "Unknown".
     pub status: String,
-    /// One word for programs.
+    /// A CamelCase identifier of the cause, for programs.
     #[serde(default)]
     pub reason: String,
-    /// For people: what is, and what to do next.
+    /// A human-readable explanation, with the next step where there is one.
     #[serde(default)]
     pub message: String,
     /// When the status last changed, RFC 3339.
@@ -97,7 +97,8 @@ impl Condition {
         }
     }
 
-    /// "Ready" of an object in `phase`: in one of `ready` it is, in "Unknown" nobody knows, in all others it is not.
+    /// The "Ready" condition of an object in `phase`: "True" for the phases in `ready`, "Unknown"
+    /// for the phase "Unknown", and "False" otherwise.
     pub fn ready(phase: &str, ready: &[&str], message: &str) -> Self {
         let status = match phase {
             "Unknown" => "Unknown",
@@ -107,7 +108,8 @@ impl Condition {
         Self::new("Ready", status, phase, message)
     }
 
-    /// With the time of the last change: that of the same condition in `old` while its status stays, else now.
+    /// Sets the transition time. It is copied from `old` if the condition's status is unchanged,
+    /// and is `now` otherwise.
     #[must_use]
     pub fn keep_time(mut self, old: &[Self], now: impl FnOnce() -> String) -> Self {
         let same = old.iter().find(|before| before.type_ == self.type_ && before.status == self.status);
@@ -121,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_those_that_existing_scripts_use() {
+    fn crd_names_and_scopes_match_those_that_existing_scripts_use() {
         let names: Vec<_> = crds().into_iter().map(|crd| (crd.spec.names.plural, crd.spec.scope)).collect();
         let expected = [
             ("storagepoolclaims", "Cluster"),

@@ -19,7 +19,7 @@ pub struct CStorVolumePolicySpec {
     pub target: Option<Target>,
     /// Ignored.
     pub replica: Option<Replica>,
-    /// The pools to choose the first replicas from. Repair may use any pool of the cluster.
+    /// The pools to choose the initial replicas from. Repair may use any pool of the cluster.
     pub replica_pool_info: Option<Vec<ReplicaPool>>,
 }
 
@@ -41,7 +41,7 @@ pub struct Target {
     pub resources: Option<ResourceRequirements>,
     /// Taints that the pod tolerates.
     pub tolerations: Option<Vec<Toleration>>,
-    /// Pods that the target runs beside.
+    /// Pod affinity of the target pod.
     pub affinity: Option<PodAffinity>,
     /// Labels that the pod's node must have.
     pub node_selector: Option<BTreeMap<String, String>>,

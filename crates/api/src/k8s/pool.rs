@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Condition;
 use super::disk::DiskList;
 
-/// A pool: the storage of one pool pod. Made by the operator from a StoragePoolClaim.
+/// A pool: the storage of one pool pod. The operator creates it from a StoragePoolClaim.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[kube(group = "openebs.io", version = "v1alpha1", kind = "CStorPool", plural = "cstorpools")]
 #[kube(shortname = "csp", status = "CStorPoolStatus")]
@@ -19,25 +19,25 @@ use super::disk::DiskList;
 #[kube(printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"))]
 #[serde(rename_all = "camelCase")]
 pub struct CStorPoolSpec {
-    /// Paths of the devices, as the pool opens them.
+    /// The paths of the devices that the pool opens.
     #[serde(default)]
     pub disks: DiskList,
-    /// The BlockDevice objects of the pool.
+    /// The pool's BlockDevices, in groups. In a mirrored pool, each group is one mirror.
     #[serde(default)]
     pub group: Vec<DeviceGroup>,
-    /// How the pool lays out its devices.
+    /// The pool's layout and write threshold.
     #[serde(default)]
     pub pool_spec: PoolSpec,
-    /// The node, by its label kubernetes.io/hostname.
+    /// The pool's node, by its label kubernetes.io/hostname.
     #[serde(default)]
     pub host_name: String,
 }
 
-/// Devices that belong together.
+/// A group of a pool's devices.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeviceGroup {
-    /// The devices.
+    /// The devices of the group.
     #[serde(default)]
     pub block_device: Vec<PoolDevice>,
 }
@@ -46,13 +46,13 @@ pub struct DeviceGroup {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PoolDevice {
-    /// Name of its BlockDevice object.
+    /// The name of the BlockDevice.
     #[serde(default)]
     pub name: String,
-    /// Path by which the pool opens it.
+    /// The path by which the pool opens the device.
     #[serde(default, rename = "deviceID")]
     pub device_id: String,
-    /// Whether the pool uses it.
+    /// Whether the pool uses the device. False for a mirror leg that is being replaced.
     #[serde(default)]
     pub in_use_by_pool: bool,
 }
@@ -61,7 +61,8 @@ pub struct PoolDevice {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PoolSpec {
-    /// "striped", or "mirrored": always two devices of a node hold the same.
+    /// "striped" or "mirrored". A mirrored pool stores its data on pairs of devices of one node.
+    /// "stripe" and "mirror" are also accepted.
     #[serde(default)]
     pub pool_type: String,
     /// Accepted for compatibility; has no effect.
@@ -73,58 +74,62 @@ pub struct PoolSpec {
     /// Accepted for compatibility; has no effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub thick_provisioning: Option<bool>,
-    /// New writes are refused while more than so many percent of a pool are in use: 85 when nothing is said, 100 for never.
+    /// Percentage of used space above which new writes are refused, 1 to 100. The default, also for
+    /// values outside that range, is 85; 100 turns the threshold off.
     #[serde(default, rename = "roThresholdLimit", skip_serializing_if = "Option::is_none")]
     pub ro_threshold_limit: Option<i32>,
 }
 
-/// The pool as it is now.
+/// The observed state of the pool.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CStorPoolStatus {
-    /// "Init", "Healthy", "Degraded", "Offline", "Unknown", or "Error".
+    /// "Init", "Healthy", "Degraded", "Offline" (the pool does not respond and its pod is not
+    /// ready), "Unknown" (it does not respond although its pod is ready) or "Error".
     #[serde(default)]
     pub phase: String,
-    /// Space, in the units of the columns.
+    /// Space as last reported by the pool. The suffixes K, M, G and T are powers of 1024.
     #[serde(default)]
     pub capacity: PoolCapacity,
-    /// Whether it refuses writes.
+    /// Whether the pool refuses new writes for lack of space.
     #[serde(default)]
     pub read_only: bool,
-    /// Why it is not healthy and what to do.
+    /// Why the pool is not healthy, and what to do.
     #[serde(default)]
     pub message: String,
     /// When the phase last changed, RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_transition_time: Option<String>,
-    /// When the pool last answered, RFC 3339, to the minute.
+    /// When the pool last responded, RFC 3339, to the minute.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_update_time: Option<String>,
-    /// Identity of the pool, as its devices say. Another one behind the same name is an empty pool on new devices.
+    /// The pool's UUID, from the labels on its devices. A different UUID under the same name means
+    /// an empty pool on new devices.
     #[serde(default, rename = "poolID", skip_serializing_if = "Option::is_none")]
     pub pool_id: Option<String>,
-    /// Where other processes reach it.
+    /// The gRPC address at which other processes reach the pool.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
-    /// Replicas in the pool.
+    /// The number of replicas in the pool.
     #[serde(default)]
     pub replicas: i32,
-    /// Aspects of its state.
+    /// Ready and Schedulable. NearlyFull, ReadOnly, Impaired, Slow and OrphanedReplicas are present
+    /// while they apply.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
 }
 
-/// Space of a pool.
+/// The space of a pool.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PoolCapacity {
-    /// All of it, for example "9.94G".
+    /// Usable size, such as "9.94G".
     #[serde(default)]
     pub total: String,
-    /// What is free.
+    /// Unallocated space.
     #[serde(default)]
     pub free: String,
-    /// What is allocated.
+    /// Allocated space.
     #[serde(default)]
     pub used: String,
 }

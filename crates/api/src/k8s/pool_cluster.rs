@@ -111,11 +111,11 @@ pub struct PoolConfig {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct CStorPoolClusterStatus {
-    /// Entries in spec.pools.
+    /// The number of entries in spec.pools.
     pub desired_instances: i32,
-    /// Pools that exist, including those being removed.
+    /// The number of pools that exist, including those being removed.
     pub provisioned_instances: i32,
-    /// Pools that are ONLINE.
+    /// The number of pools that are ONLINE.
     pub healthy_instances: i32,
     /// Ready and PoolManagerAvailable.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -56,9 +56,9 @@ pub struct CStorPoolInstanceStatus {
     pub capacity: InstanceCapacity,
     /// Whether the pool refuses new writes.
     pub read_only: bool,
-    /// CStorVolumeReplicas placed in the pool.
+    /// The number of CStorVolumeReplicas placed in the pool.
     pub provisioned_replicas: i32,
-    /// Those of them that are Healthy.
+    /// The number of those replicas that are Healthy.
     pub healthy_replicas: i32,
     /// The conditions of the CStorPool, and DiskReplacement for mirrors.
     #[serde(skip_serializing_if = "Vec::is_empty")]

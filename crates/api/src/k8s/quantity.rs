@@ -2,12 +2,12 @@
 
 pub use crate::compat::quantity::*;
 
-/// A size that cannot be read.
+/// A malformed or out-of-range quantity.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("'{0}' is not a size: write a number and a unit, for example 512Mi, 10Gi or 20G")]
 pub struct QuantityError(String);
 
-/// Units of a quantity (Kubernetes' resource.Quantity): powers of 1024, powers of 1000, thousandths.
+/// The binary and decimal suffixes of Kubernetes' resource.Quantity, with their factors.
 const UNITS: [(&str, u64); 12] = [
     ("Ki", 1 << 10),
     ("Mi", 1 << 20),
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantities_of_kubernetes() {
+    fn kubernetes_quantities_parse_to_bytes_and_malformed_ones_fail() {
         for (text, bytes) in [
             ("0", 0),
             ("1Gi", 1 << 30),

@@ -53,9 +53,9 @@ impl Record for Origin {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Placement {
-    /// The pools to choose the first replicas from; empty allows all.
+    /// The pools to choose the initial replicas from; empty allows all.
     pub pools: Vec<String>,
-    /// Pods that the target runs beside.
+    /// Pod affinity of the target pod.
     pub target_affinity: Option<PodAffinity>,
     /// Replaces the operator's priority class.
     pub target_priority_class: Option<String>,
@@ -92,7 +92,7 @@ pub const ADOPT: &str = "openebs.io/adopt";
 /// Label "true" on the CStorVolumeReplica of a witness.
 pub const WITNESS: &str = "openebs.io/witness";
 
-/// The id of a volume in the pools: the one that it has adopted, or else its uid.
+/// The id of a volume in the pools: the adopted id if there is one, and otherwise the object's uid.
 pub fn volume_id(volume: &CStorVolume) -> Option<VolumeId> {
     volume.annotations().get(ADOPT).or(volume.metadata.uid.as_ref())?.parse().ok()
 }

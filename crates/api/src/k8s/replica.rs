@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Condition;
 
-/// A replica of a volume in a pool. Made by the operator.
+/// One pool's replica of a volume. The operator creates it.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[kube(group = "openebs.io", version = "v1alpha1", kind = "CStorVolumeReplica", plural = "cstorvolumereplicas")]
 #[kube(namespaced, shortname = "cvr", status = "CStorVolumeReplicaStatus")]
@@ -16,19 +16,20 @@ use super::Condition;
 #[kube(printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"))]
 #[serde(rename_all = "camelCase")]
 pub struct CStorVolumeReplicaSpec {
-    /// Address of the volume's Service.
+    /// The IP address of the volume's Service.
     #[serde(default, rename = "targetIP")]
     pub target_ip: String,
-    /// Size of the volume, a Kubernetes quantity.
+    /// The volume's size, a Kubernetes quantity such as "10Gi".
     #[serde(default)]
     pub capacity: String,
-    /// Its Raft id in the volume's group.
+    /// The replica's id in the volume's Raft group, a decimal number. It is never reused.
     #[serde(default)]
     pub replicaid: String,
-    /// The pool, by identity: a pool on new devices under the same name is another one.
+    /// The UUID of the replica's pool. A pool that is recreated on new devices has a different
+    /// UUID, even under the same name.
     #[serde(default, rename = "poolID")]
     pub pool_id: String,
-    /// Whether it was among those that formed the group.
+    /// Whether the replica is one of the initial members that formed the Raft group.
     #[serde(default)]
     pub founding: bool,
     /// Accepted for compatibility; has no effect.
@@ -36,56 +37,57 @@ pub struct CStorVolumeReplicaSpec {
     pub zvol_workers: Option<String>,
 }
 
-/// The replica as it is now.
+/// The observed state of the replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CStorVolumeReplicaStatus {
     /// "Init", "Healthy", "Degraded", "Rebuilding", "Offline", "Unknown" or "Error".
     #[serde(default)]
     pub phase: String,
-    /// Whether it was made in its pool; noted just before. Its id is not used for an empty one after that.
+    /// Set just before the replica is created in its pool. From then on, its id is never given to
+    /// an empty replica.
     #[serde(default)]
     pub made: bool,
-    /// Space.
+    /// The space that the replica uses. The suffixes K, M, G and T are powers of 1024.
     #[serde(default)]
     pub capacity: ReplicaCapacity,
-    /// Progress of a rebuild.
+    /// Progress of the rebuild. Present only while blocks are being copied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebuild: Option<RebuildProgress>,
-    /// Why it is not healthy and what to do.
+    /// Why the replica is not healthy, and what to do.
     #[serde(default)]
     pub message: String,
     /// When the phase last changed, RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_transition_time: Option<String>,
-    /// Aspects of its state.
+    /// Ready, and Impaired with the cause while the replica is not healthy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
 }
 
-/// Space of a replica.
+/// The space that a replica uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ReplicaCapacity {
-    /// What it takes in the pool.
+    /// Space allocated in the pool, snapshots included, such as "1.58M".
     #[serde(default)]
     pub total_allocated: String,
-    /// What the volume holds.
+    /// The same as totalAllocated.
     #[serde(default)]
     pub used: String,
 }
 
-/// How far a rebuild is.
+/// The progress of a rebuild.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RebuildProgress {
-    /// Bytes sent.
+    /// Data sent so far, such as "1.58M".
     #[serde(default)]
     pub done: String,
-    /// Bytes to send in all.
+    /// Total data to send, such as "10G".
     #[serde(default)]
     pub total: String,
-    /// done / total.
+    /// Percentage of the data that was sent, 0 to 100.
     #[serde(default)]
     pub percent: i32,
 }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 /// Annotation on a scheduled VolumeSnapshot: the PersistentVolume that it was taken of.
 pub const SOURCE_VOLUME: &str = "openebs.io/source-volume";
 
-/// The results of a [`Verification`].
+/// The backup was read completely and has no damage.
 pub const INTACT: &str = "Intact";
 /// An object is missing or corrupt.
 pub const DAMAGED: &str = "Damaged";
@@ -82,7 +82,7 @@ pub struct JobSettings {
     /// Labels that a pod's node must have.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_selector: Option<BTreeMap<String, String>>,
-    /// A Job fails after this long. The default is seven days.
+    /// A Job fails after this many seconds. The default is seven days.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub active_deadline_seconds: Option<i64>,
@@ -111,7 +111,8 @@ pub struct VolumeBackupSpec {
     /// Upload all data, so that the backup shares no object with earlier ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub full: Option<bool>,
-    /// Any text, such as a date. Each new value has the completed backup downloaded and checked once.
+    /// Any text, such as a date. Each new value triggers one verification, which downloads and
+    /// checks the completed backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub verify: Option<String>,
@@ -134,13 +135,13 @@ pub struct VolumeBackupStatus {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Verification {
-    /// The value of `spec.verify` that asked for it.
+    /// The value of `spec.verify` that requested the verification.
     pub request: String,
     /// "Intact", "Damaged", or "Inconclusive" if the backup could not be read to its end.
     pub result: String,
     /// What is damaged, or why the verification did not complete.
     pub message: String,
-    /// When it finished, RFC 3339.
+    /// When the verification finished, RFC 3339.
     pub time: String,
 }
 
@@ -165,10 +166,11 @@ pub struct VolumeRestoreSpec {
 pub struct VolumeRestoreStatus {
     #[serde(flatten)]
     base: super::VolumeRestoreStatus,
-    /// With `skipDamaged`: how much of the volume may differ from the backup's snapshot.
+    /// With `skipDamaged`: how many bytes of the volume may differ from the backup's snapshot.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub damaged_bytes: Option<i64>,
-    /// Up to 64 ranges, as OFFSET+LENGTH in bytes, that include all of it. They hold zeroes or older data.
+    /// Up to 64 ranges, as OFFSET+LENGTH in bytes, that cover all the damage. They hold zeroes or
+    /// older data.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub damaged_ranges: Vec<String>,
 }

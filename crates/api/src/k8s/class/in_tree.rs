@@ -17,7 +17,7 @@ pub enum SettingsError {
     /// A setting is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// A setting asks for encryption.
+    /// A setting requests encryption.
     #[error("encryption needs the CSI driver: use a StorageClass with the provisioner cstor.csi.openebs.io")]
     Encrypted,
 }

@@ -28,17 +28,19 @@ pub fn merge(mut claim: Config, class: Config) -> Result<Config, ConfigError> {
             "Initiators" if widens(&claim.words(name), &class.words(name)) => {
                 Some(String::from("a claim may only narrow the list of its StorageClass"))
             }
-            "ReadOnly" if class.yes(name)? && !claim.yes(name)? => Some(String::from("the StorageClass is read-only")),
+            "ReadOnly" if class.flag(name)? && !claim.flag(name)? => {
+                Some(String::from("the StorageClass is read-only"))
+            }
             "TargetResourceRequests" | "TargetResourceLimits" => excess(&claim, &class, name)?,
             MAX_IOPS | MAX_MIB_PER_SECOND => {
                 let wanted = claim.limit(name)?;
-                let exceeded = class.limit(name)?.filter(|most| wanted.is_none_or(|wanted| wanted > *most));
-                exceeded.map(|most| format!("a claim may only lower the limit of its StorageClass, which is {most}"))
+                let exceeded = class.limit(name)?.filter(|max| wanted.is_none_or(|wanted| wanted > *max));
+                exceeded.map(|max| format!("a claim may only lower the limit of its StorageClass, which is {max}"))
             }
             _ => None,
         };
         if let Some(problem) = problem {
-            return Err(claim.wrong(name, &problem));
+            return Err(claim.invalid_value(name, &problem));
         }
     }
     Ok(claim.over(class))
@@ -51,12 +53,12 @@ fn widens(claim: &[String], class: &[String]) -> bool {
 }
 
 fn excess(claim: &Config, class: &Config, name: &str) -> Result<Option<String>, ConfigError> {
-    let (wanted, given, most) = (amounts(claim, name)?, amounts(class, name)?, amounts(class, MAX_TARGET_RESOURCES)?);
+    let (wanted, given, max) = (amounts(claim, name)?, amounts(class, name)?, amounts(class, MAX_TARGET_RESOURCES)?);
     let find =
         |list: &[(String, u128)], resource: &str| list.iter().find(|entry| entry.0 == resource).map(|entry| entry.1);
     for (resource, amount) in &wanted {
         let default = DEFAULT_MAX.iter().find(|entry| entry.0 == resource).map(|entry| entry.1);
-        if Some(*amount) > find(&most, resource).or(default).max(find(&given, resource)) {
+        if Some(*amount) > find(&max, resource).or(default).max(find(&given, resource)) {
             return Ok(Some(format!("{resource} exceeds the {MAX_TARGET_RESOURCES} of the StorageClass")));
         }
     }

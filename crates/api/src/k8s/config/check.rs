@@ -10,19 +10,19 @@ pub fn volume(config: &Config) -> Result<VolumeSettings, ConfigError> {
     tolerations(config, "TargetTolerations")?;
     let is_label = |(key, value): (&String, &String)| is_label_key(key) && (value.is_empty() || is_label_value(value));
     if !settings.node_selector.iter().all(is_label) {
-        return Err(config.wrong("TargetNodeSelector", "write valid Kubernetes labels"));
+        return Err(config.invalid_value("TargetNodeSelector", "write valid Kubernetes labels"));
     }
     if settings.chap_secret.as_deref().is_some_and(|name| !is_subdomain(name)) {
-        return Err(config.wrong("ChapSecret", "write the name of a Secret, in lower case"));
+        return Err(config.invalid_value("ChapSecret", "write the name of a Secret, in lower case"));
     }
     Ok(settings)
 }
 
 pub(super) fn resources(config: &Config, requests: &str, limits: &str) -> Result<(), ConfigError> {
-    let most = amounts(config, limits)?;
+    let max = amounts(config, limits)?;
     for (resource, amount) in amounts(config, requests)? {
-        if most.iter().any(|(limited, limit)| *limited == resource && amount > *limit) {
-            return Err(config.wrong(requests, &format!("{resource} must not exceed {limits}")));
+        if max.iter().any(|(limited, limit)| *limited == resource && amount > *limit) {
+            return Err(config.invalid_value(requests, &format!("{resource} must not exceed {limits}")));
         }
     }
     Ok(())
@@ -34,9 +34,10 @@ pub(super) fn amounts(config: &Config, name: &str) -> Result<Vec<(String, u128)>
     for (resource, quantity) in config.quantities(name)?.unwrap_or_default() {
         let standard = ["cpu", "memory", "ephemeral-storage"].contains(&resource.as_str());
         if !standard && !resource.contains('/') && !resource.starts_with("hugepages-") {
-            return Err(config.wrong(name, "write cpu, memory or ephemeral-storage as the resource"));
+            return Err(config.invalid_value(name, "write cpu, memory or ephemeral-storage as the resource"));
         }
-        let invalid = |_| config.wrong(name, &format!("write {resource} as a quantity such as 500m, 512Mi or 1G"));
+        let invalid =
+            |_| config.invalid_value(name, &format!("write {resource} as a quantity such as 500m, 512Mi or 1G"));
         let amount = parse_millis(&quantity.0).map_err(invalid)?;
         amounts.push((resource, amount));
     }
@@ -61,7 +62,7 @@ pub(super) fn tolerations(config: &Config, name: &str) -> Result<(), ConfigError
             "" | "Equal" | "Exists" => continue,
             _ => "operator must be Equal or Exists",
         };
-        return Err(config.wrong(name, problem));
+        return Err(config.invalid_value(name, problem));
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Reads settings as people type them, and rewrites them in the standard spelling.
+//! Reads settings as users type them, and rewrites them in the standard spelling.
 //!
 //! This runs once, when a volume or pool is created. The result is stored on the object and from then
 //! on read literally by [`Config::parse`], so an upgrade never changes an existing object's settings.
@@ -17,7 +17,7 @@ const MAX_NODES: usize = 4096;
 const MAX_ALIASES: usize = 32;
 const MAX_QUOTED_CHARS: usize = 64;
 
-/// The setting that limits the target resources which a PVC may ask for.
+/// The setting that limits the target resources which a PVC may request.
 pub const MAX_TARGET_RESOURCES: &str = "MaxTargetResources";
 /// The setting that lists the settings which a PVC may change.
 pub const ALLOWED_CLAIM_SETTINGS: &str = "AllowedClaimSettings";
@@ -36,7 +36,7 @@ pub const RESTRICTIONS: &[&str] = &[
 ];
 /// Names that restrict when they are off.
 pub const PERMISSIONS: &[&str] = &["Writable", "ReadWrite"];
-/// Names that ask for encryption.
+/// Names that request encryption.
 pub const ENCRYPTION: &[&str] = &["encrypt", "encrypted", "encryption", "luks"];
 
 const FIELDS: Keys = Keys::new("field", &["name", "value", "data", "enabled"]);
