@@ -39,13 +39,13 @@ pub struct BackupRecord {
     pub snapshot: String,
     /// When the snapshot was taken, in milliseconds since 1970.
     pub taken_ms: u64,
-    /// When the backup completed, likewise.
+    /// When the backup completed, in milliseconds since 1970.
     pub completed_ms: u64,
     /// The volume's size.
     pub size_bytes: u64,
-    /// The data that it read from the volume, without blocks of zeroes.
+    /// Bytes read from the volume, without blocks of zeroes.
     pub data_bytes: u64,
-    /// What it stored, after compression.
+    /// Bytes stored, after compression.
     pub uploaded_bytes: u64,
     /// Whether it read only the changes since an earlier backup.
     pub incremental: bool,
@@ -180,7 +180,7 @@ impl RestoreMarker {
         }
     }
 
-    /// An error means that nobody can tell, and then the volume must be neither served nor replaced.
+    /// After an error the state is unknown, so the volume must be neither served nor replaced.
     pub(crate) fn is_set(&self) -> io::Result<bool> {
         self.file.try_exists()
     }

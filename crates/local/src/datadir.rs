@@ -4,14 +4,15 @@
 //! DIR/lock                     flock held by the running supervisor; holds its pid
 //! DIR/ballast.json             format of this directory; whether the first start was completed
 //! DIR/pools/pool-N/disk-M.img  the devices of pool N: all data and all metadata that matter
-//! DIR/pools/pool-N.new/        a pool being made; removed and made again when the maker was interrupted
-//! DIR/registry/                sled cache of what the pools know; may be deleted at any time while stopped
-//! DIR/registry.reserve         room for it on a full disk
+//! DIR/pools/pool-N.new/        a pool being created; removed and recreated after an interruption
+//! DIR/registry/                sled cache of the pools' contents; may be deleted while stopped
+//! DIR/registry.reserve         space reserved for the registry, in case the disk fills
 //! DIR/backups/, DIR/restores/  see `backups`
 //! DIR/run/*.sock               unix sockets of the supervisor, the pools and the target
-//! DIR/log/NAME.log             what each child said; NAME.log.1 is the part before
+//! DIR/log/NAME.log             each child's standard error; NAME.log.1 is the previous part
 //! ```
-//! Invariant: a directory `pool-N` is complete. It gets its name by a rename after the pool in it was made.
+//! Invariant: a directory `pool-N` is complete. It is renamed into place after its pool was
+//! created.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, Write as _};
@@ -24,7 +25,7 @@ use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
 /// Longest path of a unix socket: `sun_path` has 108 bytes with the final zero (unix(7)).
-const LONGEST_SOCKET_PATH: usize = 107;
+const MAX_SOCKET_PATH: usize = 107;
 /// Format of the data directory that this program writes.
 const FORMAT: u32 = 1;
 /// A log longer than this is rotated.
@@ -33,17 +34,17 @@ const LOG_LIMIT: u64 = 10 << 20;
 /// The data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// Some file operation failed.
+    /// A file operation failed.
     #[error("cannot {action} {}: {source}; check the path and its permissions", path.display())]
     Io {
-        /// What was tried.
+        /// The operation, as a verb.
         action: &'static str,
-        /// On what.
+        /// The affected file or directory.
         path: PathBuf,
-        /// Why it failed.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Somebody else runs on it.
+    /// Another supervisor holds the lock.
     #[error(
         "data directory {} is in use by another `ballast up` (pid {pid}); stop it or use another --data-dir",
         path.display()
@@ -51,10 +52,10 @@ pub enum DataDirError {
     InUse {
         /// The data directory.
         path: PathBuf,
-        /// What the lock file says.
+        /// The pid in the lock file, or "unknown".
         pid: String,
     },
-    /// Written by a newer program, or damaged.
+    /// The format file is from a newer version, or is damaged.
     #[error("{} {detail}", path.display())]
     Format {
         /// The format file.
@@ -87,11 +88,11 @@ pub struct DataDirLock {
 pub struct PoolDir {
     /// `pool-N`
     pub name: String,
-    /// N
+    /// The N of `pool-N`.
     pub number: u32,
-    /// Its devices, in order.
+    /// The pool's devices, in order.
     pub devices: Vec<PathBuf>,
-    /// Size of all devices.
+    /// The total size of the devices.
     pub bytes: u64,
 }
 
@@ -102,21 +103,21 @@ struct FormatFile {
 }
 
 impl DataDir {
-    /// The directory, which need not exist.
+    /// Refers to the directory `root`, which need not exist.
     pub fn new(root: &Path) -> Result<Self, DataDirError> {
         Ok(Self { root: std::path::absolute(root).map_err(io_error("find", root))?, open_run: Arc::default() })
     }
 
-    /// Makes what is missing, for the supervisor.
+    /// Creates the directory and its subdirectories if they are missing.
     pub fn create(&self) -> Result<(), DataDirError> {
         for dir in [self.root.clone(), self.pools(), self.run(), self.log()] {
-            // Volumes belong to their owner: nobody else reads the devices or talks to the sockets.
+            // Mode 0700: other users must not read the devices or connect to the sockets.
             fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir).map_err(io_error("create", &dir))?;
         }
         Ok(())
     }
 
-    /// The directory itself.
+    /// The absolute path of the data directory.
     pub fn root(&self) -> &Path {
         &self.root
     }
@@ -125,7 +126,7 @@ impl DataDir {
         self.root.join("pools")
     }
 
-    /// Where the devices of a pool are.
+    /// The directory of a pool's devices.
     pub(crate) fn pool(&self, name: &str) -> PathBuf {
         self.pools().join(name)
     }
@@ -138,7 +139,7 @@ impl DataDir {
         self.root.join("log")
     }
 
-    /// Where the registry is kept.
+    /// The registry's directory.
     pub(crate) fn registry(&self) -> PathBuf {
         self.root.join("registry")
     }
@@ -147,7 +148,7 @@ impl DataDir {
     pub fn socket(&self, name: &str) -> PathBuf {
         let file = format!("{name}.sock");
         let direct = self.run().join(&file);
-        if direct.as_os_str().len() <= LONGEST_SOCKET_PATH {
+        if direct.as_os_str().len() <= MAX_SOCKET_PATH {
             return direct;
         }
         // This shorter path is valid while this process lives, for its children too.
@@ -183,7 +184,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// The last line with anything in it of the log of `name`.
+    /// The last non-blank line in the log of `name`.
     pub(crate) fn last_log_line(&self, name: &str) -> Option<String> {
         const TAIL: u64 = 4096;
         let mut file = File::open(self.log_file(name)).ok()?;
@@ -195,7 +196,7 @@ impl DataDir {
         text.lines().rev().find(|line| !line.trim().is_empty()).map(|line| line.trim().to_owned())
     }
 
-    /// Takes the directory for this process.
+    /// Locks the directory for this process. Fails if another process holds the lock.
     pub fn lock(&self) -> Result<DataDirLock, DataDirError> {
         let path = self.root.join("lock");
         let mut file = OpenOptions::new()
@@ -216,13 +217,14 @@ impl DataDir {
             }
             Err(errno) => return Err(io_error("lock", &path)(errno.into())),
         }
-        // For people, who can do without on a full disk.
+        // The pid is only informational, so a failure on a full disk is ignored.
         let pid = format!("{}\n", std::process::id());
         _ = file.set_len(0).and_then(|()| file.write_all(pid.as_bytes()));
         Ok(DataDirLock { _file: file })
     }
 
-    /// Checks the format, writing it on the first run. True when an earlier run completed its first start.
+    /// Checks the format, writing it on the first run. Returns whether an earlier run completed its
+    /// first start.
     pub fn check_format(&self) -> Result<bool, DataDirError> {
         let path = self.format_file();
         let text = match fs::read(&path) {
@@ -249,7 +251,7 @@ impl DataDir {
         }
     }
 
-    /// Remembers that the first start was completed: the default volume is not made again.
+    /// Records that the first start was completed, so that the default volume is not created again.
     pub(crate) fn set_initialized(&self) -> Result<(), DataDirError> {
         self.write_format(true)
     }
@@ -289,7 +291,8 @@ impl DataDir {
         Ok(found)
     }
 
-    /// Where a pool is made: an empty directory and the device in it. An interrupted attempt is removed.
+    /// Creates an empty staging directory for a pool and returns the path of its first device.
+    /// Removes the remains of an interrupted attempt.
     pub(crate) fn begin_pool(&self, number: u32) -> Result<PathBuf, DataDirError> {
         let dir = self.pools().join(format!("pool-{number}.new"));
         match fs::remove_dir_all(&dir) {
@@ -300,7 +303,7 @@ impl DataDir {
         Ok(dir.join("disk-0.img"))
     }
 
-    /// The pool begun under `number` is complete: from now on it exists.
+    /// Renames the staging directory of pool `number` into place, durably.
     pub(crate) fn finish_pool(&self, number: u32) -> Result<(), DataDirError> {
         let pools = self.pools();
         let new = pools.join(format!("pool-{number}.new"));
@@ -349,7 +352,7 @@ mod tests {
         let pid = std::process::id().to_string();
         assert!(matches!(&refused, DataDirError::InUse { pid: p, .. } if *p == pid), "{refused}");
         drop(held);
-        // A process that another test is just starting may have a copy of the descriptor for a moment.
+        // A child that another test is spawning may briefly hold a copy of the descriptor.
         let free = (0..1000).any(|_| {
             let locked = dir.lock().is_ok();
             if !locked {
@@ -385,12 +388,12 @@ mod tests {
     }
 
     #[test]
-    fn only_complete_pools_exist() {
+    fn a_pool_is_listed_only_after_it_is_finished() {
         let (_temp, dir) = temp();
         let image = dir.begin_pool(1).unwrap();
         fs::write(&image, b"1234").unwrap();
         assert_eq!(dir.scan_pools().unwrap(), []);
-        // Interrupted and begun again: nothing is left of the first attempt.
+        // A second attempt removes the remains of the interrupted attempt.
         let image = dir.begin_pool(1).unwrap();
         assert!(!image.exists());
         fs::write(&image, b"1234").unwrap();
@@ -402,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn pool_numbers() {
+    fn only_canonical_pool_names_have_a_number() {
         assert_eq!(pool_number("pool-0"), Some(0));
         assert_eq!(pool_number("pool-12"), Some(12));
         for name in ["pool-01", "pool-", "pool-1.new", "pool", "x-1", "pool--1", "pool-+1"] {
@@ -411,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn format_is_kept_and_checked() {
+    fn the_format_file_persists_and_a_newer_or_damaged_file_is_refused() {
         let (_temp, dir) = temp();
         assert!(!dir.check_format().unwrap());
         assert!(!dir.check_format().unwrap());
@@ -424,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_log_is_moved_aside() {
+    fn a_long_log_is_rotated_when_it_is_opened() {
         let (_temp, dir) = temp();
         writeln!(dir.open_log("pool-0").unwrap(), "first\n").unwrap();
         assert_eq!(dir.last_log_line("pool-0").as_deref(), Some("first"));

@@ -10,7 +10,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 const IQN_PREFIX: &str = "iqn.2016-09.com.openebs.cstor:";
-const LONGEST: usize = 63;
+const MAX_LEN: usize = 63;
 
 /// A valid volume name.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -26,10 +26,10 @@ pub struct VolumeName(String);
 pub struct NameError(String);
 
 impl VolumeName {
-    /// A name made from an id. Hyphenated lower-case hexadecimal is a label.
+    /// Derives a name from an id. Hyphenated lower-case hexadecimal is a valid label.
     pub(crate) fn from_id(id: &impl fmt::Display) -> Self {
         let label = id.to_string().to_ascii_lowercase();
-        Self(label.chars().filter(|c| c.is_ascii_hexdigit() || *c == '-').take(LONGEST).collect())
+        Self(label.chars().filter(|c| c.is_ascii_hexdigit() || *c == '-').take(MAX_LEN).collect())
     }
 
     /// The name as text.
@@ -50,7 +50,7 @@ impl FromStr for VolumeName {
         let bytes = text.as_bytes();
         let allowed = |b: &u8| b.is_ascii_lowercase() || b.is_ascii_digit() || *b == b'-';
         let edges = bytes.first() != Some(&b'-') && bytes.last() != Some(&b'-');
-        if bytes.is_empty() || bytes.len() > LONGEST || !edges || !bytes.iter().all(allowed) {
+        if bytes.is_empty() || bytes.len() > MAX_LEN || !edges || !bytes.iter().all(allowed) {
             return Err(NameError(text.to_owned()));
         }
         Ok(Self(text.to_owned()))
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn accepted() {
+    fn rfc_1123_labels_are_valid_volume_names() {
         for text in ["a", "0", "demo", "pvc-1b2c3d", "a-b", &"x".repeat(63)] {
             assert_eq!(text.parse::<VolumeName>().map(|n| n.to_string()), Ok(text.to_owned()));
         }
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn refused() {
+    fn other_volume_names_are_refused() {
         for text in ["", "-a", "a-", "A", "a_b", "a.b", "ä", "a b", &"x".repeat(64)] {
             assert!(text.parse::<VolumeName>().is_err(), "{text}");
         }

@@ -1,21 +1,22 @@
-//! Children that do not outlive their supervisor.
+//! Keeps children from outliving their supervisor.
 //!
-//! The supervisor sets `SUPERVISOR_PID` for each child. A child asks the kernel to be killed when its parent dies
-//! (PR_SET_PDEATHSIG) before it does anything else. The signal is SIGKILL: a pool survives it by design, and it cannot
-//! be held up. The parent may have died before the call; then the parent's pid is no longer the one in the variable.
+//! The supervisor sets `SUPERVISOR_PID` for each child. A child first sets its parent-death signal
+//! (PR_SET_PDEATHSIG). The signal is SIGKILL, which cannot be blocked and from which a pool
+//! recovers by design. If the parent died before that call, the parent's pid no longer matches the
+//! variable.
 
 use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 
 /// Environment variable with the pid of the supervisor.
 pub(crate) const SUPERVISOR_PID: &str = "BALLAST_SUPERVISOR_PID";
 
-/// The process was started by a supervisor that is gone.
+/// The process cannot be tied to its supervisor.
 #[derive(Debug, thiserror::Error)]
 pub enum ParentError {
     /// The variable is not a number.
     #[error("{SUPERVISOR_PID}={0:?} is not a pid; unset it (only `ballast up` sets it, for its child processes)")]
     BadVariable(std::ffi::OsString),
-    /// The parent died between fork and now.
+    /// The parent died before the signal was set.
     #[error("the supervisor (pid {0}) that started this process has exited; run `ballast up` again")]
     Gone(u32),
     /// prctl failed.
@@ -23,7 +24,8 @@ pub enum ParentError {
     Prctl(#[source] rustix::io::Errno),
 }
 
-/// Ties the life of this process to its supervisor's, when there is one.
+/// Arranges for this process to be killed when its supervisor exits. Does nothing without a
+/// supervisor.
 pub fn die_with_supervisor() -> Result<(), ParentError> {
     let Some(value) = std::env::var_os(SUPERVISOR_PID) else {
         return Ok(());

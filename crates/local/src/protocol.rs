@@ -5,8 +5,8 @@
 //! {"version":1,"body":{"create_volume":{"name":"demo","bytes":1073741824,"replicas":3}}}
 //! {"version":1,"body":{"created":{"served":true}}}
 //! ```
-//! The version changes when an old program would misunderstand a new one; then both sides say so. Access is guarded
-//! by the mode of `DIR/run` (0700).
+//! The version changes when an old program would misinterpret a new one, and both ends report a
+//! mismatch. The mode of `DIR/run` (0700) controls access.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -31,15 +31,16 @@ use crate::rpc::VERIFY_TIMEOUT;
 const VERSION: u32 = 1;
 /// Name of the supervisor's own socket.
 const SUPERVISOR: &str = "ballast";
-/// Longest request: a name and some numbers.
-const LONGEST_REQUEST: u64 = 64 << 10;
-/// Longest answer: thousands of volumes.
-const LONGEST_ANSWER: u64 = 64 << 20;
-/// A client that connects and says nothing is let go.
+/// Maximum length of a request, which holds only names and numbers.
+const MAX_REQUEST_BYTES: u64 = 64 << 10;
+/// Maximum length of a response, enough for thousands of volumes.
+const MAX_RESPONSE_BYTES: u64 = 64 << 20;
+/// A client that sends no request within this time is disconnected.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longer than the longest change: one call to a pool, and as long again to undo it, behind another change.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(180);
-/// Going back to a snapshot takes as long as it takes; the running ballast answers earlier when it cannot be done.
+/// Covers the longest change: waiting for another change, one call to a pool, and one call to undo
+/// it.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(180);
+/// A rollback may take hours. The supervisor responds earlier if it cannot be done.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(25 * 3600);
 
 #[derive(Serialize, Deserialize)]
@@ -48,39 +49,40 @@ struct Envelope<T> {
     body: T,
 }
 
-/// Only the version: read first, so that the body of another version is never interpreted.
+/// The envelope without its body. It is decoded first, so that the body of another version is never
+/// interpreted.
 #[derive(Deserialize)]
 struct VersionOnly {
     version: u32,
 }
 
-/// What can be asked.
+/// A request from the CLI.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Request {
-    /// All there is to know.
+    /// Report the status of all processes, pools and volumes.
     Status,
-    /// Steer the scrubs of the pools.
+    /// Control or query the pools' scrubs.
     Scrub {
-        /// Only this one.
+        /// The pool's name. `None` selects all pools.
         pool: Option<String>,
-        /// What to do.
+        /// The action to apply.
         action: ScrubAction,
     },
-    /// Make a volume.
+    /// Create a volume.
     CreateVolume {
-        /// Its name.
+        /// The volume's name.
         name: VolumeName,
-        /// Its size.
+        /// The size, which is rounded up to whole blocks.
         bytes: u64,
-        /// Its replicas; none for the default.
+        /// The replica count. `None` selects the default.
         replicas: Option<usize>,
     },
-    /// Make a volume larger.
+    /// Grow a volume.
     GrowVolume {
-        /// Its name.
+        /// The volume's name.
         name: VolumeName,
-        /// Its new size.
+        /// The new size, which is rounded up to whole blocks.
         bytes: u64,
     },
     /// Take a snapshot of a volume.
@@ -102,16 +104,16 @@ pub enum Request {
         /// The snapshot's name.
         name: String,
     },
-    /// Make a volume what it was in a snapshot.
+    /// Revert a volume to a snapshot.
     Rollback {
         /// The volume.
         volume: VolumeName,
         /// The snapshot's name.
         name: String,
-        /// Newer snapshots may go.
+        /// Whether newer snapshots may be deleted.
         delete_newer: bool,
     },
-    /// Make a volume of a snapshot.
+    /// Create a volume from a snapshot.
     Clone {
         /// The volume that has the snapshot.
         volume: VolumeName,
@@ -120,7 +122,7 @@ pub enum Request {
         /// The new volume.
         name: VolumeName,
     },
-    /// Replace the replicas whose pools are away.
+    /// Replace the replicas whose pools do not respond.
     RepairVolume {
         /// The volume.
         name: VolumeName,
@@ -155,41 +157,41 @@ pub enum Request {
     },
     /// Delete a volume.
     DeleteVolume {
-        /// Its name.
+        /// The volume's name.
         name: VolumeName,
     },
 }
 
-/// What is answered.
+/// The supervisor's response to a [`Request`].
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Response {
-    /// All there is to know.
+    /// The status of all processes, pools and volumes.
     Status(Box<StatusReport>),
     /// The scrubs of the pools.
     Scrubs(Vec<ScrubReport>),
-    /// The volume was made.
+    /// The volume was created.
     Created {
         /// Whether the target serves it already.
         served: bool,
     },
     /// The volume has its new size.
     Grown {
-        /// Whether the target knows already.
+        /// Whether the target already serves the new size.
         served: bool,
     },
-    /// What was asked for a snapshot is done.
+    /// The snapshot was taken, or the rollback has completed.
     SnapshotDone,
     /// The snapshot is deleted.
     SnapshotDeleted {
-        /// Volumes that were made of it, and keep what it showed.
+        /// The snapshot's clones, which keep their data.
         clones: Vec<VolumeName>,
     },
-    /// The snapshots of a volume, the oldest first.
+    /// The snapshots of a volume, oldest first.
     Snapshots(Vec<SnapshotReport>),
     /// The volume is deleted.
     Deleted {
-        /// Whether all its replicas are gone; the others go when their pools come back.
+        /// Whether all replicas are deleted. The rest are deleted when their pools come back.
         complete: bool,
     },
     /// The request is recorded; the replicas of these volumes will change.
@@ -198,14 +200,14 @@ pub enum Response {
     Progress(RepairProgress),
     /// The consequences of a salvage.
     Salvage(SalvageReport),
-    /// It was not done, and why.
+    /// The request failed.
     Failed {
-        /// For the user.
+        /// The reason, for the user.
         message: String,
     },
 }
 
-/// Further requests. They are apart from [`Request`], whose variants programs may match.
+/// Further requests. They are separate from [`Request`], which programs may match exhaustively.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum PrivateRequest {
@@ -228,16 +230,16 @@ enum PrivateResponse {
 #[derive(Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RestoringVolume {
-    /// Its UUID.
+    /// The volume's UUID.
     pub id: VolumeId,
     /// The id and name of each pool with a replica.
     pub pools: Vec<(PoolId, String)>,
 }
 
-/// The conversation failed.
+/// A control request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ProtocolError {
-    /// Nobody listens.
+    /// No supervisor listens in this data directory.
     #[error("ballast is not running in {}; start it with `ballast up --data-dir {}`", .0.display(), .0.display())]
     NotRunning(PathBuf),
     /// The socket failed.
@@ -245,29 +247,29 @@ pub enum ProtocolError {
     Io {
         /// The data directory.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Another version of the program.
+    /// The peer uses this other version of the protocol.
     #[error(
         "control protocol mismatch: received version {0}, expected {VERSION}; use the same ballast version \
          for `ballast up` and this command"
     )]
     Version(u32),
-    /// Not our protocol.
+    /// A message is malformed.
     #[error("malformed control message ({0}); use the same ballast version for `ballast up` and this command")]
     Garbled(String),
-    /// No answer.
+    /// No response arrived within this time.
     #[error("`ballast up` did not respond within {} s; check its output and `ballast status`", .0.as_secs())]
     Timeout(Duration),
-    /// It was not done.
+    /// The supervisor responded with this error message.
     #[error("{0}")]
     Failed(String),
 }
 
-/// Asks the ballast that runs on `dir`.
+/// Sends a request to the supervisor that runs on `dir`. [`Response::Failed`] becomes an error.
 pub async fn ask(dir: &DataDir, request: &Request) -> Result<Response, ProtocolError> {
-    let limit = if matches!(request, Request::Rollback { .. }) { ROLLBACK_TIMEOUT } else { ANSWER_TIMEOUT };
+    let limit = if matches!(request, Request::Rollback { .. }) { ROLLBACK_TIMEOUT } else { RESPONSE_TIMEOUT };
     match exchange(dir, request, limit).await? {
         Response::Failed { message } => Err(ProtocolError::Failed(message)),
         response => Ok(response),
@@ -283,15 +285,15 @@ pub async fn begin_restore(
     replicas: Option<usize>,
     backup: String,
 ) -> Result<RestoringVolume, ProtocolError> {
-    match exchange(dir, &PrivateRequest::BeginRestore { name, bytes, replicas, backup }, ANSWER_TIMEOUT).await? {
+    match exchange(dir, &PrivateRequest::BeginRestore { name, bytes, replicas, backup }, RESPONSE_TIMEOUT).await? {
         PrivateResponse::Restoring(volume) => Ok(volume),
         other => Err(other.into_error()),
     }
 }
 
-/// Serves a volume whose restore is complete. Returns whether the target knows already.
+/// Serves a volume whose restore is complete. Returns whether the targets were updated already.
 pub async fn finish_restore(dir: &DataDir, volume: VolumeId) -> Result<bool, ProtocolError> {
-    match exchange(dir, &PrivateRequest::FinishRestore { volume }, ANSWER_TIMEOUT).await? {
+    match exchange(dir, &PrivateRequest::FinishRestore { volume }, RESPONSE_TIMEOUT).await? {
         PrivateResponse::Restored { served } => Ok(served),
         other => Err(other.into_error()),
     }
@@ -299,7 +301,7 @@ pub async fn finish_restore(dir: &DataDir, volume: VolumeId) -> Result<bool, Pro
 
 /// Compares the block maps of a volume's replicas.
 pub async fn verify_volume(dir: &DataDir, name: VolumeName) -> Result<VerificationReport, ProtocolError> {
-    match exchange(dir, &PrivateRequest::VerifyVolume { name }, VERIFY_TIMEOUT + ANSWER_TIMEOUT).await? {
+    match exchange(dir, &PrivateRequest::VerifyVolume { name }, VERIFY_TIMEOUT + RESPONSE_TIMEOUT).await? {
         PrivateResponse::Verified(report) => Ok(report),
         other => Err(other.into_error()),
     }
@@ -320,7 +322,7 @@ async fn exchange<T: DeserializeOwned>(
     limit: Duration,
 ) -> Result<T, ProtocolError> {
     let io = |source| ProtocolError::Io { path: dir.root().to_owned(), source };
-    let conversation = async {
+    let round_trip = async {
         let stream = UnixStream::connect(dir.socket(SUPERVISOR)).await.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
                 ProtocolError::NotRunning(dir.root().to_owned())
@@ -330,23 +332,23 @@ async fn exchange<T: DeserializeOwned>(
         let (reader, mut writer) = stream.into_split();
         writer.write_all(&encode(request)?).await.map_err(io)?;
         let mut line = Vec::new();
-        BufReader::new(reader.take(LONGEST_ANSWER)).read_until(b'\n', &mut line).await.map_err(io)?;
+        BufReader::new(reader.take(MAX_RESPONSE_BYTES)).read_until(b'\n', &mut line).await.map_err(io)?;
         decode(&line)
     };
-    tokio::time::timeout(limit, conversation).await.map_err(|_| ProtocolError::Timeout(limit))?
+    tokio::time::timeout(limit, round_trip).await.map_err(|_| ProtocolError::Timeout(limit))?
 }
 
-/// Commands that are served at a time.
+/// The maximum number of concurrent connections.
 const MAX_CLIENTS: usize = 1024;
 
-/// The supervisor's side; the socket is removed when it is dropped.
+/// The supervisor's listening socket, which is removed on drop.
 pub(crate) struct Listener {
     acceptor: Acceptor<UnixListener>,
     path: PathBuf,
 }
 
 impl Listener {
-    /// Listens in `dir`, whose lock the caller holds: what is there under the name is left over.
+    /// Listens in `dir`. The caller holds the directory's lock, so an existing socket is stale.
     pub(crate) fn bind(dir: &DataDir) -> io::Result<Self> {
         let path = dir.socket(SUPERVISOR);
         remove_socket(&path)?;
@@ -354,13 +356,13 @@ impl Listener {
         Ok(Self { acceptor: Acceptor::new(UnixListener::bind(&path)?, limits), path })
     }
 
-    /// Answers, each connection for itself, until dropped.
+    /// Serves each connection in its own task, until the future is dropped.
     pub(crate) async fn serve(mut self, cluster: Arc<Cluster>) {
         let mut clients = tokio::task::JoinSet::new();
         loop {
             tokio::select! {
                 (stream, slot) = self.acceptor.accept() => {
-                    clients.spawn(answer(stream, slot, Arc::clone(&cluster)));
+                    clients.spawn(serve_connection(stream, slot, Arc::clone(&cluster)));
                 }
                 Some(_) = clients.join_next() => {}
             }
@@ -376,7 +378,7 @@ impl Drop for Listener {
     }
 }
 
-/// Removes a socket that nobody serves any more.
+/// Removes a stale socket. Succeeds if it does not exist.
 pub(crate) fn remove_socket(path: &Path) -> io::Result<()> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -384,16 +386,16 @@ pub(crate) fn remove_socket(path: &Path) -> io::Result<()> {
     }
 }
 
-async fn answer(stream: UnixStream, mut slot: Slot, cluster: Arc<Cluster>) {
+async fn serve_connection(stream: UnixStream, mut slot: Slot, cluster: Arc<Cluster>) {
     let (reader, mut writer) = stream.into_split();
     let mut line = Vec::new();
-    let mut reader = BufReader::new(reader.take(LONGEST_REQUEST));
+    let mut reader = BufReader::new(reader.take(MAX_REQUEST_BYTES));
     let read = slot.guard(reader.read_until(b'\n', &mut line)).await;
     if !matches!(read, Ok(Ok(n)) if n > 0) {
         return;
     }
     slot.set_trusted();
-    // A change goes on when the client hangs up: this task waits for nothing from it.
+    // A change continues if the client disconnects, because this task reads nothing more.
     let response = match (decode(&line), decode(&line)) {
         (Ok(request), _) => encode(&handle(request, &cluster).await),
         (_, Ok(request)) => encode(&handle_private(request, &cluster).await),
@@ -498,7 +500,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn round_trip() {
+    fn a_request_round_trips_as_one_json_line() {
         let request = Request::CreateVolume { name: "demo".parse().unwrap(), bytes: 5, replicas: None };
         let line = encode(&request).unwrap();
         assert_eq!(line.last(), Some(&b'\n'));
@@ -508,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn other_versions_and_other_things_are_told_apart() {
+    fn a_version_mismatch_is_distinguished_from_a_malformed_message() {
         let newer = br#"{"version":2,"body":{"something_new":{}}}"#;
         assert!(matches!(decode::<Request>(newer), Err(ProtocolError::Version(2))));
         for line in ["", "GET / HTTP/1.1\r\n", "{}", r#"{"version":1,"body":{"create_volume":{"name":"No!"}}}"#] {
@@ -517,11 +519,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_there() {
+    async fn a_request_without_a_supervisor_reports_not_running() {
         let temp = tempfile::tempdir().unwrap();
         let dir = DataDir::new(temp.path()).unwrap();
         assert!(matches!(ask(&dir, &Request::Status).await, Err(ProtocolError::NotRunning(_))));
-        // A socket that a killed supervisor left behind.
+        // Leave a stale socket, as a killed supervisor does.
         dir.create().unwrap();
         drop(UnixListener::bind(dir.socket(SUPERVISOR)).unwrap());
         let error = ask(&dir, &Request::Status).await.unwrap_err();

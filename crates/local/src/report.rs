@@ -1,7 +1,8 @@
 //! Status reports, used both on the control socket and as the CLI's JSON output.
 //!
-//! The JSON is stable: fields are added, never renamed or removed. `null` means "not known right now"; nothing here is
-//! a remembered value except names, ids, sizes and device paths, which do not change.
+//! The JSON is stable: fields are added, never renamed or removed. `null` means that the value is
+//! currently unknown. Only names, ids, sizes and device paths, which do not change, come from
+//! records; all other values are live.
 //!
 //! ```text
 //! ballast status -o json
@@ -28,22 +29,22 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// All of `ballast status`.
+/// The output of `ballast status`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StatusReport {
-    /// Where the target listens.
+    /// The address on which the target listens.
     pub portal: String,
     /// The data directory.
     pub data_dir: String,
     /// The supervisor's children.
     pub processes: Vec<ProcessReport>,
-    /// Volumes by name.
+    /// The volumes, sorted by name.
     pub volumes: Vec<VolumeReport>,
-    /// Pools by number.
+    /// The pools, sorted by number.
     pub pools: Vec<PoolReport>,
 }
 
-/// What kind of child a process is.
+/// The role of a child process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ProcessKind {
@@ -53,32 +54,32 @@ pub enum ProcessKind {
     Target,
 }
 
-/// Where a child is in its life.
+/// The lifecycle state of a child process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ProcessState {
-    /// It has a pid.
+    /// The process is running.
     Running,
-    /// It died and is started again.
+    /// The process exited and will be restarted.
     Restarting,
-    /// It was stopped on purpose, or not started yet.
+    /// The process was stopped deliberately, or has not started yet.
     Stopped,
 }
 
-/// One child.
+/// The status of a child process.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ProcessReport {
-    /// `pool-N` or `target`
+    /// `pool-N`, `target` or `standby`.
     pub name: String,
-    /// What it is.
+    /// Pool or target.
     pub kind: ProcessKind,
-    /// Its pid while it runs.
+    /// The pid, while the process runs.
     pub pid: Option<u32>,
-    /// Where it is in its life.
+    /// Running, restarting or stopped.
     pub state: ProcessState,
-    /// How often it was started again.
+    /// The number of restarts.
     pub restarts: u32,
-    /// How it ended the last time.
+    /// How the process last exited.
     pub last_exit: Option<String>,
 }
 
@@ -91,26 +92,27 @@ pub enum VolumeState {
     Degraded,
     /// Not served.
     Offline,
-    /// Too few processes answered to tell.
+    /// Too few processes responded to determine the state.
     Unknown,
 }
 
-/// One volume.
+/// The status of a volume.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct VolumeReport {
-    /// Its name.
+    /// The volume's name.
     pub name: String,
-    /// Its uuid.
+    /// The volume's UUID.
     pub id: String,
-    /// Its iSCSI name.
+    /// The volume's iSCSI qualified name.
     pub iqn: String,
-    /// Its size.
+    /// The volume's capacity.
     pub size_bytes: u64,
-    /// Its health.
+    /// The volume's health.
     pub state: VolumeState,
-    /// Why it is not healthy, or a warning if it is.
+    /// Why the volume is not healthy, or a warning about a healthy volume.
     pub detail: String,
-    /// What the target says: `online`, `opening`, `waiting`, `fenced`, or `unknown`.
+    /// The state that the target reports: `online`, `opening`, `waiting`, `standby`, `fenced` or
+    /// `unknown`.
     pub target_state: String,
     /// Connected initiators.
     pub sessions: Option<u32>,
@@ -119,30 +121,30 @@ pub struct VolumeReport {
     /// How many more replicas can be lost without stopping I/O.
     #[serde(default)]
     pub tolerated_losses: Option<usize>,
-    /// Its copies.
+    /// The members that hold data.
     pub replicas: Vec<ReplicaReport>,
-    /// The member that only votes, if it has one.
+    /// The member that only votes, if there is one.
     #[serde(default)]
     pub witness: Option<ReplicaReport>,
 }
 
-/// What to do with a scrub.
+/// An action on a pool's scrub.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ScrubAction {
-    /// Say how it is getting on.
+    /// Only report the progress.
     Status,
-    /// Begin one.
+    /// Start a scrub, unless one is in progress.
     Start,
-    /// Stop reading for now.
+    /// Pause the scrub.
     Pause,
-    /// Go on.
+    /// Resume a paused scrub.
     Resume,
-    /// End it.
+    /// Cancel the scrub.
     Cancel,
 }
 
 impl ScrubAction {
-    /// For a pool.
+    /// The action as encoded in a `ScrubRequest`.
     pub(crate) fn wire(self) -> ballast_api::control::scrub_request::Action {
         use ballast_api::control::scrub_request::Action;
         match self {
@@ -160,143 +162,145 @@ impl ScrubAction {
 pub struct ScrubReport {
     /// `pool-N`
     pub pool: String,
-    /// `idle`, `running` or `paused`; none when the pool did not answer.
+    /// `idle`, `running` or `paused`. `None` if the pool did not respond.
     pub state: Option<String>,
-    /// Read so far.
+    /// Bytes read so far.
     pub done_bytes: u64,
-    /// To read in all.
+    /// Total bytes to read.
     pub total_bytes: u64,
-    /// How fast.
+    /// The read rate.
     pub bytes_per_second: u64,
-    /// How long the rest takes.
+    /// Estimated seconds until the scrub completes.
     pub remaining_s: Option<u64>,
     /// Damaged blocks found so far.
     pub damaged_blocks: u64,
-    /// Those that nobody could mend.
+    /// Damaged blocks that could not be repaired.
     pub unrepaired_blocks: u64,
-    /// When the last complete one ended, in seconds since 1970.
+    /// When the last complete scrub ended, in seconds since 1970.
     pub last_finished_s: Option<u64>,
-    /// What it found.
+    /// Damaged blocks that the last complete scrub found.
     pub last_damaged_blocks: Option<u64>,
-    /// What nobody could mend then.
+    /// Damaged blocks that the last complete scrub could not repair.
     pub last_unrepaired_blocks: Option<u64>,
-    /// Why there is no answer.
+    /// The error, if the request to the pool failed.
     pub detail: String,
 }
 
 /// One snapshot of a volume.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SnapshotReport {
-    /// Its name.
+    /// The snapshot's name.
     pub name: String,
-    /// Its uuid.
+    /// The snapshot's UUID.
     pub id: String,
-    /// When it was taken, in milliseconds since 1970.
+    /// When the snapshot was taken, in milliseconds since 1970.
     pub taken_ms: u64,
-    /// Size of the volume then.
+    /// The volume's size when the snapshot was taken.
     pub size_bytes: u64,
-    /// Of that written.
+    /// The part of that size that is mapped.
     pub mapped_bytes: u64,
-    /// What no other snapshot shows, nor the volume itself: it comes free, in each pool, when this one is deleted. Absent: not known
-    /// right now.
+    /// Space that neither the live volume nor another snapshot shares. Deleting the snapshot frees
+    /// it in each pool. `None` if it is currently unknown.
     pub unique_bytes: Option<u64>,
 }
 
-/// One copy of a volume.
+/// The status of one member of a volume.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ReplicaReport {
-    /// Name of its pool; the uuid when no such pool is known.
+    /// The name of the replica's pool, or its UUID if the pool is unknown.
     pub pool: String,
     /// Raft node id.
     pub replica: u64,
-    /// `leader`, `follower`, `learner`, `candidate`, `failed`, `missing` or `unknown`.
+    /// `leader`, `follower`, `learner`, `candidate`, `witness`, `failed`, `missing` or `unknown`.
     pub role: String,
-    /// Newest entry in its map.
+    /// The index of the last entry applied to the block map.
     pub applied_index: Option<u64>,
-    /// Newest entry in its log.
+    /// The index of the last entry in the log.
     pub last_index: Option<u64>,
-    /// Room it takes in its pool.
+    /// Space allocated in the pool.
     pub allocated_bytes: Option<u64>,
-    /// What the volume itself holds.
+    /// Data mapped in the live volume.
     #[serde(default)]
     pub mapped_bytes: Option<u64>,
-    /// The part of that which belongs to the volume that this one is a clone of. It does not count in `allocated_bytes`.
+    /// The part of `mapped_bytes` that a clone inherits from its origin. It does not count in
+    /// `allocated_bytes`.
     #[serde(default)]
     pub shared_bytes: Option<u64>,
-    /// What only snapshots hold.
+    /// Space that only snapshots hold.
     #[serde(default)]
     pub snapshot_bytes: Option<u64>,
-    /// How much of what deleted snapshots held has been given back.
+    /// Progress of freeing the blocks of deleted snapshots. `None` if there are none to free.
     #[serde(default)]
     pub clearing_percent: Option<u32>,
-    /// Acknowledged payload that the leader still has to send to it.
+    /// Acknowledged payload that the leader still has to send to the replica.
     #[serde(default)]
     pub lag_bytes: Option<u64>,
-    /// Age of the oldest acknowledged write that it lacks.
+    /// Age of the oldest acknowledged write that the replica lacks.
     #[serde(default)]
     pub lag_ms: Option<u64>,
-    /// What is wrong with it.
+    /// The replica's problem, if it has one.
     pub detail: String,
 }
 
 /// The health of a pool.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PoolState {
-    /// It answers and its devices are well.
+    /// The pool responds and its devices are healthy.
     Online,
-    /// It answers; a device is not well.
+    /// The pool responds, but a device is unhealthy or another pool has the same id.
     Degraded,
-    /// Its process does not run.
+    /// The pool's process is not running, or was refused as a duplicate.
     Offline,
-    /// Its process runs and does not answer.
+    /// The pool's process runs but does not respond.
     #[default]
     Unknown,
 }
 
-/// One pool. Every number is what the pool said just now.
+/// The status of a pool. The figures are live, and `None` while the pool does not respond.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PoolReport {
     /// `pool-N`
     pub name: String,
-    /// Its uuid, once it was known.
+    /// The pool's UUID, if the pool has ever responded.
     pub id: Option<String>,
-    /// Its health.
+    /// The pool's health.
     pub state: PoolState,
-    /// Why it is not online, or takes no new writes.
+    /// Why the pool is not online, or refuses new writes.
     pub detail: String,
     /// `striped` or `mirrored`.
     pub layout: Option<String>,
-    /// Room for payload.
+    /// Total space for payload.
     pub capacity_bytes: Option<u64>,
-    /// Of it in use.
+    /// Payload space in use.
     pub allocated_bytes: Option<u64>,
-    /// Of it free.
+    /// Free payload space.
     pub free_bytes: Option<u64>,
     /// Size of the journal.
     pub journal_bytes: Option<u64>,
-    /// Of it in use.
+    /// Journal space in use.
     pub journal_used_bytes: Option<u64>,
-    /// Replicas it holds.
+    /// The number of replicas in the pool.
     pub replicas: Option<u64>,
-    /// Its devices.
+    /// The pool's devices.
     pub devices: Vec<DeviceReport>,
-    /// Everything it wrote to its devices since its start.
+    /// All bytes written to the devices since the pool started.
     pub device_bytes_written: Option<u64>,
-    /// The part that only prepared a sparse file.
+    /// The part of `device_bytes_written` that preallocated a sparse file.
     pub prepare_bytes_written: Option<u64>,
-    /// The part that is payload.
+    /// The part of `device_bytes_written` that is payload.
     pub payload_bytes_written: Option<u64>,
-    /// The part that went to checkpoints.
+    /// The part of `device_bytes_written` that went to checkpoints.
     pub checkpoint_bytes_written: Option<u64>,
-    /// Flushes of devices.
+    /// The number of device flushes since the pool started.
     pub device_flushes: Option<u64>,
-    /// Damaged blocks that were put back from other replicas since its start.
+    /// Damaged blocks repaired from other replicas since the pool started.
     #[serde(default)]
     pub mended_blocks: Option<u64>,
-    /// New writes are refused for lack of room.
+    /// Whether new writes are refused for lack of free space.
     #[serde(default)]
     pub read_only: Option<bool>,
-    /// In use, and of no volume: it is being given back, or clones need it of deleted volumes.
+    /// Allocated space that belongs to no volume: blocks that are being freed, and blocks of
+    /// deleted volumes that clones still share.
     #[serde(default)]
     pub deleted_bytes: Option<u64>,
     /// Closed to replicas by `ballast pool drain`.
@@ -318,7 +322,7 @@ pub struct VerificationReport {
     pub unchecked: Vec<String>,
 }
 
-/// What a salvage keeps and what it gives up.
+/// What a salvage keeps and what it discards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SalvageReport {
     /// The survivor's last log entry.
@@ -327,7 +331,7 @@ pub struct SalvageReport {
     pub others: Vec<(String, Option<u64>)>,
 }
 
-/// How far a change of a volume's replicas is.
+/// The progress of a change to a volume's replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RepairProgress {
@@ -336,29 +340,29 @@ pub enum RepairProgress {
         /// The number of replicas.
         replicas: usize,
     },
-    /// What is being done.
+    /// A step is in progress, as described.
     Working(String),
-    /// Why nothing can be done now.
+    /// No step is currently possible, for the given reason.
     Blocked(String),
 }
 
-/// One device of a pool. Size and health are unknown while the pool does not answer.
+/// One device of a pool. Size and health are unknown while the pool does not respond.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DeviceReport {
-    /// Where it is.
+    /// The device's path.
     pub path: String,
-    /// Its size.
+    /// The device's size.
     pub bytes: Option<u64>,
-    /// Whether the pool can use it.
+    /// Whether the pool can use the device.
     pub healthy: Option<bool>,
-    /// What is wrong with it.
+    /// The device's problem, if it has one.
     pub detail: String,
     /// Blocks that could not be read or were damaged, since the pool's start.
     #[serde(default)]
     pub bad_blocks: Option<u64>,
 }
 
-macro_rules! shown_as_debug {
+macro_rules! display_as_debug {
     ($($name:ty),*) => { $(
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -368,4 +372,4 @@ macro_rules! shown_as_debug {
         }
     )* };
 }
-shown_as_debug!(VolumeState, PoolState, ProcessState, ProcessKind);
+display_as_debug!(VolumeState, PoolState, ProcessState, ProcessKind);

@@ -1,7 +1,7 @@
 //! gRPC clients for the control services of pool and target processes.
 //!
-//! One connection per call: calls are rare, a unix socket costs microseconds, and a connection that is kept would have
-//! to be watched while nothing happens.
+//! Each call opens its own connection. Calls are rare, connecting to a unix socket takes
+//! microseconds, and a persistent connection would have to be monitored while idle.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,53 +19,55 @@ use ballast_rpc::Endpoint;
 use ballast_rpc::tls::Role;
 use tonic::transport::Channel;
 
-/// A status that takes longer is unknown. On a busy machine a process may stand still for seconds.
+/// After this time a status is unknown. On a busy machine a process may stall for seconds.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
-/// Changes are durable when they are answered: a busy disk takes its time.
+/// A change is durable when it is acknowledged, which takes a while on a busy disk.
 pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The journal of a new device is written once, and two checkpoints are made.
+/// Adding a device writes its journal once, and takes two checkpoints.
 const GROWTH_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Every leaf of the map that was changed since the snapshot is changed back. The leader answers earlier when its group cannot do it.
+/// A rollback reverts every leaf of the map that changed since the snapshot. The leader responds
+/// earlier if its group cannot do it.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// The leader waits up to ten minutes for the replicas' hashes, and compares twice if they differ.
 pub(crate) const VERIFY_TIMEOUT: Duration = Duration::from_secs(1300);
 
-/// Nothing is written for this: a pool that takes longer is told again when it has recovered.
+/// Setting peers writes nothing. A pool that takes longer gets the table again when it has
+/// recovered.
 const PEERS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A process did not do what it was asked.
+/// A call to a pool or target failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RpcError {
-    /// No connection.
+    /// The connection failed.
     #[error("{process} cannot be reached: {}; check its log and `ballast status`", root_cause(source))]
     Connect {
-        /// Which process.
+        /// The name of the process.
         process: String,
-        /// Why.
+        /// The underlying error.
         source: tonic::transport::Error,
     },
-    /// No answer.
+    /// The call timed out.
     #[error("{process} did not respond within {} s; check its log and `ballast status`", after.as_secs())]
     Timeout {
-        /// Which process.
+        /// The name of the process.
         process: String,
-        /// How long we waited.
+        /// The timeout that expired.
         after: Duration,
     },
-    /// It refused.
+    /// The process returned an error.
     #[error("{process}: {}", status.message())]
     Refused {
-        /// Which process.
+        /// The name of the process.
         process: String,
-        /// What it said.
+        /// The gRPC status that it returned.
         status: Box<tonic::Status>,
     },
 }
 
-/// tonic's own text is "transport error"; what happened stands at the end of the chain.
+/// The innermost error of the chain. tonic's own text is only "transport error".
 fn root_cause(error: &tonic::transport::Error) -> String {
     let mut cause: &dyn std::error::Error = error;
     while let Some(deeper) = cause.source() {
@@ -74,41 +76,41 @@ fn root_cause(error: &tonic::transport::Error) -> String {
     cause.to_string()
 }
 
-/// A way to one process.
+/// A client for the control service of one process.
 #[derive(Clone, Debug)]
 pub struct Rpc {
     process: String,
     endpoint: Endpoint,
 }
 
-/// How a unix socket is written in peer tables and `--listen`.
+/// Formats a unix socket for peer tables and `--listen`.
 pub(crate) fn unix_endpoint(socket: &Path) -> String {
     format!("unix:{}", socket.display())
 }
 
 impl Rpc {
-    /// The process `process` listens on `socket`.
+    /// A client for `process`, which listens on the unix socket `socket`.
     pub fn new(process: &str, socket: PathBuf) -> Self {
         Self { process: process.to_owned(), endpoint: Endpoint::Unix(socket) }
     }
 
-    /// The process `process` listens there.
+    /// A client for `process`, which listens on `endpoint`.
     pub fn at(process: &str, endpoint: &Endpoint) -> Self {
         Self { process: process.to_owned(), endpoint: endpoint.clone() }
     }
 
-    /// What the pool says about itself.
+    /// Fetches the pool's status.
     pub async fn pool_status(&self) -> Result<PoolStatus, RpcError> {
         self.call(STATUS_TIMEOUT, async |channel| PoolControlClient::new(channel).status(Empty {}).await).await
     }
 
-    /// Tells the pool who the others are.
+    /// Replaces the pool's peer table.
     pub(crate) async fn set_peers(&self, peers: PeerTable) -> Result<(), RpcError> {
         self.call(PEERS_TIMEOUT, async |channel| PoolControlClient::new(channel).set_peers(peers).await).await?;
         Ok(())
     }
 
-    /// Makes an empty replica in the pool.
+    /// Creates an empty replica in the pool.
     pub(crate) async fn create_replica(&self, request: CreateReplicaRequest) -> Result<(), RpcError> {
         self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).create_replica(request).await)
             .await?;
@@ -121,26 +123,26 @@ impl Rpc {
         Ok(())
     }
 
-    /// Asks the leader to rebuild a new member.
+    /// Adds a learner, which the leader then rebuilds. Leader only.
     pub(crate) async fn add_learner(&self, request: AddLearnerRequest) -> Result<(), RpcError> {
         self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).add_learner(request).await).await?;
         Ok(())
     }
 
-    /// Asks the leader to replace the set of voters.
+    /// Replaces the set of voters. Leader only.
     pub(crate) async fn change_voters(&self, request: ChangeVotersRequest) -> Result<(), RpcError> {
         self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).change_voters(request).await).await?;
         Ok(())
     }
 
-    /// Asks the leader to remove a member that does not vote.
+    /// Removes a member that does not vote. Leader only.
     pub(crate) async fn remove_learner(&self, request: RemoveLearnerRequest) -> Result<(), RpcError> {
         self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).remove_learner(request).await)
             .await?;
         Ok(())
     }
 
-    /// Asks the leader to compare the replicas' maps.
+    /// Compares the replicas' maps. Leader only.
     pub(crate) async fn verify_volume(&self, request: VolumeRef) -> Result<Verification, RpcError> {
         self.call(VERIFY_TIMEOUT, async |channel| PoolControlClient::new(channel).verify_volume(request).await).await
     }
@@ -151,36 +153,36 @@ impl Rpc {
         Ok(())
     }
 
-    /// Makes a volume larger; answered by the leader of its group alone.
+    /// Grows a volume. Leader only.
     pub(crate) async fn grow_volume(&self, request: GrowVolumeRequest) -> Result<(), RpcError> {
         self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).grow_volume(request).await).await?;
         Ok(())
     }
 
-    /// Takes, deletes or goes back to a snapshot; answered by the leader of the volume's group alone.
+    /// Takes, deletes or rolls back to a snapshot. Leader only.
     pub(crate) async fn change_snapshot(&self, request: SnapshotRequest) -> Result<(), RpcError> {
         let limit = if request.action() == Action::Rollback { ROLLBACK_TIMEOUT } else { CHANGE_TIMEOUT };
         self.call(limit, async |channel| PoolControlClient::new(channel).change_snapshot(request).await).await?;
         Ok(())
     }
 
-    /// What each snapshot of a volume holds alone.
+    /// Fetches the space that each snapshot of a volume holds exclusively.
     pub(crate) async fn snapshot_usage(&self, volume: VolumeRef) -> Result<SnapshotUsageReply, RpcError> {
         self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).snapshot_usage(volume).await).await
     }
 
-    /// Adds devices to a pool in use.
+    /// Adds devices to a running pool.
     pub async fn add_devices(&self, request: AddDevicesRequest) -> Result<(), RpcError> {
         self.call(GROWTH_TIMEOUT, async |channel| PoolControlClient::new(channel).add_devices(request).await).await?;
         Ok(())
     }
 
-    /// Steers the pool's scrub and asks how it is getting on.
+    /// Controls the pool's scrub and returns its progress.
     pub(crate) async fn scrub(&self, request: ScrubRequest) -> Result<ScrubStatus, RpcError> {
         self.call(STATUS_TIMEOUT, async |channel| PoolControlClient::new(channel).scrub(request).await).await
     }
 
-    /// Deletes a replica. One that is not there counts as deleted.
+    /// Deletes a replica. Succeeds if the replica does not exist.
     pub(crate) async fn delete_replica(&self, volume: VolumeRef) -> Result<(), RpcError> {
         let deleted =
             self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).delete_replica(volume).await);
@@ -190,7 +192,7 @@ impl Rpc {
         }
     }
 
-    /// What the target says about itself.
+    /// Fetches the target's status.
     pub(crate) async fn target_status(&self) -> Result<TargetStatus, RpcError> {
         self.call_as(Role::Target, STATUS_TIMEOUT, async |channel| {
             TargetControlClient::new(channel).status(Empty {}).await
@@ -198,18 +200,18 @@ impl Rpc {
         .await
     }
 
-    /// How long the target's commands took, of all volumes.
+    /// Fetches the target's command latencies for all volumes.
     pub async fn latencies(&self) -> Result<LatencyReport, RpcError> {
         let all = LatencyRequest::default();
         self.call_as(Role::Target, STATUS_TIMEOUT, async |channel| {
-            // Larger than the default takes, with hundreds of volumes.
+            // With hundreds of volumes, the response exceeds tonic's default limit.
             let client = TargetControlClient::new(channel).max_decoding_message_size(ballast_rpc::MAX_MESSAGE);
             { client }.latencies(all).await
         })
         .await
     }
 
-    /// Tells the target what to serve.
+    /// Replaces the table of volumes that the target serves.
     pub(crate) async fn set_volumes(&self, volumes: VolumeTable) -> Result<(), RpcError> {
         self.call_as(Role::Target, CHANGE_TIMEOUT, async |channel| {
             TargetControlClient::new(channel).set_volumes(volumes).await
@@ -219,25 +221,25 @@ impl Rpc {
     }
 
     /// Calls a pool.
-    async fn call<T, F>(&self, limit: Duration, ask: F) -> Result<T, RpcError>
+    async fn call<T, F>(&self, limit: Duration, invoke: F) -> Result<T, RpcError>
     where
         F: AsyncFnOnce(Channel) -> Result<tonic::Response<T>, tonic::Status>,
     {
-        self.call_as(Role::Pool, limit, ask).await
+        self.call_as(Role::Pool, limit, invoke).await
     }
 
     /// Connects and calls, all within `limit`.
-    async fn call_as<T, F>(&self, server: Role, limit: Duration, ask: F) -> Result<T, RpcError>
+    async fn call_as<T, F>(&self, server: Role, limit: Duration, invoke: F) -> Result<T, RpcError>
     where
         F: AsyncFnOnce(Channel) -> Result<tonic::Response<T>, tonic::Status>,
     {
         let connect = |source| RpcError::Connect { process: self.process.clone(), source };
-        let conversation = async {
+        let round_trip = async {
             let channel = self.endpoint.connect_to(server).await.map_err(connect)?;
             let refused = |status| RpcError::Refused { process: self.process.clone(), status: Box::new(status) };
-            ask(channel).await.map(tonic::Response::into_inner).map_err(refused)
+            invoke(channel).await.map(tonic::Response::into_inner).map_err(refused)
         };
-        match tokio::time::timeout(limit, conversation).await {
+        match tokio::time::timeout(limit, round_trip).await {
             Ok(result) => result,
             Err(_) => Err(RpcError::Timeout { process: self.process.clone(), after: limit }),
         }

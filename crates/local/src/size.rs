@@ -15,21 +15,21 @@ use ballast_api::k8s::quantity::parse_bytes;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ByteSize(pub u64);
 
-/// A size that cannot be understood.
+/// An invalid size.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SizeError {
-    /// No digits, or something else between them.
+    /// The number is missing or malformed.
     #[error("'{0}' is not a size; use a number and a unit, for example 512Mi, 10Gi or 1.5T")]
     Number(String),
-    /// A unit that is none of ours.
+    /// The unit is unknown.
     #[error(
         "'{unit}' in '{text}' is not a unit of size; use Ki, Mi, Gi, Ti, Pi (powers of 1024) or K, M, G, T, P \
          (powers of 1000)"
     )]
     Unit {
-        /// All that was given.
+        /// The whole input.
         text: String,
-        /// The part that is wrong.
+        /// The unknown unit.
         unit: String,
     },
     /// Zero, more than 64 bits, or a fraction of a byte.
@@ -39,7 +39,7 @@ pub enum SizeError {
 
 /// Units as Kubernetes spells them. The empty one is bytes.
 const UNITS: [&str; 11] = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "k", "M", "G", "T", "P"];
-const LARGEST: u64 = 1 << 63;
+const MAX_BYTES: u64 = 1 << 63;
 
 impl FromStr for ByteSize {
     type Err = SizeError;
@@ -61,14 +61,14 @@ impl FromStr for ByteSize {
         // A fraction of a byte means that the unit was forgotten.
         let whole_bytes = !unit.is_empty() || fraction.is_empty();
         match parse_bytes(&format!("{whole}.{fraction}{unit}")) {
-            Ok(bytes @ 1..=LARGEST) if whole_bytes => Ok(Self(bytes)),
+            Ok(bytes @ 1..=MAX_BYTES) if whole_bytes => Ok(Self(bytes)),
             _ => Err(SizeError::Range(text.to_owned())),
         }
     }
 }
 
 impl fmt::Display for ByteSize {
-    /// The largest unit of 1024 that leaves at least 1, with up to two digits: `1.50 GiB`.
+    /// Uses the largest binary unit that leaves at least 1, with up to two decimals: `1.50 GiB`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&ballast_api::size::human(self.0))
     }
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn units() {
+    fn sizes_parse_with_binary_and_decimal_units() {
         assert_eq!(parse("4096"), Ok(4096));
         assert_eq!(parse("1Ki"), Ok(1024));
         assert_eq!(parse("10Gi"), Ok(10 << 30));
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn spellings_that_differ_from_kubernetes() {
+    fn units_ignore_case_and_exclude_exponents_unlike_kubernetes() {
         assert_eq!(parse("1500m"), Ok(1_500_000_000));
         assert_eq!(parse("2k"), Ok(2000));
         assert_eq!(parse("1.000000000000000000000000"), Ok(1));
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn refused() {
+    fn invalid_sizes_fail_with_the_matching_error() {
         for text in ["", "Gi", "-1", "1.2.3Gi", ".5Gi", "1.Gi", "a1", "+5"] {
             assert!(matches!(parse(text), Err(SizeError::Number(_))), "{text}");
         }
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn shown() {
+    fn sizes_display_in_the_largest_binary_unit() {
         assert_eq!(ByteSize(0).to_string(), "0 B");
         assert_eq!(ByteSize(1023).to_string(), "1023 B");
         assert_eq!(ByteSize(1 << 30).to_string(), "1 GiB");

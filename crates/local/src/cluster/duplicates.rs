@@ -1,19 +1,20 @@
 //! Refuses a pool whose disks are a copy of another pool's.
 //!
-//! Two processes with one pool id would vote and acknowledge as the same replicas. The pool that the
-//! registry knows keeps the id. The copy learns of no peers, and holds no replica for any volume.
+//! Two processes with one pool id would vote and acknowledge as the same replicas. The pool that is
+//! in the registry keeps the id. The copy receives no peer table, and holds no replica for any
+//! volume.
 
 use ballast_api::PoolId;
 
 use super::{Cluster, ClusterError, Node};
 
-/// What the user is told about the copy `name`.
+/// The message for the user about the copy `name`.
 pub(super) fn refusal(name: &str, original: &str) -> String {
     format!("refused as a duplicate of {original}; stop ballast and remove pools/{name}")
 }
 
 impl Cluster {
-    /// The name of another pool here that has `id`. Fails while that one is still starting.
+    /// The name of another local pool that has `id`. Fails while that pool is still starting.
     pub(super) async fn find_original(&self, node: &Node, id: PoolId) -> Result<Option<String>, ClusterError> {
         let known = self.table.borrow().pools.get(&id).map(|pool| pool.name.clone());
         let Some(other) = self.pools().find(|other| Some(&other.name) == known.as_ref() && other.name != node.name)
@@ -21,7 +22,7 @@ impl Cluster {
             return Ok(None);
         };
         let has_id = match other.rpc.pool_status().await {
-            // Otherwise the directories were renamed.
+            // If the id differs, the directories were renamed.
             Ok(status) => status.pool[..] == id.as_bytes()[..],
             Err(_) if other.status.borrow().last_exit.is_some() => true,
             Err(error) => return Err(error.into()),
@@ -29,7 +30,7 @@ impl Cluster {
         Ok(has_id.then(|| other.name.clone()))
     }
 
-    /// Forgets any pool that had the copy's name. The caller holds the change lock.
+    /// Removes any pool with the copy's name from the registry. The caller holds the change lock.
     pub(super) async fn refuse(&self, copy: &Node, original: &str) -> Result<(), ClusterError> {
         tracing::error!("{} is {}", copy.name, refusal(&copy.name, original));
         self.table.send_modify(|table| table.pools.retain(|_, pool| pool.name != copy.name));

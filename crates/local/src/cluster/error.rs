@@ -9,7 +9,7 @@ use crate::names::VolumeName;
 use crate::rpc::RpcError;
 use crate::size::ByteSize;
 
-/// A volume could not be made or deleted.
+/// A volume command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
     /// The name is taken.
@@ -18,44 +18,44 @@ pub enum VolumeError {
         ByteSize(*bytes)
     )]
     Exists {
-        /// The name.
+        /// The volume's name.
         name: VolumeName,
-        /// Its size.
+        /// The existing volume's size.
         bytes: u64,
     },
     /// No such volume.
     #[error("there is no volume {0}; see `ballast volume list`")]
     NotFound(VolumeName),
-    /// Not a size for a volume.
+    /// The size, in bytes, is out of range.
     #[error("invalid volume size {}; use a size from 4Ki to 1Pi", ByteSize(*.0))]
     Size(u64),
-    /// Smaller than it is.
+    /// The requested size is smaller than the current size.
     #[error("volume {name} is {} and cannot be shrunk, because data would be lost", ByteSize(*bytes))]
     Smaller {
         /// The volume.
         name: VolumeName,
-        /// Its size.
+        /// The current size.
         bytes: u64,
     },
-    /// Nobody could take part in changing it.
+    /// No pool that responded leads the volume.
     #[error("volume {name} has no leader, so nothing was changed; check `ballast status` and retry")]
     NoLeader {
         /// The volume.
         name: VolumeName,
     },
-    /// Its snapshots are not what was expected.
+    /// A snapshot operation was refused.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// Its members cannot be changed as requested.
+    /// The volume's members cannot be changed as requested.
     #[error(transparent)]
     Repair(#[from] RepairError),
-    /// It cannot be salvaged.
+    /// The volume cannot be salvaged.
     #[error(transparent)]
     Salvage(#[from] SalvageError),
-    /// No pools for it.
+    /// The volume's replicas cannot be placed.
     #[error(transparent)]
     Placement(#[from] PlacementError),
-    /// Too few pools answer for a deletion that lasts.
+    /// Too few pools respond for the deletion to be permanent.
     #[error(
         "only {answered} of the {total} pools of volume {name} are responding; deletion needs a majority, or \
          the volume could reappear. Start the missing pools (see `ballast status`) and retry"
@@ -63,31 +63,31 @@ pub enum VolumeError {
     TooFewToDelete {
         /// The volume.
         name: VolumeName,
-        /// Pools that answer.
+        /// The number of its pools that respond.
         answered: usize,
-        /// Pools that hold it.
+        /// The number of its pools.
         total: usize,
     },
-    /// A pool did not do its part; nothing is left of the volume, or will be soon.
+    /// A call to a pool failed during creation. The replicas are deleted, or will be soon.
     #[error("cannot create volume {name}; its replicas are being removed: {source}")]
     NotCreated {
         /// The volume.
         name: VolumeName,
-        /// What went wrong.
+        /// The failed call.
         source: RpcError,
     },
     /// A process or the registry failed.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// A pool that is needed is not known.
+    /// A required pool has not responded since startup.
     #[error("pool {0} has not responded since startup; check `ballast status` and the logs of stopped pools")]
     UnknownPool(PoolId),
-    /// A process failed.
+    /// A call to a process failed.
     #[error(transparent)]
     Rpc(#[from] RpcError),
 }
 
-/// Something is wrong with a snapshot.
+/// A snapshot operation was refused.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// No such snapshot.
@@ -106,7 +106,7 @@ pub enum SnapshotError {
         /// The snapshot.
         name: String,
     },
-    /// Somebody uses the volume.
+    /// Initiators are logged in to the volume.
     #[error(
         "volume {volume} is in use by {sessions} initiators; log them out first, because its contents would change"
     )]
@@ -116,29 +116,29 @@ pub enum SnapshotError {
         /// Connected initiators.
         sessions: u32,
     },
-    /// The target did not say who uses the volume.
+    /// A target did not report the volume's sessions.
     #[error(
         "cannot determine whether volume {0} is in use, so nothing was changed; check the target in `ballast status`"
     )]
-    UseUnknown(VolumeName),
-    /// It is being done.
+    SessionsUnknown(VolumeName),
+    /// A rollback of the volume is in flight.
     #[error("volume {0} is already being rolled back; wait for the rollback to finish")]
-    GoesBack(VolumeName),
-    /// They would be lost.
+    RollbackInProgress(VolumeName),
+    /// The rollback would delete newer snapshots.
     #[error(
         "rollback would delete newer snapshots ({}); add --delete-newer, or clone {name} instead",
         newer.join(", ")
     )]
     Newer {
-        /// The snapshot to go back to.
+        /// The snapshot to roll back to.
         name: String,
-        /// Those after it.
+        /// The names of the newer snapshots.
         newer: Vec<String>,
     },
     /// No pool that responds has the snapshot.
     #[error("the snapshot is not available in any pool of volume {0}; check `ballast status` and retry")]
-    NotEverywhere(VolumeName),
-    /// A clone or backup of the snapshot would pass partial data off as whole.
+    Unavailable(VolumeName),
+    /// A clone or backup of the snapshot would present partial data as complete.
     #[error("the restore of volume {0} is incomplete; finish it before taking a snapshot")]
     Restoring(VolumeName),
 }

@@ -1,4 +1,4 @@
-//! Pools and a target for tests: gRPC servers in this process that keep what they are told in memory.
+//! Fake pools and a fake target for tests: in-process gRPC servers that record requests in memory.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -22,9 +22,9 @@ use tonic::{Request, Response, Status};
 use super::*;
 use crate::supervisor::TARGET;
 
-/// What a fake process keeps, also while it does not run.
+/// The state of a fake process. It survives restarts.
 #[derive(Default)]
-pub(crate) struct Memory {
+pub(crate) struct FakeState {
     pub(crate) pool: Option<PoolId>,
     pub(crate) replicas: BTreeMap<VolumeId, ReplicaStatus>,
     pub(crate) formed: Vec<VolumeId>,
@@ -36,10 +36,10 @@ pub(crate) struct Memory {
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct Fake(Arc<Mutex<Memory>>);
+pub(crate) struct Fake(Arc<Mutex<FakeState>>);
 
 impl Fake {
-    pub(crate) fn memory(&self) -> MutexGuard<'_, Memory> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, FakeState> {
         self.0.lock().unwrap()
     }
 }
@@ -48,21 +48,21 @@ fn id(bytes: &[u8]) -> VolumeId {
     VolumeId::from_slice(bytes).unwrap()
 }
 
-fn first_member(member: ballast_api::control::Member) -> MemberStatus {
+fn founding_member(member: ballast_api::control::Member) -> MemberStatus {
     MemberStatus { replica: member.replica, pool: member.pool, voter: true, ..MemberStatus::default() }
 }
 
 #[tonic::async_trait]
 impl PoolControl for Fake {
     async fn set_peers(&self, request: Request<PeerTable>) -> Result<Response<Empty>, Status> {
-        self.memory().peers.push(request.into_inner());
+        self.state().peers.push(request.into_inner());
         Ok(Response::new(Empty {}))
     }
 
     async fn create_replica(&self, request: Request<CreateReplicaRequest>) -> Result<Response<Empty>, Status> {
         let request = request.into_inner();
-        let mut memory = self.memory();
-        if memory.refuse_create {
+        let mut state = self.state();
+        if state.refuse_create {
             return Err(Status::resource_exhausted("the pool is full"));
         }
         let status = ReplicaStatus {
@@ -71,29 +71,29 @@ impl PoolControl for Fake {
             blocks: request.blocks,
             replica: request.replica,
             role: "learner".to_owned(),
-            members: request.members.into_iter().map(first_member).collect(),
+            members: request.members.into_iter().map(founding_member).collect(),
             ..ReplicaStatus::default()
         };
-        memory.replicas.insert(id(&request.volume), status);
+        state.replicas.insert(id(&request.volume), status);
         Ok(Response::new(Empty {}))
     }
 
     async fn form_group(&self, request: Request<FormGroupRequest>) -> Result<Response<Empty>, Status> {
         let volume = id(&request.into_inner().volume);
-        let mut memory = self.memory();
-        let replica = memory.replicas.get_mut(&volume).ok_or_else(|| Status::not_found("no such replica"))?;
+        let mut state = self.state();
+        let replica = state.replicas.get_mut(&volume).ok_or_else(|| Status::not_found("no such replica"))?;
         replica.role = "leader".to_owned();
         replica.term = 1;
-        memory.formed.push(volume);
+        state.formed.push(volume);
         Ok(Response::new(Empty {}))
     }
 
     async fn delete_replica(&self, request: Request<VolumeRef>) -> Result<Response<Empty>, Status> {
-        let mut memory = self.memory();
-        if memory.refuse_delete {
+        let mut state = self.state();
+        if state.refuse_delete {
             return Err(Status::unavailable("busy"));
         }
-        match memory.replicas.remove(&id(&request.into_inner().volume)) {
+        match state.replicas.remove(&id(&request.into_inner().volume)) {
             Some(_) => Ok(Response::new(Empty {})),
             None => Err(Status::not_found("no such replica")),
         }
@@ -101,14 +101,14 @@ impl PoolControl for Fake {
 
     // Membership changes are tested with real pools, in tests/system/replication.
     async fn add_learner(&self, _: Request<AddLearnerRequest>) -> Result<Response<Empty>, Status> {
-        Err(Status::unimplemented("not asked for"))
+        Err(Status::unimplemented("not used by these tests"))
     }
 
     async fn grow_volume(&self, request: Request<GrowVolumeRequest>) -> Result<Response<Empty>, Status> {
         let request = request.into_inner();
-        let mut memory = self.memory();
+        let mut state = self.state();
         let replica =
-            memory.replicas.get_mut(&id(&request.volume)).ok_or_else(|| Status::not_found("no such replica"))?;
+            state.replicas.get_mut(&id(&request.volume)).ok_or_else(|| Status::not_found("no such replica"))?;
         if replica.role != "leader" {
             return Err(Status::failed_precondition("this pool does not lead the volume"));
         }
@@ -118,9 +118,9 @@ impl PoolControl for Fake {
 
     async fn change_snapshot(&self, request: Request<SnapshotRequest>) -> Result<Response<Empty>, Status> {
         let request = request.into_inner();
-        let mut memory = self.memory();
+        let mut state = self.state();
         let replica =
-            memory.replicas.get_mut(&id(&request.volume)).ok_or_else(|| Status::not_found("no such replica"))?;
+            state.replicas.get_mut(&id(&request.volume)).ok_or_else(|| Status::not_found("no such replica"))?;
         if replica.role != "leader" {
             return Err(Status::failed_precondition("this pool does not lead the volume"));
         }
@@ -130,35 +130,35 @@ impl PoolControl for Fake {
     }
 
     async fn snapshot_usage(&self, _: Request<VolumeRef>) -> Result<Response<SnapshotUsageReply>, Status> {
-        Err(Status::unimplemented("not asked for"))
+        Err(Status::unimplemented("not used by these tests"))
     }
 
     async fn add_devices(&self, _: Request<AddDevicesRequest>) -> Result<Response<Empty>, Status> {
-        Err(Status::unimplemented("not asked for"))
+        Err(Status::unimplemented("not used by these tests"))
     }
 
     async fn scrub(&self, _: Request<ScrubRequest>) -> Result<Response<ScrubStatus>, Status> {
-        Err(Status::unimplemented("not asked for"))
+        Err(Status::unimplemented("not used by these tests"))
     }
 
     async fn change_voters(&self, _: Request<ChangeVotersRequest>) -> Result<Response<Empty>, Status> {
-        Err(Status::unimplemented("not asked for"))
+        Err(Status::unimplemented("not used by these tests"))
     }
 
     async fn remove_learner(&self, _: Request<RemoveLearnerRequest>) -> Result<Response<Empty>, Status> {
-        Err(Status::unimplemented("not asked for"))
+        Err(Status::unimplemented("not used by these tests"))
     }
 
     async fn status(&self, _: Request<Empty>) -> Result<Response<PoolStatus>, Status> {
-        if self.memory().hang {
+        if self.state().hang {
             tokio::time::sleep(Duration::from_secs(3600)).await;
         }
-        let memory = self.memory();
+        let state = self.state();
         Ok(Response::new(PoolStatus {
-            pool: memory.pool.unwrap().to_bytes(),
+            pool: state.pool.unwrap().to_bytes(),
             capacity_bytes: 100,
             free_bytes: 90,
-            replicas: memory.replicas.values().cloned().collect(),
+            replicas: state.replicas.values().cloned().collect(),
             ..PoolStatus::default()
         }))
     }
@@ -167,13 +167,13 @@ impl PoolControl for Fake {
 #[tonic::async_trait]
 impl TargetControl for Fake {
     async fn set_volumes(&self, request: Request<VolumeTable>) -> Result<Response<Empty>, Status> {
-        self.memory().volumes.push(request.into_inner());
+        self.state().volumes.push(request.into_inner());
         Ok(Response::new(Empty {}))
     }
 
     async fn status(&self, _: Request<Empty>) -> Result<Response<TargetStatus>, Status> {
-        let memory = self.memory();
-        let volumes = memory.volumes.last().map(|table| table.volumes.clone()).unwrap_or_default();
+        let state = self.state();
+        let volumes = state.volumes.last().map(|table| table.volumes.clone()).unwrap_or_default();
         let status = |volume: ballast_api::control::TargetVolume| TargetVolumeStatus {
             volume: volume.volume,
             state: "online".to_owned(),
@@ -184,19 +184,19 @@ impl TargetControl for Fake {
     }
 
     async fn latencies(&self, _: Request<LatencyRequest>) -> Result<Response<LatencyReport>, Status> {
-        Err(Status::unimplemented("nobody asks here"))
+        Err(Status::unimplemented("not used by these tests"))
     }
 }
 
-/// Three pools, a target and a data directory: what stays when the supervisor goes.
-pub(crate) struct World {
+/// Three pools, a target and a data directory: the state that outlives a supervisor.
+pub(crate) struct Fixture {
     _temp: tempfile::TempDir,
     pub(crate) dir: DataDir,
     pub(crate) pools: Vec<Fake>,
     pub(crate) target: Fake,
 }
 
-/// A supervisor's life.
+/// One run of a supervisor.
 pub(crate) struct Session {
     pub(crate) cluster: Arc<Cluster>,
     status: Vec<watch::Sender<ProcessStatus>>,
@@ -204,14 +204,14 @@ pub(crate) struct Session {
     _tasks: JoinSet<()>,
 }
 
-impl World {
+impl Fixture {
     pub(crate) fn new() -> Self {
         let temp = tempfile::tempdir().unwrap();
         let dir = DataDir::new(temp.path()).unwrap();
         dir.create().unwrap();
         let pools: Vec<Fake> = (0..3).map(|_| Fake::default()).collect();
         for (pool, n) in pools.iter().zip(1u8..) {
-            pool.memory().pool = Some(PoolId::from_bytes([n; 16]));
+            pool.state().pool = Some(PoolId::from_bytes([n; 16]));
         }
         Self { _temp: temp, dir, pools, target: Fake::default() }
     }
@@ -224,9 +224,10 @@ impl World {
         if index < self.pools.len() { format!("pool-{index}") } else { TARGET.to_owned() }
     }
 
-    /// Starts a supervisor; the processes in `running` run (the target is the last).
+    /// Starts a supervisor and the processes with the indices in `running`. The target has the last
+    /// index.
     pub(crate) async fn up(&self, running: &[usize]) -> Session {
-        // A write of the session before may still be on its way, as a process's last write is until it has ended.
+        // The previous session's last write may still be in flight and hold the registry's lock.
         let (registry, note) = loop {
             match Registry::open(&self.dir.registry()) {
                 Ok(opened) => break opened,
@@ -245,7 +246,7 @@ impl World {
             status.push(sender);
         }
         let cluster = Arc::new(Cluster::new(self.dir.clone(), "127.0.0.1:9".parse().unwrap(), nodes, registry));
-        let tasks = keep(&cluster);
+        let tasks = spawn_tasks(&cluster);
         let servers = (0..=self.pools.len()).map(|_| None).collect();
         let mut session = Session { cluster, status, servers, _tasks: tasks };
         for index in running {
@@ -258,7 +259,7 @@ impl World {
         self.up(&[0, 1, 2, 3]).await
     }
 
-    /// Answers on the socket of a process, until aborted.
+    /// Serves the socket of a process until the task is aborted.
     pub(crate) fn serve(&self, index: usize) -> JoinHandle<()> {
         let path = self.dir.socket(&self.name(index));
         crate::protocol::remove_socket(&path).unwrap();
@@ -274,23 +275,23 @@ impl World {
         })
     }
 
-    /// Names that the target serves.
+    /// The names of the volumes that the target serves.
     pub(crate) fn served(&self) -> Vec<String> {
-        let memory = self.target.memory();
-        let table = memory.volumes.last().map(|table| table.volumes.clone()).unwrap_or_default();
+        let state = self.target.state();
+        let table = state.volumes.last().map(|table| table.volumes.clone()).unwrap_or_default();
         table.into_iter().map(|volume| volume.name).collect()
     }
 
-    /// Replicas in each pool.
+    /// The number of replicas in each pool.
     pub(crate) fn replicas(&self) -> Vec<usize> {
-        self.pools.iter().map(|pool| pool.memory().replicas.len()).collect()
+        self.pools.iter().map(|pool| pool.state().replicas.len()).collect()
     }
 }
 
 impl Session {
-    /// A process starts and gets its configuration.
-    pub(crate) async fn start(&mut self, world: &World, index: usize) {
-        self.servers[index] = Some(world.serve(index));
+    /// Starts a process and waits until it is configured.
+    pub(crate) async fn start(&mut self, fixture: &Fixture, index: usize) {
+        self.servers[index] = Some(fixture.serve(index));
         self.status[index].send_modify(|status| {
             status.state = ProcessState::Running;
             status.starts += 1;
@@ -298,10 +299,10 @@ impl Session {
         let starts = self.status[index].borrow().starts;
         let mut configured = self.cluster.nodes()[index].configured();
         let wait = configured.wait_for(|start| *start == starts);
-        tokio::time::timeout(Duration::from_secs(60), wait).await.expect("is configured").unwrap();
+        tokio::time::timeout(Duration::from_secs(60), wait).await.expect("the process should be configured").unwrap();
     }
 
-    /// A process dies.
+    /// Simulates the crash of a process.
     pub(crate) async fn kill(&mut self, index: usize) {
         if let Some(server) = self.servers[index].take() {
             server.abort();
@@ -325,7 +326,7 @@ impl Session {
         names
     }
 
-    /// The supervisor ends and leaves the registry to the next one.
+    /// Stops the supervisor and releases the registry.
     pub(crate) async fn down(mut self) {
         for server in self.servers.drain(..).flatten() {
             server.abort();

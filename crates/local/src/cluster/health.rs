@@ -1,7 +1,7 @@
-//! The state of a volume and of its replicas from what the processes just said: a pure function.
+//! Derives the state of a volume and its replicas from the processes' responses. No I/O.
 //!
-//! `Healthy` is claimed only when the target serves the volume and every voter is current. `Unknown` is said
-//! when processes run but too few answered to tell; `Offline` only when it is known that nobody serves the volume.
+//! A volume is `Healthy` only if the target serves it and every voter is current. It is `Unknown`
+//! if processes run but too few respond, and `Offline` only if it is certainly not served.
 
 use std::collections::BTreeMap;
 
@@ -13,57 +13,55 @@ use ballast_api::health::{Redundancy, ReplicaHealth};
 use super::model::{Phase, Table, Volume, quorum};
 use crate::report::{ReplicaReport, VolumeReport, VolumeState};
 
-/// What is known about a process right now.
+/// The outcome of a status request to a process.
 #[derive(Clone, Debug)]
-pub(crate) enum Answer<T> {
-    /// It said this.
-    Said(T),
-    /// It runs and did not answer in time.
-    Silent,
-    /// It does not run.
+pub(crate) enum Response<T> {
+    /// The process responded.
+    Received(T),
+    /// The process runs, but the request failed or timed out.
+    Unresponsive,
+    /// The process is not running.
     Down,
 }
 
-impl<T> Answer<T> {
-    /// What it said.
-    pub(crate) fn said(&self) -> Option<&T> {
+impl<T> Response<T> {
+    /// The status, if the process responded.
+    pub(crate) fn received(&self) -> Option<&T> {
         match self {
-            Self::Said(value) => Some(value),
-            Self::Silent | Self::Down => None,
+            Self::Received(value) => Some(value),
+            Self::Unresponsive | Self::Down => None,
         }
     }
 
-    /// The same by reference.
-    pub(crate) fn as_ref(&self) -> Answer<&T> {
+    pub(crate) fn as_ref(&self) -> Response<&T> {
         match self {
-            Self::Said(value) => Answer::Said(value),
-            Self::Silent => Answer::Silent,
-            Self::Down => Answer::Down,
+            Self::Received(value) => Response::Received(value),
+            Self::Unresponsive => Response::Unresponsive,
+            Self::Down => Response::Down,
         }
     }
 
-    /// Changes what was said.
-    pub(crate) fn map<U>(self, change: impl FnOnce(T) -> U) -> Answer<U> {
+    pub(crate) fn map<U>(self, change: impl FnOnce(T) -> U) -> Response<U> {
         match self {
-            Self::Said(value) => Answer::Said(change(value)),
-            Self::Silent => Answer::Silent,
-            Self::Down => Answer::Down,
+            Self::Received(value) => Response::Received(change(value)),
+            Self::Unresponsive => Response::Unresponsive,
+            Self::Down => Response::Down,
         }
     }
 }
 
-/// What a replica contributes.
+/// A replica's contribution to the volume's availability.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Part {
-    Leads,
-    Follows,
+enum Standing {
+    Leader,
+    Follower,
     /// Counts towards the quorum, but is not a complete, current copy.
-    Lags,
-    /// Could work, but the group has not agreed on a leader.
-    Elects,
-    /// Answers but cannot be counted on: it failed, is missing, or is far behind.
+    Lagging,
+    /// Able to work, but the group has not elected a leader.
+    Candidate,
+    /// Its pool responds, but the replica has failed, is missing or is far behind.
     Impaired,
-    Silent,
+    Unresponsive,
     Down,
 }
 
@@ -71,16 +69,16 @@ enum Part {
 pub(crate) fn volume_report(
     volume: &Volume,
     table: &Table,
-    pools: &BTreeMap<PoolId, Answer<PoolStatus>>,
-    target: &Answer<Option<TargetVolumeStatus>>,
+    pools: &BTreeMap<PoolId, Response<PoolStatus>>,
+    target: &Response<Option<TargetVolumeStatus>>,
 ) -> VolumeReport {
-    let found: Vec<Answer<Option<&ReplicaStatus>>> = volume
+    let found: Vec<Response<Option<&ReplicaStatus>>> = volume
         .members
         .iter()
         .map(|member| match pools.get(&member.pool) {
-            None | Some(Answer::Down) => Answer::Down,
-            Some(Answer::Silent) => Answer::Silent,
-            Some(Answer::Said(status)) => Answer::Said(
+            None | Some(Response::Down) => Response::Down,
+            Some(Response::Unresponsive) => Response::Unresponsive,
+            Some(Response::Received(status)) => Response::Received(
                 status
                     .replicas
                     .iter()
@@ -88,33 +86,35 @@ pub(crate) fn volume_report(
             ),
         })
         .collect();
-    let statuses = || found.iter().filter_map(|answer| answer.said().copied().flatten());
+    let statuses = || found.iter().filter_map(|response| response.received().copied().flatten());
     let leader = statuses().filter(|status| status.role == "leader").max_by_key(|status| status.term);
 
-    let mut parts = Vec::with_capacity(found.len());
-    let mut witness_part = None;
+    let mut standings = Vec::with_capacity(found.len());
+    let mut witness_standing = None;
     let mut replicas = Vec::with_capacity(found.len());
-    for (member, answer) in volume.members.iter().zip(&found) {
+    for (member, response) in volume.members.iter().zip(&found) {
         let pool = table.pool_name(member.pool);
-        let (part, role, detail) = match answer {
-            Answer::Down if !pools.contains_key(&member.pool) => {
-                (Part::Down, "unknown", "pool was removed; see `ballast volume repair`".to_owned())
+        let (standing, role, detail) = match response {
+            Response::Down if !pools.contains_key(&member.pool) => {
+                (Standing::Down, "unknown", "pool was removed; see `ballast volume repair`".to_owned())
             }
-            Answer::Down => (Part::Down, "unknown", "pool is not running".to_owned()),
-            Answer::Silent => (Part::Silent, "unknown", "pool is not responding".to_owned()),
-            Answer::Said(None) if volume.phase == Phase::Creating => (Part::Impaired, "missing", String::new()),
-            Answer::Said(None) => (Part::Impaired, "missing", "replica is missing from its pool".to_owned()),
-            Answer::Said(Some(status)) => {
-                judge(status, leader.map(|leader| ReplicaHealth::of_replica(member.replica.0, status, leader)))
+            Response::Down => (Standing::Down, "unknown", "pool is not running".to_owned()),
+            Response::Unresponsive => (Standing::Unresponsive, "unknown", "pool is not responding".to_owned()),
+            Response::Received(None) if volume.phase == Phase::Creating => {
+                (Standing::Impaired, "missing", String::new())
+            }
+            Response::Received(None) => (Standing::Impaired, "missing", "replica is missing from its pool".to_owned()),
+            Response::Received(Some(status)) => {
+                classify(status, leader.map(|leader| ReplicaHealth::of_replica(member.replica.0, status, leader)))
             }
         };
-        let status = answer.said().copied().flatten();
+        let status = response.received().copied().flatten();
         let seen = leader.and_then(|leader| leader.members.iter().find(|seen| seen.replica == member.replica.0));
         let lag = seen.and_then(|seen| seen.lag);
         if seen.is_none_or(|seen| seen.voter) {
-            parts.push(part);
+            standings.push(standing);
             if member.replica.is_witness() {
-                witness_part = Some(part);
+                witness_standing = Some(standing);
             }
         }
         replicas.push(ReplicaReport {
@@ -133,25 +133,27 @@ pub(crate) fn volume_report(
             detail,
         });
     }
-    let served = target.said().and_then(Option::as_ref);
+    let served = target.received().and_then(Option::as_ref);
     let mut full = Vec::new();
     for (member, report) in volume.members.iter().zip(&replicas) {
         if !member.replica.is_witness()
-            && pools.get(&member.pool).and_then(Answer::said).is_some_and(|status| status.read_only)
+            && pools.get(&member.pool).and_then(Response::received).is_some_and(|status| status.read_only)
         {
             full.push(report.pool.as_str());
         }
     }
-    let current = parts.iter().filter(|part| matches!(part, Part::Leads | Part::Follows)).count();
-    let wanted = volume.repair.wanted.map_or(parts.len(), |wanted| wanted + usize::from(witness_part.is_some()));
-    let redundancy = Redundancy { wanted, voters: parts.len(), current };
-    let (state, detail) = match with_full_pools(volume_state(volume, &parts, witness_part, redundancy, target), &full) {
-        (VolumeState::Degraded, _) if leader.is_none() && statuses().any(|status| status.recovering) => (
-            VolumeState::Offline,
-            "no leader: a replica may have lost writes; if this persists, see `ballast volume salvage`".to_owned(),
-        ),
-        judged => judged,
-    };
+    let current = standings.iter().filter(|standing| matches!(standing, Standing::Leader | Standing::Follower)).count();
+    let wanted =
+        volume.repair.wanted.map_or(standings.len(), |wanted| wanted + usize::from(witness_standing.is_some()));
+    let redundancy = Redundancy { wanted, voters: standings.len(), current };
+    let (state, detail) =
+        match with_full_pools(volume_state(volume, &standings, witness_standing, redundancy, target), &full) {
+            (VolumeState::Degraded, _) if leader.is_none() && statuses().any(|status| status.recovering) => (
+                VolumeState::Offline,
+                "no leader: a replica may have lost writes; if this persists, see `ballast volume salvage`".to_owned(),
+            ),
+            other => other,
+        };
     let pool_of = |id| {
         replicas
             .iter()
@@ -177,44 +179,44 @@ pub(crate) fn volume_report(
     }
 }
 
-fn judge(status: &ReplicaStatus, health: Option<ReplicaHealth>) -> (Part, &str, String) {
+fn classify(status: &ReplicaStatus, health: Option<ReplicaHealth>) -> (Standing, &str, String) {
     let (role, detail) = (status.role.as_str(), status.detail.clone());
-    let (part, detail) = match (role, health) {
-        ("leader" | "follower" | "candidate", _) if status.recovering => (Part::Lags, detail),
-        ("leader", _) if detail.is_empty() => (Part::Leads, detail),
-        ("leader", _) | ("failed", Some(ReplicaHealth::Current)) if !detail.is_empty() => (Part::Lags, detail),
-        ("follower", None | Some(ReplicaHealth::Current)) => (Part::Follows, detail),
+    let (standing, detail) = match (role, health) {
+        ("leader" | "follower" | "candidate", _) if status.recovering => (Standing::Lagging, detail),
+        ("leader", _) if detail.is_empty() => (Standing::Leader, detail),
+        ("leader", _) | ("failed", Some(ReplicaHealth::Current)) if !detail.is_empty() => (Standing::Lagging, detail),
+        ("follower", None | Some(ReplicaHealth::Current)) => (Standing::Follower, detail),
         ("follower" | "learner", Some(health)) => {
             let out = matches!(health, ReplicaHealth::Rebuilding { .. } | ReplicaHealth::Stalled(_));
-            (if out { Part::Impaired } else { Part::Lags }, health.to_string())
+            (if out { Standing::Impaired } else { Standing::Lagging }, health.to_string())
         }
-        ("candidate", _) => (Part::Elects, detail),
-        _ => (Part::Impaired, detail),
+        ("candidate", _) => (Standing::Candidate, detail),
+        _ => (Standing::Impaired, detail),
     };
-    (part, role, detail)
+    (standing, role, detail)
 }
 
-/// One pool without room is enough: a volume takes no new writes then.
+/// A single full pool makes the volume refuse new writes.
 fn with_full_pools((state, detail): (VolumeState, String), full: &[&str]) -> (VolumeState, String) {
     if full.is_empty() || !matches!(state, VolumeState::Healthy | VolumeState::Degraded) {
         return (state, detail);
     }
-    let refuses = findings::writes_refused(full);
-    let detail = if detail.is_empty() { refuses } else { format!("{detail}; {refuses}") };
+    let refusal = findings::writes_refused(full);
+    let detail = if detail.is_empty() { refusal } else { format!("{detail}; {refusal}") };
     (VolumeState::Degraded, detail)
 }
 
 fn volume_state(
     volume: &Volume,
-    parts: &[Part],
-    witness: Option<Part>,
+    standings: &[Standing],
+    witness: Option<Standing>,
     redundancy: Redundancy,
-    target: &Answer<Option<TargetVolumeStatus>>,
+    target: &Response<Option<TargetVolumeStatus>>,
 ) -> (VolumeState, String) {
-    let count = |wanted: &[Part]| parts.iter().filter(|part| wanted.contains(part)).count();
-    let (total, quorum) = (parts.len(), quorum(parts.len()));
-    let working = count(&[Part::Leads, Part::Follows, Part::Lags, Part::Elects]);
-    let possible = total - count(&[Part::Down, Part::Impaired]);
+    let count = |wanted: &[Standing]| standings.iter().filter(|standing| wanted.contains(standing)).count();
+    let (total, quorum) = (standings.len(), quorum(standings.len()));
+    let working = count(&[Standing::Leader, Standing::Follower, Standing::Lagging, Standing::Candidate]);
+    let possible = total - count(&[Standing::Down, Standing::Impaired]);
     if volume.phase == Phase::Creating {
         return (VolumeState::Offline, "creation is waiting for all of the volume's pools".to_owned());
     }
@@ -228,37 +230,37 @@ fn volume_state(
             (VolumeState::Unknown, format!("only {working} of {total} replicas are responding"))
         };
     }
-    let serves = match target {
-        Answer::Down => return (VolumeState::Offline, "the target is not running".to_owned()),
-        Answer::Silent => return (VolumeState::Unknown, "the target is not responding".to_owned()),
-        Answer::Said(None) => return (VolumeState::Offline, "the target is not serving this volume".to_owned()),
-        Answer::Said(Some(status)) => status.state.as_str(),
+    let target_state = match target {
+        Response::Down => return (VolumeState::Offline, "the target is not running".to_owned()),
+        Response::Unresponsive => return (VolumeState::Unknown, "the target is not responding".to_owned()),
+        Response::Received(None) => return (VolumeState::Offline, "the target is not serving this volume".to_owned()),
+        Response::Received(Some(status)) => status.state.as_str(),
     };
-    match serves {
+    match target_state {
         "fenced" => (VolumeState::Offline, "the target was fenced by another target".to_owned()),
-        // In a moment, when it is sure that the other one is gone.
+        // The standby takes over as soon as it is sure that the other target is gone.
         "standby" => (VolumeState::Degraded, "the standby target is about to take over".to_owned()),
-        "online" if redundancy.is_healthy() && count(&[Part::Leads]) == 1 => {
+        "online" if redundancy.is_healthy() && count(&[Standing::Leader]) == 1 => {
             (VolumeState::Healthy, redundancy.warning().unwrap_or_default().to_owned())
         }
-        "online" if working == total && count(&[Part::Lags]) == 0 && count(&[Part::Leads]) != 1 => {
+        "online" if working == total && count(&[Standing::Lagging]) == 0 && count(&[Standing::Leader]) != 1 => {
             (VolumeState::Degraded, "leader election in progress".to_owned())
         }
         "online" => {
-            let current = redundancy.current - usize::from(witness == Some(Part::Follows));
+            let current = redundancy.current - usize::from(witness == Some(Standing::Follower));
             let wanted = redundancy.wanted.max(total) - usize::from(witness.is_some());
-            let note = if witness.is_some_and(|part| part != Part::Follows) {
+            let note = if witness.is_some_and(|standing| standing != Standing::Follower) {
                 "; the witness is unavailable or behind"
             } else {
                 ""
             };
             (VolumeState::Degraded, format!("{current} of {wanted} replicas are current{note}"))
         }
-        _ if witness == Some(Part::Follows) && working < total && count(&[Part::Leads]) == 0 => (
+        _ if witness == Some(Standing::Follower) && working < total && count(&[Standing::Leader]) == 0 => (
             VolumeState::Offline,
             "no leader: if this persists, the unavailable replica has writes that the other lacks".to_owned(),
         ),
-        // Input and output wait for a leader, they do not fail.
+        // I/O waits for a leader instead of failing.
         state => (VolumeState::Degraded, format!("the target is {state}")),
     }
 }

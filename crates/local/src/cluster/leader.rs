@@ -9,16 +9,16 @@ use super::model::{Member, Volume};
 use super::{Cluster, Location, Node};
 use crate::rpc::RpcError;
 
-/// What only the leader of a volume's group does.
+/// A change that only the leader of a volume's group accepts.
 pub(super) enum Change {
-    /// The volume gets so many blocks.
+    /// Grows the volume to this many blocks.
     Grow(u64),
-    /// Something is done with a snapshot; `name` is that of a new one.
+    /// A snapshot operation. `name` is used only for a new snapshot.
     Snapshot { action: Action, id: SnapshotId, name: String },
 }
 
 impl Change {
-    async fn ask(&self, node: &Node, volume: &Volume, member: &Member) -> Result<(), RpcError> {
+    async fn send(&self, node: &Node, volume: &Volume, member: &Member) -> Result<(), RpcError> {
         let (volume, pool) = (volume.id.to_bytes(), member.pool.to_bytes());
         match self {
             Self::Grow(blocks) => node.rpc.grow_volume(GrowVolumeRequest { volume, pool, blocks: *blocks }).await,
@@ -31,24 +31,26 @@ impl Change {
 }
 
 impl Cluster {
-    /// Asks the pools of a volume, one after another, until one of them leads it. Where nobody knows what came of the question, going back to a
-    /// snapshot is not asked of another one: it could be done a second time, after somebody has written again.
-    pub(super) async fn ask_leader(&self, volume: &Volume, change: &Change) -> Result<(), VolumeError> {
-        let mut refused = None;
+    /// Tries the volume's pools in turn until the leader accepts `change`.
+    ///
+    /// A rollback with an unknown outcome is not sent to another pool. It could be applied a second
+    /// time, after new writes.
+    pub(super) async fn send_to_leader(&self, volume: &Volume, change: &Change) -> Result<(), VolumeError> {
+        let mut last_error = None;
         for member in &volume.members {
             let Location::Here(node) = self.locate(member.pool) else { continue };
-            match change.ask(node, volume, member).await {
+            match change.send(node, volume, member).await {
                 Ok(()) => return Ok(()),
-                // It does not lead, or is not there: another one does.
+                // This pool is not the leader or is unreachable; try the next.
                 Err(RpcError::Refused { status, .. }) if status.code() == tonic::Code::FailedPrecondition => {}
                 Err(RpcError::Connect { .. }) => {}
                 Err(error) if matches!(change, Change::Snapshot { action: Action::Rollback, .. }) => {
                     return Err(VolumeError::Rpc(error));
                 }
                 Err(RpcError::Refused { status, .. }) if status.code() == tonic::Code::Unavailable => {}
-                Err(error) => refused = Some(error),
+                Err(error) => last_error = Some(error),
             }
         }
-        Err(refused.map_or_else(|| VolumeError::NoLeader { name: volume.name.clone() }, VolumeError::Rpc))
+        Err(last_error.map_or_else(|| VolumeError::NoLeader { name: volume.name.clone() }, VolumeError::Rpc))
     }
 }

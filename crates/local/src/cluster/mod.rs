@@ -7,7 +7,6 @@
 mod duplicates;
 mod error;
 mod health;
-mod keeper;
 mod leader;
 mod model;
 mod placement;
@@ -20,6 +19,7 @@ mod salvage;
 mod scrub;
 mod snapshots;
 mod status;
+mod tasks;
 mod verify;
 mod volumes;
 
@@ -32,12 +32,12 @@ use ballast_api::{PoolId, VolumeId};
 use tokio::sync::{Mutex, Notify, watch};
 
 pub use error::VolumeError;
-pub(crate) use keeper::keep;
 use model::Table;
 pub(crate) use registry::Registry;
 pub use registry::RegistryError;
 pub use scrub::scrub;
 pub use status::pool_report;
+pub(crate) use tasks::spawn_tasks;
 pub(crate) use volumes::NewVolume;
 
 use self::model::{Member, Phase, PoolRecord, Volume};
@@ -48,19 +48,18 @@ use crate::report::{ProcessKind, ProcessState};
 use crate::rpc::{Rpc, RpcError};
 use crate::supervisor::ProcessStatus;
 
-/// A child as the cluster sees it.
+/// A child process, as seen by the control plane.
 pub(crate) struct Node {
     /// `pool-N`, `target` or `standby`
     pub(crate) name: String,
-    /// What it is.
     pub(crate) kind: ProcessKind,
     /// Devices of a pool.
     pub(crate) devices: Vec<PathBuf>,
-    /// Its life.
+    /// The state that the supervisor publishes.
     pub(crate) status: watch::Receiver<ProcessStatus>,
-    /// The number of the start that answered and got its configuration.
+    /// The value of `status.starts` for the last process that was configured; 0 before the first.
     configured: watch::Sender<u32>,
-    /// The pool that this one is a copy of.
+    /// If this pool is a duplicate, the name of the original.
     original: watch::Sender<Option<String>>,
     rpc: Rpc,
 }
@@ -86,7 +85,7 @@ impl Node {
         }
     }
 
-    /// Changes when the process has answered and got its configuration.
+    /// Changes each time a process has been configured.
     pub(crate) fn configured(&self) -> watch::Receiver<u32> {
         self.configured.subscribe()
     }
@@ -96,45 +95,45 @@ impl Node {
     }
 
     /// Whether the pool runs, has been configured, and may talk to the others.
-    fn takes_peers(&self) -> bool {
-        *self.configured.borrow() > 0 && self.runs() && self.original().is_none()
+    fn accepts_peers(&self) -> bool {
+        *self.configured.borrow() > 0 && self.is_running() && self.original().is_none()
     }
 
-    fn runs(&self) -> bool {
+    fn is_running(&self) -> bool {
         self.status.borrow().state == ProcessState::Running
     }
 }
 
-/// Where a pool is.
+/// The result of looking up a pool's process.
 enum Location<'a> {
     /// This process serves it.
     Here(&'a Node),
-    /// Its directory was removed, and its replicas with it.
+    /// The pool's directory was removed, together with its replicas.
     Gone,
-    /// A process that has not answered since the start may serve it.
+    /// A process that has not responded since startup may serve the pool.
     Unknown,
 }
 
-/// A process could not be brought in.
+/// The control plane failed to configure a process or to record a change.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// It did not do what it was asked.
+    /// A call to a process failed.
     #[error(transparent)]
     Rpc(#[from] RpcError),
     /// The registry cannot be written.
     #[error(transparent)]
     Registry(#[from] RegistryError),
-    /// It answered with something that makes no sense.
+    /// A process sent an invalid response.
     #[error("{process} responded with {what}, which suggests a version mismatch; restart `ballast up`")]
     Answer {
-        /// Which process.
+        /// The name of the process.
         process: String,
-        /// What was wrong.
+        /// The invalid part of the response.
         what: &'static str,
     },
 }
 
-/// All of one `ballast up`.
+/// The control plane of one `ballast up`.
 pub(crate) struct Cluster {
     dir: DataDir,
     portal: SocketAddr,
@@ -143,32 +142,33 @@ pub(crate) struct Cluster {
     nodes: Vec<Node>,
     registry: Registry,
     table: watch::Sender<Table>,
-    /// Held while something is changed.
+    /// The change lock, which serializes all changes.
     changes: Mutex<()>,
-    /// Something could not be done now and is to be tried again.
-    unfinished: Notify,
+    /// Notified when work has failed and must be retried.
+    retry_needed: Notify,
     /// A volume may need a membership change.
     repairs: Notify,
-    /// Volumes that nobody may log in to for the moment.
-    withheld: std::sync::Mutex<BTreeSet<VolumeId>>,
+    /// Volumes that are temporarily closed to new logins.
+    closed: std::sync::Mutex<BTreeSet<VolumeId>>,
 }
 
-/// As long as it lives, nobody may log in to a volume, once targets have been told. They have to be told again afterwards.
-struct Withheld<'a>(&'a Cluster, VolumeId);
+/// Closes a volume to new logins while it lives. Closing and reopening take effect only when the
+/// volume table is pushed to the targets.
+struct ClosedGuard<'a>(&'a Cluster, VolumeId);
 
-impl Drop for Withheld<'_> {
+impl Drop for ClosedGuard<'_> {
     fn drop(&mut self) {
-        self.0.withheld().remove(&self.1);
-        self.0.unfinished.notify_one();
+        self.0.closed().remove(&self.1);
+        self.0.retry_needed.notify_one();
     }
 }
 
 impl Cluster {
-    /// The cluster of these processes, as the registry remembers it.
+    /// Creates the control plane for `nodes`, with the table loaded from the registry.
     pub(crate) fn new(dir: DataDir, portal: SocketAddr, nodes: Vec<Node>, registry: Registry) -> Self {
         let table = watch::Sender::new(registry.load());
-        let (changes, unfinished) = (Mutex::new(()), Notify::new());
-        let withheld = std::sync::Mutex::default();
+        let (changes, retry_needed) = (Mutex::new(()), Notify::new());
+        let closed = std::sync::Mutex::default();
         Self {
             dir,
             portal,
@@ -177,14 +177,14 @@ impl Cluster {
             registry,
             table,
             changes,
-            unfinished,
+            retry_needed,
             repairs: Notify::new(),
-            withheld,
+            closed,
         }
     }
 
-    /// Initiators may not write these volumes.
-    pub(crate) fn protect(self, read_only: Vec<VolumeName>) -> Self {
+    /// Exports these volumes read-only.
+    pub(crate) fn with_read_only(self, read_only: Vec<VolumeName>) -> Self {
         Self { read_only, ..self }
     }
 
@@ -193,7 +193,7 @@ impl Cluster {
         &self.nodes
     }
 
-    /// What is known.
+    /// A copy of the table of pools and volumes.
     pub(crate) fn table(&self) -> Table {
         self.table.borrow().clone()
     }
@@ -213,13 +213,14 @@ impl Cluster {
         let name = self.table.borrow().pools.get(&id).map(|pool| pool.name.clone());
         match self.pools().find(|node| Some(&node.name) == name.as_ref()) {
             Some(node) => Location::Here(node),
-            // Only when every process has said which pool it is, none of them can be this one.
+            // The pool is gone only if every process has reported its pool id.
             None if self.pools().all(|node| *node.configured.borrow() > 0) => Location::Gone,
             None => Location::Unknown,
         }
     }
 
-    /// A process was started and may answer: learns who it is, tells it what it must know.
+    /// Configures a process that has started. A target gets the volume table. A pool is identified,
+    /// gets the peer table and is reconciled.
     async fn configure(&self, node: &Node) -> Result<(), ClusterError> {
         match node.kind {
             ProcessKind::Target => {
@@ -227,7 +228,7 @@ impl Cluster {
                 Ok(node.rpc.set_volumes(self.volumes()).await?)
             }
             ProcessKind::Pool => {
-                // Without the lock: this is where a pool that is still recovering is waited for.
+                // Called without the lock, because a pool that is still recovering blocks here.
                 let status = node.rpc.pool_status().await?;
                 let id = PoolId::from_slice(&status.pool)
                     .map_err(|_| ClusterError::Answer { process: node.name.clone(), what: "an invalid pool id" })?;
@@ -239,15 +240,15 @@ impl Cluster {
                 }
                 let draining = self.table.borrow().is_draining(id);
                 let record = PoolRecord { id, name: node.name.clone(), devices: node.devices.clone(), draining };
-                let new = self.table.send_if_modified(|table| table.saw_pool(record));
+                let new = self.table.send_if_modified(|table| table.record_pool(record));
                 if new {
                     self.registry.save_pools(&self.table()).await?;
-                    self.introduce(node).await;
+                    self.announce_pool(node).await;
                 }
                 node.rpc.set_peers(self.peers()).await?;
                 self.reconcile().await?;
                 if new {
-                    // Volumes that were known may have a replica in it.
+                    // Known volumes may have a replica in the new pool.
                     self.push_volumes_or_retry().await;
                 }
                 Ok(())
@@ -255,12 +256,12 @@ impl Cluster {
         }
     }
 
-    /// Tells all other pools about a new one. Those that cannot be reached now are told when they have come back.
-    async fn introduce(&self, new: &Node) {
-        for other in self.pools().filter(|node| node.name != new.name && node.takes_peers()) {
+    /// Sends the peer table to all other pools. Unreachable pools get it when they are back.
+    async fn announce_pool(&self, new: &Node) {
+        for other in self.pools().filter(|node| node.name != new.name && node.accepts_peers()) {
             if let Err(error) = other.rpc.set_peers(self.peers()).await {
                 tracing::warn!(pool = other.name, %error, "cannot send the peer list to a pool");
-                self.unfinished.notify_one();
+                self.retry_needed.notify_one();
             }
         }
     }
@@ -274,23 +275,23 @@ impl Cluster {
         PeerTable { peers: table.pools.values().map(peer).collect() }
     }
 
-    /// The targets: the one that serves, and the one that stands by, if there is one.
+    /// The target, and the standby if there is one.
     fn targets(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(|node| node.kind == ProcessKind::Target)
     }
 
-    /// What a target has to serve.
+    /// The volumes that a target must serve.
     fn volumes(&self) -> VolumeTable {
         let peers = self.peers().peers;
         let table = self.table.borrow();
-        let withheld = self.withheld().clone();
+        let closed = self.closed().clone();
         let volume = |volume: &Volume| TargetVolume {
             volume: volume.id.to_bytes(),
             name: volume.name.to_string(),
             iqn: volume.name.iqn(),
             blocks: volume.blocks,
             read_only: self.read_only.contains(&volume.name),
-            closed: withheld.contains(&volume.id),
+            closed: closed.contains(&volume.id),
             replicas: volume
                 .replicas()
                 .filter_map(|member| peers.iter().find(|peer| peer.pool[..] == member.pool.as_bytes()[..]).cloned())
@@ -299,16 +300,17 @@ impl Cluster {
         VolumeTable { volumes: table.served().filter(|volume| !self.is_restoring(volume.id)).map(volume).collect() }
     }
 
-    fn withheld(&self) -> std::sync::MutexGuard<'_, BTreeSet<VolumeId>> {
-        self.withheld.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    fn closed(&self) -> std::sync::MutexGuard<'_, BTreeSet<VolumeId>> {
+        self.closed.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// `None`: it is withheld already.
-    fn withhold(&self, volume: VolumeId) -> Option<Withheld<'_>> {
-        self.withheld().insert(volume).then(|| Withheld(self, volume))
+    /// `None` if the volume is already closed.
+    fn close(&self, volume: VolumeId) -> Option<ClosedGuard<'_>> {
+        self.closed().insert(volume).then(|| ClosedGuard(self, volume))
     }
 
-    /// Tells the targets what to serve, later when one cannot be reached. True when all know now.
+    /// Sends the volume table to the targets, and schedules a retry on failure. Returns whether all
+    /// targets received it.
     async fn push_volumes_or_retry(&self) -> bool {
         let volumes = self.volumes();
         let mut all = true;
@@ -318,38 +320,39 @@ impl Cluster {
                 let target = &target.name;
                 tracing::warn!(target, %error, "cannot send the volume list to a target; retrying");
             }
-            self.unfinished.notify_one();
+            self.retry_needed.notify_one();
             all = false;
         }
         all
     }
 
-    /// What each pool that answers holds.
+    /// The replicas of each pool that responds.
     async fn scan(&self) -> Vec<(PoolScan, PoolStatus)> {
-        let ask = self.pools().filter(|node| node.runs()).map(async |node| {
+        let queries = self.pools().filter(|node| node.is_running()).map(async |node| {
             let status = node.rpc.pool_status().await.ok()?;
             let pool = PoolId::from_slice(&status.pool).ok()?;
-            // Another pool than the one we know under this name is brought in first.
+            // Skip a pool that has replaced the known pool of this name until it is configured.
             (self.table.borrow().pool_named(&node.name)?.id == pool).then_some(())?;
             let replicas = status.replicas.iter().filter_map(found_replica).collect();
             Some((PoolScan { pool, replicas }, status))
         });
-        futures_util::future::join_all(ask).await.into_iter().flatten().collect()
+        futures_util::future::join_all(queries).await.into_iter().flatten().collect()
     }
 
-    /// Corrects the table by the pools and finishes what was begun. The caller holds the change lock.
+    /// Corrects the table from the pools and completes interrupted changes. The caller holds the
+    /// change lock.
     async fn reconcile(&self) -> Result<(), ClusterError> {
         let scans: Vec<PoolScan> = self.scan().await.into_iter().map(|(scan, _)| scan).collect();
         let plan = reconcile::reconcile(&self.table.borrow(), &scans);
         for note in &plan.notes {
             tracing::warn!("{note}");
         }
-        let mut served = plan.changed.iter().any(|volume| volume.phase == Phase::Ready) || !plan.forgotten.is_empty();
+        let mut served = plan.changed.iter().any(|volume| volume.phase == Phase::Ready) || !plan.removed.is_empty();
         for volume in plan.changed {
             self.save(volume).await?;
         }
-        for id in plan.forgotten {
-            self.forget(id).await?;
+        for id in plan.removed {
+            self.remove_record(id).await?;
         }
         for action in plan.actions {
             let (id, done) = match action {
@@ -363,10 +366,10 @@ impl Cluster {
             };
             if let Err(error) = done {
                 tracing::warn!(volume = %id, %error, "volume change failed; it will be retried");
-                self.unfinished.notify_one();
+                self.retry_needed.notify_one();
             }
         }
-        self.forget_deleted().await?;
+        self.remove_tombstones().await?;
         if served {
             self.push_volumes_or_retry().await;
         }

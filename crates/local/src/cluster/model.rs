@@ -1,4 +1,4 @@
-//! What the supervisor knows about pools and volumes. Plain data; nothing here is a status.
+//! The supervisor's records of pools and volumes. Plain data, without any status.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,61 +10,59 @@ use serde::{Deserialize, Serialize};
 
 use crate::names::VolumeName;
 
-/// A pool that was seen.
+/// A pool that has responded at least once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PoolRecord {
-    /// Its identity, from the labels of its devices.
+    /// The id in the labels of the pool's devices.
     pub(crate) id: PoolId,
     /// `pool-N`, the name of its directory.
     pub(crate) name: String,
-    /// Its devices.
     pub(crate) devices: Vec<PathBuf>,
     /// Its replicas move to other pools, and it gets no new ones.
     #[serde(default)]
     pub(crate) draining: bool,
 }
 
-/// One replica of a volume and where it lives.
+/// One replica of a volume, and its pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Member {
     /// Raft node id.
     pub(crate) replica: ReplicaId,
-    /// Its pool.
     pub(crate) pool: PoolId,
 }
 
 impl Member {
-    /// Whether the replica in this member's pool is this member. One that cannot start reports id 0.
+    /// Whether `replica`, from this member's pool, is this member. A replica that cannot start
+    /// reports id 0.
     pub(crate) fn is(&self, replica: &ReplicaStatus) -> bool {
         replica.replica == self.replica.0 || replica.replica == 0
     }
 }
 
-/// Where a volume is in its life.
+/// The lifecycle phase of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Phase {
-    /// Its replicas are being made; nothing was written yet.
+    /// The replicas are being created; nothing was written yet.
     Creating,
-    /// It is served.
+    /// The volume is served.
     Ready,
-    /// A tombstone: kept until every replica is gone, so that none of them brings it back.
+    /// A tombstone. It is kept until every replica is deleted, so that no replica resurrects the
+    /// volume.
     Deleting,
 }
 
-/// A volume.
+/// The record of a volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Volume {
-    /// Its identity, also of its Raft group.
+    /// Also identifies the volume's Raft group.
     pub(crate) id: VolumeId,
-    /// Its name.
     pub(crate) name: VolumeName,
-    /// Its size in blocks.
+    /// Size in blocks.
     pub(crate) blocks: u64,
-    /// Its replicas.
+    /// The replicas, and the witness if there is one.
     pub(crate) members: Vec<Member>,
-    /// Where it is in its life.
     pub(crate) phase: Phase,
-    /// What it is a clone of. Needed until all replicas are made.
+    /// The snapshot that a clone starts from. Needed until all replicas are created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) origin: Option<Origin>,
     /// State of membership changes.
@@ -72,21 +70,21 @@ pub(crate) struct Volume {
     pub(crate) repair: RepairState,
 }
 
-/// What the supervisor remembers in order to change a volume's members.
+/// The persistent state of a volume's membership changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RepairState {
     /// The replica count to reach. `None`: the number of voters.
     pub(crate) wanted: Option<usize>,
-    /// Replicas to replace if their pools stay away.
+    /// Replicas to replace if their pools remain unavailable.
     pub(crate) abandoned: Vec<ReplicaId>,
     /// Position of the replica that reported the members. An older replica cannot override them.
     pub(crate) members_at: Position,
 }
 
-/// Orders replicas by how recent their knowledge of the group is.
+/// Orders replicas by how recent their view of the group is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Position {
-    /// How often the volume was salvaged.
+    /// The number of times that the volume was salvaged.
     pub(crate) generation: u32,
     pub(crate) applied: u64,
 }
@@ -97,17 +95,15 @@ impl Position {
     }
 }
 
-/// A snapshot of a volume.
+/// The snapshot that a clone starts from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Origin {
-    /// The volume.
     pub(crate) volume: VolumeId,
-    /// Its snapshot.
     pub(crate) snapshot: SnapshotId,
 }
 
 impl Volume {
-    /// Takes the members that a replica reports, unless newer ones are known.
+    /// Adopts the members that a replica reports, unless the record has a newer list.
     pub(crate) fn adopt_members(&mut self, members: &[Member], at: Position) {
         let known = self.repair.members_at;
         if at >= known && (members != self.members || at.generation > known.generation) {
@@ -121,13 +117,13 @@ impl Volume {
         self.members.iter().filter(|member| !member.replica.is_witness())
     }
 
-    /// Replicas that make a majority.
+    /// The number of members that form a majority.
     pub(crate) fn quorum(&self) -> usize {
         quorum(self.members.len())
     }
 }
 
-/// Members of `count` that make a majority.
+/// The size of a majority of `count` members.
 pub(crate) fn quorum(count: usize) -> usize {
     count / 2 + 1
 }
@@ -135,9 +131,8 @@ pub(crate) fn quorum(count: usize) -> usize {
 /// All pools and volumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Table {
-    /// Pools by identity.
     pub(crate) pools: BTreeMap<PoolId, PoolRecord>,
-    /// Volumes by identity, tombstones among them.
+    /// Includes tombstones.
     pub(crate) volumes: BTreeMap<VolumeId, Volume>,
 }
 
@@ -171,9 +166,9 @@ impl Table {
         self.pools.get(&id).is_some_and(|pool| pool.draining)
     }
 
-    /// Remembers a pool that has answered. A pool of the same name and another identity was replaced by it.
-    /// True when something changed.
-    pub(crate) fn saw_pool(&mut self, record: PoolRecord) -> bool {
+    /// Records a pool that has responded. It replaces any pool with the same name and another id.
+    /// Returns whether the table changed.
+    pub(crate) fn record_pool(&mut self, record: PoolRecord) -> bool {
         if self.pools.get(&record.id) == Some(&record) {
             return false;
         }
@@ -188,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_pool_replaces_the_one_of_the_same_name() {
+    fn a_new_pool_replaces_the_record_with_the_same_name() {
         let pool = |byte, name: &str| PoolRecord {
             id: PoolId::from_bytes([byte; 16]),
             name: name.to_owned(),
@@ -196,20 +191,20 @@ mod tests {
             draining: false,
         };
         let mut table = Table::default();
-        assert!(table.saw_pool(pool(1, "pool-0")));
-        assert!(table.saw_pool(pool(2, "pool-1")));
-        assert!(!table.saw_pool(pool(2, "pool-1")));
-        assert!(table.saw_pool(pool(3, "pool-1")));
+        assert!(table.record_pool(pool(1, "pool-0")));
+        assert!(table.record_pool(pool(2, "pool-1")));
+        assert!(!table.record_pool(pool(2, "pool-1")));
+        assert!(table.record_pool(pool(3, "pool-1")));
         assert_eq!(table.pools.len(), 2);
         assert_eq!(table.pool_named("pool-1").map(|p| p.id), Some(PoolId::from_bytes([3; 16])));
-        // Renamed: found again by its identity.
-        assert!(table.saw_pool(pool(1, "pool-7")));
+        // A renamed pool is recognized by its id.
+        assert!(table.record_pool(pool(1, "pool-7")));
         assert_eq!(table.pools.len(), 2);
         assert!(table.pool_named("pool-0").is_none());
     }
 
     #[test]
-    fn majorities() {
+    fn quorum_is_a_strict_majority() {
         assert_eq!([1, 2, 3, 4, 5].map(quorum), [1, 2, 2, 3, 3]);
     }
 }

@@ -28,9 +28,9 @@ pub enum PlacementError {
          `ballast pool list`, add pools with `ballast up --pools {wanted}`, or use --replicas {found}"
     )]
     TooFew {
-        /// Replicas asked for.
+        /// The requested number of replicas.
         wanted: usize,
-        /// Pools that can take one.
+        /// The number of pools that can take a replica.
         found: usize,
     },
 }

@@ -1,21 +1,21 @@
-//! What is known about volumes against what the pools hold: a pure function from both to the corrections.
+//! Compares the table of volumes with the pools' contents and plans the corrections. No I/O.
 //!
-//! The pools are right. The table (the registry's contents) adds only what a pool cannot know: that a volume was being
-//! made, and that one was deleted while a pool was away.
+//! The pools are authoritative. The table (the registry's contents) adds only what a pool does not
+//! record: that a volume was being created, or was deleted while a pool was down.
 //!
 //! ```text
-//! table     on the pools                             result
-//! Deleting  some replicas                            delete them
-//! Deleting  none, and all members' pools answered    forget it
-//! Creating  some or no replicas, all pools answered  make the missing ones, form the group
-//! Ready     none, and all members' pools answered    forget it: the table is older than the pools
-//! Ready     some                                     name, size and members as the pools say
-//! (none)    replicas, group formed                   take it in
-//! (none)    replicas, group not formed               take it in as Creating: complete it
+//! table     on the pools                              result
+//! Deleting  some replicas                             delete them
+//! Deleting  none, and all members' pools responded    remove the record
+//! Creating  some or no replicas, all pools responded  create the missing replicas, form the group
+//! Ready     none, and all members' pools responded    remove the record, which is stale
+//! Ready     some                                      take the size and members from the pools
+//! (none)    replicas, group formed                    adopt the volume
+//! (none)    replicas, group not formed                adopt it as Creating and complete it
 //! ```
-//! Invariants: a replica is never made again in a group that was formed, since it would come back with an empty log
-//! under an id that has voted. A replica is deleted only for a tombstone. Nothing is concluded from a pool that has
-//! not answered.
+//! Invariants: a replica is never recreated in a group that was formed, since it would come back
+//! with an empty log under an id that has voted. A replica is deleted only for a tombstone. Nothing
+//! is concluded from a pool that has not responded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,19 +24,16 @@ use ballast_api::{PoolId, VolumeId};
 use super::model::{Member, Origin, Phase, Position, RepairState, Table, Volume};
 use crate::names::VolumeName;
 
-/// What one pool holds, as it said just now.
+/// The replicas that one pool has just reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PoolScan {
-    /// The pool.
     pub(crate) pool: PoolId,
-    /// Its replicas.
     pub(crate) replicas: Vec<FoundReplica>,
 }
 
 /// A replica in a pool.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FoundReplica {
-    /// Of which volume.
     pub(crate) volume: VolumeId,
     /// The volume's name.
     pub(crate) name: String,
@@ -44,49 +41,42 @@ pub(crate) struct FoundReplica {
     pub(crate) blocks: u64,
     /// The volume's members.
     pub(crate) members: Vec<Member>,
-    /// Whether it has taken part in its Raft group.
+    /// Whether the replica has taken part in its Raft group.
     pub(crate) formed: bool,
-    /// What it was cloned from, if anything is left of that.
+    /// The snapshot that it was cloned from, while the pool retains blocks of that snapshot.
     pub(crate) origin: Option<Origin>,
     /// How recent `members` is.
     pub(crate) position: Position,
 }
 
-/// Something to ask of a pool.
+/// A change to make in the pools.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Make the replicas in `missing`, then form the group; then the volume is ready.
+    /// Create the replicas in `missing`, form the group and mark the volume ready.
     Complete {
-        /// Which volume.
         volume: VolumeId,
         /// Pools that do not have their replica yet.
         missing: Vec<PoolId>,
     },
     /// Delete the replica of a deleted volume.
-    Delete {
-        /// Which volume.
-        volume: VolumeId,
-        /// Where.
-        pool: PoolId,
-    },
+    Delete { volume: VolumeId, pool: PoolId },
 }
 
-/// The corrections.
+/// The corrections to the table and the pools.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Plan {
     /// Volumes that are new or changed.
     pub(crate) changed: Vec<Volume>,
-    /// Volumes that are gone.
-    pub(crate) forgotten: Vec<VolumeId>,
-    /// What to ask of the pools.
+    /// Volumes whose records are to be removed.
+    pub(crate) removed: Vec<VolumeId>,
     pub(crate) actions: Vec<Action>,
-    /// What to tell the user.
+    /// Warnings for the user.
     pub(crate) notes: Vec<String>,
 }
 
-/// Compares the table with what the pools hold.
+/// Compares the table with the pools' contents.
 pub(crate) fn reconcile(table: &Table, scans: &[PoolScan]) -> Plan {
-    let answered: BTreeSet<PoolId> = scans.iter().map(|scan| scan.pool).collect();
+    let responded: BTreeSet<PoolId> = scans.iter().map(|scan| scan.pool).collect();
     let mut found: BTreeMap<VolumeId, Vec<(PoolId, &FoundReplica)>> = BTreeMap::new();
     for scan in scans {
         for replica in &scan.replicas {
@@ -96,29 +86,34 @@ pub(crate) fn reconcile(table: &Table, scans: &[PoolScan]) -> Plan {
     let mut plan = Plan::default();
     for volume in table.volumes.values() {
         let replicas = found.remove(&volume.id).unwrap_or_default();
-        known_volume(volume, &replicas, &answered, &mut plan);
+        plan_known_volume(volume, &replicas, &responded, &mut plan);
     }
     let mut names: BTreeSet<VolumeName> = table.live().map(|volume| volume.name.clone()).collect();
     for (id, replicas) in found {
-        new_volume(id, &replicas, &answered, &mut names, &mut plan);
+        adopt_volume(id, &replicas, &responded, &mut names, &mut plan);
     }
     plan
 }
 
-fn known_volume(volume: &Volume, replicas: &[(PoolId, &FoundReplica)], answered: &BTreeSet<PoolId>, plan: &mut Plan) {
-    let all_answered = volume.members.iter().all(|member| answered.contains(&member.pool));
+fn plan_known_volume(
+    volume: &Volume,
+    replicas: &[(PoolId, &FoundReplica)],
+    responded: &BTreeSet<PoolId>,
+    plan: &mut Plan,
+) {
+    let all_responded = volume.members.iter().all(|member| responded.contains(&member.pool));
     match volume.phase {
-        Phase::Deleting if replicas.is_empty() && all_answered => plan.forgotten.push(volume.id),
+        Phase::Deleting if replicas.is_empty() && all_responded => plan.removed.push(volume.id),
         Phase::Deleting => {
             plan.actions.extend(replicas.iter().map(|(pool, _)| Action::Delete { volume: volume.id, pool: *pool }));
         }
-        Phase::Creating => creating(volume, replicas, all_answered, plan),
-        Phase::Ready if replicas.is_empty() && all_answered => {
+        Phase::Creating => plan_creation(volume, replicas, all_responded, plan),
+        Phase::Ready if replicas.is_empty() && all_responded => {
             plan.notes.push(format!(
                 "volume {} no longer exists in any of its pools; removing it from the registry",
                 volume.name
             ));
-            plan.forgotten.push(volume.id);
+            plan.removed.push(volume.id);
         }
         Phase::Ready => {
             let Some(newest) = newest(replicas).filter(|newest| newest.position >= volume.repair.members_at) else {
@@ -134,19 +129,19 @@ fn known_volume(volume: &Volume, replicas: &[(PoolId, &FoundReplica)], answered:
     }
 }
 
-fn creating(volume: &Volume, replicas: &[(PoolId, &FoundReplica)], all_answered: bool, plan: &mut Plan) {
+fn plan_creation(volume: &Volume, replicas: &[(PoolId, &FoundReplica)], all_responded: bool, plan: &mut Plan) {
     if replicas.iter().any(|(_, replica)| replica.formed) {
-        // The group was formed; only the note of it was lost.
+        // The group was formed, but the registry was not updated.
         let blocks = blocks(replicas).unwrap_or(volume.blocks);
         plan.changed.push(Volume { phase: Phase::Ready, blocks, ..volume.clone() });
-    } else if all_answered {
+    } else if all_responded {
         let has = |pool: PoolId| replicas.iter().any(|(p, _)| *p == pool);
         let missing = volume.members.iter().map(|member| member.pool).filter(|pool| !has(*pool)).collect();
         plan.actions.push(Action::Complete { volume: volume.id, missing });
     }
 }
 
-/// The replica with the most recent list of members. One that could not be started has none.
+/// The replica with the most recent list of members. A replica that failed to start has no list.
 fn newest<'a>(replicas: &[(PoolId, &'a FoundReplica)]) -> Option<&'a FoundReplica> {
     replicas
         .iter()
@@ -155,17 +150,17 @@ fn newest<'a>(replicas: &[(PoolId, &'a FoundReplica)]) -> Option<&'a FoundReplic
         .max_by_key(|replica| replica.position)
 }
 
-/// The capacity of a volume: some replicas may not know yet that it has grown.
+/// The capacity of a volume. Replicas that lag may not have applied its growth yet.
 fn blocks(replicas: &[(PoolId, &FoundReplica)]) -> Option<u64> {
-    // Replicas that a salvage has shut out may have grown without the survivor.
+    // Replicas that a salvage has excluded may have grown without the survivor.
     replicas.iter().map(|(_, replica)| (replica.position.generation, replica.blocks)).max().map(|(_, blocks)| blocks)
 }
 
-/// A volume that only the pools know.
-fn new_volume(
+/// Adopts a volume that is in the pools but not in the table.
+fn adopt_volume(
     id: VolumeId,
     replicas: &[(PoolId, &FoundReplica)],
-    answered: &BTreeSet<PoolId>,
+    responded: &BTreeSet<PoolId>,
     names: &mut BTreeSet<VolumeName>,
     plan: &mut Plan,
 ) {
@@ -190,15 +185,16 @@ fn new_volume(
         plan.changed.push(Volume { phase: Phase::Ready, ..volume });
     } else {
         plan.changed.push(volume.clone());
-        let all_answered = volume.members.iter().all(|member| answered.contains(&member.pool));
-        creating(&volume, replicas, all_answered, plan);
+        let all_responded = volume.members.iter().all(|member| responded.contains(&member.pool));
+        plan_creation(&volume, replicas, all_responded, plan);
     }
 }
 
-/// `wanted`, or a name made from the id when it is taken or invalid.
+/// Returns `wanted`, or a name derived from the id if `wanted` is taken or invalid.
 fn free_name(wanted: &str, id: VolumeId, names: &BTreeSet<VolumeName>) -> VolumeName {
     let id = id.to_string();
-    // A UUID and its first group are RFC 1123 labels, so one of the three parses and the uuid itself is never taken.
+    // A UUID and its first group are RFC 1123 labels, so one of the three candidates parses. The
+    // UUID itself is never taken.
     let short = id.split('-').next().unwrap_or_default();
     let with_id = format!("{}-{short}", wanted.get(..wanted.len().min(50)).unwrap_or("volume"));
     for candidate in [wanted, &with_id] {

@@ -1,11 +1,12 @@
-//! The registry: a sled database that remembers pools and volumes between runs.
+//! The registry: a sled database that keeps the records of pools and volumes between runs.
 //!
-//! It is a cache of what the pools say, plus notes of unfinished work (a volume being made, a tombstone). Losing it
-//! costs nothing but time: [`super::reconcile`] builds it again from the pools. A registry that cannot be opened is
-//! moved aside, and is no reason not to start. sled's flush alone is not a power-loss barrier, so its file is synced too.
+//! It caches what the pools report, and records unfinished work: volumes being created, and
+//! tombstones. If it is lost, [`super::reconcile`] rebuilds it from the pools. A damaged registry
+//! is moved aside and does not prevent startup. sled's flush alone is not a power-loss barrier, so
+//! its file is synced too.
 //!
-//! A full disk is no damage. For that case a file beside the registry keeps some room: volumes can be deleted and trimmed only while
-//! all of this runs.
+//! A full disk does not count as damage. A file beside the registry reserves space for that case,
+//! because volumes can be deleted and trimmed only while the cluster runs.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -22,24 +23,24 @@ use super::model::{PoolRecord, Table, Volume};
 /// The registry cannot be written.
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
-    /// sled said no.
+    /// A sled operation failed.
     #[error("cannot {action} the registry {}: {source}; check free space and permissions", path.display())]
     Sled {
-        /// What was tried.
+        /// The operation, as a verb.
         action: &'static str,
-        /// Which registry.
+        /// The registry's directory.
         path: PathBuf,
-        /// Why it failed.
+        /// The underlying error.
         source: sled::Error,
     },
     /// A file operation failed.
     #[error("cannot {action} {}: {source}; check free space and permissions", path.display())]
     Io {
-        /// What was tried.
+        /// The operation, as a verb.
         action: &'static str,
-        /// On what.
+        /// The affected file or directory.
         path: PathBuf,
-        /// Why it failed.
+        /// The underlying error.
         source: std::io::Error,
     },
     /// A record could not be encoded.
@@ -48,9 +49,10 @@ pub enum RegistryError {
 }
 
 impl RegistryError {
-    /// Whether it says nothing of the registry: somebody else holds it (sled has no error of its own for that), or the system has no
-    /// room, no descriptors, no rights for us.
-    fn is_passing(&self) -> bool {
+    /// Whether the error comes from the environment and not from damage: another process holds the
+    /// lock (sled has no error type for that), or space, memory, descriptors or permissions are
+    /// lacking.
+    fn is_transient(&self) -> bool {
         let Self::Sled { source: sled::Error::Io(error), .. } = self else { return false };
         let no_descriptors = [Errno::MFILE, Errno::NFILE].map(Errno::raw_os_error);
         error.to_string().contains("acquire lock")
@@ -75,20 +77,20 @@ pub(crate) struct Registry {
     volumes: sled::Tree,
 }
 
-/// What is kept free for the registry: it writes half a MiB at a time.
+/// Bytes reserved for the registry, which writes half a MiB at a time.
 const RESERVE: u64 = 4 << 20;
 
-/// Gives the reserve up when the disk is full, and makes it again when there is room.
-fn tend_reserve(path: &Path) {
+/// Releases the reserve when the disk is full, and recreates it when there is free space.
+fn maintain_reserve(path: &Path) {
     let reserve = path.with_extension("reserve");
-    let Some(Ok(below)) = path.parent().map(rustix::fs::statvfs) else { return };
-    let free = below.f_bavail * below.f_frsize;
+    let Some(Ok(file_system)) = path.parent().map(rustix::fs::statvfs) else { return };
+    let free = file_system.f_bavail * file_system.f_frsize;
     if free < RESERVE {
         _ = std::fs::remove_file(&reserve);
     } else if free > 4 * RESERVE && !reserve.exists() {
-        let make = || Ok(rustix::fs::fallocate(File::create(&reserve)?, FallocateFlags::empty(), 0, RESERVE)?);
-        let made: std::io::Result<()> = make();
-        if let Err(error) = made {
+        let create = || Ok(rustix::fs::fallocate(File::create(&reserve)?, FallocateFlags::empty(), 0, RESERVE)?);
+        let created: std::io::Result<()> = create();
+        if let Err(error) = created {
             tracing::debug!(%error, "cannot reserve space for the registry");
             _ = std::fs::remove_file(&reserve);
         }
@@ -99,14 +101,14 @@ fn tend_reserve(path: &Path) {
 const DATA_FILE: &str = "db";
 
 impl Registry {
-    /// Opens the registry; one that is damaged is moved to `registry.damaged` and a new one made. The second value
-    /// says so.
+    /// Opens the registry. A damaged registry is moved to `registry.damaged` and replaced by an
+    /// empty one; the second value is then a message for the user.
     pub(crate) fn open(path: &Path) -> Result<(Self, Option<String>), RegistryError> {
-        tend_reserve(path);
+        maintain_reserve(path);
         let first = match Self::try_open(path) {
             Ok(registry) => return Ok((registry, None)),
-            // It is fine, and moving it away would not be.
-            Err(error) if error.is_passing() => return Err(error),
+            // The registry is intact, so it must not be moved aside.
+            Err(error) if error.is_transient() => return Err(error),
             Err(error) => error,
         };
         let aside = path.with_extension("damaged");
@@ -128,7 +130,8 @@ impl Registry {
 
     fn try_open(path: &Path) -> Result<Self, RegistryError> {
         let failed = |source| RegistryError::Sled { action: "open", path: path.to_owned(), source };
-        // No timer: a flush is asked for after each change, and an idle supervisor must sleep.
+        // No flush timer: each change is flushed explicitly, and an idle supervisor must not wake
+        // up.
         let config = sled::Config::new().path(path).flush_every_ms(None).cache_capacity(4 << 20);
         let db = config.open().map_err(failed)?;
         let pools = db.open_tree("pools").map_err(failed)?;
@@ -136,7 +139,8 @@ impl Registry {
         Ok(Self { path: path.to_owned(), db, pools, volumes })
     }
 
-    /// All that is remembered. Records of another form are dropped: the pools know better.
+    /// Loads all records. Records that cannot be decoded are skipped, since the pools are
+    /// authoritative.
     pub(crate) fn load(&self) -> Table {
         let mut table = Table::default();
         for pool in records::<PoolRecord>(&self.pools) {
@@ -148,7 +152,7 @@ impl Registry {
         table
     }
 
-    /// Remembers exactly these pools.
+    /// Replaces all pool records with those of `table`.
     pub(crate) async fn save_pools(&self, table: &Table) -> Result<(), RegistryError> {
         let records: Vec<PoolRecord> = table.pools.values().cloned().collect();
         self.change(move |registry| {
@@ -161,14 +165,14 @@ impl Registry {
         .await
     }
 
-    /// Remembers a volume, durably before it returns.
+    /// Saves a volume's record. Durable on return.
     pub(crate) async fn save_volume(&self, volume: &Volume) -> Result<(), RegistryError> {
         let volume = volume.clone();
         self.change(move |registry| registry.put(&registry.volumes, volume.id.as_bytes(), &volume)).await
     }
 
-    /// Forgets a volume.
-    pub(crate) async fn forget_volume(&self, id: VolumeId) -> Result<(), RegistryError> {
+    /// Removes a volume's record.
+    pub(crate) async fn remove_volume(&self, id: VolumeId) -> Result<(), RegistryError> {
         self.change(move |registry| {
             registry.volumes.remove(id.as_bytes()).map_err(registry.failed("write"))?;
             Ok(())
@@ -176,20 +180,21 @@ impl Registry {
         .await
     }
 
-    /// Runs `work` and the flush where they may block: a busy disk must not delay the restart of a child.
+    /// Runs `work` and the flush on a blocking thread, so that a busy disk does not delay the
+    /// restart of a child.
     async fn change<F>(&self, work: F) -> Result<(), RegistryError>
     where
         F: FnOnce(&Self) -> Result<(), RegistryError> + Send + 'static,
     {
         let registry = self.clone();
         let done = tokio::task::spawn_blocking(move || {
-            tend_reserve(&registry.path);
+            maintain_reserve(&registry.path);
             work(&registry)?;
             registry.flush()
         });
         match done.await {
             Ok(result) => result,
-            // The runtime ends, or sled panicked: the change is not known to be there.
+            // The runtime is shutting down or sled panicked, so the change may not be durable.
             Err(error) => Err(RegistryError::Io {
                 action: "write",
                 path: self.path.clone(),
@@ -250,19 +255,20 @@ mod tests {
         table
     }
 
-    /// The thread that wrote last may still be letting go of the registry when its write is answered.
-    async fn open_again(path: &Path) -> Registry {
+    /// The thread of the last write may still hold the registry briefly after the write has
+    /// returned.
+    async fn reopen(path: &Path) -> Registry {
         for _ in 0..1000 {
             match Registry::open(path) {
-                Err(error) if error.is_passing() => tokio::time::sleep(std::time::Duration::from_millis(10)).await,
+                Err(error) if error.is_transient() => tokio::time::sleep(std::time::Duration::from_millis(10)).await,
                 opened => return opened.unwrap().0,
             }
         }
-        panic!("the registry is never let go");
+        panic!("the registry was never released");
     }
 
     #[tokio::test]
-    async fn remembers_between_runs() {
+    async fn records_survive_reopening_the_registry() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("registry");
         let table = table();
@@ -273,12 +279,12 @@ mod tests {
             registry.save_pools(&table).await.unwrap();
             registry.save_volume(&volume).await.unwrap();
         }
-        let registry = open_again(&path).await;
+        let registry = reopen(&path).await;
         assert_eq!(registry.load(), table);
-        registry.forget_volume(volume.id).await.unwrap();
+        registry.remove_volume(volume.id).await.unwrap();
         registry.save_pools(&Table::default()).await.unwrap();
         drop(registry);
-        assert_eq!(open_again(&path).await.load(), Table::default());
+        assert_eq!(reopen(&path).await.load(), Table::default());
     }
 
     #[test]

@@ -23,7 +23,7 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(500);
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Advances every volume that needs it, for as long as the supervisor runs.
-pub(super) async fn keep_repairing(cluster: Arc<Cluster>) {
+pub(super) async fn repair_loop(cluster: Arc<Cluster>) {
     let mut interval = IDLE_INTERVAL;
     loop {
         _ = tokio::time::timeout(interval, cluster.repairs.notified()).await;
@@ -31,9 +31,9 @@ pub(super) async fn keep_repairing(cluster: Arc<Cluster>) {
         // Without the change lock, so that a pool that hangs delays no command.
         let (scans, table) = (cluster.scan().await, cluster.table());
         for volume in table.served() {
-            let Some(seen) = Observed::new(volume, &scans) else { continue };
-            let progress = match seen.decide(&table) {
-                Decision::Report(progress) if seen.volume == *volume => Ok(progress),
+            let Some(observed) = Observed::new(volume, &scans) else { continue };
+            let progress = match observed.decide(&table) {
+                Decision::Report(progress) if observed.volume == *volume => Ok(progress),
                 _ => cluster.advance(&volume.name).await,
             };
             match progress {
@@ -49,14 +49,14 @@ pub(super) async fn keep_repairing(cluster: Arc<Cluster>) {
 }
 
 impl Cluster {
-    /// Has the replicas replaced whose pools do not respond.
+    /// Marks the replicas whose pools do not respond for replacement.
     pub(crate) async fn repair_volume(&self, name: &VolumeName) -> Result<(), VolumeError> {
         self.await_startup().await;
         let _change = self.changes.lock().await;
         let mut volume = self.ready_volume(name)?;
         let scans = self.scan().await;
-        let away = volume.members.iter().filter(|member| scans.iter().all(|(scan, _)| scan.pool != member.pool));
-        volume.repair.abandoned = away.map(|member| member.replica).collect();
+        let unavailable = volume.members.iter().filter(|member| scans.iter().all(|(scan, _)| scan.pool != member.pool));
+        volume.repair.abandoned = unavailable.map(|member| member.replica).collect();
         Ok(self.save(volume).await?)
     }
 
@@ -69,8 +69,8 @@ impl Cluster {
         let mut volume = self.ready_volume(name)?;
         check_pools(&volume, wanted, self.open_pools().count())?;
         let scans = self.scan().await;
-        if let Some(seen) = Observed::new(&volume, &scans).filter(|seen| !seen.leader.detail.is_empty()) {
-            return Err(RepairError::DamagedLeader(seen.leader.detail.clone()).into());
+        if let Some(observed) = Observed::new(&volume, &scans).filter(|observed| !observed.leader.detail.is_empty()) {
+            return Err(RepairError::DamagedLeader(observed.leader.detail.clone()).into());
         }
         volume.repair.wanted = Some(wanted);
         Ok(self.save(volume).await?)
@@ -101,20 +101,20 @@ impl Cluster {
         let _change = self.changes.lock().await;
         let volume = self.ready_volume(name)?;
         let scans = self.scan().await;
-        let Some(mut seen) = Observed::new(&volume, &scans) else {
+        let Some(mut observed) = Observed::new(&volume, &scans) else {
             return Ok(RepairProgress::Blocked(RepairError::NoQuorum(name.clone()).to_string()));
         };
         // Recorded before the first change, because the number of voters varies on the way.
-        seen.volume.repair.wanted = Some(seen.wanted());
-        if seen.volume != volume {
-            self.save(seen.volume.clone()).await?;
+        observed.volume.repair.wanted = Some(observed.wanted());
+        if observed.volume != volume {
+            self.save(observed.volume.clone()).await?;
             self.push_volumes_or_retry().await;
         }
-        let change = match seen.decide(&self.table()) {
-            Decision::Make(change) => change,
+        let change = match observed.decide(&self.table()) {
+            Decision::Apply(change) => change,
             Decision::Report(progress) => return Ok(progress),
         };
-        Ok(match self.apply(&seen, change).await {
+        Ok(match self.apply(&observed, change).await {
             Ok(done) => {
                 tracing::info!(volume = %name, "{done}");
                 RepairProgress::Working(done)
@@ -126,17 +126,17 @@ impl Cluster {
         })
     }
 
-    async fn apply(&self, seen: &Observed<'_>, change: Change) -> Result<String, VolumeError> {
-        let (volume, pool) = (seen.volume.id.to_bytes(), seen.leader_pool.to_bytes());
-        let leader = &self.node_of(seen.leader_pool)?.rpc;
+    async fn apply(&self, observed: &Observed<'_>, change: Change) -> Result<String, VolumeError> {
+        let (volume, pool) = (observed.volume.id.to_bytes(), observed.leader_pool.to_bytes());
+        let leader = &self.node_of(observed.leader_pool)?.rpc;
         match change {
             Change::Add(new) => {
                 let node = self.node_of(new.pool)?;
                 let member = control::Member { replica: new.replica.0, pool: new.pool.to_bytes() };
                 let create = CreateReplicaRequest {
                     volume: volume.clone(),
-                    name: seen.leader.name.clone(),
-                    blocks: seen.leader.blocks,
+                    name: observed.leader.name.clone(),
+                    blocks: observed.leader.blocks,
                     replica: member.replica,
                     pool: member.pool.clone(),
                     ..CreateReplicaRequest::default()
@@ -173,7 +173,8 @@ impl Cluster {
         }
     }
 
-    /// Waits for processes that have not responded since the start, so that they are not taken for lost.
+    /// Waits for processes that have not responded since startup, so that they are not mistaken for
+    /// lost.
     pub(super) async fn await_startup(&self) {
         let started = self.nodes().iter().map(async |node| _ = node.configured().wait_for(|start| *start > 0).await);
         _ = tokio::time::timeout(STARTUP_TIMEOUT, futures_util::future::join_all(started)).await;

@@ -20,7 +20,7 @@ use super::reconcile::PoolScan;
 use crate::report::RepairProgress;
 use crate::size::ByteSize;
 
-/// The most replicas of a volume.
+/// The maximum replica count of a volume.
 pub(super) const MAX_REPLICAS: usize = 5;
 /// The planner's id for every stray. No member has it.
 const STRAY: u64 = 0;
@@ -37,7 +37,7 @@ pub(super) enum Change {
 /// What to do about a volume.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Decision {
-    Make(Change),
+    Apply(Change),
     Report(RepairProgress),
 }
 
@@ -67,8 +67,8 @@ impl<'a> Observed<'a> {
         let leaders = replicas.iter().filter(|(_, replica)| replica.role == "leader");
         let &(leader_pool, leader) = leaders.max_by_key(|(_, replica)| replica.term)?;
         let (group, position) = (Group::led_by(leader, leader_pool.to_string()), Position::of(leader));
-        let shut_out = replicas.iter().any(|(_, replica)| Position::of(replica).generation > position.generation);
-        if shut_out || !group.has_quorum() || position < volume.repair.members_at {
+        let superseded = replicas.iter().any(|(_, replica)| Position::of(replica).generation > position.generation);
+        if superseded || !group.has_quorum() || position < volume.repair.members_at {
             return None;
         }
         let members = leader.members.iter().map(|member| {
@@ -95,7 +95,7 @@ impl<'a> Observed<'a> {
 
     pub(super) fn decide(&self, table: &Table) -> Decision {
         let view = self.view(table);
-        // A pool that is merely away is never given up without `ballast volume repair`.
+        // A pool that is merely down is never abandoned without `ballast volume repair`.
         let step = plan(&view, self.wanted(), Duration::MAX).step;
         let can_hold_data = |witness: &Replica| {
             self.scans.iter().any(|(scan, pool)| Some(scan.pool) == witness.pool_id && self.fits(pool))
@@ -103,11 +103,11 @@ impl<'a> Observed<'a> {
         let action = resolve(&view, self.wanted(), step, |role| self.free_pool(table, role), can_hold_data);
         match (action, self.stray()) {
             (Action::Add(role, pool), _) => {
-                Decision::Make(Change::Add(Member { replica: role.replica_id(self.unused_id().0), pool }))
+                Decision::Apply(Change::Add(Member { replica: role.replica_id(self.unused_id().0), pool }))
             }
-            (Action::Take(Step::ChangeVoters { voters }), _) => Decision::Make(Change::SetVoters(voters)),
-            (Action::Take(Step::RemoveLearner { replica }), _) => Decision::Make(Change::RemoveLearner(replica)),
-            (Action::Take(Step::Drop { replica: STRAY }), Some(stray)) => Decision::Make(Change::Delete(stray)),
+            (Action::Take(Step::ChangeVoters { voters }), _) => Decision::Apply(Change::SetVoters(voters)),
+            (Action::Take(Step::RemoveLearner { replica }), _) => Decision::Apply(Change::RemoveLearner(replica)),
+            (Action::Take(Step::Drop { replica: STRAY }), Some(stray)) => Decision::Apply(Change::Delete(stray)),
             (Action::NoFreePool, _) => Decision::Report(RepairProgress::Blocked(format!(
                 "no pool can hold another replica of {}; free some space, or add a pool with `ballast up --pools N`",
                 ByteSize(self.data_bytes())

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! begin:  set the marker -> create the volume
-//! finish: clear the marker -> tell the target
+//! finish: clear the marker -> update the target
 //! ```
 
 use std::io;
@@ -43,7 +43,7 @@ impl Cluster {
         }
         let volume = self.plan_volume(new).await?;
         self.change_marker(volume.id, move |marker| marker.set(&backup)).await?;
-        self.make(volume.clone()).await?;
+        self.provision(volume.clone()).await?;
         let pools = volume.replicas().filter_map(|member| match self.locate(member.pool) {
             Location::Here(node) => Some((member.pool, node.name.clone())),
             Location::Gone | Location::Unknown => None,
@@ -51,7 +51,7 @@ impl Cluster {
         Ok((volume.id, pools.collect()))
     }
 
-    /// Serves a restored volume. Returns whether the target knows already. Idempotent.
+    /// Serves a restored volume. Returns whether the targets were updated already. Idempotent.
     pub(crate) async fn finish_restore(&self, id: VolumeId) -> Result<bool, RestoreError> {
         let _change = self.changes.lock().await;
         if self.table.borrow().volumes.get(&id).is_none_or(|volume| volume.phase == Phase::Deleting) {

@@ -53,9 +53,9 @@ impl Cluster {
     }
 
     async fn restart_from(&self, mut volume: Volume, survivor: Member, generation: u32) -> Result<(), VolumeError> {
-        let _closed = self.withhold(volume.id).ok_or_else(|| SalvageError::Busy(volume.name.clone()))?;
+        let _closed = self.close(volume.id).ok_or_else(|| SalvageError::Busy(volume.name.clone()))?;
         self.ensure_unused(&volume).await?;
-        // Targets must drop their queued writes and their epoch, which the survivor may not know.
+        // Targets must drop their queued writes and their epoch, which the survivor's log may lack.
         let mut others = self.volumes();
         others.volumes.retain(|other| other.volume != volume.id.to_bytes());
         for target in self.targets() {

@@ -1,4 +1,4 @@
-//! The scrubs of the pools: steered here, done there.
+//! Starts, pauses and reports the scrubs that the pools run.
 
 use ballast_api::control::{ScrubRequest, ScrubStatus};
 
@@ -7,17 +7,18 @@ use crate::report::{ScrubAction, ScrubReport};
 use crate::rpc::{Rpc, RpcError};
 
 impl Cluster {
-    /// Does this on all pools, or on the one of this name; a pool that does not do it says why. `None`: no pool has the name.
+    /// Applies `action` to all pools, or to the named pool. A pool that fails has the error in its
+    /// report. `None` if no pool has the name.
     pub(crate) async fn scrub(&self, pool: Option<&str>, action: ScrubAction) -> Option<Vec<ScrubReport>> {
         let nodes: Vec<_> = self.pools().filter(|node| pool.is_none_or(|pool| pool == node.name)).collect();
-        let ask = nodes.into_iter().map(async |node| {
+        let calls = nodes.into_iter().map(async |node| {
             scrub(&node.name, &node.rpc, action).await.unwrap_or_else(|error| ScrubReport {
                 pool: node.name.clone(),
                 detail: error.to_string(),
                 ..ScrubReport::default()
             })
         });
-        let reports = futures_util::future::join_all(ask).await;
+        let reports = futures_util::future::join_all(calls).await;
         (!reports.is_empty()).then_some(reports)
     }
 }

@@ -1,7 +1,7 @@
-//! Snapshots of volumes, and volumes made of snapshots.
+//! Snapshots, rollbacks and clones.
 //!
-//! The volume's group knows its snapshots; nothing of them is kept here. A clone has its first replicas on the pools of its origin,
-//! where they share its blocks.
+//! The volume's Raft group stores its snapshots; the registry has no record of them. A clone's
+//! initial replicas are on the pools of its origin, where they share its blocks.
 
 use std::time::Duration;
 
@@ -16,10 +16,11 @@ use super::{Cluster, Location};
 use crate::names::VolumeName;
 use crate::report::SnapshotReport;
 
-/// The other replicas hear of a new snapshot with the next message of their leader.
-const LAG: Duration = Duration::from_secs(10);
+/// How long to wait for followers to apply a new snapshot, which arrives with the leader's next
+/// message.
+const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The snapshots of a volume, the oldest first.
+/// The snapshots of a volume, oldest first.
 pub(crate) struct Snapshots {
     volume: Volume,
     list: Vec<SnapshotStatus>,
@@ -60,7 +61,7 @@ impl Cluster {
         volume.ok_or_else(|| VolumeError::NotFound(name.clone()))
     }
 
-    /// The snapshots as the volume's leader knows them.
+    /// The snapshots that the volume's leader reports.
     pub(crate) async fn snapshots(&self, name: &VolumeName) -> Result<Snapshots, VolumeError> {
         let volume = self.ready_volume(name)?;
         let scans = self.scan().await;
@@ -70,7 +71,7 @@ impl Cluster {
         Ok(Snapshots { volume, list })
     }
 
-    /// The same for people, with what each of them holds alone.
+    /// Reports a volume's snapshots, with the space that each holds exclusively.
     pub(crate) async fn list_snapshots(&self, name: &VolumeName) -> Result<Vec<SnapshotReport>, VolumeError> {
         let known = self.snapshots(name).await?;
         let mut usage = None;
@@ -78,11 +79,11 @@ impl Cluster {
             let Location::Here(node) = self.locate(member.pool) else { continue };
             let volume =
                 VolumeRef { volume: known.volume.id.to_bytes(), pool: member.pool.to_bytes(), ..VolumeRef::default() };
-            // Each of them has the same snapshots; one that lags may not know the newest.
+            // All replicas have the same snapshots, but a lagging replica may lack the newest.
             if let Ok(found) = node.rpc.snapshot_usage(volume).await {
-                let is_all = found.snapshots.len() == known.list.len();
+                let is_complete = found.snapshots.len() == known.list.len();
                 usage = Some(found);
-                if is_all {
+                if is_complete {
                     break;
                 }
             }
@@ -90,7 +91,7 @@ impl Cluster {
         Ok(known.reports(usage.as_ref()))
     }
 
-    /// Keeps what the volume holds now.
+    /// Takes a snapshot through the volume's leader.
     pub(crate) async fn take_snapshot(&self, volume: &VolumeName, name: String) -> Result<(), VolumeError> {
         let _change = self.changes.lock().await;
         let known = self.snapshots(volume).await?;
@@ -101,10 +102,10 @@ impl Cluster {
             return Err(SnapshotError::Exists { volume: volume.clone(), name }.into());
         }
         let change = Change::Snapshot { action: Action::Take, id: SnapshotId::random(), name };
-        self.ask_leader(&known.volume, &change).await
+        self.send_to_leader(&known.volume, &change).await
     }
 
-    /// Lets a snapshot go; returns its clones, which keep what it showed.
+    /// Deletes a snapshot. Returns its clones, which keep their data.
     pub(crate) async fn delete_snapshot(
         &self,
         volume: &VolumeName,
@@ -114,13 +115,13 @@ impl Cluster {
         let known = self.snapshots(volume).await?;
         let (_, id) = known.find(name)?;
         let change = Change::Snapshot { action: Action::Delete, id, name: String::new() };
-        self.ask_leader(&known.volume, &change).await?;
+        self.send_to_leader(&known.volume, &change).await?;
         let table = self.table.borrow();
         let clones = table.live().filter(|volume| volume.origin.is_some_and(|origin| origin.snapshot == id));
         Ok(clones.map(|clone| clone.name.clone()).collect())
     }
 
-    /// Makes a volume what it was.
+    /// Reverts a volume to a snapshot. Logins are refused during the rollback.
     pub(crate) async fn rollback(
         &self,
         volume: &VolumeName,
@@ -134,35 +135,36 @@ impl Cluster {
         if !newer.is_empty() && !delete_newer {
             return Err(SnapshotError::Newer { name: name.to_owned(), newer }.into());
         }
-        let withheld = self.withhold(known.volume.id).ok_or_else(|| SnapshotError::GoesBack(volume.clone()))?;
+        let closed = self.close(known.volume.id).ok_or_else(|| SnapshotError::RollbackInProgress(volume.clone()))?;
         let unused = self.ensure_unused(&known.volume).await;
-        // It may take long, and is in nobody else's way.
+        // A rollback may take long and conflicts with no other change, so it runs without the lock.
         drop(change);
         let change = Change::Snapshot { action: Action::Rollback, id, name: String::new() };
         let done = match unused {
-            Ok(()) => self.ask_leader(&known.volume, &change).await,
+            Ok(()) => self.send_to_leader(&known.volume, &change).await,
             Err(used) => Err(used),
         };
         let _change = self.changes.lock().await;
-        drop(withheld);
+        drop(closed);
         self.push_volumes_or_retry().await;
         done
     }
 
-    /// Tells the targets to let nobody in, and fails when somebody uses the volume.
+    /// Pushes the volume table, in which the caller has closed the volume, and fails if it has
+    /// sessions.
     pub(super) async fn ensure_unused(&self, volume: &Volume) -> Result<(), VolumeError> {
         let name = || volume.name.clone();
         if !self.push_volumes_or_retry().await {
-            return Err(SnapshotError::UseUnknown(name()).into());
+            return Err(SnapshotError::SessionsUnknown(name()).into());
         }
         match self.sessions(volume.id).await {
             Some(0) => Ok(()),
             Some(sessions) => Err(SnapshotError::InUse { volume: name(), sessions }.into()),
-            None => Err(SnapshotError::UseUnknown(name()).into()),
+            None => Err(SnapshotError::SessionsUnknown(name()).into()),
         }
     }
 
-    /// Makes a volume that begins as what a snapshot shows. True when the target serves it already.
+    /// Creates a clone of a snapshot. Returns whether the target serves it already.
     pub(crate) async fn clone_volume(
         &self,
         source: &VolumeName,
@@ -190,15 +192,16 @@ impl Cluster {
             origin: Some(Origin { volume: known.volume.id, snapshot: id }),
             repair: RepairState { wanted: (wanted != holders.len()).then_some(wanted), ..RepairState::default() },
         };
-        let made = self.make(volume).await;
+        let created = self.provision(volume).await;
         // A clone with two replicas needs its witness.
         self.repairs.notify_one();
-        made
+        created
     }
 
-    /// The members that have the snapshot; at least one. Waits a while for those that run and lack it.
+    /// The members that have the snapshot; at least one. Waits a while for running members that
+    /// lack it.
     async fn find_holders(&self, volume: &Volume, id: SnapshotId) -> Result<Vec<Member>, VolumeError> {
-        let deadline = tokio::time::Instant::now() + LAG;
+        let deadline = tokio::time::Instant::now() + FOLLOWER_TIMEOUT;
         loop {
             let scans = self.scan().await;
             let running = volume.replicas().filter_map(|member| {
@@ -209,7 +212,7 @@ impl Cluster {
                 .partition(|(_, replica)| replica.snapshots.iter().any(|held| held.snapshot.as_ref() == id.as_bytes()));
             if others.is_empty() || tokio::time::Instant::now() >= deadline {
                 if holders.is_empty() {
-                    return Err(SnapshotError::NotEverywhere(volume.name.clone()).into());
+                    return Err(SnapshotError::Unavailable(volume.name.clone()).into());
                 }
                 return Ok(holders.into_iter().map(|(member, _)| member).collect());
             }

@@ -1,4 +1,4 @@
-//! Asks every process and puts the answers together. Nothing is remembered between two calls.
+//! Queries every process and combines the responses. Nothing is cached between calls.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -7,25 +7,28 @@ use ballast_api::control::{DeviceStatus, PoolStatus, TargetStatus, TargetVolumeS
 use ballast_api::{PoolId, VolumeId};
 
 use super::duplicates::refusal;
-use super::health::{Answer, volume_report};
+use super::health::{Response, volume_report};
 use super::model::{Table, Volume};
 use super::{Cluster, Node};
 use crate::report::{DeviceReport, PoolReport, PoolState, ProcessReport, StatusReport};
 
 impl Cluster {
-    /// What is true now. Takes as long as the slowest process, at most [`STATUS_TIMEOUT`](crate::rpc::STATUS_TIMEOUT).
+    /// The current status. Takes as long as the slowest process, at most
+    /// [`STATUS_TIMEOUT`](crate::rpc::STATUS_TIMEOUT).
     pub(crate) async fn status(&self) -> StatusReport {
         let table = self.table();
-        let ask_pools = futures_util::future::join_all(self.pools().map(async |node| (node, ask_pool(node).await)));
-        let ask_targets = futures_util::future::join_all(self.targets().map(ask_target));
-        let (pools, targets) = futures_util::future::join(ask_pools, ask_targets).await;
+        let pool_queries =
+            futures_util::future::join_all(self.pools().map(async |node| (node, query_pool(node).await)));
+        let target_queries = futures_util::future::join_all(self.targets().map(query_target));
+        let (pools, targets) = futures_util::future::join(pool_queries, target_queries).await;
 
-        let mut by_id: BTreeMap<PoolId, Answer<PoolStatus>> = BTreeMap::new();
-        for (node, answer) in pools.iter().filter(|(node, _)| node.original().is_none()) {
-            // A pool that answers says who it is; of one that does not, the name tells who it was.
-            let id = answer.said().and_then(|status| PoolId::from_slice(&status.pool).ok());
+        let mut by_id: BTreeMap<PoolId, Response<PoolStatus>> = BTreeMap::new();
+        for (node, response) in pools.iter().filter(|(node, _)| node.original().is_none()) {
+            // A response contains the pool's id. Without a response, use the id last recorded for
+            // the name.
+            let id = response.received().and_then(|status| PoolId::from_slice(&status.pool).ok());
             if let Some(id) = id.or_else(|| table.pool_named(&node.name).map(|pool| pool.id)) {
-                by_id.insert(id, answer.clone());
+                by_id.insert(id, response.clone());
             }
         }
         let report = |volume: &Volume| volume_report(volume, &table, &by_id, &served(&targets, volume.id));
@@ -33,7 +36,7 @@ impl Cluster {
         volumes.sort_by(|a, b| a.name.cmp(&b.name));
         let portal = targets
             .first()
-            .and_then(Answer::said)
+            .and_then(Response::received)
             .map(|status| status.portal.clone())
             .filter(|portal| !portal.is_empty());
         StatusReport {
@@ -41,49 +44,50 @@ impl Cluster {
             data_dir: self.dir.root().display().to_string(),
             processes: self.nodes().iter().map(process_report).collect(),
             volumes,
-            pools: pools.into_iter().map(|(node, answer)| node_report(node, answer, &table)).collect(),
+            pools: pools.into_iter().map(|(node, response)| node_report(node, response, &table)).collect(),
         }
     }
 }
 
 impl Cluster {
-    /// How many initiators are connected to a volume. `None` unless every target has answered and one of them knows the volume: those of
-    /// a target that does not answer, or has just died, are still there.
+    /// The number of sessions of a volume. `None` unless every target responds and at least one has
+    /// the volume, because the initiators of an unresponsive or crashed target are still attached.
     pub(super) async fn sessions(&self, volume: VolumeId) -> Option<u32> {
-        let answers = futures_util::future::join_all(self.targets().map(ask_target)).await;
-        let said: Vec<&TargetStatus> = answers.iter().map(Answer::said).collect::<Option<_>>()?;
-        let of =
+        let responses = futures_util::future::join_all(self.targets().map(query_target)).await;
+        let received: Vec<&TargetStatus> = responses.iter().map(Response::received).collect::<Option<_>>()?;
+        let find_volume =
             |status: &&TargetStatus| status.volumes.iter().find(|v| v.volume[..] == volume.as_bytes()[..]).cloned();
-        said.iter().filter_map(of).map(|status| status.sessions).reduce(|all, some| all + some)
+        received.iter().filter_map(find_volume).map(|status| status.sessions).reduce(|sum, count| sum + count)
     }
 }
 
-async fn ask_target(node: &Node) -> Answer<TargetStatus> {
-    if !node.runs() {
-        return Answer::Down;
+async fn query_target(node: &Node) -> Response<TargetStatus> {
+    if !node.is_running() {
+        return Response::Down;
     }
-    node.rpc.target_status().await.map_or(Answer::Silent, Answer::Said)
+    node.rpc.target_status().await.map_or(Response::Unresponsive, Response::Received)
 }
 
-/// What is said of a volume by the target that serves it, or else by whoever knows most of it.
-fn served(targets: &[Answer<TargetStatus>], volume: VolumeId) -> Answer<Option<TargetVolumeStatus>> {
-    let of = |status: &TargetStatus| status.volumes.iter().find(|v| v.volume[..] == volume.as_bytes()[..]).cloned();
-    let answers = targets.iter().map(|answer| answer.as_ref().map(of));
-    let rank = |answer: &Answer<Option<TargetVolumeStatus>>| match answer {
-        Answer::Said(Some(status)) if status.state != "standby" => 0,
-        Answer::Said(Some(_)) => 1,
-        Answer::Silent => 2,
-        Answer::Said(None) => 3,
-        Answer::Down => 4,
+/// A volume's status from the target that serves it, or else the most informative outcome.
+fn served(targets: &[Response<TargetStatus>], volume: VolumeId) -> Response<Option<TargetVolumeStatus>> {
+    let find_volume =
+        |status: &TargetStatus| status.volumes.iter().find(|v| v.volume[..] == volume.as_bytes()[..]).cloned();
+    let responses = targets.iter().map(|response| response.as_ref().map(find_volume));
+    let rank = |response: &Response<Option<TargetVolumeStatus>>| match response {
+        Response::Received(Some(status)) if status.state != "standby" => 0,
+        Response::Received(Some(_)) => 1,
+        Response::Unresponsive => 2,
+        Response::Received(None) => 3,
+        Response::Down => 4,
     };
-    answers.min_by_key(rank).unwrap_or(Answer::Down)
+    responses.min_by_key(rank).unwrap_or(Response::Down)
 }
 
-async fn ask_pool(node: &Node) -> Answer<PoolStatus> {
-    if !node.runs() {
-        return Answer::Down;
+async fn query_pool(node: &Node) -> Response<PoolStatus> {
+    if !node.is_running() {
+        return Response::Down;
     }
-    node.rpc.pool_status().await.map_or(Answer::Silent, Answer::Said)
+    node.rpc.pool_status().await.map_or(Response::Unresponsive, Response::Received)
 }
 
 fn process_report(node: &Node) -> ProcessReport {
@@ -98,13 +102,13 @@ fn process_report(node: &Node) -> ProcessReport {
     }
 }
 
-fn node_report(node: &Node, answer: Answer<PoolStatus>, table: &Table) -> PoolReport {
+fn node_report(node: &Node, response: Response<PoolStatus>, table: &Table) -> PoolReport {
     let draining = table.pool_named(&node.name).is_some_and(|pool| pool.draining);
-    let (state, detail) = match (answer, node.original()) {
+    let (state, detail) = match (response, node.original()) {
         (_, Some(original)) => (PoolState::Offline, refusal(&node.name, &original)),
-        (Answer::Said(status), _) => return PoolReport { draining, ..pool_report(&node.name, &status) },
-        (Answer::Silent, _) => (PoolState::Unknown, "not responding".to_owned()),
-        (Answer::Down, _) => {
+        (Response::Received(status), _) => return PoolReport { draining, ..pool_report(&node.name, &status) },
+        (Response::Unresponsive, _) => (PoolState::Unknown, "not responding".to_owned()),
+        (Response::Down, _) => {
             let exit = node.status.borrow().last_exit.clone();
             (PoolState::Offline, exit.unwrap_or_else(|| "not started".to_owned()))
         }
@@ -129,8 +133,8 @@ fn node_report(node: &Node, answer: Answer<PoolStatus>, table: &Table) -> PoolRe
 
 /// The report on a pool that responded with `status`.
 pub fn pool_report(name: &str, status: &PoolStatus) -> PoolReport {
-    let sick = status.devices.iter().filter(|device| !device.healthy);
-    let mut details: Vec<String> = sick.map(|device| format!("{}: {}", device.path, device.detail)).collect();
+    let unhealthy = status.devices.iter().filter(|device| !device.healthy);
+    let mut details: Vec<String> = unhealthy.map(|device| format!("{}: {}", device.path, device.detail)).collect();
     let state = if details.is_empty() && !status.duplicate { PoolState::Online } else { PoolState::Degraded };
     details.extend(ballast_api::findings::of_pool(status).map(str::to_owned));
     if status.read_only {

@@ -1,10 +1,10 @@
-//! Making and deleting volumes. Each step is noted before it is taken, so that a crash between any two is finished at
-//! the next start (see [`super::reconcile`]).
+//! Creates, grows and deletes volumes. The intent is recorded first, so that the next start
+//! completes a change that a crash interrupted (see [`super::reconcile`]).
 //!
 //! ```text
-//! create: note Creating -> CreateReplica on each pool -> FormGroup on one -> note Ready -> tell the target
-//! grow:   GrowVolume on the leader's pool -> note the size -> tell the target
-//! delete: note Deleting -> tell the target -> DeleteReplica on each pool -> forget
+//! create: record Creating -> CreateReplica on each pool -> FormGroup -> record Ready -> update the target
+//! grow:   GrowVolume on the leader's pool -> record the size -> update the target
+//! delete: record Deleting -> update the target -> DeleteReplica on each pool -> remove the record
 //! ```
 //! A creation that fails becomes a deletion.
 
@@ -20,27 +20,27 @@ use super::{Cluster, ClusterError, Location};
 use crate::backups::RestoreMarker;
 use crate::names::VolumeName;
 
-/// Replicas of a volume when nothing is said and there are enough pools.
+/// The default replica count, if there are enough pools.
 const DEFAULT_REPLICAS: usize = 3;
-/// The largest volume: its 512-byte sectors must fit the signed 64-bit offsets of initiators, with room to spare.
-const LARGEST: u64 = 1 << 50;
+/// The maximum volume size in bytes. Its 512-byte sectors must fit the signed 64-bit offsets of
+/// initiators, with a margin.
+const MAX_BYTES: u64 = 1 << 50;
 
-/// A volume to make.
+/// A request for a new volume.
 #[derive(Clone, Debug)]
 pub(crate) struct NewVolume {
-    /// Its name.
     pub(crate) name: VolumeName,
-    /// Its size, rounded up to whole blocks.
+    /// The size, which is rounded up to whole blocks.
     pub(crate) bytes: u64,
-    /// Its replicas; none means 3, or as many as there are pools.
+    /// The replica count. `None` means 3, or the number of pools if that is smaller.
     pub(crate) replicas: Option<usize>,
 }
 
 impl Cluster {
-    /// Makes a volume. True when the target serves it already.
+    /// Creates a volume. Returns whether the target serves it already.
     pub(crate) async fn create_volume(&self, new: NewVolume) -> Result<bool, VolumeError> {
         let _change = self.changes.lock().await;
-        self.make(self.plan_volume(new).await?).await
+        self.provision(self.plan_volume(new).await?).await
     }
 
     /// Checks a new volume and chooses its pools. The caller holds the change lock.
@@ -48,7 +48,7 @@ impl Cluster {
         if let Some(known) = self.table.borrow().by_name(&new.name) {
             return Err(VolumeError::Exists { name: new.name, bytes: known.blocks.saturating_mul(BLOCK_SIZE as u64) });
         }
-        if new.bytes == 0 || new.bytes > LARGEST {
+        if new.bytes == 0 || new.bytes > MAX_BYTES {
             return Err(VolumeError::Size(new.bytes));
         }
         let replicas = new.replicas.unwrap_or_else(|| self.open_pools().count().clamp(1, DEFAULT_REPLICAS));
@@ -71,8 +71,8 @@ impl Cluster {
         })
     }
 
-    /// Makes a new volume that is described; what cannot be made is removed again.
-    pub(super) async fn make(&self, volume: Volume) -> Result<bool, VolumeError> {
+    /// Records a planned volume and creates its replicas. On failure the volume is deleted again.
+    pub(super) async fn provision(&self, volume: Volume) -> Result<bool, VolumeError> {
         self.save(volume.clone()).await?;
         let pools: Vec<PoolId> = volume.members.iter().map(|member| member.pool).collect();
         if let Err(error) = self.complete(&volume, &pools).await {
@@ -86,12 +86,12 @@ impl Cluster {
         Ok(self.push_volumes_or_retry().await)
     }
 
-    /// Makes a volume larger. True when the target knows it already.
+    /// Grows a volume. Returns whether the targets were updated already.
     pub(crate) async fn grow_volume(&self, name: &VolumeName, bytes: u64) -> Result<bool, VolumeError> {
         let _change = self.changes.lock().await;
         let volume = self.table.borrow().by_name(name).cloned();
         let volume = volume.ok_or_else(|| VolumeError::NotFound(name.clone()))?;
-        if bytes > LARGEST {
+        if bytes > MAX_BYTES {
             return Err(VolumeError::Size(bytes));
         }
         let blocks = bytes.div_ceil(BLOCK_SIZE as u64);
@@ -99,12 +99,12 @@ impl Cluster {
             let bytes = volume.blocks.saturating_mul(BLOCK_SIZE as u64);
             return Err(VolumeError::Smaller { name: name.clone(), bytes });
         }
-        self.ask_leader(&volume, &Change::Grow(blocks)).await?;
+        self.send_to_leader(&volume, &Change::Grow(blocks)).await?;
         self.save(Volume { blocks, ..volume }).await?;
         Ok(self.push_volumes_or_retry().await)
     }
 
-    /// Deletes a volume. True when every replica is gone already.
+    /// Deletes a volume. Returns whether every replica is already deleted.
     pub(crate) async fn delete_volume(&self, name: &VolumeName) -> Result<bool, VolumeError> {
         let _change = self.changes.lock().await;
         let volume = self.table.borrow().by_name(name).cloned();
@@ -114,20 +114,21 @@ impl Cluster {
     /// The caller holds the change lock.
     pub(super) async fn delete(&self, volume: Volume) -> Result<bool, VolumeError> {
         let scans = self.scan().await;
-        let answers = |member: &&Member| {
+        let responds = |member: &&Member| {
             matches!(self.locate(member.pool), Location::Gone) || scans.iter().any(|(scan, _)| scan.pool == member.pool)
         };
-        let answered = volume.members.iter().filter(answers).count();
+        let answered = volume.members.iter().filter(responds).count();
         if answered < volume.quorum() {
             return Err(VolumeError::TooFewToDelete { name: volume.name, answered, total: volume.members.len() });
         }
         self.begin_deletion(volume.clone()).await?;
-        // First the target: its sessions end with an answer instead of errors from pools that know no such volume.
+        // Update the target first, so that its sessions close cleanly instead of failing with
+        // errors from pools that no longer have the volume.
         self.push_volumes_or_retry().await;
         Ok(self.delete_replicas(&volume).await?)
     }
 
-    /// Makes the replicas on `missing`, forms the group, and notes that the volume is ready.
+    /// Creates the replicas on `missing`, forms the group, and records the volume as ready.
     pub(super) async fn complete(&self, volume: &Volume, missing: &[PoolId]) -> Result<(), VolumeError> {
         let members: Vec<_> = volume.members.iter().map(wire_member).collect();
         let create = volume.members.iter().filter(|member| missing.contains(&member.pool)).map(async |member| {
@@ -148,9 +149,10 @@ impl Cluster {
             };
             Ok::<(), VolumeError>(node.rpc.create_replica(request).await?)
         });
-        // All answers are waited for, so that none is still on its way when a failed creation is undone.
+        // Wait for every response, so that no request is in flight when a failed creation is
+        // undone.
         futures_util::future::join_all(create).await.into_iter().collect::<Result<(), VolumeError>>()?;
-        // The member that forms the group usually leads it: a different one for each volume.
+        // The member that forms the group usually leads it, so vary that member between volumes.
         let first = usize::from(volume.id.as_bytes()[15]) % volume.replicas().count().max(1);
         if let Some(member) = volume.replicas().nth(first) {
             let Location::Here(node) = self.locate(member.pool) else {
@@ -167,7 +169,7 @@ impl Cluster {
         self.save(Volume { phase: Phase::Deleting, ..volume }).await
     }
 
-    /// Deletes all replicas that can be reached. True when that was all of them.
+    /// Deletes the reachable replicas. Returns whether all replicas are deleted.
     async fn delete_replicas(&self, volume: &Volume) -> Result<bool, ClusterError> {
         let delete = volume.members.iter().map(async |member| {
             let deleted = self.delete_replica(volume.id, member.pool).await;
@@ -177,12 +179,12 @@ impl Cluster {
             deleted.is_ok()
         });
         let gone = futures_util::future::join_all(delete).await.into_iter().all(|gone| gone);
-        // A pool that was taken out may come back, and with it the volume, if nobody remembers that it was deleted.
-        let taken_out = volume.members.iter().any(|member| matches!(self.locate(member.pool), Location::Gone));
+        // A removed pool may come back. Without the tombstone, it would resurrect the volume.
+        let pool_removed = volume.members.iter().any(|member| matches!(self.locate(member.pool), Location::Gone));
         if !gone {
-            self.unfinished.notify_one();
-        } else if !taken_out {
-            self.forget(volume.id).await?;
+            self.retry_needed.notify_one();
+        } else if !pool_removed {
+            self.remove_record(volume.id).await?;
         }
         Ok(gone)
     }
@@ -197,8 +199,8 @@ impl Cluster {
         }
     }
 
-    /// Forgets the tombstones whose replicas are all gone now.
-    pub(super) async fn forget_deleted(&self) -> Result<(), ClusterError> {
+    /// Removes the tombstones whose replicas are all deleted.
+    pub(super) async fn remove_tombstones(&self) -> Result<(), ClusterError> {
         let deleting = |volume: &&Volume| volume.phase == Phase::Deleting;
         if !self.table.borrow().volumes.values().any(|volume| deleting(&volume)) {
             return Ok(());
@@ -206,14 +208,14 @@ impl Cluster {
         let scans: Vec<_> = self.scan().await.into_iter().map(|(scan, _)| scan).collect();
         let plan = super::reconcile::reconcile(&self.table.borrow(), &scans);
         let gone = |id: &VolumeId| self.table.borrow().volumes.get(id).is_some_and(|volume| deleting(&volume));
-        for id in plan.forgotten.into_iter().filter(gone) {
-            self.forget(id).await?;
+        for id in plan.removed.into_iter().filter(gone) {
+            self.remove_record(id).await?;
         }
         Ok(())
     }
 
-    pub(super) async fn forget(&self, id: VolumeId) -> Result<(), ClusterError> {
-        self.registry.forget_volume(id).await?;
+    pub(super) async fn remove_record(&self, id: VolumeId) -> Result<(), ClusterError> {
+        self.registry.remove_volume(id).await?;
         self.table.send_modify(|table| {
             table.volumes.remove(&id);
         });

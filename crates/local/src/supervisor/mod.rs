@@ -23,7 +23,7 @@ pub(crate) const STOP_GRACE: Duration = Duration::from_secs(20);
 /// Name of the target process.
 pub const TARGET: &str = "target";
 
-/// Name of the target process that stands by.
+/// Name of the standby target process.
 pub const STANDBY: &str = "standby";
 
 /// Settings of the iSCSI target processes.
@@ -41,7 +41,7 @@ pub struct TargetOptions {
     pub io_wait: u64,
 }
 
-/// All children.
+/// Owns all child processes.
 pub(crate) struct Supervisor {
     processes: Vec<Process>,
 }
@@ -57,7 +57,7 @@ impl Supervisor {
         &self.processes
     }
 
-    /// Stops everything; returns when nothing runs any more.
+    /// Stops all children, and returns when they have exited.
     pub(crate) async fn stop(self, grace: Duration) {
         let (targets, pools): (Vec<_>, Vec<_>) =
             self.processes.into_iter().partition(|process| process.spec.kind == ProcessKind::Target);
@@ -66,18 +66,26 @@ impl Supervisor {
     }
 }
 
-/// How a pool process is started; `cache` is the memory for its recently written blocks, `most` how many percent of it writes may fill.
-pub(crate) fn pool_spec(program: PathBuf, dir: &DataDir, pool: &PoolDir, cache: u64, most: u8) -> ChildSpec {
+/// The command line of a pool. `cache` is the size in bytes of its cache of recently written
+/// blocks, and `read_only_percent` is the usage above which it refuses new writes.
+pub(crate) fn pool_spec(
+    program: PathBuf,
+    dir: &DataDir,
+    pool: &PoolDir,
+    cache: u64,
+    read_only_percent: u8,
+) -> ChildSpec {
     let mut args: Vec<OsString> = ["pool", "serve", "--name", &pool.name].map(OsString::from).to_vec();
-    // Their directory: when it is started again, the pool may have grown, or a file that was missing may be back.
+    // Pass the directory instead of its files: by the next restart the pool may have grown, or a
+    // missing file may be back.
     args.extend(["--device".into(), dir.pool(&pool.name).into()]);
     args.extend(["--listen".into(), unix_endpoint(&dir.socket(&pool.name)).into()]);
     args.extend(["--cache".into(), cache.to_string().into()]);
-    args.extend(["--read-only-percent".into(), most.to_string().into()]);
+    args.extend(["--read-only-percent".into(), read_only_percent.to_string().into()]);
     ChildSpec { name: pool.name.clone(), kind: ProcessKind::Pool, program, args }
 }
 
-/// How the target processes are started: one, or two of which one stands by.
+/// The command lines of the target and, if configured, the standby.
 pub(crate) fn target_specs(program: &Path, dir: &DataDir, target: &TargetOptions) -> Vec<ChildSpec> {
     let spec = |name: &str, portals: &[SocketAddr]| {
         let control = unix_endpoint(&dir.socket(name));

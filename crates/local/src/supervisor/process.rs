@@ -1,7 +1,7 @@
-//! One supervised child: started, watched, started again, stopped.
+//! Starts, monitors, restarts and stops one child process.
 //!
-//! A task owns the child, so its pid cannot be signalled after it was reaped and given to another process. The task
-//! sleeps until the child exits (SIGCHLD) or a stop is asked for.
+//! A task owns the child, so its pid cannot be signalled after it was reaped and reused. The task
+//! sleeps until the child exits (SIGCHLD) or a stop is requested.
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt as _;
@@ -20,40 +20,36 @@ use crate::datadir::DataDir;
 use crate::parent::SUPERVISOR_PID;
 use crate::report::{ProcessKind, ProcessState};
 
-/// glibc otherwise keeps free memory apart for each thread: a third more for large maps (docs/reference/performance.md).
+/// By default glibc keeps separate free memory for each thread, which costs a third more for large
+/// maps (docs/reference/performance.md).
 const ARENAS: (&str, &str) = ("MALLOC_ARENA_MAX", "2");
 
-/// What to start.
+/// The command line of a child.
 #[derive(Clone, Debug)]
 pub(crate) struct ChildSpec {
-    /// `pool-N` or `target`; also names its log and its socket.
+    /// `pool-N`, `target` or `standby`. Also names the child's log and socket.
     pub(crate) name: String,
-    /// What it is.
     pub(crate) kind: ProcessKind,
-    /// The program.
     pub(crate) program: PathBuf,
-    /// Its arguments.
     pub(crate) args: Vec<OsString>,
 }
 
-/// Where a child is in its life.
+/// The lifecycle state of a child.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ProcessStatus {
-    /// Running, restarting or stopped.
     pub(crate) state: ProcessState,
-    /// Its pid while it runs.
+    /// The pid, while the child runs.
     pub(crate) pid: Option<u32>,
-    /// Starts so far; changes with every new process.
+    /// The number of starts so far, which identifies the current process.
     pub(crate) starts: u32,
-    /// Deaths in a row without a healthy run between them.
+    /// Consecutive exits without a healthy run between them.
     pub(crate) failures: u32,
-    /// How it ended the last time.
+    /// How the child last exited.
     pub(crate) last_exit: Option<String>,
 }
 
 /// A child under supervision.
 pub(crate) struct Process {
-    /// What it is.
     pub(crate) spec: ChildSpec,
     status: watch::Receiver<ProcessStatus>,
     stop: watch::Sender<Option<Duration>>,
@@ -66,16 +62,17 @@ impl Process {
         let first = ProcessStatus { state: ProcessState::Stopped, pid: None, starts: 0, failures: 0, last_exit: None };
         let (publish, status) = watch::channel(first);
         let (stop, stopped) = watch::channel(None);
-        let task = tokio::spawn(Keeper { spec: spec.clone(), dir, publish, stopped }.keep());
+        let task = tokio::spawn(Monitor { spec: spec.clone(), dir, publish, stopped }.run());
         Self { spec, status, stop, task }
     }
 
-    /// Its state, as it changes.
+    /// Subscribes to the child's state.
     pub(crate) fn status(&self) -> watch::Receiver<ProcessStatus> {
         self.status.clone()
     }
 
-    /// Ends it: SIGTERM, then SIGKILL when it still runs after `grace`. Returns when it is gone.
+    /// Sends SIGTERM, then SIGKILL if the child still runs after `grace`. Returns when it has
+    /// exited.
     pub(crate) async fn stop(self, grace: Duration) {
         self.stop.send_replace(Some(grace));
         if let Err(error) = self.task.await {
@@ -84,15 +81,15 @@ impl Process {
     }
 }
 
-struct Keeper {
+struct Monitor {
     spec: ChildSpec,
     dir: DataDir,
     publish: watch::Sender<ProcessStatus>,
     stopped: watch::Receiver<Option<Duration>>,
 }
 
-impl Keeper {
-    async fn keep(mut self) {
+impl Monitor {
+    async fn run(mut self) {
         let mut backoff = Backoff::default();
         loop {
             let started = Instant::now();
@@ -143,7 +140,8 @@ impl Keeper {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log)
-            // Ctrl-C in a terminal goes to a whole process group; the order of a stop is ours to decide.
+            // Ctrl-C signals the terminal's whole process group. A separate group lets the
+            // supervisor control the order of shutdown.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
@@ -164,12 +162,12 @@ impl Keeper {
 async fn wait_for_stop(stopped: &mut watch::Receiver<Option<Duration>>) -> Duration {
     match stopped.wait_for(Option::is_some).await {
         Ok(grace) => grace.unwrap_or_default(),
-        // The owner is gone without a word: stop at once.
+        // The owner was dropped without calling `stop`, so stop immediately.
         Err(_) => Duration::ZERO,
     }
 }
 
-/// Asks the child to stop, then ends it. Says how it ended.
+/// Sends SIGTERM, and SIGKILL after `grace`. Returns a description of the exit.
 async fn terminate(child: &mut Child, grace: Duration, name: &str) -> String {
     let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
     if let Some(pid) = pid

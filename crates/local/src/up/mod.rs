@@ -23,11 +23,11 @@ use crate::report::{ProcessKind, StatusReport};
 use crate::size::ByteSize;
 use crate::supervisor::{self, STOP_GRACE, Supervisor, TargetOptions};
 
-/// A child that has not answered by then is left to itself: recovery of a long journal on a busy disk.
+/// How long startup waits for a child. It allows for the recovery of a long journal on a busy disk.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
-/// Deaths in a row after which a child is not waited for any longer (about three seconds).
+/// Startup stops waiting for a child after this many consecutive exits (about three seconds).
 const MAX_START_FAILURES: u32 = 6;
-/// After this long without an answer the user is told what is waited for.
+/// After this long without a response, a progress line names the child that is awaited.
 const ANNOUNCE_WAIT_AFTER: Duration = Duration::from_secs(3);
 /// A target that was just killed may hold its port for a moment.
 const PORT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -64,67 +64,68 @@ pub struct UpOptions {
 /// A local cluster failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum UpError {
-    /// The data directory.
+    /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// The registry.
+    /// The registry cannot be opened.
     #[error(transparent)]
     Registry(#[from] cluster::RegistryError),
-    /// The portal.
+    /// A portal cannot be bound.
     #[error("the target cannot listen on {portal}: {source}; choose another address with --portal")]
     Portal {
-        /// Where.
+        /// The portal's address.
         portal: SocketAddr,
-        /// Why not.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Port 0.
+    /// A portal has port 0.
     #[error("--portal {0} needs a fixed port so that initiators can reconnect, for example 127.0.0.1:3260")]
     PortalPort(SocketAddr),
-    /// Initiators could not be sent there.
+    /// A portal has a wildcard address, to which a standby cannot redirect initiators.
     #[error(
         "with --standby, --portal must be an address that initiators can be redirected to (for example \
          10.0.0.5:3260), not {0}"
     )]
     AnyAddress(SocketAddr),
-    /// A pool cannot be made.
+    /// A pool cannot be created.
     #[error("cannot create pool-{number}: {detail}")]
     CreatePool {
-        /// Which.
+        /// The N of `pool-N`.
         number: u32,
-        /// Why.
+        /// The error output and exit status of `ballast pool create`.
         detail: String,
     },
     /// More replicas than pools.
     #[error("--replicas {replicas} needs {replicas} pools, but there are {pools}; add --pools {replicas}")]
     TooFewPools {
-        /// Asked for.
+        /// The requested replica count.
         replicas: u32,
-        /// Known.
+        /// The number of pools.
         pools: usize,
     },
-    /// Nothing works without it.
+    /// A target, or every pool, failed to start.
     #[error("{0}")]
     DoesNotStart(String),
-    /// A volume cannot be made.
+    /// A volume cannot be created.
     #[error("volume {name}: {source}")]
     Volume {
-        /// Which.
+        /// The volume's name.
         name: String,
-        /// Why.
+        /// The underlying error.
         source: Box<VolumeError>,
     },
     /// A system call of the supervisor itself failed.
     #[error("cannot {action}: {source}; check limits and permissions")]
     Io {
-        /// What.
+        /// The operation, as a verb phrase.
         action: &'static str,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-/// Checks that the portals are usable and free. A clear error now beats a target in a restart loop.
+/// Checks that the portals are usable and free, so that a bad portal gives a clear error instead of
+/// a target in a restart loop.
 pub async fn check_portals(target: &TargetOptions) -> Result<(), UpError> {
     for portal in target.portals.iter().chain(&target.standby) {
         if target.standby.is_some() && portal.ip().is_unspecified() {
@@ -206,8 +207,8 @@ impl Running {
             Node::new(dir, name, process.spec.kind, devices.unwrap_or_default(), process.status())
         });
         let cluster = Cluster::new(dir.clone(), options.target.portals[0], nodes.collect(), registry);
-        let cluster = Arc::new(cluster.protect(options.read_only.clone()));
-        let mut tasks = cluster::keep(&cluster);
+        let cluster = Arc::new(cluster.with_read_only(options.read_only.clone()));
+        let mut tasks = cluster::spawn_tasks(&cluster);
         tasks.spawn(listener.serve(Arc::clone(&cluster)));
         tasks.spawn(rotate_logs(dir.clone(), cluster.nodes().iter().map(|node| node.name.clone()).collect()));
         Ok(Self { options, dir: dir.clone(), supervisor, cluster, tasks })
@@ -220,23 +221,23 @@ impl Running {
         self.progress(&format!("starting {pools} pools and the target"));
         let waits = self.cluster.nodes().iter().map(async |node| (node, self.wait_for(node).await));
         let mut pools = 0;
-        let mut trouble = Vec::new();
+        let mut problems = Vec::new();
         for (node, ready) in futures_util::future::join_all(waits).await {
             match ready {
                 Ok(()) if node.kind == ProcessKind::Pool => pools += 1,
                 Ok(()) => {}
                 Err(problem) if node.kind == ProcessKind::Target => return Err(UpError::DoesNotStart(problem)),
-                Err(problem) => trouble.push(problem),
+                Err(problem) => problems.push(problem),
             }
         }
         if pools == 0 {
-            return Err(UpError::DoesNotStart(trouble.join("\n")));
+            return Err(UpError::DoesNotStart(problems.join("\n")));
         }
-        for problem in &trouble {
+        for problem in &problems {
             self.progress(&format!("WARNING: {problem}\n  continuing without it; restarts will be retried"));
         }
         self.create_volumes(initialized).await?;
-        // On a full disk it has to go on: that is how room is made.
+        // Startup must continue on a full disk, because freeing space needs a running cluster.
         if !initialized && let Err(error) = self.dir.set_initialized() {
             self.progress(&format!(
                 "WARNING: {error}; the next start recreates the default volume if no volume exists"
@@ -276,9 +277,9 @@ impl Running {
             return Ok(());
         }
         let log = self.dir.log_file(&node.name);
-        let said = self.dir.last_log_line(&node.name).unwrap_or_else(|| "nothing".to_owned());
+        let last_line = self.dir.last_log_line(&node.name).unwrap_or_else(|| "nothing".to_owned());
         let exit = node.status.borrow().last_exit.clone().unwrap_or_else(|| "not responding".to_owned());
-        Err(format!("{} failed to start: {exit}; its log {} ends with: {said}", node.name, log.display()))
+        Err(format!("{} failed to start: {exit}; its log {} ends with: {last_line}", node.name, log.display()))
     }
 
     async fn create_volumes(&self, initialized: bool) -> Result<(), UpError> {
@@ -290,12 +291,12 @@ impl Running {
         }
         for (name, size) in wanted {
             if let Some(existing) = known.by_name(&name) {
-                let has = existing.blocks.saturating_mul(ballast_api::BLOCK_SIZE as u64);
-                if has != size.0.next_multiple_of(ballast_api::BLOCK_SIZE as u64) {
+                let existing_bytes = existing.blocks.saturating_mul(ballast_api::BLOCK_SIZE as u64);
+                if existing_bytes != size.0.next_multiple_of(ballast_api::BLOCK_SIZE as u64) {
                     self.progress(&format!(
                         "volume {} keeps its size of {}; --volume only creates missing volumes",
                         name,
-                        ByteSize(has)
+                        ByteSize(existing_bytes)
                     ));
                 }
                 continue;
@@ -313,7 +314,8 @@ impl Running {
 
     /// Stops the targets, then the pools.
     pub async fn stop(mut self) {
-        // No more commands, and nobody takes a stopping process for one that has died.
+        // Stop the tasks first, so that no command runs and no stopping process is treated as
+        // crashed.
         self.tasks.shutdown().await;
         self.supervisor.stop(STOP_GRACE).await;
         for name in self.cluster.nodes().iter().map(|node| node.name.as_str()) {

@@ -12,28 +12,28 @@ use crate::size::ByteSize;
 const DEFAULT_POOLS: u32 = 3;
 const DEFAULT_SIZE: ByteSize = ByteSize(10 << 30);
 
-/// What to do about pools: pure.
+/// The changes to the set of pools.
 #[derive(Debug, PartialEq, Eq)]
 struct Plan {
-    /// Numbers of the pools to make.
-    make: Vec<u32>,
-    /// What to tell the user.
+    /// Numbers of the pools to create.
+    create: Vec<u32>,
+    /// Messages for the user.
     notes: Vec<String>,
 }
 
-/// Compares what there is with what was asked for. Nothing that exists is ever changed.
+/// Compares the existing pools with the options. Existing pools are never changed.
 fn plan(existing: &[PoolDir], initialized: bool, wanted: Option<u32>, size: Option<ByteSize>) -> Plan {
-    let have = u32::try_from(existing.len()).unwrap_or(u32::MAX);
+    let existing_count = u32::try_from(existing.len()).unwrap_or(u32::MAX);
     let mut notes = Vec::new();
     let count = match wanted {
-        Some(wanted) if wanted < have => {
-            notes.push(format!("--pools {wanted}: keeping all {have} pools, because they may hold data"));
-            have
+        Some(wanted) if wanted < existing_count => {
+            notes.push(format!("--pools {wanted}: keeping all {existing_count} pools, because they may hold data"));
+            existing_count
         }
         Some(wanted) => wanted,
-        // A first start that was interrupted may have made some of them.
-        None if have == 0 || !initialized => have.max(DEFAULT_POOLS),
-        None => have,
+        // An interrupted first start may have created some of the pools.
+        None if existing_count == 0 || !initialized => existing_count.max(DEFAULT_POOLS),
+        None => existing_count,
     };
     if let Some(size) = size {
         for pool in existing.iter().filter(|pool| pool.bytes != size.0) {
@@ -46,8 +46,8 @@ fn plan(existing: &[PoolDir], initialized: bool, wanted: Option<u32>, size: Opti
         }
     }
     let free = (0..).filter(|number| existing.iter().all(|pool| pool.number != *number));
-    let make = free.take(usize::try_from(count.saturating_sub(have)).unwrap_or(0)).collect();
-    Plan { make, notes }
+    let create = free.take(usize::try_from(count.saturating_sub(existing_count)).unwrap_or(0)).collect();
+    Plan { create, notes }
 }
 
 /// Creates missing pools and returns all pools. `initialized` is true if an earlier run completed
@@ -58,14 +58,14 @@ pub async fn prepare_pools(dir: &DataDir, initialized: bool, options: &UpOptions
     for note in &plan.notes {
         (options.progress)(note);
     }
-    let total = existing.len() + plan.make.len();
+    let total = existing.len() + plan.create.len();
     if let Some(replicas) = options.replicas
         && usize::try_from(replicas).is_ok_and(|replicas| replicas > total)
     {
         return Err(UpError::TooFewPools { replicas, pools: total });
     }
     let size = options.pool_size.unwrap_or(DEFAULT_SIZE);
-    for number in plan.make {
+    for number in plan.create {
         (options.progress)(&format!("creating pool-{number}, {size} (sparse)"));
         create(&options.program, dir, number, size).await?;
     }
@@ -88,8 +88,8 @@ async fn create(program: &Path, dir: &DataDir, number: u32, size: ByteSize) -> R
         .await
         .map_err(|source| UpError::Io { action: "run `ballast pool create`", source })?;
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        return Err(UpError::CreatePool { number, detail: format!("{} ({})", said.trim(), output.status) });
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        return Err(UpError::CreatePool { number, detail: format!("{} ({})", stderr.trim(), output.status) });
     }
     Ok(dir.finish_pool(number)?)
 }
@@ -103,28 +103,28 @@ mod tests {
     }
 
     #[test]
-    fn the_first_start_makes_three() {
-        assert_eq!(plan(&[], false, None, None), Plan { make: vec![0, 1, 2], notes: vec![] });
-        assert_eq!(plan(&[], false, Some(1), None).make, [0]);
-        assert_eq!(plan(&[pool(0)], false, None, None).make, [1, 2]);
+    fn the_first_start_creates_three_pools_by_default() {
+        assert_eq!(plan(&[], false, None, None), Plan { create: vec![0, 1, 2], notes: vec![] });
+        assert_eq!(plan(&[], false, Some(1), None).create, [0]);
+        assert_eq!(plan(&[pool(0)], false, None, None).create, [1, 2]);
     }
 
     #[test]
-    fn later_starts_keep_what_there_is() {
+    fn later_starts_keep_the_existing_pools() {
         let three = [pool(0), pool(1), pool(2)];
-        assert_eq!(plan(&three, true, None, None), Plan { make: vec![], notes: vec![] });
-        assert_eq!(plan(&three[..2], true, None, Some(DEFAULT_SIZE)), Plan { make: vec![], notes: vec![] });
-        assert_eq!(plan(&three, true, Some(5), None).make, [3, 4]);
+        assert_eq!(plan(&three, true, None, None), Plan { create: vec![], notes: vec![] });
+        assert_eq!(plan(&three[..2], true, None, Some(DEFAULT_SIZE)), Plan { create: vec![], notes: vec![] });
+        assert_eq!(plan(&three, true, Some(5), None).create, [3, 4]);
         // A pool whose directory was removed leaves a gap, which is filled.
-        assert_eq!(plan(&[pool(0), pool(2)], true, Some(3), None).make, [1]);
+        assert_eq!(plan(&[pool(0), pool(2)], true, Some(3), None).create, [1]);
         let fewer = plan(&three, true, Some(2), None);
-        assert_eq!((fewer.make.len(), fewer.notes.len()), (0, 1));
+        assert_eq!((fewer.create.len(), fewer.notes.len()), (0, 1));
     }
 
     #[test]
-    fn another_size_changes_nothing() {
+    fn a_new_pool_size_does_not_resize_existing_pools() {
         let plan = plan(&[pool(0), pool(1)], true, Some(3), Some(ByteSize(20 << 30)));
-        assert_eq!(plan.make, [2]);
+        assert_eq!(plan.create, [2]);
         assert_eq!(plan.notes.len(), 2);
         assert!(plan.notes[0].contains("pool-0 keeps its size of 10 GiB"), "{:?}", plan.notes);
     }

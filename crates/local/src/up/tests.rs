@@ -1,9 +1,10 @@
-//! The whole of `ballast up` with a shell script as the children and fakes behind their sockets.
+//! Tests of `ballast up` as a whole, with a shell script as the children and fakes behind their
+//! sockets.
 
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::*;
-use crate::cluster::fake::World;
+use crate::cluster::fake::Fixture;
 use crate::report::ProcessState;
 
 /// The defaults of `ballast up`.
@@ -24,14 +25,14 @@ fn options() -> UpOptions {
     }
 }
 
-/// One run: up, look, down.
-async fn run(world: &World, options: UpOptions) -> Result<StatusReport, UpError> {
-    let _lock = world.dir.lock()?;
-    let initialized = world.dir.check_format()?;
-    let prepared = prepare_pools(&world.dir, initialized, &options).await?;
-    let starts = |index: &usize| !world.dir.root().join(format!("pools/pool-{index}/broken")).exists();
-    let servers: Vec<_> = (0..=world.pools.len()).filter(starts).map(|index| world.serve(index)).collect();
-    let running = Running::start(&world.dir, &prepared, options)?;
+/// Starts the cluster, takes its status and stops it.
+async fn run(fixture: &Fixture, options: UpOptions) -> Result<StatusReport, UpError> {
+    let _lock = fixture.dir.lock()?;
+    let initialized = fixture.dir.check_format()?;
+    let prepared = prepare_pools(&fixture.dir, initialized, &options).await?;
+    let starts = |index: &usize| !fixture.dir.root().join(format!("pools/pool-{index}/broken")).exists();
+    let servers: Vec<_> = (0..=fixture.pools.len()).filter(starts).map(|index| fixture.serve(index)).collect();
+    let running = Running::start(&fixture.dir, &prepared, options)?;
     let up = running.bring_up(initialized).await;
     let report = running.cluster.status().await;
     let cluster = Arc::clone(&running.cluster);
@@ -46,54 +47,54 @@ fn names(report: &StatusReport) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn the_first_start_makes_pools_and_a_volume_and_later_ones_keep_them() {
-    let world = World::new();
-    let report = run(&world, options()).await.unwrap();
+async fn the_first_start_creates_pools_and_a_volume_that_later_starts_keep() {
+    let fixture = Fixture::new();
+    let report = run(&fixture, options()).await.unwrap();
     assert_eq!(names(&report), ["demo"]);
     assert_eq!(report.volumes[0].replicas.len(), 3);
     assert_eq!(report.processes.iter().filter(|p| p.state == ProcessState::Running && p.pid.is_some()).count(), 4);
-    assert_eq!(world.dir.scan_pools().unwrap().len(), 3);
+    assert_eq!(fixture.dir.scan_pools().unwrap().len(), 3);
 
     let volumes = vec![("more".parse().unwrap(), ByteSize(5 << 20)), ("demo".parse().unwrap(), ByteSize(2 << 30))];
-    let report = run(&world, UpOptions { volumes, ..options() }).await.unwrap();
+    let report = run(&fixture, UpOptions { volumes, ..options() }).await.unwrap();
     assert_eq!(names(&report), ["demo", "more"]);
     let sizes: Vec<u64> = report.volumes.iter().map(|volume| volume.size_bytes).collect();
     assert_eq!(sizes, [1 << 30, 5 << 20]);
 }
 
 #[tokio::test]
-async fn the_default_volume_is_made_only_once() {
-    let world = World::new();
-    run(&world, options()).await.unwrap();
-    // As if it had been deleted.
-    for pool in &world.pools {
-        pool.memory().replicas.clear();
+async fn the_default_volume_is_created_only_once() {
+    let fixture = Fixture::new();
+    run(&fixture, options()).await.unwrap();
+    // Simulate the deletion of the volume.
+    for pool in &fixture.pools {
+        pool.state().replicas.clear();
     }
-    assert!(names(&run(&world, options()).await.unwrap()).is_empty());
+    assert!(names(&run(&fixture, options()).await.unwrap()).is_empty());
 }
 
 #[tokio::test]
-async fn more_replicas_than_pools_are_refused_before_anything_is_made() {
-    let world = World::new();
-    let refused = run(&world, UpOptions { pools: Some(2), replicas: Some(3), ..options() }).await;
+async fn more_replicas_than_pools_are_refused_before_any_pool_is_created() {
+    let fixture = Fixture::new();
+    let refused = run(&fixture, UpOptions { pools: Some(2), replicas: Some(3), ..options() }).await;
     assert!(matches!(refused, Err(UpError::TooFewPools { replicas: 3, pools: 2 })), "{refused:?}");
-    assert!(world.dir.scan_pools().unwrap().is_empty());
+    assert!(fixture.dir.scan_pools().unwrap().is_empty());
 }
 
 #[tokio::test]
-async fn a_killed_pool_is_back_and_is_told_its_peers() {
-    let world = World::new();
-    let prepared = prepare_pools(&world.dir, true, &options()).await.unwrap();
-    let servers: Vec<_> = (0..=world.pools.len()).map(|index| world.serve(index)).collect();
-    let running = Running::start(&world.dir, &prepared, options()).unwrap();
+async fn a_killed_pool_restarts_and_receives_its_peers() {
+    let fixture = Fixture::new();
+    let prepared = prepare_pools(&fixture.dir, true, &options()).await.unwrap();
+    let servers: Vec<_> = (0..=fixture.pools.len()).map(|index| fixture.serve(index)).collect();
+    let running = Running::start(&fixture.dir, &prepared, options()).unwrap();
     running.bring_up(true).await.unwrap();
-    let before = world.pools[1].memory().peers.len();
+    let before = fixture.pools[1].state().peers.len();
     let pid = running.cluster.status().await.processes[1].pid.unwrap();
     let mut configured = running.cluster.nodes()[1].configured();
     kill_process(Pid::from_raw(pid.try_into().unwrap()).unwrap(), Signal::KILL).unwrap();
     let again = configured.wait_for(|start| *start == 2);
-    tokio::time::timeout(Duration::from_secs(60), again).await.expect("is back").unwrap();
-    assert!(world.pools[1].memory().peers.len() > before);
+    tokio::time::timeout(Duration::from_secs(60), again).await.expect("the pool should be configured again").unwrap();
+    assert!(fixture.pools[1].state().peers.len() > before);
     let process = running.cluster.status().await.processes[1].clone();
     assert_eq!((process.restarts, process.last_exit.as_deref()), (1, Some("killed by signal 9")));
     running.stop().await;
@@ -102,22 +103,22 @@ async fn a_killed_pool_is_back_and_is_told_its_peers() {
 
 #[tokio::test]
 async fn a_pool_that_does_not_start_does_not_stop_the_others() {
-    let world = World::new();
-    run(&world, options()).await.unwrap();
+    let fixture = Fixture::new();
+    run(&fixture, options()).await.unwrap();
     let break_pool = |number| {
-        std::fs::remove_file(world.dir.socket(&format!("pool-{number}"))).ok();
-        std::fs::write(world.dir.root().join(format!("pools/pool-{number}/broken")), "").unwrap();
+        std::fs::remove_file(fixture.dir.socket(&format!("pool-{number}"))).ok();
+        std::fs::write(fixture.dir.root().join(format!("pools/pool-{number}/broken")), "").unwrap();
     };
     break_pool(1);
-    let report = run(&world, options()).await.unwrap();
+    let report = run(&fixture, options()).await.unwrap();
     assert_eq!(names(&report), ["demo"]);
     assert!(report.processes[1].restarts >= MAX_START_FAILURES - 1, "{report:?}");
     assert_eq!(report.processes[1].last_exit.as_deref(), Some("exited with code 3"));
     assert_eq!(report.volumes[0].replicas[1].role, "unknown");
-    // None at all: the message says which, why, and where to read on.
+    // If no pool starts, the error names each pool, its exit and its log.
     break_pool(0);
     break_pool(2);
-    let refused = run(&world, options()).await.unwrap_err().to_string();
+    let refused = run(&fixture, options()).await.unwrap_err().to_string();
     for part in ["pool-0 failed to start", "exited with code 3", "log/pool-2.log", "the device is broken"] {
         assert!(refused.contains(part), "{refused}");
     }

@@ -39,13 +39,13 @@ pub(super) fn device_status(device: &DeviceStats) -> DeviceStatus {
         repaired: side.repaired,
     };
     let sides: Vec<SideStatus> = device.sides.iter().map(leg).collect();
-    let wrong = sides.iter().map(|side| side.detail.clone()).filter(|detail| !detail.is_empty());
-    let wrong: Vec<String> = device.fenced.iter().cloned().chain(wrong).collect();
+    let problems = sides.iter().map(|side| side.detail.clone()).filter(|detail| !detail.is_empty());
+    let problems: Vec<String> = device.fenced.iter().cloned().chain(problems).collect();
     DeviceStatus {
         path: device.name.clone(),
         bytes: device.capacity_bytes,
-        healthy: wrong.is_empty(),
-        detail: wrong.join("; "),
+        healthy: problems.is_empty(),
+        detail: problems.join("; "),
         sides,
         bad_blocks: device.bad_blocks,
     }
@@ -61,9 +61,9 @@ pub(super) fn replica_status(member: &Member) -> ReplicaStatus {
     let metrics = metrics.borrow_watched();
     let corrupt_map = member.store().corrupt_map();
     let role = match role(&metrics) {
-        // It keeps voting until it is replaced.
+        // A follower with a corrupt map keeps voting until it is replaced.
         "follower" if corrupt_map.is_some() => "failed",
-        // It has elected itself, but serves nobody.
+        // The only replica has elected itself, but serves no I/O until it is salvaged.
         "leader" if needs_salvage => "candidate",
         role => role,
     };
@@ -95,7 +95,7 @@ pub(super) fn replica_status(member: &Member) -> ReplicaStatus {
         }
     };
     let mut members: Vec<_> = membership.nodes().map(member_status).collect();
-    // Before the group is formed only the creation request knows the members.
+    // Until the group is formed, only the creation request lists the members.
     if members.is_empty() {
         let first = |(id, pool): &(ReplicaId, PoolId)| MemberStatus {
             replica: id.0,

@@ -48,7 +48,7 @@ fn scans(replicas: &[&[FoundReplica]]) -> Vec<PoolScan> {
 }
 
 #[test]
-fn nothing_to_do_when_both_agree() {
+fn the_plan_is_empty_when_table_and_pools_agree() {
     let demo = &[replica(1, "demo", true)];
     let plan = reconcile(&table(&[volume(1, "demo", Phase::Ready)]), &scans(&[demo, demo, demo]));
     assert_eq!(plan, Plan::default());
@@ -59,13 +59,13 @@ fn a_lost_registry_is_rebuilt_from_the_pools() {
     let demo = &[replica(1, "demo", true)];
     let plan = reconcile(&Table::default(), &scans(&[demo, demo, demo]));
     assert_eq!(plan.changed, [volume(1, "demo", Phase::Ready)]);
-    assert!(plan.actions.is_empty() && plan.forgotten.is_empty());
-    // One pool is enough to know it.
+    assert!(plan.actions.is_empty() && plan.removed.is_empty());
+    // A single pool is enough to recover the volume.
     assert_eq!(reconcile(&Table::default(), &scans(&[demo])), plan);
 }
 
 #[test]
-fn a_formed_group_never_gets_a_replica_made_again() {
+fn a_missing_replica_of_a_formed_group_is_never_recreated() {
     let demo = &[replica(1, "demo", true)];
     for known in [table(&[]), table(&[volume(1, "demo", Phase::Ready)]), table(&[volume(1, "demo", Phase::Creating)])] {
         let plan = reconcile(&known, &scans(&[demo, demo, &[]]));
@@ -74,23 +74,23 @@ fn a_formed_group_never_gets_a_replica_made_again() {
 }
 
 #[test]
-fn half_created_is_completed_once_all_pools_answer() {
+fn a_half_created_volume_is_completed_when_all_pools_respond() {
     let demo = &[replica(1, "demo", false)];
     let complete =
         |missing: &[u8]| Action::Complete { volume: id(1), missing: missing.iter().map(|n| pool(*n)).collect() };
     for known in [table(&[]), table(&[volume(1, "demo", Phase::Creating)])] {
         assert_eq!(reconcile(&known, &scans(&[demo, &[], &[]])).actions, [complete(&[2, 3])]);
         assert_eq!(reconcile(&known, &scans(&[demo, demo, demo])).actions, [complete(&[])]);
-        // pool 3 is away: it may hold a replica that has voted.
+        // Pool 3 is down, and may hold a replica that has voted.
         assert!(reconcile(&known, &scans(&[demo, demo])).actions.is_empty());
     }
-    // The crash was before the first replica.
+    // The crash happened before the first replica was created.
     let known = table(&[volume(1, "demo", Phase::Creating)]);
     assert_eq!(reconcile(&known, &scans(&[&[], &[], &[]])).actions, [complete(&[1, 2, 3])]);
 }
 
 #[test]
-fn creation_that_was_only_not_noted_is_noted() {
+fn a_creating_volume_with_a_formed_group_becomes_ready() {
     let known = table(&[volume(1, "demo", Phase::Creating)]);
     let plan = reconcile(&known, &scans(&[&[replica(1, "demo", false)], &[replica(1, "demo", true)]]));
     assert_eq!(plan.changed, [volume(1, "demo", Phase::Ready)]);
@@ -100,16 +100,16 @@ fn creation_that_was_only_not_noted_is_noted() {
 #[test]
 fn a_tombstone_stays_until_every_replica_is_gone() {
     let known = table(&[volume(1, "demo", Phase::Deleting)]);
-    // pool 3 is away.
+    // Pool 3 is down.
     let plan = reconcile(&known, &scans(&[&[replica(1, "demo", true)], &[]]));
     assert_eq!(plan.actions, [Action::Delete { volume: id(1), pool: pool(1) }]);
-    assert!(plan.forgotten.is_empty() && plan.changed.is_empty());
-    assert!(reconcile(&known, &scans(&[&[], &[]])).forgotten.is_empty());
-    // It comes back with the replica, then without.
+    assert!(plan.removed.is_empty() && plan.changed.is_empty());
+    assert!(reconcile(&known, &scans(&[&[], &[]])).removed.is_empty());
+    // Pool 3 responds again, first with the replica and then without it.
     let plan = reconcile(&known, &scans(&[&[], &[], &[replica(1, "demo", true)]]));
     assert_eq!(plan.actions, [Action::Delete { volume: id(1), pool: pool(3) }]);
-    assert!(plan.forgotten.is_empty() && plan.changed.is_empty());
-    assert_eq!(reconcile(&known, &scans(&[&[], &[], &[]])).forgotten, [id(1)]);
+    assert!(plan.removed.is_empty() && plan.changed.is_empty());
+    assert_eq!(reconcile(&known, &scans(&[&[], &[], &[]])).removed, [id(1)]);
 }
 
 #[test]
@@ -126,9 +126,9 @@ fn nothing_is_deleted_without_a_tombstone() {
 }
 
 #[test]
-fn an_outdated_registry_forgets_what_no_pool_has() {
+fn a_volume_that_no_pool_has_is_removed_from_the_registry() {
     let known = table(&[volume(1, "demo", Phase::Ready)]);
-    assert_eq!(reconcile(&known, &scans(&[&[], &[], &[]])).forgotten, [id(1)]);
+    assert_eq!(reconcile(&known, &scans(&[&[], &[], &[]])).removed, [id(1)]);
     assert_eq!(reconcile(&known, &scans(&[&[], &[]])), Plan::default());
 }
 
@@ -143,13 +143,13 @@ fn an_outdated_registry_is_corrected() {
 }
 
 #[test]
-fn a_name_is_used_once() {
+fn an_adopted_volume_with_a_taken_or_invalid_name_is_renamed() {
     let both = &[replica(1, "demo", true), replica(2, "demo", true), replica(3, "Not a label", true)];
     let plan = reconcile(&Table::default(), &scans(&[both]));
     let names: Vec<&str> = plan.changed.iter().map(|v| v.name.as_str()).collect();
     assert_eq!(names, ["demo", "demo-02020202", "03030303-0303-0303-0303-030303030303"]);
     assert_eq!(plan.notes.len(), 2);
-    // A tombstone does not hold its name.
+    // A tombstone does not reserve its name.
     let plan = reconcile(&table(&[volume(9, "demo", Phase::Deleting)]), &scans(&[&[replica(1, "demo", true)]]));
     assert_eq!(plan.changed[0].name.as_str(), "demo");
 }

@@ -17,11 +17,11 @@ fn temp() -> (tempfile::TempDir, DataDir) {
     (temp, dir)
 }
 
-async fn until(process: &Process, what: impl FnMut(&ProcessStatus) -> bool) -> ProcessStatus {
+async fn wait_until(process: &Process, predicate: impl FnMut(&ProcessStatus) -> bool) -> ProcessStatus {
     let mut status = process.status();
-    // Far beyond what is needed; a failure to get there must not hang the run.
-    let found = tokio::time::timeout(Duration::from_secs(60), status.wait_for(what)).await;
-    found.expect("state is reached").unwrap().clone()
+    // The timeout is generous, and only keeps a failing test from hanging.
+    let found = tokio::time::timeout(Duration::from_secs(60), status.wait_for(predicate)).await;
+    found.expect("the state should be reached").unwrap().clone()
 }
 
 fn kill(pid: u32, signal: Signal) {
@@ -33,12 +33,12 @@ fn alive(pid: u32) -> bool {
 }
 
 #[tokio::test]
-async fn a_killed_child_is_started_again() {
+async fn a_killed_child_is_restarted() {
     let (_temp, dir) = temp();
     let process = shell(&dir, "exec sleep 1000");
-    let first = until(&process, |s| s.state == ProcessState::Running).await;
+    let first = wait_until(&process, |s| s.state == ProcessState::Running).await;
     kill(first.pid.unwrap(), Signal::KILL);
-    let second = until(&process, |s| s.state == ProcessState::Running && s.starts == 2).await;
+    let second = wait_until(&process, |s| s.state == ProcessState::Running && s.starts == 2).await;
     assert_ne!(first.pid, second.pid);
     assert_eq!(second.last_exit.as_deref(), Some("killed by signal 9"));
     process.stop(Duration::from_secs(60)).await;
@@ -46,14 +46,14 @@ async fn a_killed_child_is_started_again() {
 }
 
 #[tokio::test]
-async fn a_child_that_keeps_dying_is_started_again_and_again() {
+async fn a_crashing_child_is_restarted_until_it_is_stopped() {
     let (_temp, dir) = temp();
     let process = shell(&dir, "echo trouble >&2; exit 3");
-    let status = until(&process, |s| s.failures >= 3).await;
+    let status = wait_until(&process, |s| s.failures >= 3).await;
     assert_eq!(status.last_exit.as_deref(), Some("exited with code 3"));
     assert_eq!(dir.last_log_line("pool-0").as_deref(), Some("trouble"));
     let watched = process.status();
-    // Also stops while it waits for the next start.
+    // A stop also interrupts the wait for the next start.
     process.stop(Duration::from_secs(60)).await;
     assert_eq!(watched.borrow().state, ProcessState::Stopped);
 }
@@ -68,13 +68,13 @@ async fn a_program_that_is_missing_is_reported() {
         args: Vec::new(),
     };
     let process = Process::start(spec, dir);
-    let status = until(&process, |s| s.failures >= 2).await;
+    let status = wait_until(&process, |s| s.failures >= 2).await;
     assert!(status.last_exit.unwrap().contains("/nonexistent/ballast"));
     process.stop(Duration::ZERO).await;
 }
 
 #[tokio::test]
-async fn a_stop_is_polite_first() {
+async fn stop_sends_sigterm_first() {
     let (temp, dir) = temp();
     let (ready, done) = (temp.path().join("ready"), temp.path().join("done"));
     let script = format!(
@@ -93,7 +93,7 @@ async fn a_stop_is_polite_first() {
 }
 
 #[tokio::test]
-async fn a_child_that_ignores_the_stop_is_killed() {
+async fn a_child_that_ignores_sigterm_is_killed() {
     let (temp, dir) = temp();
     let ready = temp.path().join("ready");
     let script = format!("trap '' TERM; : > {}; while :; do sleep 0.05; done", ready.display());
