@@ -1,4 +1,4 @@
-//! Writing to the API server: server-side apply, status and merge patches. Every write can be repeated.
+//! Idempotent writes to the API server: server-side apply, status patches and merge patches.
 
 use std::fmt::Debug;
 
@@ -9,12 +9,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-/// Name under which the API server notes what the operator owns.
+/// The operator's field manager name.
 pub(crate) const MANAGER: &str = "ballast-operator";
-/// On objects that the operator applies: a digest of what was applied, so that the same again is not sent.
+/// Annotation with a digest of the last applied configuration, used to skip redundant writes.
 const APPLIED: &str = "openebs.io/applied";
 
-/// What a kind must be for all this.
+/// The trait bounds that these helpers need of a resource type.
 pub(crate) trait Object:
     Resource<DynamicType = ()> + Serialize + DeserializeOwned + Clone + Debug + Send + Sync + 'static
 {
@@ -24,7 +24,7 @@ impl<K> Object for K where
 {
 }
 
-/// The objects of a kind in a namespace.
+/// A client for one kind of resource in `namespace`.
 pub(crate) fn namespaced<K>(client: &Client, namespace: &str) -> Api<K>
 where
     K: Object + Resource<Scope = NamespaceResourceScope>,
@@ -32,7 +32,8 @@ where
     Api::namespaced(client.clone(), namespace)
 }
 
-/// 64 bits over what is applied. It only saves a request; a collision would leave a change out until the next one.
+/// A 64-bit FNV-1a hash of `value`. It only saves requests; a collision would delay a change until
+/// the next change.
 pub(crate) fn digest(value: &Value) -> String {
     let text = value.to_string();
     let hash = text
@@ -41,13 +42,12 @@ pub(crate) fn digest(value: &Value) -> String {
     format!("{hash:016x}")
 }
 
-/// Whether `current` shows that something else was applied before.
+/// Whether `wanted` differs from the configuration last applied to `current`.
 pub(crate) fn differs<K: Object>(wanted: &K, current: &K) -> bool {
     serde_json::to_value(wanted).is_ok_and(|value| current.annotations().get(APPLIED) != Some(&digest(&value)))
 }
 
-/// Makes the object be as `wanted` says, unless `current` shows that it was applied just so already.
-/// Returns the object as it is then.
+/// Applies `wanted`, unless `current` already carries its digest. Returns the resulting object.
 pub(crate) async fn ensure<K: Object>(api: &Api<K>, wanted: &K, current: Option<&K>) -> kube::Result<K> {
     let mut value = serde_json::to_value(wanted).map_err(kube::Error::SerdeError)?;
     let digest = digest(&value);
@@ -60,7 +60,7 @@ pub(crate) async fn ensure<K: Object>(api: &Api<K>, wanted: &K, current: Option<
     api.patch(&wanted.name_any(), &PatchParams::apply(MANAGER).force(), &Patch::Apply(value)).await
 }
 
-/// Makes the object unless one of that name is there. True when it was made now.
+/// Creates the object. Returns false if the name already exists.
 pub(crate) async fn create<K: Object>(api: &Api<K>, object: &K) -> kube::Result<bool> {
     match api.create(&PostParams { field_manager: Some(MANAGER.to_owned()), ..PostParams::default() }, object).await {
         Ok(_) => Ok(true),
@@ -69,7 +69,8 @@ pub(crate) async fn create<K: Object>(api: &Api<K>, object: &K) -> kube::Result<
     }
 }
 
-/// Changes the status from `old` to `new`. What is the same in both is left alone: it may be newer than the object that was read.
+/// Patches the status from `old` to `new`. Unchanged fields are omitted, because the server may
+/// have newer values than `old`.
 pub(crate) async fn set_status<K: Object, S: Serialize + PartialEq + Default>(
     api: &Api<K>,
     name: &str,
@@ -84,26 +85,26 @@ pub(crate) async fn set_status<K: Object, S: Serialize + PartialEq + Default>(
 
 /// The merge patch from status `old` to `new`; `None` if they are equal.
 pub(crate) fn status_patch<S: Serialize + PartialEq + Default>(old: Option<&S>, new: &S) -> Option<Value> {
-    (old != Some(new)).then(|| changes(json!({ "status": old.unwrap_or(&S::default()) }), json!({ "status": new })))
+    (old != Some(new)).then(|| merge_patch(json!({ "status": old.unwrap_or(&S::default()) }), json!({ "status": new })))
 }
 
 /// Sends a merge patch to the status subresource.
 pub(crate) async fn patch_status<K: Object>(api: &Api<K>, name: &str, patch: Value) -> kube::Result<()> {
     match api.patch_status(name, &PatchParams::default(), &Patch::Merge(patch)).await {
-        // Gone meanwhile: nothing is left that could have a status.
+        // The object was deleted concurrently.
         Err(error) if is_code(&error, 404) => Ok(()),
         other => other.map(|_| ()),
     }
 }
 
-/// The merge patch that makes `new` of `old`: null for what only `old` has, and nothing of what is the same.
-fn changes(old: Value, new: Value) -> Value {
+/// The JSON merge patch from `old` to `new`. Removed keys become null; unchanged keys are omitted.
+fn merge_patch(old: Value, new: Value) -> Value {
     match (old, new) {
         (Value::Object(old), Value::Object(mut new)) => {
             for (key, before) in old {
                 let after = new.remove(&key).unwrap_or(Value::Null);
                 if after != before {
-                    new.insert(key, changes(before, after));
+                    new.insert(key, merge_patch(before, after));
                 }
             }
             Value::Object(new)
@@ -112,12 +113,12 @@ fn changes(old: Value, new: Value) -> Value {
     }
 }
 
-/// Changes some fields of the object (a merge patch).
+/// Sends a JSON merge patch.
 pub(crate) async fn merge<K: Object>(api: &Api<K>, name: &str, patch: &Value) -> kube::Result<()> {
     api.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await.map(|_| ())
 }
 
-/// Deletes the object; one that is not there is deleted already.
+/// Deletes the object. A missing object counts as success.
 pub(crate) async fn delete<K: Object>(api: &Api<K>, name: &str) -> kube::Result<()> {
     match api.delete(name, &DeleteParams::background()).await {
         Err(error) if is_code(&error, 404) => Ok(()),
@@ -125,7 +126,7 @@ pub(crate) async fn delete<K: Object>(api: &Api<K>, name: &str) -> kube::Result<
     }
 }
 
-/// Whether the API server answered with this code.
+/// Whether the error is an API response with this HTTP status code.
 pub(crate) fn is_code(error: &kube::Error, code: u16) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == code)
 }
@@ -135,10 +136,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_more_is_taken_out() {
+    fn merge_patch_nulls_removed_keys_and_omits_unchanged_ones() {
         let old = json!({ "a": 1, "b": { "c": 2, "d": 3 }, "e": [1] });
         let new = json!({ "a": 1, "b": { "d": 4 } });
-        assert_eq!(changes(old, new), json!({ "b": { "c": null, "d": 4 }, "e": null }), "a may be newer by now");
-        assert_eq!(changes(Value::Null, json!({ "a": 1 })), json!({ "a": 1 }));
+        assert_eq!(merge_patch(old, new), json!({ "b": { "c": null, "d": 4 }, "e": null }), "a must be omitted");
+        assert_eq!(merge_patch(Value::Null, json!({ "a": 1 })), json!({ "a": 1 }));
     }
 }

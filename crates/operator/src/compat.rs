@@ -1,5 +1,44 @@
-//! Released paths of items that have moved. Each module here is re-exported by the module that
-//! used to hold its items.
+//! Released paths of items that were moved or renamed. Each module here is re-exported by the
+//! module that defined its items in the release.
+
+pub(crate) mod observe {
+    use std::time::Duration;
+
+    use ballast_api::PoolId;
+    use ballast_api::control::PoolStatus;
+    use tokio::time::Instant;
+
+    pub use crate::observe::Observation as Heard;
+    use crate::observe::{Heartbeats, Observations};
+
+    impl Observations {
+        /// The released name of [`Self::record_response`].
+        pub fn answered(&self, pool: &str, id: PoolId, status: PoolStatus, sent_at: Instant) {
+            self.record_response(pool, id, status, sent_at);
+        }
+
+        /// The released name of [`Self::record_failure`].
+        pub fn silent(&self, pool: &str, error: String) {
+            self.record_failure(pool, error);
+        }
+
+        /// The released name of [`Self::outage`].
+        pub fn silence(&self, pool: &str) -> Option<(Duration, String)> {
+            self.outage(pool)
+        }
+    }
+
+    impl Heartbeats {
+        /// The released name of [`Self::record_poll`].
+        pub fn asked(&self, volume: &str, serves: bool) -> Option<Duration> {
+            self.record_poll(volume, serves)
+        }
+    }
+}
+
+pub(crate) mod pool_status {
+    pub use crate::pools::status::ObservedState as Known;
+}
 
 pub(crate) mod select {
     pub use crate::error::SelectError;

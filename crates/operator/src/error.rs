@@ -7,56 +7,56 @@ use ballast_planner::placement;
 use crate::ids::NoId;
 use crate::processes::CallError;
 
-/// Answers of the API server that say no, and will again.
-const REFUSALS: [u16; 3] = [400, 403, 422];
+/// HTTP status codes of rejections that a retry will not fix.
+const REJECTION_CODES: [u16; 3] = [400, 403, 422];
 
-/// A step that could not be taken now.
+/// The reason that a reconciliation could not complete.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The API server.
+    /// A request to the API server failed.
     #[error("API request failed: {0}")]
     Api(#[source] Box<kube::Error>),
-    /// A pool or target.
+    /// An RPC to a pool or target failed.
     #[error(transparent)]
     Call(#[from] CallError),
-    /// A setting.
+    /// A setting is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// A claim that cannot be served.
+    /// A StoragePoolClaim is invalid.
     #[error(transparent)]
     Select(#[from] SelectError),
-    /// Too few pools.
+    /// Too few pools are available for a volume's replicas.
     #[error(transparent)]
     Place(#[from] TooFewPools),
-    /// A volume without identity.
+    /// A volume has no valid id.
     #[error(transparent)]
     NoId(#[from] NoId),
-    /// Something else that must be right first.
+    /// Another precondition is not met; the text describes it.
     #[error("{0}")]
     NotYet(String),
 }
 
-/// A claim that cannot be served as it is.
+/// An invalid StoragePoolClaim.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SelectError {
-    /// A layout that does not exist.
+    /// The pool type is not supported.
     #[error("spec.poolSpec.poolType '{0}' is not supported; use striped or mirrored (raidz is not implemented)")]
     PoolType(String),
-    /// Neither kind of device.
+    /// The device type is neither `sparse` nor `disk`.
     #[error("spec.type '{0}' is not supported; use sparse or disk")]
     Type(String),
 }
 
-/// There are too few pools.
+/// Too few pools are available for the requested replicas.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "not enough pools available to create replicas: {wanted} needed, {found} available. Check `kubectl get \
      cstorpools`, raise maxPools in the StoragePoolClaim, or lower ReplicaCount"
 )]
 pub struct TooFewPools {
-    /// Pools that are needed.
+    /// The number of pools needed.
     pub wanted: usize,
-    /// Pools that can take a replica.
+    /// The number of pools that can take a replica.
     pub found: usize,
 }
 
@@ -79,11 +79,12 @@ impl From<RecordError> for Error {
 }
 
 impl Error {
-    /// What the API server has against it, when that is a quota, a policy or a wrong value: it does not go away by itself.
-    pub(crate) fn refusal(&self) -> Option<String> {
+    /// The message for a rejection by the API server that persists across retries, such as a quota,
+    /// an admission policy or an invalid value. `None` for other errors.
+    pub(crate) fn rejection(&self) -> Option<String> {
         let Self::Api(error) = self else { return None };
         let kube::Error::Api(status) = &**error else { return None };
-        let is_one = REFUSALS.contains(&status.code);
-        is_one.then(|| format!("the API server rejected a required change: {}", status.message))
+        let is_rejection = REJECTION_CODES.contains(&status.code);
+        is_rejection.then(|| format!("the API server rejected a required change: {}", status.message))
     }
 }

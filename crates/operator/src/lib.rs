@@ -1,24 +1,27 @@
-//! The operator: from StoragePoolClaims to pools, from CStorVolumes to replicas and targets.
+//! Kubernetes controllers that turn StoragePoolClaims into pools, and CStorVolumes into replicas
+//! and targets.
 //!
 //! ```text
 //! CStorPoolCluster --pools::cluster--> StoragePoolClaim, CStorPoolInstances
 //! StoragePoolClaim --pools::claim--> CStorPool --pools::pool--> BlockDeviceClaims, Service, Deployment
-//!                                                    |  asks every pool how it is: observe::Observations
+//!                                                    |  polls each pool into observe::Observations
 //! CStorVolume --volumes::volume--> CStorVolumeReplicas, Raft group, Service, ConfigMap, Deployment of the target
 //! ```
-//! Controllers are level-triggered: each look at an object takes what is and does the next steps towards what is wanted. They
-//! may be killed between any two steps. What must not be done twice is noted on an object before it is done. Decisions
-//! (`select`, `status`, `objects`, [`ballast_planner`]) are pure functions; the controllers are thin shells around them.
+//!
+//! The controllers are level-triggered: each reconciliation compares the observed state with the
+//! desired state and takes the next steps. The operator may be killed between any two steps, so an
+//! action that must not be repeated is first recorded in an object. Decisions (`select`, `status`,
+//! `objects`, [`ballast_planner`]) are pure functions; the controllers perform the I/O.
 //!
 //! `pools` and `volumes` do not import each other. Both build on `context`, which holds the shared
 //! state, and on the helper modules below it.
 //!
-//! What must hold:
-//! * one operator acts at a time (a Lease, taken by whoever calls [`run`]);
-//! * a Raft id is given once in a volume's life;
-//! * no replica is made again under an id after it may have voted;
-//! * nothing is concluded from a pool that has not answered, but that it does not answer;
-//! * no finalizer waits for a dead process.
+//! Invariants:
+//! * Only one operator is active at a time. The caller of [`run`] holds the leader election Lease.
+//! * A Raft id is allocated at most once in a volume's lifetime.
+//! * A replica that may have voted is never recreated under the same id.
+//! * Nothing is inferred about the contents of a pool that has not responded.
+//! * No finalizer waits for a dead process.
 
 mod api;
 pub mod clock;
@@ -56,29 +59,31 @@ pub use processes::{Grpc, Processes};
 use api::{Object, namespaced};
 use context::{Context, Stores};
 
-/// Volumes that are worked on at a time: most of the time of a look is spent waiting for pools.
-const VOLUMES_AT_A_TIME: u16 = 16;
-/// Pools that are asked at a time.
-const POOLS_AT_A_TIME: u16 = 32;
-/// After an error: soon enough that a user does not wait, late enough for a server in trouble.
-const RETRY: Duration = Duration::from_secs(2);
-/// A look that takes longer waits for somebody who has gone without a word. It may be given up anywhere.
-const LONGEST_LOOK: Duration = Duration::from_secs(120);
+/// Concurrent volume reconciliations. Each spends most of its time waiting for pools.
+const VOLUME_CONCURRENCY: u16 = 16;
+/// Concurrent pool reconciliations.
+const POOL_CONCURRENCY: u16 = 32;
+/// Requeue delay after an error. It balances the user's wait against the load on a failing server.
+const ERROR_REQUEUE_DELAY: Duration = Duration::from_secs(2);
+/// Cancels a reconciliation that hangs on an unresponsive peer. Cancellation is safe at any point.
+const RECONCILE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Looks that are under way when the operator stops may take so long. Less than Kubernetes gives a pod.
-const GRACE: Duration = Duration::from_secs(10);
+/// How long reconciliations in flight may continue at shutdown. It is shorter than the pod's
+/// termination grace period.
+const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// The operator could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// The watches ended, which they do only when the process stops.
+    /// The watches ended, which happens only when the process stops.
     #[error("watches ended: {0}; check that the API server is reachable and that this account may watch")]
     Stores(#[from] reflector::store::WriterDropped),
 }
 
-/// Runs until `shutdown`. The caller has seen to it that no other operator runs.
+/// Runs the controllers until `shutdown` completes. The caller must ensure that no other operator
+/// is active.
 ///
-/// A boxed future is compiled here, once, and not in the crate of each caller.
+/// The future is boxed so that it is compiled once, in this crate, and not in each caller's.
 pub fn run(
     client: Client,
     options: Options,
@@ -96,10 +101,10 @@ pub fn run_with(
     processes: Arc<dyn Processes>,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), RunError>> {
-    Box::pin(operate(client, options, features, processes, shutdown))
+    Box::pin(run_controllers(client, options, features, processes, shutdown))
 }
 
-async fn operate(
+async fn run_controllers(
     client: Client,
     options: Options,
     features: Features,
@@ -108,7 +113,7 @@ async fn operate(
 ) -> Result<(), RunError> {
     let mut watches = JoinSet::new();
     let namespace = options.namespace.clone();
-    let ours = watcher::Config::default().labels(objects::MANAGED);
+    let managed = watcher::Config::default().labels(objects::MANAGED);
     let all = watcher::Config::default;
     let stores = Stores {
         pools: watch(&mut watches, Api::all(client.clone()), all()),
@@ -117,11 +122,11 @@ async fn operate(
         devices: watch(&mut watches, namespaced(&client, &namespace), all()),
         device_claims: watch(&mut watches, namespaced(&client, &namespace), all()),
         nodes: watch(&mut watches, Api::all(client.clone()), all()),
-        persistents: watch(&mut watches, Api::all(client.clone()), all()),
-        deployments: watch(&mut watches, namespaced(&client, &namespace), ours.clone()),
-        services: watch(&mut watches, namespaced(&client, &namespace), ours.clone()),
-        config_maps: watch(&mut watches, namespaced(&client, &namespace), ours.clone()),
-        budgets: watch(&mut watches, namespaced(&client, &namespace), ours),
+        persistent_volumes: watch(&mut watches, Api::all(client.clone()), all()),
+        deployments: watch(&mut watches, namespaced(&client, &namespace), managed.clone()),
+        services: watch(&mut watches, namespaced(&client, &namespace), managed.clone()),
+        config_maps: watch(&mut watches, namespaced(&client, &namespace), managed.clone()),
+        budgets: watch(&mut watches, namespaced(&client, &namespace), managed),
     };
     let shutdown = shutdown.shared();
     tokio::select! {
@@ -131,36 +136,36 @@ async fn operate(
 
     let events = Reporter::new(client.clone(), "ballast-operator", &options.identity).with_logging();
     let context = Arc::new(Context::new(client.clone(), (options, features), processes, events, stores));
-    if let Some(keeper) = context.tls.clone() {
+    if let Some(certificates) = context.tls.clone() {
         tokio::select! {
-            () = keeper.start() => {}
+            () = certificates.start() => {}
             () = shutdown.clone() => return Ok(()),
         }
-        watches.spawn(async move { keeper.run().await });
+        watches.spawn(async move { certificates.run().await });
     }
     tracing::info!(namespace, "operator is running");
     let clusters: Api<CStorPoolCluster> = namespaced(&client, &namespace);
-    let clusters = control(clusters, 1, pools::cluster::controller::reconcile, &context, shutdown.clone());
-    // Claims one after the other: two must not choose the same device.
+    let clusters = run_controller(clusters, 1, pools::cluster::controller::reconcile, &context, shutdown.clone());
+    // Claims are reconciled serially, so that two claims cannot select the same device.
     let claims: Api<StoragePoolClaim> = Api::all(client.clone());
-    let claims = control(claims, 1, pools::claim::reconcile, &context, shutdown.clone());
+    let claims = run_controller(claims, 1, pools::claim::reconcile, &context, shutdown.clone());
     let pools: Api<CStorPool> = Api::all(client.clone());
-    let pools = control(pools, POOLS_AT_A_TIME, pools::pool::reconcile, &context, shutdown.clone());
+    let pools = run_controller(pools, POOL_CONCURRENCY, pools::pool::reconcile, &context, shutdown.clone());
     let volumes: Api<CStorVolume> = namespaced(&client, &namespace);
-    let volumes = control(volumes, VOLUMES_AT_A_TIME, volumes::volume::reconcile, &context, shutdown.clone());
+    let volumes = run_controller(volumes, VOLUME_CONCURRENCY, volumes::volume::reconcile, &context, shutdown.clone());
     tokio::select! {
         _ = futures_util::future::join4(clusters, claims, pools, volumes) => {}
-        // What is under way may be finished, but everything can be left in the middle.
-        () = async { shutdown.await; tokio::time::sleep(GRACE).await } => {}
+        // Reconciliations in flight get time to finish, but are safe to abandon.
+        () = async { shutdown.await; tokio::time::sleep(SHUTDOWN_GRACE_PERIOD).await } => {}
     }
     watches.abort_all();
     Ok(())
 }
 
-/// A controller of one kind: looks at every object when it changes and when its last look asked for it.
-fn control<K, R>(
+/// Runs a controller that reconciles each object of one kind when it changes or is requeued.
+fn run_controller<K, R>(
     api: Api<K>,
-    at_a_time: u16,
+    concurrency: u16,
     reconcile: fn(Arc<K>, Arc<Context>) -> R,
     context: &Arc<Context>,
     shutdown: impl Future<Output = ()> + Send + Sync + 'static,
@@ -172,28 +177,28 @@ where
     let on_error = |object: Arc<K>, error: &Error, _: Arc<Context>| {
         let name = kube::ResourceExt::name_any(&*object);
         tracing::warn!(kind = %K::kind(&()), name, %error, "reconciliation failed; will retry");
-        Action::requeue(RETRY)
+        Action::requeue(ERROR_REQUEUE_DELAY)
     };
     let reconcile = move |object: Arc<K>, context: Arc<Context>| {
-        let look = reconcile(object.clone(), context.clone());
+        let reconciliation = reconcile(object.clone(), context.clone());
         async move {
-            let late = |_| Error::NotYet(format!("reconciliation timed out after {LONGEST_LOOK:?}"));
-            let result = tokio::time::timeout(LONGEST_LOOK, look).await.map_err(late)?;
-            // Nobody looks for that in the operator's log.
-            if let Some(note) = result.as_ref().err().and_then(Error::refusal) {
+            let timed_out = |_| Error::NotYet(format!("reconciliation timed out after {RECONCILE_TIMEOUT:?}"));
+            let result = tokio::time::timeout(RECONCILE_TIMEOUT, reconciliation).await.map_err(timed_out)?;
+            // Publish an event, because users would not find the rejection in the operator's log.
+            if let Some(note) = result.as_ref().err().and_then(Error::rejection) {
                 context.publish_event(&*object, true, "Refused", &note).await;
             }
             result
         }
     };
     Controller::new(api, watcher::Config::default())
-        .with_config(Config::default().concurrency(at_a_time))
+        .with_config(Config::default().concurrency(concurrency))
         .graceful_shutdown_on(shutdown)
         .run(reconcile, on_error, context.clone())
         .for_each(|_| std::future::ready(()))
 }
 
-/// Keeps a store of the objects of one kind.
+/// Spawns a reflector for one kind of resource and returns its cache.
 fn watch<K>(tasks: &mut JoinSet<()>, api: Api<K>, config: watcher::Config) -> Store<K>
 where
     K: Object,

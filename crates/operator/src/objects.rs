@@ -1,4 +1,4 @@
-//! Pieces that the objects of pools and of volumes have in common.
+//! Builders shared by the Kubernetes objects of pools and volumes.
 
 use std::collections::BTreeMap;
 
@@ -13,14 +13,14 @@ use kube::{Resource, ResourceExt as _};
 
 use crate::options::Options;
 
-/// On everything that the operator makes.
+/// The label on objects that the operator manages.
 const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "ballast-operator");
-/// The same as a label selector.
+/// The label selector for [`MANAGED_BY`].
 pub(crate) const MANAGED: &str = "app.kubernetes.io/managed-by=ballast-operator";
 
-/// Metadata of an object in the operator's namespace.
-pub(crate) fn metadata<const N: usize>(options: &Options, name: &str, own: [(&str, &str); N]) -> ObjectMeta {
-    let mut all = text_map(own);
+/// Metadata for an object in the operator's namespace, with the standard labels and `extra_labels`.
+pub(crate) fn metadata<const N: usize>(options: &Options, name: &str, extra_labels: [(&str, &str); N]) -> ObjectMeta {
+    let mut all = text_map(extra_labels);
     all.insert(MANAGED_BY.0.to_owned(), MANAGED_BY.1.to_owned());
     all.insert(labels::BALLAST_VERSION.to_owned(), env!("CARGO_PKG_VERSION").to_owned());
     ObjectMeta {
@@ -31,12 +31,12 @@ pub(crate) fn metadata<const N: usize>(options: &Options, name: &str, own: [(&st
     }
 }
 
-/// Labels or the like.
+/// Builds a string map, such as labels or annotations.
 pub(crate) fn text_map<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {
     pairs.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
-/// The object goes when its owner goes.
+/// Sets the owner reference, so that the object is garbage-collected with `owner`.
 pub(crate) fn owned_by<K: Resource<DynamicType = ()>>(mut metadata: ObjectMeta, owner: &K) -> ObjectMeta {
     metadata.owner_references = Some(vec![owner_reference(owner)]);
     metadata
@@ -50,12 +50,12 @@ pub(crate) fn owner_reference<K: Resource<DynamicType = ()>>(owner: &K) -> Owner
         name: owner.name_any(),
         uid: owner.uid().unwrap_or_default(),
         controller: Some(true),
-        // The owner's own finalizer decides the order, not the garbage collector.
+        // The owner's finalizer orders the deletion, not the garbage collector.
         block_owner_deletion: Some(false),
     }
 }
 
-/// A TCP port of a Service, to the port of the same number.
+/// A TCP port of a Service that forwards to the same port number.
 pub(crate) fn service_port(name: &str, port: u16) -> ServicePort {
     ServicePort {
         name: Some(name.to_owned()),
@@ -81,14 +81,15 @@ pub(crate) fn env(name: &str, value: &str) -> EnvVar {
     EnvVar { name: name.to_owned(), value: Some(value.to_owned()), ..EnvVar::default() }
 }
 
-/// An environment variable with a field of the pod.
+/// An environment variable that the downward API sets from a field of the pod.
 pub(crate) fn env_field(name: &str, path: &str) -> EnvVar {
     let field = ObjectFieldSelector { field_path: path.to_owned(), api_version: None };
     let source = EnvVarSource { field_ref: Some(field), ..EnvVarSource::default() };
     EnvVar { name: name.to_owned(), value_from: Some(source), ..EnvVar::default() }
 }
 
-/// The standard gRPC health check on `port`: every `period` seconds, failed after `failures` in a row.
+/// A gRPC health probe that runs every `period` seconds and fails after `failures` consecutive
+/// errors.
 pub(crate) fn grpc_probe(port: u16, service: &str, period: i32, failures: i32) -> Probe {
     Probe {
         grpc: Some(GRPCAction { port: i32::from(port), service: Some(service.to_owned()), ..GRPCAction::default() }),
@@ -99,7 +100,8 @@ pub(crate) fn grpc_probe(port: u16, service: &str, period: i32, failures: i32) -
     }
 }
 
-/// The least that a process without root needs.
+/// A security context without capabilities or privilege escalation, and with a read-only root file
+/// system.
 pub(crate) fn unprivileged(user: i64) -> SecurityContext {
     SecurityContext {
         run_as_user: Some(user),

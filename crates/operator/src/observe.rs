@@ -1,6 +1,8 @@
-//! What each pool said last, and when: shared by the controllers of pools (who ask) and of volumes (who conclude).
+//! The latest observed status of each pool and target. The pool controller records the pools'
+//! status, and the volume controller bases its decisions on it.
 //!
-//! Memory only: a new operator asks again. Nothing is concluded from a pool that has not been asked yet.
+//! Observations are kept in memory only; a restarted operator polls again. Nothing is inferred
+//! about a pool that has not been polled yet.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -10,120 +12,129 @@ use ballast_api::control::{PoolStatus, ReplicaStatus};
 use ballast_api::{PoolId, VolumeId};
 use tokio::time::Instant;
 
-/// A pool that has not answered for so long is Unknown. Longer than two questions that time out.
+pub use crate::compat::observe::*;
+
+/// The age at which an observation expires, after which an unresponsive pool is reported as
+/// Unknown. It is longer than two status timeouts.
 pub const STALE: Duration = Duration::from_secs(10);
 
-/// One pool, as it was last heard.
+/// A pool's response to a status poll.
 #[derive(Clone, Debug)]
-pub struct Heard {
-    /// Its identity.
+pub struct Observation {
+    /// The id that the pool reported.
     pub id: PoolId,
-    /// What it said.
+    /// The reported status.
     pub status: Arc<PoolStatus>,
-    /// When it was asked.
+    /// When the request was sent.
     pub at: Instant,
 }
 
-/// A pool's entry.
+/// The polling state of one pool.
 #[derive(Clone, Debug)]
 struct Entry {
-    heard: Option<Heard>,
-    /// When it was asked first.
-    since: Instant,
-    /// The last question without an answer, if that was the last question. The time in which nobody asked says nothing.
-    failed: Option<Instant>,
+    observation: Option<Observation>,
+    /// The time of the first poll.
+    first_polled: Instant,
+    /// The time of the latest poll, if it failed. An outage is measured up to this time, because a
+    /// period without polls is no evidence of one.
+    failed_at: Option<Instant>,
     error: String,
 }
 
-/// All pools by name of their CStorPool.
+/// The latest observation of each pool, by CStorPool name. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct Observations {
     pools: Arc<RwLock<HashMap<String, Entry>>>,
 }
 
 impl Observations {
-    /// A pool answered a question of `asked`. Answers may overtake each other: that to the later question counts.
-    pub fn answered(&self, pool: &str, id: PoolId, status: PoolStatus, asked: Instant) {
-        let heard = Some(Heard { id, status: Arc::new(status), at: asked });
+    /// Records the response to a poll sent at `sent_at`. Responses may arrive out of order; the
+    /// response to the later poll wins.
+    pub fn record_response(&self, pool: &str, id: PoolId, status: PoolStatus, sent_at: Instant) {
+        let observation = Some(Observation { id, status: Arc::new(status), at: sent_at });
         let mut pools = self.pools.write().unwrap_or_else(PoisonError::into_inner);
         let entry = pools.get(pool);
-        if entry.and_then(|entry| entry.heard.as_ref()).is_some_and(|heard| heard.at > asked) {
+        if entry.and_then(|entry| entry.observation.as_ref()).is_some_and(|observation| observation.at > sent_at) {
             return;
         }
-        let since = entry.map_or(asked, |entry| entry.since);
-        pools.insert(pool.to_owned(), Entry { heard, since, failed: None, error: String::new() });
+        let first_polled = entry.map_or(sent_at, |entry| entry.first_polled);
+        pools.insert(pool.to_owned(), Entry { observation, first_polled, failed_at: None, error: String::new() });
     }
 
-    /// A pool did not answer.
-    pub fn silent(&self, pool: &str, error: String) {
+    /// Records a failed poll.
+    pub fn record_failure(&self, pool: &str, error: String) {
         let mut pools = self.pools.write().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        let new = Entry { heard: None, since: now, failed: None, error: String::new() };
+        let new = Entry { observation: None, first_polled: now, failed_at: None, error: String::new() };
         let entry = pools.entry(pool.to_owned()).or_insert(new);
-        (entry.failed, entry.error) = (Some(now), error);
+        (entry.failed_at, entry.error) = (Some(now), error);
     }
 
-    /// A pool is gone for good.
+    /// Removes the entry of a deleted pool.
     pub fn forget(&self, pool: &str) {
         self.pools.write().unwrap_or_else(PoisonError::into_inner).remove(pool);
     }
 
-    /// What the pool said, when that is not too long ago.
-    pub fn fresh(&self, pool: &str) -> Option<Heard> {
-        self.last(pool).filter(|heard| heard.at.elapsed() < STALE)
+    /// The pool's latest observation, if it is younger than [`STALE`].
+    pub fn fresh(&self, pool: &str) -> Option<Observation> {
+        self.last(pool).filter(|observation| observation.at.elapsed() < STALE)
     }
 
-    /// What the pool said last.
-    pub fn last(&self, pool: &str) -> Option<Heard> {
-        self.pools.read().unwrap_or_else(PoisonError::into_inner).get(pool)?.heard.clone()
+    /// The pool's latest observation, regardless of its age.
+    pub fn last(&self, pool: &str) -> Option<Observation> {
+        self.pools.read().unwrap_or_else(PoisonError::into_inner).get(pool)?.observation.clone()
     }
 
-    /// For how long it has not answered, and what went wrong; None while it answers or was never asked.
-    pub fn silence(&self, pool: &str) -> Option<(Duration, String)> {
+    /// How long the pool has been unresponsive, and the last error. `None` unless the latest poll
+    /// failed and the outage has lasted for at least [`STALE`].
+    pub fn outage(&self, pool: &str) -> Option<(Duration, String)> {
         let pools = self.pools.read().unwrap_or_else(PoisonError::into_inner);
         let entry = pools.get(pool)?;
-        let since = entry.heard.as_ref().map_or(entry.since, |heard| heard.at);
-        let silent = entry.failed?.duration_since(since);
-        (silent >= STALE).then(|| (silent, entry.error.clone()))
+        let start = entry.observation.as_ref().map_or(entry.first_polled, |observation| observation.at);
+        let duration = entry.failed_at?.duration_since(start);
+        (duration >= STALE).then(|| (duration, entry.error.clone()))
     }
 
-    /// The highest Raft id of all that pools have told of a volume's group, 0 for none.
+    /// The highest Raft id that any pool has reported for the volume's group; 0 if there is none.
     pub fn highest_replica(&self, volume: VolumeId) -> u64 {
         let pools = self.pools.read().unwrap_or_else(PoisonError::into_inner);
-        let statuses = pools.values().filter_map(|entry| entry.heard.as_ref()).flat_map(|heard| &heard.status.replicas);
+        let statuses = pools
+            .values()
+            .filter_map(|entry| entry.observation.as_ref())
+            .flat_map(|observation| &observation.status.replicas);
         let of_volume = statuses.filter(|replica| replica.volume[..] == volume.as_bytes()[..]);
         let ids =
             of_volume.flat_map(|replica| replica.members.iter().map(|member| member.replica).chain([replica.replica]));
         ids.map(|id| ballast_api::ReplicaId(id).number()).max().unwrap_or(0)
     }
 
-    /// The replica of a volume in a pool, as that said it just now.
+    /// The status of the volume's replica in `pool`, from a fresh observation.
     pub fn replica(&self, pool: &str, volume: VolumeId) -> Option<ReplicaStatus> {
-        let heard = self.fresh(pool)?;
-        heard.status.replicas.iter().find(|replica| replica.volume[..] == volume.as_bytes()[..]).cloned()
+        let observation = self.fresh(pool)?;
+        observation.status.replicas.iter().find(|replica| replica.volume[..] == volume.as_bytes()[..]).cloned()
     }
 }
 
-/// Since when each target serves its volume, or does not.
+/// When each volume's target was last seen serving.
 #[derive(Debug, Default)]
 pub struct Heartbeats {
     last: Mutex<HashMap<String, Instant>>,
 }
 
 impl Heartbeats {
-    /// The target of a volume was asked and serves it, or not. Returns for how long it has not, when that is long enough to
-    /// be told: one answer that is late is no news.
-    pub fn asked(&self, volume: &str, serves: bool) -> Option<Duration> {
+    /// Records whether the volume's target is serving. Returns the length of the outage once it has
+    /// reached [`STALE`], so that a single late response is not reported.
+    pub fn record_poll(&self, volume: &str, serves: bool) -> Option<Duration> {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let at = last.entry(volume.to_owned()).or_insert_with(Instant::now);
         if serves {
             *at = Instant::now();
         }
-        let silent = at.elapsed();
-        (silent >= STALE).then_some(silent)
+        let outage = at.elapsed();
+        (outage >= STALE).then_some(outage)
     }
 
-    /// A volume is gone for good.
+    /// Removes the entry of a deleted volume.
     pub fn forget(&self, volume: &str) {
         self.last.lock().unwrap_or_else(PoisonError::into_inner).remove(volume);
     }
@@ -134,41 +145,46 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_heard_gets_old() {
+    async fn observations_expire_and_only_failed_polls_count_as_an_outage() {
         let pools = Observations::default();
-        assert!(pools.fresh("a").is_none() && pools.silence("a").is_none());
-        let asked = Instant::now();
-        pools.answered("a", PoolId::from_bytes([1; 16]), PoolStatus::default(), asked);
-        pools.answered("a", PoolId::from_bytes([2; 16]), PoolStatus::default(), asked - Duration::from_secs(1));
-        assert_eq!(pools.last("a").map(|heard| heard.id), Some(PoolId::from_bytes([1; 16])));
+        assert!(pools.fresh("a").is_none() && pools.outage("a").is_none());
+        let sent_at = Instant::now();
+        pools.record_response("a", PoolId::from_bytes([1; 16]), PoolStatus::default(), sent_at);
+        pools.record_response(
+            "a",
+            PoolId::from_bytes([2; 16]),
+            PoolStatus::default(),
+            sent_at - Duration::from_secs(1),
+        );
+        assert_eq!(pools.last("a").map(|observation| observation.id), Some(PoolId::from_bytes([1; 16])));
         tokio::time::advance(Duration::from_secs(9)).await;
-        pools.silent("a", String::from("refused"));
-        assert!(pools.fresh("a").is_some() && pools.silence("a").is_none());
+        pools.record_failure("a", String::from("refused"));
+        assert!(pools.fresh("a").is_some() && pools.outage("a").is_none());
         tokio::time::advance(Duration::from_secs(1)).await;
         assert!(pools.fresh("a").is_none() && pools.last("a").is_some());
-        assert!(pools.silence("a").is_none(), "nobody has asked since");
-        pools.silent("a", String::from("refused"));
-        assert_eq!(pools.silence("a"), Some((Duration::from_secs(10), String::from("refused"))));
-        // One that never answered counts from the first question.
-        pools.silent("b", String::from("no route"));
-        assert!(pools.silence("b").is_none());
+        assert!(pools.outage("a").is_none(), "no poll has failed since the observation expired");
+        pools.record_failure("a", String::from("refused"));
+        assert_eq!(pools.outage("a"), Some((Duration::from_secs(10), String::from("refused"))));
+        // For a pool that has never responded, the outage starts at the first poll.
+        pools.record_failure("b", String::from("no route"));
+        assert!(pools.outage("b").is_none());
         tokio::time::advance(STALE).await;
-        pools.silent("b", String::from("no route"));
-        assert!(pools.silence("b").is_some());
+        pools.record_failure("b", String::from("no route"));
+        assert!(pools.outage("b").is_some());
         pools.forget("b");
-        assert!(pools.silence("b").is_none());
+        assert!(pools.outage("b").is_none());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_target_is_silent_when_it_lasts() {
+    async fn a_target_outage_is_reported_only_after_the_stale_period() {
         let targets = Heartbeats::default();
-        assert_eq!(targets.asked("v", false), None);
+        assert_eq!(targets.record_poll("v", false), None);
         tokio::time::advance(Duration::from_secs(6)).await;
-        assert_eq!(targets.asked("v", true), None);
+        assert_eq!(targets.record_poll("v", true), None);
         tokio::time::advance(Duration::from_secs(6)).await;
-        assert_eq!(targets.asked("v", false), None);
+        assert_eq!(targets.record_poll("v", false), None);
         tokio::time::advance(Duration::from_secs(4)).await;
-        assert_eq!(targets.asked("v", false), Some(Duration::from_secs(10)));
-        assert_eq!(targets.asked("v", true), None);
+        assert_eq!(targets.record_poll("v", false), Some(Duration::from_secs(10)));
+        assert_eq!(targets.record_poll("v", true), None);
     }
 }

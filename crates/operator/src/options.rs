@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-/// Settings of the whole operator.
+/// Operator-wide settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// Where pools, targets and the objects of volumes live.
+    /// The namespace of pool pods, target pods and the volumes' objects.
     pub namespace: String,
-    /// Image of the pods that the operator makes.
+    /// The container image of pool and target pods.
     pub image: String,
-    /// When that image is pulled: "IfNotPresent", "Always" or "Never".
+    /// The pull policy for `image`: "IfNotPresent", "Always" or "Never".
     pub image_pull_policy: String,
     /// ServiceAccount of pool and target pods, which need no access to the API.
     pub service_account: Option<String>,
@@ -17,9 +17,9 @@ pub struct Options {
     pub priority_class: Option<String>,
     /// Directory of sparse files on the nodes.
     pub sparse_dir: String,
-    /// A replica whose pool has not answered for so long is made anew elsewhere.
+    /// How long a pool may be unresponsive before its replicas are rebuilt in other pools.
     pub replica_grace_period: Duration,
-    /// Name of this process, for leases and events.
+    /// The name of this operator instance in Leases and events.
     pub identity: String,
 }
 

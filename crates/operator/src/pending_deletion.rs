@@ -1,31 +1,31 @@
 //! Deferred replica deletions, stored as CStorPool annotations until the pool is reachable.
 //!
 //! ```text
-//! deletion.openebs.io/<volume id>.<Raft id>: "true"    written by the operator: this replica and no other
-//! deletion.openebs.io/<volume id>: "true"              written by an administrator: whichever replica of the volume there is
+//! deletion.openebs.io/<volume id>.<Raft id>: "true"    set by the operator: only this replica
+//! deletion.openebs.io/<volume id>: "true"              set by an administrator: any replica of the volume
 //! ```
 
 use ballast_api::VolumeId;
 use ballast_api::k8s::{CStorPool, labels};
 use kube::ResourceExt as _;
 
-/// One of them.
+/// A replica that is to be deleted from a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PendingDeletion {
-    /// Its volume.
     pub(crate) volume: VolumeId,
-    /// Its Raft id; 0: whichever there is.
+    /// The replica's Raft id; 0 matches any replica of the volume.
     pub(crate) replica: u64,
-    /// Only if it was never used: its volume's group was not formed, as far as the objects knew.
+    /// Delete the replica only if no target has opened it. Set when the CStorVolume did not record
+    /// a formed group.
     pub(crate) unused: bool,
 }
 
-/// Values of the annotation.
-const ANY: &str = "true";
+/// Annotation values: delete unconditionally, or only if the replica is unused.
+const UNCONDITIONAL: &str = "true";
 const UNUSED: &str = "unused";
 
 impl PendingDeletion {
-    /// The annotation that says so.
+    /// The annotation's key.
     pub(crate) fn key(&self) -> String {
         match self.replica {
             0 => format!("{}{}", labels::PENDING_DELETION, self.volume),
@@ -33,9 +33,9 @@ impl PendingDeletion {
         }
     }
 
-    /// The value of that annotation.
+    /// The annotation's value.
     pub(crate) fn value(&self) -> &'static str {
-        if self.unused { UNUSED } else { ANY }
+        if self.unused { UNUSED } else { UNCONDITIONAL }
     }
 
     fn parse(key: &str, value: &str) -> Option<Self> {
@@ -44,11 +44,11 @@ impl PendingDeletion {
             Some((volume, replica)) => (volume, replica.parse().ok().filter(|replica| *replica != 0)?),
             None => (text, 0),
         };
-        Some(Self { volume: volume.parse().ok()?, replica, unused: value != ANY })
+        Some(Self { volume: volume.parse().ok()?, replica, unused: value != UNCONDITIONAL })
     }
 }
 
-/// What a pool's object says. What cannot be read deletes nothing.
+/// The deletions in a pool's annotations. Malformed keys are ignored.
 pub(crate) fn pending_deletions(pool: &CStorPool) -> Vec<PendingDeletion> {
     pool.annotations().iter().filter_map(|(key, value)| PendingDeletion::parse(key, value)).collect()
 }
@@ -58,19 +58,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys() {
+    fn annotations_round_trip_and_malformed_keys_are_ignored() {
         let volume = VolumeId::random();
         for replica in [0, 1, u64::MAX] {
             for unused in [false, true] {
                 let deletion = PendingDeletion { volume, replica, unused };
                 assert_eq!(PendingDeletion::parse(&deletion.key(), deletion.value()), Some(deletion));
-                // An annotation's name has at most 63 characters behind the slash.
+                // The name part of an annotation key is limited to 63 characters.
                 assert!(deletion.key().split_once('/').unwrap().1.len() <= 63);
             }
         }
-        let parse = |text: &str| PendingDeletion::parse(&format!("{}{text}", labels::PENDING_DELETION), ANY);
-        for wrong in [String::from("x"), format!("{volume}."), format!("{volume}.0"), format!("{volume}.x")] {
-            assert_eq!(parse(&wrong), None, "{wrong}");
+        let parse = |text: &str| PendingDeletion::parse(&format!("{}{text}", labels::PENDING_DELETION), UNCONDITIONAL);
+        for malformed in [String::from("x"), format!("{volume}."), format!("{volume}.0"), format!("{volume}.x")] {
+            assert_eq!(parse(&malformed), None, "{malformed}");
         }
     }
 }

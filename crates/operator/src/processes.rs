@@ -1,4 +1,5 @@
-//! Calls to pool and target processes: a trait, so that controllers run in tests without processes, and its gRPC form.
+//! RPCs to pool and target processes. [`Grpc`] implements them; tests substitute a fake through the
+//! [`Processes`] trait.
 
 use std::time::Duration;
 
@@ -15,64 +16,64 @@ use ballast_rpc::tls::Role;
 use tonic::Code;
 use tonic::transport::Channel;
 
-/// A status that takes longer is unknown.
+/// The timeout for status polls and peer updates.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Changes are durable when they are answered: a busy disk takes its time.
+/// The timeout for changes. They are acknowledged only when durable, which is slow on a busy disk.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A process did not do what it was asked.
+/// A failed RPC.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum CallError {
-    /// Nobody answers.
+    /// The connection failed or the call timed out.
     #[error("{endpoint} cannot be reached: {reason}")]
     Unreachable {
-        /// Where.
+        /// The process's address, as `host:port`.
         endpoint: String,
-        /// Why.
+        /// The root cause of the failure.
         reason: String,
     },
-    /// It said no.
+    /// The process returned an error status.
     #[error("{endpoint} refused the request: {message}")]
     Refused {
-        /// Where.
+        /// The process's address, as `host:port`.
         endpoint: String,
-        /// The kind of refusal.
+        /// The gRPC status code.
         code: Code,
-        /// What it said.
+        /// The gRPC status message.
         message: String,
     },
 }
 
 impl CallError {
-    /// Whether the process answered with this code.
+    /// Whether the process returned this status code.
     pub fn is(&self, wanted: Code) -> bool {
         matches!(self, Self::Refused { code, .. } if *code == wanted)
     }
 }
 
-/// Result of a call.
+/// The result of an RPC.
 pub type CallResult<T> = Result<T, CallError>;
 
-/// The calls. `endpoint` is `host:port`.
+/// The RPCs that the controllers send. `endpoint` is `host:port`.
 #[tonic::async_trait]
 pub trait Processes: Send + Sync + 'static {
-    /// What a pool says about itself.
+    /// Returns the status of a pool and its replicas.
     async fn pool_status(&self, endpoint: &str) -> CallResult<PoolStatus>;
-    /// Tells a pool where the others are.
+    /// Sends a pool the addresses of its peers.
     async fn set_peers(&self, endpoint: &str, peers: PeerTable) -> CallResult<()>;
-    /// Makes a replica.
+    /// Creates a replica.
     async fn create_replica(&self, endpoint: &str, request: CreateReplicaRequest) -> CallResult<()>;
-    /// Forms a group.
+    /// Initializes a volume's Raft group.
     async fn form_group(&self, endpoint: &str, request: FormGroupRequest) -> CallResult<()>;
-    /// Deletes a replica; one that is not there counts as deleted.
+    /// Deletes a replica. A missing replica counts as success.
     async fn delete_replica(&self, endpoint: &str, volume: VolumeRef) -> CallResult<()>;
-    /// Adds a member that does not vote yet.
+    /// Adds a non-voting member to a Raft group.
     async fn add_learner(&self, endpoint: &str, request: AddLearnerRequest) -> CallResult<()>;
-    /// Changes who votes.
+    /// Changes the voters of a Raft group.
     async fn change_voters(&self, endpoint: &str, request: ChangeVotersRequest) -> CallResult<()>;
-    /// Takes a member that does not vote out.
+    /// Removes a non-voting member from a Raft group.
     async fn remove_learner(&self, endpoint: &str, request: RemoveLearnerRequest) -> CallResult<()>;
-    /// Makes a volume larger; its group's leader answers.
+    /// Expands a volume. `endpoint` must be the leader's pool.
     async fn grow_volume(&self, endpoint: &str, request: GrowVolumeRequest) -> CallResult<()>;
     /// Makes a replica the only member of its group.
     async fn salvage(&self, endpoint: &str, _request: SalvageRequest) -> CallResult<()> {
@@ -82,7 +83,7 @@ pub trait Processes: Send + Sync + 'static {
             message: String::from("salvage is not supported"),
         })
     }
-    /// Makes another replica the leader; the group's leader answers.
+    /// Transfers the leadership to another replica. `endpoint` must be the leader's pool.
     async fn transfer_leadership(&self, endpoint: &str, _request: TransferLeadershipRequest) -> CallResult<()> {
         Err(CallError::Refused {
             endpoint: endpoint.to_owned(),
@@ -90,42 +91,43 @@ pub trait Processes: Send + Sync + 'static {
             message: String::from("leadership transfer is not supported"),
         })
     }
-    /// What a target says about itself.
+    /// Returns the status of a target and its volumes.
     async fn target_status(&self, endpoint: &str) -> CallResult<TargetStatus>;
-    /// Tells a target what to serve.
+    /// Sets the volumes that a target serves.
     async fn set_volumes(&self, endpoint: &str, volumes: VolumeTable) -> CallResult<()>;
 }
 
-/// Over gRPC, one connection a call: calls are rare, and a connection that is kept would have to be watched.
+/// Sends the RPCs over gRPC. Each call opens its own connection, because calls are infrequent and a
+/// cached connection would need health checks.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Grpc;
 
-/// tonic's own text is "transport error"; what happened stands at the end of the chain.
+/// The innermost error of a chain. tonic's outermost message is only "transport error".
 fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
-    while let Some(deeper) = cause.source() {
-        cause = deeper;
+    while let Some(source) = cause.source() {
+        cause = source;
     }
     cause.to_string()
 }
 
-async fn call<T, F>((role, endpoint): (Role, &str), limit: Duration, ask: F) -> CallResult<T>
+async fn call<T, F>((role, endpoint): (Role, &str), timeout_after: Duration, rpc: F) -> CallResult<T>
 where
     F: AsyncFnOnce(Channel) -> Result<tonic::Response<T>, tonic::Status>,
 {
     let unreachable = |reason: String| CallError::Unreachable { endpoint: endpoint.to_owned(), reason };
-    let conversation = async {
+    let exchange = async {
         let address = endpoint.parse::<Endpoint>().map_err(|error| unreachable(error.to_string()))?;
         let channel = address.connect_to(role).await.map_err(|error| unreachable(root_cause(&error)))?;
-        ask(channel).await.map(tonic::Response::into_inner).map_err(|status| match status.code() {
+        rpc(channel).await.map(tonic::Response::into_inner).map_err(|status| match status.code() {
             // The connection broke during the call.
             Code::Unavailable if status.metadata().is_empty() => unreachable(status.message().to_owned()),
             code => CallError::Refused { endpoint: endpoint.to_owned(), code, message: status.message().to_owned() },
         })
     };
-    match tokio::time::timeout(limit, conversation).await {
+    match tokio::time::timeout(timeout_after, exchange).await {
         Ok(result) => result,
-        Err(_) => Err(unreachable(format!("no response within {} s", limit.as_secs()))),
+        Err(_) => Err(unreachable(format!("no response within {} s", timeout_after.as_secs()))),
     }
 }
 
@@ -155,8 +157,8 @@ impl Processes for Grpc {
     }
 
     async fn create_replica(&self, endpoint: &str, request: CreateReplicaRequest) -> CallResult<()> {
-        let ask = async |channel| PoolControlClient::new(channel).create_replica(request).await;
-        call((Role::Pool, endpoint), CHANGE_TIMEOUT, ask).await?;
+        let rpc = async |channel| PoolControlClient::new(channel).create_replica(request).await;
+        call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?;
         Ok(())
     }
 
@@ -169,40 +171,40 @@ impl Processes for Grpc {
     }
 
     async fn delete_replica(&self, endpoint: &str, volume: VolumeRef) -> CallResult<()> {
-        let ask = async |channel| PoolControlClient::new(channel).delete_replica(volume).await;
-        match call((Role::Pool, endpoint), CHANGE_TIMEOUT, ask).await {
+        let rpc = async |channel| PoolControlClient::new(channel).delete_replica(volume).await;
+        match call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await {
             Err(error) if error.is(Code::NotFound) => Ok(()),
             other => other.map(|_| ()),
         }
     }
 
     async fn add_learner(&self, endpoint: &str, request: AddLearnerRequest) -> CallResult<()> {
-        let ask = async |channel| PoolControlClient::new(channel).add_learner(request).await;
-        call((Role::Pool, endpoint), CHANGE_TIMEOUT, ask).await?;
+        let rpc = async |channel| PoolControlClient::new(channel).add_learner(request).await;
+        call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?;
         Ok(())
     }
 
     async fn change_voters(&self, endpoint: &str, request: ChangeVotersRequest) -> CallResult<()> {
-        let ask = async |channel| PoolControlClient::new(channel).change_voters(request).await;
-        call((Role::Pool, endpoint), CHANGE_TIMEOUT, ask).await?;
+        let rpc = async |channel| PoolControlClient::new(channel).change_voters(request).await;
+        call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?;
         Ok(())
     }
 
     async fn remove_learner(&self, endpoint: &str, request: RemoveLearnerRequest) -> CallResult<()> {
-        let ask = async |channel| PoolControlClient::new(channel).remove_learner(request).await;
-        call((Role::Pool, endpoint), CHANGE_TIMEOUT, ask).await?;
+        let rpc = async |channel| PoolControlClient::new(channel).remove_learner(request).await;
+        call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?;
         Ok(())
     }
 
     async fn grow_volume(&self, endpoint: &str, request: GrowVolumeRequest) -> CallResult<()> {
-        let ask = async |channel| PoolControlClient::new(channel).grow_volume(request).await;
-        call((Role::Pool, endpoint), CHANGE_TIMEOUT, ask).await?;
+        let rpc = async |channel| PoolControlClient::new(channel).grow_volume(request).await;
+        call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?;
         Ok(())
     }
 
     async fn transfer_leadership(&self, endpoint: &str, request: TransferLeadershipRequest) -> CallResult<()> {
-        let ask = async |channel| PoolControlClient::new(channel).transfer_leadership(request).await;
-        call((Role::Pool, endpoint), CHANGE_TIMEOUT, ask).await?;
+        let rpc = async |channel| PoolControlClient::new(channel).transfer_leadership(request).await;
+        call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?;
         Ok(())
     }
 
@@ -214,8 +216,8 @@ impl Processes for Grpc {
     }
 
     async fn set_volumes(&self, endpoint: &str, volumes: VolumeTable) -> CallResult<()> {
-        let ask = async |channel| TargetControlClient::new(channel).set_volumes(volumes).await;
-        call((Role::Target, endpoint), CHANGE_TIMEOUT, ask).await?;
+        let rpc = async |channel| TargetControlClient::new(channel).set_volumes(volumes).await;
+        call((Role::Target, endpoint), CHANGE_TIMEOUT, rpc).await?;
         Ok(())
     }
 }

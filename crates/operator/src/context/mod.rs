@@ -27,60 +27,56 @@ use crate::api::Object;
 use crate::observe::{Heartbeats, Observations};
 use crate::options::{Features, Options};
 use crate::processes::Processes;
-use crate::tls::Keeper;
+use crate::tls::CertificateManager;
 
-/// After a pod was changed, the next one waits so long: its own trouble shows by then.
-const BETWEEN_RESTARTS: Duration = Duration::from_secs(20);
+/// The minimum time between two pod restarts, which lets a failure of the first become visible.
+const RESTART_INTERVAL: Duration = Duration::from_secs(20);
 
-/// The operator's memory of the cluster. Stores may be a moment old; what must not be is read from the API server.
+/// State shared by all reconciliations. The watch caches may be slightly stale; decisions that need
+/// current data read from the API server.
 pub(crate) struct Context {
-    /// The way to the API server.
+    /// Kubernetes client.
     pub(crate) client: Client,
-    /// Settings.
     pub(crate) options: Options,
     pub(crate) sparse_keep_free_percent: u8,
     /// Present if the operator manages certificates.
-    pub(crate) tls: Option<Arc<Keeper>>,
-    /// The way to pools and targets.
+    pub(crate) tls: Option<Arc<CertificateManager>>,
+    /// RPC client for pools and targets.
     pub(crate) processes: Arc<dyn Processes>,
-    /// What pools said last.
+    /// The latest status of each pool.
     pub(crate) observations: Observations,
     /// Replicas in pools that belong to no volume.
     pub(crate) orphans: Orphans,
-    /// Which targets serve.
+    /// When each target was last seen serving.
     pub(crate) targets: Heartbeats,
     pub(crate) node_leases: NodeLeases,
     /// When each volume's leader may be moved.
     pub(crate) transfers: Schedules,
-    /// Volumes that this process has found healthy, and not otherwise since. What their objects say may be its predecessor's.
+    /// Volumes that were healthy when this process last reconciled them. The status in their
+    /// objects may have been written by a previous operator.
     healthy: Mutex<BTreeSet<String>>,
     events: Reporter,
-    /// All pools.
+
+    // Watch caches.
     pub(crate) pools: Store<CStorPool>,
-    /// All volumes.
     pub(crate) volumes: Store<CStorVolume>,
-    /// All replicas.
     pub(crate) replicas: Store<CStorVolumeReplica>,
-    /// All devices.
     pub(crate) devices: Store<BlockDevice>,
-    /// All claims of devices.
     pub(crate) device_claims: Store<BlockDeviceClaim>,
-    /// All nodes.
     pub(crate) nodes: Store<Node>,
-    pub(crate) persistents: Store<PersistentVolume>,
-    /// Our Deployments.
+    pub(crate) persistent_volumes: Store<PersistentVolume>,
+
+    // Watch caches that hold only objects that the operator manages.
     pub(crate) deployments: Store<Deployment>,
-    /// Our Services.
     pub(crate) services: Store<Service>,
-    /// Our ConfigMaps.
     pub(crate) config_maps: Store<ConfigMap>,
-    /// Our PodDisruptionBudgets.
     pub(crate) budgets: Store<PodDisruptionBudget>,
-    /// The last change of a running pod, by kind.
-    restarted: Mutex<HashMap<&'static str, Instant>>,
+
+    /// The time of the last pod restart, by kind of pod.
+    last_restart: Mutex<HashMap<&'static str, Instant>>,
 }
 
-/// The stores of a [`Context`].
+/// The watch caches of a [`Context`].
 pub(crate) struct Stores {
     pub(crate) pools: Store<CStorPool>,
     pub(crate) volumes: Store<CStorVolume>,
@@ -88,7 +84,7 @@ pub(crate) struct Stores {
     pub(crate) devices: Store<BlockDevice>,
     pub(crate) device_claims: Store<BlockDeviceClaim>,
     pub(crate) nodes: Store<Node>,
-    pub(crate) persistents: Store<PersistentVolume>,
+    pub(crate) persistent_volumes: Store<PersistentVolume>,
     pub(crate) deployments: Store<Deployment>,
     pub(crate) services: Store<Service>,
     pub(crate) config_maps: Store<ConfigMap>,
@@ -96,7 +92,8 @@ pub(crate) struct Stores {
 }
 
 impl Stores {
-    /// Waits until all of them are filled: an empty store is not an empty cluster.
+    /// Waits for the initial sync of all caches. An unsynced cache would look like an empty
+    /// cluster.
     pub(crate) async fn ready(&self) -> Result<(), WriterDropped> {
         self.pools.wait_until_ready().await?;
         self.volumes.wait_until_ready().await?;
@@ -104,7 +101,7 @@ impl Stores {
         self.devices.wait_until_ready().await?;
         self.device_claims.wait_until_ready().await?;
         self.nodes.wait_until_ready().await?;
-        self.persistents.wait_until_ready().await?;
+        self.persistent_volumes.wait_until_ready().await?;
         self.deployments.wait_until_ready().await?;
         self.services.wait_until_ready().await?;
         self.config_maps.wait_until_ready().await?;
@@ -113,7 +110,6 @@ impl Stores {
 }
 
 impl Context {
-    /// With empty memory.
     pub(crate) fn new(
         client: Client,
         (options, features): (Options, Features),
@@ -128,15 +124,17 @@ impl Context {
             devices,
             device_claims,
             nodes,
-            persistents,
+            persistent_volumes,
             deployments,
             services,
             config_maps,
             budgets,
         } = stores;
-        let keeper = |tls| Arc::new(Keeper::new(&client, (options.clone(), tls), volumes.clone(), deployments.clone()));
+        let manager = |tls| {
+            Arc::new(CertificateManager::new(&client, (options.clone(), tls), volumes.clone(), deployments.clone()))
+        };
         Self {
-            tls: features.tls.map(keeper),
+            tls: features.tls.map(manager),
             sparse_keep_free_percent: features.sparse_keep_free_percent,
             client,
             options,
@@ -154,26 +152,27 @@ impl Context {
             devices,
             device_claims,
             nodes,
-            persistents,
+            persistent_volumes,
             deployments,
             services,
             config_maps,
             budgets,
-            restarted: Mutex::default(),
+            last_restart: Mutex::default(),
         }
     }
 
-    /// An object of the operator's namespace.
-    pub(crate) fn own<K: Object>(&self, store: &Store<K>, name: &str) -> Option<Arc<K>> {
+    /// Looks up a cached object in the operator's namespace.
+    pub(crate) fn cached<K: Object>(&self, store: &Store<K>, name: &str) -> Option<Arc<K>> {
         store.get(&ObjectRef::new(name).within(&self.options.namespace))
     }
 
-    /// A pool by its name.
+    /// Looks up a cached CStorPool.
     pub(crate) fn pool(&self, name: &str) -> Option<Arc<CStorPool>> {
         self.pools.get(&ObjectRef::new(name))
     }
 
-    /// A node by its label kubernetes.io/hostname, or its name where it has none.
+    /// Looks up a cached node by its kubernetes.io/hostname label, or by name if it has no such
+    /// label.
     pub(crate) fn node(&self, host: &str) -> Option<Arc<Node>> {
         let named = |node: &&Arc<Node>| {
             node.labels().get(labels::HOSTNAME).map_or_else(|| node.name_any() == host, |label| label == host)
@@ -181,7 +180,7 @@ impl Context {
         self.nodes.state().iter().find(named).cloned()
     }
 
-    /// Where all known pools listen, sorted.
+    /// The addresses of all known pools, sorted by pool id.
     pub(crate) fn peers(&self) -> PeerTable {
         let mut peers: Vec<Peer> = self.pools.state().iter().filter_map(|pool| peer(pool)).collect();
         peers.sort_by(|a, b| a.pool.cmp(&b.pool));
@@ -197,8 +196,8 @@ impl Context {
         }
     }
 
-    /// Notes how a volume was found.
-    pub(crate) fn found(&self, volume: &str, healthy: bool) {
+    /// Records a volume's health at the end of its reconciliation.
+    pub(crate) fn record_health(&self, volume: &str, healthy: bool) {
         let mut all = self.healthy.lock().unwrap_or_else(PoisonError::into_inner);
         if healthy {
             all.insert(volume.to_owned());
@@ -207,42 +206,43 @@ impl Context {
         }
     }
 
-    /// Whether this volume was healthy when it was looked at last.
+    /// Whether the volume was healthy at its last reconciliation.
     pub(crate) fn is_healthy(&self, volume: &str) -> bool {
         self.healthy.lock().unwrap_or_else(PoisonError::into_inner).contains(volume)
     }
 
-    /// Whether a running pod of this kind may be changed now; notes that it is. One after the other.
-    pub(crate) fn take_restart(&self, kind: &'static str) -> bool {
-        let mut restarted = self.restarted.lock().unwrap_or_else(PoisonError::into_inner);
-        if restarted.get(kind).is_some_and(|at| at.elapsed() < BETWEEN_RESTARTS) {
+    /// Rate-limits pod restarts. Returns whether a pod of this kind may restart now, and if so
+    /// records the restart.
+    pub(crate) fn try_start_restart(&self, kind: &'static str) -> bool {
+        let mut last_restart = self.last_restart.lock().unwrap_or_else(PoisonError::into_inner);
+        if last_restart.get(kind).is_some_and(|at| at.elapsed() < RESTART_INTERVAL) {
             return false;
         }
-        restarted.insert(kind, Instant::now());
+        last_restart.insert(kind, Instant::now());
         true
     }
 }
 
-/// Whether somebody has cordoned the node (`kubectl cordon`).
+/// Whether the node is cordoned (`kubectl cordon`).
 pub(crate) fn is_cordoned(node: &Node) -> bool {
     node.spec.as_ref().and_then(|spec| spec.unschedulable).unwrap_or(false)
 }
 
-/// Whether a pool is to be empty: it is being deleted, or its annotation says so.
+/// Whether the pool's replicas must move out: it is being deleted or has the drain annotation.
 pub(crate) fn is_draining(pool: &CStorPool) -> bool {
-    pool.metadata.deletion_timestamp.is_some() || says_true(pool, labels::DRAIN)
+    pool.metadata.deletion_timestamp.is_some() || is_annotation_true(pool, labels::DRAIN)
 }
 
-/// Whether a pool is to get no new replicas.
-pub(crate) fn is_closed(pool: &CStorPool) -> bool {
-    is_draining(pool) || says_true(pool, labels::CORDON)
+/// Whether the pool is excluded from new placements: it is draining or cordoned.
+pub(crate) fn is_unschedulable(pool: &CStorPool) -> bool {
+    is_draining(pool) || is_annotation_true(pool, labels::CORDON)
 }
 
-fn says_true(pool: &CStorPool, annotation: &str) -> bool {
+fn is_annotation_true(pool: &CStorPool, annotation: &str) -> bool {
     pool.annotations().get(annotation).is_some_and(|value| value == "true")
 }
 
-/// How a pool is reached, once its identity and its address are known.
+/// The pool's entry in the peer table; `None` until its id and address are known.
 fn peer(pool: &CStorPool) -> Option<Peer> {
     let status = pool.status.as_ref()?;
     let id: PoolId = status.pool_id.as_ref()?.parse().ok()?;

@@ -17,16 +17,16 @@ impl Orphans {
     pub(crate) const GRACE: Duration = Duration::from_secs(60);
 
     /// The volumes in `unknown` that have been unknown for at least [`Self::GRACE`].
-    pub(crate) fn lasting(&self, pool: &str, unknown: &BTreeSet<VolumeId>) -> Vec<VolumeId> {
+    pub(crate) fn past_grace_period(&self, pool: &str, unknown: &BTreeSet<VolumeId>) -> Vec<VolumeId> {
         let mut since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        since.retain(|(of, volume), _| of != pool || unknown.contains(volume));
-        let mut lasting = Vec::new();
+        since.retain(|(owner, volume), _| owner != pool || unknown.contains(volume));
+        let mut past_grace_period = Vec::new();
         for volume in unknown {
             let first = since.entry((pool.to_owned(), *volume)).or_insert_with(Instant::now);
             if first.elapsed() >= Self::GRACE {
-                lasting.push(*volume);
+                past_grace_period.push(*volume);
             }
         }
-        lasting
+        past_grace_period
     }
 }

@@ -23,7 +23,7 @@ const FORGET: Duration = Duration::from_secs(24 * 3600);
 /// The history of one volume.
 #[derive(Debug, Default)]
 pub(crate) struct Schedule {
-    /// While the volume is steady: who serves it, and the time of its next check.
+    /// While the volume is steady: its leader and target epoch, and the time of its next check.
     steady: Option<(Serving, Instant)>,
     /// The time of the last transfer, and the wait after it.
     transferred: Option<(Instant, Duration)>,
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_keeps_leaving_is_moved_ever_more_rarely() {
+    fn repeated_transfers_back_off_exponentially() {
         let start = Instant::now();
         let at = |minute: u64| start + Duration::from_secs(60 * minute);
         let (mut schedule, mut transfers) = (Schedule::default(), Vec::new());

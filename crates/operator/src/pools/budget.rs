@@ -1,9 +1,9 @@
-//! How many pool pods an eviction (`kubectl drain`, a cluster upgrade) may take at a time: one, and none while a volume
-//! still lacks what the last one took.
+//! The PodDisruptionBudget of a claim's pools. An eviction (`kubectl drain`, a cluster upgrade) may
+//! take one pool pod at a time, and none while a volume is recovering from the previous one.
 //!
-//! A PodDisruptionBudget counts pods that are ready. That is not enough here: a pool that has just come back is ready at once,
-//! and its replicas catch up afterwards. So the operator closes the budget until all volumes are healthy again. It is closed
-//! from the moment on when a pool goes, long before the next one could be taken.
+//! Pod readiness is not enough for this: a restarted pool is ready at once, and its replicas catch
+//! up afterwards. The operator therefore sets `maxUnavailable` to 0 until all volumes are healthy
+//! again. It does so as soon as a pool goes down, long before the next eviction could start.
 
 use ballast_api::k8s::{CStorPool, CStorVolume, StoragePoolClaim, labels};
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
@@ -16,12 +16,13 @@ use crate::context::Context;
 use crate::objects::{metadata, owned_by, text_map};
 use crate::options::Options;
 
-/// Writes the budget of a claim's pools, which are among these. Nothing else waits for that.
+/// Applies the claim's budget. `pools` may include those of other claims. A failure is published as
+/// an event and does not block the reconciliation.
 pub(crate) async fn ensure(claim: &StoragePoolClaim, pools: &[CStorPool], context: &Context) {
     let name = claim.name_any();
-    let own = pools.iter().filter(|pool| pool.labels().get(labels::STORAGE_POOL_CLAIM) == Some(&name));
-    let wanted = budget(&context.options, claim, may_lose_one(claim, own, context));
-    let current = context.own(&context.budgets, &wanted.name_any());
+    let claim_pools = pools.iter().filter(|pool| pool.labels().get(labels::STORAGE_POOL_CLAIM) == Some(&name));
+    let wanted = budget(&context.options, claim, can_evict_one(claim, claim_pools, context));
+    let current = context.cached(&context.budgets, &wanted.name_any());
     let budgets = api::namespaced(&context.client, &context.options.namespace);
     // Kubernetes 1.25 rejects the eviction policy as an unknown field, with status 500 for an apply.
     let mut basic = wanted.clone();
@@ -41,25 +42,28 @@ pub(crate) async fn ensure(claim: &StoragePoolClaim, pools: &[CStorPool], contex
     }
 }
 
-/// Whether all pools answer and all volumes in them are healthy.
-fn may_lose_one<'a>(claim: &StoragePoolClaim, mut own: impl Iterator<Item = &'a CStorPool>, context: &Context) -> bool {
+/// Whether all of the claim's pools respond and all of its volumes are healthy.
+fn can_evict_one<'a>(
+    claim: &StoragePoolClaim,
+    mut pools: impl Iterator<Item = &'a CStorPool>,
+    context: &Context,
+) -> bool {
     let name = claim.name_any();
     let volumes = context.volumes.state();
-    // What has no group yet has no data, and may never get a group.
+    // A volume without a Raft group has no data, and may never get a group.
     let is_formed = |volume: &CStorVolume| volume.status.as_ref().is_some_and(|status| status.formed);
-    let mut of_claim = volumes.iter().filter(|volume| volume.spec.storage_pool_claim == name && is_formed(volume));
-    own.all(|pool| context.observations.fresh(&pool.name_any()).is_some())
-        && of_claim.all(|volume| context.is_healthy(&volume.name_any()))
+    let mut claim_volumes = volumes.iter().filter(|volume| volume.spec.storage_pool_claim == name && is_formed(volume));
+    pools.all(|pool| context.observations.fresh(&pool.name_any()).is_some())
+        && claim_volumes.all(|volume| context.is_healthy(&volume.name_any()))
 }
 
-/// The budget.
-fn budget(options: &Options, claim: &StoragePoolClaim, open: bool) -> PodDisruptionBudget {
+fn budget(options: &Options, claim: &StoragePoolClaim, allow_eviction: bool) -> PodDisruptionBudget {
     let name = claim.name_any();
     let pods = text_map([(labels::APP, "cstor-pool"), (labels::STORAGE_POOL_CLAIM, &name)]);
     let spec = PodDisruptionBudgetSpec {
-        max_unavailable: Some(IntOrString::Int(i32::from(open))),
+        max_unavailable: Some(IntOrString::Int(i32::from(allow_eviction))),
         selector: Some(LabelSelector { match_labels: Some(pods), match_expressions: None }),
-        // A pod that does not serve keeps nothing alive, and must not keep its node from being drained.
+        // An unready pod contributes no redundancy, so it must not block a node drain.
         unhealthy_pod_eviction_policy: Some(String::from("AlwaysAllow")),
         ..PodDisruptionBudgetSpec::default()
     };

@@ -1,7 +1,8 @@
-//! The controller of StoragePoolClaims: writes the CStorPools that a claim lacks, and keeps them to what it lists.
+//! The StoragePoolClaim controller. It creates a claim's missing CStorPools and keeps their devices
+//! in line with the claim's list.
 //!
-//! Nothing is remembered: the pools that exist are read from the API server before each choice, and a pool's name is a
-//! function of claim and node, so that a choice that is made twice makes one pool.
+//! The controller is stateless. It lists the pools from the API server before each change, and a
+//! pool's name is derived from its claim and node, so a repeated step cannot create a second pool.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,12 +27,11 @@ use crate::context::{Context, is_cordoned, is_draining};
 use crate::error::Error;
 use crate::ids::pool_of;
 
-/// Devices and nodes come and go without a word to us.
-const LOOK_AGAIN: Duration = Duration::from_secs(5);
-/// Names that are tried for a pool.
-const ATTEMPTS: usize = 4;
+/// Changes of devices and nodes do not trigger this controller.
+const RESYNC: Duration = Duration::from_secs(5);
+/// How many names are tried for a new pool.
+const NAME_ATTEMPTS: usize = 4;
 
-/// Looks at one claim.
 pub(crate) async fn reconcile(claim: Arc<StoragePoolClaim>, context: Arc<Context>) -> Result<Action, Error> {
     let claims: Api<StoragePoolClaim> = Api::all(context.client.clone());
     if claim.metadata.deletion_timestamp.is_some() {
@@ -50,39 +50,43 @@ pub(crate) async fn reconcile(claim: Arc<StoragePoolClaim>, context: Arc<Context
         context.publish_event(&*claim, true, "IgnoredField", &ignored.join("; ")).await;
     }
     let mut pools: Vec<CStorPool> = context.pools.state().iter().map(|pool| CStorPool::clone(pool)).collect();
-    // Whatever becomes of the claim, nodes are drained.
+    // Update the budget first: node drains depend on it even if the claim is invalid.
     budget::ensure(&claim, &pools, &context).await;
-    let mut selected = checked.map_err(|error| error.to_string()).and_then(|_| choose(&claim, &pools, &context));
-    // What is chosen is chosen from the API server's pools: a stale list could give a device twice.
+    let mut selected =
+        checked.map_err(|error| error.to_string()).and_then(|_| select_devices(&claim, &pools, &context));
+    // Select again from a live list before any change: a stale cache could assign a device twice.
     if selected.as_ref().is_ok_and(Selection::changes) {
         pools = all.list(&ListParams::default()).await?.items;
-        selected = choose(&claim, &pools, &context);
+        selected = select_devices(&claim, &pools, &context);
     }
     let mut selection = match selected {
         Ok(selection) => selection,
         Err(problem) => {
             context.publish_event(&*claim, true, "InvalidClaim", &problem).await;
             let condition = condition("False", "InvalidClaim", &problem);
-            let status =
-                StoragePoolClaimStatus { phase: String::from("Invalid"), conditions: vec![condition], ..of(&claim) };
+            let status = StoragePoolClaimStatus {
+                phase: String::from("Invalid"),
+                conditions: vec![condition],
+                ..current_status(&claim)
+            };
             api::set_status(&claims, &claim.name_any(), claim.status.as_ref(), &status).await?;
-            return Ok(Action::requeue(LOOK_AGAIN));
+            return Ok(Action::requeue(RESYNC));
         }
     };
-    let own: Vec<&CStorPool> = pools.iter().filter(|pool| belongs(pool, &claim)).collect();
-    for (made, pick) in selection.picks.iter().enumerate() {
-        let number = selection.present + made + 1;
+    let claim_pools: Vec<&CStorPool> = pools.iter().filter(|pool| belongs(pool, &claim)).collect();
+    for (index, pick) in selection.picks.iter().enumerate() {
+        let number = selection.present + index + 1;
         let note = format!("Provisioning pool {number}/{} for storagepoolclaim {}", selection.wanted, claim.name_any());
         if claim.spec.type_.is_empty() && listed(&claim).is_none() {
             let note = "spec.type is not set and no devices are listed, so the pools use sparse files";
             context.publish_event(&*claim, false, "DefaultType", note).await;
         }
-        make(&all, &claim, pick).await?;
+        create_pool(&all, &claim, pick).await?;
         context.publish_event(&*claim, false, "Provisioning", &note).await;
     }
     for growth in &selection.growths {
-        if let Some(pool) = own.iter().find(|pool| pool.name_any() == growth.pool) {
-            change(&all, pool, |spec| {
+        if let Some(pool) = claim_pools.iter().find(|pool| pool.name_any() == growth.pool) {
+            update_spec(&all, pool, |spec| {
                 mirrors::add_devices(spec, &growth.devices);
                 true
             })
@@ -93,15 +97,15 @@ pub(crate) async fn reconcile(claim: Arc<StoragePoolClaim>, context: Arc<Context
         }
     }
     for swap in &selection.swaps {
-        let Some(pool) = own.iter().find(|pool| pool.name_any() == swap.pool) else { continue };
-        if change(&all, pool, |spec| mirrors::swap(spec, swap)).await? {
+        let Some(pool) = claim_pools.iter().find(|pool| pool.name_any() == swap.pool) else { continue };
+        if update_spec(&all, pool, |spec| mirrors::swap(spec, swap)).await? {
             let note = format!("{} replaces {} in pool {}; the pool will restart", swap.new.name, swap.old, swap.pool);
             context.publish_event(&*claim, false, "ReplacingDevice", &note).await;
         }
     }
     let retire = selection.retire.take();
     if let Some(pool) = &retire
-        && let Some(problem) = needed(pool, &own, &context)
+        && let Some(problem) = retirement_blocker(pool, &claim_pools, &context)
     {
         selection.missing.push(problem);
     } else if let Some(pool) = &retire {
@@ -112,21 +116,21 @@ pub(crate) async fn reconcile(claim: Arc<StoragePoolClaim>, context: Arc<Context
         );
         context.publish_event(&*claim, false, "Replacing", &note).await;
     }
-    let status = status(&claim, &own, &selection);
+    let status = status(&claim, &claim_pools, &selection);
     api::set_status(&claims, &claim.name_any(), claim.status.as_ref(), &status).await?;
-    Ok(Action::requeue(LOOK_AGAIN))
+    Ok(Action::requeue(RESYNC))
 }
 
-/// Why a pool cannot go yet: its replicas would have no place.
-fn needed(pool: &str, own: &[&CStorPool], context: &Context) -> Option<String> {
+/// The reason that a pool cannot be retired yet: too few other pools could take its replicas.
+fn retirement_blocker(pool: &str, claim_pools: &[&CStorPool], context: &Context) -> Option<String> {
     let replicas = context.replicas.state();
-    let here = replicas.iter().filter(|replica| pool_of(replica) == pool);
-    let volumes: Vec<&String> = here.filter_map(|replica| replica.labels().get(labels::CSTOR_VOLUME)).collect();
-    let of_pool = context.volumes.state().into_iter().filter(|volume| volumes.contains(&&volume.name_any()));
-    let copies = of_pool.filter_map(|volume| usize::try_from(volume.spec.replication_factor).ok()).max()?;
+    let in_pool = replicas.iter().filter(|replica| pool_of(replica) == pool);
+    let volumes: Vec<&String> = in_pool.filter_map(|replica| replica.labels().get(labels::CSTOR_VOLUME)).collect();
+    let pool_volumes = context.volumes.state().into_iter().filter(|volume| volumes.contains(&&volume.name_any()));
+    let copies = pool_volumes.filter_map(|volume| usize::try_from(volume.spec.replication_factor).ok()).max()?;
     let stays = |other: &CStorPool| other.metadata.deletion_timestamp.is_none() && !is_draining(other);
-    let is_open = |other: &&&CStorPool| other.name_any() != pool && stays(other);
-    let others = own.iter().filter(is_open).count();
+    let can_take_replicas = |other: &&&CStorPool| other.name_any() != pool && stays(other);
+    let others = claim_pools.iter().filter(can_take_replicas).count();
     (others < copies).then(|| {
         format!(
             "pool {pool} has devices that the claim no longer lists, but cannot be removed: its volumes have \
@@ -135,7 +139,7 @@ fn needed(pool: &str, own: &[&CStorPool], context: &Context) -> Option<String> {
     })
 }
 
-fn choose(claim: &StoragePoolClaim, pools: &[CStorPool], context: &Context) -> Result<Selection, String> {
+fn select_devices(claim: &StoragePoolClaim, pools: &[CStorPool], context: &Context) -> Result<Selection, String> {
     if claim.name_any().len() > objects::MAX_NAME {
         return Err(format!(
             "the name must have at most {} characters, because it is used as a label",
@@ -144,11 +148,11 @@ fn choose(claim: &StoragePoolClaim, pools: &[CStorPool], context: &Context) -> R
     }
     let mut devices: Vec<BlockDevice> =
         context.devices.state().iter().map(|device| BlockDevice::clone(device)).collect();
-    let persistents = context.persistents.state();
+    let persistent_volumes = context.persistent_volumes.state();
     for device in devices.iter_mut().filter(|device| !is_sparse(device)) {
-        foreign::mark(device, persistents.iter().map(AsRef::as_ref));
+        foreign::mark(device, persistent_volumes.iter().map(AsRef::as_ref));
     }
-    let usable = |host: &str| usable(context, host);
+    let usable = |host: &str| is_node_usable(context, host);
     match Layout::of(claim) {
         Ok(Some(layout)) => Ok(layout.select(&claim.name_any(), &devices, pools, &usable)),
         Ok(None) => select(claim, &devices, pools, &usable).map_err(|error| error.to_string()),
@@ -156,9 +160,10 @@ fn choose(claim: &StoragePoolClaim, pools: &[CStorPool], context: &Context) -> R
     }
 }
 
-/// Changes the devices that are noted on the pool; its own controller does the rest. With the version that was read: two lists of
-/// devices are never mixed. `false`: there was nothing to change.
-async fn change(
+/// Edits the devices in a CStorPool's spec; the pool controller applies the change. The patch is
+/// conditional on the resource version, so concurrent edits are never mixed. Returns false if
+/// `change` left the spec unchanged.
+async fn update_spec(
     pools: &Api<CStorPool>,
     pool: &CStorPool,
     change: impl FnOnce(&mut CStorPoolSpec) -> bool,
@@ -172,7 +177,7 @@ async fn change(
     Ok(true)
 }
 
-fn of(claim: &StoragePoolClaim) -> StoragePoolClaimStatus {
+fn current_status(claim: &StoragePoolClaim) -> StoragePoolClaimStatus {
     claim.status.clone().unwrap_or_default()
 }
 
@@ -180,8 +185,8 @@ fn belongs(pool: &CStorPool, claim: &StoragePoolClaim) -> bool {
     pool.labels().get(labels::STORAGE_POOL_CLAIM) == Some(&claim.name_any())
 }
 
-/// Whether a node may get a pool now: it is ready and takes pods.
-fn usable(context: &Context, host: &str) -> bool {
+/// Whether a node can take a new pool: it is ready and not cordoned.
+fn is_node_usable(context: &Context, host: &str) -> bool {
     context.node(host).is_some_and(|node| {
         let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
         let ready = conditions.is_some_and(|list| list.iter().any(|c| c.type_ == "Ready" && c.status == "True"));
@@ -189,9 +194,9 @@ fn usable(context: &Context, host: &str) -> bool {
     })
 }
 
-/// Writes the pool. Under another name when that of the first choice belongs to another pool.
-async fn make(pools: &Api<CStorPool>, claim: &StoragePoolClaim, pick: &Pick) -> Result<(), Error> {
-    for attempt in 0..ATTEMPTS {
+/// Creates the CStorPool. Tries a longer name if another pool already has the name.
+async fn create_pool(pools: &Api<CStorPool>, claim: &StoragePoolClaim, pick: &Pick) -> Result<(), Error> {
+    for attempt in 0..NAME_ATTEMPTS {
         let name = objects::pool_name(claim, &pick.host_name, attempt);
         if api::create(pools, &objects::pool(claim, pick, &name)).await? {
             return Ok(());
@@ -209,11 +214,11 @@ fn condition(status: &str, reason: &str, message: &str) -> Condition {
     Condition::new("PoolsProvisioned", status, reason, message)
 }
 
-fn status(claim: &StoragePoolClaim, own: &[&CStorPool], selection: &Selection) -> StoragePoolClaimStatus {
+fn status(claim: &StoragePoolClaim, claim_pools: &[&CStorPool], selection: &Selection) -> StoragePoolClaimStatus {
     let count = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
     let pools = selection.present + selection.picks.len();
     let healthy =
-        own.iter().filter(|pool| pool.status.as_ref().is_some_and(|status| status.phase == "Healthy")).count();
+        claim_pools.iter().filter(|pool| pool.status.as_ref().is_some_and(|status| status.phase == "Healthy")).count();
     let condition = if pools >= selection.wanted && (selection.missing.is_empty() || listed(claim).is_none()) {
         condition("True", "Provisioned", "")
     } else {
@@ -223,15 +228,16 @@ fn status(claim: &StoragePoolClaim, own: &[&CStorPool], selection: &Selection) -
         phase: String::from(if healthy > 0 { "Online" } else { "Pending" }),
         pools: count(pools),
         healthy_pools: count(healthy),
-        conditions: vec![condition.keep_time(&of(claim).conditions, clock::now)],
+        conditions: vec![condition.keep_time(&current_status(claim).conditions, clock::now)],
     }
 }
 
-/// Deletes the pools of a claim that goes, unless volumes need them.
+/// Finalizes a claim by deleting its pools. Waits while volumes use them, unless deletion is
+/// forced.
 async fn delete(claims: &Api<StoragePoolClaim>, claim: &StoragePoolClaim, context: &Context) -> Result<Action, Error> {
     let all: Api<CStorPool> = Api::all(context.client.clone());
-    let of_claim = ListParams::default().labels(&format!("{}={}", labels::STORAGE_POOL_CLAIM, claim.name_any()));
-    let pools = all.list(&of_claim).await?.items;
+    let claim_selector = ListParams::default().labels(&format!("{}={}", labels::STORAGE_POOL_CLAIM, claim.name_any()));
+    let pools = all.list(&claim_selector).await?.items;
     let forced = claim.annotations().get(labels::FORCE_DELETE).is_some_and(|value| value == "true");
     let name = claim.name_any();
     let volumes = context.volumes.state().iter().filter(|volume| volume.spec.storage_pool_claim == name).count();
@@ -244,7 +250,7 @@ async fn delete(claims: &Api<StoragePoolClaim>, claim: &StoragePoolClaim, contex
             labels::FORCE_DELETE
         );
         context.publish_event(claim, true, "InUse", &note).await;
-        return Ok(Action::requeue(LOOK_AGAIN));
+        return Ok(Action::requeue(RESYNC));
     }
     if pools.is_empty() {
         finalizer::remove(claims, claim, labels::CLAIM_FINALIZER).await?;

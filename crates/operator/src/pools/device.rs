@@ -1,4 +1,4 @@
-//! What a device is to a pool: where it is, how it is opened, and why it cannot be taken.
+//! Properties of a BlockDevice: its node, its path, and whether a pool may use it.
 
 use ballast_api::k8s::device::{BlockDevice, DeviceHealth};
 use ballast_api::k8s::labels;
@@ -7,7 +7,7 @@ use kube::ResourceExt as _;
 /// Smaller disks and partitions are used only when a claim lists them.
 const MIN_DISK_BYTES: u64 = 1 << 30;
 
-/// A device of a pool to make.
+/// A device selected for a pool.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PickedDevice {
     /// Name of the BlockDevice.
@@ -16,17 +16,18 @@ pub struct PickedDevice {
     pub path: String,
 }
 
-/// Whether the device is a file.
+/// Whether the device is a sparse file.
 pub(crate) fn is_sparse(device: &BlockDevice) -> bool {
     device.labels().get(labels::DEVICE_TYPE).is_some_and(|kind| kind == "sparse")
 }
 
-/// Whether the administrator wants the pool on this device to be used. Such a device is never wiped.
+/// Whether an administrator has marked the pool on this device for adoption. Such a device is never
+/// wiped.
 pub(crate) fn is_adopted(device: &BlockDevice) -> bool {
     device.annotations().get(ballast_api::k8s::records::ADOPT).is_some_and(|value| value == "true")
 }
 
-/// The node of a device, by its label, else by the node's name.
+/// The device's kubernetes.io/hostname label, or else the name of its node.
 pub(crate) fn host_of(device: &BlockDevice) -> String {
     device.labels().get(labels::HOSTNAME).unwrap_or(&device.spec.node_attributes.node_name).clone()
 }
@@ -36,8 +37,9 @@ pub(crate) fn same_disk(a: &BlockDevice, b: &BlockDevice) -> bool {
     a.spec.parent_device.is_some() && a.spec.parent_device == b.spec.parent_device
 }
 
-/// Why a device cannot be taken. A device that was listed by name may be of either type.
-pub(crate) fn unfit(device: &BlockDevice, sparse: bool, by_name: bool) -> Option<String> {
+/// The reason that a pool cannot use the device, if any. `by_name`: the claim lists the device,
+/// which waives the checks of type, size and health.
+pub(crate) fn ineligibility(device: &BlockDevice, sparse: bool, by_name: bool) -> Option<String> {
     let status = device.status.clone().unwrap_or_default();
     if is_sparse(device) != sparse && !by_name {
         return Some(String::from("its type does not match the claim"));
@@ -52,7 +54,7 @@ pub(crate) fn unfit(device: &BlockDevice, sparse: bool, by_name: bool) -> Option
         return Some(format!("it is {}", if status.claim_state.is_empty() { "claimed" } else { &status.claim_state }));
     }
     if !device.spec.filesystem.fs_type.is_empty() || device.spec.partitioned == "Yes" {
-        // The node disk manager knows whether wiping would help, and says how.
+        // The node disk manager's message explains whether and how to wipe the device.
         let found = match device.spec.filesystem.fs_type.as_str() {
             "" => String::from("it has partitions"),
             kind => format!("it contains {kind}"),
@@ -75,12 +77,12 @@ pub(crate) fn unfit(device: &BlockDevice, sparse: bool, by_name: bool) -> Option
     }
 }
 
-/// The name that does not change when disks are added: by-id, else by-path, else the kernel's.
+/// The device's most stable path: its by-id link, else its by-path link, else the kernel name.
 pub(crate) fn path_of(device: &BlockDevice) -> String {
-    lasting_path(device).unwrap_or_else(|| device.spec.path.clone())
+    stable_path(device).unwrap_or_else(|| device.spec.path.clone())
 }
 
-pub(crate) fn lasting_path(device: &BlockDevice) -> Option<String> {
+pub(crate) fn stable_path(device: &BlockDevice) -> Option<String> {
     let link = |kind: &str| {
         device.spec.devlinks.iter().filter(|links| links.kind == kind).flat_map(|links| &links.links).min().cloned()
     };

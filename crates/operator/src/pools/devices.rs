@@ -1,7 +1,7 @@
-//! The devices of a pool: claimed for it alone, given back when it goes.
+//! Claims a pool's BlockDevices exclusively, and releases them when the pool is deleted.
 //!
-//! A BlockDeviceClaim has the name of its device, so that the API server lets one pool have it. A device that is given back is
-//! wiped by the node disk manager before anybody else gets it.
+//! A BlockDeviceClaim is named after its device, so the API server lets only one pool claim it. The
+//! node disk manager wipes a released device before it can be claimed again.
 
 use ballast_api::k8s::device::{BlockDevice, ClaimRef};
 use ballast_api::k8s::pool::{CStorPool, PoolDevice};
@@ -15,12 +15,12 @@ use crate::api;
 use crate::context::Context;
 use crate::error::Error;
 
-/// Claims the pool's devices. Returns whether they are files.
+/// Claims the pool's devices. Returns whether they are all sparse files.
 pub(crate) async fn bind_devices(pool: &CStorPool, context: &Context) -> Result<bool, Error> {
     let devices: Vec<&PoolDevice> = pool.spec.group.iter().flat_map(|group| &group.block_device).collect();
     let mut sparse = !devices.is_empty();
     for device in devices {
-        let object = context.own(&context.devices, &device.name);
+        let object = context.cached(&context.devices, &device.name);
         let is_sparse = match &object {
             Some(object) => object.labels().get(labels::DEVICE_TYPE).is_some_and(|kind| kind == "sparse"),
             None => device.name.starts_with("sparse-"),
@@ -29,7 +29,7 @@ pub(crate) async fn bind_devices(pool: &CStorPool, context: &Context) -> Result<
         let claims: Api<BlockDeviceClaim> = api::namespaced(&context.client, &context.options.namespace);
         let wanted = objects::device_claim(&context.options, pool, device, is_sparse);
         let name = wanted.name_any();
-        let mut claim = context.own(&context.device_claims, &name).map(|claim| BlockDeviceClaim::clone(&claim));
+        let mut claim = context.cached(&context.device_claims, &name).map(|claim| BlockDeviceClaim::clone(&claim));
         if claim.is_none() {
             api::create(&claims, &wanted).await?;
             claim = claims.get_opt(&name).await?;
@@ -43,9 +43,9 @@ pub(crate) async fn bind_devices(pool: &CStorPool, context: &Context) -> Result<
             )));
         }
         if claim.metadata.deletion_timestamp.is_some() {
-            // A pool that goes gives its devices back itself, last of all.
+            // A terminating pool releases its devices itself, as its last step.
             if pool.metadata.deletion_timestamp.is_none() {
-                renew(&claims, &claim, &wanted).await?;
+                recreate_claim(&claims, &claim, &wanted).await?;
             }
             continue;
         }
@@ -58,14 +58,19 @@ pub(crate) async fn bind_devices(pool: &CStorPool, context: &Context) -> Result<
     Ok(sparse)
 }
 
-/// Somebody has deleted the claim of a device in use, or the pool's object was made anew and the claim was its predecessor's. The device is
-/// the pool's as before, so the claim is written again; the next look binds it.
-async fn renew(claims: &Api<BlockDeviceClaim>, old: &BlockDeviceClaim, wanted: &BlockDeviceClaim) -> Result<(), Error> {
+/// Recreates a terminating BlockDeviceClaim whose device is still in use. Either a user deleted the
+/// claim, or it was owned by an earlier CStorPool of the same name. The next reconciliation binds
+/// the new claim.
+async fn recreate_claim(
+    claims: &Api<BlockDeviceClaim>,
+    old: &BlockDeviceClaim,
+    wanted: &BlockDeviceClaim,
+) -> Result<(), Error> {
     finalizer::remove(claims, old, labels::DEVICE_CLAIM_FINALIZER).await?;
     Ok(api::create(claims, wanted).await.map(drop)?)
 }
 
-/// Notes the claim on the device.
+/// Records the claim in the BlockDevice.
 async fn bind(context: &Context, device: &BlockDevice, claim: &BlockDeviceClaim) -> Result<(), Error> {
     let devices: Api<BlockDevice> = api::namespaced(&context.client, &context.options.namespace);
     let reference = ClaimRef {
@@ -82,7 +87,8 @@ async fn bind(context: &Context, device: &BlockDevice, claim: &BlockDeviceClaim)
     Ok(())
 }
 
-/// Gives the devices of a pool back: to be wiped by the node disk manager.
+/// Releases all of a pool's devices. The node disk manager then wipes them, unless they were
+/// adopted.
 pub(crate) async fn release_devices(pool: &CStorPool, context: &Context) -> Result<(), Error> {
     for device in pool.spec.group.iter().flat_map(|group| &group.block_device) {
         release(pool, &device.name, context).await?;
@@ -90,13 +96,15 @@ pub(crate) async fn release_devices(pool: &CStorPool, context: &Context) -> Resu
     Ok(())
 }
 
-/// The same with those that were its own and have been replaced.
+/// Releases the devices that the pool has claimed but that are no longer in its spec.
 pub(crate) async fn release_replaced(pool: &CStorPool, context: &Context) -> Result<(), Error> {
     let name = pool.name_any();
-    let has = |device: &str| pool.spec.group.iter().flat_map(|group| &group.block_device).any(|d| d.name == device);
+    let is_in_spec =
+        |device: &str| pool.spec.group.iter().flat_map(|group| &group.block_device).any(|d| d.name == device);
     let claims = context.device_claims.state();
-    let own = claims.iter().filter(|claim| claim.labels().get(labels::CSTOR_POOL) == Some(&name));
-    let devices: Vec<String> = own.map(|claim| claim.spec.block_device_name.clone()).filter(|d| !has(d)).collect();
+    let pool_claims = claims.iter().filter(|claim| claim.labels().get(labels::CSTOR_POOL) == Some(&name));
+    let devices: Vec<String> =
+        pool_claims.map(|claim| claim.spec.block_device_name.clone()).filter(|d| !is_in_spec(d)).collect();
     for device in devices {
         release(pool, &device, context).await?;
     }

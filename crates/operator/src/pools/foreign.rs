@@ -27,17 +27,17 @@ fn backs(device: &BlockDevice, volume: &PersistentVolume) -> bool {
     if let Some(path) = local.or(spec.host_path.as_ref().map(|host| &host.path)) {
         return links.chain([&device.spec.path]).any(|link| link == path) && may_be_on(volume, device);
     }
-    let known: Vec<String> = links.chain([&device.spec.details.serial]).map(|text| fold(text)).collect();
+    let known: Vec<String> = links.chain([&device.spec.details.serial]).map(|text| normalize(text)).collect();
     // Cloud disks carry the volume's ID, or its last path segment, in their serial number or links.
     let handle = spec.csi.iter().map(|csi| &csi.volume_handle);
     let aws = spec.aws_elastic_block_store.iter().map(|disk| &disk.volume_id);
     let gce = spec.gce_persistent_disk.iter().map(|disk| &disk.pd_name);
     let cinder = spec.cinder.iter().map(|disk| &disk.volume_id);
     let ids = handle.chain(aws).chain(gce).chain(cinder).filter_map(|id| id.rsplit('/').next());
-    let ids = ids.map(|id| fold(&id.chars().take(SERIAL_CHARS).collect::<String>()));
+    let ids = ids.map(|id| normalize(&id.chars().take(SERIAL_CHARS).collect::<String>()));
     let iqn = spec.iscsi.iter().map(|iscsi| &iscsi.iqn);
     let fibre = spec.fc.iter().flat_map(|fc| fc.wwids.iter().chain(&fc.target_wwns).flatten());
-    let mut ids = ids.chain(iqn.chain(fibre).map(|id| fold(id))).filter(|id| id.len() >= MIN_ID_CHARS);
+    let mut ids = ids.chain(iqn.chain(fibre).map(|id| normalize(id))).filter(|id| id.len() >= MIN_ID_CHARS);
     ids.any(|id| known.iter().any(|text| text.contains(&id)))
 }
 
@@ -51,7 +51,7 @@ fn may_be_on(volume: &PersistentVolume, device: &BlockDevice) -> bool {
     hosts.is_empty() || hosts.contains(&&host_of(device))
 }
 
-fn fold(text: &str) -> String {
+fn normalize(text: &str) -> String {
     text.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_lowercase()).collect()
 }
 

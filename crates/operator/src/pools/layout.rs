@@ -1,14 +1,15 @@
 //! Exact RAID groups for a StoragePoolClaim, and the steps that lead from its pools to them. No I/O.
 //!
-//! A claim's device list cannot say which devices mirror each other, so the claim of a CStorPoolCluster
-//! carries a [`Layout`] in an annotation. [`Layout::select`] then takes the place of `select::select`.
+//! A claim's device list cannot express which devices mirror each other, so the claim of a
+//! CStorPoolCluster carries a [`Layout`] in an annotation. [`Layout::select`] then replaces
+//! `select::select`.
 
 use ballast_api::k8s::pool::{DeviceGroup, PoolSpec};
 use ballast_api::k8s::{BlockDevice, CStorPool, StoragePoolClaim, labels};
 use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 
-use super::device::{host_of, is_sparse, path_of, unfit};
+use super::device::{host_of, ineligibility, is_sparse, path_of};
 use super::mirrors::{self, Swap};
 use super::select::{Growth, Pick, PickedDevice, Selection, device_names, retire};
 
@@ -75,7 +76,8 @@ impl PoolLayout {
         self.groups.iter().flatten().map(String::as_str)
     }
 
-    /// Pools are identified by their devices. An entry that shares none with a pool asks for a new one.
+    /// Pools are identified by their devices. An entry that shares no device with a pool describes
+    /// a new pool.
     pub(crate) fn describes(&self, pool: &CStorPool) -> bool {
         pool.metadata.deletion_timestamp.is_none() && self.devices().any(|name| uses(pool, name))
     }
@@ -87,11 +89,11 @@ impl PoolLayout {
 
     /// The order of groups, and of the devices in them, does not matter.
     pub(crate) fn edit<'a>(&'a self, pool: &'a CStorPool) -> Result<Edit<'a>, EditError> {
-        let sides = mirrors::sides_of(&pool.spec);
+        let legs = mirrors::legs_per_mirror(&pool.spec);
         if self.host != pool.spec.host_name {
             return Err(EditError::Node { pool: pool.name_any(), host: pool.spec.host_name.clone() });
         }
-        if mirrors::sides(&self.spec.pool_type) != Some(sides) {
+        if mirrors::legs_for_type(&self.spec.pool_type) != Some(legs) {
             return Err(EditError::Type(pool.name_any()));
         }
         let added = self.devices().filter(|name| !uses(pool, name)).collect();
@@ -99,10 +101,10 @@ impl PoolLayout {
         for group in &pool.spec.group {
             let (kept, removed): (Vec<_>, Vec<_>) =
                 in_use(group).partition(|name| self.devices().any(|listed| listed == *name));
-            if removed.len() >= sides {
+            if removed.len() >= legs {
                 return Err(EditError::Removed { pool: pool.name_any(), devices: removed.join(" and ") });
             }
-            if sides == 1 {
+            if legs == 1 {
                 continue;
             }
             match (&removed[..], kept.first().and_then(|leg| self.partner(leg))) {
@@ -132,7 +134,8 @@ impl Layout {
         claim.annotations().get(ANNOTATION).map(|text| serde_json::from_str(text)).transpose()
     }
 
-    /// The next steps for `claim`. `pools` are those of all claims; `usable` says whether a node takes pods.
+    /// The next steps for `claim`. `pools` are those of all claims; `usable` tests whether a node
+    /// accepts pods.
     pub(crate) fn select(
         &self,
         claim: &str,
@@ -140,19 +143,20 @@ impl Layout {
         pools: &[CStorPool],
         usable: &dyn Fn(&str) -> bool,
     ) -> Selection {
-        let own = pools.iter().filter(|pool| pool.labels().get(labels::STORAGE_POOL_CLAIM).is_some_and(|c| c == claim));
-        let (stay, leave): (Vec<_>, Vec<_>) =
-            own.partition(|pool| self.pools.iter().any(|wanted| wanted.describes(pool)));
-        let selection = Selection { wanted: self.pools.len(), present: stay.len(), ..Selection::default() };
+        let claim_pools =
+            pools.iter().filter(|pool| pool.labels().get(labels::STORAGE_POOL_CLAIM).is_some_and(|c| c == claim));
+        let (retained, obsolete): (Vec<_>, Vec<_>) =
+            claim_pools.partition(|pool| self.pools.iter().any(|wanted| wanted.describes(pool)));
+        let selection = Selection { wanted: self.pools.len(), present: retained.len(), ..Selection::default() };
         let mut planner = Planner { devices, pools, usable, selection };
         for wanted in &self.pools {
-            match stay.iter().find(|pool| wanted.describes(pool)) {
+            match retained.iter().find(|pool| wanted.describes(pool)) {
                 Some(pool) => planner.update(wanted, pool),
                 None => planner.create(wanted),
             }
         }
         let mut selection = planner.selection;
-        selection.retire = retire(&selection, &stay, &leave);
+        selection.retire = retire(&selection, &retained, &obsolete);
         selection
     }
 }
@@ -196,14 +200,14 @@ impl Planner<'_> {
         // A pool that starts with a missing leg would use an added device to replace it.
         let healthy = pool.status.as_ref().is_some_and(|status| status.phase == "Healthy");
         let settled = healthy && edit.replaced.is_empty() && mirrors::leaving(&pool.spec).next().is_none();
-        if mirrors::sides_of(&pool.spec) > 1 && !settled {
+        if mirrors::legs_per_mirror(&pool.spec) > 1 && !settled {
             self.selection.missing.push(format!("pool {} expands once its mirrors are healthy", pool.name_any()));
         } else if let Some(devices) = self.take(wanted, &edit.added) {
             self.selection.growths.push(Growth { pool: pool.name_any(), devices });
         }
     }
 
-    /// All of the named devices or none, because a pool cannot give a device back.
+    /// Takes all of the named devices or none, because a device cannot be removed from a pool.
     fn take(&mut self, wanted: &PoolLayout, names: &[&str]) -> Option<Vec<PickedDevice>> {
         if !(self.usable)(&wanted.host) {
             self.selection.missing.push(format!("node {} is not ready or is cordoned", wanted.host));
@@ -231,7 +235,7 @@ impl Planner<'_> {
         if wanted.devices().filter_map(|name| self.device(name)).any(|other| is_sparse(other) != sparse) {
             return Some(String::from("sparse files and disks cannot be in one pool"));
         }
-        unfit(device, sparse, true)
+        ineligibility(device, sparse, true)
     }
 
     fn device(&self, name: &str) -> Option<&BlockDevice> {

@@ -1,8 +1,9 @@
-//! Pools of mirrors: which devices are sides of the same one, and which take the place of others.
+//! Mirrored pools: pairs devices into mirrors and replaces mirror legs. No I/O.
 //!
-//! A mirror is a group of the CStorPool. A claim with a list says by it which devices shall go: one that is not listed any more is
-//! replaced by one that is listed newly on its node, side by side, while the pool is in use. The old one stays in its group, as not in
-//! use, until the pool says that it has let go of it; only then is it given back and wiped.
+//! Each device group of the CStorPool is one mirror. A leg that the claim no longer lists is
+//! replaced by a newly listed device on the same node, one leg at a time, while the pool is in use.
+//! The old leg stays in its group, marked as not in use, until the pool reports that it has
+//! detached the leg. Only then is the device released and wiped.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -15,8 +16,9 @@ use kube::ResourceExt as _;
 
 use super::device::{PickedDevice, path_of, same_disk};
 
-/// How many devices hold the same in a pool of this type; `None`: there is no such type.
-pub(crate) fn sides(pool_type: &str) -> Option<usize> {
+/// The number of legs per mirror for this pool type: 1 for a stripe, `None` for an unsupported
+/// type.
+pub(crate) fn legs_for_type(pool_type: &str) -> Option<usize> {
     match pool_type {
         "striped" | "stripe" => Some(1),
         "mirrored" | "mirror" => Some(2),
@@ -24,40 +26,44 @@ pub(crate) fn sides(pool_type: &str) -> Option<usize> {
     }
 }
 
-pub(crate) fn sides_of(spec: &CStorPoolSpec) -> usize {
-    sides(&spec.pool_spec.pool_type).unwrap_or(1)
+pub(crate) fn legs_per_mirror(spec: &CStorPoolSpec) -> usize {
+    legs_for_type(&spec.pool_spec.pool_type).unwrap_or(1)
 }
 
-/// A device that takes the place of another one.
+/// The replacement of a mirror leg.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Swap {
     /// Name of the CStorPool.
     pub pool: String,
-    /// Name of the BlockDevice that shall go.
+    /// Name of the BlockDevice to be replaced.
     pub old: String,
-    /// The new one.
+    /// The replacement device.
     pub new: PickedDevice,
 }
 
-/// Divides devices into whole mirrors, largest first, and those that are left over. The legs of a mirror
-/// are on different disks and as close in size as possible.
-pub(super) fn whole(mut devices: Vec<&BlockDevice>, sides: usize) -> (Vec<&BlockDevice>, Vec<&BlockDevice>) {
+/// Divides devices into complete mirrors, largest first, and leftovers. The legs of a mirror are on
+/// different disks and as close in size as possible.
+pub(super) fn pair_into_mirrors(
+    mut devices: Vec<&BlockDevice>,
+    width: usize,
+) -> (Vec<&BlockDevice>, Vec<&BlockDevice>) {
     devices
-        .sort_by_key(|device| (Reverse(if sides > 1 { device.spec.capacity.storage } else { 0 }), device.name_any()));
+        .sort_by_key(|device| (Reverse(if width > 1 { device.spec.capacity.storage } else { 0 }), device.name_any()));
     let (mut mirrors, mut left) = (Vec::new(), Vec::new());
     while !devices.is_empty() {
         let mut legs = vec![devices.remove(0)];
-        while legs.len() < sides
+        while legs.len() < width
             && let Some(at) = devices.iter().position(|device| legs.iter().all(|leg| !same_disk(leg, device)))
         {
             legs.push(devices.remove(at));
         }
-        if legs.len() == sides { &mut mirrors } else { &mut left }.extend(legs);
+        if legs.len() == width { &mut mirrors } else { &mut left }.extend(legs);
     }
     (mirrors, left)
 }
 
-/// Takes from `free` what shall replace devices of a pool that are not listed any more; says of those for which there is none.
+/// Takes a replacement from `free` for the first unlisted leg of each mirror. If no device fits,
+/// adds the reason to `missing`.
 pub(super) fn swaps(
     pool: &CStorPool,
     listed: &BTreeSet<String>,
@@ -71,15 +77,18 @@ pub(super) fn swaps(
     };
     let mut swaps = Vec::new();
     for group in &pool.spec.group {
-        let devices_of = &group.block_device;
+        let legs = &group.block_device;
         let unlisted = |device: &PoolDevice| device.in_use_by_pool && !listed.contains(&device.name);
-        let Some(at) = devices_of.iter().position(unlisted) else { continue };
-        // The pool itself replaces one side after the other: those that are left hold its contents.
-        let old = &devices_of[at];
+        let Some(at) = legs.iter().position(unlisted) else { continue };
+        // The pool replaces one leg at a time; the remaining legs hold the data.
+        let old = &legs[at];
         free.sort_by_key(|device| (device.spec.capacity.storage, device.name_any()));
-        let stays = |device: &&BlockDevice| devices_of.iter().any(|leg| leg.name == device.name_any() && leg != old);
-        let apart = |new: &BlockDevice| devices.iter().filter(stays).all(|leg| !same_disk(leg, new));
-        match free.iter().position(|device| device.spec.capacity.storage >= size(&old.name) && apart(device)) {
+        let stays = |device: &&BlockDevice| legs.iter().any(|leg| leg.name == device.name_any() && leg != old);
+        let is_on_another_disk = |new: &BlockDevice| devices.iter().filter(stays).all(|leg| !same_disk(leg, new));
+        match free
+            .iter()
+            .position(|device| device.spec.capacity.storage >= size(&old.name) && is_on_another_disk(device))
+        {
             Some(at) => {
                 let new = free.remove(at);
                 let new = PickedDevice { name: new.name_any(), path: path_of(new) };
@@ -97,15 +106,15 @@ pub(super) fn swaps(
     swaps
 }
 
-/// More devices for a pool: striped ones in one group, each mirror in one of its own.
+/// Adds devices to a pool's spec. A striped pool has one group; each mirror has its own.
 pub(crate) fn add_devices(spec: &mut CStorPoolSpec, devices: &[PickedDevice]) {
     spec.disks.disk_list.extend(devices.iter().map(|device| device.path.clone()));
-    let sides = sides_of(spec);
+    let width = legs_per_mirror(spec);
     let group = |devices: &[PickedDevice]| DeviceGroup { block_device: devices.iter().map(in_use).collect() };
     match spec.group.first_mut() {
-        Some(first) if sides == 1 => first.block_device.extend(devices.iter().map(in_use)),
-        None if sides == 1 => spec.group.push(group(devices)),
-        _ => spec.group.extend(devices.chunks(sides).map(group)),
+        Some(first) if width == 1 => first.block_device.extend(devices.iter().map(in_use)),
+        None if width == 1 => spec.group.push(group(devices)),
+        _ => spec.group.extend(devices.chunks(width).map(group)),
     }
 }
 
@@ -113,7 +122,8 @@ fn in_use(device: &PickedDevice) -> PoolDevice {
     PoolDevice { name: device.name.clone(), device_id: device.path.clone(), in_use_by_pool: true }
 }
 
-/// Notes that a device takes the place of another one; `false`: it does already, or there is no such device.
+/// Records a replacement in the spec. Returns false if it is already recorded or the old device is
+/// not in the pool.
 pub(crate) fn swap(spec: &mut CStorPoolSpec, swap: &Swap) -> bool {
     let Some(group) = spec.group.iter_mut().find(|group| group.block_device.iter().any(|d| d.name == swap.old)) else {
         return false;
@@ -130,26 +140,27 @@ pub(crate) fn swap(spec: &mut CStorPoolSpec, swap: &Swap) -> bool {
     true
 }
 
-/// The devices that others are taking the place of.
+/// The legs that are being replaced.
 pub(crate) fn leaving(spec: &CStorPoolSpec) -> impl Iterator<Item = &PoolDevice> {
     spec.group.iter().flat_map(|group| &group.block_device).filter(|device| !device.in_use_by_pool)
 }
 
-/// What becomes of a pool's devices when it says that new ones have everything, and that it has let go of old ones; `None`: nothing new.
-pub(crate) fn let_go(spec: &CStorPoolSpec, answer: &PoolStatus) -> Option<CStorPoolSpec> {
-    let sides = || answer.devices.iter().flat_map(|device| &device.sides);
-    let uses = |device: &PoolDevice| sides().any(|side| side.path == device.device_id);
-    let is_full = |device: &PoolDevice| sides().any(|side| side.path == device.device_id && side.detail.is_empty());
+/// The spec without the old legs that the pool has detached, in mirrors whose other legs are fully
+/// resilvered. `None` if there is no such leg.
+pub(crate) fn without_replaced_legs(spec: &CStorPoolSpec, response: &PoolStatus) -> Option<CStorPoolSpec> {
+    let legs = || response.devices.iter().flat_map(|device| &device.sides);
+    let is_attached = |device: &PoolDevice| legs().any(|leg| leg.path == device.device_id);
+    let is_resilvered = |device: &PoolDevice| legs().any(|leg| leg.path == device.device_id && leg.detail.is_empty());
     let mut new = spec.clone();
     for group in &mut new.group {
-        if group.block_device.iter().filter(|device| device.in_use_by_pool).all(is_full) {
-            group.block_device.retain(|device| device.in_use_by_pool || uses(device));
+        if group.block_device.iter().filter(|device| device.in_use_by_pool).all(is_resilvered) {
+            group.block_device.retain(|device| device.in_use_by_pool || is_attached(device));
         }
     }
     (new != *spec).then_some(new)
 }
 
-/// Whether an administrator has said that devices which are missing are lost for good.
-pub(crate) fn gives_up_lost(pool: &CStorPool) -> bool {
+/// Whether an administrator has declared the pool's missing legs permanently lost.
+pub(crate) fn has_lost_legs_annotation(pool: &CStorPool) -> bool {
     pool.annotations().get(labels::LOST_SIDES).is_some_and(|value| value == "true")
 }

@@ -1,4 +1,4 @@
-//! From a StoragePoolClaim to pools.
+//! The controllers of CStorPoolClusters, StoragePoolClaims and CStorPools.
 pub(crate) mod budget;
 pub(crate) mod claim;
 pub(crate) mod cluster;

@@ -1,4 +1,5 @@
-//! The objects of a pool: CStorPool, BlockDeviceClaims, Service, Deployment. Pure builders.
+//! Builds the Kubernetes objects of a pool: CStorPool, BlockDeviceClaims, Service and Deployment.
+//! No I/O.
 
 use ballast_api::k8s::config::{Config, PoolSettings, typed};
 use ballast_api::k8s::device::BlockDeviceClaimSpec;
@@ -23,7 +24,7 @@ use crate::options::Options;
 
 /// The ConfigMap with the addresses of all pools.
 pub const PEERS: &str = "ballast-peers";
-/// Its key, and the name of the file.
+/// The key in [`PEERS`], which is also the name of the mounted file.
 pub const PEERS_FILE: &str = "peers.json";
 const PEERS_DIR: &str = "/etc/ballast/peers";
 /// The setting that carries the priorityClassName of a CStorPoolCluster.
@@ -32,18 +33,20 @@ pub(crate) const PRIORITY_CLASS: &str = "PoolPriorityClassName";
 /// The longest label value and Service name.
 pub(crate) const MAX_NAME: usize = 63;
 
-/// Memory for recently written blocks when the pod has no limit.
+/// The size in bytes of the cache of recently written blocks, if the pod has no memory limit.
 const DEFAULT_CACHE: u64 = 128 << 20;
-/// The share of the pod's memory limit that they get.
-const CACHE_SHARE: u64 = 4;
-/// A pool reads its journal when it starts, on a slow disk for minutes.
-const START_LIMIT_S: i32 = 1800;
+/// The cache gets the pod's memory limit divided by this number.
+const CACHE_DIVISOR: u64 = 4;
+/// The startup probe's timeout in seconds. A pool replays its journal at startup, which takes
+/// minutes on a slow disk.
+const STARTUP_TIMEOUT_S: i32 = 1800;
 
-/// A name for the pool of `claim` on `host`: always the same, so that a repeated creation cannot make two.
-/// `attempt` makes it longer when another pool has the name already.
+/// The name of the pool of `claim` on `host`. It is deterministic, so a repeated creation cannot
+/// yield two pools. A higher `attempt` gives a longer name, for use after a collision.
 pub fn pool_name(claim: &StoragePoolClaim, host: &str, attempt: usize) -> String {
     let seed = format!("{}/{host}", claim.uid().unwrap_or_default());
-    // FNV-1a: small, stable over versions, and nobody gains by a collision, which only costs one more attempt.
+    // FNV-1a is small and stable across versions. A collision only costs another attempt, so the
+    // hash need not be cryptographic.
     let mut hash = seed
         .bytes()
         .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
@@ -75,7 +78,7 @@ pub(crate) fn keep_free(deployment: &mut Deployment, percent: u8) {
     }
 }
 
-/// The pool on the devices of `pick`.
+/// The CStorPool for the devices in `pick`.
 pub fn pool(claim: &StoragePoolClaim, pick: &Pick, name: &str) -> CStorPool {
     // A claim with an unreadable layout yields no picks.
     let layout = Layout::of(claim).ok().flatten().unwrap_or_default();
@@ -100,14 +103,14 @@ pub fn pool(claim: &StoragePoolClaim, pick: &Pick, name: &str) -> CStorPool {
     if let Some(config) = exact.map(|exact| &exact.config).or(claim.annotations().get(labels::CONFIG)) {
         // A pool's own annotation is read literally, so it gets the standard spelling.
         let standard = typed::read_pool(config).ok().map(|typed| typed.config);
-        let respelt = standard.filter(|standard| Config::parse(config).as_ref() != Ok(standard));
-        let text = respelt.map_or_else(|| config.clone(), |standard| standard.to_annotation());
+        let normalized = standard.filter(|standard| Config::parse(config).as_ref() != Ok(standard));
+        let text = normalized.map_or_else(|| config.clone(), |standard| standard.to_annotation());
         pool.annotations_mut().insert(labels::CONFIG.to_owned(), text);
     }
     pool
 }
 
-/// The claim of one device of the pool.
+/// The BlockDeviceClaim for one of the pool's devices.
 pub fn device_claim(options: &Options, pool: &CStorPool, device: &PoolDevice, sparse: bool) -> BlockDeviceClaim {
     let spec = BlockDeviceClaimSpec {
         block_device_name: device.name.clone(),
@@ -115,7 +118,8 @@ pub fn device_claim(options: &Options, pool: &CStorPool, device: &PoolDevice, sp
         device_type: String::from(if sparse { "sparse" } else { "blockdevice" }),
     };
     let mut claim = BlockDeviceClaim::new("", spec);
-    // One claim a device: whoever makes it first has the device.
+    // The name is derived from the device, so only the first pool to create the claim gets the
+    // device.
     claim.metadata =
         metadata(options, &format!("bdc-{}", device.name), [(labels::CSTOR_POOL, pool.name_any().as_str())]);
     claim.metadata.owner_references = Some(vec![owner_reference(pool)]);
@@ -137,12 +141,13 @@ fn meta(options: &Options, pool: &CStorPool) -> ObjectMeta {
     owned_by(metadata(options, &pool.name_any(), labels.each_ref().map(|(key, value)| (*key, value.as_str()))), pool)
 }
 
-/// An address for the pool that outlives its pod.
+/// The Service that gives the pool a stable address across pod restarts.
 pub fn service(options: &Options, pool: &CStorPool) -> Service {
     let spec = ServiceSpec {
         ports: Some(vec![service_port("pool-grpc", labels::POOL_PORT)]),
         selector: Some(text_map([(labels::APP, "cstor-pool"), (labels::CSTOR_POOL, &pool.name_any())])),
-        // A pool that a probe finds slow must stay reachable: its peers decide themselves.
+        // A pool that fails its readiness probe must stay reachable; its peers do their own failure
+        // detection.
         publish_not_ready_addresses: Some(true),
         ..ServiceSpec::default()
     };
@@ -170,7 +175,7 @@ fn mount(name: &str, path: &str, read_only: bool) -> VolumeMount {
 fn cache_bytes(settings: &PoolSettings) -> u64 {
     let limits = settings.resources.as_ref().and_then(|resources| resources.limits.as_ref());
     let memory = limits.and_then(|limits| limits.get("memory")).and_then(|limit| quantity::parse_bytes(&limit.0).ok());
-    memory.map_or(DEFAULT_CACHE, |bytes| bytes / CACHE_SHARE)
+    memory.map_or(DEFAULT_CACHE, |bytes| bytes / CACHE_DIVISOR)
 }
 
 fn priority_class(pool: &CStorPool) -> Option<String> {
@@ -186,7 +191,8 @@ pub(crate) fn rebuild_rate(pool: &CStorPool) -> Result<Option<u32>, ballast_api:
     )
 }
 
-/// The pool's process. Only pools on real disks are privileged: a container sees no block devices otherwise.
+/// The pool's Deployment. Only pools on real disks are privileged, because an unprivileged
+/// container cannot access block devices.
 pub fn deployment(options: &Options, settings: &PoolSettings, pool: &CStorPool, sparse: bool) -> Deployment {
     let name = pool.name_any();
     let paths = &pool.spec.disks.disk_list;
@@ -195,12 +201,12 @@ pub fn deployment(options: &Options, settings: &PoolSettings, pool: &CStorPool, 
     for path in paths {
         args.extend([String::from("--device"), path.clone()]);
     }
-    if mirrors::sides_of(&pool.spec) > 1 {
-        args.extend([String::from("--sides"), mirrors::sides_of(&pool.spec).to_string()]);
+    if mirrors::legs_per_mirror(&pool.spec) > 1 {
+        args.extend([String::from("--sides"), mirrors::legs_per_mirror(&pool.spec).to_string()]);
         for old in mirrors::leaving(&pool.spec) {
             args.extend([String::from("--leaving"), old.device_id.clone()]);
         }
-        args.extend(mirrors::gives_up_lost(pool).then(|| String::from("--lost-sides")));
+        args.extend(mirrors::has_lost_legs_annotation(pool).then(|| String::from("--lost-sides")));
     }
     args.extend([String::from("--listen"), format!("[::]:{}", labels::POOL_PORT)]);
     args.extend([String::from("--peers"), format!("{PEERS_DIR}/{PEERS_FILE}")]);
@@ -208,7 +214,7 @@ pub fn deployment(options: &Options, settings: &PoolSettings, pool: &CStorPool, 
     if let Ok(Some(rate)) = rebuild_rate(pool) {
         args.extend([String::from("--rebuild-rate"), format!("{rate}Mi")]);
     }
-    // 0 is how old manifests say "the default".
+    // In old manifests, 0 selects the default.
     if let Some(percent) = pool.spec.pool_spec.ro_threshold_limit.filter(|percent| (1..=100).contains(percent)) {
         args.extend([String::from("--read-only-percent"), percent.to_string()]);
     }
@@ -238,9 +244,10 @@ pub fn deployment(options: &Options, settings: &PoolSettings, pool: &CStorPool, 
         args: Some(args),
         env: Some(vec![
             env("RUST_LOG", "info"),
-            // glibc otherwise keeps free memory apart for each thread: a third more for large maps (docs/reference/performance.md).
+            // Otherwise glibc keeps free memory per thread, which costs a third more memory for
+            // large maps (docs/reference/performance.md).
             env("MALLOC_ARENA_MAX", "2"),
-            // Not a flag, which an older image would refuse.
+            // An environment variable, because an older image would reject an unknown flag.
             env("BALLAST_METRICS", &format!("[::]:{}", labels::METRICS_PORT)),
         ]),
         ports: Some(vec![
@@ -248,14 +255,15 @@ pub fn deployment(options: &Options, settings: &PoolSettings, pool: &CStorPool, 
             container_port("exporter", labels::METRICS_PORT),
         ]),
         resources: settings.resources.clone(),
-        startup_probe: Some(grpc_probe(labels::POOL_PORT, "", 1, START_LIMIT_S)),
+        startup_probe: Some(grpc_probe(labels::POOL_PORT, "", 1, STARTUP_TIMEOUT_S)),
         liveness_probe: Some(grpc_probe(labels::POOL_PORT, "", 10, 6)),
         readiness_probe: Some(grpc_probe(labels::POOL_PORT, "", 5, 3)),
         security_context: Some(security),
         volume_mounts: Some(vec![data_mount, mount("peers", PEERS_DIR, true)]),
         ..Container::default()
     };
-    // By affinity and not by nodeName: a cordoned node keeps its pool, a node that is gone leaves it pending.
+    // Node affinity instead of nodeName: a cordoned node keeps its running pool, and the pod stays
+    // pending if the node is deleted.
     let on_host = NodeSelectorRequirement {
         key: labels::HOSTNAME.to_owned(),
         operator: String::from("In"),
@@ -269,7 +277,7 @@ pub fn deployment(options: &Options, settings: &PoolSettings, pool: &CStorPool, 
         }),
         ..Affinity::default()
     };
-    let own = pool_labels(pool);
+    let base_labels = pool_labels(pool);
     let pod = PodSpec {
         affinity: Some(affinity),
         automount_service_account_token: Some(false),
@@ -282,9 +290,9 @@ pub fn deployment(options: &Options, settings: &PoolSettings, pool: &CStorPool, 
         volumes: Some(vec![data, peers]),
         ..PodSpec::default()
     };
-    let mut labels_of_pod = text_map(own.each_ref().map(|(key, value)| (*key, value.as_str())));
+    let mut pod_labels = text_map(base_labels.each_ref().map(|(key, value)| (*key, value.as_str())));
     if let Some(cluster) = pool.labels().get(labels::POOL_CLUSTER) {
-        labels_of_pod.extend(text_map([(labels::POOL_CLUSTER, cluster), (labels::POOL_INSTANCE, &name)]));
+        pod_labels.extend(text_map([(labels::POOL_CLUSTER, cluster), (labels::POOL_INSTANCE, &name)]));
     }
     Deployment {
         metadata: meta(options, pool),
@@ -294,10 +302,10 @@ pub fn deployment(options: &Options, settings: &PoolSettings, pool: &CStorPool, 
                 match_labels: Some(text_map([(labels::APP, "cstor-pool"), (labels::CSTOR_POOL, &name)])),
                 match_expressions: None,
             },
-            // Two processes can never open one pool.
+            // A pool can be open in only one process.
             strategy: Some(DeploymentStrategy { type_: Some(String::from("Recreate")), rolling_update: None }),
             template: PodTemplateSpec {
-                metadata: Some(ObjectMeta { labels: Some(labels_of_pod), ..ObjectMeta::default() }),
+                metadata: Some(ObjectMeta { labels: Some(pod_labels), ..ObjectMeta::default() }),
                 spec: Some(pod),
             },
             ..DeploymentSpec::default()

@@ -1,4 +1,4 @@
-//! What a CStorPool says: a pure function of what its pool said last.
+//! Derives a CStorPool's status from the pool's observed state. No I/O.
 
 use std::time::Duration;
 
@@ -6,52 +6,55 @@ use ballast_api::control::PoolStatus;
 use ballast_api::k8s::pool::{CStorPoolStatus, PoolCapacity};
 use ballast_api::size::short;
 
-/// What is known of a pool.
+pub use crate::compat::pool_status::*;
+
+/// The state of a pool, as the operator observes it.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Known {
-    /// It answers.
+pub enum ObservedState {
+    /// The pool responded with this status.
     Answers(Box<PoolStatus>),
-    /// It has not answered for so long; whether its pod runs as far as Kubernetes knows.
+    /// The pool has responded in the past, but has stopped.
     Silent {
-        /// How long.
+        /// The length of the outage.
         since: Duration,
-        /// What the last question ended with.
+        /// The error of the last poll.
         error: String,
         /// Whether its pod is ready.
         pod_ready: bool,
     },
-    /// It has never answered, for so long.
+    /// The pool has never responded.
     Starting {
-        /// How long.
+        /// The time since the first poll.
         since: Duration,
-        /// What the last question ended with.
+        /// The error of the last poll.
         error: String,
     },
-    /// It was asked not long ago and has not answered, or was not asked yet.
+    /// The pool has not been polled yet, or has been unresponsive for too short a time to report.
     Waiting,
-    /// It cannot be served.
+    /// The pool is misconfigured or cannot run, for this reason.
     Broken(String),
 }
 
-/// The new status.
+/// The status that follows `old`. `now` and `minute` supply the transition time and the update
+/// time.
 pub fn status(
     old: &CStorPoolStatus,
-    known: &Known,
+    state: &ObservedState,
     now: &dyn Fn() -> String,
     minute: &dyn Fn() -> String,
 ) -> CStorPoolStatus {
     let mut new = old.clone();
-    match known {
-        Known::Answers(pool) => {
-            let broken: Vec<String> = pool
+    match state {
+        ObservedState::Answers(pool) => {
+            let unhealthy: Vec<String> = pool
                 .devices
                 .iter()
                 .filter(|device| !device.healthy)
                 .map(|device| format!("{}: {}", device.path, device.detail))
                 .collect();
             let failed = pool.replicas.iter().filter(|replica| replica.role == "failed").count();
-            (new.phase, new.message) = match (broken.is_empty(), failed) {
-                (false, _) => (String::from("Degraded"), format!("unhealthy devices: {}", broken.join("; "))),
+            (new.phase, new.message) = match (unhealthy.is_empty(), failed) {
+                (false, _) => (String::from("Degraded"), format!("unhealthy devices: {}", unhealthy.join("; "))),
                 (true, 0) => (String::from("Healthy"), String::new()),
                 (true, failed) => {
                     (String::from("Degraded"), format!("{failed} replicas failed to start; see the pool's log"))
@@ -73,25 +76,26 @@ pub fn status(
             new.replicas = i32::try_from(pool.replicas.len()).unwrap_or(i32::MAX);
             new.last_update_time = Some(minute());
         }
-        Known::Silent { since, error, pod_ready } => {
+        ObservedState::Silent { since, error, pod_ready } => {
             new.phase = String::from(if *pod_ready { "Unknown" } else { "Offline" });
             let minutes = since.as_secs() / 60;
-            let long = if minutes == 0 { String::from("for less than a minute") } else { format!("for {minutes} min") };
-            new.message = format!("the pool has not responded {long} ({error}); check its pod and node");
+            let duration =
+                if minutes == 0 { String::from("for less than a minute") } else { format!("for {minutes} min") };
+            new.message = format!("the pool has not responded {duration} ({error}); check its pod and node");
         }
-        Known::Waiting | Known::Starting { .. } => {
+        ObservedState::Waiting | ObservedState::Starting { .. } => {
             if new.phase.is_empty() {
                 new.phase = String::from("Init");
             }
-            // Images are pulled and devices are prepared first.
-            if let Known::Starting { since, error } = known
+            // Allow time for pulling the image and preallocating the devices.
+            if let ObservedState::Starting { since, error } = state
                 && since.as_secs() >= 120
             {
                 let minutes = since.as_secs() / 60;
                 new.message = format!("the pool has not started for {minutes} min ({error}); check its pod");
             }
         }
-        Known::Broken(problem) => {
+        ObservedState::Broken(problem) => {
             new.phase = String::from("Error");
             new.message.clone_from(problem);
         }
@@ -108,15 +112,16 @@ mod tests {
 
     use super::*;
 
-    fn after(old: &CStorPoolStatus, known: &Known) -> CStorPoolStatus {
-        status(old, known, &|| String::from("T"), &|| String::from("M"))
+    fn after(old: &CStorPoolStatus, state: &ObservedState) -> CStorPoolStatus {
+        status(old, state, &|| String::from("T"), &|| String::from("M"))
     }
 
     #[test]
-    fn a_pool_comes_and_goes() {
-        let waiting = after(&CStorPoolStatus::default(), &Known::Waiting);
+    fn the_phase_follows_a_pool_through_startup_outage_and_device_failure() {
+        let waiting = after(&CStorPoolStatus::default(), &ObservedState::Waiting);
         assert_eq!(waiting.phase, "Init");
-        let starting = |since| Known::Starting { since: Duration::from_secs(since), error: String::from("refused") };
+        let starting =
+            |since| ObservedState::Starting { since: Duration::from_secs(since), error: String::from("refused") };
         assert_eq!(after(&waiting, &starting(60)), waiting);
         let late = after(&waiting, &starting(200));
         assert_eq!((late.phase.as_str(), late.message.contains("for 3 min (refused)")), ("Init", true));
@@ -126,19 +131,19 @@ mod tests {
             allocated_bytes: 1_656_750,
             ..PoolStatus::default()
         };
-        let healthy = after(&waiting, &Known::Answers(Box::new(pool.clone())));
+        let healthy = after(&waiting, &ObservedState::Answers(Box::new(pool.clone())));
         assert_eq!((healthy.phase.as_str(), healthy.last_transition_time.as_deref()), ("Healthy", Some("T")));
         assert_eq!((healthy.capacity.total.as_str(), healthy.capacity.used.as_str()), ("9.94G", "1.58M"));
-        assert_eq!(after(&healthy, &Known::Waiting), healthy);
-        let silent = |pod_ready| {
+        assert_eq!(after(&healthy, &ObservedState::Waiting), healthy);
+        let unresponsive = |pod_ready| {
             let since = Duration::from_secs(11);
-            Known::Silent { since, error: String::from("refused"), pod_ready }
+            ObservedState::Silent { since, error: String::from("refused"), pod_ready }
         };
-        assert_eq!(after(&healthy, &silent(true)).phase, "Unknown");
-        assert_eq!(after(&healthy, &silent(false)).phase, "Offline");
+        assert_eq!(after(&healthy, &unresponsive(true)).phase, "Unknown");
+        assert_eq!(after(&healthy, &unresponsive(false)).phase, "Offline");
         let device =
             DeviceStatus { path: String::from("/dev/sdb"), detail: String::from("EIO"), ..DeviceStatus::default() };
-        let degraded = after(&healthy, &Known::Answers(Box::new(PoolStatus { devices: vec![device], ..pool })));
+        let degraded = after(&healthy, &ObservedState::Answers(Box::new(PoolStatus { devices: vec![device], ..pool })));
         assert_eq!(degraded.phase, "Degraded");
         assert!(degraded.message.contains("/dev/sdb: EIO"));
     }

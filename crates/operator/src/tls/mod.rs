@@ -3,10 +3,10 @@
 //! All state is in Secrets, so the operator may be killed between any two writes.
 
 pub mod authority;
-mod keeper;
+mod manager;
 mod plan;
 mod secrets;
 
-pub(crate) use keeper::Keeper;
+pub(crate) use manager::CertificateManager;
 
 pub use crate::compat::tls::*;

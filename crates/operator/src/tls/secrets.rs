@@ -29,7 +29,7 @@ const LIFETIME: &str = "openebs.io/tls-lifetime";
 const ISSUER: &str = "openebs.io/tls-issuer";
 const SUBJECT: &str = "openebs.io/tls-subject";
 
-/// Whose Secret it is.
+/// The identity that a Secret's certificate is issued to.
 pub(super) struct Holder {
     pub(super) secret: String,
     pub(super) role: Role,

@@ -23,12 +23,12 @@ pub(super) async fn adopt(
     let (id, name) = (volume_id(volume)?, volume.name_any());
     let mut found = Vec::new();
     for pool in context.pools.state() {
-        // A silent pool may know of a later membership or salvage.
-        let heard = context
+        // An unresponsive pool may hold a later membership or salvage.
+        let observation = context
             .observations
             .fresh(&pool.name_any())
             .ok_or_else(|| Error::NotYet(format!("adoption is waiting for pool {}", pool.name_any())))?;
-        found.extend(context.observations.replica(&pool.name_any(), id).map(|replica| (pool, heard.id, replica)));
+        found.extend(context.observations.replica(&pool.name_any(), id).map(|replica| (pool, observation.id, replica)));
     }
     let newest =
         found.iter().map(|(_, _, replica)| replica).max_by_key(|replica| (generation(replica), replica.applied_index));

@@ -40,7 +40,8 @@ pub(super) fn exclude(deployment: &mut Deployment, nodes: &BTreeSet<String>) {
         (!nodes.is_empty()).then(|| NodeSelector { node_selector_terms: vec![term] });
 }
 
-/// Of the nodes that run or are avoided by an unresponsive target, those whose kubelet is silent too.
+/// Of the nodes that an unresponsive target runs on or avoids, those whose kubelet is also
+/// unresponsive.
 pub(super) async fn dead_nodes(deployment: &Deployment, context: &Context) -> kube::Result<BTreeSet<String>> {
     let labels = deployment.spec.selector.match_labels.iter().flatten();
     let selector: Vec<String> = labels.map(|(key, value)| format!("{key}={value}")).collect();

@@ -1,11 +1,14 @@
-//! Making a volume: choose pools, write the replicas' objects, make the replicas, form the group.
+//! Creates a volume: selects pools, creates the replicas and their objects, and forms the Raft
+//! group.
 //!
 //! ```text
-//! note lastReplicaID -> write CStorVolumeReplica objects -> CreateReplica on each pool -> FormGroup on one -> note formed
+//! record lastReplicaID -> create CStorVolumeReplicas -> CreateReplica -> FormGroup -> record formed
 //! ```
-//! Until `formed` is noted no target exists, so nothing was written: what is half made may be deleted and made again,
-//! under new ids. The pools make sure of it: a replica that a target has opened is not deleted in this way, whatever the
-//! objects say (an old state of the API server may have been restored).
+//!
+//! No target exists until `formed` is recorded, so no data has been written. A partly created
+//! volume may therefore be deleted and recreated under new ids. The pools enforce this
+//! independently of the objects, which may come from an old etcd backup: they refuse such a
+//! deletion for a replica that a target has opened.
 
 use std::collections::BTreeSet;
 
@@ -19,15 +22,15 @@ use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
 use super::capacity::blocks;
-use super::pool_calls::{ask_again, endpoint_of, introduce};
+use super::pool_calls::{endpoint_of, ensure_peers_known, refresh_pool};
 use super::{adopt, objects, origin, removal};
 use crate::api;
-use crate::context::{Context, is_closed, is_cordoned};
+use crate::context::{Context, is_cordoned, is_unschedulable};
 use crate::error::{Error, TooFewPools};
 use crate::ids::{is_witness, pool_of, volume_id};
 use crate::pending_deletion::pending_deletions;
 
-/// Takes the volume as far as its group.
+/// Runs the remaining steps up to and including the formation of the Raft group.
 pub(crate) async fn form(
     volumes: &Api<CStorVolume>,
     volume: &mut CStorVolume,
@@ -37,11 +40,11 @@ pub(crate) async fn form(
     if volume.annotations().contains_key(ADOPT) {
         return adopt::adopt(volumes, volume, replicas, context).await;
     }
-    check_name(volume, context)?;
-    drop_unusable(volume, replicas, context).await?;
+    check_for_existing_data(volume, context)?;
+    discard_if_unusable(volume, replicas, context).await?;
     let chosen = missing_founders(volume, replicas, context).await?;
     if !chosen.is_empty() {
-        let first = give_ids(volumes, volume, chosen.len(), context).await?;
+        let first = allocate_ids(volumes, volume, chosen.len(), context).await?;
         let api: Api<CStorVolumeReplica> = api::namespaced(&context.client, &context.options.namespace);
         for ((pool, pool_id), id) in chosen.iter().zip(first..) {
             let replica = objects::replica(volume, (pool, *pool_id), id, true);
@@ -51,8 +54,8 @@ pub(crate) async fn form(
             replicas.push(replica);
         }
     }
-    make(volume, replicas, context).await?;
-    note_formed(volumes, volume).await
+    create_group(volume, replicas, context).await?;
+    record_formed(volumes, volume).await
 }
 
 /// Pools for the founding replicas that have no object yet.
@@ -64,8 +67,9 @@ async fn missing_founders(
     let missing = usize::try_from(volume.spec.replication_factor).unwrap_or(0).saturating_sub(replicas.len());
     let Some(origin) = Origin::read(volume)? else {
         let (claim, listed) = (claim_of(volume)?, Placement::read(volume)?.unwrap_or_default().pools);
-        let eligible =
-            |pool: &CStorPool| is_open(pool, &claim) && (listed.is_empty() || listed.contains(&pool.name_any()));
+        let eligible = |pool: &CStorPool| {
+            accepts_replicas(pool, &claim) && (listed.is_empty() || listed.contains(&pool.name_any()))
+        };
         return choose_among(volume, replicas, missing, context, eligible);
     };
     // A clone may have fewer founders than replicas, and their group may exist already.
@@ -74,7 +78,7 @@ async fn missing_founders(
     }
     let refresh = |pool: String| async move {
         if let Ok(endpoint) = endpoint_of(context, &pool) {
-            _ = ask_again(context, &pool, &endpoint).await;
+            _ = refresh_pool(context, &pool, &endpoint).await;
         }
     };
     let mut holders = origin::holders(&origin, context, refresh).await?;
@@ -85,24 +89,25 @@ async fn missing_founders(
 }
 
 /// Whether the pool belongs to the claim and takes new replicas.
-fn is_open(pool: &CStorPool, claim: &str) -> bool {
-    pool.labels().get(labels::STORAGE_POOL_CLAIM).is_some_and(|name| name == claim) && !is_closed(pool)
+fn accepts_replicas(pool: &CStorPool, claim: &str) -> bool {
+    pool.labels().get(labels::STORAGE_POOL_CLAIM).is_some_and(|name| name == claim) && !is_unschedulable(pool)
 }
 
-/// Refuses a volume that has data already, and one whose name another one had that has lost its object. Whoever applied it expects the data, and a
-/// blank disk under the same iSCSI name would be formatted.
-fn check_name(volume: &CStorVolume, context: &Context) -> Result<(), Error> {
+/// Refuses to create a volume that already has data, or whose name belongs to an orphaned volume.
+/// The user expects that data, and a blank disk under the same iSCSI name would be formatted.
+fn check_for_existing_data(volume: &CStorVolume, context: &Context) -> Result<(), Error> {
     let (name, id) = (volume.name_any(), volume_id(volume)?);
     for pool in context.pools.state() {
-        let Some(heard) = context.observations.fresh(&pool.name_any()) else {
+        let Some(observation) = context.observations.fresh(&pool.name_any()) else {
             let has_address = pool.status.as_ref().is_some_and(|status| status.endpoint.is_some());
-            if has_address && context.observations.silence(&pool.name_any()).is_none() {
+            if has_address && context.observations.outage(&pool.name_any()).is_none() {
                 return Err(Error::NotYet(format!("pool {} has not reported its replicas yet", pool.name_any())));
             }
             continue;
         };
-        // Targets come after it was noted that the group was formed.
-        let own = heard.status.replicas.iter().find(|replica| replica.volume[..] == id.as_bytes()[..]);
+        // A nonzero epoch shows that a target has opened the volume, which happens only after
+        // `formed` is recorded.
+        let own = observation.status.replicas.iter().find(|replica| replica.volume[..] == id.as_bytes()[..]);
         if own.is_some_and(|replica| replica.epoch > 0) {
             return Err(Error::NotYet(format!(
                 "pool {} holds data of this volume that is newer than its Kubernetes objects. Restore a more \
@@ -110,10 +115,10 @@ fn check_name(volume: &CStorVolume, context: &Context) -> Result<(), Error> {
                 pool.name_any()
             )));
         }
-        let others = heard.status.replicas.iter().filter(|replica| replica.name == name);
+        let others = observation.status.replicas.iter().filter(|replica| replica.name == name);
         let others = others.filter_map(|replica| VolumeId::from_slice(&replica.volume).ok());
-        let doomed = pending_deletions(&pool);
-        let is_kept = |other: &VolumeId| *other != id && !doomed.iter().any(|pending| pending.volume == *other);
+        let deletions = pending_deletions(&pool);
+        let is_kept = |other: &VolumeId| *other != id && !deletions.iter().any(|pending| pending.volume == *other);
         if let Some(other) = others.into_iter().find(is_kept) {
             return Err(Error::NotYet(format!(
                 "pool {} holds data of another volume with this name ({other}), whose CStorVolume no longer \
@@ -126,9 +131,9 @@ fn check_name(volume: &CStorVolume, context: &Context) -> Result<(), Error> {
     Ok(())
 }
 
-/// Before the group is formed a replica whose pool is lost, or that somebody deletes, is given up, and all others with it: a group under
-/// some of the old ids could be taken over by a member of the one before, when that comes back.
-async fn drop_unusable(
+/// Deletes all founding replicas if any of them is unusable or being deleted. If a new group reused
+/// some of the old ids, a returning member of the old group could take it over.
+async fn discard_if_unusable(
     volume: &CStorVolume,
     replicas: &mut Vec<CStorVolumeReplica>,
     context: &Context,
@@ -136,42 +141,45 @@ async fn drop_unusable(
     let (id, origin) = (volume_id(volume)?, Origin::read(volume)?);
     let usable = |replica: &CStorVolumeReplica| {
         let pool = pool_of(replica);
-        let replaced =
-            context.observations.fresh(&pool).is_some_and(|heard| heard.id.to_string() != replica.spec.pool_id);
-        let silent = context.observations.silence(&pool).is_some();
+        let replaced = context
+            .observations
+            .fresh(&pool)
+            .is_some_and(|observation| observation.id.to_string() != replica.spec.pool_id);
+        let unresponsive = context.observations.outage(&pool).is_some();
         let gone = context.pool(&pool).is_none_or(|pool| pool.metadata.deletion_timestamp.is_some());
         let absent = context.observations.fresh(&pool).is_some() && context.observations.replica(&pool, id).is_none();
         let cannot_clone = absent && origin.as_ref().is_some_and(|origin| !origin::holds(&pool, origin, context));
-        replica.metadata.deletion_timestamp.is_none() && !replaced && !silent && !gone && !cannot_clone
+        replica.metadata.deletion_timestamp.is_none() && !replaced && !unresponsive && !gone && !cannot_clone
     };
     if replicas.iter().all(usable) {
         return Ok(());
     }
-    // Those that can be asked come first: if one of them holds data, it ends here.
-    let (first, then): (Vec<_>, Vec<_>) = replicas.drain(..).partition(usable);
-    let all = [first, then].concat();
+    // Delete the reachable replicas first: if one holds data, its pool refuses and the loop stops.
+    let (reachable, unusable): (Vec<_>, Vec<_>) = replicas.drain(..).partition(usable);
+    let all = [reachable, unusable].concat();
     for replica in &all {
-        removal::drop_replica(volume, replica, &all, context).await?;
+        removal::delete_replica(volume, replica, &all, context).await?;
     }
     Ok(())
 }
 
 /// Raises `status.lastReplicaID` by `count` and returns the first of the new ids.
-pub(crate) async fn give_ids(
+pub(crate) async fn allocate_ids(
     volumes: &Api<CStorVolume>,
     volume: &mut CStorVolume,
     count: usize,
     context: &Context,
 ) -> Result<u64, Error> {
-    // From the API server: a stale object could give an id twice. That one may be old as well, when a backup was restored.
+    // Read from the API server, because a stale cache could allocate an id twice. After an etcd
+    // restore that object is stale too, so the ids that the pools report also count.
     let fresh = volumes.get_status(&volume.name_any()).await?;
-    let noted = fresh.status.as_ref().map_or(0, |status| status.last_replica_id);
-    let last = noted.max(i64::try_from(context.observations.highest_replica(volume_id(volume)?)).unwrap_or(0));
+    let recorded = fresh.status.as_ref().map_or(0, |status| status.last_replica_id);
+    let last = recorded.max(i64::try_from(context.observations.highest_replica(volume_id(volume)?)).unwrap_or(0));
     let next = last + i64::try_from(count).unwrap_or(0);
-    // The size is decided with the first ids: all first replicas are made with it, however often the object is edited until
-    // they are.
-    let decided = fresh.status.as_ref().map(|status| status.capacity.clone()).filter(|_| noted > 0);
-    let capacity = decided.filter(|capacity| !capacity.is_empty()).unwrap_or_else(|| fresh.spec.capacity.clone());
+    // The size is fixed with the first ids, so that all founding replicas get the same size even if
+    // the spec is edited meanwhile.
+    let fixed = fresh.status.as_ref().map(|status| status.capacity.clone()).filter(|_| recorded > 0);
+    let capacity = fixed.filter(|capacity| !capacity.is_empty()).unwrap_or_else(|| fresh.spec.capacity.clone());
     let patch = json!({
         "metadata": { "resourceVersion": fresh.resource_version() },
         "status": { "lastReplicaID": next, "capacity": capacity },
@@ -184,7 +192,7 @@ pub(crate) async fn give_ids(
     Ok(u64::try_from(last).unwrap_or(0) + 1)
 }
 
-async fn note_formed(volumes: &Api<CStorVolume>, volume: &mut CStorVolume) -> Result<(), Error> {
+async fn record_formed(volumes: &Api<CStorVolume>, volume: &mut CStorVolume) -> Result<(), Error> {
     let patch = json!({ "status": { "formed": true } });
     volumes
         .patch_status(&volume.name_any(), &kube::api::PatchParams::default(), &kube::api::Patch::Merge(&patch))
@@ -193,7 +201,8 @@ async fn note_formed(volumes: &Api<CStorVolume>, volume: &mut CStorVolume) -> Re
     Ok(())
 }
 
-/// The claim whose pools hold the volume. The other settings may be wrong: a replica is made anew all the same.
+/// The name of the StoragePoolClaim whose pools hold the volume. Other settings are not validated,
+/// so that an invalid setting cannot block a rebuild.
 fn claim_of(volume: &CStorVolume) -> Result<String, Error> {
     if !volume.spec.storage_pool_claim.is_empty() {
         return Ok(volume.spec.storage_pool_claim.clone());
@@ -207,30 +216,33 @@ fn claim_of(volume: &CStorVolume) -> Result<String, Error> {
     })
 }
 
-/// Pools for `count` more replicas, with what they said they are: their objects may not say it yet, and a replica of another
-/// pool's id would be given up at once.
-pub(crate) fn choose(
+/// Selects pools for `count` more replicas. Each comes with its observed id: the CStorPool's status
+/// may lag, and a replica with an outdated pool id would be discarded at once.
+pub(crate) fn choose_pools(
     volume: &CStorVolume,
     replicas: &[CStorVolumeReplica],
     count: usize,
     context: &Context,
 ) -> Result<Vec<(CStorPool, PoolId)>, Error> {
     let claim = claim_of(volume)?;
-    choose_among(volume, replicas, count, context, |pool| is_open(pool, &claim))
+    choose_among(volume, replicas, count, context, |pool| accepts_replicas(pool, &claim))
 }
 
-/// A pool for a witness. Rules about where data goes do not apply to it.
+/// Selects a pool for a witness. The placement rules for data do not apply.
 pub(crate) fn choose_witness(
     volume: &CStorVolume,
     replicas: &[CStorVolumeReplica],
     context: &Context,
 ) -> Option<(CStorPool, PoolId)> {
-    let supports =
-        |pool: &str| context.observations.fresh(pool).is_some_and(|heard| heard.status.protocol >= protocol::WITNESS);
+    let supports = |pool: &str| {
+        context.observations.fresh(pool).is_some_and(|observation| observation.status.protocol >= protocol::WITNESS)
+    };
     let claim = claim_of(volume).ok().filter(|_| replicas.iter().all(|replica| supports(&pool_of(replica))))?;
     let mut volume = volume.clone();
     (volume.spec.replica_anti_affinity, volume.spec.preferred_node) = (None, None);
-    choose_among(&volume, replicas, 1, context, |pool| is_open(pool, &claim) && supports(&pool.name_any())).ok()?.pop()
+    choose_among(&volume, replicas, 1, context, |pool| accepts_replicas(pool, &claim) && supports(&pool.name_any()))
+        .ok()?
+        .pop()
 }
 
 fn choose_among(
@@ -241,25 +253,27 @@ fn choose_among(
     eligible: impl Fn(&CStorPool) -> bool,
 ) -> Result<Vec<(CStorPool, PoolId)>, Error> {
     let id = volume_id(volume)?;
-    let apart = volume.spec.replica_anti_affinity.as_ref();
-    let apart_from: BTreeSet<String> = context
+    let anti_affinity = volume.spec.replica_anti_affinity.as_ref();
+    let anti_affine_volumes: BTreeSet<String> = context
         .volumes
         .state()
         .iter()
         .filter(|other| other.name_any() != volume.name_any())
         .filter(|other| {
-            apart.is_some_and(|apart| other.spec.replica_anti_affinity.as_ref().is_some_and(|o| o.group == apart.group))
+            anti_affinity.is_some_and(|anti_affinity| {
+                other.spec.replica_anti_affinity.as_ref().is_some_and(|o| o.group == anti_affinity.group)
+            })
         })
         .map(|other| other.name_any())
         .collect();
     let mut all_replicas = context.replicas.state();
     all_replicas.retain(|replica| !is_witness(replica));
     let in_pool = |name: &str| all_replicas.iter().filter(|replica| pool_of(replica) == name).count();
-    let kept_apart = |name: &str| {
-        let of_others = |replica: &&std::sync::Arc<CStorVolumeReplica>| {
-            replica.labels().get(labels::CSTOR_VOLUME).is_some_and(|other| apart_from.contains(other))
+    let anti_affine_count = |name: &str| {
+        let is_anti_affine = |replica: &&std::sync::Arc<CStorVolumeReplica>| {
+            replica.labels().get(labels::CSTOR_VOLUME).is_some_and(|other| anti_affine_volumes.contains(other))
         };
-        all_replicas.iter().filter(|replica| pool_of(replica) == name).filter(of_others).count()
+        all_replicas.iter().filter(|replica| pool_of(replica) == name).filter(is_anti_affine).count()
     };
     let location = |pool: &CStorPool| {
         let zone = context.node(&pool.spec.host_name).and_then(|node| node.labels().get(labels::ZONE).cloned());
@@ -268,21 +282,26 @@ fn choose_among(
     let pools = context.pools.state();
     let candidates = pools.iter().filter_map(|pool| {
         let name = pool.name_any();
-        let heard = context.observations.fresh(&name)?;
-        // A pool that lost its replica of this volume, with all others, may get a new one.
-        let has =
-            replicas.iter().any(|replica| pool_of(replica) == name && replica.spec.pool_id == heard.id.to_string());
-        let held = heard.status.replicas.iter().any(|held| held.volume[..] == id.as_bytes()[..]);
-        let doomed = pending_deletions(pool).iter().any(|pending| pending.volume == id);
-        if !eligible(pool) || has || held || doomed {
+        let observation = context.observations.fresh(&name)?;
+        // A pool that was recreated under a new id has lost its replica, and may get a new one.
+        let has_object = replicas
+            .iter()
+            .any(|replica| pool_of(replica) == name && replica.spec.pool_id == observation.id.to_string());
+        let held = observation.status.replicas.iter().any(|held| held.volume[..] == id.as_bytes()[..]);
+        let deletion_pending = pending_deletions(pool).iter().any(|pending| pending.volume == id);
+        if !eligible(pool) || has_object || held || deletion_pending {
             return None;
         }
-        let mut candidate =
-            Candidate::new(name.clone(), heard.status.free_bytes, heard.status.capacity_bytes, in_pool(&name));
+        let mut candidate = Candidate::new(
+            name.clone(),
+            observation.status.free_bytes,
+            observation.status.capacity_bytes,
+            in_pool(&name),
+        );
         candidate.location = location(pool);
-        candidate.anti_affine_replicas = kept_apart(&name);
+        candidate.anti_affine_replicas = anti_affine_count(&name);
         candidate.cordoned =
-            is_closed(pool) || context.node(&pool.spec.host_name).is_some_and(|node| is_cordoned(&node));
+            is_unschedulable(pool) || context.node(&pool.spec.host_name).is_some_and(|node| is_cordoned(&node));
         Some(candidate)
     });
     let candidates: Vec<Candidate> = candidates.collect();
@@ -290,14 +309,14 @@ fn choose_among(
     request.occupied =
         replicas.iter().filter_map(|replica| context.pool(&pool_of(replica))).map(|pool| location(&pool)).collect();
     request.preferred_node.clone_from(&volume.spec.preferred_node);
-    request.anti_affinity_required = apart.is_some_and(|apart| apart.required);
+    request.anti_affinity_required = anti_affinity.is_some_and(|anti_affinity| anti_affinity.required);
     let chosen = place(&candidates, &request).map_err(TooFewPools::from)?;
     let found = |name: &String| Some((CStorPool::clone(&*context.pool(name)?), context.observations.fresh(name)?.id));
     Ok(chosen.into_iter().filter_map(|index| found(&candidates[index].pool)).collect())
 }
 
-/// Makes the replicas in their pools and the group of them.
-async fn make(volume: &CStorVolume, replicas: &[CStorVolumeReplica], context: &Context) -> Result<(), Error> {
+/// Creates the founding replicas in their pools and forms their Raft group.
+async fn create_group(volume: &CStorVolume, replicas: &[CStorVolumeReplica], context: &Context) -> Result<(), Error> {
     let id = volume_id(volume)?;
     let blocks = blocks(volume)?;
     let origin = Origin::read(volume)?
@@ -321,8 +340,8 @@ async fn make(volume: &CStorVolume, replicas: &[CStorVolumeReplica], context: &C
     }
     members.sort_by_key(|(_, _, member)| member.replica);
     let group: Vec<Member> = members.iter().map(|(_, _, member)| member.clone()).collect();
-    let make = members.iter().map(async |(pool, endpoint, member)| {
-        introduce(context, pool, endpoint, &group).await?;
+    let creations = members.iter().map(async |(pool, endpoint, member)| {
+        ensure_peers_known(context, pool, endpoint, &group).await?;
         let request = CreateReplicaRequest {
             volume: id.to_bytes(),
             name: volume.name_any(),
@@ -333,7 +352,7 @@ async fn make(volume: &CStorVolume, replicas: &[CStorVolumeReplica], context: &C
             origin: origin.clone(),
         };
         match context.processes.create_replica(endpoint, request.clone()).await {
-            // Half made by an earlier try with other members: nothing was ever written to it.
+            // Left over from an earlier attempt with other members; it was never written to.
             Err(error) if error.is(tonic::Code::AlreadyExists) => {
                 let volume = id.to_bytes();
                 let old = VolumeRef { volume, pool: member.pool.clone(), replica: 0, unused: true };
@@ -344,11 +363,11 @@ async fn make(volume: &CStorVolume, replicas: &[CStorVolumeReplica], context: &C
         }
         Ok::<(), Error>(())
     });
-    for made in futures_util::future::join_all(make).await {
-        made?;
+    for result in futures_util::future::join_all(creations).await {
+        result?;
     }
-    // The member that forms the group usually leads it. That is the one on the node that the target
-    // prefers, or else a different one for each volume.
+    // The member that forms the group usually becomes its leader. Pick the member on the target's
+    // preferred node, or else spread the leaders by volume id.
     let is_preferred = |pool: &str| {
         context.pool(pool).is_some_and(|pool| volume.spec.preferred_node.as_ref() == Some(&pool.spec.host_name))
     };
@@ -360,7 +379,7 @@ async fn make(volume: &CStorVolume, replicas: &[CStorVolumeReplica], context: &C
     let request = FormGroupRequest { volume: id.to_bytes(), members: group, pool: member.pool.clone() };
     context.processes.form_group(endpoint, request).await?;
     for (pool, endpoint, _) in &members {
-        _ = ask_again(context, pool, endpoint).await;
+        _ = refresh_pool(context, pool, endpoint).await;
     }
     Ok(())
 }

@@ -16,46 +16,46 @@ use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use super::objects;
-use super::pool_calls::{self, ask_again, endpoint_of};
-use crate::context::{Context, is_closed, is_cordoned};
+use super::pool_calls::{self, endpoint_of, refresh_pool};
+use crate::context::{Context, is_cordoned, is_unschedulable};
 use crate::error::Error;
 use crate::ids::volume_id;
 
-/// A new leader needs a moment to learn its followers' positions. Before that they look degraded.
-const PROBING: Duration = Duration::from_secs(1);
+/// Time for a new leader to probe its followers' log positions. Until then they appear degraded.
+const PROBE_DELAY: Duration = Duration::from_secs(1);
 
 /// Transfers the leadership if that is due. `is_idle`: the operator has no other work for the volume.
 /// Failures are only logged, because the volume works either way.
-pub(super) async fn improve(volume: &CStorVolume, seen: &View, is_idle: bool, context: &Context) {
+pub(super) async fn improve(volume: &CStorVolume, view: &View, is_idle: bool, context: &Context) {
     let name = volume.name_any();
-    let serving = leader::steady(seen).filter(|_| is_idle && seen.replicas.len() > 1);
+    let serving = leader::steady(view).filter(|_| is_idle && view.replicas.len() > 1);
     if context.transfers.with(&name, |schedule| schedule.is_due(Instant::now(), serving))
-        && let Err(error) = check(volume, seen, context).await
+        && let Err(error) = check(volume, view, context).await
     {
         tracing::info!(volume = name, %error, "cannot move the leader to the target's node; will retry later");
     }
 }
 
-async fn check(volume: &CStorVolume, seen: &View, context: &Context) -> Result<(), Error> {
+async fn check(volume: &CStorVolume, view: &View, context: &Context) -> Result<(), Error> {
     let Some(node) = target_node(volume, context).await? else { return Ok(()) };
-    let Some(successor) = leader::successor(seen, &node, |pool| site(pool, context)) else { return Ok(()) };
-    transfer(volume, seen, successor, context).await?;
+    let Some(successor) = leader::successor(view, &node, |pool| site(pool, context)) else { return Ok(()) };
+    transfer(volume, view, successor, context).await?;
     let note = format!("moved the leader to pool {}, on the target's node {node}", successor.pool);
     context.publish_event(volume, false, "LeaderMoved", &note).await;
     Ok(())
 }
 
-async fn transfer(volume: &CStorVolume, seen: &View, successor: &Replica, context: &Context) -> Result<(), Error> {
-    let (endpoint, pool) = pool_calls::leader(seen, context)?;
+async fn transfer(volume: &CStorVolume, view: &View, successor: &Replica, context: &Context) -> Result<(), Error> {
+    let (endpoint, pool) = pool_calls::leader(view, context)?;
     let request = TransferLeadershipRequest { volume: volume_id(volume)?.to_bytes(), pool, replica: successor.id };
     let result = context.processes.transfer_leadership(&endpoint, request).await;
     let unchanged = [Code::Unimplemented, Code::FailedPrecondition, Code::Aborted];
     if !result.as_ref().is_err_and(|error| unchanged.into_iter().any(|code| error.is(code))) {
         context.transfers.with(&volume.name_any(), |schedule| schedule.record_transfer(Instant::now()));
         // Otherwise the next status could combine reports from before and after, and show no leader.
-        sleep(PROBING).await;
-        for replica in &seen.replicas {
-            _ = ask_again(context, &replica.pool, &endpoint_of(context, &replica.pool)?).await;
+        sleep(PROBE_DELAY).await;
+        for replica in &view.replicas {
+            _ = refresh_pool(context, &replica.pool, &endpoint_of(context, &replica.pool)?).await;
         }
     }
     Ok(result?)
@@ -64,10 +64,10 @@ async fn transfer(volume: &CStorVolume, seen: &View, successor: &Replica, contex
 fn site(name: &str, context: &Context) -> Option<Site> {
     let pool = context.pool(name)?;
     let node = context.node(&pool.spec.host_name)?;
-    let deployment = context.own(&context.deployments, name)?;
+    let deployment = context.cached(&context.deployments, name)?;
     let containers = &deployment.spec.template.spec.as_ref()?.containers;
     let is_upgraded = containers.iter().any(|container| container.image.as_ref() == Some(&context.options.image));
-    Some(Site::new(node.name_any(), is_closed(&pool) || is_cordoned(&node) || !is_upgraded))
+    Some(Site::new(node.name_any(), is_unschedulable(&pool) || is_cordoned(&node) || !is_upgraded))
 }
 
 /// The node of the target that serves the volume; `None` while one of its pods starts or stops.
@@ -92,7 +92,7 @@ fn phase(pod: &Pod) -> Option<&str> {
     pod.status.as_ref()?.phase.as_deref()
 }
 
-/// Asks the pod itself, because the Service leads to the standby as well.
+/// Polls the pod directly, because the Service also routes to the standby.
 async fn serves(pod: &Pod, context: &Context) -> bool {
     let Some(ip) = pod.status.as_ref().and_then(|status| status.pod_ip.as_ref()?.parse().ok()) else { return false };
     let endpoint = SocketAddr::new(ip, labels::TARGET_CONTROL_PORT).to_string();

@@ -1,4 +1,4 @@
-//! From a CStorVolume to its replicas and its target.
+//! The CStorVolume controller, which manages a volume's replicas and its target.
 //!
 //! `volume` is the controller. `form`, `repair`, `target` and `locality` carry out its steps, which
 //! [`ballast_planner`] decides. [`view`], [`status`] and [`objects`] do no I/O.

@@ -1,4 +1,5 @@
-//! The objects of a volume: replicas, Service, ConfigMap and Deployment of the target. Pure builders.
+//! Builds the Kubernetes objects of a volume: its CStorVolumeReplicas, and the target's Service,
+//! ConfigMap and Deployment. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -23,15 +24,15 @@ use crate::objects::{
 };
 use crate::options::Options;
 
-/// Key of the target's ConfigMap, and the name of the file.
+/// The key in the target's ConfigMap, which is also the name of the mounted file.
 pub const VOLUMES_FILE: &str = "volumes.json";
 const TARGET_DIR: &str = "/etc/ballast/target";
 const CHAP_DIR: &str = "/etc/ballast/chap";
-/// A user that owns nothing.
+/// The uid of `nobody`, which owns no files.
 const NOBODY: i64 = 65534;
-/// A target on a node that went away starts elsewhere after so many seconds: well within the 120 s that the Linux initiator waits
-/// before a file system sees an error.
-const EVICTION_S: i64 = 5;
+/// Seconds until a target is evicted from a failed node. This is well within the 120 s that the
+/// Linux initiator waits before it returns errors to the file system.
+const EVICTION_DELAY_S: i64 = 5;
 
 /// Name of the target's Deployment and ConfigMap.
 pub fn target_name(volume: &CStorVolume) -> String {
@@ -63,7 +64,7 @@ pub(super) fn selector(volume: &CStorVolume) -> BTreeMap<String, String> {
     ])
 }
 
-/// A replica of the volume in `pool`, under the Raft id `replica`.
+/// The CStorVolumeReplica with Raft id `replica` in `pool`.
 pub fn replica(
     volume: &CStorVolume,
     (pool, pool_id): (&CStorPool, PoolId),
@@ -99,7 +100,7 @@ pub fn replica(
     object
 }
 
-/// The address of the volume.
+/// The Service that gives the volume's target a stable address.
 pub fn service(options: &Options, volume: &CStorVolume) -> Service {
     let mut metadata = meta(options, volume, &volume.name_any());
     metadata.labels.get_or_insert_default().insert(labels::TARGET_SERVICE.to_owned(), String::from("cstor-target-svc"));
@@ -111,15 +112,16 @@ pub fn service(options: &Options, volume: &CStorVolume) -> Service {
             service_port("exporter", labels::METRICS_PORT),
         ]),
         selector: Some(selector(volume)),
-        // The PersistentVolume names it for good: a Service that is made anew must have the address of the one before.
+        // The PersistentVolume's portal is immutable, so a recreated Service must keep its address.
         cluster_ip: volume.spec.target_ip.clone(),
-        // Only ready pods: that of a dead node stays for long, and initiators must not be sent to it. One that waits for its quorum is ready.
+        // Only ready pods are published: a pod on a dead node lingers, and initiators must not be
+        // routed to it. A target that is waiting for a quorum is ready.
         ..ServiceSpec::default()
     };
     Service { metadata, spec: Some(spec), ..Service::default() }
 }
 
-/// What the target serves, read when it starts.
+/// The ConfigMap with the target's volume table. `volumes` is the table as JSON.
 pub fn config_map(options: &Options, volume: &CStorVolume, volumes: &str) -> ConfigMap {
     ConfigMap {
         metadata: meta(options, volume, &target_name(volume)),
@@ -128,12 +130,12 @@ pub fn config_map(options: &Options, volume: &CStorVolume, volumes: &str) -> Con
     }
 }
 
-fn not_for_long(key: &str) -> Toleration {
+fn short_toleration(key: &str) -> Toleration {
     Toleration {
         key: Some(key.to_owned()),
         operator: Some(String::from("Exists")),
         effect: Some(String::from("NoExecute")),
-        toleration_seconds: Some(EVICTION_S),
+        toleration_seconds: Some(EVICTION_DELAY_S),
         value: None,
     }
 }
@@ -147,16 +149,17 @@ fn prefer(weight: i32, hosts: Vec<String>) -> PreferredSchedulingTerm {
     }
 }
 
-/// Near the pods of the application, when its claim has the label that those have. A wish: a target that waited for its
-/// application's pod would be a volume without a target for all who look at it meanwhile.
-fn near_application(volume: &CStorVolume) -> Option<PodAffinity> {
+/// Affinity to the application's pods, if the PersistentVolumeClaim has an affinity label. It is
+/// only a preference: a requirement would leave the volume without a target until the application's
+/// pod is scheduled.
+fn application_affinity(volume: &CStorVolume) -> Option<PodAffinity> {
     let term = PodAffinityTerm {
         label_selector: Some(stateful_pod(volume).or_else(|| labelled_pods(volume))?),
         namespaces: volume.annotations().get(labels::PVC_NAMESPACE).map(|namespace| vec![namespace.clone()]),
         topology_key: labels::HOSTNAME.to_owned(),
         ..PodAffinityTerm::default()
     };
-    // Less than two targets want to be apart.
+    // Lower than the weight of the anti-affinity between two targets.
     let term = WeightedPodAffinityTerm { weight: 50, pod_affinity_term: term };
     Some(PodAffinity {
         preferred_during_scheduling_ignored_during_execution: Some(vec![term]),
@@ -184,8 +187,8 @@ fn stateful_pod(volume: &CStorVolume) -> Option<LabelSelector> {
     Some(LabelSelector { match_labels: None, match_expressions: Some(vec![pod]) })
 }
 
-/// Several targets of a volume rather on different nodes.
-fn apart(volume: &CStorVolume) -> PodAntiAffinity {
+/// Prefers different nodes for the targets of one volume.
+fn target_anti_affinity(volume: &CStorVolume) -> PodAntiAffinity {
     let term = PodAffinityTerm {
         label_selector: Some(LabelSelector { match_labels: Some(selector(volume)), match_expressions: None }),
         topology_key: labels::HOSTNAME.to_owned(),
@@ -198,30 +201,31 @@ fn apart(volume: &CStorVolume) -> PodAntiAffinity {
     }
 }
 
-/// One of two targets always runs. A single one is not "recreated" either: that would wait for a pod on a dead node to end, which it never
-/// does. An old target that still runs is fenced.
-fn one_after_the_other() -> DeploymentStrategy {
+/// Updates one pod at a time, so that one of two targets always runs. A single target does not use
+/// `Recreate` either, which would wait forever for a pod on a dead node to terminate. An old target
+/// that is still running is fenced.
+fn rolling_update_strategy() -> DeploymentStrategy {
     let number = |number| Some(IntOrString::Int(number));
     let rolling_update = Some(RollingUpdateDeployment { max_surge: number(0), max_unavailable: number(1) });
     DeploymentStrategy { type_: Some(String::from("RollingUpdate")), rolling_update }
 }
 
-/// What the target serves.
+/// The pod volume for the target's ConfigMap.
 fn volumes_file(volume: &CStorVolume) -> Volume {
     let config = ConfigMapVolumeSource { name: target_name(volume), ..ConfigMapVolumeSource::default() };
     Volume { name: String::from("volumes"), config_map: Some(config), ..Volume::default() }
 }
 
-/// The accounts of sessions. Those for discovery stay out: the nodes would have to be told of them too, and discovery tells no
-/// more than the volume's own name.
-fn accounts(secret: &str) -> Volume {
+/// The pod volume for the CHAP session credentials. Discovery credentials are omitted: the nodes
+/// would need them too, and discovery reveals only the volume's name.
+fn chap_credentials(secret: &str) -> Volume {
     let item = |key: &str| KeyToPath { key: key.to_owned(), path: key.to_owned(), ..KeyToPath::default() };
     let keys =
         ["username", "password", "username_in", "password_in"].map(|key| item(&format!("node.session.auth.{key}")));
     let source = SecretVolumeSource {
         secret_name: Some(secret.to_owned()),
         items: Some(keys.to_vec()),
-        // Mutual accounts need not be there. What is missing of the others the target says in its log.
+        // The keys for mutual CHAP are optional. The target logs any missing required key.
         optional: Some(true),
         ..SecretVolumeSource::default()
     };
@@ -237,7 +241,8 @@ fn mount(name: &str, directory: &str) -> VolumeMount {
     }
 }
 
-/// The target's process. It prefers nodes that hold a replica: then a write costs one hop less.
+/// The target's Deployment. It prefers `hosts`, the nodes with a replica, which saves a network hop
+/// per write.
 pub fn deployment(options: &Options, settings: &VolumeSettings, volume: &CStorVolume, hosts: &[String]) -> Deployment {
     let listen = |port: u16| format!("[::]:{port}");
     let standby = settings.target_replicas > 1;
@@ -246,7 +251,8 @@ pub fn deployment(options: &Options, settings: &VolumeSettings, volume: &CStorVo
     args.extend([String::from("--control"), listen(labels::TARGET_CONTROL_PORT)]);
     args.extend([String::from("--volumes"), format!("{TARGET_DIR}/{VOLUMES_FILE}")]);
     if let Some(portal) = &volume.spec.target_portal {
-        // Initiators log in to the address that discovery tells, which must be the Service's and not the pod's.
+        // Initiators log in to the address that discovery returns, which must be the Service's and
+        // not the pod's.
         args.extend([String::from("--advertise"), portal.clone()]);
     }
     args.extend([String::from("--metrics"), listen(labels::METRICS_PORT)]);
@@ -266,7 +272,7 @@ pub fn deployment(options: &Options, settings: &VolumeSettings, volume: &CStorVo
         args.extend([String::from("--standby"), String::from("$(POD_IP)")]);
     }
     let mut mounted = vec![(volumes_file(volume), TARGET_DIR)];
-    mounted.extend(settings.chap_secret.as_deref().map(|secret| (accounts(secret), CHAP_DIR)));
+    mounted.extend(settings.chap_secret.as_deref().map(|secret| (chap_credentials(secret), CHAP_DIR)));
     let mut environment = vec![env("RUST_LOG", "info")];
     environment.extend(standby.then(|| env_field("POD_IP", "status.podIP")));
     let container = Container {
@@ -302,11 +308,11 @@ pub fn deployment(options: &Options, settings: &VolumeSettings, volume: &CStorVo
             preferred_during_scheduling_ignored_during_execution: Some(preferred).filter(|terms| !terms.is_empty()),
             required_during_scheduling_ignored_during_execution: None,
         }),
-        pod_affinity: placement.target_affinity.or_else(|| near_application(volume)),
-        pod_anti_affinity: standby.then(|| apart(volume)),
+        pod_affinity: placement.target_affinity.or_else(|| application_affinity(volume)),
+        pod_anti_affinity: standby.then(|| target_anti_affinity(volume)),
     };
     let mut tolerations = settings.tolerations.clone();
-    tolerations.extend(["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"].map(not_for_long));
+    tolerations.extend(["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"].map(short_toleration));
     let pod = PodSpec {
         affinity: Some(affinity),
         automount_service_account_token: Some(false),
@@ -327,7 +333,7 @@ pub fn deployment(options: &Options, settings: &VolumeSettings, volume: &CStorVo
         spec: DeploymentSpec {
             replicas: i32::try_from(settings.target_replicas).ok(),
             selector: LabelSelector { match_labels: Some(selector(volume)), match_expressions: None },
-            strategy: Some(one_after_the_other()),
+            strategy: Some(rolling_update_strategy()),
             template: PodTemplateSpec {
                 metadata: Some(ObjectMeta { labels: Some(pod_labels), ..ObjectMeta::default() }),
                 spec: Some(pod),
@@ -361,8 +367,8 @@ mod tests {
         }
     }
 
-    fn settings(more: &str) -> VolumeSettings {
-        let config = Config::parse(&format!("- {{name: StoragePoolClaim, value: p}}\n{more}")).unwrap();
+    fn settings(extra: &str) -> VolumeSettings {
+        let config = Config::parse(&format!("- {{name: StoragePoolClaim, value: p}}\n{extra}")).unwrap();
         VolumeSettings::from_config(&config).unwrap()
     }
 
@@ -374,9 +380,9 @@ mod tests {
             serde_json::to_value(deployment).unwrap()["spec"].clone()
         };
         let args = |spec: &serde_json::Value| spec["template"]["spec"]["containers"][0]["args"].to_string();
-        let alone = spec(&settings(""));
-        assert_eq!((&alone["replicas"], &alone["strategy"]["type"]), (&json!(1), &json!("RollingUpdate")));
-        assert!(!args(&alone).contains("--standby") && !args(&alone).contains("--chap"));
+        let single = spec(&settings(""));
+        assert_eq!((&single["replicas"], &single["strategy"]["type"]), (&json!(1), &json!("RollingUpdate")));
+        assert!(!args(&single).contains("--standby") && !args(&single).contains("--chap"));
         let two = spec(&settings("- {name: TargetReplicas, value: 2}\n- {name: ChapSecret, value: accounts}"));
         assert_eq!((&two["replicas"], &two["strategy"]["rollingUpdate"]["maxSurge"]), (&json!(2), &json!(0)));
         assert!(args(&two).contains(r#""--standby","$(POD_IP)""#), "{}", args(&two));
@@ -387,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_goes_where_its_application_is() {
+    fn a_target_prefers_the_node_of_its_application() {
         let mut volume = CStorVolume::new("pvc-1", CStorVolumeSpec::default());
         let affinity = |volume: &CStorVolume| {
             let deployment = deployment(&options(), &settings(""), volume, &[String::from("node1")]);

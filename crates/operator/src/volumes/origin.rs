@@ -1,4 +1,4 @@
-//! Where a clone can start: only in pools that hold the snapshot that it is cloned from.
+//! Finds the pools in which a clone can start: those that hold its source snapshot.
 //!
 //! Once its group is formed, ordinary repair adds missing replicas and moves misplaced ones.
 

@@ -15,7 +15,7 @@ use kube::{Api, ResourceExt as _};
 use serde_json::json;
 use tonic::Code;
 
-use super::pool_calls::{ask_again, endpoint_of};
+use super::pool_calls::{endpoint_of, refresh_pool};
 use super::view::generation;
 use super::{objects, removal, target};
 use crate::api;
@@ -27,7 +27,7 @@ use crate::ids::volume_id;
 pub(super) async fn advance(
     volumes: &Api<CStorVolume>,
     volume: &CStorVolume,
-    seen: &View,
+    view: &View,
     replicas: &[CStorVolumeReplica],
     context: &Context,
 ) -> Result<Option<String>, Error> {
@@ -40,7 +40,7 @@ pub(super) async fn advance(
     if volumes.get(&volume.name_any()).await?.resource_version() != volume.resource_version() {
         return Err(Error::NotYet(String::from("the CStorVolume has changed")));
     }
-    let request = Request { volumes, volume, seen, context };
+    let request = Request { volumes, volume, view, context };
     let text = match unfinished {
         Some(salvage) => request.carry_out(salvage, replicas).await,
         None => request.decide(last).await,
@@ -54,14 +54,14 @@ pub(super) async fn advance(
 struct Request<'a> {
     volumes: &'a Api<CStorVolume>,
     volume: &'a CStorVolume,
-    seen: &'a View,
+    view: &'a View,
     context: &'a Context,
 }
 
 impl Request<'_> {
     async fn decide(&self, last: Option<Salvage>) -> Result<String, Error> {
-        let (from, replicas) = (&self.volume.annotations()[SALVAGE_FROM], &self.seen.replicas);
-        if self.seen.group.as_ref().is_some_and(Group::has_quorum) {
+        let (from, replicas) = (&self.volume.annotations()[SALVAGE_FROM], &self.view.replicas);
+        if self.view.group.as_ref().is_some_and(Group::has_quorum) {
             return self
                 .refuse("the volume has a quorum and will be repaired automatically without data loss", last)
                 .await;
@@ -81,7 +81,7 @@ impl Request<'_> {
         if !is_set(self.volume, SALVAGE_CONFIRM) {
             return Ok(format!("{loss}. To proceed, set the annotation {SALVAGE_CONFIRM}=true"));
         }
-        if target::ask(self.volume, self.context)
+        if target::poll(self.volume, self.context)
             .await
             .is_ok_and(|status| status.volumes.iter().any(|served| served.sessions > 0))
         {
@@ -103,13 +103,13 @@ impl Request<'_> {
     async fn carry_out(&self, salvage: Salvage, replicas: &[CStorVolumeReplica]) -> Result<String, Error> {
         let Self { volume, context, .. } = *self;
         let done = Some(Salvage { done: true, ..salvage });
-        // The target must drop its queued writes and its epoch, which the survivor may not know.
+        // The target must drop its queued writes and its epoch, which the survivor's log may lack.
         let deployments: Api<Deployment> = api::namespaced(&context.client, &context.options.namespace);
         api::delete(&deployments, &objects::target_name(volume)).await?;
-        if target::ask(volume, context).await.is_ok() {
+        if target::poll(volume, context).await.is_ok() {
             return Ok(String::from("waiting for the target to stop"));
         }
-        let Some(survivor) = self.seen.replicas.iter().find(|replica| replica.id == salvage.survivor) else {
+        let Some(survivor) = self.view.replicas.iter().find(|replica| replica.id == salvage.survivor) else {
             return self.refuse("the replica was deleted", done).await;
         };
         let endpoint = endpoint_of(context, &survivor.pool)?;
@@ -122,9 +122,9 @@ impl Request<'_> {
             result => result?,
         }
         for other in replicas.iter().filter(|other| other.name_any() != survivor.name) {
-            removal::drop_replica(volume, other, replicas, context).await?;
+            removal::delete_replica(volume, other, replicas, context).await?;
         }
-        _ = ask_again(context, &survivor.pool, &endpoint).await;
+        _ = refresh_pool(context, &survivor.pool, &endpoint).await;
         self.record(done).await?;
         let text = format!("restarting the volume from pool {}", survivor.pool);
         context.publish_event(volume, true, "Salvaged", &text).await;

@@ -1,6 +1,7 @@
-//! What the objects of a volume say about it: a pure function of its view.
+//! Derives the status of a CStorVolume and its CStorVolumeReplicas from a [`View`]. No I/O.
 //!
-//! A status is true now or says Unknown: nothing that a pool said before it went silent is repeated as if it still held.
+//! A status is either current or Unknown. The last report of an unresponsive pool is never
+//! presented as current.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +19,8 @@ use kube::ResourceExt as _;
 
 use super::capacity::in_blocks;
 
-/// The new status of the volume, but for what only its controller writes (formed, lastReplicaID).
+/// The volume's new status. `formed` and `lastReplicaID` are copied from `old`; the controller
+/// writes them separately.
 pub fn volume_status(
     volume: &CStorVolume,
     old: &CStorVolumeStatus,
@@ -39,7 +41,7 @@ pub fn volume_status(
     let (phase, outage, message) = if !old.formed {
         ("Init", None, plan.waiting.clone().unwrap_or_default())
     } else {
-        match (&view.group, away(volume, old, &view.target)) {
+        match (&view.group, target_outage(volume, old, &view.target)) {
             // The target cannot serve without a quorum, so it is not the cause.
             (Some(group), Some(("Offline", _))) if !group.has_quorum() => {
                 let message = format!("no quorum: {healthy} of {voters} replicas are healthy; restore their pools");
@@ -64,9 +66,9 @@ pub fn volume_status(
     // A full pool does not change the phase, because it must be able to restart with a higher threshold.
     let (read_only, message) = match (phase, view.full.is_empty()) {
         ("Healthy" | "Degraded", false) => {
-            let refuses = findings::writes_refused(&view.full);
-            let condition = problem(READ_ONLY, Cause::PoolFull, &refuses);
-            (condition, if message.is_empty() { refuses } else { format!("{refuses}; {message}") })
+            let warning = findings::writes_refused(&view.full);
+            let condition = problem(READ_ONLY, Cause::PoolFull, &warning);
+            (condition, if message.is_empty() { warning } else { format!("{warning}; {message}") })
         }
         ("Healthy" | "Degraded", true) => (Condition::new(READ_ONLY, "False", "Writable", ""), message),
         _ => (Condition::new(READ_ONLY, "Unknown", phase, ""), message),
@@ -76,7 +78,7 @@ pub fn volume_status(
         replica_id: replica.id.to_string(),
         mode: mode(replica, group).phase.to_owned(),
         checkpointed_io_seq: match &replica.state {
-            State::Here { last_index, .. } => coarse(*last_index),
+            State::Here { last_index, .. } => round_index(*last_index),
             _ => String::new(),
         },
         quorum: String::from(if group.is_some_and(|group| group.is_voter(replica.id)) { "1" } else { "0" }),
@@ -133,41 +135,43 @@ pub(crate) fn add_findings(
     }
 }
 
-/// Phase and message of a volume that has its replicas when its target does not serve.
-fn away(volume: &CStorVolume, old: &CStorVolumeStatus, target: &Target) -> Option<(&'static str, String)> {
-    let begins = ["", "Init"].contains(&old.phase.as_str());
-    let (phase, why) = match target {
+/// The phase and message of a formed volume whose target is not serving; `None` if there is no
+/// outage to report.
+fn target_outage(volume: &CStorVolume, old: &CStorVolumeStatus, target: &Target) -> Option<(&'static str, String)> {
+    let is_starting = ["", "Init"].contains(&old.phase.as_str());
+    let (phase, reason) = match target {
         Target::Serves => return None,
-        // It has never served: it is being started.
-        Target::Late(why) | Target::Away(why) if begins => ("Init", why),
+        // The target has never served, so it is still starting.
+        Target::Late(reason) | Target::Away(reason) if is_starting => ("Init", reason),
         Target::Late(_) => return None,
-        Target::Away(why) => ("Offline", why),
+        Target::Away(reason) => ("Offline", reason),
     };
     let (namespace, name) = (volume.namespace().unwrap_or_default(), volume.name_any());
-    let look = format!("kubectl -n {namespace} get pods -l {}={name}", labels::PERSISTENT_VOLUME);
-    Some((phase, format!("the target is not serving: {why}. See `{look}`")))
+    let command = format!("kubectl -n {namespace} get pods -l {}={name}", labels::PERSISTENT_VOLUME);
+    Some((phase, format!("the target is not serving: {reason}. See `{command}`")))
 }
 
-/// The size that the volume has, as somebody wrote it where that is possible.
+/// The volume's current size, in the user's notation where possible.
 fn capacity(volume: &CStorVolume, group: Option<&Group>, old: &CStorVolumeStatus) -> String {
-    let decided = |capacity: &String| !capacity.is_empty() && old.last_replica_id > 0;
+    let is_fixed = |capacity: &String| !capacity.is_empty() && old.last_replica_id > 0;
     match group.map(|group| group.blocks) {
         Some(blocks) => [&volume.spec.capacity, &old.capacity]
             .into_iter()
             .find(|capacity| in_blocks(capacity).is_ok_and(|written| written == blocks))
             .cloned()
             .unwrap_or_else(|| blocks.saturating_mul(BLOCK_SIZE as u64).to_string()),
-        None => Some(&old.capacity).filter(|capacity| decided(capacity)).unwrap_or(&volume.spec.capacity).clone(),
+        None => Some(&old.capacity).filter(|capacity| is_fixed(capacity)).unwrap_or(&volume.spec.capacity).clone(),
     }
 }
 
-/// An index to three digits: exact ones would make every busy volume a write to the API server every few seconds.
-fn coarse(index: u64) -> String {
+/// Rounds a log index down to three significant digits. Exact values would cause a status write
+/// every few seconds for each busy volume.
+fn round_index(index: u64) -> String {
     let unit = 10_u64.pow(index.checked_ilog10().unwrap_or(0).saturating_sub(2));
     (index / unit * unit).to_string()
 }
 
-/// What the status of a replica shows.
+/// The parts of a replica's status that derive from its state.
 struct Mode {
     phase: &'static str,
     cause: Option<Cause>,
@@ -193,7 +197,7 @@ fn mode(replica: &Replica, group: Option<&Group>) -> Mode {
             impaired("Offline", Cause::PoolReplaced, message)
         }
         State::Silent { since, error } => {
-            let seconds = round(*since);
+            let seconds = round_seconds(*since);
             let message =
                 format!("its pool has not responded for {seconds} s ({error}); check the pool's pod and node");
             impaired("Unknown", Cause::PoolNotResponding, &message)
@@ -225,8 +229,9 @@ pub(crate) fn replica_progress(view: &View, name: &str) -> Option<Progress> {
     mode(view.replicas.iter().find(|replica| replica.name == name)?, view.group.as_ref()).progress
 }
 
-/// Seconds of a growing duration, in steps, so that the message does not change with every look.
-fn round(duration: Duration) -> u64 {
+/// Rounds a duration down to a coarse number of seconds, so that the message does not change at
+/// every reconciliation.
+fn round_seconds(duration: Duration) -> u64 {
     match duration.as_secs() {
         seconds @ 0..=59 => seconds / 10 * 10,
         seconds @ 60..=599 => seconds / 60 * 60,
@@ -234,7 +239,7 @@ fn round(duration: Duration) -> u64 {
     }
 }
 
-/// The new status of each replica's object, by its name.
+/// The new status of each CStorVolumeReplica, by name.
 pub fn replica_statuses(
     view: &View,
     old: &dyn Fn(&str) -> CStorVolumeReplicaStatus,
@@ -290,7 +295,7 @@ mod tests {
         Replica { name, pool, id, pool_id: None, founding: true, made: true, deleting: false, state }
     }
 
-    fn here() -> State {
+    fn present() -> State {
         State::Here { role: String::from("follower"), allocated: 1 << 20, detail: String::new(), last_index: 123_456 }
     }
 
@@ -310,7 +315,7 @@ mod tests {
             members,
             changing: false,
         };
-        View { replicas: [1, 2, 3].map(|id| replica(id, here())).to_vec(), group: Some(group), ..View::default() }
+        View { replicas: [1, 2, 3].map(|id| replica(id, present())).to_vec(), group: Some(group), ..View::default() }
     }
 
     fn status(view: &View, formed: bool) -> CStorVolumeStatus {
@@ -322,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn phases() {
+    fn the_volume_phase_follows_its_replicas_leader_and_target() {
         let mut view = view();
         let healthy = status(&view, true);
         assert_eq!((healthy.phase.as_str(), healthy.last_transition_time), ("Healthy", None));
@@ -410,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_say_what_they_do() {
+    fn replica_statuses_show_the_phase_outage_and_rebuild_progress() {
         let mut view = view();
         view.replicas[0].state = State::PoolReplaced;
         view.replicas[1].state = State::Silent { since: Duration::from_secs(137), error: String::from("refused") };

@@ -1,4 +1,5 @@
-//! The target of a volume: its ConfigMap, its Deployment, and telling it when the replicas have changed.
+//! Reconciles a volume's target: applies its ConfigMap and Deployment, and sends it changes to the
+//! volume table.
 
 use ballast_api::IoLimits;
 use ballast_api::control::{Peer, TargetStatus, TargetVolume, VolumeTable};
@@ -19,18 +20,19 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::ids::volume_id;
 
-/// Makes the target be there and know the replicas. Returns whether it serves, and what the API server has against its objects. Without settings it
-/// keeps those it has.
+/// Ensures that the target exists and has the current replica list. Returns its state, and the
+/// message of any rejection by the API server. If `settings` is `None`, the target keeps its
+/// current settings.
 pub(crate) async fn ensure(
     volume: &CStorVolume,
-    seen: &View,
+    view: &View,
     settings: Option<&VolumeSettings>,
     context: &Context,
 ) -> Result<(Target, Option<String>), Error> {
     let maps: Api<ConfigMap> = api::namespaced(&context.client, &context.options.namespace);
     let name = objects::target_name(volume);
     if is_set(volume, SNAPSHOTS_ONLY) {
-        if context.own(&context.deployments, &name).is_some() {
+        if context.cached(&context.deployments, &name).is_some() {
             let deployments: Api<Deployment> = api::namespaced(&context.client, &context.options.namespace);
             api::delete(&deployments, &name).await?;
         }
@@ -38,13 +40,13 @@ pub(crate) async fn ensure(
         return Ok((Target::Serves, None));
     }
     // A restore writes to the replicas directly, with the target's certificate. A target would fence it.
-    if volume.annotations().contains_key(RESTORING) && context.own(&context.deployments, &name).is_none() {
+    if volume.annotations().contains_key(RESTORING) && context.cached(&context.deployments, &name).is_none() {
         if let Some(tls) = &context.tls {
             tls.issue_for(volume).await?;
         }
         return Ok((Target::Serves, None));
     }
-    let current = context.own(&context.config_maps, &name);
+    let current = context.cached(&context.config_maps, &name);
     let (read_only, limits) = match settings {
         Some(settings) => {
             let config = Config::parse(volume.annotations().get(labels::CONFIG).map_or("", String::as_str))?;
@@ -52,28 +54,28 @@ pub(crate) async fn ensure(
         }
         None => current.as_deref().and_then(stored_settings).unwrap_or_default(),
     };
-    let table = table(volume, seen, read_only, context)?;
-    let wanted = objects::config_map(&context.options, volume, &text(&table, limits)?);
+    let table = table(volume, view, read_only, context)?;
+    let wanted = objects::config_map(&context.options, volume, &table_json(&table, limits)?);
     let changed = current.as_deref().is_some_and(|current| api::differs(&wanted, current));
-    let mut refusal = None;
+    let mut rejection = None;
     if let Err(error) = api::ensure(&maps, &wanted, current.as_deref()).await.map_err(Error::from) {
-        refusal = Some(error.refusal().ok_or(error)?);
+        rejection = Some(error.rejection().ok_or(error)?);
     }
-    let exists = context.own(&context.deployments, &name).is_some();
-    let status = if exists { ask(volume, context).await } else { Err(String::from("its pod does not exist yet")) };
+    let exists = context.cached(&context.deployments, &name).is_some();
+    let status = if exists { poll(volume, context).await } else { Err(String::from("its pod does not exist yet")) };
     let serving = serving(volume, &table, status.as_ref().map_err(String::as_str), context);
     if let Some(settings) = settings
-        && let Err(error) = ensure_deployment(volume, seen, settings, status.is_err(), context).await
+        && let Err(error) = ensure_deployment(volume, view, settings, status.is_err(), context).await
     {
-        refusal = Some(error.refusal().ok_or(error)?);
+        rejection = Some(error.rejection().ok_or(error)?);
     }
     if let Ok(status) = &status {
         warn_of_two_nodes(volume, status, context).await;
     }
-    if changed || status.is_ok_and(|status| !knows(&status, &table)) {
-        tell(volume, table, context).await;
+    if changed || status.is_ok_and(|status| !is_up_to_date(&status, &table)) {
+        send_table(volume, table, context).await;
     }
-    Ok((serving, refusal))
+    Ok((serving, rejection))
 }
 
 /// Kubernetes' in-tree plugin never fences a node that it has force-detached. CSI volumes do.
@@ -90,18 +92,18 @@ async fn warn_of_two_nodes(volume: &CStorVolume, status: &TargetStatus, context:
     }
 }
 
-/// The pod. `silent`: the target did not respond just now.
+/// Applies the target's Deployment. `unresponsive`: the latest status poll failed.
 async fn ensure_deployment(
     volume: &CStorVolume,
-    seen: &View,
+    view: &View,
     settings: &VolumeSettings,
-    silent: bool,
+    unresponsive: bool,
     context: &Context,
 ) -> Result<(), Error> {
     let name = objects::target_name(volume);
     let deployments: Api<Deployment> = api::namespaced(&context.client, &context.options.namespace);
-    let current = context.own(&context.deployments, &name);
-    let hosts: Vec<String> = seen
+    let current = context.cached(&context.deployments, &name);
+    let hosts: Vec<String> = view
         .replicas
         .iter()
         .filter(|replica| !replica.is_witness())
@@ -110,14 +112,15 @@ async fn ensure_deployment(
         .collect();
     let mut wanted = objects::deployment(&context.options, settings, volume, &hosts);
     if let Some(current) = &current {
-        // Where it would rather run was decided when it was made: a replica that moves is no reason to restart it.
+        // Keep the affinities from the Deployment's creation: moving a replica must not restart the
+        // target.
         let old = current.spec.template.spec.as_ref().and_then(|pod| pod.affinity.clone()).unwrap_or_default();
         if let Some(affinity) = wanted.spec.template.spec.as_mut().and_then(|pod| pod.affinity.as_mut()) {
             (affinity.node_affinity, affinity.pod_affinity) = (old.node_affinity, old.pod_affinity);
         }
     }
     let mut evacuates = false;
-    if let Some(current) = current.as_deref().filter(|_| silent && settings.target_replicas == 1) {
+    if let Some(current) = current.as_deref().filter(|_| unresponsive && settings.target_replicas == 1) {
         match evacuate::dead_nodes(current, context).await {
             Ok(dead) if dead != evacuate::excluded(current) => {
                 evacuate::exclude(&mut wanted, &dead);
@@ -135,7 +138,7 @@ async fn ensure_deployment(
         tls.secure_target(&mut wanted, volume)?;
     }
     let restarts = current.as_deref().is_some_and(|current| api::differs(&wanted, current));
-    if current.is_none() || evacuates || (restarts && context.take_restart("target")) {
+    if current.is_none() || evacuates || (restarts && context.try_start_restart("target")) {
         if let Some(tls) = &context.tls {
             tls.issue_for(volume).await?;
         }
@@ -144,7 +147,7 @@ async fn ensure_deployment(
     Ok(())
 }
 
-/// Whether the target's file makes the volume read-only, and its limits.
+/// The read-only flag and the I/O limits in the target's current ConfigMap.
 fn stored_settings(map: &ConfigMap) -> Option<(bool, IoLimits)> {
     let file: Value = serde_json::from_str(map.data.as_ref()?.get(objects::VOLUMES_FILE)?).ok()?;
     let volume = &file["volumes"][0];
@@ -152,12 +155,12 @@ fn stored_settings(map: &ConfigMap) -> Option<(bool, IoLimits)> {
     Some((volume["readOnly"] == true, IoLimits::new(limit(IoLimits::IOPS_KEY), limit(IoLimits::MIB_PER_SECOND_KEY))))
 }
 
-pub(super) async fn ask(volume: &CStorVolume, context: &Context) -> Result<TargetStatus, String> {
+pub(super) async fn poll(volume: &CStorVolume, context: &Context) -> Result<TargetStatus, String> {
     let endpoint = endpoint(volume).ok_or("it has no address yet")?;
     context.processes.target_status(&endpoint).await.map_err(|error| error.to_string())
 }
 
-/// What its answer says about whether initiators are served.
+/// Derives the target's state from its status response, and records the poll.
 fn serving(
     volume: &CStorVolume,
     table: &VolumeTable,
@@ -165,7 +168,7 @@ fn serving(
     context: &Context,
 ) -> Target {
     let name = volume.name_any();
-    let why = match status {
+    let reason = match status {
         Err(error) => Some(error.to_owned()),
         Ok(status) => {
             match status.volumes.iter().find(|served| table.volumes.iter().any(|v| v.volume == served.volume)) {
@@ -174,23 +177,24 @@ fn serving(
                     "opening" => Some(String::from("it has not connected to the replicas yet")),
                     "waiting" => Some(String::from("it cannot find the volume's leader")),
                     "fenced" => Some(String::from("it was fenced by a newer target")),
-                    // The Service leads to either of two: this one knows that the other serves, or takes over itself.
+                    // The Service may route to a standby, which either sees the other target
+                    // serving or takes over.
                     _ => None,
                 },
             }
         }
     };
-    match (context.targets.asked(&name, why.is_none()), why) {
+    match (context.targets.record_poll(&name, reason.is_none()), reason) {
         (_, None) => Target::Serves,
-        (None, Some(why)) => Target::Late(why),
-        (Some(_), Some(why)) => Target::Away(why),
+        (None, Some(reason)) => Target::Late(reason),
+        (Some(_), Some(reason)) => Target::Away(reason),
     }
 }
 
-/// What the target serves.
-fn table(volume: &CStorVolume, seen: &View, read_only: bool, context: &Context) -> Result<VolumeTable, Error> {
+/// Builds the volume table that the target should serve.
+fn table(volume: &CStorVolume, view: &View, read_only: bool, context: &Context) -> Result<VolumeTable, Error> {
     let id = volume_id(volume)?;
-    let replicas = seen.replicas.iter().filter(|replica| !replica.is_witness()).filter_map(|replica| {
+    let replicas = view.replicas.iter().filter(|replica| !replica.is_witness()).filter_map(|replica| {
         let endpoint = context.pool(&replica.pool)?.status.as_ref()?.endpoint.clone()?;
         Some(Peer { pool: replica.pool_id?.to_bytes(), endpoint })
     });
@@ -208,7 +212,7 @@ fn table(volume: &CStorVolume, seen: &View, read_only: bool, context: &Context) 
 
 /// The table in the form of the target's file. Limits reach a target only through this file, which
 /// it reloads; a call to the Service would reach just one of two targets.
-fn text(table: &VolumeTable, limits: IoLimits) -> Result<String, Error> {
+fn table_json(table: &VolumeTable, limits: IoLimits) -> Result<String, Error> {
     let uuid = |bytes: &[u8]| {
         ballast_api::VolumeId::from_slice(bytes)
             .map(|id| id.to_string())
@@ -244,22 +248,23 @@ fn endpoint(volume: &CStorVolume) -> Option<String> {
     Some(format!("{ip}:{}", labels::TARGET_CONTROL_PORT))
 }
 
-/// Whether the running target has what it shall. One that does not answer reads its file when it starts.
-fn knows(status: &TargetStatus, table: &VolumeTable) -> bool {
+/// Whether the running target already has `table`. An unresponsive target needs no update, because
+/// it reads its file at startup.
+fn is_up_to_date(status: &TargetStatus, table: &VolumeTable) -> bool {
     let serves = |wanted: &TargetVolume| {
         status.volumes.iter().any(|served| {
-            let mut known = served.replicas.clone();
+            let mut reported = served.replicas.clone();
             let mut replicas = wanted.replicas.clone();
-            known.sort_by(|a, b| a.pool.cmp(&b.pool));
+            reported.sort_by(|a, b| a.pool.cmp(&b.pool));
             replicas.sort_by(|a, b| a.pool.cmp(&b.pool));
             let same = served.volume == wanted.volume && served.read_only == wanted.read_only;
-            same && served.blocks >= wanted.blocks && known == replicas
+            same && served.blocks >= wanted.blocks && reported == replicas
         })
     };
     table.volumes.iter().all(serves)
 }
 
-async fn tell(volume: &CStorVolume, table: VolumeTable, context: &Context) {
+async fn send_table(volume: &CStorVolume, table: VolumeTable, context: &Context) {
     let Some(endpoint) = endpoint(volume) else { return };
     if let Err(error) = context.processes.set_volumes(&endpoint, table).await {
         tracing::info!(volume = volume.name_any(), %error, "cannot update the target's replicas; will retry");

@@ -9,12 +9,13 @@ pub use crate::compat::view::*;
 use crate::ids::is_witness;
 use crate::observe::Observations;
 
-/// How often a replica's group was salvaged.
+/// The number of times that the replica's group was salvaged: the upper 32 bits of its term.
 pub(crate) fn generation(replica: &ReplicaStatus) -> u32 {
     (replica.term >> 32) as u32
 }
 
-/// Puts a volume together. `formed`: its group was formed. `exists` says whether a CStorPool of that name is there.
+/// Builds the view of a volume. `formed`: its Raft group was formed. `exists` tests whether a
+/// CStorPool of that name exists.
 pub fn view(
     id: VolumeId,
     formed: bool,
@@ -27,28 +28,28 @@ pub fn view(
     for object in replicas {
         let pool = pool_of(object);
         let pool_id: Option<PoolId> = object.spec.pool_id.parse().ok();
-        let heard = pools.fresh(&pool);
-        if heard.as_ref().is_some_and(|heard| heard.status.read_only) && !is_witness(object) {
+        let observation = pools.fresh(&pool);
+        if observation.as_ref().is_some_and(|observation| observation.status.read_only) && !is_witness(object) {
             view.full.push(pool.clone());
         }
-        let state = match (&heard, pool_id) {
+        let state = match (&observation, pool_id) {
             _ if !exists(&pool) => State::PoolGone,
-            (Some(heard), Some(expected)) if heard.id != expected => State::PoolReplaced,
+            (Some(observation), Some(expected)) if observation.id != expected => State::PoolReplaced,
             (Some(_), _) => match pools.replica(&pool, id) {
                 Some(status) => {
                     if status.role == "leader" && best.as_ref().is_none_or(|(term, _)| *term < status.term) {
                         best = Some((status.term, Group::led_by(&status, pool.clone())));
                     }
-                    // One that could not be started has no number.
+                    // A replica that failed to start reports id 0.
                     if status.replica == 0 || object.spec.replicaid == status.replica.to_string() {
                         State::from(&status)
                     } else {
-                        State::Absent // another one of this volume is in its place
+                        State::Absent // the pool holds a different replica of this volume
                     }
                 }
                 None => State::Absent,
             },
-            (None, _) => match pools.silence(&pool) {
+            (None, _) => match pools.outage(&pool) {
                 Some((since, error)) => State::Silent { since, error },
                 None => State::NotAsked,
             },

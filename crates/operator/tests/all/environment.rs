@@ -41,10 +41,10 @@ async fn a_second_node_on_an_in_tree_volume_is_reported() {
     cluster.until_pools(1).await;
     cluster.volume("pvc-1", 1);
     let warned = |c: &Cluster| c.sim.list::<Event>().iter().any(|e| e.reason.as_deref() == Some("MultipleInitiators"));
-    cluster.world.log_in("iqn.a");
+    cluster.data_plane.log_in("iqn.a");
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert!(cluster.phase("pvc-1") == "Healthy" && !warned(&cluster));
-    cluster.world.log_in("iqn.b");
+    cluster.data_plane.log_in("iqn.b");
     cluster.until("the volume has a warning", warned).await;
     operator.stop().await;
 }

@@ -1,4 +1,4 @@
-//! What administrators and users do, and what happens to pools meanwhile.
+//! The lifecycle of claims, pools and volumes, including pool failures.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use kube::ResourceExt as _;
 use crate::support::{Cluster, NAMESPACE};
 
 #[tokio::test(start_paused = true)]
-async fn the_walkthrough() {
+async fn a_claim_and_a_volume_get_their_objects_and_volume_deletion_cleans_up() {
     let mut cluster = Cluster::new(1, 4);
     let operator = cluster.start();
     cluster.claim("cstor-pool", 3);
@@ -48,8 +48,8 @@ async fn the_walkthrough() {
     cluster.sim.delete::<CStorVolume>(NAMESPACE, "pvc-1");
     cluster.until("the volume is gone", |c| c.sim.get::<CStorVolume>(NAMESPACE, "pvc-1").is_none()).await;
     cluster.sim.collect();
-    cluster.nothing_left();
-    assert_eq!(cluster.world.violations(), Vec::<String>::new());
+    cluster.assert_no_volume_remains();
+    assert_eq!(cluster.data_plane.violations(), Vec::<String>::new());
     operator.stop().await;
 }
 
@@ -65,13 +65,14 @@ async fn nothing_is_written_while_nothing_changes() {
     let before = cluster.sim.log().len();
     tokio::time::sleep(Duration::from_secs(50)).await;
     let after: Vec<_> = cluster.sim.log().split_off(before).into_iter().filter(|entry| entry.verb.writes()).collect();
-    // The minute of last_update_time may turn once: one write for each pool and the volume.
+    // last_update_time may advance by a minute once: one write for each pool and one for the
+    // volume.
     assert!(after.len() <= 4, "{after:?}");
     operator.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_node_is_told_at_once_and_repaired_after_the_grace_period() {
+async fn a_lost_node_is_reported_promptly_and_repaired_after_the_grace_period() {
     let mut cluster = Cluster::new(3, 4);
     let operator = cluster.start();
     cluster.claim("cstor-pool", 4);
@@ -80,19 +81,19 @@ async fn a_lost_node_is_told_at_once_and_repaired_after_the_grace_period() {
     cluster.until("the volume is healthy", |c| c.phase("pvc-1") == "Healthy").await;
     let lost = cluster.replicas("pvc-1")[1].clone();
     let pool = lost.labels()[labels::REPLICA_POOL_NAME].clone();
-    cluster.world.stop(&pool);
+    cluster.data_plane.stop(&pool);
     tokio::time::sleep(Duration::from_secs(15)).await;
     let status = |name: &str| cluster.sim.get::<CStorPool>("", name).unwrap().status.unwrap().phase;
     assert!(["Unknown", "Offline"].contains(&status(&pool).as_str()), "{}", status(&pool));
     assert_eq!(cluster.phase("pvc-1"), "Degraded");
     let replica = cluster.sim.get::<CStorVolumeReplica>(NAMESPACE, &lost.name_any()).unwrap();
     assert_eq!(replica.status.unwrap().phase, "Unknown");
-    assert_eq!(cluster.world.voters("pvc-1"), [1, 2, 3], "nothing is moved within the grace period");
+    assert_eq!(cluster.data_plane.voters("pvc-1"), [1, 2, 3], "nothing is moved within the grace period");
 
     cluster
         .until("the volume is healthy again", |c| c.phase("pvc-1") == "Healthy" && c.replicas("pvc-1").len() == 3)
         .await;
-    assert!(cluster.world.voters("pvc-1").contains(&4));
+    assert!(cluster.data_plane.voters("pvc-1").contains(&4));
     assert!(
         cluster
             .sim
@@ -102,11 +103,11 @@ async fn a_lost_node_is_told_at_once_and_repaired_after_the_grace_period() {
             .keys()
             .any(|key| key.starts_with(labels::PENDING_DELETION))
     );
-    assert_eq!(cluster.world.replica_count(), 4, "the old one is still on its disk");
-    cluster.world.restart(&pool);
-    cluster.until("the old replica is deleted", |c| c.world.replica_count() == 3).await;
+    assert_eq!(cluster.data_plane.replica_count(), 4, "the old replica is still on its disk");
+    cluster.data_plane.restart(&pool);
+    cluster.until("the old replica is deleted", |c| c.data_plane.replica_count() == 3).await;
     cluster
-        .until("the note is gone", |c| {
+        .until("the pending deletion is cleared", |c| {
             !c.sim
                 .get::<CStorPool>("", &pool)
                 .unwrap()
@@ -115,12 +116,12 @@ async fn a_lost_node_is_told_at_once_and_repaired_after_the_grace_period() {
                 .any(|key| key.starts_with(labels::PENDING_DELETION))
         })
         .await;
-    assert_eq!(cluster.world.violations(), Vec::<String>::new());
+    assert_eq!(cluster.data_plane.violations(), Vec::<String>::new());
     operator.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_blank_disk_gets_its_replicas_back_under_new_ids() {
+async fn replicas_on_a_blank_disk_are_rebuilt_under_new_ids() {
     let mut cluster = Cluster::new(4, 3);
     let operator = cluster.start();
     cluster.claim("cstor-pool", 3);
@@ -128,17 +129,17 @@ async fn a_blank_disk_gets_its_replicas_back_under_new_ids() {
     cluster.volume("pvc-1", 3);
     cluster.until("the volume is healthy", |c| c.phase("pvc-1") == "Healthy").await;
     let pool = cluster.replicas("pvc-1")[0].labels()[labels::REPLICA_POOL_NAME].clone();
-    cluster.world.blank(&pool);
-    cluster.until("the volume notices", |c| c.phase("pvc-1") == "Degraded").await;
+    cluster.data_plane.blank(&pool);
+    cluster.until("the volume is degraded", |c| c.phase("pvc-1") == "Degraded").await;
     cluster.until("the volume is healthy", |c| c.phase("pvc-1") == "Healthy" && c.replicas("pvc-1").len() == 3).await;
-    assert!(cluster.world.voters("pvc-1").contains(&4));
-    assert_eq!(cluster.world.replica_count(), 3);
-    assert_eq!(cluster.world.violations(), Vec::<String>::new());
+    assert!(cluster.data_plane.voters("pvc-1").contains(&4));
+    assert_eq!(cluster.data_plane.replica_count(), 3);
+    assert_eq!(cluster.data_plane.violations(), Vec::<String>::new());
     operator.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn scaling_moving_and_draining() {
+async fn a_volume_recovers_from_scaling_replica_deletion_and_pool_deletion() {
     let mut cluster = Cluster::new(5, 4);
     let operator = cluster.start();
     cluster.claim("cstor-pool", 4);
@@ -149,34 +150,34 @@ async fn scaling_moving_and_draining() {
         cluster.sim.edit::<CStorVolume>(NAMESPACE, "pvc-1", |volume| volume.spec.replication_factor = wanted).unwrap();
         let count = usize::try_from(wanted).unwrap();
         cluster
-            .until("it is scaled", |c| {
+            .until("the volume is scaled", |c| {
                 c.replicas("pvc-1").len() == count
-                    && c.world.voters("pvc-1").len() == count
+                    && c.data_plane.voters("pvc-1").len() == count
                     && c.phase("pvc-1") == "Healthy"
             })
             .await;
-        assert_eq!(cluster.world.replica_count(), count);
+        assert_eq!(cluster.data_plane.replica_count(), count);
     }
     // A replica whose object is deleted moves to the fourth pool.
     let moved = cluster.replicas("pvc-1")[0].name_any();
     cluster.sim.delete::<CStorVolumeReplica>(NAMESPACE, &moved);
     cluster
-        .until("it has moved", |c| {
+        .until("the replica has moved", |c| {
             c.sim.get::<CStorVolumeReplica>(NAMESPACE, &moved).is_none()
                 && c.phase("pvc-1") == "Healthy"
-                && c.world.replica_count() == 3
+                && c.data_plane.replica_count() == 3
         })
         .await;
-    // A pool that is deleted gives its replicas away first.
+    // A deleted pool's replicas are moved first.
     let pool = cluster.replicas("pvc-1")[0].labels()[labels::REPLICA_POOL_NAME].clone();
     let host = cluster.sim.get::<CStorPool>("", &pool).unwrap().spec.host_name;
     cluster.sim.edit::<StoragePoolClaim>("", "cstor-pool", |claim| claim.spec.max_pools = Some(3)).unwrap();
     cluster.sim.delete::<CStorPool>("", &pool);
     cluster.until("the pool is gone", |c| c.sim.get::<CStorPool>("", &pool).is_none()).await;
-    assert_eq!((cluster.phase("pvc-1").as_str(), cluster.world.voters("pvc-1").len()), ("Healthy", 3));
+    assert_eq!((cluster.phase("pvc-1").as_str(), cluster.data_plane.voters("pvc-1").len()), ("Healthy", 3));
     let device = cluster.sim.get::<BlockDevice>(NAMESPACE, &format!("sparse-{host}")).unwrap();
     assert_eq!(device.status.unwrap().claim_state, "Released");
-    assert_eq!(cluster.world.violations(), Vec::<String>::new());
+    assert_eq!(cluster.data_plane.violations(), Vec::<String>::new());
     operator.stop().await;
 }
 
@@ -189,18 +190,22 @@ async fn deletions_do_not_wait_for_dead_pools() {
     cluster.volume("pvc-1", 3);
     cluster.until("the volume is healthy", |c| c.phase("pvc-1") == "Healthy").await;
     let pools: Vec<String> = cluster.pools().iter().map(|pool| pool.name_any()).collect();
-    cluster.world.stop(&pools[0]);
-    cluster.world.stop(&pools[1]);
+    cluster.data_plane.stop(&pools[0]);
+    cluster.data_plane.stop(&pools[1]);
     cluster.sim.delete::<CStorVolume>(NAMESPACE, "pvc-1");
     cluster
         .until("the volume is gone", |c| c.sim.list::<CStorVolume>().is_empty() && c.replicas("pvc-1").is_empty())
         .await;
-    assert_eq!(cluster.world.replica_count(), 2);
-    // A claim with volumes is kept; without, its pools go, dead or alive.
-    cluster.world.restart(&pools[0]);
-    cluster.until("the first one frees its blocks", |c| c.world.replica_count() == 1).await;
+    assert_eq!(cluster.data_plane.replica_count(), 2);
+    // With no volumes left, deleting the claim deletes its pools, even the stopped one.
+    cluster.data_plane.restart(&pools[0]);
+    cluster.until("the restarted pool deletes its replica", |c| c.data_plane.replica_count() == 1).await;
     cluster.sim.delete::<StoragePoolClaim>("", "cstor-pool");
-    cluster.until("all is gone", |c| c.pools().is_empty() && c.sim.list::<StoragePoolClaim>().is_empty()).await;
+    cluster
+        .until("the claim and its pools are deleted", |c| {
+            c.pools().is_empty() && c.sim.list::<StoragePoolClaim>().is_empty()
+        })
+        .await;
     cluster.sim.collect();
     assert!(cluster.sim.list::<Deployment>().is_empty());
     operator.stop().await;
@@ -219,12 +224,16 @@ async fn a_claim_in_use_is_not_deleted() {
     assert_eq!(cluster.pools().len(), 3);
     assert_eq!(cluster.phase("pvc-1"), "Healthy");
     cluster.sim.delete::<CStorVolume>(NAMESPACE, "pvc-1");
-    cluster.until("all is gone", |c| c.pools().is_empty() && c.sim.list::<StoragePoolClaim>().is_empty()).await;
+    cluster
+        .until("the claim and its pools are deleted", |c| {
+            c.pools().is_empty() && c.sim.list::<StoragePoolClaim>().is_empty()
+        })
+        .await;
     operator.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn too_few_pools_are_said_and_waited_for() {
+async fn a_volume_reports_too_few_pools_and_waits_for_more() {
     let mut cluster = Cluster::new(8, 3);
     let operator = cluster.start();
     cluster.claim("cstor-pool", 2);
@@ -240,19 +249,19 @@ async fn too_few_pools_are_said_and_waited_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_volume_whose_target_is_away_is_offline() {
+async fn a_volume_whose_target_is_down_is_offline() {
     let mut cluster = Cluster::new(9, 3);
     let operator = cluster.start();
     cluster.claim("cstor-pool", 3);
     cluster.until_pools(3).await;
-    cluster.world.stop("pvc-1-target");
+    cluster.data_plane.stop("pvc-1-target");
     cluster.volume("pvc-1", 3);
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!(cluster.phase("pvc-1"), "Init", "it is being started");
-    cluster.world.restart("pvc-1-target");
+    assert_eq!(cluster.phase("pvc-1"), "Init", "the target is still starting");
+    cluster.data_plane.restart("pvc-1-target");
     cluster.until("the volume is healthy", |c| c.phase("pvc-1") == "Healthy").await;
-    // One answer that is late is no news; a target that is gone is told within 15 s.
-    cluster.world.stop("pvc-1-target");
+    // A single late response is not reported; an outage is reported within 15 s.
+    cluster.data_plane.stop("pvc-1-target");
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(cluster.phase("pvc-1"), "Healthy");
     tokio::time::sleep(Duration::from_secs(10)).await;
@@ -263,7 +272,7 @@ async fn a_volume_whose_target_is_away_is_offline() {
         "{}",
         status.message
     );
-    cluster.world.restart("pvc-1-target");
+    cluster.data_plane.restart("pvc-1-target");
     cluster.until("the volume is healthy again", |c| c.phase("pvc-1") == "Healthy").await;
     operator.stop().await;
 }

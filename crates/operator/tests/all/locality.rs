@@ -38,13 +38,13 @@ async fn the_leader_moves_to_the_targets_node_once_the_pools_allow_it() {
     assert_eq!(cluster.phase("pvc-1"), "Healthy");
 
     cluster.annotate(&local.name_any(), labels::CORDON, Some("true"));
-    cluster.world.upgrade(&first);
+    cluster.data_plane.upgrade(&first);
     sleep(Duration::from_secs(660)).await;
     assert_eq!(leader(&cluster).as_ref(), Some(&first), "a cordoned pool does not take over");
 
     cluster.annotate(&local.name_any(), labels::CORDON, None);
     cluster.until("the local replica leads", |c| leader(c) == Some(local.name_any())).await;
     assert_eq!(cluster.phase("pvc-1"), "Healthy");
-    assert_eq!(cluster.world.violations(), [""; 0]);
+    assert_eq!(cluster.data_plane.violations(), [""; 0]);
     operator.stop().await;
 }

@@ -1,9 +1,10 @@
-//! The operator and a simulated cluster, in one program, which builds faster than many.
-// Code of tests: a failed unwrap is a failed test.
+//! Tests of the operator against a simulated cluster. They share one binary, which builds faster
+//! than many.
+// In tests, a failed unwrap is a test failure.
 #![allow(clippy::unwrap_used)]
 
 mod environment;
-mod killed;
+mod fault_injection;
 mod lifecycle;
 mod limits;
 mod locality;

@@ -140,7 +140,7 @@ async fn pools_get_the_exact_raid_groups_and_report_their_state() {
         assert_eq!((status.phase.as_str(), status.provisioned_replicas, status.healthy_replicas), ("ONLINE", 1, 1));
         assert!(quantity::parse_bytes(&status.capacity.total).unwrap() > 1 << 30);
     }
-    cluster.world.stop(&cluster.pools()[0].name_any());
+    cluster.data_plane.stop(&cluster.pools()[0].name_any());
     reports(&cluster, "is OFFLINE").await;
     let status = cluster.sim.get::<CStorPoolCluster>(NAMESPACE, NAME).unwrap().status.unwrap();
     assert_eq!((status.desired_instances, status.provisioned_instances, status.healthy_instances), (2, 2, 1));
@@ -155,7 +155,7 @@ async fn one_edit_replaces_legs_and_adds_groups_and_pools() {
     apply(&cluster, &["node3 stripe a3", "node1 mirror h1+e1 f1+c1 b1+g1", "node2 stripe a2+b2 c2"]);
     reaches(&cluster, &["node1 mirror g1+b1 c1+f1 h1+e1", "node2 stripe a2+b2+c2", "node3 stripe a3"]).await;
     assert_eq!(["a1", "b1", "d1"].map(|name| claim_state(&cluster, name)), ["Released", "Claimed", "Released"]);
-    assert_eq!((cluster.world.replica_count(), cluster.world.violations()), (2, vec![]));
+    assert_eq!((cluster.data_plane.replica_count(), cluster.data_plane.violations()), (2, vec![]));
     operator.stop().await;
 }
 
@@ -163,13 +163,13 @@ async fn one_edit_replaces_legs_and_adds_groups_and_pools() {
 async fn the_source_of_a_resilver_is_not_replaced() {
     let (cluster, operator) = running(&["node1 mirror a1+b1"]).await;
     let pool = cluster.pools()[0].name_any();
-    cluster.world.stop(&pool);
+    cluster.data_plane.stop(&pool);
     apply(&cluster, &["node1 mirror c1+b1"]);
     settle().await;
     apply(&cluster, &["node1 mirror c1+d1"]);
     reports(&cluster, "b1 is replaced after the other leg").await;
     assert_eq!(["a1", "d1"].map(|name| claim_state(&cluster, name)), ["Claimed", "Unclaimed"]);
-    cluster.world.restart(&pool);
+    cluster.data_plane.restart(&pool);
     reaches(&cluster, &["node1 mirror c1+d1"]).await;
     operator.stop().await;
 }
@@ -185,7 +185,7 @@ async fn a_pool_is_removed_only_when_its_replicas_can_move() {
     for pools in [["node1 stripe a1", "node3 stripe a3"], ["node1 mirror b1+c1", "node3 stripe a3"]] {
         apply(&cluster, &pools);
         reaches(&cluster, &pools).await;
-        assert_eq!((cluster.world.voters("pvc-1").len(), cluster.world.violations()), (2, vec![]));
+        assert_eq!((cluster.data_plane.voters("pvc-1").len(), cluster.data_plane.violations()), (2, vec![]));
     }
     assert_eq!(["a1", "a2"].map(|name| claim_state(&cluster, name)), ["Released"; 2]);
     operator.stop().await;
@@ -229,7 +229,7 @@ async fn bad_edits_are_explained_and_change_no_pool() {
         assert!(
             warnings(&cluster, "InvalidSpec").contains(expected)
                 || warnings(&cluster, "PoolsPending").contains(expected),
-            "no event says {expected:?}"
+            "no event contains {expected:?}"
         );
     }
     apply(&cluster, &[mirror, stripe]);

@@ -10,7 +10,7 @@ use kube::ResourceExt as _;
 use crate::support::{Cluster, NAMESPACE};
 
 #[tokio::test(start_paused = true)]
-async fn it_has_no_target_until_it_is_released() {
+async fn a_volume_has_no_target_until_its_restore_completes() {
     let mut cluster = Cluster::new(1, 1);
     let operator = cluster.start();
     cluster.claim("cstor-pool", 1);

@@ -1,4 +1,4 @@
-//! Volumes with two replicas get a witness, and give it up when a replica needs its pool.
+//! A volume with two replicas gets a witness, which is removed when a data replica needs its pool.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ fn message(cluster: &Cluster) -> String {
 }
 
 fn has_witness(cluster: &Cluster) -> bool {
-    let voters = cluster.world.voters("pvc-1");
+    let voters = cluster.data_plane.voters("pvc-1");
     voters.len() == 3
         && voters.iter().any(|id| ReplicaId(*id).is_witness())
         && cluster.phase("pvc-1") == "Healthy"
@@ -40,13 +40,17 @@ fn has_witness(cluster: &Cluster) -> bool {
 async fn a_witness_is_added_once_every_pool_supports_it() {
     let (cluster, operator) = cluster(3).await;
     let last = pools_with(&cluster, false).remove(0);
-    cluster.pools().iter().filter(|pool| pool.name_any() != last).for_each(|p| cluster.world.upgrade(&p.name_any()));
+    cluster
+        .pools()
+        .iter()
+        .filter(|pool| pool.name_any() != last)
+        .for_each(|p| cluster.data_plane.upgrade(&p.name_any()));
     tokio::time::sleep(Duration::from_secs(120)).await;
-    assert_eq!(cluster.world.replica_count(), 2);
+    assert_eq!(cluster.data_plane.replica_count(), 2);
     assert!(message(&cluster).contains("tolerates no loss"), "{}", message(&cluster));
-    cluster.world.upgrade(&last);
-    cluster.until("it has a witness", has_witness).await;
-    assert_eq!(cluster.world.violations(), Vec::<String>::new());
+    cluster.data_plane.upgrade(&last);
+    cluster.until("the volume has a witness", has_witness).await;
+    assert_eq!(cluster.data_plane.violations(), Vec::<String>::new());
     operator.stop().await;
 }
 
@@ -54,20 +58,20 @@ async fn a_witness_is_added_once_every_pool_supports_it() {
 async fn a_lost_replica_is_replaced_with_or_without_a_spare_pool() {
     for nodes in [3, 4] {
         let (cluster, operator) = cluster(nodes).await;
-        cluster.pools().iter().for_each(|pool| cluster.world.upgrade(&pool.name_any()));
-        cluster.until("it has a witness", has_witness).await;
+        cluster.pools().iter().for_each(|pool| cluster.data_plane.upgrade(&pool.name_any()));
+        cluster.until("the volume has a witness", has_witness).await;
         let lost = pools_with(&cluster, false).remove(0);
-        cluster.world.stop(&lost);
-        cluster.until("the loss shows", |c| c.phase("pvc-1") == "Degraded").await;
+        cluster.data_plane.stop(&lost);
+        cluster.until("the volume is degraded", |c| c.phase("pvc-1") == "Degraded").await;
         let is_repaired = |c: &Cluster| {
             let pools = pools_with(c, false);
             pools.len() == 2 && !pools.contains(&lost) && c.phase("pvc-1") == "Healthy"
         };
-        cluster.until("it has two copies again", is_repaired).await;
+        cluster.until("the volume has two copies again", is_repaired).await;
         assert_eq!(has_witness(&cluster), nodes == 4);
-        cluster.world.restart(&lost);
-        cluster.until("it has a witness again", |c| has_witness(c) && c.world.replica_count() == 3).await;
-        assert_eq!(cluster.world.violations(), Vec::<String>::new());
+        cluster.data_plane.restart(&lost);
+        cluster.until("the volume has a witness again", |c| has_witness(c) && c.data_plane.replica_count() == 3).await;
+        assert_eq!(cluster.data_plane.violations(), Vec::<String>::new());
         operator.stop().await;
     }
 }

@@ -97,7 +97,7 @@ async fn apply(
         Some(claim) if claim.annotations().get(layout::ANNOTATION) == wanted.annotations().get(layout::ANNOTATION) => {
             return Ok(report::progress(&layout, &claim, pools));
         }
-        // Neither write can take over a claim that a user has created since we looked.
+        // Neither write can take over a claim that a user has created since the read above.
         Some(claim) => {
             let metadata = json!({ "resourceVersion": claim.resource_version(), "annotations": wanted.annotations() });
             api::merge(claims, &name, &json!({ "metadata": metadata, "spec": wanted.spec })).await?;
@@ -157,14 +157,14 @@ async fn delete(
 
 async fn sync_instances(cluster: &CStorPoolCluster, pools: &[Arc<CStorPool>], context: &Context) -> Result<(), Error> {
     let instances: Api<CStorPoolInstance> = api::namespaced(&context.client, &context.options.namespace);
-    let own = ListParams::default().labels(&format!("{}={}", labels::POOL_CLUSTER, cluster.name_any()));
-    let existing = instances.list(&own).await?.items;
+    let selector = ListParams::default().labels(&format!("{}={}", labels::POOL_CLUSTER, cluster.name_any()));
+    let existing = instances.list(&selector).await?.items;
     let replicas = context.replicas.state();
     for pool in pools {
         let (name, wanted) = (pool.name_any(), report::instance(&context.options, cluster, pool));
         let current = existing.iter().find(|instance| instance.name_any() == name && instance.spec == wanted.spec);
         let old = api::ensure(&instances, &wanted, current).await?.status.unwrap_or_default();
-        let response = context.observations.last(&name).map(|heard| heard.status);
+        let response = context.observations.last(&name).map(|observation| observation.status);
         let new = report::instance_status(&old, pool, response.as_deref(), &replicas, clock::now);
         api::set_status(&instances, &name, Some(&old), &new).await?;
     }

@@ -20,7 +20,8 @@ use crate::options::Options;
 use crate::pools::layout::{Layout, PoolLayout};
 use crate::pools::mirrors;
 
-/// How far the pools are from the spec. The fields are the reason and message of the Ready condition.
+/// How far the pools are from the spec. The fields are the reason and message of the Ready
+/// condition.
 pub(super) enum Progress {
     Done,
     Working(&'static str, String),
@@ -104,12 +105,20 @@ pub(super) fn instance(options: &Options, cluster: &CStorPoolCluster, pool: &CSt
         node_selector: text_map([host]),
         data_raid_groups: pool.spec.group.iter().map(group).collect(),
         pool_config: InstanceConfig {
-            data_raid_group_type: String::from(if mirrors::sides_of(&pool.spec) > 1 { "mirror" } else { "stripe" }),
+            data_raid_group_type: String::from(if mirrors::legs_per_mirror(&pool.spec) > 1 {
+                "mirror"
+            } else {
+                "stripe"
+            }),
             ro_threshold_limit: pool.spec.pool_spec.ro_threshold_limit,
         },
     };
-    let own = [host, (labels::POOL_CLUSTER, &owner), (labels::CAS_TYPE, "cstor")];
-    CStorPoolInstance { metadata: owned_by(metadata(options, &pool.name_any(), own), cluster), spec, status: None }
+    let instance_labels = [host, (labels::POOL_CLUSTER, &owner), (labels::CAS_TYPE, "cstor")];
+    CStorPoolInstance {
+        metadata: owned_by(metadata(options, &pool.name_any(), instance_labels), cluster),
+        spec,
+        status: None,
+    }
 }
 
 /// `response` is the pool's last status response, if it has sent one since the operator started.
@@ -121,15 +130,16 @@ pub(super) fn instance_status(
     now: fn() -> String,
 ) -> CStorPoolInstanceStatus {
     let (name, status) = (pool.name_any(), pool.status.clone().unwrap_or_default());
-    let here: Vec<_> = replicas.iter().filter(|replica| pool_of(replica) == name && !is_witness(replica)).collect();
-    let healthy = here.iter().filter(|replica| replica.status.as_ref().is_some_and(|status| status.phase == "Healthy"));
+    let in_pool: Vec<_> = replicas.iter().filter(|replica| pool_of(replica) == name && !is_witness(replica)).collect();
+    let healthy =
+        in_pool.iter().filter(|replica| replica.status.as_ref().is_some_and(|status| status.phase == "Healthy"));
     let capacity = |response: &PoolStatus| InstanceCapacity {
         total: decimal_quantity(response.capacity_bytes),
         free: decimal_quantity(response.free_bytes),
         used: decimal_quantity(response.allocated_bytes),
     };
     let mut conditions = status.conditions;
-    if mirrors::sides_of(&pool.spec) > 1 {
+    if mirrors::legs_per_mirror(&pool.spec) > 1 {
         let replacement = match mirrors::leaving(&pool.spec).next() {
             Some(leg) => Condition::new("DiskReplacement", "True", "Replacing", format!("replacing {}", leg.name)),
             None => Condition::new("DiskReplacement", "False", "Idle", ""),
@@ -140,7 +150,7 @@ pub(super) fn instance_status(
         phase: phase(pool).to_owned(),
         capacity: response.map_or_else(|| old.capacity.clone(), capacity),
         read_only: status.read_only,
-        provisioned_replicas: count(here.len()),
+        provisioned_replicas: count(in_pool.len()),
         healthy_replicas: count(healthy.count()),
         conditions,
     }

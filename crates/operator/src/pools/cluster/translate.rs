@@ -124,7 +124,7 @@ fn pod_config(own: &PoolPod, defaults: &PoolPod) -> String {
     .to_string()
 }
 
-/// A cluster-scoped object cannot have a namespaced owner, so a label marks the claim as ours.
+/// A cluster-scoped object cannot have a namespaced owner, so a label records the ownership.
 pub(super) fn claim(name: &str, layout: &Layout) -> StoragePoolClaim {
     let devices: Vec<String> = layout.pools.iter().flat_map(PoolLayout::devices).map(str::to_owned).collect();
     let sparse = devices.iter().all(|name| name.starts_with("sparse-"));

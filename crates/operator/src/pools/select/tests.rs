@@ -48,7 +48,7 @@ fn hosts(selection: &Selection) -> Vec<&str> {
 const ALL: &dyn Fn(&str) -> bool = &|_| true;
 
 #[test]
-fn one_pool_a_node_up_to_the_limit() {
+fn each_node_gets_one_pool_up_to_max_pools() {
     let devices: Vec<_> = ["a", "b", "c", "d"]
         .iter()
         .flat_map(|node| [device(&format!("{node}1"), node, true), device(&format!("{node}0"), node, true)])
@@ -60,7 +60,7 @@ fn one_pool_a_node_up_to_the_limit() {
     assert_eq!(selection.picks[0].devices[0].name, "a0");
     assert!(selection.missing.is_empty());
 
-    // A pool exists on a; its device and its node are passed over. Raising the limit adds pools.
+    // Node a has a pool, so the node and its device are skipped. Raising the limit adds pools.
     let pools = [pool("cstor-pool", "a", &["a0"])];
     let selection = select(&claim("sparse", Some(4)), &devices, &pools, ALL).unwrap();
     assert_eq!(hosts(&selection), ["b", "c", "d"]);
@@ -80,8 +80,8 @@ fn another_claims_device_is_never_taken() {
 }
 
 #[test]
-fn what_carries_something_or_is_away_is_not_taken() {
-    let spoil: [fn(&mut BlockDevice); 7] = [
+fn used_or_inactive_devices_are_not_selected() {
+    let make_ineligible: [fn(&mut BlockDevice); 7] = [
         |d| d.spec.filesystem.fs_type = String::from("ext4"),
         |d| d.spec.partitioned = String::from("Yes"),
         |d| d.spec.claim_ref = Some(ClaimRef::default()),
@@ -90,9 +90,9 @@ fn what_carries_something_or_is_away_is_not_taken() {
         |d| d.status.as_mut().unwrap().pool_id = Some(String::from("x")),
         |d| d.status = None,
     ];
-    for (number, spoil) in spoil.into_iter().enumerate() {
+    for (number, make_ineligible) in make_ineligible.into_iter().enumerate() {
         let mut bad = device("a0", "a", true);
-        spoil(&mut bad);
+        make_ineligible(&mut bad);
         let selection = select(&claim("sparse", None), &[bad], &[], ALL).unwrap();
         assert!(selection.picks.is_empty(), "case {number}");
         assert_eq!(selection.missing.len(), 1);
@@ -121,19 +121,20 @@ fn a_disk_that_may_be_failing_is_picked_only_by_name() {
 }
 
 #[test]
-fn a_disk_needs_a_name_that_stays_and_no_serial_number() {
+fn automatic_selection_requires_a_stable_path_but_no_serial_number() {
     let mut disk = device("a0", "a", false);
     disk.labels_mut().insert(labels::DEVICE_HEALTH.to_owned(), String::from("NoKnownFault"));
     disk.status.as_mut().unwrap().message = Some(String::from("it has no serial number"));
     assert_eq!(select(&claim("disk", None), &[disk.clone()], &[], ALL).unwrap().picks.len(), 1);
     disk.spec.devlinks.clear();
     let selection = select(&claim("disk", None), &[disk], &[], ALL).unwrap();
-    let is_told = selection.missing.iter().any(|why| why.contains("a0: ") && why.contains("list it by name"));
-    assert!(selection.picks.is_empty() && is_told, "{:?}", selection.missing);
+    let is_reported =
+        selection.missing.iter().any(|reason| reason.contains("a0: ") && reason.contains("list it by name"));
+    assert!(selection.picks.is_empty() && is_reported, "{:?}", selection.missing);
 }
 
 #[test]
-fn listed_devices_make_one_pool_a_node_with_all_of_them() {
+fn all_listed_devices_of_a_node_form_one_pool() {
     let mut claim = claim("disk", None);
     claim.spec.block_devices = Some(BlockDeviceList {
         block_device_list: ["blockdevice-2", "blockdevice-1", "blockdevice-9"].map(String::from).to_vec(),
@@ -152,7 +153,7 @@ fn listed_devices_make_one_pool_a_node_with_all_of_them() {
 }
 
 #[test]
-fn nodes_that_cannot_take_a_pool_are_passed_over() {
+fn unusable_and_unselected_nodes_are_skipped() {
     let devices = [device("a0", "a", true), device("b0", "b", true)];
     let selection = select(&claim("sparse", Some(2)), &devices, &[], &|host| host == "b").unwrap();
     assert_eq!(hosts(&selection), ["b"]);
@@ -178,7 +179,7 @@ fn listing(devices: &[&str]) -> StoragePoolClaim {
     claim
 }
 
-/// A healthy pool "p-<host>" of the claim, and what that makes of its devices.
+/// Builds a healthy pool `p-<host>` of the claim and marks its devices as claimed.
 fn healthy(host: &str, names: &[&str], devices: &mut [BlockDevice]) -> CStorPool {
     let mut pool = pool("cstor-pool", host, names);
     pool.metadata.name = Some(format!("p-{host}"));
@@ -190,7 +191,7 @@ fn healthy(host: &str, names: &[&str], devices: &mut [BlockDevice]) -> CStorPool
 }
 
 #[test]
-fn a_device_that_is_listed_newly_extends_its_nodes_pool() {
+fn a_newly_listed_device_expands_the_pool_on_its_node() {
     let mut devices = ["a0", "a1", "b0"].map(|name| device(name, &name[..1], false));
     let pools = [healthy("a", &["a0"], &mut devices)];
     let selection = select(&listing(&["a0", "a1", "b0"]), &devices, &pools, ALL).unwrap();
@@ -198,10 +199,10 @@ fn a_device_that_is_listed_newly_extends_its_nodes_pool() {
     assert_eq!(selection.growths.len(), 1);
     assert_eq!((selection.growths[0].pool.as_str(), selection.growths[0].devices[0].name.as_str()), ("p-a", "a1"));
     assert_eq!((selection.wanted, selection.present, selection.retire), (2, 1, None));
-    // Without a list nothing grows.
+    // Without a device list, pools are not expanded.
     let selection = select(&claim("disk", Some(1)), &devices, &pools, ALL).unwrap();
     assert!(!selection.changes(), "{selection:?}");
-    // A file cannot join disks, and one that is not free cannot join anything.
+    // A sparse file cannot join a pool of disks, and a device with data cannot join any pool.
     devices[1] = device("a1", "a", true);
     let selection = select(&listing(&["a0", "a1", "b0"]), &devices, &pools, ALL).unwrap();
     assert_eq!(selection.missing, ["a1: sparse files and disks cannot be in one pool"]);
@@ -213,10 +214,10 @@ fn a_device_that_is_listed_newly_extends_its_nodes_pool() {
 }
 
 #[test]
-fn a_device_that_is_listed_no_more_is_replaced() {
+fn a_pool_on_an_unlisted_device_is_retired_once_its_successor_is_healthy() {
     let mut devices = ["a0", "a1", "b0"].map(|name| device(name, &name[..1], false));
     let mut pools = vec![healthy("a", &["a0"], &mut devices), healthy("b", &["b0"], &mut devices)];
-    // First the successor on the same node is made, then the old one goes.
+    // The successor is created on the same node before the old pool is retired.
     let claim = listing(&["a1", "b0"]);
     let selection = select(&claim, &devices, &pools, ALL).unwrap();
     assert_eq!((hosts(&selection), selection.picks[0].devices[0].name.as_str()), (vec!["a"], "a1"));
@@ -230,13 +231,13 @@ fn a_device_that_is_listed_no_more_is_replaced() {
     pools[2].status = serving;
     let selection = select(&claim, &devices, &pools, ALL).unwrap();
     assert_eq!((selection.retire.as_deref(), selection.picks.len()), (Some("p-a"), 0));
-    // What is not there keeps the old one.
+    // A listed device that does not exist blocks the retirement.
     let selection = select(&listing(&["a1", "b0", "a9"]), &devices, &pools, ALL).unwrap();
     assert_eq!((selection.retire, selection.missing.len()), (None, 1));
-    // One that nobody can serve any more is replaced all the same: its own health does not count.
+    // The health of the retiring pool itself does not matter.
     pools[0].status = None;
     assert_eq!(select(&claim, &devices, &pools, ALL).unwrap().retire.as_deref(), Some("p-a"));
-    // One at a time.
+    // Pools are retired one at a time.
     pools[0].metadata.deletion_timestamp = Some(Time::from(jiff::Timestamp::UNIX_EPOCH));
     assert!(!select(&listing(&["a1"]), &devices, &pools, ALL).unwrap().changes());
     pools.remove(0);
@@ -244,7 +245,7 @@ fn a_device_that_is_listed_no_more_is_replaced() {
 }
 
 #[test]
-fn a_pool_that_loses_one_of_its_devices_is_replaced_as_a_whole() {
+fn a_striped_pool_with_one_unlisted_device_is_replaced_entirely() {
     let mut devices = ["a0", "a1", "a2"].map(|name| device(name, "a", false));
     let old = healthy("a", &["a0", "a1"], &mut devices);
     let claim = listing(&["a0", "a2"]);
@@ -254,7 +255,8 @@ fn a_pool_that_loses_one_of_its_devices_is_replaced_as_a_whole() {
     successor.metadata.name = Some(String::from("p-a2"));
     let pools = [old, successor];
     assert_eq!(select(&claim, &devices, &pools, ALL).unwrap().retire.as_deref(), Some("p-a"));
-    // The device that stays listed joins the successor when the old pool is gone and it is wiped.
+    // The device that is still listed joins the successor once the old pool is deleted and the
+    // device is wiped.
     let selection = select(&claim, &devices, &pools[1..], ALL).unwrap();
     assert_eq!((selection.growths.len(), selection.missing), (0, vec![String::from("a0: it is Claimed")]));
     devices[0].status.as_mut().unwrap().claim_state = String::from("Unclaimed");
@@ -263,7 +265,7 @@ fn a_pool_that_loses_one_of_its_devices_is_replaced_as_a_whole() {
 }
 
 #[test]
-fn a_pool_that_is_deleted_by_hand_is_replaced_where_there_is_a_device() {
+fn a_manually_deleted_pool_is_replaced_if_a_device_is_free() {
     let mut devices = ["a0", "a1"].map(|name| device(name, "a", true));
     let mut pools = [healthy("a", &["a0"], &mut devices)];
     assert!(!select(&claim("sparse", Some(1)), &devices, &pools, ALL).unwrap().changes());
@@ -278,13 +280,12 @@ fn mirrored(mut claim: StoragePoolClaim) -> StoragePoolClaim {
     claim
 }
 
-/// A healthy pool of mirrors.
+/// Builds a healthy mirrored pool.
 fn mirrors_of(host: &str, mirrors: &[[&str; 2]], devices: &mut [BlockDevice]) -> CStorPool {
     let mut pool = healthy(host, mirrors.as_flattened(), devices);
     pool.spec.pool_spec.pool_type = String::from("mirrored");
-    let side = |name: &&str| PoolDevice { name: (*name).to_owned(), in_use_by_pool: true, ..PoolDevice::default() };
-    pool.spec.group =
-        mirrors.iter().map(|sides| DeviceGroup { block_device: sides.iter().map(side).collect() }).collect();
+    let leg = |name: &&str| PoolDevice { name: (*name).to_owned(), in_use_by_pool: true, ..PoolDevice::default() };
+    pool.spec.group = mirrors.iter().map(|legs| DeviceGroup { block_device: legs.iter().map(leg).collect() }).collect();
     pool
 }
 
@@ -303,19 +304,19 @@ fn mirrors_take_two_devices_of_a_node() {
         "{:?}",
         selection.missing
     );
-    // All that are listed, in pairs of about the same size, and what is left over is told.
+    // Listed devices are paired by size, and leftovers are reported.
     devices[0].spec.capacity.storage = 9;
     devices[1].spec.capacity.storage = 5;
     devices[2].spec.capacity.storage = 8;
     let selection = select(&mirrored(listing(&["a0", "a1", "a2", "b0"])), &devices, &[], ALL).unwrap();
     assert_eq!((selection.wanted, selection.picks.len()), (1, 1));
     assert_eq!(names(&selection.picks[0].devices), ["a0", "a2"]);
-    let alone = "a mirror needs 2 devices on a node, on different disks";
-    assert_eq!(selection.missing, [format!("a1: {alone}"), format!("b0: {alone}")]);
+    let unpaired = "a mirror needs 2 devices on a node, on different disks";
+    assert_eq!(selection.missing, [format!("a1: {unpaired}"), format!("b0: {unpaired}")]);
 }
 
 #[test]
-fn a_pool_of_mirrors_grows_by_mirrors() {
+fn a_mirrored_pool_expands_only_by_complete_mirrors() {
     let mut devices = ["a0", "a1", "a2", "a3"].map(|name| device(name, "a", false));
     let pools = [mirrors_of("a", &[["a0", "a1"]], &mut devices)];
     let selection = select(&mirrored(listing(&["a0", "a1", "a2"])), &devices, &pools, ALL).unwrap();
@@ -328,12 +329,12 @@ fn a_pool_of_mirrors_grows_by_mirrors() {
 }
 
 #[test]
-fn a_side_that_is_listed_no_more_is_replaced_in_its_mirror() {
+fn an_unlisted_mirror_leg_is_replaced_in_place() {
     let mut devices = ["a0", "a1", "a2", "a3", "a4"].map(|name| device(name, "a", false));
     devices.iter_mut().for_each(|device| device.spec.capacity.storage = 10);
     devices[4].spec.capacity.storage = 9;
     let mut pools = [mirrors_of("a", &[["a0", "a1"], ["a2", "a3"]], &mut devices)];
-    // There is none to take its place, or only one that is too small: it stays.
+    // The leg stays if there is no replacement, or only one that is too small.
     for list in [&["a1", "a2", "a3"][..], &["a1", "a2", "a3", "a4"]] {
         let selection = select(&mirrored(listing(list)), &devices, &pools, ALL).unwrap();
         assert!(!selection.changes(), "{selection:?}");
@@ -349,11 +350,11 @@ fn a_side_that_is_listed_no_more_is_replaced_in_its_mirror() {
     let new = PickedDevice { name: String::from("a4"), path: String::from("/dev/disk/by-path/a4") };
     let swap = Swap { pool: String::from("p-a"), old: String::from("a0"), new };
     assert_eq!((&selection.swaps, selection.growths.len(), selection.retire), (&vec![swap.clone()], 0, None));
-    // Noted once; nothing more is done to this mirror until the pool has let go of the old one.
+    // The swap is recorded once. The mirror is not changed again until the old leg is detached.
     assert!(mirrors::swap(&mut pools[0].spec, &swap) && !mirrors::swap(&mut pools[0].spec, &swap));
     assert!(!select(&claim, &devices, &pools, ALL).unwrap().changes());
     assert_eq!(mirrors::leaving(&pools[0].spec).map(|device| device.name.as_str()).collect::<Vec<_>>(), ["a0"]);
-    // Both sides of one at once: all of the pool goes, as soon as there is another one.
+    // If both legs of a mirror are unlisted, the whole pool is to be replaced.
     let pools = [mirrors_of("a", &[["a0", "a1"], ["a2", "a3"]], &mut devices)];
     let selection = select(&mirrored(listing(&["a2", "a3"])), &devices, &pools, ALL).unwrap();
     assert_eq!((selection.present, selection.swaps.len()), (0, 0));

@@ -1,7 +1,7 @@
-//! A cluster for tests: a simulated API server, and a world of pools and groups that obeys the objects in it.
+//! The test cluster: a simulated API server, and a fake data plane that follows the objects in it.
 #![allow(dead_code, clippy::unwrap_used)]
 
-pub(crate) mod world;
+pub(crate) mod data_plane;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,15 +19,15 @@ use kube::ResourceExt as _;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use world::World;
+use data_plane::FakeDataPlane;
 
 pub(crate) const NAMESPACE: &str = "openebs";
 
-/// An API server with nodes and devices, and their world.
+/// An API server with nodes and devices, and the data plane that runs on them.
 pub(crate) struct Cluster {
     pub(crate) sim: ApiSim,
-    pub(crate) world: Arc<World>,
-    /// What the next operator makes pods of.
+    pub(crate) data_plane: Arc<FakeDataPlane>,
+    /// The pod image for the next operator that is started.
     pub(crate) image: String,
     runs: u32,
 }
@@ -57,10 +57,10 @@ impl Cluster {
             sim.insert(&node).unwrap();
             sim.insert(&device(&format!("sparse-{name}"), &name)).unwrap();
         }
-        Self { world: Arc::new(World::new(sim.clone())), sim, image: String::from("ballast:1"), runs: 0 }
+        Self { data_plane: Arc::new(FakeDataPlane::new(sim.clone())), sim, image: String::from("ballast:1"), runs: 0 }
     }
 
-    /// Starts an operator, as another process than those before.
+    /// Starts an operator with a new identity and connection.
     pub(crate) fn start(&mut self) -> Operator {
         self.runs += 1;
         let connection = self.sim.connect(&format!("operator-{}", self.runs));
@@ -76,7 +76,7 @@ impl Cluster {
         };
         let (stop, stopped) = oneshot::channel();
         let client = connection.client();
-        let processes: Arc<dyn Processes> = self.world.clone();
+        let processes: Arc<dyn Processes> = self.data_plane.clone();
         let shutdown = Box::pin(async move { _ = stopped.await });
         let task = tokio::spawn(async move {
             ballast_operator::run(client, options, processes, shutdown).await.unwrap();
@@ -102,19 +102,19 @@ impl Cluster {
         self.sim.insert(&claim).unwrap();
     }
 
-    /// One more device on a node.
+    /// Adds a sparse BlockDevice to a node.
     pub(crate) fn device(&self, name: &str, node: &str) {
         self.sim.insert(&device(name, node)).unwrap();
     }
 
-    /// Makes the claim list its devices, or changes the list.
+    /// Sets the claim's device list.
     pub(crate) fn list(&self, claim: &str, devices: &[&str]) {
         let block_device_list = devices.iter().map(|name| (*name).to_owned()).collect();
         let list = Some(BlockDeviceList { block_device_list });
         self.sim.edit::<StoragePoolClaim>("", claim, |claim| claim.spec.block_devices = list.clone()).unwrap();
     }
 
-    /// Sets an annotation of a pool, or takes it away.
+    /// Sets an annotation of a pool, or removes it if `value` is `None`.
     pub(crate) fn annotate(&self, pool: &str, key: &str, value: Option<&str>) {
         let edit = |object: &mut CStorPool| {
             match value {
@@ -160,18 +160,18 @@ impl Cluster {
         all.into_iter().filter(|r| r.labels().get(labels::CSTOR_VOLUME).is_some_and(|name| name == volume)).collect()
     }
 
-    /// Waits in simulated time.
-    pub(crate) async fn until(&self, what: &str, so: impl Fn(&Self) -> bool) {
+    /// Waits up to 10 minutes of simulated time for `condition`.
+    pub(crate) async fn until(&self, description: &str, condition: impl Fn(&Self) -> bool) {
         for _ in 0..600 {
-            if so(self) {
+            if condition(self) {
                 return;
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        panic!("not within 10 minutes: {what}\n{}", self.dump());
+        panic!("not within 10 minutes: {description}\n{}", self.dump());
     }
 
-    /// Waits until all pools of the claim are healthy.
+    /// Waits until exactly `count` pools are healthy.
     pub(crate) async fn until_pools(&self, count: usize) {
         let healthy = |cluster: &Self| {
             let healthy = |pool: &CStorPool| pool.status.as_ref().is_some_and(|status| status.phase == "Healthy");
@@ -183,11 +183,12 @@ impl Cluster {
     pub(crate) fn dump(&self) -> String {
         let names = ["cstorpools", "cstorvolumes", "cstorvolumereplicas", "storagepoolclaims"];
         let text: Vec<String> = self.sim.snapshot(&names).iter().map(ToString::to_string).collect();
-        format!("{}\n{}", text.join("\n"), self.world.dump())
+        format!("{}\n{}", text.join("\n"), self.data_plane.dump())
     }
 
-    /// Nothing is left of volumes; and of pools neither, when there is no claim.
-    pub(crate) fn nothing_left(&self) {
+    /// Asserts that no objects or replicas of volumes remain, and that each pool has one
+    /// BlockDeviceClaim.
+    pub(crate) fn assert_no_volume_remains(&self) {
         assert!(self.sim.list::<CStorVolume>().is_empty(), "{}", self.dump());
         assert!(self.sim.list::<CStorVolumeReplica>().is_empty(), "{}", self.dump());
         let targets = |name: &String| name.ends_with("-target") || name.starts_with("pvc-");
@@ -195,22 +196,25 @@ impl Cluster {
         left.extend(self.sim.list::<Service>().iter().map(|object| object.name_any()));
         left.extend(self.sim.list::<ConfigMap>().iter().map(|object| object.name_any()));
         assert!(!left.iter().any(targets), "{left:?}");
-        assert_eq!(self.world.replica_count(), 0, "{}", self.world.dump());
+        assert_eq!(self.data_plane.replica_count(), 0, "{}", self.data_plane.dump());
         let pools = self.sim.list::<CStorPool>().len();
         assert_eq!(self.sim.list::<BlockDeviceClaim>().len(), pools);
     }
 }
 
 impl Operator {
-    /// Stops it in good order.
+    /// Shuts the operator down gracefully.
     pub(crate) async fn stop(mut self) {
         if let Some(stop) = self.stop.take() {
             _ = stop.send(());
         }
-        tokio::time::timeout(Duration::from_secs(120), &mut self.task).await.expect("it stops").unwrap();
+        tokio::time::timeout(Duration::from_secs(120), &mut self.task)
+            .await
+            .expect("the operator stops within 120 s")
+            .unwrap();
     }
 
-    /// Kills it: nothing that it began goes on.
+    /// Simulates a crash: no request in flight continues.
     pub(crate) async fn kill(self) {
         self.connection.freeze();
         self.task.abort();

@@ -1,7 +1,9 @@
-//! Pools and Raft groups that obey the rules of the real ones, and a judge who notes when the operator breaks one.
+//! Fake pools, Raft groups and targets. They follow the rules of the real ones and record each
+//! safety violation by the operator.
 //!
-//! A pool runs while its Deployment exists and nobody has stopped it; it is reached by its Service's address. Its contents
-//! live on its device and survive it. A group has a leader while a majority of its voters runs.
+//! A pool runs while its Deployment exists and the test has not stopped it, and is reached at its
+//! Service's address. Its contents survive a restart. A group has a leader while a majority of its
+//! voters runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
@@ -26,8 +28,8 @@ use tonic::Code;
 
 use super::NAMESPACE;
 
-/// Looks at a group after which a learner has everything.
-const FILLED_AFTER: u32 = 3;
+/// The number of status polls of the leader after which a learner has caught up.
+const CATCH_UP_POLLS: u32 = 3;
 
 #[derive(Clone, Debug)]
 struct Replica {
@@ -45,14 +47,15 @@ struct Disk {
 
 #[derive(Clone, Debug, Default)]
 struct Group {
-    /// Voters and learners with their pools; learners with the number of looks since they were added.
+    /// The pool of each voter.
     voters: BTreeMap<u64, PoolId>,
+    /// The pool of each learner, and the number of polls since it was added.
     learners: BTreeMap<u64, (PoolId, u32)>,
-    /// Ids that were ever made, with the pool of each.
-    made: BTreeMap<u64, PoolId>,
-    /// Capacity.
+    /// The pool of every replica that was ever created.
+    created: BTreeMap<u64, PoolId>,
+    /// The volume's size.
     blocks: u64,
-    /// It got the leadership by a transfer, and leads while it runs.
+    /// The recipient of the last leadership transfer, which leads while it runs.
     successor: Option<u64>,
 }
 
@@ -61,22 +64,22 @@ struct State {
     disks: BTreeMap<String, Disk>,
     stopped: BTreeSet<String>,
     read_only: BTreeSet<PoolId>,
-    /// Their replicas lack what the others have.
+    /// Pools whose replicas are out of contact with the leader and lack entries.
     behind: BTreeSet<PoolId>,
-    /// Their replicas respond and lack few entries, but many bytes.
+    /// Pools whose replicas respond and lack few entries, but many bytes.
     lagging: BTreeSet<PoolId>,
     groups: BTreeMap<VolumeId, Group>,
     /// Pools that report the current protocol version. The others report none.
     upgraded: BTreeSet<String>,
-    /// Logged in to every target.
+    /// Initiators that are logged in to every target.
     initiators: Vec<String>,
     next_pool: u8,
     violations: Vec<String>,
     targets: BTreeMap<String, VolumeTable>,
 }
 
-/// The world.
-pub(crate) struct World {
+/// Implements [`Processes`] without real processes.
+pub(crate) struct FakeDataPlane {
     sim: ApiSim,
     state: Mutex<State>,
 }
@@ -85,7 +88,7 @@ fn refused(endpoint: &str, code: Code, message: &str) -> CallError {
     CallError::Refused { endpoint: endpoint.to_owned(), code, message: message.to_owned() }
 }
 
-impl World {
+impl FakeDataPlane {
     pub(crate) fn new(sim: ApiSim) -> Self {
         Self { sim, state: Mutex::default() }
     }
@@ -94,40 +97,40 @@ impl World {
         self.state.lock().unwrap()
     }
 
-    /// The process of a pool does not run, whatever its Deployment says.
+    /// Stops a pool or target, even though its Deployment exists.
     pub(crate) fn stop(&self, pool: &str) {
         self.lock().stopped.insert(pool.to_owned());
     }
 
-    /// The pool is over its threshold, or not any more.
-    pub(crate) fn set_read_only(&self, pool: &str, yes: bool) {
+    /// Sets whether the pool is over its read-only threshold.
+    pub(crate) fn set_read_only(&self, pool: &str, enabled: bool) {
         let mut state = self.lock();
         let id = state.disks[pool].pool;
-        if yes {
+        if enabled {
             state.read_only.insert(id)
         } else {
             state.read_only.remove(&id)
         };
     }
 
-    /// The replicas in the pool have missed something, or have it now.
-    pub(crate) fn set_behind(&self, pool: &str, yes: bool) {
+    /// Sets whether the pool's replicas are behind their leaders.
+    pub(crate) fn set_behind(&self, pool: &str, enabled: bool) {
         let mut state = self.lock();
         let id = state.disks[pool].pool;
-        if yes {
+        if enabled {
             state.behind.insert(id)
         } else {
             state.behind.remove(&id)
         };
     }
 
-    /// Exactly the replicas in these pools lack a GiB of writes.
+    /// Makes the replicas in exactly these pools lag by 1 GiB of writes.
     pub(crate) fn set_lagging(&self, pools: &[String]) {
         let mut state = self.lock();
         state.lagging = pools.iter().map(|pool| state.disks[pool].pool).collect();
     }
 
-    /// The pool supports witnesses from now on.
+    /// Makes the pool support witnesses and leadership transfers.
     pub(crate) fn upgrade(&self, pool: &str) {
         self.lock().upgraded.insert(pool.to_owned());
     }
@@ -136,27 +139,27 @@ impl World {
         self.lock().initiators.push(initiator.to_owned());
     }
 
-    /// It runs again.
+    /// Undoes [`Self::stop`].
     pub(crate) fn restart(&self, pool: &str) {
         self.lock().stopped.remove(pool);
     }
 
-    /// Its device is replaced by a blank one.
+    /// Replaces the pool's device with a blank one.
     pub(crate) fn blank(&self, pool: &str) {
         self.lock().disks.remove(pool);
     }
 
-    /// The pool gives up its replicas, as it does when their maps are corrupt.
+    /// Discards the pool's replicas, as a real pool does when their maps are corrupt.
     pub(crate) fn lose_replicas(&self, pool: &str) {
         self.lock().disks.get_mut(pool).unwrap().replicas.clear();
     }
 
-    /// All replicas on all disks.
+    /// The number of replicas on all disks.
     pub(crate) fn replica_count(&self) -> usize {
         self.lock().disks.values().map(|disk| disk.replicas.len()).sum()
     }
 
-    /// Rules that the operator broke.
+    /// The safety violations recorded so far.
     pub(crate) fn violations(&self) -> Vec<String> {
         self.lock().violations.clone()
     }
@@ -167,7 +170,7 @@ impl World {
         self.lock().groups.get(&id).map(|group| group.voters.keys().copied().collect()).unwrap_or_default()
     }
 
-    /// Blocks of a volume: what its group has, and what its target serves.
+    /// The volume's size in blocks, according to its group and to its target.
     pub(crate) fn blocks(&self, volume: &str) -> (u64, u64) {
         let id: VolumeId = self.sim.get::<CStorVolume>(NAMESPACE, volume).unwrap().uid().unwrap().parse().unwrap();
         let state = self.lock();
@@ -180,7 +183,7 @@ impl World {
         format!("{:#?}", self.lock())
     }
 
-    /// The running pool behind an address.
+    /// The name of the running pool at `endpoint`.
     fn pool_at(&self, endpoint: &str) -> CallResult<String> {
         let unreachable = || CallError::Unreachable { endpoint: endpoint.to_owned(), reason: String::from("refused") };
         let address = endpoint.rsplit_once(':').map(|(ip, _)| ip.to_owned());
@@ -208,7 +211,7 @@ impl World {
         object.is_some_and(|o| self.sim.get::<Deployment>(NAMESPACE, &format!("{}-target", o.name_any())).is_some())
     }
 
-    /// The running target behind an address: the name of its Deployment.
+    /// The Deployment name of the running target at `endpoint`.
     fn target_at(&self, endpoint: &str) -> CallResult<String> {
         let unreachable = || CallError::Unreachable { endpoint: endpoint.to_owned(), reason: String::from("refused") };
         let address = endpoint.rsplit_once(':').map(|(ip, _)| ip.to_owned());
@@ -222,7 +225,7 @@ impl World {
         Ok(name)
     }
 
-    /// What a target reads when it starts.
+    /// The volume table that a target reads from its ConfigMap at startup.
     fn target_file(&self, name: &str) -> VolumeTable {
         let map = self.sim.get::<ConfigMap>(NAMESPACE, name).and_then(|map| map.data).unwrap_or_default();
         let file: Value = map.get("volumes.json").and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
@@ -244,7 +247,7 @@ impl World {
         VolumeTable { volumes: file["volumes"].as_array().into_iter().flatten().map(volume).collect() }
     }
 
-    /// What the pool's process was started with.
+    /// The values of `option` in the pool's command line.
     fn arguments(&self, name: &str, option: &str) -> Vec<String> {
         let deployment = self.sim.get::<Deployment>(NAMESPACE, name);
         let pod = deployment.and_then(|deployment| deployment.spec.template.spec);
@@ -252,38 +255,42 @@ impl World {
         args.windows(2).filter(|pair| pair[0] == option).map(|pair| pair[1].clone()).collect()
     }
 
-    /// Its devices; mirrors with their sides.
+    /// The status of the pool's devices, including their mirror legs.
     fn devices(&self, name: &str) -> Vec<DeviceStatus> {
         let paths = self.arguments(name, "--device");
-        let sides = self.arguments(name, "--sides").first().map_or(1, |sides| sides.parse().unwrap());
-        let side = |path: &String| SideStatus { path: path.clone(), ..SideStatus::default() };
+        let legs = self.arguments(name, "--sides").first().map_or(1, |count| count.parse().unwrap());
+        let leg = |path: &String| SideStatus { path: path.clone(), ..SideStatus::default() };
         let device = |paths: &[String]| DeviceStatus {
             path: paths.join(" + "),
             healthy: true,
-            sides: if sides > 1 { paths.iter().map(side).collect() } else { Vec::new() },
+            sides: if legs > 1 { paths.iter().map(leg).collect() } else { Vec::new() },
             ..DeviceStatus::default()
         };
-        paths.chunks(sides).map(device).collect()
+        paths.chunks(legs).map(device).collect()
     }
 
-    fn guard(state: &State, name: &str, endpoint: &str, expected: &Bytes) -> CallResult<()> {
+    fn check_pool_id(state: &State, name: &str, endpoint: &str, expected: &Bytes) -> CallResult<()> {
         let pool = state.disks[name].pool;
         if !expected.is_empty() && expected[..] != pool.as_bytes()[..] {
-            return Err(refused(endpoint, Code::FailedPrecondition, "this is another pool"));
+            return Err(refused(endpoint, Code::FailedPrecondition, "pool id mismatch"));
         }
         Ok(())
     }
 
-    /// The replica that leads a group now.
+    /// The Raft id of the group's current leader.
     fn leader(&self, state: &State, volume: VolumeId) -> Option<u64> {
         let group = state.groups.get(&volume)?;
-        let up: Vec<u64> =
-            group.voters.iter().filter(|(id, pool)| self.up(state, volume, **id, **pool)).map(|(id, _)| *id).collect();
+        let up: Vec<u64> = group
+            .voters
+            .iter()
+            .filter(|(id, pool)| self.is_up(state, volume, **id, **pool))
+            .map(|(id, _)| *id)
+            .collect();
         let with_data = up.iter().copied().find(|id| !ballast_api::ReplicaId(*id).is_witness());
         group.successor.filter(|id| up.contains(id)).or(with_data).filter(|_| up.len() * 2 > group.voters.len())
     }
 
-    fn up(&self, state: &State, volume: VolumeId, id: u64, pool: PoolId) -> bool {
+    fn is_up(&self, state: &State, volume: VolumeId, id: u64, pool: PoolId) -> bool {
         state.disks.iter().any(|(name, disk)| {
             disk.pool == pool
                 && !state.stopped.contains(name)
@@ -292,7 +299,7 @@ impl World {
         })
     }
 
-    fn leads(&self, state: &State, endpoint: &str, name: &str, volume: VolumeId) -> CallResult<()> {
+    fn check_leader(&self, state: &State, endpoint: &str, name: &str, volume: VolumeId) -> CallResult<()> {
         let leader = self.leader(state, volume);
         let here = state.disks[name].replicas.get(&volume).map(|replica| replica.id);
         if leader.is_none() || leader != here {
@@ -307,7 +314,7 @@ fn id(bytes: &[u8]) -> VolumeId {
 }
 
 #[tonic::async_trait]
-impl Processes for World {
+impl Processes for FakeDataPlane {
     async fn pool_status(&self, endpoint: &str) -> CallResult<PoolStatus> {
         let name = self.pool_at(endpoint)?;
         let devices = self.devices(&name);
@@ -320,7 +327,7 @@ impl Processes for World {
             let mut members = Vec::new();
             if let Some(group) = state.groups.get(volume).cloned() {
                 for (id, pool) in &group.voters {
-                    let up = self.up(&state, *volume, *id, *pool) && !state.behind.contains(pool);
+                    let up = self.is_up(&state, *volume, *id, *pool) && !state.behind.contains(pool);
                     let (matched_index, in_contact) = (Some(if up { 100 } else { 50 }), Some(up));
                     members.push(MemberStatus {
                         replica: *id,
@@ -335,18 +342,18 @@ impl Processes for World {
                         ..MemberStatus::default()
                     });
                 }
-                for (id, (pool, looks)) in &group.learners {
-                    let up = self.up(&state, *volume, *id, *pool);
-                    let filled = up && *looks >= FILLED_AFTER;
-                    let snapshot = (!filled).then(|| ballast_api::control::SnapshotProgress {
-                        blocks_sent: u64::from(*looks),
+                for (id, (pool, polls)) in &group.learners {
+                    let up = self.is_up(&state, *volume, *id, *pool);
+                    let caught_up = up && *polls >= CATCH_UP_POLLS;
+                    let snapshot = (!caught_up).then(|| ballast_api::control::SnapshotProgress {
+                        blocks_sent: u64::from(*polls),
                         blocks_total: 3,
                     });
                     members.push(MemberStatus {
                         replica: *id,
                         pool: pool.to_bytes(),
                         voter: false,
-                        matched_index: Some(if filled { 100 } else { 0 }),
+                        matched_index: Some(if caught_up { 100 } else { 0 }),
                         in_contact: Some(up),
                         snapshot,
                         ..MemberStatus::default()
@@ -356,7 +363,7 @@ impl Processes for World {
             if leader == Some(replica.id)
                 && let Some(group) = state.groups.get_mut(volume)
             {
-                group.learners.values_mut().for_each(|(_, looks)| *looks += 1);
+                group.learners.values_mut().for_each(|(_, polls)| *polls += 1);
             }
             let role = if leader == Some(replica.id) { "leader" } else { "follower" };
             let learner = state.groups.get(volume).is_some_and(|group| group.learners.contains_key(&replica.id));
@@ -398,27 +405,28 @@ impl Processes for World {
     async fn create_replica(&self, endpoint: &str, request: CreateReplicaRequest) -> CallResult<()> {
         let name = self.pool_at(endpoint)?;
         let mut state = self.lock();
-        Self::guard(&state, &name, endpoint, &request.pool)?;
+        Self::check_pool_id(&state, &name, endpoint, &request.pool)?;
         let (volume, pool) = (id(&request.volume), state.disks[&name].pool);
         let members: Vec<u64> = request.members.iter().map(|member| member.replica).collect();
         if let Some(old) = state.disks[&name].replicas.get(&volume) {
             if old.id == request.replica && old.members == members {
                 return Ok(());
             }
-            return Err(refused(endpoint, Code::AlreadyExists, "another replica of the volume is here"));
+            return Err(refused(endpoint, Code::AlreadyExists, "the pool holds another replica of the volume"));
         }
         let group = state.groups.entry(volume).or_default();
-        let took_part = group.voters.contains_key(&request.replica) || group.learners.contains_key(&request.replica);
-        let made = group.made.insert(request.replica, pool);
-        if took_part || (made.is_some() && !group.voters.is_empty()) {
-            state.violations.push(format!("replica {} of {volume} was made a second time", request.replica));
+        let was_member = group.voters.contains_key(&request.replica) || group.learners.contains_key(&request.replica);
+        let created = group.created.insert(request.replica, pool);
+        if was_member || (created.is_some() && !group.voters.is_empty()) {
+            state.violations.push(format!("replica {} of {volume} was created twice", request.replica));
         }
         let replica = Replica { id: request.replica, name: request.name, members };
-        // The first replicas are made with one size, later ones with the group's.
+        // Founding replicas must all have the same size, and later ones the group's.
         let others = state.disks.values().any(|disk| disk.replicas.contains_key(&volume));
         let group = state.groups.entry(volume).or_default();
         if others && group.blocks != 0 && group.blocks != request.blocks {
-            let text = format!("a replica of {volume} was made with {} blocks, not {}", request.blocks, group.blocks);
+            let text =
+                format!("a replica of {volume} was created with {} blocks, not {}", request.blocks, group.blocks);
             state.violations.push(text);
         } else if group.voters.is_empty() {
             group.blocks = request.blocks;
@@ -430,7 +438,7 @@ impl Processes for World {
     async fn form_group(&self, endpoint: &str, request: FormGroupRequest) -> CallResult<()> {
         let name = self.pool_at(endpoint)?;
         let mut state = self.lock();
-        Self::guard(&state, &name, endpoint, &request.pool)?;
+        Self::check_pool_id(&state, &name, endpoint, &request.pool)?;
         let volume = id(&request.volume);
         let formed = state.groups.get(&volume).is_some_and(|group| !group.voters.is_empty());
         if formed {
@@ -439,10 +447,10 @@ impl Processes for World {
         let mut voters = BTreeMap::new();
         for member in &request.members {
             let pool = PoolId::from_slice(&member.pool).unwrap();
-            let there = state.disks.values().any(|disk| {
+            let exists = state.disks.values().any(|disk| {
                 disk.pool == pool && disk.replicas.get(&volume).is_some_and(|replica| replica.id == member.replica)
             });
-            if !there {
+            if !exists {
                 state.violations.push(format!("group of {volume} formed without replica {}", member.replica));
             }
             voters.insert(member.replica, pool);
@@ -454,14 +462,14 @@ impl Processes for World {
     async fn delete_replica(&self, endpoint: &str, request: VolumeRef) -> CallResult<()> {
         let name = self.pool_at(endpoint)?;
         let mut state = self.lock();
-        Self::guard(&state, &name, endpoint, &request.pool)?;
+        Self::check_pool_id(&state, &name, endpoint, &request.pool)?;
         let volume = id(&request.volume);
         let volumes = self.sim.list::<CStorVolume>();
         let object = volumes.iter().find(|object| object.uid() == Some(volume.to_string()));
         let replicas = &mut state.disks.get_mut(&name).unwrap().replicas;
-        let meant = |held: &Replica| request.replica == 0 || held.id == request.replica;
-        if !replicas.get(&volume).is_some_and(meant) {
-            return Ok(()); // another one, or none
+        let is_addressed = |held: &Replica| request.replica == 0 || held.id == request.replica;
+        if !replicas.get(&volume).is_some_and(is_addressed) {
+            return Ok(()); // a different replica, or none
         }
         let target = object.map(|object| format!("{}-target", object.name_any())).unwrap_or_default();
         if request.unused && self.sim.get::<Deployment>(NAMESPACE, &target).is_some() {
@@ -475,7 +483,8 @@ impl Processes for World {
             state.violations.push(format!("voter {} of {volume} was deleted", replica.id));
         }
         if alive && !formed && votes {
-            // The group was formed and nobody noted it: nothing was written, all of it is made again.
+            // The group was formed, but `formed` was never recorded. No data was written, so the
+            // operator starts over.
             state.groups.remove(&volume);
         }
         Ok(())
@@ -484,13 +493,13 @@ impl Processes for World {
     async fn add_learner(&self, endpoint: &str, request: AddLearnerRequest) -> CallResult<()> {
         let name = self.pool_at(endpoint)?;
         let mut state = self.lock();
-        Self::guard(&state, &name, endpoint, &request.pool)?;
+        Self::check_pool_id(&state, &name, endpoint, &request.pool)?;
         let volume = id(&request.volume);
-        self.leads(&state, endpoint, &name, volume)?;
+        self.check_leader(&state, endpoint, &name, volume)?;
         let member = request.member.unwrap();
         let pool = PoolId::from_slice(&member.pool).unwrap();
         if !state.disks[&name].peers.iter().any(|peer| peer.pool == member.pool) {
-            return Err(refused(endpoint, Code::FailedPrecondition, "the leader does not know this pool"));
+            return Err(refused(endpoint, Code::FailedPrecondition, "the leader has no address for this pool"));
         }
         let group = state.groups.get_mut(&volume).unwrap();
         if !group.voters.contains_key(&member.replica) {
@@ -502,21 +511,21 @@ impl Processes for World {
     async fn change_voters(&self, endpoint: &str, request: ChangeVotersRequest) -> CallResult<()> {
         let name = self.pool_at(endpoint)?;
         let mut state = self.lock();
-        Self::guard(&state, &name, endpoint, &request.pool)?;
+        Self::check_pool_id(&state, &name, endpoint, &request.pool)?;
         let volume = id(&request.volume);
-        self.leads(&state, endpoint, &name, volume)?;
+        self.check_leader(&state, endpoint, &name, volume)?;
         let mut group = state.groups[&volume].clone();
         let mut voters = BTreeMap::new();
         for wanted in &request.voters {
             match (group.voters.get(wanted), group.learners.remove(wanted)) {
                 (Some(pool), _) => voters.insert(*wanted, *pool),
-                (None, Some((pool, looks))) if looks >= FILLED_AFTER => voters.insert(*wanted, pool),
-                _ => return Err(refused(endpoint, Code::FailedPrecondition, "no member, or not caught up")),
+                (None, Some((pool, polls))) if polls >= CATCH_UP_POLLS => voters.insert(*wanted, pool),
+                _ => return Err(refused(endpoint, Code::FailedPrecondition, "not a member, or not caught up")),
             };
         }
-        let up = voters.iter().filter(|(id, pool)| self.up(&state, volume, **id, **pool)).count();
+        let up = voters.iter().filter(|(id, pool)| self.is_up(&state, volume, **id, **pool)).count();
         if up * 2 <= voters.len() {
-            return Err(refused(endpoint, Code::FailedPrecondition, "no majority of these would answer"));
+            return Err(refused(endpoint, Code::FailedPrecondition, "a majority of the new voters is unreachable"));
         }
         group.voters = voters;
         state.groups.insert(volume, group);
@@ -526,9 +535,9 @@ impl Processes for World {
     async fn remove_learner(&self, endpoint: &str, request: RemoveLearnerRequest) -> CallResult<()> {
         let name = self.pool_at(endpoint)?;
         let mut state = self.lock();
-        Self::guard(&state, &name, endpoint, &request.pool)?;
+        Self::check_pool_id(&state, &name, endpoint, &request.pool)?;
         let volume = id(&request.volume);
-        self.leads(&state, endpoint, &name, volume)?;
+        self.check_leader(&state, endpoint, &name, volume)?;
         state.groups.get_mut(&volume).unwrap().learners.remove(&request.replica);
         Ok(())
     }
@@ -536,12 +545,12 @@ impl Processes for World {
     async fn grow_volume(&self, endpoint: &str, request: GrowVolumeRequest) -> CallResult<()> {
         let name = self.pool_at(endpoint)?;
         let mut state = self.lock();
-        Self::guard(&state, &name, endpoint, &request.pool)?;
+        Self::check_pool_id(&state, &name, endpoint, &request.pool)?;
         let volume = id(&request.volume);
-        self.leads(&state, endpoint, &name, volume)?;
+        self.check_leader(&state, endpoint, &name, volume)?;
         let group = state.groups.get_mut(&volume).unwrap();
         if request.blocks < group.blocks {
-            return Err(refused(endpoint, Code::InvalidArgument, "it cannot be made smaller"));
+            return Err(refused(endpoint, Code::InvalidArgument, "a volume cannot shrink"));
         }
         group.blocks = request.blocks;
         Ok(())
@@ -553,8 +562,8 @@ impl Processes for World {
         if !state.upgraded.contains(&name) {
             return Err(refused(endpoint, Code::Unimplemented, ""));
         }
-        Self::guard(&state, &name, endpoint, &request.pool)?;
-        self.leads(&state, endpoint, &name, id(&request.volume))?;
+        Self::check_pool_id(&state, &name, endpoint, &request.pool)?;
+        self.check_leader(&state, endpoint, &name, id(&request.volume))?;
         state.groups.get_mut(&id(&request.volume)).unwrap().successor = Some(request.replica);
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Keeps the Secrets as [`super::plan`] says, and gives the operator its own credentials.
+//! Reconciles the TLS Secrets with [`super::plan`], and installs the operator's own credentials.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -31,7 +31,8 @@ struct State {
     policy: Policy,
 }
 
-pub(crate) struct Keeper {
+/// Issues and renews certificates, and migrates the cluster between TLS modes.
+pub(crate) struct CertificateManager {
     secrets: Api<Secret>,
     options: Options,
     tls: TlsOptions,
@@ -44,7 +45,7 @@ fn failed(what: &str, error: impl std::fmt::Display) -> Error {
     Error::NotYet(format!("{what}: {error}"))
 }
 
-impl Keeper {
+impl CertificateManager {
     pub(crate) fn new(
         client: &Client,
         (options, tls): (Options, TlsOptions),
@@ -63,7 +64,7 @@ impl Keeper {
             let plaintext = rollout.with == 0
                 && (self.tls.wanted == Wanted::Off || self.tls.wanted == Wanted::Auto && rollout.without > 0);
             tracing::error!(%error, "cannot set up mutual TLS");
-            if plaintext && error.refusal().is_some() {
+            if plaintext && error.rejection().is_some() {
                 return;
             }
             tokio::time::sleep(RETRY).await;
@@ -188,7 +189,7 @@ impl Keeper {
             }
         };
         let wanted = secrets::credentials(&self.options, holder, &leaf, &state.policy);
-        // The digest of the last write does not show an edit by someone else.
+        // The digest of the last write does not reveal an edit by another client.
         api::ensure(&self.secrets, &wanted, current.filter(|current| current.data == wanted.data)).await?;
         Ok(leaf)
     }
