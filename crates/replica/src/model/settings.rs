@@ -19,8 +19,8 @@ pub const ELECTION_MIN_MS: u64 = 900;
 pub const ELECTION_MAX_MS: u64 = 1200;
 
 /// The longest delay before a follower is sent the commit index. Without an entry to carry it,
-/// openraft sends it immediately in a separate message, which doubles the messages at queue depth
-/// 1. Nothing waits for the notice: reads go to the leader, and a new leader commits its log by
+/// openraft sends it immediately in a separate message, which doubles the messages at a queue depth
+/// of 1. Nothing waits for the notice: reads go to the leader, and a new leader commits its log by
 /// appending an entry of its own.
 pub(crate) const COMMIT_DELAY: Duration = Duration::from_millis(10);
 

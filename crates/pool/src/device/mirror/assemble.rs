@@ -177,7 +177,7 @@ mod tests {
             layout: Layout::default(),
             name: String::new(),
             roster: 0,
-            mirror: Some(MirrorLabel { id: [9; 16], leg: at, generation, legs: legs }),
+            mirror: Some(MirrorLabel { id: [9; 16], leg: at, generation, legs }),
         };
         (label, Arc::new(PoolDevice::new(disks.devices().remove(usize::from(at)))))
     }
