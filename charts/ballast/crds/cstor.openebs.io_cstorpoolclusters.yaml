@@ -713,7 +713,9 @@ spec:
               conditions:
                 description: Ready and PoolManagerAvailable.
                 items:
-                  description: One aspect of an object's state, in the form of all Kubernetes conditions.
+                  description: >-
+                    One aspect of an object's state, in the standard format of Kubernetes
+                    conditions.
                   properties:
                     lastTransitionTime:
                       description: When the status last changed, RFC 3339.
@@ -721,17 +723,17 @@ spec:
                       type: string
                     message:
                       default: ""
-                      description: "For people: what is, and what to do next."
+                      description: A human-readable explanation, with the next step where there is one.
                       type: string
                     reason:
                       default: ""
-                      description: One word for programs.
+                      description: A CamelCase identifier of the cause, for programs.
                       type: string
                     status:
                       description: "\"True\", \"False\" or \"Unknown\"."
                       type: string
                     type:
-                      description: Which aspect, for example "Ready".
+                      description: The name of the condition, such as "Ready".
                       type: string
                   required:
                   - status
@@ -740,17 +742,17 @@ spec:
                 type: array
               desiredInstances:
                 default: 0
-                description: Entries in spec.pools.
+                description: The number of entries in spec.pools.
                 format: int32
                 type: integer
               healthyInstances:
                 default: 0
-                description: Pools that are ONLINE.
+                description: The number of pools that are ONLINE.
                 format: int32
                 type: integer
               provisionedInstances:
                 default: 0
-                description: Pools that exist, including those being removed.
+                description: The number of pools that exist, including those being removed.
                 format: int32
                 type: integer
             type: object

@@ -149,7 +149,9 @@ spec:
               conditions:
                 description: The conditions of the CStorPool, and DiskReplacement for mirrors.
                 items:
-                  description: One aspect of an object's state, in the form of all Kubernetes conditions.
+                  description: >-
+                    One aspect of an object's state, in the standard format of Kubernetes
+                    conditions.
                   properties:
                     lastTransitionTime:
                       description: When the status last changed, RFC 3339.
@@ -157,17 +159,17 @@ spec:
                       type: string
                     message:
                       default: ""
-                      description: "For people: what is, and what to do next."
+                      description: A human-readable explanation, with the next step where there is one.
                       type: string
                     reason:
                       default: ""
-                      description: One word for programs.
+                      description: A CamelCase identifier of the cause, for programs.
                       type: string
                     status:
                       description: "\"True\", \"False\" or \"Unknown\"."
                       type: string
                     type:
-                      description: Which aspect, for example "Ready".
+                      description: The name of the condition, such as "Ready".
                       type: string
                   required:
                   - status
@@ -176,7 +178,7 @@ spec:
                 type: array
               healthyReplicas:
                 default: 0
-                description: Those of them that are Healthy.
+                description: The number of those replicas that are Healthy.
                 format: int32
                 type: integer
               phase:
@@ -185,7 +187,7 @@ spec:
                 type: string
               provisionedReplicas:
                 default: 0
-                description: CStorVolumeReplicas placed in the pool.
+                description: The number of CStorVolumeReplicas placed in the pool.
                 format: int32
                 type: integer
               readOnly:

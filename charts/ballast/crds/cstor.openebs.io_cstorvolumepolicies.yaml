@@ -53,7 +53,7 @@ spec:
                 type: object
               replicaPoolInfo:
                 description: >-
-                  The pools to choose the first replicas from. Repair may use any pool of the
+                  The pools to choose the initial replicas from. Repair may use any pool of the
                   cluster.
                 items:
                   description: A pool that may hold a replica.
@@ -71,7 +71,7 @@ spec:
                 nullable: true
                 properties:
                   affinity:
-                    description: Pods that the target runs beside.
+                    description: Pod affinity of the target pod.
                     nullable: true
                     properties:
                       preferredDuringSchedulingIgnoredDuringExecution:

@@ -29,14 +29,18 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: A request for a device. Made by the operator for each device of a pool.
+        description: >-
+          A claim on a BlockDevice. The operator creates a claim for each device of a
+          pool.
         properties:
           spec:
-            description: A request for a device. Made by the operator for each device of a pool.
+            description: >-
+              A claim on a BlockDevice. The operator creates a claim for each device of a
+              pool.
             properties:
               blockDeviceName:
                 default: ""
-                description: The device that is wanted.
+                description: The name of the requested BlockDevice.
                 type: string
               deviceType:
                 default: ""
@@ -44,15 +48,15 @@ spec:
                 type: string
               hostName:
                 default: ""
-                description: The node it is on.
+                description: The device's node, by its label kubernetes.io/hostname.
                 type: string
             type: object
           status:
-            description: What became of the request.
+            description: The state of the claim.
             nullable: true
             properties:
               message:
-                description: Why it is not bound.
+                description: Why the claim is not bound.
                 nullable: true
                 type: string
               phase:

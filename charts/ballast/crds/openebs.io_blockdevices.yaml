@@ -43,49 +43,53 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: A device of a node. Made and kept true by the node disk manager.
+        description: >-
+          A block device or sparse file on a node. The node disk manager creates and
+          updates it.
         properties:
           spec:
-            description: A device of a node. Made and kept true by the node disk manager.
+            description: >-
+              A block device or sparse file on a node. The node disk manager creates and
+              updates it.
             properties:
               capacity:
                 default:
                   logicalSectorSize: 0
                   physicalSectorSize: 0
                   storage: 0
-                description: Size and sectors.
+                description: The device's size and sector sizes.
                 properties:
                   logicalSectorSize:
                     default: 0
-                    description: Bytes of a logical sector.
+                    description: Logical sector size in bytes.
                     minimum: 0.0
                     type: integer
                   physicalSectorSize:
                     default: 0
-                    description: Bytes of a physical sector.
+                    description: Physical sector size in bytes.
                     minimum: 0.0
                     type: integer
                   storage:
                     default: 0
-                    description: Bytes.
+                    description: Size in bytes.
                     minimum: 0.0
                     type: integer
                 type: object
               claimRef:
-                description: The BlockDeviceClaim that has it.
+                description: The BlockDeviceClaim that is bound to the device. Absent if there is none.
                 nullable: true
                 properties:
                   name:
                     default: ""
-                    description: Name of the BlockDeviceClaim.
+                    description: The name of the BlockDeviceClaim.
                     type: string
                   namespace:
                     default: ""
-                    description: Its namespace.
+                    description: The namespace of the BlockDeviceClaim.
                     type: string
                   uid:
                     default: ""
-                    description: Its uid.
+                    description: The uid of the BlockDeviceClaim.
                     type: string
                 type: object
               details:
@@ -100,65 +104,65 @@ spec:
                   physicalBlockSize: 0
                   serial: ""
                   vendor: ""
-                description: What kind of device it is.
+                description: The device's type and hardware details.
                 properties:
                   compliance:
                     default: ""
-                    description: Standard it follows, as the device says.
+                    description: Present for compatibility; always empty.
                     type: string
                   deviceType:
                     default: ""
-                    description: "\"disk\", \"partition\", \"sparse\", \"loop\", \"lvm\", \"crypt\", \"mpath\", \"raid\"."
+                    description: "\"disk\", \"partition\", \"sparse\", \"loop\", \"lvm\", \"crypt\", \"mpath\" or \"raid\"."
                     type: string
                   driveType:
                     default: ""
-                    description: "\"HDD\", \"SSD\" or \"\"."
+                    description: "\"HDD\", \"SSD\", or empty if unknown."
                     type: string
                   firmwareRevision:
                     default: ""
-                    description: As the device says.
+                    description: The firmware revision that the device reports.
                     type: string
                   hardwareSectorSize:
                     default: 0
-                    description: Bytes.
+                    description: Hardware sector size in bytes.
                     minimum: 0.0
                     type: integer
                   logicalBlockSize:
                     default: 0
-                    description: Bytes.
+                    description: Logical block size in bytes.
                     minimum: 0.0
                     type: integer
                   model:
                     default: ""
-                    description: As the device says.
+                    description: The model that the device reports.
                     type: string
                   physicalBlockSize:
                     default: 0
-                    description: Bytes.
+                    description: Physical block size in bytes.
                     minimum: 0.0
                     type: integer
                   serial:
                     default: ""
-                    description: As the device says.
+                    description: The serial number that the device reports.
                     type: string
                   vendor:
                     default: ""
-                    description: As the device says.
+                    description: The vendor that the device reports.
                     type: string
                 type: object
               devlinks:
                 default: []
-                description: Names that do not change, by kind.
+                description: Stable paths of the device, grouped by kind.
                 items:
-                  description: Names of one kind.
+                  description: A device's stable paths of one kind.
                   properties:
                     kind:
                       default: ""
-                      description: "\"by-id\", \"by-path\"."
+                      description: "\"by-id\" or \"by-path\"."
                       type: string
                     links:
                       default: []
-                      description: The paths.
+                      description: Symbolic links to the device.
                       items:
                         type: string
                       type: array
@@ -168,42 +172,42 @@ spec:
                 default:
                   fsType: ""
                   mountPoint: ""
-                description: The file system that is on it.
+                description: The file system on the device, if any.
                 properties:
                   fsType:
                     default: ""
-                    description: "\"ext4\", \"xfs\", ... or \"\"."
+                    description: The file system's type, such as "ext4" or "xfs". Empty if there is none.
                     type: string
                   mountPoint:
                     default: ""
-                    description: Where it is mounted, or "".
+                    description: Where the file system is mounted. Empty if it is not mounted.
                     type: string
                 type: object
               nodeAttributes:
                 default:
                   nodeName: ""
-                description: Where it is.
+                description: The node that the device is attached to.
                 properties:
                   nodeName:
                     default: ""
-                    description: Name of the node.
+                    description: The name of the Node.
                     type: string
                 type: object
               parentDevice:
-                description: The whole disk, when it is a partition.
+                description: For a partition, the disk that contains it.
                 nullable: true
                 type: string
               partitioned:
                 default: ""
-                description: "\"Yes\" or \"No\"."
+                description: "Whether the device has a partition table: \"Yes\" or \"No\"."
                 type: string
               path:
                 default: ""
-                description: The kernel's name, or the path of a sparse file.
+                description: The kernel's device path, such as /dev/sdb, or the path of a sparse file.
                 type: string
             type: object
           status:
-            description: A device as it is now.
+            description: The observed state of the device.
             nullable: true
             properties:
               claimState:
@@ -211,16 +215,16 @@ spec:
                 description: "\"Unclaimed\", \"Claimed\" or \"Released\" (being wiped)."
                 type: string
               message:
-                description: Why it is not offered for use, or what its health says.
+                description: Why the device is not available for pools, or the finding of its health check.
                 nullable: true
                 type: string
               poolID:
-                description: The pool whose label is on it.
+                description: The UUID of the pool whose label is on the device.
                 nullable: true
                 type: string
               state:
                 default: ""
-                description: "\"Active\", \"Inactive\" (was here, is gone) or \"Unknown\" (its node does not answer)."
+                description: "\"Active\", \"Inactive\" (the device has disappeared) or \"Unknown\" (its node does not report)."
                 type: string
             type: object
         required:

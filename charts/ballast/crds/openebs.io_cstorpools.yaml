@@ -38,46 +38,50 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: "A pool: the storage of one pool pod. Made by the operator from a StoragePoolClaim."
+        description: "A pool: the storage of one pool pod. The operator creates it from a StoragePoolClaim."
         properties:
           spec:
-            description: "A pool: the storage of one pool pod. Made by the operator from a StoragePoolClaim."
+            description: "A pool: the storage of one pool pod. The operator creates it from a StoragePoolClaim."
             properties:
               disks:
                 default:
                   diskList: []
-                description: Paths of the devices, as the pool opens them.
+                description: The paths of the devices that the pool opens.
                 properties:
                   diskList:
                     default: []
-                    description: The names.
+                    description: >-
+                      In a StoragePoolClaim, names from `kubectl get disks`. In a CStorPool, device
+                      paths.
                     items:
                       type: string
                     type: array
                 type: object
               group:
                 default: []
-                description: The BlockDevice objects of the pool.
+                description: >-
+                  The pool's BlockDevices, in groups. In a mirrored pool, each group is one
+                  mirror.
                 items:
-                  description: Devices that belong together.
+                  description: A group of a pool's devices.
                   properties:
                     blockDevice:
                       default: []
-                      description: The devices.
+                      description: The devices of the group.
                       items:
                         description: A device of a pool.
                         properties:
                           deviceID:
                             default: ""
-                            description: Path by which the pool opens it.
+                            description: The path by which the pool opens the device.
                             type: string
                           inUseByPool:
                             default: false
-                            description: Whether the pool uses it.
+                            description: Whether the pool uses the device. False for a mirror leg that is being replaced.
                             type: boolean
                           name:
                             default: ""
-                            description: Name of its BlockDevice object.
+                            description: The name of the BlockDevice.
                             type: string
                         type: object
                       type: array
@@ -85,12 +89,12 @@ spec:
                 type: array
               hostName:
                 default: ""
-                description: The node, by its label kubernetes.io/hostname.
+                description: The pool's node, by its label kubernetes.io/hostname.
                 type: string
               poolSpec:
                 default:
                   poolType: ""
-                description: How the pool lays out its devices.
+                description: The pool's layout and write threshold.
                 properties:
                   cacheFile:
                     description: Accepted for compatibility; has no effect.
@@ -102,10 +106,14 @@ spec:
                     type: boolean
                   poolType:
                     default: ""
-                    description: "\"striped\", or \"mirrored\": always two devices of a node hold the same."
+                    description: |-
+                      "striped" or "mirrored". A mirrored pool stores its data on pairs of devices of one node.
+                      "stripe" and "mirror" are also accepted.
                     type: string
                   roThresholdLimit:
-                    description: "New writes are refused while more than so many percent of a pool are in use: 85 when nothing is said, 100 for never."
+                    description: |-
+                      Percentage of used space above which new writes are refused, 1 to 100. The default, also for
+                      values outside that range, is 85; 100 turns the threshold off.
                     format: int32
                     nullable: true
                     type: integer
@@ -116,7 +124,7 @@ spec:
                 type: object
             type: object
           status:
-            description: The pool as it is now.
+            description: The observed state of the pool.
             nullable: true
             properties:
               capacity:
@@ -124,25 +132,31 @@ spec:
                   free: ""
                   total: ""
                   used: ""
-                description: Space, in the units of the columns.
+                description: >-
+                  Space as last reported by the pool. The suffixes K, M, G and T are powers of
+                  1024.
                 properties:
                   free:
                     default: ""
-                    description: What is free.
+                    description: Unallocated space.
                     type: string
                   total:
                     default: ""
-                    description: All of it, for example "9.94G".
+                    description: Usable size, such as "9.94G".
                     type: string
                   used:
                     default: ""
-                    description: What is allocated.
+                    description: Allocated space.
                     type: string
                 type: object
               conditions:
-                description: Aspects of its state.
+                description: |-
+                  Ready and Schedulable. NearlyFull, ReadOnly, Impaired, Slow and OrphanedReplicas are present
+                  while they apply.
                 items:
-                  description: One aspect of an object's state, in the form of all Kubernetes conditions.
+                  description: >-
+                    One aspect of an object's state, in the standard format of Kubernetes
+                    conditions.
                   properties:
                     lastTransitionTime:
                       description: When the status last changed, RFC 3339.
@@ -150,17 +164,17 @@ spec:
                       type: string
                     message:
                       default: ""
-                      description: "For people: what is, and what to do next."
+                      description: A human-readable explanation, with the next step where there is one.
                       type: string
                     reason:
                       default: ""
-                      description: One word for programs.
+                      description: A CamelCase identifier of the cause, for programs.
                       type: string
                     status:
                       description: "\"True\", \"False\" or \"Unknown\"."
                       type: string
                     type:
-                      description: Which aspect, for example "Ready".
+                      description: The name of the condition, such as "Ready".
                       type: string
                   required:
                   - status
@@ -168,7 +182,7 @@ spec:
                   type: object
                 type: array
               endpoint:
-                description: Where other processes reach it.
+                description: The gRPC address at which other processes reach the pool.
                 nullable: true
                 type: string
               lastTransitionTime:
@@ -176,30 +190,32 @@ spec:
                 nullable: true
                 type: string
               lastUpdateTime:
-                description: When the pool last answered, RFC 3339, to the minute.
+                description: When the pool last responded, RFC 3339, to the minute.
                 nullable: true
                 type: string
               message:
                 default: ""
-                description: Why it is not healthy and what to do.
+                description: Why the pool is not healthy, and what to do.
                 type: string
               phase:
                 default: ""
-                description: "\"Init\", \"Healthy\", \"Degraded\", \"Offline\", \"Unknown\", or \"Error\"."
+                description: |-
+                  "Init", "Healthy", "Degraded", "Offline" (the pool does not respond and its pod is not
+                  ready), "Unknown" (it does not respond although its pod is ready) or "Error".
                 type: string
               poolID:
-                description: >-
-                  Identity of the pool, as its devices say. Another one behind the same name is
+                description: |-
+                  The pool's UUID, from the labels on its devices. A different UUID under the same name means
                   an empty pool on new devices.
                 nullable: true
                 type: string
               readOnly:
                 default: false
-                description: Whether it refuses writes.
+                description: Whether the pool refuses new writes for lack of space.
                 type: boolean
               replicas:
                 default: 0
-                description: Replicas in the pool.
+                description: The number of replicas in the pool.
                 format: int32
                 type: integer
             type: object

@@ -32,30 +32,34 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: A replica of a volume in a pool. Made by the operator.
+        description: One pool's replica of a volume. The operator creates it.
         properties:
           spec:
-            description: A replica of a volume in a pool. Made by the operator.
+            description: One pool's replica of a volume. The operator creates it.
             properties:
               capacity:
                 default: ""
-                description: Size of the volume, a Kubernetes quantity.
+                description: The volume's size, a Kubernetes quantity such as "10Gi".
                 type: string
               founding:
                 default: false
-                description: Whether it was among those that formed the group.
+                description: Whether the replica is one of the initial members that formed the Raft group.
                 type: boolean
               poolID:
                 default: ""
-                description: "The pool, by identity: a pool on new devices under the same name is another one."
+                description: |-
+                  The UUID of the replica's pool. A pool that is recreated on new devices has a different
+                  UUID, even under the same name.
                 type: string
               replicaid:
                 default: ""
-                description: Its Raft id in the volume's group.
+                description: >-
+                  The replica's id in the volume's Raft group, a decimal number. It is never
+                  reused.
                 type: string
               targetIP:
                 default: ""
-                description: Address of the volume's Service.
+                description: The IP address of the volume's Service.
                 type: string
               zvolWorkers:
                 description: Accepted for compatibility; has no effect.
@@ -63,28 +67,30 @@ spec:
                 type: string
             type: object
           status:
-            description: The replica as it is now.
+            description: The observed state of the replica.
             nullable: true
             properties:
               capacity:
                 default:
                   totalAllocated: ""
                   used: ""
-                description: Space.
+                description: The space that the replica uses. The suffixes K, M, G and T are powers of 1024.
                 properties:
                   totalAllocated:
                     default: ""
-                    description: What it takes in the pool.
+                    description: Space allocated in the pool, snapshots included, such as "1.58M".
                     type: string
                   used:
                     default: ""
-                    description: What the volume holds.
+                    description: The same as totalAllocated.
                     type: string
                 type: object
               conditions:
-                description: Aspects of its state.
+                description: Ready, and Impaired with the cause while the replica is not healthy.
                 items:
-                  description: One aspect of an object's state, in the form of all Kubernetes conditions.
+                  description: >-
+                    One aspect of an object's state, in the standard format of Kubernetes
+                    conditions.
                   properties:
                     lastTransitionTime:
                       description: When the status last changed, RFC 3339.
@@ -92,17 +98,17 @@ spec:
                       type: string
                     message:
                       default: ""
-                      description: "For people: what is, and what to do next."
+                      description: A human-readable explanation, with the next step where there is one.
                       type: string
                     reason:
                       default: ""
-                      description: One word for programs.
+                      description: A CamelCase identifier of the cause, for programs.
                       type: string
                     status:
                       description: "\"True\", \"False\" or \"Unknown\"."
                       type: string
                     type:
-                      description: Which aspect, for example "Ready".
+                      description: The name of the condition, such as "Ready".
                       type: string
                   required:
                   - status
@@ -115,13 +121,13 @@ spec:
                 type: string
               made:
                 default: false
-                description: >-
-                  Whether it was made in its pool; noted just before. Its id is not used for an
-                  empty one after that.
+                description: |-
+                  Set just before the replica is created in its pool. From then on, its id is never given to
+                  an empty replica.
                 type: boolean
               message:
                 default: ""
-                description: Why it is not healthy and what to do.
+                description: Why the replica is not healthy, and what to do.
                 type: string
               phase:
                 default: ""
@@ -134,40 +140,40 @@ spec:
                 nullable: true
                 properties:
                   etaSeconds:
-                    description: The leader's estimate of the time left.
+                    description: The leader's estimate of the time left, in seconds.
                     minimum: 0.0
                     nullable: true
                     type: integer
                   percent:
-                    description: >-
-                      Share of a rebuild that was sent. Absent while the replica reads the leader's
-                      log.
+                    description: |-
+                      Percentage of the rebuild that was sent, 0 to 100. Absent while the replica catches up from
+                      the leader's log.
                     maximum: 255.0
                     minimum: 0.0
                     nullable: true
                     type: integer
                   remainingBytes:
-                    description: Data that is still to be sent, rounded up to whole MiB.
+                    description: Bytes still to be sent, rounded up to whole MiB.
                     minimum: 0.0
                     nullable: true
                     type: integer
                 type: object
               rebuild:
-                description: Progress of a rebuild.
+                description: Progress of the rebuild. Present only while blocks are being copied.
                 nullable: true
                 properties:
                   done:
                     default: ""
-                    description: Bytes sent.
+                    description: Data sent so far, such as "1.58M".
                     type: string
                   percent:
                     default: 0
-                    description: done / total.
+                    description: Percentage of the data that was sent, 0 to 100.
                     format: int32
                     type: integer
                   total:
                     default: ""
-                    description: Bytes to send in all.
+                    description: Total data to send, such as "10G".
                     type: string
                 type: object
             type: object

@@ -30,21 +30,23 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: >-
-          A volume. Made by the provisioner or the CSI driver; the operator makes its
+        description: |-
+          A replicated volume. The provisioner or the CSI driver creates it, and the operator creates its
           replicas, target and Service.
         properties:
           spec:
-            description: >-
-              A volume. Made by the provisioner or the CSI driver; the operator makes its
+            description: |-
+              A replicated volume. The provisioner or the CSI driver creates it, and the operator creates its
               replicas, target and Service.
             properties:
               capacity:
-                description: Size, a Kubernetes quantity.
+                description: The requested size, a Kubernetes quantity such as "10Gi".
                 type: string
               consistencyFactor:
                 default: 0
-                description: "Replicas that must have a write before it is answered: a majority."
+                description: |-
+                  Informational: a majority of replicationFactor when the volume was created. A write is
+                  always acknowledged by a majority, whatever this field holds.
                 format: int32
                 type: integer
               desiredReplicationFactor:
@@ -53,7 +55,7 @@ spec:
                 nullable: true
                 type: integer
               iqn:
-                description: iSCSI name.
+                description: The volume's iSCSI qualified name. Set by the operator.
                 nullable: true
                 type: string
               nodeBase:
@@ -61,25 +63,31 @@ spec:
                 nullable: true
                 type: string
               preferredNode:
-                description: Prefer a replica, and the target, on this node.
+                description: |-
+                  The node on which a replica and the target are placed if possible, by its label
+                  kubernetes.io/hostname.
                 nullable: true
                 type: string
               replicaAntiAffinity:
-                description: Volumes with the same value keep their replicas in different pools.
+                description: >-
+                  Keeps this volume's replicas out of the pools that other volumes of the same
+                  group use.
                 nullable: true
                 properties:
                   group:
-                    description: "Which volumes: those with the same value."
+                    description: The name of the group. The rule applies among volumes with the same name here.
                     type: string
                   required:
                     default: false
-                    description: Whether the volume is rather not made than breaking the rule.
+                    description: |-
+                      If true, a replica is not placed unless the rule can be met. If false (the default), the
+                      rule is a preference.
                     type: boolean
                 required:
                 - group
                 type: object
               replicationFactor:
-                description: Replicas of the volume, 1 to 5. May be changed.
+                description: The number of replicas, 1 to 5. Change it to scale the volume.
                 format: int32
                 type: integer
               status:
@@ -91,15 +99,15 @@ spec:
                 description: The StoragePoolClaim whose pools hold the replicas.
                 type: string
               targetIP:
-                description: Address of the volume's Service; set by the operator.
+                description: The IP address of the volume's Service. Set by the operator.
                 nullable: true
                 type: string
               targetPort:
-                description: iSCSI port.
+                description: The iSCSI port, "3260". Set by the operator.
                 nullable: true
                 type: string
               targetPortal:
-                description: "`targetIP:targetPort`; set by the operator."
+                description: The iSCSI portal, `targetIP:targetPort`. Set by the operator.
                 nullable: true
                 type: string
             required:
@@ -107,17 +115,21 @@ spec:
             - replicationFactor
             type: object
           status:
-            description: The volume as it is now.
+            description: The observed state of the volume.
             nullable: true
             properties:
               capacity:
                 default: ""
-                description: Size that is served.
+                description: The size that is served, a Kubernetes quantity.
                 type: string
               conditions:
-                description: Aspects of its state.
+                description: >-
+                  Ready, Redundant and ReadOnly. Unavailable, Damaged and Slow are present while
+                  they apply.
                 items:
-                  description: One aspect of an object's state, in the form of all Kubernetes conditions.
+                  description: >-
+                    One aspect of an object's state, in the standard format of Kubernetes
+                    conditions.
                   properties:
                     lastTransitionTime:
                       description: When the status last changed, RFC 3339.
@@ -125,17 +137,17 @@ spec:
                       type: string
                     message:
                       default: ""
-                      description: "For people: what is, and what to do next."
+                      description: A human-readable explanation, with the next step where there is one.
                       type: string
                     reason:
                       default: ""
-                      description: One word for programs.
+                      description: A CamelCase identifier of the cause, for programs.
                       type: string
                     status:
                       description: "\"True\", \"False\" or \"Unknown\"."
                       type: string
                     type:
-                      description: Which aspect, for example "Ready".
+                      description: The name of the condition, such as "Ready".
                       type: string
                   required:
                   - status
@@ -144,18 +156,22 @@ spec:
                 type: array
               epoch:
                 default: 0
-                description: The newest target's number.
+                description: >-
+                  The newest target's epoch. It increases each time a target takes over the
+                  volume.
                 format: int64
                 type: integer
               formed:
                 default: false
                 description: >-
-                  Whether the volume's Raft group was formed. After that no first member is made
-                  again.
+                  Whether the volume's Raft group was formed. After that, no initial member is
+                  ever recreated.
                 type: boolean
               lastReplicaID:
                 default: 0
-                description: "The highest replica id given so far. Never goes back: an id that has voted is never used again."
+                description: |-
+                  The highest replica id assigned so far. It never decreases, because an id that has voted
+                  must not be reused.
                 format: int64
                 type: integer
               lastTransitionTime:
@@ -163,42 +179,48 @@ spec:
                 nullable: true
                 type: string
               lastUpdateTime:
-                description: When the leader last answered, RFC 3339, to the minute.
+                description: When the leader last responded, RFC 3339, to the minute.
                 nullable: true
                 type: string
               leader:
-                description: The pool that leads.
+                description: The CStorPool that holds the Raft leader. Absent while there is no leader.
                 nullable: true
                 type: string
               message:
                 default: ""
-                description: Why it is not healthy and what to do.
+                description: Why the volume is not healthy, and what to do.
                 type: string
               phase:
                 default: ""
-                description: "\"Init\", \"Healthy\", \"Degraded\", \"Offline\", \"Unknown\", \"Deleting\" or \"Invalid\"."
+                description: |-
+                  "Init", "Healthy", "Degraded" (serving with reduced redundancy), "Offline" (not serving),
+                  "Unknown", "Deleting" or "Invalid" (its settings cannot be used).
                 type: string
               replicaStatuses:
                 default: []
-                description: The replicas, as the leader sees them.
+                description: The state of each replica. A witness is not listed.
                 items:
                   description: A replica in the volume's status.
                   properties:
                     checkpointedIOSeq:
                       default: ""
-                      description: The last log index it has.
+                      description: |-
+                        The index of the replica's last log entry, rounded down to three significant digits. Empty
+                        if the replica does not report.
                       type: string
                     mode:
                       default: ""
-                      description: "\"Healthy\", \"Degraded\", \"Rebuilding\", \"Offline\" or \"Unknown\"."
+                      description: |-
+                        The replica's phase: "Init", "Healthy", "Degraded", "Rebuilding", "Offline", "Unknown" or
+                        "Error".
                       type: string
                     quorum:
                       default: ""
-                      description: "\"1\" when it votes."
+                      description: "\"1\" if the replica is a voter, and otherwise \"0\"."
                       type: string
                     replicaId:
                       default: ""
-                      description: Its Raft id.
+                      description: The replica's id in the volume's Raft group, a decimal number.
                       type: string
                   type: object
                 type: array

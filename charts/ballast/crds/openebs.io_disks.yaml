@@ -29,23 +29,23 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: >-
-          A device of a node, in the older form. Made by the node disk manager beside the
+        description: |-
+          A device on a node, in cStor's older format. The node disk manager creates it beside the
           BlockDevice.
         properties:
           spec:
-            description: >-
-              A device of a node, in the older form. Made by the node disk manager beside the
+            description: |-
+              A device on a node, in cStor's older format. The node disk manager creates it beside the
               BlockDevice.
             properties:
               capacity:
                 default:
                   storage: 0
-                description: Size.
+                description: The disk's size.
                 properties:
                   storage:
                     default: 0
-                    description: Bytes.
+                    description: Size in bytes.
                     minimum: 0.0
                     type: integer
                 type: object
@@ -54,34 +54,34 @@ spec:
                   model: ""
                   serial: ""
                   vendor: ""
-                description: As the device says.
+                description: The disk's hardware details.
                 properties:
                   model:
                     default: ""
-                    description: Model.
+                    description: The model that the disk reports.
                     type: string
                   serial:
                     default: ""
-                    description: Serial number.
+                    description: The serial number that the disk reports.
                     type: string
                   vendor:
                     default: ""
-                    description: Vendor.
+                    description: The vendor that the disk reports.
                     type: string
                 type: object
               devlinks:
                 default: []
-                description: Names that do not change, by kind.
+                description: Stable paths of the disk, grouped by kind.
                 items:
-                  description: Names of one kind.
+                  description: A device's stable paths of one kind.
                   properties:
                     kind:
                       default: ""
-                      description: "\"by-id\", \"by-path\"."
+                      description: "\"by-id\" or \"by-path\"."
                       type: string
                     links:
                       default: []
-                      description: The paths.
+                      description: Symbolic links to the device.
                       items:
                         type: string
                       type: array
@@ -89,16 +89,16 @@ spec:
                 type: array
               path:
                 default: ""
-                description: The kernel's name, or the path of a sparse file.
+                description: The kernel's device path, such as /dev/sdb, or the path of a sparse file.
                 type: string
             type: object
           status:
-            description: A disk as it is now.
+            description: The observed state of the disk.
             nullable: true
             properties:
               state:
                 default: ""
-                description: "\"Active\", \"Inactive\" or \"Unknown\"."
+                description: "\"Active\", \"Inactive\" (the disk has disappeared) or \"Unknown\" (its node does not report)."
                 type: string
             type: object
         required:

@@ -36,21 +36,23 @@ spec:
     schema:
       openAPIV3Schema:
         description: |-
-          A request for pools. Without a list of devices, one pool is made on each of up to `maxPools` nodes, of as many free
-          devices as the pool type needs (striped: one). With a list, one pool is made on each node that has listed devices.
+          A request for pools. Without a list of devices, one pool is created on each of up to `maxPools`
+          nodes, from as many free devices as the pool type needs: one if striped, two if mirrored. With a
+          list, one pool is created on each node that has listed devices.
         properties:
           spec:
             description: |-
-              A request for pools. Without a list of devices, one pool is made on each of up to `maxPools` nodes, of as many free
-              devices as the pool type needs (striped: one). With a list, one pool is made on each node that has listed devices.
+              A request for pools. Without a list of devices, one pool is created on each of up to `maxPools`
+              nodes, from as many free devices as the pool type needs: one if striped, two if mirrored. With a
+              list, one pool is created on each node that has listed devices.
             properties:
               blockDevices:
-                description: Devices to use, by name of their BlockDevice object.
+                description: The devices to use, by the names of their BlockDevice objects.
                 nullable: true
                 properties:
                   blockDeviceList:
                     default: []
-                    description: The names.
+                    description: Names from `kubectl get blockdevices`.
                     items:
                       type: string
                     type: array
@@ -60,12 +62,14 @@ spec:
                 nullable: true
                 type: string
               disks:
-                description: Devices to use, by name of their Disk object.
+                description: The devices to use, by the names of their Disk objects.
                 nullable: true
                 properties:
                   diskList:
                     default: []
-                    description: The names.
+                    description: >-
+                      In a StoragePoolClaim, names from `kubectl get disks`. In a CStorPool, device
+                      paths.
                     items:
                       type: string
                     type: array
@@ -75,7 +79,9 @@ spec:
                 nullable: true
                 type: string
               maxPools:
-                description: How many pools are made at most when no devices are listed; 3 when absent or 0.
+                description: >-
+                  The maximum number of pools to create when no devices are listed. Absent or 0
+                  means 3.
                 format: int32
                 nullable: true
                 type: integer
@@ -89,13 +95,13 @@ spec:
                 nullable: true
                 type: string
               name:
-                description: A name for people; the object's own name counts.
+                description: Informational only. The claim is identified by `metadata.name`.
                 nullable: true
                 type: string
               nodeSelector:
-                description: >-
-                  Pools are made only on these nodes, by value of their label
-                  kubernetes.io/hostname.
+                description: |-
+                  Restricts the pools to these nodes, given as values of the label kubernetes.io/hostname. The
+                  default is all nodes.
                 items:
                   type: string
                 type: array
@@ -106,7 +112,7 @@ spec:
               poolSpec:
                 default:
                   poolType: ""
-                description: How the pools lay out their devices.
+                description: The layout and write threshold of the pools.
                 properties:
                   cacheFile:
                     description: Accepted for compatibility; has no effect.
@@ -118,10 +124,14 @@ spec:
                     type: boolean
                   poolType:
                     default: ""
-                    description: "\"striped\", or \"mirrored\": always two devices of a node hold the same."
+                    description: |-
+                      "striped" or "mirrored". A mirrored pool stores its data on pairs of devices of one node.
+                      "stripe" and "mirror" are also accepted.
                     type: string
                   roThresholdLimit:
-                    description: "New writes are refused while more than so many percent of a pool are in use: 85 when nothing is said, 100 for never."
+                    description: |-
+                      Percentage of used space above which new writes are refused, 1 to 100. The default, also for
+                      values outside that range, is 85; 100 turns the threshold off.
                     format: int32
                     nullable: true
                     type: integer
@@ -131,17 +141,21 @@ spec:
                     type: boolean
                 type: object
               type:
-                description: "\"sparse\" (files made by the node disk manager) or \"disk\". If absent: the type of the listed devices, else \"sparse\"."
+                description: |-
+                  The kind of device to use: "sparse" (files created by the node disk manager) or "disk". The
+                  default is the type of the listed devices, or "sparse" if none are listed.
                 type: string
             type: object
           status:
-            description: What became of the request.
+            description: The state of the claim's pools.
             nullable: true
             properties:
               conditions:
-                description: Why there are fewer pools than wanted.
+                description: PoolsProvisioned, which explains why there are fewer pools than requested.
                 items:
-                  description: One aspect of an object's state, in the form of all Kubernetes conditions.
+                  description: >-
+                    One aspect of an object's state, in the standard format of Kubernetes
+                    conditions.
                   properties:
                     lastTransitionTime:
                       description: When the status last changed, RFC 3339.
@@ -149,17 +163,17 @@ spec:
                       type: string
                     message:
                       default: ""
-                      description: "For people: what is, and what to do next."
+                      description: A human-readable explanation, with the next step where there is one.
                       type: string
                     reason:
                       default: ""
-                      description: One word for programs.
+                      description: A CamelCase identifier of the cause, for programs.
                       type: string
                     status:
                       description: "\"True\", \"False\" or \"Unknown\"."
                       type: string
                     type:
-                      description: Which aspect, for example "Ready".
+                      description: The name of the condition, such as "Ready".
                       type: string
                   required:
                   - status
@@ -168,16 +182,18 @@ spec:
                 type: array
               healthyPools:
                 default: 0
-                description: Pools that are healthy now.
+                description: The number of healthy pools.
                 format: int32
                 type: integer
               phase:
                 default: ""
-                description: "\"Online\" when at least one pool serves, else \"Pending\"."
+                description: |-
+                  "Online" if at least one pool is healthy, "Invalid" if the claim cannot be used, and
+                  otherwise "Pending".
                 type: string
               pools:
                 default: 0
-                description: Pools that were made.
+                description: The number of pools that were created.
                 format: int32
                 type: integer
             type: object

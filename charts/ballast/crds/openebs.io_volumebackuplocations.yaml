@@ -30,10 +30,10 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: An S3 bucket that holds backups. Only those in Ballast's namespace are used.
+        description: An S3 bucket that holds backups. Only locations in Ballast's namespace are used.
         properties:
           spec:
-            description: An S3 bucket that holds backups. Only those in Ballast's namespace are used.
+            description: An S3 bucket that holds backups. Only locations in Ballast's namespace are used.
             properties:
               addressing:
                 description: "\"path\" (the default) or \"virtual-host\": whether the bucket's name goes in the path or the host name."
@@ -48,7 +48,7 @@ spec:
                 nullable: true
                 properties:
                   activeDeadlineSeconds:
-                    description: A Job fails after this long. The default is seven days.
+                    description: A Job fails after this many seconds. The default is seven days.
                     format: int64
                     minimum: 1.0
                     nullable: true
@@ -277,7 +277,7 @@ spec:
                 type: integer
               backups:
                 default: []
-                description: The names of the newest 500 of them, newest first.
+                description: The names of the 500 newest backups, newest first.
                 items:
                   type: string
                 type: array
@@ -290,7 +290,7 @@ spec:
                 type: array
               message:
                 default: ""
-                description: Why it is unavailable.
+                description: Why the location is unavailable.
                 type: string
               phase:
                 default: ""

@@ -57,9 +57,9 @@ spec:
                 description: Set this to delete the stored backup, and then this object. It cannot be undone.
                 type: boolean
               verify:
-                description: >-
-                  Any text, such as a date. Each new value has the completed backup downloaded
-                  and checked once.
+                description: |-
+                  Any text, such as a date. Each new value triggers one verification, which downloads and
+                  checks the completed backup.
                 maxLength: 253
                 nullable: true
                 type: string
@@ -72,12 +72,12 @@ spec:
             nullable: true
             properties:
               completionTime:
-                description: When it completed or failed, RFC 3339.
+                description: When the backup completed or failed, RFC 3339.
                 nullable: true
                 type: string
               message:
                 default: ""
-                description: What it waits for, or why it failed.
+                description: What the backup is waiting for, or why it failed.
                 type: string
               percent:
                 default: 0
@@ -90,7 +90,7 @@ spec:
                 type: string
               sizeBytes:
                 default: 0
-                description: The volume's size.
+                description: The volume's size, in bytes.
                 format: int64
                 type: integer
               snapshotTime:
@@ -105,7 +105,7 @@ spec:
                 type: string
               uploadedBytes:
                 default: 0
-                description: What this backup added to the location.
+                description: Bytes that this backup added to the location.
                 format: int64
                 type: integer
               verification:
@@ -118,7 +118,7 @@ spec:
                     type: string
                   request:
                     default: ""
-                    description: The value of `spec.verify` that asked for it.
+                    description: The value of `spec.verify` that requested the verification.
                     type: string
                   result:
                     default: ""
@@ -126,7 +126,7 @@ spec:
                     type: string
                   time:
                     default: ""
-                    description: When it finished, RFC 3339.
+                    description: When the verification finished, RFC 3339.
                     type: string
                 type: object
               volume:

@@ -95,24 +95,24 @@ spec:
                 description: The uid of the PVC that was created.
                 type: string
               completionTime:
-                description: When it completed or failed, RFC 3339.
+                description: When the restore completed or failed, RFC 3339.
                 nullable: true
                 type: string
               damagedBytes:
-                description: "With `skipDamaged`: how much of the volume may differ from the backup's snapshot."
+                description: "With `skipDamaged`: how many bytes of the volume may differ from the backup's snapshot."
                 format: int64
                 nullable: true
                 type: integer
               damagedRanges:
-                description: >-
-                  Up to 64 ranges, as OFFSET+LENGTH in bytes, that include all of it. They hold
-                  zeroes or older data.
+                description: |-
+                  Up to 64 ranges, as OFFSET+LENGTH in bytes, that cover all the damage. They hold zeroes or
+                  older data.
                 items:
                   type: string
                 type: array
               message:
                 default: ""
-                description: What it waits for, or why it failed.
+                description: What the restore is waiting for, or why it failed.
                 type: string
               percent:
                 default: 0
@@ -125,7 +125,7 @@ spec:
                 type: string
               volume:
                 default: ""
-                description: The CStorVolume that is filled.
+                description: The CStorVolume that is being restored.
                 type: string
             type: object
         required:

@@ -120,13 +120,15 @@ spec:
                 nullable: true
                 properties:
                   volumeSnapshotClassName:
-                    description: The default is the cluster's default class for Ballast's CSI driver.
+                    description: |-
+                      The VolumeSnapshotClass to use. The default is the cluster's default class for Ballast's CSI
+                      driver.
                     nullable: true
                     type: string
                 type: object
               suspend:
                 default: false
-                description: Stops creating and deleting.
+                description: If true, the schedule creates and deletes nothing. The default is false.
                 type: boolean
               verifySchedule:
                 description: >-
@@ -153,7 +155,7 @@ spec:
                 type: string
               message:
                 default: ""
-                description: Why it is invalid, or what its last run skipped.
+                description: Why the schedule is invalid, or what its last run skipped.
                 type: string
               nextScheduleTime:
                 description: The time of the next run, RFC 3339.
