@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ballast_api::Cause;
 use ballast_api::k8s::class::csi::ENCRYPTED;
-use ballast_api::k8s::conditions::has_cause;
+use ballast_api::k8s::conditions::is_read_only;
 use ballast_api::k8s::config::Config;
 use ballast_api::k8s::records::{Origin, REQUIRE_ATTACHMENT, Record as _, is_set};
 use ballast_api::k8s::{CStorVolume, labels};
@@ -45,7 +44,8 @@ pub(super) fn entry(volume: &CStorVolume) -> Result<VolumeEntry, Status> {
     let status = volume.status.clone().unwrap_or_default();
     let phase = if status.phase.is_empty() { "Init" } else { &status.phase };
     // A volume on a full pool stays Healthy, so that the pool can restart, but it rejects writes.
-    let abnormal = phase != "Healthy" || has_cause(&status.conditions, Cause::PoolFull);
+    // An older operator reports that only in the message, so any message from it counts.
+    let abnormal = phase != "Healthy" || is_read_only(&status.conditions).unwrap_or(!status.message.is_empty());
     let message = if status.message.is_empty() { phase.to_owned() } else { format!("{phase}: {}", status.message) };
     let status = VolumeStatus {
         published_node_ids: read_or_empty::<Published>(volume)?.0.into_keys().collect(),
@@ -100,13 +100,15 @@ fn page<T>(mut all: BTreeMap<String, T>, max_entries: i32, token: &str) -> Resul
 
 #[cfg(test)]
 mod tests {
+    use ballast_api::Cause;
+    use ballast_api::k8s::Condition;
     use ballast_api::k8s::conditions::{READ_ONLY, problem};
     use ballast_api::k8s::volume::{CStorVolumeSpec, CStorVolumeStatus};
 
     use super::*;
 
     #[test]
-    fn a_healthy_volume_is_abnormal_only_if_its_conditions_name_a_full_pool() {
+    fn a_healthy_volume_is_abnormal_if_it_may_be_read_only() {
         let is_abnormal = |conditions, message: &str| {
             let mut volume = CStorVolume::new("v", CStorVolumeSpec::default());
             let (phase, message) = (String::from("Healthy"), message.to_owned());
@@ -114,6 +116,10 @@ mod tests {
             entry(&volume).unwrap().status.unwrap().volume_condition.unwrap().abnormal
         };
         assert!(is_abnormal(vec![problem(READ_ONLY, Cause::PoolFull, "")], ""));
-        assert!(!is_abnormal(Vec::new(), "8 KiB of snapshot writes are refused cannot be read"));
+        let writable = Condition::new(READ_ONLY, "False", "Writable", "");
+        assert!(!is_abnormal(vec![writable], "8 KiB of snapshot writes are refused cannot be read"));
+        // The status of an older operator.
+        assert!(is_abnormal(Vec::new(), "new writes are refused: no free space in p"));
+        assert!(!is_abnormal(Vec::new(), ""));
     }
 }
