@@ -163,6 +163,16 @@ tests:
         eval_time: 6m
         exp_samples:
           - {labels: '{pool="p", device="a", severity="warning"}', value: 1}
+  - name: "BallastDiskFailing: other causes are silent"
+    interval: 1m
+    input_series:
+      - {series: 'ballast_block_device_cause{node="n", block_device="a", cause="Failing"}', values: '1+0x90'}
+      - {series: 'ballast_block_device_cause{node="n", block_device="b", cause="ThresholdReached"}', values: '1+0x90'}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="BallastDiskFailing", alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{node="n", block_device="a", severity="warning"}', value: 1}
   - name: "BallastDeviceErrors: old errors and restarts are silent"
     interval: 1m
     input_series:

@@ -161,6 +161,14 @@ groups:
         annotations:
           summary: Device {{ $labels.device }} of pool {{ $labels.pool }} is unhealthy.
           runbook_url: docs/runbook.md#a-device-is-unhealthy
+      - alert: BallastDiskFailing
+        expr: |
+          max by (node, block_device) (ballast_block_device_cause{cause="Failing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Disk {{ $labels.block_device }} on node {{ $labels.node }} predicts its own failure.
+          runbook_url: docs/runbook.md#a-device-is-unhealthy
       - alert: BallastDeviceErrors
         expr: |
           sum by (pool, device) (increase(ballast_device_bad_blocks_total[1h])) > 0
