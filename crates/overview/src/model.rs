@@ -90,7 +90,8 @@ pub struct Problem {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Gap {
-    /// The missing part, such as `volumes` or `events`. It is a stable key that programs may compare.
+    /// The missing part, such as `volumes`, `events` or `snapshots of VOLUME`. It is a stable key that
+    /// programs may compare.
     pub what: String,
     /// The reason, such as a missing permission.
     pub why: String,

@@ -433,7 +433,8 @@ impl Bitmap {
     }
 
     /// Makes checkpoints store a used block as free. Every deferred free starts here, so a block that is
-    /// already free is caught before any record of this second free is written.
+    /// already free is caught before any record of this second free is written. A second free while the
+    /// first is still deferred shows only when both are released, and not if the block is reused between.
     pub(crate) fn set_volatile(&mut self, addr: u64) {
         let Some((region, _, word, bit)) = self.region_of(addr) else { return };
         let is_allocated = region.is_allocated(word, bit);
