@@ -18,7 +18,11 @@ conda_create() { # prefix package...
   # An interrupted run leaves a directory that the clients refuse to use.
   rm -rf "$prefix"
   case $client in
-    "$RATTLER_ENV"/*) "$client" "$CONDA_SCRIPTS/conda.py" "$prefix" "$@" ;;
+    # py-rattler occasionally crashes with a segmentation fault, so it gets a second attempt.
+    "$RATTLER_ENV"/*)
+      "$client" "$CONDA_SCRIPTS/conda.py" "$prefix" "$@" ||
+        { rm -rf "$prefix" && "$client" "$CONDA_SCRIPTS/conda.py" "$prefix" "$@"; }
+      ;;
     *) "$client" create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "$@" >/dev/null ;;
   esac
 }
