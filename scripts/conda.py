@@ -1,6 +1,7 @@
 """Creates an environment from conda-forge with py-rattler: conda.py PREFIX PACKAGE..."""
 
 import asyncio
+import os
 import sys
 
 from rattler import VirtualPackage, install, solve
@@ -15,3 +16,5 @@ if __name__ == "__main__":
     if len(sys.argv) < 3:
         sys.exit(__doc__)
     asyncio.run(create(sys.argv[1], sys.argv[2:]))
+    # py-rattler's threads may outlive the call and crash the interpreter's shutdown, so skip that.
+    os._exit(0)
