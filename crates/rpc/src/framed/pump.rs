@@ -25,6 +25,10 @@ const LINGER: Duration = Duration::from_secs(1);
 /// The sender stops taking messages at this size, so that urgent ones do not queue behind much data.
 const BATCH_BYTES: usize = 512 << 10;
 const MAX_SLICES: usize = 128;
+/// How often the sender lets other tasks run before it writes, so that the messages of many volumes share a write.
+const GATHER_TURNS: u32 = 4;
+/// From this size on, a write is worth its system call.
+const GATHER_BYTES: usize = 64 << 10;
 
 /// The messages from the other side. The connection closes shortly after this ends or is dropped.
 pub struct Incoming<M> {
@@ -100,6 +104,7 @@ async fn send<M: Message>(
             }
         };
         idle = false;
+        let mut turns = GATHER_TURNS;
         loop {
             match next {
                 Some(Ok(message)) => encoder.message(message),
@@ -109,11 +114,29 @@ async fn send<M: Message>(
                     return tokio::time::timeout(SILENCE_TIMEOUT, socket.shutdown()).await?;
                 }
             }
-            let ready = (encoder.len() < BATCH_BYTES).then(|| outgoing.next().now_or_never()).flatten();
+            let mut ready = (encoder.len() < BATCH_BYTES).then(|| outgoing.next().now_or_never()).flatten();
+            while ready.is_none() && turns > 0 && encoder.len() < GATHER_BYTES {
+                turns -= 1;
+                let_ready_tasks_run().await;
+                ready = outgoing.next().now_or_never();
+            }
             let Some(ready) = ready else { break };
             next = ready;
         }
     }
+}
+
+/// Goes to the back of the run queue. Tokio's `yield_now` would also wait for a poll of the sockets, which adds latency.
+async fn let_ready_tasks_run() {
+    let mut has_yielded = false;
+    std::future::poll_fn(|cx| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 /// Polls `step` until it is ready, or fails once it has been blocked for [`SILENCE_TIMEOUT`].
