@@ -8,7 +8,7 @@ use crate::Samples;
 
 const GIB: f64 = (1u64 << 30) as f64;
 
-/// Adds every series of a pool.
+/// Adds the series of a pool's status.
 pub fn collect(samples: &mut Samples, status: &PoolStatus, scrub: &ScrubStatus) {
     space(samples, status);
     speed(samples, status);
@@ -22,6 +22,36 @@ pub fn collect(samples: &mut Samples, status: &PoolStatus, scrub: &ScrubStatus) 
             group(samples, &status.name, replica);
         }
     }
+}
+
+/// Figures of the storage engine that a pool's status does not have.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Engine {
+    /// The share of the free space that is in partly used chunks.
+    pub free_fragmentation: f64,
+    /// Bytes that were read sequentially.
+    pub scanned_bytes: u64,
+    /// The extents that those reads consisted of.
+    pub scanned_extents: u64,
+    /// Bytes that wait to be defragmented.
+    pub defrag_backlog_bytes: u64,
+    /// Bytes that defragmentation has moved.
+    pub defrag_moved_bytes: u64,
+    /// How often the pool-wide lock was taken.
+    pub lock_acquisitions: u64,
+}
+
+/// Adds the series of a pool's storage engine.
+pub fn collect_engine(samples: &mut Samples, pool: &str, engine: Engine) {
+    samples
+        .with(&[("pool", pool)])
+        .set("ballast_pool_fragmentation_ratio", "Share of free space in small gaps.", engine.free_fragmentation)
+        .set("ballast_pool_scanned_bytes_total", "Bytes read sequentially.", engine.scanned_bytes)
+        .set("ballast_pool_scanned_extents_total", "Extents of those reads.", engine.scanned_extents)
+        .set("ballast_pool_defrag_backlog_bytes", "Data that waits to be defragmented.", engine.defrag_backlog_bytes)
+        .set("ballast_pool_defrag_moved_bytes_total", "Bytes that defragmentation moved.", engine.defrag_moved_bytes)
+        .set("ballast_pool_lock_acquisitions_total", "Times the pool-wide lock was taken.", engine.lock_acquisitions);
 }
 
 fn pool_id(bytes: &[u8]) -> String {

@@ -3,9 +3,11 @@
 //!
 //! ```text
 //! pool_bench FILE [--size-gib 4] [--volume-mib 1024] [--seconds 10] [--depth 32] [--sides 1] [--read]
+//!            [--volumes 1]
 //! ```
 //! With `--sides 2` the pool is a mirror of FILE and FILE.1. It prints IOPS, user and kernel CPU
-//! time per write, bytes written per byte of payload, and flushes per write.
+//! time per write, bytes written per byte of payload, flushes per write, and the use of the pool's lock.
+//! Each volume has its own thread, size and depth.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use ballast_api::{BLOCK_SIZE, BlockCount, Lba, VolumeId};
 use ballast_pool::{
-    DeviceConfig, LogMark, LogOp, LogRecord, OpenOptions, Pool, PoolConfig, PoolError, PoolStats, Replica,
+    DeviceConfig, LockStats, LogMark, LogOp, LogRecord, OpenOptions, Pool, PoolConfig, PoolError, PoolStats, Replica,
     ReplicaConfig,
 };
 use ballast_test_support::Rng;
@@ -26,6 +28,7 @@ fn main() -> Result<(), Failure> {
     let mut args = std::env::args().skip(1);
     let path = PathBuf::from(args.next().ok_or("usage: pool_bench FILE [--option value ...]")?);
     let (mut size, mut volume, mut seconds, mut depth, mut sides, mut read) = (4, 1024, 10, 32, 1, false);
+    let mut volumes = 1;
     while let Some(name) = args.next() {
         if name == "--read" {
             read = true;
@@ -37,6 +40,7 @@ fn main() -> Result<(), Failure> {
             "--volume-mib" => volume = value,
             "--seconds" => seconds = value,
             "--depth" => depth = value,
+            "--volumes" => volumes = value.max(1),
             "--sides" => sides = value as u8,
             _ => return Err(format!("unknown option {name}").into()),
         }
@@ -49,22 +53,27 @@ fn main() -> Result<(), Failure> {
     let pool = Pool::open(&paths, OpenOptions::default())?;
     let blocks = volume << 8;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let id = VolumeId::random();
-    let replica =
-        runtime.block_on(pool.create_replica(id, ReplicaConfig { blocks: BlockCount(blocks), user: Bytes::new() }))?;
-    let mut bench = Bench { replica, next: 1, random: Rng::new(1), blocks };
+    let mut benches = Vec::new();
+    for seed in 1..=volumes {
+        let config = ReplicaConfig { blocks: BlockCount(blocks), user: Bytes::new() };
+        let replica = runtime.block_on(pool.create_replica(VolumeId::random(), config))?;
+        benches.push(Bench { replica, next: 1, random: Rng::new(seed), blocks });
+    }
     // Fill once, so that the writes measured are overwrites in a full map.
-    runtime.block_on(bench.writes(&pool, depth.max(64), Until::Count(blocks)))?;
+    write_all(&mut benches, depth.max(64), Until::Count(blocks))?;
     for depth in if depth == 1 { vec![1] } else { vec![1, depth] } {
         runtime.block_on(pool.checkpoint())?;
         let (before, cpu, start) = (pool.stats(), cpu_times(), Instant::now());
-        let count =
-            runtime.block_on(bench.writes(&pool, depth, Until::Time(Instant::now() + Duration::from_secs(seconds))))?;
-        let elapsed = start.elapsed();
+        pool.time_lock();
+        let taken = pool.lock_stats().acquisitions;
+        let count = write_all(&mut benches, depth, Until::Time(start + Duration::from_secs(seconds)))?;
+        let (elapsed, lock) = (start.elapsed(), pool.lock_stats());
         runtime.block_on(pool.checkpoint())?;
         report(depth, count, elapsed, cpu, &before, &pool.stats());
+        report_lock(count, elapsed, lock.acquisitions - taken, lock);
     }
     if read {
+        let bench = &mut benches[0];
         let (count, start, cpu) = (50_000, Instant::now(), cpu_times());
         for _ in 0..count {
             let lba = bench.random.below(blocks);
@@ -80,7 +89,7 @@ fn main() -> Result<(), Failure> {
         );
     }
     // To the pool this is a crash, so it replays the journal.
-    drop((bench, pool));
+    drop((benches, pool));
     let start = Instant::now();
     let pool = Pool::open(&paths, OpenOptions::default())?;
     println!(
@@ -94,6 +103,29 @@ fn main() -> Result<(), Failure> {
     Ok(())
 }
 
+/// Runs each volume's writes on its own thread, and returns their number.
+fn write_all(benches: &mut [Bench], depth: u64, until: Until) -> Result<u64, Failure> {
+    let run = |bench: &mut Bench| -> std::io::Result<u64> {
+        let runtime = tokio::runtime::Builder::new_current_thread().build()?;
+        runtime.block_on(bench.writes(depth, until)).map_err(std::io::Error::other)
+    };
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = benches.iter_mut().map(|bench| scope.spawn(move || run(bench))).collect();
+        threads.into_iter().map(|thread| Ok(thread.join().map_err(|_| "a writer panicked")??)).sum()
+    })
+}
+
+fn report_lock(writes: u64, elapsed: Duration, acquisitions: u64, lock: LockStats) {
+    println!(
+        "  pool lock: {:.2} times and {:.2} us per write, held {:.1}% of the time, at most {} us",
+        acquisitions as f64 / writes as f64,
+        lock.held.as_secs_f64() * 1e6 / writes as f64,
+        100.0 * lock.held.div_duration_f64(elapsed),
+        lock.longest_hold.as_micros(),
+    );
+}
+
+#[derive(Clone, Copy)]
 enum Until {
     Count(u64),
     Time(Instant),
@@ -120,7 +152,7 @@ impl Bench {
     }
 
     /// Keeps `depth` writes in flight, and applies each when it is durable.
-    async fn writes(&mut self, pool: &Pool, depth: u64, until: Until) -> Result<u64, PoolError> {
+    async fn writes(&mut self, depth: u64, until: Until) -> Result<u64, PoolError> {
         let (tx, rx) = mpsc::channel();
         let durable = Arc::new(AtomicU64::new(self.next - 1));
         let (mut in_flight, mut done) = (0, 0u64);
@@ -162,7 +194,6 @@ impl Bench {
             {
                 self.replica.purge(mark)?;
             }
-            let _ = pool;
         }
     }
 }

@@ -51,14 +51,17 @@ pub use device::Device;
 pub use device::latency::DiskLatency;
 #[cfg(feature = "sim")]
 pub use device::sim;
+pub use engine::LockStats;
 pub use error::PoolError;
 pub use format::checksum::is_lost_block;
 pub use format::integrity::{LostTail, Stamp};
+#[cfg(feature = "sim")]
+pub use handle::Relocation;
 #[cfg(test)]
 use handle::testing;
 pub use handle::{
-    Admission, ChangePage, ChangedRange, Exporter, Installer, MapDigest, Pool, Replica, SnapshotReadError,
-    SnapshotReader, SnapshotView, rebuild,
+    Admission, ChangePage, ChangedRange, DeferredAppend, Exporter, Fragmentation, Installer, MapDigest, Pool, Replica,
+    SnapshotReadError, SnapshotReader, SnapshotView, rebuild,
 };
 pub use invariant::Invariant;
 #[cfg(feature = "sim")]

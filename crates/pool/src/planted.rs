@@ -11,6 +11,10 @@ pub enum PoolBug {
     RepairByCrc,
     /// Recovery drops a damaged last batch without recording the loss.
     ForgottenTail,
+    /// The original of a moved block is reused before a checkpoint has stored the move.
+    UnstoredRelocation,
+    /// A checkpoint stores a move without flushing the copy first.
+    UnflushedRelocation,
 }
 
 #[cfg(feature = "sim")]

@@ -8,6 +8,7 @@ mod support;
 mod all {
     mod crash;
     mod create;
+    mod defrag;
     mod dirty;
     mod discard;
     mod equal_crcs;

@@ -120,7 +120,7 @@ fn no_seed_has_a_violation() -> TestResult {
     runner::allow(std::time::Duration::from_secs(2 * count));
     tools::own_library("seededrandom")?;
     let ([next, failed, rebuilt, lost], started) = ([first, 0, 0, 0].map(AtomicU64::new), Instant::now());
-    let pauses = Mutex::new(Vec::new());
+    let (pauses, moved) = (Mutex::new(Vec::new()), AtomicU64::new(0));
     let work = || {
         for seed in
             std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(|seed| *seed < first + count)
@@ -130,6 +130,7 @@ fn no_seed_has_a_violation() -> TestResult {
                     let pause =
                         summary.split(", ").find_map(|field| field.strip_prefix("pause: ")?.parse::<u64>().ok());
                     pauses.lock().unwrap().extend(pause.filter(|millis| *millis > 0).map(|millis| (millis, seed)));
+                    moved.fetch_add(summary.contains("moved: true").into(), Ordering::Relaxed);
                     lost.fetch_add(summary.contains("lost: true").into(), Ordering::Relaxed);
                     rebuilt.fetch_add(summary.contains("rebuilt: true").into(), Ordering::Relaxed)
                 }
@@ -144,7 +145,7 @@ fn no_seed_has_a_violation() -> TestResult {
     std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
     let (rate, mut pauses) = (count as f64 / started.elapsed().as_secs_f64(), pauses.into_inner()?);
     println!(
-        "seeds: {count}, per second: {rate:.1}, with a rebuild: {rebuilt:?}, with a lost block: {lost:?}, with a violation: {failed:?}"
+        "seeds: {count}, per second: {rate:.1}, with a rebuild: {rebuilt:?}, with a relocation: {moved:?}, with a lost block: {lost:?}, with a violation: {failed:?}"
     );
     pauses.sort_unstable();
     if let Some((longest, seed)) = pauses.last() {
@@ -153,6 +154,7 @@ fn no_seed_has_a_violation() -> TestResult {
     }
     ensure!(lost.into_inner() <= 1 + count / 50, "too many seeds lost a block");
     ensure!(failed.into_inner() == 0, "there were violations");
+    ensure!(moved.into_inner() >= count / 2, "too few seeds relocated a block");
     ensure!(rebuilt.into_inner() >= count / 10, "too few seeds had a rebuild");
     Ok(Outcome::Passed)
 }

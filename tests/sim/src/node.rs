@@ -1,13 +1,14 @@
 //! A pool process on a simulated disk.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ballast_api::control::pool_control_server::PoolControl as _;
 use ballast_api::control::{Empty, ReplicaStatus};
-use ballast_api::{PoolId, VolumeId};
+use ballast_api::{Lba, PoolId, VolumeId};
 use ballast_pool::sim::SimDisks;
-use ballast_pool::{DiskLatency, OpenOptions, Pool, PoolConfig, Replica};
+use ballast_pool::{DiskLatency, OpenOptions, Pool, PoolConfig, Relocation, Replica};
 use ballast_replica::members::Members;
 use ballast_replica::peer::directory::Directory;
 use ballast_replica::serve::{framed, router};
@@ -20,7 +21,11 @@ use tokio::io::DuplexStream;
 use tokio::sync::{mpsc, watch};
 use tonic::{Request, Response, Status};
 
+use crate::client;
 use crate::host::Host;
+
+/// Blocks that all pools of this seed have relocated.
+pub(crate) static RELOCATED: AtomicU64 = AtomicU64::new(0);
 
 const FAST: Duration = Duration::from_micros(300);
 
@@ -43,8 +48,25 @@ pub(crate) struct Process {
     pub host: Host,
     pub pool: Pool,
     is_full: bool,
+    /// Copies that are not mapped yet. Any number of steps may run meanwhile.
+    relocation: Option<Relocation>,
     control: Arc<ControlService>,
     members: Weak<Members>,
+}
+
+/// Now and then starts to relocate a part of a volume, or finishes that.
+fn relocate(pool: &Pool, relocation: &mut Option<Relocation>, millis: u64, random: &mut Rng) {
+    if random.below(40) >= millis {
+        return;
+    }
+    // Errors are expected: the replica may have been deleted or rebuilt meanwhile.
+    if let Some(started) = relocation.take() {
+        RELOCATED.fetch_add(started.finish().unwrap_or(0), Ordering::Relaxed);
+    } else if let volumes @ [_, ..] = &pool.replicas()[..] {
+        let replica = pool.replica(volumes[random.below(volumes.len() as u64) as usize]).unwrap();
+        let blocks: Vec<u64> = client::blocks().collect();
+        *relocation = replica.begin_relocation(Lba(blocks[random.below(blocks.len() as u64) as usize])).ok().flatten();
+    }
 }
 
 impl Node {
@@ -94,13 +116,13 @@ impl Node {
                 members.keep_running()
             )
         });
-        self.process = Some(Process { host, pool, is_full: false, control, members: weak });
+        self.process = Some(Process { host, pool, is_full: false, relocation: None, control, members: weak });
     }
 
     /// Runs the process, and the work of the pool's threads.
     pub(crate) fn run(&mut self, now: u64, millis: u64, random: &mut Rng) {
         self.unseen = self.disks.events();
-        let Some(Process { host, pool, is_full, .. }) = &mut self.process else { return };
+        let Some(Process { host, pool, is_full, relocation, .. }) = &mut self.process else { return };
         if std::mem::replace(is_full, self.is_full) != self.is_full {
             pool.simulate_full(self.is_full);
         }
@@ -118,6 +140,7 @@ impl Node {
         if !pool.write_batch().unwrap() && random.below(1000) < millis {
             pool.seal_journal().unwrap();
         }
+        relocate(pool, relocation, millis, &mut Rng::new(now << 8 | u64::from(self.id.as_bytes()[1])));
         if random.below(100) < millis.max(self.batch_millis) {
             pool.store_stamps().unwrap();
         }

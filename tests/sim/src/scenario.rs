@@ -47,8 +47,9 @@ pub(crate) fn run(seed: u64) -> String {
     world.volumes.iter().for_each(|volume| volume.history.lock().unwrap().hash(&mut hash));
     let (now, writes, rebuilt) = (world.now, world.volumes[0].acknowledged(), world.has_rebuilt);
     verify::delete_everything(&mut world);
+    let moved = crate::node::RELOCATED.load(std::sync::atomic::Ordering::Relaxed) > 0;
     format!(
-        "{now} ms, writes: {writes}, rebuilt: {rebuilt}, lost: {lost}, pause: {pause}, history: {:x}",
+        "{now} ms, writes: {writes}, rebuilt: {rebuilt}, moved: {moved}, lost: {lost}, pause: {pause}, history: {:x}",
         hash.finish()
     )
 }

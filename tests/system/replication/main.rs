@@ -1,6 +1,7 @@
 //! Lost disks, full pools and the commands that recover from them, under `ballast up`.
 
 mod damage;
+mod defrag;
 mod delta;
 mod full;
 mod health;
@@ -16,6 +17,7 @@ use std::process::ExitCode;
 fn main() -> ExitCode {
     ballast_tests::runner::main(&[
         ("an_empty_pool_gets_its_share_under_load", rebalance::an_empty_pool_gets_its_share_under_load),
+        ("kills_during_defragmentation_lose_nothing", defrag::kills_during_defragmentation_lose_nothing),
         ("a_stalled_rebuild_is_degraded_and_says_why", health::a_stalled_rebuild_is_degraded_and_says_why),
         ("two_pools_tolerate_no_loss", health::two_pools_tolerate_no_loss),
         ("a_volume_over_half_its_pool_is_rebuilt", delta::a_volume_over_half_its_pool_is_rebuilt),

@@ -1,9 +1,12 @@
 //! Arguments that several commands share.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
+use ballast_local::size::ByteSize;
 use clap::Args;
 
+use super::values;
 use crate::output::Format;
 
 /// Selects the local cluster.
@@ -32,6 +35,32 @@ pub(crate) struct RuntimeArgs {
     pub(crate) worker_threads: usize,
     #[command(flatten)]
     pub(crate) busy_poll: BusyPollArg,
+}
+
+/// Options of `pool serve` that `up` checks and passes on to its pools.
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct PoolTuningArgs {
+    /// Read through the kernel's page cache instead of directly. This costs CPU time, but can help slow disks
+    #[arg(long, env = "BALLAST_PAGE_CACHE")]
+    pub(crate) page_cache: bool,
+    /// Combined rate limit of all rebuilds that a pool sends, in bytes per second
+    #[arg(long, value_name = "SIZE", default_value = "128Mi", env = "BALLAST_REBUILD_RATE", value_parser = values::size)]
+    pub(crate) rebuild_rate: ByteSize,
+    /// Defragmentation rate limit of a pool, in bytes per second; 0 disables it
+    #[arg(long, value_name = "SIZE", default_value = "64Mi", env = "BALLAST_DEFRAG_RATE", value_parser = values::size_or_zero)]
+    pub(crate) defrag_rate: u64,
+}
+
+impl PoolTuningArgs {
+    /// The command line that gives a pool these values.
+    pub(crate) fn to_args(self) -> Vec<OsString> {
+        let size = |bytes: u64| if bytes == 0 { "0".to_owned() } else { format!("{bytes}B") };
+        let rates = [
+            format!("--rebuild-rate={}", size(self.rebuild_rate.0)),
+            format!("--defrag-rate={}", size(self.defrag_rate)),
+        ];
+        rates.into_iter().chain(self.page_cache.then(|| "--page-cache".to_owned())).map(OsString::from).collect()
+    }
 }
 
 /// Trades CPU time for latency.

@@ -8,7 +8,7 @@ use ballast_local::size::ByteSize;
 use ballast_pool::DeviceConfig;
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::common::{DataDirArg, ReadArgs, RuntimeArgs};
+use super::common::{DataDirArg, PoolTuningArgs, ReadArgs, RuntimeArgs};
 use super::values;
 use crate::output::Format;
 
@@ -223,18 +223,14 @@ pub(crate) struct PoolServeArgs {
     /// Cache for recently used blocks; 0 disables it [default: 1/8 of memory]
     #[arg(long, value_name = "SIZE", value_parser = values::size_or_zero)]
     pub(crate) cache: Option<u64>,
-    /// Read through the kernel's page cache instead of directly. This costs CPU time, but can help slow disks
-    #[arg(long, env = "BALLAST_PAGE_CACHE")]
-    pub(crate) page_cache: bool,
+    #[command(flatten)]
+    pub(crate) tuning: PoolTuningArgs,
     /// Cache for block maps; maps that do not fit are read from the devices
     #[arg(long, value_name = "SIZE", default_value = "64Mi", value_parser = values::size)]
     pub(crate) map_memory: ByteSize,
     /// Memory for log entries retained for lagging replicas [default: 1/4 of memory]
     #[arg(long, value_name = "SIZE", value_parser = values::size)]
     pub(crate) log_memory: Option<ByteSize>,
-    /// Combined rate limit of all rebuilds that this pool sends, in bytes per second
-    #[arg(long, value_name = "SIZE", default_value = "128Mi", env = "BALLAST_REBUILD_RATE", value_parser = values::size)]
-    pub(crate) rebuild_rate: ByteSize,
     /// Stop growing sparse files while less than this percentage of their file system is free
     #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=90))]
     pub(crate) keep_free_percent: u8,

@@ -38,6 +38,7 @@ pub(super) fn pool(arg: MetricsArg, name: &str) -> Box<dyn FnOnce(Weak<Members>)
         let (name, running, runtime) = (name.to_owned(), running.clone(), Handle::current());
         exporter.collect(move |samples| {
             let Some(members) = running.get().and_then(Weak::upgrade) else { return };
+            pool::collect_engine(samples, &name, engine_figures(members.pool()));
             let control = ControlService::new(name.clone(), members);
             // The text is rendered on a thread for blocking work.
             let status = runtime.block_on(control.status(Request::new(Empty {})));
@@ -49,6 +50,17 @@ pub(super) fn pool(arg: MetricsArg, name: &str) -> Box<dyn FnOnce(Weak<Members>)
         });
     }
     Box::new(move |members| _ = running.set(members))
+}
+
+fn engine_figures(pool: &ballast_pool::Pool) -> pool::Engine {
+    let (fragmentation, mut engine) = (pool.fragmentation(), pool::Engine::default());
+    engine.free_fragmentation = fragmentation.free_space;
+    engine.scanned_bytes = fragmentation.scanned_bytes;
+    engine.scanned_extents = fragmentation.scanned_extents;
+    engine.defrag_backlog_bytes = fragmentation.backlog_bytes;
+    engine.defrag_moved_bytes = fragmentation.moved_bytes;
+    engine.lock_acquisitions = pool.lock_stats().acquisitions;
+    engine
 }
 
 /// Serves an operator's metrics. Call the result on becoming the leader, and keep the watches that it returns.

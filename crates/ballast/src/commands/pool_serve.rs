@@ -32,7 +32,7 @@ pub(super) async fn run(args: PoolServeArgs) -> anyhow::Result<()> {
     // Recovery reads the journal and blocks.
     let (leaving, wanted) = (args.leaving.clone(), config.clone());
     let pool = tokio::task::spawn_blocking(move || open(&config, args.create, &args.leaving, &options)).await??;
-    if !args.page_cache {
+    if !args.tuning.page_cache {
         match pool.read_directly() {
             Ok(task) => drop(tokio::spawn(task)),
             Err(error) => {
@@ -40,7 +40,8 @@ pub(super) async fn run(args: PoolServeArgs) -> anyhow::Result<()> {
             }
         }
     }
-    pool.set_rebuild_rate(args.rebuild_rate.0);
+    pool.set_rebuild_rate(args.tuning.rebuild_rate.0);
+    pool.set_defrag_rate(args.tuning.defrag_rate);
     pool.set_keep_free_percent(args.keep_free_percent);
     pool.set_log_memory(args.log_memory.map_or_else(memory::default_log_memory, |size| size.0));
     if args.create && !leaving.is_empty() {

@@ -185,13 +185,20 @@ fn priority_class(pool: &CStorPool) -> Option<String> {
     Config::parse(pool.annotations().get(labels::CONFIG)?).ok()?.text(PRIORITY_CLASS)
 }
 
-/// The `RebuildMiBPerSecond` setting.
-pub(crate) fn rebuild_rate(pool: &CStorPool) -> Result<Option<u32>, ballast_api::k8s::config::ConfigError> {
-    Config::parse(pool.annotations().get(labels::CONFIG).map_or("", String::as_str))?.number(
-        "RebuildMiBPerSecond",
-        1,
-        100_000,
-    )
+/// The flags for the rate limits that the pool's settings have.
+pub(crate) fn rate_flags(pool: &CStorPool) -> Result<Vec<String>, ballast_api::k8s::config::ConfigError> {
+    let config = Config::parse(pool.annotations().get(labels::CONFIG).map_or("", String::as_str))?;
+    let mut flags = Vec::new();
+    for (flag, name, least) in
+        [("--rebuild-rate", "RebuildMiBPerSecond", 1), ("--defrag-rate", "DefragMiBPerSecond", 0)]
+    {
+        match config.number(name, least, 100_000)? {
+            Some(0) => flags.extend([flag, "0"].map(String::from)),
+            Some(rate) => flags.extend([String::from(flag), format!("{rate}Mi")]),
+            None => {}
+        }
+    }
+    Ok(flags)
 }
 
 /// The pool's Deployment. Only pools on real disks are privileged, because an unprivileged
@@ -214,9 +221,7 @@ pub fn deployment(options: &Options, settings: &PoolSettings, pool: &CStorPool, 
     args.extend([String::from("--listen"), format!("[::]:{}", labels::POOL_PORT)]);
     args.extend([String::from("--peers"), format!("{PEERS_DIR}/{PEERS_FILE}")]);
     args.extend([String::from("--cache"), cache_bytes(settings).to_string()]);
-    if let Ok(Some(rate)) = rebuild_rate(pool) {
-        args.extend([String::from("--rebuild-rate"), format!("{rate}Mi")]);
-    }
+    args.extend(rate_flags(pool).unwrap_or_default());
     // In old manifests, 0 selects the default.
     if let Some(percent) = pool.spec.pool_spec.ro_threshold_limit.filter(|percent| (1..=100).contains(percent)) {
         args.extend([String::from("--read-only-percent"), percent.to_string()]);
@@ -322,6 +327,19 @@ mod tests {
     use ballast_api::k8s::claim::StoragePoolClaimSpec;
 
     use super::*;
+
+    #[test]
+    fn rate_settings_become_flags() {
+        let flags = |name: &str, value: &str| {
+            let mut pool = CStorPool::new("pool", Default::default());
+            pool.annotations_mut().insert(labels::CONFIG.to_owned(), format!("- name: {name}\n  value: '{value}'\n"));
+            rate_flags(&pool).map(|flags| flags.join(" ")).ok()
+        };
+        assert_eq!(flags("DefragMiBPerSecond", "0").as_deref(), Some("--defrag-rate 0"));
+        assert_eq!(flags("DefragMiBPerSecond", "8").as_deref(), Some("--defrag-rate 8Mi"));
+        assert_eq!(flags("RebuildMiBPerSecond", "8").as_deref(), Some("--rebuild-rate 8Mi"));
+        assert_eq!(flags("RebuildMiBPerSecond", "0"), None);
+    }
 
     #[test]
     fn every_claim_name_gives_a_valid_service_name() {

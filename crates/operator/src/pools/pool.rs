@@ -124,7 +124,7 @@ async fn reconcile_resources(
         None => Response::Unidentified,
     };
     let settings = Config::parse(pool.annotations().get(labels::CONFIG).map_or("", String::as_str))
-        .and_then(|config| objects::rebuild_rate(pool).and(PoolSettings::from_config(&config)));
+        .and_then(|config| objects::rate_flags(pool).and(PoolSettings::from_config(&config)));
     // With invalid settings, an existing pool keeps running with its current ones.
     let (settings, settings_error) = match settings {
         Ok(settings) => (Some(settings), None),

@@ -6,9 +6,14 @@
 mod bitmap;
 mod threshold;
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 #[cfg(feature = "sim")]
 pub(crate) use bitmap::REGION_BLOCKS;
-pub(crate) use bitmap::{Bitmap, RegionImage, Run, Unallocated, decode_region, encode_region};
+pub(crate) use bitmap::{
+    Bitmap, CHUNK_BLOCKS, Fit, LONG_RUN, RegionImage, Run, Unallocated, decode_region, encode_region,
+};
 pub(crate) use threshold::Threshold;
 
 use crate::error::{PoolError, Result};
@@ -33,6 +38,19 @@ pub(crate) struct FrozenAllocations {
     frees: Vec<u64>,
 }
 
+/// Blocks that are promised to a write, until this is dropped. That takes no lock.
+#[derive(Debug)]
+pub(crate) struct Promise {
+    admitted: Arc<AtomicU64>,
+    blocks: u64,
+}
+
+impl Drop for Promise {
+    fn drop(&mut self) {
+        self.admitted.fetch_sub(self.blocks, Ordering::Relaxed);
+    }
+}
+
 /// The bitmap, the blocks that are about to be free, and the blocks that are promised.
 #[derive(Debug)]
 pub(crate) struct Allocator {
@@ -46,7 +64,7 @@ pub(crate) struct Allocator {
     in_checkpoint: usize,
     /// Kept free for the operations that free space.
     reserve: u64,
-    admitted: u64,
+    admitted: Arc<AtomicU64>,
     /// The largest request that is waiting.
     demand: u64,
     monitor: Monitor,
@@ -63,7 +81,7 @@ impl Allocator {
             awaiting_batch: 0,
             awaiting_checkpoint: Vec::new(),
             in_checkpoint: 0,
-            admitted: 0,
+            admitted: Arc::default(),
             demand: 0,
             monitor: Monitor::default(),
             #[cfg(feature = "sim")]
@@ -100,20 +118,20 @@ impl Allocator {
 
     /// Fails unless `blocks` fit in addition to those that are admitted.
     pub(crate) fn check_unpromised(&self, blocks: u64) -> Result<()> {
-        match self.availability(blocks + self.admitted) {
-            Err(PoolError::NoSpace { free, .. }) => {
-                Err(PoolError::no_space(blocks, free.saturating_sub(self.admitted)))
-            }
+        let admitted = self.admitted();
+        match self.availability(blocks + admitted) {
+            Err(PoolError::NoSpace { free, .. }) => Err(PoolError::no_space(blocks, free.saturating_sub(admitted))),
             other => other.map(drop),
         }
     }
 
-    pub(crate) fn admit(&mut self, blocks: u64) {
-        self.admitted += blocks;
+    pub(crate) fn admitted(&self) -> u64 {
+        self.admitted.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn end_admission(&mut self, blocks: u64) {
-        self.monitor.subtract(&mut self.admitted, blocks, Invariant::AllocatorCounters);
+    pub(crate) fn admit(&mut self, blocks: u64) -> Promise {
+        self.admitted.fetch_add(blocks, Ordering::Relaxed);
+        Promise { admitted: Arc::clone(&self.admitted), blocks }
     }
 
     /// Records that a request is waiting for this many blocks.
@@ -132,7 +150,7 @@ impl Allocator {
 
     /// Whether preallocation on a device is far enough ahead to run slowly.
     pub(crate) fn has_headroom(&self, device: usize) -> bool {
-        self.bitmap.free_preallocated_on(device) >= self.demand + PREALLOCATION_BLOCKS / 2
+        self.bitmap.free_in_chunks_on(device) >= self.demand + PREALLOCATION_BLOCKS / 2
     }
 
     /// Blocks that are freed but not reusable yet.

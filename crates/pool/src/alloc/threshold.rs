@@ -26,6 +26,11 @@ impl Threshold {
         self.percent
     }
 
+    /// Whether `blocks` more stay a percentage point below the threshold.
+    pub(crate) fn leaves_room(&self, bitmap: &Bitmap, blocks: u64) -> bool {
+        (bitmap.used() + blocks) * 100 <= bitmap.capacity() * u64::from(self.percent.saturating_sub(1))
+    }
+
     pub(crate) fn is_near(&mut self, bitmap: &Bitmap, lasting: impl FnOnce() -> u64) -> bool {
         let (used, capacity, percent) = (bitmap.used(), bitmap.capacity(), self.percent);
         let limit = u64::from(percent.saturating_sub(WARNING_MARGIN + u8::from(self.near)));

@@ -1,5 +1,6 @@
 //! Background jobs. Each owns its state, and no lower layer waits for it.
 
+pub(crate) mod defrag;
 pub(crate) mod discard;
 mod readahead;
 pub(crate) mod resilver;
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use crate::engine::{Engine, checkpoint, commit, prealloc};
 use crate::error::{PoolError, Result};
+use defrag::Defragmenter;
 use discard::Discarder;
 use scrub::Scrub;
 use watchdog::Watchdog;
@@ -21,6 +23,7 @@ use watchdog::Watchdog;
 pub(crate) struct Background {
     pub(crate) scrub: Arc<Scrub>,
     pub(crate) discarder: Arc<Discarder>,
+    pub(crate) defragmenter: Arc<Defragmenter>,
     watchdog: Watchdog,
     has_space_thread: AtomicBool,
 }
@@ -33,6 +36,7 @@ impl Background {
         Self {
             scrub,
             discarder: Arc::default(),
+            defragmenter: Arc::default(),
             watchdog: Watchdog::default(),
             has_space_thread: AtomicBool::new(false),
         }
@@ -45,6 +49,8 @@ impl Background {
         engine.spawn("pool-checkpoint", checkpoint::thread)?;
         let scrub = Arc::clone(&self.scrub);
         engine.spawn("pool-scrub", move |engine| scrub.on(engine).run())?;
+        let defragmenter = Arc::clone(&self.defragmenter);
+        engine.spawn("pool-defrag", move |engine| defragmenter.run(engine))?;
         engine.spawn("pool-sentinel", sentinel::thread)?;
         engine.spawn("pool-ahead", readahead::thread)?;
         self.start_space_thread(engine)?;
@@ -95,7 +101,7 @@ fn manage_space(engine: &Engine, discarder: &Discarder) -> Result<()> {
         }
         if state.bitmap().wants_preallocation(state.alloc().preallocation_target()).is_none() {
             let pause = if engine.devices.has_sparse() { pause.min(Duration::from_secs(1)) } else { pause };
-            drop(engine.signals.preallocator.wait_timeout(state, pause));
+            drop(engine.signals.preallocator.wait(state, pause));
         }
     }
 }

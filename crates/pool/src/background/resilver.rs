@@ -9,8 +9,8 @@
 //! until a read or a scrub repairs it from another replica.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use ballast_api::PoolId;
@@ -150,7 +150,7 @@ pub(crate) fn thread(engine: &Engine) {
         while let Some(rest) =
             next.checked_duration_since(Instant::now()).filter(|rest| !rest.is_zero() && !state.health().is_stopped())
         {
-            state = engine.signals.resilver.wait_timeout(state, rest).unwrap_or_else(PoisonError::into_inner).0;
+            state = engine.signals.resilver.wait(state, rest);
         }
     }
 }

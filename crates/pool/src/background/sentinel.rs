@@ -4,7 +4,6 @@
 //! rereads each device's label and superblock. While a device is being written, it also advances the
 //! superblock's generation, so that an older image of the device shows an older generation.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use crate::engine::Engine;
@@ -17,13 +16,7 @@ const ADVANCE_EVERY: u64 = 5;
 /// The sentinel thread.
 pub(super) fn thread(engine: &Engine) {
     let mut sentinel = Sentinel::default();
-    loop {
-        let waited =
-            engine.signals.stop.wait_timeout_while(engine.state(), INTERVAL, |state| !state.health().is_stopped());
-        if waited.unwrap_or_else(PoisonError::into_inner).0.check().is_err() || sentinel.step(engine).is_err() {
-            return;
-        }
-    }
+    while engine.sleep(INTERVAL).is_ok() && sentinel.step(engine).is_ok() {}
 }
 
 #[derive(Default)]

@@ -19,6 +19,16 @@ impl AlignedBuf {
         Self { memory, start, len }
     }
 
+    /// A copy of the parts, one after the other. It is not zeroed first.
+    pub(crate) fn concat<'a>(parts: impl Iterator<Item = &'a [u8]> + Clone) -> Self {
+        let len = parts.clone().map(<[u8]>::len).sum();
+        let mut memory: Vec<u8> = Vec::with_capacity(len + ALIGN - 1);
+        let start = memory.as_ptr().align_offset(ALIGN).min(ALIGN - 1);
+        memory.resize(start, 0);
+        parts.for_each(|part| memory.extend_from_slice(part));
+        Self { memory, start, len }
+    }
+
     pub(crate) fn into_bytes(self) -> bytes::Bytes {
         bytes::Bytes::from(self.memory).slice(self.start..self.start + self.len)
     }

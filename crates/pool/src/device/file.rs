@@ -13,7 +13,7 @@ use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::num::NonZeroU64;
 use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::fs::{FileExt, FileTypeExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
@@ -22,6 +22,7 @@ use rustix::io::{Errno, ReadWriteFlags};
 
 use super::Device;
 use super::aligned::{AlignedBuf, is_aligned};
+use super::system::aio_batch::AioBatches;
 use super::system::{Rings, VectoredWrite, WriteBack, discard_blocks, write_back};
 use crate::types::IoBackend;
 
@@ -40,7 +41,10 @@ pub(crate) struct FileDevice {
     /// Uses O_DIRECT, or the page cache where that is not supported.
     direct: File,
     is_direct: bool,
+    has_fua: bool,
     rings: Option<Rings>,
+    /// Submits several writes at once where there are no rings, and several reads.
+    aio: Option<AioBatches>,
     /// The lock on a block device: an O_EXCL descriptor, which keeps out other pools, mounts, mkfs and the device mapper.
     claim: Mutex<Option<File>>,
 }
@@ -85,7 +89,10 @@ impl FileDevice {
             Some(direct) => direct,
             None => cached.try_clone()?,
         };
-        Ok(Self { path: path.to_owned(), len, block_device, cached, direct, is_direct, rings, claim: Mutex::default() })
+        let has_fua = block_device && is_direct && supports_fua(Path::new("/sys"), cached.metadata()?.rdev());
+        let aio = (is_direct && io != IoBackend::Threads).then(AioBatches::default);
+        let (path, claim) = (path.to_owned(), Mutex::default());
+        Ok(Self { path, len, block_device, cached, direct, is_direct, has_fua, rings, aio, claim })
     }
 
     /// Opens a block device exclusively. Returns `false` if another process or the kernel is using
@@ -102,23 +109,37 @@ impl FileDevice {
         !busy
     }
 
-    fn write_runs(&self, runs: &[VectoredWrite<'_>]) -> io::Result<()> {
-        if let Some(rings) = &self.rings
-            && runs.len() > 1
-        {
-            for (run, result) in runs.iter().zip(rings.write(self.direct.as_fd(), runs)?) {
-                finish_run(&self.direct, run, result?)?;
+    fn write_runs(&self, runs: &[VectoredWrite<'_>], flags: ReadWriteFlags) -> io::Result<()> {
+        let fd = self.direct.as_fd();
+        let results = match (&self.rings, &self.aio) {
+            (Some(rings), _) if runs.len() > 1 => rings.write(fd, runs, flags.bits() as i32)?,
+            (None, Some(aio)) if runs.len() > 1 => aio.write(fd, runs, flags.bits() as i32),
+            // A single run gains nothing from either.
+            _ => runs.iter().map(|_| Ok(0)).collect(),
+        };
+        runs.iter().zip(results).try_for_each(|(run, written)| finish_run(&self.direct, run, written?, flags))
+    }
+
+    fn write_direct(&self, writes: &[(u64, &[u8])], flags: ReadWriteFlags) -> io::Result<()> {
+        // Direct I/O needs aligned memory. Unaligned writes are copied into one bounce buffer.
+        let needs_copy = |bytes: &[u8]| self.is_direct && !is_aligned(bytes);
+        let unaligned = || writes.iter().map(|(_, bytes)| *bytes).filter(|bytes| needs_copy(bytes));
+        let bounce = AlignedBuf::concat(unaligned());
+        let mut rest = bounce.as_slice();
+        let aligned = writes.iter().map(|(offset, bytes)| {
+            let mut bytes = *bytes;
+            if needs_copy(bytes) {
+                (bytes, rest) = rest.split_at(bytes.len());
             }
-            return Ok(());
-        }
-        // A single run gains nothing from a ring.
-        runs.iter().try_for_each(|run| finish_run(&self.direct, run, 0))
+            (*offset, bytes)
+        });
+        self.write_runs(&runs(aligned), flags)
     }
 
     /// Writes through the page cache, and writes all runs back concurrently without flushing the
     /// device.
     fn write_cached(&self, runs: &[VectoredWrite<'_>]) -> io::Result<()> {
-        runs.iter().try_for_each(|run| finish_run(&self.cached, run, 0))?;
+        runs.iter().try_for_each(|run| finish_run(&self.cached, run, 0, ReadWriteFlags::empty()))?;
         let all = |step| {
             let one = |run: &VectoredWrite<'_>| write_back(self.cached.as_fd(), run.offset, run.len() as u64, step);
             runs.iter().try_for_each(one)
@@ -128,8 +149,15 @@ impl FileDevice {
     }
 }
 
+/// Whether the kernel passes Force Unit Access to this block device, or to the disk of this partition.
+fn supports_fua(sysfs: &Path, device: u64) -> bool {
+    let dir = sysfs.join(format!("dev/block/{}:{}", rustix::fs::major(device), rustix::fs::minor(device)));
+    let flag = ["queue/fua", "../queue/fua"].iter().find_map(|file| std::fs::read_to_string(dir.join(file)).ok());
+    flag.is_some_and(|flag| flag.trim() == "1")
+}
+
 /// Writes the rest of a run, of which `done` bytes are written.
-fn finish_run(file: &File, run: &VectoredWrite<'_>, mut done: usize) -> io::Result<()> {
+fn finish_run(file: &File, run: &VectoredWrite<'_>, mut done: usize, flags: ReadWriteFlags) -> io::Result<()> {
     let mut retries = 0;
     while done < run.len() {
         let mut skip = done;
@@ -142,7 +170,12 @@ fn finish_run(file: &File, run: &VectoredWrite<'_>, mut done: usize) -> io::Resu
                 (cut < slice.len()).then(|| IoSlice::new(&slice[cut..]))
             })
             .collect();
-        match rustix::io::pwritev(file, &rest, run.offset + done as u64) {
+        let offset = run.offset + done as u64;
+        let written = match flags.is_empty() {
+            true => rustix::io::pwritev(file, &rest, offset),
+            false => rustix::io::pwritev2(file, &rest, offset, flags),
+        };
+        match written {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Ok(n) => done += n,
             Err(rustix::io::Errno::INTR | rustix::io::Errno::AGAIN) if retries < 1000 => retries += 1,
@@ -201,6 +234,17 @@ impl Device for FileDevice {
         Ok(())
     }
 
+    fn read_direct_many(&self, reads: &mut [(u64, &mut [u8])]) -> io::Result<()> {
+        let aio = self.aio.as_ref().filter(|_| reads.len() > 1 && reads.iter().all(|(_, buf)| is_aligned(buf)));
+        let mut results = aio.map(|aio| aio.read(self.direct.as_fd(), reads)).unwrap_or_default().into_iter();
+        for (offset, buf) in reads {
+            if results.next().transpose()? != Some(buf.len()) {
+                self.read_direct_at(*offset, buf)?;
+            }
+        }
+        Ok(())
+    }
+
     fn direct_fd(&self) -> Option<BorrowedFd<'_>> {
         self.is_direct.then(|| self.direct.as_fd())
     }
@@ -219,25 +263,15 @@ impl Device for FileDevice {
     }
 
     fn write_many(&self, writes: &[(u64, &[u8])]) -> io::Result<()> {
-        // Direct I/O needs aligned memory. Unaligned writes are copied into one bounce buffer.
-        let unaligned: usize =
-            if self.is_direct { writes.iter().filter(|(_, b)| !is_aligned(b)).map(|(_, b)| b.len()).sum() } else { 0 };
-        let mut bounce = AlignedBuf::new(unaligned);
-        let mut filled = 0;
-        for (_, bytes) in writes {
-            if unaligned > 0 && !is_aligned(bytes) {
-                bounce.as_mut_slice()[filled..filled + bytes.len()].copy_from_slice(bytes);
-                filled += bytes.len();
-            }
-        }
-        let mut used = 0;
-        self.write_runs(&runs(writes.iter().map(|(offset, bytes)| {
-            if unaligned == 0 || is_aligned(bytes) {
-                return (*offset, *bytes);
-            }
-            used += bytes.len();
-            (*offset, &bounce.as_slice()[used - bytes.len()..used])
-        })))
+        self.write_direct(writes, ReadWriteFlags::empty())
+    }
+
+    fn has_fua(&self) -> bool {
+        self.has_fua
+    }
+
+    fn write_through(&self, writes: &[(u64, &[u8])]) -> io::Result<()> {
+        self.write_direct(writes, ReadWriteFlags::DSYNC)
     }
 
     fn write_to_cache(&self, writes: &[(u64, &[u8])]) -> io::Result<()> {
@@ -254,7 +288,7 @@ impl Device for FileDevice {
     }
 
     fn is_deleted(&self) -> bool {
-        !self.block_device && self.cached.metadata().is_ok_and(|file| std::os::unix::fs::MetadataExt::nlink(&file) == 0)
+        !self.block_device && self.cached.metadata().is_ok_and(|file| file.nlink() == 0)
     }
 
     fn needs_preparation(&self) -> bool {
@@ -299,5 +333,50 @@ impl Device for FileDevice {
     fn unlock(&self) -> io::Result<()> {
         *self.claim.lock().unwrap_or_else(PoisonError::into_inner) = None;
         self.cached.unlock()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_way_to_write_and_read_a_batch_gives_the_same_blocks() {
+        let dir = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
+        let path = dir.path().join("disk");
+        std::fs::write(&path, vec![0; 300 * 4096]).unwrap();
+        let open = |io| FileDevice::open(&path, io).unwrap();
+        let without_rings = FileDevice { rings: None, ..open(IoBackend::Auto) };
+        for (way, device) in [open(IoBackend::Auto), without_rings, open(IoBackend::Threads)].iter().enumerate() {
+            for is_durable in [false, true] {
+                // More separate runs than one submission takes, from unaligned memory.
+                let fill = |at: usize| vec![(at + 2 * way + usize::from(is_durable)) as u8; 4097];
+                let blocks: Vec<Vec<u8>> = (0..150).map(fill).collect();
+                let writes: Vec<_> = (0..).step_by(8192).zip(blocks.iter().map(|block| &block[1..])).collect();
+                if is_durable { device.write_through(&writes) } else { device.write_many(&writes) }.unwrap();
+                let mut buf = AlignedBuf::new(150 * 4096);
+                let mut reads: Vec<_> = (0..).step_by(8192).zip(buf.as_mut_slice().chunks_mut(4096)).collect();
+                device.read_direct_many(&mut reads).unwrap();
+                assert!(reads.iter().zip(&writes).all(|(read, write)| *read.1 == *write.1), "way {way}");
+                reads[1].0 = 300 * 4096;
+                assert!(device.read_direct_many(&mut reads).is_err(), "it is beyond the file");
+            }
+        }
+    }
+
+    #[test]
+    fn a_partition_has_fua_if_its_disk_does() {
+        let sysfs = tempfile::tempdir().unwrap();
+        let path = |name: &str| sysfs.path().join(name);
+        for dir in ["dev/block", "nvme/queue", "nvme/part", "sata/queue"] {
+            std::fs::create_dir_all(path(dir)).unwrap();
+        }
+        std::fs::write(path("nvme/queue/fua"), "1\n").unwrap();
+        std::fs::write(path("sata/queue/fua"), "0\n").unwrap();
+        for (minor, dir) in ["nvme", "nvme/part", "sata"].iter().enumerate() {
+            std::os::unix::fs::symlink(path(dir), path(&format!("dev/block/8:{minor}"))).unwrap();
+        }
+        let found = [0, 1, 2, 3].map(|minor| supports_fua(sysfs.path(), rustix::fs::makedev(8, minor)));
+        assert_eq!(found, [true, true, false, false]);
     }
 }

@@ -64,6 +64,10 @@ pub trait Device: Send + Sync + fmt::Debug {
     fn read_direct_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
         self.read_at(offset, buf)
     }
+    /// Like [`Device::read_direct_at`] for each offset and buffer, concurrently if possible.
+    fn read_direct_many(&self, reads: &mut [(u64, &mut [u8])]) -> io::Result<()> {
+        reads.iter_mut().try_for_each(|(offset, buf)| self.read_direct_at(*offset, buf))
+    }
     /// Fills `buf` if that is possible without blocking, and returns `false` otherwise.
     fn try_read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<bool> {
         let _ = (offset, buf);
@@ -84,6 +88,14 @@ pub trait Device: Send + Sync + fmt::Debug {
     /// if there is one.
     fn write_to_cache(&self, writes: &[(u64, &[u8])]) -> io::Result<()> {
         self.write_many(writes)
+    }
+    /// Whether [`Device::write_through`] needs no flush, because the device has Force Unit Access.
+    fn has_fua(&self) -> bool {
+        false
+    }
+    /// Like [`Device::write_many`], and makes these writes durable. Earlier writes may not be.
+    fn write_through(&self, writes: &[(u64, &[u8])]) -> io::Result<()> {
+        self.write_many(writes).and_then(|()| self.flush())
     }
     /// Makes every completed write durable.
     fn flush(&self) -> io::Result<()>;
@@ -124,6 +136,9 @@ pub trait Device: Send + Sync + fmt::Debug {
 /// urgent meanwhile.
 const SHARED_FLUSH_WAIT: Duration = Duration::from_millis(10);
 
+/// A batch of up to this many parts is written with FUA. For more, one flush is cheaper.
+const FUA_WRITES: usize = 4;
+
 /// How much of a range was discarded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Discarded {
@@ -141,6 +156,7 @@ pub(crate) enum Purpose {
     Checkpoint,
     Preallocation,
     Superblock,
+    Relocation,
 }
 
 /// A device with counters, which refuses all I/O after the first failed write or flush.
@@ -150,7 +166,7 @@ pub(crate) struct PoolDevice {
     /// The same device as `inner`, if it is a mirror.
     mirror: Option<Arc<Mirror>>,
     pub(crate) name: String,
-    pub(crate) written: [AtomicU64; 5],
+    pub(crate) written: [AtomicU64; 6],
     pub(crate) flushes: AtomicU64,
     shared_flushes: Flushes,
     pub(crate) in_flight: InFlight,
@@ -351,12 +367,48 @@ impl PoolDevice {
         }
     }
 
-    /// Writes pieces of one or more purposes in one submission.
-    pub(crate) fn write_many(&self, writes: &[(u64, &[u8])], purpose: impl Fn(usize) -> Purpose) -> Result<()> {
-        self.check()?;
+    /// Like [`PoolDevice::read_payload`] with `direct`, for several ranges at once.
+    pub(crate) fn read_scattered(&self, reads: &mut [(u64, &mut [u8])]) {
+        let is_read = self.mirror.is_none() && {
+            let _operation = self.in_flight.begin();
+            self.inner.read_direct_many(reads).is_ok()
+        };
+        if !is_read {
+            reads.iter_mut().for_each(|(offset, buf)| self.read_payload(*offset, buf, true));
+        }
+    }
+
+    /// Reads writes back. Returns the numbers of the blocks that differ on any mirror leg.
+    pub(crate) fn lost_writes(&self, writes: &[(u64, &[u8])]) -> Vec<u64> {
+        let lost = writes.iter().flat_map(|(offset, bytes)| {
+            let is_same = |nth: usize, block: &[u8]| *block == bytes[nth * BLOCK_SIZE..][..BLOCK_SIZE];
+            let bad = self.bad_copies(*offset, bytes.len() / BLOCK_SIZE, &is_same);
+            bad.into_iter().map(move |nth| offset / BLOCK_SIZE as u64 + nth as u64)
+        });
+        lost.collect()
+    }
+
+    fn count_writes(&self, writes: &[(u64, &[u8])], purpose: impl Fn(usize) -> Purpose) {
         for (at, (_, bytes)) in writes.iter().enumerate() {
             self.written[purpose(at) as usize].fetch_add(bytes.len() as u64, Ordering::Relaxed);
         }
+    }
+
+    /// Like [`PoolDevice::write_many`], and makes these writes durable. Earlier writes may not be.
+    pub(crate) fn write_durably(&self, writes: &[(u64, &[u8])], purpose: impl Fn(usize) -> Purpose) -> Result<()> {
+        if !self.inner.has_fua() || writes.len() > FUA_WRITES {
+            return self.write_many(writes, purpose).and_then(|()| self.flush());
+        }
+        self.check()?;
+        self.count_writes(writes, purpose);
+        let _operation = self.in_flight.begin();
+        self.inner.write_through(writes).map_err(|e| self.fail("write", e))
+    }
+
+    /// Writes pieces of one or more purposes in one submission.
+    pub(crate) fn write_many(&self, writes: &[(u64, &[u8])], purpose: impl Fn(usize) -> Purpose) -> Result<()> {
+        self.check()?;
+        self.count_writes(writes, &purpose);
         // If preallocation finds the file system full, no data is lost, so the device is not
         // faulted.
         let are_all = |expected| (0..writes.len()).all(|at| purpose(at) == expected);

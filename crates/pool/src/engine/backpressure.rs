@@ -1,27 +1,36 @@
 //! Blocks callers until a batch, a checkpoint or a preallocation has made space.
 
-use std::sync::MutexGuard;
-
-use super::{Engine, checkpoint, commit, prealloc};
+use super::{Engine, Locked, checkpoint, commit, prealloc};
 use crate::alloc::{Availability, PREALLOCATION_BLOCKS};
 use crate::error::Result;
 use crate::state::State;
+
+/// Returns with the lock held if an append of `blocks` can proceed at once.
+pub(crate) fn space_now(engine: &Engine, blocks: u64) -> Result<Option<Locked<'_>>> {
+    let state = engine.state();
+    state.check()?;
+    Ok(matches!(state.availability(blocks)?, Availability::Now).then(|| proceed(engine, state)))
+}
+
+fn proceed<'a>(engine: &Engine, mut state: Locked<'a>) -> Locked<'a> {
+    state.end_space_wait();
+    if !engine.is_manual() && state.bitmap().wants_preallocation(PREALLOCATION_BLOCKS).is_some() {
+        engine.signals.preallocator.notify_all();
+    }
+    state
+}
 
 /// Returns with the lock held once `availability` allows `blocks` new blocks.
 pub(crate) fn wait_for_space(
     engine: &Engine,
     blocks: u64,
     availability: fn(&State, u64) -> Result<Availability>,
-) -> Result<MutexGuard<'_, State>> {
+) -> Result<Locked<'_>> {
     let mut state = engine.state();
     loop {
         state.check()?;
         let Availability::Later { needs_checkpoint } = availability(&state, blocks)? else {
-            state.end_space_wait();
-            if !engine.is_manual() && state.bitmap().wants_preallocation(PREALLOCATION_BLOCKS).is_some() {
-                engine.signals.preallocator.notify_one();
-            }
-            return Ok(state);
+            return Ok(proceed(engine, state));
         };
         if engine.is_manual() {
             drop(state);

@@ -5,13 +5,11 @@
 //! 3. *Commit* the transaction while I/O continues.
 //! 4. *Release* journal space, freed blocks and clean leaves, under the lock.
 
-use std::sync::MutexGuard;
-
-use super::{Engine, gc};
+use super::{Engine, Locked, gc};
 use crate::error::{PoolError, Result};
 use crate::format::integrity::STAMPS_KEY;
 use crate::meta::Change;
-use crate::state::{Frozen, State};
+use crate::state::Frozen;
 
 /// The checkpointer thread.
 pub(crate) fn thread(engine: &Engine) {
@@ -116,7 +114,7 @@ pub(crate) fn run_around(engine: &Engine, work: impl FnOnce()) -> Result<()> {
 }
 
 /// Demands a checkpoint and waits once. The caller must check its condition again.
-pub(super) fn demand_and_wait(engine: &Engine, mut state: MutexGuard<'_, State>) {
+pub(super) fn demand_and_wait(engine: &Engine, mut state: Locked<'_>) {
     state.demand_checkpoint();
     engine.signals.checkpointer.notify_all();
     engine.meta.pace().stop_throttling();

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-use super::{Engine, PANICKED, checkpoint};
+use super::{Engine, Locked, PANICKED, checkpoint};
 use crate::error::{PoolError, Result};
 use crate::format::batch::{MAX_BATCH_BLOCKS, Record};
 use crate::journal::{Done, EncodedBatch, Pending, Reservation};
@@ -35,18 +35,11 @@ fn write_until_stopped(engine: &Engine) {
         };
         match written {
             Ok(true) => busy_at = Instant::now(),
-            Ok(false) => {
-                let state = engine.state();
-                if state.health().is_stopped() {
-                    drop(state);
-                    return engine.finish_violation();
-                }
-                if !state.queue().is_urgent() {
-                    drop(engine.wait(&engine.signals.writer, state));
-                }
-            }
+            Ok(false) if engine.state().health().is_stopped() => return engine.finish_violation(),
+            Ok(false) => {}
             Err(error) => return engine.fault(&error.to_string()),
         }
+        engine.signals.writer.wait(IDLE);
     }
 }
 
@@ -63,13 +56,16 @@ pub(crate) fn write_idle(engine: &Engine) -> Result<bool> {
 /// Writes one batch; `false` if there was nothing to write. With `force`, lazy records are enough.
 /// Only one thread calls this.
 pub(crate) fn write_batch(engine: &Engine, force: bool) -> Result<bool> {
-    let next = engine.state().next_batch(force);
-    let Some(NextBatch { applied, items, committed, frees }) = next else {
+    let mut state = engine.state();
+    let Some(next) = state.next_batch(force) else {
+        drop(state);
         engine.finish_violation();
         return Ok(false);
     };
+    let held = next.is_small().then_some(state);
+    let NextBatch { applied, items, committed, frees } = next;
     let mut batch = EncodedBatch::new(&applied, items, &committed);
-    let place = match reserve(engine, &batch) {
+    let place = match reserve(engine, &batch, held) {
         Ok(place) => place,
         Err(error) => {
             engine.finish_violation();
@@ -85,6 +81,10 @@ pub(crate) fn write_batch(engine: &Engine, force: bool) -> Result<bool> {
         if state.checkpoints().is_requested() {
             engine.signals.checkpointer.notify_all();
         }
+        if state.queue().is_urgent() || state.health().is_stopped() {
+            engine.signals.writer.notify();
+        }
+        engine.takes_writes(&mut state);
         engine.meta.pace().set_pressure(state.checkpoint_pressure());
         Ok(())
     });
@@ -97,17 +97,18 @@ pub(crate) fn write_batch(engine: &Engine, force: bool) -> Result<bool> {
     Ok(true)
 }
 
-/// Finds space in the journal, after a checkpoint if the ring is full.
-fn reserve(engine: &Engine, batch: &EncodedBatch) -> Result<Reservation> {
+/// Finds space in the journal, after a checkpoint if the ring is full. `held` is the lock, if the caller has it.
+fn reserve<'a>(engine: &'a Engine, batch: &EncodedBatch, mut held: Option<Locked<'a>>) -> Result<Reservation> {
     let blocks = batch.blocks();
     if blocks > MAX_BATCH_BLOCKS {
+        drop(held);
         // Recovery would not recognise it as a batch.
         let reason = format!("a batch of its journal would have {blocks} blocks");
         engine.fault(&reason);
         return Err(PoolError::faulted(reason));
     }
     loop {
-        let mut state = engine.state();
+        let mut state = held.take().unwrap_or_else(|| engine.state());
         state.health().check_running()?;
         if state.journal().is_paused() {
             drop(engine.wait(&engine.signals.space, state));
@@ -128,7 +129,7 @@ pub(crate) fn drive(engine: &Engine) -> Result<()> {
         let is_stalled = engine.is_stalled.load(Ordering::Relaxed);
         while !is_stalled && write_batch(engine, false)? {}
     } else {
-        engine.signals.writer.notify_one();
+        engine.signals.writer.notify();
     }
     Ok(())
 }
@@ -171,7 +172,10 @@ pub(crate) async fn wait_written(engine: &Engine) -> Result<()> {
 /// Waits until a log entry is durable.
 pub(crate) async fn wait_durable(engine: &Engine, slot: u32, index: u64) -> Result<()> {
     let Some(waiter) = engine.state().await_durable(slot, index)? else { return Ok(()) };
-    drive(engine)?;
+    // Otherwise the append has woken the writer.
+    if engine.is_manual() {
+        drive(engine)?;
+    }
     if waiter.await.is_err() {
         engine.state().check()?;
         return Err(PoolError::Closed);

@@ -17,14 +17,17 @@ pub(crate) mod checkpoint;
 pub(crate) mod commit;
 mod gc;
 pub(crate) mod holes;
+mod lock;
 pub(crate) mod paging;
 pub(crate) mod prealloc;
+pub(crate) mod scans;
 mod teardown;
+mod wakeup;
 
 use std::panic::AssertUnwindSafe;
-use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
 
 use ballast_api::PoolId;
 use tokio::sync::oneshot;
@@ -41,28 +44,33 @@ use crate::journal::Writer;
 use crate::meta::MetaStore;
 use crate::state::{Fault, State};
 use crate::types::OpenOptions;
+pub use lock::LockStats;
+pub(crate) use lock::Locked;
+use lock::{Signal, StateLock};
 use prealloc::Preallocator;
+use scans::Scans;
+use wakeup::Wakeup;
 
 const READ_THREADS: usize = 16;
 const PANICKED: &str = "one of its threads panicked, please report this";
 
-/// Condition variables for the state's mutex, named after the thread that waits.
+/// Signals for changes to the state, named after the thread that waits.
 #[derive(Default)]
 pub(crate) struct Signals {
-    pub(crate) writer: Condvar,
-    pub(crate) checkpointer: Condvar,
-    pub(crate) preallocator: Condvar,
-    pub(crate) resilver: Condvar,
+    pub(crate) writer: Wakeup,
+    pub(crate) checkpointer: Signal,
+    pub(crate) preallocator: Signal,
+    pub(crate) resilver: Signal,
     /// For any thread that needs blocks, journal space or clean leaves.
-    pub(crate) space: Condvar,
+    pub(crate) space: Signal,
     /// For a thread that only sleeps between its rounds.
-    pub(crate) stop: Condvar,
+    stop: Signal,
 }
 
 impl Signals {
     pub(crate) fn wake_all(&self) {
-        let all = [&self.writer, &self.checkpointer, &self.preallocator, &self.resilver, &self.space];
-        all.into_iter().for_each(Condvar::notify_all);
+        self.writer.notify();
+        [&self.checkpointer, &self.preallocator, &self.resilver, &self.space].into_iter().for_each(Signal::notify_all);
     }
 }
 
@@ -82,7 +90,10 @@ pub(crate) struct Engine {
     pub(crate) repaired_blocks: AtomicU64,
     /// Set if reads bypass the page cache and the reader threads.
     pub(crate) async_reader: OnceLock<AsyncReader>,
-    state: Mutex<State>,
+    pub(crate) scans: Scans,
+    pub(crate) lock: StateLock,
+    /// Whether new writes were refused at the last admission or batch.
+    refuses_writes: AtomicBool,
     /// Shared with the state, and readable without its lock.
     monitor: Monitor,
     writer: Writer,
@@ -111,7 +122,9 @@ impl Engine {
             is_stalled: AtomicBool::new(false),
             repaired_blocks: AtomicU64::new(0),
             async_reader: OnceLock::new(),
-            state: Mutex::new(state),
+            scans: Scans::default(),
+            lock: StateLock::new(state),
+            refuses_writes: AtomicBool::new(false),
             monitor: Monitor::default(),
             writer: Writer::new(!options.manual),
             readers: Jobs::new("pool-read", READ_THREADS, Arc::clone(&threads)),
@@ -132,8 +145,19 @@ impl Engine {
         self.options.manual
     }
 
-    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn state(&self) -> Locked<'_> {
+        self.lock.lock()
+    }
+
+    /// Whether the pool has space for new writes. The result is kept for [`Self::took_writes`].
+    pub(crate) fn takes_writes(&self, state: &mut State) -> bool {
+        let refuses = state.exceeded_limit().is_some();
+        self.refuses_writes.store(refuses, Ordering::Relaxed);
+        !refuses
+    }
+
+    pub(crate) fn took_writes(&self) -> bool {
+        !self.refuses_writes.load(Ordering::Relaxed)
     }
 
     /// No other thread makes a checkpoint while the guard lives. Take it before the state's lock.
@@ -142,8 +166,17 @@ impl Engine {
     }
 
     /// Waits for a signal, for at most a second. The caller must check its condition again.
-    pub(crate) fn wait<'a>(&self, signal: &Condvar, state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
-        signal.wait_timeout(state, Duration::from_secs(1)).unwrap_or_else(PoisonError::into_inner).0
+    pub(crate) fn wait<'a>(&self, signal: &Signal, state: Locked<'a>) -> Locked<'a> {
+        signal.wait(state, Duration::from_secs(1))
+    }
+
+    /// Pauses a background thread. Fails as soon as the pool stops.
+    pub(crate) fn sleep(&self, pause: Duration) -> Result<()> {
+        let (end, mut state) = (Instant::now() + pause, self.state());
+        while !state.health().is_stopped() && Instant::now() < end {
+            state = self.signals.stop.wait(state, end.saturating_duration_since(Instant::now()));
+        }
+        state.check()
     }
 
     /// Starts a thread. If it panics the pool is faulted, because others would wait for it forever.
@@ -195,6 +228,11 @@ impl Engine {
     /// Stops all writing for good, and fails everything that is queued.
     pub(crate) fn fault(&self, reason: &str) {
         self.enter_fault(Fault::Failure(reason.to_owned()));
+    }
+
+    /// Fails if an invariant was violated. It takes no lock.
+    pub(crate) fn check_invariants(&self) -> Result<()> {
+        self.monitor.violation().map_or(Ok(()), |invariant| Err(PoolError::faulted(Fault::Violation(invariant))))
     }
 
     /// Fails everything that is queued, if an invariant was violated.

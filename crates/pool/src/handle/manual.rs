@@ -9,7 +9,7 @@ use crate::engine::{Engine, checkpoint, commit};
 use crate::error::{PoolError, Result};
 
 impl Pool {
-    fn manual_engine(&self, method: &str) -> Result<&Arc<Engine>> {
+    pub(super) fn manual_engine(&self, method: &str) -> Result<&Arc<Engine>> {
         if self.is_manual() {
             Ok(self.engine())
         } else {

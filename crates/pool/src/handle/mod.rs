@@ -1,5 +1,7 @@
 //! The public handles. They validate arguments, find a volume's slot, and call the layers below.
 
+mod append;
+mod defrag;
 mod devices;
 mod digest;
 mod export;
@@ -26,6 +28,10 @@ mod stats;
 #[cfg(test)]
 pub(crate) mod testing;
 
+pub use append::DeferredAppend;
+pub use defrag::Fragmentation;
+#[cfg(feature = "sim")]
+pub use defrag::Relocation;
 pub use digest::MapDigest;
 pub use export::Exporter;
 pub use install::Installer;

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use ballast_api::PoolId;
 
 use crate::admin::ownership::{self, Problem};
+use crate::alloc::Promise;
 use crate::background::Background;
 use crate::device::async_read::AsyncReader;
 use crate::engine::{Engine, checkpoint, commit, prealloc};
@@ -122,21 +123,28 @@ impl Pool {
     /// Reserves space for a write. A log cannot tolerate a failed append, so each write is admitted before
     /// it is proposed. Keep the admission until the write is in the log or has failed.
     pub fn admit(&self, blocks: u64) -> Result<Admission, PoolError> {
-        self.engine().state().admit(blocks)?;
-        Ok(Admission { pool: self.clone(), blocks })
+        let mut state = self.engine().state();
+        self.engine().takes_writes(&mut state);
+        state.admit(blocks).map(|promise| Admission { _pool: self.clone(), _promise: promise })
     }
 
     /// Like [`Pool::admit`] for a new write, which is also refused while the pool is over
     /// [`read_only_percent`](crate::OpenOptions::read_only_percent) or short of metadata space. Do not use it
     /// for entries that another replica has logged: the entries after them may be the ones that free space.
     pub fn admit_write(&self, blocks: u64) -> Result<Admission, PoolError> {
-        self.engine().state().check_new_write(blocks)?;
-        self.admit(blocks)
+        let mut state = self.engine().state();
+        state.check_new_write(blocks)?;
+        state.admit(blocks).map(|promise| Admission { _pool: self.clone(), _promise: promise })
     }
 
     /// Whether the pool has space for new writes.
     pub fn takes_writes(&self) -> bool {
-        self.engine().state().exceeded_limit().is_none()
+        self.engine().takes_writes(&mut self.engine().state())
+    }
+
+    /// Like [`Pool::takes_writes`], as of the last [`Pool::admit`] or journal batch. It takes no lock.
+    pub fn took_writes(&self) -> bool {
+        self.engine().took_writes()
     }
 
     /// Makes volume reads asynchronous and direct, so that they use neither a thread nor the page cache.
@@ -187,12 +195,7 @@ impl Pool {
 /// Space that is reserved for a write, until this is dropped.
 #[derive(Debug)]
 pub struct Admission {
-    pool: Pool,
-    blocks: u64,
-}
-
-impl Drop for Admission {
-    fn drop(&mut self) {
-        self.pool.engine().state().end_admission(self.blocks);
-    }
+    /// An admission keeps its pool open, like any handle.
+    _pool: Pool,
+    _promise: Promise,
 }

@@ -3,39 +3,60 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use ballast_api::{BLOCK_SIZE, BlockCount, Lba, VolumeId};
+use ballast_api::{BlockCount, Lba, VolumeId};
 use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::Pool;
-use crate::alloc::Availability;
-use crate::engine::{backpressure, checkpoint, commit};
+use crate::engine::{checkpoint, commit};
 use crate::error::{PoolError, Result};
-use crate::format::batch::StoredOp;
-use crate::format::checksum::verify_received;
+use crate::format::batch::{StoredEntry, StoredOp};
 use crate::replica::read::OnDamage;
 use crate::replica::{apply, install, read};
-use crate::state::{Entry, Kind, ReplicaState, State};
+use crate::state::{Entry, Published, ReplicaState, Summary};
 use crate::types::{
-    BlockData, Extents, LogMark, LogOp, LogRecord, LogState, MAX_HARD_STATE_BYTES, MAX_HEADER_BYTES, MAX_RECORD_BLOCKS,
-    ReplicaConfig, Usage,
+    BlockData, Extents, LogMark, LogOp, LogRecord, LogState, MAX_HARD_STATE_BYTES, ReplicaConfig, Usage,
 };
 
 /// One volume's replica in a pool. Clones are the same replica.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Replica {
     pool: Pool,
     volume: VolumeId,
+    published: Arc<Published>,
+}
+
+impl std::fmt::Debug for Replica {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Replica").field("pool", &self.pool).field("volume", &self.volume).finish()
+    }
 }
 
 impl Replica {
-    pub(crate) fn new(pool: Pool, volume: VolumeId) -> Self {
-        Self { pool, volume }
+    pub(crate) fn new(pool: Pool, rs: &ReplicaState) -> Self {
+        Self { pool, volume: rs.volume(), published: Arc::clone(rs.published()) }
     }
 
     /// Looked up each time, because a rebuild moves the replica to a new slot.
     pub(crate) fn slot(&self) -> u32 {
-        self.pool.engine().state().replicas().slot_of(self.volume).unwrap_or(u32::MAX)
+        self.with_summary(|summary| summary.slot).unwrap_or(u32::MAX)
+    }
+
+    /// Like [`Self::with_state`], usually without the pool's lock.
+    pub(super) fn with_summary<T>(&self, read: impl Fn(&Summary) -> T) -> Option<T> {
+        self.published.read(&read).or_else(|| {
+            let state = self.pool.engine().state();
+            let rs = state.replicas().of(self.volume)?;
+            state.publish(rs.slot());
+            Some(read(&Summary::of(rs)))
+        })
+    }
+
+    /// Reads a log entry, with the replica's slot and base. The last one needs only the summary.
+    fn with_entry<T>(&self, index: u64, read: impl Fn(&StoredEntry, u32, u64) -> T) -> Option<T> {
+        let last = |now: &Summary| now.last_entry(index).map(|(entry, _)| read(entry, now.slot, now.base));
+        let any = |rs: &ReplicaState| Some(read(rs.entry(index)?.stored(), rs.slot(), rs.map().lineage().base));
+        self.published.read(last).flatten().or_else(|| self.with_state(any)?)
     }
 
     /// Reads the replica's state under the pool's lock. `None` if the replica no longer exists.
@@ -78,98 +99,25 @@ impl Replica {
             .unwrap_or(ReplicaConfig { blocks: BlockCount(0), user: Bytes::new() })
     }
 
-    /// Returns the content hashes of a write.
-    fn check_record(&self, record: &LogRecord, capacity: u64) -> Result<Option<Arc<[u32]>>> {
-        if record.header.len() > MAX_HEADER_BYTES {
-            return Err(PoolError::invalid(format!("a header of {} bytes", record.header.len())));
-        }
-        let (lba, count) = match &record.op {
-            LogOp::None | LogOp::Snapshot(_) | LogOp::DropSnapshot(_) | LogOp::Rollback(_) => return Ok(None),
-            LogOp::Unmap { lba, count } => (lba.0, count.0),
-            LogOp::Write { lba, crcs, .. } => (lba.0, crcs.len() as u64),
-        };
-        if count == 0 || lba.checked_add(count).is_none_or(|end| end > capacity) {
-            return Err(PoolError::OutOfRange { lba, count, capacity });
-        }
-        let LogOp::Write { lba, crcs, payload } = &record.op else { return Ok(None) };
-        if crcs.len() > MAX_RECORD_BLOCKS || payload.len() != crcs.len() * BLOCK_SIZE {
-            return Err(PoolError::invalid(format!("a write of {} blocks with {} bytes", crcs.len(), payload.len())));
-        }
-        let hashes = (lba.0..).zip(payload.chunks_exact(BLOCK_SIZE).zip(crcs.iter())).map(|(lba, (block, crc))| {
-            verify_received(block, *crc).ok_or(PoolError::PayloadMismatch { lba, volume: self.volume })
-        });
-        hashes.collect::<Result<_>>().map(Some)
-    }
-
-    /// Appends entries with consecutive indices, after verifying their payloads. They are readable at
-    /// once. `done` is called on a pool thread, in append order, when they are durable or cannot be
-    /// written; it must not block. The call blocks while space is being preallocated. If the pool is
-    /// full, it fails and changes nothing.
-    pub fn append(
-        &self,
-        records: Vec<LogRecord>,
-        done: Box<dyn FnOnce(Result<(), PoolError>) + Send>,
-    ) -> Result<(), PoolError> {
-        let capacity =
-            self.with_state(|rs| rs.log_capacity()).ok_or(PoolError::UnknownReplica { volume: self.volume })?;
-        for pair in records.windows(2) {
-            if pair[0].mark.index.checked_add(1) != Some(pair[1].mark.index) {
-                return Err(PoolError::invalid("the indices of the records are not consecutive"));
-            }
-        }
-        let hashes = records.iter().map(|record| self.check_record(record, capacity)).collect::<Result<Vec<_>>>()?;
-        let blocks = hashes.iter().flatten().map(|hashes| hashes.len() as u64).sum();
-        let written: Vec<Range<u64>> = records.iter().filter_map(written_range).collect();
-        let engine = self.pool.engine();
-        let mut state = backpressure::wait_for_space(engine, blocks, State::availability)?;
-        let slot = state.replicas().slot_of(self.volume)?;
-        let rs = state.replicas().live(slot).map_err(|e| self.unknown(e))?;
-        if rs.is_installing() {
-            return Err(PoolError::invalid("a full rebuild of this replica is being completed"));
-        }
-        rs.check_not_rebuilding()?;
-        if let Some(first) = records.first() {
-            rs.check_next(first.mark.index)?;
-        }
-        state.append(slot, records, hashes, done)?;
-        drop(state);
-        if !engine.is_manual() {
-            engine.signals.writer.notify_one();
-        }
-        // Evict after the allocation, when every earlier version of these blocks has been cached.
-        engine.cache.evict(slot, written.into_iter().flatten());
-        Ok(())
-    }
-
-    /// Whether [`Replica::append`] of that many blocks would return at once. Otherwise it waits, on the calling thread,
-    /// until space is preallocated or freed.
-    pub fn has_space_now(&self, blocks: u64) -> bool {
-        !matches!(self.pool.engine().state().availability(blocks), Ok(Availability::Later { .. }))
-    }
-
-    /// Whether the entry with index `next` must wait for a full rebuild that is in progress.
-    pub fn awaits_full_rebuild(&self, next: u64) -> bool {
-        let state = self.pool.engine().state();
-        let Some(rs) = state.replicas().of(self.volume) else { return false };
-        let is_staging = |rs: &ReplicaState| rs.volume() == self.volume && rs.kind() == Kind::Staging;
-        let follows = rs.check_next(next).is_ok() && (next == 0 || rs.last().is_some());
-        rs.is_installing() || (!follows && state.replicas().values().any(is_staging))
-    }
-
     /// The bounds of the log.
     pub fn log_state(&self) -> LogState {
-        self.with_state(|rs| LogState {
-            purged: rs.log().purged(),
-            last: rs.last(),
-            durable: rs.log().durable().or(rs.log().purged().map(|mark| mark.index)),
-        })
-        .unwrap_or_default()
+        self.with_summary(|summary| summary.log).unwrap_or_default()
     }
 
     /// Reads the existing entries of `range`, and stops after the one that exceeds `max_bytes`. It
     /// returns at least one entry if there is any.
     pub async fn read_log(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<LogRecord>, PoolError> {
-        self.read_log_or(range, max_bytes, OnDamage::Fail).await
+        let last = |summary: &Summary| match summary.last_entry(range.start).filter(|_| !range.is_empty())? {
+            (entry @ StoredEntry { op: StoredOp::Write { lba, crcs, .. }, .. }, payload) => {
+                let op = LogOp::Write { lba: Lba(*lba), crcs: Arc::clone(crcs), payload: payload?.clone() };
+                Some(LogRecord { mark: entry.mark, header: entry.header.clone(), op })
+            }
+            (entry, _) => Some(without_payload(entry)),
+        };
+        match self.published.read(last).flatten() {
+            Some(record) => Ok(vec![record]),
+            None => self.read_log_or(range, max_bytes, OnDamage::Fail).await,
+        }
     }
 
     /// One entry, with a placeholder ([`crate::is_lost_block`]) for each damaged block.
@@ -211,7 +159,7 @@ impl Replica {
             let entries = (range.start.max(rs.log().indices().start)..range.end).map_while(|index| rs.entry(index));
             entries
                 .filter(|entry| !matches!(entry.stored().op, StoredOp::Write { .. } | StoredOp::Unmap { .. }))
-                .map(without_payload)
+                .map(|entry| without_payload(entry.stored()))
                 .collect()
         })
         .unwrap_or_default()
@@ -219,15 +167,23 @@ impl Replica {
 
     /// Up to `count` entries from the start of a range, without the payload of writes and without I/O.
     pub fn records_without_payload(&self, range: Range<u64>, count: usize) -> Vec<LogRecord> {
+        let last = |summary: &Summary| summary.last_entry(range.start).map(|(entry, _)| without_payload(entry));
+        if let Some(record) = self.published.read(last).flatten().filter(|_| !range.is_empty() && count > 0) {
+            return vec![record];
+        }
         self.with_state(|rs| {
             let entries = (range.start.max(rs.log().indices().start)..range.end).map_while(|index| rs.entry(index));
-            entries.take(count).map(without_payload).collect()
+            entries.take(count).map(Entry::stored).map(without_payload).collect()
         })
         .unwrap_or_default()
     }
 
     /// The mark of an entry, or of the last purged one.
     pub fn log_mark(&self, index: u64) -> Option<LogMark> {
+        let last = self.log_state().last?;
+        if index >= last.index {
+            return (index == last.index).then_some(last);
+        }
         self.with_state(|rs| {
             rs.entry(index).map(|entry| entry.stored().mark).or(rs.log().purged().filter(|mark| mark.index == index))
         })?
@@ -290,12 +246,13 @@ impl Replica {
     /// Applies the entries up to `upto` to the map, in order; those in `skip` without effect. Waits until they are
     /// durable here. `state` is an opaque value that is valid at `upto` and goes into the next checkpoint.
     pub async fn apply(&self, upto: u64, skip: &[u64], state: Option<Bytes>) -> Result<(), PoolError> {
+        self.wait_durable(upto).await?;
         apply::apply(self.pool.engine(), self.slot(), upto, skip, state).await.map_err(|e| self.unknown(e))
     }
 
     /// How far the log is applied.
     pub fn applied(&self) -> Option<LogMark> {
-        self.with_state(|rs| rs.applied())?
+        self.with_summary(|summary| summary.applied)?
     }
 
     /// The state in the last checkpoint, and where it was valid.
@@ -328,23 +285,24 @@ impl Replica {
     /// Caches the payload of an applied entry for upcoming reads. Call it on the replica that serves
     /// reads.
     pub fn cache_payload(&self, lba: Lba, index: u64, payload: &Bytes) {
-        let op = |rs: &ReplicaState| {
-            rs.entry(index).map(|entry| (rs.slot(), rs.map().lineage().base, entry.stored().op.clone()))
-        };
-        let Some((slot, base, written)) = self.with_state(op).flatten() else { return };
+        let op = |entry: &StoredEntry, slot, base| (slot, base, entry.op.clone());
+        let Some((slot, base, written)) = self.with_entry(index, op) else { return };
         if written.blocks(0).next().is_none_or(|(first, _)| first != lba.0) {
             return;
         }
         let cache = &self.pool.engine().cache;
         cache.put(slot, lba.0, written.blocks(base + index).map(|(_, block)| block), payload);
         // The log keeps the blocks allocated only for as long as it has the entry.
-        if self.with_state(|rs| rs.entry(index).is_some_and(|entry| entry.stored().op == written)) != Some(true) {
+        if self.with_entry(index, |entry, _, _| entry.op == written) != Some(true) {
             cache.evict(slot, written.blocks(0).map(|(lba, _)| lba));
         }
     }
 
     /// Waits until an entry is durable.
     pub async fn wait_durable(&self, index: u64) -> Result<(), PoolError> {
+        if self.published.read(|summary| summary.log.durable >= Some(index)) == Some(true) {
+            return self.pool.engine().check_invariants();
+        }
         commit::wait_durable(self.pool.engine(), self.slot(), index).await.map_err(|e| self.unknown(e))
     }
 
@@ -416,14 +374,6 @@ impl Replica {
     }
 }
 
-fn written_range(record: &LogRecord) -> Option<Range<u64>> {
-    match &record.op {
-        LogOp::Write { lba, crcs, .. } => Some(lba.0..lba.0 + crcs.len() as u64),
-        _ => None,
-    }
-}
-
-fn without_payload(entry: &Entry) -> LogRecord {
-    let stored = entry.stored();
+fn without_payload(stored: &StoredEntry) -> LogRecord {
     LogRecord { mark: stored.mark, header: stored.header.clone(), op: stored.op.without_payload() }
 }

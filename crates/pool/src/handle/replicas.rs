@@ -66,8 +66,8 @@ impl Pool {
     pub fn replica(&self, volume: VolumeId) -> Result<Replica, PoolError> {
         let state = self.engine().state();
         state.check()?;
-        state.replicas().slot_of(volume)?;
-        Ok(Replica::new(self.clone(), volume))
+        let rs = state.replicas().of(volume).ok_or(PoolError::UnknownReplica { volume })?;
+        Ok(Replica::new(self.clone(), rs))
     }
 
     /// The volumes that have a replica here.

@@ -14,6 +14,16 @@ impl Pool {
         self.engine().latency.recent()
     }
 
+    /// How the pool-wide lock has been used.
+    pub fn lock_stats(&self) -> crate::LockStats {
+        self.engine().lock.stats()
+    }
+
+    /// Times every hold of the pool-wide lock from now on, which costs two clock reads each.
+    pub fn time_lock(&self) {
+        self.engine().lock.start_timing();
+    }
+
     /// Current usage, and counters since the pool was opened.
     pub fn stats(&self) -> PoolStats {
         let engine = self.engine();

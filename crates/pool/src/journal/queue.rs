@@ -34,7 +34,7 @@ pub(crate) enum Pending {
 }
 
 impl Pending {
-    fn header_bytes(&self) -> usize {
+    pub(crate) fn header_bytes(&self) -> usize {
         match self {
             Self::Append { entries, .. } => entries.iter().map(|(entry, _)| entry_bytes(entry)).sum(),
             Self::Record { record, .. } => record_bytes(record),

@@ -90,12 +90,12 @@ impl Writer {
         writes[at.device].push((devices.layout(at.device).journal_offset + at.block * BLOCK, header.as_slice()));
 
         let touched: Vec<usize> = (0..writes.len()).filter(|device| !writes[*device].is_empty()).collect();
-        let write = |device: usize| {
-            let is_header = |nth| device == at.device && nth == writes[device].len() - 1;
-            let purpose = |nth| if is_header(nth) { Purpose::Journal } else { Purpose::Payload };
-            devices[device].write_many(&writes[device], purpose)
-        };
-        if self.parallel && touched.len() > 1 {
+        let header = (at.device, writes[at.device].len() - 1);
+        let purpose = |device| move |nth| if (device, nth) == header { Purpose::Journal } else { Purpose::Payload };
+        let write = |device: usize| devices[device].write_many(&writes[device], purpose(device));
+        if touched.len() == 1 {
+            devices[at.device].write_durably(&writes[at.device], purpose(at.device))?;
+        } else if self.parallel {
             // The header may land before a payload elsewhere. Recovery verifies the last batch's payload.
             in_parallel(&touched, &|device| write(device).and_then(|()| devices[device].flush()))?;
         } else {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::engine::{Engine, backpressure, checkpoint, commit, paging};
+use crate::engine::{Engine, backpressure, checkpoint, paging};
 use crate::error::{PoolError, Result};
 use crate::format::leaf::LEAF_BLOCKS;
 use crate::format::lineage::Snapshot;
@@ -17,16 +17,16 @@ use crate::types::LogMark;
 /// Entries applied each time the lock is held.
 const APPLY_AT_ONCE: u64 = 256;
 
-/// Applies entries up to `upto`, once they are durable.
+/// Applies entries up to `upto`, which must be durable.
 pub(crate) async fn apply(engine: &Arc<Engine>, slot: u32, upto: u64, skip: &[u64], blob: Option<Bytes>) -> Result<()> {
-    commit::wait_durable(engine, slot, upto).await?;
-    if engine.state().leaves().is_full() {
-        checkpoint::run_and_wait(engine).await?;
-    }
+    let mut has_waited = false;
     loop {
-        let step = {
+        let step = 'locked: {
             let mut state = engine.state();
             state.check()?;
+            if !std::mem::replace(&mut has_waited, true) && state.leaves().is_full() {
+                break 'locked None;
+            }
             let rs = state.replicas().live(slot)?;
             if rs.applied_index() > Some(upto) {
                 return Err(PoolError::invalid(format!("apply up to {upto}, but {:?} is applied", rs.applied_index())));
@@ -36,7 +36,11 @@ pub(crate) async fn apply(engine: &Arc<Engine>, slot: u32, upto: u64, skip: &[u6
             if stop == upto && matches!(step, Applied::All) {
                 return blob.map_or(Ok(()), |blob| state.save_blob(slot, blob));
             }
-            step
+            Some(step)
+        };
+        let Some(step) = step else {
+            checkpoint::run_and_wait(engine).await?;
+            continue;
         };
         match step {
             Applied::All => {}
@@ -118,6 +122,7 @@ mod tests {
 
     use super::*;
     use crate::LogOp;
+    use crate::engine::commit;
     use crate::testing::{pool, records, replica, run, wait, writes};
 
     /// Interrupts a rollback halfway, as a damaged leaf or a crash would, and then deletes the volume.

@@ -4,5 +4,6 @@ pub(crate) mod accounting;
 pub(crate) mod apply;
 pub(crate) mod install;
 pub(crate) mod read;
+pub(crate) mod relocate;
 pub(crate) mod repair;
 pub(crate) mod version;

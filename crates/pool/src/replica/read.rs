@@ -75,9 +75,7 @@ async fn read_async(engine: &Engine, slot: u32, lba: u64, entries: &[MapEntry]) 
 /// Reads blocks, merging adjacent ones and skipping holes. Returns `false` if [`Mode::Cached`] would block.
 fn fetch(engine: &Engine, addrs: &[u64], buf: &mut [u8], mode: Mode) -> Result<bool> {
     for (device, offset, range) in runs(addrs) {
-        let Some(target) = engine.devices.get(device) else {
-            return Err(PoolError::metadata("the map", format!("no device {device}")));
-        };
+        let target = engine.devices.get(device).ok_or_else(|| no_device(device))?;
         let piece = &mut buf[range];
         match mode {
             Mode::Cached => {
@@ -92,10 +90,22 @@ fn fetch(engine: &Engine, addrs: &[u64], buf: &mut [u8], mode: Mode) -> Result<b
     Ok(true)
 }
 
+fn no_device(device: usize) -> PoolError {
+    PoolError::metadata("the map", format!("no device {device}"))
+}
+
 /// Like [`read_unchecked`], for a scan that must not fill the page cache.
 pub(crate) fn scan_unchecked(engine: &Engine, addrs: &[u64]) -> Result<Bytes> {
     let mut buf = AlignedBuf::new(addrs.len() * BLOCK_SIZE);
-    fetch(engine, addrs, buf.as_mut_slice(), Mode::Direct)?;
+    let mut parts: Vec<Vec<(u64, &mut [u8])>> = engine.devices.iter().map(|_| Vec::new()).collect();
+    let (mut rest, mut done) = (buf.as_mut_slice(), 0);
+    for (device, offset, range) in runs(addrs) {
+        let part;
+        (part, rest) = rest[range.start - done..].split_at_mut(range.len());
+        done = range.end;
+        parts.get_mut(device).ok_or_else(|| no_device(device))?.push((offset, part));
+    }
+    engine.devices.iter().zip(&mut parts).for_each(|(device, parts)| device.read_scattered(parts));
     Ok(buf.into_bytes())
 }
 
@@ -236,6 +246,7 @@ fn corrupt(engine: &Engine, slot: u32, addr: u64, lba: u64, expected: u32, got: 
 
 pub(crate) async fn read(engine: &Arc<Engine>, slot: u32, lba: Lba, count: BlockCount) -> Result<BlockData> {
     let (entries, buf) = read_mapped(engine, slot, lba.0, count.0).await?;
+    engine.scans.note_read(slot, lba.0, &entries);
     let crcs = entries.iter().map(|entry| if entry.is_some() { entry.crc } else { zero_crc() }).collect();
     Ok(BlockData { payload: buf, crcs })
 }

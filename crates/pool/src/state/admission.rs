@@ -1,7 +1,7 @@
 //! Admission control, which combines the allocator, the metadata budget and the usage threshold.
 
 use super::{Replicas, State};
-use crate::alloc::{Allocator, Availability};
+use crate::alloc::{Allocator, Availability, Promise};
 use crate::error::{PoolError, Result};
 use crate::types::SpaceLimit;
 
@@ -34,16 +34,11 @@ impl State {
         self.availability(blocks)
     }
 
-    /// Promises `blocks` to a write, until [`Self::end_admission`].
-    pub(crate) fn admit(&mut self, blocks: u64) -> Result<()> {
+    /// Promises `blocks` to a write.
+    pub(crate) fn admit(&mut self, blocks: u64) -> Result<Promise> {
         self.check()?;
         self.unpromised_availability(blocks)?;
-        self.alloc.admit(blocks);
-        Ok(())
-    }
-
-    pub(crate) fn end_admission(&mut self, blocks: u64) {
-        self.alloc.end_admission(blocks);
+        Ok(self.alloc.admit(blocks))
     }
 
     /// Checks and charges the metadata of a new replica.

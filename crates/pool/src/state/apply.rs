@@ -14,6 +14,7 @@ impl State {
         let mut frees = Vec::new();
         let applied = self.replicas.live_mut(slot)?.apply_resident(upto, skip, &mut frees, &mut self.checkpoints);
         self.free_applied(slot, frees);
+        self.publish(slot);
         self.health.check_invariants()?;
         applied
     }

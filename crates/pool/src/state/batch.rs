@@ -8,12 +8,23 @@ use crate::journal::{Done, Pending, PendingEntries, Reservation, record_bytes};
 /// The payload tails of all replicas together stay within this many bytes.
 const MAX_TAILS: u64 = 256 << 20;
 
+const SMALL_ITEMS: usize = 8;
+const SMALL_BYTES: usize = 1024;
+
 pub(crate) struct NextBatch {
     pub(crate) applied: Vec<Record>,
     pub(crate) items: Vec<Pending>,
     pub(crate) committed: Vec<Record>,
     /// Blocks that the Applied records free.
     pub(crate) frees: Vec<u64>,
+}
+
+impl NextBatch {
+    /// Whether encoding it takes about as long as taking the lock again.
+    pub(crate) fn is_small(&self) -> bool {
+        let bytes = self.items.iter().take(SMALL_ITEMS).map(Pending::header_bytes).sum::<usize>();
+        self.items.len() + self.applied.len() + self.committed.len() <= SMALL_ITEMS && bytes <= SMALL_BYTES
+    }
 }
 
 impl State {
@@ -48,11 +59,15 @@ impl State {
     }
 
     fn applied_record(&mut self, slot: u32) -> Option<Record> {
-        self.replicas.get_mut(slot)?.take_applied_record()
+        let record = self.replicas.get_mut(slot)?.take_applied_record();
+        self.publish(slot);
+        record
     }
 
     fn committed_record(&mut self, slot: u32) -> Option<Record> {
-        self.replicas.get_mut(slot)?.take_committed_record()
+        let record = self.replicas.get_mut(slot)?.take_committed_record();
+        self.publish(slot);
+        record
     }
 
     /// Reserves journal space for the next batch. `None` if its ring needs a checkpoint first.
@@ -113,5 +128,6 @@ impl State {
         let max_blocks = self.options.checkpoint_blocks.min(self.alloc.bitmap.capacity() / 16);
         let (records, blocks) = (rs.checkpoint().new_records(), rs.checkpoint().new_blocks());
         self.checkpoints.request_if(records >= self.options.checkpoint_records || blocks >= max_blocks);
+        self.publish(slot);
     }
 }

@@ -43,6 +43,7 @@ impl State {
         }
         full.into_iter().for_each(|entries| self.queue.push(Pending::Append { slot, entries, done: None }));
         self.queue.push(Pending::Append { slot, entries, done: Some(done) });
+        self.publish(slot);
         self.checkpoints.request_if(self.budget.wants_checkpoint());
         self.checkpoints.note_change();
         Ok(())
@@ -104,6 +105,7 @@ impl State {
         if self.replicas.get_mut(slot).is_some_and(|rs| rs.commit(mark)) {
             self.queue.note_committed(slot);
         }
+        self.publish(slot);
     }
 
     /// Replaces the hard state, and returns the record to queue.
@@ -114,6 +116,8 @@ impl State {
     /// A receiver that completes when entry `index` is durable. `None` if it already is.
     pub(crate) fn await_durable(&mut self, slot: u32, index: u64) -> Result<Option<oneshot::Receiver<()>>> {
         self.check()?;
-        self.replicas.live_mut(slot)?.await_durable(index)
+        let waiter = self.replicas.live_mut(slot)?.await_durable(index);
+        self.publish(slot);
+        waiter
     }
 }

@@ -10,9 +10,11 @@
 // Components.
 mod checkpoints;
 mod health;
+mod publication;
 mod replica;
 mod replicas;
 mod stamps;
+mod summary;
 
 // Transitions.
 mod admission;
@@ -26,6 +28,7 @@ mod log;
 mod paging;
 mod rebuild;
 mod recovery;
+mod relocation;
 #[cfg(feature = "sim")]
 mod simulation;
 mod slots;
@@ -37,7 +40,9 @@ pub(crate) use health::Fault;
 pub(crate) use paging::Lookup;
 pub(crate) use rebuild::PassId;
 pub(crate) use recovery::AppliedRecord;
+pub(crate) use relocation::Move;
 pub(crate) use replica::{Applied, Entry, Kind, LeafChange, ReplicaState};
+pub(crate) use summary::{Published, Summary};
 
 use crate::alloc::{Allocator, Bitmap, Threshold};
 use crate::blockmap::LeafCache;
@@ -63,6 +68,8 @@ pub(crate) struct State {
     stamps: Stamps,
     /// The last batch has acknowledged records, and no later one proves that it was flushed.
     is_unsealed: bool,
+    /// Selects the device for the next relocation.
+    copy_device: usize,
     threshold: Threshold,
     options: OpenOptions,
 }
@@ -81,6 +88,7 @@ impl State {
             checkpoints: Checkpoints::new(root.checkpoint, (!options.manual).then_some(options.checkpoint_after)),
             stamps: Stamps::new(),
             is_unsealed: false,
+            copy_device: 0,
             threshold: Threshold::new(options.name.clone(), options.read_only_percent),
             options: options.clone(),
         }

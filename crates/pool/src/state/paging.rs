@@ -1,7 +1,7 @@
 //! Looks up map entries, and adds the leaves that were read from the store.
 
 use super::State;
-use crate::blockmap::Version;
+use crate::blockmap::{Maps, Version};
 use crate::error::{PoolError, Result};
 use crate::format::leaf::{LEAF_BLOCKS, MapEntry};
 
@@ -15,17 +15,18 @@ impl State {
     /// The head's entries for a range of blocks. Marks their leaves as recently used.
     pub(crate) fn lookup(&mut self, slot: u32, lba: u64, count: u64) -> Result<Lookup> {
         self.check()?;
-        let rs = self.replicas.live_mut(slot)?;
+        let rs = self.replicas.live(slot)?;
         if lba.checked_add(count).is_none_or(|end| end > rs.capacity()) {
             return Err(PoolError::OutOfRange { lba, count, capacity: rs.capacity() });
         }
+        let map = self.replicas.map_mut(slot).ok_or(PoolError::Closed)?;
         let mut entries = Vec::with_capacity(count as usize);
         let mut missing = Vec::new();
         let mut at = lba;
         while at < lba + count {
             let leaf = at / LEAF_BLOCKS;
             let end = ((leaf + 1) * LEAF_BLOCKS).min(lba + count);
-            match rs.map_mut().use_leaf(leaf) {
+            match map.use_leaf(leaf) {
                 Some(cached) => {
                     let from = (at % LEAF_BLOCKS) as usize;
                     entries.extend_from_slice(&cached.entries[from..from + (end - at) as usize]);

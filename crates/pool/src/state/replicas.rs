@@ -2,13 +2,16 @@
 //!
 //! Each replica occupies a numbered *slot*, and numbers are never reused. A volume has one live slot.
 //! It can have others that are being filled by a rebuild or torn down.
+//!
+//! Every method that returns a mutable replica withdraws its published summary first.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use ballast_api::{SnapshotId, VolumeId};
 use bytes::Bytes;
 
-use super::{Kind, ReplicaState};
+use super::{Kind, Published, ReplicaState};
 use crate::blockmap::{BlockMap, Maps};
 use crate::error::{PoolError, Result};
 use crate::invariant::{Invariant, Monitor};
@@ -17,13 +20,21 @@ use crate::types::LogMark;
 pub(crate) struct Replicas {
     slots: HashMap<u32, ReplicaState>,
     live: HashMap<VolumeId, u32>,
+    /// Kept while a slot or a handle of the volume exists.
+    published: HashMap<VolumeId, Arc<Published>>,
     next_slot: u32,
     monitor: Monitor,
 }
 
 impl Replicas {
     pub(super) fn new(next_slot: u32) -> Self {
-        Self { slots: HashMap::new(), live: HashMap::new(), next_slot, monitor: Monitor::default() }
+        Self {
+            slots: HashMap::new(),
+            live: HashMap::new(),
+            published: HashMap::new(),
+            next_slot,
+            monitor: Monitor::default(),
+        }
     }
 
     pub(super) fn attach(&mut self, monitor: &Monitor) {
@@ -50,6 +61,7 @@ impl Replicas {
             self.make_live(replica.volume(), slot);
         }
         replica.attach(&self.monitor);
+        replica.publish_to(Arc::clone(self.published.entry(replica.volume()).or_default()));
         self.slots.insert(slot, replica);
     }
 
@@ -76,6 +88,7 @@ impl Replicas {
 
     /// Removes a slot that has been torn down.
     pub(super) fn remove(&mut self, slot: u32) -> Option<ReplicaState> {
+        self.published.retain(|_, published| Arc::strong_count(published) > 1);
         let replica = self.slots.remove(&slot)?;
         let details = || format!("slot {slot} removed while it is {:?}", replica.kind());
         self.monitor.check(replica.kind().is_gone(), Invariant::UniqueSlots, details);
@@ -84,7 +97,7 @@ impl Replicas {
 
     /// Takes a slot out of the table of live replicas. The caller must change its kind.
     fn withdraw(&mut self, slot: u32) -> Option<&mut ReplicaState> {
-        let replica = self.slots.get_mut(&slot)?;
+        let replica = self.slots.get_mut(&slot).map(changing)?;
         if self.live.get(&replica.volume()) == Some(&slot) {
             self.live.remove(&replica.volume());
         }
@@ -112,7 +125,7 @@ impl Replicas {
         let [Some(replaced), Some(staged)] = self.slots.get_disjoint_mut([&old, &new]) else {
             return Err(PoolError::Closed);
         };
-        staged.replace(replaced, at, blob);
+        staged.replace(changing(replaced), at, blob);
         self.delete(old, frees);
         self.make_live(volume, new);
         Ok(())
@@ -127,7 +140,7 @@ impl Replicas {
     }
 
     pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut ReplicaState> {
-        self.slots.values_mut()
+        self.slots.values_mut().map(changing)
     }
 
     pub(crate) fn volumes(&self) -> impl Iterator<Item = VolumeId> {
@@ -140,7 +153,7 @@ impl Replicas {
     }
 
     pub(super) fn get_mut(&mut self, slot: u32) -> Option<&mut ReplicaState> {
-        self.slots.get_mut(&slot)
+        self.slots.get_mut(&slot).map(changing)
     }
 
     pub(crate) fn live(&self, slot: u32) -> Result<&ReplicaState> {
@@ -151,7 +164,7 @@ impl Replicas {
     }
 
     pub(super) fn live_mut(&mut self, slot: u32) -> Result<&mut ReplicaState> {
-        let replica = self.slots.get_mut(&slot).ok_or_else(|| unknown(None))?;
+        let replica = self.get_mut(slot).ok_or_else(|| unknown(None))?;
         if replica.kind() == Kind::Live { Ok(replica) } else { Err(unknown(Some(replica.volume()))) }
     }
 
@@ -174,7 +187,7 @@ impl Replicas {
     }
 
     pub(super) fn of_mut(&mut self, volume: VolumeId) -> Option<&mut ReplicaState> {
-        self.slots.get_mut(self.live.get(&volume)?)
+        self.get_mut(*self.live.get(&volume)?)
     }
 
     /// Whether a rebuild has replaced the volume's replica, and that is not durable yet.
@@ -195,6 +208,11 @@ impl Replicas {
     }
 }
 
+fn changing(replica: &mut ReplicaState) -> &mut ReplicaState {
+    replica.published().withdraw();
+    replica
+}
+
 fn unknown(volume: Option<VolumeId>) -> PoolError {
     PoolError::UnknownReplica { volume: volume.unwrap_or(VolumeId::from_bytes([0; 16])) }
 }
@@ -205,6 +223,7 @@ impl Maps for Replicas {
     }
 
     fn map_mut(&mut self, slot: u32) -> Option<&mut BlockMap> {
-        self.get_mut(slot).map(ReplicaState::map_mut)
+        // Paging changes nothing that a summary has.
+        self.slots.get_mut(&slot).map(ReplicaState::map_mut)
     }
 }

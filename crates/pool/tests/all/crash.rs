@@ -15,6 +15,8 @@ use crate::support::*;
 
 struct Run {
     points: u64,
+    /// Blocks that were relocated between the crash points.
+    moved: u64,
     violations: Vec<String>,
 }
 
@@ -62,11 +64,12 @@ fn run(seed: u64, sides: u8, fault: SimFault, early_reuse: bool, every: usize) -
         disks.set_own_fates();
     }
     disks.set_fault(fault);
+    work.moved = 0;
     for _ in 0..90 {
         work.step();
     }
     work.pool = None;
-    let mut run = Run { points: 0, violations: Vec::new() };
+    let mut run = Run { points: 0, moved: work.moved, violations: Vec::new() };
     let pick = rng.clone();
     let offset = pick.clone().below(every as u64) as usize;
     let mut cut = 0;
@@ -218,16 +221,18 @@ fn crash_points(sides: u8, seeds: u64, every: usize) {
         Some(seed) => vec![seed],
         None => (0..setting("CRASH_SEEDS").unwrap_or(seeds)).collect(),
     };
-    let (mut points, mut violations) = (0, Vec::new());
+    let (mut points, mut moved, mut violations) = (0, 0, Vec::new());
     for seed in &seeds {
         let run = run(*seed, sides, SimFault::None, false, every);
-        points += run.points;
+        (points, moved) = (points + run.points, moved + run.moved);
         violations.extend(run.violations);
         if violations.len() > 20 {
             break;
         }
     }
-    println!("sides: {sides}, crash points: {points}, seeds: {}, violations: {}", seeds.len(), violations.len());
+    let (count, found) = (seeds.len(), violations.len());
+    println!("sides: {sides}, crash points: {points}, seeds: {count}, relocated blocks: {moved}, violations: {found}");
+    assert!(count < 20 || moved > 0, "nothing was relocated");
     assert!(violations.is_empty(), "{}", violations.join("\n\n"));
     assert!(points > 50 * seeds.len() as u64 / every as u64, "the workload writes too little to mean anything");
 }
@@ -244,4 +249,15 @@ fn lost_flushes_are_noticed() {
 fn early_reuse_is_noticed() {
     let violations: usize = (0..40).map(|seed| run(4 * seed + 1, 1, SimFault::None, true, 1).violations.len()).sum();
     assert!(violations > 0, "the harness did not notice that blocks are reused too early");
+}
+
+/// Tests the harness: it must detect a relocation that is not crash safe.
+#[test]
+fn unsafe_relocation_is_noticed() {
+    for bug in [PoolBug::UnstoredRelocation, PoolBug::UnflushedRelocation] {
+        bug.plant();
+        let seed = (0..400).find(|seed| !run(*seed, 1, SimFault::None, false, 2).violations.is_empty());
+        assert!(seed.is_some(), "the harness did not notice {bug:?}");
+        println!("{bug:?} is noticed in seed {seed:?}");
+    }
 }

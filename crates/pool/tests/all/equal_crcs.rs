@@ -87,6 +87,35 @@ fn the_cache_does_not_return_an_old_version_that_had_the_same_address() {
 }
 
 #[test]
+fn the_cache_does_not_return_a_rolled_back_version_after_a_relocation_to_its_address() {
+    let disks = create_sim_pool(&[48 * MIB]);
+    let pool = open(&disks, MIB);
+    let store = replica(&pool, 1, 1024);
+    let (kept, discarded, snapshot) = (sealed(1, RARE), sealed(2, RARE), SnapshotId::random());
+    run(&store, write_op(0, &kept));
+    run(&store, LogOp::Snapshot(snapshot));
+    run(&store, LogOp::Unmap { lba: Lba(0), count: BlockCount(1) });
+    settle(&store);
+    store.remember(Lba(0), run(&store, write_op(0, &discarded)), &discarded);
+    let offset = find(&disks, 0, &discarded).unwrap();
+    run(&store, LogOp::Rollback(snapshot));
+    run(&store, LogOp::DropSnapshot(snapshot));
+    (0..4).for_each(|_| settle(&store));
+    let mut found = [0; BLOCK_SIZE];
+    for round in 0..40_000 {
+        assert_eq!(store.begin_relocation(Lba(0)).unwrap().unwrap().finish().unwrap(), 1);
+        disks.devices()[0].read_at(offset, &mut found).unwrap();
+        if found == kept[..] {
+            return assert!(read(&store, 0, 1).payload == kept);
+        }
+        if round % 256 == 0 {
+            wait(store.checkpoint()).unwrap();
+        }
+    }
+    panic!("the address was not used again");
+}
+
+#[test]
 fn a_lost_write_is_detected_after_a_restart() {
     for (seed, versions) in [(0, 1), (RARE, 2)] {
         let disks = create_sim_pool(&[48 * MIB]);

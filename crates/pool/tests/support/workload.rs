@@ -36,6 +36,10 @@ pub struct Workload {
     pub pool: Option<Pool>,
     pub rng: Rng,
     pub lives: Vec<Life>,
+    /// Blocks that were relocated.
+    pub moved: u64,
+    /// It stays in flight while other steps run.
+    relocation: Option<Relocation>,
     next_life: u64,
     next_tag: u64,
 }
@@ -43,7 +47,8 @@ pub struct Workload {
 impl Workload {
     pub fn new(disks: SimDisks, pool: Pool, seed: u64) -> Self {
         let members = disks.devices().len();
-        Self { disks, members, pool: Some(pool), rng: Rng::new(seed), lives: Vec::new(), next_life: 1, next_tag: 1 }
+        let (pool, rng) = (Some(pool), Rng::new(seed));
+        Self { disks, members, pool, rng, lives: Vec::new(), moved: 0, relocation: None, next_life: 1, next_tag: 1 }
     }
 
     fn pool(&self) -> Pool {
@@ -106,6 +111,9 @@ impl Workload {
         let n = 1 + self.rng.below(3) as u8;
         let Some(at) = self.live(n) else { return self.create(n) };
         let replica = self.pool().replica(volume(n)).unwrap();
+        if self.rng.percent(30) {
+            self.relocate(&replica);
+        }
         match self.rng.below(100) {
             0..34 => self.append(at, &replica),
             34..52 => drop(self.pool().write_batch().unwrap()),
@@ -117,6 +125,17 @@ impl Workload {
             95..97 => self.install(at, &replica),
             97 => self.reopen(),
             _ => self.delete(at),
+        }
+    }
+
+    /// Starts a relocation, or finishes the one in flight. The model does not change.
+    fn relocate(&mut self, replica: &Replica) {
+        match self.relocation.take().map(Relocation::finish) {
+            None => self.relocation = replica.begin_relocation(Lba(BLOCKS[self.rng.below(24) as usize])).unwrap(),
+            Some(Ok(moved)) => self.moved += moved,
+            // Its replica was deleted or rebuilt meanwhile.
+            Some(Err(PoolError::Closed | PoolError::UnknownReplica { .. })) => {}
+            Some(Err(error)) => panic!("relocation: {error}"),
         }
     }
 
@@ -335,6 +354,7 @@ impl Workload {
 
     /// Deletes all volumes and frees their blocks.
     pub fn delete_everything(&mut self) {
+        self.relocation = None;
         for n in 1..=3 {
             if let Some(at) = self.live(n) {
                 self.delete(at);

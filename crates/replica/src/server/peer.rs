@@ -133,11 +133,20 @@ struct Reply {
 
 impl Reply {
     async fn send(&self, seq: u64, result: Result<Vec<u8>, Refusal>) {
+        self.respond(seq, result, !self.pool.takes_writes()).await;
+    }
+
+    /// The append's admission or batch has just found out whether the pool is full.
+    async fn acknowledge(&self, seq: u64, result: StreamAppendResult<Config>) {
+        self.respond(seq, Ok(response::encode_append(result)), !self.pool.took_writes()).await;
+    }
+
+    async fn respond(&self, seq: u64, result: Result<Vec<u8>, Refusal>, full: bool) {
         let answer = match result {
             Ok(bytes) => Answer::Result(bytes.into()),
             Err(refusal) => Answer::Error(refusal.to_string()),
         };
-        let (volume, full) = (self.volume.clone(), !self.pool.takes_writes());
+        let volume = self.volume.clone();
         let response = PeerResponse { volume, stream: self.stream, seq, answer: Some(answer), full };
         _ = self.out.send(Ok(response)).await;
     }
@@ -220,7 +229,7 @@ async fn append_all(member: &Member, reply: &Reply, mut appends: mpsc::Receiver<
             let result = result.map_err(|fatal| Refusal::Stopped(fatal.to_string()))?;
             let is_accepted = result.is_ok();
             busy_poll::message(Next::Request);
-            reply.send(acknowledged.fetch_add(1, Ordering::Relaxed), Ok(response::encode_append(result))).await;
+            reply.acknowledge(acknowledged.fetch_add(1, Ordering::Relaxed), result).await;
             if !is_accepted {
                 // The peer abandons the sequence after a rejection.
                 return Ok(());

@@ -19,7 +19,7 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_pool::{LogMark, LogOp, LogRecord, PoolError, Replica};
+use ballast_pool::{LogMark, LogRecord, PoolError, Replica};
 use futures_util::stream::{self, Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
@@ -305,14 +305,15 @@ impl RaftLogStorage<Config> for LogStore {
         } else {
             done
         };
-        if self.replica.pool().is_manual() || self.replica.has_room_now(records.iter().map(blocks_of).sum()) {
-            self.replica.append(records, done).map_err(to_io)?;
-        } else {
-            // The pool must preallocate or free space first. Other groups and their heartbeats need
-            // this thread meanwhile.
-            let replica = self.replica.clone();
-            let append = tokio::task::spawn_blocking(move || replica.append(records, done));
-            append.await.map_err(io::Error::other)?.map_err(to_io)?;
+        match self.replica.try_append(records, done).map_err(to_io)? {
+            None => {}
+            Some(append) if self.replica.pool().is_manual() => append.wait().map_err(to_io)?,
+            Some(append) => {
+                // The pool must preallocate or free space first. Other groups and their heartbeats need
+                // this thread meanwhile.
+                let append = tokio::task::spawn_blocking(move || append.wait());
+                append.await.map_err(io::Error::other)?.map_err(to_io)?;
+            }
         }
         last.into_iter().for_each(|last| _ = self.appended.send_replace(last));
         Ok(())
@@ -327,13 +328,6 @@ impl RaftLogStorage<Config> for LogStore {
         self.replica.purge(mark_of(&upto)).map_err(to_io)?;
         self.unreadable.send_if_modified(|entry| (1..=upto.index).contains(entry) && std::mem::take(entry) > 0);
         Ok(())
-    }
-}
-
-fn blocks_of(record: &LogRecord) -> u64 {
-    match &record.op {
-        LogOp::Write { crcs, .. } => crcs.len() as u64,
-        _ => 0,
     }
 }
 

@@ -1,4 +1,4 @@
-//! One volume cannot exhaust what a pool's volumes share: the peer link and memory.
+//! One volume cannot exhaust what a pool's volumes share: the peer link, memory and the pool's lock.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use ballast_replica::raft::types::{Entry, LeaderId, LogId};
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 
-use crate::support::Group;
 use crate::support::load::fill;
+use crate::support::{Group, block};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -84,5 +84,33 @@ async fn a_read_of_more_than_one_mebibyte_is_refused() {
     let (_, mut client) = group.open(TargetId::random(), true).await;
     assert_eq!(client.read(0, 256).await.unwrap().len(), 1 << 20);
     assert_eq!(client.read(0, 257).await, Err(Some(ballast_api::replica::failure::Code::OutOfRange)));
+    group.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unbatched_write_takes_each_pools_lock_at_most_8_times() {
+    let group = Group::with_pools(3, 200 << 20).await;
+    let (leader, mut client) = group.open(TargetId::random(), true).await;
+    let pools: Vec<&Pool> = group.nodes.iter().filter_map(|node| node.pool.as_ref()).collect();
+    let taken = || pools.iter().map(|pool| pool.lock_stats().acquisitions).collect::<Vec<_>>();
+    let stores: Vec<_> = pools.iter().map(|pool| pool.replica(group.volume).unwrap()).collect();
+    let mut counts = vec![Vec::new(); 3];
+    for lba in 0..500 {
+        let before = taken();
+        client.write(lba, block(lba, 1)).await.unwrap();
+        // Waiting for the last follower keeps its appends unbatched too.
+        let last = stores[leader].log_state().last.unwrap().index;
+        while stores.iter().any(|store| store.log_state().durable < Some(last)) {
+            tokio::task::yield_now().await;
+        }
+        for (n, (before, after)) in before.into_iter().zip(taken()).enumerate() {
+            counts[n].push(after - before);
+        }
+    }
+    // The median leaves out timers and background threads, whose share depends on the machine's speed.
+    counts.iter_mut().for_each(|counts| counts.sort_unstable());
+    let medians: Vec<u64> = counts.iter().map(|counts| counts[counts.len() / 2]).collect();
+    println!("leader: {leader}, acquisitions: {medians:?}");
+    assert!(medians.iter().all(|median| (1..=8).contains(median)), "{medians:?}");
     group.stop().await;
 }

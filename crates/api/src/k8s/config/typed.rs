@@ -85,6 +85,7 @@ const POOL: &[(&str, Kind)] = &[
     ("SparseDir", Kind::Text),
     ("PoolPriorityClassName", Kind::Text),
     ("RebuildMiBPerSecond", Kind::Keyword),
+    ("DefragMiBPerSecond", Kind::Keyword),
 ];
 
 /// cStor's settings for parts that Ballast does not have.
@@ -128,6 +129,7 @@ pub fn read_pool(annotation: &str) -> Result<Typed, ConfigError> {
     let typed = read(annotation, POOL)?;
     PoolSettings::from_config(&typed.config)?;
     typed.config.number("RebuildMiBPerSecond", 1, 100_000)?;
+    typed.config.number("DefragMiBPerSecond", 0, 100_000)?;
     check::resources(&typed.config, "PoolResourceRequests", "PoolResourceLimits")?;
     check::tolerations(&typed.config, "Tolerations")?;
     Ok(typed)

@@ -18,12 +18,15 @@ enum Words {
 pub(super) struct Bits {
     words: Words,
     ones: u32,
+    /// Words that are not zero.
+    busy_words: u32,
 }
 
 impl Bits {
     pub(super) fn from_words(words: &[u64; REGION_WORDS]) -> Self {
-        let mut bits =
-            Self { words: Words::Mixed(Arc::new(*words)), ones: words.iter().map(|word| word.count_ones()).sum() };
+        let ones = words.iter().map(|word| word.count_ones()).sum();
+        let busy_words = words.iter().filter(|word| **word != 0).count() as u32;
+        let mut bits = Self { words: Words::Mixed(Arc::new(*words)), ones, busy_words };
         bits.shrink();
         bits
     }
@@ -32,7 +35,11 @@ impl Bits {
         self.ones
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub(super) fn busy_words(&self) -> u32 {
+        self.busy_words
+    }
+
+    fn is_full(&self) -> bool {
         u64::from(self.ones) == REGION_BLOCKS
     }
 
@@ -57,6 +64,7 @@ impl Bits {
         if let Words::Mixed(words) = &mut self.words {
             Arc::make_mut(words)[at] = new;
         }
+        self.busy_words = self.busy_words + u32::from(new != 0) - u32::from(old != 0);
         let changed = (old ^ new).count_ones();
         self.ones = if set { self.ones + changed } else { self.ones - changed };
         self.shrink();

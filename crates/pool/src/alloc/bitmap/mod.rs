@@ -6,19 +6,22 @@
 //!   to it. It is either new, with a log record that is not durable, or freed.
 //!
 //! So a checkpoint stores `used & !volatile`, which is exactly what its maps and logs refer to.
-//! Allocation is next-fit within the preallocated part of a device, which keeps a batch sequential.
+//! [`fit`] chooses the blocks of an allocation, within the preallocated part of a device.
 //!
 //! A *hole* is a 1 MiB piece that was discarded. Its blocks are `used` and `volatile`, so they are never
 //! allocated and checkpoints store them as free. The statistics count them as free.
 
 mod bits;
+mod draining;
+mod fit;
 mod pins;
 
 use std::ops::Range;
 
-use crate::format::{Extent, pool_block, split_block};
+use crate::format::{pool_block, split_block};
 use crate::invariant::{Invariant, Monitor};
 use bits::Bits;
+pub(crate) use fit::{CHUNK_BLOCKS, Fit, LONG_RUN};
 use pins::Pins;
 
 /// Blocks in a region: the unit in which bitmaps are stored (64 MiB of data, 2 KiB of bitmap).
@@ -42,6 +45,8 @@ struct Region {
     freed: u64,
     /// Pieces that were free at the last scan and have not been used since.
     idle: u64,
+    /// One bit per chunk; see [`draining`].
+    draining: [u64; REGION_WORDS / 64],
 }
 
 impl Region {
@@ -98,9 +103,15 @@ struct DeviceBlocks {
     /// may have less free space than the file's size.
     growth: u64,
     preallocated: u64,
+    /// Where the next searches for gaps and for free chunks start.
     cursor: u64,
-    /// Used blocks, including those of holes.
+    chunk_cursor: u64,
+    /// The next allocation takes whatever is free at the cursor.
+    #[cfg(feature = "sim")]
+    has_offer: bool,
+    /// Used blocks, including those of holes, and the chunks that have any.
     used_count: u64,
+    used_chunks: u64,
     hole_blocks: u64,
     regions: Vec<Region>,
 }
@@ -185,47 +196,29 @@ impl DeviceBlocks {
         least.max((self.used_count - self.hole_blocks) / 4)
     }
 
-    /// Allocates up to `want` blocks in `range`, and returns how many it found.
-    fn take(&mut self, device: usize, range: Range<u64>, want: u64, out: &mut Vec<Extent>, monitor: &Monitor) -> u64 {
-        let (mut at, to, mut got) = (range.start, range.end, 0);
-        while at < to && got < want {
-            let number = at / REGION_BLOCKS;
-            let region = &mut self.regions[number as usize];
-            if region.used.is_full() {
-                at = (number + 1) * REGION_BLOCKS;
-                continue;
-            }
-            let word = at / 64;
-            let inside = (word % REGION_WORDS as u64) as usize;
-            let free = !region.used.word(inside) & (u64::MAX << (at % 64));
-            if free == 0 {
-                at = (word + 1) * 64;
-                continue;
-            }
-            let first = u64::from(free.trailing_zeros());
-            let run = u64::from((!(free >> first)).trailing_zeros()).min(64 - first);
-            let start = word * 64 + first;
-            if start >= to {
-                break;
-            }
-            let len = run.min(to - start).min(want - got);
-            let mask = if len == 64 { u64::MAX } else { ((1 << len) - 1) << first };
-            let changed = [region.used.change(inside, mask, true), region.volatile.change(inside, mask, true)];
-            let details =
-                || format!("blocks {start}+{len} of device {device}: {changed:?} used and volatile bits were clear");
-            monitor.check(changed == [len as u32; 2], Invariant::NoDoubleAllocation, details);
-            region.idle &= !(1 << (inside / PIECE_WORDS));
-            self.used_count += len;
-            let addr = pool_block(device, self.base + start);
-            match out.last_mut() {
-                Some(last) if last.addr + u64::from(last.len) == addr => last.len += len as u32,
-                _ => out.push(Extent { addr, len: len as u32 }),
-            }
-            got += len;
-            at = start + len;
+    /// Whether to preallocate more, because free blocks or free chunks run short.
+    fn wants_preallocation(&self, least: u64) -> bool {
+        let lacks_blocks = self.ready() < self.blocks() && self.free_preallocated() < self.wanted_ahead(least);
+        lacks_blocks || (self.free_in_chunks() < least / 2 && self.growth_for_chunks() > 0)
+    }
+
+    /// Sets or clears the used bits of `mask`, and returns how many changed.
+    fn set_used(&mut self, region: usize, word: usize, mask: u64, is_used: bool) -> u32 {
+        let bits = &mut self.regions[region].used;
+        self.used_chunks -= u64::from(bits.busy_words());
+        let changed = bits.change(word, mask, is_used);
+        self.used_chunks += u64::from(bits.busy_words());
+        self.used_count =
+            if is_used { self.used_count + u64::from(changed) } else { self.used_count - u64::from(changed) };
+        changed
+    }
+
+    /// Marks all blocks of some pieces as used and volatile, or as neither.
+    fn set_pieces(&mut self, region: usize, pieces: u64, is_used: bool) {
+        for word in (0..REGION_WORDS).filter(|word| pieces & (1 << (word / PIECE_WORDS)) != 0) {
+            self.set_used(region, word, u64::MAX, is_used);
+            self.regions[region].volatile.change(word, u64::MAX, is_used);
         }
-        self.cursor = at;
-        got
     }
 }
 
@@ -234,13 +227,15 @@ impl Bitmap {
         self.monitor = monitor.clone();
     }
 
-    /// Recounts the used blocks and the holes of every region.
+    /// Recounts the used blocks, the used chunks and the holes of every region.
     pub(super) fn audit(&self) {
         for (device, d) in self.devices.iter().enumerate() {
             let used: u64 = d.regions.iter().map(|region| u64::from(region.used.ones())).sum();
             let pieces: u64 = d.regions.iter().map(|region| u64::from(region.holes.count_ones())).sum();
-            let (counted, found) = ((d.used_count, d.hole_blocks), (used, pieces * PIECE_BLOCKS));
-            let details = || format!("device {device} counts {counted:?} used and hole blocks, and has {found:?}");
+            let chunks: u64 = d.regions.iter().map(|region| u64::from(region.used.busy_words())).sum();
+            let (counted, found) =
+                ((d.used_count, d.hole_blocks, d.used_chunks), (used, pieces * PIECE_BLOCKS, chunks));
+            let details = || format!("device {device} counts {counted:?} (used, holes, chunks), and has {found:?}");
             self.monitor.check(counted == found, Invariant::AllocatorCounters, details);
         }
     }
@@ -253,10 +248,18 @@ impl Bitmap {
             growth: u64::MAX,
             preallocated: preallocated.min(blocks),
             cursor: 0,
+            chunk_cursor: 0,
+            #[cfg(feature = "sim")]
+            has_offer: false,
             used_count: 0,
+            used_chunks: 0,
             hole_blocks: 0,
             regions: vec![Region::default(); blocks.div_ceil(REGION_BLOCKS) as usize],
         });
+    }
+
+    pub(crate) fn device_count(&self) -> usize {
+        self.devices.len()
     }
 
     /// Blocks of all devices.
@@ -278,18 +281,15 @@ impl Bitmap {
         self.devices.iter().map(DeviceBlocks::free_preallocated).sum()
     }
 
-    /// Like [`Self::free_preallocated`], for one device.
-    pub(crate) fn free_preallocated_on(&self, device: usize) -> u64 {
-        self.devices[device].free_preallocated()
+    /// The preallocated blocks of a device that are in free chunks.
+    pub(crate) fn free_in_chunks_on(&self, device: usize) -> u64 {
+        self.devices[device].free_in_chunks()
     }
 
     /// The device to preallocate next, if any has fewer free blocks ready than it should.
     pub(crate) fn wants_preallocation(&self, ahead: u64) -> Option<usize> {
         (0..self.devices.len())
-            .filter(|d| {
-                let d = &self.devices[*d];
-                d.ready() < d.blocks() && d.free_preallocated() < d.wanted_ahead(ahead)
-            })
+            .filter(|d| self.devices[*d].wants_preallocation(ahead))
             .min_by_key(|d| self.devices[*d].free_preallocated())
     }
 
@@ -322,35 +322,6 @@ impl Bitmap {
     pub(crate) fn set_growth(&mut self, device: usize, more: u64) {
         let d = &mut self.devices[device];
         d.growth = if more == u64::MAX { more } else { more / PIECE_BLOCKS * PIECE_BLOCKS };
-    }
-
-    /// Allocates `count` blocks, preferably on device `prefer`. Returns `None` and takes nothing if too
-    /// few are free.
-    pub(crate) fn allocate(&mut self, count: u64, prefer: usize) -> Option<Vec<Extent>> {
-        if self.free_preallocated() < count {
-            return None;
-        }
-        let mut out = Vec::with_capacity(1);
-        let mut left = count;
-        for step in 0..self.devices.len() {
-            let device = (prefer + step) % self.devices.len();
-            let d = &mut self.devices[device];
-            let cursor = if d.cursor >= d.preallocated { 0 } else { d.cursor };
-            let preallocated = d.preallocated;
-            left -= d.take(device, cursor..preallocated, left, &mut out, &self.monitor);
-            if left > 0 {
-                left -= d.take(device, 0..cursor, left, &mut out, &self.monitor);
-            }
-            if left == 0 {
-                return Some(out);
-            }
-        }
-        let details = format!("{left} of {count} blocks were counted as free, but not found");
-        self.monitor.violated(Invariant::AllocatorCounters, &details);
-        for extent in out {
-            (0..u64::from(extent.len)).for_each(|i| self.release(extent.addr + i));
-        }
-        None
     }
 
     /// The first used block of a device at or after `from`.
@@ -413,30 +384,29 @@ impl Bitmap {
         last.unwrap_or(0)
     }
 
-    fn region_of(&mut self, addr: u64) -> Option<(&mut Region, &mut u64, usize, u64)> {
+    /// The device, the region, the word in it, and the bit mask of a block.
+    fn locate(&mut self, addr: u64) -> Option<(&mut DeviceBlocks, usize, usize, u64)> {
         let (device, block) = split_block(addr);
         let d = self.devices.get_mut(device)?;
         let (region, word, bit) = d.find(block)?;
-        Some((&mut d.regions[region], &mut d.used_count, word, bit))
+        Some((d, region, word, bit))
     }
 
     /// Marks a block as durably used, during recovery or a check. Returns `false` if it is already used
     /// or does not exist.
     pub(crate) fn claim(&mut self, addr: u64) -> bool {
-        let Some((region, used_count, word, bit)) = self.region_of(addr) else { return false };
-        if region.used.change(word, bit, true) == 0 {
-            return false;
-        }
-        *used_count += 1;
-        region.dirty = true;
-        true
+        let Some((d, region, word, bit)) = self.locate(addr) else { return false };
+        let was_free = d.set_used(region, word, bit, true) > 0;
+        d.regions[region].dirty |= was_free;
+        was_free
     }
 
     /// Makes checkpoints store a used block as free. Every deferred free starts here, so a block that is
     /// already free is caught before any record of this second free is written. A second free while the
     /// first is still deferred shows only when both are released, and not if the block is reused between.
     pub(crate) fn set_volatile(&mut self, addr: u64) {
-        let Some((region, _, word, bit)) = self.region_of(addr) else { return };
+        let Some((d, region, word, bit)) = self.locate(addr) else { return };
+        let region = &mut d.regions[region];
         let is_allocated = region.is_allocated(word, bit);
         region.dirty |= region.volatile.change(word, bit, true) > 0;
         self.monitor.check(is_allocated, Invariant::NoDoubleFree, || format!("block {addr:#x} is already free"));
@@ -444,7 +414,8 @@ impl Bitmap {
 
     /// Makes checkpoints store a used block as used.
     pub(crate) fn clear_volatile(&mut self, addr: u64) {
-        if let Some((region, _, word, bit)) = self.region_of(addr) {
+        if let Some((d, region, word, bit)) = self.locate(addr) {
+            let region = &mut d.regions[region];
             region.dirty |= region.volatile.change(word, bit, false) > 0;
         }
     }
@@ -476,13 +447,13 @@ impl Bitmap {
         if self.pins.defer_release(addr) {
             return;
         }
-        let Some((region, used_count, word, bit)) = self.region_of(addr) else { return };
-        if region.used.change(word, bit, false) == 0 {
+        let Some((d, region, word, bit)) = self.locate(addr) else { return };
+        if d.set_used(region, word, bit, false) == 0 {
             return self.monitor.violated(Invariant::NoDoubleFree, &format!("block {addr:#x} is already free"));
         }
+        let region = &mut d.regions[region];
         region.dirty |= region.volatile.change(word, bit, false) == 0;
         region.freed |= 1 << (word / PIECE_WORDS);
-        *used_count -= 1;
     }
 
     /// Releases a block, and makes it the next one to be allocated.
@@ -499,7 +470,7 @@ impl Bitmap {
         if let Some(d) = self.devices.get_mut(device)
             && d.find(block).is_some()
         {
-            d.cursor = block - d.base;
+            (d.cursor, d.has_offer) = (block - d.base, true);
         }
     }
 
@@ -532,7 +503,9 @@ impl Bitmap {
         let Some(d) = self.devices.get_mut(usize::from(device)) else { return false };
         let (Some(region), Ok(image)) = (d.regions.get_mut(region as usize), image.try_into()) else { return false };
         d.used_count -= u64::from(region.used.ones());
+        d.used_chunks -= u64::from(region.used.busy_words());
         region.used = Bits::from_words(image);
+        d.used_chunks += u64::from(region.used.busy_words());
         d.used_count += u64::from(region.used.ones());
         true
     }
@@ -596,7 +569,8 @@ impl Bitmap {
     /// soon.
     pub(crate) fn surplus(&self, device: usize, ahead: u64) -> u64 {
         let d = &self.devices[device];
-        d.free_preallocated().saturating_sub(d.wanted_ahead(ahead) / 4 * 5)
+        let blocks = d.free_preallocated().saturating_sub(d.wanted_ahead(ahead) / 4 * 5);
+        blocks.min(d.free_in_chunks().saturating_sub(ahead))
     }
 
     /// Scans regions, and returns the pieces that were free at this scan and the last, and are not yet
@@ -632,17 +606,11 @@ impl Bitmap {
         let d = &mut self.devices[run.device];
         let region = &mut d.regions[run.region as usize];
         let pieces = run.pieces & region.free_pieces();
-        for piece in (0..64).filter(|piece| pieces & (1 << piece) != 0) {
-            for word in piece * PIECE_WORDS..(piece + 1) * PIECE_WORDS {
-                region.used.change(word, u64::MAX, true);
-                region.volatile.change(word, u64::MAX, true);
-            }
-        }
         region.holes |= pieces;
         region.freed &= !pieces;
         region.idle &= !pieces;
         let blocks = u64::from(pieces.count_ones()) * PIECE_BLOCKS;
-        d.used_count += blocks;
+        d.set_pieces(run.region as usize, pieces, true);
         d.hole_blocks += blocks;
         d.growth = d.growth.saturating_add(blocks);
         Run { pieces, ..run }
@@ -653,15 +621,9 @@ impl Bitmap {
         let d = &mut self.devices[run.device];
         let region = &mut d.regions[run.region as usize];
         let pieces = run.pieces & region.holes;
-        for piece in (0..64).filter(|piece| pieces & (1 << piece) != 0) {
-            for word in piece * PIECE_WORDS..(piece + 1) * PIECE_WORDS {
-                region.used.change(word, u64::MAX, false);
-                region.volatile.change(word, u64::MAX, false);
-            }
-        }
         region.holes &= !pieces;
         let blocks = u64::from(pieces.count_ones()) * PIECE_BLOCKS;
-        d.used_count -= blocks;
+        d.set_pieces(run.region as usize, pieces, false);
         d.hole_blocks -= blocks;
         d.charge_growth(blocks);
     }

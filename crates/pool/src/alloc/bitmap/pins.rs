@@ -1,29 +1,34 @@
 //! Blocks that are being read or repaired in place. They may be freed meanwhile, but not reallocated.
 
-/// Pinned blocks; nearly always none.
+use std::collections::BTreeMap;
+
+#[derive(Debug, Default)]
+struct Pin {
+    count: u32,
+    was_freed: bool,
+}
+
+/// Pinned blocks by address; nearly always none.
 #[derive(Debug, Default)]
 pub(super) struct Pins {
-    /// Each pin's address, and whether the block was freed since.
-    blocks: Vec<(u64, bool)>,
+    blocks: BTreeMap<u64, Pin>,
 }
 
 impl Pins {
     pub(super) fn pin(&mut self, addr: u64) {
-        self.blocks.push((addr, false));
+        self.blocks.entry(addr).or_default().count += 1;
     }
 
     /// Defers the release of a pinned block. Returns `false` if it is not pinned.
     pub(super) fn defer_release(&mut self, addr: u64) -> bool {
-        let pinned = self.blocks.iter_mut().find(|(pinned, _)| *pinned == addr);
-        pinned.map(|(_, freed)| *freed = true).is_some()
+        self.blocks.get_mut(&addr).map(|pin| pin.was_freed = true).is_some()
     }
 
-    /// Removes one pin. Returns whether the block was freed meanwhile and must be released.
+    /// Removes one pin. Returns whether it was the last one of a block that was freed meanwhile.
     pub(super) fn unpin(&mut self, addr: u64) -> bool {
-        let Some(at) = self.blocks.iter().position(|(pinned, _)| *pinned == addr) else { return false };
-        let (_, freed) = self.blocks.swap_remove(at);
-        // If the block has another pin, that one inherits the release.
-        freed && !self.defer_release(addr)
+        let Some(pin) = self.blocks.get_mut(&addr) else { return false };
+        pin.count -= 1;
+        pin.count == 0 && self.blocks.remove(&addr).is_some_and(|pin| pin.was_freed)
     }
 }
 

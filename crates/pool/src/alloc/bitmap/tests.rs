@@ -134,7 +134,7 @@ fn holes_count_as_free_but_are_not_allocated() {
     assert_eq!(runs[1].blocks(), (2 * PIECE_BLOCKS, 62 * PIECE_BLOCKS));
     assert_eq!(runs[2].blocks(), (REGION_BLOCKS, 3 * PIECE_BLOCKS));
     // One idle piece is used before the holes are made.
-    alloc.devices[0].cursor = 5 * PIECE_BLOCKS;
+    alloc.offer(8 + 5 * PIECE_BLOCKS);
     let late = alloc.allocate(1, 0).unwrap()[0].addr;
     let (free, _) = (alloc.free(), alloc.take_dirty());
     let holes = alloc.make_holes(runs[1]);

@@ -12,34 +12,34 @@ use tokio::io::unix::AsyncFd;
 
 use crate::device::AlignedBuf;
 
-const IOCB_CMD_PREAD: u16 = 0;
+pub(super) const IOCB_CMD_PREAD: u16 = 0;
 const IOCB_FLAG_RESFD: u32 = 1;
 
 /// `struct iocb` of linux/aio_abi.h, in its little-endian layout.
 #[repr(C)]
 #[derive(Default)]
-struct Iocb {
-    data: u64,
-    key: u32,
-    rw_flags: i32,
-    opcode: u16,
-    priority: i16,
-    fd: i32,
-    buffer: u64,
-    bytes: u64,
-    offset: u64,
-    reserved: u64,
-    flags: u32,
-    event_fd: i32,
+pub(super) struct Iocb {
+    pub(super) data: u64,
+    pub(super) key: u32,
+    pub(super) rw_flags: i32,
+    pub(super) opcode: u16,
+    pub(super) priority: i16,
+    pub(super) fd: i32,
+    pub(super) buffer: u64,
+    pub(super) bytes: u64,
+    pub(super) offset: u64,
+    pub(super) reserved: u64,
+    pub(super) flags: u32,
+    pub(super) event_fd: i32,
 }
 
 /// `struct io_event`.
 #[repr(C)]
 #[derive(Clone, Copy, Default)]
-struct Event {
-    data: u64,
+pub(super) struct Event {
+    pub(super) data: u64,
     iocb: u64,
-    result: i64,
+    pub(super) result: i64,
     result2: i64,
 }
 

@@ -9,6 +9,7 @@
 #![allow(unsafe_code)]
 
 pub(super) mod aio;
+pub(super) mod aio_batch;
 
 use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, BorrowedFd};
@@ -45,8 +46,13 @@ impl Rings {
         probe.is_supported(opcode::Writev::CODE).then(|| Self { idle: Mutex::new(vec![ring]) })
     }
 
-    /// Submits all writes. Returns the byte count or the error of each.
-    pub(crate) fn write(&self, fd: BorrowedFd<'_>, writes: &[VectoredWrite<'_>]) -> io::Result<Vec<io::Result<usize>>> {
+    /// Submits all writes, with the flags of pwritev2(2). Returns the byte count or the error of each.
+    pub(crate) fn write(
+        &self,
+        fd: BorrowedFd<'_>,
+        writes: &[VectoredWrite<'_>],
+        flags: i32,
+    ) -> io::Result<Vec<io::Result<usize>>> {
         let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
         let mut ring = match idle {
             Some(ring) => ring,
@@ -54,7 +60,7 @@ impl Rings {
         };
         let mut results = Vec::with_capacity(writes.len());
         for part in writes.chunks(ENTRIES as usize) {
-            submit(&mut ring, fd, part, &mut results)?;
+            submit(&mut ring, fd, part, flags, &mut results)?;
         }
         self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(ring);
         Ok(results)
@@ -101,6 +107,7 @@ fn submit(
     ring: &mut IoUring,
     fd: BorrowedFd<'_>,
     writes: &[VectoredWrite<'_>],
+    flags: i32,
     results: &mut Vec<io::Result<usize>>,
 ) -> io::Result<()> {
     let base = results.len();
@@ -110,6 +117,7 @@ fn submit(
         let entry =
             opcode::Writev::new(types::Fd(fd.as_raw_fd()), write.slices.as_ptr().cast(), write.slices.len() as u32)
                 .offset(write.offset)
+                .rw_flags(flags)
                 .build()
                 .user_data(at as u64);
         // SAFETY: the slices, and the memory they point at, are borrowed by `writes` until this function returns, and
@@ -121,7 +129,7 @@ fn submit(
     }
     let mut done = 0;
     while done < writes.len() {
-        match ring.submit_and_wait(1) {
+        match ring.submit_and_wait(writes.len() - done) {
             Ok(_) => {}
             Err(e)
                 if matches!(

@@ -13,7 +13,7 @@ impl Replica {
 
     /// Whether a rebuild is unfinished. The log neither grows nor is applied meanwhile.
     pub fn is_rebuilding(&self) -> bool {
-        self.with_state(|rs| rs.is_rebuilding()).unwrap_or(false)
+        self.with_summary(|summary| summary.is_rebuilding).unwrap_or(false)
     }
 
     /// The last entry that a rebuild may have copied data of. A source must have applied it.

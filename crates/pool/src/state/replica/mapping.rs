@@ -5,11 +5,12 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::ReplicaState;
+use super::{Kind, ReplicaState};
 use crate::error::{PoolError, Result};
 use crate::format::batch::{Record, StoredOp};
 use crate::format::leaf::{LEAF_BLOCKS, Leaf, MapEntry};
 use crate::format::lineage::{Snapshot, Visibility};
+use crate::invariant::Invariant;
 use crate::state::checkpoints::Checkpoints;
 use crate::types::LogMark;
 
@@ -161,6 +162,28 @@ impl ReplicaState {
         if !index.is_some_and(|index| self.log.keep_dead(index, lba, old.addr())) {
             frees.push(old.addr());
         }
+    }
+
+    /// The births of the blocks that only the head refers to: no snapshot, hold, origin or log entry does.
+    /// `None` while no block may move.
+    pub(crate) fn movable_births(&self) -> Option<RangeInclusive<u64>> {
+        let lineage = self.map.lineage();
+        // Blocks that a rollback has revived are still on dead lists.
+        let is_changing = self.is_bulk_applying() || !lineage.revived.is_empty();
+        if self.kind != Kind::Live || is_changing || self.is_rebuilding() || self.is_installing() {
+            return None;
+        }
+        let unshared = lineage.snapshots.iter().map(|snapshot| snapshot.birth + 1).fold(lineage.base, u64::max);
+        Some(unshared..=lineage.base + self.log.purged()?.index)
+    }
+
+    /// Points a block at its copy. Returns `false` if it has changed, may not move, or is not in memory.
+    pub(in crate::state) fn relocate(&mut self, lba: u64, entry: MapEntry, to: u64) -> bool {
+        let is_movable = |now: &MapEntry| self.movable_births().is_some_and(|births| births.contains(&now.birth()));
+        let Some(now) = self.map.entry(lba).filter(|now| *now == entry).filter(is_movable) else { return false };
+        let released = self.map.set(lba, MapEntry::new(to, now.birth(), now.crc).with_hash(now.hash));
+        self.monitor.check(released.is_some(), Invariant::NoDoubleFree, || format!("shared block {lba} was moved"));
+        true
     }
 
     /// Keeps the caller's state as of the applied entry.

@@ -33,9 +33,12 @@ mod mapping;
 mod rebuilding;
 mod recovery;
 
+use std::sync::Arc;
+
 use ballast_api::VolumeId;
 use bytes::Bytes;
 
+use super::Published;
 use crate::blockmap::BlockMap;
 use crate::error::{PoolError, Result};
 use crate::format::changes::Changes;
@@ -87,6 +90,7 @@ pub(crate) struct ReplicaState {
     checkpoint: CheckpointState,
     rebuild: RebuildState,
     damage: DamageState,
+    published: Arc<Published>,
     monitor: Monitor,
 }
 
@@ -117,6 +121,10 @@ impl ReplicaState {
     /// The capacity for new entries, which is larger while a resize is uncommitted. It is not stored.
     pub(crate) fn log_capacity(&self) -> u64 {
         self.log_capacity
+    }
+
+    pub(crate) fn published(&self) -> &Arc<Published> {
+        &self.published
     }
 
     pub(crate) fn user(&self) -> &Bytes {
@@ -295,8 +303,13 @@ impl ReplicaState {
             checkpoint: CheckpointState::new(),
             rebuild: RebuildState::default(),
             damage: DamageState::default(),
+            published: Arc::default(),
             monitor: Monitor::default(),
         }
+    }
+
+    pub(super) fn publish_to(&mut self, published: Arc<Published>) {
+        self.published = published;
     }
 
     /// For changes that concern the map alone: paging, holds and garbage collection.
