@@ -240,6 +240,27 @@ fn the_dashboard_serves_a_client_among_idle_sockets() {
 }
 
 #[test]
+fn pool_options_are_checked_and_passed_on() {
+    let temp = tempfile::tempdir().unwrap();
+    let data = temp.path().join("data");
+    for (variable, flag) in [
+        ("BALLAST_DEFRAG_RATE", "--defrag-rate"),
+        ("BALLAST_REBUILD_RATE", "--rebuild-rate"),
+        ("BALLAST_PAGE_CACHE", "--page-cache"),
+    ] {
+        let output = ballast(&data, &["up", "--portal", &free_address()]).env(variable, "banana").output().unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains("banana") && error.contains(flag), "{error}");
+        assert!(!data.exists());
+    }
+    let _up = up(&data, &free_address(), &["--pools", "1", "--defrag-rate", "0", "--rebuild-rate", "1k"]);
+    let command_line = |pid: &Pid| std::fs::read_to_string(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).unwrap();
+    let children: Vec<_> = pids(&status(&data)).iter().map(command_line).collect();
+    let tuned = children.iter().filter(|line| line.contains("--rebuild-rate=1000B\0--defrag-rate=0\0"));
+    assert_eq!(tuned.count(), 1, "{children:?}");
+}
+
+#[test]
 fn help_fits_in_a_hundred_columns() {
     let (_, help) = run(Path::new("unused"), &["pool", "serve", "--help"]);
     assert!(help.contains("--device") && help.lines().all(|line| line.chars().count() <= 100), "{help}");

@@ -7,7 +7,7 @@ use ballast_local::names::VolumeName;
 use ballast_local::size::ByteSize;
 use clap::Args;
 
-use super::common::{BusyPollArg, DataDirArg};
+use super::common::{BusyPollArg, DataDirArg, PoolTuningArgs};
 use super::kubernetes::parse_metrics_address;
 use super::target::TargetRules;
 use super::values;
@@ -64,6 +64,8 @@ pub(crate) struct UpArgs {
     pub(crate) dashboard: Option<SocketAddr>,
     #[command(flatten)]
     pub(crate) busy_poll: BusyPollArg,
+    #[command(flatten)]
+    pub(crate) tuning: PoolTuningArgs,
 }
 
 /// `NAME=SIZE`

@@ -57,7 +57,14 @@ pub(super) async fn run(args: UpArgs, child_args: Vec<OsString>) -> anyhow::Resu
     for (name, address) in &metrics {
         progress(&format!("metrics of {name}: http://{address}/metrics"));
     }
-    let mut running = Running::start_with(&dir, &pools, options, &|name| super::exporter::child_args(&metrics, name))?;
+    let extra_args = |name: &str| {
+        let mut extra = super::exporter::child_args(&metrics, name);
+        if pools.iter().any(|pool| pool.name == name) {
+            extra.extend(args.tuning.to_args());
+        }
+        extra
+    };
+    let mut running = Running::start_with(&dir, &pools, options, &extra_args)?;
     if !args.no_rebalance {
         running.start_rebalancing();
     }
