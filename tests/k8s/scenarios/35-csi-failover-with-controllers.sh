@@ -46,7 +46,8 @@ move_csi_controller() {
 }
 is_untainted() { ! kubectl get node "$1" -o 'jsonpath={.spec.taints}' | grep openebs.io/unresponsive; }
 
-csi_begin csi-failover-all --set 'operator.nodeSelector.ballast\.test/kind=machine'
+# The attacher gets the chart's lease duration, because the other scenarios' long one would be measured.
+csi_begin csi-failover-all --set 'operator.nodeSelector.ballast\.test/kind=machine' --set-json 'csiController.attacher.extraArgs=[]'
 for controller in elsewhere "there too"; do
   eventually 180 "both operators run" pods_are_ready "$SPACE" app.kubernetes.io/component=operator 2
   node=$(node_of "$(active_operator)")
