@@ -31,6 +31,7 @@ def check_tools(layer: bytes, env: dict[str, str]) -> None:
         assert "metadata_csum" in run("dumpe2fs", "-h", "/ext4.img")
         run("xfs_growfs", "-V")
         run("losetup", "-V")
+        run("fstrim", "-V")
 
 
 def main(path, tag):

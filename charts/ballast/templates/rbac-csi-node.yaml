@@ -2,7 +2,7 @@
 {{- if and .Values.rbac.create $all.csi.enabled }}
 {{ include "ballast.boundRole" (list . "csi-node" "Role") }}
 rules:
-  # For the format record. An admission policy limits the patch to that annotation.
+  # For the records of formatting and trimming. An admission policy limits the patch to those annotations.
   - apiGroups: [openebs.io]
     resources: [cstorvolumes]
     verbs: [get, patch]

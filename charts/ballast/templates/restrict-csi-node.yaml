@@ -28,6 +28,8 @@ spec:
   variables:
     - name: key
       expression: "'openebs.io/content'"
+    - name: own
+      expression: "[variables.key, 'openebs.io/trimmed']"
     - name: before
       expression: dyn(oldObject.metadata).?annotations.orValue({})
     - name: after
@@ -42,9 +44,9 @@ spec:
         {{- range list "labels" "finalizers" "ownerReferences" "generateName" }}
         && dyn(object.metadata).?{{ . }} == dyn(oldObject.metadata).?{{ . }}
         {{- end }}
-        && variables.before.all(k, k == variables.key || k in variables.after)
-        && variables.after.all(k, k == variables.key || (k in variables.before && variables.before[k] == variables.after[k]))
-      message: the CSI node plugin may change only the annotation openebs.io/content
+        && variables.before.all(k, k in variables.own || k in variables.after)
+        && variables.after.all(k, k in variables.own || (k in variables.before && variables.before[k] == variables.after[k]))
+      message: the CSI node plugin may change only the annotations openebs.io/content and openebs.io/trimmed
     - expression: >-
         variables.step[0] == variables.step[1] || variables.step[1] == 'used' || variables.step == ['blank', 'formatting']
       message: openebs.io/content may only move forwards, from blank to formatting to used

@@ -26,6 +26,7 @@ run_sanity() {
     --csi.controllerendpoint="$(node_address "$node"):$CONTROLLER_PORT" \
     --csi.mountdir=$WORK/mount --csi.stagingdir=$WORK/staging \
     --csi.testvolumeparameters=$WORK/parameters.yaml --csi.testvolumeaccesstype="${SANITY_ACCESS:-mount}" \
+    --csi.testvolumemutableparameters=$WORK/attributes.yaml \
     --csi.testvolumesize=$((1 << 30)) --csi.testvolumeexpandsize=$((2 << 30)) >"$LOG" || status=$?
   wait
   cat "$SCRATCH/relays.log"
@@ -44,9 +45,10 @@ csi_begin csi-conformance
 readonly LOG=$STATE/uml1/log/csi-sanity.log
 eventually 120 "the controller is ready" pods_are_ready "$SPACE" app=ballast-csi-controller 1
 check "the class parameters are written" node_exec uml1 sh -ec \
-  "mkdir -p $WORK; echo '{cas-type: cstor, cstorPoolCluster: $CSI_POOLS, replicaCount: \"1\"}' >$WORK/parameters.yaml"
+  "mkdir -p $WORK; echo '{cas-type: cstor, cstorPoolCluster: $CSI_POOLS, replicaCount: \"1\"}' >$WORK/parameters.yaml
+  echo '{maxIOPS: \"100000\"}' >$WORK/attributes.yaml"
 check "csi-sanity reports no failure" run_sanity || { grep -A12 -F '[FAILED]' "$LOG" || true; tail -n 30 "$LOG"; exit 1; }
 grep -E '^(Ran [0-9]+ of|SUCCESS)' "$LOG"
-check "no mount point is left" node_exec uml1 sh -ec "rm $WORK/parameters.yaml; rmdir $WORK"
+check "no mount point is left" node_exec uml1 sh -ec "rm $WORK/*.yaml; rmdir $WORK"
 record_volumes
 csi_end

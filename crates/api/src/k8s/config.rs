@@ -39,6 +39,9 @@ pub const FAILURE_DOMAIN_REQUIRED: &str = "FailureDomainRequired";
 pub const POOL_SELECTOR: &str = "PoolSelector";
 /// The setting that, when false, exempts a volume's pods from failover.
 pub const POD_FAILOVER: &str = "PodFailover";
+/// The setting for the days between two trims of a CSI volume's file system.
+pub const TRIM_INTERVAL_DAYS: &str = "TrimIntervalDays";
+pub(crate) const MAX_TRIM_INTERVAL_DAYS: u32 = 365;
 
 /// A setting that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -166,6 +169,11 @@ impl Config {
     /// A volume's I/O limits.
     pub fn io_limits(&self) -> Result<IoLimits, ConfigError> {
         Ok(IoLimits::new(self.limit(MAX_IOPS)?, self.limit(MAX_MIB_PER_SECOND)?))
+    }
+
+    /// The days between scheduled trims, if the volume has a schedule.
+    pub fn trim_interval_days(&self) -> Result<Option<u32>, ConfigError> {
+        self.number(TRIM_INTERVAL_DAYS, 1, MAX_TRIM_INTERVAL_DAYS)
     }
 
     fn limit(&self, name: &str) -> Result<Option<u32>, ConfigError> {

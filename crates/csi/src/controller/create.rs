@@ -3,8 +3,8 @@
 //! The provisioner treats most error codes as "nothing was created". So everything that can be
 //! refused is checked first, and later failures are UNAVAILABLE, which it retries.
 
-use ballast_api::k8s::class::csi::{KNOWN, Parameters};
-use ballast_api::k8s::config::{Config, MAX_IOPS, MAX_MIB_PER_SECOND, check, typed};
+use ballast_api::k8s::class::csi::{Attributes, KNOWN, Parameters};
+use ballast_api::k8s::config::{Config, MAX_IOPS, MAX_MIB_PER_SECOND, TRIM_INTERVAL_DAYS, check, typed};
 use ballast_api::k8s::policy::{CStorVolumePolicy, CStorVolumePolicySpec};
 use ballast_api::k8s::records::{Origin, Placement, REQUIRE_ATTACHMENT, Record as _, is_set};
 use ballast_api::k8s::{CStorVolume, labels};
@@ -29,6 +29,9 @@ use crate::oversize;
 use crate::proto::volume_content_source::Type as Source;
 use crate::proto::{CapacityRange, CreateVolumeRequest, Volume};
 
+/// Recorded on each new volume, so that volumes of earlier releases stay without a schedule.
+const DEFAULT_TRIM_INTERVAL_DAYS: u32 = 7;
+
 pub(super) async fn create(cluster: &Cluster, request: CreateVolumeRequest) -> Result<Volume, Status> {
     let name = volume_handle(check_name(&request.name)?);
     if request.volume_capabilities.is_empty() {
@@ -37,10 +40,9 @@ pub(super) async fn create(cluster: &Cluster, request: CreateVolumeRequest) -> R
     for capability in &request.volume_capabilities {
         Capability::parse(Some(capability))?;
     }
-    if let Some(parameter) = request.mutable_parameters.keys().next() {
-        return Err(Status::invalid_argument(format!("mutable parameter {parameter:?} is not supported")));
-    }
-    let parameters = Parameters::parse(&request.parameters)?;
+    let attributes = Attributes::parse(&request.mutable_parameters)?;
+    let mut parameters = Parameters::parse(&request.parameters)?;
+    parameters.replicas = attributes.replicas.unwrap_or(parameters.replicas);
     // DeleteVolume returns before the operator has removed the object, and the name is free from then on.
     let existing = retry(|| async {
         match get(&cluster.volumes, &name).await? {
@@ -50,7 +52,7 @@ pub(super) async fn create(cluster: &Cluster, request: CreateVolumeRequest) -> R
     });
     match existing.await? {
         Some(existing) => check_compatible(&existing, &request, &parameters)?,
-        None => create_object(cluster, &name, &request, &parameters).await?,
+        None => create_object(cluster, &name, &request, &parameters, attributes).await?,
     }
     let volume = retry(|| async {
         let volume = cluster.live(&name).await?;
@@ -92,6 +94,7 @@ async fn create_object(
     name: &str,
     request: &CreateVolumeRequest,
     parameters: &Parameters,
+    attributes: Attributes,
 ) -> Result<(), Status> {
     let range = request.capacity_range.unwrap_or_default();
     let size = size_for(range, 0)?;
@@ -111,12 +114,14 @@ async fn create_object(
         target_affinity: target.affinity,
         target_priority_class: target.priority_class_name.filter(|name| !name.is_empty()),
     };
-    let config = config(parameters, &policy);
+    let config = attributes.settings.over(config(parameters, &policy));
     let rules = check::volume(&config).and_then(|_| config.placement_rules());
     let mut rules = rules.map_err(|error| Status::invalid_argument(format!("cstorVolumePolicy: {error}")))?;
     let topologies = pools::allowed_topologies(cluster, claim.as_ref()).await?;
     rules.topologies = topologies.clone().unwrap_or_default().terms;
-    let pools = pools::check(cluster, parameters, &placement.pools, &rules).await?;
+    let Parameters { pools_parameter, ref pool_claim, replicas, .. } = *parameters;
+    let demand = pools::Demand { pools_parameter, pool_claim, replicas };
+    let pools = pools::check(cluster, demand, &placement.pools, &rules).await?;
     if let (Some(claim), Some(warning)) = (&claim, oversize::warning(size.unsigned_abs(), parameters.replicas, &pools))
     {
         cluster.events.warning(claim, "LargerThanPools", &warning).await;
@@ -272,6 +277,7 @@ fn config(parameters: &Parameters, policy: &CStorVolumePolicySpec) -> Config {
         ("IOWaitSeconds", json!(parameters.io_wait)),
         (MAX_IOPS, json!(parameters.limits.iops)),
         (MAX_MIB_PER_SECOND, json!(parameters.limits.mib_per_second)),
+        (TRIM_INTERVAL_DAYS, json!(DEFAULT_TRIM_INTERVAL_DAYS)),
         ("TargetResourceRequests", json!(resources.requests)),
         ("TargetResourceLimits", json!(resources.limits)),
         ("TargetTolerations", json!(target.tolerations)),

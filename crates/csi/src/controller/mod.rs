@@ -11,6 +11,7 @@ mod create;
 mod data_plane;
 mod delete;
 mod list;
+mod modify;
 mod pools;
 mod publish;
 mod records;

@@ -1,10 +1,9 @@
-//! Refuses a new volume that its class's pools could never hold.
+//! Refuses a volume that its class's pools could never hold.
 //!
 //! The operator would wait for such a volume for ever, and its CStorVolume would outlive the claim.
 
 use std::collections::BTreeSet;
 
-use ballast_api::k8s::class::csi::Parameters;
 use ballast_api::k8s::records::AllowedTopologies;
 use ballast_api::k8s::{CStorPool, StoragePoolClaim, labels};
 use ballast_api::placement::Rules;
@@ -28,23 +27,32 @@ pub(super) async fn allowed_topologies(
     Ok(class.as_ref().and_then(AllowedTopologies::of_class))
 }
 
+/// The replicas that a volume needs.
+#[derive(Clone, Copy)]
+pub(super) struct Demand<'a> {
+    /// The parameter that named the pools, for messages.
+    pub pools_parameter: &'static str,
+    pub pool_claim: &'a str,
+    pub replicas: u32,
+}
+
 /// Returns the pools of the class. `listed` are the pools that the volume's policy names.
 pub(super) async fn check(
     cluster: &Cluster,
-    parameters: &Parameters,
+    demand: Demand<'_>,
     listed: &[String],
     rules: &Rules,
 ) -> Result<Vec<CStorPool>, Status> {
-    let Parameters { pools_parameter, pool_claim, replicas, .. } = parameters;
+    let Demand { pools_parameter, pool_claim, replicas } = demand;
     let claim = get(&Api::<StoragePoolClaim>::all(cluster.client.clone()), pool_claim).await?;
     let invalid =
         |problem: &str| Status::invalid_argument(format!("parameter {pools_parameter}: {pool_claim} {problem}"));
     let claim = claim
-        .filter(|claim| *pools_parameter == "storagePoolClaim" || claim.labels().contains_key(labels::POOL_CLUSTER));
+        .filter(|claim| pools_parameter == "storagePoolClaim" || claim.labels().contains_key(labels::POOL_CLUSTER));
     if claim.ok_or_else(|| invalid("does not exist or was rejected"))?.is_closing() {
         return Err(invalid("is being deleted"));
     }
-    let require = |count: usize, what: &str| match count < *replicas as usize {
+    let require = |count: usize, what: &str| match count < replicas as usize {
         true => Err(Status::resource_exhausted(format!(
             "parameter replicaCount is {replicas}, but {pool_claim} has {count} {what}"
         ))),

@@ -3,13 +3,13 @@
 use tonic::{Request, Response, Status};
 
 use super::cluster::Cluster;
-use super::{capacity, create, delete, list, publish, snapshots};
+use super::{capacity, create, delete, list, modify, publish, snapshots};
 use crate::capability::{Capability, missing, required};
 use crate::proto as csi;
 use crate::proto::controller_service_capability::rpc::Type as Kind;
 use crate::proto::controller_service_capability::{Rpc, Type};
 
-const CAPABILITIES: [Kind; 13] = [
+const CAPABILITIES: [Kind; 14] = [
     Kind::CreateDeleteVolume,
     Kind::PublishUnpublishVolume,
     Kind::ListVolumes,
@@ -23,6 +23,7 @@ const CAPABILITIES: [Kind; 13] = [
     Kind::VolumeCondition,
     Kind::GetVolume,
     Kind::SingleNodeMultiWriter,
+    Kind::ModifyVolume,
 ];
 
 type Reply<T> = Result<Response<T>, Status>;
@@ -60,6 +61,15 @@ impl csi::controller_server::Controller for ControllerService {
         request: Request<csi::ControllerExpandVolumeRequest>,
     ) -> Reply<csi::ControllerExpandVolumeResponse> {
         capacity::expand(&self.0, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn controller_modify_volume(
+        &self,
+        request: Request<csi::ControllerModifyVolumeRequest>,
+    ) -> Reply<csi::ControllerModifyVolumeResponse> {
+        modify::modify(&self.0, request.get_ref()).await?;
+        tracing::info!(volume = request.get_ref().volume_id, "volume modified");
+        Ok(Response::new(csi::ControllerModifyVolumeResponse {}))
     }
 
     async fn controller_publish_volume(

@@ -157,6 +157,9 @@ pub(super) trait Host: Send + Sync {
     /// Grows the file system mounted at `path` to the size of the disk.
     fn grow(&self, disk: &Disk, file_system: FsType, path: &Path) -> Result<()>;
 
+    /// Discards the free blocks of the file system at `path`, from byte `start` to `start + length` or to its end.
+    fn trim(&self, disk: &Disk, path: &Path, start: u64, length: Option<u64>) -> Result<()>;
+
     /// In mount order.
     fn mounts(&self) -> Result<Vec<Mount>>;
     fn mount(&self, disk: &Disk, file_system: FsType, path: &Path, options: &MountOptions) -> Result<()>;

@@ -18,6 +18,7 @@ mod service;
 mod superblock;
 #[cfg(test)]
 mod tests;
+mod trimmer;
 mod volume;
 
 use std::path::PathBuf;
@@ -25,6 +26,7 @@ use std::sync::Arc;
 use std::{future, io};
 
 use ballast_api::k8s::CStorVolume;
+use ballast_kubeutil::Reporter;
 use ballast_rpc::{Endpoint, EndpointError, Listener};
 use kube::{Api, Client};
 use tonic::transport::Server;
@@ -33,6 +35,7 @@ use self::linux::Linux;
 use self::paths::KubeletDir;
 use self::runner::Runner;
 use self::service::NodeService;
+use self::trimmer::Trimmer;
 use crate::calls::{Observed, Observer};
 use crate::identity::{DRIVER, IdentityService};
 use crate::proto::identity_server::IdentityServer;
@@ -95,7 +98,8 @@ pub async fn run_with(
 
     let host = Linux::new(host_root, kubelet.path().to_owned());
     let catalog = Api::<CStorVolume>::namespaced(client.clone(), &namespace);
-    let runner = Arc::new(Runner::new(Arc::new(host), Arc::new(catalog)));
+    let runner = Arc::new(Runner::new(Arc::new(host), Arc::new(catalog.clone())));
+    let trimmer = Trimmer::new(catalog, Reporter::new(client.clone(), DRIVER, &node_name), runner.clone());
     let node = NodeService { node_name: node_name.clone(), kubelet, runner: runner.clone() };
     let node = Observed::new(NodeServer::new(node), observer);
     let csi = Server::builder().add_service(IdentityServer::new(IdentityService)).add_service(node);
@@ -113,6 +117,7 @@ pub async fn run_with(
         result = registration::serve(&registration_socket, socket_on_host, health) => {
             result.map_err(|error| Error::Registration(registration_socket.clone(), error))
         }
+        never = trimmer.run() => match never {},
         never = monitor::run(client, &node_name, runner) => match never {},
     }
 }

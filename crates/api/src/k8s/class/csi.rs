@@ -1,13 +1,19 @@
 //! The parameters of a class with the provisioner `cstor.csi.openebs.io`. Names ignore letter case
 //! and separators, and surrounding white space is dropped.
 
+mod attributes;
+
 use std::collections::{BTreeMap, HashMap};
 
 use ballast_input::{Keys, Warnings, fold, text};
 
+pub use self::attributes::Attributes;
 use crate::IoLimits;
 use crate::k8s::config::typed::{ENCRYPTION, PERMISSIONS, RESTRICTIONS};
-use crate::k8s::config::{Config, ConfigError, FAILURE_DOMAIN, FAILURE_DOMAIN_REQUIRED, POD_FAILOVER, POOL_SELECTOR};
+use crate::k8s::config::{
+    Config, ConfigError, FAILURE_DOMAIN, FAILURE_DOMAIN_REQUIRED, MAX_TRIM_INTERVAL_DAYS, POD_FAILOVER, POOL_SELECTOR,
+    TRIM_INTERVAL_DAYS,
+};
 
 /// The parameter that turns encryption on. It is also a key of the volume context.
 pub const ENCRYPTED: &str = "encrypted";
@@ -15,6 +21,8 @@ pub const ENCRYPTED: &str = "encrypted";
 pub const CAPABILITY_FS_TYPE: &str = "csi.storage.k8s.io/fstype";
 /// The CSI specification's limit for a map.
 const MAX_BYTES: usize = 4096;
+const MAX_REPLICAS: u32 = 5;
+const TRIM_INTERVAL: &str = "trimIntervalDays";
 /// The prefix of the parameters that the sidecars add or consume.
 pub const RESERVED: &str = "csi.storage.k8s.io/";
 /// The names of all parameters, for suggestions.
@@ -34,6 +42,7 @@ pub const KNOWN: &[&str] = &[
     "failureDomainRequired",
     "poolSelector",
     "podFailover",
+    TRIM_INTERVAL,
 ];
 
 /// The parameters of a CreateVolume or GetCapacity request.
@@ -58,7 +67,7 @@ pub struct Parameters {
     pub limits: IoLimits,
     /// Whether the node encrypts the volume with LUKS.
     pub encrypted: bool,
-    /// The parameters for placement and pod failover, as valid settings: name and value.
+    /// The parameters for placement, pod failover and trim, as valid settings: name and value.
     pub settings: Vec<(&'static str, String)>,
     /// The namespace and name of the claim.
     pub pvc: Option<(String, String)>,
@@ -146,6 +155,8 @@ impl<'a> Unread<'a> {
             }
             settings.push((setting, value.to_owned()));
         }
+        settings
+            .extend(self.number_or_none(TRIM_INTERVAL, MAX_TRIM_INTERVAL_DAYS)?.map(|days| (TRIM_INTERVAL_DAYS, days)));
         Ok(settings)
     }
 
@@ -164,6 +175,16 @@ impl<'a> Unread<'a> {
         let Some(value) = self.text(name) else { return Ok(None) };
         let number = value.parse().ok().filter(|number| (1..=max).contains(number));
         number.map(Some).ok_or_else(|| invalid(name, value, &format!("a number from 1 to {max}")))
+    }
+
+    /// The value of a setting that `none` turns off.
+    fn number_or_none(&mut self, name: &str, max: u32) -> Result<Option<String>, ParameterError> {
+        let Some(value) = self.text(name) else { return Ok(None) };
+        match value.parse::<u32>() {
+            Ok(number) if (1..=max).contains(&number) => Ok(Some(number.to_string())),
+            _ if value.eq_ignore_ascii_case("none") => Ok(Some("none".to_owned())),
+            _ => Err(invalid(name, value, &format!("a number from 1 to {max}, or none"))),
+        }
     }
 }
 
@@ -187,7 +208,7 @@ impl Parameters {
         Ok(Self {
             pools_parameter,
             pool_claim,
-            replicas: unread.number("replicaCount", 5)?.unwrap_or(3),
+            replicas: unread.number("replicaCount", MAX_REPLICAS)?.unwrap_or(3),
             policy: unread.object("cstorVolumePolicy")?,
             fs_type: fs_type(unread.text("fsType").unwrap_or_default())?,
             target_replicas: unread.number("targetReplicas", 2)?,

@@ -1,8 +1,8 @@
-//! Probes, creates, checks and grows ext4 and XFS.
+//! Probes, creates, checks, grows and trims ext4 and XFS.
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 use rustix::fs::{Mode, OFlags};
@@ -85,6 +85,20 @@ fn grow_ext4(path: &Path, bytes: u64) -> io::Result<()> {
     Ok(rustix::fs::ext4_ioc_resize_fs(&root, bytes / rustix::fs::fstatvfs(&root)?.f_frsize)?)
 }
 
+pub(super) fn trim(device: &str, path: &Path, start: u64, length: Option<u64>) -> Result<()> {
+    // The open directory prevents an unmount, after which fstrim would trim the node's own disk.
+    let open = || -> io::Result<Option<File>> {
+        let root = File::open(path)?;
+        Ok((root.metadata()?.dev() == std::fs::metadata(device)?.rdev()).then_some(root))
+    };
+    let root = open().map_err(Fault::io(format!("open {}", path.display())))?;
+    let _root = root.ok_or_else(|| Fault::NotMounted(path.into()))?;
+    let range = [Some(format!("--offset={start}")), length.map(|length| format!("--length={length}"))];
+    let path = path.to_string_lossy();
+    let args: Vec<&str> = range.iter().flatten().map(String::as_str).chain([&*path]).collect();
+    Program::new("fstrim").run(&args).map(drop)
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::Read;
@@ -100,6 +114,12 @@ mod tests {
         for version in ["6.13.0", "7.0.0", "unknown"] {
             assert_eq!(options(version), "-i exchange=0 -n parent=0 -m metadir=0");
         }
+    }
+
+    #[test]
+    fn a_directory_on_another_disk_is_not_trimmed() {
+        let directory = tempfile::tempdir().unwrap();
+        assert!(matches!(trim("/dev/null", directory.path(), 0, None), Err(Fault::NotMounted(_))));
     }
 
     #[tokio::test]

@@ -126,6 +126,10 @@ impl Host for Linux {
         file_system::grow(path, file_system, disk.bytes)
     }
 
+    fn trim(&self, disk: &Disk, path: &Path, start: u64, length: Option<u64>) -> Result<()> {
+        file_system::trim(&device(&disk.name), path, start, length)
+    }
+
     fn mounts(&self) -> Result<Vec<Mount>> {
         mountinfo::below(&self.kubelet_dir)
     }

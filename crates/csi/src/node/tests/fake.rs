@@ -29,6 +29,10 @@ pub(super) struct World {
     pub session: Option<Session>,
     pub record: Option<String>,
     pub mounts: Vec<Mount>,
+    /// The size of the file system, if it matters.
+    pub file_system_bytes: Option<u64>,
+    /// The start and length of each trim.
+    pub trims: Vec<(u64, Option<u64>)>,
     pub mount_data: String,
     pub mount_points: Vec<PathBuf>,
     /// Replaces `entry` just before the next update, which then conflicts.
@@ -234,6 +238,13 @@ impl Host for Fake {
         })
     }
 
+    fn trim(&self, disk: &Disk, path: &Path, start: u64, length: Option<u64>) -> Result<()> {
+        self.act("trim", |world| {
+            assert!(world.mounts.iter().any(|mount| mount.path == path && disk.backs(mount) && !mount.read_only));
+            world.trims.push((start, length));
+        })
+    }
+
     fn mounts(&self) -> Result<Vec<Mount>> {
         Ok(self.world().mounts.clone())
     }
@@ -277,7 +288,8 @@ impl Host for Fake {
     }
 
     fn usage(&self, _: &Path) -> Result<(Usage, Usage)> {
-        Ok((Usage { total: 9, used: 4, available: 5 }, Usage { total: 3, used: 1, available: 2 }))
+        let total = self.world().file_system_bytes.unwrap_or(9);
+        Ok((Usage { total, used: 4, available: 5 }, Usage { total: 3, used: 1, available: 2 }))
     }
 
     fn sleep(&self, _: Duration) {}

@@ -5,6 +5,7 @@ mod fake;
 mod faults;
 mod input;
 mod lifecycle;
+mod trim;
 
 use std::path::Path;
 

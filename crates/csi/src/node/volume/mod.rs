@@ -11,4 +11,5 @@ pub(super) mod stage;
 mod state;
 pub(super) mod stats;
 pub(super) mod sweep;
+pub(super) mod trim;
 mod unlock;

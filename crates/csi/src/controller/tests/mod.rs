@@ -1,5 +1,7 @@
 //! The controller against a simulated API server, operator, pool and target.
 
+mod attributes;
+
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
