@@ -68,6 +68,7 @@ fn main() -> ExitCode {
             ("no_seed_has_a_violation", no_seed_has_a_violation),
             ("a_seed_replays_exactly", a_seed_replays_exactly),
             ("a_stream_that_outlives_a_purge_ends", a_stream_that_outlives_a_purge_ends),
+            ("a_damaged_uncommitted_entry_does_not_block_writes", a_damaged_uncommitted_entry_does_not_block_writes),
             ("planted_bugs_are_caught", planted_bugs_are_caught),
             ("idle_groups_go_quiet_and_fail_over", idle_groups_go_quiet_and_fail_over),
         ]),
@@ -107,6 +108,12 @@ fn run(seed: u64, bug: Option<&str>) -> Result<String> {
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     ensure!(output.status.success(), "{text}");
     Ok(text)
+}
+
+/// In this seed, only the new leader has the entry, and both followers have just lost the election.
+fn a_damaged_uncommitted_entry_does_not_block_writes() -> TestResult {
+    run(502_091, None)?;
+    Ok(Outcome::Passed)
 }
 
 /// In this seed, a reverted follower is rebuilt while its old stream is stalled.

@@ -20,6 +20,7 @@ use super::member::{CONTACT, Member};
 use super::metrics::group_view;
 use crate::model::codec::{log_id_to_wire, vote_to_wire};
 use crate::model::membership::{CAUGHT_UP, GroupView};
+use crate::model::settings::ELECTION_MAX_MS;
 use crate::model::slowness;
 use crate::model::types::Vote;
 use crate::transport::link::LinkError;
@@ -29,8 +30,9 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long an urgent transfer holds new writes so that the successor can catch up.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
-/// Longer than an election takes after the last heartbeat.
-const ABDICATION: Duration = Duration::from_secs(4);
+/// Longer than an election takes after the last heartbeat. A follower waits for the lease and its election
+/// timeout, and openraft adds two more timeouts if it has seen a longer log. The fifth is for the votes.
+const ABDICATION: Duration = Duration::from_millis(5 * ELECTION_MAX_MS);
 
 /// Why the leadership did not move.
 #[derive(Debug, thiserror::Error)]

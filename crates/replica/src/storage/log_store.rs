@@ -16,7 +16,7 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use ballast_pool::{LogMark, LogRecord, PoolError, Replica};
@@ -24,6 +24,7 @@ use futures_util::stream::{self, Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::early_ack::EarlyAcks;
 use crate::model::codec::{decode_vote, encode_vote, entry_of, growth_in, log_id_of, mark_of, record_of};
@@ -63,8 +64,13 @@ pub struct LogStore {
     appended: Arc<watch::Sender<u64>>,
     /// See [`LogStore::unreadable`].
     unreadable: watch::Sender<u64>,
+    /// Outlasts the replication streams, which may restart more often than [`REPAIR_WAIT`].
+    repair_wait: Arc<Mutex<Option<RepairWait>>>,
     early: Arc<EarlyAcks>,
 }
+
+/// A damaged entry, and when its wait for a repair ends.
+type RepairWait = (Option<LogId>, Instant);
 
 impl LogStore {
     /// The log of `replica`.
@@ -83,6 +89,7 @@ impl LogStore {
             directory,
             appended: Arc::new(watch::Sender::new(last)),
             unreadable: watch::Sender::default(),
+            repair_wait: Arc::default(),
             early: Arc::new(EarlyAcks::new(last)),
         }
     }
@@ -143,7 +150,7 @@ impl LogStore {
                 result => return result,
             }
         }
-        let deadline = tokio::time::Instant::now() + REPAIR_WAIT;
+        let deadline = self.repair_deadline(start);
         loop {
             match with_repair(&self.replica, &self.directory, || read(end)).await {
                 Err(error @ PoolError::Corrupt { .. })
@@ -155,13 +162,24 @@ impl LogStore {
                     tokio::time::sleep(PURGE_WAIT).await;
                     return Err(error);
                 }
-                Err(PoolError::Corrupt { .. }) if tokio::time::Instant::now() < deadline => {
-                    tokio::time::sleep(REPAIR_POLL).await
-                }
+                Err(PoolError::Corrupt { .. }) if Instant::now() < deadline => tokio::time::sleep(REPAIR_POLL).await,
                 Err(PoolError::Corrupt { .. }) => return self.replica.read_damaged_entry(start).await,
                 result => return result,
             }
         }
+    }
+
+    fn repair_deadline(&self, index: u64) -> Instant {
+        let entry = self.replica.log_mark(index).as_ref().map(log_id_of);
+        let fresh = Instant::now() + REPAIR_WAIT;
+        // An applied entry is never sent with a placeholder, and must not displace the one that waits.
+        if self.replica.applied().is_some_and(|mark| mark.index >= index) {
+            return fresh;
+        }
+        let mut wait = self.repair_wait.lock().unwrap_or_else(PoisonError::into_inner);
+        let deadline = wait.filter(|(waiting, _)| *waiting == entry).map_or(fresh, |(_, deadline)| deadline);
+        *wait = Some((entry, deadline));
+        deadline
     }
 
     /// The first chunk of a range, without write payloads, which the state machine does not need. A
