@@ -50,6 +50,10 @@ spec:
     - expression: >-
         variables.step[0] == variables.step[1] || variables.step[1] == 'used' || variables.step == ['blank', 'formatting']
       message: openebs.io/content may only move forwards, from blank to formatting to used
+    # A long value would use up the space that the object has for its other annotations.
+    - expression: >-
+        !('openebs.io/trimmed' in variables.after) || size(string(variables.after['openebs.io/trimmed'])) <= 128
+      message: openebs.io/trimmed may have at most 128 characters
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

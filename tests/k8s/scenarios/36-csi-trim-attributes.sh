@@ -5,6 +5,8 @@ source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"
 
 readonly FILE_MIB=64
+# A volume's log keeps the blocks of its last 128 MiB of writes.
+readonly LOG_MIB=144
 
 attributes() { # name parameters
   cat <<YAML
@@ -32,7 +34,7 @@ workloads() {
 }
 annotate() { kubectl -n "$SPACE" annotate cstorvolume "$(volume_of "$1")" --overwrite "$2"; } # claim key=value
 used_mib() { # of each pool
-  csi_pools | jq -r '.items[].status.capacity.used' | numfmt --from=auto --to-unit=1Mi | paste -sd' '
+  csi_pools | jq -r '.items[].status.capacity.used' | numfmt --from=iec --to-unit=1Mi | paste -sd' '
 }
 every_pool_changed() { # earlier used_mib, operator, MiB
   jq -en --argjson before "[${1// /,}]" --argjson now "[$(used_mib | tr ' ' ,)]" \
@@ -64,7 +66,9 @@ for claim in ext4 xfs; do
   check "$claim: two files are written" in_pod $claim "dd if=/dev/urandom of=/data/kept bs=1M count=4 conv=fsync
     mkdir /data/a; for n in \$(seq $((FILE_MIB / 4))); do mkdir /data/a/\$n; cp /data/kept /data/a/\$n/; done; sync"
   digest=$(kept_digest $claim)
-  eventually 90 "$claim: every pool stores them" every_pool_changed "$before" '>=' $FILE_MIB
+  check "$claim: later writes replace them in the log" in_pod $claim \
+    "for n in \$(seq $((LOG_MIB / 4))); do cat /data/kept; done >/data/later; sync"
+  eventually 90 "$claim: every pool stores all that" every_pool_changed "$before" '>=' $((FILE_MIB + LOG_MIB))
   before=$(used_mib)
   check "$claim: the copies are deleted" in_pod $claim 'rm -r /data/a'
   if [ $claim = ext4 ]; then
@@ -73,7 +77,7 @@ for claim in ext4 xfs; do
     check "a trim is requested" annotate $claim "openebs.io/trim=$(date +%s)"
   fi
   eventually 120 "$claim: the trim is reported" has_event $claim Trimmed
-  eventually 90 "$claim: every pool has freed the space" every_pool_changed "$before" '<=' $((-FILE_MIB * 9 / 10))
+  eventually 180 "$claim: every pool has freed the space" every_pool_changed "$before" '<=' $((-FILE_MIB * 9 / 10))
   expect "$claim: the other file is intact" "$digest" kept_digest $claim
 done
 

@@ -99,6 +99,7 @@ for patch in '{"spec": {"capacity": "2Gi"}}' '{"metadata": {"labels": null}}' '{
   check "it cannot patch $patch" node_may_not "only the annotation" "$patch"
 done
 check "it can record a trim" node_may '{"metadata": {"annotations": {"openebs.io/trimmed": "{}"}}}'
+check "but not at length" node_may_not "at most 128" "{\"metadata\": {\"annotations\": {\"openebs.io/trimmed\": \"$(printf %0129d 0)\"}}}"
 check "it can go from blank to formatting" node_may "$(content '"formatting"')"
 check "it cannot go back to blank" node_may_not "only move forwards" "$(content '"blank"')"
 check "it can go on to used" node_may "$(content '"used"')"

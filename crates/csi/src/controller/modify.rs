@@ -4,6 +4,7 @@
 //! takes as long as a rebuild if there are more replicas.
 
 use ballast_api::k8s::class::csi::Attributes;
+use ballast_api::k8s::conditions::DAMAGED;
 use ballast_api::k8s::config::{Config, ConfigError};
 use ballast_api::k8s::records::{AllowedTopologies, Record as _};
 use ballast_api::k8s::{CStorVolume, labels};
@@ -30,11 +31,25 @@ pub(super) async fn modify(cluster: &Cluster, request: &ControllerModifyVolumeRe
         let config = attributes.settings.clone().over(config_of(volume)?);
         volume.annotations_mut().insert(labels::CONFIG.to_owned(), config.to_annotation());
         if let Some(replicas) = attributes.replicas.map(u32::cast_signed) {
+            if replicas < volume.spec.replication_factor && !has_only_good_replicas(volume) {
+                return Err(Status::failed_precondition(
+                    "replicaCount can be lowered only while every replica is healthy and undamaged",
+                ));
+            }
             (volume.spec.replication_factor, volume.spec.consistency_factor) = (replicas, replicas / 2 + 1);
         }
         Ok(())
     };
     cluster.update(name, apply).await
+}
+
+/// Otherwise the replica that is removed may have the only good copy of a block.
+fn has_only_good_replicas(volume: &CStorVolume) -> bool {
+    volume.status.as_ref().is_some_and(|status| {
+        matches!(status.phase.as_str(), "Healthy" | "Degraded")
+            && status.replica_statuses.iter().all(|replica| replica.mode == "Healthy")
+            && status.conditions.iter().all(|condition| condition.type_ != DAMAGED)
+    })
 }
 
 async fn check_pools(cluster: &Cluster, volume: &CStorVolume, replicas: u32) -> Result<(), Status> {

@@ -58,6 +58,30 @@ async fn a_refused_class_changes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn replicas_are_removed_only_while_all_are_good() {
+    let world = World::new();
+    world.create("v", None).await.unwrap();
+    world.storage.lock().unwrap().operator_down = true;
+    let mut damaged = problem(IMPAIRED, Cause::PodUnschedulable, "a block is lost");
+    damaged.type_ = ballast_api::k8s::conditions::DAMAGED.into();
+    for (status, expected) in [
+        (json!({ "phase": "Offline" }), 3),
+        (json!({ "phase": "Degraded", "replicaStatuses": [{ "mode": "Healthy" }, { "mode": "Offline" }] }), 3),
+        (json!({ "phase": "Healthy", "conditions": [damaged] }), 3),
+        // No pool has taken the third replica.
+        (json!({ "phase": "Degraded", "replicaStatuses": [{ "mode": "Healthy" }, { "mode": "Healthy" }] }), 1),
+    ] {
+        let edit = |volume: &mut CStorVolume| {
+            (volume.spec.replication_factor, volume.status) = (3, from_value(status.clone()).unwrap());
+        };
+        world.sim.edit(NS, "v", edit).unwrap();
+        let code = apply(&world, json!({ "replicaCount": "1" })).await.err().map(|status| status.code());
+        assert_eq!(code, (expected == 3).then_some(Code::FailedPrecondition), "{status}");
+        assert_eq!(world.volume("v").spec.replication_factor, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_new_volume_takes_its_attributes_over_its_storage_class() {
     let world = World::new();
     let mut request = request("v");

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
+use std::time::Duration;
 
 use rustix::fs::{Mode, OFlags};
 
@@ -24,6 +25,8 @@ const XFS_LATER_FEATURES: [((u32, u32), [&str; 2]); 3] =
 /// e2fsck's exit codes for "errors corrected".
 const E2FSCK_CORRECTED: [i32; 3] = [1, 2, 3];
 const DIRECT_IO_ALIGNMENT: usize = 4096;
+/// The file system cannot be unmounted while fstrim runs.
+const FSTRIM_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
 pub(super) fn probe(device: &str) -> io::Result<Probe> {
     let file = File::from(rustix::fs::open(device, OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty())?);
@@ -96,7 +99,7 @@ pub(super) fn trim(device: &str, path: &Path, start: u64, length: Option<u64>) -
     let range = [Some(format!("--offset={start}")), length.map(|length| format!("--length={length}"))];
     let path = path.to_string_lossy();
     let args: Vec<&str> = range.iter().flatten().map(String::as_str).chain([&*path]).collect();
-    Program::new("fstrim").run(&args).map(drop)
+    Program { timeout: Some(FSTRIM_TIMEOUT), ..Program::new("fstrim") }.run(&args).map(drop)
 }
 
 #[cfg(test)]

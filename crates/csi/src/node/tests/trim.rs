@@ -15,12 +15,21 @@ fn the_steps_cover_the_file_system_once() {
         assert_eq!(progress, Progress::Finished);
         let world = rig.world();
         assert_eq!((world.trims.len(), world.count("sync")), (steps, 1), "{bytes}");
-        let end = world.trims.iter().fold(Some(0), |end, (start, length)| {
+        let mut end = Some(0);
+        for (start, length) in &world.trims {
             assert!(end == Some(*start) && *start < bytes);
-            length.map(|length| start + length)
-        });
+            end = length.map(|length| start + length);
+        }
         assert_eq!(end, None);
     }
+}
+
+#[test]
+fn a_failed_sync_does_not_stop_the_trim() {
+    let rig = Rig::published(EXT4);
+    rig.world().failing = "sync";
+    assert_eq!(step(&rig.fake, &rig.request.volume, 0).unwrap(), Progress::Finished);
+    assert_eq!(rig.world().trims, [(0, None)]);
 }
 
 #[test]

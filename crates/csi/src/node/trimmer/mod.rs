@@ -26,7 +26,7 @@ use super::volume::trim::{self, Progress};
 const POLL: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_secs(15 * 60);
 const API_TIMEOUT: Duration = Duration::from_secs(20);
-/// After this time, a step that hangs no longer holds up the other volumes.
+/// After this time, a step that hangs in the kernel no longer holds up the other volumes.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// Not a valid volume name, so it collides with no volume's lock.
 const LOCK: &str = "/trim";
@@ -43,8 +43,8 @@ pub(super) struct Trimmer {
     volumes: Api<CStorVolume>,
     events: Reporter,
     runner: Arc<Runner>,
-    /// When each volume whose trim has failed is tried again.
-    retries: BTreeMap<VolumeId, Instant>,
+    /// For each volume whose trim has failed: when to try again, and the request that was current.
+    retries: BTreeMap<VolumeId, (Instant, Option<String>)>,
 }
 
 impl Trimmer {
@@ -62,16 +62,17 @@ impl Trimmer {
     }
 
     async fn pass(&mut self) -> Result<(), Fault> {
-        self.retries.retain(|_, at| *at > Instant::now());
+        self.retries.retain(|_, (at, _)| *at > Instant::now());
         for id in self.runner.inspect(LOCK, trim::candidates).await? {
-            if self.retries.contains_key(&id) {
+            let Some(volume) = request(self.volumes.get_opt(id.as_str())).await? else { continue };
+            let requested = schedule::request(&volume);
+            if self.retries.get(&id).is_some_and(|(_, failed)| *failed == requested) {
                 continue;
             }
-            let Some(volume) = request(self.volumes.get_opt(id.as_str())).await? else { continue };
             if let Err(error) = self.trim_if_due(&id, &volume).await {
                 warn!(volume = id.as_str(), %error, "trim failed");
                 self.events.warning(&volume, "TrimFailed", &format!("Cannot trim the file system: {error}")).await;
-                self.retries.insert(id, Instant::now() + RETRY_DELAY);
+                self.retries.insert(id, (Instant::now() + RETRY_DELAY, requested));
             }
         }
         Ok(())

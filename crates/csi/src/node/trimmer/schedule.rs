@@ -32,7 +32,8 @@ impl Trimmed {
     }
 }
 
-fn request(volume: &CStorVolume) -> Option<String> {
+/// A digest of the latest request.
+pub(super) fn request(volume: &CStorVolume) -> Option<String> {
     volume.annotations().get(REQUEST).map(|text| format!("{:.16x}", Sha256::digest(text)))
 }
 

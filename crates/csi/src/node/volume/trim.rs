@@ -36,9 +36,12 @@ pub(in crate::node) fn candidates(host: &dyn Host) -> Result<Vec<VolumeId>> {
 pub(in crate::node) fn step(host: &dyn Host, volume: &VolumeId, start: u64) -> Result<Progress> {
     let state = State::observe(host, volume)?;
     let Some((mount, disk)) = writable_mount(&state) else { return Ok(Progress::Interrupted) };
-    if start == 0 {
-        // The blocks of deleted files are free only after the journal has committed.
-        host.sync(&mount.path)?;
+    // The blocks of deleted files are free only after the journal has committed. A full pool can fail
+    // the sync, and needs the trim most.
+    if start == 0
+        && let Err(error) = host.sync(&mount.path)
+    {
+        tracing::warn!(volume = volume.as_str(), %error, "trimming without a sync");
     }
     // This size excludes some metadata, so it never exceeds the range that the file system accepts.
     let bytes = host.usage(&mount.path)?.0.total;
