@@ -265,7 +265,8 @@ fn the_manual_lists_exactly_the_series_that_exist() {
     let exporter = Exporter::new("test");
     exporter.leadership().acquired();
     Calls::new(&exporter).record("Probe", "Ok", Duration::ZERO);
-    let text = [exporter.render(), pool_text(), storage_text(), causes_text(), backup_text()].concat();
+    let engine = render(|samples| crate::pool::collect_engine(samples, "p", Default::default()));
+    let text = [exporter.render(), pool_text(), engine, storage_text(), causes_text(), backup_text()].concat();
     let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
     // This one needs an API server.
     let exported: BTreeSet<_> = types.chain(["ballast_watch_errors_total"]).collect();
