@@ -58,7 +58,7 @@ const BUGS: [(&str, fn(), &str); 8] = [
     ("BlockedSend", ballast_rpc::sim::plant_blocked_send, "the standby did not take over"),
 ];
 /// Tried first, to save time. A change to the scenario gives these seeds other runs.
-const LIKELY_CATCHES: [u64; 6] = [2, 6, 7, 19, 37, 230];
+const LIKELY_CATCHES: [u64; 6] = [2, 6, 7, 19, 37, 461];
 
 fn main() -> ExitCode {
     match (number("SIM_SEED"), env::var(CHILD)) {
