@@ -61,6 +61,20 @@ spec:
                 maxLength: 256
                 nullable: true
                 type: string
+              group:
+                description: >-
+                  Makes all PVCs of a run show one instant. With `snapshot`, each run is one
+                  VolumeGroupSnapshot.
+                nullable: true
+                properties:
+                  volumeGroupSnapshotClassName:
+                    description: >-
+                      Only with `spec.snapshot`. The default is the driver's default
+                      VolumeGroupSnapshotClass.
+                    maxLength: 253
+                    nullable: true
+                    type: string
+                type: object
               keep:
                 description: How many successful backups or snapshots to keep of each PVC, 1 to 500.
                 format: int32

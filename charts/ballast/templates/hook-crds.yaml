@@ -33,6 +33,7 @@ rules:
       - volumebackuplocations.openebs.io
       - volumebackups.openebs.io
       - volumerestores.openebs.io
+      - volumereverts.openebs.io
       - volumeschedules.openebs.io
     verbs: [get, create, patch]
 {{- end }}

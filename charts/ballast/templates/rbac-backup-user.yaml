@@ -1,5 +1,5 @@
 {{- if .Values.rbac.create }}
-# For a RoleBinding in each namespace whose users manage their own backups.
+# For a RoleBinding in each namespace whose users manage their own backups and reverts.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -8,6 +8,6 @@ metadata:
     {{- include "ballast.labels" . | nindent 4 }}
 rules:
   - apiGroups: [openebs.io]
-    resources: [volumebackups, volumerestores, volumeschedules]
+    resources: [volumebackups, volumerestores, volumereverts, volumeschedules]
     verbs: [get, list, watch, create, update, patch, delete]
 {{- end }}

@@ -1,4 +1,5 @@
-//! Backups, restores and schedules on Kubernetes. See `docs/operate/kubernetes-backups.md`.
+//! Backups, restores, reverts and schedules on Kubernetes. See `docs/operate/kubernetes-backups.md`
+//! and `docs/operate/revert.md`.
 //!
 //! Each layer imports only from those before it:
 //!

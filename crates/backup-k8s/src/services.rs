@@ -10,6 +10,7 @@ use ballast_api::k8s::backup::extended;
 use ballast_backup::{Credentials, Error, Location, Repository, Settings};
 use ballast_input::{KeyError, Keys, Warnings};
 use ballast_rpc::Endpoint;
+use ballast_rpc::group_snapshot::{self, Member};
 use ballast_rpc::tls::Role;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -157,6 +158,10 @@ pub trait Services: Send + Sync + 'static {
     async fn pool_status(&self, endpoint: &str) -> Result<PoolStatus, CallError>;
     /// Takes or deletes a snapshot on a volume's leader. Repeating it has no effect.
     async fn change_snapshot(&self, endpoint: &str, request: SnapshotRequest) -> Result<(), CallError>;
+    /// Makes one attempt at a group snapshot. After a failure, its ids must not be used again.
+    async fn take_group(&self, members: &[Member]) -> Result<(), CallError> {
+        group_snapshot::take(members).await.map(drop).map_err(|error| CallError::Unavailable(error.to_string()))
+    }
     /// The names of a location's complete backups. One that was never written to is empty.
     async fn list(&self, bucket: &Bucket) -> Result<Vec<String>, CallError>;
     /// Describes a complete backup.

@@ -31,6 +31,7 @@ rules:
       - volumebackuplocations.openebs.io
       - volumebackups.openebs.io
       - volumerestores.openebs.io
+      - volumereverts.openebs.io
       - volumeschedules.openebs.io
     verbs: [get]
   - apiGroups: [openebs.io]

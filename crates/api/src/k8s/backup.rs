@@ -19,7 +19,7 @@ pub const SCHEDULE: &str = "openebs.io/schedule";
 pub const RESTORING: &str = "openebs.io/restoring";
 
 /// The names of Kubernetes objects.
-const OBJECT_NAME: &str = "^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$";
+pub(super) const OBJECT_NAME: &str = "^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$";
 
 /// An S3 bucket that holds backups. Only locations in Ballast's namespace are used.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -23,6 +23,7 @@ pub mod pool_instance;
 pub mod quantity;
 pub mod records;
 pub mod replica;
+pub mod revert;
 pub mod volume;
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
@@ -39,6 +40,7 @@ pub use pool::CStorPool;
 pub use pool_cluster::CStorPoolCluster;
 pub use pool_instance::CStorPoolInstance;
 pub use replica::CStorVolumeReplica;
+pub use revert::VolumeRevert;
 pub use volume::CStorVolume;
 
 /// API group of all kinds except those of cStor 3.x, which are in cstor.openebs.io/v1.
@@ -63,6 +65,7 @@ pub fn crds() -> Vec<CustomResourceDefinition> {
         backup::extended::crd::<VolumeBackup, backup::extended::VolumeBackup>(),
         backup::extended::crd::<VolumeRestore, backup::extended::VolumeRestore>(),
         backup::extended::crd::<VolumeSchedule, backup::extended::VolumeSchedule>(),
+        VolumeRevert::crd(),
     ]
 }
 
@@ -141,6 +144,7 @@ mod tests {
             ("volumebackups", "Namespaced"),
             ("volumerestores", "Namespaced"),
             ("volumeschedules", "Namespaced"),
+            ("volumereverts", "Namespaced"),
         ];
         assert_eq!(names, expected.map(|(plural, scope)| (plural.to_owned(), scope.to_owned())));
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use ballast_api::control::snapshot_request;
 use ballast_api::k8s::CStorVolume;
 use ballast_api::k8s::backup::RESTORING;
-use ballast_api::k8s::backup::extended::{VolumeBackup, VolumeBackupStatus};
+use ballast_api::k8s::backup::extended::{GROUP, GROUP_PENDING, VolumeBackup, VolumeBackupStatus};
 use ballast_api::{BLOCK_SIZE, SnapshotId};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -26,6 +26,7 @@ use super::{LATER, Next, SOON, verify};
 use crate::job::Action;
 use crate::job::object::{Kind, NewJob};
 use crate::job::state::{State, has_failed};
+use crate::model::revert::is_incomplete;
 use crate::model::{
     COMPLETED, FAILED, PENDING, PURGING, RUNNING, claim, created, is_finished, is_in_progress, is_purged, names,
     pending_verification, rfc3339,
@@ -90,11 +91,27 @@ async fn advance(context: &Context, backup: &mut VolumeBackup, status: &mut Volu
     PENDING.clone_into(&mut status.phase);
     let snapshot: SnapshotId = uid.parse().map_err(|_| Error::Failed(format!("uid {uid} is not a UUID")))?;
     if status.snapshot_time.is_none() {
+        if backup.annotations().contains_key(GROUP_PENDING) {
+            return Err(Error::Waiting(String::from("waiting for the schedule's group snapshot")));
+        }
         context.location(&backup.spec.location, &*backup).await?;
         let (_, Bound { volume, .. }) = source(context, backup, status).await?;
+        // A group's snapshot exists already. A later one would show another instant.
+        let takes_snapshot = !backup.annotations().contains_key(GROUP);
+        let reverting = format!("PVC {} is being reverted", backup.spec.claim_name);
+        if takes_snapshot && is_incomplete(&volume) {
+            // Once the volume is recorded, an interrupted attempt may have taken the snapshot during the revert.
+            return Err(if status.volume.is_empty() { Error::Waiting(reverting) } else { Error::Failed(reverting) });
+        }
         status.volume = volume.name_any();
         context.save(backup, &*status).await?;
-        take_snapshot(context, &volume, snapshot, status).await?;
+        if takes_snapshot {
+            take_snapshot(context, &volume, snapshot).await?;
+            if is_incomplete(&source(context, backup, status).await?.1.volume) {
+                return Err(Error::Failed(reverting));
+            }
+        }
+        record_snapshot(context, &volume, snapshot, status).await?;
         status.stored_name.clone_from(&stored_name);
         context.save(backup, &*status).await?;
     }
@@ -107,7 +124,7 @@ async fn advance(context: &Context, backup: &mut VolumeBackup, status: &mut Volu
     let labels = claim::describe(&claim, &persistent, &volume);
     let (volume, full) = (volumes::replicas(context, &volume).await?, backup.spec.full == Some(true));
     let job = NewJob {
-        location: &location.spec,
+        location: Some(&location.spec),
         name: &stored_name,
         action: Action::Backup { volume, snapshot, labels, full },
         owner: &uid,
@@ -143,17 +160,18 @@ async fn source(
     Ok((claim, bound))
 }
 
-async fn take_snapshot(
+async fn take_snapshot(context: &Context, volume: &CStorVolume, snapshot: SnapshotId) -> Result<(), Error> {
+    let request = volumes::snapshot_request(snapshot_request::Action::Take, volumes::id(volume)?, snapshot);
+    Ok(context.services.change_snapshot(&volumes::leader(context, volume).await?, request).await?)
+}
+
+async fn record_snapshot(
     context: &Context,
     volume: &CStorVolume,
     snapshot: SnapshotId,
     status: &mut VolumeBackupStatus,
 ) -> Result<(), Error> {
     let (leader, id) = (volumes::leader(context, volume).await?, volumes::id(volume)?);
-    context
-        .services
-        .change_snapshot(&leader, volumes::snapshot_request(snapshot_request::Action::Take, id, snapshot))
-        .await?;
     let replicas = context.services.pool_status(&leader).await?.replicas;
     let own = replicas.into_iter().filter(|replica| replica.volume == id.to_bytes());
     let held =

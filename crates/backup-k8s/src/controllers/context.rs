@@ -50,6 +50,8 @@ pub(super) struct Context {
     pub(super) events: Reporter,
     /// Held while Jobs are counted and one is created.
     pub(super) admission: tokio::sync::Mutex<()>,
+    /// Held while a revert checks that it holds its volume, takes its base and creates its Job.
+    pub(super) revert_start: tokio::sync::Mutex<()>,
     /// Wakes the sweeper early.
     pub(super) sweep: Notify,
 }
@@ -57,8 +59,8 @@ pub(super) struct Context {
 impl Context {
     pub(super) fn new(client: Client, options: Options, services: Arc<dyn Services>) -> Self {
         let events = Reporter::new(client.clone(), "ballast-operator", &options.identity);
-        let admission = tokio::sync::Mutex::default();
-        Self { client, options, services, events, admission, sweep: Notify::new() }
+        let (admission, revert_start) = Default::default();
+        Self { client, options, services, events, admission, revert_start, sweep: Notify::new() }
     }
 
     /// A kind in Ballast's namespace.

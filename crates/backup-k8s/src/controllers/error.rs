@@ -14,7 +14,7 @@ pub(super) enum Error {
     /// Somebody may have to act. It is retried, with a warning event.
     #[error("{0}")]
     Blocked(String),
-    /// The backup or restore has failed for good.
+    /// The backup, restore or revert has failed for good.
     #[error("{0}")]
     Failed(String),
 }

@@ -8,6 +8,7 @@ mod jobs;
 mod location;
 mod pacer;
 mod restore;
+mod revert;
 mod schedule;
 mod sweep;
 #[cfg(test)]
@@ -18,6 +19,7 @@ mod volumes;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::k8s::VolumeRevert;
 use ballast_api::k8s::backup::extended::{VolumeBackup, VolumeBackupLocation, VolumeRestore, VolumeSchedule};
 use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, join_all};
@@ -58,14 +60,20 @@ pub fn run(client: Client, options: Options, services: Arc<dyn Services>) -> Box
         until_served(&schedules).await;
         until_served(&locations).await;
         tracing::info!("backup controllers are running");
-        join_all([
+        // This kind is newer than the others, which must not wait for it.
+        let reverts = async {
+            let reverts = Api::<VolumeRevert>::all(context.client.clone());
+            until_served(&reverts).await;
+            control(reverts, revert::reconcile, &context).await;
+        };
+        let others = join_all([
             control(backups, backup::reconcile, &context),
             control(restores, restore::reconcile, &context),
             control(schedules, schedule::reconcile, &context),
             control(locations, location::reconcile, &context),
             Box::pin(sweep::run(context.clone())),
-        ])
-        .await;
+        ]);
+        tokio::join!(reverts, others);
     })
 }
 
@@ -73,7 +81,7 @@ async fn until_served<K: Object>(api: &Api<K>) {
     let mut warned = false;
     while let Err(error) = api.list(&ListParams::default().limit(1)).await {
         if !std::mem::replace(&mut warned, true) {
-            tracing::warn!(kind = %K::kind(&()), %error, "backups are off until the chart's CRDs and roles are installed");
+            tracing::warn!(kind = %K::kind(&()), %error, "this kind is not served until the chart's CRDs and roles are installed");
         }
         tokio::time::sleep(CRD_INTERVAL).await;
     }

@@ -173,7 +173,7 @@ async fn start(context: &Context, restore: &VolumeRestore, volume: &CStorVolume)
     let action = Action::Restore { volume: volumes::replicas(context, volume).await?, skip_damaged };
     let (location, stored) = find(context, restore).await?;
     let job = NewJob {
-        location: &location.spec,
+        location: Some(&location.spec),
         name: &restore.spec.stored_name,
         action,
         owner: &restore.uid().unwrap_or_default(),

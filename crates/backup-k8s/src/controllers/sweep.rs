@@ -1,6 +1,6 @@
-//! Deletes the Jobs and snapshots that no VolumeBackup or VolumeRestore needs.
+//! Deletes the Jobs and snapshots that no object needs, and releases abandoned volumes.
 //!
-//! Jobs and snapshots are read before their owners, so the owner of each is seen if it exists.
+//! Jobs, snapshots and volumes are read before their owners, so the owner of each is seen if it exists.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,8 +9,9 @@ use std::time::Duration;
 use ballast_api::VolumeId;
 use ballast_api::control::ReplicaStatus;
 use ballast_api::control::snapshot_request::Action;
-use ballast_api::k8s::CStorPool;
 use ballast_api::k8s::backup::extended::{VolumeBackup, VolumeRestore};
+use ballast_api::k8s::{CStorPool, CStorVolume, VolumeRevert};
+use ballast_kubeutil::write::is_status;
 use futures_util::future::join_all;
 use k8s_openapi::api::batch::v1::Job;
 use kube::api::ListParams;
@@ -18,9 +19,10 @@ use kube::{Api, ResourceExt as _};
 
 use super::context::{Context, Object};
 use super::error::Error;
-use super::{RECONCILE_TIMEOUT, jobs, volumes};
+use super::{RECONCILE_TIMEOUT, jobs, revert, volumes};
 use crate::job::object::{KIND, Kind, OWNER, REQUEST};
 use crate::job::state::has_failed;
+use crate::model::revert::HOLDER;
 use crate::model::{FAILED, is_finished, is_in_progress, is_purged, pending_verification, phase_of, snapshots};
 
 const INTERVAL: Duration = Duration::from_secs(30);
@@ -38,18 +40,24 @@ pub(super) async fn run(context: Arc<Context>) {
 
 async fn sweep(context: &Context) -> Result<(), Error> {
     let (jobs, leaders) = (jobs::all(context).await?, leaders_with_snapshots(context).await?);
-    if jobs.is_empty() && leaders.is_empty() {
+    let held = context.own::<CStorVolume>().list(&ListParams::default().labels(HOLDER)).await?.items;
+    if jobs.is_empty() && leaders.is_empty() && held.is_empty() {
         return Ok(());
     }
     let (backups, restores) = (by_uid(context).await?, by_uid(context).await?);
+    let reverts = reverts_by_uid(context).await?;
     for job in &jobs {
-        if !is_needed(job, &backups, &restores) {
+        if !is_needed(job, &backups, &restores, &reverts) {
             jobs::delete(context, job).await?;
         }
     }
     for (endpoint, replica) in leaders {
         let Ok(volume) = VolumeId::from_slice(&replica.volume) else { continue };
         for snapshot in snapshots::obsolete(&replica.snapshots, &backups) {
+            // The base of a revert is named like the snapshot of a backup.
+            if reverts.get(&snapshot.to_string()).is_some_and(|revert| !revert.is_finished()) {
+                continue;
+            }
             let request = volumes::snapshot_request(Action::Delete, volume, snapshot);
             if let Err(error) = context.services.change_snapshot(&endpoint, request).await {
                 tracing::warn!(volume = replica.name, %snapshot, %error, "cannot delete a backup's snapshot; will retry");
@@ -57,7 +65,16 @@ async fn sweep(context: &Context) -> Result<(), Error> {
             }
         }
     }
-    Ok(())
+    revert::release_abandoned(context, &held, &reverts).await
+}
+
+/// Empty until an upgrade has installed the CRD and the permission.
+async fn reverts_by_uid(context: &Context) -> Result<HashMap<String, VolumeRevert>, Error> {
+    let all = Api::<VolumeRevert>::all(context.client.clone()).list(&ListParams::default()).await;
+    if is_status(&all, 404) || is_status(&all, 403) {
+        return Ok(HashMap::new());
+    }
+    Ok(all?.into_iter().filter_map(|revert| Some((revert.uid()?, revert))).collect())
 }
 
 async fn by_uid<K: Object>(context: &Context) -> Result<HashMap<String, K>, Error> {
@@ -84,9 +101,17 @@ async fn leaders_with_snapshots(context: &Context) -> Result<Vec<(String, Replic
     Ok(leaders)
 }
 
-/// A failed backup or restore Job stays as long as its owner, for its logs.
-fn is_needed(job: &Job, backups: &HashMap<String, VolumeBackup>, restores: &HashMap<String, VolumeRestore>) -> bool {
+/// A failed backup, restore or revert Job stays as long as its owner, for its logs.
+fn is_needed(
+    job: &Job,
+    backups: &HashMap<String, VolumeBackup>,
+    restores: &HashMap<String, VolumeRestore>,
+    reverts: &HashMap<String, VolumeRevert>,
+) -> bool {
     let Some(owner) = job.labels().get(OWNER) else { return true };
+    if let Some(revert) = reverts.get(owner) {
+        return has_failed(job) || (!revert.is_finished() && revert.metadata.deletion_timestamp.is_none());
+    }
     if let Some(restore) = restores.get(owner) {
         return has_failed(job) || !restore.status.as_ref().is_some_and(|status| is_finished(&status.phase));
     }

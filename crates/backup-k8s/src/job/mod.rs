@@ -6,6 +6,7 @@
 pub(crate) mod object;
 mod process;
 mod report;
+mod revert;
 pub(crate) mod state;
 
 use std::collections::BTreeMap;
@@ -26,7 +27,8 @@ const PROGRESS: &str = "progress: ";
 /// What one Job does. Its JSON is a superset of a [`Task`]'s.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Order {
-    pub(crate) address: Address,
+    /// Only a revert to a snapshot has none.
+    pub(crate) address: Option<Address>,
     /// The backup's name in the location.
     pub(crate) name: String,
     #[serde(rename = "work")]
@@ -50,6 +52,12 @@ pub(crate) enum Action {
     },
     Purge,
     Verify,
+    Revert {
+        volume: Replicas,
+        base: SnapshotId,
+        /// Without one, the source is the backup.
+        snapshot: Option<SnapshotId>,
+    },
 }
 
 impl From<Task> for Order {
@@ -59,7 +67,7 @@ impl From<Task> for Order {
             Work::Restore { volume } => Action::Restore { volume, skip_damaged: false },
             Work::Purge => Action::Purge,
         };
-        Self { address, name, action }
+        Self { address: Some(address), name, action }
     }
 }
 

@@ -9,7 +9,7 @@ use crate::model::Options;
 
 /// Selects all Jobs and their pods.
 pub(crate) const SELECTOR: &str = "app=ballast-backup";
-/// Labels: the [`Kind`], the uid and namespace of the VolumeBackup or VolumeRestore, and the CStorVolume.
+/// Labels: the [`Kind`], the uid and namespace of the object that it serves, and the CStorVolume.
 pub(crate) const KIND: &str = "openebs.io/backup-task";
 pub(crate) const OWNER: &str = "openebs.io/backup-owner";
 pub(crate) const NAMESPACE: &str = "openebs.io/backup-namespace";
@@ -33,6 +33,7 @@ pub(crate) enum Kind {
     Restore,
     Purge,
     Verify,
+    Revert,
 }
 
 impl Kind {
@@ -42,6 +43,7 @@ impl Kind {
             Action::Restore { .. } => Self::Restore,
             Action::Purge => Self::Purge,
             Action::Verify => Self::Verify,
+            Action::Revert { .. } => Self::Revert,
         }
     }
 
@@ -51,6 +53,7 @@ impl Kind {
             Self::Restore => "restore",
             Self::Purge => "purge",
             Self::Verify => "verify",
+            Self::Revert => "revert",
         }
     }
 
@@ -60,7 +63,7 @@ impl Kind {
 }
 
 pub(crate) struct NewJob<'a> {
-    pub(crate) location: &'a VolumeBackupLocationSpec,
+    pub(crate) location: Option<&'a VolumeBackupLocationSpec>,
     /// The backup's name in the location.
     pub(crate) name: &'a str,
     pub(crate) action: Action,
@@ -74,7 +77,8 @@ pub(crate) struct NewJob<'a> {
 
 impl NewJob<'_> {
     pub(crate) fn build(&self, options: &Options) -> serde_json::Result<Job> {
-        let (kind, settings) = (Kind::of(&self.action), self.location.job.clone().unwrap_or_default());
+        let kind = Kind::of(&self.action);
+        let settings = self.location.and_then(|location| location.job.clone()).unwrap_or_default();
         let labels = json!({
             "app": "ballast-backup",
             "app.kubernetes.io/managed-by": "ballast-operator",
@@ -83,16 +87,19 @@ impl NewJob<'_> {
             NAMESPACE: self.namespace,
             VOLUME: self.volume,
         });
-        let mut volumes = vec![json!({"name": "location", "secret": {"secretName": self.location.secret_name}})];
-        let mut mounts = vec![json!({"name": "location", "mountPath": SECRET_DIR, "readOnly": true})];
-        let mut environment = Vec::new();
+        let (mut volumes, mut mounts, mut environment) = (Vec::new(), Vec::new(), Vec::new());
+        if let Some(location) = self.location {
+            volumes.push(json!({"name": "location", "secret": {"secretName": location.secret_name}}));
+            mounts.push(json!({"name": "location", "mountPath": SECRET_DIR, "readOnly": true}));
+        }
         if self.tls {
             volumes.push(json!({"name": "tls", "secret": {"secretName": format!("{}-target-tls", self.volume)}}));
             mounts.push(json!({"name": "tls", "mountPath": TLS_DIR, "readOnly": true}));
             environment.push(json!({"name": "BALLAST_TLS_DIR", "value": TLS_DIR}));
         }
         // The kubelet expands $(NAME) in arguments, and $$ to $.
-        let order = Order { address: self.location.into(), name: self.name.to_owned(), action: self.action.clone() };
+        let order =
+            Order { address: self.location.map(Into::into), name: self.name.to_owned(), action: self.action.clone() };
         let task = serde_json::to_string(&order)?.replace('$', "$$");
         let resources = json!({"requests": {"cpu": "100m", "memory": "256Mi"}, "limits": {"memory": "1Gi"}});
         let container = json!({

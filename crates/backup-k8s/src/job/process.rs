@@ -7,11 +7,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use ballast_api::PoolId;
-use ballast_backup::{BackupName, CreateRequest, Damage, Error, OnProgress, Progress, Repository, RestoreOptions};
+use ballast_backup::{
+    BackupName, CreateRequest, Damage, Error, OnProgress, Phase, Progress, Repository, RestoreOptions, Settings,
+};
 use ballast_backup_volume::{PoolSource, Selector, VolumeSink};
 use ballast_input::text;
 use ballast_rpc::Endpoint;
 
+use super::revert::{self, Outcome, Source};
 use super::{Action, Order, PROGRESS, Replicas, Report, Task};
 use crate::services::Bucket;
 
@@ -40,13 +43,19 @@ pub async fn run(task: Task, secret: &Path) -> Result<(), Failure> {
 /// Like [`run`], for any order.
 pub async fn run_order(order: Order, secret: &Path) -> Result<Report, Failure> {
     let transient = |message| Failure { message, is_permanent: false };
-    let secret =
-        read_secret(secret).map_err(|error| transient(format!("cannot read the location's Secret: {error}")))?;
-    let bucket = Bucket::new(order.address.clone(), secret);
+    let bucket = order.address.clone().map(|address| read_secret(secret).map(|secret| Bucket::new(address, secret)));
+    let bucket =
+        bucket.transpose().map_err(|error| transient(format!("cannot read the location's Secret: {error}")))?;
+    let (bucket, verifies_first) = (bucket.as_ref(), matches!(order.action, Action::Revert { snapshot: None, .. }));
     let (reported, has_moved) = (AtomicU64::new(0), AtomicBool::new(true));
     let progress = |progress: Progress| {
         has_moved.store(true, Ordering::Relaxed);
         let percent = progress.done.saturating_mul(100).checked_div(progress.total).unwrap_or(0);
+        let percent = match progress.phase {
+            _ if !verifies_first => percent,
+            Phase::Verifying => percent / 2,
+            _ => 50 + percent / 2,
+        };
         if reported.fetch_max(percent, Ordering::Relaxed) < percent {
             _ = writeln!(io::stdout(), "{PROGRESS}{percent}%");
         }
@@ -57,11 +66,15 @@ pub async fn run_order(order: Order, secret: &Path) -> Result<Report, Failure> {
         }
     };
     tokio::select! {
-        result = Box::pin(work(order, &bucket, &progress)) => {
-            result.map_err(|error| Failure { message: bucket.redact(&error), is_permanent: !error.is_transient() })
+        result = Box::pin(work(order, bucket, &progress)) => {
+            result.map_err(|error| Failure { message: redact(bucket, &error), is_permanent: !error.is_transient() })
         }
         () = stalled => Err(transient(String::from("no progress for an hour"))),
     }
+}
+
+fn redact(bucket: Option<&Bucket>, error: &impl ToString) -> String {
+    bucket.map_or_else(|| error.to_string(), |bucket| bucket.redact(error))
 }
 
 fn read_secret(directory: &Path) -> io::Result<BTreeMap<String, Vec<u8>>> {
@@ -77,12 +90,30 @@ fn endpoints(volume: &Replicas) -> Result<Vec<(PoolId, Endpoint)>, Error> {
     volume.pools.iter().map(parse).collect()
 }
 
-async fn work(order: Order, bucket: &Bucket, progress: OnProgress<'_>) -> Result<Report, Error> {
-    let (mut settings, name): (_, BackupName) = (bucket.settings()?, order.name.parse()?);
+/// The location and the name of the order's backup.
+fn stored(bucket: Option<&Bucket>, name: &str) -> Result<(Settings, BackupName), Error> {
+    let mut settings = bucket.ok_or_else(|| Error::Invalid(String::from("the task has no location")))?.settings()?;
     settings.retry_for = Some(RETRY_FOR);
+    Ok((settings, name.parse()?))
+}
+
+async fn work(order: Order, bucket: Option<&Bucket>, progress: OnProgress<'_>) -> Result<Report, Error> {
     let of_volume = |error: ballast_backup_volume::Error| Error::Volume(error.into());
     match order.action {
+        Action::Revert { volume, base, snapshot } => {
+            let source = match snapshot {
+                Some(snapshot) => Source::Snapshot(snapshot),
+                None => stored(bucket, &order.name).map(|(settings, name)| Source::Backup(settings.into(), name))?,
+            };
+            match revert::run(volume.id, endpoints(&volume)?, base, source, progress).await {
+                Ok(Outcome::Reverted) => Ok(Report::default()),
+                Ok(Outcome::Cancelled(error)) => Ok(Report::cancelled(&redact(bucket, &error))),
+                Err(error) if error.is_transient() => Err(of_volume(error)),
+                Err(error) => Err(Error::Invalid(error.to_string())),
+            }
+        }
         Action::Backup { volume, snapshot, labels, full } => {
+            let (settings, name) = stored(bucket, &order.name)?;
             let repository = Repository::open_or_init(&settings).await?;
             let pools = endpoints(&volume)?.into_iter().map(|(_, endpoint)| endpoint).collect();
             let source = PoolSource::open(volume.id, Selector::Id(snapshot), pools).await.map_err(of_volume)?;
@@ -92,6 +123,7 @@ async fn work(order: Order, bucket: &Bucket, progress: OnProgress<'_>) -> Result
             Ok(Report::default())
         }
         Action::Restore { volume, skip_damaged } => {
+            let (settings, name) = stored(bucket, &order.name)?;
             let repository = Repository::open(&settings).await?;
             let backup = repository.describe(&name).await?;
             let sink = VolumeSink::resume(volume.id, &backup.snapshot, endpoints(&volume)?).await.map_err(of_volume)?;
@@ -103,6 +135,7 @@ async fn work(order: Order, bucket: &Bucket, progress: OnProgress<'_>) -> Result
             Ok(Report::new(&report.damage, &report.damaged_ranges))
         }
         Action::Verify => {
+            let (settings, name) = stored(bucket, &order.name)?;
             let verify =
                 async { Repository::open(&settings).await?.verify(std::slice::from_ref(&name), progress).await };
             let damage = match verify.await {
@@ -114,7 +147,7 @@ async fn work(order: Order, bucket: &Bucket, progress: OnProgress<'_>) -> Result
                     | Error::Missing { .. }
                     | Error::Corrupt { .. }),
                 ) => {
-                    vec![Damage { object: order.name, reason: bucket.redact(&error) }]
+                    vec![Damage { object: order.name, reason: redact(bucket, &error) }]
                 }
                 Err(error) => return Err(error),
             };
@@ -122,13 +155,14 @@ async fn work(order: Order, bucket: &Bucket, progress: OnProgress<'_>) -> Result
             Ok(Report::new(&damage, &[]))
         }
         Action::Purge => {
+            let (settings, name) = stored(bucket, &order.name)?;
             let deleted = match Repository::open(&settings).await {
                 // The first backup failed before it wrote anything.
                 Err(Error::NoRepository(_)) => return Ok(Report::default()),
                 repository => repository?.delete(&name, progress).await?,
             };
             if let Some(reason) = deleted.deferred {
-                tracing::warn!(reason = bucket.redact(&reason), "a later deletion will reclaim the space");
+                tracing::warn!(reason = redact(bucket, &reason), "a later deletion will reclaim the space");
             }
             tracing::info!(name = order.name, freed_bytes = deleted.freed_bytes, "backup deleted");
             Ok(Report::default())

@@ -17,9 +17,15 @@ pub struct Report {
     pub(crate) damaged_bytes: u64,
     /// `OFFSET+LENGTH`. Together they include every damaged byte.
     pub(crate) damaged_ranges: Vec<String>,
+    /// Why a revert has left its volume unchanged.
+    pub(crate) cancelled: Option<String>,
 }
 
 impl Report {
+    pub(crate) fn cancelled(reason: &str) -> Self {
+        Self { cancelled: Some(reason.chars().take(MAX_DAMAGE_CHARS).collect()), ..Self::default() }
+    }
+
     /// `ranges` are sorted.
     pub(crate) fn new(damage: &[Damage], ranges: &[Range<u64>]) -> Self {
         let describe = |first: &Damage| {
@@ -33,6 +39,7 @@ impl Report {
             damaged_ranges: joined
                 .map(|all| format!("{}+{}", all[0].start, all[all.len() - 1].end - all[0].start))
                 .collect(),
+            cancelled: None,
         }
     }
 }

@@ -9,7 +9,7 @@ use super::object::{KIND, Kind, NAMESPACE, VOLUME};
 use super::{PROGRESS, Report};
 use crate::model::created;
 
-/// The most Jobs that run at a time in each queue: restores, verifications, and backups with purges.
+/// The most Jobs that run at a time in each queue: restores, reverts, verifications, and backups with purges.
 const AT_A_TIME: usize = 4;
 /// If a queue has not moved for this long, a namespace without a Job in it may exceed the limit.
 const OVERTAKE_AFTER: SignedDuration = SignedDuration::from_mins(5);
@@ -105,8 +105,9 @@ pub(crate) fn queued(kind: Kind, (namespace, volume): (&str, &str), jobs: &[Job]
     // A volume's name comes from a status that users may be able to write, so it counts only in their namespace.
     let is_own = |job: &Job| has(job, NAMESPACE, namespace) || !job.labels().contains_key(NAMESPACE);
     let can_share = |job: &Job| match kind {
-        Kind::Backup => is(job, Kind::Verify),
-        Kind::Verify => is(job, Kind::Backup),
+        Kind::Backup => is(job, Kind::Verify) || is(job, Kind::Revert),
+        Kind::Verify => is(job, Kind::Backup) || is(job, Kind::Revert),
+        Kind::Revert => is(job, Kind::Backup) || is(job, Kind::Verify),
         Kind::Restore | Kind::Purge => false,
     };
     if let Some(job) = active().find(|job| has(job, VOLUME, volume) && is_own(job) && !can_share(job)) {
@@ -115,7 +116,7 @@ pub(crate) fn queued(kind: Kind, (namespace, volume): (&str, &str), jobs: &[Job]
 
     let shares_queue = |job: &Job| match kind {
         Kind::Backup | Kind::Purge => is(job, Kind::Backup) || is(job, Kind::Purge),
-        Kind::Restore | Kind::Verify => is(job, kind),
+        Kind::Restore | Kind::Verify | Kind::Revert => is(job, kind),
     };
     let is_running =
         |job: &Job| job.status.as_ref().and_then(|status| status.ready) > Some(0) || age(job) < START_GRACE;

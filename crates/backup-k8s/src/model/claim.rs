@@ -79,6 +79,43 @@ pub(crate) enum Mismatch {
     Mode,
 }
 
+/// Why a backup cannot replace the content of an existing volume.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Unfit {
+    #[error("has {stored} bytes, but the volume has only {volume}")]
+    TooLarge { stored: u64, volume: u64 },
+    #[error("has {key} {stored}, but the volume has {volume}")]
+    Differs { key: &'static str, stored: String, volume: String },
+    #[error("is of another volume, and encrypted volumes may have different passphrases")]
+    OtherKey,
+}
+
+/// Refuses a backup that could not be mounted from `volume`. `own` is the result of [`describe`] for that.
+pub(crate) fn check_revert(
+    stored: &Stored,
+    is_of_volume: bool,
+    own: &BTreeMap<String, String>,
+    volume: &CStorVolume,
+) -> Result<(), Unfit> {
+    for key in [key::MODE, key::FILE_SYSTEM, key::LUKS] {
+        if let (Some(stored), Some(volume)) = (stored.label(key), own.get(key))
+            && !stored.eq_ignore_ascii_case(volume)
+        {
+            return Err(Unfit::Differs { key, stored: stored.to_owned(), volume: volume.clone() });
+        }
+    }
+    if is_set(volume, LUKS) && !is_of_volume {
+        return Err(Unfit::OtherKey);
+    }
+    // The capacity is rounded up in the pools. The Job checks the exact size before it writes.
+    match quantity::parse_bytes(&volume.spec.capacity) {
+        Ok(volume) if volume.saturating_add(1 << 20) < stored.size => {
+            Err(Unfit::TooLarge { stored: stored.size, volume })
+        }
+        _ => Ok(()),
+    }
+}
+
 /// The name of the CStorVolume behind a PersistentVolume of either driver.
 pub(crate) fn volume_name(persistent: &PersistentVolume) -> Option<&str> {
     let spec = persistent.spec.as_ref()?;
@@ -229,6 +266,22 @@ mod tests {
         let luks = backup("Filesystem", "", json!({LUKS: "true"}));
         assert_eq!(restore(&luks, None, json!({})), Err(Mismatch::Encryption(true)));
         assert!(restore(&luks, None, json!({"Encrypted": "True"})).is_ok());
+    }
+
+    #[test]
+    fn a_revert_refuses_a_backup_that_the_volume_could_not_mount() {
+        let check = |stored: &Stored, is_own, like: &Stored, capacity: &str| {
+            let mut volume = CStorVolume::new("v", CStorVolumeSpec { capacity: capacity.into(), ..Default::default() });
+            volume.annotations_mut().insert(LUKS.into(), like.labels[key::LUKS].clone());
+            check_revert(stored, is_own, &like.labels, &volume)
+        };
+        let (plain, luks) = (backup("Filesystem", "", json!({})), backup("Filesystem", "", json!({LUKS: "true"})));
+        assert_eq!([check(&plain, false, &plain, "3Gi"), check(&luks, true, &luks, "3Gi")], [Ok(()), Ok(())]);
+        assert_eq!(check(&luks, false, &luks, "3Gi"), Err(Unfit::OtherKey));
+        assert!(matches!(check(&plain, false, &plain, "3G"), Err(Unfit::TooLarge { .. })));
+        for other in [luks, backup("Block", "", json!({})), backup("Filesystem", "xfs", json!({}))] {
+            assert!(matches!(check(&other, false, &plain, "3Gi"), Err(Unfit::Differs { .. })));
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod claim;
 pub(crate) mod names;
+pub(crate) mod revert;
 pub(crate) mod schedule;
 pub(crate) mod snapshots;
 

@@ -32,6 +32,11 @@ pub(crate) fn scheduled(schedule: &str, claim: &str, time: Timestamp) -> String 
     format!("{}-{}-{}-{hash}", start(schedule, 16), start(claim, 23), time.strftime("%Y%m%d-%H%M"))
 }
 
+/// A VolumeSnapshot that a revert creates. A later revert of the same name gets another.
+pub(crate) fn for_revert(revert: &str, role: &str, uid: &str) -> String {
+    format!("{}-{role}-{}", start(revert, 200), hash(uid))
+}
+
 fn start(name: &str, bytes: usize) -> &str {
     name[..name.floor_char_boundary(bytes)].trim_end_matches(['-', '.'])
 }

@@ -1,4 +1,4 @@
-//! `ballast backup-job`: one backup, restore, verification or deletion, in a Job that the operator has created.
+//! `ballast backup-job`: one backup, restore, revert, verification or deletion, in a Job that the operator has created.
 
 use std::io::Write as _;
 

@@ -230,7 +230,7 @@ async fn clean_with(client: &Client, namespace: &str) -> Result<(), UninstallErr
     delete(&Api::<ConfigMap>::namespaced(client.clone(), namespace), MADE_BY_US, |_| true).await?;
     delete(&Api::<Secret>::namespaced(client.clone(), namespace), MADE_BY_US, |_| true).await?;
     delete(&Api::<PodDisruptionBudget>::namespaced(client.clone(), namespace), MADE_BY_US, |_| true).await?;
-    // The Jobs of failed backups and restores, which were kept for their logs.
+    // The Jobs of failed backups, restores and reverts, which were kept for their logs.
     delete(&Api::<Job>::namespaced(client.clone(), namespace), MADE_BY_US, |_| true).await?;
     let ours = |lease: &Lease| lease.name_any().starts_with(OUR_LEASES) || lease.name_any().ends_with(SIDECAR_LEASES);
     delete(&Api::<Lease>::namespaced(client.clone(), namespace), "", ours).await

@@ -1,5 +1,8 @@
 //! The controllers in a simulated cluster.
 
+mod csi;
+mod revert;
+mod groups;
 mod safety;
 mod world;
 

@@ -5,15 +5,16 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use ballast_api::control::snapshot_request::Action;
-use ballast_api::control::{PoolStatus, ReplicaStatus, SnapshotRequest, SnapshotStatus};
+use ballast_api::control::{PoolStatus, ReplicaStatus, RewindStatus, SnapshotRequest, SnapshotStatus};
 use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::backup::extended::VolumeBackupLocation;
 use ballast_api::k8s::records::volume_id;
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels};
-use ballast_api::{PoolId, VolumeId};
+use ballast_api::{PoolId, SnapshotId, VolumeId};
 use ballast_apisim::ApiSim;
 use ballast_backup::Damage;
 use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Secret};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -39,6 +40,15 @@ pub(super) struct Data {
     pub(super) damaged: Vec<String>,
     pub(super) verified: Vec<String>,
     pub(super) full_backups: usize,
+    /// So many attempts at a group snapshot fail after their first member.
+    pub(super) group_failures: usize,
+    /// The snapshot ids of each successful attempt.
+    pub(super) groups: Vec<Vec<String>>,
+    /// What the reverted volume holds, and what each VolumeSnapshot of it holds.
+    pub(super) present: String,
+    pub(super) images: HashMap<SnapshotId, String>,
+    pub(super) rewind: Option<RewindStatus>,
+    pub(super) snapshots_hang: bool,
     pub(super) jobs_fail: bool,
     pub(super) jobs_hang: bool,
     /// As a provisioner from before backups would.
@@ -57,10 +67,12 @@ impl Services for World {
     }
 
     async fn pool_status(&self, _: &str) -> Result<PoolStatus, CallError> {
+        let rewind = self.data().rewind.clone();
         let replica = |(volume, held): (&VolumeId, &Vec<SnapshotStatus>)| ReplicaStatus {
             volume: volume.to_bytes(),
             role: String::from("leader"),
             snapshots: held.clone(),
+            rewind: rewind.clone(),
             ..ReplicaStatus::default()
         };
         Ok(PoolStatus { replicas: self.data().snapshots.iter().map(replica).collect(), ..PoolStatus::default() })
@@ -75,6 +87,20 @@ impl Services for World {
             let (SnapshotRequest { snapshot, name, .. }, taken_ms) = (request, self.now().as_millisecond() as u64);
             held.push(SnapshotStatus { snapshot, name, taken_ms, blocks: 1 << 18, mapped_blocks: 1 });
         }
+        Ok(())
+    }
+
+    async fn take_group(&self, members: &[ballast_rpc::group_snapshot::Member]) -> Result<(), CallError> {
+        for member in members {
+            let take = crate::controllers::volumes::snapshot_request(Action::Take, member.volume, member.snapshot);
+            self.change_snapshot("", take).await?;
+            let failures = &mut self.data().group_failures;
+            if let Some(fewer) = failures.checked_sub(1) {
+                *failures = fewer;
+                return Err(CallError::Unavailable(String::from("the pause has ended")));
+            }
+        }
+        self.data().groups.push(members.iter().map(|member| member.snapshot.to_string()).collect());
         Ok(())
     }
 
@@ -140,6 +166,7 @@ impl World {
     where
         K: kube::Resource<DynamicType = ()> + Serialize + DeserializeOwned,
     {
+        (object["apiVersion"], object["kind"]) = (json!(K::api_version(&())), json!(K::kind(&())));
         object["metadata"]["name"] = json!(name);
         object["metadata"]["namespace"] = json!(Some(namespace).filter(|namespace| !namespace.is_empty()));
         self.sim.insert(&from_value::<K>(object).unwrap()).unwrap()
@@ -163,7 +190,10 @@ impl World {
             }
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
-        panic!("not in five minutes: {what}\n{:#}", json!(self.sim.snapshot(&["volumebackups", "volumerestores"])));
+        panic!(
+            "not in five minutes: {what}\n{:#}",
+            json!(self.sim.snapshot(&["volumebackups", "volumerestores", "volumereverts"]))
+        );
     }
 
     fn tick(&self) {
@@ -215,6 +245,21 @@ impl World {
             );
         }
         match task.action {
+            Work::Revert { volume, base, snapshot } => {
+                let name = &job.labels()[crate::job::object::VOLUME];
+                assert!(
+                    self.sim.get::<CStorVolume>(OWN, name).unwrap().annotations().contains_key(labels::REVERT_WRITING)
+                );
+                assert!(self.sim.get::<Deployment>(OWN, &format!("{name}-target")).is_none(), "the target still runs");
+                assert!(data.snapshots[&volume.id].iter().any(|held| held.snapshot == base.to_bytes()));
+                assert_eq!(task.address.is_none(), snapshot.is_some());
+                match snapshot {
+                    _ if data.jobs_fail => data.present = "partial".into(),
+                    Some(snapshot) => data.present = data.images[&snapshot].clone(),
+                    None if report.damage.is_some() => report = Report::cancelled("damaged"),
+                    None => data.present = task.name,
+                }
+            }
             _ if data.jobs_fail => {}
             Work::Backup { volume, snapshot, labels, full } => {
                 data.full_backups += usize::from(full);
