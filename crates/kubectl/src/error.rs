@@ -25,6 +25,9 @@ pub enum Error {
     /// No object has the name, or several have.
     #[error("{0}")]
     NoMatch(String),
+    /// A revert was not requested, or its end was not seen.
+    #[error("{0}")]
+    Revert(String),
     /// The support bundle was not written.
     #[error("cannot write {}: {source}", .path.display())]
     Write {

@@ -1,4 +1,4 @@
-//! The kubectl plugin. It only reads, and returns its output as text that is safe for a terminal.
+//! The kubectl plugin. It returns its output as text that is safe for a terminal. Only [`Change`] writes.
 
 mod args;
 mod bundle;
@@ -9,6 +9,7 @@ mod disks;
 mod doctor;
 mod error;
 mod lists;
+mod revert;
 mod scope;
 mod session;
 mod status;
@@ -17,4 +18,5 @@ mod top;
 
 pub use args::{Command, Format, Options, Subject};
 pub use error::Error;
+pub use revert::{Change, How};
 pub use session::{Output, Session};

@@ -6,7 +6,7 @@ use super::dashboard::ListenArg;
 use super::{Cli, Command};
 use crate::logging::LogFormat;
 
-/// Inspect Ballast in a Kubernetes cluster. No command changes anything there.
+/// Inspect Ballast in a Kubernetes cluster. Only revert and rewind change anything there.
 #[derive(Debug, Parser)]
 #[command(name = "kubectl-ballast", bin_name = "kubectl ballast", version)]
 pub(crate) struct Plugin {
@@ -26,6 +26,8 @@ pub(crate) struct KubectlArgs {
 pub(crate) enum KubectlCommand {
     #[command(flatten)]
     Read(ballast_kubectl::Command),
+    #[command(flatten)]
+    Change(ballast_kubectl::Change),
     /// Serve a read-only web dashboard for the cluster
     Dashboard(ListenArg),
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ballast_dashboard::Dashboard;
 use ballast_kubectl::text::escape;
-use ballast_kubectl::{Command, Session};
+use ballast_kubectl::{Command, Output, Session};
 
 use crate::cli::kubectl::{KubectlArgs, KubectlCommand};
 use crate::output::{progress, try_print};
@@ -19,11 +19,14 @@ pub(super) fn run(args: KubectlArgs) -> anyhow::Result<()> {
 }
 
 async fn execute(args: KubectlArgs) -> anyhow::Result<()> {
-    let session = Session::connect(&args.options).await?;
     match args.command {
-        KubectlCommand::Read(command) => read(&session, &command).await,
+        KubectlCommand::Read(command) => read(&Session::connect(&args.options).await?, &command).await,
+        KubectlCommand::Change(change) => show(change.run(&args.options, &progress).await?, "").map(drop),
         KubectlCommand::Dashboard(address) => {
+            let session = Session::connect(&args.options).await?;
             let (dashboard, collector) = (Dashboard::bind(address.listen)?, session.collector());
+            let windows = collector.clone();
+            let dashboard = dashboard.with_rewind_windows(move |volume| windows.rewind_window(volume));
             progress(&format!("Dashboard: {}", dashboard.url()));
             dashboard.serve(REFRESH, async || collector.overview().await, async || collector.io().await).await?;
             Ok(())
@@ -34,18 +37,23 @@ async fn execute(args: KubectlArgs) -> anyhow::Result<()> {
 async fn read(session: &Session, command: &Command) -> anyhow::Result<()> {
     let watch = matches!(command, Command::Top { watch: true, .. });
     loop {
-        let output = session.run(command).await?;
-        let printed = try_print(&format!("{}{}", output.text, if watch { "\n" } else { "" }));
-        let closed = printed.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::BrokenPipe);
-        if !closed {
-            printed?;
-        }
-        _ = io::stderr().write_all(output.remarks.as_bytes());
-        if let Some(failure) = output.failure {
-            anyhow::bail!(failure);
-        }
+        let closed = show(session.run(command).await?, if watch { "\n" } else { "" })?;
         if closed || !watch {
             return Ok(());
         }
     }
+}
+
+/// Returns whether the reader has gone away.
+fn show(output: Output, end: &str) -> anyhow::Result<bool> {
+    let printed = try_print(&format!("{}{end}", output.text));
+    let closed = printed.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::BrokenPipe);
+    if !closed {
+        printed?;
+    }
+    _ = io::stderr().write_all(output.remarks.as_bytes());
+    if let Some(failure) = output.failure {
+        anyhow::bail!(failure);
+    }
+    Ok(closed)
 }

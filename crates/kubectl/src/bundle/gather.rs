@@ -24,6 +24,7 @@ fn queries(namespace: &str) -> Vec<Query> {
         "volumebackuplocations",
         "volumebackups",
         "volumerestores",
+        "volumereverts",
         "volumeschedules",
     ];
     let others: [(&str, &[&str]); 4] = [

@@ -4,4 +4,5 @@ mod advice;
 mod bundle;
 mod cluster;
 mod doctor;
+mod revert;
 mod views;

@@ -1,0 +1,63 @@
+//! The arguments of the commands that change a volume. Doc comments are the `--help` text.
+
+use ballast_api::k8s::class::csi::is_object_name;
+use ballast_input::time;
+use clap::{ArgGroup, Args, Subcommand};
+
+/// What to change.
+#[derive(Clone, Debug, Subcommand)]
+#[non_exhaustive]
+pub enum Change {
+    /// Return a PVC to a snapshot, a backup or a past second, in place
+    #[command(group = ArgGroup::new("source").required(true))]
+    #[non_exhaustive]
+    Revert {
+        /// A VolumeSnapshot of the PVC
+        #[arg(long, group = "source", value_name = "NAME", value_parser = name)]
+        snapshot: Option<String>,
+        /// A completed VolumeBackup
+        #[arg(long, group = "source", value_name = "NAME", value_parser = name)]
+        backup: Option<String>,
+        /// A second in the rewind window: '5 minutes ago', or 2026-03-01T14:05:09Z
+        #[arg(long, group = "source", value_name = "TIME")]
+        to: Option<String>,
+        /// The PVC, and how to revert it.
+        #[command(flatten)]
+        how: How,
+    },
+    /// Return a PVC to a second in its rewind window; the same as revert --to
+    #[non_exhaustive]
+    Rewind {
+        /// '5 minutes ago', or a time with its zone, such as 2026-03-01T14:05:09Z
+        #[arg(long, value_name = "TIME")]
+        to: String,
+        /// The PVC, and how to revert it.
+        #[command(flatten)]
+        how: How,
+    },
+}
+
+// A doc comment here would replace the commands' own in `--help`.
+#[allow(missing_docs)]
+#[derive(Clone, Debug, Args)]
+pub struct How {
+    /// Name of the PVC
+    #[arg(value_name = "PVC", value_parser = name)]
+    pub(super) claim: String,
+    /// Scale the Deployments and StatefulSets that use the PVC to zero, and back afterwards
+    #[arg(long)]
+    pub(super) scale: bool,
+    /// Do not keep the current state as a VolumeSnapshot
+    #[arg(long)]
+    pub(super) no_keep: bool,
+    /// VolumeSnapshotClass of the snapshots that the revert takes [default: that of Ballast]
+    #[arg(long, value_name = "NAME", value_parser = name)]
+    pub(super) snapshot_class: Option<String>,
+    /// Stop waiting after this long; the revert continues
+    #[arg(long, default_value = "2h", value_name = "TIME", value_parser = time::duration)]
+    pub(super) timeout: u64,
+}
+
+fn name(text: &str) -> Result<String, &'static str> {
+    is_object_name(text).then(|| text.to_owned()).ok_or("a name has lower-case letters, digits, dashes and dots")
+}
