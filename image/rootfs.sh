@@ -8,7 +8,7 @@ set -euo pipefail
 export LC_ALL=C
 umask 022
 
-readonly TOOLS=(blkid cryptsetup dmsetup dumpe2fs e2fsck fstrim losetup mkfs.ext4 mkfs.xfs resize2fs smartctl xfs_growfs)
+readonly TOOLS=(blkid cryptsetup dmsetup dumpe2fs e2fsck fsfreeze fstrim losetup mkfs.ext4 mkfs.xfs resize2fs smartctl xfs_growfs)
 readonly CA_BUNDLE=/etc/ssl/certs/ca-certificates.crt
 
 if [ $# -lt 2 ] || [ $# -gt 3 ]; then

@@ -180,6 +180,8 @@ csi:
   enabled: true
   # Limit the node plugin's writes to the format record of a volume (Kubernetes 1.30 or newer).
   restrictNodePlugin: true
+  # Serve VolumeGroupSnapshots. Needs their three CRDs; see docs/operate/group-snapshots.md.
+  groupSnapshots: false
 
 # One pod: Ballast's controller service and the four Kubernetes CSI sidecars.
 csiController:

@@ -6,6 +6,7 @@ none of these keys. Templates cannot read values.yaml; tests/chart.sh checks tha
 csi:
   enabled: true
   restrictNodePlugin: true
+  groupSnapshots: false
 csiController:
   resources:
     requests: {cpu: 10m, memory: 32Mi}

@@ -1,6 +1,10 @@
 {{- $all := include "ballast.csiValues" . | fromYaml }}
 {{- if $all.csi.enabled }}
 {{- $values := $all.csiController }}
+{{- /* With the feature gate but without the CRDs, the snapshotter would serve no snapshot at all. */}}
+{{- if and $all.csi.groupSnapshots (not (.Capabilities.APIVersions.Has "groupsnapshot.storage.k8s.io/v1")) }}
+{{- fail "csi.groupSnapshots needs the CRDs of groupsnapshot.storage.k8s.io/v1; install them, or pass --api-versions to helm template" }}
+{{- end }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -82,6 +86,8 @@ spec:
             {{- else if eq $name "resizer" }}
             # Volumes expand online, so the resizer need not watch every pod.
             - --handle-volume-inuse-error=false
+            {{- else if and (eq $name "snapshotter") $all.csi.groupSnapshots }}
+            - --feature-gates=CSIVolumeGroupSnapshot=true
             {{- end }}
             {{- with $sidecar.extraArgs }}
             {{- toYaml . | nindent 12 }}

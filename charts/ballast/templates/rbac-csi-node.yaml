@@ -2,10 +2,10 @@
 {{- if and .Values.rbac.create $all.csi.enabled }}
 {{ include "ballast.boundRole" (list . "csi-node" "Role") }}
 rules:
-  # For the records of formatting and trimming. An admission policy limits the patch to those annotations.
+  # For the records of formatting, trimming and freezing. An admission policy limits the patch to those annotations.
   - apiGroups: [openebs.io]
     resources: [cstorvolumes]
-    verbs: [get, patch]
+    verbs: [get, list, watch, patch]
 {{ include "ballast.boundRole" (list . "csi-node" "ClusterRole") }}
 rules:
   - apiGroups: [""]

@@ -29,7 +29,7 @@ spec:
     - name: key
       expression: "'openebs.io/content'"
     - name: own
-      expression: "[variables.key, 'openebs.io/trimmed']"
+      expression: "[variables.key, 'openebs.io/trimmed', 'openebs.io/frozen']"
     - name: before
       expression: dyn(oldObject.metadata).?annotations.orValue({})
     - name: after
@@ -46,7 +46,7 @@ spec:
         {{- end }}
         && variables.before.all(k, k in variables.own || k in variables.after)
         && variables.after.all(k, k in variables.own || (k in variables.before && variables.before[k] == variables.after[k]))
-      message: the CSI node plugin may change only the annotations openebs.io/content and openebs.io/trimmed
+      message: the CSI node plugin may change only the annotations openebs.io/content, openebs.io/trimmed and openebs.io/frozen
     - expression: >-
         variables.step[0] == variables.step[1] || variables.step[1] == 'used' || variables.step == ['blank', 'formatting']
       message: openebs.io/content may only move forwards, from blank to formatting to used
@@ -54,6 +54,9 @@ spec:
     - expression: >-
         !('openebs.io/trimmed' in variables.after) || size(string(variables.after['openebs.io/trimmed'])) <= 128
       message: openebs.io/trimmed may have at most 128 characters
+    - expression: >-
+        !('openebs.io/frozen' in variables.after) || size(string(variables.after['openebs.io/frozen'])) <= 1024
+      message: openebs.io/frozen may have at most 1024 characters
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

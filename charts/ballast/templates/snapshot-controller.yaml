@@ -33,6 +33,9 @@ spec:
           args:
             - --leader-election
             - --leader-election-namespace={{ .Release.Namespace }}
+            {{- if $all.csi.groupSnapshots }}
+            - --feature-gates=CSIVolumeGroupSnapshot=true
+            {{- end }}
             {{- with $values.extraArgs }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

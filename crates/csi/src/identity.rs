@@ -35,6 +35,7 @@ impl Identity for IdentityService {
         let kinds = [
             service(service::Type::ControllerService),
             service(service::Type::VolumeAccessibilityConstraints),
+            service(service::Type::GroupControllerService),
             Type::VolumeExpansion(online),
         ];
         let capabilities = kinds.map(|kind| PluginCapability { r#type: Some(kind) }).to_vec();

@@ -8,6 +8,7 @@ pub mod calls;
 mod capability;
 mod content;
 pub mod controller;
+mod freeze;
 pub mod identity;
 mod new_volume;
 pub mod node;

@@ -50,7 +50,7 @@ tools_key() { sha256sum | cut -c1-16; }
 tools_files() { # set
   case $1 in
     kubernetes) echo "$TOOL_NAMES" ;;
-    csi) echo "$SIDECARS csi-sanity snapshot-crds.yaml" ;;
+    csi) echo "$SIDECARS csi-sanity snapshot-crds.yaml group-snapshot-crds.yaml" ;;
     e2e) echo "agnhost ginkgo e2e.test" ;;
   esac
 }
@@ -100,7 +100,8 @@ build_csi() { # directory
   mapfile -t packages < <(go_in csi list tool | grep -F /kubernetes-csi/)
   go_in csi build "${GO_UNOPTIMISED[@]}" -o "$1/" "${packages[@]}" || return 1
   client=$(go_in csi list -m -f '{{.Dir}}' github.com/kubernetes-csi/external-snapshotter/client/v8) || return 1
-  sed --separate '1i ---' "$client"/config/crd/snapshot.storage.k8s.io_*.yaml >"$1/snapshot-crds.yaml"
+  sed --separate '1i ---' "$client"/config/crd/snapshot.storage.k8s.io_*.yaml >"$1/snapshot-crds.yaml" &&
+    sed --separate '1i ---' "$client"/config/crd/groupsnapshot.storage.k8s.io_*.yaml >"$1/group-snapshot-crds.yaml"
 }
 
 build_e2e() { # directory

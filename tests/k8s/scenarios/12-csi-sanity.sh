@@ -33,6 +33,11 @@ run_sanity() {
   [ $status = 0 ] && grep -E '^SUCCESS! -- [1-9][0-9]* Passed \| 0 Failed' "$LOG"
 }
 
+# csi-sanity skips them if the plugin or the GroupController lacks its capability.
+group_specs_ran() {
+  grep -F 'GroupController VolumeGroupSnapshots' "$LOG" && ! grep -E '(GroupControllerService|VolumeGroupSnapshots) not supported' "$LOG"
+}
+
 # These volumes have no claim, so csi_end has to be told their names.
 record_volumes() {
   {
@@ -49,6 +54,7 @@ check "the class parameters are written" node_exec uml1 sh -ec \
   echo '{maxIOPS: \"100000\"}' >$WORK/attributes.yaml"
 check "csi-sanity reports no failure" run_sanity || { grep -A12 -F '[FAILED]' "$LOG" || true; tail -n 30 "$LOG"; exit 1; }
 grep -E '^(Ran [0-9]+ of|SUCCESS)' "$LOG"
+[ -n "${SANITY_FOCUS:-}" ] || check "the group specs ran" group_specs_ran
 check "no mount point is left" node_exec uml1 sh -ec "rm $WORK/*.yaml; rmdir $WORK"
 record_volumes
 csi_end

@@ -96,6 +96,15 @@ pub const CLOSING: &str = "openebs.io/closing";
 /// removes the annotation when the pool responds.
 pub const LOST_SIDES: &str = "openebs.io/lost-sides";
 
+/// Annotation on a VolumeSnapshot: the past second that it shows, in RFC 3339.
+pub const SNAPSHOT_TIME: &str = "openebs.io/snapshot-time";
+/// Annotation on a CStorVolume: the `namespace/name` of the VolumeRevert that holds it. It is set only
+/// while the volume has no attachment, and prevents new ones.
+pub const REVERTING: &str = "openebs.io/reverting";
+/// Annotation beside [`REVERTING`]: the content is incomplete, so no snapshot or clone of the present is
+/// taken. The value lists the ids of the snapshots that must not be deleted, separated by commas.
+pub const REVERT_WRITING: &str = "openebs.io/revert-writing";
+
 /// Holds a CStorPool until its Deployment is gone and its devices are released.
 pub const POOL_FINALIZER: &str = "cstorpool.openebs.io/finalizer";
 /// Holds a StoragePoolClaim while volumes use its pools.

@@ -156,6 +156,12 @@ pub(crate) enum CsiCommand {
     Controller(CsiArgs),
     /// Serve the node service to the kubelet
     Node(CsiNodeArgs),
+    /// Keep the working directory's file system frozen for a bounded time; the node plugin runs this
+    #[command(hide = true)]
+    FreezeGuard {
+        /// The file system's block device
+        device: std::path::PathBuf,
+    },
 }
 
 #[derive(Debug, Args)]

@@ -10,6 +10,9 @@ use super::StopSignals;
 use crate::cli::{CsiArgs, CsiCommand, CsiNodeArgs, MetricsArg};
 
 pub(super) fn run(command: CsiCommand) -> anyhow::Result<()> {
+    if let CsiCommand::FreezeGuard { device } = &command {
+        return Ok(node::freeze_guard::run(device)?);
+    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(serve(command));
     // A thread that is blocked on a dead disk must not delay the exit.
@@ -35,6 +38,7 @@ async fn serve(command: CsiCommand) -> anyhow::Result<()> {
             let options = node::Options { endpoint, namespace, node_name, kubelet_dir, host_root, health_listen };
             node::run_with(client, options, observer("csi-node", metrics), stop).await?;
         }
+        CsiCommand::FreezeGuard { .. } => unreachable!("it runs without a runtime"),
     }
     Ok(())
 }

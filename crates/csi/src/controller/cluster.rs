@@ -1,6 +1,6 @@
 //! The controller's access to the cluster. Reads are never cached, and writes are conditional.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
@@ -45,7 +45,7 @@ impl Cluster {
         }
     }
 
-    /// Serializes snapshots, clones and deletion of one volume. Never hold two at once.
+    /// Serializes snapshots, clones and deletion of one volume. Take several only with [`Self::lock_all`].
     pub(super) async fn lock(&self, volume: &str) -> OwnedMutexGuard<()> {
         let lock = {
             let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
@@ -55,6 +55,15 @@ impl Cluster {
             lock
         };
         lock.lock_owned().await
+    }
+
+    /// Locks in sorted order, so that overlapping groups cannot deadlock.
+    pub(super) async fn lock_all(&self, volumes: &[&str]) -> Vec<OwnedMutexGuard<()>> {
+        let mut locks = Vec::new();
+        for volume in BTreeSet::from_iter(volumes) {
+            locks.push(self.lock(volume).await);
+        }
+        locks
     }
 
     /// Includes a deleted volume that remains for its snapshots.

@@ -189,7 +189,7 @@ async fn existing_snapshot(cluster: &Cluster, parent: &str, name: &str) -> Resul
     let source = format!("{parent}@{name}");
     let parent = cluster.find(parent).await?.ok_or_else(|| no_snapshot(&source))?;
     match read_or_empty::<Snapshots>(&parent)?.0.remove(name) {
-        Some(SnapshotRecord { id, state: SnapshotState::Ready(taken) }) => {
+        Some(SnapshotRecord { id, state: SnapshotState::Ready(taken), .. }) => {
             Ok((Origin { source, volume: volume_id(&parent)?, snapshot: id }, taken))
         }
         _ => Err(no_snapshot(&source)),
@@ -204,7 +204,7 @@ async fn temporary_snapshot(
 ) -> Result<(Origin, Taken), Status> {
     let object = cluster.live(parent).await?;
     size_for(range, bytes(&object.spec.capacity))?;
-    let (snapshot, taken) = snapshots::take(cluster, parent, &format!("{CLONE_PREFIX}{clone}")).await?;
+    let (snapshot, taken) = snapshots::take(cluster, parent, &format!("{CLONE_PREFIX}{clone}"), None).await?;
     Ok((Origin { source: parent.to_owned(), volume: volume_id(&object)?, snapshot }, taken))
 }
 

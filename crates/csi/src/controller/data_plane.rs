@@ -6,20 +6,25 @@ use std::time::Duration;
 use ballast_api::attachment::target_attachments_client::TargetAttachmentsClient;
 use ballast_api::attachment::{ReplaceRequest, VersionRequest};
 use ballast_api::control::pool_control_client::PoolControlClient;
-use ballast_api::control::{Empty, PoolStatus, SnapshotRequest};
+use ballast_api::control::{Empty, PoolStatus, SnapshotAtRequest, SnapshotRequest};
 use ballast_rpc::Endpoint;
+use ballast_rpc::group_snapshot::{self, Member};
 use ballast_rpc::tls::Role;
 use tonic::transport::Channel;
-use tonic::{Response, Status};
+use tonic::{Code, Response, Status};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Every failure is UNAVAILABLE: the outcome is unknown, and the call can be repeated.
+/// A failure is UNAVAILABLE unless a method names others: the outcome is unknown, and the call can be repeated.
 #[tonic::async_trait]
 pub(super) trait DataPlane: Send + Sync {
     async fn pool_status(&self, endpoint: &str) -> Result<PoolStatus, Status>;
     async fn change_snapshot(&self, endpoint: &str, request: SnapshotRequest) -> Result<(), Status>;
+    /// OUT_OF_RANGE if the history lacks the second, and FAILED_PRECONDITION if the pool is too old.
+    async fn snapshot_at(&self, endpoint: &str, request: SnapshotAtRequest) -> Result<(), Status>;
+    /// One attempt, which must not be repeated with the same ids. FAILED_PRECONDITION if a pool is too old.
+    async fn take_group(&self, members: &[Member]) -> Result<(), Status>;
     async fn attachments_version(&self, endpoint: &str, request: VersionRequest) -> Result<u64, Status>;
     /// Returns the CHAP secrets by user.
     async fn replace_attachments(
@@ -47,8 +52,35 @@ async fn call<T>(
     result.map_err(|problem| Status::unavailable(format!("{endpoint}: {problem}")))
 }
 
+fn too_old(feature: &str) -> Status {
+    Status::failed_precondition(format!("{feature} need a newer pool; wait until all pools are upgraded"))
+}
+
 #[tonic::async_trait]
 impl DataPlane for Grpc {
+    async fn snapshot_at(&self, endpoint: &str, request: SnapshotAtRequest) -> Result<(), Status> {
+        let time = ballast_input::time::format(request.time_s);
+        let rpc = async |channel| match PoolControlClient::new(channel).snapshot_at(request).await {
+            Err(status) if status.code() == Code::OutOfRange => {
+                Ok(Response::new(Err(Status::out_of_range(format!("no snapshot of {time}: {}", status.message())))))
+            }
+            Err(status) if status.code() == Code::Unimplemented => {
+                Ok(Response::new(Err(too_old("snapshots of a past second"))))
+            }
+            result => result.map(|_| Response::new(Ok(()))),
+        };
+        call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?
+    }
+
+    async fn take_group(&self, members: &[Member]) -> Result<(), Status> {
+        group_snapshot::take(members).await.map(drop).map_err(|error| match &error {
+            group_snapshot::Error::Member { status, .. } if status.code() == Code::Unimplemented => {
+                too_old("group snapshots and freezes")
+            }
+            _ => Status::unavailable(error.to_string()),
+        })
+    }
+
     async fn pool_status(&self, endpoint: &str) -> Result<PoolStatus, Status> {
         let client = |channel| PoolControlClient::new(channel).max_decoding_message_size(ballast_rpc::MAX_MESSAGE);
         call((Role::Pool, endpoint), READ_TIMEOUT, async |channel| client(channel).status(Empty {}).await).await

@@ -36,10 +36,12 @@ pub(super) async fn volume(cluster: &Cluster, name: &str) -> Result<(), Status> 
 }
 
 pub(super) async fn snapshot(cluster: &Cluster, handle: &str) -> Result<(), Status> {
-    match split_snapshot_handle(handle) {
-        Some((source, name)) => remove_and_collect(cluster, source, name).await,
-        None => Ok(()),
+    let Some((source, name)) = split_snapshot_handle(handle) else { return Ok(()) };
+    // CSI 1.12, DeleteSnapshot Errors: "Snapshot is part of a group".
+    if snapshots::find(cluster, source, name).await?.is_some_and(|record| record.group.is_some()) {
+        return Err(Status::invalid_argument(format!("snapshot {handle} can only be deleted with its group")));
     }
+    remove_and_collect(cluster, source, name).await
 }
 
 /// Removes the temporary snapshot that a PVC clone was created from.
@@ -59,7 +61,7 @@ async fn remove_and_collect(cluster: &Cluster, source: &str, name: &str) -> Resu
 }
 
 /// Deletes the object if neither the volume nor any snapshot is wanted; the operator frees the data.
-async fn collect(cluster: &Cluster, name: &str) -> Result<(), Status> {
+pub(super) async fn collect(cluster: &Cluster, name: &str) -> Result<(), Status> {
     retry(|| async {
         let Some(volume) = cluster.find(name).await? else { return Ok(()) };
         if is_live(&volume) || !read_or_empty::<Snapshots>(&volume)?.0.is_empty() {

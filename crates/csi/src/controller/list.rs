@@ -12,7 +12,7 @@ use tonic::Status;
 
 use super::cluster::Cluster;
 use super::records::{
-    CLONE_PREFIX, LUKS, Published, SnapshotState, Snapshots, bytes, is_live, read, read_or_empty, split_snapshot_handle,
+    CLONE_PREFIX, LUKS, Published, Snapshots, bytes, is_live, read, read_or_empty, split_snapshot_handle,
 };
 use super::snapshots;
 use crate::capability::FS_TYPE;
@@ -79,8 +79,7 @@ pub(super) async fn snapshots(
     let mut all = BTreeMap::new();
     for volume in volumes.iter().filter(|volume| matches(&request.source_volume_id, &volume.name_any())) {
         for (name, record) in read_or_empty::<Snapshots>(volume)?.0 {
-            let SnapshotState::Ready(taken) = record.state else { continue };
-            let snapshot = snapshots::describe(&volume.name_any(), &name, taken);
+            let Some(snapshot) = snapshots::describe(&volume.name_any(), &name, &record) else { continue };
             if !name.starts_with(CLONE_PREFIX) && matches(&request.snapshot_id, &snapshot.snapshot_id) {
                 all.insert(snapshot.snapshot_id.clone(), SnapshotEntry { snapshot: Some(snapshot) });
             }

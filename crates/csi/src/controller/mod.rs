@@ -8,14 +8,20 @@
 mod capacity;
 mod cluster;
 mod create;
+mod create_snapshot;
 mod data_plane;
 mod delete;
+mod freezing;
+mod group_service;
+mod groups;
+mod instant;
 mod list;
 mod modify;
 mod pools;
 mod publish;
 mod records;
 mod service;
+mod snapshot_options;
 mod snapshots;
 #[cfg(test)]
 mod tests;
@@ -27,6 +33,7 @@ use ballast_rpc::{Endpoint, EndpointError, Listener};
 use crate::calls::{Observed, Observer};
 use crate::identity::IdentityService;
 use crate::proto::controller_server::ControllerServer;
+use crate::proto::group_controller_server::GroupControllerServer;
 use crate::proto::identity_server::IdentityServer;
 
 /// Why the controller stopped serving.
@@ -59,9 +66,11 @@ pub async fn run_with(
     observer: Option<Observer>,
     stop: impl Future<Output = ()>,
 ) -> Result<(), ControllerError> {
-    let cluster = cluster::Cluster::new(client, namespace, Arc::new(data_plane::Grpc));
+    let cluster = Arc::new(cluster::Cluster::new(client, namespace, Arc::new(data_plane::Grpc)));
+    let groups = GroupControllerServer::new(group_service::GroupService(cluster.clone()));
     let router = tonic::transport::Server::builder()
         .add_service(IdentityServer::new(IdentityService))
+        .add_service(Observed::new(groups, observer.clone()))
         .add_service(Observed::new(ControllerServer::new(service::ControllerService(cluster)), observer));
     let listener = Listener::bind(endpoint).await?;
     tracing::info!(%endpoint, namespace, "CSI controller is serving");

@@ -52,6 +52,9 @@ fn admit(volume: &mut CStorVolume, name: &str, node: &str, wanted: &Publication)
         return Err(no_volume(name));
     }
     check_restored(volume)?;
+    if let Some(revert) = volume.annotations().get(labels::REVERTING) {
+        return Err(Status::aborted(format!("volume {name} is held by VolumeRevert {revert} until that completes")));
+    }
     let mut published: Published = read_or_empty(volume)?;
     if let Some(existing) = published.nodes.get(node) {
         if existing.fence.is_some() {

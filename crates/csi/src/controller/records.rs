@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::class::csi::is_object_name;
+use ballast_api::k8s::labels::REVERT_WRITING;
 use ballast_api::k8s::records::{Record, SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::{CStorVolume, quantity};
 use ballast_api::{SnapshotId, VolumeId};
@@ -26,6 +27,32 @@ pub(super) struct Snapshots(pub(super) BTreeMap<String, SnapshotRecord>);
 pub(super) struct SnapshotRecord {
     pub(super) id: SnapshotId,
     pub(super) state: SnapshotState,
+    /// The past second that it shows, in seconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) second: Option<u64>,
+    /// The snapshot's name is then the group's id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) group: Option<Membership>,
+    /// It is being deleted because its creation failed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) discarded: bool,
+}
+
+impl SnapshotRecord {
+    pub(super) fn creating(id: SnapshotId) -> Self {
+        Self { id, state: SnapshotState::Creating, second: None, group: None, discarded: false }
+    }
+
+    pub(super) fn taken(&self) -> Option<Taken> {
+        if let SnapshotState::Ready(taken) = self.state { Some(taken) } else { None }
+    }
+}
+
+/// The same on all members of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Membership {
+    pub(super) attempt: uuid::Uuid,
+    pub(super) size: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +104,14 @@ pub(super) fn check_restored(volume: &CStorVolume) -> Result<(), Status> {
     Ok(())
 }
 
+/// Refuses a volume whose present content is incomplete.
+pub(super) fn check_present(volume: &CStorVolume) -> Result<(), Status> {
+    if volume.annotations().contains_key(REVERT_WRITING) {
+        return Err(Status::aborted(format!("a VolumeRevert is writing to volume {}", volume.name_any())));
+    }
+    check_restored(volume)
+}
+
 pub(super) fn is_formed(volume: &CStorVolume) -> bool {
     volume.status.as_ref().is_some_and(|status| status.formed)
 }
@@ -96,6 +131,13 @@ pub(super) fn check_name(name: &str) -> Result<&str, Status> {
         return Err(Status::invalid_argument(format!("name must have 1 to {MAX_NAME} bytes")));
     }
     Ok(name)
+}
+
+pub(super) fn check_snapshot_name(name: &str) -> Result<&str, Status> {
+    if name.starts_with(CLONE_PREFIX) {
+        return Err(Status::invalid_argument(format!("name must not start with {CLONE_PREFIX}")));
+    }
+    check_name(name)
 }
 
 /// The requested name if `<name>-target` is a valid DNS label, otherwise a digest of it.

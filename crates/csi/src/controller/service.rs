@@ -1,9 +1,11 @@
 //! Maps the CSI Controller RPCs to the modules that implement them.
 
+use std::sync::Arc;
+
 use tonic::{Request, Response, Status};
 
 use super::cluster::Cluster;
-use super::{capacity, create, delete, list, modify, publish, snapshots};
+use super::{capacity, create, create_snapshot, delete, list, modify, publish};
 use crate::capability::{Capability, missing, required};
 use crate::proto as csi;
 use crate::proto::controller_service_capability::rpc::Type as Kind;
@@ -28,7 +30,7 @@ const CAPABILITIES: [Kind; 14] = [
 
 type Reply<T> = Result<Response<T>, Status>;
 
-pub(super) struct ControllerService(pub(super) Cluster);
+pub(super) struct ControllerService(pub(super) Arc<Cluster>);
 
 #[tonic::async_trait]
 impl csi::controller_server::Controller for ControllerService {
@@ -92,7 +94,7 @@ impl csi::controller_server::Controller for ControllerService {
         &self,
         request: Request<csi::CreateSnapshotRequest>,
     ) -> Reply<csi::CreateSnapshotResponse> {
-        let snapshot = snapshots::create(&self.0, request.into_inner()).await?;
+        let snapshot = create_snapshot::create(&self.0, request.into_inner()).await?;
         tracing::info!(snapshot = snapshot.snapshot_id, "snapshot created");
         Ok(Response::new(csi::CreateSnapshotResponse { snapshot: Some(snapshot) }))
     }

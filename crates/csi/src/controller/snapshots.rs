@@ -1,60 +1,80 @@
 //! Taking and removing snapshots. A record exists for as long as the pools may hold the snapshot.
+//!
+//! The caller of a function that changes a snapshot holds the volume's lock.
 
-use ballast_api::control::SnapshotRequest;
 use ballast_api::control::snapshot_request::Action;
-use ballast_api::k8s::class::csi::RESERVED;
+use ballast_api::control::{SnapshotAtRequest, SnapshotRequest};
+use ballast_api::k8s::CStorVolume;
+use ballast_api::k8s::labels::REVERT_WRITING;
 use ballast_api::k8s::records::{Origin, Record as _};
-use ballast_api::{BLOCK_SIZE, SnapshotId, VolumeId};
+use ballast_api::{BLOCK_SIZE, SnapshotId};
 use kube::ResourceExt as _;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::cluster::{Cluster, no_volume, retry};
 use super::records::{
-    CLONE_PREFIX, SnapshotRecord, SnapshotState, Snapshots, Taken, check_name, check_restored, is_formed, is_live,
-    read, read_or_empty, volume_id,
+    SnapshotRecord, SnapshotState, Snapshots, Taken, check_present, check_restored, is_formed, is_live, read,
+    read_or_empty, volume_id,
 };
-use crate::capability::required;
 use crate::content::Content;
-use crate::proto::{CreateSnapshotRequest, Snapshot, Timestamp};
+use crate::proto::{Snapshot, Timestamp};
 
 /// Keeps the records well below Kubernetes' 256 KiB limit for annotations.
 const MAX_SNAPSHOTS: usize = 512;
 
-pub(super) fn describe(volume: &str, name: &str, taken: Taken) -> Snapshot {
+/// `None` unless the snapshot is ready.
+pub(super) fn describe(volume: &str, name: &str, record: &SnapshotRecord) -> Option<Snapshot> {
+    let taken = record.taken()?;
     let time = Timestamp { seconds: taken.unix_ms / 1000, nanos: (taken.unix_ms % 1000) as i32 * 1_000_000 };
-    Snapshot {
+    Some(Snapshot {
         size_bytes: taken.bytes,
         snapshot_id: format!("{volume}@{name}"),
         source_volume_id: volume.to_owned(),
         creation_time: Some(time),
         ready_to_use: true,
-    }
+        group_snapshot_id: record.group.map(|_| name.to_owned()).unwrap_or_default(),
+    })
 }
 
-pub(super) async fn create(cluster: &Cluster, request: CreateSnapshotRequest) -> Result<Snapshot, Status> {
-    let name = check_name(&request.name)?;
-    let source = required("source_volume_id", &request.source_volume_id)?;
-    if name.starts_with(CLONE_PREFIX) {
-        return Err(Status::invalid_argument(format!("name must not start with {CLONE_PREFIX}")));
-    }
-    let _lock = cluster.lock(source).await;
-    for volume in cluster.all().await? {
-        if volume.name_any() == source {
-            if let Some(parameter) = request.parameters.keys().filter(|key| !key.starts_with(RESERVED)).min() {
-                let note = format!("VolumeSnapshotClass parameters, such as {parameter:?}, have no effect");
-                cluster.events.warning(&volume, "IgnoredField", &note).await;
-            }
-        } else if read_or_empty::<Snapshots>(&volume).is_ok_and(|snapshots| snapshots.0.contains_key(name)) {
-            return Err(Status::already_exists(format!("name {name:?} is a snapshot of volume {}", volume.name_any())));
+pub(super) async fn find(cluster: &Cluster, source: &str, name: &str) -> Result<Option<SnapshotRecord>, Status> {
+    let Some(volume) = cluster.find(source).await? else { return Ok(None) };
+    Ok(read_or_empty::<Snapshots>(&volume)?.0.remove(name))
+}
+
+/// Takes a snapshot of the present, or of a past `second`.
+pub(super) async fn take(
+    cluster: &Cluster,
+    source: &str,
+    name: &str,
+    second: Option<u64>,
+) -> Result<(SnapshotId, Taken), Status> {
+    let new = SnapshotRecord { second, ..SnapshotRecord::creating(SnapshotId::random()) };
+    let record = record(cluster, source, name, &new).await?;
+    match record.state {
+        SnapshotState::Ready(taken) => return Ok((record.id, taken)),
+        SnapshotState::Creating => {}
+        // It was never ready, so no DeleteSnapshot will come to finish this.
+        SnapshotState::Deleting if record.discarded => {
+            discard(cluster, source, name).await?;
+            return Err(Status::aborted(format!("an earlier attempt at snapshot {name:?} has been removed")));
         }
+        SnapshotState::Deleting => return Err(Status::aborted(format!("snapshot {name:?} is being deleted"))),
     }
-    let (_, taken) = take(cluster, source, name).await?;
-    Ok(describe(source, name, taken))
+    match retry(|| request(cluster, source, name, &record)).await {
+        Ok(()) => Ok((record.id, finish(cluster, source, name, &record).await?)),
+        Err(status) if status.code() == Code::Unavailable => Err(status),
+        Err(status) => discard(cluster, source, name).await.and(Err(status)),
+    }
 }
 
-/// The caller holds the volume's lock.
-pub(super) async fn take(cluster: &Cluster, source: &str, name: &str) -> Result<(SnapshotId, Taken), Status> {
-    let record = cluster.update(source, |volume| {
+/// Stores `new` unless the name has a record already, and returns the stored record.
+pub(super) async fn record(
+    cluster: &Cluster,
+    source: &str,
+    name: &str,
+    new: &SnapshotRecord,
+) -> Result<SnapshotRecord, Status> {
+    let insert = |volume: &mut CStorVolume| {
         let mut snapshots: Snapshots = read_or_empty(volume)?;
         if let Some(record) = snapshots.0.get(name) {
             return Ok(record.clone());
@@ -62,94 +82,162 @@ pub(super) async fn take(cluster: &Cluster, source: &str, name: &str) -> Result<
         if !is_live(volume) {
             return Err(no_volume(source));
         }
-        check_restored(volume)?;
+        if new.second.is_some() {
+            check_restored(volume)?
+        } else {
+            check_present(volume)?
+        }
         if snapshots.0.len() >= MAX_SNAPSHOTS {
             return Err(Status::resource_exhausted(format!("volume {source} already has {MAX_SNAPSHOTS} snapshots")));
         }
-        let record = SnapshotRecord { id: SnapshotId::random(), state: SnapshotState::Creating };
-        snapshots.0.insert(name.to_owned(), record.clone());
+        snapshots.0.insert(name.to_owned(), new.clone());
         snapshots.write(volume);
-        Ok(record)
-    });
-    let SnapshotRecord { id, state } = record.await?;
-    match state {
-        SnapshotState::Ready(taken) => return Ok((id, taken)),
-        SnapshotState::Deleting => return Err(Status::aborted(format!("snapshot {name:?} is being deleted"))),
-        SnapshotState::Creating => {}
-    }
-    let held = retry(|| async {
-        let (leader, volume) = change(cluster, source, Action::Take, id, name).await?;
-        let replicas = cluster.data_plane.pool_status(&leader).await?.replicas;
-        let own = replicas.into_iter().filter(|replica| replica.volume == volume.to_bytes());
-        let held =
-            own.flat_map(|replica| replica.snapshots).find(|held| held.snapshot == id.to_bytes() && held.blocks > 0);
-        held.ok_or_else(|| Status::unavailable(format!("the leader does not list snapshot {name:?} yet")))
-    })
-    .await?;
-    // Read after the snapshot was taken: a volume that is unused now was unused then.
-    let used = cluster.find(source).await?.is_none_or(|volume| Content::of(&volume) == Content::Used);
-    let taken =
-        Taken { bytes: (held.blocks * BLOCK_SIZE as u64).cast_signed(), unix_ms: held.taken_ms.cast_signed(), used };
-    set_state(cluster, source, id, Some(SnapshotState::Ready(taken))).await?;
-    Ok((id, taken))
+        Ok(new.clone())
+    };
+    cluster.update(source, insert).await
 }
 
-/// Does nothing if there is no such snapshot. The caller holds the volume's lock.
+async fn request(cluster: &Cluster, source: &str, name: &str, record: &SnapshotRecord) -> Result<(), Status> {
+    let object = existing(cluster, source).await?;
+    let Some(time_s) = record.second else {
+        check_present(&object)?;
+        change(cluster, &object, Action::Take, record.id, name).await?;
+        // A revert may have begun to write before the pool got the request.
+        return check_present(&existing(cluster, source).await?);
+    };
+    let (volume, snapshot) = (volume_id(&object)?.to_bytes(), record.id.to_bytes());
+    let request = SnapshotAtRequest { volume, snapshot, name: name.to_owned(), time_s, ..SnapshotAtRequest::default() };
+    cluster.data_plane.snapshot_at(&cluster.leader(&object).await?, request).await
+}
+
+/// Marks a snapshot that the pools have taken as ready.
+pub(super) async fn finish(
+    cluster: &Cluster,
+    source: &str,
+    name: &str,
+    record: &SnapshotRecord,
+) -> Result<Taken, Status> {
+    let taken = retry(|| async {
+        let object = existing(cluster, source).await?;
+        let (leader, volume, id) = (cluster.leader(&object).await?, volume_id(&object)?, record.id.to_bytes());
+        let replicas = cluster.data_plane.pool_status(&leader).await?.replicas;
+        let own = replicas.into_iter().filter(|replica| replica.volume == volume.to_bytes());
+        let held = own.flat_map(|replica| replica.snapshots).find(|held| held.snapshot == id && held.blocks > 0);
+        let held =
+            held.ok_or_else(|| Status::unavailable(format!("the leader does not list snapshot {name:?} yet")))?;
+        // Read after the snapshot was taken: a volume that is unused now was unused then. That does not hold
+        // for a past second, because an administrator can reset the record to erase a volume.
+        let used = record.second.is_some() || Content::of(&object) == Content::Used;
+        Ok(Taken { bytes: (held.blocks * BLOCK_SIZE as u64).cast_signed(), unix_ms: held.taken_ms.cast_signed(), used })
+    })
+    .await?;
+    let ready = |record: &mut SnapshotRecord, _: &CStorVolume| match record.state {
+        SnapshotState::Deleting => Err(deleted()),
+        _ => {
+            record.state = SnapshotState::Ready(taken);
+            Ok(())
+        }
+    };
+    edit(cluster, source, record.id, ready).await.map(|()| taken)
+}
+
+/// Does nothing if there is no such snapshot.
 pub(super) async fn remove(cluster: &Cluster, source: &str, name: &str) -> Result<(), Status> {
-    let Some(volume) = cluster.find(source).await? else { return Ok(()) };
-    let Some(SnapshotRecord { id, .. }) = read_or_empty::<Snapshots>(&volume)?.0.remove(name) else { return Ok(()) };
-    for clone in cluster.all().await? {
-        if !is_formed(&clone) && read::<Origin>(&clone)?.is_some_and(|origin| origin.snapshot == id) {
-            let clone = clone.name_any();
+    let Some(SnapshotRecord { id, .. }) = find(cluster, source, name).await? else { return Ok(()) };
+    check_unused(cluster, source, name, id).await?;
+    let mark = |record: &mut SnapshotRecord, volume: &CStorVolume| {
+        check_no_revert_needs(volume, name, id)?;
+        record.state = SnapshotState::Deleting;
+        Ok(())
+    };
+    edit(cluster, source, id, mark).await?;
+    erase(cluster, source, name, id).await
+}
+
+/// Removes what a failed attempt has left, and refuses a snapshot that is ready.
+pub(super) async fn discard(cluster: &Cluster, source: &str, name: &str) -> Result<(), Status> {
+    let Some(SnapshotRecord { id, .. }) = find(cluster, source, name).await? else { return Ok(()) };
+    let mark = |record: &mut SnapshotRecord, _: &CStorVolume| match record.state {
+        SnapshotState::Ready(_) => Err(Status::aborted(format!("snapshot {name:?} was completed concurrently"))),
+        _ => {
+            (record.state, record.discarded) = (SnapshotState::Deleting, true);
+            Ok(())
+        }
+    };
+    edit(cluster, source, id, mark).await?;
+    erase(cluster, source, name, id).await
+}
+
+pub(super) async fn check_unused(cluster: &Cluster, source: &str, name: &str, id: SnapshotId) -> Result<(), Status> {
+    for volume in cluster.all().await? {
+        check_no_revert_needs(&volume, name, id)?;
+        if !is_formed(&volume) && read::<Origin>(&volume)?.is_some_and(|origin| origin.snapshot == id) {
+            let clone = volume.name_any();
             return Err(Status::failed_precondition(format!(
                 "volume {clone} is still being created from {source}@{name}"
             )));
         }
     }
-    set_state(cluster, source, id, Some(SnapshotState::Deleting)).await?;
-    retry(|| change(cluster, source, Action::Delete, id, name)).await?;
-    set_state(cluster, source, id, None).await
+    Ok(())
 }
 
-/// `None` removes the record.
-async fn set_state(
+fn check_no_revert_needs(volume: &CStorVolume, name: &str, id: SnapshotId) -> Result<(), Status> {
+    let needed = volume.annotations().get(REVERT_WRITING).filter(|_| is_live(volume));
+    if needed.is_some_and(|ids| ids.split(',').any(|other| other.trim().parse().ok() == Some(id))) {
+        let volume = volume.name_any();
+        return Err(Status::failed_precondition(format!("a VolumeRevert of {volume} still needs snapshot {name:?}")));
+    }
+    Ok(())
+}
+
+/// Deletes a snapshot whose record is marked, and then the record.
+async fn erase(cluster: &Cluster, source: &str, name: &str, id: SnapshotId) -> Result<(), Status> {
+    retry(|| async { change(cluster, &existing(cluster, source).await?, Action::Delete, id, name).await }).await?;
+    let forget = |volume: &mut CStorVolume| {
+        let mut snapshots: Snapshots = read_or_empty(volume)?;
+        snapshots.0.retain(|_, record| record.id != id);
+        snapshots.write(volume);
+        Ok(())
+    };
+    cluster.update(source, forget).await
+}
+
+async fn edit(
     cluster: &Cluster,
     source: &str,
     id: SnapshotId,
-    state: Option<SnapshotState>,
+    change: impl Fn(&mut SnapshotRecord, &CStorVolume) -> Result<(), Status>,
 ) -> Result<(), Status> {
-    let update = cluster.update(source, |volume| {
+    let update = |volume: &mut CStorVolume| {
         let mut snapshots: Snapshots = read_or_empty(volume)?;
-        match (snapshots.0.values_mut().find(|record| record.id == id), state) {
-            (Some(record), Some(state)) if record.state != SnapshotState::Deleting || record.state == state => {
-                record.state = state
-            }
-            (_, Some(_)) => return Err(Status::aborted("the snapshot was deleted concurrently")),
-            (_, None) => snapshots.0.retain(|_, record| record.id != id),
-        }
+        change(snapshots.0.values_mut().find(|record| record.id == id).ok_or_else(deleted)?, volume)?;
         snapshots.write(volume);
         Ok(())
-    });
-    update.await
+    };
+    cluster.update(source, update).await
 }
 
-/// Returns the endpoint of the leader that applied the change, and the volume's id.
+fn deleted() -> Status {
+    Status::aborted("the snapshot was deleted concurrently")
+}
+
+async fn existing(cluster: &Cluster, source: &str) -> Result<CStorVolume, Status> {
+    cluster.find(source).await?.ok_or_else(|| no_volume(source))
+}
+
 async fn change(
     cluster: &Cluster,
-    source: &str,
+    volume: &CStorVolume,
     action: Action,
     id: SnapshotId,
     name: &str,
-) -> Result<(String, VolumeId), Status> {
-    let object = cluster.find(source).await?.ok_or_else(|| no_volume(source))?;
-    let (leader, volume) = (cluster.leader(&object).await?, volume_id(&object)?);
+) -> Result<(), Status> {
     let request = SnapshotRequest {
-        volume: volume.to_bytes(),
+        volume: volume_id(volume)?.to_bytes(),
         action: action.into(),
         snapshot: id.to_bytes(),
         name: name.to_owned(),
         ..SnapshotRequest::default()
     };
-    cluster.data_plane.change_snapshot(&leader, request).await?;
-    Ok((leader, volume))
+    cluster.data_plane.change_snapshot(&cluster.leader(volume).await?, request).await
 }

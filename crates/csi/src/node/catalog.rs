@@ -42,6 +42,13 @@ impl Catalog for Api<CStorVolume> {
     }
 }
 
+/// Any request to the API server, with a timeout.
+pub(super) async fn call<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T> {
+    let response = tokio::time::timeout(TIMEOUT, request).await;
+    let response = response.map_err(|_| Fault::Timeout("the Kubernetes API server".into()))?;
+    response.map_err(|error| Fault::Api(Box::new(error)))
+}
+
 fn request(call: impl Future<Output = kube::Result<CStorVolume>>, none_on: u16) -> Result<Option<Entry>> {
     match Handle::current().block_on(tokio::time::timeout(TIMEOUT, call)) {
         Ok(Ok(volume)) => Ok(Some(Entry {

@@ -55,6 +55,8 @@ pub(super) enum Fault {
     WrongFileSystem { wanted: &'static str, found: &'static str },
     #[error("the file system is mounted read-only and cannot be expanded")]
     ReadOnly,
+    #[error("{0}")]
+    Freeze(String),
     #[error("timed out waiting for {0}")]
     Timeout(String),
     #[error("{program} failed ({status}): {output}")]
@@ -99,6 +101,7 @@ impl From<Fault> for Status {
             | Fault::WrongPassphrase
             | Fault::WillNotEncrypt(_)
             | Fault::WrongFileSystem { .. }
+            | Fault::Freeze(_)
             | Fault::ReadOnly => Code::FailedPrecondition,
             Fault::Reconnecting | Fault::Timeout(_) | Fault::Api(_) => Code::Unavailable,
             Fault::Program { .. } | Fault::Io { .. } | Fault::Record(_) => Code::Internal,

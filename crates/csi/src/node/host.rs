@@ -118,6 +118,12 @@ pub(super) struct Usage {
     pub available: u64,
 }
 
+/// A frozen file system. It thaws by itself when this is dropped, or after [`crate::freeze::LIMIT`].
+pub(super) trait Frozen: Send {
+    /// Fails if the file system did not stay frozen until now.
+    fn thaw(self: Box<Self>) -> Result<()>;
+}
+
 pub(super) trait Host: Send + Sync {
     /// Fails if iscsid or iscsiadm is missing.
     fn check_initiator(&self) -> Result<()>;
@@ -159,6 +165,11 @@ pub(super) trait Host: Send + Sync {
 
     /// Discards the free blocks of the file system at `path`, from byte `start` to `start + length` or to its end.
     fn trim(&self, disk: &Disk, path: &Path, start: u64, length: Option<u64>) -> Result<()>;
+
+    /// Returns when the file system at `path` is clean on its disk and accepts no writes.
+    fn freeze(&self, disk: &Disk, path: &Path) -> Result<Box<dyn Frozen>>;
+    /// Thaws what an earlier plugin may have left frozen.
+    fn thaw_abandoned(&self);
 
     /// In mount order.
     fn mounts(&self) -> Result<Vec<Mount>>;

@@ -28,7 +28,7 @@ impl Locks {
         task.await.map_err(Fault::io("complete the operation"))?
     }
 
-    fn lock(&self, key: &str) -> Arc<tokio::sync::Mutex<()>> {
+    pub(super) fn lock(&self, key: &str) -> Arc<tokio::sync::Mutex<()>> {
         let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         locks.retain(|_, lock| lock.strong_count() > 0);
         let lock = locks.get(key).and_then(Weak::upgrade).unwrap_or_default();

@@ -5,6 +5,8 @@
 
 mod catalog;
 mod error;
+pub mod freeze_guard;
+mod freezer;
 mod host;
 mod linux;
 mod locks;
@@ -31,6 +33,7 @@ use ballast_rpc::{Endpoint, EndpointError, Listener};
 use kube::{Api, Client};
 use tonic::transport::Server;
 
+use self::freezer::Freezer;
 use self::linux::Linux;
 use self::paths::KubeletDir;
 use self::runner::Runner;
@@ -99,6 +102,7 @@ pub async fn run_with(
     let host = Linux::new(host_root, kubelet.path().to_owned());
     let catalog = Api::<CStorVolume>::namespaced(client.clone(), &namespace);
     let runner = Arc::new(Runner::new(Arc::new(host), Arc::new(catalog.clone())));
+    let freezer = Freezer::new(catalog.clone(), runner.clone());
     let trimmer = Trimmer::new(catalog, Reporter::new(client.clone(), DRIVER, &node_name), runner.clone());
     let node = NodeService { node_name: node_name.clone(), kubelet, runner: runner.clone() };
     let node = Observed::new(NodeServer::new(node), observer);
@@ -118,6 +122,7 @@ pub async fn run_with(
             result.map_err(|error| Error::Registration(registration_socket.clone(), error))
         }
         never = trimmer.run() => match never {},
+        never = freezer.run(&node_name) => match never {},
         never = monitor::run(client, &node_name, runner) => match never {},
     }
 }

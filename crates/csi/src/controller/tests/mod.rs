@@ -1,6 +1,9 @@
 //! The controller against a simulated API server, operator, pool and target.
 
 mod attributes;
+mod freezing;
+mod groups;
+mod rewind;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
@@ -9,7 +12,7 @@ use std::time::Duration;
 use ballast_api::Cause;
 use ballast_api::attachment::{ReplaceRequest, VersionRequest};
 use ballast_api::control::snapshot_request::Action;
-use ballast_api::control::{PoolStatus, ReplicaStatus, SnapshotRequest, SnapshotStatus};
+use ballast_api::control::{PoolStatus, ReplicaStatus, SnapshotAtRequest, SnapshotRequest, SnapshotStatus};
 use ballast_api::k8s::attachments::{Fence, Published, REVOKING};
 use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::class::csi::{Parameters, is_object_name};
@@ -19,6 +22,7 @@ use ballast_api::k8s::policy::CStorVolumePolicy;
 use ballast_api::k8s::records::{Placement, Record as _};
 use ballast_api::k8s::{CStorPool, CStorVolume, StoragePoolClaim, labels};
 use ballast_apisim::{ApiSim, Fault};
+use ballast_rpc::group_snapshot::Member;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
 use k8s_openapi::api::events::v1::Event;
 use kube::ResourceExt as _;
@@ -28,7 +32,7 @@ use tonic::{Code, Status};
 
 use super::cluster::Cluster;
 use super::data_plane::DataPlane;
-use super::{capacity, create, delete, list, publish, records, snapshots};
+use super::{capacity, create, create_snapshot, delete, list, publish, records};
 use crate::content::{self, Content};
 use crate::proto::volume_capability::access_mode::Mode;
 use crate::proto::volume_capability::{AccessMode, AccessType, BlockVolume, MountVolume};
@@ -40,32 +44,73 @@ const GIB: i64 = 1 << 30;
 
 #[derive(Default)]
 struct Storage {
-    snapshots: BTreeMap<String, SnapshotRequest>,
+    /// By name and volume.
+    snapshots: BTreeMap<(String, Vec<u8>), SnapshotStatus>,
+    /// The seconds that can become a snapshot.
+    history: std::ops::Range<u64>,
+    /// The number of each attempt at a group is the time of its snapshots.
+    attempts: u64,
+    /// So many attempts fail after their first member.
+    group_failures: u64,
     version: u64,
     users: Vec<String>,
     target_down: bool,
     operator_down: bool,
 }
 
+impl Storage {
+    fn take(&mut self, volume: &[u8], name: &str, id: &[u8], taken_ms: u64) {
+        let new = SnapshotStatus { snapshot: id.to_vec().into(), blocks: 1 << 18, taken_ms, ..Default::default() };
+        let held = self.snapshots.entry((name.to_owned(), volume.to_vec())).or_insert(new);
+        assert_eq!(held.snapshot, id, "a retry used another snapshot id");
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.snapshots.keys().map(|(name, _)| name.clone()).collect()
+    }
+}
+
 #[tonic::async_trait]
 impl DataPlane for Mutex<Storage> {
+    async fn snapshot_at(&self, _: &str, request: SnapshotAtRequest) -> Result<(), Status> {
+        let mut storage = self.lock().unwrap();
+        if !storage.history.contains(&request.time_s) {
+            return Err(Status::out_of_range(format!("the history has {:?}", storage.history)));
+        }
+        storage.take(&request.volume, &request.name, &request.snapshot, request.time_s * 1000);
+        Ok(())
+    }
+
+    async fn take_group(&self, members: &[Member]) -> Result<(), Status> {
+        let mut storage = self.lock().unwrap();
+        storage.attempts += 1;
+        for member in members {
+            assert!(storage.snapshots.values().all(|held| held.snapshot != member.snapshot.to_bytes()), "id reused");
+            let attempt = storage.attempts;
+            storage.take(member.volume.as_bytes(), &member.name, member.snapshot.as_bytes(), attempt);
+            if attempt <= storage.group_failures {
+                return Err(Status::unavailable("the pause has ended"));
+            }
+        }
+        Ok(())
+    }
+
     async fn pool_status(&self, _: &str) -> Result<PoolStatus, Status> {
-        let replica = |taken: &SnapshotRequest| ReplicaStatus {
-            volume: taken.volume.clone(),
-            snapshots: vec![SnapshotStatus { snapshot: taken.snapshot.clone(), blocks: 1 << 18, ..Default::default() }],
+        let replica = |((_, volume), held): (&(String, Vec<u8>), &SnapshotStatus)| ReplicaStatus {
+            volume: volume.clone().into(),
+            snapshots: vec![held.clone()],
             ..Default::default()
         };
-        let replicas = self.lock().unwrap().snapshots.values().map(replica).collect();
+        let replicas = self.lock().unwrap().snapshots.iter().map(replica).collect();
         Ok(PoolStatus { replicas, capacity_bytes: 1000, allocated_bytes: 100, free_bytes: 900, ..Default::default() })
     }
 
     async fn change_snapshot(&self, _: &str, request: SnapshotRequest) -> Result<(), Status> {
-        let snapshots = &mut self.lock().unwrap().snapshots;
-        let old = match request.action() {
-            Action::Take => snapshots.insert(request.name.clone(), request.clone()),
-            _ => snapshots.remove(&request.name),
-        };
-        assert!(old.is_none_or(|old| old.snapshot == request.snapshot), "a retry used another snapshot id");
+        let mut storage = self.lock().unwrap();
+        match request.action() {
+            Action::Take => storage.take(&request.volume, &request.name, &request.snapshot, 0),
+            _ => storage.snapshots.retain(|_, held| held.snapshot != request.snapshot),
+        }
         Ok(())
     }
 
@@ -121,8 +166,19 @@ impl World {
     }
 
     async fn snapshot(&self, name: &str) -> Result<Snapshot, Status> {
-        let request = CreateSnapshotRequest { source_volume_id: "v".into(), name: name.into(), ..Default::default() };
-        snapshots::create(&self.controller(), request).await
+        self.snapshot_with(name, &[]).await
+    }
+
+    async fn snapshot_with(&self, name: &str, parameters: &[(&str, &str)]) -> Result<Snapshot, Status> {
+        let parameters = parameters.iter().map(|&(key, value)| (key.into(), value.into())).collect();
+        let request = CreateSnapshotRequest { source_volume_id: "v".into(), name: name.into(), parameters };
+        create_snapshot::create(&self.controller(), request).await
+    }
+
+    /// Neither in the records nor in the pools.
+    fn has_no_snapshot(&self) -> bool {
+        let is_empty = |volume| records::read_or_empty::<records::Snapshots>(volume).unwrap().0.is_empty();
+        self.sim.list::<CStorVolume>().iter().all(is_empty) && self.storage.lock().unwrap().snapshots.is_empty()
     }
 
     async fn publish(&self, node: &str, mode: Mode) -> Result<String, Status> {
@@ -224,7 +280,7 @@ async fn a_lifecycle_survives_a_crash_before_and_after_every_write() {
         assert_eq!(world.users(), [user]);
         assert_eq!(persist(async || world.snapshot("s").await).await.size_bytes, GIB);
         persist(async || world.create("clone", from_volume("v")).await).await;
-        assert_eq!(world.storage.lock().unwrap().snapshots.keys().collect::<Vec<_>>(), ["s"]);
+        assert_eq!(world.storage.lock().unwrap().names(), ["s"]);
         let capacity_range = Some(CapacityRange { required_bytes: GIB + 1, limit_bytes: 0 });
         let expand = ControllerExpandVolumeRequest { volume_id: "v".into(), capacity_range, volume_capability: None };
         assert_eq!(

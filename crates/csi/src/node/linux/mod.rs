@@ -2,6 +2,7 @@
 
 mod cryptsetup;
 mod file_system;
+mod freeze;
 mod iscsiadm;
 mod iscsid;
 mod mapping_name;
@@ -20,21 +21,27 @@ use rustix::io::Errno;
 use self::iscsiadm::Iscsiadm;
 use self::program::Program;
 use super::error::{Fault, Result};
-use super::host::{Ciphertext, Disk, Host, Mount, Session, Usage};
+use super::host::{Ciphertext, Disk, Frozen, Host, Mount, Session, Usage};
 use super::mount_options::MountOptions;
 use super::request::{Passphrase, VolumeId};
 use super::superblock::Probe;
 use crate::attachment::Attachment;
 use crate::capability::FsType;
+use crate::identity::DRIVER;
 
 pub(super) struct Linux {
     iscsiadm: Iscsiadm,
     kubelet_dir: PathBuf,
+    cgroups: PathBuf,
+    /// Records the file systems that may be frozen.
+    frozen: PathBuf,
 }
 
 impl Linux {
     pub(super) fn new(host_root: PathBuf, kubelet_dir: PathBuf) -> Self {
-        Self { iscsiadm: Iscsiadm::new(host_root), kubelet_dir }
+        let (cgroups, frozen) =
+            (host_root.join("sys/fs/cgroup"), kubelet_dir.join("plugins").join(DRIVER).join("frozen"));
+        Self { iscsiadm: Iscsiadm::new(host_root), kubelet_dir, cgroups, frozen }
     }
 }
 
@@ -128,6 +135,14 @@ impl Host for Linux {
 
     fn trim(&self, disk: &Disk, path: &Path, start: u64, length: Option<u64>) -> Result<()> {
         file_system::trim(&device(&disk.name), path, start, length)
+    }
+
+    fn freeze(&self, disk: &Disk, path: &Path) -> Result<Box<dyn Frozen>> {
+        freeze::freeze(&self.frozen, &self.cgroups, &disk.name, path)
+    }
+
+    fn thaw_abandoned(&self) {
+        freeze::thaw_abandoned(&self.frozen);
     }
 
     fn mounts(&self) -> Result<Vec<Mount>> {

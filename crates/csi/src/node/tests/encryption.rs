@@ -71,3 +71,23 @@ fn staging_resumes_after_a_crash_at_any_step() {
         assert!(rig.world().disk().ciphertext.is_some(), "step {step}");
     }
 }
+
+#[test]
+fn after_a_revert_a_small_file_system_grows_and_an_empty_disk_is_refused() {
+    for (rig, header) in [(Rig::new(XFS), 0), (encrypted(XFS), fake::LUKS_HEADER)] {
+        rig.stage().unwrap();
+        rig.unstage().unwrap();
+        rig.world().target.bytes = 2 * GIB;
+        rig.stage().unwrap();
+        assert_eq!(rig.world().data, Probe::Formatted { file_system: FsType::Xfs, bytes: 2 * GIB - header });
+        rig.unstage().unwrap();
+
+        rig.world().data = Probe::Zeroes;
+        rig.world().luks = None;
+        assert!(rig.stage().unwrap_err().to_string().contains("reverted"));
+        assert_eq!(rig.world().count("format"), 1);
+        // The documented way to start again.
+        rig.world().entry().content = Content::Formatting;
+        rig.stage().unwrap();
+    }
+}

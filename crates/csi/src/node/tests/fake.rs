@@ -1,7 +1,7 @@
 //! An in-memory node and API server for one volume. It panics on any action that would lose data.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use crate::attachment::Attachment;
@@ -9,7 +9,7 @@ use crate::capability::FsType;
 use crate::content::Content;
 use crate::node::catalog::{Catalog, Entry};
 use crate::node::error::{Fault, Result};
-use crate::node::host::{Ciphertext, Disk, Host, Mount, Session, Source, Usage};
+use crate::node::host::{Ciphertext, Disk, Frozen, Host, Mount, Session, Source, Usage};
 use crate::node::mount_options::MountOptions;
 use crate::node::request::{Passphrase, VolumeId};
 use crate::node::superblock::Probe;
@@ -33,6 +33,8 @@ pub(super) struct World {
     pub file_system_bytes: Option<u64>,
     /// The start and length of each trim.
     pub trims: Vec<(u64, Option<u64>)>,
+    /// Each freeze holds a copy.
+    pub freezes: Arc<()>,
     pub mount_data: String,
     pub mount_points: Vec<PathBuf>,
     /// Replaces `entry` just before the next update, which then conflicts.
@@ -77,6 +79,17 @@ impl World {
         assert_eq!(self.entry().content, Content::Used, "mounted a volume that may still be formatted");
         assert!(!self.half_formatted, "mounted an incomplete file system");
         self.mounts.push(Mount { path: path.into(), source, file_system, read_only, aborted: false });
+    }
+}
+
+struct Freeze {
+    _held: Arc<()>,
+    lapses: bool,
+}
+
+impl Frozen for Freeze {
+    fn thaw(self: Box<Self>) -> Result<()> {
+        if self.lapses { Err(Fault::Freeze("lapsed".into())) } else { Ok(()) }
     }
 }
 
@@ -244,6 +257,15 @@ impl Host for Fake {
             world.trims.push((start, length));
         })
     }
+
+    fn freeze(&self, disk: &Disk, path: &Path) -> Result<Box<dyn Frozen>> {
+        self.act("freeze", |world| -> Box<dyn Frozen> {
+            assert!(world.mounts.iter().any(|mount| mount.path == path && disk.backs(mount)));
+            Box::new(Freeze { _held: world.freezes.clone(), lapses: world.failing == "thaw" })
+        })
+    }
+
+    fn thaw_abandoned(&self) {}
 
     fn mounts(&self) -> Result<Vec<Mount>> {
         Ok(self.world().mounts.clone())

@@ -3,6 +3,7 @@
 mod encryption;
 mod fake;
 mod faults;
+mod freeze;
 mod input;
 mod lifecycle;
 mod trim;

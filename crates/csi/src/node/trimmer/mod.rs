@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use self::schedule::Trimmed;
+use super::catalog::call;
 use super::error::Fault;
 use super::request::VolumeId;
 use super::runner::Runner;
@@ -25,7 +26,6 @@ use super::volume::trim::{self, Progress};
 
 const POLL: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_secs(15 * 60);
-const API_TIMEOUT: Duration = Duration::from_secs(20);
 /// After this time, a step that hangs in the kernel no longer holds up the other volumes.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// Not a valid volume name, so it collides with no volume's lock.
@@ -64,7 +64,7 @@ impl Trimmer {
     async fn pass(&mut self) -> Result<(), Fault> {
         self.retries.retain(|_, (at, _)| *at > Instant::now());
         for id in self.runner.inspect(LOCK, trim::candidates).await? {
-            let Some(volume) = request(self.volumes.get_opt(id.as_str())).await? else { continue };
+            let Some(volume) = call(self.volumes.get_opt(id.as_str())).await? else { continue };
             let requested = schedule::request(&volume);
             if self.retries.get(&id).is_some_and(|(_, failed)| *failed == requested) {
                 continue;
@@ -92,15 +92,10 @@ impl Trimmer {
         if progress == Progress::Finished {
             let record = json!(Trimmed::new(volume, Timestamp::now())).to_string();
             let patch = Patch::Merge(json!({ "metadata": { "annotations": { Trimmed::KEY: record } } }));
-            request(self.volumes.patch(id.as_str(), &PatchParams::default(), &patch)).await?;
+            call(self.volumes.patch(id.as_str(), &PatchParams::default(), &patch)).await?;
             info!(volume = id.as_str(), elapsed = ?began.elapsed(), "trim finished");
             self.events.normal(volume, "Trimmed", "Discarded the free blocks of the file system").await;
         }
         Ok(())
     }
-}
-
-async fn request<T>(call: impl Future<Output = kube::Result<T>>) -> Result<T, Fault> {
-    let response = timeout(API_TIMEOUT, call).await.map_err(|_| Fault::Timeout("the Kubernetes API server".into()))?;
-    response.map_err(|error| Fault::Api(Box::new(error)))
 }

@@ -11,6 +11,10 @@ use crate::node::superblock::Probe;
 /// Status updates by the operator also change the resource version.
 const MAX_CONFLICTS: usize = 8;
 
+/// Why a used volume that starts with zeroes is left alone.
+pub(super) const USED_BUT_EMPTY: &str = "it has been used before and may hold data, although it starts with zeroes; \
+    if it was reverted or restored to a time before its first mount, choose a later time";
+
 /// Fails if the request's attachment is no longer current.
 pub(super) fn current_entry(catalog: &dyn Catalog, request: &Stage) -> Result<Entry> {
     let entry = catalog.get(&request.volume)?.ok_or_else(|| Fault::NoVolume(request.volume.as_str().into()))?;
@@ -66,6 +70,7 @@ fn needs_format(content: Content, probe: Probe, wanted: FsType) -> Result<bool> 
             Err(Fault::WrongFileSystem { wanted: wanted.name(), found: file_system.name() })
         }
         (Content::Blank, Probe::Unknown) => refuse("it contains unrecognised data"),
-        (Content::Used, _) => refuse("it has been used before and may hold data"),
+        (Content::Used, Probe::Zeroes) => refuse(USED_BUT_EMPTY),
+        (Content::Used, Probe::Unknown) => refuse("it has been used before and may hold data"),
     }
 }

@@ -5,6 +5,7 @@
 
 pub(super) mod expand;
 mod format;
+pub(super) mod freeze;
 pub(super) mod publish;
 mod session;
 pub(super) mod stage;

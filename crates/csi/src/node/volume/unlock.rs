@@ -27,7 +27,7 @@ pub(super) fn unlock(
             host.encrypt(disk, passphrase)?;
         }
         (_, Probe::Formatted { .. }) => return refuse("it contains an unencrypted file system"),
-        (Content::Used, Probe::Zeroes) => return refuse("it has been used before and may hold data"),
+        (Content::Used, Probe::Zeroes) => return refuse(format::USED_BUT_EMPTY),
         (_, Probe::Unknown) => {}
     }
     host.unlock(&request.volume, disk, passphrase)?;
