@@ -2,25 +2,28 @@
 //!
 //! What a schedule creates carries its name as a label and has no owner, so it outlives the schedule.
 
+mod group_backups;
+mod snapshots;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_api::k8s::backup::extended::{DAMAGED, SOURCE_VOLUME, VolumeBackup, VolumeSchedule, VolumeScheduleStatus};
+use ballast_api::k8s::backup::extended::{DAMAGED, VolumeBackup, VolumeSchedule, VolumeScheduleStatus};
 use ballast_api::k8s::backup::{RESTORING, SCHEDULE, VolumeBackupSpec};
+use ballast_api::k8s::labels::REVERT_WRITING;
 use ballast_kubeutil::write::is_status;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kube::api::{
-    ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams, PostParams,
-    Preconditions,
-};
+use kube::ResourceExt as _;
+use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::{Selector, SelectorExt as _};
-use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
+use self::snapshots::created_by;
+use super::Next;
 use super::context::Context;
 use super::error::Error;
-use super::{Next, volumes};
+use super::volumes::{self, Bound};
 use crate::model::schedule::{Outcome, Run, Times, expired, last_complete, times, to_verify};
 use crate::model::{COMPLETED, FAILED, created, is_purged, names, pending_verification, phase_of, rfc3339};
 
@@ -65,6 +68,7 @@ async fn advance(
     if spec.backup.is_none() && (spec.full_schedule.is_some() || spec.verify_schedule.is_some()) {
         return Err(Error::Failed(String::from("spec.fullSchedule and spec.verifySchedule need spec.backup")));
     }
+    check_group(schedule)?;
     let due = |field, expression: &Option<String>, since| match expression {
         Some(expression) => cron(context, field, expression, since).map(|times| times.due),
         None => Ok(None),
@@ -76,13 +80,22 @@ async fn advance(
     let mut runs = match &spec.backup {
         Some(backup) => {
             context.location(&backup.location, schedule).await?;
+            if times.due.is_some() {
+                let all = context.beside::<VolumeBackup>(schedule).list(&created_by(schedule)).await?;
+                group_backups::recover(context, &all.items).await?;
+            }
             backups(context, schedule).await?
         }
-        None => snapshots(context, schedule).await?,
+        None => snapshots::runs(context, schedule).await?,
     };
     if let Some(time) = times.due {
-        status.message = run(context, schedule, &selector, &runs, (time, full)).await?;
-        status.last_schedule_time = Some(rfc3339(time));
+        match run(context, schedule, &selector, &runs, (time, full)).await {
+            Ok(skipped) => (status.message, status.last_schedule_time) = (skipped, Some(rfc3339(time))),
+            Err(Error::Waiting(problem) | Error::Blocked(problem)) if spec.group.is_some() => {
+                status.message = format!("the group snapshot failed and will be retried: {problem}");
+            }
+            Err(error) => return Err(error),
+        }
         if !status.message.is_empty() {
             context.events.warning(schedule, "Skipped", &status.message).await;
         }
@@ -103,6 +116,26 @@ async fn advance(
     Ok(until_next.min(INTERVAL))
 }
 
+fn check_group(schedule: &VolumeSchedule) -> Result<(), Error> {
+    let spec = &schedule.spec;
+    let Some(group) = &spec.group else { return Ok(()) };
+    let expressions = spec.selector.as_ref().and_then(|selector| selector.match_expressions.as_ref());
+    let problem = match &spec.snapshot {
+        None if group.volume_group_snapshot_class_name.is_some() => {
+            "spec.group.volumeGroupSnapshotClassName needs spec.snapshot"
+        }
+        Some(snapshot) if snapshot.volume_snapshot_class_name.is_some() => {
+            "with spec.group, set spec.group.volumeGroupSnapshotClassName instead of volumeSnapshotClassName"
+        }
+        // The snapshot controller would ignore them, and include other PVCs.
+        Some(_) if expressions.is_some_and(|expressions| !expressions.is_empty()) => {
+            "a VolumeGroupSnapshot's selector can have only matchLabels"
+        }
+        _ => return Ok(()),
+    };
+    Err(Error::Failed(problem.to_owned()))
+}
+
 fn cron(context: &Context, field: &str, expression: &str, since: Timestamp) -> Result<Times, Error> {
     times(expression, since, context.services.now()).map_err(|error| Error::Failed(format!("spec.{field} {error}")))
 }
@@ -116,38 +149,50 @@ async fn run(
     runs: &[Run],
     (time, full): (Timestamp, Option<Timestamp>),
 ) -> Result<String, Error> {
-    let (mut problems, mut selected) = (Vec::new(), 0);
+    let spec = &schedule.spec;
+    let (mut problems, mut selected, mut members) = (Vec::new(), 0, Vec::new());
+    let is_group_snapshot = spec.group.is_some() && spec.backup.is_none();
     for claim in context.beside::<PersistentVolumeClaim>(schedule).list(&ListParams::default()).await? {
         if !selector.matches(claim.labels()) || claim.metadata.deletion_timestamp.is_some() {
             continue;
         }
         let bound = match volumes::bound(context, &claim).await {
-            Err(Error::Waiting(_) | Error::Failed(_)) => continue,
+            // A VolumeGroupSnapshot includes every PVC that its selector matches.
+            Err(Error::Waiting(problem) | Error::Failed(problem)) => {
+                problems.extend(is_group_snapshot.then_some(problem));
+                continue;
+            }
             bound => bound?,
         };
         selected += 1;
         let claim = claim.name_any();
         let name = names::scheduled(&schedule.name_any(), &claim, time);
-        let busy = runs.iter().find(|run| run.claim == claim && run.outcome == Outcome::InProgress && run.name != name);
         let is_full = full.is_some() && last_complete(runs, &bound.volume.name_any()) < full;
-        let volume = bound.persistent.name_any();
-        let problem = if let Some(earlier) = busy {
-            format!("{} has not finished", earlier.name)
-        } else if bound.volume.annotations().contains_key(RESTORING) {
-            String::from("it has not been restored completely")
-        } else if schedule.spec.backup.is_none() && bound.persistent.spec.is_none_or(|spec| spec.csi.is_none()) {
-            String::from("VolumeSnapshots need a CSI volume")
+        let problem = if let Some(problem) = busy(runs, &claim, &name).or_else(|| obstacle(schedule, &bound)) {
+            problem
+        } else if spec.group.is_some() {
+            members.push(Selected { name, claim, bound, is_full });
+            continue;
         } else {
-            match create(context, schedule, &name, (&claim, &volume), is_full).await {
+            match create(context, schedule, &Selected { name, claim: claim.clone(), bound, is_full }).await {
                 Ok(()) => continue,
                 Err(error @ Error::Api(_)) => return Err(error),
                 Err(error) => error.to_string(),
             }
         };
-        problems.push(format!("skipped PVC {claim}: {problem}"));
+        let skipped = if spec.group.is_some() { "" } else { "skipped " };
+        problems.push(format!("{skipped}PVC {claim}: {problem}"));
     }
     if selected == 0 {
         return Ok(String::from("no bound PVC of Ballast matches the selector"));
+    }
+    if spec.group.is_some() {
+        let name = names::scheduled(&schedule.name_any(), "group", time);
+        problems.extend(busy(runs, "", &name));
+        match problems.first_mut() {
+            Some(first) => first.insert_str(0, "skipped the whole group: "),
+            None => create_group(context, schedule, runs, &name, members).await?,
+        }
     }
     if problems.len() > PROBLEMS_SHOWN {
         let more = problems.split_off(PROBLEMS_SHOWN).len();
@@ -156,16 +201,23 @@ async fn run(
     Ok(problems.join("; "))
 }
 
-fn snapshot_kind() -> ApiResource {
-    ApiResource::from_gvk(&GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", "VolumeSnapshot"))
+/// An earlier run that prevents the one called `name`.
+fn busy(runs: &[Run], claim: &str, name: &str) -> Option<String> {
+    let earlier = runs.iter().find(|run| run.claim == claim && run.outcome == Outcome::InProgress && run.name != name);
+    earlier.map(|earlier| format!("{} has not finished", earlier.name))
 }
 
-fn snapshot_api(context: &Context, schedule: &VolumeSchedule) -> Api<DynamicObject> {
-    Api::namespaced_with(context.client.clone(), &schedule.namespace().unwrap_or_default(), &snapshot_kind())
-}
-
-fn created_by(schedule: &VolumeSchedule) -> ListParams {
-    ListParams::default().labels(&format!("{SCHEDULE}={}", schedule.name_any()))
+fn obstacle(schedule: &VolumeSchedule, Bound { persistent, volume }: &Bound) -> Option<String> {
+    let problem = if volume.annotations().contains_key(RESTORING) {
+        "it has not been restored completely"
+    } else if volume.annotations().contains_key(REVERT_WRITING) {
+        "it is being reverted"
+    } else if schedule.spec.backup.is_none() && persistent.spec.as_ref().is_none_or(|spec| spec.csi.is_none()) {
+        "VolumeSnapshots need a CSI volume"
+    } else {
+        return None;
+    };
+    Some(problem.to_owned())
 }
 
 async fn backups(context: &Context, schedule: &VolumeSchedule) -> Result<Vec<Run>, Error> {
@@ -177,6 +229,9 @@ async fn backups(context: &Context, schedule: &VolumeSchedule) -> Result<Vec<Run
             .and_then(|status| status.verification.as_ref())
             .is_some_and(|last| last.result == DAMAGED)
     };
+    let kept = || all.iter().filter(|backup| !is_purged(backup) && backup.metadata.deletion_timestamp.is_none());
+    // Like a damaged backup, part of a group does not displace an older run.
+    let incomplete = group_backups::incomplete(kept().filter(|backup| !is_damaged(backup)));
     let run = |backup: &VolumeBackup| Run {
         name: backup.name_any(),
         uid: backup.uid().unwrap_or_default(),
@@ -186,80 +241,61 @@ async fn backups(context: &Context, schedule: &VolumeSchedule) -> Result<Vec<Run
         is_being_verified: pending_verification(backup).is_some(),
         outcome: match phase_of(backup) {
             COMPLETED if is_damaged(backup) => Outcome::Damaged,
+            COMPLETED if backup.uid().is_some_and(|uid| incomplete.contains(&uid)) => Outcome::Damaged,
             COMPLETED => Outcome::Succeeded,
             FAILED => Outcome::Failed,
             _ => Outcome::InProgress,
         },
     };
-    Ok(all
-        .iter()
-        .filter(|backup| !is_purged(backup) && backup.metadata.deletion_timestamp.is_none())
-        .map(run)
-        .collect())
+    Ok(kept().map(run).collect())
 }
 
-async fn snapshots(context: &Context, schedule: &VolumeSchedule) -> Result<Vec<Run>, Error> {
-    let all = snapshot_api(context, schedule).list(&created_by(schedule)).await;
-    if is_status(&all, 404) {
-        return Err(Error::Blocked(String::from("the cluster has no VolumeSnapshot CRDs")));
-    }
-    let claims = context.beside::<PersistentVolumeClaim>(schedule).list(&ListParams::default()).await?;
-    let claim_of = |snapshot: &DynamicObject| {
-        snapshot.data["spec"]["source"]["persistentVolumeClaimName"].as_str().unwrap_or_default().to_owned()
-    };
-    // Earlier releases set no annotation. A snapshot that is younger than its PVC is of that PVC's volume.
-    let current_volume = |snapshot: &DynamicObject| {
-        let name = claim_of(snapshot);
-        let claim = claims.iter().find(|claim| claim.name_any() == name && created(*claim) <= created(snapshot))?;
-        claim.spec.as_ref()?.volume_name.clone()
-    };
-    let run = |snapshot: &DynamicObject| Run {
-        name: snapshot.name_any(),
-        uid: snapshot.uid().unwrap_or_default(),
-        claim: claim_of(snapshot),
-        volume: snapshot
-            .annotations()
-            .get(SOURCE_VOLUME)
-            .cloned()
-            .or_else(|| current_volume(snapshot))
-            .unwrap_or_default(),
-        is_being_verified: false,
-        created: created(snapshot),
-        outcome: match &snapshot.data["status"] {
-            status if status["readyToUse"] == true => Outcome::Succeeded,
-            status if status["error"].is_object() => Outcome::Failed,
-            _ => Outcome::InProgress,
-        },
-    };
-    Ok(all?.iter().filter(|snapshot| snapshot.metadata.deletion_timestamp.is_none()).map(run).collect())
-}
-
-async fn create(
-    context: &Context,
-    schedule: &VolumeSchedule,
-    name: &str,
-    (claim, volume): (&str, &str),
+/// A PVC's part in a run.
+struct Selected {
+    /// Of its backup or snapshot.
+    name: String,
+    claim: String,
+    bound: Bound,
     is_full: bool,
-) -> Result<(), Error> {
-    let labels = Some([(SCHEDULE.to_owned(), schedule.name_any())].into());
-    let result = if let Some(backup) = &schedule.spec.backup {
-        let spec = VolumeBackupSpec { claim_name: claim.to_owned(), location: backup.location.clone(), purge: false };
-        let mut backup = VolumeBackup::new(name, spec.into());
-        backup.spec.full = is_full.then_some(true);
-        backup.metadata.labels = labels;
-        context.beside::<VolumeBackup>(schedule).create(&PostParams::default(), &backup).await.map(drop)
-    } else {
-        let mut spec = json!({"source": {"persistentVolumeClaimName": claim}});
-        if let Some(class) = schedule.spec.snapshot.as_ref().and_then(|spec| spec.volume_snapshot_class_name.as_ref()) {
-            spec["volumeSnapshotClassName"] = json!(class);
-        }
-        let mut snapshot = DynamicObject::new(name, &snapshot_kind()).data(json!({"spec": spec}));
-        snapshot.metadata.labels = labels;
-        snapshot.annotations_mut().insert(SOURCE_VOLUME.to_owned(), volume.to_owned());
-        snapshot_api(context, schedule).create(&PostParams::default(), &snapshot).await.map(drop)
+}
+
+/// `None` if the schedule takes snapshots.
+fn new_backup(schedule: &VolumeSchedule, selected: &Selected) -> Option<VolumeBackup> {
+    let location = schedule.spec.backup.as_ref()?.location.clone();
+    let spec = VolumeBackupSpec { claim_name: selected.claim.clone(), location, purge: false };
+    let mut backup = VolumeBackup::new(&selected.name, spec.into());
+    backup.spec.full = selected.is_full.then_some(true);
+    backup.labels_mut().insert(SCHEDULE.to_owned(), schedule.name_any());
+    Some(backup)
+}
+
+async fn create(context: &Context, schedule: &VolumeSchedule, selected: &Selected) -> Result<(), Error> {
+    let Some(backup) = new_backup(schedule, selected) else {
+        let volume = selected.bound.persistent.name_any();
+        return snapshots::create(context, schedule, &selected.name, (&selected.claim, &volume)).await;
     };
+    let result = context.beside::<VolumeBackup>(schedule).create(&PostParams::default(), &backup).await.map(drop);
     // An interrupted run has created it already.
     if is_status(&result, 409) { Ok(()) } else { Ok(result?) }
+}
+
+async fn create_group(
+    context: &Context,
+    schedule: &VolumeSchedule,
+    runs: &[Run],
+    name: &str,
+    members: Vec<Selected>,
+) -> Result<(), Error> {
+    if schedule.spec.backup.is_none() {
+        let volumes = members.iter().map(|member| member.bound.persistent.name_any()).collect();
+        return snapshots::create_group(context, schedule, name, volumes).await;
+    }
+    // Only an attempt that succeeded has left backups.
+    if members.iter().any(|member| runs.iter().any(|run| run.name == member.name)) {
+        return Ok(());
+    }
+    let wanted = members.into_iter().filter_map(|member| Some((new_backup(schedule, &member)?, member.bound.volume)));
+    group_backups::create(context, schedule, wanted.collect()).await
 }
 
 async fn expire(context: &Context, schedule: &VolumeSchedule, old: &Run) -> Result<(), Error> {
@@ -268,7 +304,7 @@ async fn expire(context: &Context, schedule: &VolumeSchedule, old: &Run) -> Resu
         context.beside::<VolumeBackup>(schedule).patch(&old.name, &PatchParams::default(), &patch).await?;
     } else {
         let same = Preconditions { uid: Some(old.uid.clone()), resource_version: None };
-        snapshot_api(context, schedule).delete(&old.name, &DeleteParams::default().preconditions(same)).await?;
+        snapshots::api(context, schedule).delete(&old.name, &DeleteParams::default().preconditions(same)).await?;
     }
     context.events.normal(schedule, "Expired", &format!("deleting {}", old.name)).await;
     Ok(())

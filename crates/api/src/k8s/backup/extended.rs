@@ -15,6 +15,12 @@ use serde::{Deserialize, Serialize};
 /// Annotation on a scheduled VolumeSnapshot: the PersistentVolume that it was taken of.
 pub const SOURCE_VOLUME: &str = "openebs.io/source-volume";
 
+/// Annotation on a scheduled VolumeBackup whose snapshot is part of a group: `SIZE/ATTEMPT`, the same on
+/// all members. The schedule takes that snapshot, and nothing else may.
+pub const GROUP: &str = "openebs.io/group";
+/// Annotation beside [`GROUP`], until every member has its snapshot.
+pub const GROUP_PENDING: &str = "openebs.io/group-pending";
+
 /// The backup was read completely and has no damage.
 pub const INTACT: &str = "Intact";
 /// An object is missing or corrupt.
@@ -192,6 +198,20 @@ pub struct VolumeScheduleSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 256))]
     pub verify_schedule: Option<String>,
+    /// Makes all PVCs of a run show one instant. With `snapshot`, each run is one VolumeGroupSnapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<ScheduledGroup>,
+}
+
+/// Settings of a schedule's group snapshots.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct ScheduledGroup {
+    /// Only with `spec.snapshot`. The default is the driver's default VolumeGroupSnapshotClass.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 253))]
+    pub volume_group_snapshot_class_name: Option<String>,
 }
 
 /// When a schedule runs.
