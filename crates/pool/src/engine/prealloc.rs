@@ -18,6 +18,8 @@ use crate::format::BLOCK;
 /// Bytes per write. They are small unless space is urgent, because a journal flush waits for them.
 const SMALL: u64 = 64 << 10;
 const LARGE: u64 = 1 << 20;
+/// Small writes between two looks at the pool's state, each of which takes its lock.
+const WRITES_PER_LOOK: u32 = 8;
 
 #[derive(Default)]
 pub(crate) struct Preallocator {
@@ -67,9 +69,10 @@ pub(crate) fn step(engine: &Engine, force: bool) -> Result<bool> {
         let state = engine.state();
         !force && !state.health().is_closing() && state.alloc().has_headroom(number)
     };
-    let mut begun = Instant::now();
+    let (mut begun, mut small_writes) = (Instant::now(), 0_u32);
     let piece = || {
-        let has_time = has_time();
+        let has_time = !small_writes.is_multiple_of(WRITES_PER_LOOK) || has_time();
+        small_writes += u32::from(has_time);
         if has_time {
             std::thread::sleep(begun.elapsed());
         }

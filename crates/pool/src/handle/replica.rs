@@ -167,8 +167,11 @@ impl Replica {
 
     /// Up to `count` entries from the start of a range, without the payload of writes and without I/O.
     pub fn records_without_payload(&self, range: Range<u64>, count: usize) -> Vec<LogRecord> {
+        if range.is_empty() || count == 0 {
+            return Vec::new();
+        }
         let last = |summary: &Summary| summary.last_entry(range.start).map(|(entry, _)| without_payload(entry));
-        if let Some(record) = self.published.read(last).flatten().filter(|_| !range.is_empty() && count > 0) {
+        if let Some(record) = self.published.read(last).flatten() {
             return vec![record];
         }
         self.with_state(|rs| {

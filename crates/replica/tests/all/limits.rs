@@ -88,7 +88,7 @@ async fn a_read_of_more_than_one_mebibyte_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unbatched_write_takes_each_pools_lock_few_times() {
+async fn an_unbatched_write_takes_each_pools_lock_at_most_8_times() {
     let group = Group::with_pools(3, 200 << 20).await;
     let (leader, mut client) = group.open(TargetId::random(), true).await;
     let pools: Vec<&Pool> = group.nodes.iter().filter_map(|node| node.pool.as_ref()).collect();
@@ -111,6 +111,6 @@ async fn an_unbatched_write_takes_each_pools_lock_few_times() {
     counts.iter_mut().for_each(|counts| counts.sort_unstable());
     let medians: Vec<u64> = counts.iter().map(|counts| counts[counts.len() / 2]).collect();
     println!("leader: {leader}, acquisitions: {medians:?}");
-    assert!(medians.iter().all(|median| (1..=12).contains(median)), "{medians:?}");
+    assert!(medians.iter().all(|median| (1..=8).contains(median)), "{medians:?}");
     group.stop().await;
 }
