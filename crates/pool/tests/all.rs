@@ -20,6 +20,7 @@ mod all {
     mod mirror;
     mod model;
     mod resilver;
+    mod rolling_snapshots;
     mod scrub;
     mod snapshot_reader;
     mod threads;

@@ -68,8 +68,9 @@ impl<'a> Replay<'a> {
     }
 
     fn roll_back(&mut self, slot: u32, to: &Snapshot) -> Result<()> {
-        let mut leaves = self.state.replicas().live(slot)?.map().recently_changed(to.generation);
-        leaves.extend(leaves_changed(self.meta, slot, to.generation)?);
+        let later = to.generation + 1..=u32::MAX;
+        let mut leaves = self.state.replicas().live(slot)?.map().recently_changed(later.clone());
+        leaves.extend(leaves_changed(self.meta, slot, later)?);
         for number in leaves {
             let read = |generation| leaf_of(self.state.replicas(), self.meta, (slot, generation), number);
             let (_, then) = read(to.generation)?;

@@ -6,6 +6,8 @@ use super::Bitmap;
 
 /// The warning comes this many percentage points below the threshold.
 const WARNING_MARGIN: u8 = 10;
+/// Expendable data should go this many percentage points below the threshold.
+const SHORT_MARGIN: u8 = 5;
 
 /// Logs each crossing once. In both checks, `lasting` returns the used blocks that are not freed
 /// automatically; it is expensive, so it is called only near the threshold.
@@ -29,6 +31,11 @@ impl Threshold {
     /// Whether `blocks` more stay a percentage point below the threshold.
     pub(crate) fn leaves_room(&self, bitmap: &Bitmap, blocks: u64) -> bool {
         (bitmap.used() + blocks) * 100 <= bitmap.capacity() * u64::from(self.percent.saturating_sub(1))
+    }
+
+    pub(crate) fn is_short(&self, bitmap: &Bitmap, lasting: impl FnOnce() -> u64) -> bool {
+        let limit = bitmap.capacity() * u64::from(self.percent.saturating_sub(SHORT_MARGIN));
+        bitmap.used() * 100 > limit && lasting() * 100 > limit
     }
 
     pub(crate) fn is_near(&mut self, bitmap: &Bitmap, lasting: impl FnOnce() -> u64) -> bool {

@@ -67,7 +67,7 @@ impl BlockMap {
         dead.sort_by_key(|(generation, _)| *generation);
         touched.sort_unstable();
         touched.dedup();
-        self.gc.outdated.extend(touched.iter().map(|(_, leaf)| *leaf));
+        touched.iter().for_each(|(generation, leaf)| _ = self.gc.outdated.entry(*leaf).or_insert(*generation));
         let mut pieces: Vec<(u32, DeadPiece)> = Vec::new();
         for chunk in dead.chunk_by(|a, b| a.0 == b.0).flat_map(|generation| generation.chunks(PIECE)) {
             let blocks = chunk.iter().map(|(_, block)| *block).collect();
@@ -80,6 +80,7 @@ impl BlockMap {
                 None => pieces.push((chunk[0].0, DeadPiece { leaves, blocks: Vec::new() })),
             }
         }
+        self.lineage.storing = touched;
         pieces
     }
 
@@ -96,6 +97,11 @@ impl BlockMap {
             cached.frozen = true;
             take(*number, cached.version, &cached.leaf);
         }
+    }
+
+    /// The checkpoint has stored the dead lists.
+    pub(crate) fn lineage_stored(&mut self) {
+        self.lineage.storing = Vec::new();
     }
 
     /// The checkpoint has stored a leaf, so it may be evicted.

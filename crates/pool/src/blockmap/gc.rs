@@ -4,10 +4,11 @@
 //! view shows. It takes one step before each checkpoint, which stores the result atomically.
 //!
 //! A job is not stored: after a crash it starts again and finds less. So a dead list keeps its leaf
-//! numbers until all of those leaves have been visited.
+//! numbers until all of those leaves have been visited. While an older snapshot exists, the list of a
+//! generation keeps the leaves that still have a version of that generation.
 
-use std::collections::BTreeSet;
-use std::ops::Range;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Range, RangeInclusive};
 
 use super::lineage::Dropped;
 use super::versions::WHOLE;
@@ -20,6 +21,8 @@ use crate::meta::{Change, MetaStore, Pair};
 /// Dead list pieces and leaves in one step.
 pub(crate) const STEP_PIECES: usize = 256;
 pub(crate) const STEP_LEAVES: usize = 4096;
+/// The most deleted versions that a job remembers. The others stay listed, which only costs space.
+const MAX_UNLISTED: usize = 1 << 20;
 
 type KeyRange = (Vec<u8>, Vec<u8>);
 
@@ -28,8 +31,8 @@ type KeyRange = (Vec<u8>, Vec<u8>);
 pub(super) struct Progress {
     job: Option<Job>,
     percent: Option<u8>,
-    /// Leaves with a newly stored version, so that an older one may become a delta.
-    pub(super) outdated: BTreeSet<u64>,
+    /// Leaves with newly stored versions, so that older ones may become deltas, and the first new version.
+    pub(super) outdated: BTreeMap<u64, u32>,
     /// Leaves from this number on may have such versions from before the pool was opened.
     unscanned: Option<u64>,
     /// The generation that a deleted map has been torn down to.
@@ -51,6 +54,8 @@ pub(crate) struct Job {
     leaves: BTreeSet<u64>,
     /// Pieces whose leaf numbers can be removed at the end.
     listed_by: Vec<Vec<u8>>,
+    /// Deleted versions, to remove from the lists that an older snapshot keeps.
+    unlisted: BTreeSet<(u32, u64)>,
     /// The log refers to a skipped block until this index is purged.
     purge: u64,
     /// For the progress report: an upper bound on the pieces, those read, and the most leaves queued.
@@ -68,7 +73,8 @@ pub(crate) enum Work {
 
 /// What compaction can do for a map.
 pub(crate) enum Compaction {
-    Leaf(u64),
+    /// A leaf, and its first version that compaction has not seen.
+    Leaf(u64, u32),
     /// List the stored leaves from this number on, and call [`BlockMap::add_compaction_candidates`].
     Scan(u64),
 }
@@ -88,9 +94,13 @@ pub(crate) fn pieces_after(slot: u32, generation: Option<u32>) -> KeyRange {
     (dead_key(slot, generation.map_or(0, |generation| generation + 1), 0), dead_key(slot, u32::MAX, u64::MAX))
 }
 
-/// The leaves that changed after a generation, according to the stored dead lists.
-pub(crate) fn leaves_changed(meta: &dyn MetaStore, slot: u32, generation: u32) -> Result<BTreeSet<u64>> {
-    let (mut from, to) = pieces_after(slot, Some(generation));
+/// The leaves that got a version in these generations, according to the stored dead lists.
+pub(crate) fn leaves_changed(
+    meta: &dyn MetaStore,
+    slot: u32,
+    generations: RangeInclusive<u32>,
+) -> Result<BTreeSet<u64>> {
+    let (mut from, to) = (dead_key(slot, *generations.start(), 0), dead_key(slot, *generations.end(), u64::MAX));
     let mut leaves = BTreeSet::new();
     loop {
         let pieces = meta.scan(&from, &to, STEP_PIECES)?;
@@ -173,8 +183,44 @@ impl Job {
         self.ranges.is_empty().then(|| self.leaves.pop_first()).flatten()
     }
 
-    /// Removes the leaf numbers from one step's pieces.
+    /// The generations of the oldest and the newest deleted snapshot.
+    pub(crate) fn deleted(&self) -> Option<(u32, u32)> {
+        self.generations.first().copied().zip(self.generations.last().copied())
+    }
+
+    /// Records a deleted version of a leaf, for [`Self::drop_lists`].
+    pub(crate) fn unlist(&mut self, version: u32, leaf: u64) {
+        if self.unlisted.len() < MAX_UNLISTED {
+            self.unlisted.insert((version, leaf));
+        }
+    }
+
+    /// Removes deleted versions from the lists of one step's generations.
+    fn prune_lists(&mut self, meta: &dyn MetaStore) -> Result<Vec<Change>> {
+        let (mut changes, mut read) = (Vec::new(), 0);
+        while read < STEP_PIECES
+            && let Some((generation, _)) = self.unlisted.first().copied()
+        {
+            let later = self.unlisted.split_off(&(generation + 1, 0));
+            let deleted = std::mem::replace(&mut self.unlisted, later);
+            let (from, to) = (dead_key(self.slot, generation, 0), dead_key(self.slot, generation, u64::MAX));
+            let pieces = meta.scan(&from, &to, STEP_PIECES)?;
+            read += 1 + pieces.len();
+            for (key, value) in pieces {
+                let Some(mut piece) = unless_damaged(decode_piece(self.slot, &value))? else { continue };
+                let before = piece.leaves.len();
+                piece.leaves.retain(|leaf| !deleted.contains(&(generation, *leaf)));
+                changes.extend((piece.leaves.len() < before).then(|| store_piece(key, &piece)));
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Removes leaf numbers from one step's pieces.
     pub(crate) fn drop_lists(&mut self, meta: &dyn MetaStore) -> Result<Vec<Change>> {
+        if self.listed_by.is_empty() {
+            return self.prune_lists(meta);
+        }
         let mut changes = Vec::new();
         for key in self.listed_by.split_off(self.listed_by.len().saturating_sub(STEP_PIECES)) {
             let Some(value) = meta.get(&key)? else { continue };
@@ -247,7 +293,7 @@ impl BlockMap {
     /// Takes the job back after a step.
     pub(crate) fn end_gc_step(&mut self, job: Job, logged: Range<u64>) {
         self.dirty = true;
-        if !job.is_finishing() || !job.listed_by.is_empty() {
+        if !job.is_finishing() || !job.listed_by.is_empty() || !job.unlisted.is_empty() {
             self.gc.percent = Some(job.percent());
             self.gc.job = Some(job);
             return;
@@ -271,6 +317,11 @@ impl BlockMap {
     /// Progress in percent. `None` if there is no work, or the rest waits for a purge.
     pub(crate) fn gc_progress(&self, purged: u64) -> Option<u8> {
         self.gc.percent.or_else(|| self.lineage.dropped.values().any(|when| when.purge <= purged).then_some(0))
+    }
+
+    /// Whether blocks of deleted snapshots wait for a later purge than that of index `purged`.
+    pub(crate) fn gc_awaits_purge(&self, purged: u64) -> bool {
+        self.lineage.dropped.values().any(|when| when.purge > purged)
     }
 
     /// Whether a leaf can have enough versions for some to be deltas.
@@ -297,12 +348,13 @@ impl BlockMap {
     }
 
     pub(crate) fn next_compaction(&mut self) -> Option<Compaction> {
-        self.gc.outdated.pop_first().map(Compaction::Leaf).or_else(|| self.gc.unscanned.take().map(Compaction::Scan))
+        let leaf = self.gc.outdated.pop_first().map(|(leaf, new)| Compaction::Leaf(leaf, new));
+        leaf.or_else(|| self.gc.unscanned.take().map(Compaction::Scan))
     }
 
     /// Records the result of a scan, and where the next one starts.
     pub(crate) fn add_compaction_candidates(&mut self, leaves: impl Iterator<Item = u64>, next: Option<u64>) {
-        self.gc.outdated.extend(leaves);
+        self.gc.outdated.extend(leaves.map(|leaf| (leaf, 0)));
         self.gc.unscanned = next;
     }
 }

@@ -71,6 +71,8 @@ pub(crate) struct Lineage {
     pub(crate) dead: Vec<(u32, DeadBlock)>,
     /// Leaves that got a new version, likewise.
     pub(super) touched: Vec<(u32, u64)>,
+    /// Those that the latest checkpoint took, which may still be in progress.
+    pub(super) storing: Vec<(u32, u64)>,
     /// Versions that snapshots show and that are not stored yet, by leaf number and version.
     pub(crate) past: BTreeMap<(u64, u32), Arc<Leaf>>,
 }
@@ -116,7 +118,7 @@ impl Lineage {
     }
 
     /// The last snapshot that ended an earlier generation. It has the latest birth among those.
-    fn last_before(&self, generation: u32) -> Option<&Snapshot> {
+    pub(crate) fn last_before(&self, generation: u32) -> Option<&Snapshot> {
         self.snapshots[..self.snapshots.partition_point(|s| s.generation < generation)].last()
     }
 

@@ -1,6 +1,7 @@
 //! Taking, deleting, receiving and rolling back to snapshots.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use ballast_api::SnapshotId;
 
@@ -92,11 +93,11 @@ impl BlockMap {
         self.dirty = true;
     }
 
-    /// The leaves in memory that changed after a generation. The rest are in the stored dead lists.
-    pub(crate) fn recently_changed(&self, generation: u32) -> BTreeSet<u64> {
-        let touched = self.lineage.touched.iter().filter(|(at, _)| *at > generation).map(|(_, number)| *number);
-        let cached = self.leaves.iter().filter(|(_, cached)| cached.version > generation).map(|(number, _)| *number);
-        touched.chain(cached).collect()
+    /// The leaves in memory that got a version in these generations. The rest are in the stored dead lists.
+    pub(crate) fn recently_changed(&self, generations: RangeInclusive<u32>) -> BTreeSet<u64> {
+        let touched = self.lineage.touched.iter().chain(&self.lineage.storing).copied();
+        let cached = self.leaves.iter().map(|(number, cached)| (cached.version, *number));
+        touched.chain(cached).filter(|(at, _)| generations.contains(at)).map(|(_, number)| number).collect()
     }
 
     /// Adopts the snapshots of a full rebuild's next round, which may add some and omit others.

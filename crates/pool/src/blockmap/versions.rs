@@ -10,6 +10,8 @@
 //!
 //! New versions are stored whole, and later checkpoints compact the third newest. The candidates are not
 //! stored: after a restart a leaf waits for its next version, unless metadata space is short.
+//!
+//! A leaf may have thousands of versions, so compaction and garbage collection read only a [`Run`] of them.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -24,6 +26,9 @@ use crate::meta::{Change, MetaRead, MetaStore, Pair};
 
 /// The number of newest versions that stay whole.
 pub(crate) const WHOLE: usize = 2;
+/// Compaction also considers this many whole versions before the new ones. That is more than
+/// [`WHOLE`], to include those that a restart has left behind.
+const LOOK_BACK: usize = 4;
 
 /// Whether a version is never a delta. A hash selects one in 32, so that no regular snapshot schedule
 /// avoids them.
@@ -109,6 +114,67 @@ pub(crate) fn all_versions(meta: &dyn MetaStore, volume: VolumeId, slot: u32, nu
     assemble(whole, deltas).ok_or_else(|| damaged(volume, number))
 }
 
+/// Consecutive versions of a leaf, oldest first. The last one is whole.
+#[derive(Default)]
+pub(crate) struct Run {
+    pub(crate) versions: Vec<Stored>,
+    /// Whether the leaf has newer versions.
+    has_newer: bool,
+}
+
+impl Run {
+    /// The versions from `first` to the first whole one after `last`, or else to the newest.
+    fn read(meta: &dyn MetaStore, volume: VolumeId, slot: u32, number: u64, first: u32, last: u32) -> Result<Self> {
+        let later = meta.keys(&key_after_leaf(slot, number, last), &leaf_key(slot, number + 1, 0), WHOLE)?;
+        let end = later.first().and_then(|key| leaf_of_key(key)).map_or(u32::MAX, |(_, version)| version);
+        let whole = meta.scan(&leaf_key(slot, number, first), &key_after_leaf(slot, number, end), usize::MAX)?;
+        let deltas = meta.scan(&delta_key(slot, number, first), &delta_key(slot, number, end), usize::MAX)?;
+        let versions = assemble(whole, deltas).ok_or_else(|| damaged(volume, number))?;
+        Ok(Self { versions, has_newer: later.len() > 1 })
+    }
+
+    /// [`relink`] for this run.
+    pub(crate) fn relink(&self, slot: u32, number: u64, keep: impl Fn(usize) -> bool) -> Vec<Change> {
+        relink_before(slot, number, &self.versions, usize::from(self.has_newer), keep)
+    }
+
+    /// The versions that only deleted snapshots after generation `floor` and up to `last` may have shown,
+    /// with their neighbours. No checkpoint may run meanwhile.
+    pub(crate) fn after_deletion(
+        meta: &dyn MetaStore,
+        (volume, slot, number): (VolumeId, u32, u64),
+        floor: Option<u32>,
+        last: u32,
+    ) -> Result<Self> {
+        let mut first = 0;
+        if let Some(floor) = floor {
+            let whole = meta.last(&leaf_key(slot, number, 0), &key_after_leaf(slot, number, floor))?;
+            let delta = meta.last(&delta_key(slot, number, 0), &delta_key(slot, number, floor + 1))?;
+            first = whole.iter().chain(&delta).filter_map(version_of).max().unwrap_or(0);
+        }
+        Self::read(meta, volume, slot, number, first, last)
+    }
+
+    /// The versions that may become deltas, now that those from generation `new` on are stored. With 0,
+    /// these are all. No checkpoint may run meanwhile.
+    pub(crate) fn to_compact(
+        meta: &dyn MetaStore,
+        (volume, slot, number): (VolumeId, u32, u64),
+        new: u32,
+    ) -> Result<Self> {
+        let mut first = new;
+        if new > 0 {
+            let delta = meta.last(&delta_key(slot, number, 0), &delta_key(slot, number, new))?;
+            let floor = leaf_key(slot, number, delta.as_ref().and_then(version_of).map_or(0, |version| version + 1));
+            for _ in 0..LOOK_BACK {
+                let Some(older) = meta.last(&floor, &leaf_key(slot, number, first))? else { break };
+                first = version_of(&older).unwrap_or(0);
+            }
+        }
+        Self::read(meta, volume, slot, number, first, u32::MAX)
+    }
+}
+
 /// The newest version of a leaf up to a generation.
 pub(crate) fn version_at(
     meta: &dyn MetaRead,
@@ -138,6 +204,11 @@ pub(crate) fn version_at(
 /// The changes that delete the versions which `keep` rejects, and store each remaining one whole or as
 /// a delta, as the invariant requires.
 pub(crate) fn relink(slot: u32, number: u64, all: &[Stored], keep: impl Fn(usize) -> bool) -> Vec<Change> {
+    relink_before(slot, number, all, 0, keep)
+}
+
+/// At least `newer` versions follow `all`.
+fn relink_before(slot: u32, number: u64, all: &[Stored], newer: usize, keep: impl Fn(usize) -> bool) -> Vec<Change> {
     let mut changes = Vec::new();
     let mut kept: Vec<&Stored> = Vec::new();
     let mut next_is_deleted = false;
@@ -148,7 +219,7 @@ pub(crate) fn relink(slot: u32, number: u64, all: &[Stored], keep: impl Fn(usize
             next_is_deleted = true;
             continue;
         }
-        let next = kept.last().filter(|_| kept.len() >= WHOLE && !stays_whole(stored.version));
+        let next = kept.last().filter(|_| kept.len() + newer >= WHOLE && !stays_whole(stored.version));
         match next {
             Some(next) if !stored.is_delta || next_is_deleted => {
                 let delta = Delta::between(&stored.leaf, &next.leaf).encode();

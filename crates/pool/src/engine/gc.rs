@@ -5,7 +5,7 @@
 
 use super::{Engine, teardown};
 use crate::blockmap::gc::{Compaction, Job, STEP_LEAVES, Work, decode_piece};
-use crate::blockmap::versions::{WHOLE, all_versions, relink, whole_versions};
+use crate::blockmap::versions::{Run, WHOLE, whole_versions};
 use crate::error::{Result, unless_damaged};
 use crate::meta::Stopwatch;
 use crate::state::{Kind, State};
@@ -67,16 +67,27 @@ fn drop_unused_versions(engine: &Engine, slot: u32, job: &mut Job) -> Result<()>
         }
         let Some(number) = job.next_leaf() else { break };
         pace.pause();
-        let Some(volume) = engine.state().replicas().get(slot).map(|rs| rs.volume()) else { break };
-        let all = unless_damaged(all_versions(&*engine.meta, volume, slot, number))?.unwrap_or_default();
+        let Some((oldest, newest)) = job.deleted() else { break };
+        let (volume, floor) = {
+            let state = engine.state();
+            let Some(rs) = state.replicas().get(slot) else { break };
+            (rs.volume(), rs.map().lineage().last_before(oldest).map(|snapshot| snapshot.generation))
+        };
+        let run = Run::after_deletion(&*engine.meta, (volume, slot, number), floor, newest);
+        let run = unless_damaged(run)?.unwrap_or_default();
+        let all = &run.versions;
         let keep: Vec<bool> = {
             let state = engine.state();
             let Some(rs) = state.replicas().get(slot) else { break };
             let is_shown =
                 |at: usize| all.get(at + 1).is_none_or(|next| rs.map().lineage().shows(all[at].version, next.version));
-            (0..all.len()).map(is_shown).collect()
+            // A delta before the run may refer to the floor's version, even if that snapshot has just gone.
+            (0..all.len()).map(|at| Some(all[at].version) <= floor || is_shown(at)).collect()
         };
-        let changes = relink(slot, number, &all, |at| keep[at]);
+        if floor.is_some() {
+            all.iter().zip(&keep).filter(|(_, keep)| !**keep).for_each(|(gone, _)| job.unlist(gone.version, number));
+        }
+        let changes = run.relink(slot, number, |at| keep[at]);
         engine.state().stage(changes);
     }
     Ok(())
@@ -105,12 +116,12 @@ fn compact(engine: &Engine, slot: u32, begun: Stopwatch) -> Result<bool> {
                 let next = stored.get(SCAN - 1).map(|(number, _)| number + 1);
                 engine.state().add_compaction_candidates(slot, stored.iter().map(|(number, _)| *number), next);
             }
-            Some(Compaction::Leaf(number)) => {
+            Some(Compaction::Leaf(number, new)) => {
                 visited += 1;
                 meta.pace().pause();
                 if whole_versions(meta, slot, number, number + 1, WHOLE + 1)?.len() > WHOLE {
-                    let all = unless_damaged(all_versions(meta, volume, slot, number))?.unwrap_or_default();
-                    let changes = relink(slot, number, &all, |_| true);
+                    let run = unless_damaged(Run::to_compact(meta, (volume, slot, number), new))?.unwrap_or_default();
+                    let changes = run.relink(slot, number, |_| true);
                     engine.state().stage(changes);
                 }
             }

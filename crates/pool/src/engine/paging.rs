@@ -3,7 +3,7 @@
 //! The lock is not held during a store read, so a checkpoint can make the result stale. Readers detect
 //! that by the checkpoint count and try again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -35,12 +35,14 @@ pub(crate) fn leaves_of_view(engine: &Engine, slot: u32, range: Range<u64>) -> R
 
 /// The leaves that changed after a generation. A snapshot of that generation must exist.
 pub(crate) fn leaves_since(engine: &Engine, slot: u32, generation: u32) -> Result<BTreeSet<u64>> {
-    let mut leaves = {
-        // What a checkpoint in progress has taken is neither in memory nor stored.
-        let _exclusive = engine.exclude_checkpoints();
-        engine.state().replicas().live(slot)?.map().recently_changed(generation)
-    };
-    leaves.extend(leaves_changed(&*engine.meta, slot, generation)?);
+    leaves_between(engine, slot, generation, HEAD)
+}
+
+/// Like [`leaves_since`], up to the view of generation `until`, which must exist too.
+pub(crate) fn leaves_between(engine: &Engine, slot: u32, generation: u32, until: u32) -> Result<BTreeSet<u64>> {
+    // Memory first, because a checkpoint moves the lists from there to the store.
+    let mut leaves = engine.state().replicas().live(slot)?.map().recently_changed(generation + 1..=until);
+    leaves.extend(leaves_changed(&*engine.meta, slot, generation + 1..=until)?);
     Ok(leaves)
 }
 
@@ -101,11 +103,18 @@ pub(crate) fn with_views<T>(
     number: u64,
     inspect: impl FnOnce(&mut State, &[(u32, Arc<Leaf>)]) -> T,
 ) -> Result<Option<T>> {
+    // The snapshots of a live replica never change, so a retry reads only the new ones and the head.
+    // Reading thousands again would never finish between two writes.
+    let (mut known, mut was_live) = (BTreeMap::<u32, Version>::new(), false);
     loop {
         let (checkpoints, generations) = {
             let state = engine.state();
             state.check()?;
             let Some(rs) = state.replicas().get(slot) else { return Ok(None) };
+            let is_live = rs.kind() == Kind::Live;
+            if !(std::mem::replace(&mut was_live, is_live) && is_live) {
+                known.clear();
+            }
             let snapshots = rs.map().lineage().snapshots.iter().rev().map(|s| s.generation);
             let head = (rs.kind() != Kind::Deleted).then_some(HEAD);
             (state.checkpoints().count(), head.into_iter().chain(snapshots).collect::<Vec<_>>())
@@ -113,10 +122,12 @@ pub(crate) fn with_views<T>(
         let (mut leaves, mut shown) = (Vec::new(), None::<Version>);
         for generation in generations {
             // All generations back to a leaf's version show the same leaf.
-            let found = match shown.take().filter(|(version, _)| generation >= *version) {
+            let same = shown.take().filter(|(version, _)| generation >= *version);
+            let found = match same.or_else(|| known.get(&generation).cloned()) {
                 Some(found) => found,
                 None => view_leaf(engine, slot, generation, number)?,
             };
+            known.extend((generation != HEAD).then(|| (generation, found.clone())));
             leaves.push((generation, Arc::clone(&found.1)));
             shown = Some(found);
         }

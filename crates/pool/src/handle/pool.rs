@@ -142,6 +142,11 @@ impl Pool {
         self.engine().takes_writes(&mut self.engine().state())
     }
 
+    /// Whether the pool is close to refusing writes, for lack of blocks or of metadata space.
+    pub fn is_short_of_space(&self) -> bool {
+        self.engine().state().is_short_of_space()
+    }
+
     /// Like [`Pool::takes_writes`], as of the last [`Pool::admit`] or journal batch. It takes no lock.
     pub fn took_writes(&self) -> bool {
         self.engine().took_writes()

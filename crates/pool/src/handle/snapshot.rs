@@ -112,6 +112,11 @@ impl Replica {
         self.pool().engine().blocking(move |engine| accounting::unique_blocks(engine, slot)).await
     }
 
+    /// Whether blocks of deleted snapshots are allocated only because the log still refers to them.
+    pub fn gc_awaits_purge(&self) -> bool {
+        self.with_state(|rs| rs.map().gc_awaits_purge(rs.purged_index())).unwrap_or(false)
+    }
+
     /// Opens a snapshot for reading.
     pub async fn open_snapshot(&self, id: SnapshotId) -> Result<SnapshotView, PoolError> {
         self.open_snapshot_if(id, |_| Ok(())).await

@@ -52,6 +52,11 @@ impl State {
         self.threshold.is_near(&self.alloc.bitmap, || lasting_blocks(&self.replicas, &self.alloc))
     }
 
+    pub(crate) fn is_short_of_space(&self) -> bool {
+        self.budget.is_nearly_short()
+            || self.threshold.is_short(&self.alloc.bitmap, || lasting_blocks(&self.replicas, &self.alloc))
+    }
+
     pub(super) fn is_over_threshold(&mut self) -> bool {
         self.threshold.is_exceeded(&self.alloc.bitmap, || lasting_blocks(&self.replicas, &self.alloc))
     }

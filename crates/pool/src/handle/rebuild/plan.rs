@@ -1,5 +1,7 @@
 //! Decides what a receiver can keep. No I/O.
 
+use std::collections::HashSet;
+
 use super::{Offer, Request, Segment};
 use crate::types::History;
 
@@ -9,7 +11,8 @@ pub(super) fn next_pass(offer: &Offer, own: &History, segments: &[Segment], newe
     // A rollback brings back old births, so they no longer show what changed.
     let related = own.base == offer.history.base && offer.rolled_back <= newest;
     let snapshots = &offer.history.snapshots;
-    let view = snapshots.iter().take_while(|info| own.snapshots.iter().any(|held| held.mark == info.mark)).count();
+    let held: HashSet<_> = own.snapshots.iter().map(|held| (held.mark.index, held.mark.tag)).collect();
+    let view = snapshots.iter().take_while(|info| held.contains(&(info.mark.index, info.mark.tag))).count();
     let in_order = segments.iter().all(|segment| segment.index <= offer.index_of(view));
     (related && in_order && is_tracked(segments, offer.exact_after, &offer.bookmarks))
         .then(|| Request { view, segments: segments.to_vec() })

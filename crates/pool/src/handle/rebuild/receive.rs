@@ -3,6 +3,8 @@
 //! None of this is journalled. A change becomes durable with the next checkpoint, and the block
 //! that it replaces is not reused before then.
 
+use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use ballast_api::BLOCK_SIZE;
@@ -18,8 +20,11 @@ use crate::format::leaf::{LEAF_BLOCKS, MapEntry};
 use crate::format::lineage::Visibility;
 use crate::handle::Replica;
 use crate::replica::install;
-use crate::state::{PassId, State};
+use crate::state::{PassId, ReplicaState, State};
 use crate::types::{LogMark, MAX_RECORD_BLOCKS, SnapshotInfo};
+
+/// Holes that touch more leaves than this are matched with a listing of the leaves that exist.
+const FEW_LEAVES: usize = 512;
 
 /// The receiving end of one pass. Starting another pass invalidates it.
 #[derive(Debug)]
@@ -38,12 +43,15 @@ impl Receiver {
     pub async fn begin(replica: &Replica, offer: Offer) -> Result<(Self, Request), RebuildError> {
         let engine = replica.pool().engine();
         let (mut pass, request) = freeze(&mut engine.state(), replica, &offer)?;
-        // Afterwards no journal record that changes this map is ever replayed.
-        commit::wait_written(engine).await?;
-        checkpoint::run_and_wait(engine).await?;
-        // Otherwise a later purge could free a replaced block before the map is durable.
-        engine.state().purge_applied(pass)?;
-        commit::wait_written(engine).await?;
+        // A rewind window makes thousands of passes, which cannot each wait for a checkpoint.
+        if request.is_none() || replica.with_state(ReplicaState::continues_rebuild) != Some(true) {
+            // Afterwards no journal record that changes this map is ever replayed.
+            commit::wait_written(engine).await?;
+            checkpoint::run_and_wait(engine).await?;
+            // Otherwise a later purge could free a replaced block before the map is durable.
+            engine.state().purge_applied(pass)?;
+            commit::wait_written(engine).await?;
+        }
         if request.is_none() {
             let base = offer.history.base;
             pass = pass.moved_to(change_durably(engine, move |state| state.move_to_empty(pass, base)).await?);
@@ -179,9 +187,12 @@ fn unmap_holes(engine: &Engine, pass: PassId, piece: &Piece) -> Result<()> {
     let (Some(first), Some(last)) = (holes.first(), holes.last()) else { return Ok(()) };
     let is_hole =
         |lba: &u64| holes.get(holes.partition_point(|hole| hole.end <= *lba)).is_some_and(|hole| hole.contains(lba));
-    for number in
-        paging::leaves_of_view(engine, pass.slot(), first.start / LEAF_BLOCKS..last.end.div_ceil(LEAF_BLOCKS))?
-    {
+    let leaves = |blocks: Range<u64>| blocks.start / LEAF_BLOCKS..blocks.end.div_ceil(LEAF_BLOCKS);
+    let mut numbers = BTreeSet::new();
+    if !holes.iter().cloned().flat_map(leaves).all(|number| !numbers.insert(number) || numbers.len() <= FEW_LEAVES) {
+        numbers = paging::leaves_of_view(engine, pass.slot(), leaves(first.start..last.end))?;
+    }
+    for number in numbers {
         let (_, leaf) = paging::view_leaf(engine, pass.slot(), HEAD, number)?;
         let trimmed = leaf.present().map(|(at, _)| number * LEAF_BLOCKS + at as u64).filter(is_hole);
         map_in_leaf(engine, pass, &trimmed.map(|lba| (lba, MapEntry::default())).collect::<Vec<_>>())?;

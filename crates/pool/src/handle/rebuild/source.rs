@@ -1,5 +1,6 @@
 //! Reads the changes that a receiver lacks.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use super::plan::is_tracked;
 use super::{ChangedBlock, Offer, Piece, RebuildError, Request, Segment};
 use crate::blockmap::HEAD;
 use crate::engine::{Engine, paging};
-use crate::error::{PoolError, Result};
+use crate::error::{PoolError, Result, unless_damaged};
 use crate::format::checksum::lost_block;
 use crate::format::leaf::{LEAF_BLOCKS, MapEntry};
 use crate::format::lineage::{Snapshot, Visibility};
@@ -55,6 +56,8 @@ struct Scan {
     capacity: u64,
     segments: Vec<Segment>,
     leaves: Vec<u64>,
+    /// The receiver has the same contents as the view in all other leaves. Otherwise those are unmapped.
+    is_partial: bool,
 }
 
 /// A piece without its data.
@@ -117,21 +120,41 @@ impl Source {
         };
         let snapshot = self.offer.history.snapshots.get(request.view).map(|info| find(info.id)).transpose()?;
         let (slot, capacity) = (self.slot, self.offer.capacity.0);
+        let generation = snapshot.map_or(HEAD, |snapshot| snapshot.generation);
+        let changed = self.changed_leaves(&request.segments, generation).await?;
         let list = move |engine: &Engine| paging::leaves_of_view(engine, slot, 0..capacity.div_ceil(LEAF_BLOCKS));
-        let scan = Scan {
-            slot,
-            generation: snapshot.map_or(HEAD, |snapshot| snapshot.generation),
-            base: self.offer.history.base,
-            capacity,
-            segments: request.segments,
-            leaves: self.replica.pool().engine().blocking(list).await?.into_iter().collect(),
+        let (is_partial, leaves) = match changed {
+            Some(leaves) => (true, leaves),
+            None => (false, self.replica.pool().engine().blocking(list).await?),
         };
+        let (base, segments, leaves) = (self.offer.history.base, request.segments, Vec::from_iter(leaves));
+        let scan = Scan { slot, generation, base, capacity, segments, leaves, is_partial };
         Ok(Pass { source: self, snapshot, scan: Arc::new(scan), next: 0, carries_lost_blocks: false })
+    }
+
+    /// The leaves that changed between a snapshot that all of the receiver has reached and the view of
+    /// generation `until`. `None` if there is no such snapshot, or if its lists are damaged.
+    async fn changed_leaves(&self, segments: &[Segment], until: u32) -> Result<Option<BTreeSet<u64>>> {
+        let is_whole = segments.last().is_some_and(|last| last.end == u64::MAX);
+        let Some(reached) = segments.iter().map(|segment| segment.index).min().filter(|_| is_whole) else {
+            return Ok(None);
+        };
+        let slot = self.slot;
+        let find = |rs: &ReplicaState| {
+            let is_reached = |s: &&Snapshot| s.visibility == Visibility::Visible && s.mark.index <= reached;
+            let found = rs.map().lineage().snapshots.iter().rfind(is_reached);
+            found.map(|s| s.generation).filter(|since| rs.slot() == slot && *since < until)
+        };
+        let Some(since) = self.replica.with_state(find).flatten() else { return Ok(None) };
+        let list = move |engine: &Engine| unless_damaged(paging::leaves_between(engine, slot, since, until));
+        let leaves = self.replica.pool().engine().blocking(list).await?;
+        // The lists are complete only while that snapshot exists.
+        Ok(leaves.filter(|_| self.replica.with_state(find).flatten() == Some(since)))
     }
 }
 
 impl Pass {
-    /// How many blocks the pass would send now. This reads the whole map.
+    /// How many blocks the pass would send now. This may read the whole map.
     pub async fn count(&self) -> Result<u64, RebuildError> {
         let (mut from, mut blocks) = (0, 0);
         while from < u64::MAX {
@@ -250,6 +273,9 @@ impl Scan {
             let known =
                 self.segments.iter().find(|segment| start < segment.end).map(|segment| self.base + segment.index);
             let (_, leaf) = paging::view_leaf(engine, self.slot, self.generation, *number)?;
+            if self.is_partial {
+                after_mapped = start;
+            }
             let mapped = leaf.present().map(|(at, entry)| (start + at as u64, *entry));
             for (lba, entry) in mapped.filter(|(lba, _)| *lba < self.capacity) {
                 found.holes.extend((after_mapped < lba).then_some(after_mapped..lba));
@@ -258,9 +284,11 @@ impl Scan {
                     found.blocks.push((lba, entry));
                 }
             }
+            let end = (start + LEAF_BLOCKS).min(self.capacity);
+            found.holes.extend((self.is_partial && after_mapped < end).then_some(after_mapped..end));
         }
         let end = found.end.min(self.capacity);
-        found.holes.extend((after_mapped < end).then_some(after_mapped..end));
+        found.holes.extend((!self.is_partial && after_mapped < end).then_some(after_mapped..end));
         Ok(found)
     }
 

@@ -89,6 +89,7 @@ impl ReplicaState {
     /// `checkpoints` counts the completed checkpoints, including this one.
     pub(in crate::state) fn checkpoint_durable(&mut self, frozen: FrozenReplica, checkpoints: u64) {
         frozen.retired.into_iter().for_each(|generation| self.map.retire(generation, checkpoints));
+        self.map.lineage_stored();
         self.apply.checkpoint_durable(frozen.applied);
         self.checkpoint.complete(frozen.applied, frozen.blob);
         self.validate();

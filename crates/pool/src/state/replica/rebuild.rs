@@ -12,6 +12,8 @@ pub(crate) struct RebuildState {
     changes: Changes,
     /// Counts the delta rebuild passes that were started. It is not stored.
     passes: u64,
+    /// A pass of the unfinished rebuild has got as far as adopting its source. It is not stored.
+    is_adopted: bool,
     /// The slot that a rebuild replaced with this one. Appends are refused until that is durable.
     installing: Option<u32>,
     /// This process allocated the blocks of this staging slot; recovery did not just find it.
@@ -62,6 +64,11 @@ impl RebuildState {
     pub(super) fn adopt_source(&mut self, rolled_back: u64) {
         self.changes.rolled_back = self.changes.rolled_back.max(rolled_back);
         self.changes.bookmarks.clear();
+        self.is_adopted = true;
+    }
+
+    pub(super) fn is_adopted(&self) -> bool {
+        self.is_adopted
     }
 
     /// A piece is about to bring effects of entries up to `newest`, with births that are rounded up to
@@ -82,7 +89,7 @@ impl RebuildState {
     }
 
     pub(super) fn finish_delta(&mut self) {
-        self.changes.rebuild = None;
+        (self.changes.rebuild, self.is_adopted) = (None, false);
     }
 
     /// A full rebuild to entry `at` has replaced `old`, and has brought no history of changes.

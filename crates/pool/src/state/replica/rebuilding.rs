@@ -1,5 +1,7 @@
 //! The transitions of a replica that a full or a delta rebuild makes.
 
+use std::collections::HashSet;
+
 use bytes::Bytes;
 
 use super::{ApplyState, Kind, RebuildState, ReplicaState};
@@ -74,12 +76,18 @@ impl ReplicaState {
         self.rebuild.is_current_pass(number)
     }
 
+    /// Whether an earlier pass has durably stopped and purged the log.
+    pub(crate) fn continues_rebuild(&self) -> bool {
+        self.rebuild.is_adopted()
+    }
+
     /// Takes over the source's size and history, and deletes the snapshots that it no longer has.
     pub(in crate::state) fn adopt_source(&mut self, capacity: u64, rolled_back: u64, history: &History) {
         self.grow(capacity);
         self.rebuild.adopt_source(rolled_back);
+        let offered: HashSet<_> = history.snapshots.iter().map(|info| (info.mark.index, info.mark.tag)).collect();
         for held in self.map.lineage().visible() {
-            if history.snapshots.iter().all(|info| info.mark != held.mark) {
+            if !offered.contains(&(held.mark.index, held.mark.tag)) {
                 self.map.hide_snapshot(held.id);
             }
         }
