@@ -13,6 +13,7 @@ pub mod k8s;
 mod limits;
 pub mod placement;
 pub mod protocol;
+pub mod rewind;
 pub mod size;
 mod units;
 

@@ -4,7 +4,7 @@
 //! member, message or log entry gets a new version, and is used only once the members support it.
 
 /// The version of this build. Pools that report none have version 0.
-pub const CURRENT: u32 = 3;
+pub const CURRENT: u32 = 4;
 /// The first version that serves `Rebuild`.
 pub const DELTA_REBUILD: u32 = 1;
 /// The first version that can be, or lead, a witness.
@@ -13,3 +13,5 @@ pub const WITNESS: u32 = 1;
 pub const IDLE_CHECK: u32 = 2;
 /// The first version that serves `Integrity` and `Detour`, responds to probes, and accepts lost blocks.
 pub const INTEGRITY: u32 = 3;
+/// The first version that keeps a rewind window.
+pub const REWIND: u32 = 4;

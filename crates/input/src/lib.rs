@@ -13,6 +13,7 @@ mod scalar;
 #[cfg(test)]
 mod tests;
 pub mod text;
+pub mod time;
 mod words;
 
 pub use keys::{KeyError, Keys, Warnings};

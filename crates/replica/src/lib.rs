@@ -35,6 +35,8 @@ mod storage;
 mod transport;
 
 pub use compat::{member, peer, raft, service, snapshot};
+#[cfg(feature = "sim")]
+pub use group::clock::simulated as simulated_rewind;
 pub use group::{export, members, salvage};
 #[cfg(feature = "sim")]
 pub use model::planted;

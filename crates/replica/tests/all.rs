@@ -13,6 +13,7 @@ mod all {
     mod log_store;
     mod membership;
     mod reverted;
+    mod rewind;
     mod salvage;
     mod snapshots;
     mod standby;

@@ -7,6 +7,7 @@ pub mod accept;
 pub mod busy_poll;
 mod endpoint;
 pub mod framed;
+pub mod group_snapshot;
 mod listen;
 #[cfg(feature = "sim")]
 pub mod sim;

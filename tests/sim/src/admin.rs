@@ -75,7 +75,8 @@ fn take_snapshot(world: &World, volume: usize, leader: usize) -> SnapshotId {
 
 fn roll_back(world: &World, volume: usize, leader: usize, snapshot: SnapshotId) {
     let volume = &world.volumes[volume];
-    let Some(values) = world.nodes[leader].store(volume.id).and_then(|store| volume.read_snapshot(&store, snapshot))
+    let stored = world.nodes[leader].stored_id(volume.id, snapshot);
+    let Some(values) = world.nodes[leader].store(volume.id).and_then(|store| volume.read_snapshot(&store, stored))
     else {
         return;
     };

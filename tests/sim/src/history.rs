@@ -2,7 +2,8 @@
 //!
 //! A read must return the value of a write that no other operation has visibly replaced. That covers
 //! lost writes, stale reads, and a value that disappears after it was read. A snapshot is a read at the
-//! time when it was taken, and a rollback writes exactly what that read returned.
+//! time when it was taken, and a rollback writes exactly what that read returned. A point of the rewind
+//! window is a read at the start of each of its seconds.
 
 use std::collections::BTreeMap;
 
@@ -24,6 +25,8 @@ pub(crate) struct History {
     clock: u64,
     blocks: BTreeMap<u64, Vec<Operation>>,
     snapshots: BTreeMap<SnapshotId, Snapshot>,
+    /// The time at which each second of the wall clock began.
+    seconds: BTreeMap<u64, u64>,
     pub acknowledged: u64,
 }
 
@@ -71,6 +74,16 @@ impl History {
         assert_eq!(*values.entry(lba).or_insert(value), value, "wrong data: block {lba} of snapshot {id} has changed");
         let (start, end) = (*start, *end);
         self.sources(lba, value, start, end);
+    }
+
+    pub(crate) fn begin_second(&mut self, second: u64) {
+        let now = self.tick();
+        self.seconds.insert(second, now);
+    }
+
+    pub(crate) fn read_second(&mut self, second: u64, lba: u64, value: u64) {
+        let at = self.seconds[&second];
+        self.sources(lba, value, at, at);
     }
 
     /// The writes that a read from `start` to `end` may have got `value` from; at least one.

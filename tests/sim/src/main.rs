@@ -4,6 +4,7 @@
 //! ```text
 //! SIM_SEEDS=10000 cargo test -p ballast-sim          seeds from SIM_FIRST (0) on
 //! SIM_SEED=4711 RUST_LOG=info cargo test -p ballast-sim     replays one seed
+//! SIM_REWIND=1 SIM_SEED=3 cargo test -p ballast-sim         replays one seed with a rewind window
 //! SIM_IDLE=1 SIM_SEED=3 cargo test -p ballast-sim           replays one seed of an idle group
 //! ```
 #![allow(clippy::unwrap_used)]
@@ -21,6 +22,7 @@ mod idle;
 mod liveness;
 mod network;
 mod node;
+mod rewind;
 mod scenario;
 mod verify;
 mod volume;
@@ -45,6 +47,8 @@ use tracing_subscriber::prelude::*;
 const CHILD: &str = "SIM_CHILD";
 /// If set, a seed runs the scenario of an idle group.
 const IDLE: &str = "SIM_IDLE";
+/// If set, a seed's volumes have a rewind window.
+const REWIND: &str = "SIM_REWIND";
 /// The name of each bug that can be planted, how to plant it, and the violation that counts as a catch.
 /// An assertion that a release build leaves out does not count.
 const BUGS: [(&str, fn(), &str); 8] = [
@@ -66,6 +70,7 @@ fn main() -> ExitCode {
         (Some(seed), Err(_)) => ExitCode::from(u8::from(!child(seed, None).unwrap().status().unwrap().success())),
         (None, _) => runner::main(&[
             ("no_seed_has_a_violation", no_seed_has_a_violation),
+            ("rewinds_match_the_recorded_history", rewinds_match_the_recorded_history),
             ("a_seed_replays_exactly", a_seed_replays_exactly),
             ("a_stream_that_outlives_a_purge_ends", a_stream_that_outlives_a_purge_ends),
             ("a_damaged_uncommitted_entry_does_not_block_writes", a_damaged_uncommitted_entry_does_not_block_writes),
@@ -91,7 +96,8 @@ fn simulate(seed: u64, bug: &str) -> ExitCode {
         tracing_subscriber::registry().with(fmt::layer().with_ansi(false).without_time()).with(filter).init();
     }
     BUGS.into_iter().filter(|(name, ..)| *name == bug).for_each(|(_, plant, _)| plant());
-    println!("{}", if env::var_os(IDLE).is_some() { idle::run(seed) } else { scenario::run(seed) });
+    let is_set = |name| env::var_os(name).is_some();
+    println!("{}", if is_set(IDLE) { idle::run(seed) } else { scenario::run(seed, is_set(REWIND)) });
     ExitCode::SUCCESS
 }
 
@@ -104,7 +110,11 @@ fn child(seed: u64, bug: Option<&str>) -> Result<Command> {
 
 /// The summary of a seed, or its violation.
 fn run(seed: u64, bug: Option<&str>) -> Result<String> {
-    let output = process::run_any(&mut child(seed, bug)?, process::PATIENCE)?;
+    summary(&mut child(seed, bug)?)
+}
+
+fn summary(child: &mut Command) -> Result<String> {
+    let output = process::run_any(child, process::PATIENCE)?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     ensure!(output.status.success(), "{text}");
     Ok(text)
@@ -134,8 +144,7 @@ fn no_seed_has_a_violation() -> TestResult {
         {
             match run(seed, None) {
                 Ok(summary) => {
-                    let pause =
-                        summary.split(", ").find_map(|field| field.strip_prefix("pause: ")?.parse::<u64>().ok());
+                    let pause = field(&summary, "pause");
                     pauses.lock().unwrap().extend(pause.filter(|millis| *millis > 0).map(|millis| (millis, seed)));
                     moved.fetch_add(summary.contains("moved: true").into(), Ordering::Relaxed);
                     lost.fetch_add(summary.contains("lost: true").into(), Ordering::Relaxed);
@@ -163,6 +172,42 @@ fn no_seed_has_a_violation() -> TestResult {
     ensure!(failed.into_inner() == 0, "there were violations");
     ensure!(moved.into_inner() >= count / 2, "too few seeds relocated a block");
     ensure!(rebuilt.into_inner() >= count / 10, "too few seeds had a rebuild");
+    Ok(Outcome::Passed)
+}
+
+fn field(summary: &str, name: &str) -> Option<u64> {
+    summary.split(", ").find_map(|field| field.strip_prefix(name)?.strip_prefix(": ")?.parse().ok())
+}
+
+fn rewinds_match_the_recorded_history() -> TestResult {
+    let (first, count) = (number("SIM_FIRST").unwrap_or(0), number("SIM_SEEDS").unwrap_or(30));
+    runner::allow(std::time::Duration::from_secs(5 * count));
+    tools::own_library("seededrandom")?;
+    let [next, failed, rebuilt, seconds, pins] = [first, 0, 0, 0, 0].map(AtomicU64::new);
+    let work = || {
+        let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        for seed in seeds.take_while(|seed| *seed < first + count) {
+            match child(seed, None).and_then(|mut child| summary(child.env(REWIND, "1"))) {
+                Ok(summary) => {
+                    seconds.fetch_add(field(&summary, "seconds").unwrap_or(0), Ordering::Relaxed);
+                    pins.fetch_add(field(&summary, "pins").unwrap_or(0), Ordering::Relaxed);
+                    rebuilt.fetch_add(summary.contains("rebuilt: true").into(), Ordering::Relaxed)
+                }
+                Err(error) => {
+                    println!("{REWIND}=1 SIM_SEED={seed}: {error:#}");
+                    failed.fetch_add(1, Ordering::Relaxed)
+                }
+            };
+        }
+    };
+    let threads = std::thread::available_parallelism()?.get();
+    std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
+    println!(
+        "seeds: {count}, with a rebuild: {rebuilt:?}, seconds compared: {seconds:?}, pinned: {pins:?}, with a violation: {failed:?}"
+    );
+    ensure!(failed.into_inner() == 0, "there were violations");
+    ensure!(rebuilt.into_inner() >= count / 10, "too few seeds had a rebuild");
+    ensure!(seconds.into_inner() >= 10 * count && pins.into_inner() >= count / 2, "too little was compared");
     Ok(Outcome::Passed)
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ballast_api::control::pool_control_server::PoolControl as _;
 use ballast_api::control::{Empty, ReplicaStatus};
-use ballast_api::{Lba, PoolId, VolumeId};
+use ballast_api::{Lba, PoolId, SnapshotId, VolumeId};
 use ballast_pool::sim::SimDisks;
 use ballast_pool::{DiskLatency, OpenOptions, Pool, PoolConfig, Relocation, Replica};
 use ballast_replica::members::Members;
@@ -164,6 +164,12 @@ impl Node {
 
     pub(crate) fn store(&self, volume: VolumeId) -> Option<Replica> {
         self.process.as_ref()?.pool.replica(volume).ok()
+    }
+
+    /// The id under which the pool has a snapshot.
+    pub(crate) fn stored_id(&self, volume: VolumeId, snapshot: SnapshotId) -> SnapshotId {
+        let member = self.process.as_ref().and_then(|process| process.members.upgrade()?.get(volume));
+        member.map_or(snapshot, |member| member.view().stored_id(snapshot))
     }
 
     pub(crate) fn is_quiet(&self, volume: VolumeId) -> bool {

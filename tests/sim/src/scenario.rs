@@ -1,21 +1,27 @@
 //! One seed: a drill, random faults under load, recovery, and a comparison of all replicas.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::atomic::Ordering;
 
+use crate::volume::COMPARED;
 use crate::world::World;
-use crate::{admin, drills, faults, liveness, verify};
+use crate::{admin, drills, faults, liveness, rewind, verify};
 
 const ROUNDS: usize = 7;
 
 /// Panics at a violation. The summary is the same for each run of a seed.
-pub(crate) fn run(seed: u64) -> String {
+pub(crate) fn run(seed: u64, rewinds: bool) -> String {
     let mut world = World::new(seed);
+    world.has_wall_clock = rewinds;
     if world.random.percent(15) {
         let founders: Vec<usize> = (0..world.nodes.len()).rev().take(world.volumes[0].controller.wanted).collect();
         let second = world.add_volume(&founders, None);
         world.start_client(second, false);
     }
     world.recover();
+    if rewinds {
+        rewind::begin(&mut world);
+    }
     let image = world.bad_disk.map(|node| world.nodes[node].disks.copy());
     let mut pause = 0;
     match (world.random.below(16), world.bad_disk) {
@@ -30,6 +36,9 @@ pub(crate) fn run(seed: u64) -> String {
         _ => {}
     }
     for _ in 0..ROUNDS {
+        if rewinds {
+            rewind::administer(&mut world);
+        }
         admin::administer(&mut world);
         faults::inject(&mut world);
         // A rebuild that starts brings the next fault forward, so that it is often hit.
@@ -42,14 +51,19 @@ pub(crate) fn run(seed: u64) -> String {
     if let Some((node, image)) = world.bad_disk.zip(image).filter(|_| world.random.percent(30)) {
         drills::restore_an_old_image(&mut world, node, image);
     }
+    if rewinds {
+        rewind::end(&mut world);
+    }
     let lost = verify::compare_replicas(&mut world);
+    let (pins, seconds) = (rewind::check_pins(&world), COMPARED.load(Ordering::Relaxed));
     let mut hash = DefaultHasher::new();
     world.volumes.iter().for_each(|volume| volume.history.lock().unwrap().hash(&mut hash));
     let (now, writes, rebuilt) = (world.now, world.volumes[0].acknowledged(), world.has_rebuilt);
     verify::delete_everything(&mut world);
-    let moved = crate::node::RELOCATED.load(std::sync::atomic::Ordering::Relaxed) > 0;
+    let moved = crate::node::RELOCATED.load(Ordering::Relaxed) > 0;
     format!(
-        "{now} ms, writes: {writes}, rebuilt: {rebuilt}, moved: {moved}, lost: {lost}, pause: {pause}, history: {:x}",
+        "{now} ms, writes: {writes}, rebuilt: {rebuilt}, moved: {moved}, lost: {lost}, pause: {pause}, \
+         seconds: {seconds}, pins: {pins}, history: {:x}",
         hash.finish()
     )
 }

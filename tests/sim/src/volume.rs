@@ -1,12 +1,14 @@
 //! One volume of the simulation, and what must be true of it at all times.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use ballast_api::control::ReplicaStatus;
 use ballast_api::health::{MAX_LAG_MILLIS, ReplicaHealth};
 use ballast_api::{BlockCount, Lba, ReplicaId, SnapshotId, VolumeId};
 use ballast_pool::Replica;
+use ballast_replica::simulated_rewind::seconds_of;
 use futures_util::FutureExt as _;
 
 use crate::controller::{Controller, leader_among};
@@ -18,6 +20,9 @@ use crate::{block, client};
 pub(crate) const MAIN: VolumeId = VolumeId::from_bytes([1; 16]);
 /// How long a status may be out of date.
 const STATUS_MILLIS: u64 = 3000;
+
+/// The seconds of rewind windows that were compared with the history, on any replica.
+pub(crate) static COMPARED: AtomicU64 = AtomicU64::new(0);
 
 pub(crate) struct Volume {
     pub id: VolumeId,
@@ -104,9 +109,14 @@ impl Volume {
         let view = replica.open_snapshot(id).now_or_never()?.ok()?;
         let read = |lba| {
             let value = block::decode(&view.read(Lba(lba), BlockCount(1)).now_or_never()?.ok()?.payload);
-            self.history.lock().unwrap().read_snapshot(id, lba, value);
+            let mut history = self.history.lock().unwrap();
+            match seconds_of(id) {
+                Some(seconds) => seconds.for_each(|second| history.read_second(second, lba, value)),
+                None => history.read_snapshot(id, lba, value),
+            }
             Some((lba, value))
         };
+        COMPARED.fetch_add(seconds_of(id).map_or(0, |seconds| seconds.count() as u64), Ordering::Relaxed);
         client::blocks().map(read).collect()
     }
 }

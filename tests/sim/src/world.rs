@@ -33,6 +33,8 @@ pub(crate) struct World {
     /// The one node whose disk damages flushed data. Every volume then has three replicas.
     pub bad_disk: Option<usize>,
     pub has_rebuilt: bool,
+    /// The histories record when each second begins.
+    pub has_wall_clock: bool,
     workload: Workload,
     grace: Duration,
 }
@@ -65,6 +67,7 @@ impl World {
             outages,
             bad_disk,
             has_rebuilt: false,
+            has_wall_clock: false,
             workload,
             grace,
         };
@@ -92,6 +95,11 @@ impl World {
 
     pub(crate) fn set_idle(&self, is_idle: bool) {
         self.clients.iter().for_each(|client| client.set_idle(is_idle));
+    }
+
+    /// The wall clock, which all pools share.
+    pub(crate) fn second(&self) -> u64 {
+        1_800_000_000 + self.now / 1000
     }
 
     /// The leader of the main volume.
@@ -172,6 +180,10 @@ impl World {
     fn step(&mut self) {
         let millis = 2 + self.random.below(50);
         self.now += millis;
+        ballast_replica::simulated_rewind::set_second(self.second() as u32);
+        if self.has_wall_clock && self.now % 1000 < millis {
+            self.volumes.iter().for_each(|volume| volume.history.lock().unwrap().begin_second(self.second()));
+        }
         for host in 0..self.nodes.len() + self.clients.len() {
             let _span = tracing::error_span!("", self.now, host).entered();
             self.network.current.set(host);

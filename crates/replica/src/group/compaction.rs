@@ -176,6 +176,10 @@ fn memory_left(store: &Replica) -> u64 {
 
 /// The first entry to keep for replicas that were briefly offline.
 fn tail(store: &Replica, covered: u64) -> u64 {
+    // Blocks of deleted snapshots count towards the threshold until their entries are purged.
+    if store.gc_awaits_purge() && store.pool().is_short_of_space() {
+        return covered + 1;
+    }
     let (replicas, blocks) = share(store);
     let entries = settings::KEEP_ENTRIES.min(memory_share(store, replicas));
     store.first_of_tail(covered, entries, blocks.min(settings::KEEP_BLOCKS))

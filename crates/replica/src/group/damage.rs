@@ -9,6 +9,7 @@ use ballast_api::control::DamagedRange;
 use ballast_pool::Replica;
 use tokio::time::Instant;
 
+use crate::model::rewind::point::Point;
 use crate::storage::state_machine::VolumeView;
 use crate::transport::directory::Directory;
 use crate::transport::repair::repair;
@@ -66,10 +67,11 @@ impl Damage {
             blocks += u64::from(!views.is_empty());
             lost.extend(views.into_iter().map(|snapshot| (snapshot, lba.0)));
         }
-        let (lost, snapshots) = (Vec::from_iter(lost), view.snapshots());
+        let (lost, snapshots) = (Vec::from_iter(lost), view.stored_snapshots());
         let ranges = lost.chunk_by(|a, b| a.0 == b.0 && a.1 + 1 == b.1).take(MAX_RANGES).map(|run| {
             let name = |id| {
-                snapshots.iter().find(|note| note.id == id).map_or_else(|| id.to_string(), |note| note.name.clone())
+                let named = snapshots.iter().find(|(_, stored)| *stored == id).map(|(note, _)| note.name.clone());
+                named.unwrap_or_else(|| Point::of(id).map_or_else(|| id.to_string(), |_| "(rewind history)".to_owned()))
             };
             DamagedRange { snapshot: run[0].0.map(name).unwrap_or_default(), lba: run[0].1, blocks: run.len() as u64 }
         });

@@ -11,7 +11,10 @@ use ballast_pool::{Admission, BlockData, Pool, PoolError, Replica, ReplicaConfig
 use bytes::Bytes;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{InitializeError, LinearizableReadError, RaftError};
+use openraft::errors::{Fatal, InitializeError, LinearizableReadError, RaftError};
+use openraft::impls::OneshotResponder;
+use openraft::raft::ClientWriteResult;
+use openraft::type_config::alias::OneshotReceiverOf;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
@@ -21,12 +24,15 @@ use super::handover_state::HandoverState;
 use super::metrics::{group_view, has_settled};
 use super::owner::OwnerSlot;
 use super::quiet::Quiet;
+use super::recorder::Recorder;
 use super::verifier::Verifier;
+use super::write_pause::WritePause;
 use crate::model::codec::decode_vote;
 use crate::model::lag::ReplicationErrors;
 use crate::model::membership::{CAUGHT_UP, GroupView, MemberView, check_voters};
 use crate::model::settings;
-use crate::model::types::{Config, MemberNode, generation};
+use crate::model::types::{Config, LeaderId, MemberNode, generation};
+use crate::model::volume::Command;
 use crate::rebuild::delta::receive::Incoming;
 use crate::rebuild::delta::watch::Watch;
 use crate::rebuild::rounds::PartialRebuild;
@@ -131,6 +137,8 @@ pub struct Member {
     damage: Damage,
     digests: Digests,
     verifier: Verifier,
+    recorder: Recorder,
+    write_pause: WritePause,
     /// When a restarted member may vote again; see [`Member::is_bound`].
     votes_from: Option<tokio::time::Instant>,
     /// Why the member stepped down permanently; see [`Member::withdraw`].
@@ -218,6 +226,8 @@ impl Member {
             damage: Damage::default(),
             digests,
             verifier: Verifier::default(),
+            recorder: Recorder::default(),
+            write_pause: WritePause::default(),
             votes_from,
             withdrawn: OnceLock::new(),
             background,
@@ -268,6 +278,26 @@ impl Member {
         self.quiet.wake().await;
     }
 
+    /// The id that this member has if it leads in the current term.
+    pub(crate) fn leader_id(&self) -> LeaderId {
+        LeaderId { term: self.raft.metrics().borrow_watched().current_term, node_id: self.config.replica.0 }
+    }
+
+    /// Queues a proposal in the Raft core, which fixes its order, and returns the receiver of its outcome.
+    /// With a `leader`, the core refuses it in any other term.
+    pub(crate) async fn enqueue(
+        &self,
+        command: Command,
+        leader: Option<LeaderId>,
+    ) -> Result<OneshotReceiverOf<Config, ClientWriteResult<Config>>, Box<Fatal<Config>>> {
+        let (responder, outcome) = OneshotResponder::<Config, _>::new_pair();
+        match leader {
+            Some(leader) => self.raft.write(command).responder(responder).with_leader(leader).await?,
+            None => self.raft.client_write_ff(command, Some(responder)).await?,
+        }
+        Ok(outcome)
+    }
+
     /// Whether its Raft timers are stopped because the group is idle.
     pub fn is_quiet(&self) -> bool {
         self.quiet.is_quiet()
@@ -295,6 +325,18 @@ impl Member {
 
     pub(crate) fn verifier(&self) -> &Verifier {
         &self.verifier
+    }
+
+    pub(crate) fn recorder(&self) -> &Recorder {
+        &self.recorder
+    }
+
+    pub(crate) fn write_pause(&self) -> &WritePause {
+        &self.write_pause
+    }
+
+    pub(super) fn transfers(&self) -> &Transfers {
+        &self.transfers
     }
 
     pub(super) fn damage(&self) -> &Damage {

@@ -156,7 +156,10 @@ impl Members {
         let _one_at_a_time = self.changing.lock().await;
         let replica = config.to_replica_config(blocks)?;
         match origin {
-            Some((source, snapshot)) => self.pool.clone_replica(source, snapshot, volume, replica).await?,
+            Some((source, snapshot)) => {
+                let stored = self.get(source).map_or(snapshot, |source| source.view().stored_id(snapshot));
+                self.pool.clone_replica(source, stored, volume, replica).await?
+            }
             None => self.pool.create_replica(volume, replica).await?,
         };
         match self.get(volume) {

@@ -1,5 +1,6 @@
 //! The members of Raft groups: their lifecycle, log compaction and disaster recovery.
 
+pub(crate) mod clock;
 mod compaction;
 mod damage;
 pub mod export;
@@ -10,8 +11,11 @@ pub mod members;
 pub(crate) mod metrics;
 pub mod owner;
 pub(crate) mod quiet;
+mod recorder;
 pub(crate) mod recovery;
+pub(crate) mod rewind;
 pub mod salvage;
 mod steward;
 mod verifier;
 pub(crate) mod verify;
+pub(crate) mod write_pause;

@@ -1,5 +1,5 @@
 //! The periodic work of a pool's members: probes, pacing, moving leaders off slow disks, surveys after
-//! a loss, reviews of damage, and verification when a scrub starts.
+//! a loss, reviews of damage, expiry of rewind history, and verification when a scrub starts.
 //!
 //! A round only starts jobs, at most one of each kind for each volume, so no peer can hold it up.
 
@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 
 use super::handover::{self, Reason};
 use super::member::Member;
-use super::{recovery, verify};
+use super::{recovery, rewind, verify};
 use crate::model::slowness;
 use crate::storage::loss::loss_of;
 use crate::transport::directory::Directory;
@@ -29,6 +29,7 @@ enum Job {
     Survey(VolumeId),
     Review(VolumeId),
     Move(VolumeId),
+    Rewind(VolumeId),
     Verify,
 }
 
@@ -66,6 +67,7 @@ impl Steward {
 
     pub(super) fn run_round(&mut self, pool: &Pool, directory: &Directory, members: &[Arc<Member>]) {
         self.jobs.retain(|_, job| !job.is_finished());
+        directory.prober().observe_space(rewind::sample_space(pool, members));
         if self.rounds.is_multiple_of(PROBE_ROUNDS) {
             self.probe(pool, directory, members);
         }
@@ -83,6 +85,10 @@ impl Steward {
                 self.start(Job::Review(volume), async move {
                     member.damage().review(member.store(), member.view(), member.directory()).await;
                 });
+            }
+            if member.view().policy().is_some() && member.raft().metrics().borrow_watched().state.is_leader() {
+                let member = member.clone();
+                self.start(Job::Rewind(volume), async move { rewind::maintain(&member).await });
             }
             // A quiet group has nothing to gain.
             if let Some(to) = slow.filter(|_| !member.is_quiet()).and_then(|own| handover::choose_faster(member, own)) {

@@ -9,6 +9,7 @@ pub(crate) mod pacing;
 pub mod planted;
 pub(crate) mod recovery;
 pub(crate) mod retention;
+pub(crate) mod rewind;
 pub(crate) mod settings;
 pub(crate) mod slowness;
 pub(crate) mod types;

@@ -16,6 +16,12 @@ use ballast_api::{BlockCount, Epoch, Lba, SnapshotId, TargetId};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::rewind::note::{Note, Policy};
+use super::rewind::point::Point;
+
+/// The id of the notes that are no snapshot.
+const NO_SNAPSHOT: SnapshotId = SnapshotId::from_bytes([0; 16]);
+
 /// The most state that a target may save with a volume, in bytes. With its header it must fit into
 /// one journal record.
 pub const MAX_TARGET_STATE: usize = 48 * 1024;
@@ -83,6 +89,20 @@ impl Command {
     /// Makes every replica hash its maps (`group/verify.rs`). It is encoded as a `Grow` to 0
     /// blocks, which older versions apply without effect.
     pub(crate) const VERIFY: Self = Self::Grow { blocks: BlockCount(0) };
+
+    /// Changes the rewind policy.
+    pub(crate) fn policy(note: Note<'_>) -> Self {
+        Self::Snapshot(SnapshotNote { id: NO_SNAPSHOT, name: note.encode(), taken_ms: 0 })
+    }
+
+    pub(crate) fn point(point: Point) -> Self {
+        Self::Snapshot(SnapshotNote { id: point.id(), name: Note::Point.encode(), taken_ms: 0 })
+    }
+
+    /// Whether it is encoded as a snapshot that the pool must not take.
+    pub(crate) fn is_only_a_note(&self) -> bool {
+        matches!(self, Self::Snapshot(note) if !note.meaning().ends_generation())
+    }
 }
 
 /// A snapshot's user-visible metadata; the pool holds its contents.
@@ -94,6 +114,17 @@ pub struct SnapshotNote {
     pub name: String,
     /// The creation time by the leader's clock, in milliseconds since the Unix epoch.
     pub taken_ms: u64,
+}
+
+impl SnapshotNote {
+    fn meaning(&self) -> Note<'_> {
+        Note::parse(&self.name)
+    }
+
+    /// The id of the pool's snapshot that has its contents.
+    fn stored_id(&self) -> SnapshotId {
+        if let Note::Pin { point, .. } = self.meaning() { point } else { self.id }
+    }
 }
 
 /// The result of applying a command.
@@ -138,7 +169,7 @@ pub struct VolumeState {
     pub blocks: BlockCount,
     /// The state that the owner or an earlier target saved last.
     pub target_state: Bytes,
-    /// The snapshots, oldest first.
+    /// The snapshots, oldest first. Names that start with a NUL belong to the rewind window.
     pub snapshots: Vec<SnapshotNote>,
 }
 
@@ -170,28 +201,68 @@ impl VolumeState {
                 Outcome::Saved
             }
             Command::SaveState { .. } => Outcome::Fenced { epoch: self.epoch },
-            Command::Snapshot(note) => {
-                if self.snapshots.iter().any(|other| other.id == note.id || other.name == note.name) {
-                    return Outcome::Nothing;
+            Command::Snapshot(note) => self.apply_note(note),
+            Command::DropSnapshot { id } => {
+                if let Some(at) = self.position(*id) {
+                    self.snapshots.remove(at);
+                    return Outcome::Snapshots;
                 }
-                self.snapshots.push(note.clone());
+                let is_pinned = self.snapshots.iter().any(|note| note.stored_id() == *id);
+                if Point::of(*id).is_some() && !is_pinned { Outcome::Done } else { Outcome::Nothing }
+            }
+            Command::Rollback { id } => {
+                let is_target = |note: &SnapshotNote| note.stored_id() == *id && note.meaning().user_name().is_some();
+                let Some(at) = self.snapshots.iter().rposition(is_target) else { return Outcome::Nothing };
+                self.snapshots.truncate(at + 1);
+                self.policy().into_iter().for_each(|policy| self.store_policy(policy.next_period()));
                 Outcome::Snapshots
             }
-            Command::DropSnapshot { id } => match self.snapshots.iter().position(|other| other.id == *id) {
-                Some(at) => {
-                    self.snapshots.remove(at);
-                    Outcome::Snapshots
-                }
-                None => Outcome::Nothing,
-            },
-            Command::Rollback { id } => match self.snapshots.iter().position(|other| other.id == *id) {
-                Some(at) => {
-                    self.snapshots.truncate(at + 1);
-                    Outcome::Snapshots
-                }
-                None => Outcome::Nothing,
-            },
         }
+    }
+
+    fn apply_note(&mut self, note: &SnapshotNote) -> Outcome {
+        let (meaning, policy) = (note.meaning(), self.policy().unwrap_or_default());
+        let is_taken = |other: &SnapshotNote| other.id == note.id || other.meaning().user_name() == meaning.user_name();
+        match meaning {
+            Note::Point => return Outcome::Done,
+            Note::Window { seconds, budget } => {
+                self.store_policy(policy.changed_to(Policy { window: seconds, budget, ..policy }));
+            }
+            Note::Pause(pause) => self.store_policy(policy.changed_to(Policy { pause, ..policy })),
+            Note::Policy(_) => return Outcome::Nothing,
+            _ if self.snapshots.iter().any(is_taken) => return Outcome::Nothing,
+            Note::Plain(_) => self.snapshots.push(note.clone()),
+            Note::Pin { after, .. } => {
+                // Without a predecessor, it follows the policy.
+                let before = after.map_or(self.policy().map(|_| 0), |id| self.position(id));
+                let Some(before) = before else { return Outcome::Nothing };
+                self.snapshots.insert(before + 1, note.clone());
+            }
+        }
+        Outcome::Snapshots
+    }
+
+    fn position(&self, id: SnapshotId) -> Option<usize> {
+        self.snapshots.iter().position(|note| note.id == id && note.meaning().user_name().is_some())
+    }
+
+    /// `None` if the volume never had a rewind window.
+    pub(crate) fn policy(&self) -> Option<Policy> {
+        if let Note::Policy(policy) = self.snapshots.first()?.meaning() { Some(policy) } else { None }
+    }
+
+    fn store_policy(&mut self, policy: Policy) {
+        let note = SnapshotNote { id: NO_SNAPSHOT, name: Note::Policy(policy).encode(), taken_ms: 0 };
+        let replaced = usize::from(self.policy().is_some());
+        self.snapshots.splice(..replaced, [note]);
+    }
+
+    /// The users' snapshots, oldest first, each with the id under which the pool has its contents.
+    pub(crate) fn user_snapshots(&self) -> impl Iterator<Item = (SnapshotNote, SnapshotId)> {
+        self.snapshots.iter().filter_map(|note| {
+            let name = note.meaning().user_name()?.to_owned();
+            Some((SnapshotNote { name, id: note.id, taken_ms: note.taken_ms }, note.stored_id()))
+        })
     }
 }
 
@@ -202,7 +273,7 @@ impl fmt::Display for Command {
             Command::Unmap { epoch, lba, count } => write!(f, "unmap {lba}+{count} (epoch {epoch})"),
             Command::Open { target, take_over } => write!(f, "open by {target} (take over: {take_over})"),
             Command::Grow { blocks } => write!(f, "grow to {blocks} blocks"),
-            Command::Snapshot(note) => write!(f, "snapshot {} ({})", note.name, note.id),
+            Command::Snapshot(note) => write!(f, "snapshot {} ({})", note.name.escape_debug(), note.id),
             Command::DropSnapshot { id } => write!(f, "drop {id}"),
             Command::Rollback { id } => write!(f, "roll back to {id}"),
             Command::SaveState { epoch, state } => {

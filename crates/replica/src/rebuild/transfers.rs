@@ -3,11 +3,18 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use ballast_api::ReplicaId;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::rounds::{Round, Rounds};
+use crate::model::rewind::catch_up::CatchUp;
+use crate::model::rewind::expiry::Rebuild;
+
+/// An interrupted rebuild counts as unfinished for this long, because it is usually retried at once.
+const RETRY_WAIT: Duration = Duration::from_secs(10);
 
 /// The rebuilds that a replica is sending.
 #[derive(Clone, Default)]
@@ -15,6 +22,8 @@ pub struct Transfers {
     in_flight: Arc<Mutex<Vec<Arc<Progress>>>>,
     aborted: watch::Sender<()>,
     rounds: Rounds,
+    /// The unfinished delta rebuilds, and when each was last seen in flight.
+    catching_up: Arc<Mutex<BTreeMap<ReplicaId, (CatchUp, Instant)>>>,
 }
 
 /// The state of the log that follows a rebuild: retained; released, so that another round follows;
@@ -58,6 +67,21 @@ impl Transfers {
     /// Whether a rebuild is in flight or between two rounds.
     pub fn is_sending(&self) -> bool {
         !self.list().is_empty() || !self.rounds.list().is_empty()
+    }
+
+    /// Whether a delta rebuild is unfinished, and whether new snapshots outrun it.
+    pub(crate) fn rebuild_state(&self) -> Rebuild {
+        let (in_flight, mut all) = (self.progress(), self.catching_up());
+        all.retain(|to, (_, seen)| in_flight.contains_key(to) || seen.elapsed() < RETRY_WAIT);
+        match all.values().any(|(state, _)| state.is_outrun()) {
+            true => Rebuild::Outrun,
+            false if all.is_empty() => Rebuild::None,
+            false => Rebuild::Gaining,
+        }
+    }
+
+    fn catching_up(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, (CatchUp, Instant)>> {
+        self.catching_up.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The last entry that can be purged without affecting a rebuild that holds the log.
@@ -150,6 +174,17 @@ impl Transfer {
         self.transfers.rounds.list().insert(self.to(), round);
     }
 
+    /// A pass of a delta rebuild starts, while the receiver lacks `left` snapshots.
+    pub(super) fn begin_pass(&self, left: usize) {
+        let mut all = self.transfers.catching_up();
+        all.entry(self.to()).or_insert((CatchUp::default(), Instant::now())).0.begin_pass(left);
+    }
+
+    /// The receiver needs no further pass.
+    pub(super) fn end_passes(&self) {
+        self.transfers.catching_up().remove(&self.to());
+    }
+
     /// Records the progress, in blocks.
     pub fn note(&self, sent: u64, total: u64) {
         self.progress.total.store(total, Ordering::Relaxed);
@@ -159,6 +194,7 @@ impl Transfer {
 
 impl Drop for Transfer {
     fn drop(&mut self) {
+        self.transfers.catching_up().entry(self.to()).and_modify(|(_, seen)| *seen = Instant::now());
         self.transfers.list().retain(|rebuild| !Arc::ptr_eq(rebuild, &self.progress));
     }
 }

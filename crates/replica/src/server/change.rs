@@ -38,6 +38,7 @@ pub(super) async fn add_learner(member: &Member, replica: ReplicaId, pool: PoolI
         return Ok(());
     }
     check_witness_support(member, &view, replica, pool).await?;
+    check_rewind_support(member, pool).await?;
     if !member.can_fill().await.map_err(|error| Status::unavailable(error.to_string()))? {
         return Err(Status::unavailable("the start of the clone's log has not been purged yet; retry"));
     }
@@ -60,6 +61,19 @@ async fn check_witness_support(member: &Member, view: &GroupView, new: ReplicaId
                 "pool {pool} must be upgraded to join a group with a witness"
             )));
         }
+    }
+    Ok(())
+}
+
+/// An older pool would take the window's log entries for snapshots, and would record nothing as a leader.
+async fn check_rewind_support(member: &Member, pool: PoolId) -> Result<(), Status> {
+    if member.view().policy().is_none() {
+        return Ok(());
+    }
+    let version = member.protocol_of(pool).await.map_err(|error| Status::unavailable(error.to_string()))?;
+    if version < ballast_api::protocol::REWIND {
+        let text = format!("pool {pool} must be upgraded to join a volume that has had a rewind window");
+        return Err(Status::failed_precondition(text));
     }
     Ok(())
 }

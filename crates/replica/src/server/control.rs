@@ -6,16 +6,16 @@ use ballast_api::control::pool_control_server::PoolControl;
 use ballast_api::control::pool_recovery_server::PoolRecovery;
 use ballast_api::control::{
     AddDevicesRequest, AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, Empty, FormGroupRequest,
-    GrowVolumeRequest, Member as WireMember, NewDevice, PeerTable, PoolStatus, RemoveLearnerRequest, ReplicaStatus,
-    SalvageRequest, ScrubRequest, ScrubStatus, SnapshotRequest, SnapshotUsage, SnapshotUsageReply,
-    TransferLeadershipRequest, Verification, VolumeRef,
+    GrowVolumeRequest, Member as WireMember, NewDevice, PauseRequest, PeerTable, PoolStatus, RemoveLearnerRequest,
+    ReplicaStatus, RewindWindowRequest, SalvageRequest, ScrubRequest, ScrubStatus, SnapshotAtRequest, SnapshotRef,
+    SnapshotRequest, SnapshotUsageReply, TakePausedRequest, TransferLeadershipRequest, Verification, VolumeRef,
 };
-use ballast_api::{BlockCount, PoolId, ReplicaId, SnapshotId, VolumeId};
+use ballast_api::{BlockCount, PoolId, ReplicaId, VolumeId};
 use ballast_pool::{DeviceConfig, PoolError};
 use tonic::{Request, Response, Status};
 
 use super::status::{device_status, replica_status, wire_peer};
-use super::{change, grow, integrity, scrub, snapshots};
+use super::{change, group_snapshot, grow, integrity, rewind, scrub, snapshots};
 use crate::group::handover::Reason;
 use crate::group::member::{Member, MemberConfig, MemberError};
 use crate::group::members::{Members, Only};
@@ -52,6 +52,19 @@ impl ControlService {
     fn member(&self, volume: &[u8]) -> Result<Arc<Member>, Status> {
         let volume = volume_id(volume)?;
         self.members.get(volume).ok_or_else(|| Status::not_found("this pool holds no replica of the volume"))
+    }
+
+    fn member_in(&self, pool: &[u8], volume: &[u8]) -> Result<Arc<Member>, Status> {
+        self.check_pool(pool)?;
+        self.member(volume)
+    }
+
+    /// Replaces the pool's id of a clone's origin with the one that users know.
+    fn name_origin(&self, origin: &mut SnapshotRef) {
+        let known = self.member(&origin.volume).map(|source| source.view().stored_snapshots()).unwrap_or_default();
+        if let Some((note, _)) = known.iter().find(|(_, stored)| stored.to_bytes() == origin.snapshot) {
+            origin.snapshot = note.id.to_bytes();
+        }
     }
 }
 
@@ -190,14 +203,38 @@ impl PoolControl for ControlService {
 
     async fn snapshot_usage(&self, request: Request<VolumeRef>) -> Result<Response<SnapshotUsageReply>, Status> {
         let request = request.into_inner();
-        self.check_pool(&request.pool)?;
-        let unique = self.member(&request.volume)?.store().unique_blocks().await;
-        let unique = unique.map_err(|error| Status::unavailable(error.to_string()))?;
-        let usage = |(snapshot, blocks): (SnapshotId, u64)| SnapshotUsage {
-            snapshot: snapshot.to_bytes(),
-            unique_bytes: BlockCount(blocks).bytes(),
-        };
-        Ok(Response::new(SnapshotUsageReply { snapshots: unique.into_iter().map(usage).collect() }))
+        let member = self.member_in(&request.pool, &request.volume)?;
+        Ok(Response::new(SnapshotUsageReply { snapshots: snapshots::usage(&member).await? }))
+    }
+
+    async fn set_rewind_window(&self, request: Request<RewindWindowRequest>) -> Result<Response<Empty>, Status> {
+        let request = request.into_inner();
+        rewind::set_window(&*self.member_in(&request.pool, &request.volume)?, &request).await?;
+        Ok(Response::new(Empty {}))
+    }
+
+    async fn snapshot_at(&self, request: Request<SnapshotAtRequest>) -> Result<Response<Empty>, Status> {
+        let request = request.into_inner();
+        rewind::snapshot_at(&*self.member_in(&request.pool, &request.volume)?, &request).await?;
+        Ok(Response::new(Empty {}))
+    }
+
+    async fn pause_writes(&self, request: Request<PauseRequest>) -> Result<Response<Empty>, Status> {
+        let request = request.into_inner();
+        group_snapshot::pause(&*self.member_in(&request.pool, &request.volume)?, &request).await?;
+        Ok(Response::new(Empty {}))
+    }
+
+    async fn take_paused(&self, request: Request<TakePausedRequest>) -> Result<Response<Empty>, Status> {
+        let request = request.into_inner();
+        group_snapshot::take(&*self.member_in(&request.pool, &request.volume)?, request).await?;
+        Ok(Response::new(Empty {}))
+    }
+
+    async fn resume_writes(&self, request: Request<PauseRequest>) -> Result<Response<Empty>, Status> {
+        let request = request.into_inner();
+        group_snapshot::resume(&*self.member_in(&request.pool, &request.volume)?, &request).await?;
+        Ok(Response::new(Empty {}))
     }
 
     async fn add_devices(&self, request: Request<AddDevicesRequest>) -> Result<Response<Empty>, Status> {
@@ -234,6 +271,7 @@ impl PoolControl for ControlService {
         }
         failed.retain(|(volume, _)| running.iter().all(|member| member.volume() != *volume));
         let mut replicas: Vec<_> = running.iter().map(|member| replica_status(member)).collect();
+        replicas.iter_mut().flat_map(|replica| &mut replica.origin).for_each(|origin| self.name_origin(origin));
         replicas.extend(failed.into_iter().map(|(volume, why)| ReplicaStatus {
             volume: volume.to_bytes(),
             role: "failed".to_owned(),

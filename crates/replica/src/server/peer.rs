@@ -212,6 +212,7 @@ async fn append_all(member: &Member, reply: &Reply, mut appends: mpsc::Receiver<
             let admission = member.admit(new_blocks(&request, member.store())).map_err(|error| {
                 // Blocks that only the log holds are released after the next checkpoint.
                 member.store().request_checkpoint();
+                member.directory().prober().note_no_space();
                 Refusal::NoSpace(error)
             })?;
             if admit.send(admission).is_err() || feed.send(request).await.is_err() {

@@ -9,11 +9,10 @@ use ballast_api::replica::{Done, Opened, VolumeResponse};
 use ballast_pool::Admission;
 use futures_util::future::BoxFuture;
 use openraft::errors::ClientWriteError;
-use openraft::impls::OneshotResponder;
 
 use super::failure::{failure, not_leader};
 use crate::group::member::Member;
-use crate::model::types::Config;
+use crate::group::rewind::{NotLeading, before_write};
 use crate::model::volume::{Command, Outcome};
 
 /// The response to a request in flight.
@@ -27,6 +26,15 @@ pub(super) fn ready(response: VolumeResponse) -> Pending {
 /// `admission` is held until the Raft core reports the outcome.
 pub(super) async fn propose(member: &Arc<Member>, id: u64, command: Command, admission: Option<Admission>) -> Pending {
     member.wake().await;
+    let mut leader = None;
+    if matches!(command, Command::Write { .. } | Command::Unmap { .. }) {
+        member.write_pause().admit_write().await;
+        let blocks = if let Command::Write { crcs, .. } = &command { crcs.len() as u64 } else { 0 };
+        leader = match before_write(member, blocks).await {
+            Ok(leader) => leader,
+            Err(NotLeading) => return ready(not_leader(id, member)),
+        };
+    }
     let (written, early) = match &command {
         Command::Write { lba, crcs, payload, .. } => {
             (Some((*lba, payload.clone())), Some(member.early_acks().register(crcs)))
@@ -34,10 +42,10 @@ pub(super) async fn propose(member: &Arc<Member>, id: u64, command: Command, adm
         _ => (None, None),
     };
     let blocks = written.as_ref().map_or(0, |(_, payload)| (payload.len() / BLOCK_SIZE) as u64);
-    let (responder, result) = OneshotResponder::<Config, _>::new_pair();
-    if let Err(fatal) = member.raft().client_write_ff(command, Some(responder)).await {
-        return ready(failure(id, Code::Unavailable, fatal));
-    }
+    let result = match member.enqueue(command, leader).await {
+        Ok(result) => result,
+        Err(fatal) => return ready(failure(id, Code::Unavailable, fatal)),
+    };
     let (pacing, member) = (member.clone(), member.clone());
     let mut applied: Pending = Box::pin(async move {
         let result = result.await;

@@ -38,6 +38,10 @@ impl SnapshotReaderService {
     }
 }
 
+fn reader(member: &Member, snapshot: &[u8]) -> Result<SnapshotReader, Status> {
+    SnapshotReader::new(member.store(), member.view().stored_id(snapshots::id(snapshot)?)).map_err(status)
+}
+
 fn status(error: SnapshotReadError) -> Status {
     let message = error.to_string();
     let SnapshotReadError::Pool(error) = error else { return Status::unavailable(message) };
@@ -69,7 +73,7 @@ impl snapshot_reader_server::SnapshotReader for SnapshotReaderService {
         let member = self.member(&Caller::of(&request), &request.get_ref().volume)?;
         let request = request.into_inner();
         let base = (!request.base.is_empty()).then(|| snapshots::id(&request.base)).transpose()?;
-        let reader = SnapshotReader::new(member.store(), snapshots::id(&request.snapshot)?).map_err(status)?;
+        let (reader, base) = (reader(&member, &request.snapshot)?, base.map(|id| member.view().stored_id(id)));
         let page = reader.changes(base, Lba(request.from)).await.map_err(status)?;
         let changes = page.ranges.iter().map(|range| Change {
             lba: range.blocks.start,
@@ -82,7 +86,7 @@ impl snapshot_reader_server::SnapshotReader for SnapshotReaderService {
     async fn read(&self, request: Request<ReadRequest>) -> Result<Response<ReadReply>, Status> {
         let member = self.member(&Caller::of(&request), &request.get_ref().volume)?;
         let request = request.into_inner();
-        let reader = SnapshotReader::new(member.store(), snapshots::id(&request.snapshot)?).map_err(status)?;
+        let reader = reader(&member, &request.snapshot)?;
         let ranges: Vec<_> =
             request.ranges.iter().map(|range| range.lba..range.lba.saturating_add(range.blocks)).collect();
         // Repairing lets a read succeed when each replica has a different corrupt block in it.

@@ -10,7 +10,7 @@ use ballast_pool::{DeviceStats, SideState, SideStats};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 
-use super::snapshots;
+use super::{rewind, snapshots};
 use crate::group::member::{CONTACT, Member};
 use crate::group::metrics::role;
 use crate::group::recovery::needs_salvage;
@@ -58,6 +58,8 @@ pub(super) fn wire_peer((pool, endpoint): (PoolId, ballast_rpc::Endpoint)) -> Pe
 pub(super) fn replica_status(member: &Member) -> ReplicaStatus {
     let needs_salvage = needs_salvage(member);
     let metrics = member.raft().metrics();
+    let leads = metrics.borrow_watched().state.is_leader();
+    let rewind = leads.then(|| rewind::status(member)).flatten();
     let metrics = metrics.borrow_watched();
     let corrupt_map = member.store().corrupt_map();
     let role = match role(&metrics) {
@@ -122,6 +124,7 @@ pub(super) fn replica_status(member: &Member) -> ReplicaStatus {
         members,
         detail,
         recovering,
+        rewind,
         damage,
         damaged_blocks,
         verification: member.verifier().last(),

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ballast_api::{BlockCount, Epoch, TargetId};
+use ballast_api::{BlockCount, Epoch, SnapshotId, TargetId};
 use ballast_pool::{LogMark, Replica};
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
@@ -29,6 +29,7 @@ use super::log_store::to_io;
 use super::raft_snapshot::{RebuildData, Snapshot};
 use crate::model::codec::{decode_state, encode_state, entry_of, log_id_of, mark_of};
 use crate::model::lag::Timeline;
+use crate::model::rewind::note::Policy;
 use crate::model::types::{Config, LogId, SnapshotMeta, StoredMembership};
 use crate::model::volume::{Command, Outcome, SnapshotNote, VolumeState};
 
@@ -56,6 +57,8 @@ pub struct VolumeView {
     /// Versions back to the newest checkpoint, so that its Raft snapshot can be built. There are
     /// few: one for each takeover, membership change and saved target state.
     versions: Mutex<VecDeque<Version>>,
+    /// The newest applied rewind policy; checked by every write.
+    policy: Mutex<Option<Policy>>,
     timeline: Mutex<Timeline>,
 }
 
@@ -72,7 +75,22 @@ impl VolumeView {
 
     /// The volume's snapshots, oldest first.
     pub fn snapshots(&self) -> Vec<SnapshotNote> {
-        self.newest().volume.snapshots
+        self.stored_snapshots().into_iter().map(|(note, _)| note).collect()
+    }
+
+    /// Like [`Self::snapshots`], each with its [`Self::stored_id`].
+    pub(crate) fn stored_snapshots(&self) -> Vec<(SnapshotNote, SnapshotId)> {
+        self.versions().back().map(|newest| newest.volume.user_snapshots().collect()).unwrap_or_default()
+    }
+
+    /// The id under which the pool has a snapshot. It differs for one that was made from a past second.
+    pub fn stored_id(&self, id: SnapshotId) -> SnapshotId {
+        self.stored_snapshots().into_iter().find(|(note, _)| note.id == id).map_or(id, |(_, stored)| stored)
+    }
+
+    /// `None` if the volume never had a rewind window.
+    pub(crate) fn policy(&self) -> Option<Policy> {
+        *self.policy.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The capacity set by `Grow`; 0 if the volume has never grown.
@@ -111,6 +129,7 @@ impl VolumeView {
     fn push(&self, version: Version, forget_below: u64) {
         self.epoch.store(version.volume.epoch.0, Ordering::Release);
         self.blocks.store(version.volume.blocks.0, Ordering::Release);
+        *self.policy.lock().unwrap_or_else(PoisonError::into_inner) = version.volume.policy();
         let mut versions = self.versions();
         versions.push_back(version);
         while versions.len() > 1 && versions[1].index <= forget_below {
@@ -148,6 +167,7 @@ impl StateMachine {
             blocks: AtomicU64::new(0),
             rollbacks: AtomicU64::new(0),
             versions: Mutex::new(VecDeque::new()),
+            policy: Mutex::default(),
             timeline: Mutex::new(Timeline::new(Instant::now())),
         });
         view.push(version.clone(), 0);
@@ -280,6 +300,10 @@ impl RaftStateMachine<Config> for StateMachine {
                 // A rollback ends its batch.
                 Outcome::Snapshots if matches!(&entry.payload, EntryPayload::Normal(Command::Rollback { .. })) => {
                     (batch.version.index, batch.changed, batch.is_rollback) = (index, true, true);
+                }
+                Outcome::Snapshots if matches!(&entry.payload, EntryPayload::Normal(note) if note.is_only_a_note()) => {
+                    batch.skip.push(index);
+                    (batch.version.index, batch.changed) = (index, true);
                 }
                 Outcome::Opened { .. } | Outcome::Saved | Outcome::Grown { .. } | Outcome::Snapshots => {
                     (batch.version.index, batch.changed) = (index, true)

@@ -13,6 +13,7 @@ use openraft::type_config::alias::WatchReceiverOf;
 use super::link::{Link, LinkError};
 use super::probe::Prober;
 use super::throttle::Throttle;
+use crate::model::rewind::space::Space;
 use crate::model::types::Config;
 
 type Metrics = WatchReceiverOf<Config, RaftMetrics<Config>>;
@@ -61,6 +62,14 @@ impl Directory {
             return self.prober.slowness();
         }
         self.link(pool).map_or(Slowness::None, |link| link.health().slowness())
+    }
+
+    /// What a pool has recently reported about its space.
+    pub(crate) fn space(&self, pool: PoolId) -> Space {
+        if pool == self.own {
+            return self.prober.space();
+        }
+        self.link(pool).ok().and_then(|link| link.health().report()).map(|report| report.space).unwrap_or_default()
     }
 
     /// The pools to which the link is slow, in order.

@@ -14,6 +14,7 @@ use ballast_pool::{DiskLatency, Pool, PoolError, Stamp};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::model::rewind::space::{Sample, Space, SpaceMonitor};
 use crate::model::slowness::Lingering;
 
 /// In place of a volume, this marks an idle check as a probe.
@@ -38,6 +39,9 @@ pub(crate) struct Probe {
     slowness: i32,
     /// In a response: another running pool has the requester's id.
     pub is_duplicate: bool,
+    /// One more byte, which is omitted if it is 0.
+    #[serde(skip)]
+    pub space: Space,
 }
 
 impl Probe {
@@ -59,11 +63,14 @@ impl Probe {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         // Plain fields into a Vec cannot fail.
-        postcard::to_stdvec(self).unwrap_or_default()
+        let mut bytes = postcard::to_stdvec(self).unwrap_or_default();
+        bytes.extend(Some(self.space.to_byte()).filter(|byte| *byte != 0));
+        bytes
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        postcard::from_bytes(bytes).ok()
+        let (probe, rest) = postcard::take_from_bytes(bytes).ok()?;
+        Some(Self { space: Space::from_byte(rest.first().copied().unwrap_or(0)), ..probe })
     }
 }
 
@@ -79,6 +86,7 @@ struct ProberState {
     slowness: Lingering,
     refused_at: Option<Instant>,
     peers: Vec<PoolId>,
+    space: SpaceMonitor,
 }
 
 impl Prober {
@@ -107,6 +115,19 @@ impl Prober {
         self.state().slowness.observe(slowness, Instant::now());
     }
 
+    pub(crate) fn space(&self) -> Space {
+        self.state().space.space()
+    }
+
+    pub(crate) fn observe_space(&self, sample: Sample) {
+        self.state().space.update(sample, Instant::now());
+    }
+
+    /// A write did not fit in this pool.
+    pub(crate) fn note_no_space(&self) {
+        self.state().space.note_refusal(Instant::now());
+    }
+
     /// Whether a peer has recently refused this pool as a duplicate.
     pub(crate) fn is_duplicate(&self) -> bool {
         self.state().refused_at.is_some_and(|at| at.elapsed() < DUPLICATE_LIFETIME)
@@ -124,6 +145,7 @@ impl Prober {
             read_latency: latency.read,
             slowness: self.slowness().into(),
             is_duplicate: false,
+            space: self.space(),
         })
     }
 

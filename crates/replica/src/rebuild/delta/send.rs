@@ -64,6 +64,10 @@ pub(crate) struct Rebuild<'a> {
 impl Rebuild<'_> {
     /// Returns the receiver's vote.
     pub(crate) async fn run(self) -> Result<Vote, Error> {
+        self.send_passes().await.inspect(|_| self.transfer.end_passes())
+    }
+
+    async fn send_passes(&self) -> Result<Vote, Error> {
         let mut client = RebuildClient::new(self.channel.clone());
         let (volume, to) = (self.replica.volume().to_bytes(), self.transfer.to().0);
         let position = within_timeout(client.position(PositionRequest { volume: volume.clone(), to })).await;
@@ -77,6 +81,7 @@ impl Rebuild<'_> {
             if let Ok(vote) = vote_from_wire(reply.done) {
                 return Ok(vote);
             }
+            self.transfer.begin_pass(source.offer().history.snapshots.len().saturating_sub(reply.view as usize));
             // Later passes are not counted yet; they bring at least the blocks that are missing.
             let is_last = reply.view as usize == source.offer().history.snapshots.len();
             let missing = if is_last { 0 } else { source.offer().blocks.saturating_sub(reply.blocks) };

@@ -1,0 +1,57 @@
+//! The state and the limits of the rewind window, and the limits of group snapshots.
+
+use serde::{Deserialize, Serialize};
+
+use crate::control::{RewindPause, RewindStatus};
+
+/// The annotation of a CStorVolume that holds its [`Window`] as JSON.
+pub const STATUS_ANNOTATION: &str = "openebs.io/rewind-status";
+
+/// The longest rewind window, in seconds. Each replica keeps about 100 bytes of memory for every
+/// second with writes, and a rebuild takes one pass for each.
+pub const MAX_WINDOW_SECONDS: u32 = 7200;
+/// The longest that a group snapshot may delay a volume's writes, in milliseconds. A target leaves a
+/// leader that is silent for three seconds.
+pub const MAX_PAUSE_MS: u32 = 1000;
+/// The most volumes in one group snapshot.
+pub const MAX_GROUP_MEMBERS: usize = 64;
+
+/// A [`RewindStatus`] for JSON. Times are in seconds since 1970.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Window {
+    /// The length that is set.
+    pub window_s: u32,
+    /// The first and the last second of each range that can become a snapshot, oldest first.
+    pub available: Vec<(u64, u64)>,
+    /// An upper estimate of the space that history holds in each pool.
+    pub used_bytes: u64,
+    /// Why no history is being recorded.
+    pub paused: Option<String>,
+    /// Bytes written in consecutive intervals, of which the last includes `now_s`.
+    pub written_bytes: Vec<u64>,
+    /// The length of those intervals. They start at its multiples.
+    pub interval_s: u32,
+    /// When the pool reported this.
+    pub now_s: u64,
+}
+
+impl From<&RewindStatus> for Window {
+    fn from(status: &RewindStatus) -> Self {
+        let paused = match status.paused() {
+            RewindPause::None => None,
+            RewindPause::Space => Some("a pool is short of space"),
+            RewindPause::Rebuild => Some("a rebuild has to finish first"),
+        };
+        Self {
+            window_s: status.window_s,
+            available: status.available.iter().map(|range| (range.first_s, range.last_s)).collect(),
+            used_bytes: status.used_bytes,
+            paused: paused.map(str::to_owned),
+            written_bytes: status.written_bytes.clone(),
+            interval_s: status.interval_s,
+            now_s: status.now_s,
+        }
+    }
+}

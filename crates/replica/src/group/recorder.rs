@@ -1,0 +1,74 @@
+//! The state that a leader keeps for the rewind window, which `rewind.rs` maintains.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::model::rewind::expiry::Pressure;
+
+/// The time that deleted points get to free their space, before more are deleted.
+const SHED_PAUSE: Duration = Duration::from_secs(3);
+/// Recording resumes once no pool has been short for this long.
+const SETTLE: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+struct State {
+    /// The term and period of the last point that this member proposed, and its second.
+    last: Option<((u64, u16), u32)>,
+    short_at: Option<Instant>,
+    shed_at: Option<Instant>,
+}
+
+#[derive(Default)]
+pub(crate) struct Recorder {
+    state: Mutex<State>,
+    /// Blocks proposed since the last point.
+    written: AtomicU64,
+    /// Held while a point is proposed, so that no write of its second overtakes it.
+    pub(super) proposing: tokio::sync::Mutex<()>,
+    /// Held while points are deleted, pinned or rolled back.
+    pub(crate) changing: tokio::sync::Mutex<()>,
+}
+
+impl Recorder {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The second of the last point that this member proposed in this term and period.
+    pub(super) fn last_second(&self, term: u64, period: u16) -> Option<u32> {
+        self.state().last.filter(|(when, _)| *when == (term, period)).map(|(_, second)| second)
+    }
+
+    pub(super) fn set_last_second(&self, term: u64, period: u16, second: u32) {
+        self.state().last = Some(((term, period), second));
+    }
+
+    pub(super) fn count(&self, blocks: u64) {
+        self.written.fetch_add(blocks, Ordering::Relaxed);
+    }
+
+    pub(super) fn take_count(&self) -> u32 {
+        u32::try_from(self.written.swap(0, Ordering::Relaxed)).unwrap_or(u32::MAX)
+    }
+
+    /// Adds the recent past to what the pools report now.
+    pub(super) fn smooth(&self, reported: Pressure, now: Instant) -> Pressure {
+        let mut state = self.state();
+        let within = |at: Option<Instant>, time| at.is_some_and(|at| now.saturating_duration_since(at) < time);
+        if reported >= Pressure::Short {
+            state.short_at = Some(now);
+        }
+        match reported {
+            Pressure::Short if within(state.shed_at, SHED_PAUSE) => Pressure::Settling,
+            Pressure::Short => {
+                state.shed_at = Some(now);
+                Pressure::Short
+            }
+            Pressure::None if within(state.short_at, SETTLE) => Pressure::Settling,
+            other => other,
+        }
+    }
+}
