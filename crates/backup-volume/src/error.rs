@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use ballast_backup::volume::VolumeError;
 use ballast_client::DeviceError;
 
 /// A snapshot cannot be read, or a restored volume cannot be written. Each message is complete.
@@ -40,6 +41,40 @@ pub enum Error {
     /// The caller broke the contract of a source or sink.
     #[error("invalid request: {0}")]
     Invalid(String),
+    /// A revert was refused, because the volume is the destination of a restore.
+    #[error("the volume's restore is unfinished, so it cannot be reverted; finish the restore first")]
+    Restoring,
+    /// This run of a revert may be late, and has changed no data.
+    #[error("this run of the revert is out of date and changed nothing: the volume has been opened since")]
+    Outdated,
+    /// A revert cannot end before its copy is complete.
+    #[error("the volume is partly reverted; repeat the revert, or revert it to another snapshot or backup")]
+    HalfReverted,
+    /// A pool refused a write of a revert.
+    #[error(
+        "a pool is full, because a revert needs space for every block that it changes; delete snapshots or volumes \
+         that you no longer need, or add devices, and then repeat the revert"
+    )]
+    PoolFull,
+    /// The backup that a revert needs cannot be read.
+    #[error("{0}")]
+    Backup(ballast_backup::Error),
+}
+
+impl Error {
+    /// Whether the same call may succeed later without any change by the user.
+    pub fn is_transient(&self) -> bool {
+        match self {
+            Self::NoReplica(_) | Self::Volume(DeviceError::Fenced | DeviceError::Unavailable(_)) => true,
+            Self::Backup(error) => error.is_transient(),
+            _ => false,
+        }
+    }
+
+    /// Recovers the error of one of this crate's sources or sinks.
+    pub(crate) fn unbox(error: VolumeError) -> Self {
+        error.downcast().map_or_else(|other| Self::Invalid(other.to_string()), |own| *own)
+    }
 }
 
 /// Checks that a range is whole blocks within a volume of `size` bytes.

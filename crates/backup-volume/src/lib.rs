@@ -1,12 +1,15 @@
-//! Connects backups to volumes: reads snapshots from pools, and writes restored volumes and images.
+//! Connects backups to volumes: reads snapshots from pools, writes restored volumes and images, and
+//! reverts volumes in place.
 
 mod error;
 mod file_sink;
 mod replicas;
+mod revert;
 mod source;
 mod volume_sink;
 
 pub use error::Error;
 pub use file_sink::FileSink;
+pub use revert::Revert;
 pub use source::{PoolSource, Selector};
 pub use volume_sink::VolumeSink;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use tonic::Status;
 
 use crate::error::{Error, check_range};
-use crate::replicas::Replicas;
+use crate::replicas::{Client, Replicas};
 
 /// Identifies one of a volume's snapshots.
 #[derive(Clone, Debug)]
@@ -74,6 +74,20 @@ impl PoolSource {
     pub fn with_volume_name(mut self, name: String) -> Self {
         self.info.volume_name = name;
         self
+    }
+
+    /// Whether this snapshot can be the base of `other`, a snapshot of the same volume.
+    pub(crate) async fn precedes(&self, other: &Self) -> Result<bool, Error> {
+        let (volume, own, other) = (self.volume, self.snapshot, other.snapshot);
+        let call = move |mut client: Client| async move {
+            let list = client.list(ListRequest { volume: volume.to_bytes() }).await?.into_inner();
+            let position = |id: SnapshotId| {
+                let at = list.snapshots.iter().position(|snapshot| Selector::Id(id).matches(snapshot));
+                at.ok_or_else(|| Status::not_found(format!("the volume has no snapshot {id}")))
+            };
+            Ok(position(own)? <= position(other)?)
+        };
+        self.replicas.call(call).await
     }
 }
 

@@ -16,11 +16,11 @@ use bytes::Bytes;
 use crate::error::{Error, check_range};
 
 /// The saved state of a partly restored volume.
-const INCOMPLETE: &[u8] = b"\xa7RESTORE1";
+pub(crate) const INCOMPLETE: &[u8] = b"\xa7RESTORE1";
 /// How long each operation waits for a leader.
 const IO_WAIT: Duration = Duration::from_secs(60);
 /// Bytes erased by one call, which has a single deadline.
-const ERASE_STEP: u64 = 8 << 30;
+pub(crate) const ERASE_STEP: u64 = 8 << 30;
 
 /// Writes a volume through its Raft leader, as a target does. Each write is durable on a majority
 /// when it returns.
@@ -52,18 +52,7 @@ impl VolumeSink {
         pools: Vec<(PoolId, Endpoint)>,
         snapshot: Option<&SnapshotInfo>,
     ) -> Result<Self, Error> {
-        let volume = RaftVolume::open(VolumeOptions {
-            volume,
-            name: volume.to_string(),
-            // The leader reports the size.
-            blocks: BlockCount(0),
-            target: TargetId::random(),
-            replicas: pools,
-            io_wait: IO_WAIT,
-            read_only: false,
-            heard: Epoch(0),
-            portal: String::new(),
-        });
+        let volume = take_over(volume, pools);
         // After the first response, the size and the epoch are known.
         volume.read(0, 512).await.map_err(Error::Volume)?;
         let actual = volume.blocks().bytes();
@@ -89,6 +78,22 @@ impl VolumeSink {
         }
         Ok(Self { volume, size, checkpoint: None })
     }
+}
+
+/// Opens the volume as its new owner.
+pub(crate) fn take_over(volume: VolumeId, pools: Vec<(PoolId, Endpoint)>) -> RaftVolume {
+    RaftVolume::open(VolumeOptions {
+        volume,
+        name: volume.to_string(),
+        // The leader reports the size.
+        blocks: BlockCount(0),
+        target: TargetId::random(),
+        replicas: pools,
+        io_wait: IO_WAIT,
+        read_only: false,
+        heard: Epoch(0),
+        portal: String::new(),
+    })
 }
 
 async fn is_empty(volume: &RaftVolume) -> Result<bool, Error> {

@@ -1,5 +1,8 @@
-//! The sink and the source against a real volume, with two replicas in this process.
+//! The sink, the source and reverts against a real volume, with two replicas in this process.
 #![allow(clippy::unwrap_used)]
+
+#[path = "pools/revert.rs"]
+mod revert;
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;

@@ -24,7 +24,7 @@ pub mod volume;
 pub use error::{Error, Result};
 pub use format::FORMAT_VERSION;
 pub use name::{BackupName, InvalidName};
-pub use ops::{CreateRequest, RestoreOptions};
+pub use ops::{CreateRequest, Gaps, RestoreOptions};
 pub use report::{
     BackupInfo, Created, Damage, Deleted, Incomplete, KnownBackup, Listing, OnProgress, Phase, Progress, RestoreReport,
     Restored, Verification,

@@ -6,12 +6,14 @@ mod compact;
 mod create;
 mod damage;
 mod delete;
+mod gaps;
 pub(crate) mod plan;
 mod restore;
 mod sweep;
 mod verify;
 
 pub use create::CreateRequest;
+pub use gaps::Gaps;
 pub use restore::RestoreOptions;
 
 /// An operation that has lost its lock in an outage starts again, until this many attempts have achieved nothing.

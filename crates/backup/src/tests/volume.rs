@@ -106,6 +106,21 @@ impl Snapshot {
         self.info.snapshot_name.parse().unwrap()
     }
 
+    /// Checks that the gaps are exactly the blocks that read as zeroes.
+    pub(super) async fn assert_gaps(&self, mut gaps: crate::Gaps) {
+        let (mut stored, mut at) = (Vec::new(), 0);
+        while let Some(page) = gaps.next_page().await.unwrap() {
+            for gap in page {
+                assert!(at <= gap.start && gap.start < gap.end && gap.end <= self.info.size, "{gap:?}");
+                stored.extend(at / BLOCK..gap.start / BLOCK);
+                at = gap.end;
+            }
+        }
+        stored.extend(at / BLOCK..self.info.size / BLOCK);
+        let expected = self.image.iter().filter(|(_, (fill, _))| *fill != Fill::Zeroes);
+        assert!(stored.iter().eq(expected.map(|(block, _)| block)), "{}: wrong gaps", self.name());
+    }
+
     /// The bytes read since the last call.
     pub(super) fn take_read(&self) -> u64 {
         self.read.swap(0, Ordering::Relaxed)

@@ -1,0 +1,64 @@
+//! Makes a volume equal to a backup.
+
+use ballast_backup::volume::{Sink, VolumeError};
+use ballast_backup::{BackupInfo, OnProgress, Phase, Progress, Repository};
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+
+use super::writer::Writer;
+use crate::error::Error;
+
+const UNMAPS_IN_FLIGHT: usize = 32;
+
+/// Receives a trial restore.
+struct Discard;
+
+impl Sink for Discard {
+    async fn write(&self, _offset: u64, _data: Bytes) -> Result<(), VolumeError> {
+        Ok(())
+    }
+
+    async fn finish(&self) -> Result<(), VolumeError> {
+        Ok(())
+    }
+}
+
+fn backup_error(error: ballast_backup::Error) -> Error {
+    match error {
+        ballast_backup::Error::Volume(error) => Error::unbox(error),
+        other => Error::Backup(other),
+    }
+}
+
+/// Reads all that a restore needs. Unlike a verification, it ignores damage to overridden data.
+pub(super) async fn check(repository: &Repository, backup: &BackupInfo, progress: OnProgress<'_>) -> Result<(), Error> {
+    let verifying = |step: Progress| {
+        progress(if step.phase == Phase::Restoring { Progress { phase: Phase::Verifying, ..step } } else { step });
+    };
+    repository.restore(backup, &Discard, &verifying).await.map(drop).map_err(backup_error)
+}
+
+pub(super) async fn copy(
+    writer: Writer<'_>,
+    repository: &Repository,
+    backup: &BackupInfo,
+    progress: OnProgress<'_>,
+) -> Result<(), Error> {
+    // Unmapping comes first, because it may free space for the writes.
+    writer.unmap(backup.snapshot.size..writer.0.blocks().bytes()).await?;
+    let mut gaps = repository.gaps(backup).await.map_err(backup_error)?;
+    while let Some(page) = gaps.next_page().await.map_err(backup_error)? {
+        let mut unmaps = FuturesUnordered::new();
+        for gap in page {
+            if unmaps.len() == UNMAPS_IN_FLIGHT {
+                unmaps.next().await.transpose()?;
+            }
+            unmaps.push(writer.unmap(gap));
+        }
+        while let Some(result) = unmaps.next().await {
+            result?;
+        }
+    }
+    repository.restore(backup, &writer, progress).await.map(drop).map_err(backup_error)
+}
