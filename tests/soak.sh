@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# The long runs, in four parts:
+# The long runs, in five parts:
 #   simulation     10,000 seeds of the replication simulator
 #   seeds          the model, crash, corruption and fuzz tests with many more cases than tests/run.sh uses
 #   file_systems   ext4 and xfs on volumes whose target and pools are killed, for half an hour
 #   database       the same with MariaDB
+#   undo           200 group snapshots while targets and pools are killed
 #
 #   tests/soak.sh                                          all parts; a new seed, printed at the start
 #   SOAK_SEED=4711 SOAK_SECONDS=600 tests/soak.sh          that seed again, for ten minutes each
@@ -14,8 +15,9 @@ cd "$(dirname "$0")/.."
 export SOAK_SECONDS=${SOAK_SECONDS:-1800}
 export MODEL_SEEDS=${MODEL_SEEDS:-700} CRASH_SEEDS=${CRASH_SEEDS:-1000} TREE_SEEDS=${TREE_SEEDS:-500} FLIPS=${FLIPS:-10000}
 export BALLAST_ROUNDS=${BALLAST_ROUNDS:-1000} BALLAST_FUZZ_CASES=${BALLAST_FUZZ_CASES:-10000000}
+export BALLAST_GROUPS=${BALLAST_GROUPS:-200}
 
-[ $# -gt 0 ] || set -- simulation seeds file_systems database
+[ $# -gt 0 ] || set -- simulation seeds file_systems database undo
 for name in "$@"; do
   if [ "$name" = simulation ]; then
     SIM_SEEDS=${SIM_SEEDS:-10000} cargo test -p ballast-sim

@@ -16,6 +16,8 @@ pub struct Measured {
     pub iops: f64,
     /// Half of the commands took at most so long.
     pub p50_us: f64,
+    /// The latency of the slowest command.
+    pub max_us: f64,
     /// Commands answered.
     pub ops: u64,
     /// Bytes read or written by them.

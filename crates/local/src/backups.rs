@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! DIR/backups/history.json   completed backups, for display; the repository is the authority
-//! DIR/backups/NAME.lock      held while a command backs up or restores the volume NAME
+//! DIR/backups/NAME.lock      held while a command backs up, restores or reverts the volume NAME
 //! DIR/restores/UUID          exists while the volume's restore is incomplete; holds the backup's name
 //! ```
 //! The restore markers are not in the registry, because losing that must not expose a partial volume.
@@ -111,7 +111,7 @@ pub fn repository_tag(address: &str) -> String {
     format!("{:08x}", crc32fast::hash(address.as_bytes()))
 }
 
-/// Held while a volume is backed up or restored. The kernel releases it when the process ends.
+/// Held while a volume is backed up, restored or reverted. The kernel releases it when the process ends.
 #[derive(Debug)]
 pub struct VolumeLock {
     _file: File,
@@ -132,14 +132,14 @@ fn open_lock(dir: &DataDir, name: &str) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).open(backups(dir).join(format!("{name}.lock")))
 }
 
-fn create_directory(path: &Path) -> io::Result<()> {
+pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
     match fs::DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
         _ => Ok(()),
     }
 }
 
-fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub(crate) fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = File::create(path)?;
     file.write_all(bytes)?;
     file.sync_all()

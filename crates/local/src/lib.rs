@@ -7,6 +7,7 @@
 //! protocol                  requests from the CLI to a running `ballast up`
 //! cluster                   the control plane: placement, membership, snapshots, status
 //! supervisor                starts, restarts and stops the pool and target processes
+//! intents                   the records of unfinished reverts and group snapshots
 //! backups                   the backup history, and the markers of incomplete restores
 //! datadir, rpc, parent      the data directory, gRPC clients, the parent-death signal
 //! report, names, size       plain data
@@ -17,6 +18,7 @@
 pub mod backups;
 pub mod cluster;
 pub mod datadir;
+mod intents;
 pub mod names;
 pub mod parent;
 pub mod protocol;

@@ -8,6 +8,8 @@
 //! The version changes when an old program would misinterpret a new one, and both ends report a
 //! mismatch. The mode of `DIR/run` (0700) controls access.
 
+mod undo;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,6 +22,10 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 
+pub use self::undo::{
+    before_revert, begin_revert, detailed_status, finish_revert, group_snapshot, roll_back_revert, set_rewind,
+    snapshot_at,
+};
 use crate::cluster::{Cluster, NewVolume};
 use crate::datadir::DataDir;
 use crate::names::VolumeName;
@@ -396,10 +402,11 @@ async fn serve_connection(stream: UnixStream, mut slot: Slot, cluster: Arc<Clust
     }
     slot.set_trusted();
     // A change continues if the client disconnects, because this task reads nothing more.
-    let response = match (decode(&line), decode(&line)) {
-        (Ok(request), _) => encode(&handle(request, &cluster).await),
-        (_, Ok(request)) => encode(&handle_private(request, &cluster).await),
-        (Err(error), Err(_)) => encode(&Response::Failed { message: error.to_string() }),
+    let response = match (decode(&line), decode(&line), decode(&line)) {
+        (Ok(request), ..) => encode(&handle(request, &cluster).await),
+        (_, Ok(request), _) => encode(&handle_private(request, &cluster).await),
+        (.., Ok(request)) => encode(&undo::handle(request, &cluster).await),
+        (Err(error), ..) => encode(&Response::Failed { message: error.to_string() }),
     };
     let sent = match response {
         Ok(line) => writer.write_all(&line).await,

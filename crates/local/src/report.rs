@@ -10,7 +10,7 @@
 //!  "data_dir":"/path",
 //!  "processes":[{"name":"pool-0","kind":"pool","pid":123,"state":"running","restarts":0,"last_exit":null}],
 //!  "volumes":[{"name":"demo","id":"uuid","iqn":"iqn...:demo","size_bytes":1073741824,"state":"Healthy",
-//!    "detail":"","target_state":"online","sessions":1,"epoch":3,"tolerated_losses":1,
+//!    "detail":"","target_state":"online","sessions":1,"epoch":3,"tolerated_losses":1,"rewind":null,
 //!    "replicas":[{"pool":"pool-0","replica":1,"role":"leader","applied_index":9,"last_index":9,
 //!                 "allocated_bytes":4096,"mapped_bytes":4096,"shared_bytes":0,"snapshot_bytes":0,"clearing_percent":null,
 //!                 "lag_bytes":0,"lag_ms":0,"detail":""}]}],
@@ -25,9 +25,25 @@
 //! ballast volume stats -o json   see `crates/ballast/src/stats.rs`
 //! ```
 
+mod rewind;
+
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+
+pub use self::rewind::{RewindReport, SecondsReport};
+
+/// A [`StatusReport`], and what that type cannot hold because programs may construct it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DetailedStatus {
+    /// The processes, pools and volumes.
+    pub report: StatusReport,
+    /// By volume name, for the volumes that have a rewind window and a leader.
+    #[serde(default)]
+    pub rewind: BTreeMap<String, RewindReport>,
+}
 
 /// The output of `ballast status`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

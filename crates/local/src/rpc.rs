@@ -12,9 +12,9 @@ use ballast_api::control::snapshot_request::Action;
 use ballast_api::control::target_control_client::TargetControlClient;
 use ballast_api::control::{
     AddDevicesRequest, AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, Empty, FormGroupRequest,
-    GrowVolumeRequest, LatencyReport, LatencyRequest, PeerTable, PoolStatus, RemoveLearnerRequest, SalvageRequest,
-    ScrubRequest, ScrubStatus, SnapshotRequest, SnapshotUsageReply, TargetStatus, TransferLeadershipRequest,
-    Verification, VolumeRef, VolumeTable,
+    GrowVolumeRequest, LatencyReport, LatencyRequest, PeerTable, PoolStatus, RemoveLearnerRequest, RewindWindowRequest,
+    SalvageRequest, ScrubRequest, ScrubStatus, SnapshotAtRequest, SnapshotRequest, SnapshotUsageReply, TargetStatus,
+    TransferLeadershipRequest, Verification, VolumeRef, VolumeTable,
 };
 use ballast_rpc::Endpoint;
 use ballast_rpc::tls::Role;
@@ -171,6 +171,19 @@ impl Rpc {
     pub(crate) async fn change_snapshot(&self, request: SnapshotRequest) -> Result<(), RpcError> {
         let limit = if request.action() == Action::Rollback { ROLLBACK_TIMEOUT } else { CHANGE_TIMEOUT };
         self.call(limit, async |channel| PoolControlClient::new(channel).change_snapshot(request).await).await?;
+        Ok(())
+    }
+
+    /// Sets a volume's rewind window. Leader only.
+    pub(crate) async fn set_rewind_window(&self, request: RewindWindowRequest) -> Result<(), RpcError> {
+        self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).set_rewind_window(request).await)
+            .await?;
+        Ok(())
+    }
+
+    /// Turns a past second into a snapshot. Leader only.
+    pub(crate) async fn snapshot_at(&self, request: SnapshotAtRequest) -> Result<(), RpcError> {
+        self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).snapshot_at(request).await).await?;
         Ok(())
     }
 

@@ -9,6 +9,7 @@ pub(crate) mod kubectl;
 mod kubernetes;
 mod pool;
 pub(crate) mod repository;
+pub(crate) mod revert;
 mod target;
 mod up;
 pub(crate) mod values;

@@ -5,6 +5,7 @@ use ballast_local::size::ByteSize;
 use clap::{Args, Subcommand};
 
 use super::common::{DataDirArg, ReadArgs};
+use super::revert::{self, RevertArgs, RewindArgs, VolumeSetArgs, WindowArgs};
 use super::values;
 
 #[derive(Debug, Subcommand)]
@@ -17,6 +18,12 @@ pub(crate) enum VolumeCommand {
     Usage(ReadArgs),
     /// Expand a volume online
     Grow(VolumeGrowArgs),
+    /// Change a volume's rewind window
+    Set(VolumeSetArgs),
+    /// Return a volume to a snapshot or a backup, keeping all snapshots; all initiators must be logged out
+    Revert(Box<RevertArgs>),
+    /// Return a volume to a second in its rewind window; all initiators must be logged out
+    Rewind(RewindArgs),
     /// Replace the replicas whose pools are lost or down
     Repair(VolumeRepairArgs),
     /// Compare the block maps of a volume's replicas, and rebuild one that differs
@@ -39,7 +46,9 @@ pub(crate) enum VolumeCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {
     /// Create a snapshot; it is instant and uses space only for blocks overwritten later
-    Create(SnapshotArgs),
+    Create(SnapshotCreateArgs),
+    /// Create snapshots of several volumes that all show the same instant
+    Group(SnapshotGroupArgs),
     /// List the snapshots of a volume
     List(SnapshotListArgs),
     /// Delete a snapshot; the volume and its clones keep their data
@@ -49,6 +58,7 @@ pub(crate) enum SnapshotCommand {
 }
 
 #[derive(Debug, Args)]
+#[command(mut_arg("rewind_budget", |budget| budget.requires("rewind_window")))]
 pub(crate) struct VolumeCreateArgs {
     /// Volume name: 1 to 63 characters from a-z, 0-9 and '-'
     pub(crate) name: VolumeName,
@@ -58,6 +68,8 @@ pub(crate) struct VolumeCreateArgs {
     /// Number of replicas, each in a different pool [default: 3, or the number of pools if lower]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=5))]
     pub(crate) replicas: Option<u32>,
+    #[command(flatten)]
+    pub(crate) window: WindowArgs,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
 }
@@ -112,6 +124,26 @@ pub(crate) struct SnapshotArgs {
     pub(crate) volume: VolumeName,
     /// Snapshot name
     pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) dir: DataDirArg,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SnapshotCreateArgs {
+    #[command(flatten)]
+    pub(crate) snapshot: SnapshotArgs,
+    /// Show this second of the rewind window instead of the present, such as '5 minutes ago'
+    #[arg(long, value_name = "TIME", value_parser = revert::past)]
+    pub(crate) at: Option<u64>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SnapshotGroupArgs {
+    /// Name of each volume's snapshot
+    pub(crate) name: String,
+    /// Volume names
+    #[arg(value_name = "VOLUME", required = true)]
+    pub(crate) volumes: Vec<VolumeName>,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
 }

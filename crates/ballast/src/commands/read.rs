@@ -3,11 +3,12 @@
 use anyhow::bail;
 use ballast_local::cluster::pool_report;
 use ballast_local::datadir::DataDir;
-use ballast_local::protocol::{Request, Response, ask};
+use ballast_local::protocol::{Request, Response, ask, detailed_status};
 use ballast_local::report::StatusReport;
 use ballast_local::rpc::Rpc;
 
 use crate::cli::{DataDirArg, PoolListArgs, ReadArgs, ScrubArgs};
+use crate::output::rewind::Status;
 use crate::output::{show, table};
 
 /// Asks the running ballast for its status.
@@ -19,7 +20,8 @@ pub(super) async fn report(dir: &DataDirArg) -> anyhow::Result<StatusReport> {
 }
 
 pub(super) async fn status(args: ReadArgs) -> anyhow::Result<()> {
-    show(&report(&args.dir).await?, args.output, table::status)
+    let status = detailed_status(&DataDir::new(&args.dir.data_dir)?).await?;
+    show(&Status::of(&status), args.output, |_| table::status(&status.report, &status.rewind))
 }
 
 pub(super) async fn pool_list(args: PoolListArgs) -> anyhow::Result<()> {
@@ -47,9 +49,11 @@ pub(super) async fn scrub(args: ScrubArgs) -> anyhow::Result<()> {
 }
 
 pub(super) async fn volume_list(args: ReadArgs) -> anyhow::Result<()> {
-    show(&report(&args.dir).await?.volumes, args.output, |volumes| table::volumes(volumes))
+    let status = detailed_status(&DataDir::new(&args.dir.data_dir)?).await?;
+    show(&Status::of(&status).volumes, args.output, |_| table::volumes(&status.report.volumes, &status.rewind))
 }
 
 pub(super) async fn volume_usage(args: ReadArgs) -> anyhow::Result<()> {
-    show(&report(&args.dir).await?.volumes, args.output, |volumes| table::usage(volumes))
+    let status = detailed_status(&DataDir::new(&args.dir.data_dir)?).await?;
+    show(&Status::of(&status).volumes, args.output, |_| table::usage(&status.report.volumes))
 }

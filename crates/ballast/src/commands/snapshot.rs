@@ -3,11 +3,12 @@
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
+use ballast_input::time;
 use ballast_local::datadir::DataDir;
 use ballast_local::names::VolumeName;
-use ballast_local::protocol::{Request, Response, ask};
+use ballast_local::protocol::{Request, Response, ask, group_snapshot, snapshot_at};
 
-use crate::cli::{DataDirArg, SnapshotCommand, VolumeCloneArgs};
+use crate::cli::{DataDirArg, SnapshotCommand, SnapshotCreateArgs, VolumeCloneArgs};
 use crate::output::{progress, show, table};
 
 /// The longest that a command says nothing.
@@ -15,7 +16,21 @@ const SILENCE: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(command: SnapshotCommand) -> anyhow::Result<()> {
     match command {
-        SnapshotCommand::Create(args) => {
+        SnapshotCommand::Create(SnapshotCreateArgs { snapshot: args, at: Some(at) }) => {
+            snapshot_at(&DataDir::new(&args.dir.data_dir)?, args.volume.clone(), args.name.clone(), at).await?;
+            progress(&format!(
+                "snapshot {} of volume {} created; it shows {}",
+                args.name,
+                args.volume,
+                time::format(at)
+            ));
+        }
+        SnapshotCommand::Group(args) => {
+            group_snapshot(&DataDir::new(&args.dir.data_dir)?, args.volumes.clone(), args.name.clone()).await?;
+            let volumes: Vec<&str> = args.volumes.iter().map(VolumeName::as_str).collect();
+            progress(&format!("snapshot {} of volumes {} created", args.name, volumes.join(", ")));
+        }
+        SnapshotCommand::Create(SnapshotCreateArgs { snapshot: args, at: None }) => {
             let request = Request::TakeSnapshot { volume: args.volume.clone(), name: args.name.clone() };
             done(&args.dir, &request).await?;
             progress(&format!("snapshot {} of volume {} created", args.name, args.volume));

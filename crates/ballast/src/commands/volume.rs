@@ -1,12 +1,13 @@
-//! `ballast volume create`, `ballast volume grow` and `ballast volume delete`.
+//! `ballast volume create`, `ballast volume grow`, `ballast volume set` and `ballast volume delete`.
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use ballast_local::datadir::DataDir;
-use ballast_local::protocol::{Request, Response, ask};
+use ballast_local::protocol::{Request, Response, ask, set_rewind};
 use ballast_local::size::ByteSize;
 
+use crate::cli::revert::{VolumeSetArgs, WindowArgs};
 use crate::cli::{VolumeCreateArgs, VolumeDeleteArgs, VolumeGrowArgs};
 use crate::output::progress;
 
@@ -20,10 +21,26 @@ pub(super) async fn create(args: VolumeCreateArgs) -> anyhow::Result<()> {
             if !served {
                 progress("the target is not responding; it will serve the volume when it recovers");
             }
+            let WindowArgs { rewind_window, rewind_budget } = args.window;
+            if rewind_window.is_some_and(|seconds| seconds > 0) {
+                set_rewind(&dir, args.name, rewind_window, rewind_budget).await.map_err(|error| {
+                    anyhow!("{error}\nthe volume exists, but has no rewind window; set it with `ballast volume set`")
+                })?;
+            }
             Ok(())
         }
         other => bail!("unexpected response from `ballast up` ({other:?}); use the same version for both"),
     }
+}
+
+pub(super) async fn set(args: VolumeSetArgs) -> anyhow::Result<()> {
+    let WindowArgs { rewind_window, rewind_budget } = args.window;
+    set_rewind(&DataDir::new(&args.dir.data_dir)?, args.name.clone(), rewind_window, rewind_budget).await?;
+    progress(&match rewind_window {
+        Some(0) => format!("volume {} keeps no history any more", args.name),
+        _ => format!("rewind window of volume {} set; `ballast volume list` shows its history", args.name),
+    });
+    Ok(())
 }
 
 pub(super) async fn grow(args: VolumeGrowArgs) -> anyhow::Result<()> {

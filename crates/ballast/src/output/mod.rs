@@ -1,5 +1,6 @@
 //! What commands print: tables for people, JSON for scripts.
 
+pub(crate) mod rewind;
 pub(crate) mod stats;
 pub(crate) mod table;
 

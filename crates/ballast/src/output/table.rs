@@ -7,10 +7,12 @@ use ballast_local::report::{
 };
 use ballast_local::size::ByteSize;
 
+use super::rewind::{self, Windows};
+
 /// All of `ballast status`.
-pub(crate) fn status(report: &StatusReport) -> String {
+pub(crate) fn status(report: &StatusReport, windows: &Windows) -> String {
     let head = wrap(0, &format!("target {}   data {}", report.portal, report.data_dir));
-    format!("{head}\n{}\n{}\n{}", processes(&report.processes), pools(&report.pools), volumes(&report.volumes))
+    format!("{head}\n{}\n{}\n{}", processes(&report.processes), pools(&report.pools), volumes(&report.volumes, windows))
 }
 
 /// The children.
@@ -82,7 +84,7 @@ pub(crate) fn usage(volumes: &[VolumeReport]) -> String {
 }
 
 /// `ballast volume list`: one line for each replica, and then the IQN and the causes.
-pub(crate) fn volumes(volumes: &[VolumeReport]) -> String {
+pub(crate) fn volumes(volumes: &[VolumeReport], windows: &Windows) -> String {
     let mut table = Table::new(&["VOLUME", "SIZE", "STATE", "TARGET", "SESSIONS", "REPLICAS"], &[1, 4]);
     for volume in volumes {
         let members = || volume.replicas.iter().chain(&volume.witness);
@@ -103,6 +105,9 @@ pub(crate) fn volumes(volumes: &[VolumeReport]) -> String {
         }
         table.note(&volume.iqn);
         table.note(&volume.detail);
+        for note in windows.get(&volume.name).into_iter().flat_map(|window| rewind::notes(window, volume.size_bytes)) {
+            table.note(&note);
+        }
         for replica in members().filter(|replica| !replica.detail.is_empty()) {
             table.note(&format!("{}: {}", replica.pool, replica.detail));
         }
@@ -227,7 +232,7 @@ mod tests {
         assert_eq!(words(1), "demo pool-0 1 GiB 5 MiB 2 MiB 1 MiB 3 MiB 7 MiB");
         assert_eq!(words(2), "reclaiming deleted snapshots, 40 %");
         assert_eq!(words(3), "demo pool-1 1 GiB - - - - -");
-        let text = volumes(&[volume]);
+        let text = volumes(&[volume], &Windows::new());
         assert!(text.contains("pool-0 leader @7") && text.contains("pool-1 unknown\n"), "{text}");
         assert!(text.contains("1 GiB") && text.contains("iqn.x:demo"), "{text}");
     }
@@ -250,7 +255,7 @@ mod tests {
             "name": name, "state": "Unknown", "detail": detail, "draining": true, "devices": [], "free_bytes": large,
         }))
         .unwrap();
-        let listed = volumes(std::slice::from_ref(&volume));
+        let listed = volumes(std::slice::from_ref(&volume), &Windows::new());
         assert!(
             listed.contains(&iqn) && listed.contains(" Degraded ") && listed.contains("pool-10: rebuild"),
             "{listed}"

@@ -141,6 +141,56 @@ pub enum SnapshotError {
     /// A clone or backup of the snapshot would present partial data as complete.
     #[error("the restore of volume {0} is incomplete; finish it before taking a snapshot")]
     Restoring(VolumeName),
+    /// A partly restored volume has no state worth reverting.
+    #[error("the restore of volume {0} is incomplete; finish it before reverting the volume")]
+    RevertOfPartialRestore(VolumeName),
+    /// The volume may hold a mixture of two states.
+    #[error("the revert of volume {0} is unfinished; `ballast volume list` shows how to finish or cancel it")]
+    Reverting(VolumeName),
+    /// There is no revert to cancel.
+    #[error("volume {0} has no unfinished revert")]
+    NotReverting(VolumeName),
+    /// The state before the revert is gone.
+    #[error(
+        "cannot cancel the revert of volume {volume}, because its newest snapshot is not {before}; finish the \
+         revert, or revert to another snapshot or backup"
+    )]
+    CannotCancel {
+        /// The volume.
+        volume: VolumeName,
+        /// The snapshot that had the state before the revert.
+        before: String,
+    },
+    /// The volume keeps no history.
+    #[error("volume {0} has no rewind window; set one with `ballast volume set {0} --rewind-window 1h`")]
+    NoWindow(VolumeName),
+    /// The volume's history lacks the second.
+    #[error("the history of volume {volume} does not include {time}; `ballast volume list` shows what it has")]
+    NotInHistory {
+        /// The volume.
+        volume: VolumeName,
+        /// The second, in RFC 3339.
+        time: String,
+    },
+    /// The list of a group's volumes is invalid.
+    #[error("a group snapshot needs 1 to {} different volumes", ballast_api::rewind::MAX_GROUP_MEMBERS)]
+    GroupMembers,
+    /// A leader failed during a group snapshot.
+    #[error("the group snapshot failed, and none of its snapshots is kept: volume {volume}: {reason}")]
+    Group {
+        /// The leader's volume.
+        volume: VolumeName,
+        /// The leader's response.
+        code: tonic::Code,
+        /// The text of that response.
+        reason: String,
+    },
+    /// A file in `reverts` or `groups` cannot be read or written.
+    #[error(
+        "cannot use the record of a revert or group snapshot in the data directory: {0}; check free space and \
+         permissions"
+    )]
+    Intent(std::io::Error),
 }
 
 /// A request to change replicas was refused.

@@ -1,8 +1,10 @@
 //! Sends a change to whichever of a volume's pools leads it.
 
-use ballast_api::SnapshotId;
 use ballast_api::control::snapshot_request::Action;
-use ballast_api::control::{GrowVolumeRequest, SnapshotRequest};
+use ballast_api::control::{
+    GrowVolumeRequest, PoolStatus, ReplicaStatus, RewindWindowRequest, SnapshotAtRequest, SnapshotRequest,
+};
+use ballast_api::{PoolId, SnapshotId, VolumeId};
 
 use super::error::VolumeError;
 use super::model::{Member, Volume};
@@ -15,6 +17,21 @@ pub(super) enum Change {
     Grow(u64),
     /// A snapshot operation. `name` is used only for a new snapshot.
     Snapshot { action: Action, id: SnapshotId, name: String },
+    /// Sets the rewind window.
+    RewindWindow { window_s: u32, budget_bytes: u64 },
+    /// Turns a past second into a snapshot.
+    SnapshotAt { id: SnapshotId, name: String, time_s: u64 },
+}
+
+/// The volume's leader with the newest term, and its pool.
+pub(super) fn leader_among<'a>(
+    pools: impl Iterator<Item = (PoolId, &'a PoolStatus)>,
+    volume: VolumeId,
+) -> Option<(PoolId, &'a ReplicaStatus)> {
+    let replicas = pools.flat_map(|(pool, status)| status.replicas.iter().map(move |replica| (pool, replica)));
+    replicas
+        .filter(|(_, replica)| replica.volume[..] == volume.as_bytes()[..] && replica.role == "leader")
+        .max_by_key(|(_, replica)| replica.term)
 }
 
 impl Change {
@@ -25,6 +42,13 @@ impl Change {
             Self::Snapshot { action, id, name } => {
                 let (action, snapshot, name) = ((*action).into(), id.to_bytes(), name.clone());
                 node.rpc.change_snapshot(SnapshotRequest { volume, pool, action, snapshot, name }).await
+            }
+            &Self::RewindWindow { window_s, budget_bytes } => {
+                node.rpc.set_rewind_window(RewindWindowRequest { volume, pool, window_s, budget_bytes }).await
+            }
+            Self::SnapshotAt { id, name, time_s } => {
+                let (snapshot, name, time_s) = (id.to_bytes(), name.clone(), *time_s);
+                node.rpc.snapshot_at(SnapshotAtRequest { volume, pool, snapshot, name, time_s }).await
             }
         }
     }

@@ -6,6 +6,7 @@
 
 mod duplicates;
 mod error;
+mod group;
 mod health;
 mod leader;
 mod model;
@@ -16,6 +17,8 @@ mod registry;
 mod repair;
 mod repair_plan;
 mod restore;
+mod revert;
+mod rewind;
 mod salvage;
 mod scrub;
 mod snapshots;
@@ -150,6 +153,8 @@ pub(crate) struct Cluster {
     retry_needed: Notify,
     /// A volume may need a membership change.
     repairs: Notify,
+    /// A group snapshot may have left snapshots behind.
+    group_failed: Notify,
     /// Volumes that are temporarily closed to new logins.
     closed: std::sync::Mutex<BTreeSet<VolumeId>>,
 }
@@ -181,6 +186,7 @@ impl Cluster {
             changes,
             retry_needed,
             repairs: Notify::new(),
+            group_failed: Notify::new(),
             closed,
         }
     }
@@ -299,7 +305,8 @@ impl Cluster {
                 .filter_map(|member| peers.iter().find(|peer| peer.pool[..] == member.pool.as_bytes()[..]).cloned())
                 .collect(),
         };
-        VolumeTable { volumes: table.served().filter(|volume| !self.is_restoring(volume.id)).map(volume).collect() }
+        let is_whole = |volume: &&Volume| !self.is_restoring(volume.id) && !self.is_reverting(volume.id);
+        VolumeTable { volumes: table.served().filter(is_whole).map(volume).collect() }
     }
 
     fn closed(&self) -> std::sync::MutexGuard<'_, BTreeSet<VolumeId>> {

@@ -10,7 +10,7 @@ use ballast_api::control::{ReplicaStatus, SnapshotStatus, SnapshotUsageReply, Vo
 use ballast_api::{BLOCK_SIZE, ReplicaId, SnapshotId, VolumeId};
 
 use super::error::{SnapshotError, VolumeError};
-use super::leader::Change;
+use super::leader::{Change, leader_among};
 use super::model::{Member, Origin, Phase, RepairState, Volume};
 use super::{Cluster, Location};
 use crate::names::VolumeName;
@@ -22,12 +22,14 @@ const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The snapshots of a volume, oldest first.
 pub(crate) struct Snapshots {
-    volume: Volume,
-    list: Vec<SnapshotStatus>,
+    pub(super) volume: Volume,
+    pub(super) list: Vec<SnapshotStatus>,
+    /// Whether the volume has a rewind window.
+    pub(super) has_window: bool,
 }
 
 impl Snapshots {
-    fn find(&self, name: &str) -> Result<(usize, SnapshotId), SnapshotError> {
+    pub(super) fn find(&self, name: &str) -> Result<(usize, SnapshotId), SnapshotError> {
         let at = self.list.iter().position(|snapshot| snapshot.name == name);
         let found = at.and_then(|at| Some((at, SnapshotId::from_slice(&self.list[at].snapshot).ok()?)));
         found.ok_or_else(|| SnapshotError::NotFound { volume: self.volume.name.clone(), name: name.to_owned() })
@@ -61,14 +63,15 @@ impl Cluster {
         volume.ok_or_else(|| VolumeError::NotFound(name.clone()))
     }
 
-    /// The snapshots that the volume's leader reports.
+    /// The snapshots that the volume's leader reports, without those of incomplete groups.
     pub(crate) async fn snapshots(&self, name: &VolumeName) -> Result<Snapshots, VolumeError> {
         let volume = self.ready_volume(name)?;
         let scans = self.scan().await;
-        let replicas = scans.iter().filter_map(|(_, status)| replica_of(&status.replicas, volume.id));
-        let leader = replicas.filter(|replica| replica.role == "leader").max_by_key(|replica| replica.term);
-        let list = leader.ok_or_else(|| VolumeError::NoLeader { name: name.clone() })?.snapshots.clone();
-        Ok(Snapshots { volume, list })
+        let leader = leader_among(scans.iter().map(|(scan, status)| (scan.pool, status)), volume.id);
+        let (_, leader) = leader.ok_or_else(|| VolumeError::NoLeader { name: name.clone() })?;
+        let (mut list, pending) = (leader.snapshots.clone(), self.pending_snapshots()?);
+        list.retain(|snapshot| !pending.iter().any(|one| one.is(snapshot)));
+        Ok(Snapshots { volume, list, has_window: leader.rewind.is_some() })
     }
 
     /// Reports a volume's snapshots, with the space that each holds exclusively.
@@ -97,6 +100,9 @@ impl Cluster {
         let known = self.snapshots(volume).await?;
         if self.is_restoring(known.volume.id) {
             return Err(SnapshotError::Restoring(volume.clone()).into());
+        }
+        if self.revert_intent(known.volume.id)?.is_some_and(|revert| revert.before != name) {
+            return Err(SnapshotError::Reverting(volume.clone()).into());
         }
         if known.find(&name).is_ok() {
             return Err(SnapshotError::Exists { volume: volume.clone(), name }.into());
@@ -131,6 +137,9 @@ impl Cluster {
         let change = self.changes.lock().await;
         let known = self.snapshots(volume).await?;
         let (at, id) = known.find(name)?;
+        if self.is_reverting(known.volume.id) {
+            return Err(SnapshotError::Reverting(volume.clone()).into());
+        }
         let newer: Vec<String> = known.list[at + 1..].iter().map(|snapshot| snapshot.name.clone()).collect();
         if !newer.is_empty() && !delete_newer {
             return Err(SnapshotError::Newer { name: name.to_owned(), newer }.into());
@@ -153,6 +162,10 @@ impl Cluster {
     /// Pushes the volume table, in which the caller has closed the volume, and fails if it has
     /// sessions.
     pub(super) async fn ensure_unused(&self, volume: &Volume) -> Result<(), VolumeError> {
+        if self.revert_intent(volume.id)?.is_some() {
+            // No target has it.
+            return Ok(());
+        }
         let name = || volume.name.clone();
         if !self.push_volumes_or_retry().await {
             return Err(SnapshotError::SessionsUnknown(name()).into());

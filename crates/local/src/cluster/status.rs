@@ -8,14 +8,20 @@ use ballast_api::{PoolId, VolumeId};
 
 use super::duplicates::refusal;
 use super::health::{Response, volume_report};
+use super::leader::leader_among;
 use super::model::{Table, Volume};
 use super::{Cluster, Node};
-use crate::report::{DeviceReport, PoolReport, PoolState, ProcessReport, StatusReport};
+use crate::report::{DetailedStatus, DeviceReport, PoolReport, PoolState, ProcessReport, RewindReport, StatusReport};
 
 impl Cluster {
     /// The current status. Takes as long as the slowest process, at most
     /// [`STATUS_TIMEOUT`](crate::rpc::STATUS_TIMEOUT).
     pub(crate) async fn status(&self) -> StatusReport {
+        self.detailed_status().await.report
+    }
+
+    /// Like [`Self::status`], with the rewind windows.
+    pub(crate) async fn detailed_status(&self) -> DetailedStatus {
         let table = self.table();
         let pool_queries =
             futures_util::future::join_all(self.pools().map(async |node| (node, query_pool(node).await)));
@@ -32,20 +38,28 @@ impl Cluster {
             }
         }
         let report = |volume: &Volume| volume_report(volume, &table, &by_id, &served(&targets, volume.id));
-        let mut volumes: Vec<_> = table.live().map(|volume| self.with_restore(volume.id, report(volume))).collect();
+        let explained = |volume: &Volume| self.with_revert(volume.id, self.with_restore(volume.id, report(volume)));
+        let mut volumes: Vec<_> = table.live().map(explained).collect();
+        let window = |volume: &Volume| {
+            let pools = by_id.iter().filter_map(|(id, response)| Some((*id, response.received()?)));
+            let (_, leader) = leader_among(pools, volume.id)?;
+            Some((volume.name.to_string(), RewindReport::from(leader.rewind.as_ref()?)))
+        };
+        let rewind = table.live().filter_map(window).collect();
         volumes.sort_by(|a, b| a.name.cmp(&b.name));
         let portal = targets
             .first()
             .and_then(Response::received)
             .map(|status| status.portal.clone())
             .filter(|portal| !portal.is_empty());
-        StatusReport {
+        let report = StatusReport {
             portal: portal.unwrap_or_else(|| self.portal.to_string()),
             data_dir: self.dir.root().display().to_string(),
             processes: self.nodes().iter().map(process_report).collect(),
             volumes,
             pools: pools.into_iter().map(|(node, response)| node_report(node, response, &table)).collect(),
-        }
+        };
+        DetailedStatus { report, rewind }
     }
 }
 

@@ -222,6 +222,9 @@ impl Cluster {
         if let Err(error) = self.change_marker(id, RestoreMarker::clear).await {
             tracing::debug!(volume = %id, %error, "cannot remove the restore marker of a deleted volume");
         }
+        if let Err(error) = self.record_revert(id, None).await {
+            tracing::debug!(volume = %id, %error, "cannot remove the revert record of a deleted volume");
+        }
         Ok(())
     }
 }

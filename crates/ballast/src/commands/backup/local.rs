@@ -1,4 +1,4 @@
-//! What backups and restores ask of the running `ballast up`.
+//! What backups, restores and reverts ask of the running `ballast up`.
 
 use std::time::{Duration, Instant};
 
@@ -8,13 +8,13 @@ use ballast_local::backups::{self, VolumeLock};
 use ballast_local::datadir::DataDir;
 use ballast_local::names::VolumeName;
 use ballast_local::protocol::{Request, Response, ask};
-use ballast_local::report::{SnapshotReport, StatusReport};
+use ballast_local::report::{SnapshotReport, StatusReport, VolumeReport};
 use ballast_rpc::Endpoint;
 
 /// A standby target waits 2 s before it takes over a volume that has had an owner.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A volume name in the local cluster, locked against other backups and restores.
+/// A volume name in the local cluster, locked against other backups, restores and reverts.
 pub(super) struct LocalVolume {
     pub(super) dir: DataDir,
     pub(super) name: VolumeName,
@@ -35,14 +35,30 @@ impl LocalVolume {
         };
         let lock = backups::try_lock(&dir, &name)
             .map_err(|error| anyhow!("cannot lock volume {name} in {}: {error}", dir.root().display()))?
-            .ok_or_else(|| anyhow!("a backup or restore of volume {name} is already running; wait for it to end"))?;
+            .ok_or_else(|| {
+                anyhow!("a revert, backup or restore of volume {name} is already running; wait for it to end")
+            })?;
         Ok(Self { dir, name, status, _lock: lock })
+    }
+
+    /// The volume's status when it was locked.
+    pub(super) fn report(&self) -> anyhow::Result<&VolumeReport> {
+        let volume = self.status.volumes.iter().find(|volume| volume.name == self.name.as_str());
+        volume.ok_or_else(|| anyhow!("there is no volume {}; see `ballast volume list`", self.name))
+    }
+
+    /// The pools with the volume's replicas, as far as their ids are known.
+    pub(super) fn pools(&self, volume: &VolumeReport) -> Vec<(PoolId, Endpoint)> {
+        let locate = |name: &String| {
+            let pool = self.status.pools.iter().find(|pool| pool.name == *name)?;
+            Some((pool.id.as_ref()?.parse().ok()?, self.endpoint(name)))
+        };
+        volume.replicas.iter().filter_map(|replica| locate(&replica.pool)).collect()
     }
 
     /// The volume's id, and the pools with its replicas.
     pub(super) fn locate(&self) -> anyhow::Result<(VolumeId, Vec<Endpoint>)> {
-        let volume = self.status.volumes.iter().find(|volume| volume.name == self.name.as_str());
-        let Some(volume) = volume else { bail!("there is no volume {}; see `ballast volume list`", self.name) };
+        let volume = self.report()?;
         Ok((volume.id.parse()?, volume.replicas.iter().map(|replica| self.endpoint(&replica.pool)).collect()))
     }
 
@@ -56,11 +72,7 @@ impl LocalVolume {
         let volume = self.status.volumes.iter().find(|volume| volume.name == self.name.as_str())?;
         let id = volume.id.parse().ok()?;
         let fits = volume.size_bytes == size && replicas.is_none_or(|count| count == volume.replicas.len());
-        let locate = |name: &String| {
-            let pool = self.status.pools.iter().find(|pool| pool.name == *name)?;
-            Some((pool.id.as_ref()?.parse().ok()?, self.endpoint(name)))
-        };
-        let pools: Vec<_> = volume.replicas.iter().filter_map(|replica| locate(&replica.pool)).collect();
+        let pools = self.pools(volume);
         // A volume that has lost its quorum is replaced instead.
         let has_quorum = 2 * pools.len() > volume.replicas.len();
         (fits && has_quorum && backups::is_restoring(&self.dir, id, backup)).then_some((id, pools))

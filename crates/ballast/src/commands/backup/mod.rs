@@ -1,4 +1,4 @@
-//! `ballast backup`.
+//! `ballast backup`, and the volume commands that also copy data: `revert` and `rewind`.
 
 mod create;
 mod delete;
@@ -7,19 +7,25 @@ mod local;
 mod plan;
 mod progress;
 mod restore;
+mod revert;
 mod verify;
 
 use ballast_backup::{BackupName, Error, Repository, Settings};
 use ballast_local::backups;
 use ballast_local::datadir::DataDir;
 
+pub(super) use self::revert::{revert, rewind};
 use crate::cli::backup::{BackupArgs, BackupCommand, LocalDeleteArgs};
 
 /// Transfers and checksums run on these. More would only add to the memory use.
 const WORKER_THREADS: usize = 2;
 
+pub(super) fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build()
+}
+
 pub(super) fn run(args: BackupArgs) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build()?;
+    let runtime = runtime()?;
     match *args.command {
         BackupCommand::Create(args) => runtime.block_on(create::run(args)),
         BackupCommand::List(args) => runtime.block_on(list::run(args)),

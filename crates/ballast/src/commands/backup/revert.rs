@@ -1,0 +1,241 @@
+//! `ballast volume revert` and `ballast volume rewind`.
+//!
+//! ```text
+//! withdraw from the targets -> take over and mark -> snapshot -> copy -> unmark -> serve again
+//! ```
+//! A command that is killed at any step leaves the volume unserved, and the next one starts from the top.
+
+use anyhow::{anyhow, bail, ensure};
+use ballast_api::{SnapshotId, VolumeId};
+use ballast_backup::{BackupInfo, Repository};
+use ballast_backup_volume::{Error, Revert};
+use ballast_input::{text, time};
+use ballast_local::datadir::DataDir;
+use ballast_local::protocol;
+use ballast_local::report::SnapshotReport;
+
+use super::local::LocalVolume;
+use super::progress::Bar;
+use crate::cli::revert::{RevertArgs, RevertedVolumeArgs, RewindArgs, now};
+use crate::output::progress;
+
+enum Source {
+    Snapshot { name: String, id: SnapshotId },
+    Backup { repository: Box<Repository>, backup: Box<BackupInfo>, location: String },
+}
+
+impl Source {
+    /// The arguments that select it.
+    fn arguments(&self) -> String {
+        match self {
+            Self::Snapshot { name, .. } => format!("--snapshot {}", quote(name)),
+            Self::Backup { backup, location, .. } => format!("--backup {} -r {}", backup.name, quote(location)),
+        }
+    }
+}
+
+/// A word for a command line that the user may copy.
+fn quote(word: &str) -> String {
+    match word.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:/".contains(c)) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', "'\\''")),
+    }
+}
+
+/// `PREFIX-20260301-140509`, with a number appended if that name is taken.
+fn free_name(prefix: &str, seconds: u64, snapshots: &[SnapshotReport]) -> String {
+    let stem = format!("{prefix}-{}", time::format(seconds).replace(['-', ':', 'Z'], "").replace('T', "-"));
+    let mut names = std::iter::once(stem.clone()).chain((2u32..).map(|number| format!("{stem}-{number}")));
+    names.find(|name| snapshots.iter().all(|snapshot| snapshot.name != *name)).unwrap_or_default()
+}
+
+pub(crate) async fn revert(args: RevertArgs) -> anyhow::Result<()> {
+    let volume = Reverted::lock(&args.volume).await?;
+    let (source, description) = match (args.snapshot, args.backup) {
+        (Some(name), _) => (volume.snapshot(name.clone()).await?, format!("snapshot {name}")),
+        (None, Some(name)) => {
+            ensure!(!text::trim(&args.repository.repository).is_empty(), "--backup needs --repository");
+            let settings = args.repository.settings()?;
+            let repository = Box::new(Repository::open(&settings).await?);
+            let backup = Box::new(repository.describe(&name).await?);
+            let (actual, needed) = (volume.local.report()?.size_bytes, backup.snapshot.size);
+            ensure!(actual >= needed, "{}; expand it with `ballast volume grow`", Error::TooSmall { actual, needed });
+            (Source::Backup { repository, backup, location: settings.location.to_string() }, format!("backup {name}"))
+        }
+        (None, None) => return volume.cancel().await,
+    };
+    let before = volume.withdraw(&source).await?;
+    volume.run(&source, &before, &format!("reverted to {description}")).await
+}
+
+pub(crate) async fn rewind(args: RewindArgs) -> anyhow::Result<()> {
+    let volume = Reverted::lock(&args.volume).await?;
+    let name = free_name("rewind", args.to, &volume.local.snapshots().await?);
+    protocol::snapshot_at(&volume.local.dir, volume.local.name.clone(), name.clone(), args.to).await?;
+    let source = volume.snapshot(name.clone()).await?;
+    let result = match volume.withdraw(&source).await {
+        // After a failure, the snapshot stays, because it is needed to finish.
+        Ok(before) => Ok(volume.run(&source, &before, &format!("rewound to {}", time::format(args.to))).await?),
+        Err(error) => Err(error),
+    };
+    volume.discard(&name).await;
+    result
+}
+
+/// The volume that a command reverts.
+struct Reverted {
+    local: LocalVolume,
+    id: VolumeId,
+    keep: bool,
+}
+
+impl Reverted {
+    async fn lock(args: &RevertedVolumeArgs) -> anyhow::Result<Self> {
+        let local = LocalVolume::lock(DataDir::new(&args.dir.data_dir)?, args.name.clone()).await?;
+        Ok(Self { id: local.report()?.id.parse()?, local, keep: !args.no_keep })
+    }
+
+    async fn find(&self, name: &str) -> anyhow::Result<Option<SnapshotId>> {
+        let snapshots = self.local.snapshots().await?;
+        Ok(snapshots.iter().find(|snapshot| snapshot.name == name).map(|snapshot| snapshot.id.parse()).transpose()?)
+    }
+
+    async fn snapshot(&self, name: String) -> anyhow::Result<Source> {
+        let volume = &self.local.name;
+        match self.find(&name).await? {
+            Some(id) => Ok(Source::Snapshot { name, id }),
+            None => bail!("volume {volume} has no snapshot {name}; see `ballast volume snapshot list {volume}`"),
+        }
+    }
+
+    /// Stops the targets from serving the volume. Returns the name for the snapshot of its earlier state.
+    async fn withdraw(&self, source: &Source) -> anyhow::Result<String> {
+        let before = free_name("before-revert", now(), &self.local.snapshots().await?);
+        Ok(protocol::begin_revert(&self.local.dir, self.local.name.clone(), before, source.arguments()).await?)
+    }
+
+    /// The volume's lock excludes late runs, so every command may have a token of its own.
+    async fn take_over(&self) -> anyhow::Result<Revert> {
+        let pools = self.local.pools(self.local.report()?);
+        Ok(Revert::begin(self.id, pools, *SnapshotId::random().as_bytes()).await?)
+    }
+
+    async fn run(&self, source: &Source, before: &str, outcome: &str) -> anyhow::Result<()> {
+        let name = &self.local.name;
+        let unfinished = |error: anyhow::Error| {
+            anyhow!(
+                "{error}\nvolume {name} is not served until you finish with `ballast volume revert {name} {}`, or \
+                 give up with `ballast volume revert {name} --cancel`",
+                source.arguments()
+            )
+        };
+        let earlier = self.find(before).await.map_err(unfinished)?;
+        let mut revert = self.take_over().await.map_err(unfinished)?;
+        let is_fresh = earlier.is_none() && !revert.has_changed();
+        if let Err(error) = self.copy(&mut revert, source, before, earlier).await {
+            if !is_fresh || revert.has_changed() || revert.finish().await.is_err() {
+                return Err(unfinished(error));
+            }
+            self.discard(before).await;
+            self.serve().await.map_err(unfinished)?;
+            bail!("{error}\nvolume {name} is unchanged");
+        }
+        revert.finish().await.map_err(|error| unfinished(error.into()))?;
+        let is_source = matches!(source, Source::Snapshot { name, .. } if name == before);
+        if !self.keep && !is_source {
+            self.discard(before).await;
+        }
+        self.serve().await.map_err(unfinished)?;
+        progress(&format!("volume {name} {outcome}"));
+        if self.keep && !is_source && (is_fresh || earlier.is_some()) {
+            progress(&format!("its earlier state is kept as snapshot {before}; to undo, run:"));
+            progress(&format!("  ballast volume revert {name} --snapshot {before}"));
+        }
+        Ok(())
+    }
+
+    /// `earlier` is the snapshot `before`, if an earlier command has taken it.
+    async fn copy(
+        &self,
+        revert: &mut Revert,
+        source: &Source,
+        before: &str,
+        earlier: Option<SnapshotId>,
+    ) -> anyhow::Result<()> {
+        let current = match earlier {
+            _ if revert.has_changed() => earlier,
+            // That command may have completed its copy, so the volume need not equal the snapshot.
+            Some(_) => None,
+            None => {
+                self.local.take_snapshot(before).await?;
+                self.find(before).await?
+            }
+        };
+        let bar = Bar::new();
+        let update = |step| bar.update(step);
+        Ok(match source {
+            Source::Snapshot { id, .. } => revert.to_snapshot(*id, current, &update).await,
+            Source::Backup { repository, backup, .. } => revert.to_backup(repository, backup, &update).await,
+        }?)
+    }
+
+    async fn cancel(&self) -> anyhow::Result<()> {
+        let (dir, name) = (&self.local.dir, &self.local.name);
+        let before = protocol::before_revert(dir, name.clone()).await?;
+        let revert = self.take_over().await?;
+        // A complete copy leaves no mark, so the snapshot alone is a reason to roll back.
+        if revert.has_changed() || self.find(&before).await?.is_some() {
+            protocol::roll_back_revert(dir, name.clone()).await?;
+        }
+        revert.abandon().await?;
+        self.discard(&before).await;
+        self.serve().await?;
+        progress(&format!("the revert of volume {name} is cancelled"));
+        Ok(())
+    }
+
+    async fn serve(&self) -> anyhow::Result<()> {
+        if !(protocol::finish_revert(&self.local.dir, self.id).await? && self.local.wait_until_served().await) {
+            progress("the target does not serve the volume yet; see `ballast status`");
+        }
+        Ok(())
+    }
+
+    /// Deletes a snapshot that is no longer needed, if it exists.
+    async fn discard(&self, snapshot: &str) {
+        if !matches!(self.find(snapshot).await, Ok(None))
+            && let Err(error) = self.local.delete_snapshot(snapshot).await
+        {
+            tracing::warn!("cannot delete snapshot {snapshot}, which is no longer needed: {error}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_generated_name_has_the_time_and_is_free() {
+        let mut snapshots = Vec::new();
+        for expected in ["rewind-20260301-140509", "rewind-20260301-140509-2", "rewind-20260301-140509-3"] {
+            let name = free_name("rewind", 1_772_373_909, &snapshots);
+            assert_eq!(name, expected);
+            let id = String::new();
+            snapshots.push(SnapshotReport {
+                name,
+                id,
+                taken_ms: 0,
+                size_bytes: 0,
+                mapped_bytes: 0,
+                unique_bytes: None,
+            });
+        }
+    }
+
+    #[test]
+    fn suggested_arguments_are_safe_to_paste() {
+        assert_eq!(quote("s3://bucket/day-1"), "s3://bucket/day-1");
+        assert_eq!(quote("it's $HOME"), r"'it'\''s $HOME'");
+    }
+}

@@ -1,0 +1,111 @@
+//! Volumes that are reverted in place. The command writes them; this module keeps them from being served.
+//!
+//! ```text
+//! begin:  close the volume -> check for sessions -> record the intent -> remove it from the targets
+//! finish: remove the intent -> add it to the targets
+//! ```
+//! The command's takeover fences a target for good, so every target must drop the volume first.
+
+use ballast_api::VolumeId;
+use ballast_api::control::snapshot_request::Action;
+
+use super::Cluster;
+use super::error::{SnapshotError, VolumeError};
+use super::leader::Change;
+use super::model::Volume;
+use crate::intents::{self, RevertIntent, now_s};
+use crate::names::VolumeName;
+use crate::report::{VolumeReport, VolumeState};
+
+impl Cluster {
+    /// Stops serving a volume that has no sessions. Returns the name for the snapshot of its state before the
+    /// revert, which is `before` unless an earlier revert is unfinished.
+    pub(crate) async fn begin_revert(
+        &self,
+        name: &VolumeName,
+        before: String,
+        source: String,
+    ) -> Result<String, VolumeError> {
+        let _change = self.changes.lock().await;
+        let volume = self.ready_volume(name)?;
+        if self.is_restoring(volume.id) {
+            return Err(SnapshotError::RevertOfPartialRestore(name.clone()).into());
+        }
+        if let Some(earlier) = self.revert_intent(volume.id)? {
+            // The name is empty if the file was damaged.
+            let before = if earlier.before.is_empty() { before } else { earlier.before };
+            self.record_revert(volume.id, Some(RevertIntent { before: before.clone(), source, ..earlier })).await?;
+            return Ok(before);
+        }
+        let closed = self.close(volume.id).ok_or_else(|| SnapshotError::RollbackInProgress(name.clone()))?;
+        let withdrawn = self.withdraw(&volume, RevertIntent { before: before.clone(), source, began_s: now_s() }).await;
+        drop(closed);
+        if withdrawn.is_err() {
+            let removed = self.record_revert(volume.id, None).await;
+            self.push_volumes_or_retry().await;
+            removed?;
+        }
+        withdrawn.map(|()| before)
+    }
+
+    async fn withdraw(&self, volume: &Volume, intent: RevertIntent) -> Result<(), VolumeError> {
+        self.ensure_unused(volume).await?;
+        self.record_revert(volume.id, Some(intent)).await?;
+        match self.push_volumes_or_retry().await {
+            true => Ok(()),
+            false => Err(SnapshotError::SessionsUnknown(volume.name.clone()).into()),
+        }
+    }
+
+    /// The name of the snapshot that has the state before the volume's unfinished revert.
+    pub(crate) fn before_revert(&self, name: &VolumeName) -> Result<String, VolumeError> {
+        let intent = self.revert_intent(self.ready_volume(name)?.id)?;
+        Ok(intent.ok_or_else(|| SnapshotError::NotReverting(name.clone()))?.before)
+    }
+
+    /// Rolls a partly reverted volume back to its state before the revert. Unlike a revert, that needs no
+    /// free space.
+    pub(crate) async fn roll_back_revert(&self, name: &VolumeName) -> Result<(), VolumeError> {
+        let before = self.before_revert(name)?;
+        let known = self.snapshots(name).await?;
+        // No snapshot is taken during a revert, so the rollback deletes none.
+        let newest = known.find(&before).ok().filter(|(at, _)| at + 1 == known.list.len());
+        let (_, id) = newest.ok_or_else(|| SnapshotError::CannotCancel { volume: name.clone(), before })?;
+        self.send_to_leader(&known.volume, &Change::Snapshot { action: Action::Rollback, id, name: String::new() })
+            .await
+    }
+
+    /// Serves the volume again. Returns whether the targets were updated already. Idempotent.
+    pub(crate) async fn finish_revert(&self, id: VolumeId) -> Result<bool, VolumeError> {
+        let _change = self.changes.lock().await;
+        self.record_revert(id, None).await?;
+        Ok(self.push_volumes_or_retry().await)
+    }
+
+    pub(super) fn revert_intent(&self, id: VolumeId) -> Result<Option<RevertIntent>, SnapshotError> {
+        intents::revert(&self.dir, id).read().map_err(SnapshotError::Intent)
+    }
+
+    pub(super) async fn record_revert(&self, id: VolumeId, intent: Option<RevertIntent>) -> Result<(), SnapshotError> {
+        intents::revert(&self.dir, id).write(intent).await.map_err(SnapshotError::Intent)
+    }
+
+    /// Whether the volume may be partly reverted.
+    pub(super) fn is_reverting(&self, id: VolumeId) -> bool {
+        !matches!(self.revert_intent(id), Ok(None))
+    }
+
+    /// Explains why a partly reverted volume is offline.
+    pub(super) fn with_revert(&self, id: VolumeId, report: VolumeReport) -> VolumeReport {
+        let detail = match self.revert_intent(id) {
+            Ok(None) => return report,
+            Ok(Some(intent)) => format!(
+                "a revert is unfinished; if it has stopped, run `ballast volume revert {0} {1}` or `ballast volume \
+                 revert {0} --cancel`",
+                report.name, intent.source
+            ),
+            Err(error) => error.to_string(),
+        };
+        VolumeReport { state: VolumeState::Offline, detail, ..report }
+    }
+}

@@ -1,0 +1,150 @@
+//! The requests for reverts, rewind windows and group snapshots.
+
+use ballast_api::VolumeId;
+use serde::{Deserialize, Serialize};
+
+use super::{ProtocolError, RESPONSE_TIMEOUT, ROLLBACK_TIMEOUT, Request, Response, ask, exchange};
+use crate::cluster::Cluster;
+use crate::datadir::DataDir;
+use crate::names::VolumeName;
+use crate::report::DetailedStatus;
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum UndoRequest {
+    DetailedStatus,
+    SetRewind { name: VolumeName, window_s: Option<u32>, budget_bytes: Option<u64> },
+    SnapshotAt { volume: VolumeName, name: String, time_s: u64 },
+    GroupSnapshot { volumes: Vec<VolumeName>, name: String },
+    BeginRevert { name: VolumeName, before: String, source: String },
+    BeforeRevert { name: VolumeName },
+    RollBackRevert { name: VolumeName },
+    FinishRevert { volume: VolumeId },
+}
+
+/// `Failed` has the same encoding as in [`Response`], which an older `ballast up` sends.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum UndoResponse {
+    DetailedStatus(Box<DetailedStatus>),
+    Done,
+    Taken { taken_ms: u64 },
+    Reverting { before: String },
+    Reverted { served: bool },
+    Failed { message: String },
+}
+
+impl UndoResponse {
+    fn into_error(self) -> ProtocolError {
+        match self {
+            Self::Failed { message } => ProtocolError::Failed(message),
+            _ => ProtocolError::Garbled("the response does not match the request".to_owned()),
+        }
+    }
+
+    fn done(self) -> Result<(), ProtocolError> {
+        if matches!(self, Self::Done) { Ok(()) } else { Err(self.into_error()) }
+    }
+
+    fn before(self) -> Result<String, ProtocolError> {
+        match self {
+            Self::Reverting { before } => Ok(before),
+            other => Err(other.into_error()),
+        }
+    }
+}
+
+async fn send(dir: &DataDir, request: UndoRequest) -> Result<UndoResponse, ProtocolError> {
+    let limit = if matches!(request, UndoRequest::RollBackRevert { .. }) { ROLLBACK_TIMEOUT } else { RESPONSE_TIMEOUT };
+    exchange(dir, &request, limit).await
+}
+
+/// The status, with the volumes' rewind windows. An older `ballast up` reports none.
+pub async fn detailed_status(dir: &DataDir) -> Result<DetailedStatus, ProtocolError> {
+    match send(dir, UndoRequest::DetailedStatus).await? {
+        UndoResponse::DetailedStatus(status) => Ok(*status),
+        other => match ask(dir, &Request::Status).await? {
+            Response::Status(report) => Ok(DetailedStatus { report: *report, rewind: Default::default() }),
+            _ => Err(other.into_error()),
+        },
+    }
+}
+
+/// Changes a volume's rewind window. `None` keeps a setting. A window of 0 discards the history, and a
+/// budget of 0 means the volume's size.
+pub async fn set_rewind(
+    dir: &DataDir,
+    name: VolumeName,
+    window_s: Option<u32>,
+    budget_bytes: Option<u64>,
+) -> Result<(), ProtocolError> {
+    send(dir, UndoRequest::SetRewind { name, window_s, budget_bytes }).await?.done()
+}
+
+/// Turns a second of a volume's rewind window, in seconds since 1970, into a snapshot.
+pub async fn snapshot_at(dir: &DataDir, volume: VolumeName, name: String, time_s: u64) -> Result<(), ProtocolError> {
+    send(dir, UndoRequest::SnapshotAt { volume, name, time_s }).await?.done()
+}
+
+/// Takes a snapshot of each volume at one instant, which it returns in milliseconds since 1970.
+pub async fn group_snapshot(dir: &DataDir, volumes: Vec<VolumeName>, name: String) -> Result<u64, ProtocolError> {
+    match send(dir, UndoRequest::GroupSnapshot { volumes, name }).await? {
+        UndoResponse::Taken { taken_ms } => Ok(taken_ms),
+        other => Err(other.into_error()),
+    }
+}
+
+/// Stops serving an unused volume until [`finish_revert`]. The caller holds [`crate::backups::try_lock`].
+/// `source` has the arguments of `ballast volume revert` that would finish the revert.
+///
+/// Returns the only name that a new snapshot may have meanwhile. That is `before`, unless an earlier
+/// revert is unfinished.
+pub async fn begin_revert(
+    dir: &DataDir,
+    name: VolumeName,
+    before: String,
+    source: String,
+) -> Result<String, ProtocolError> {
+    send(dir, UndoRequest::BeginRevert { name, before, source }).await?.before()
+}
+
+/// What [`begin_revert`] returned. Fails unless the volume has an unfinished revert.
+pub async fn before_revert(dir: &DataDir, name: VolumeName) -> Result<String, ProtocolError> {
+    send(dir, UndoRequest::BeforeRevert { name }).await?.before()
+}
+
+/// Rolls a partly reverted volume back to the snapshot that [`before_revert`] names.
+pub async fn roll_back_revert(dir: &DataDir, name: VolumeName) -> Result<(), ProtocolError> {
+    send(dir, UndoRequest::RollBackRevert { name }).await?.done()
+}
+
+/// Serves a volume again after its revert. Returns whether the targets were updated already.
+pub async fn finish_revert(dir: &DataDir, volume: VolumeId) -> Result<bool, ProtocolError> {
+    match send(dir, UndoRequest::FinishRevert { volume }).await? {
+        UndoResponse::Reverted { served } => Ok(served),
+        other => Err(other.into_error()),
+    }
+}
+
+pub(super) async fn handle(request: UndoRequest, cluster: &Cluster) -> UndoResponse {
+    let (done, reverting) = (|()| UndoResponse::Done, |before| UndoResponse::Reverting { before });
+    let result = match request {
+        UndoRequest::DetailedStatus => Ok(UndoResponse::DetailedStatus(Box::new(cluster.detailed_status().await))),
+        UndoRequest::SetRewind { name, window_s, budget_bytes } => {
+            cluster.set_rewind(&name, window_s, budget_bytes).await.map(done)
+        }
+        UndoRequest::SnapshotAt { volume, name, time_s } => cluster.snapshot_at(&volume, &name, time_s).await.map(done),
+        UndoRequest::GroupSnapshot { volumes, name } => {
+            cluster.take_group(&volumes, &name).await.map(|taken_ms| UndoResponse::Taken { taken_ms })
+        }
+        UndoRequest::BeginRevert { name, before, source } => {
+            cluster.begin_revert(&name, before, source).await.map(reverting)
+        }
+        UndoRequest::BeforeRevert { name } => cluster.before_revert(&name).map(reverting),
+        UndoRequest::RollBackRevert { name } => cluster.roll_back_revert(&name).await.map(done),
+        UndoRequest::FinishRevert { volume } => {
+            cluster.finish_revert(volume).await.map(|served| UndoResponse::Reverted { served })
+        }
+    };
+    result.unwrap_or_else(|error| UndoResponse::Failed { message: error.to_string() })
+}
