@@ -1,8 +1,8 @@
 //! The controllers in a simulated cluster.
 
 mod csi;
-mod revert;
 mod groups;
+mod revert;
 mod safety;
 mod world;
 
