@@ -1,6 +1,6 @@
 //! Freezes file systems at the controller's request: the node's side of [`crate::freeze`].
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,16 +52,17 @@ impl Freezer {
         }
         let own = watcher::Config::default().labels(&format!("{NODE_LABEL}={}", node_label(node)));
         let mut changes = watcher(self.volumes.clone(), own).default_backoff().applied_objects().boxed();
-        let (mut running, mut tokens) = (FuturesUnordered::new(), HashSet::new());
+        // The members of a group share a token.
+        let (mut running, mut requests) = (FuturesUnordered::new(), BTreeSet::new());
         loop {
             tokio::select! {
-                Some(token) = running.next() => {
-                    tokens.remove(&token);
+                Some(request) = running.next() => {
+                    requests.remove(&request);
                 }
                 Some(change) = changes.next() => match change {
                     Ok(volume) => {
                         if let (Ok(id), Some(token)) = (VolumeId::parse(&volume.name_any()), unanswered(&volume))
-                            && tokens.insert(token.clone())
+                            && requests.insert((id.clone(), token.clone()))
                         {
                             running.push(self.serve(id, token));
                         }
@@ -73,8 +74,8 @@ impl Freezer {
         }
     }
 
-    /// Returns the token.
-    async fn serve(&self, id: VolumeId, token: String) -> String {
+    /// Returns its arguments.
+    async fn serve(&self, id: VolumeId, token: String) -> (VolumeId, String) {
         let steps = async {
             let _turn = self.turns.lock(id.as_str()).lock_owned().await;
             let Err(error) = self.steps(&id, &token).await else { return Ok(()) };
@@ -86,7 +87,7 @@ impl Freezer {
         if let Err(error) = result {
             warn!(volume = id.as_str(), %error, "cannot reply to a request for a freeze");
         }
-        token
+        (id, token)
     }
 
     async fn steps(&self, id: &VolumeId, token: &str) -> Result<()> {

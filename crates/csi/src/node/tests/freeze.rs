@@ -99,6 +99,19 @@ async fn a_restarted_plugin_neither_freezes_again_nor_confirms() {
     assert_eq!(plugin.request(None).await, (Some(Progress::Frozen), false));
 }
 
+#[tokio::test(start_paused = true)]
+async fn each_member_of_a_group_gets_a_reply() {
+    let plugin = Plugin::frozen(Rig::published(EXT4)).await;
+    let mut other = CStorVolume::new("pvc-2", Default::default());
+    other.metadata.namespace = Some(NS.into());
+    other.labels_mut().insert(NODE_LABEL.into(), node_label("a"));
+    Request { token: "t".into(), step: Step::Prepare }.write(&mut other);
+    plugin.sim.insert(&other).unwrap();
+    plugin.after(Duration::from_secs(1)).await;
+    let reply = Reply::read(&plugin.sim.get::<CStorVolume>(NS, "pvc-2").unwrap()).unwrap();
+    assert_eq!(reply.map(|reply| reply.progress), Some(Progress::Ready));
+}
+
 #[test]
 fn only_a_writable_file_system_is_frozen_and_a_late_mount_is_noticed() {
     let raw = Rig::published(BLOCK);
