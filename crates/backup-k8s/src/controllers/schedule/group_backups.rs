@@ -11,6 +11,7 @@ use std::collections::{HashMap, HashSet};
 
 use ballast_api::k8s::CStorVolume;
 use ballast_api::k8s::backup::extended::{GROUP, GROUP_PENDING, VolumeBackup, VolumeSchedule};
+use ballast_api::k8s::labels::REVERT_WRITING;
 use ballast_api::rewind::MAX_GROUP_MEMBERS;
 use ballast_rpc::group_snapshot::Member;
 use kube::ResourceExt as _;
@@ -45,6 +46,7 @@ async fn attempt(
     if wanted.len() > MAX_GROUP_MEMBERS {
         return Err(Error::Failed(format!("spec.group allows at most {MAX_GROUP_MEMBERS} PVCs")));
     }
+    let volume_names: Vec<String> = wanted.iter().map(|(_, volume)| volume.name_any()).collect();
     let mut leaders = Vec::new();
     for (_, volume) in &wanted {
         let leader = volumes::leader(context, volume).await?;
@@ -60,7 +62,15 @@ async fn attempt(
         let snapshot = uid.parse().map_err(|_| Error::Failed(format!("uid {uid} is not a UUID")))?;
         members.push(Member::new(volumes::id(&volume)?, leader, snapshot, names::snapshot(snapshot)));
     }
-    Ok(context.services.take_group(&members).await?)
+    context.services.take_group(&members).await?;
+    // A revert may have begun to write since the volumes were read.
+    for name in &volume_names {
+        let volume = context.own::<CStorVolume>().get_opt(name).await?;
+        if volume.is_some_and(|volume| volume.annotations().contains_key(REVERT_WRITING)) {
+            return Err(Error::Waiting(format!("volume {name} is being reverted")));
+        }
+    }
+    Ok(())
 }
 
 /// Completes or removes the attempts that were interrupted. `backups` are all of one schedule.
