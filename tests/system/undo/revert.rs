@@ -90,6 +90,8 @@ fn expect_withheld(cluster: &Cluster) -> Result<String> {
     for line in ["snapshot create disk mixed", "snapshot group mixed other disk", "snapshot rollback disk old"] {
         refuses(cluster, line, "is unfinished")?;
     }
+    let before = snapshot_names(cluster, "disk")?.pop().context("no snapshot")?;
+    refuses(cluster, &format!("snapshot delete disk {before}"), "is unfinished")?;
     Ok(detail.to_owned())
 }
 
@@ -137,7 +139,7 @@ pub(crate) fn killed() -> Result<()> {
 
 pub(crate) fn full_pool() -> Result<()> {
     let volumes = Options::with_volumes(&[("other", "1Mi")]);
-    let mut cluster = Cluster::start(Options { pools: 1, replicas: 1, pool_size: "128Mi", ..volumes })?;
+    let mut cluster = Cluster::start(Options { pools: 1, replicas: 1, pool_size: "256Mi", ..volumes })?;
     // Two copies fit below the limit of 85%, and three do not.
     let size = cluster.pools()?[0].capacity_bytes.context("no capacity")? as usize * 35 / 100 / MIB * MIB;
     volume(&cluster, &format!("create disk {size} --rewind-window 10m"))?;

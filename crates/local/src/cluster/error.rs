@@ -150,16 +150,17 @@ pub enum SnapshotError {
     /// There is no revert to cancel.
     #[error("volume {0} has no unfinished revert")]
     NotReverting(VolumeName),
-    /// The state before the revert is gone.
+    /// The rollback that cancels a revert would delete snapshots.
     #[error(
-        "cannot cancel the revert of volume {volume}, because its newest snapshot is not {before}; finish the \
-         revert, or revert to another snapshot or backup"
+        "cancelling the revert of volume {volume} would delete snapshots that were created meanwhile ({}); delete \
+         them first, or finish the revert",
+        newer.join(", ")
     )]
     CannotCancel {
         /// The volume.
         volume: VolumeName,
-        /// The snapshot that had the state before the revert.
-        before: String,
+        /// The names of those snapshots.
+        newer: Vec<String>,
     },
     /// The volume keeps no history.
     #[error("volume {0} has no rewind window; set one with `ballast volume set {0} --rewind-window 1h`")]

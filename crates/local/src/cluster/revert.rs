@@ -68,9 +68,12 @@ impl Cluster {
     pub(crate) async fn roll_back_revert(&self, name: &VolumeName) -> Result<(), VolumeError> {
         let before = self.before_revert(name)?;
         let known = self.snapshots(name).await?;
-        // No snapshot is taken during a revert, so the rollback deletes none.
-        let newest = known.find(&before).ok().filter(|(at, _)| at + 1 == known.list.len());
-        let (_, id) = newest.ok_or_else(|| SnapshotError::CannotCancel { volume: name.clone(), before })?;
+        let (at, id) = known.find(&before)?;
+        // A snapshot of a past second may be newer, and the rollback would delete it.
+        let newer: Vec<String> = known.list[at + 1..].iter().map(|snapshot| snapshot.name.clone()).collect();
+        if !newer.is_empty() {
+            return Err(SnapshotError::CannotCancel { volume: name.clone(), newer }.into());
+        }
         self.send_to_leader(&known.volume, &Change::Snapshot { action: Action::Rollback, id, name: String::new() })
             .await
     }

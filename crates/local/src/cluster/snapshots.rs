@@ -120,6 +120,10 @@ impl Cluster {
         let _change = self.changes.lock().await;
         let known = self.snapshots(volume).await?;
         let (_, id) = known.find(name)?;
+        // It is the only copy of the state before the revert.
+        if self.revert_intent(known.volume.id)?.is_some_and(|revert| revert.before == name) {
+            return Err(SnapshotError::Reverting(volume.clone()).into());
+        }
         let change = Change::Snapshot { action: Action::Delete, id, name: String::new() };
         self.send_to_leader(&known.volume, &change).await?;
         let table = self.table.borrow();

@@ -11,6 +11,7 @@ use ballast_backup::{BackupInfo, Repository};
 use ballast_backup_volume::{Error, Revert};
 use ballast_input::{text, time};
 use ballast_local::datadir::DataDir;
+use ballast_local::names::VolumeName;
 use ballast_local::protocol;
 use ballast_local::report::SnapshotReport;
 
@@ -18,6 +19,14 @@ use super::local::LocalVolume;
 use super::progress::Bar;
 use crate::cli::revert::{RevertArgs, RevertedVolumeArgs, RewindArgs, now};
 use crate::output::progress;
+
+/// A revert has failed before it changed a block, and has ended.
+#[derive(Debug, thiserror::Error)]
+#[error("{cause}\nvolume {volume} is unchanged")]
+struct Unchanged {
+    cause: anyhow::Error,
+    volume: VolumeName,
+}
 
 enum Source {
     Snapshot { name: String, id: SnapshotId },
@@ -74,8 +83,11 @@ pub(crate) async fn rewind(args: RewindArgs) -> anyhow::Result<()> {
     protocol::snapshot_at(&volume.local.dir, volume.local.name.clone(), name.clone(), args.to).await?;
     let source = volume.snapshot(name.clone()).await?;
     let result = match volume.withdraw(&source).await {
-        // After a failure, the snapshot stays, because it is needed to finish.
-        Ok(before) => Ok(volume.run(&source, &before, &format!("rewound to {}", time::format(args.to))).await?),
+        Ok(before) => match volume.run(&source, &before, &format!("rewound to {}", time::format(args.to))).await {
+            // The snapshot is needed to finish.
+            Err(error) if !error.is::<Unchanged>() => return Err(error),
+            ended => ended,
+        },
         Err(error) => Err(error),
     };
     volume.discard(&name).await;
@@ -136,16 +148,16 @@ impl Reverted {
             if !is_fresh || revert.has_changed() || revert.finish().await.is_err() {
                 return Err(unfinished(error));
             }
-            self.discard(before).await;
             self.serve().await.map_err(unfinished)?;
-            bail!("{error}\nvolume {name} is unchanged");
+            self.discard(before).await;
+            return Err(Unchanged { cause: error, volume: name.clone() }.into());
         }
         revert.finish().await.map_err(|error| unfinished(error.into()))?;
         let is_source = matches!(source, Source::Snapshot { name, .. } if name == before);
+        self.serve().await.map_err(unfinished)?;
         if !self.keep && !is_source {
             self.discard(before).await;
         }
-        self.serve().await.map_err(unfinished)?;
         progress(&format!("volume {name} {outcome}"));
         if self.keep && !is_source && (is_fresh || earlier.is_some()) {
             progress(&format!("its earlier state is kept as snapshot {before}; to undo, run:"));
@@ -188,8 +200,8 @@ impl Reverted {
             protocol::roll_back_revert(dir, name.clone()).await?;
         }
         revert.abandon().await?;
-        self.discard(&before).await;
         self.serve().await?;
+        self.discard(&before).await;
         progress(&format!("the revert of volume {name} is cancelled"));
         Ok(())
     }
