@@ -125,6 +125,7 @@ async fn advance(context: &Context, backup: &mut VolumeBackup, status: &mut Volu
     let (volume, full) = (volumes::replicas(context, &volume).await?, backup.spec.full == Some(true));
     let job = NewJob {
         location: Some(&location.spec),
+        target: None,
         name: &stored_name,
         action: Action::Backup { volume, snapshot, labels, full },
         owner: &uid,

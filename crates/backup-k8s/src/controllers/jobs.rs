@@ -102,6 +102,7 @@ pub(super) async fn start_on_stored(
     }
     context.bucket(&location).await?;
     let (owner, volume) = (&backup.uid().unwrap_or_default(), &status.volume);
-    let job = NewJob { location: Some(&location.spec), name, action, owner, namespace, volume, tls: false };
+    let job =
+        NewJob { location: Some(&location.spec), target: None, name, action, owner, namespace, volume, tls: false };
     start(context, job, annotations).await
 }

@@ -174,6 +174,7 @@ async fn start(context: &Context, restore: &VolumeRestore, volume: &CStorVolume)
     let (location, stored) = find(context, restore).await?;
     let job = NewJob {
         location: Some(&location.spec),
+        target: None,
         name: &restore.spec.stored_name,
         action,
         owner: &restore.uid().unwrap_or_default(),

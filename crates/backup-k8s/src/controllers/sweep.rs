@@ -45,7 +45,7 @@ async fn sweep(context: &Context) -> Result<(), Error> {
         return Ok(());
     }
     let (backups, restores) = (by_uid(context).await?, by_uid(context).await?);
-    let reverts = reverts_by_uid(context).await?;
+    let reverts = reverts_by_uid(context, !held.is_empty()).await?;
     for job in &jobs {
         if !is_needed(job, &backups, &restores, &reverts) {
             jobs::delete(context, job).await?;
@@ -68,10 +68,10 @@ async fn sweep(context: &Context) -> Result<(), Error> {
     revert::release_abandoned(context, &held, &reverts).await
 }
 
-/// Empty until an upgrade has installed the CRD and the permission.
-async fn reverts_by_uid(context: &Context) -> Result<HashMap<String, VolumeRevert>, Error> {
+/// Empty until an upgrade has installed the CRD and the permission. A held volume shows that they were there.
+async fn reverts_by_uid(context: &Context, is_any_held: bool) -> Result<HashMap<String, VolumeRevert>, Error> {
     let all = Api::<VolumeRevert>::all(context.client.clone()).list(&ListParams::default()).await;
-    if is_status(&all, 404) || is_status(&all, 403) {
+    if is_status(&all, 404) || (is_status(&all, 403) && !is_any_held) {
         return Ok(HashMap::new());
     }
     Ok(all?.into_iter().filter_map(|revert| Some((revert.uid()?, revert))).collect())

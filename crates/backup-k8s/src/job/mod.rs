@@ -57,6 +57,8 @@ pub(crate) enum Action {
         base: SnapshotId,
         /// Without one, the source is the backup.
         snapshot: Option<SnapshotId>,
+        /// The volume's epoch before the first attempt.
+        epoch: u64,
     },
 }
 

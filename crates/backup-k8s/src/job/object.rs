@@ -1,6 +1,7 @@
 //! The Job for a task. A pure builder.
 
 use ballast_api::k8s::backup::extended::VolumeBackupLocationSpec;
+use ballast_api::k8s::config::VolumeSettings;
 use k8s_openapi::api::batch::v1::Job;
 use serde_json::json;
 
@@ -64,6 +65,8 @@ impl Kind {
 
 pub(crate) struct NewJob<'a> {
     pub(crate) location: Option<&'a VolumeBackupLocationSpec>,
+    /// Places the pod like the volume's target, unless the location says otherwise.
+    pub(crate) target: Option<&'a VolumeSettings>,
     /// The backup's name in the location.
     pub(crate) name: &'a str,
     pub(crate) action: Action,
@@ -124,8 +127,8 @@ impl NewJob<'_> {
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
             "serviceAccountName": options.service_account,
-            "tolerations": settings.tolerations,
-            "nodeSelector": settings.node_selector,
+            "tolerations": settings.tolerations.as_ref().or(self.target.map(|target| &target.tolerations)),
+            "nodeSelector": settings.node_selector.as_ref().or(self.target.map(|target| &target.node_selector)),
             "containers": [container],
             "volumes": volumes,
         });

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use ballast_api::PoolId;
+use ballast_api::{Epoch, PoolId};
 use ballast_backup::{
     BackupName, CreateRequest, Damage, Error, OnProgress, Phase, Progress, Repository, RestoreOptions, Settings,
 };
@@ -100,12 +100,12 @@ fn stored(bucket: Option<&Bucket>, name: &str) -> Result<(Settings, BackupName),
 async fn work(order: Order, bucket: Option<&Bucket>, progress: OnProgress<'_>) -> Result<Report, Error> {
     let of_volume = |error: ballast_backup_volume::Error| Error::Volume(error.into());
     match order.action {
-        Action::Revert { volume, base, snapshot } => {
+        Action::Revert { volume, base, snapshot, epoch } => {
             let source = match snapshot {
                 Some(snapshot) => Source::Snapshot(snapshot),
                 None => stored(bucket, &order.name).map(|(settings, name)| Source::Backup(settings.into(), name))?,
             };
-            match revert::run(volume.id, endpoints(&volume)?, base, source, progress).await {
+            match revert::run(volume.id, endpoints(&volume)?, base, Epoch(epoch), source, progress).await {
                 Ok(Outcome::Reverted) => Ok(Report::default()),
                 Ok(Outcome::Cancelled(error)) => Ok(Report::cancelled(&redact(bucket, &error))),
                 Err(error) if error.is_transient() => Err(of_volume(error)),

@@ -1,6 +1,6 @@
 //! The work of a revert's Job.
 
-use ballast_api::{PoolId, SnapshotId, VolumeId};
+use ballast_api::{Epoch, PoolId, SnapshotId, VolumeId};
 use ballast_backup::{BackupName, OnProgress, Repository, Settings};
 use ballast_backup_volume::{Error, PoolSource, Revert, Selector};
 use ballast_rpc::Endpoint;
@@ -12,7 +12,7 @@ pub(super) enum Source {
 
 pub(super) enum Outcome {
     Reverted,
-    /// It failed for good before any block changed, and the volume can be served again.
+    /// The first attempt failed for good before any block changed, and the volume can be served again.
     Cancelled(Error),
 }
 
@@ -22,12 +22,18 @@ pub(super) async fn run(
     volume: VolumeId,
     pools: Vec<(PoolId, Endpoint)>,
     base: SnapshotId,
+    epoch: Epoch,
     source: Source,
     progress: OnProgress<'_>,
 ) -> Result<Outcome, Error> {
     let endpoints: Vec<Endpoint> = pools.iter().map(|(_, endpoint)| endpoint.clone()).collect();
     PoolSource::open(volume, Selector::Id(base), endpoints.clone()).await?;
-    let mut revert = Revert::begin(volume, pools, *base.as_bytes()).await?;
+    // An earlier pod that finished left no marker, so only the first can know that nothing has changed.
+    let token = *SnapshotId::random().as_bytes();
+    let (mut revert, is_first) = match Revert::begin_after(volume, pools.clone(), token, epoch).await {
+        Err(Error::Outdated) => (Revert::begin(volume, pools, token).await?, false),
+        revert => (revert?, true),
+    };
     let copy = async {
         // The process may have been suspended since the first check. From now on, a new target fences it.
         PoolSource::open(volume, Selector::Id(base), endpoints).await?;
@@ -48,7 +54,7 @@ pub(super) async fn run(
     revert.finish().await?;
     match result {
         Ok(()) => Ok(Outcome::Reverted),
-        Err(error) if error.is_transient() => Err(error),
+        Err(error) if error.is_transient() || !is_first => Err(error),
         Err(error) => Ok(Outcome::Cancelled(error)),
     }
 }

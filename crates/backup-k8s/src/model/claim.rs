@@ -25,6 +25,9 @@ const BLOCK: &str = "Block";
 /// The CSI driver's annotations on a CStorVolume: whether it may be formatted, and whether it uses LUKS.
 pub(crate) const CONTENT: &str = "openebs.io/content";
 const LUKS: &str = "openebs.io/encrypted";
+/// Annotation on a CStorVolume, which the CSI driver reads too: the first and last second of each period in
+/// which reverts wrote, as JSON. The last is null until the volume is released.
+pub(crate) const PERIODS: &str = "openebs.io/revert-periods";
 
 /// The labels of a stored backup. Backups outlive releases, so these never change.
 mod key {
@@ -138,6 +141,8 @@ pub(crate) fn describe(
         spec.csi.and_then(|csi| csi.fs_type).or_else(|| spec.iscsi?.fs_type).filter(|name| !name.is_empty());
     let file_system = (mode == FILESYSTEM).then(|| file_system.unwrap_or_else(|| DEFAULT_FILE_SYSTEM.to_owned()));
     let unused = volume.annotations().get(CONTENT).is_some_and(|content| content == "blank" || content == "formatting");
+    // A revert can move the record back, so it then says nothing about an earlier snapshot.
+    let unused = unused && !volume.annotations().contains_key(PERIODS);
     let labels = [
         (key::NAMESPACE, claim.namespace()),
         (key::CLAIM, Some(claim.name_any())),
@@ -289,5 +294,6 @@ mod tests {
         let content = |annotations| backup("Filesystem", "", annotations).content();
         assert_eq!([content(json!({})), content(json!({CONTENT: "used"})), Stored::default().content()], ["used"; 3]);
         assert_eq!(content(json!({CONTENT: "blank"})), "formatting");
+        assert_eq!(content(json!({CONTENT: "formatting", PERIODS: "[[1,2]]"})), "used");
     }
 }

@@ -5,7 +5,6 @@
 use ballast_api::SnapshotId;
 use ballast_api::control::RewindStatus;
 use ballast_api::k8s::records::Record;
-use ballast_api::k8s::revert::COMPLETED;
 use ballast_api::k8s::{CStorVolume, VolumeRevert, labels};
 use ballast_input::time;
 use jiff::Timestamp;
@@ -13,7 +12,7 @@ use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::claim::CONTENT;
+use super::claim::{CONTENT, PERIODS};
 
 /// Label on a CStorVolume, beside [`labels::REVERTING`]: the uid of the VolumeRevert that holds it.
 pub(crate) const HOLDER: &str = "openebs.io/revert-uid";
@@ -22,6 +21,8 @@ const SNAPSHOTS: &str = "openebs.io/snapshots";
 /// The newest seconds may not be listed as available yet.
 const LISTING_DELAY_SECONDS: u64 = 2;
 const RANGES_SHOWN: usize = 3;
+/// Beyond this, the two oldest become one.
+const MAX_PERIODS: usize = 64;
 
 /// What the holder writes. A volume has this record exactly while it has [`labels::REVERT_WRITING`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -31,6 +32,8 @@ pub(crate) struct Plan {
     pub(crate) content: String,
     /// The last complete state. A revert that takes over inherits it.
     pub(crate) before: Option<Before>,
+    /// The volume's epoch before any Job of this revert, or an older one.
+    pub(crate) epoch: u64,
 }
 
 impl Record for Plan {
@@ -82,10 +85,11 @@ pub(crate) fn is_incomplete(volume: &CStorVolume) -> bool {
 }
 
 /// A merge patch that holds the volume, unless that has changed since it was read.
-pub(crate) fn hold(volume: &CStorVolume, revert: &VolumeRevert, plan: Option<&Plan>) -> Value {
+pub(crate) fn hold(volume: &CStorVolume, revert: &VolumeRevert, plan: Option<(&Plan, Timestamp)>) -> Value {
     let holder = format!("{}/{}", revert.namespace().unwrap_or_default(), revert.name_any());
     let mut annotations = json!({labels::REVERTING: holder});
-    if let Some(plan) = plan {
+    if let Some((plan, now)) = plan {
+        annotations[PERIODS] = with_period(volume, now, false);
         // The CSI driver does not delete the snapshots in this list.
         let mut needed = Vec::from_iter(plan.before.as_ref().map(|before| before.id.to_string()));
         if let Source::Snapshot(id) = plan.source {
@@ -98,8 +102,11 @@ pub(crate) fn hold(volume: &CStorVolume, revert: &VolumeRevert, plan: Option<&Pl
 }
 
 /// The reverse of [`hold`]. `content` is that of a completed plan.
-pub(crate) fn release(volume: &CStorVolume, content: Option<&str>) -> Value {
+pub(crate) fn release(volume: &CStorVolume, content: Option<&str>, now: Timestamp) -> Value {
     let mut annotations = json!({labels::REVERTING: null, labels::REVERT_WRITING: null, Plan::KEY: null});
+    if is_incomplete(volume) {
+        annotations[PERIODS] = with_period(volume, now, true);
+    }
     if let Some(content) = content {
         annotations[CONTENT] = json!(content);
     }
@@ -127,14 +134,23 @@ pub(crate) fn outside_window(rewind: Option<&RewindStatus>, second: u64) -> Opti
     Some(format!("{} is outside the volume's rewind window, which has {has}", time::format(second)))
 }
 
-/// The revert that had written only part of `volume` at `time`. The history records such states too.
-pub(crate) fn interrupted_at<'a>(all: &'a [VolumeRevert], volume: &str, time: Timestamp) -> Option<&'a VolumeRevert> {
-    let parse = |text: &Option<String>| text.as_ref()?.parse::<Timestamp>().ok();
-    let started = all.iter().filter_map(|revert| {
-        let status = revert.status.as_ref().filter(|status| status.volume == volume)?;
-        let end = parse(&status.completion_time).filter(|_| status.phase == COMPLETED);
-        Some((parse(&status.start_time).filter(|start| *start < time)?, end, revert))
-    });
-    let (_, end, latest) = started.max_by_key(|(start, end, _)| (*start, *end))?;
-    end.is_none_or(|end| time <= end).then_some(latest)
+/// Whether a revert was writing at `second`. The history records such states too.
+pub(crate) fn was_incomplete(volume: &CStorVolume, second: u64) -> bool {
+    periods(volume).iter().any(|(first, last)| (*first..=last.unwrap_or(u64::MAX)).contains(&second))
+}
+
+fn periods(volume: &CStorVolume) -> Vec<(u64, Option<u64>)> {
+    volume.annotations().get(PERIODS).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+}
+
+/// The new value of [`PERIODS`]. A period lasts until the release, whichever revert makes that.
+fn with_period(volume: &CStorVolume, now: Timestamp, has_ended: bool) -> Value {
+    let (mut all, now) = (periods(volume), u64::try_from(now.as_second()).unwrap_or_default());
+    let first = all.pop_if(|(_, last)| last.is_none()).map_or(now, |(first, _)| first);
+    all.push((first, has_ended.then_some(now)));
+    if all.len() > MAX_PERIODS {
+        let (oldest, _) = all.remove(0);
+        all[0].0 = oldest;
+    }
+    json!(json!(all).to_string())
 }

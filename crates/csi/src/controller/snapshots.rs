@@ -6,7 +6,7 @@ use ballast_api::control::snapshot_request::Action;
 use ballast_api::control::{SnapshotAtRequest, SnapshotRequest};
 use ballast_api::k8s::CStorVolume;
 use ballast_api::k8s::labels::REVERT_WRITING;
-use ballast_api::k8s::records::{Origin, Record as _};
+use ballast_api::k8s::records::{Origin, Record};
 use ballast_api::{BLOCK_SIZE, SnapshotId};
 use kube::ResourceExt as _;
 use tonic::{Code, Status};
@@ -21,6 +21,23 @@ use crate::proto::{Snapshot, Timestamp};
 
 /// Keeps the records well below Kubernetes' 256 KiB limit for annotations.
 const MAX_SNAPSHOTS: usize = 512;
+
+/// The first and last second of each period in which reverts wrote. The operator records them.
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct RevertPeriods(Vec<(u64, Option<u64>)>);
+
+impl Record for RevertPeriods {
+    const KEY: &'static str = "openebs.io/revert-periods";
+}
+
+/// Refuses a second at which the volume's content was incomplete.
+fn check_past(volume: &CStorVolume, second: u64) -> Result<(), Status> {
+    let RevertPeriods(periods) = read_or_empty(volume)?;
+    if periods.iter().any(|(first, last)| (*first..=last.unwrap_or(u64::MAX)).contains(&second)) {
+        return Err(Status::out_of_range("at that second, a revert had changed only part of the volume"));
+    }
+    check_restored(volume)
+}
 
 /// `None` unless the snapshot is ready.
 pub(super) fn describe(volume: &str, name: &str, record: &SnapshotRecord) -> Option<Snapshot> {
@@ -82,10 +99,9 @@ pub(super) async fn record(
         if !is_live(volume) {
             return Err(no_volume(source));
         }
-        if new.second.is_some() {
-            check_restored(volume)?
-        } else {
-            check_present(volume)?
+        match new.second {
+            Some(second) => check_past(volume, second)?,
+            None => check_present(volume)?,
         }
         if snapshots.0.len() >= MAX_SNAPSHOTS {
             return Err(Status::resource_exhausted(format!("volume {source} already has {MAX_SNAPSHOTS} snapshots")));

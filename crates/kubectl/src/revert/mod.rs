@@ -9,7 +9,7 @@ mod scale;
 use std::time::Duration;
 
 use ballast_api::k8s::VolumeRevert;
-use ballast_api::k8s::revert::{COMPLETED, VolumeRevertSpec, WAITING_FOR_DETACH};
+use ballast_api::k8s::revert::{COMPLETED, RUNNING, VolumeRevertSpec, WAITING_FOR_DETACH};
 use ballast_input::time;
 use ballast_overview::command::Flags;
 use kube::api::{ListParams, PostParams};
@@ -105,7 +105,7 @@ impl Run<'_> {
         // The pods could not start on a partly reverted volume.
         let is_usable = status.phase == COMPLETED || status.start_time.is_none();
         if self.how.scale && is_usable {
-            self.scale(None).await?;
+            self.restart(&revert).await?;
         }
         let (claim, namespace, scale) =
             (&self.how.claim, &self.namespace, if self.how.scale { " --scale" } else { "" });
@@ -166,7 +166,7 @@ impl Run<'_> {
             .await?
             .items;
         all.retain(|revert| revert.spec.claim_name == *claim);
-        let stopped: Vec<String> = workloads.iter().filter_map(|workload| Some(workload.stopped()?.revert)).collect();
+        let stopped: Vec<String> = workloads.iter().filter_map(Workload::waits_for).collect();
         let is_interrupted = |revert: &&VolumeRevert| {
             let awaits_restart = revert.phase() == COMPLETED && stopped.contains(&revert.name_any());
             (!revert.is_finished() || awaits_restart)
@@ -202,7 +202,7 @@ impl Run<'_> {
             }
             // In this phase the source has been checked, so a mistyped request stops no application.
             if self.how.scale && !has_scaled && revert.phase() == WAITING_FOR_DETACH {
-                self.scale(Some(&name)).await?;
+                self.stop(&name).await?;
                 has_scaled = true;
             }
             if began.elapsed().as_secs() >= self.how.timeout {
@@ -219,9 +219,8 @@ impl Run<'_> {
     }
 
     async fn deleted(&self, last: &VolumeRevert) -> Result<Error, Error> {
-        // The pods wait if the volume cannot be used.
-        if self.how.scale {
-            self.scale(None).await?;
+        if self.how.scale && last.phase() != RUNNING {
+            self.restart(last).await?;
         }
         Ok(Error::Revert(format!(
             "VolumeRevert {} was deleted. If it had begun to write, PVC {} cannot be used until another revert has \
@@ -231,21 +230,35 @@ impl Run<'_> {
         )))
     }
 
-    /// Stops the workloads for a revert, or restarts them.
-    async fn scale(&self, revert: Option<&str>) -> Result<(), Error> {
+    async fn stop(&self, revert: &str) -> Result<(), Error> {
         let change = async || {
             for workload in scale::users(&self.client, &self.namespace, &self.how.claim).await? {
-                let change = match revert {
-                    Some(revert) => workload.stop(revert).await?.map(|replicas| format!("from {replicas} to 0")),
-                    None => workload.restart().await?.map(|replicas| format!("to {replicas}")),
-                };
-                if let Some(change) = change {
-                    self.say(&format!("Scaled {} {change}.", workload.title()));
+                if let Some(replicas) = workload.stop(revert).await? {
+                    self.say(&format!("Scaled {} from {replicas} to 0.", workload.title()));
                 }
             }
             Ok(())
         };
-        self.call("scale the PVC's workloads", ATTEMPTS, change).await
+        self.call("stop the PVC's workloads", ATTEMPTS, change).await
+    }
+
+    async fn restart(&self, ended: &VolumeRevert) -> Result<(), Error> {
+        let change = async || {
+            let all = self.api.list(&ListParams::default()).await?;
+            for workload in scale::users(&self.client, &self.namespace, &self.how.claim).await? {
+                let unfinished = all.iter().find(|other| !other.is_finished() && workload.uses(&other.spec.claim_name));
+                // An earlier revert may have left the volume unusable, and only a completed one repairs that.
+                let earlier =
+                    workload.waits_for().filter(|name| ended.phase() != COMPLETED && *name != ended.name_any());
+                if let Some(other) = unfinished.map(|other| other.name_any()).or(earlier) {
+                    self.say(&format!("{} was not scaled up, because of VolumeRevert {other}.", workload.title()));
+                } else if let Some(replicas) = workload.restart().await? {
+                    self.say(&format!("Scaled {} to {replicas}.", workload.title()));
+                }
+            }
+            Ok(())
+        };
+        self.call("restart the PVC's workloads", ATTEMPTS, change).await
     }
 }
 

@@ -12,10 +12,10 @@ const STOPPED: &str = "openebs.io/stopped-for-revert";
 
 /// The value of the annotation [`STOPPED`].
 #[derive(Serialize, Deserialize)]
-pub(super) struct Stopped {
+struct Stopped {
     replicas: u64,
     /// The name of the VolumeRevert.
-    pub(super) revert: String,
+    revert: String,
 }
 
 /// A Deployment or StatefulSet. Its writes fail with a conflict if it has changed since it was read.
@@ -42,7 +42,7 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 }
 
 impl Workload {
-    fn uses(&self, claim: &str) -> bool {
+    pub(super) fn uses(&self, claim: &str) -> bool {
         let spec = &self.object.data["spec"];
         let first = spec["ordinals"]["start"].as_u64().unwrap_or(0);
         let count = self.stopped().map_or(0, |stopped| stopped.replicas).max(self.replicas());
@@ -63,8 +63,13 @@ impl Workload {
         format!("{} {}", self.kind, self.object.name_any())
     }
 
-    pub(super) fn stopped(&self) -> Option<Stopped> {
+    fn stopped(&self) -> Option<Stopped> {
         serde_json::from_str(self.object.annotations().get(STOPPED)?).ok()
+    }
+
+    /// The revert that stopped it, unless someone has restarted it since.
+    pub(super) fn waits_for(&self) -> Option<String> {
+        self.stopped().filter(|_| self.replicas() == 0).map(|stopped| stopped.revert)
     }
 
     /// Whether scaling it down makes Kubernetes delete its PVCs.

@@ -118,6 +118,8 @@ async fn the_workloads_stay_stopped_until_a_partly_reverted_volume_is_whole() {
     let output = tokio::join!(shop.run("revert|--backup|old|--scale"), operator).0.unwrap();
     assert_has(&(output.failure.unwrap() + &output.remarks), &["failed: full", "--snapshot b --scale`"]);
     assert_eq!(shop.replicas(), json!([0, 2, 0]));
+    tokio::join!(shop.run("revert|--snapshot|typo|--scale"), shop.report(json!({"phase": "Failed"}))).0.unwrap();
+    assert_eq!(shop.replicas(), json!([0, 2, 0]));
     tokio::join!(shop.run("revert|--snapshot|b|--scale"), shop.report(json!({"phase": "Completed"}))).0.unwrap();
     assert_eq!(shop.replicas(), json!([3, 2, 2]));
 }
@@ -137,4 +139,22 @@ async fn a_bad_request_creates_nothing() {
         assert_has(&shop.error(line).await, &[text]);
     }
     assert!(shop.sim.list::<VolumeRevert>().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_workload_waits_for_the_reverts_of_all_its_claims_and_a_leftover_record_is_ignored() {
+    let shop = Shop::new("Retain");
+    let member = json!({"metadata": {"name": "z", "namespace": "shop"}, "spec": {"claimName": "data-db-2"}});
+    shop.sim.insert::<VolumeRevert>(&from_value(member).unwrap()).unwrap();
+    let operator = async {
+        shop.report(json!({"phase": "WaitingForDetach"})).await;
+        shop.report(json!({"phase": "Completed"})).await;
+    };
+    tokio::join!(shop.run(REWIND), operator).0.unwrap();
+    assert_eq!(shop.replicas(), json!([0, 2, 2]));
+
+    shop.sim.delete::<VolumeRevert>("shop", "z");
+    shop.sim.edit("shop", "db", |set: &mut StatefulSet| set.spec.replicas = Some(3)).unwrap();
+    tokio::join!(shop.run(REWIND), shop.report(json!({"phase": "Completed"}))).0.unwrap();
+    assert_eq!(shop.sim.list::<VolumeRevert>().len(), 2);
 }

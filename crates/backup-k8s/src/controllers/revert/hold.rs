@@ -104,7 +104,7 @@ pub(in crate::controllers) async fn release_abandoned(
 ) -> Result<(), Error> {
     for volume in held.iter().filter(|volume| !is_incomplete(volume)) {
         if !volume.labels().get(HOLDER).and_then(|uid| reverts.get(uid)).is_some_and(is_active) {
-            apply(context, volume, release(volume, None)).await?;
+            apply(context, volume, release(volume, None, context.services.now())).await?;
         }
     }
     Ok(())

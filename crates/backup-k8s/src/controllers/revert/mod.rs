@@ -20,6 +20,7 @@ use std::sync::Arc;
 use ballast_api::SnapshotId;
 use ballast_api::control::snapshot_request;
 use ballast_api::k8s::backup::RESTORING;
+use ballast_api::k8s::config::{Config, VolumeSettings};
 use ballast_api::k8s::records::Record as _;
 use ballast_api::k8s::revert::{COMPLETED, FAILED, PENDING, RUNNING, VolumeRevertStatus, WAITING_FOR_DETACH};
 use ballast_api::k8s::{CStorVolume, VolumeRevert, labels};
@@ -201,8 +202,11 @@ async fn prepare(
         Some(Before { name: Role::Before.name(revert), id })
     };
     let (source, content) = source::resolve(context, revert, status, claim, &bound).await?;
-    let plan = Plan { source, content: content.to_owned(), before };
-    hold::apply(context, &bound.volume, record::hold(&bound.volume, revert, Some(&plan))).await.map(drop)
+    let epoch = bound.volume.status.as_ref().map_or(0, |status| status.epoch.cast_unsigned());
+    let plan = Plan { source, content: content.to_owned(), before, epoch };
+    hold::apply(context, &bound.volume, record::hold(&bound.volume, revert, Some((&plan, context.services.now()))))
+        .await
+        .map(drop)
 }
 
 async fn change_base(
@@ -237,10 +241,13 @@ async fn start(context: &Context, revert: &VolumeRevert, volume: &CStorVolume, p
         }
     };
     let base = change_base(context, revert, volume, snapshot_request::Action::Take).await?;
+    let config = Config::parse(volume.annotations().get(labels::CONFIG).map_or("", String::as_str));
+    let settings = config.and_then(|config| VolumeSettings::from_config(&config)).ok();
     let job = NewJob {
         location: location.as_ref().map(|location| &location.spec),
         name: &stored_name,
-        action: Action::Revert { volume: volumes::replicas(context, volume).await?, base, snapshot },
+        action: Action::Revert { volume: volumes::replicas(context, volume).await?, base, snapshot, epoch: plan.epoch },
+        target: settings.as_ref(),
         owner: &revert.uid().unwrap_or_default(),
         namespace: &namespace,
         volume: &name,
@@ -261,7 +268,7 @@ async fn complete(
     if let Some(plan) = plan {
         change_base(context, revert, volume, snapshot_request::Action::Delete).await?;
         let content = report.cancelled.is_none().then_some(plan.content.as_str());
-        hold::apply(context, volume, record::release(volume, content)).await?;
+        hold::apply(context, volume, record::release(volume, content, context.services.now())).await?;
     }
     if let Some(reason) = report.cancelled {
         status.start_time = None;

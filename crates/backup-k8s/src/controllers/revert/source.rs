@@ -7,13 +7,12 @@ use ballast_input::time;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
-use kube::api::ListParams;
 
 use super::snapshots::{self, Role};
 use crate::controllers::context::Context;
 use crate::controllers::error::Error;
 use crate::controllers::volumes::{self, Bound};
-use crate::model::revert::{Source, Taken, interrupted_at, outside_window};
+use crate::model::revert::{Source, Taken, outside_window, was_incomplete};
 use crate::model::{COMPLETED, access, claim, is_in_progress, is_purged, phase_of};
 
 /// The source, and the volume's content record once it holds that.
@@ -57,10 +56,9 @@ async fn past(
         if time > context.services.now() {
             return Err(Error::Failed(format!("{} is in the future", time::format(second))));
         }
-        let all = context.beside::<VolumeRevert>(revert).list(&ListParams::default()).await?;
-        if let Some(other) = interrupted_at(&all.items, &volume.name_any(), time) {
-            let (time, other) = (time::format(second), other.name_any());
-            return Err(Error::Failed(format!("at {time}, VolumeRevert {other} had changed only part of the volume")));
+        if was_incomplete(volume, second) {
+            let time = time::format(second);
+            return Err(Error::Failed(format!("at {time}, a revert had changed only part of the volume")));
         }
         if let Some(reason) = check_window(context, volume, second).await {
             return Err(Error::Failed(reason));

@@ -79,7 +79,10 @@ async fn a_rewind_survives_a_kill_before_and_after_every_write() {
         world.until("the Job is gone", || world.sim.list::<Job>().is_empty()).await;
         let volume = world.volume_of("db");
         assert_eq!([world.sim.list::<VolumeSnapshot>().len(), world.snapshot_count(), volume.labels().len()], [0; 3]);
-        assert_eq!(Vec::from_iter(volume.annotations().keys()), ["openebs.io/content", SNAPSHOTS]);
+        assert_eq!(
+            Vec::from_iter(volume.annotations().keys()),
+            ["openebs.io/content", "openebs.io/revert-periods", SNAPSHOTS]
+        );
         if world.sim.faults_struck() == 0 {
             assert!(point > 25, "only {point} kill points");
             break;
@@ -123,11 +126,17 @@ async fn a_failed_or_deleted_revert_keeps_the_volume_until_another_completes() {
     world.request_backup("partial");
     sleep(MINUTE).await;
     assert!(says(&world.status::<VolumeBackup>(SHOP, "partial"), "being reverted"));
-    assert!(says(&world.revert("during", json!({"time": world.ago(5)}), "Failed").await, "only part"));
+    let during = world.ago(5);
+    let place = |volume: &mut CStorVolume| {
+        volume.annotations_mut().insert(labels::CONFIG.into(), "- {name: TargetNodeSelector, value: 'a: b'}".into());
+    };
+    world.sim.edit(OWN, "pvc-db", place).unwrap();
 
     world.data().jobs_hang = true;
     world.revert("deleted", json!({"snapshotName": "good"}), "Running").await;
     world.until("its Job exists", || world.sim.list::<Job>().len() == 2).await;
+    let is_placed = |job: &Job| json!(job)["spec"]["template"]["spec"]["nodeSelector"] == json!({"a": "b"});
+    assert!(world.sim.list::<Job>().iter().any(is_placed));
     let labels = world.sim.list::<Job>()[0].labels().clone();
     world.add::<Pod>(OWN, "late", json!({"metadata": {"labels": labels}, "status": {"phase": "Unknown"}}));
     assert!(world.sim.delete::<VolumeRevert>(SHOP, "deleted") && world.sim.delete::<VolumeRevert>(SHOP, "r"));
@@ -141,6 +150,9 @@ async fn a_failed_or_deleted_revert_keeps_the_volume_until_another_completes() {
     assert!(says(&world.status::<VolumeRevert>(SHOP, "r"), "pod late"));
     world.sim.delete::<Pod>(OWN, "late");
     assert_eq!(world.reaches("r", "Completed").await["beforeSnapshotName"], failed["beforeSnapshotName"]);
+    assert!(says(&world.revert("during", json!({"time": during}), "Failed").await, "only part"));
+    sleep(MINUTE).await;
+    assert!(!crate::model::revert::was_incomplete(&world.volume_of("db"), world.sim.now().as_second().cast_unsigned()));
     assert!(!world.is_held() && world.data().present == "bad");
 }
 

@@ -245,7 +245,7 @@ impl World {
             );
         }
         match task.action {
-            Work::Revert { volume, base, snapshot } => {
+            Work::Revert { volume, base, snapshot, .. } => {
                 let name = &job.labels()[crate::job::object::VOLUME];
                 assert!(
                     self.sim.get::<CStorVolume>(OWN, name).unwrap().annotations().contains_key(labels::REVERT_WRITING)

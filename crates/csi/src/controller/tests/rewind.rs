@@ -88,3 +88,17 @@ async fn a_revert_blocks_attachments_and_while_it_writes_snapshots_of_the_presen
     world.snapshot_with(&past, &METADATA).await.unwrap();
     assert_eq!(world.storage.lock().unwrap().names(), ["before", past.as_str()]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_second_in_which_a_revert_wrote_is_refused() {
+    for (periods, is_refused) in
+        [("[[1,null]]", true), ("[[1,9999999999]]", true), ("[[1,2],[9999999999,null]]", false)]
+    {
+        let (world, name) = start("2026-03-01T14:05:09Z").await;
+        let mut volume = world.sim.list::<ballast_api::k8s::CStorVolume>().remove(0);
+        volume.annotations_mut().insert("openebs.io/revert-periods".into(), periods.into());
+        world.sim.insert(&volume).unwrap();
+        let code = world.snapshot_with(&name, &METADATA).await.err().map(|error| error.code());
+        assert_eq!(code, is_refused.then_some(Code::OutOfRange), "{periods}");
+    }
+}
