@@ -25,7 +25,7 @@ pub struct Window {
     pub window_s: u32,
     /// The first and the last second of each range that can become a snapshot, oldest first.
     pub available: Vec<(u64, u64)>,
-    /// An upper estimate of the space that history holds in each pool.
+    /// An estimate of the space that only history holds in each pool.
     pub used_bytes: u64,
     /// Why no history is being recorded.
     pub paused: Option<String>,

@@ -57,6 +57,9 @@ pub(crate) struct Lineage {
     pub(crate) held: u64,
     /// Counts the blocks that were kept only for holds since the pool was opened.
     pub(crate) held_for_readers: u64,
+    /// Counts the blocks born after `uncounted_upto` that snapshots have kept since the pool was opened.
+    pub(crate) displaced: u64,
+    pub(super) uncounted_upto: Option<u64>,
     /// Blocks of the head that belong to the origin.
     pub(crate) inherited: u64,
     pub(crate) origin: Option<Origin>,
@@ -184,6 +187,7 @@ impl Lineage {
         }
         self.dead.push((self.generation, DeadBlock { addr: old.addr(), birth: old.birth() }));
         self.held += 1;
+        self.displaced += u64::from(Some(old.birth()) > self.uncounted_upto);
         self.held_for_readers += u64::from(self.last_lasting().is_none_or(|s| s.birth < old.birth()));
         *growth += stored_bytes_for(12);
         true

@@ -42,6 +42,11 @@ impl BlockMap {
         true
     }
 
+    /// Leaves the blocks of this snapshot and of older ones out of [`super::Lineage::displaced`].
+    pub(crate) fn count_displaced_after(&mut self, id: Option<SnapshotId>) {
+        self.lineage.uncounted_upto = id.and_then(|id| self.lineage.find(id)).map(|snapshot| snapshot.birth);
+    }
+
     /// Hides every snapshot, because the replica is deleted.
     pub(crate) fn hide_snapshots(&mut self) {
         let visible = self.lineage.snapshots.iter_mut().filter(|s| s.visibility == Visibility::Visible);

@@ -112,6 +112,17 @@ impl Replica {
         self.pool().engine().blocking(move |engine| accounting::unique_blocks(engine, slot)).await
     }
 
+    /// Counts the overwritten and trimmed blocks that snapshots have kept. It restarts from 0 when the pool
+    /// is opened or the replica is rebuilt from empty.
+    pub fn displaced_blocks(&self) -> u64 {
+        self.with_state(|rs| rs.map().lineage().displaced).unwrap_or(0)
+    }
+
+    /// From now on, [`Self::displaced_blocks`] leaves out the blocks that this snapshot shows.
+    pub fn count_displaced_after(&self, snapshot: Option<SnapshotId>) {
+        self.change(|rs| rs.count_displaced_after(snapshot));
+    }
+
     /// Whether blocks of deleted snapshots are allocated only because the log still refers to them.
     pub fn gc_awaits_purge(&self) -> bool {
         self.with_state(|rs| rs.map().gc_awaits_purge(rs.purged_index())).unwrap_or(false)

@@ -17,6 +17,8 @@ const SETTLE: Duration = Duration::from_secs(10);
 struct State {
     /// The term and period of the last point that this member proposed, and its second.
     last: Option<((u64, u16), u32)>,
+    /// The term of the last look at the pool's count of displaced blocks, and that count at the last point.
+    counted: Option<(u64, u64)>,
     short_at: Option<Instant>,
     shed_at: Option<Instant>,
 }
@@ -50,8 +52,18 @@ impl Recorder {
         self.written.fetch_add(blocks, Ordering::Relaxed);
     }
 
-    pub(super) fn take_count(&self) -> u32 {
-        u32::try_from(self.written.swap(0, Ordering::Relaxed)).unwrap_or(u32::MAX)
+    /// The blocks displaced since the last point, given the pool's `total`. A new term starts from 0.
+    pub(super) fn displaced(&self, term: u64, total: u64) -> u64 {
+        let counted = &mut self.state().counted;
+        let (_, before) = *counted.insert(counted.filter(|(when, _)| *when == term).unwrap_or((term, total)));
+        total.saturating_sub(before)
+    }
+
+    /// Returns the blocks written and displaced since the last point, and starts to count for the next.
+    pub(super) fn take_counts(&self, term: u64, total: u64) -> (u64, u64) {
+        let displaced = self.displaced(term, total);
+        self.state().counted = Some((term, total));
+        (self.written.swap(0, Ordering::Relaxed), displaced)
     }
 
     /// Adds the recent past to what the pools report now.

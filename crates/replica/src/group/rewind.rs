@@ -16,7 +16,7 @@ use super::clock;
 use super::member::Member;
 use crate::model::rewind::expiry::{Held, History, Pressure, Step};
 use crate::model::rewind::note::{Note, Policy};
-use crate::model::rewind::point::Point;
+use crate::model::rewind::point::{Count, Point};
 use crate::model::rewind::space::Sample;
 use crate::model::types::LeaderId;
 use crate::model::volume::Command;
@@ -59,7 +59,8 @@ async fn take_point(member: &Member, leader: LeaderId) -> Result<(), NotLeading>
     let previous = known(policy).or_else(stored);
     let point = Point::next(previous, clock::now(), policy.period, term);
     if let Some(point) = point {
-        let command = Command::point(Point { written: recorder.take_count(), ..point });
+        let (written, displaced) = recorder.take_counts(term, member.store().displaced_blocks());
+        let command = Command::point(Point { written: Count::new(written), displaced: Count::new(displaced), ..point });
         let mut outcome = member.enqueue(command, Some(leader)).await.map_err(|_| NotLeading)?;
         // The core takes its messages in order, so it has accepted or refused the point once it responds.
         member.raft().with_raft_state(|_| ()).await.map_err(|_| NotLeading)?;
@@ -80,11 +81,13 @@ async fn take_point(member: &Member, leader: LeaderId) -> Result<(), NotLeading>
 pub(crate) fn history(member: &Member) -> Option<History> {
     let policy = member.view().policy()?;
     let pinned: HashSet<SnapshotId> = member.view().stored_snapshots().into_iter().map(|(_, stored)| stored).collect();
-    let points = member.store().snapshots().into_iter().filter_map(|info| {
-        Some(Held { point: Point::of(info.id)?, mapped: info.mapped.0, is_pinned: pinned.contains(&info.id) })
-    });
-    let (blocks, held_blocks) = (member.blocks().0, member.store().usage().snapshots);
-    Some(History { policy, points: points.collect(), now: clock::now(), blocks, held_blocks })
+    let points = member
+        .store()
+        .snapshots()
+        .into_iter()
+        .filter_map(|info| Some(Held { point: Point::of(info.id)?, is_pinned: pinned.contains(&info.id) }));
+    let displaced = member.recorder().displaced(member.leader_id().term, member.store().displaced_blocks());
+    Some(History { policy, points: points.collect(), now: clock::now(), blocks: member.blocks().0, displaced })
 }
 
 /// The worst state of the pools that store the volume's data.

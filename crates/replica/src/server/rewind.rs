@@ -113,7 +113,7 @@ pub(super) fn status(member: &Member) -> Option<RewindStatus> {
         // Intervals are aligned to the clock, so that they do not shift between two statuses.
         let age = (history.now / interval).checked_sub(second / interval);
         if let Some(sum) = age.and_then(|age| written.iter_mut().rev().nth(age as usize)).filter(|_| next.span > 0) {
-            *sum += BlockCount(next.written.into()).bytes();
+            *sum += BlockCount(next.written.blocks()).bytes();
         }
     }
     let newest = available.iter().skip(available.len().saturating_sub(RANGES));

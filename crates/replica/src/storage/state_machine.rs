@@ -194,6 +194,7 @@ impl StateMachine {
             replica.apply(applied.index, &[], Some(state)).await.map_err(to_io)?;
         }
         grow(&replica, version.volume.blocks).await?;
+        exempt_snapshots(&replica, &version.volume);
         let (applied, early) = (applied.as_ref().map(log_id_of), Arc::default());
         Ok(Self { replica, view, applied, early, digests: Digests::default(), hashing: None })
     }
@@ -228,6 +229,7 @@ impl StateMachine {
         self.applied = Some(last);
         if batch.changed {
             let forget = self.replica.checkpointed().borrow().map_or(0, |mark| mark.index);
+            exempt_snapshots(&self.replica, &batch.version.volume);
             self.view.push(batch.version.clone(), forget);
         }
         self.early.applied(last.index, self.view.epoch());
@@ -248,6 +250,14 @@ async fn grow(replica: &Replica, blocks: BlockCount) -> Result<(), io::Error> {
         replica.checkpoint().await.map_err(to_io)?;
     }
     Ok(())
+}
+
+/// Blocks that a user's snapshot holds do not count against the rewind budget. A revert would otherwise
+/// push out the history around its own target.
+fn exempt_snapshots(replica: &Replica, volume: &VolumeState) {
+    if volume.policy().is_some() {
+        replica.count_displaced_after(volume.user_snapshots().last().map(|(_, stored)| stored));
+    }
 }
 
 struct Batch {
@@ -344,6 +354,7 @@ impl RaftStateMachine<Config> for StateMachine {
         let (volume, membership) = decode_state(&state).map_err(io::Error::other)?;
         let index = meta.last_log_id.map_or(0, |id| id.index);
         self.replica.grow(volume.blocks);
+        exempt_snapshots(&self.replica, &volume);
         self.view.versions().clear();
         self.view.push(Version { index, volume, membership }, index);
         self.applied = meta.last_log_id;

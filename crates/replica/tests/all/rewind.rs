@@ -134,3 +134,25 @@ async fn history_gives_way_instead_of_filling_the_pools() {
     assert_eq!(snapshot_at(&group, start, "gone").await.unwrap_err().code(), Code::OutOfRange);
     group.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_blocks_that_history_alone_holds_count_against_the_budget() {
+    const RUN: u64 = 16;
+    let group = Group::with_pools(1, 200 << 20).await;
+    let (_, mut client) = group.open(TargetId::random(), true).await;
+    let data = |version| Bytes::from((0..RUN).flat_map(|lba| block(lba, version)).collect::<Vec<u8>>());
+    client.write(0, data(0)).await.unwrap();
+    set_window(&group, 3600).await.unwrap();
+    // The first write replaces blocks of the snapshot. The others replace blocks at most once in each second.
+    group.take_snapshot("before").await;
+    let first = next_second().await;
+    for version in 1..=50 {
+        client.write(0, data(version)).await.unwrap();
+    }
+    let seconds = next_second().await - first;
+    let used = wait_for(&group, |_| true).await.used_bytes;
+    assert!(used <= (seconds - 1) * RUN * 4096, "{used} bytes in {seconds} s");
+    client.unmap(0, RUN).await.unwrap();
+    assert_eq!(wait_for(&group, |_| true).await.used_bytes, used + RUN * 4096);
+    group.stop().await;
+}

@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+use ballast_api::SnapshotId;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
@@ -184,6 +185,10 @@ impl ReplicaState {
         let released = self.map.set(lba, MapEntry::new(to, now.birth(), now.crc).with_hash(now.hash));
         self.monitor.check(released.is_some(), Invariant::NoDoubleFree, || format!("shared block {lba} was moved"));
         true
+    }
+
+    pub(crate) fn count_displaced_after(&mut self, id: Option<SnapshotId>) {
+        self.map.count_displaced_after(id);
     }
 
     /// Keeps the caller's state as of the applied entry.

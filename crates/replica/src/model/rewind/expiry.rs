@@ -21,8 +21,6 @@ const MAX_DELETIONS: usize = 2048;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Held {
     pub(crate) point: Point,
-    /// The blocks that it maps.
-    pub(crate) mapped: u64,
     /// A user's snapshot shows it.
     pub(crate) is_pinned: bool,
 }
@@ -61,22 +59,20 @@ pub(crate) struct History {
     pub(crate) now: u32,
     /// The volume's size.
     pub(crate) blocks: u64,
-    /// The blocks that all its snapshots hold, points included.
-    pub(crate) held_blocks: u64,
+    /// The blocks displaced since the newest point.
+    pub(crate) displaced: u64,
 }
 
 impl History {
-    /// For each point, the most blocks that were replaced or trimmed before the next one. Those of a
-    /// pinned point belong to its snapshot.
+    /// For each point, the blocks displaced before the next one. Those of a pinned point belong to its
+    /// snapshot.
     fn costs(&self) -> impl Iterator<Item = u64> {
-        self.points.windows(2).map(|pair| match pair[0].is_pinned {
-            true => 0,
-            false => (u64::from(pair[1].point.written) + pair[0].mapped).saturating_sub(pair[1].mapped),
-        })
+        let displaced = self.points.iter().skip(1).map(|next| next.point.displaced.blocks()).chain([self.displaced]);
+        self.points.iter().zip(displaced).map(|(held, blocks)| if held.is_pinned { 0 } else { blocks })
     }
 
     pub(crate) fn used_blocks(&self) -> u64 {
-        self.costs().sum::<u64>().min(self.held_blocks)
+        self.costs().sum()
     }
 
     fn budget_blocks(&self) -> u64 {
@@ -138,8 +134,8 @@ impl History {
             true => self.points.iter().take_while(|held| held.point.second < self.start()).count(),
             false => 0,
         };
-        let (mut used, budget) = (self.costs().sum::<u64>(), self.budget_blocks());
-        let goal = if self.used_blocks() > budget { budget - budget / 10 } else { u64::MAX };
+        let (mut used, budget) = (self.used_blocks(), self.budget_blocks());
+        let goal = if used > budget { budget - budget / 10 } else { u64::MAX };
         let over_budget = self.costs().take_while(|cost| (used > goal).then(|| used -= cost).is_some()).count();
         let first = self.points.iter().take_while(|held| held.is_pinned).count();
         let shed = if pressure == Pressure::Short { first + (self.points.len() - first).div_ceil(4) } else { 0 };
@@ -176,16 +172,18 @@ impl History {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::rewind::point::Count;
 
     /// A window of 100 s at second 1000, with ten blocks overwritten after each point.
     fn history(seconds: impl IntoIterator<Item = u32>) -> History {
         let mut previous = None;
         let held = |second| {
-            let point = Point { written: 10, ..Point::next(previous.replace(second), second, 0, 1).unwrap() };
-            Held { point, mapped: 500, is_pinned: false }
+            let point =
+                Point { displaced: Count::new(10), ..Point::next(previous.replace(second), second, 0, 1).unwrap() };
+            Held { point, is_pinned: false }
         };
         let (policy, points) = (Policy { window: 100, ..Policy::default() }, seconds.into_iter().map(held).collect());
-        History { policy, points, now: 1000, blocks: 1 << 20, held_blocks: u64::MAX }
+        History { policy, points, now: 1000, blocks: 1 << 20, displaced: 0 }
     }
 
     fn deleted(history: &History, pressure: Pressure, rebuild: Rebuild) -> Vec<u32> {
@@ -209,6 +207,13 @@ mod tests {
     fn an_idle_volume_keeps_its_window_and_frees_its_last_point() {
         let history = history([500]);
         assert_eq!(history.available(), [Range { start: 900, end: 1001 }]);
+        assert_eq!(history.next_step(Pressure::None, Rebuild::None), Step::TakePoint);
+    }
+
+    #[test]
+    fn the_last_second_counts_against_the_budget_while_the_volume_is_idle() {
+        let history = History { displaced: 2 << 20, ..history([980, 990]) };
+        assert_eq!(history.used_blocks(), 10 + (2 << 20));
         assert_eq!(history.next_step(Pressure::None, Rebuild::None), Step::TakePoint);
     }
 
