@@ -142,7 +142,7 @@ impl Members {
     }
 
     fn next(&self, volume: &CStorVolume, context: &Context) -> Plan {
-        let (wanted, grace) = (wanted(volume), context.options.replica_grace_period);
+        let (wanted, grace) = (kept(volume, &self.view, context), context.options.replica_grace_period);
         match self.moving {
             Some(moving) => moving.replicas.plan(&self.view, wanted, grace),
             None => plan(&self.view, wanted, grace),
@@ -190,6 +190,21 @@ fn wanted(volume: &CStorVolume) -> usize {
     usize::try_from(volume.spec.replication_factor).unwrap_or(1)
 }
 
+/// Like [`wanted`], but a damaged volume is not scaled down. Damage is reported only while no reachable
+/// replica has a good copy, so the replica that would go may be the one that has it.
+fn kept(volume: &CStorVolume, view: &View, context: &Context) -> usize {
+    let stays = |replica: &&Replica| {
+        let is_voter = view.group.as_ref().is_some_and(|group| group.is_voter(replica.id));
+        is_voter && !replica.is_witness() && !replica.deleting
+    };
+    let voters = view.replicas.iter().filter(stays).count();
+    let is_damaged = |replica: &Replica| {
+        let status = volume_id(volume).ok().and_then(|id| context.observations.replica(&replica.pool, id));
+        status.is_some_and(|status| status.damaged_blocks > 0)
+    };
+    if voters > wanted(volume) && view.replicas.iter().any(is_damaged) { voters } else { wanted(volume) }
+}
+
 /// Marks the replicas in draining or terminating pools. The same applies to a clone's replicas in
 /// pools of another claim, where the clone had to start.
 fn mark_displaced(volume: &CStorVolume, view: &mut View, context: &Context) {
@@ -210,7 +225,7 @@ fn mark_surplus(volume: &CStorVolume, replicas: &[CStorVolumeReplica], view: &mu
     let is_sound = |replica: &Replica| {
         replica.here() && !replica.deleting && group.is_voter(replica.id) && group.caught_up(replica.id)
     };
-    let count = data().count().saturating_sub(wanted(volume));
+    let count = data().count().saturating_sub(kept(volume, view, context));
     if count == 0 || !data().all(is_sound) {
         return;
     }
