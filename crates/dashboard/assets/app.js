@@ -27,7 +27,7 @@ const VIEWS = new Map([
 const prefersDark = matchMedia("(prefers-color-scheme: dark)");
 
 /** What the user has chosen. */
-const ui = { ...route(), filter: "", pointer: null, theme: storage((store) => store.getItem("theme")) };
+const ui = { ...route(), filter: "", pointer: null, moment: null, theme: storage((store) => store.getItem("theme")) };
 /** The last response, when it arrived, and for which volume. */
 let last = null;
 /** Why the last request failed. */
@@ -96,6 +96,7 @@ function draw() {
     ...ui,
     overview: last?.state.overview,
     io: last?.volume === ui.volume ? io : { ...io, points: [] },
+    rewind: last?.volume === ui.volume ? last.state.rewind : null,
     now: (last?.state.now_ms ?? 0) + elapsedMs,
     stale: staleness(ageMs),
     dark: isDark(),
@@ -134,7 +135,7 @@ function refresh() {
 }
 
 addEventListener("hashchange", () => {
-  Object.assign(ui, route(), { filter: "", pointer: null });
+  Object.assign(ui, route(), { filter: "", pointer: null, moment: null });
   refresh();
   scrollTo(0, 0);
 });

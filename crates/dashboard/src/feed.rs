@@ -1,9 +1,11 @@
 //! One poll of the cluster, shared by all open pages. Requests read the last result and cause no poll of their own.
 
 use std::convert::Infallible;
+use std::panic::AssertUnwindSafe;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use ballast_api::rewind::Window;
 use ballast_overview::model::now_ms;
 use ballast_overview::{IoSample, Overview};
 use serde::Serialize;
@@ -33,6 +35,26 @@ pub(crate) struct PageState {
     /// Why the last poll failed.
     error: Option<String>,
     io: Charts,
+    /// The selected volume's rewind window.
+    rewind: Option<Window>,
+}
+
+type Lookup = dyn Fn(&str) -> Option<Window> + Send + Sync;
+
+/// Finds the rewind window of a volume. The wrapper keeps the auto traits of `Dashboard`.
+#[derive(Default)]
+pub(crate) struct Windows(Option<AssertUnwindSafe<Box<Lookup>>>);
+
+impl Windows {
+    pub(crate) fn new(lookup: impl Fn(&str) -> Option<Window> + Send + Sync + 'static) -> Self {
+        Self(Some(AssertUnwindSafe(Box::new(lookup))))
+    }
+}
+
+impl std::fmt::Debug for Windows {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Windows").finish_non_exhaustive()
+    }
 }
 
 #[derive(Default)]
@@ -57,9 +79,14 @@ pub(crate) struct Feed {
     opened: Notify,
     /// A poll for an overview ended.
     polled: Notify,
+    windows: Windows,
 }
 
 impl Feed {
+    pub(crate) fn new(windows: Windows) -> Self {
+        Self { windows, ..Self::default() }
+    }
+
     fn latest(&self) -> MutexGuard<'_, Latest> {
         self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -85,6 +112,7 @@ impl Feed {
             age_ms: latest.overview.as_ref().map(|(_, at)| at.elapsed().as_millis()),
             error: latest.error.clone(),
             io: latest.history.charts(volume),
+            rewind: volume.zip(self.windows.0.as_ref()).and_then(|(volume, lookup)| (lookup.0)(volume)),
         }
     }
 

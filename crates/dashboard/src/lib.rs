@@ -24,10 +24,11 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ballast_api::rewind::Window;
 use ballast_local::datadir::DataDir;
 use ballast_overview::{IoSample, Overview};
 
-use crate::feed::Feed;
+use crate::feed::{Feed, Windows};
 use crate::listener::LimitedListener;
 
 /// The default listen address.
@@ -46,6 +47,7 @@ pub struct DashboardError {
 pub struct Dashboard {
     listener: TcpListener,
     address: SocketAddr,
+    windows: Windows,
 }
 
 impl Dashboard {
@@ -58,7 +60,13 @@ impl Dashboard {
         if !address.ip().to_canonical().is_loopback() {
             tracing::warn!(%address, "the dashboard has no authentication; anyone who reaches this address can read it");
         }
-        Ok(Self { listener, address })
+        Ok(Self { listener, address, windows: Windows::default() })
+    }
+
+    /// Shows the rewind window that `lookup` returns for a volume's name. It must not block.
+    #[must_use]
+    pub fn with_rewind_windows(self, lookup: impl Fn(&str) -> Option<Window> + Send + Sync + 'static) -> Self {
+        Self { windows: Windows::new(lookup), ..self }
     }
 
     /// The address to open in a browser on this machine.
@@ -84,7 +92,7 @@ impl Dashboard {
         let address = self.address;
         let failed = |cause| DashboardError { address, cause };
         let listener = LimitedListener::new(tokio::net::TcpListener::from_std(self.listener).map_err(failed)?);
-        let feed = Arc::new(Feed::default());
+        let feed = Arc::new(Feed::new(self.windows));
         let server = axum::serve(listener, routes::router(Arc::clone(&feed)));
         tokio::select! {
             served = server.into_future() => served.map_err(failed),
@@ -96,6 +104,9 @@ impl Dashboard {
     /// Serves the `ballast up` that runs in `dir`, also across its restarts, until the future is dropped.
     pub async fn serve_local(self, dir: DataDir) -> Result<(), DashboardError> {
         let mut collector = local::Collector::new(dir.clone());
-        self.serve(Duration::from_secs(1), async || collector.overview().await, async || local::io(&dir).await).await
+        let dashboard = self.with_rewind_windows(collector.rewind_windows());
+        dashboard
+            .serve(Duration::from_secs(1), async || collector.overview().await, async || local::io(&dir).await)
+            .await
     }
 }

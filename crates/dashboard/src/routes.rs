@@ -33,6 +33,7 @@ const ASSETS: &[(&str, &str, &str)] = &[
     asset!("views/events.js", SCRIPT),
     asset!("views/overview.js", SCRIPT),
     asset!("views/pools.js", SCRIPT),
+    asset!("views/rewind.js", SCRIPT),
     asset!("views/volume.js", SCRIPT),
     asset!("views/volumes.js", SCRIPT),
 ];

@@ -11,8 +11,8 @@ use ballast_api::control::pool_recovery_client::PoolRecoveryClient;
 use ballast_api::control::target_control_client::TargetControlClient;
 use ballast_api::control::{
     AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, Empty, FormGroupRequest, GrowVolumeRequest,
-    PeerTable, PoolStatus, RemoveLearnerRequest, SalvageRequest, TargetStatus, TransferLeadershipRequest, VolumeRef,
-    VolumeTable,
+    PeerTable, PoolStatus, RemoveLearnerRequest, RewindWindowRequest, SalvageRequest, TargetStatus,
+    TransferLeadershipRequest, VolumeRef, VolumeTable,
 };
 use ballast_rpc::Endpoint;
 use ballast_rpc::tls::Role;
@@ -87,6 +87,10 @@ pub trait Processes: Send + Sync + 'static {
     /// Transfers the leadership to another replica. `endpoint` must be the leader's pool.
     async fn transfer_leadership(&self, endpoint: &str, _request: TransferLeadershipRequest) -> CallResult<()> {
         Err(unsupported(endpoint, "leadership transfer"))
+    }
+    /// Sets a volume's rewind window.
+    async fn set_rewind_window(&self, endpoint: &str, _request: RewindWindowRequest) -> CallResult<()> {
+        Err(unsupported(endpoint, "a rewind window"))
     }
     /// Returns the status of a target and its volumes.
     async fn target_status(&self, endpoint: &str) -> CallResult<TargetStatus>;
@@ -233,6 +237,12 @@ impl Processes for Grpc {
 
     async fn transfer_leadership(&self, endpoint: &str, request: TransferLeadershipRequest) -> CallResult<()> {
         let rpc = async |channel| PoolControlClient::new(channel).transfer_leadership(request).await;
+        call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?;
+        Ok(())
+    }
+
+    async fn set_rewind_window(&self, endpoint: &str, request: RewindWindowRequest) -> CallResult<()> {
+        let rpc = async |channel| PoolControlClient::new(channel).set_rewind_window(request).await;
         call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?;
         Ok(())
     }

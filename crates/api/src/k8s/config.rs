@@ -15,6 +15,7 @@ pub mod bounds;
 pub mod check;
 mod names;
 mod placement;
+mod rewind;
 pub mod typed;
 
 use std::collections::BTreeMap;
@@ -42,6 +43,10 @@ pub const POD_FAILOVER: &str = "PodFailover";
 /// The setting for the days between two trims of a CSI volume's file system.
 pub const TRIM_INTERVAL_DAYS: &str = "TrimIntervalDays";
 pub(crate) const MAX_TRIM_INTERVAL_DAYS: u32 = 365;
+/// The setting for the length of a volume's rewind window.
+pub const REWIND_WINDOW: &str = "RewindWindow";
+/// The setting for the most space that a volume's history takes in each pool.
+pub const REWIND_BUDGET: &str = "RewindBudget";
 
 /// A setting that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -6,6 +6,7 @@ import * as format from "../format.js";
 import { advice, badge, card, cause, condition, empty, meter, prose, role, table, volumeLink } from "../widgets.js";
 import { backupTable, noBackups, noSnapshots, snapshotTable, snapshotsOf } from "./backups.js";
 import { eventList, noEvents } from "./events.js";
+import { rewindCard } from "./rewind.js";
 
 export function volumeView(page) {
   const back = h("a", { href: "#/volumes" }, "All volumes");
@@ -35,6 +36,7 @@ export function volumeView(page) {
     volume.cause && h("section.card.cause", h("p", prose(volume.cause)), advice(volume.next_step)),
     rebuilds([volume], Infinity),
     charts(page),
+    page.rewind && rewindCard(page, volume),
     card("Replicas", null, replicaTable(volume)),
     card("Snapshots", null, snapshots.length > 0 ? snapshotTable(page, snapshots) : noSnapshots(page)),
     card("Backups", null, backups.length > 0 ? backupTable(page, backups) : noBackups(page)),

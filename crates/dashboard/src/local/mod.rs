@@ -4,8 +4,10 @@ mod convert;
 mod events;
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use ballast_api::control::{PoolStatus, VolumeLatency};
+use ballast_api::rewind::Window;
 use ballast_local::backups;
 use ballast_local::datadir::DataDir;
 use ballast_local::protocol::{Request, Response, ask};
@@ -22,17 +24,35 @@ use self::events::EventLog;
 pub(crate) struct Collector {
     dir: DataDir,
     log: EventLog,
+    /// By volume name, as of the last overview.
+    windows: Arc<Mutex<BTreeMap<String, Window>>>,
 }
 
 impl Collector {
     pub(crate) fn new(dir: DataDir) -> Self {
-        Self { dir, log: EventLog::default() }
+        Self { dir, log: EventLog::default(), windows: Arc::default() }
+    }
+
+    pub(crate) fn rewind_windows(&self) -> impl Fn(&str) -> Option<Window> + Send + Sync + use<> {
+        let windows = Arc::clone(&self.windows);
+        move |volume| windows.lock().unwrap_or_else(PoisonError::into_inner).get(volume).cloned()
+    }
+
+    fn record_windows(&self, pools: &BTreeMap<String, PoolStatus>) {
+        let mut replicas: Vec<_> = pools.values().flat_map(|pool| &pool.replicas).collect();
+        // The newest leader comes last, and replaces any other.
+        replicas.sort_by_key(|replica| replica.term);
+        let windows =
+            replicas.iter().filter_map(|replica| Some((replica.name.clone(), replica.rewind.as_ref()?.into())));
+        *self.windows.lock().unwrap_or_else(PoisonError::into_inner) = windows.collect();
     }
 
     pub(crate) async fn overview(&mut self) -> Overview {
         let mut overview = match self.status().await {
             Ok(report) => {
-                let mut overview = convert::overview(&report, &self.pools(&report).await);
+                let pools = self.pools(&report).await;
+                self.record_windows(&pools);
+                let mut overview = convert::overview(&report, &pools);
                 self.log.observe(now_ms(), &overview, &report.processes);
                 overview.events = self.log.events();
                 match backups::history(&self.dir) {

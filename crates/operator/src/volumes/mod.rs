@@ -17,6 +17,7 @@ mod placement;
 mod pool_calls;
 mod removal;
 pub(crate) mod repair;
+mod rewind;
 mod salvage;
 pub mod status;
 pub(crate) mod target;

@@ -43,7 +43,8 @@ pub(crate) async fn ensure(
 ) -> Result<Report, Error> {
     let maps: Api<ConfigMap> = api::namespaced(&context.client, &context.options.namespace);
     let name = objects::target_name(volume);
-    if is_set(volume, SNAPSHOTS_ONLY) {
+    // A revert writes to the replicas directly, and waits until the target is gone.
+    if is_set(volume, SNAPSHOTS_ONLY) || volume.annotations().contains_key(labels::REVERT_WRITING) {
         if context.cached(&context.deployments, &name).is_some() {
             let deployments: Api<Deployment> = api::namespaced(&context.client, &context.options.namespace);
             api::delete(&deployments, &name).await?;

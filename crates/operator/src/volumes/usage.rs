@@ -1,9 +1,9 @@
 //! Whether an application uses a volume, and which pools it cannot do without.
 
-use ballast_api::k8s::CStorVolume;
 use ballast_api::k8s::attachments::{Published, REVOKING};
 use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::records::{REQUIRE_ATTACHMENT, Record as _, is_set};
+use ballast_api::k8s::{CStorVolume, labels};
 use ballast_planner::view::{Replica, View};
 use k8s_openapi::api::batch::v1::Job;
 use kube::api::ListParams;
@@ -19,7 +19,7 @@ const TOLERANT_VOTERS: usize = 3;
 /// The label with which the backup controllers name a Job's volume.
 const JOB_VOLUME: &str = "openebs.io/backup-volume";
 
-/// Whether a node or a restore uses the volume. `sessions` is `None` if its target does not serve.
+/// Whether a node, a restore or a revert uses the volume. `sessions` is `None` if its target does not serve.
 pub(super) fn is_attached(volume: &CStorVolume, sessions: Option<u32>, context: &Context) -> bool {
     let is_published = Published::read(volume).map_or(true, |record| record.is_some_and(|r| !r.nodes.is_empty()));
     // An in-tree volume has no record, but the kubelet lists it as `kubernetes.io/iscsi/PORTAL:IQN:LUN`.
@@ -29,7 +29,8 @@ pub(super) fn is_attached(volume: &CStorVolume, sessions: Option<u32>, context: 
         let mut in_use = nodes.iter().filter_map(|node| node.status.as_ref()?.volumes_in_use.as_ref()).flatten();
         !is_set(volume, REQUIRE_ATTACHMENT) && in_use.any(|name| name.contains(&iqn))
     };
-    is_published || volume.annotations().contains_key(RESTORING) || sessions.map_or_else(is_mounted, |count| count > 0)
+    let is_written = [RESTORING, labels::REVERT_WRITING].iter().any(|key| volume.annotations().contains_key(*key));
+    is_published || is_written || sessions.map_or_else(is_mounted, |count| count > 0)
 }
 
 /// Whether a backup or restore is in progress. Its Job knows only the pools that it started with, so

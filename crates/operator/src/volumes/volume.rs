@@ -32,7 +32,7 @@ use super::members::{Members, cached_replicas, list_replicas};
 use super::status::{
     add_findings, add_target_obstacle, add_violation, is_redundant, replica_progress, replica_statuses, volume_status,
 };
-use super::{form, locality, objects, removal, salvage, target, usage};
+use super::{form, locality, objects, removal, rewind, salvage, target, usage};
 use crate::api;
 use crate::clock;
 use crate::context::Context;
@@ -143,10 +143,19 @@ pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
     if volume.annotations().contains_key(RESTORING) {
         _ = next.waiting.get_or_insert(String::from("not served until its VolumeRestore has completed"));
     }
+    if let Some(revert) = volume.annotations().get(labels::REVERTING) {
+        _ = next.waiting.get_or_insert(format!("not served until VolumeRevert {revert} or a later one has completed"));
+    }
+    // The window is no reason to delay a move or to stop reporting the volume's state.
+    let is_settled = formed && next == Plan::default();
+    let rewind = rewind::reconcile(&volumes, &volume, &members.view, &context).await;
+    if let Some(note) = rewind.unwrap_or_else(|error| Some(format!("cannot update the rewind window: {error}"))) {
+        _ = next.waiting.get_or_insert(note);
+    }
     let is_redundant = formed && is_redundant(&volume, &members.view);
     context.exposure.record(&volume.name_any(), is_redundant, members.needed_pools(in_use));
     update_status(&volumes, &volume, &old, &members, (&next, obstacle), &context).await?;
-    locality::improve(&volume, &members.view, formed && next == Plan::default(), in_use, &context).await;
+    locality::improve(&volume, &members.view, is_settled, in_use, &context).await;
     Ok(Action::requeue(if formed && next.step.is_none() { RESYNC } else { PROGRESS_REQUEUE_DELAY }))
 }
 

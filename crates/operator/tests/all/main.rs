@@ -16,5 +16,7 @@ mod placement;
 mod pool_cluster;
 mod rebalance;
 mod restoring;
+mod rewind;
+mod scale_down;
 mod support;
 mod witness;

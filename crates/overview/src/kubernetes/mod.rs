@@ -9,7 +9,11 @@ mod objects;
 mod replica_ids;
 mod volumes;
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
 use ballast_api::k8s::labels;
+use ballast_api::rewind::{STATUS_ANNOTATION, Window};
 
 use self::assemble::Seen;
 pub use self::fetch::{FetchError, Fetcher, Query};
@@ -53,12 +57,15 @@ pub struct Collector {
     cluster: String,
     namespace: String,
     flags: Flags,
+    /// By volume name, as of the last overview. Clones share it.
+    windows: Arc<Mutex<BTreeMap<String, Window>>>,
 }
 
 impl Collector {
     /// `cluster` is a name for display, and `namespace` is where Ballast is installed; see [`locate`].
     pub fn new(fetcher: Fetcher, cluster: &str, namespace: &str) -> Self {
-        Self { fetcher, cluster: cluster.to_owned(), namespace: namespace.to_owned(), flags: Flags::default() }
+        let (cluster, namespace) = (cluster.to_owned(), namespace.to_owned());
+        Self { fetcher, cluster, namespace, flags: Flags::default(), windows: Arc::default() }
     }
 
     /// Adds `flags` to the commands that an overview suggests.
@@ -91,6 +98,18 @@ impl Collector {
     pub async fn collect_with_ids(&self, detail: Detail) -> (Overview, ReplicaIds) {
         // The future holds all the requests, and would be copied through the stack of every caller.
         Box::pin(self.list_all(detail)).await
+    }
+
+    /// A volume's rewind window, as of the last overview.
+    pub fn rewind_window(&self, volume: &str) -> Option<Window> {
+        self.windows.lock().unwrap_or_else(PoisonError::into_inner).get(volume).cloned()
+    }
+
+    fn record_windows(&self, volumes: &[objects::Volume]) {
+        let windows = volumes.iter().filter_map(|objects::Volume { metadata, .. }| {
+            Some((metadata.name.clone(), serde_json::from_str(metadata.annotation(STATUS_ANNOTATION)?).ok()?))
+        });
+        *self.windows.lock().unwrap_or_else(PoisonError::into_inner) = windows.collect();
     }
 
     async fn list_all(&self, detail: Detail) -> (Overview, ReplicaIds) {
@@ -133,6 +152,7 @@ impl Collector {
             events,
         );
         let ((volumes, replicas, persistent_volumes), (snapshots, contents)) = (volumes, snapshots);
+        volumes.iter().for_each(|volumes| self.record_windows(volumes));
         let ids = ReplicaIds::of(replicas.as_deref().unwrap_or_default());
         let seen = Seen {
             volumes,

@@ -135,6 +135,7 @@ fn volume(listed: &objects::Volume, persistent: Option<&objects::PersistentVolum
     let causes = [
         non_empty(&status.message),
         meta.annotation(RESTORING).map(|_| String::from("it is being restored from a backup")),
+        meta.annotation(labels::REVERTING).map(|revert| format!("VolumeRevert {revert} holds it")),
         kept.map(|kept| match &pvc {
             Some(pvc) => format!("{kept}; its claim was {pvc}"),
             None => kept.to_owned(),

@@ -12,7 +12,7 @@ use crate::IoLimits;
 use crate::k8s::config::typed::{ENCRYPTION, PERMISSIONS, RESTRICTIONS};
 use crate::k8s::config::{
     Config, ConfigError, FAILURE_DOMAIN, FAILURE_DOMAIN_REQUIRED, MAX_TRIM_INTERVAL_DAYS, POD_FAILOVER, POOL_SELECTOR,
-    TRIM_INTERVAL_DAYS,
+    REWIND_BUDGET, REWIND_WINDOW, TRIM_INTERVAL_DAYS,
 };
 
 /// The parameter that turns encryption on. It is also a key of the volume context.
@@ -23,6 +23,8 @@ pub const CAPABILITY_FS_TYPE: &str = "csi.storage.k8s.io/fstype";
 const MAX_BYTES: usize = 4096;
 const MAX_REPLICAS: u32 = 5;
 const TRIM_INTERVAL: &str = "trimIntervalDays";
+/// Parameters and their settings.
+const REWIND: [(&str, &str); 2] = [("rewindWindow", REWIND_WINDOW), ("rewindBudget", REWIND_BUDGET)];
 /// The prefix of the parameters that the sidecars add or consume.
 pub const RESERVED: &str = "csi.storage.k8s.io/";
 /// The names of all parameters, for suggestions.
@@ -43,6 +45,8 @@ pub const KNOWN: &[&str] = &[
     "poolSelector",
     "podFailover",
     TRIM_INTERVAL,
+    REWIND[0].0,
+    REWIND[1].0,
 ];
 
 /// The parameters of a CreateVolume or GetCapacity request.
@@ -67,7 +71,7 @@ pub struct Parameters {
     pub limits: IoLimits,
     /// Whether the node encrypts the volume with LUKS.
     pub encrypted: bool,
-    /// The parameters for placement, pod failover and trim, as valid settings: name and value.
+    /// The parameters for placement, pod failover, trim and rewind, as valid settings: name and value.
     pub settings: Vec<(&'static str, String)>,
     /// The namespace and name of the claim.
     pub pvc: Option<(String, String)>,
@@ -157,6 +161,20 @@ impl<'a> Unread<'a> {
         }
         settings
             .extend(self.number_or_none(TRIM_INTERVAL, MAX_TRIM_INTERVAL_DAYS)?.map(|days| (TRIM_INTERVAL_DAYS, days)));
+        settings.extend(self.rewind_settings()?);
+        Ok(settings)
+    }
+
+    fn rewind_settings(&mut self) -> Result<Vec<(&'static str, String)>, ParameterError> {
+        let mut settings = Vec::new();
+        for (name, setting) in REWIND {
+            let Some(value) = self.text(name) else { continue };
+            let config = Config::from_iter([(setting.to_owned(), value.into())]);
+            if let Err(ConfigError::Value { problem, .. }) = config.rewind_window().and(config.rewind_budget()) {
+                return Err(ParameterError(format!("parameter {name} is {value:?}; {problem}")));
+            }
+            settings.push((setting, value.to_owned()));
+        }
         Ok(settings)
     }
 

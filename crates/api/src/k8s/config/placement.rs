@@ -26,7 +26,7 @@ impl Config {
     }
 
     /// Like [`Self::text`], which would read a list or a map as absent and so drop the rule.
-    fn single(&self, name: &str) -> Result<Option<String>, ConfigError> {
+    pub(super) fn single(&self, name: &str) -> Result<Option<String>, ConfigError> {
         if self.entries.get(name).is_some_and(|value| value.is_array() || value.is_object()) {
             return Err(self.invalid_value(name, "write a single value"));
         }

@@ -11,8 +11,8 @@ use std::sync::{Mutex, MutexGuard};
 use ballast_api::attachment::{ProbeRequest, ReplaceRequest, VersionRequest};
 use ballast_api::control::{
     AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, DeviceStatus, FormGroupRequest, GrowVolumeRequest,
-    MemberStatus, Peer, PeerTable, PoolStatus, RemoveLearnerRequest, ReplicaStatus, SideStatus, TargetStatus,
-    TargetVolume, TargetVolumeStatus, TransferLeadershipRequest, VolumeRef, VolumeTable,
+    MemberStatus, Peer, PeerTable, PoolStatus, RemoveLearnerRequest, ReplicaStatus, RewindStatus, RewindWindowRequest,
+    SideStatus, TargetStatus, TargetVolume, TargetVolumeStatus, TransferLeadershipRequest, VolumeRef, VolumeTable,
 };
 use ballast_api::k8s::pool::CStorPool;
 use ballast_api::k8s::volume::CStorVolume;
@@ -58,6 +58,7 @@ struct Group {
     blocks: u64,
     /// The recipient of the last leadership transfer, which leads while it runs.
     successor: Option<u64>,
+    rewind: Option<RewindStatus>,
 }
 
 #[derive(Debug, Default)]
@@ -83,6 +84,8 @@ struct State {
     attachments: BTreeMap<String, (u64, Vec<String>)>,
     /// The CHAP users whose initiators respond to a probe.
     alive: BTreeSet<String>,
+    /// The unrepaired blocks that every replica reports.
+    damaged_blocks: u64,
 }
 
 /// Implements [`Processes`] without real processes.
@@ -96,6 +99,10 @@ fn refused(endpoint: &str, code: Code, message: &str) -> CallError {
 }
 
 impl FakeDataPlane {
+    pub(crate) fn set_damaged_blocks(&self, blocks: u64) {
+        self.lock().damaged_blocks = blocks;
+    }
+
     pub(crate) fn new(sim: ApiSim) -> Self {
         Self { sim, state: Mutex::default() }
     }
@@ -409,6 +416,8 @@ impl Processes for FakeDataPlane {
                 epoch: u64::from(self.was_opened(*volume)),
                 leader: leader.unwrap_or(0),
                 members,
+                damaged_blocks: state.damaged_blocks,
+                rewind: state.groups.get(volume).and_then(|group| group.rewind.clone()),
                 ..ReplicaStatus::default()
             });
         }
@@ -585,6 +594,19 @@ impl Processes for FakeDataPlane {
             return Err(refused(endpoint, Code::InvalidArgument, "a volume cannot shrink"));
         }
         group.blocks = request.blocks;
+        Ok(())
+    }
+
+    async fn set_rewind_window(&self, endpoint: &str, request: RewindWindowRequest) -> CallResult<()> {
+        let name = self.pool_at(endpoint)?;
+        let mut state = self.lock();
+        if !state.upgraded.contains(&name) {
+            return Err(refused(endpoint, Code::Unimplemented, ""));
+        }
+        self.check_leader(&state, endpoint, &name, id(&request.volume))?;
+        let RewindWindowRequest { window_s, budget_bytes, .. } = request;
+        let status = RewindStatus { window_s, budget_bytes, ..RewindStatus::default() };
+        state.groups.get_mut(&id(&request.volume)).unwrap().rewind = (window_s > 0).then_some(status);
         Ok(())
     }
 

@@ -1,0 +1,69 @@
+//! Applies a volume's rewind settings, and publishes the window that remains.
+
+use ballast_api::control::RewindWindowRequest;
+use ballast_api::k8s::config::{Config, ConfigError};
+use ballast_api::k8s::records::{SNAPSHOTS_ONLY, is_set};
+use ballast_api::k8s::{CStorVolume, labels};
+use ballast_api::rewind::{STATUS_ANNOTATION, Window};
+use ballast_planner::view::View;
+use kube::{Api, ResourceExt as _};
+use serde_json::json;
+
+use super::pool_calls;
+use crate::api;
+use crate::context::Context;
+use crate::error::Error;
+use crate::ids::volume_id;
+
+/// A window that only moves on is published this often, in seconds.
+const REFRESH: u64 = 60;
+/// Likewise while the volume is written, or while its history does not fill the window.
+const BUSY_REFRESH: u64 = 15;
+
+/// The window in seconds and the budget in bytes.
+fn wanted(volume: &CStorVolume) -> Result<(u32, u64), ConfigError> {
+    let config = Config::parse(volume.annotations().get(labels::CONFIG).map_or("", String::as_str))?;
+    let (window, budget) = (config.rewind_window()?, config.rewind_budget()?);
+    Ok(if window == 0 || is_set(volume, SNAPSHOTS_ONLY) { (0, 0) } else { (window, budget) })
+}
+
+fn is_outdated(old: &Window, new: &Window) -> bool {
+    let shape = |window: &Window| (window.window_s, window.paused.clone(), window.available.len());
+    let is_busy = old.used_bytes != new.used_bytes || new.written_bytes.iter().rev().take(2).any(|bytes| *bytes > 0);
+    shape(old) != shape(new) || old.now_s.abs_diff(new.now_s) >= if is_busy { BUSY_REFRESH } else { REFRESH }
+}
+
+/// Returns the obstacle, if the volume does not record the history that it should.
+pub(super) async fn reconcile(
+    volumes: &Api<CStorVolume>,
+    volume: &CStorVolume,
+    view: &View,
+    context: &Context,
+) -> Result<Option<String>, Error> {
+    let id = volume_id(volume)?;
+    let group = view.group.as_ref().filter(|group| group.has_quorum());
+    let leader = group.and_then(|group| context.observations.replica(&group.pool, id));
+    let Some(leader) = leader.filter(|leader| leader.role == "leader") else { return Ok(None) };
+    let (status, published) = (leader.rewind.as_ref(), volume.annotations().get(STATUS_ANNOTATION));
+    let window = status.map(Window::from);
+    let old = published.map(|text| serde_json::from_str::<Window>(text).unwrap_or_default());
+    if old.as_ref().zip(window.as_ref()).map_or(old != window, |(old, new)| is_outdated(old, new)) {
+        let text = window.as_ref().map(|window| json!(window).to_string());
+        api::merge(volumes, &volume.name_any(), &json!({ "metadata": { "annotations": { STATUS_ANNOTATION: text } } }))
+            .await?;
+    }
+    let (window_s, budget_bytes) = match wanted(volume) {
+        Ok(wanted) => wanted,
+        Err(error) => {
+            return Ok(Some(format!("the rewind settings are invalid, so the current ones are kept: {error}")));
+        }
+    };
+    if status.map_or((0, 0), |status| (status.window_s, status.budget_bytes)) != (window_s, budget_bytes) {
+        let (endpoint, pool) = pool_calls::leader(view, context)?;
+        let request = RewindWindowRequest { volume: id.to_bytes(), pool, window_s, budget_bytes };
+        if let Err(error) = context.processes.set_rewind_window(&endpoint, request).await {
+            return Ok(Some(format!("cannot set the rewind window: {error}")));
+        }
+    }
+    Ok(window.and_then(|window| window.paused).map(|reason| format!("no rewind history is recorded: {reason}")))
+}
