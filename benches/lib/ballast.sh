@@ -12,7 +12,7 @@ ballast_parse() {
   [ -n "$program" ] || usage_error "$name: neither OTHER_BIN nor BINARIES names a binary ${BASH_REMATCH[1]}"
   for option in ${options//+/ }; do
     case $option in
-      tls | nouring | fresh | rebuild | shared | unix) ;;
+      tls | nouring | fresh | rebuild | rewind | shared | unix) ;;
       tight | aged | rested)
         [ "$stages" = 0 ] || usage_error "$name: +tight, +aged and +rested exclude each other"
         stages=1 options+=tight+
@@ -140,6 +140,11 @@ create_volumes() {
     --pool-size "$(pool_mib)Mi" --portal "$address:$TARGET_PORT" "${flags[@]}"
   wait_for $((120 + volumes)) volumes_created
   alive "$(<"$dir/run/up")"
+  if has rewind; then
+    for ((number = 0; number < volumes; number++)); do
+      "$program" volume set "v$number" --data-dir "$dir/data" --rewind-window 1h >&2
+    done
+  fi
   if has unix; then
     jq -r --arg portal "$address:$TARGET_PORT" '.volumes[] | "iscsi://\($portal)/\(.iqn)/0"' "$dir/status.json" >"$dir/urls"
     return
