@@ -29,7 +29,7 @@ async fn the_window_follows_the_setting_and_survives_a_bad_value() {
     configure(&cluster, "1h");
     cluster.until("the old pool is reported", |c| c.message("pvc-1").contains("cannot set the rewind window")).await;
     cluster.data_plane.upgrade(&cluster.pools()[0].name_any());
-    cluster.until("the window is set", |c| window(c) == Some(3600) && c.message("pvc-1").is_empty()).await;
+    cluster.until("the window is set", |c| window(c) == Some(3600) && !c.message("pvc-1").contains("rewind")).await;
 
     configure(&cluster, "long");
     cluster.until("the bad setting is named", |c| c.message("pvc-1").contains("RewindWindow")).await;

@@ -128,7 +128,8 @@ async fn a_failed_or_deleted_revert_keeps_the_volume_until_another_completes() {
     assert!(says(&world.status::<VolumeBackup>(SHOP, "partial"), "being reverted"));
     let during = world.ago(5);
     let place = |volume: &mut CStorVolume| {
-        volume.annotations_mut().insert(labels::CONFIG.into(), "- {name: TargetNodeSelector, value: 'a: b'}".into());
+        let config = "[{name: StoragePoolClaim, value: pools}, {name: TargetNodeSelector, value: 'a: b'}]";
+        volume.annotations_mut().insert(labels::CONFIG.into(), config.into());
     };
     world.sim.edit(OWN, "pvc-db", place).unwrap();
 
