@@ -142,7 +142,7 @@ create_volumes() {
   alive "$(<"$dir/run/up")"
   if has rewind; then
     for ((number = 0; number < volumes; number++)); do
-      "$program" volume set "v$number" --data-dir "$dir/data" --rewind-window 1h >&2
+      "$program" volume set "v$number" --data-dir "$dir/data" --rewind-window "${REWIND_WINDOW:-1h}" >&2
     done
   fi
   if has unix; then
