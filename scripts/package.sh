@@ -2,11 +2,12 @@
 # Builds the files of a release: the archive, the container image, the chart and their checksums.
 #
 #   scripts/package.sh [--arch amd64|arm64] [--output DIRECTORY] [--tag NAME:TAG] [--binary PROGRAM]
-#                      [--sysroot ROOT]
+#                      [--sysroot ROOT] [--with-nfs]
 #
 # DIRECTORY defaults to target/package, and the tag to ballast:VERSION. The packaged chart uses that
 # image by default. PROGRAM must be statically linked; without it, image/static.sh builds one.
 # The architecture defaults to PROGRAM's, or this machine's. ROOT is passed to image/build.sh.
+# --with-nfs adds the image of the NFS servers, whose packages it downloads.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 export LC_ALL=C PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin:$root/target/tools
@@ -15,15 +16,16 @@ umask 022
 die() { echo "package.sh: $*" >&2; exit 2; }
 
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' "$root/Cargo.toml" | sed -n 1p)
-output=$root/target/package tag=ballast:$version binary='' wanted='' sysroot=''
+output=$root/target/package tag=ballast:$version binary='' wanted='' sysroot='' nfs=''
 while [ $# -gt 0 ]; do
   case $1 in
     --output) output=${2:?--output needs a directory}; shift 2 ;;
     --tag) tag=${2:?--tag needs NAME:TAG}; shift 2 ;;
     --binary) binary=${2:?--binary needs a path}; shift 2 ;;
+    --with-nfs) nfs=1; shift ;;
     --arch) wanted=${2:?--arch needs amd64 or arm64}; shift 2 ;;
     --sysroot) sysroot=${2:?--sysroot needs a directory}; shift 2 ;;
-    -h | --help) sed -n '2,9s/^# \{0,1\}//p' "$0"; exit 0 ;;
+    -h | --help) sed -n '2,10s/^# \{0,1\}//p' "$0"; exit 0 ;;
     *) die "unknown argument: $1 (try --help)" ;;
   esac
 done
@@ -50,6 +52,10 @@ name=ballast-$version-linux-$architecture
 
 "$root/image/build.sh" --arch "${wanted:-$architecture}" --binary "$binary" --tag "$tag" \
   ${sysroot:+--sysroot "$sysroot"} --output "$work/release/$name-image.tar" >/dev/null
+if [ -n "$nfs" ]; then
+  "$root/image/build.sh" --nfs --binary "$binary" --tag "${tag%:*}-nfs:${tag##*:}" \
+    --output "$work/release/$name-nfs-image.tar" >/dev/null
+fi
 
 install -D -m 755 "$binary" "$work/$name/bin/ballast"
 ln -s ballast "$work/$name/bin/kubectl-ballast"

@@ -67,7 +67,7 @@ same_without_csi_values() { # [helm option...]
   options+=("$@")
   rm -rf "$work/reused"
   cp -r $CHART "$work/reused"
-  awk '/^[a-z]/ { drop = /^(csi|snapshotController|volumeSnapshotClass|tls|networkPolicy|metrics|podFailover|placement)/ } !drop && !/^ *(keepFreePercent|systemCritical)/' $CHART/values.yaml >"$work/reused/values.yaml"
+  awk '/^[a-z]/ { drop = /^(csi|sharedVolumes|snapshotController|volumeSnapshotClass|tls|networkPolicy|metrics|podFailover|placement)/ } !drop && !/^ *(keepFreePercent|systemCritical)/' $CHART/values.yaml >"$work/reused/values.yaml"
   helm template demo $CHART "${options[@]}" >"$work/fresh.yaml" &&
     helm template demo "$work/reused" "${options[@]}" | diff "$work/fresh.yaml" -
 }
@@ -142,7 +142,7 @@ if command -v helm >/dev/null; then
   ok "the names of Jobs fit a label" job_names_fit_a_label
   ok "pods have a fixed user" renders "runAsUser: 65534"
   ok "OpenShift assigns the user" omits "runAsUser: 65534" "$OPENSHIFT_API" --set snapshotController.enabled=true
-  ok "OpenShift admits the privileged pods" privileged_accounts_are demo-data demo-ndm demo-csi-node
+  ok "OpenShift admits the privileged pods" privileged_accounts_are demo-data demo-ndm demo-csi-node demo-nfs
   ok "no OpenShift role elsewhere" omits securitycontextconstraints
   ok "no rule has a wildcard" no_wildcard "$work"/rendered/*/*.yaml
   if [ -x $PYTHON ]; then

@@ -20,7 +20,7 @@ rbac:
 
 serviceAccount:
   # One account for each component: <name>-ndm, <name>-operator, <name>-provisioner, <name>-csi-controller,
-  # <name>-csi-node, <name>-snapshot-controller, and <name>-data without any rights for
+  # <name>-csi-node, <name>-nfs, <name>-snapshot-controller, and <name>-data without any rights for
   # pools and targets. With `create: false` they must already exist. Hooks create and delete their own.
   create: true
   # Prefix of their names; the workloads' prefix when empty.
@@ -237,6 +237,18 @@ csiNode:
   affinity: {}
   updateStrategy:
     type: RollingUpdate
+
+# The NFS server pods of ReadWriteMany and ReadOnlyMany file volumes: docs/operate/shared-volumes.md.
+sharedVolumes:
+  # Lets the operator create and delete PersistentVolumes.
+  enabled: true
+  # A full reference. When empty, the main image with "-nfs" after its repository.
+  image: ""
+  # They must run where the CSI node plugin and iscsid run.
+  nodeSelector: {}
+  tolerations: []
+  resources:
+    requests: {cpu: 10m, memory: 64Mi}
 
 # Kubernetes' snapshot controller. Enable it only if the cluster has none, and install the
 # VolumeSnapshot CRDs first.

@@ -15,3 +15,6 @@ snapshotController:
   image: snapshot-controller:test
   extraArgs: *lease
   nodeSelector: {ballast.test/kind: machine}
+# Only the guests have an iSCSI initiator.
+sharedVolumes:
+  nodeSelector: {ballast.test/kind: uml}

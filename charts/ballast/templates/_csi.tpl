@@ -38,6 +38,10 @@ csiNode:
     - operator: Exists
   updateStrategy:
     type: RollingUpdate
+sharedVolumes:
+  enabled: true
+  resources:
+    requests: {cpu: 10m, memory: 64Mi}
 snapshotController:
   enabled: false
   image: registry.k8s.io/sig-storage/snapshot-controller:v8.6.0
@@ -52,8 +56,22 @@ volumeSnapshotClass:
 
 {{/* The CSI values with defaults filled in. Use as: include "ballast.csiValues" . | fromYaml */}}
 {{- define "ballast.csiValues" -}}
-{{- $given := pick .Values "csi" "csiController" "csiNode" "snapshotController" "volumeSnapshotClass" -}}
+{{- $given := pick .Values "csi" "csiController" "csiNode" "sharedVolumes" "snapshotController" "volumeSnapshotClass" -}}
 {{- mergeOverwrite (include "ballast.csiDefaults" . | fromYaml) $given | toYaml -}}
+{{- end -}}
+
+{{/* The operator's --nfs-servers, or nothing if shared volumes are off. */}}
+{{- define "ballast.nfsServers" -}}
+{{- $all := include "ballast.csiValues" . | fromYaml -}}
+{{- if and $all.csi.enabled $all.sharedVolumes.enabled -}}
+{{- $image := printf "%s-nfs:%v" .Values.image.repository (default .Chart.AppVersion .Values.image.tag) -}}
+{{- $pod := dict "image" (default $image $all.sharedVolumes.image) -}}
+{{- $_ := set $pod "serviceAccount" (include "ballast.serviceAccountName" (list . "nfs")) -}}
+{{- range $key := list "nodeSelector" "tolerations" "resources" -}}
+{{- with get $all.sharedVolumes $key }}{{ $_ := set $pod $key . }}{{ end -}}
+{{- end -}}
+{{- toJson $pod -}}
+{{- end -}}
 {{- end -}}
 
 {{/* Labels of a CSI workload and of its pods: (list . "csi-node") */}}

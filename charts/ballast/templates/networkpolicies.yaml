@@ -54,4 +54,25 @@ spec:
       from:
         {{- toYaml . | nindent 8 }}
       {{- end }}
+{{- if include "ballast.nfsServers" . }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ include "ballast.fullname" . }}-nfs
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "ballast.labels" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {app: ballast-nfs}
+  policyTypes: [Ingress]
+  ingress:
+    # Nodes reach these from the same addresses as iSCSI.
+    - ports: [{port: 2049}, {port: 2050}]
+      {{- with $values.iscsiFrom }}
+      from:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+{{- end }}
 {{- end }}

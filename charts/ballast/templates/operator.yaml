@@ -62,6 +62,9 @@ spec:
             - --rebalance
             {{- end }}
             - --over-provisioning-percent={{ int64 $nodes.overProvisioningPercent }}
+            {{- with include "ballast.nfsServers" . }}
+            - {{ printf "--nfs-servers=%s" . | quote }}
+            {{- end }}
             {{- with include "ballast.storagePriority" . }}
             - --priority-class={{ . }}
             {{- end }}

@@ -2,7 +2,7 @@
 {{- if and .Values.rbac.create $all.csi.enabled }}
 {{ include "ballast.boundRole" (list . "csi-node" "Role") }}
 rules:
-  # For the records of formatting, trimming and freezing. An admission policy limits the patch to those annotations.
+  # For the records of formatting, trimming, freezing and expanding. An admission policy limits the patch to those.
   - apiGroups: [openebs.io]
     resources: [cstorvolumes]
     verbs: [get, list, watch, patch]

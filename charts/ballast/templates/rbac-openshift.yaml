@@ -7,6 +7,7 @@ pods run under the default one: see "ballast.podSecurity".
 {{- $parts := list "data" }}
 {{- if .Values.ndm.enabled }}{{ $parts = append $parts "ndm" }}{{ end }}
 {{- if $all.csi.enabled }}{{ $parts = append $parts "csi-node" }}{{ end }}
+{{- if include "ballast.nfsServers" . }}{{ $parts = append $parts "nfs" }}{{ end }}
 {{- $name := printf "%s-privileged" (include "ballast.fullname" .) }}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

@@ -52,6 +52,12 @@ rules:
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch, patch]
+  {{- if include "ballast.nfsServers" . }}
+  # The claim of an NFS server, and a server pod whose file system has failed.
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims, pods]
+    verbs: [delete]
+  {{- end }}
   # Backups run as Jobs, which report their progress in their logs.
   - apiGroups: [batch]
     resources: [jobs]
@@ -106,6 +112,12 @@ rules:
   - apiGroups: [openebs.io]
     resources: [volumebackups/status, volumerestores/status, volumereverts/status, volumeschedules/status]
     verbs: [patch]
+  {{- if include "ballast.nfsServers" . }}
+  # An NFS server mounts its volume through a PersistentVolume of its own.
+  - apiGroups: [""]
+    resources: [persistentvolumes]
+    verbs: [create, delete]
+  {{- end }}
   # A restore creates its PVC, and removes an annotation from it at the end.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]

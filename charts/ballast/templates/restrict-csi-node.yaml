@@ -29,7 +29,7 @@ spec:
     - name: key
       expression: "'openebs.io/content'"
     - name: own
-      expression: "[variables.key, 'openebs.io/trimmed', 'openebs.io/frozen']"
+      expression: "[variables.key, 'openebs.io/trimmed', 'openebs.io/frozen', 'openebs.io/nfs-expanded']"
     - name: before
       expression: dyn(oldObject.metadata).?annotations.orValue({})
     - name: after
@@ -46,7 +46,7 @@ spec:
         {{- end }}
         && variables.before.all(k, k in variables.own || k in variables.after)
         && variables.after.all(k, k in variables.own || (k in variables.before && variables.before[k] == variables.after[k]))
-      message: the CSI node plugin may change only the annotations openebs.io/content, openebs.io/trimmed and openebs.io/frozen
+      message: the CSI node plugin may change only the annotations openebs.io/content, openebs.io/trimmed, openebs.io/frozen and openebs.io/nfs-expanded
     - expression: >-
         variables.step[0] == variables.step[1] || variables.step[1] == 'used' || variables.step == ['blank', 'formatting']
       message: openebs.io/content may only move forwards, from blank to formatting to used
@@ -57,6 +57,9 @@ spec:
     - expression: >-
         !('openebs.io/frozen' in variables.after) || size(string(variables.after['openebs.io/frozen'])) <= 1024
       message: openebs.io/frozen may have at most 1024 characters
+    - expression: >-
+        !('openebs.io/nfs-expanded' in variables.after) || size(string(variables.after['openebs.io/nfs-expanded'])) <= 20
+      message: openebs.io/nfs-expanded may have at most 20 characters
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

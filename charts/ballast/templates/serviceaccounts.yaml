@@ -3,6 +3,7 @@
 {{- $parts := list "ndm" "operator" "provisioner" "data" }}
 {{- if $all.csi.enabled }}
 {{- $parts = concat $parts (list "csi-controller" "csi-node") }}
+{{- if $all.sharedVolumes.enabled }}{{ $parts = append $parts "nfs" }}{{ end }}
 {{- if $all.snapshotController.enabled }}{{ $parts = append $parts "snapshot-controller" }}{{ end }}
 {{- end }}
 {{- range $part := $parts }}

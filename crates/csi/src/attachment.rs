@@ -1,9 +1,11 @@
 //! What a node is told so that it can log in to a volume.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
+use ballast_share::login::Secret;
+use serde::{Deserialize, Serialize};
 use tonic::Status;
 
 /// Marks the iSCSI sessions of CSI attachments, which share their IQN prefix with in-tree volumes.
@@ -44,6 +46,35 @@ impl Attachment {
             chap_secret: field(context, "chapSecret")?,
             read_only: field(context, "readOnly")?,
         })
+    }
+}
+
+/// The publish context of a shared file volume. Nodes store it while they have the volume mounted.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Grant {
+    pub(crate) server: IpAddr,
+    pub(crate) secret: Secret,
+    pub(crate) read_only: bool,
+}
+
+impl Grant {
+    pub(crate) fn to_context(&self) -> HashMap<String, String> {
+        let pairs = [
+            ("nfsServer", self.server.to_string()),
+            ("nfsSecret", self.secret.as_str().to_owned()),
+            ("readOnly", self.read_only.to_string()),
+        ];
+        pairs.map(|(key, value)| (key.to_owned(), value)).into()
+    }
+
+    /// `None` for the context of an iSCSI attachment.
+    pub(crate) fn from_context(context: &HashMap<String, String>) -> Result<Option<Self>, Status> {
+        if !context.contains_key("nfsServer") {
+            return Ok(None);
+        }
+        let (server, secret) = (field(context, "nfsServer")?, field(context, "nfsSecret")?);
+        Ok(Some(Self { server, secret, read_only: field(context, "readOnly")? }))
     }
 }
 

@@ -58,9 +58,6 @@ impl Capability {
         let problem = match parsed.mode {
             Mode::Unknown => "is required",
             Mode::MultiNodeSingleWriter => "MULTI_NODE_SINGLE_WRITER is not supported",
-            _ if parsed.multi_node() && parsed.access != Access::Block => {
-                "ReadWriteMany or ReadOnlyMany needs volumeMode: Block; a file system is mounted on one node at a time"
-            }
             _ => return Ok(parsed),
         };
         Err(Status::invalid_argument(format!("volume_capability.access_mode {problem}")))
@@ -68,6 +65,11 @@ impl Capability {
 
     pub(crate) fn multi_node(&self) -> bool {
         matches!(self.mode, Mode::MultiNodeMultiWriter | Mode::MultiNodeReaderOnly)
+    }
+
+    /// A file system on several nodes is served over NFS.
+    pub(crate) fn is_shared(&self) -> bool {
+        self.multi_node() && self.access != Access::Block
     }
 
     pub(crate) fn read_only(&self) -> bool {

@@ -97,6 +97,7 @@ function draw() {
     overview: last?.state.overview,
     io: last?.volume === ui.volume ? io : { ...io, points: [] },
     rewind: last?.volume === ui.volume ? last.state.rewind : null,
+    nfsServer: last?.volume === ui.volume ? last.state.nfs_server : null,
     now: (last?.state.now_ms ?? 0) + elapsedMs,
     stale: staleness(ageMs),
     dark: isDark(),

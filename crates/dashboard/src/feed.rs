@@ -37,24 +37,36 @@ pub(crate) struct PageState {
     io: Charts,
     /// The selected volume's rewind window.
     rewind: Option<Window>,
+    /// The state of the selected volume's NFS server, as text.
+    nfs_server: Option<String>,
 }
 
-type Lookup = dyn Fn(&str) -> Option<Window> + Send + Sync;
+type Find<T> = dyn Fn(&str) -> Option<T> + Send + Sync;
 
-/// Finds the rewind window of a volume. The wrapper keeps the auto traits of `Dashboard`.
+/// Finds a fact by the name of its volume. The wrapper keeps the auto traits of `Dashboard`.
+pub(crate) struct Lookup<T>(AssertUnwindSafe<Box<Find<T>>>);
+
+impl<T> Lookup<T> {
+    pub(crate) fn new(find: impl Fn(&str) -> Option<T> + Send + Sync + 'static) -> Self {
+        Self(AssertUnwindSafe(Box::new(find)))
+    }
+}
+
+/// The facts about volumes that an overview lacks.
 #[derive(Default)]
-pub(crate) struct Windows(Option<AssertUnwindSafe<Box<Lookup>>>);
+pub(crate) struct Lookups {
+    pub(crate) windows: Option<Lookup<Window>>,
+    pub(crate) nfs_servers: Option<Lookup<String>>,
+}
 
-impl Windows {
-    pub(crate) fn new(lookup: impl Fn(&str) -> Option<Window> + Send + Sync + 'static) -> Self {
-        Self(Some(AssertUnwindSafe(Box::new(lookup))))
+impl std::fmt::Debug for Lookups {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Lookups").finish_non_exhaustive()
     }
 }
 
-impl std::fmt::Debug for Windows {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Windows").finish_non_exhaustive()
-    }
+fn find<T>(lookup: Option<&Lookup<T>>, volume: Option<&str>) -> Option<T> {
+    (lookup?.0.0)(volume?)
 }
 
 #[derive(Default)]
@@ -79,12 +91,12 @@ pub(crate) struct Feed {
     opened: Notify,
     /// A poll for an overview ended.
     polled: Notify,
-    windows: Windows,
+    lookups: Lookups,
 }
 
 impl Feed {
-    pub(crate) fn new(windows: Windows) -> Self {
-        Self { windows, ..Self::default() }
+    pub(crate) fn new(lookups: Lookups) -> Self {
+        Self { lookups, ..Self::default() }
     }
 
     fn latest(&self) -> MutexGuard<'_, Latest> {
@@ -112,7 +124,8 @@ impl Feed {
             age_ms: latest.overview.as_ref().map(|(_, at)| at.elapsed().as_millis()),
             error: latest.error.clone(),
             io: latest.history.charts(volume),
-            rewind: volume.zip(self.windows.0.as_ref()).and_then(|(volume, lookup)| (lookup.0)(volume)),
+            rewind: find(self.lookups.windows.as_ref(), volume),
+            nfs_server: find(self.lookups.nfs_servers.as_ref(), volume),
         }
     }
 

@@ -28,7 +28,7 @@ use ballast_api::rewind::Window;
 use ballast_local::datadir::DataDir;
 use ballast_overview::{IoSample, Overview};
 
-use crate::feed::{Feed, Windows};
+use crate::feed::{Feed, Lookup, Lookups};
 use crate::listener::LimitedListener;
 
 /// The default listen address.
@@ -47,7 +47,7 @@ pub struct DashboardError {
 pub struct Dashboard {
     listener: TcpListener,
     address: SocketAddr,
-    windows: Windows,
+    lookups: Lookups,
 }
 
 impl Dashboard {
@@ -60,13 +60,19 @@ impl Dashboard {
         if !address.ip().to_canonical().is_loopback() {
             tracing::warn!(%address, "the dashboard has no authentication; anyone who reaches this address can read it");
         }
-        Ok(Self { listener, address, windows: Windows::default() })
+        Ok(Self { listener, address, lookups: Lookups::default() })
     }
 
     /// Shows the rewind window that `lookup` returns for a volume's name. It must not block.
     #[must_use]
     pub fn with_rewind_windows(self, lookup: impl Fn(&str) -> Option<Window> + Send + Sync + 'static) -> Self {
-        Self { windows: Windows::new(lookup), ..self }
+        Self { lookups: Lookups { windows: Some(Lookup::new(lookup)), ..self.lookups }, ..self }
+    }
+
+    /// Shows the state of an NFS server that `lookup` returns for a volume's name. It must not block.
+    #[must_use]
+    pub fn with_nfs_servers(self, lookup: impl Fn(&str) -> Option<String> + Send + Sync + 'static) -> Self {
+        Self { lookups: Lookups { nfs_servers: Some(Lookup::new(lookup)), ..self.lookups }, ..self }
     }
 
     /// The address to open in a browser on this machine.
@@ -92,7 +98,7 @@ impl Dashboard {
         let address = self.address;
         let failed = |cause| DashboardError { address, cause };
         let listener = LimitedListener::new(tokio::net::TcpListener::from_std(self.listener).map_err(failed)?);
-        let feed = Arc::new(Feed::new(self.windows));
+        let feed = Arc::new(Feed::new(self.lookups));
         let server = axum::serve(listener, routes::router(Arc::clone(&feed)));
         tokio::select! {
             served = server.into_future() => served.map_err(failed),

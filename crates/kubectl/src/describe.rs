@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use ballast_overview::Overview;
-use ballast_overview::kubernetes::{Collector, ReplicaIds};
+use ballast_overview::kubernetes::{Collector, NfsServer, ReplicaIds};
 use ballast_overview::model::{Backup, Event, Gap, Pool, Replica, State, Volume};
 use serde::Serialize;
 
@@ -21,6 +21,8 @@ pub(crate) struct VolumeDescription<'a> {
     volume: &'a Volume,
     /// In the order of the volume's replicas.
     replica_ids: Vec<Option<u64>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    nfs_server: Option<NfsServer>,
     eta_seconds: Option<u64>,
     backups: Vec<Backup>,
     events: Vec<Event>,
@@ -64,6 +66,7 @@ pub(crate) async fn volume<'a>(
     Ok(VolumeDescription {
         volume,
         replica_ids: volume.replicas.iter().map(|replica| ids.get(volume, replica)).collect(),
+        nfs_server: collector.nfs_server(&volume.name),
         eta_seconds: lists::eta_seconds(volume),
         backups: overview.backups.iter().filter(is_own).cloned().collect(),
         events: events(collector, &subjects, gaps).await,
@@ -129,6 +132,9 @@ pub(crate) fn volume_text(found: &VolumeDescription<'_>) -> String {
     head.row(["Volume:", &volume.name]);
     head.row(["Size:", &format!("{}, {} used", size(volume.size_bytes), size(volume.used_bytes))]);
     head.row(["Replicas:", &format!("{} healthy", lists::replica_count(volume))]);
+    if let Some(server) = &found.nfs_server {
+        head.row(["NFS server:", &server.to_string()]);
+    }
     head.row(["State:", &format!("{}{since}", volume.state)]);
     let rebuilds = volume.replicas.iter().any(|replica| replica.state == State::Rebuilding);
     explain(&mut head, volume.cause.as_ref(), rebuilds.then_some(found.eta_seconds), volume.next_step.as_ref());

@@ -183,9 +183,12 @@ async fn run_controllers(
     };
     tracing::info!(namespace, pod_failover = failover.is_some(), "operator is running");
     let failover = async {
-        match failover {
-            Some(options) => failover::run(options.grace, &context).await,
-            None => std::future::pending().await,
+        // NFS servers are Ballast's own pods, so only an explicit `Off` exempts them.
+        let allowed = context.features.pod_failover.as_ref().filter(|options| options.wanted != Wanted::Off);
+        match (failover, allowed.filter(|_| context.features.shares.is_some())) {
+            (Some(options), _) => failover::run(options.grace, failover::Scope::AllPods, &context).await,
+            (None, Some(options)) => failover::run(options.grace, failover::Scope::NfsServers, &context).await,
+            (None, None) => std::future::pending().await,
         }
     };
     let clusters: Api<CStorPoolCluster> = namespaced(&client, &namespace);

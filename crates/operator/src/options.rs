@@ -1,6 +1,10 @@
 //! Operator settings.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{ResourceRequirements, Toleration};
+use serde::Deserialize;
 
 /// Operator-wide settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +41,39 @@ pub struct Features {
     pub rebalance: bool,
     /// The limit of the total size of a pool's replicas, in percent of its capacity. 0 means no limit.
     pub over_provisioning_percent: u32,
+    /// Runs the NFS servers of shared volumes. Needs the right to create and delete PersistentVolumes.
+    pub shares: Option<ShareOptions>,
+}
+
+/// Settings for the pods of NFS servers. They are parsed from JSON.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ShareOptions {
+    /// The image with nfs-ganesha.
+    pub image: String,
+    /// A ServiceAccount that may watch CStorVolumes.
+    pub service_account: String,
+    /// Selects nodes that run the CSI node plugin.
+    #[serde(default)]
+    pub node_selector: BTreeMap<String, String>,
+    /// Additional tolerations.
+    #[serde(default)]
+    pub tolerations: Vec<Toleration>,
+    /// Replaces the default requests.
+    #[serde(default)]
+    pub resources: Option<ResourceRequirements>,
+}
+
+// Kubernetes' types lack `Eq`, although these have no floating-point field.
+impl Eq for ShareOptions {}
+
+impl std::str::FromStr for ShareOptions {
+    type Err = serde_json::Error;
+
+    fn from_str(json: &str) -> Result<Self, Self::Err> {
+        serde_json::from_str(json)
+    }
 }
 
 /// Settings for pod failover.

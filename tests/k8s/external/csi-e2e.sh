@@ -78,6 +78,7 @@ tools_provide e2e
 csi_begin csi-e2e
 check "the suite's images are loaded" load_helper_image
 check "the suite's images are tagged" tag_images
+check "the NFS image is loaded" csi_load_nfs_image
 
 mkdir -p "$REPORT"
 rm -f "$REPORT"/report-*.json "$REPORT/e2e.log"

@@ -9,14 +9,15 @@ DriverInfo:
   SupportedSizeRange: {Min: 1Gi}
   SupportedFsType: {ext4: {}, xfs: {}}
   SupportedMountOption: {noatime: {}}
-  # Left out: RWX and capReadOnlyMany, whose specs share a file system between nodes, and topology,
-  # whose specs expect a volume to be reachable from only some nodes.
+  # Left out: topology, whose specs expect a volume to be reachable from only some nodes.
   Capabilities:
     persistence: true
     block: true
     fsGroup: true
     exec: true
     multipods: true
+    RWX: true
+    capReadOnlyMany: true
     snapshotDataSource: true
     pvcDataSource: true
     controllerExpansion: true

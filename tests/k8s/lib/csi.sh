@@ -81,6 +81,13 @@ csi_nodes_are_registered() {
   done
 }
 
+# Shared volumes need this before their first pod.
+csi_load_nfs_image() {
+  local guests
+  read -ra guests <<<"$UML_NODES"
+  image_provide_nfs && image_load nfs "${guests[@]}"
+}
+
 # ---- leftovers ----
 
 # Remembers the volume names of the namespace's claims, bound or not, for the checks below.
@@ -88,7 +95,7 @@ csi_record_volumes() {
   k get pvc -o json | jq -r '.items[] | .spec.volumeName // "pvc-" + .metadata.uid' >>"$SCRATCH/volumes"
 }
 csi_no_object_is_left() {
-  local kinds=pv,volumeattachments,volumesnapshotcontents,cstorvolumes,cstorvolumereplicas objects
+  local kinds=pv,pvc,volumeattachments,volumesnapshotcontents,cstorvolumes,cstorvolumereplicas objects
   kinds+=,deployments,replicasets,pods,services,endpointslices,configmaps,secrets,poddisruptionbudgets
   objects=$(kubectl -n "$SPACE" get $kinds --no-headers -o 'custom-columns=KIND:.kind,NAME:.metadata.name,SOURCE:.spec.source') || return 1
   ! grep -F -f "$SCRATCH/volumes" <<<"$objects"
@@ -99,9 +106,10 @@ csi_nodes_are_clean() {
   sort -u "$SCRATCH/volumes" | while read -r volume; do
     echo "$volume"
     printf %s "$volume" | sha256sum | cut -d' ' -f1
+    printf %s "$volume:nfs" | sha256sum | cut -d' ' -f1
   done >"$SCRATCH/traces"
   for node in $UML_NODES; do
-    found=$(node_exec "$node" sh -c 'iscsiadm -m session; iscsiadm -m node; cat /proc/mounts') || return 1
+    found=$(node_exec "$node" sh -c 'iscsiadm -m session; iscsiadm -m node; ls /var/lib/kubelet/plugins/*/nfs 2>&1; cat /proc/mounts') || return 1
     if grep -F -f "$SCRATCH/traces" <<<"$found"; then return 1; fi
   done
 }

@@ -153,7 +153,22 @@ image_provide_ballast() { # program, reference [archive name]
   "$K8S_DIR/../../image/rootfs.sh" "$1" "$root" || return 1
   strip "$root/usr/local/bin/ballast" 2>/dev/null || true
   IMAGE_USER=65534:65534 image_pack "$root" "$2" "$STATE/images/${3:-ballast}.tar" /usr/local/bin/ballast
+  [ -n "${3:-}" ] || mv "$root/usr/local/bin/ballast" "$STATE/ballast-program"
   rm -rf "$root"
+}
+
+# The NFS image, with the program of the Ballast image.
+image_provide_nfs() {
+  local sysroot root=$STATE/nfs-root
+  sysroot=$IMAGE_CACHE/nfs-$(cat "$K8S_DIR/../../image/sysroot.sh" /etc/debian_version | checksum | cut -c1-16)
+  if [ ! -e "$sysroot" ]; then
+    image_forget_old nfs
+    "$K8S_DIR/../../image/sysroot.sh" --nfs "$(dpkg --print-architecture)" "$STATE/nfs-sysroot" || return 1
+    put_in_place "$STATE/nfs-sysroot" "$sysroot"
+  fi
+  "$K8S_DIR/../../image/rootfs.sh" --nfs "$STATE/ballast-program" "$root" "$sysroot" || return 1
+  image_pack "$root" docker.io/library/ballast-nfs:test "$STATE/images/nfs.tar" /usr/local/bin/ballast
+  rm -r "$root"
 }
 
 # NAME:test for each sidecar in BIN. As in the upstream images, the entry point is /NAME.

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The rules of docs/operate/csi-node.md on a real kernel, through the real kubelet. Checks carry the rule's
-# number. 22-csi-fencing covers revoked attachments.
+# number. 22-csi-fencing covers rule 2.
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"
@@ -81,9 +81,6 @@ eventually 180 "1: now the pod runs" pod_is_ready "$NS" ext-1
 expect "1: the volume is recorded as used" used \
   kubectl -n "$SPACE" get cstorvolume "$(volume_of ext)" -o 'jsonpath={.metadata.annotations.openebs\.io/content}'
 check "1: the pod writes" in_pod ext-1 'echo ext >/data/name; sync -f /data'
-
-ACCESS=ReadWriteMany check "2: a ReadWriteMany file system is claimed" apply csi_claim shared 1Gi
-eventually 60 "2: it is refused" has_event shared "needs volumeMode: Block"
 
 check "3: the staging mount disappears" node_exec "$NODE" umount "$(staging_of ext)"
 check_replacement 3 ext ext-1 ext-2 "the staging mount is missing"

@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use ballast_operator::options::{FailoverOptions, TlsOptions};
+use ballast_operator::options::{FailoverOptions, ShareOptions, TlsOptions};
 use ballast_rpc::Endpoint;
 use clap::{Args, Subcommand};
 
@@ -24,6 +24,19 @@ pub(super) fn parse_metrics_address(text: &str) -> Result<SocketAddr, String> {
     };
     let address = bracketed().or_else(|| super::values::address(text).ok()).filter(|address| address.port() != 0);
     address.ok_or_else(|| String::from("expected an address and a port other than 0, for example 127.0.0.1:9500"))
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct NfsServerArgs {
+    /// Namespace of the CStorVolume
+    #[arg(long)]
+    pub(crate) namespace: String,
+    /// Name of the CStorVolume
+    #[arg(long)]
+    pub(crate) volume: String,
+    /// Its uid
+    #[arg(long)]
+    pub(crate) uid: ballast_api::VolumeId,
 }
 
 #[derive(Debug, Args)]
@@ -68,6 +81,10 @@ pub(crate) struct OperatorArgs {
     /// Limit the total size of a pool's replicas to this percentage of its capacity; 0 sets no limit
     #[arg(long, value_name = "PERCENT", default_value_t = 0)]
     pub(crate) over_provisioning_percent: u32,
+    /// Run NFS servers for shared file volumes, with these pod settings: image, serviceAccount, and
+    /// optionally nodeSelector, tolerations and resources
+    #[arg(long, value_name = "JSON")]
+    pub(crate) nfs_servers: Option<ShareOptions>,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
     #[command(flatten)]

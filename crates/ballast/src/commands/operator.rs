@@ -18,6 +18,7 @@ pub(super) async fn run(args: OperatorArgs) -> anyhow::Result<()> {
     features.tls = tls_options(args.tls)?;
     features.sparse_keep_free_percent = args.sparse_keep_free_percent;
     features.rebalance = args.rebalance;
+    features.shares = args.nfs_servers;
     features.over_provisioning_percent = args.over_provisioning_percent;
     let (heartbeats, mut watch) = (NodeHeartbeats::default(), JoinSet::new());
     if wanted(&args.pod_failover) != Wanted::Off {

@@ -7,6 +7,7 @@ use tonic::Status;
 
 use super::cluster::{Cluster, no_volume, retry, waiting};
 use super::records::{bytes, is_live};
+use super::share;
 use crate::capability::{Capability, missing, required};
 use crate::proto::{CapacityRange, ControllerExpandVolumeRequest, ControllerExpandVolumeResponse, GetCapacityRequest};
 
@@ -50,14 +51,18 @@ pub(super) async fn expand(
         Ok(())
     });
     raise.await?;
-    let capacity_bytes = retry(|| async {
+    let (capacity_bytes, is_served) = retry(|| async {
         let volume = cluster.live(name).await?;
         let actual = volume.status.as_ref().map_or(0, |status| bytes(&status.capacity));
-        if actual >= size { Ok(actual) } else { Err(waiting(&volume, "is still expanding")) }
+        if actual < size {
+            return Err(waiting(&volume, "is still expanding"));
+        }
+        share::check_expanded(&volume, size)?;
+        Ok((actual, share::is_served(&volume)?))
     })
     .await?;
     // Raw block volumes need the node too, because its kernel must rescan the disk.
-    Ok(ControllerExpandVolumeResponse { capacity_bytes, node_expansion_required: true })
+    Ok(ControllerExpandVolumeResponse { capacity_bytes, node_expansion_required: !is_served })
 }
 
 /// How much data one new volume could hold: the least free space among the pools that it would need.

@@ -9,7 +9,7 @@ use tonic::Status;
 
 use super::cluster::{Cluster, api_error, get, retry};
 use super::records::{CLONE_PREFIX, Published, Snapshots, is_live, read, read_or_empty, split_snapshot_handle};
-use super::snapshots;
+use super::{share, snapshots};
 
 pub(super) async fn volume(cluster: &Cluster, name: &str) -> Result<(), Status> {
     let lock = cluster.lock(name).await;
@@ -22,6 +22,7 @@ pub(super) async fn volume(cluster: &Cluster, name: &str) -> Result<(), Status> 
             }
         }
         let retire = cluster.update(name, |volume| {
+            share::check_no_clients(volume)?;
             if let Some(node) = read_or_empty::<Published>(volume)?.nodes.keys().next() {
                 return Err(Status::failed_precondition(format!("volume {name} is still published to node {node}")));
             }

@@ -29,7 +29,7 @@ pub(super) async fn around(
 ) -> Result<(), Status> {
     let mut mounted = Vec::new();
     for volume in volumes {
-        // Only raw block volumes can be shared.
+        // Only raw block volumes are attached to several nodes.
         let nodes = read_or_empty::<Published>(volume)?.nodes.into_iter();
         let mut writers = nodes.filter(|(_, one)| !one.multi_node && !one.read_only && one.fence.is_none());
         mounted.extend(writers.next().map(|(node, _)| Mounted { volume: volume.name_any(), node }));

@@ -7,6 +7,8 @@ use ballast_api::k8s::conditions::is_read_only;
 use ballast_api::k8s::config::Config;
 use ballast_api::k8s::records::{Origin, REQUIRE_ATTACHMENT, Record as _, is_set};
 use ballast_api::k8s::{CStorVolume, labels};
+use ballast_share::handle::{self, is_server_user};
+use ballast_share::records::Clients;
 use kube::ResourceExt as _;
 use tonic::Status;
 
@@ -47,11 +49,25 @@ pub(super) fn entry(volume: &CStorVolume) -> Result<VolumeEntry, Status> {
     // An older operator reports that only in the message, so any message from it counts.
     let abnormal = phase != "Healthy" || is_read_only(&status.conditions).unwrap_or(!status.message.is_empty());
     let message = if status.message.is_empty() { phase.to_owned() } else { format!("{phase}: {}", status.message) };
-    let status = VolumeStatus {
-        published_node_ids: read_or_empty::<Published>(volume)?.nodes.into_keys().collect(),
-        volume_condition: Some(VolumeCondition { abnormal, message }),
-    };
+    let mut published_node_ids = attached_nodes(volume, false)?;
+    published_node_ids.extend(read_or_empty::<Clients>(volume)?.nodes().map(str::to_owned));
+    let status = VolumeStatus { published_node_ids, volume_condition: Some(VolumeCondition { abnormal, message }) };
     Ok(VolumeEntry { volume: Some(describe(volume)?), status: Some(status) })
+}
+
+fn attached_nodes(volume: &CStorVolume, of_server: bool) -> Result<Vec<String>, Status> {
+    let nodes = read_or_empty::<Published>(volume)?.nodes.into_iter();
+    Ok(nodes.filter(|(_, one)| is_server_user(&one.chap_user) == of_server).map(|(node, _)| node).collect())
+}
+
+/// The attacher would keep attaching a handle that is not listed.
+fn server_entry(volume: &CStorVolume) -> Result<VolumeEntry, Status> {
+    let VolumeEntry { volume: described, status } = entry(volume)?;
+    let (volume_id, published_node_ids) = (handle::of_server(&volume.name_any()), attached_nodes(volume, true)?);
+    Ok(VolumeEntry {
+        volume: described.map(|described| Volume { volume_id, ..described }),
+        status: status.map(|status| VolumeStatus { published_node_ids, ..status }),
+    })
 }
 
 pub(super) async fn volumes(cluster: &Cluster, request: ListVolumesRequest) -> Result<ListVolumesResponse, Status> {
@@ -61,6 +77,9 @@ pub(super) async fn volumes(cluster: &Cluster, request: ListVolumesRequest) -> R
         let ours = is_set(&volume, REQUIRE_ATTACHMENT) || volume.annotations().contains_key(Published::KEY);
         if ours && is_live(&volume) {
             all.insert(volume.name_any(), entry(&volume)?);
+            if volume.annotations().contains_key(Clients::KEY) {
+                all.insert(handle::of_server(&volume.name_any()), server_entry(&volume)?);
+            }
         }
     }
     let (entries, next_token) = page(all, request.max_entries, &request.starting_token)?;

@@ -21,6 +21,7 @@ mod pools;
 mod publish;
 mod records;
 mod service;
+mod share;
 mod snapshot_options;
 mod snapshots;
 #[cfg(test)]

@@ -9,12 +9,15 @@ use ballast_api::k8s::attachments::REVOKING;
 use ballast_api::k8s::conditions::causes;
 use ballast_api::k8s::records::Record as _;
 use ballast_api::k8s::{CStorVolume, labels};
+use ballast_share::handle::{self, SERVER_USER_PREFIX, is_server_user};
+use ballast_share::records::Clients;
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, ResourceExt as _};
 use tonic::{Code, Status};
 
-use super::cluster::{Cluster, get, no_volume, retry, waiting};
-use super::records::{Publication, Published, check_restored, is_live, read, read_or_empty, volume_id};
+use super::cluster::{Cluster, get, retry, waiting};
+use super::records::{Publication, Published, check_attachable, check_present, read, read_or_empty, volume_id};
+use super::share;
 use crate::attachment::{Attachment, CHAP_USER_PREFIX};
 use crate::capability::{Capability, required};
 use crate::proto::{ControllerPublishVolumeRequest, ControllerUnpublishVolumeRequest};
@@ -22,17 +25,29 @@ use crate::proto::{ControllerPublishVolumeRequest, ControllerUnpublishVolumeRequ
 /// The target's limit.
 const MAX_NODES: usize = 32;
 
-pub(super) async fn publish(cluster: &Cluster, request: ControllerPublishVolumeRequest) -> Result<Attachment, Status> {
-    let name = required("volume_id", &request.volume_id)?;
+/// Returns the publish context.
+pub(super) async fn publish(
+    cluster: &Cluster,
+    request: ControllerPublishVolumeRequest,
+) -> Result<HashMap<String, String>, Status> {
+    let (name, is_server) = handle::split(required("volume_id", &request.volume_id)?);
     let node = required("node_id", &request.node_id)?;
     let capability = Capability::parse(request.volume_capability.as_ref())?;
     if get(&Api::<Node>::all(cluster.client.clone()), node).await?.is_none() {
         return Err(Status::not_found(format!("node {node:?} does not exist")));
     }
     let read_only = request.readonly || capability.read_only();
-    let chap_user = format!("{CHAP_USER_PREFIX}{}", uuid::Uuid::new_v4().simple());
-    let wanted = Publication::new(chap_user, capability.multi_node(), read_only);
-    let chap_user = cluster.update(name, |volume| admit(volume, name, node, &wanted)).await?;
+    if capability.is_shared() && !is_server {
+        return Ok(share::publish(cluster, name, node, read_only).await?.to_context());
+    }
+    let prefix = if is_server { SERVER_USER_PREFIX } else { CHAP_USER_PREFIX };
+    let chap_user = format!("{prefix}{}", uuid::Uuid::new_v4().simple());
+    let wanted = Publication::new(chap_user, capability.multi_node() && !is_server, read_only);
+    Ok(attach(cluster, name, node, &wanted).await?.to_context())
+}
+
+async fn attach(cluster: &Cluster, name: &str, node: &str, wanted: &Publication) -> Result<Attachment, Status> {
+    let chap_user = cluster.update(name, |volume| admit(volume, name, node, wanted)).await?;
     let (volume, mut secrets) = retry(|| enforce(cluster, name)).await?;
     let chap_secret =
         secrets.remove(&chap_user).ok_or_else(|| Status::aborted("the volume was unpublished concurrently"))?;
@@ -42,21 +57,21 @@ pub(super) async fn publish(cluster: &Cluster, request: ControllerPublishVolumeR
         serial: volume_id(&volume)?.to_string(),
         chap_user,
         chap_secret,
-        read_only,
+        read_only: wanted.read_only,
     })
 }
 
 /// Records the node, and returns its CHAP user.
 fn admit(volume: &mut CStorVolume, name: &str, node: &str, wanted: &Publication) -> Result<String, Status> {
-    if !is_live(volume) {
-        return Err(no_volume(name));
-    }
-    check_restored(volume)?;
-    if let Some(revert) = volume.annotations().get(labels::REVERTING) {
-        return Err(Status::aborted(format!("volume {name} is held by VolumeRevert {revert} until that completes")));
+    let is_server = is_server_user(&wanted.chap_user);
+    match share::check_no_clients(volume) {
+        Ok(()) => check_attachable(volume)?,
+        // A revert waits for the clients to unmount, and they need the server for that.
+        Err(_) if is_server => check_present(volume)?,
+        Err(status) => return Err(status),
     }
     let mut published: Published = read_or_empty(volume)?;
-    if let Some(existing) = published.nodes.get(node) {
+    if let Some(existing) = published.nodes.get(node).filter(|found| is_server_user(&found.chap_user) == is_server) {
         if existing.fence.is_some() {
             return Err(Status::failed_precondition(format!(
                 "node {node} was fenced from volume {name}, and must be detached first"
@@ -81,17 +96,9 @@ fn admit(volume: &mut CStorVolume, name: &str, node: &str, wanted: &Publication)
 }
 
 pub(super) async fn unpublish(cluster: &Cluster, request: ControllerUnpublishVolumeRequest) -> Result<(), Status> {
-    let name = required("volume_id", &request.volume_id)?;
+    let (name, is_server) = handle::split(required("volume_id", &request.volume_id)?);
     let revoke = async {
-        let ever_published = cluster.update(name, |volume| {
-            let Some(mut published) = read::<Published>(volume)? else { return Ok(false) };
-            // An empty node id means all nodes.
-            published.nodes.retain(|node, _| !request.node_id.is_empty() && *node != request.node_id);
-            published.write(volume);
-            Ok(true)
-        });
-        // Enforce even if the node was not listed: an earlier call may have stopped right here.
-        if ever_published.await? {
+        if cluster.update(name, |volume| remove(volume, &request.node_id, is_server)).await? {
             retry(|| revoke_or_defer(cluster, name)).await?;
         }
         Ok::<(), Status>(())
@@ -100,6 +107,29 @@ pub(super) async fn unpublish(cluster: &Cluster, request: ControllerUnpublishVol
         Err(status) if status.code() == Code::NotFound => Ok(()),
         result => result,
     }
+}
+
+/// Removes a node from the records, or all nodes if `node` is empty. Returns whether the target must be told.
+fn remove(volume: &mut CStorVolume, node: &str, is_server: bool) -> Result<bool, Status> {
+    let is_meant = |name: &str| node.is_empty() || name == node;
+    let mut clients = read::<Clients>(volume)?;
+    if let Some(clients) = clients.as_mut().filter(|clients| !is_server && clients.nodes().any(is_meant)) {
+        clients.remove(is_meant);
+        clients.write(volume);
+        return Ok(false);
+    }
+    let Some(mut published) = read::<Published>(volume)? else { return Ok(false) };
+    let removed =
+        published.nodes.extract_if(.., |name, one| is_meant(name) && is_server_user(&one.chap_user) == is_server);
+    for (name, publication) in removed {
+        if let Some(clients) = clients.as_mut().filter(|_| publication.fence.is_some()) {
+            clients.expire(&name);
+            clients.write(volume);
+        }
+    }
+    published.write(volume);
+    // Even if the node was not listed: an earlier call may have stopped right here.
+    Ok(true)
 }
 
 /// Enforces the record, or leaves that to the operator if the target's pod cannot start. Either way

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::class::csi::is_object_name;
-use ballast_api::k8s::labels::REVERT_WRITING;
+use ballast_api::k8s::labels::{REVERT_WRITING, REVERTING};
 use ballast_api::k8s::records::{Record, SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::{CStorVolume, quantity};
 use ballast_api::{SnapshotId, VolumeId};
@@ -102,6 +102,21 @@ pub(super) fn check_restored(volume: &CStorVolume) -> Result<(), Status> {
         return Err(Status::failed_precondition(format!("the VolumeRestore of volume {name} has not completed")));
     }
     Ok(())
+}
+
+/// Refuses a volume that no further node may use.
+pub(super) fn check_attachable(volume: &CStorVolume) -> Result<(), Status> {
+    let name = volume.name_any();
+    if !is_live(volume) {
+        return Err(Status::not_found(format!("volume {name:?} does not exist")));
+    }
+    check_restored(volume)?;
+    match volume.annotations().get(REVERTING) {
+        Some(revert) => {
+            Err(Status::aborted(format!("volume {name} is held by VolumeRevert {revert} until that completes")))
+        }
+        None => Ok(()),
+    }
 }
 
 /// Refuses a volume whose present content is incomplete.

@@ -78,7 +78,7 @@ impl csi::controller_server::Controller for ControllerService {
         &self,
         request: Request<csi::ControllerPublishVolumeRequest>,
     ) -> Reply<csi::ControllerPublishVolumeResponse> {
-        let publish_context = publish::publish(&self.0, request.into_inner()).await?.to_context();
+        let publish_context = publish::publish(&self.0, request.into_inner()).await?;
         Ok(Response::new(csi::ControllerPublishVolumeResponse { publish_context }))
     }
 

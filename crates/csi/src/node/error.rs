@@ -32,6 +32,8 @@ pub(super) enum Fault {
     Revoked,
     #[error("the iSCSI session is reconnecting; check the volume's target pod")]
     Reconnecting,
+    #[error("cannot log in to the volume's NFS server: {0}")]
+    NoServer(String),
     #[error("iscsid is not running on this node; install open-iscsi and start iscsid")]
     NoIscsid,
     #[error("iscsiadm was not found on this node; install open-iscsi")]
@@ -103,7 +105,7 @@ impl From<Fault> for Status {
             | Fault::WrongFileSystem { .. }
             | Fault::Freeze(_)
             | Fault::ReadOnly => Code::FailedPrecondition,
-            Fault::Reconnecting | Fault::Timeout(_) | Fault::Api(_) => Code::Unavailable,
+            Fault::Reconnecting | Fault::NoServer(_) | Fault::Timeout(_) | Fault::Api(_) => Code::Unavailable,
             Fault::Program { .. } | Fault::Io { .. } | Fault::Record(_) => Code::Internal,
         };
         Self::new(code, fault.to_string())

@@ -1,7 +1,10 @@
 //! What the node plugin observes and changes on its node. All calls block.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use ballast_share::handle::SERVER_USER_PREFIX;
 
 use super::error::Result;
 use super::mount_options::MountOptions;
@@ -71,13 +74,16 @@ pub(super) enum Source {
     RemovedDisk(String),
     /// A bound device node that has been removed.
     RemovedNode,
+    /// An NFS export, by host name. The driver passes the volume's name for that.
+    Nfs(String),
     Other,
 }
 
 /// In-tree volumes have the same IQN prefix, and any CHAP user that an administrator chose. Only the
 /// controller's names are a prefix followed by a UUID.
 pub(super) fn is_csi_user(user: &str) -> bool {
-    user.strip_prefix(CHAP_USER_PREFIX).is_some_and(|id| uuid::Uuid::try_parse(id).is_ok())
+    let id = user.strip_prefix(SERVER_USER_PREFIX).or_else(|| user.strip_prefix(CHAP_USER_PREFIX));
+    id.is_some_and(|id| uuid::Uuid::try_parse(id).is_ok())
 }
 
 impl Session {
@@ -174,6 +180,9 @@ pub(super) trait Host: Send + Sync {
     /// In mount order.
     fn mounts(&self) -> Result<Vec<Mount>>;
     fn mount(&self, disk: &Disk, file_system: FsType, path: &Path, options: &MountOptions) -> Result<()>;
+    fn mount_nfs(&self, volume: &VolumeId, server: IpAddr, path: &Path, options: &MountOptions) -> Result<()>;
+    /// Fails the requests that wait for the server of this NFS mount. The mount stays.
+    fn abort_nfs(&self, path: &Path) -> Result<()>;
     fn bind_directory(&self, source: &Path, target: &Path, options: &MountOptions) -> Result<()>;
     fn bind_device(&self, name: &str, target: &Path) -> Result<()>;
     /// Writes back the file system mounted at `path`.

@@ -17,6 +17,7 @@ mod registration;
 mod request;
 mod runner;
 mod service;
+mod shares;
 mod superblock;
 #[cfg(test)]
 mod tests;
@@ -38,6 +39,7 @@ use self::linux::Linux;
 use self::paths::KubeletDir;
 use self::runner::Runner;
 use self::service::NodeService;
+use self::shares::Shares;
 use self::trimmer::Trimmer;
 use crate::calls::{Observed, Observer};
 use crate::identity::{DRIVER, IdentityService};
@@ -103,8 +105,10 @@ pub async fn run_with(
     let catalog = Api::<CStorVolume>::namespaced(client.clone(), &namespace);
     let runner = Arc::new(Runner::new(Arc::new(host), Arc::new(catalog.clone())));
     let freezer = Freezer::new(catalog.clone(), runner.clone());
-    let trimmer = Trimmer::new(catalog, Reporter::new(client.clone(), DRIVER, &node_name), runner.clone());
-    let node = NodeService { node_name: node_name.clone(), kubelet, runner: runner.clone() };
+    let trimmer = Trimmer::new(catalog.clone(), Reporter::new(client.clone(), DRIVER, &node_name), runner.clone());
+    let grants = kubelet.path().join("plugins").join(DRIVER).join("nfs");
+    let shares = Shares::open(catalog.clone(), runner.clone(), grants).await;
+    let node = NodeService { node_name: node_name.clone(), kubelet, runner: runner.clone(), shares };
     let node = Observed::new(NodeServer::new(node), observer);
     let csi = Server::builder().add_service(IdentityServer::new(IdentityService)).add_service(node);
     let listener = Listener::bind(&endpoint).await?;
@@ -123,6 +127,7 @@ pub async fn run_with(
         }
         never = trimmer.run() => match never {},
         never = freezer.run(&node_name) => match never {},
-        never = monitor::run(client, &node_name, runner) => match never {},
+        never = shares::expand_servers(catalog, &runner) => match never {},
+        never = monitor::run(client, &node_name, runner.clone()) => match never {},
     }
 }

@@ -3,14 +3,17 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use ballast_share::handle;
 use tonic::{Request, Response, Status};
 
 use super::error::Fault;
 use super::host::Usage;
 use super::paths::KubeletDir;
-use super::request::{Publish, Stage, VolumeId};
+use super::request::{Publish, Share, Stage, VolumeId, publish_paths};
 use super::runner::Runner;
+use super::shares::Shares;
 use super::volume::{expand, publish, stage, stats};
+use crate::attachment::Grant;
 use crate::capability::{Capability, required};
 use crate::identity::TOPOLOGY_NODE;
 use crate::proto::node_server::Node;
@@ -24,6 +27,7 @@ pub(super) struct NodeService {
     pub node_name: String,
     pub kubelet: KubeletDir,
     pub runner: Arc<Runner>,
+    pub shares: Shares,
 }
 
 impl NodeService {
@@ -63,7 +67,13 @@ impl Node for NodeService {
     }
 
     async fn node_stage_volume(&self, request: Request<NodeStageVolumeRequest>) -> Reply<NodeStageVolumeResponse> {
-        let request = Stage::parse(request.get_ref(), &self.kubelet)?;
+        let request = request.into_inner();
+        if let Some(grant) = Grant::from_context(&request.publish_context)? {
+            let path = self.kubelet.resolve("staging_target_path", &request.staging_target_path)?;
+            self.shares.stage(Share::new(&request.volume_id, grant, path, request.volume_capability.as_ref())?).await?;
+            return Ok(Response::new(NodeStageVolumeResponse {}));
+        }
+        let request = Stage::parse(&request, &self.kubelet)?;
         self.runner
             .change("stage", request.volume.clone(), move |host, catalog, _| stage::stage(host, catalog, &request))
             .await?;
@@ -76,9 +86,17 @@ impl Node for NodeService {
     ) -> Reply<NodeUnstageVolumeResponse> {
         let volume = VolumeId::parse(&request.get_ref().volume_id)?;
         let path = self.kubelet.resolve("staging_target_path", &request.get_ref().staging_target_path)?;
-        self.runner
-            .change("unstage", volume, move |host, catalog, volume| stage::release(host, catalog, volume, &path))
-            .await?;
+        let (_, is_server) = handle::split(&request.get_ref().volume_id);
+        if !is_server && self.shares.unstage(&volume, path.clone()).await? {
+            return Ok(Response::new(NodeUnstageVolumeResponse {}));
+        }
+        let unstage = self.runner.change("unstage", volume, move |host, catalog, volume| {
+            if stage::is_staged_otherwise(host, volume, is_server)? {
+                return Ok(());
+            }
+            stage::release(host, catalog, volume, &path)
+        });
+        unstage.await?;
         Ok(Response::new(NodeUnstageVolumeResponse {}))
     }
 
@@ -86,7 +104,14 @@ impl Node for NodeService {
         &self,
         request: Request<NodePublishVolumeRequest>,
     ) -> Reply<NodePublishVolumeResponse> {
-        let request = Publish::parse(request.get_ref(), &self.kubelet)?;
+        let request = request.into_inner();
+        if let Some(grant) = Grant::from_context(&request.publish_context)? {
+            let (path, target) = publish_paths(&request, &self.kubelet)?;
+            let share = Share::new(&request.volume_id, grant, path, request.volume_capability.as_ref())?;
+            self.shares.publish(share, target, request.readonly).await?;
+            return Ok(Response::new(NodePublishVolumeResponse {}));
+        }
+        let request = Publish::parse(&request, &self.kubelet)?;
         let volume = request.stage.volume.clone();
         self.runner
             .change("publish", volume, move |host, catalog, _| publish::publish(host, catalog, &request))
@@ -100,6 +125,10 @@ impl Node for NodeService {
     ) -> Reply<NodeUnpublishVolumeResponse> {
         let volume = VolumeId::parse(&request.get_ref().volume_id)?;
         let target = self.kubelet.resolve("target_path", &request.get_ref().target_path)?;
+        if self.shares.is_mounted_at(&volume, &target).await? {
+            self.shares.unpublish(&volume, target).await?;
+            return Ok(Response::new(NodeUnpublishVolumeResponse {}));
+        }
         self.runner
             .change("unpublish", volume, move |host, _, volume| publish::unpublish(host, volume, &target))
             .await?;
@@ -114,6 +143,10 @@ impl Node for NodeService {
             Capability::parse(request.volume_capability.as_ref())?;
         }
         let bytes = required_bytes(request.capacity_range.unwrap_or_default())?;
+        // The server's node has expanded the file system.
+        if self.shares.is_mounted_at(&volume, &path).await? {
+            return Ok(Response::new(NodeExpandVolumeResponse { capacity_bytes: signed(bytes) }));
+        }
         let size =
             self.runner.change("expand", volume, move |host, _, volume| expand::expand(host, volume, &path, bytes));
         Ok(Response::new(NodeExpandVolumeResponse { capacity_bytes: signed(size.await?) }))
@@ -126,7 +159,11 @@ impl Node for NodeService {
         let request = request.into_inner();
         let volume = VolumeId::parse(&request.volume_id)?;
         let path = self.volume_path(&request.volume_path)?;
-        let stats = self.runner.inspect(&request.volume_id, move |host| stats::stats(host, &volume, &path)).await?;
+        let stats = if self.shares.is_mounted_at(&volume, &path).await? {
+            self.shares.stats(&volume, path).await?
+        } else {
+            self.runner.inspect(&request.volume_id, move |host| stats::stats(host, &volume, &path)).await?
+        };
         let mut usage = vec![volume_usage(stats.bytes, Unit::Bytes)];
         usage.extend(stats.inodes.map(|inodes| volume_usage(inodes, Unit::Inodes)));
         let message = stats.problem.unwrap_or("the volume is healthy").to_owned();

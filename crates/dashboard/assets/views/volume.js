@@ -22,6 +22,7 @@ export function volumeView(page) {
   const facts = [
     volume.pvc && volume.name,
     `${format.bytes(volume.used_bytes)} of ${format.bytes(volume.size_bytes)} allocated`,
+    page.nfsServer && `NFS server: ${page.nfsServer}`,
   ];
   return [
     h(

@@ -6,6 +6,7 @@ use std::time::Duration;
 use ballast_api::k8s::attachments::{DRIVER, Fence};
 use ballast_api::k8s::config::Config;
 use ballast_api::k8s::labels;
+use ballast_share::handle;
 use futures_util::future::{join_all, try_join_all};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use kube::api::ListParams;
@@ -119,14 +120,21 @@ async fn explain(workload: &Workload<'_>, note: &str, context: &Context) -> Resu
     Ok(())
 }
 
-/// The PVCs that are bound to a CSI volume of this installation, by namespace and name.
+/// The PVCs that are bound to a CSI volume of this installation, by namespace and name. The clients of
+/// a shared volume have no attachment to fence, so their claims are left out.
 fn claims(context: &Context) -> BTreeMap<(String, String), Claim> {
     let entry = |persistent: &PersistentVolume| {
         let (spec, phase) = (persistent.spec.as_ref()?, persistent.status.as_ref()?.phase.as_deref()?);
         let handle = &spec.csi.as_ref().filter(|csi| csi.driver == DRIVER && phase == "Bound")?.volume_handle;
-        let volume = context.cached(&context.volumes, handle)?;
+        let (name, is_server) = handle::split(handle);
+        let volume = context.cached(&context.volumes, name)?;
+        let is_multi_node = spec.access_modes.iter().flatten().any(|mode| mode.ends_with("Many"));
+        if is_multi_node && spec.volume_mode.as_deref() != Some("Block") {
+            return None;
+        }
         let config = Config::parse(volume.annotations().get(labels::CONFIG).map_or("", String::as_str));
         let claim = match config.and_then(|config| config.pod_failover()) {
+            _ if is_server => Claim::Ballast(name.to_owned()),
             Ok(true) => Claim::Ballast(handle.clone()),
             Ok(false) | Err(_) => Claim::OptedOut(handle.clone()),
         };

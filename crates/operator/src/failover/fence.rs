@@ -3,6 +3,7 @@
 use ballast_api::k8s::CStorVolume;
 use ballast_api::k8s::attachments::{DRIVER, Fence, Publication, Published};
 use ballast_api::k8s::records::Record as _;
+use ballast_share::handle;
 use futures_util::future::try_join_all;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::storage::v1::VolumeAttachment;
@@ -52,9 +53,10 @@ async fn carry_out(node: &str, fence: &Fence, volumes: Vec<CStorVolume>, context
         delete_pod(node, pod, uid, context).await?;
     }
     // Enforcing may have taken long, and a new attachment must not be released.
-    let names: Vec<String> = still_attached(node, fence, context).await?.iter().map(|v| v.name_any()).collect();
-    node::forget_mounts(node, &names, context).await?;
-    for volume in &names {
+    let attached: Vec<String> = still_attached(node, fence, context).await?.iter().map(|v| v.name_any()).collect();
+    let handles: Vec<String> = attached.iter().map(|name| handle::of_attachment(name, &fence.volumes[name])).collect();
+    node::forget_mounts(node, &handles, context).await?;
+    for volume in &handles {
         // The name that Kubernetes' attach/detach controller gives it.
         let name = format!("csi-{:x}", Sha256::digest(format!("{volume}{DRIVER}{node}")));
         api::delete(&Api::<VolumeAttachment>::all(context.client.clone()), &name).await?;

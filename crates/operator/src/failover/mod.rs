@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use ballast_api::k8s::attachments::{Fence, Published};
 use ballast_api::k8s::records::Record as _;
+use ballast_share::handle::is_server_user;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use kube::ResourceExt as _;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -35,6 +36,13 @@ const EAGER_FOR: Duration = Duration::from_secs(90);
 /// Cancels an attempt that hangs. Cancellation is safe at any point.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Which pods are failed over.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    AllPods,
+    NfsServers,
+}
+
 /// What the watch cache shows of a node's attachments.
 #[derive(Default)]
 struct Attached {
@@ -45,7 +53,7 @@ struct Attached {
 }
 
 /// Never returns. `grace` is how late a kubelet may be with the renewal of its Lease.
-pub(crate) async fn run(grace: Duration, context: &Context) {
+pub(crate) async fn run(grace: Duration, scope: Scope, context: &Context) {
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut attempts = FuturesUnordered::new();
@@ -62,7 +70,7 @@ pub(crate) async fn run(grace: Duration, context: &Context) {
                 let others = node::tainted(context).into_iter().chain(fenced_nodes(context));
                 let mut nodes: Vec<String> = silences.keys().cloned().chain(others).collect();
                 nodes.retain(|node| !next.contains_key(node) && next.insert(node.clone(), None).is_none());
-                let mut attached = if nodes.is_empty() { HashMap::new() } else { attachments(context) };
+                let mut attached = if nodes.is_empty() { HashMap::new() } else { attachments(scope, context) };
                 for node in nodes {
                     let (silence, attached) = (silences.remove(&node), attached.remove(&node).unwrap_or_default());
                     attempts.push(attempt(node, silence, attached, context));
@@ -80,7 +88,7 @@ fn fenced_nodes(context: &Context) -> Vec<String> {
     records.flat_map(|record| record.nodes).filter(|(_, found)| found.fence.is_some()).map(|(node, _)| node).collect()
 }
 
-fn attachments(context: &Context) -> HashMap<String, Attached> {
+fn attachments(scope: Scope, context: &Context) -> HashMap<String, Attached> {
     let mut nodes = HashMap::<String, Attached>::new();
     for volume in context.volumes.state() {
         for (node, publication) in Published::read(&volume).ok().flatten().unwrap_or_default().nodes {
@@ -88,6 +96,7 @@ fn attachments(context: &Context) -> HashMap<String, Attached> {
             match publication.fence {
                 Some(fence) if attached.fences.contains(&fence) => {}
                 Some(fence) => attached.fences.push(fence),
+                None if scope == Scope::NfsServers && !is_server_user(&publication.chap_user) => {}
                 None => _ = attached.users.insert(volume.name_any(), publication.chap_user),
             }
         }

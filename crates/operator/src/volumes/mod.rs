@@ -19,6 +19,7 @@ mod removal;
 pub(crate) mod repair;
 mod rewind;
 mod salvage;
+mod share;
 pub mod status;
 pub(crate) mod target;
 mod usage;

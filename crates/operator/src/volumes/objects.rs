@@ -51,7 +51,7 @@ fn volume_labels(volume: &CStorVolume) -> BTreeMap<String, String> {
     ])
 }
 
-fn meta(options: &Options, volume: &CStorVolume, name: &str) -> ObjectMeta {
+pub(super) fn meta(options: &Options, volume: &CStorVolume, name: &str) -> ObjectMeta {
     let mut metadata = owned_by(metadata(options, name, []), volume);
     metadata.labels.get_or_insert_default().extend(volume_labels(volume));
     metadata
@@ -132,7 +132,7 @@ pub fn config_map(options: &Options, volume: &CStorVolume, volumes: &str) -> Con
     }
 }
 
-fn short_toleration(key: &str) -> Toleration {
+pub(super) fn short_toleration(key: &str) -> Toleration {
     Toleration {
         key: Some(key.to_owned()),
         operator: Some(String::from("Exists")),
@@ -206,7 +206,7 @@ fn target_anti_affinity(volume: &CStorVolume) -> PodAntiAffinity {
 /// Updates one pod at a time, so that one of two targets always runs. A single target does not use
 /// `Recreate` either, which would wait forever for a pod on a dead node to terminate. An old target
 /// that is still running is fenced.
-fn rolling_update_strategy() -> DeploymentStrategy {
+pub(super) fn rolling_update_strategy() -> DeploymentStrategy {
     let number = |number| Some(IntOrString::Int(number));
     let rolling_update = Some(RollingUpdateDeployment { max_surge: number(0), max_unavailable: number(1) });
     DeploymentStrategy { type_: Some(String::from("RollingUpdate")), rolling_update }

@@ -32,7 +32,7 @@ use super::members::{Members, cached_replicas, list_replicas};
 use super::status::{
     add_findings, add_target_obstacle, add_violation, is_redundant, replica_progress, replica_statuses, volume_status,
 };
-use super::{form, locality, objects, removal, rewind, salvage, target, usage};
+use super::{form, locality, objects, removal, rewind, salvage, share, target, usage};
 use crate::api;
 use crate::clock;
 use crate::context::Context;
@@ -152,6 +152,10 @@ pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
     if let Some(note) = rewind.unwrap_or_else(|error| Some(format!("cannot update the rewind window: {error}"))) {
         _ = next.waiting.get_or_insert(note);
     }
+    let share = share::reconcile(&volumes, &volume, &context).await;
+    if let Some(note) = share.unwrap_or_else(|error| Some(format!("cannot update its NFS server: {error}"))) {
+        _ = next.waiting.get_or_insert(note);
+    }
     let is_redundant = formed && is_redundant(&volume, &members.view);
     context.exposure.record(&volume.name_any(), is_redundant, members.needed_pools(in_use));
     update_status(&volumes, &volume, &old, &members, (&next, obstacle), &context).await?;
@@ -247,6 +251,7 @@ async fn update_status(
 /// Finalizes a volume. Deletes the target first, then the replicas; deletions in unreachable pools
 /// are deferred.
 async fn delete(volumes: &Api<CStorVolume>, volume: &CStorVolume, context: &Context) -> Result<Action, Error> {
+    share::remove(volume, context).await?;
     let deployments: Api<Deployment> = api::namespaced(&context.client, &context.options.namespace);
     api::delete(&deployments, &objects::target_name(volume)).await?;
     let replicas = list_replicas(volume, context).await?;

@@ -85,9 +85,10 @@ pub(super) fn volume(
     if matches!(volume.state, State::Healthy | State::Deleting) {
         return None;
     }
-    if diagnosis.target_not_serving {
+    if diagnosis.target_not_serving || diagnosis.nfs_server_blocked {
+        let part = if diagnosis.target_not_serving { "target" } else { "NFS server" };
         return Some(format!(
-            "Find out why its target is not serving: `kubectl -n {namespace} describe replicasets,pods -l {}={}`.",
+            "Find out why its {part} is not serving: `kubectl -n {namespace} describe replicasets,pods -l {}={}`.",
             labels::PERSISTENT_VOLUME,
             volume.name
         ));

@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use ballast_api::k8s::labels;
 use ballast_api::rewind::{STATUS_ANNOTATION, Window};
+pub use ballast_share::records::Server as NfsServer;
 
 use self::assemble::Seen;
 pub use self::fetch::{FetchError, Fetcher, Query};
@@ -59,13 +60,15 @@ pub struct Collector {
     flags: Flags,
     /// By volume name, as of the last overview. Clones share it.
     windows: Arc<Mutex<BTreeMap<String, Window>>>,
+    /// Likewise.
+    servers: Arc<Mutex<BTreeMap<String, NfsServer>>>,
 }
 
 impl Collector {
     /// `cluster` is a name for display, and `namespace` is where Ballast is installed; see [`locate`].
     pub fn new(fetcher: Fetcher, cluster: &str, namespace: &str) -> Self {
         let (cluster, namespace) = (cluster.to_owned(), namespace.to_owned());
-        Self { fetcher, cluster, namespace, flags: Flags::default(), windows: Arc::default() }
+        Self { fetcher, cluster, namespace, flags: Flags::default(), windows: Arc::default(), servers: Arc::default() }
     }
 
     /// Adds `flags` to the commands that an overview suggests.
@@ -105,7 +108,14 @@ impl Collector {
         self.windows.lock().unwrap_or_else(PoisonError::into_inner).get(volume).cloned()
     }
 
-    fn record_windows(&self, volumes: &[objects::Volume]) {
+    /// A shared volume's NFS server, as of the last overview.
+    pub fn nfs_server(&self, volume: &str) -> Option<NfsServer> {
+        self.servers.lock().unwrap_or_else(PoisonError::into_inner).get(volume).cloned()
+    }
+
+    fn record_annotations(&self, volumes: &[objects::Volume]) {
+        let servers = volumes.iter().filter_map(|one| Some((one.metadata.name.clone(), volumes::nfs_server(one)?)));
+        *self.servers.lock().unwrap_or_else(PoisonError::into_inner) = servers.collect();
         let windows = volumes.iter().filter_map(|objects::Volume { metadata, .. }| {
             Some((metadata.name.clone(), serde_json::from_str(metadata.annotation(STATUS_ANNOTATION)?).ok()?))
         });
@@ -152,7 +162,7 @@ impl Collector {
             events,
         );
         let ((volumes, replicas, persistent_volumes), (snapshots, contents)) = (volumes, snapshots);
-        volumes.iter().for_each(|volumes| self.record_windows(volumes));
+        volumes.iter().for_each(|volumes| self.record_annotations(volumes));
         let ids = ReplicaIds::of(replicas.as_deref().unwrap_or_default());
         let seen = Seen {
             volumes,

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use ballast_api::Cause;
 use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::conditions::{has_cause, is_read_only};
-use ballast_api::k8s::records::{SNAPSHOTS_ONLY, WITNESS};
+use ballast_api::k8s::records::{Record as _, SNAPSHOTS_ONLY, WITNESS};
 use ballast_api::k8s::{labels, quantity};
+use ballast_share::records::{Server, ServerState};
 
 use super::DRIVER;
 use super::objects::{self, non_empty, short_bytes, time_ms};
@@ -16,6 +17,8 @@ use crate::model::{Pool, Rebuild, Replica, Snapshot, State, Volume};
 /// The causes that change the advice for a volume. The model has only their text.
 pub(super) struct Diagnosis {
     pub(super) target_not_serving: bool,
+    /// The volume is healthy but for its NFS server.
+    pub(super) nfs_server_blocked: bool,
     /// The pools of the replicas whose rebuild is stalled.
     pub(super) stalled_pools: Vec<String>,
 }
@@ -40,11 +43,21 @@ pub(super) fn state(phase: &str) -> State {
     }
 }
 
+pub(super) fn nfs_server(volume: &objects::Volume) -> Option<Server> {
+    serde_json::from_str(volume.metadata.annotation(Server::KEY)?).ok()
+}
+
+/// The replicas may be healthy, but no pod can use the volume.
+fn has_blocked_server(volume: &objects::Volume) -> bool {
+    nfs_server(volume).is_some_and(|server| server.state == ServerState::Blocked)
+}
+
 /// Whether the volume may be named among the problems.
 pub(super) fn is_troubled(volume: &objects::Volume) -> bool {
-    volume.status.as_ref().is_none_or(|status| {
-        status.phase != "Healthy" || is_read_only(&status.conditions).unwrap_or(!status.message.is_empty())
-    })
+    has_blocked_server(volume)
+        || volume.status.as_ref().is_none_or(|status| {
+            status.phase != "Healthy" || is_read_only(&status.conditions).unwrap_or(!status.message.is_empty())
+        })
 }
 
 /// Whether the volume refuses new writes. An older operator sets no condition, so the pools decide.
@@ -64,6 +77,7 @@ fn diagnose(volume: &objects::Volume, replicas: &[&objects::Replica]) -> Diagnos
     let status = volume.status.as_ref();
     Diagnosis {
         target_not_serving: status.is_some_and(|status| has_cause(&status.conditions, Cause::TargetNotServing)),
+        nfs_server_blocked: has_blocked_server(volume) && status.is_some_and(|status| status.phase == "Healthy"),
         stalled_pools: pools.map(str::to_owned).collect(),
     }
 }
@@ -147,7 +161,11 @@ fn volume(listed: &objects::Volume, persistent: Option<&objects::PersistentVolum
         // A new claim may have taken the name.
         pvc: pvc.filter(|_| kept.is_none()),
         namespace,
-        state: if meta.deletion_timestamp.is_some() { State::Deleting } else { state(&status.phase) },
+        state: match meta.deletion_timestamp {
+            Some(_) => State::Deleting,
+            None if has_blocked_server(listed) => State::Offline,
+            None => state(&status.phase),
+        },
         cause: non_empty(&causes.into_iter().flatten().collect::<Vec<_>>().join("; ")),
         since_ms: time_ms(status.last_transition_time.as_ref()),
         size_bytes: size(&status.capacity).or_else(|| size(&listed.spec.capacity)),

@@ -4,6 +4,7 @@ mod attributes;
 mod freezing;
 mod groups;
 mod rewind;
+mod shares;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
@@ -189,7 +190,7 @@ impl World {
             volume_capability,
             readonly: false,
         };
-        Ok(publish::publish(&self.controller(), request).await?.chap_user)
+        Ok(publish::publish(&self.controller(), request).await?["chapUser"].clone())
     }
 
     async fn unpublish(&self, node: &str) -> Result<(), Status> {
@@ -447,7 +448,7 @@ async fn a_bad_parameter_is_named_and_creates_nothing() {
         let error = create::create(&world.controller(), request).await.unwrap_err();
         assert!(error.code() == code && error.message().contains(name), "{name}={value}: {error}");
     }
-    let volume_capabilities = vec![capability(AccessType::Mount(MountVolume::default()), Mode::MultiNodeMultiWriter)];
+    let volume_capabilities = vec![capability(AccessType::Mount(MountVolume::default()), Mode::MultiNodeSingleWriter)];
     let shared = create::create(&world.controller(), CreateVolumeRequest { volume_capabilities, ..request("v") }).await;
     assert_eq!(shared.unwrap_err().code(), Code::InvalidArgument);
     assert!(world.sim.list::<CStorVolume>().is_empty());

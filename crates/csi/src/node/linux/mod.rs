@@ -13,6 +13,7 @@ mod program;
 mod sysfs;
 
 use std::fs::File;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -152,6 +153,15 @@ impl Host for Linux {
     fn mount(&self, disk: &Disk, file_system: FsType, path: &Path, options: &MountOptions) -> Result<()> {
         let action = format!("mount {} as {} (check mountOptions and the kernel log)", disk.name, file_system.name());
         mount::mount(&device(&disk.name), file_system, path, options).map_err(Fault::io(action))
+    }
+
+    fn mount_nfs(&self, volume: &VolumeId, server: IpAddr, path: &Path, options: &MountOptions) -> Result<()> {
+        let action = "mount the NFS export (check mountOptions, and that the node has the nfsv4 module)";
+        mount::mount_nfs(volume.as_str(), server, path, options).map_err(Fault::io(action))
+    }
+
+    fn abort_nfs(&self, path: &Path) -> Result<()> {
+        mount::abort_nfs(path).map_err(Fault::io(format!("abort the requests of {}", path.display())))
     }
 
     fn bind_directory(&self, source: &Path, target: &Path, options: &MountOptions) -> Result<()> {

@@ -3,9 +3,12 @@
 use std::ffi::CString;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
+use std::net::IpAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount_bind, mount_remount};
 use rustix::thread::UnshareFlags;
 
@@ -20,6 +23,22 @@ pub(super) fn mount(device: &str, file_system: FsType, path: &Path, options: &Mo
     create_directory(path)?;
     let data = CString::new(options.data(file_system))?;
     Ok(rustix::mount::mount(device, path, file_system.name(), options.flags, data.as_c_str())?)
+}
+
+/// The kernel takes the address from the options, so the node needs no mount helper.
+pub(super) fn mount_nfs(name: &str, server: IpAddr, path: &Path, options: &MountOptions) -> io::Result<()> {
+    create_directory(path)?;
+    let data = CString::new(options.nfs_data(server))?;
+    Ok(rustix::mount::mount(format!("{name}:/"), path, "nfs4", options.flags, data.as_c_str())?)
+}
+
+/// A forced unmount ends the waiting requests first, and then fails because of the open descriptor.
+pub(super) fn abort_nfs(path: &Path) -> io::Result<()> {
+    let _busy = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+    match rustix::mount::unmount(path, UnmountFlags::FORCE | UnmountFlags::NOFOLLOW) {
+        Err(Errno::BUSY) => Ok(()),
+        result => Ok(result?),
+    }
 }
 
 /// A bind mount inherits the flags of its source, and a later remount does not propagate to the

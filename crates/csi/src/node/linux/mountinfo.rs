@@ -27,7 +27,7 @@ pub(super) fn below(directory: &Path) -> Result<Vec<Mount>> {
 fn parse(line: &str, directory: &Path, device_name: impl Fn(&str) -> Option<String>) -> Option<Mount> {
     let (mount, superblock) = line.split_once(" - ")?;
     let [_, _, number, root, path, options, ..] = mount.split(' ').collect::<Vec<_>>()[..] else { return None };
-    let [kind, _, super_options, ..] = superblock.split(' ').collect::<Vec<_>>()[..] else { return None };
+    let [kind, device, super_options, ..] = superblock.split(' ').collect::<Vec<_>>()[..] else { return None };
     let path = Some(unescape(path)).filter(|path| path.starts_with(directory))?;
     let file_system = [FsType::Ext4, FsType::Xfs].into_iter().find(|known| known.name() == kind);
     let is_node =
@@ -37,7 +37,10 @@ fn parse(line: &str, directory: &Path, device_name: impl Fn(&str) -> Option<Stri
         (None, true) if root.ends_with("//deleted") => Source::RemovedNode,
         (None, true) if sysfs::is_orphaned_mapping(&root[1..]) => Source::RemovedNode,
         (None, true) => Source::Device(root[1..].to_owned()),
-        (None, false) => Source::Other,
+        (None, false) => match device.split_once(":/") {
+            Some((host, _)) if kind == "nfs4" => Source::Nfs(host.to_owned()),
+            _ => Source::Other,
+        },
     };
     let read_only = options.split(',').any(|option| option == "ro");
     let aborted = !read_only && super_options.split(',').any(|option| matches!(option, "ro" | "emergency_ro"));

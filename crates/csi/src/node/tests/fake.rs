@@ -278,6 +278,15 @@ impl Host for Fake {
         })
     }
 
+    fn mount_nfs(&self, volume: &VolumeId, _: std::net::IpAddr, path: &Path, options: &MountOptions) -> Result<()> {
+        let source = Source::Nfs(volume.as_str().into());
+        self.act("mount_nfs", |world| world.add_mount(path, source, None, options.is_read_only()))
+    }
+
+    fn abort_nfs(&self, _: &Path) -> Result<()> {
+        self.act("abort_nfs", |_| ())
+    }
+
     fn bind_directory(&self, source: &Path, target: &Path, options: &MountOptions) -> Result<()> {
         self.act("create_mount_point", |world| world.mount_points.push(target.into()))?;
         self.act("bind", |world| {

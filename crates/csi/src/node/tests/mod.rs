@@ -6,6 +6,7 @@ mod faults;
 mod freeze;
 mod input;
 mod lifecycle;
+mod shares;
 mod trim;
 
 use std::path::Path;

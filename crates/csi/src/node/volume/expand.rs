@@ -43,6 +43,12 @@ pub(in crate::node) fn expand(host: &dyn Host, volume: &VolumeId, path: &Path, b
     Ok(disk.volume_bytes())
 }
 
+/// Like [`expand`], wherever the file system is mounted. `None` if it is not.
+pub(in crate::node) fn expand_mounted(host: &dyn Host, volume: &VolumeId, bytes: u64) -> Result<Option<u64>> {
+    let state = State::observe(host, volume)?;
+    state.mounts().next().map(|mount| expand(host, volume, &mount.path, bytes)).transpose()
+}
+
 pub(super) fn has_unused_space(host: &dyn Host, disk: &Disk) -> Result<bool> {
     Ok(matches!(host.probe(disk)?, Probe::Formatted { bytes, .. } if bytes < disk.bytes))
 }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use ballast_share::handle::is_server_user;
 use tracing::warn;
 
 use super::state::{State, unmount_all};
@@ -137,6 +138,13 @@ fn fill_disk(host: &dyn Host, request: &Stage, disk: &Disk) -> Result<()> {
         }
         _ => Ok(()),
     }
+}
+
+/// Whether the volume's session was staged under its other handle. A repeated unstage of an NFS mount
+/// finds nothing to unmount, and must not end the session of a server on the same node.
+pub(in crate::node) fn is_staged_otherwise(host: &dyn Host, volume: &VolumeId, is_server: bool) -> Result<bool> {
+    let sessions = host.sessions(Some(&volume.iqn()))?;
+    Ok(sessions.iter().any(|session| session.is_csi() && is_server_user(&session.user) != is_server))
 }
 
 /// Like [`unstage`], but first ends a session that was revoked, as after a failover. Unmounting would
