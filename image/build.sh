@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Makes the container image without docker: one layer, the same bytes for the same program and tools.
 #
-#   image/build.sh [--arch amd64|arm64] [--binary PROGRAM] [--tag NAME:TAG] [--output FILE.tar] [--sysroot DIRECTORY]
-#
+#   image/build.sh [--arch amd64|arm64] [--binary PROGRAM] [--tag NAME:TAG] [--output FILE.tar] [--sysroot DIRECTORY] [--nfs]
+# --nfs makes the image of the NFS servers instead, from downloaded packages unless there is a DIRECTORY.
 # The file system tools are copied from DIRECTORY; see image/rootfs.sh. The default is / for this
 # machine's architecture. For the other one, image/sysroot.sh downloads them.
 # PROGRAM is a static one; without it image/static.sh builds it. FILE is an OCI image layout and a docker archive in one,
@@ -13,7 +13,7 @@ set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' "$root/Cargo.toml" | sed -n 1p)
-wanted='' binary='' sysroot='' tag=ballast:$version output=ballast-image.tar
+wanted='' binary='' sysroot='' tag='' output=ballast-image.tar nfs=''
 while [ $# -gt 0 ]; do
   case $1 in
     --arch) wanted=${2:?--arch needs amd64 or arm64}; shift 2 ;;
@@ -21,10 +21,12 @@ while [ $# -gt 0 ]; do
     --tag) tag=${2:?--tag needs NAME:TAG}; shift 2 ;;
     --output) output=${2:?--output needs a path}; shift 2 ;;
     --sysroot) sysroot=${2:?--sysroot needs a directory}; shift 2 ;;
+    --nfs) nfs=1; shift ;;
     -h | --help) sed -n '2,11s/^# \{0,1\}//p' "$0"; exit 0 ;;
     *) echo "unknown argument: $1 (try --help)" >&2; exit 2 ;;
   esac
 done
+tag=${tag:-ballast${nfs:+-nfs}:$version}
 case $tag in *:*) ;; *) echo "--tag $tag has no tag: write NAME:TAG" >&2; exit 2 ;; esac
 case $wanted in '' | amd64 | arm64) ;; *) echo "--arch must be amd64 or arm64, not '$wanted'" >&2; exit 2 ;; esac
 [ -n "$binary" ] || binary=$(cd "$root" && program=$(image/static.sh "$wanted") && realpath "$program")
@@ -63,11 +65,11 @@ put() { # file: moves it among the blobs; sets digest and size
   mv "$1" "$work/image/blobs/sha256/$digest"
 }
 
-if [ -z "$sysroot" ] && [ "$(uname -m)" != $machine ]; then
+if [ -z "$sysroot" ] && { [ -n "$nfs" ] || [ "$(uname -m)" != $machine ]; }; then
   sysroot=$work/sysroot
-  "$root/image/sysroot.sh" $architecture "$sysroot"
+  "$root/image/sysroot.sh" ${nfs:+--nfs} $architecture "$sysroot"
 fi
-"$root/image/rootfs.sh" "$binary" "$work/layer" "$sysroot"
+"$root/image/rootfs.sh" ${nfs:+--nfs} "$binary" "$work/layer" "$sysroot"
 archive "$work/layer" >"$work/blob"
 put "$work/blob"
 layer=$digest layer_size=$size

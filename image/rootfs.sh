@@ -1,16 +1,18 @@
 #!/usr/bin/env bash
 # Assembles the image's root: ballast, the programs that it runs, and their libraries.
 #
-#   image/rootfs.sh BINARY DIRECTORY [SYSROOT]
-#
+#   image/rootfs.sh [--nfs] BINARY DIRECTORY [SYSROOT]
+# With --nfs, it is the root of the NFS image, which has nfs-ganesha instead of the other programs.
 # Tools and libraries are copied from SYSROOT (default: /), which must have BINARY's architecture.
 set -euo pipefail
 export LC_ALL=C
 umask 022
 
-readonly TOOLS=(blkid cryptsetup dmsetup dumpe2fs e2fsck fsfreeze fstrim losetup mkfs.ext4 mkfs.xfs resize2fs smartctl xfs_growfs)
+readonly TOOLS=(blkid cryptsetup dmsetup dumpe2fs e2fsck fsfreeze fstrim losetup mkfs.ext4 mkfs.xfs resize2fs smartctl tar xfs_growfs)
 readonly CA_BUNDLE=/etc/ssl/certs/ca-certificates.crt
 
+nfs=''
+if [ "${1:-}" = --nfs ]; then nfs=1; shift; fi
 if [ $# -lt 2 ] || [ $# -gt 3 ]; then
   sed -n '2,6s/^# \{0,1\}//p' "$0" >&2
   exit 2
@@ -45,7 +47,7 @@ copy_libraries() { # ELF file
   local loader name path
   loader=$(readelf --program-headers "$1" | sed -n 's/.*program interpreter: \(.*\)]/\1/p')
   for name in $(readelf --dynamic "$1" | sed -n 's/.*(NEEDED).*\[\(.*\)]/\1/p') $loader; do
-    path=$(locate "${name##*/}" {/usr,}/lib/"$triplet" {/usr,}/lib64 {/usr,}/lib) ||
+    path=$(locate "${name##*/}" {/usr,}/lib/"$triplet" {/usr,}/lib64 {/usr,}/lib /usr/lib/ganesha) ||
       die "$name, which ${1##*/} needs, is not in $sysroot/"
     if [ "$name" = "$loader" ]; then copy "$path" "$loader"; else copy "$path" "$path"; fi
   done
@@ -89,6 +91,19 @@ esac
 
 install -D -m 755 "$binary" "$root/usr/local/bin/ballast"
 copy_libraries "$binary"
+if [ -n "$nfs" ]; then
+  [ -e "$sysroot/usr/bin/ganesha.nfsd" ] || die "nfs-ganesha is not in $sysroot/; see image/README.md"
+  copy /usr/bin/ganesha.nfsd /usr/sbin/ganesha.nfsd
+  # Loaded at run time: the file system back end, and what glibc needs to cancel a thread.
+  for name in ganesha/libfsalvfs.so libgcc_s.so.1; do
+    path=$(locate $name {/usr,}/lib/"$triplet") || die "$name is not in $sysroot/; see image/README.md"
+    copy "$path" "$path"
+  done
+  install -D -m 644 "$sysroot/etc/netconfig" "$root/etc/netconfig"
+  ln -sfn /proc/self/mounts "$root/etc/mtab"
+  record_packages
+  exit
+fi
 for tool in "${TOOLS[@]}"; do
   path=$(locate "$tool" {/usr,}/sbin {/usr,}/bin) ||
     die "$tool is not in $sysroot/; install the packages listed in image/README.md"

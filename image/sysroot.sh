@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Unpacks the Debian packages that image/rootfs.sh copies from, for any architecture.
 #
-#   image/sysroot.sh amd64|arm64 DIRECTORY
+#   image/sysroot.sh [--nfs] amd64|arm64 DIRECTORY
 #
 # It uses this machine's apt sources with its own package lists. It installs nothing, runs no
 # package scripts and needs no root. DIRECTORY must be empty or missing.
@@ -9,10 +9,12 @@ set -euo pipefail
 export LC_ALL=C
 umask 022
 
-readonly PACKAGES=(base-files ca-certificates cryptsetup-bin dmsetup e2fsprogs mount smartmontools util-linux xfsprogs)
+readonly PACKAGES=(base-files ca-certificates cryptsetup-bin dmsetup e2fsprogs mount smartmontools tar util-linux xfsprogs)
 
 die() { echo "sysroot.sh: $*" >&2; exit 1; }
 
+packages=("${PACKAGES[@]}")
+if [ "${1:-}" = --nfs ]; then packages=(base-files nfs-ganesha nfs-ganesha-vfs ca-certificates); shift; fi
 if [ $# != 2 ] || [[ ! $1 =~ ^(amd64|arm64)$ ]]; then
   sed -n '2,7s/^# \{0,1\}//p' "$0" >&2
   exit 2
@@ -46,7 +48,7 @@ apt() { apt-get -qq --config-file "$work/apt.conf" "$@" >&2; }
 
 # A third-party source may lack this architecture. The download shows whether that matters.
 apt update || true
-apt install --download-only --yes "${PACKAGES[@]}" ||
+apt install --download-only --yes "${packages[@]}" ||
   die "this machine's apt sources have no $architecture packages; pass --sysroot (image/README.md)"
 
 # rootfs.sh reads each file's package and version from this database.

@@ -60,7 +60,7 @@ readonly KERNEL="linux.uml:user-mode-linux iscsid:open-iscsi mkfs.ext4:e2fsprogs
 readonly MOUNTED="nbdfuse:libnbd-bin losetup:mount mariadbd:mariadb-server-core mariadb:mariadb-client-core sysbench:sysbench"
 readonly CLUSTER="etcd:etcd-server containerd:containerd runc:runc crun:crun /usr/lib/cni/bridge:containernetworking-plugins
   iptables:iptables conntrack:conntrack openssl:openssl nsenter:util-linux mount:mount sysctl:procps socat:socat jq:jq tgtd:tgt
-  cryptsetup:cryptsetup-bin dmsetup:dmsetup smartctl:smartmontools"
+  cryptsetup:cryptsetup-bin dmsetup:dmsetup smartctl:smartmontools setfacl:acl setfattr:attr setcap:libcap2-bin"
 readonly CEPH="ceph-mon:ceph-mon ceph-osd:ceph-osd rbd:ceph-common"
 readonly BENCH="openssl:openssl python3:python3"
 readonly COMMON="jq:jq python3:python3 xz:xz-utils setpriv:util-linux prlimit:util-linux"

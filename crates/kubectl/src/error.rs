@@ -28,6 +28,31 @@ pub enum Error {
     /// A revert was not requested, or its end was not seen.
     #[error("{0}")]
     Revert(String),
+    /// An import did not start or finish.
+    #[error("{0}")]
+    Import(String),
+    /// A PVC was not exported or restored.
+    #[error("{0}")]
+    Export(String),
+    /// A PVC cannot be exported while a pod may write to it.
+    #[error("pod {pod} uses it, or did so during this run; scale its workload to zero")]
+    InUse {
+        /// The first such pod.
+        pod: String,
+    },
+    /// The backup repository cannot be used.
+    #[error(transparent)]
+    Repository(#[from] ballast_backup::Error),
+    /// A request to the API server failed.
+    #[error("cannot {doing}: {why}")]
+    Request {
+        /// What was requested.
+        doing: String,
+        /// The HTTP status of a refusal. `None` after server errors and timeouts.
+        code: Option<u16>,
+        /// The reason.
+        why: String,
+    },
     /// The support bundle was not written.
     #[error("cannot write {}: {source}", .path.display())]
     Write {

@@ -6,7 +6,7 @@ use super::dashboard::ListenArg;
 use super::{Cli, Command};
 use crate::logging::LogFormat;
 
-/// Inspect Ballast in a Kubernetes cluster. Only revert and rewind change anything there.
+/// Inspect Ballast in a Kubernetes cluster. Only revert, rewind, import, export and restore change anything there.
 #[derive(Debug, Parser)]
 #[command(name = "kubectl-ballast", bin_name = "kubectl ballast", version)]
 pub(crate) struct Plugin {
@@ -28,6 +28,12 @@ pub(crate) enum KubectlCommand {
     Read(ballast_kubectl::Command),
     #[command(flatten)]
     Change(ballast_kubectl::Change),
+    /// Move a PVC of another driver to Ballast, under the same name
+    Import(ballast_kubectl::Import),
+    /// Copy PVCs of any driver into a backup repository; Ballast need not be installed
+    Export(Box<super::export::ExportArgs>),
+    /// Recreate exported PVCs with Ballast, under their names
+    Restore(Box<super::export::RestoreClaimsArgs>),
     /// Serve a read-only web dashboard for the cluster
     Dashboard(ListenArg),
 }

@@ -5,8 +5,10 @@ pub(crate) mod backup_job;
 mod common;
 pub(crate) mod completions;
 pub(crate) mod dashboard;
+pub(crate) mod export;
 pub(crate) mod kubectl;
 mod kubernetes;
+pub(crate) mod mover;
 mod pool;
 pub(crate) mod repository;
 pub(crate) mod revert;
@@ -87,6 +89,12 @@ pub(crate) enum Command {
     /// Run one backup or restore on Kubernetes (started by the operator)
     #[command(hide = true)]
     BackupJob(backup_job::BackupJobArgs),
+    /// Move the data of one volume (started by `kubectl ballast import` and `export`)
+    #[command(hide = true)]
+    Mover(mover::MoverArgs),
+    /// Export one shared volume over NFS (started by the operator)
+    #[command(hide = true)]
+    NfsServer(NfsServerArgs),
     /// Print or install the CustomResourceDefinitions (CRDs)
     Crds(CrdsArgs),
     /// Check each component of a Kubernetes installation (used by `helm test`)

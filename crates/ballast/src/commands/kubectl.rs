@@ -22,11 +22,20 @@ async fn execute(args: KubectlArgs) -> anyhow::Result<()> {
     match args.command {
         KubectlCommand::Read(command) => read(&Session::connect(&args.options).await?, &command).await,
         KubectlCommand::Change(change) => show(change.run(&args.options, &progress).await?, "").map(drop),
+        KubectlCommand::Import(import) => show(import.run(&args.options, &progress).await?, "").map(drop),
+        KubectlCommand::Export(own) => {
+            show(own.export.run(&args.options, own.repository.settings()?, &progress).await?, "").map(drop)
+        }
+        KubectlCommand::Restore(own) => {
+            show(own.restore.run(&args.options, own.repository.settings()?, &progress).await?, "").map(drop)
+        }
         KubectlCommand::Dashboard(address) => {
             let session = Session::connect(&args.options).await?;
             let (dashboard, collector) = (Dashboard::bind(address.listen)?, session.collector());
             let windows = collector.clone();
             let dashboard = dashboard.with_rewind_windows(move |volume| windows.rewind_window(volume));
+            let servers = collector.clone();
+            let dashboard = dashboard.with_nfs_servers(move |volume| Some(servers.nfs_server(volume)?.to_string()));
             progress(&format!("Dashboard: {}", dashboard.url()));
             dashboard.serve(REFRESH, async || collector.overview().await, async || collector.io().await).await?;
             Ok(())

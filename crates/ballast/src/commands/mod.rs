@@ -9,12 +9,15 @@ mod completions;
 mod crds;
 mod csi;
 mod dashboard;
+mod export_task;
 mod exporter;
 #[cfg(test)]
 mod fake_server;
 mod kubectl;
 mod listen;
+mod mover;
 mod ndm;
+mod nfs_server;
 mod operator;
 mod pool_create;
 mod pool_export;
@@ -51,6 +54,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
             "info,openraft=error"
         }
         Command::Operator(_) | Command::Provisioner(_) | Command::Csi(_) | Command::BackupJob(_) => "info",
+        Command::NfsServer(_) => "info",
         Command::Ndm(args) if !args.once => "info",
         // The plugin reports failed requests itself.
         Command::Kubectl(_) => "warn,kube_client=off",
@@ -76,6 +80,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Pool(PoolCommand::Inspect(args)) => pool_inspect::run(&args),
         Command::Pool(PoolCommand::Serve(args)) => big_runtime(args.runtime, pool_serve::run(args)),
         Command::Volume(VolumeCommand::Create(args)) => small_runtime(volume::create(args)),
+        Command::Volume(VolumeCommand::Import(args)) => backup::runtime()?.block_on(backup::import(args)),
         Command::Volume(VolumeCommand::List(args)) => small_runtime(read::volume_list(args)),
         Command::Volume(VolumeCommand::Usage(args)) => small_runtime(read::volume_usage(args)),
         Command::Volume(VolumeCommand::Grow(args)) => small_runtime(volume::grow(args)),
@@ -100,10 +105,12 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::UninstallClean(args) => small_runtime(uninstall::clean(args)),
         Command::Backup(args) => backup::run(args),
         Command::BackupJob(args) => backup_job::run(args),
+        Command::Mover(args) => mover::run(args),
         Command::Dashboard(args) => dashboard::run(args),
         Command::Kubectl(args) => kubectl::run(args),
         Command::Completions(args) => completions::run(args),
         Command::Ndm(args) => ndm::run(args),
+        Command::NfsServer(args) => nfs_server::run(args),
     }
 }
 

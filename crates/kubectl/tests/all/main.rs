@@ -4,5 +4,6 @@ mod advice;
 mod bundle;
 mod cluster;
 mod doctor;
+mod import;
 mod revert;
 mod views;
