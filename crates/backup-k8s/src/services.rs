@@ -138,9 +138,9 @@ impl Bucket {
     async fn call<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, CallError> {
         match tokio::time::timeout(BUCKET_TIMEOUT, call).await {
             Ok(Ok(value)) => Ok(value),
-            Ok(Err(error @ (Error::NotFound(_) | Error::Missing { .. } | Error::Corrupt { .. }))) => {
-                Err(CallError::Permanent(self.redact(&error)))
-            }
+            Ok(Err(
+                error @ (Error::NotFound(_) | Error::NotAVolume(_) | Error::Missing { .. } | Error::Corrupt { .. }),
+            )) => Err(CallError::Permanent(self.redact(&error))),
             Ok(Err(error)) => Err(CallError::Unavailable(self.redact(&error))),
             Err(_) => {
                 Err(CallError::Unavailable(format!("no response from {} in {BUCKET_TIMEOUT:?}", self.address.url)))
@@ -223,7 +223,10 @@ impl Services for Network {
 
     async fn describe(&self, bucket: &Bucket, name: &str) -> Result<Stored, CallError> {
         let name = name.parse().map_err(|error: Error| CallError::Permanent(error.to_string()))?;
-        let describe = async { Repository::open(&bucket.settings()?).await?.describe(&name).await };
+        let describe = async {
+            let backup = Repository::open(&bucket.settings()?).await?.describe(&name).await?;
+            backup.check_is_volume().map(|()| backup)
+        };
         let backup = bucket.call(describe).await?;
         Ok(Stored { size: backup.snapshot.size, uploaded: backup.uploaded_bytes, labels: backup.labels })
     }

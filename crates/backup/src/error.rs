@@ -44,6 +44,9 @@ pub enum Error {
     /// The name belongs to a backup of another snapshot.
     #[error("backup {0} already exists and holds another snapshot")]
     NameTaken(BackupName),
+    /// The backup holds an archive of files or a description.
+    #[error("backup {0} is part of an exported PVC and does not hold a volume; use `kubectl ballast restore`")]
+    NotAVolume(BackupName),
     /// An object that is needed does not exist.
     #[error("object {object} is missing")]
     Missing {

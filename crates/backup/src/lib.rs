@@ -7,6 +7,7 @@
 //! Each layer imports only from those before it: the public types, `format` (no I/O), `store`,
 //! `run`, `repository`, `inventory`, and `ops`, which holds the operations of [`Repository`].
 
+mod digest;
 mod error;
 mod format;
 mod inventory;
@@ -21,10 +22,11 @@ mod store;
 mod tests;
 pub mod volume;
 
+pub use digest::Digest;
 pub use error::{Error, Result};
 pub use format::FORMAT_VERSION;
 pub use name::{BackupName, InvalidName};
-pub use ops::{CreateRequest, Gaps, RestoreOptions};
+pub use ops::{CreateRequest, Gaps, Reader, RestoreOptions};
 pub use report::{
     BackupInfo, Created, Damage, Deleted, Incomplete, KnownBackup, Listing, OnProgress, Phase, Progress, RestoreReport,
     Restored, Verification,

@@ -13,6 +13,11 @@ use crate::volume::SnapshotInfo;
 /// The documented [`Damage::reason`] of an object that does not exist.
 const MISSING: &str = "missing";
 
+/// The label of a backup that does not hold a volume. Its value says what it holds.
+pub(crate) const CONTENT_LABEL: &str = "ballast.content";
+/// The label with the digest of a backup that was made from a stream.
+pub(crate) const DIGEST_LABEL: &str = "ballast.digest";
+
 /// Describes a complete backup. It is stored in the manifest, so its fields are part of the format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupInfo {
@@ -30,6 +35,23 @@ pub struct BackupInfo {
     pub data_bytes: u64,
     /// The size of the packs that it uploaded.
     pub uploaded_bytes: u64,
+}
+
+impl BackupInfo {
+    /// What it holds, unless that is a volume.
+    pub fn content(&self) -> Option<&str> {
+        self.labels.get(CONTENT_LABEL).map(String::as_str)
+    }
+
+    /// The [`Digest`](crate::Digest) of its data, if it was made from a stream.
+    pub fn digest(&self) -> Option<&str> {
+        self.labels.get(DIGEST_LABEL).map(String::as_str)
+    }
+
+    /// Fails unless it can be restored as a volume.
+    pub fn check_is_volume(&self) -> Result<()> {
+        self.content().map_or(Ok(()), |_| Err(Error::NotAVolume(self.name.clone())))
+    }
 }
 
 /// A backup that is in progress or was interrupted. It cannot be restored.

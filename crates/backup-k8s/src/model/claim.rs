@@ -177,7 +177,7 @@ pub(crate) fn for_restore(
         Some(size) => size.trim().to_owned(),
         None => exact_quantity(stored.size),
     };
-    // The shared modes are valid only for raw block volumes of the CSI driver.
+    // Only the CSI driver has shared modes, and they mean different things for a device and a file system.
     let keeps_access = stored.label(key::MODE) == Some(mode) && class.provisioner == CSI_DRIVER;
     let access = stored.label(key::ACCESS).filter(|_| keeps_access).unwrap_or("ReadWriteOnce");
     Ok(PersistentVolumeClaim {
@@ -259,6 +259,14 @@ mod tests {
             "storageClassName": "fast", "volumeMode": "Block",
         });
         assert_eq!(restore(&backup("Block", "", json!({})), None, json!({"fsType": "xfs"})), Ok(wanted));
+    }
+
+    #[test]
+    fn a_shared_file_system_is_restored_as_shared() {
+        let mut stored = backup("Filesystem", "ext4", json!({}));
+        stored.labels.insert(key::ACCESS.to_owned(), "ReadWriteMany".to_owned());
+        let spec = restore(&stored, None, json!({})).unwrap();
+        assert_eq!((&spec["accessModes"], &spec["volumeMode"]), (&json!(["ReadWriteMany"]), &json!("Filesystem")));
     }
 
     #[test]

@@ -14,9 +14,9 @@ use super::{ATTEMPTS, now_ms};
 use crate::error::{Error, Result};
 use crate::format::layout::{self, Id};
 use crate::format::pack::count_blocks;
-use crate::format::records::{MAX_PACKS, MAX_RUNS, Manifest, Pending, Record, Run, total_bytes, valid_size};
+use crate::format::records::{MAX_PACKS, MAX_RUNS, Manifest, Pending, Record, Run, Skipped, total_bytes, valid_size};
 use crate::name::BackupName;
-use crate::report::{BackupInfo, Created, Damage, Incomplete, OnProgress, Phase, Progress};
+use crate::report::{BackupInfo, CONTENT_LABEL, Created, Damage, Incomplete, OnProgress, Phase, Progress};
 use crate::repository::{Repository, Stored};
 use crate::run::Packs;
 use crate::run::batch::{Batch, Encoded};
@@ -26,7 +26,7 @@ use crate::store::lock::{Kind, put_once};
 use crate::volume::{BLOCK, SnapshotInfo, Source};
 
 /// Batches that are being read, compressed or queued.
-const IN_FLIGHT: usize = 8;
+pub(super) const IN_FLIGHT: usize = 8;
 
 /// What to call a new backup, and what to store with it.
 #[derive(Clone, Debug)]
@@ -45,7 +45,13 @@ impl CreateRequest {
         Self { name, labels: BTreeMap::new(), full: false }
     }
 
-    fn check(&self, snapshot: &SnapshotInfo) -> Result<()> {
+    /// Marks the backup as something other than a volume, such as `tar`. Restores and reverts refuse it.
+    pub fn with_content(mut self, content: &str) -> Self {
+        self.labels.insert(CONTENT_LABEL.to_owned(), content.to_owned());
+        self
+    }
+
+    pub(super) fn check(&self, snapshot: &SnapshotInfo) -> Result<()> {
         let texts = [&snapshot.volume_id, &snapshot.volume_name, &snapshot.snapshot_id, &snapshot.snapshot_name];
         let problem = if self.labels.len() > 64 {
             "a backup has at most 64 labels"
@@ -105,10 +111,22 @@ impl Repository {
         source: &impl Source,
         progress: OnProgress<'_>,
     ) -> Result<Created> {
+        self.creating(packs, &request.name, Box::pin(self.create_locked(packs, request, source, progress)), progress)
+            .await
+    }
+
+    /// Runs `create` under the volume's lock, and tidies up after its success.
+    pub(super) async fn creating(
+        &self,
+        packs: &Packs,
+        name: &BackupName,
+        create: impl Future<Output = Result<Created>>,
+        progress: OnProgress<'_>,
+    ) -> Result<Created> {
         let lease = self.lock(packs.volume, Kind::Use, self.lock_wait, progress).await?;
-        let result = lease.guard(Box::pin(self.create_locked(packs, request, source, progress))).await;
+        let result = lease.guard(create).await;
         let tidy = async {
-            self.store.delete(&layout::pending(&request.name)).await?;
+            self.store.delete(&layout::pending(name)).await?;
             self.inventory().await
         };
         // The backup is complete, so an outage must not hold the result back.
@@ -143,7 +161,7 @@ impl Repository {
             true => Base::default(),
             false => self.choose_base(packs, source, same).await?,
         };
-        let Base { snapshot_id: base_snapshot_id, mut runs, skipped, repaired, repair_ranges } = base;
+        let Base { snapshot_id: base_snapshot_id, runs, skipped, repaired, repair_ranges } = base;
 
         let resumable =
             same.filter(|pending| pending.base_snapshot_id == base_snapshot_id && pending.repaired == repaired);
@@ -164,6 +182,19 @@ impl Repository {
         self.put_record(&layout::pending(name), &pending).await?;
 
         let run = self.upload(packs, source, &pending, &repair_ranges, progress).await?;
+        self.commit(packs, pending, run, runs, skipped).await
+    }
+
+    /// Writes the manifest. `run` is that of the last attempt, and `runs` and `skipped` are the base's.
+    pub(super) async fn commit(
+        &self,
+        packs: &Packs,
+        pending: Pending,
+        run: Run,
+        mut runs: Vec<Run>,
+        skipped: Vec<Skipped>,
+    ) -> Result<Created> {
+        let (name, snapshot) = (&pending.backup.name, &pending.backup.snapshot);
         let resumed_bytes = total_bytes(&pending.kept);
         let mut own = pending.kept;
         own.extend((run.packs > 0).then_some(run));
@@ -264,7 +295,7 @@ async fn read(packs: &Packs, source: &impl Source, pending: &Pending, batch: Bat
 
 /// The runs that earlier attempts left, and the offset up to which they are complete. Packs are
 /// uploaded concurrently, so the last run counts only up to its first gap.
-async fn uploaded_so_far(packs: &Packs, pending: &Pending) -> Result<(Vec<Run>, u64)> {
+pub(super) async fn uploaded_so_far(packs: &Packs, pending: &Pending) -> Result<(Vec<Run>, u64)> {
     if !packs.find_missing(&pending.kept).await?.is_empty() {
         return Ok((Vec::new(), 0));
     }

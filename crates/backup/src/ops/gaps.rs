@@ -29,6 +29,7 @@ impl Repository {
     /// Lists what to erase in a used volume so that a restore makes it equal to the backup. It reads only
     /// indexes. It takes no lock, so a concurrent deletion can make it fail.
     pub async fn gaps(&self, backup: &BackupInfo) -> Result<Gaps> {
+        backup.check_is_volume()?;
         let manifest = self.manifest(&backup.name).await?;
         if manifest.backup.snapshot != backup.snapshot {
             return Err(Error::NameTaken(backup.name.clone()));

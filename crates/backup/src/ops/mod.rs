@@ -8,12 +8,15 @@ mod damage;
 mod delete;
 mod gaps;
 pub(crate) mod plan;
+mod reader;
 mod restore;
+mod stream;
 mod sweep;
 mod verify;
 
 pub use create::CreateRequest;
 pub use gaps::Gaps;
+pub use reader::Reader;
 pub use restore::RestoreOptions;
 
 /// An operation that has lost its lock in an outage starts again, until this many attempts have achieved nothing.

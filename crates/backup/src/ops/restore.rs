@@ -31,6 +31,8 @@ const MAX_REPORTED: usize = 10_000;
 pub struct RestoreOptions {
     /// Restores what is readable and lists the rest, instead of failing at the first damage.
     pub skip_damaged: bool,
+    /// Also restores a backup that does not hold a volume. The sink must not be one then.
+    pub any_content: bool,
 }
 
 impl Repository {
@@ -49,6 +51,9 @@ impl Repository {
         options: &RestoreOptions,
         progress: OnProgress<'_>,
     ) -> Result<RestoreReport> {
+        if !options.any_content {
+            backup.check_is_volume()?;
+        }
         let packs = self.packs(self.codec.volume(&backup.snapshot.volume_id));
         let lease = self.lock_for_reading(packs.volume, progress).await?;
         let result = Box::pin(self.restore_locked(&packs, backup, sink, options, progress)).await;

@@ -13,6 +13,7 @@ mod quirks;
 mod repair;
 mod server;
 mod stores;
+mod streams;
 mod volume;
 
 use std::time::Duration;
@@ -58,6 +59,18 @@ async fn restore(repository: &Repository, snapshot: &Snapshot) -> Result<()> {
     assert_eq!(disk.is_finished(), result.is_ok());
     assert_eq!(result?.written_bytes, disk.assert_holds(snapshot));
     Ok(())
+}
+
+/// Panics unless a reader returns the snapshot's data in ascending order.
+async fn assert_reads_in_order(repository: &Repository, snapshot: &Snapshot) {
+    let backup = repository.describe(&snapshot.name()).await.unwrap();
+    let (mut reader, disk, mut end) = (repository.reader(&backup).await.unwrap(), Disk::default(), 0);
+    while let Some((offset, data)) = reader.next().await.unwrap() {
+        assert!(offset >= end);
+        end = offset + data.len() as u64;
+        crate::volume::Sink::write(&disk, offset, data).await.unwrap();
+    }
+    disk.assert_holds(snapshot);
 }
 
 async fn assert_intact(repository: &Repository, snapshots: &[&Snapshot]) {

@@ -75,6 +75,7 @@ async fn random_histories_restore_exactly() {
         assert_eq!(repository.list().await.unwrap().backups.len(), backups.len());
         assert_intact(&repository, &backups.iter().collect::<Vec<_>>()).await;
         for backup in &backups {
+            super::assert_reads_in_order(&repository, backup).await;
             let info = repository.describe(&backup.name()).await.unwrap();
             backup.assert_gaps(repository.gaps(&info).await.unwrap()).await;
             assert_eq!(delete(&repository, backup).await.unwrap().deferred, None);

@@ -35,7 +35,7 @@ async fn harm(bucket: &Faulty, path: &str, harm: Harm) {
 
 async fn restore_to(repository: &Repository, snapshot: &Snapshot, image: &Image, skip: bool) -> Result<RestoreReport> {
     let backup = repository.describe(&snapshot.name()).await?;
-    repository.restore_with(&backup, image, &RestoreOptions { skip_damaged: skip }, &|_| {}).await
+    repository.restore_with(&backup, image, &RestoreOptions { skip_damaged: skip, any_content: false }, &|_| {}).await
 }
 
 /// Restores from a copy in which an older release has rewritten the manifest.

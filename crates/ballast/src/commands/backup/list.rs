@@ -42,7 +42,11 @@ pub(super) fn printable(text: &str) -> String {
 fn table(listing: &Listing) -> String {
     let mut rows = vec![["NAME", "VOLUME", "TAKEN (UTC)", "TYPE", "SIZE", "UPLOADED"].map(str::to_owned)];
     for backup in &listing.backups {
-        let kind = if backup.base_snapshot_id.is_some() { "incremental" } else { "full" };
+        let kind = match (backup.content(), &backup.base_snapshot_id) {
+            (Some(_), _) => "export",
+            (None, Some(_)) => "incremental",
+            (None, None) => "full",
+        };
         rows.push(row(&backup.name, &backup.snapshot, kind, ByteSize(backup.uploaded_bytes).to_string()));
     }
     for backup in &listing.incomplete {

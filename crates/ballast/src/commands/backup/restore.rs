@@ -28,9 +28,11 @@ pub(super) async fn run(args: RestoreArgs) -> anyhow::Result<()> {
     let backup = repository.describe(&args.backup).await?;
     let mut restore = Restore { repository, backup, options: RestoreOptions::default() };
     restore.options.skip_damaged = args.skip_damaged;
+    restore.options.any_content = args.to_file.is_some();
     match (args.volume, args.to_file) {
         (_, Some(path)) => restore.to_file(&path).await,
         (Some(name), None) => {
+            restore.backup.check_is_volume()?;
             let volume = LocalVolume::lock(DataDir::new(&args.dir.data_dir)?, name).await?;
             restore.to_volume(&volume, args.replicas.map(usize::from)).await
         }

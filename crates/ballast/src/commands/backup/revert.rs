@@ -67,6 +67,7 @@ pub(crate) async fn revert(args: RevertArgs) -> anyhow::Result<()> {
             let settings = args.repository.settings()?;
             let repository = Box::new(Repository::open(&settings).await?);
             let backup = Box::new(repository.describe(&name).await?);
+            backup.check_is_volume()?;
             let (actual, needed) = (volume.local.report()?.size_bytes, backup.snapshot.size);
             ensure!(actual >= needed, "{}; expand it with `ballast volume grow`", Error::TooSmall { actual, needed });
             (Source::Backup { repository, backup, location: settings.location.to_string() }, format!("backup {name}"))
