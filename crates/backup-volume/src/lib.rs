@@ -1,8 +1,9 @@
 //! Connects backups to volumes: reads snapshots from pools, writes restored volumes and images, and
-//! reverts volumes in place.
+//! reverts volumes in place. It also copies raw images into new volumes.
 
 mod error;
 mod file_sink;
+mod image;
 mod replicas;
 mod revert;
 mod source;
@@ -10,6 +11,7 @@ mod volume_sink;
 
 pub use error::Error;
 pub use file_sink::FileSink;
+pub use image::{Image, ImageError};
 pub use revert::Revert;
 pub use source::{PoolSource, Selector};
 pub use volume_sink::VolumeSink;

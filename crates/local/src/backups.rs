@@ -150,6 +150,9 @@ pub fn is_restoring(dir: &DataDir, volume: VolumeId, backup: &str) -> bool {
     fs::read(RestoreMarker::of(dir, volume).file).is_ok_and(|name| name == backup.as_bytes())
 }
 
+/// Starts the marker of an image's import, followed by its path. No backup's name has a colon.
+pub(crate) const IMAGE_PREFIX: &str = "image:";
+
 /// The file that keeps a volume from being served until its restore is complete.
 pub(crate) struct RestoreMarker {
     root: PathBuf,

@@ -297,6 +297,17 @@ pub async fn begin_restore(
     }
 }
 
+/// Like [`begin_restore`], for the copy of a raw image. The path is only displayed.
+pub async fn begin_import(
+    dir: &DataDir,
+    name: VolumeName,
+    bytes: u64,
+    replicas: Option<usize>,
+    image: &Path,
+) -> Result<RestoringVolume, ProtocolError> {
+    begin_restore(dir, name, bytes, replicas, format!("{}{}", crate::backups::IMAGE_PREFIX, image.display())).await
+}
+
 /// Serves a volume whose restore is complete. Returns whether the targets were updated already.
 pub async fn finish_restore(dir: &DataDir, volume: VolumeId) -> Result<bool, ProtocolError> {
     match exchange(dir, &PrivateRequest::FinishRestore { volume }, RESPONSE_TIMEOUT).await? {

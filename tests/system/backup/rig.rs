@@ -25,7 +25,7 @@ pub(crate) fn setting(name: &str, default: u64) -> Result<u64> {
     std::env::var(name).map_or(Ok(default), |value| value.parse().with_context(|| format!("{name} is not a number")))
 }
 
-fn missing_initiator() -> Option<String> {
+pub(crate) fn missing_initiator() -> Option<String> {
     tools::qemu_img().is_none().then(|| "no qemu-img that knows iSCSI (scripts/install-tools.sh)".to_owned())
 }
 

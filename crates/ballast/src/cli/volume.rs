@@ -1,5 +1,7 @@
 //! Arguments of `ballast volume`.
 
+use std::path::PathBuf;
+
 use ballast_local::names::VolumeName;
 use ballast_local::size::ByteSize;
 use clap::{Args, Subcommand};
@@ -12,6 +14,8 @@ use super::values;
 pub(crate) enum VolumeCommand {
     /// Create a volume
     Create(VolumeCreateArgs),
+    /// Create a volume from a raw image or a block device, keeping holes
+    Import(VolumeImportArgs),
     /// List volumes
     List(ReadArgs),
     /// Show the space used by each replica, its snapshots and its log
@@ -70,6 +74,22 @@ pub(crate) struct VolumeCreateArgs {
     pub(crate) replicas: Option<u32>,
     #[command(flatten)]
     pub(crate) window: WindowArgs,
+    #[command(flatten)]
+    pub(crate) dir: DataDirArg,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct VolumeImportArgs {
+    /// Name of the new volume: 1 to 63 characters from a-z, 0-9 and '-'
+    pub(crate) name: VolumeName,
+    /// Raw image, or a block device that is not in use
+    pub(crate) file: PathBuf,
+    /// Number of replicas, each in a different pool [default: 3, or the number of pools if lower]
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=5))]
+    pub(crate) replicas: Option<u8>,
+    /// Copy the bytes even if they look like qcow2, VMDK, VHD, VDI, an archive or compressed data
+    #[arg(long)]
+    pub(crate) raw: bool,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
 }

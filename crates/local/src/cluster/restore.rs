@@ -1,4 +1,4 @@
-//! Volumes that a restore fills. The command writes them; this module keeps them from being served.
+//! Volumes that a restore or an import fills. The command writes them; this module keeps them from being served.
 //!
 //! ```text
 //! begin:  set the marker -> create the volume
@@ -13,7 +13,7 @@ use super::error::VolumeError;
 use super::model::Phase;
 use super::volumes::NewVolume;
 use super::{Cluster, Location};
-use crate::backups::RestoreMarker;
+use crate::backups::{IMAGE_PREFIX, RestoreMarker};
 use crate::report::{VolumeReport, VolumeState};
 
 #[derive(Debug, thiserror::Error)]
@@ -72,7 +72,11 @@ impl Cluster {
             return report;
         }
         let backup = RestoreMarker::of(&self.dir, id).backup();
-        let detail = format!("restore of backup {backup} is incomplete; if it has stopped, run it again");
+        let work = match backup.strip_prefix(IMAGE_PREFIX) {
+            Some(image) => format!("import of {image}"),
+            None => format!("restore of backup {backup}"),
+        };
+        let detail = format!("{work} is incomplete; if it has stopped, run it again");
         VolumeReport { state: VolumeState::Offline, detail, ..report }
     }
 

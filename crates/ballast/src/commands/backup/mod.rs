@@ -1,7 +1,8 @@
-//! `ballast backup`, and the volume commands that also copy data: `revert` and `rewind`.
+//! `ballast backup`, and the volume commands that also copy data: `import`, `revert` and `rewind`.
 
 mod create;
 mod delete;
+mod import;
 mod list;
 mod local;
 mod plan;
@@ -14,6 +15,7 @@ use ballast_backup::{BackupName, Error, Repository, Settings};
 use ballast_local::backups;
 use ballast_local::datadir::DataDir;
 
+pub(super) use self::import::import;
 pub(super) use self::revert::{revert, rewind};
 use crate::cli::backup::{BackupArgs, BackupCommand, LocalDeleteArgs};
 

@@ -13,14 +13,20 @@ const TEMPLATE: &str = "{prefix} [{bar:24}] {percent:>3}%  {wide_msg}";
 /// Draws on standard error if that is a terminal, and clears itself when dropped.
 pub(super) struct Bar {
     bar: ProgressBar,
+    /// What to call [`Phase::Restoring`].
+    writing: &'static str,
     /// The current phase, and when it began.
     phase: Mutex<Option<(Phase, Instant)>>,
 }
 
 impl Bar {
     pub(super) fn new() -> Self {
+        Self::writing("restoring")
+    }
+
+    pub(super) fn writing(writing: &'static str) -> Self {
         let bar = if std::io::stderr().is_terminal() { ProgressBar::no_length() } else { ProgressBar::hidden() };
-        Self { bar, phase: Mutex::new(None) }
+        Self { bar, writing, phase: Mutex::new(None) }
     }
 
     pub(super) fn update(&self, progress: Progress) {
@@ -43,7 +49,7 @@ impl Bar {
         let (label, template) = match phase {
             Phase::Waiting => ("waiting for another command to release its lock on the repository", "{prefix}"),
             Phase::Uploading => ("backing up", TEMPLATE),
-            Phase::Restoring => ("restoring", TEMPLATE),
+            Phase::Restoring => (self.writing, TEMPLATE),
             Phase::Verifying => ("verifying", TEMPLATE),
             Phase::Compacting => ("compacting", TEMPLATE),
         };

@@ -1,0 +1,67 @@
+//! `ballast volume import`. The volume is withheld like that of a restore until the copy is complete.
+
+use anyhow::anyhow;
+use ballast_api::VolumeId;
+use ballast_backup_volume::{Image, VolumeSink};
+use ballast_local::datadir::DataDir;
+use ballast_local::protocol::{Request, Response, RestoringVolume, ask, begin_import, finish_restore};
+use ballast_local::size::ByteSize;
+
+use super::local::LocalVolume;
+use super::progress::Bar;
+use crate::cli::VolumeImportArgs;
+use crate::commands::StopSignals;
+use crate::output::progress;
+
+pub(in crate::commands) async fn import(args: VolumeImportArgs) -> anyhow::Result<()> {
+    let failed = |error: &dyn std::fmt::Display| format!("cannot import {}: {error}", args.file.display());
+    let image = Image::open(&args.file, args.raw).map_err(|error| anyhow!(failed(&error)))?;
+    let (len, size, name) = (image.byte_len(), image.volume_size(), &args.name);
+    let volume = LocalVolume::lock(DataDir::new(&args.dir.data_dir)?, name.clone()).await?;
+    let mut signals = StopSignals::new()?;
+    let new = begin_import(&volume.dir, name.clone(), size, args.replicas.map(usize::from), &args.file).await?;
+    let result = tokio::select! {
+        written = fill(&volume, &new, image) => written,
+        signal = signals.next() => Err(anyhow!("stopped by {signal}")),
+    };
+    let written = match result {
+        Ok(written) => written,
+        Err(error) => {
+            let state = match discard(&volume, new.id).await {
+                Ok(()) => format!("volume {name} was not created"),
+                Err(_) => format!(
+                    "volume {name} is incomplete and is not served; run the command again, or remove the volume with \
+                     `ballast volume delete {name}`"
+                ),
+            };
+            return Err(anyhow!("{}\n{state}", failed(&error)));
+        }
+    };
+    let served = finish_restore(&volume.dir, new.id).await? && volume.wait_until_served().await;
+    progress(&format!("volume {name} imported, {} with {} of data: {}", ByteSize(size), ByteSize(written), name.iqn()));
+    if size > len {
+        progress(&format!("the volume ends with {} more zero bytes, to fill its last 4 KiB block", size - len));
+    }
+    if !served {
+        progress("the target does not serve the volume yet; see `ballast status`");
+    }
+    Ok(())
+}
+
+async fn fill(volume: &LocalVolume, new: &RestoringVolume, image: Image) -> anyhow::Result<u64> {
+    let pools = new.pools.iter().map(|(id, pool)| (*id, volume.endpoint(pool))).collect();
+    let sink = VolumeSink::open(new.id, image.volume_size(), pools).await?;
+    let bar = Bar::writing("importing");
+    Ok(image.copy_to(&sink, &|at| bar.update(at)).await?)
+}
+
+/// An import cannot resume, so its volume would only take space. The name may be another volume's by now.
+async fn discard(volume: &LocalVolume, id: VolumeId) -> anyhow::Result<()> {
+    let Response::Status(status) = ask(&volume.dir, &Request::Status).await? else {
+        anyhow::bail!("unexpected response from `ballast up`");
+    };
+    if status.volumes.iter().any(|known| known.id == id.to_string()) {
+        ask(&volume.dir, &Request::DeleteVolume { name: volume.name.clone() }).await?;
+    }
+    Ok(())
+}
