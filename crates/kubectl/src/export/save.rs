@@ -1,0 +1,281 @@
+//! `kubectl ballast export`
+
+use std::collections::BTreeMap;
+
+use ballast_backup::{Repository, Settings};
+use ballast_input::time;
+use ballast_mover::export::{Task, Verdict};
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt as _;
+use serde::Serialize;
+
+use super::args::Export;
+use super::inventory::Inventory;
+use super::preflight::{Finding, depends_on_cstor, left_behind, volume_of};
+use super::record::{Claim, Name, Record, newest};
+use super::runner::{Runner, check_repository};
+use super::usage::{Usage, is_user};
+use crate::args::{Format, Options};
+use crate::error::Error;
+use crate::mover::cluster::Cluster;
+use crate::mover::users::names_claim;
+use crate::session::Output;
+use crate::text::units::size;
+use crate::text::{Table, json, wrap};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+enum State {
+    /// Copied and verified in this run.
+    Exported,
+    /// Compared with an earlier export in this run.
+    Unchanged,
+    /// It has an export, which a dry run does not read.
+    Unchecked,
+    NotExported,
+    Changed,
+    Damaged,
+    InUse,
+    Failed,
+}
+
+type Outcome = (State, String);
+
+#[derive(Serialize)]
+struct Row {
+    namespace: String,
+    name: String,
+    class: Option<String>,
+    size_bytes: u64,
+    state: State,
+    detail: String,
+}
+
+#[derive(Serialize)]
+struct Report {
+    claims: Vec<Row>,
+    left_behind: Vec<Finding>,
+    safe_to_remove_cstor: bool,
+}
+
+impl Export {
+    /// Exports or checks each selected PVC, and reports what is left. `notify` gets lines of progress.
+    pub async fn run(&self, options: &Options, settings: Settings, notify: &dyn Fn(&str)) -> Result<Output, Error> {
+        check_repository(&settings)?;
+        let cluster = Cluster::new(crate::connect::connect(options).await?.0, options);
+        let mut inventory = Inventory::read(&cluster).await?;
+        let namespace = options.namespace.as_deref().unwrap_or(cluster.client.default_namespace());
+        let claims = self.select(&inventory, (!options.all_namespaces).then_some(namespace))?;
+        let outcomes = if self.dry_run || claims.is_empty() {
+            preview(&cluster, &settings, &claims).await?
+        } else {
+            let outcomes = self.work(&cluster, options, settings, &claims, notify).await?;
+            // Hours may have passed.
+            inventory = Inventory::read(&cluster).await?;
+            outcomes
+        };
+        let selected: Vec<&str> = claims.iter().map(|claim| claim.uid.as_str()).collect();
+        let left_behind = left_behind(&inventory, &selected);
+        let undone = outcomes.iter().filter(|(state, _)| !matches!(state, State::Exported | State::Unchanged)).count();
+        let safe_to_remove_cstor = undone == 0 && left_behind.iter().all(|finding| !finding.blocks);
+        let row = |(claim, (state, detail)): (Claim, Outcome)| {
+            let Claim { namespace, name, class, capacity: size_bytes, .. } = claim;
+            Row { namespace, name, class, size_bytes, state, detail }
+        };
+        let report =
+            Report { claims: claims.into_iter().zip(outcomes).map(row).collect(), left_behind, safe_to_remove_cstor };
+        let failure = if self.check && !safe_to_remove_cstor {
+            Some(String::from("removing cStor now would lose data"))
+        } else {
+            (undone > 0 && !self.dry_run).then(|| format!("{undone} of {} PVCs are not exported", report.claims.len()))
+        };
+        let text = if options.output == Format::Json { json(&report)? } else { text(&report) };
+        Ok(Output { text, remarks: String::new(), failure })
+    }
+
+    pub(super) fn select(&self, inventory: &Inventory, namespace: Option<&str>) -> Result<Vec<Claim>, Error> {
+        let mut selected = Vec::new();
+        for object in &inventory.claims {
+            let within = inventory.namespaces.iter().find(|within| within.metadata.name == object.metadata.namespace);
+            let claim = Claim::of(object, &within.cloned().unwrap_or_default());
+            let Some(volume) = volume_of(inventory, object) else { continue };
+            let is_wanted = match self.all || !self.claims.is_empty() || !self.classes.is_empty() {
+                true => {
+                    self.all
+                        || self.claims.contains(&claim.name)
+                        || self.classes.iter().any(|class| Some(class) == claim.class.as_ref())
+                }
+                false => depends_on_cstor(volume),
+            };
+            if is_wanted && namespace.is_none_or(|namespace| namespace == claim.namespace) {
+                selected.push(claim);
+            }
+        }
+        let place = namespace.map(|namespace| format!(" in namespace {namespace}")).unwrap_or_default();
+        if let Some(name) = self.claims.iter().find(|name| selected.iter().all(|claim| claim.name != **name)) {
+            return Err(Error::NoMatch(format!("there is no bound PVC named {name}{place}")));
+        }
+        match self.classes.iter().find(|class| selected.iter().all(|claim| claim.class.as_ref() != Some(class))) {
+            Some(class) => Err(Error::NoMatch(format!("no bound PVC has the class {class}{place}"))),
+            None => Ok(selected),
+        }
+    }
+
+    async fn work(
+        &self,
+        cluster: &Cluster,
+        options: &Options,
+        settings: Settings,
+        claims: &[Claim],
+        notify: &dyn Fn(&str),
+    ) -> Result<Vec<Outcome>, Error> {
+        let image = self.pods.image(cluster, options).await?;
+        let repository = match self.check {
+            true => Repository::open(&settings).await?,
+            false => Repository::open_or_init(&settings).await?,
+        };
+        let (runner, usage) = (Runner::new(cluster, &self.pods, image, settings, notify)?, Usage::start(cluster));
+        let exporter = Exporter { cluster, repository, runner, usage, only_checks: self.check };
+        let mut outcomes = Vec::new();
+        for claim in claims {
+            let outcome = outcome_of(Box::pin(exporter.bring_up_to_date(claim)).await)?;
+            exporter.runner.say(claim, &format!("{:?}: {}", outcome.0, outcome.1));
+            outcomes.push(outcome);
+        }
+        // A pod may have started on an earlier claim while the later ones were copied.
+        for (claim, outcome) in claims.iter().zip(&mut outcomes) {
+            if let Err(error) = exporter.usage.look(cluster, claim).await {
+                *outcome = outcome_of(Err(error))?;
+            }
+        }
+        Ok(outcomes)
+    }
+}
+
+/// One claim's failure does not stop the others, unless the API server is gone.
+fn outcome_of(result: Result<Outcome, Error>) -> Result<Outcome, Error> {
+    match result {
+        Err(error @ Error::InUse { .. }) => Ok((State::InUse, error.to_string())),
+        Err(error @ Error::Request { code: None, .. }) => Err(error),
+        result => Ok(result.unwrap_or_else(|error| (State::Failed, error.to_string()))),
+    }
+}
+
+/// The claim's newest record. `None` if there is none, or if it is damaged.
+async fn earlier(repository: &Repository, name: Option<&Name>, claim: &Claim) -> Result<Option<Record>, Error> {
+    let Some(name) = name else { return Ok(None) };
+    match Record::load(repository, name).await {
+        Err(Error::Repository(error)) if error.is_damage() => Ok(None),
+        // An empty PVC that a StatefulSet has recreated must not supersede the only copy.
+        Ok(record) if record.claim.uid != claim.uid => Err(Error::Export(format!(
+            "backup {} is the export of another PVC with this name; use another prefix, or delete that backup",
+            name.record()?
+        ))),
+        record => record.map(Some),
+    }
+}
+
+fn exported_at(record: &Record) -> String {
+    format!("exported at {} as {}", time::format(record.exported_ms / 1000), record.data.backup)
+}
+
+async fn preview(cluster: &Cluster, settings: &Settings, claims: &[Claim]) -> Result<Vec<Outcome>, Error> {
+    let (repository, names) = match Repository::open(settings).await {
+        Err(ballast_backup::Error::NoRepository(_)) => (None, BTreeMap::new()),
+        Err(error) => return Err(error.into()),
+        Ok(repository) => (Some(repository.clone()), newest(&repository.names().await?)),
+    };
+    let uses = |pod: &Pod, claim: &Claim| {
+        pod.metadata.namespace.as_ref() == Some(&claim.namespace) && names_claim(pod, &claim.name)
+    };
+    let users =
+        cluster.list(&cluster.all(), "", |pod| is_user(pod) && claims.iter().any(|claim| uses(pod, claim))).await?;
+    let mut outcomes = Vec::new();
+    for claim in claims {
+        let record = match (users.iter().find(|pod| uses(pod, claim)), &repository) {
+            (Some(pod), _) => Err(Error::InUse { pod: pod.name_any() }),
+            (None, Some(repository)) => earlier(repository, names.get(&claim.stem()), claim).await,
+            (None, None) => Ok(None),
+        };
+        let describe = |record: Record| (State::Unchecked, exported_at(&record));
+        outcomes.push(outcome_of(record.map(|record| record.map_or((State::NotExported, String::new()), describe)))?);
+    }
+    Ok(outcomes)
+}
+
+struct Exporter<'a> {
+    cluster: &'a Cluster,
+    repository: Repository,
+    runner: Runner<'a>,
+    usage: Usage,
+    only_checks: bool,
+}
+
+impl Exporter<'_> {
+    async fn bring_up_to_date(&self, claim: &Claim) -> Result<Outcome, Error> {
+        if let Err(error) = self.usage.look(self.cluster, claim).await {
+            // The pod of a killed command could keep the application's volume on another node.
+            return self.runner.remove(claim).await.and(Err(error));
+        }
+        let guard = || self.usage.check(claim);
+        let last = newest(&self.repository.names().await?).remove(&claim.stem());
+        let next = Name { stem: claim.stem(), number: last.as_ref().map_or(1, |last| last.number.saturating_add(1)) };
+        let problem = match earlier(&self.repository, last.as_ref(), claim).await? {
+            None if last.is_some() => (State::Damaged, String::from("the record of its export is damaged")),
+            None => (State::NotExported, String::new()),
+            Some(record) => {
+                self.runner.say(claim, "comparing it with its export");
+                match self.runner.run(claim, &claim.name, &Task::Check(record.data.clone()), &guard).await? {
+                    Verdict::Same => {
+                        if record.claim != *claim && !self.only_checks {
+                            Record { claim: claim.clone(), ..record.clone() }.store(&self.repository, &next).await?;
+                        }
+                        return Ok((State::Unchanged, exported_at(&record)));
+                    }
+                    Verdict::Damaged(why) => (State::Damaged, why),
+                    _ => (State::Changed, format!("it has changed since it was {}", exported_at(&record))),
+                }
+            }
+        };
+        if self.only_checks {
+            return Ok(problem);
+        }
+        self.runner.say(
+            claim,
+            &if problem.1.is_empty() {
+                String::from("exporting")
+            } else {
+                format!("{}; exporting it again", problem.1)
+            },
+        );
+        let task =
+            Task::Export { backup: next.data()?, record: next.record()?, claim: claim.title(), uid: claim.uid.clone() };
+        let record = Record::new(claim.clone(), self.runner.run(claim, &claim.name, &task, &guard).await?);
+        self.usage.look(self.cluster, claim).await?;
+        record.store(&self.repository, &next).await?;
+        Ok((State::Exported, format!("verified as {}", record.data.backup)))
+    }
+}
+
+fn text(report: &Report) -> String {
+    let mut claims = Table::new(&["PVC", "CLASS", "SIZE", "STATE"], &[2]);
+    for Row { namespace, name, class, size_bytes, state, detail } in &report.claims {
+        let class = class.clone().unwrap_or_else(|| String::from("-"));
+        claims.row([format!("{namespace}/{name}"), class, size(Some(*size_bytes)), format!("{state:?}")]);
+        claims.note(detail);
+    }
+    let mut text = if report.claims.is_empty() { String::from("No PVC is selected.\n") } else { claims.to_string() };
+    for (blocks, heading) in [(true, "Would be lost with cStor:"), (false, "Also note:")] {
+        let findings = report.left_behind.iter().filter(|finding| finding.blocks == blocks);
+        let lines: String =
+            findings.map(|finding| wrap(2, &format!("{}: {}", finding.object, finding.detail))).collect();
+        if !lines.is_empty() {
+            text += &format!("\n{heading}\n{lines}");
+        }
+    }
+    let verdict = match (report.safe_to_remove_cstor, report.claims.is_empty()) {
+        (true, true) => "This cluster has no data in cStor.",
+        (true, false) => "It is safe to remove cStor, as long as no pod uses these PVCs again.",
+        (false, _) => "It is NOT safe to remove cStor.",
+    };
+    format!("{text}\n{verdict}\n")
+}
