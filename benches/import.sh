@@ -19,6 +19,8 @@ source benches/lib/common.sh
 readonly SIZE_MIB=${SIZE_MIB:-2048} ROUNDS=${ROUNDS:-3} FILES=${FILES:-1000000}
 require fio losetup mkfs.ext4 python3 jq
 [ "$(id -u)" = 0 ] || skip "loop devices need root"
+# No other mount namespace can then inherit the mounts, and they end with the script.
+[ -n "${OWN_MOUNTS:-}" ] || OWN_MOUNTS=1 exec unshare --mount benches/import.sh
 ballast=${BALLAST_BIN:-}
 if [ -z "$ballast" ]; then
   cargo build --release --locked -p ballast

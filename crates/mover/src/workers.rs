@@ -10,7 +10,7 @@ pub(crate) const CHUNK: usize = 1 << 20;
 /// Satisfies direct I/O on any device.
 pub(crate) const ALIGNMENT: usize = 4096;
 const THREADS: usize = 8;
-/// A queued job may hold two file descriptors.
+/// A queued job may hold four file descriptors.
 const QUEUED: usize = 64;
 
 #[derive(Default)]

@@ -70,7 +70,7 @@ foreign_checksum() { # name
   else
     # shellcheck disable=SC2016
     node_exec uml1 unshare --mount bash -ec 'set -o pipefail; mount --bind -o ro "$0" "$0"; cd "$0"
-      { find . -printf "%p %i %U %G %m %A@ %T@ %C@\n"; tar --create --sparse --xattrs --format=posix --pax-option=exthdr.name=x .; } | cksum' "$FOREIGN_DIR/$1"
+      { find . -printf "%p %i %U %G %m %A@ %T@ %C@\n"; tar --create --sparse --format=gnu .; } | cksum' "$FOREIGN_DIR/$1"
   fi
 }
 

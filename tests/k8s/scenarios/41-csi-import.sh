@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # MySQL on a local PV and on an iSCSI PV is imported, with kill -9 of the command at each step. Every row arrives, and
-# the old volumes are unchanged. Also: file attributes, a raw block volume into an encrypted class, the refusals,
-# a dry run, an abort, the way back, and deleting the old volume.
+# the old volumes are unchanged. Also: file attributes, a raw block volume into an encrypted class, a killed pod, a source
+# that does not fit, the refusals, a dry run, an abort, the way back, and deleting the old volume.
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"
@@ -84,8 +84,22 @@ encrypted_class() {
   csi_class "$NS-encrypted" 'encrypted: "true"' csi.storage.k8s.io/node-stage-secret-{name:\ key,namespace:\ "$NS"}
 }
 late_class() { csi_class "$NS-late" && echo "volumeBindingMode: WaitForFirstConsumer"; }
-cannot_mount() { k get events --field-selector "involvedObject.name=$1" | grep -E 'FailedMount|FailedScheduling'; }
+cannot_mount() { k get events --field-selector "involvedObject.name=$1" | grep -E 'FailedMount|non-existent persistentvolume'; }
 pod_security() { kubectl label namespace "$NS" --overwrite "pod-security.kubernetes.io/enforce=$1"; }
+
+# The command is killed once it has started the first pod, and that pod's process as soon as it runs.
+kill_first_mover() { # claim
+  local pod
+  { kubectl ballast import "$1" --class "$NS" --namespace "$NS" --size 1Gi 2>&1 & echo $! >"$SCRATCH/pid"; } | grep -m1 'Waiting for pod'
+  kill -KILL "$(<"$SCRATCH/pid")"
+  pod=$(k get pods -l openebs.io/import -o name) &&
+    node_exec uml1 timeout 240 bash -c "until pid=\$(pgrep -f '^/usr/local/bin/ballast mover copy'); do sleep 0.05; done; kill -KILL \$pid" &&
+    k wait "$pod" --for 'jsonpath={.status.phase}=Failed' --timeout=120s
+}
+# The many files keep the pod scanning for a while.
+overfill() {
+  node_exec uml1 bash -ec "cd $FOREIGN_DIR/large; fallocate -l 1100M file; seq 5000 | xargs touch"
+}
 
 # The commands of docs/operate/import.md.
 go_back() { # claim old-volume
@@ -141,16 +155,22 @@ check "the import is aborted" import raw --abort
 expect "the same claim is bound again" "$uid Bound" k get pvc raw -o 'jsonpath={.metadata.uid} {.status.phase}'
 check "the abort has left nothing" no_helper_is_left
 
-declare -A classes=([local]=$NS-late [iscsi]=$NS [raw]=$NS-encrypted) imports=()
+check "a local PV with more data than its size" eval 'foreign_local large 512Mi && overfill'
+eventually 60 "its claim is bound" claim_is_bound large
+check "kill -9 of its first pod" kill_first_mover large
+check "a second pod finds that it does not fit" is_refused "the source needs" large --class "$NS"
+check "the first one was reported as interrupted" grep "copy-0 was interrupted" "$SCRATCH/output"
+check "that import is aborted" import large --abort
+
+declare -A classes=([local]=$NS-late [iscsi]=$NS [raw]=$NS-encrypted) imports=() statuses=()
 for name in "${!classes[@]}"; do
   import_with_kills "$name" "${classes[$name]}" >"$SCRATCH/$name.log" 2>&1 &
   imports[$name]=$!
 done
+for name in "${!classes[@]}"; do wait "${imports[$name]}" || statuses[$name]=$?; done
 for name in "${!classes[@]}"; do
-  status=0
-  wait "${imports[$name]}" || status=$?
-  cat "$SCRATCH/$name.steps" "$SCRATCH/$name.log"
-  check "$name: the import finishes" test $status = 0
+  cat "$SCRATCH/$name.log"
+  check "$name: the import finishes" test "${statuses[$name]:-0}" = 0
   check "$name: it was killed at each step" was_killed_at_each_step "$name"
   expect "$name: the claim is bound in the new class" "${classes[$name]} Bound" k get pvc "$name" -o 'jsonpath={.spec.storageClassName} {.status.phase}'
   expect "$name: the new volume has its class's policy" Delete volume_field "$(volume_of "$name")" '{.spec.persistentVolumeReclaimPolicy}'

@@ -118,7 +118,8 @@ pub(super) fn pod(
     let (source, destination) = (record.source_name(), record.staging_name());
     let mounts = [
         Mount { claim: &source, path: "/old", block, read_only: true },
-        Mount { claim: &destination, path: "/new", block, read_only: verifies },
+        // Ballast serves a read-only block volume through a loop device, whose cache could answer the reads.
+        Mount { claim: &destination, path: "/new", block, read_only: verifies && !block },
     ];
     let mut args = [record.verb(), "--source=/old", "--destination=/new"].map(String::from).to_vec();
     args.extend((block && !verifies).then(|| format!("--resume-at={}", record.checkpoint)));

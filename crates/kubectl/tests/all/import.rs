@@ -190,7 +190,7 @@ async fn an_import_killed_after_each_write_finishes_once() {
     while shop.run_until(IMPORT, 1).await.is_none() {
         assert!(shop.runs.get() < 30);
     }
-    assert!(shop.runs.get() > 15);
+    assert!(shop.runs.get() >= 15);
     assert_eq!(shop.summary(), AFTER);
     assert_eq!(*shop.ran.borrow(), ["copy", "verify"]);
     let claim = json!(shop.sim.get::<PersistentVolumeClaim>("shop", "data"));

@@ -7,17 +7,17 @@ use std::ffi::{CStr, CString};
 use std::fs::File;
 use std::ops::Range;
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, SeekFrom, Statx};
+use rustix::fs::{self, AtFlags, FallocateFlags, FileType, Mode, OFlags, SeekFrom, Statx};
 use rustix::io::Errno;
 
 use super::attributes::{self, Inode};
+use super::contents::{Contents, SPAN};
 use super::links::{Links, Name};
 use super::survey::survey;
-use super::walk::{Entry, SPAN, Visitor, evict, kind, next_data, open, stat, walk};
+use super::walk::{Entry, Visitor, kind, open, stat, walk};
 use super::workspace::{Position, Workspace};
 use crate::Summary;
 use crate::error::{Context as _, Result};
@@ -49,8 +49,8 @@ pub(crate) fn copy(source: &Path, destination: &Path, interval: u64, reporter: &
 type Job = (Arc<Transfer>, Range<u64>);
 
 struct Transfer {
-    from: File,
-    to: File,
+    from: Contents,
+    to: Contents,
     stat: Statx,
     path: PathBuf,
 }
@@ -59,13 +59,8 @@ impl Transfer {
     fn copy(&self, range: &Range<u64>, buffer: &mut [u8]) -> Result<()> {
         for offset in range.clone().step_by(CHUNK) {
             let data = &mut buffer[..(range.end - offset).min(CHUNK as u64) as usize];
-            self.from.read_exact_at(data, offset).to("read", &self.path)?;
-            self.to.write_all_at(data, offset).to("write", &self.path)?;
-        }
-        // Small files are cheaper to write back together.
-        if range.end - range.start >= CHUNK as u64 {
-            evict(&self.from, range);
-            evict(&self.to, range);
+            self.from.read(data, offset).to("read", &self.path)?;
+            self.to.write(data, offset).to("write", &self.path)?;
         }
         Ok(())
     }
@@ -73,7 +68,7 @@ impl Transfer {
     /// The last holder sets the attributes.
     fn release(this: Arc<Self>) -> Result<()> {
         let Some(file) = Arc::into_inner(this) else { return Ok(()) };
-        attributes::copy(Inode::Open(&file.from), &file.stat, Inode::Open(&file.to), &file.path)
+        attributes::copy(Inode::Open(&file.from.file), &file.stat, Inode::Open(&file.to.file), &file.path)
     }
 }
 
@@ -151,17 +146,22 @@ impl Copier<'_> {
 
     fn regular(&mut self, entry: &Entry<'_>, parent: &File, mut offset: u64) -> Result<()> {
         let (path, size) = (entry.path, entry.stat.stx_size);
-        let from = open(entry.parent, entry.name, OFlags::RDONLY).to("open", path)?;
-        let to = open(parent, entry.name, OFlags::WRONLY | OFlags::CREATE).to("create", path)?;
+        let from = Contents::open(entry.parent, entry.name, OFlags::RDONLY, size).to("open", path)?;
+        let to =
+            Contents::open(parent.as_fd(), entry.name, OFlags::WRONLY | OFlags::CREATE, size).to("create", path)?;
         let file = Arc::new(Transfer { from, to, stat: entry.stat, path: path.to_owned() });
         self.reporter.add(offset.min(entry.stat.stx_blocks * 512), 0);
         let mut written = 0;
         while offset < size {
-            let start = next_data(&file.from, offset, size).to("read", path)?;
+            let start = file.from.next_data(offset, size).to("read", path)?;
             if start == size {
                 break;
             }
-            offset = fs::seek(&file.from, SeekFrom::Hole(start)).to("read", path)?.clamp(start + 1, size);
+            offset = fs::seek(&file.from.file, SeekFrom::Hole(start)).to("read", path)?.clamp(start + 1, size);
+            if offset - start >= CHUNK as u64 {
+                // ext4 runs direct writes in parallel only into allocated blocks. The writes report any error.
+                _ = fs::fallocate(&file.to.file, FallocateFlags::empty(), start, offset - start);
+            }
             for at in (start..offset).step_by(SPAN as usize) {
                 written = offset.min(at + SPAN);
                 self.advance(Position { ordinal: entry.ordinal, offset: at }, written - at)?;
@@ -169,7 +169,7 @@ impl Copier<'_> {
             }
         }
         if written < size {
-            file.to.set_len(size).to("write", path)?;
+            file.to.file.set_len(size).to("write", path)?;
         }
         Transfer::release(file)
     }

@@ -4,6 +4,7 @@
 //! relative to an open directory and follows no symbolic link, so paths may be of any length and cannot lead outside.
 
 mod attributes;
+mod contents;
 mod copy;
 mod links;
 mod survey;

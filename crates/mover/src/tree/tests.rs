@@ -50,6 +50,7 @@ impl Volumes {
         for offset in [1 << 20, SPARSE / 2] {
             sparse.write_all_at(&[7; 5000], offset).unwrap();
         }
+        fs::write(old.join("a/large"), (0..(1 << 20) + 5000).map(|at| (at % 251) as u8).collect::<Vec<_>>()).unwrap();
         Self { _directory: directory, old, new }
     }
 
@@ -94,6 +95,7 @@ fn a_copy_keeps_contents_attributes_links_and_holes() {
     let new = |name: &str| fs::symlink_metadata(volumes.new.join(name)).unwrap();
     assert_eq!(volumes.difference(), None);
     assert_eq!(fs::read(volumes.new.join("second")).unwrap(), b"contents");
+    assert!(fs::read(volumes.new.join("a/large")).unwrap() == fs::read(volumes.old.join("a/large")).unwrap());
     let file = new("a/file");
     assert_eq!((file.mode(), file.nlink(), file.mtime(), file.mtime_nsec()), (0o104751, 3, 1_000_000_000, 123_456_789));
     assert_eq!(new("a/b/third").ino(), file.ino());
@@ -126,7 +128,7 @@ fn a_copy_resumes_after_every_checkpoint() {
 #[test]
 fn work_after_the_checkpoint_is_repeated() {
     let volumes = Volumes::new();
-    assert!(volumes.interrupt(10));
+    assert!(volumes.interrupt(11));
     let checkpoint = volumes.new.join(".ballast-import/checkpoint");
     let mut saved: serde_json::Value = serde_json::from_slice(&fs::read(&checkpoint).unwrap()).unwrap();
     saved[1] = serde_json::json!({"ordinal": 0, "offset": 0});

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::ops::Range;
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{FileType, OFlags, Statx, readlinkat};
+use rustix::fs::{Advice, FileType, OFlags, Statx, fadvise, readlinkat};
 use rustix::io::Errno;
 
 use super::attributes::{Inode, compare_extended, compare_stats};
+use super::contents::{Contents, SPAN};
 use super::links::{Links, Name};
-use super::walk::{Entry, SPAN, Visitor, evict, for_each_name, kind, next_data, open, stat, walk};
+use super::walk::{Entry, Visitor, for_each_name, kind, open, stat, walk};
 use crate::Summary;
 use crate::error::{Context as _, Error, Result};
 use crate::report::Reporter;
@@ -40,8 +40,8 @@ pub(crate) fn verify(source: &Path, destination: &Path, reporter: &Reporter) -> 
 type Job = (Arc<Pair>, Range<u64>);
 
 struct Pair {
-    old: File,
-    new: File,
+    old: Contents,
+    new: Contents,
     path: PathBuf,
 }
 
@@ -49,14 +49,12 @@ impl Pair {
     fn compare(&self, range: &Range<u64>, first: &mut [u8], second: &mut [u8]) -> Result<()> {
         for offset in range.clone().step_by(CHUNK) {
             let length = (range.end - offset).min(CHUNK as u64) as usize;
-            self.old.read_exact_at(&mut first[..length], offset).to("read", &self.path)?;
-            self.new.read_exact_at(&mut second[..length], offset).to("read the copy of", &self.path)?;
+            self.old.read(&mut first[..length], offset).to("read", &self.path)?;
+            self.new.read(&mut second[..length], offset).to("read the copy of", &self.path)?;
             if first[..length] != second[..length] {
                 return Err(Error::differs(&self.path, format_args!("contents after byte {offset}")));
             }
         }
-        evict(&self.old, range);
-        evict(&self.new, range);
         Ok(())
     }
 }
@@ -152,16 +150,16 @@ impl Verifier<'_> {
 
     fn regular(&mut self, entry: &Entry<'_>, parent: &File) -> Result<()> {
         let (path, size) = (entry.path, entry.stat.stx_size);
-        let old = open(entry.parent, entry.name, OFlags::RDONLY).to("open", path)?;
-        let new = open(parent, entry.name, OFlags::RDONLY).to("open the copy of", path)?;
-        compare_extended(Inode::Open(&old), Inode::Open(&new), path)?;
+        let old = Contents::open(entry.parent, entry.name, OFlags::RDONLY, size).to("open", path)?;
+        let new = Contents::open(parent.as_fd(), entry.name, OFlags::RDONLY, size).to("open the copy of", path)?;
+        compare_extended(Inode::Open(&old.file), Inode::Open(&new.file), path)?;
         // The copy must be read from its volume, even if that has stayed mounted.
-        evict(&new, &(0..size));
+        _ = fadvise(&new.file, 0, None, Advice::DontNeed);
         let pair = Arc::new(Pair { old, new, path: path.to_owned() });
         let mut offset = 0;
         while offset < size {
             // Only what is a hole in both files is skipped.
-            let [old, new] = [&pair.old, &pair.new].map(|file| next_data(file, offset, size).to("read", path));
+            let [old, new] = [&pair.old, &pair.new].map(|file| file.next_data(offset, size).to("read", path));
             let start = old?.min(new?);
             offset = size.min(start.saturating_add(SPAN));
             if start < offset {

@@ -2,23 +2,16 @@
 
 use std::ffi::{CStr, OsStr};
 use std::fs::File;
-use std::num::NonZeroU64;
-use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{
-    Advice, AtFlags, Dir, FileType, Mode, OFlags, SeekFrom, Statx, StatxFlags, fadvise, openat, seek, statx,
-};
-use rustix::io::Errno;
+use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Statx, StatxFlags, openat, statx};
 
 use crate::RESERVED;
 use crate::error::{Context as _, Error, Result};
 
 const MAX_DEPTH: usize = 1000;
-/// The most that one job copies or compares.
-pub(super) const SPAN: u64 = 8 << 20;
 
 pub(super) struct Entry<'a> {
     pub(super) parent: BorrowedFd<'a>,
@@ -107,17 +100,4 @@ pub(super) fn kind(stat: &Statx) -> FileType {
 /// Read-only, unless `flags` say otherwise. A file that is created is private until it gets its attributes.
 pub(super) fn open(parent: impl AsFd, name: &CStr, flags: OFlags) -> rustix::io::Result<File> {
     openat(parent, name, flags | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR).map(File::from)
-}
-
-/// The first offset from `offset` on that is not in a hole, or `size`.
-pub(super) fn next_data(file: &File, offset: u64, size: u64) -> rustix::io::Result<u64> {
-    match seek(file, SeekFrom::Data(offset)) {
-        Err(Errno::NXIO) => Ok(size),
-        other => other.map(|found| found.min(size)),
-    }
-}
-
-/// Starts the writeback of dirty pages and drops the clean ones. The page cache counts as the pod's memory.
-pub(super) fn evict(file: &File, range: &Range<u64>) {
-    _ = fadvise(file, range.start, NonZeroU64::new(range.end - range.start), Advice::DontNeed);
 }
