@@ -17,10 +17,11 @@ readonly OTHER=csi-export-other DATABASES=(local iscsi) PLUGIN=$STATE/ballast-pr
 declare -A checksums=()
 export BALLAST_BACKUP_REPOSITORY=s3://$S3_BUCKET/move AWS_ENDPOINT_URL=$S3_ENDPOINT BALLAST_BACKUP_PASSPHRASE=moving-day
 export AWS_ACCESS_KEY_ID=$S3_ACCESS_KEY AWS_SECRET_ACCESS_KEY=$S3_SECRET_KEY
+unset AWS_CA_BUNDLE AWS_SESSION_TOKEN AWS_ENDPOINT_URL_S3 BALLAST_BACKUP_PASSPHRASE_FILE {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY
 
 # Replaces the calling shell, so that a background command's PID is $!.
 exec_ballast() {
-  KUBECONFIG=$STATE/admin.kubeconfig NO_PROXY='*' exec nsenter --net="/run/netns/$(namespace_of control)" \
+  KUBECONFIG=$STATE/admin.kubeconfig exec nsenter --net="/run/netns/$(namespace_of control)" \
     setpriv --pdeathsig KILL "$PLUGIN" "$@"
 }
 ballast() { (exec_ballast "$@") 2>&1 | tee "$SCRATCH/output"; }

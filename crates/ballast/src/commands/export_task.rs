@@ -1,6 +1,6 @@
 //! `ballast mover export`: one task of `kubectl ballast export` or `restore`, in its pod.
 
-use ballast_mover::export::{self, ACCESS_VARIABLE};
+use ballast_mover::export::{self, access_variables};
 use ballast_mover::report::{Cause, Failure, Reporter};
 
 use crate::cli::export::ExportTaskArgs;
@@ -10,8 +10,8 @@ pub(super) fn run(args: &ExportTaskArgs, reporter: &Reporter) -> Result<serde_js
         |what: &str| Failure::new(Cause::Other, format!("invalid {what}; use the image of the plugin's version"));
     let task = serde_json::from_str(&args.task).map_err(|_| invalid("--task"))?;
     // The parser's message could quote a key.
-    let access = std::env::var(ACCESS_VARIABLE).ok().and_then(|json| serde_json::from_str(&json).ok());
-    let access = access.ok_or_else(|| invalid(ACCESS_VARIABLE))?;
+    let access: String = access_variables().map_while(|name| std::env::var(name).ok()).collect();
+    let access = serde_json::from_str(&access).map_err(|_| invalid("repository settings"))?;
     let runtime = super::backup::runtime().map_err(|error| Failure::new(Cause::Other, error))?;
     runtime.block_on(export::run(&task, &args.volume, &access, reporter))
 }

@@ -4,11 +4,13 @@
 //! because its result may be out of date. The Secret with the repository's keys belongs to the pod, and is
 //! deleted as soon as the container has started.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ballast_backup::Settings;
-use ballast_mover::export::{ACCESS_VARIABLE, Access, Task};
+use ballast_mover::export::{Access, Task, access_variables};
 use ballast_mover::report::Cause;
+use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::ResourceExt as _;
 use serde::de::DeserializeOwned;
@@ -28,9 +30,7 @@ pub(super) const LABEL: &str = "openebs.io/export";
 /// On a pod: all that decides what it does.
 const TASK: &str = "openebs.io/export-task";
 const VOLUME: &str = "/volume";
-const SECRET_KEY: &str = "repository";
-/// Linux limits a variable to 128 KiB.
-const MAX_ACCESS: usize = 120 << 10;
+const VARIABLE_BYTES: usize = 100 << 10;
 const ATTEMPTS: u32 = 6;
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 const BLOCKED_LIMIT: Duration = Duration::from_secs(600);
@@ -41,7 +41,8 @@ pub(super) struct Runner<'a> {
     pods: &'a Pods,
     image: String,
     location: String,
-    access: String,
+    /// The Secret's data, by the name of its variable.
+    access: BTreeMap<String, ByteString>,
     notify: &'a dyn Fn(&str),
 }
 
@@ -66,8 +67,15 @@ impl<'a> Runner<'a> {
         settings.endpoint = pods.pod_endpoint.clone().or(settings.endpoint);
         settings.proxy.clone_from(&pods.pod_proxy);
         let (location, access) = (settings.location.to_string(), serde_json::to_string(&Access::from(settings))?);
-        if access.len() > MAX_ACCESS {
-            return Err(Error::Export(String::from("the CA file exceeds 100 KiB; give only the server's CA")));
+        let mut rest = access.as_str();
+        let mut next = |name| {
+            let part;
+            (part, rest) = rest.split_at(rest.floor_char_boundary(VARIABLE_BYTES));
+            (!part.is_empty()).then(|| (name, ByteString(part.into())))
+        };
+        let access = access_variables().map_while(&mut next).collect();
+        if !rest.is_empty() {
+            return Err(Error::Export(String::from("the CA file does not fit in a Secret; give only the server's CA")));
         }
         Ok(Self { cluster, pods, image, location, access, notify })
     }
@@ -190,8 +198,8 @@ impl<'a> Runner<'a> {
         pod["metadata"]["annotations"][TASK] = json!(identity);
         pod["metadata"]["labels"] = json!({LABEL: claim.hash()});
         let container = &mut pod["spec"]["containers"][0];
-        let source = json!({"secretKeyRef": {"name": name(claim), "key": SECRET_KEY}});
-        container["env"] = json!([{"name": ACCESS_VARIABLE, "valueFrom": source}]);
+        let variable = |key| json!({"name": key, "valueFrom": {"secretKeyRef": {"name": name(claim), "key": key}}});
+        container["env"] = self.access.keys().map(variable).collect();
         // The upload buffers packs, and tar sorts each directory in memory.
         container["resources"]["limits"]["memory"] = json!("1Gi");
         Ok(from_value(pod)?)
@@ -200,16 +208,15 @@ impl<'a> Runner<'a> {
     async fn ensure_secret(&self, claim: &Claim, pod: &Pod) -> Result<(), Error> {
         let secrets = self.cluster.within::<Secret>(&claim.namespace);
         if let Some(secret) = self.cluster.get(&secrets, &name(claim)).await? {
-            let stored = secret.data.as_ref().and_then(|data| data.get(SECRET_KEY));
             let is_owned = secret.owner_references().iter().any(|owner| Some(&owner.uid) == pod.metadata.uid.as_ref());
-            if is_owned && stored.is_some_and(|stored| stored.0 == self.access.as_bytes()) {
+            if is_owned && secret.data.as_ref() == Some(&self.access) {
                 return Ok(());
             }
             self.cluster.delete(&secrets, &secret).await?;
         }
         let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": pod.name_any(), "uid": pod.uid()});
         let metadata = json!({"name": name(claim), "labels": {LABEL: claim.hash()}, "ownerReferences": [owner]});
-        let secret = from_value(json!({"metadata": metadata, "stringData": {SECRET_KEY: self.access}}))?;
+        let secret = from_value(json!({"metadata": metadata, "data": self.access}))?;
         self.cluster.create(&secrets, &secret, false).await
     }
 

@@ -30,8 +30,11 @@ pub use self::survey::Tree;
 use self::tasks::Work;
 use crate::report::{Failure, Reporter};
 
-/// The environment variable that holds an [`Access`] as JSON.
-pub const ACCESS_VARIABLE: &str = "MOVER_REPOSITORY";
+/// The environment variables that hold an [`Access`] as JSON, in parts. Linux limits each to 128 KiB, and a
+/// bundle of CA certificates can be larger.
+pub fn access_variables() -> impl Iterator<Item = String> {
+    (0..9).map(|part| format!("MOVER_REPOSITORY_{part}"))
+}
 
 /// What an export holds. It is stored in the repository, so its fields are part of the format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
