@@ -68,6 +68,10 @@ done
 check "the larger clone fills its claim" file_system_exceeds clone 2800
 eventually 60 "a restore into a plain class is refused" has_event mismatched 'encrypted must be the same'
 
+check "a pod asks for the raw device read-only" apply eval 'csi_block_pod reader block | sed "s/claimName: block/&, readOnly: true/"'
+eventually 120 "it runs" pod_is_ready "$NS" reader
+check "it has the marker" has_marker reader /dev/data block
+
 check "the pods are deleted" k delete pods --all --timeout=180s
 eventually 90 "their dm-crypt devices are removed" no_mapping_is_left
 check "the passphrase is replaced by a wrong one" set_secret passphrase=wrong

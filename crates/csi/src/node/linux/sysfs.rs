@@ -77,10 +77,14 @@ fn holder(path: &Path) -> Option<Holder> {
     Some(Holder { name: attribute(path, "dm/name").or_else(|| file_name(path))?, multipath })
 }
 
-/// The backing path loses its `/dev` prefix when the container that opened it exits.
+/// losetup opens a dm-crypt device by its path in `/dev/mapper`. The backing path loses its `/dev` prefix
+/// when the container that opened it exits.
 fn is_view(device: &Path, disk: &str) -> bool {
-    attribute(device, "loop/backing_file")
-        .is_some_and(|file| file == format!("/dev/{disk}") || file == format!("/{disk}"))
+    let is_own = |path: &str| match path.strip_prefix("/mapper/") {
+        Some(name) => attribute(&Path::new("/sys/block").join(disk), "dm/name").as_deref() == Some(name),
+        None => path.strip_prefix('/') == Some(disk),
+    };
+    attribute(device, "loop/backing_file").is_some_and(|file| is_own(file.strip_prefix("/dev").unwrap_or(&file)))
         && attribute(device, "ro").is_some_and(|flag| flag == "1")
 }
 
