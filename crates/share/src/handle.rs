@@ -4,8 +4,8 @@
 //! because one node can be both the server and a client.
 
 const SERVER_SUFFIX: &str = ":nfs";
-/// Starts the CHAP user of a server's attachment.
-pub const SERVER_USER_PREFIX: &str = "csi-nfs-";
+/// Starts the CHAP user of a server's attachment. A UUID follows, and targets accept only 36 bytes.
+pub const SERVER_USER_PREFIX: &str = "nfs-";
 
 /// The handle through which the server mounts the volume.
 pub fn of_server(volume: &str) -> String {

@@ -1,6 +1,6 @@
 /* Uses a POSIX lock on one file, which stays open. Any error ends the program.
  *
- *   locker append FILE NAME   appends "begin NAME N" and "end NAME N" under the lock, again and again
+ *   locker append FILE NAME   appends "begin NAME N" and "end NAME N" under the lock, in a loop
  *   locker hold FILE NAME     the same, but never releases the lock
  *   locker steal FILE NAME    tries to take the lock, and fails if it gets it
  *

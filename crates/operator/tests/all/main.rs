@@ -18,5 +18,6 @@ mod rebalance;
 mod restoring;
 mod rewind;
 mod scale_down;
+mod shares;
 mod support;
 mod witness;

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use tokio::net::TcpSocket;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
@@ -38,12 +38,12 @@ pub(super) async fn start(options: &Options, state: &Path, device_cache: &Path) 
     let mut child = child.map_err(|error| Error::Io("run ganesha.nfsd, which only the NFS image has", error))?;
     let responds = async {
         while ping().await.is_err() {
-            sleep(Duration::from_millis(50)).await;
+            sleep(Duration::from_millis(100)).await;
         }
     };
     tokio::select! {
         error = exit(&mut child) => return Err(error),
-        result = timeout(HANG_TIMEOUT, responds) => result.map_err(|_| Error::Timeout("nfs-ganesha to start"))?,
+        result = timeout(HANG_TIMEOUT, responds) => result.map_err(|_| Error::Timeout("nfs-ganesha to export the volume"))?,
     }
     Ok(child)
 }
@@ -69,13 +69,25 @@ async fn exit(child: &mut Child) -> Error {
     child.wait().await.map_or_else(|error| Error::Io("wait for nfs-ganesha", error), Error::Exited)
 }
 
-/// Calls the NULL procedure of NFS version 4 (RFC 5531, sections 9 and 11).
+/// Asks for the export's root, because nfs-ganesha also runs if it could not open the export. Clients
+/// would then get errors instead of waiting. NFS 4.0 needs no session for this (RFC 5531 and RFC 7530).
 async fn ping() -> io::Result<()> {
-    const CALL: [u32; 11] = [1 << 31 | 40, 1, 0, 2, 100_003, 4, 0, 0, 0, 0, 0];
+    // Record mark, xid, CALL, RPC version, NFS, its version, COMPOUND.
+    const HEADER: [u32; 7] = [1 << 31 | 76, 1, 0, 2, 100_003, 4, 1];
+    // AUTH_SYS as root, and no verifier.
+    const CREDENTIALS: [u32; 9] = [1, 20, 0, 0, 0, 0, 0, 0, 0];
+    // No tag, minor version 0, one operation: PUTROOTFH.
+    const COMPOUND: [u32; 4] = [0, 0, 1, 24];
     let call = async {
-        let mut stream = TcpStream::connect(ADDRESS).await?;
-        stream.write_all(CALL.map(u32::to_be_bytes).as_flattened()).await?;
-        stream.read_exact(&mut [0; 28]).await.map(drop)
+        let socket = TcpSocket::new_v4()?;
+        socket.bind((Ipv4Addr::new(127, READERS, 0, 0), 0).into())?;
+        let mut stream = socket.connect(ADDRESS).await?;
+        let words = HEADER.iter().chain(&CREDENTIALS).chain(&COMPOUND);
+        stream.write_all(&words.flat_map(|word| word.to_be_bytes()).collect::<Vec<u8>>()).await?;
+        // After the record mark, xid and REPLY, everything up to the NFS status is 0 on success.
+        let mut reply = [0; 32];
+        stream.read_exact(&mut reply).await?;
+        if reply[12..] == [0; 20] { Ok(()) } else { Err(io::Error::other("the export is not available")) }
     };
     timeout(PING_INTERVAL, call).await?
 }
@@ -94,14 +106,14 @@ fn configuration(options: &Options, state: &Path) -> String {
 }}
 NFS_KRB5 {{ Active_krb5 = false; }}
 NFSv4 {{
-    Minor_Versions = 1;
+    Minor_Versions = 0, 1;
     Server_Owner = "{uid}"; Server_Scope = "{uid}";
     Lease_Lifetime = {LEASE_SECONDS}; Grace_Period = {GRACE_SECONDS};
     RecoveryBackend = fs; RecoveryRoot = "{state}";
     Only_Numeric_Owners = true; UseGetpwnam = true;
     PNFS_MDS = false; PNFS_DS = false;
 }}
-LOG {{ Components {{ DBUS = FATAL; }} }}
+LOG {{ Components {{ DBUS = FATAL; NFS_CB = FATAL; TIRPC = WARN; THREAD = WARN; }} }}
 EXPORT {{
     Export_Id = 1; Path = "{export}"; Pseudo = "/";
     Protocols = 4; Transports = TCP; SecType = sys; Squash = No_Root_Squash; Access_Type = None;

@@ -123,6 +123,7 @@ impl DataPlane for Mutex<Storage> {
     async fn replace_attachments(&self, _: &str, request: ReplaceRequest) -> Result<HashMap<String, String>, Status> {
         let mut storage = self.lock().unwrap();
         assert_eq!(request.version, storage.version);
+        assert!(request.users.iter().all(|user| user.len() <= 36), "a target refuses longer names");
         (storage.version, storage.users) = (request.version + 1, request.users);
         Ok(storage.users.iter().map(|user| (user.clone(), format!("secret-{user}"))).collect())
     }

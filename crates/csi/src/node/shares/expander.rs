@@ -28,7 +28,8 @@ pub(in crate::node) async fn expand_servers(volumes: Api<CStorVolume>, runner: &
     loop {
         sleep(POLL).await;
         let sessions = runner.inspect("/nfs/servers", |host| host.sessions(None)).await.unwrap_or_default();
-        let served = sessions.iter().filter(|session| session.logged_in && is_server_user(&session.user));
+        let served =
+            sessions.iter().filter(|session| session.logged_in && session.is_csi() && is_server_user(&session.user));
         let expand = async |volume: VolumeId| {
             let result = timeout(EXPAND_TIMEOUT, expand_if_grown(&volumes, runner, &volume)).await;
             if let Err(error) = result.unwrap_or_else(|_| Err(Fault::Timeout("the expansion".into()))) {
