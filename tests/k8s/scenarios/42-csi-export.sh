@@ -92,6 +92,8 @@ cstor_volume() { echo "{apiVersion: cstor.openebs.io/v1, kind: CStorVolume, meta
 
 # ---- the old cluster ----
 
+# Helm leaves the CRDs of earlier scenarios behind.
+check "Ballast's CRDs are deleted" kubectl delete --ignore-not-found --timeout=60s -f "$K8S_DIR/../../charts/ballast/crds"
 check "Ballast is not installed" prints '' kubectl get crds cstorpools.openebs.io --ignore-not-found -o name
 check "the client is installed" database_client_install
 check "the image is built and loaded" database_image_load mysql uml1

@@ -74,7 +74,8 @@ pub(super) async fn hand_over(cluster: &Cluster, record: &Record, volume: &Persi
     let holder = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.name.as_ref());
     if holder != Some(&claim.name) || cluster.get(&claims, &claim.name).await?.is_none() {
         let reference = json!({"namespace": claim.namespace, "name": claim.name, "uid": null, "resourceVersion": null});
-        patch(cluster, volume, json!({"spec": {"claimRef": reference, "accessModes": claim.access_modes}})).await?;
+        patch(cluster, volume, json!({"spec": {"claimRef": reference, "accessModes": claim.attachable_modes()}}))
+            .await?;
     }
     cluster.create(&claims, &final_claim(record, volume)?, false).await?;
     let is_bound = async || {

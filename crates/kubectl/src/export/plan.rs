@@ -39,6 +39,8 @@ pub(super) struct Plan<'a> {
     pub(super) class: String,
     /// Of the volume, in bytes. The PVC keeps its request, so that its manifest still applies.
     pub(super) size: u64,
+    /// Whether the application gets a device with 4096-byte sectors, and not 512-byte ones.
+    pub(super) has_large_sectors: bool,
 }
 
 /// Tells one export of a claim from all others, also from those in other repositories.
@@ -78,6 +80,12 @@ impl<'a> Plan<'a> {
                 "{name} is not a StorageClass of Ballast's CSI driver; create it, or add --class or --class-map"
             ));
         };
+        let is_template = |value: &str| value.contains("${pvc.name}") || value.contains("${pvc.annotations");
+        if let Some((key, _)) = class.parameters.iter().flatten().find(|(_, value)| is_template(value)) {
+            return refuse(format!(
+                "parameter {key} of class {name} would refer to the temporary PVC; use another class"
+            ));
+        }
         let is_free = |volume: &&PersistentVolume| {
             volume
                 .spec
@@ -93,7 +101,7 @@ impl<'a> Plan<'a> {
         let mut parameters = class.parameters.iter().flatten();
         let is_encrypted = parameters.any(|(key, value)| fold(key) == "encrypted" && text::flag(value) == Some(true));
         let size = volume_size(record, is_encrypted, arguments.min_size.unwrap_or(0));
-        Ok(Self { record, class: name.clone(), size })
+        Ok(Self { record, class: name.clone(), size, has_large_sectors: is_encrypted && record.claim.is_block })
     }
 
     /// The PVC that is filled. No application knows its name, and no selector matches it.
@@ -138,7 +146,7 @@ pub(super) fn final_claim(record: &Record, volume: &PersistentVolume) -> Result<
         "spec": {
             "volumeName": volume.name_any(),
             "storageClassName": volume.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref()),
-            "accessModes": claim.access_modes,
+            "accessModes": claim.attachable_modes(),
             "volumeMode": volume_mode(record),
             "resources": {"requests": {"storage": exact_quantity(claim.request.max(1))}},
         },

@@ -96,6 +96,8 @@ fn judge(inventory: &Inventory, kind: Kind, object: &DynamicObject) -> Option<Fi
     const SNAPSHOT: &str =
         "snapshots are not exported; create a PVC from it and export that if you need it, then delete it";
     let (name, spec) = (title(object), &object.data["spec"]);
+    let is_its_volume =
+        |volume: &PersistentVolume| volume.metadata.name == object.metadata.name && depends_on_cstor(volume);
     match kind {
         Kind::SnapshotContent if spec["driver"] == DRIVER => {
             let text = |field: &str| spec["volumeSnapshotRef"][field].as_str().unwrap_or_default();
@@ -103,7 +105,7 @@ fn judge(inventory: &Inventory, kind: Kind, object: &DynamicObject) -> Option<Fi
             Some(finding(true, object, SNAPSHOT))
         }
         Kind::LegacySnapshot => Some(finding(true, format!("legacy VolumeSnapshot {name}"), SNAPSHOT)),
-        Kind::Volume if inventory.volumes.iter().all(|volume| volume.metadata.name != object.metadata.name) => {
+        Kind::Volume if !inventory.volumes.iter().any(is_its_volume) => {
             let detail = "has no PersistentVolume; create one with a PVC and export that, or delete it";
             Some(finding(true, format!("CStorVolume {name}"), detail))
         }

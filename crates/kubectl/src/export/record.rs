@@ -58,6 +58,15 @@ pub(super) struct Claim {
 }
 
 impl Claim {
+    /// The CSI attacher refuses ReadWriteOnce with ReadOnlyMany, unless there is also ReadWriteMany.
+    pub(super) fn attachable_modes(&self) -> Vec<&str> {
+        let mut modes: Vec<&str> = self.access_modes.iter().map(String::as_str).collect();
+        if modes.contains(&"ReadWriteOnce") && !modes.contains(&"ReadWriteMany") {
+            modes.retain(|mode| *mode != "ReadOnlyMany");
+        }
+        modes
+    }
+
     pub(super) fn of(claim: &PersistentVolumeClaim, namespace: &Namespace) -> Self {
         let spec = claim.spec.clone().unwrap_or_default();
         let request = spec.resources.and_then(|resources| resources.requests);

@@ -153,6 +153,9 @@ impl Restore {
         }
         let plan = Plan::new(record, self, &cluster.list(&cluster.all(), "", |_| true).await?, &volumes)?;
         detail += &format!("; class {}, {}", plan.class, size(Some(plan.size)));
+        if plan.has_large_sectors {
+            detail += "; warning: this class has 4096-byte sectors, which breaks a partition table for 512-byte ones";
+        }
         if self.dry_run {
             return Ok((State::Planned, detail));
         }

@@ -1,8 +1,8 @@
 //! Runs one task in a pod until it has an outcome.
 //!
-//! A pod that is found running with the same task is adopted. One that has ended unobserved is run again,
-//! because its result may be out of date. The Secret with the repository's keys belongs to the pod, and is
-//! deleted as soon as the container has started.
+//! A pod that is found running with the same task is adopted if [`is_adoptable`] allows. One that has ended
+//! unobserved is run again, because its result may be out of date. The Secret with the repository's keys belongs
+//! to the pod, and is deleted as soon as the container has started.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -93,8 +93,8 @@ impl<'a> Runner<'a> {
         guard: &dyn Fn() -> Result<(), Error>,
     ) -> Result<T, Error> {
         let wanted = self.manifest(claim, mounted, task)?;
-        let result = self.follow(claim, &wanted, guard).await;
-        // The pod goes on while the API server is unreachable, and the next run adopts it.
+        let result = self.follow(claim, &wanted, is_adoptable(claim, task), guard).await;
+        // The pod goes on while the API server is unreachable, and the next run may adopt it.
         if !matches!(result, Err(Error::Request { code: None, .. })) {
             let removed = self.remove(claim).await;
             if result.is_ok() {
@@ -114,7 +114,13 @@ impl<'a> Runner<'a> {
         }
     }
 
-    async fn follow(&self, claim: &Claim, wanted: &Pod, guard: &dyn Fn() -> Result<(), Error>) -> Result<Value, Error> {
+    async fn follow(
+        &self,
+        claim: &Claim,
+        wanted: &Pod,
+        may_adopt: bool,
+        guard: &dyn Fn() -> Result<(), Error>,
+    ) -> Result<Value, Error> {
         let (cluster, name) = (self.cluster, name(claim));
         let pods = cluster.within::<Pod>(&claim.namespace);
         let (mut attempts, mut observed, mut started) = (0, None, None);
@@ -132,8 +138,9 @@ impl<'a> Runner<'a> {
             };
             let mut state = state(&pod);
             let has_ended = matches!(state, State::Succeeded(_) | State::Failed(_));
-            let is_stale =
-                pod.annotations().get(TASK) != wanted.annotations().get(TASK) || (has_ended && observed != pod.uid());
+            let is_stale = pod.annotations().get(TASK) != wanted.annotations().get(TASK)
+                || (has_ended && observed != pod.uid())
+                || (attempts == 0 && !may_adopt);
             if is_stale || pod.metadata.deletion_timestamp.is_some() {
                 cluster.delete(&pods, &pod).await?;
                 state = State::Blocked(String::from("an earlier pod is being deleted"));
@@ -227,6 +234,12 @@ impl<'a> Runner<'a> {
             None => Ok(()),
         }
     }
+}
+
+/// Between two commands nothing watches the claim, so an application may have changed what a pod had already read.
+/// Only the export of a file system ends with a check for that.
+fn is_adoptable(claim: &Claim, task: &Task) -> bool {
+    matches!(task, Task::Restore { .. }) || (matches!(task, Task::Export { .. }) && !claim.is_block)
 }
 
 /// Of the pod and its Secret.

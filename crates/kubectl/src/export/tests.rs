@@ -1,6 +1,12 @@
 //! Names, records, the preflight and the plan. Scenario 42 runs the commands.
 
+use std::time::Duration;
+
+use ballast_apisim::ApiSim;
+use ballast_backup::{Location, Settings};
+use ballast_mover::export::Task;
 use clap::{Args, FromArgMatches};
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::storage::v1::StorageClass;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -10,8 +16,10 @@ use super::inventory::{Inventory, Kind, Listed};
 use super::plan::{Plan, final_claim, volume_size};
 use super::preflight::left_behind;
 use super::record::{Claim, Name, Record, newest};
+use super::runner::Runner;
 use super::{Export, Restore};
 use crate::error::Error;
+use crate::mover::cluster::Cluster;
 
 const GIB: u64 = 1 << 30;
 
@@ -101,6 +109,19 @@ fn all_data_of_cstor_without_an_export_blocks_its_removal() {
     let expected =
         ["PersistentVolume legacy", "VolumeSnapshotContent own of shop/s", "CStorVolume orphan", "forbidden"];
     assert_eq!(blockers(&inventory, &["csi"]), expected);
+
+    // Another driver's PersistentVolume has its name.
+    inventory.others = vec![listed(Kind::Volume, json!([{"metadata": {"name": "local"}}]))];
+    assert_eq!(blockers(&inventory, &["csi"]), ["PersistentVolume legacy", "CStorVolume local"]);
+}
+
+#[test]
+fn restored_claim_has_access_modes_that_can_be_attached() {
+    let mut claim = record(Value::Null).claim;
+    claim.access_modes = vec!["ReadOnlyMany".into()];
+    assert_eq!(claim.attachable_modes(), ["ReadOnlyMany"]);
+    claim.access_modes.push("ReadWriteOnce".into());
+    assert_eq!(claim.attachable_modes(), ["ReadWriteOnce"]);
 }
 
 #[test]
@@ -137,6 +158,56 @@ fn class_must_be_ballasts_and_have_no_available_volume() {
     assert_eq!(plan("--class a --class-map other=b", &[]).unwrap(), "a");
     let available = [from_value(json!({"metadata": {"name": "kept"}, "spec": {"storageClassName": "a"}})).unwrap()];
     assert_eq!([plan("", &[]), plan("--class c", &[]), plan("--class a", &available)], [None, None, None]);
+}
+
+fn class_with(parameters: Value) -> [StorageClass; 1] {
+    let class = json!({"metadata": {"name": "cstor"}, "provisioner": "cstor.csi.openebs.io", "parameters": parameters});
+    [from_value(class).unwrap()]
+}
+
+#[test]
+fn class_that_uses_the_claims_name_is_refused() {
+    for (secret, is_accepted) in
+        [("${pvc.name}", false), ("${pvc.annotations['key']}", false), ("${pvc.namespace}", true)]
+    {
+        let classes = class_with(json!({"csi.storage.k8s.io/node-stage-secret-name": secret}));
+        assert_eq!(Plan::new(&record(Value::Null), &arguments::<Restore>(""), &classes, &[]).is_ok(), is_accepted);
+    }
+}
+
+#[test]
+fn only_an_encrypted_block_volume_has_large_sectors() {
+    for (files, encrypted, expected) in
+        [(Value::Null, "true", true), (Value::Null, "false", false), (tree(1, 1), "true", false)]
+    {
+        let (record, classes) = (record(files), class_with(json!({"encrypted": encrypted})));
+        assert_eq!(Plan::new(&record, &arguments::<Restore>(""), &classes, &[]).unwrap().has_large_sectors, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pod_that_could_miss_a_write_between_two_commands_is_replaced() {
+    let (files, device) = (record(tree(1, 1)), record(Value::Null));
+    let export: Task = from_value(json!({"export": {"backup": "a", "record": "b", "claim": "c", "uid": "1"}})).unwrap();
+    let check = Task::Check(files.data.clone());
+    for (claim, task, is_adopted) in
+        [(&files.claim, &check, false), (&device.claim, &export, false), (&files.claim, &export, true)]
+    {
+        let sim = ApiSim::new(1);
+        sim.namespace("shop").unwrap();
+        let cluster = Cluster { client: sim.client("plugin"), request_timeout: Duration::from_secs(10) };
+        let (pods, notify) = (arguments::<Export>("").pods, |_: &str| {});
+        let settings = Settings::new(Location::parse("s3://bucket/prefix").unwrap());
+        let runner = Runner::new(&cluster, &pods, String::from("ballast"), settings, &notify).unwrap();
+        let (mut uids, guard) = (Vec::new(), || Ok::<(), Error>(()));
+        for _ in 0..2 {
+            // The timeout stands for a kill of the command.
+            let run = runner.run::<Value>(claim, "db", task, &guard);
+            assert!(tokio::time::timeout(Duration::from_secs(5), run).await.is_err());
+            uids.push(sim.list::<Pod>().remove(0).metadata.uid);
+        }
+        assert_eq!(uids[0] == uids[1], is_adopted, "{task:?}");
+    }
 }
 
 proptest! {
