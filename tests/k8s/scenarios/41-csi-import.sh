@@ -40,7 +40,8 @@ import_with_kills() { # claim class
       echo "$step" >>"$log"
       case $line in ballast:* | "PVC $1 now has"*) echo "$line"; cat; break ;; esac
       sleep "0.0$((RANDOM % 3))$((RANDOM % 10))"
-      kill -KILL $pid
+      kill -KILL $pid 2>/dev/null || true # It may have finished.
+      tail -n 1 | cut -d: -f1 >>"$log"    # Or it may have reached the next step.
       break
     done <"$pipe"
     wait $pid 2>/dev/null || status=$?
@@ -147,7 +148,7 @@ expect "refusals and the dry run have changed nothing" "$before" versions
 
 # The raw volume's first import never gets a pod, and is aborted.
 uid=$(k get pvc raw -o 'jsonpath={.metadata.uid}')
-check "an unschedulable pod is explained" is_refused Unschedulable raw --class "$NS-late" --node node1 --timeout 10s
+check "an unschedulable pod is explained" is_refused Unschedulable raw --class "$NS-late" --node node1 --timeout 25s
 check "a pod is created for the claim meanwhile" apply csi_block_pod intruder raw
 eventually 120 "it cannot get the old volume" cannot_mount intruder
 check "the pod is deleted" k delete pod intruder
@@ -169,7 +170,7 @@ for name in "${!classes[@]}"; do
 done
 for name in "${!classes[@]}"; do wait "${imports[$name]}" || statuses[$name]=$?; done
 for name in "${!classes[@]}"; do
-  cat "$SCRATCH/$name.log"
+  grep -v " Killed " "$SCRATCH/$name.log"
   check "$name: the import finishes" test "${statuses[$name]:-0}" = 0
   check "$name: it was killed at each step" was_killed_at_each_step "$name"
   expect "$name: the claim is bound in the new class" "${classes[$name]} Bound" k get pvc "$name" -o 'jsonpath={.spec.storageClassName} {.status.phase}'

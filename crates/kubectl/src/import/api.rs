@@ -110,6 +110,18 @@ impl Target {
         self.patch(old, json!({"metadata": {"labels": {KEY: id}, "annotations": {KEY: text}}, "spec": spec})).await
     }
 
+    /// Kubernetes binds an existing volume in preference to a new one, and the copy erases its destination.
+    pub(super) async fn check_no_unclaimed_volume(&self, class: &str) -> Result<(), Error> {
+        let is_unclaimed = |volume: &PersistentVolume| {
+            let spec = volume.spec.as_ref();
+            spec.is_some_and(|spec| spec.claim_ref.is_none() && spec.storage_class_name.as_deref() == Some(class))
+        };
+        match self.cluster.list(&self.cluster.all::<PersistentVolume>(), "", is_unclaimed).await?.pop() {
+            Some(volume) => Err(Problem::UnclaimedVolume(volume.name_any()).into()),
+            None => Ok(()),
+        }
+    }
+
     /// Asks whether a quota, Pod Security or a webhook would refuse the object.
     pub(super) async fn admit<K: Object>(&self, api: &Api<K>, object: &K) -> Result<(), Error> {
         // A webhook with side effects refuses every dry run with 400.

@@ -45,6 +45,11 @@ pub(super) fn begin(
         return Err(Problem::TemplateInClass(key.clone()));
     }
     replaceable(claim)?;
+    let modes = claim.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default();
+    let has_mode = |wanted: &str| modes.iter().any(|mode| mode == wanted);
+    if has_mode("ReadWriteOnce") && has_mode("ReadOnlyMany") && !has_mode("ReadWriteMany") {
+        return Err(Problem::AccessModes);
+    }
     let parameters = class.parameters.iter().flatten().map(|(key, value)| (key.clone(), value.clone())).collect();
     let parameters = Parameters::parse(&parameters).map_err(|error| Problem::BadClass(error.to_string()))?;
     let header = if parameters.encrypted { LUKS_HEADER } else { 0 };
@@ -73,6 +78,12 @@ pub(super) fn begin(
     };
     let least = if record.is_block() { whole } else { request };
     if record.size < least { Err(Problem::TooSmall(exact_quantity(least))) } else { Ok(record) }
+}
+
+/// On another node a hostPath is an empty directory, whose copy would pass verification.
+pub(super) fn located(old: &PersistentVolume, node: Option<&str>) -> Result<(), Problem> {
+    let needs_node = old.spec.as_ref().is_some_and(|spec| spec.host_path.is_some() && spec.node_affinity.is_none());
+    if needs_node && node.is_none() { Err(Problem::UnknownNode) } else { Ok(()) }
 }
 
 pub(super) fn replaceable(claim: &PersistentVolumeClaim) -> Result<(), Problem> {

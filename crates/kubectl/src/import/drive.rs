@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::api::Target;
 use super::args::Import;
+use super::check;
 use super::objects::{self, POD_FLAGS, rebind};
 use super::plan::{Step, World};
 use super::problem::Problem;
@@ -155,13 +156,20 @@ impl<'a> Driver<'a> {
         let (cluster, claims, name) = (&target.cluster, target.claims(), &target.name);
         self.show(title(world, &step));
         match step {
-            Step::CreateStaging => cluster.create(&claims, &objects::staging_claim(record)?, false).await,
+            Step::CreateStaging => {
+                target.check_no_unclaimed_volume(&record.class).await?;
+                cluster.create(&claims, &objects::staging_claim(record)?, false).await
+            }
             Step::Fence(next) => {
                 target.admit(&claims, &objects::source_claim(record, old)).await?;
                 target.save(old, Some(&next), rebind(&record.source_name(), None)).await.map(drop)
             }
             Step::CreateSource => cluster.create(&claims, &objects::source_claim(record, old), false).await,
             Step::StartPod => {
+                check::located(old, self.args.pod.node.as_deref())?;
+                if world.new.is_none() {
+                    target.check_no_unclaimed_volume(&record.class).await?;
+                }
                 let pod = objects::pod(record, world.staging.as_ref(), self.image, &self.args.pod)?;
                 cluster.create(&target.pods(), &pod, false).await
             }

@@ -158,6 +158,8 @@ impl Run<'_> {
         let class =
             cluster.get(&cluster.all::<StorageClass>(), class).await?.ok_or_else(|| missing("StorageClass", class))?;
         let record = check::begin(&claim, &old, &class, self.args.size)?;
+        check::located(&old, self.args.pod.node.as_deref())?;
+        self.target.check_no_unclaimed_volume(&record.class).await?;
         check::unused(&pods_of(cluster, namespace, name).await?)?;
         self.target.admit(&self.target.claims(), &objects::staging_claim(&record)?).await?;
         self.target.admit(&self.target.pods(), &objects::pod(&record, None, image, &self.args.pod)?).await?;
@@ -171,7 +173,12 @@ impl Run<'_> {
             if record.phase == Phase::Swapping {
                 return Err(Problem::TooLate.into());
             }
-            if self.target.save(&old, Some(&record.at(Phase::Aborting)), json!({})).await? {
+            let mut next = record.at(Phase::Aborting);
+            if record.phase == Phase::Preparing {
+                // The import has not changed the policy yet, but the user may have.
+                objects::policy(&old).clone_into(&mut next.old_policy);
+            }
+            if self.target.save(&old, Some(&next), json!({})).await? {
                 Driver::new(&self.target, self.args, "", self.say).run(&old.name_any()).await?;
                 let line = format!(
                     "The import was aborted. PersistentVolume {} belongs to PVC {}.",

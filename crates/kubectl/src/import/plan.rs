@@ -17,6 +17,9 @@ use super::problem::Problem;
 use super::record::{Phase, Record};
 use crate::mover::state::{State, state};
 
+/// Between two API servers.
+const CLOCK_SKEW_SECONDS: i64 = 10;
+
 pub(super) struct World {
     pub(super) old: PersistentVolume,
     pub(super) record: Record,
@@ -80,6 +83,14 @@ impl World {
         is_for(volume, &self.record.namespace(), claim)
     }
 
+    /// An existing volume that Kubernetes has bound to the staging claim. It may have data.
+    fn reused(&self) -> Option<&PersistentVolume> {
+        let claimed_at = self.staging.as_ref()?.creation_timestamp()?.0.as_second();
+        self.new
+            .as_ref()
+            .filter(|new| new.creation_timestamp().is_some_and(|at| at.0.as_second() + CLOCK_SKEW_SECONDS < claimed_at))
+    }
+
     fn wait_for_users(&self) -> Result<Option<Step<'_>>, Problem> {
         unused(&self.users)?;
         Ok(self.users.first().map(|pod| Step::Wait(format!("pod {} to terminate", pod.name_any()), None)))
@@ -115,6 +126,9 @@ impl World {
             return Ok(Step::Wait(format!("PVC {} to bind", source.name_any()), Some(source)));
         }
         let Some(pod) = self.mover() else {
+            if let Some(volume) = self.reused() {
+                return Err(Problem::ReusedVolume(volume.name_any()));
+            }
             // A pod may have mounted the old volume just before the fence. A fresh mount also has no cached data.
             let detach = |node| Step::Wait(format!("the volumes to be detached from {node}"), None);
             return Ok(self.wait_for_users()?.or(self.attached_to.as_ref().map(detach)).unwrap_or(Step::StartPod));
@@ -182,6 +196,7 @@ impl World {
         // A class that retains its volumes would leave the partial copy behind.
         if let Some(new) =
             self.new.as_ref().filter(|new| policy(new) != DELETE && self.belongs_to(new, &record.staging_name()))
+            && self.reused().is_none()
         {
             return Step::SetPolicy(new, DELETE);
         }

@@ -24,6 +24,17 @@ pub(super) enum Problem {
     NoSize,
     #[error("the PVC has the finalizer {0}, which would keep it from being replaced")]
     Finalizer(String),
+    #[error("the old volume is a hostPath without node affinity; pass --node with the node that has its data")]
+    UnknownNode,
+    #[error(
+        "PersistentVolume {0} of the class has no claim, so the import could bind and erase it. Reserve it with a \
+         claimRef, or delete it"
+    )]
+    UnclaimedVolume(String),
+    #[error("Kubernetes has bound the existing PersistentVolume {0}, which the copy would erase; abort the import")]
+    ReusedVolume(String),
+    #[error("the PVC is both ReadWriteOnce and ReadOnlyMany, and Kubernetes cannot attach such a CSI volume")]
+    AccessModes,
     #[error("the PVC is in use by pod {0}; stop it")]
     InUse(String),
     #[error("pod {0} has finished, but would keep the PVC from being replaced; delete it")]

@@ -135,8 +135,8 @@ impl Shop {
         let name = format!("plugin-{}", self.runs.replace(self.runs.get() + 1));
         let connection = self.sim.connect(&name);
         self.sim.fault(Fault::nth(nth.saturating_add(1)).writes().from(&name).freeze());
-        let Line { options, import } =
-            Line::parse_from(["import", "data", "-nshop", "--image=ballast", "--timeout=20s", flag]);
+        let line = format!("import data -nshop --image=ballast --timeout=20s {flag}");
+        let Line { options, import } = Line::parse_from(line.split(' '));
         let controllers = async {
             while !connection.is_frozen() {
                 tokio::time::sleep(Duration::from_millis(700)).await;
@@ -273,4 +273,73 @@ async fn refusals_change_nothing() {
     shop.start_user();
     assert_has(&shop.error(IMPORT).await, &["in use by pod db"]);
     assert!(shop.ran.borrow().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_host_path_without_affinity_needs_a_node_in_every_run() {
+    let (shop, on_node) = (Shop::new(), "--class=fast --node=a");
+    let set_path = |old: &mut PersistentVolume| {
+        old.spec.get_or_insert_default().host_path = object(json!({"path": "/data"}));
+    };
+    shop.sim.edit("", "old", set_path).unwrap();
+    assert_has(&shop.error(IMPORT).await, &["pass --node"]);
+    assert_eq!(shop.summary(), BEFORE);
+    assert!(shop.run_until(on_node, 3).await.is_none());
+    assert_has(&shop.error(IMPORT).await, &["pass --node"]);
+    assert!(shop.ran.borrow().is_empty());
+    shop.run(on_node).await.unwrap();
+    assert_eq!(shop.summary(), AFTER);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unclaimed_volume_of_the_class_stops_an_import() {
+    for has_begun in [false, true] {
+        let shop = Shop::new();
+        if has_begun {
+            assert!(shop.run_until(IMPORT, 1).await.is_none());
+        }
+        let kept = json!({"metadata": {"name": "kept"}, "spec": {"storageClassName": "fast"}});
+        shop.sim.insert::<PersistentVolume>(&object(kept)).unwrap();
+        assert_has(&shop.error(IMPORT).await, &["PersistentVolume kept", "has no claim"]);
+        assert_eq!(shop.sim.list::<PersistentVolumeClaim>().len(), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn access_modes_that_cannot_be_attached_are_refused() {
+    let shop = Shop::new();
+    let set_modes = |claim: &mut PersistentVolumeClaim| {
+        claim.spec.get_or_insert_default().access_modes = object(json!(["ReadWriteOnce", "ReadOnlyMany"]));
+    };
+    shop.sim.edit("shop", "data", set_modes).unwrap();
+    assert_has(&shop.error(IMPORT).await, &["ReadOnlyMany"]);
+    assert_eq!(shop.summary(), BEFORE);
+}
+
+fn retain(volume: &mut PersistentVolume) {
+    volume.spec.get_or_insert_default().persistent_volume_reclaim_policy = Some(String::from("Retain"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_abort_keeps_a_reclaim_policy_that_the_user_has_changed() {
+    let shop = Shop::new();
+    assert!(shop.run_until(IMPORT, 1).await.is_none());
+    shop.sim.edit("", "old", retain).unwrap();
+    shop.run("--abort").await.unwrap();
+    assert_eq!(json!(shop.sim.get::<PersistentVolume>("", "old"))["spec"]["persistentVolumeReclaimPolicy"], "Retain");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_existing_volume_that_binds_is_neither_erased_nor_deleted() {
+    let shop = Shop::new();
+    assert!(shop.run_until(IMPORT, 1).await.is_none());
+    let id = shop.sim.get::<PersistentVolume>("", "old").unwrap().labels()["openebs.io/import"].clone();
+    let mut kept = volume("kept", &object(json!({"metadata": {"name": format!("import-{id}-new")}})));
+    retain(&mut kept);
+    shop.sim.insert(&kept).unwrap();
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_has(&shop.error(IMPORT).await, &["existing PersistentVolume kept"]);
+    shop.run("--abort").await.unwrap();
+    assert!(shop.ran.borrow().is_empty());
+    assert!(shop.sim.get::<PersistentVolume>("", "kept").is_some());
 }

@@ -23,8 +23,13 @@ pub(super) struct Contents {
 
 impl Contents {
     pub(super) fn open(parent: BorrowedFd<'_>, name: &CStr, flags: OFlags, size: u64) -> rustix::io::Result<Self> {
-        let file = open(parent, name, flags)?;
-        let direct = if size >= CHUNK as u64 { open(parent, name, flags | OFlags::DIRECT).ok() } else { None };
+        let existing = flags.difference(OFlags::CREATE);
+        let file = match open(parent, name, flags) {
+            // fs.protected_regular refuses O_CREAT on another user's file in a sticky directory, even to root.
+            Err(Errno::ACCESS) if existing != flags => open(parent, name, existing).or(Err(Errno::ACCESS))?,
+            other => other?,
+        };
+        let direct = if size >= CHUNK as u64 { open(parent, name, existing | OFlags::DIRECT).ok() } else { None };
         Ok(Self { file, direct })
     }
 

@@ -140,6 +140,20 @@ fn work_after_the_checkpoint_is_repeated() {
     assert_eq!(volumes.difference(), None);
 }
 
+/// The kernel's refusal occurs only if the test runs as root and `fs.protected_regular` is set.
+#[test]
+fn a_copy_resumes_over_another_users_file_in_a_sticky_directory() {
+    let volumes = Volumes::new();
+    // The first checkpoint precedes every file.
+    assert!(volumes.interrupt(2));
+    fs::create_dir_all(volumes.new.join("a")).unwrap();
+    fs::write(volumes.new.join("a/large"), "").unwrap();
+    _ = std::os::unix::fs::chown(volumes.new.join("a/large"), Some(1234), None);
+    fs::set_permissions(volumes.new.join("a"), Permissions::from_mode(0o1777)).unwrap();
+    copy(&volumes.old, &volumes.new, u64::MAX, &silent()).unwrap();
+    assert_eq!(volumes.difference(), None);
+}
+
 #[test]
 fn only_a_changed_source_restarts_a_copy() {
     let volumes = Volumes::new();
