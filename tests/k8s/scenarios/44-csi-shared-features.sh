@@ -71,7 +71,7 @@ check "it writes a marker" in_pod secret 'yes secret-marker | head -c 1048576 >/
 check "so does a pod on the plain volume" in_pod one 'yes plain-marker | head -c 1048576 >/data/marker'
 check "only the plain marker is in a pool" eval 'is_in_a_pool plain-marker && ! is_in_a_pool secret-marker'
 check "the client has the NFS options" in_pod secret 'grep "/data nfs4 .*noatime.*vers=4.1.*acregmax=1,.*hard" /proc/mounts'
-check "the server has the others" on_node 'grep "mapper.* ext4 .*dirsync.*commit=4" /proc/mounts'
+check "the server has the others" on_node 'grep "^/dev/dm-.* ext4 .*dirsync.*commit=4" /proc/mounts'
 
 check "both claims grow" eval 'expand_claim data 2Gi && expand_claim secret 2Gi'
 for claim in data secret; do eventually 120 "$claim has its new size" claim_has_size $claim 2Gi; done

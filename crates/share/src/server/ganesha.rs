@@ -85,9 +85,10 @@ async fn ping() -> io::Result<()> {
         let words = HEADER.iter().chain(&CREDENTIALS).chain(&COMPOUND);
         stream.write_all(&words.flat_map(|word| word.to_be_bytes()).collect::<Vec<u8>>()).await?;
         // After the record mark, xid and REPLY, everything up to the NFS status is 0 on success.
-        let mut reply = [0; 32];
+        // The rest is read too, or closing would reset the connection, which nfs-ganesha logs.
+        let mut reply = [0; 48];
         stream.read_exact(&mut reply).await?;
-        if reply[12..] == [0; 20] { Ok(()) } else { Err(io::Error::other("the export is not available")) }
+        if reply[12..32] == [0; 20] { Ok(()) } else { Err(io::Error::other("the export is not available")) }
     };
     timeout(PING_INTERVAL, call).await?
 }

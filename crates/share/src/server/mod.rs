@@ -5,6 +5,7 @@ mod admissions;
 mod ganesha;
 mod gate;
 mod identity;
+mod journal;
 mod recovery;
 mod watchdog;
 

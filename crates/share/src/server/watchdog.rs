@@ -15,6 +15,8 @@ use rustix::io::Errno;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::journal::Journal;
+
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A probe that takes this long may be waiting for a disk that will fail.
 const STALL: Duration = Duration::from_secs(3);
@@ -40,9 +42,15 @@ impl Probes {
     }
 }
 
+struct Volume {
+    root: File,
+    journal: Journal,
+    /// Bypasses the page cache. A full volume may lack it.
+    file: Option<File>,
+}
+
 pub(super) struct Watchdog {
-    /// The export, and a file in it that bypasses the page cache. A full volume may lack that file.
-    files: Arc<(File, Option<File>)>,
+    volume: Arc<Volume>,
     probes: Probes,
 }
 
@@ -52,7 +60,9 @@ impl Watchdog {
             Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::NotFound) => None,
             result => Some(result?),
         };
-        Ok(Self { files: Arc::new((File::open(export)?, file)), probes: Probes::default() })
+        let root = File::open(export)?;
+        let journal = Journal::open(&root)?;
+        Ok(Self { volume: Arc::new(Volume { root, journal, file }), probes: Probes::default() })
     }
 
     pub(super) fn probes(&self) -> Probes {
@@ -62,9 +72,9 @@ impl Watchdog {
     /// Returns the first error. Probes only read, so they neither wait for a freeze nor fill a rewind window.
     pub(super) async fn run(self) -> io::Error {
         loop {
-            let files = self.files.clone();
+            let volume = self.volume.clone();
             self.probes.0.send_replace(Some(Instant::now()));
-            let result = tokio::task::spawn_blocking(move || probe(&files.0, files.1.as_ref())).await;
+            let result = tokio::task::spawn_blocking(move || probe(&volume)).await;
             if let Err(error) = result.unwrap_or_else(|error| Err(error.into())) {
                 return error;
             }
@@ -88,11 +98,12 @@ fn probe_file(path: &Path) -> io::Result<File> {
     Ok(rustix::fs::open(path, flags, Mode::empty())?.into())
 }
 
-fn probe(root: &File, file: Option<&File>) -> io::Result<()> {
+fn probe(Volume { root, journal, file }: &Volume) -> io::Result<()> {
+    journal.check(root)?;
     if rustix::fs::fstatvfs(root)?.f_flag.contains(StatVfsMountFlags::RDONLY) {
         return Err(Errno::ROFS.into());
     }
     let mut buffer = [0; 2 * BLOCK];
     let start = buffer.as_ptr().align_offset(BLOCK);
-    file.map_or(Ok(0), |file| file.read_at(&mut buffer[start..start + BLOCK], 0)).map(drop)
+    file.as_ref().map_or(Ok(0), |file| file.read_at(&mut buffer[start..start + BLOCK], 0)).map(drop)
 }
