@@ -17,7 +17,7 @@ use super::record::Record;
 use super::runner::LABEL;
 use crate::error::Error;
 use crate::mover::cluster::{Cluster, POLL};
-use crate::mover::handover::rename_claim;
+use crate::mover::handover::{rename_claim, reused_volume};
 
 /// On a marked PersistentVolume: the reclaim policy of its class.
 const POLICY: &str = "openebs.io/restore-reclaim-policy";
@@ -39,11 +39,17 @@ async fn wait(what: &str, is_done: impl AsyncFn() -> Result<bool, Error>) -> Res
     Ok(())
 }
 
-/// Deletes the temporary PVC, if there is one, and waits until it is gone.
+/// Deletes the temporary PVC, if there is one, and waits until it is gone. A reused volume is retained.
 pub(super) async fn delete_temporary(cluster: &Cluster, record: &Record) -> Result<(), Error> {
     let (claims, name) = (cluster.within::<PersistentVolumeClaim>(&record.claim.namespace), temporary_name(record));
     let is_gone = async || match cluster.get(&claims, &name).await? {
-        Some(claim) => cluster.delete(&claims, &claim).await.map(|()| false),
+        Some(claim) => {
+            if let Some(volume) = reused_volume(&claim) {
+                let retain = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
+                cluster.merge(&cluster.all::<PersistentVolume>(), volume, &retain).await?;
+            }
+            cluster.delete(&claims, &claim).await.map(|()| false)
+        }
         None => Ok(true),
     };
     wait(&format!("PVC {name} has been terminating"), is_gone).await

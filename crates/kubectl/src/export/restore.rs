@@ -15,6 +15,7 @@ use super::runner::{LABEL, Runner, check_repository};
 use crate::args::{Format, Options};
 use crate::error::Error;
 use crate::mover::cluster::Cluster;
+use crate::mover::handover::reused_volume;
 use crate::mover::state::warning;
 use crate::session::Output;
 use crate::text::units::size;
@@ -184,6 +185,7 @@ impl Restore {
         if cluster.get(&claims, &name).await?.is_some_and(|found: PersistentVolumeClaim| {
             found.annotations().get(PLAN) != wanted.annotations().get(PLAN)
                 || found.metadata.deletion_timestamp.is_some()
+                || reused_volume(&found).is_some()
         }) {
             runner.remove(&record.claim).await?;
             delete_temporary(cluster, record).await?;

@@ -2,7 +2,8 @@
 //!
 //! A pod that is found running with the same task is adopted if [`is_adoptable`] allows. One that has ended
 //! unobserved is run again, because its result may be out of date. The Secret with the repository's keys belongs
-//! to the pod, and is deleted as soon as the container has started.
+//! to the pod, and is deleted as soon as the container has started. The container cannot start without it, so a
+//! restore gets it only once its volume is known to be new.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use ballast_backup::Settings;
 use ballast_mover::export::{Access, Task, access_variables};
 use ballast_mover::report::Cause;
 use k8s_openapi::ByteString;
-use k8s_openapi::api::core::v1::{Pod, Secret};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret};
 use kube::ResourceExt as _;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, from_value, json};
@@ -21,6 +22,7 @@ use super::args::Pods;
 use super::record::Claim;
 use crate::error::Error;
 use crate::mover::cluster::{Cluster, POLL};
+use crate::mover::handover::reused_volume;
 use crate::mover::pod::{Mount, Mover, READ, WRITE};
 use crate::mover::state::{State, progress, progress_line, state, warning};
 use crate::text::escape;
@@ -93,7 +95,8 @@ impl<'a> Runner<'a> {
         guard: &dyn Fn() -> Result<(), Error>,
     ) -> Result<T, Error> {
         let wanted = self.manifest(claim, mounted, task)?;
-        let result = self.follow(claim, &wanted, is_adoptable(claim, task), guard).await;
+        let overwritten = matches!(task, Task::Restore { .. }).then_some(mounted);
+        let result = self.follow(claim, &wanted, overwritten, is_adoptable(claim, task), guard).await;
         // The pod goes on while the API server is unreachable, and the next run may adopt it.
         if !matches!(result, Err(Error::Request { code: None, .. })) {
             let removed = self.remove(claim).await;
@@ -118,6 +121,7 @@ impl<'a> Runner<'a> {
         &self,
         claim: &Claim,
         wanted: &Pod,
+        overwritten: Option<&str>,
         may_adopt: bool,
         guard: &dyn Fn() -> Result<(), Error>,
     ) -> Result<Value, Error> {
@@ -146,7 +150,9 @@ impl<'a> Runner<'a> {
                 state = State::Blocked(String::from("an earlier pod is being deleted"));
             } else if matches!(state, State::Blocked(_)) && started != pod.uid() {
                 observed = pod.uid();
-                self.ensure_secret(claim, &pod).await?;
+                if self.may_start(claim, overwritten).await? {
+                    self.ensure_secret(claim, &pod).await?;
+                }
             }
             let is_due = reported.elapsed() >= REPORT_INTERVAL;
             if is_due {
@@ -210,6 +216,20 @@ impl<'a> Runner<'a> {
         // The upload buffers packs, and tar sorts each directory in memory.
         container["resources"]["limits"]["memory"] = json!("1Gi");
         Ok(from_value(pod)?)
+    }
+
+    /// `overwritten` is the PVC that the pod writes to, if any.
+    async fn may_start(&self, claim: &Claim, overwritten: Option<&str>) -> Result<bool, Error> {
+        let Some(name) = overwritten else { return Ok(true) };
+        let claims = self.cluster.within::<PersistentVolumeClaim>(&claim.namespace);
+        let found = self.cluster.get(&claims, name).await?.unwrap_or_default();
+        if let Some(volume) = reused_volume(&found) {
+            return Err(Error::Export(format!(
+                "Kubernetes has bound the existing PersistentVolume {volume}, which the restore would erase. Run the \
+                 command again to retain it and get a new one"
+            )));
+        }
+        Ok(found.spec.and_then(|spec| spec.volume_name).is_some_and(|volume| !volume.is_empty()))
     }
 
     async fn ensure_secret(&self, claim: &Claim, pod: &Pod) -> Result<(), Error> {

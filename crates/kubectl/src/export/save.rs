@@ -161,17 +161,47 @@ fn outcome_of(result: Result<Outcome, Error>) -> Result<Outcome, Error> {
 }
 
 /// The claim's newest record. `None` if there is none, or if it is damaged.
-async fn earlier(repository: &Repository, name: Option<&Name>, claim: &Claim) -> Result<Option<Record>, Error> {
+pub(super) async fn earlier(
+    repository: &Repository,
+    name: Option<&Name>,
+    claim: &Claim,
+) -> Result<Option<Record>, Error> {
     let Some(name) = name else { return Ok(None) };
-    match Record::load(repository, name).await {
-        Err(Error::Repository(error)) if error.is_damage() => Ok(None),
-        // An empty PVC that a StatefulSet has recreated must not supersede the only copy.
-        Ok(record) if record.claim.uid != claim.uid => Err(Error::Export(format!(
+    let record = match Record::load(repository, name).await {
+        Err(Error::Repository(error)) if error.is_damage() => None,
+        record => Some(record?),
+    };
+    let owner = match &record {
+        Some(record) => Some(record.claim.uid.clone()),
+        None => owner_of_data(repository, name).await?,
+    };
+    // An empty PVC that a StatefulSet has recreated must not supersede the only copy.
+    if owner.is_some_and(|uid| uid != claim.uid) {
+        return Err(Error::Export(format!(
             "backup {} is the export of another PVC with this name; use another prefix, or delete that backup",
             name.record()?
-        ))),
-        record => record.map(Some),
+        )));
     }
+    Ok(record)
+}
+
+/// The UID of the claim whose data is the newest that can be read, up to this export.
+async fn owner_of_data(repository: &Repository, name: &Name) -> Result<Option<String>, Error> {
+    let backups = repository.names().await?;
+    let mut data: Vec<Name> = backups
+        .iter()
+        .filter_map(|backup| Name::parse(backup.as_str()))
+        .filter(|(found, is_record)| !is_record && found.stem == name.stem && found.number <= name.number)
+        .map(|(found, _)| found)
+        .collect();
+    data.sort_by_key(|found| found.number);
+    for found in data.iter().rev() {
+        match repository.describe(&found.data()?).await {
+            Err(error) if error.is_damage() => {}
+            backup => return Ok(backup?.snapshot.snapshot_id.split('.').next().map(str::to_owned)),
+        }
+    }
+    Ok(None)
 }
 
 fn exported_at(record: &Record) -> String {
@@ -229,7 +259,9 @@ impl Exporter<'_> {
                         if record.claim != *claim && !self.only_checks {
                             Record { claim: claim.clone(), ..record.clone() }.store(&self.repository, &next).await?;
                         }
-                        return Ok((State::Unchanged, exported_at(&record)));
+                        let is_outdated = record.claim != *claim && self.only_checks;
+                        let remark = if is_outdated { "; export it again to save later edits of the PVC" } else { "" };
+                        return Ok((State::Unchanged, exported_at(&record) + remark));
                     }
                     Verdict::Damaged(why) => (State::Damaged, why),
                     _ => (State::Changed, format!("it has changed since it was {}", exported_at(&record))),

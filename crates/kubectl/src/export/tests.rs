@@ -2,21 +2,25 @@
 
 use std::time::Duration;
 
-use ballast_apisim::ApiSim;
-use ballast_backup::{Location, Settings};
+use ballast_apisim::{ApiSim, Fault, Verb};
+use ballast_backup::volume::SnapshotInfo;
+use ballast_backup::{CreateRequest, Location, Repository, Settings};
 use ballast_mover::export::Task;
 use clap::{Args, FromArgMatches};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Secret};
 use k8s_openapi::api::storage::v1::StorageClass;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use serde_json::{Value, from_value, json};
 
+use super::handover::delete_temporary;
 use super::inventory::{Inventory, Kind, Listed};
-use super::plan::{Plan, final_claim, volume_size};
+use super::plan::{Plan, final_claim, temporary_name, volume_size};
 use super::preflight::left_behind;
 use super::record::{Claim, Name, Record, newest};
 use super::runner::Runner;
+use super::save::earlier;
+use super::usage::Usage;
 use super::{Export, Restore};
 use crate::error::Error;
 use crate::mover::cluster::Cluster;
@@ -185,6 +189,85 @@ fn only_an_encrypted_block_volume_has_large_sectors() {
     }
 }
 
+fn shop() -> (ApiSim, Cluster) {
+    let sim = ApiSim::new(1);
+    sim.namespace("shop").unwrap();
+    let cluster = Cluster { client: sim.client("plugin"), request_timeout: Duration::from_secs(10) };
+    (sim, cluster)
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_starts_only_on_a_volume_that_was_created_for_it() {
+    for is_new in [true, false] {
+        let ((sim, cluster), record) = (shop(), record(Value::Null));
+        let (pods, notify, name) = (arguments::<Export>("").pods, |_: &str| {}, temporary_name(&record));
+        let settings = Settings::new(Location::parse("s3://bucket/prefix").unwrap());
+        let runner = Runner::new(&cluster, &pods, String::from("ballast"), settings, &notify).unwrap();
+        let task = Task::Restore { summary: record.data.clone(), ignore_attributes: false };
+        let run = async || {
+            tokio::time::timeout(Duration::from_secs(5), runner.run::<Value>(&record.claim, &name, &task, &|| Ok(())))
+                .await
+        };
+        let pending = from_value(json!({"metadata": {"name": name, "namespace": "shop"}, "spec": {}})).unwrap();
+        let uid = sim.insert::<PersistentVolumeClaim>(&pending).unwrap().metadata.uid.unwrap();
+        assert!(run().await.is_err());
+        assert_eq!((sim.list::<Pod>().len(), sim.list::<Secret>().len()), (1, 0));
+
+        let volume = if is_new { format!("pvc-{uid}") } else { String::from("kept") };
+        let object = json!({"metadata": {"name": volume}, "spec": {"persistentVolumeReclaimPolicy": "Delete"}});
+        sim.insert::<PersistentVolume>(&from_value(object).unwrap()).unwrap();
+        let bind = |claim: &mut PersistentVolumeClaim| claim.spec.get_or_insert_default().volume_name = Some(volume);
+        sim.edit("shop", &name, bind).unwrap();
+        assert_eq!(matches!(run().await, Ok(Err(_))), !is_new);
+        assert_eq!(sim.list::<Secret>().len(), usize::from(is_new));
+        delete_temporary(&cluster, &record).await.unwrap();
+        let policy = &json!(sim.list::<PersistentVolume>())[0]["spec"]["persistentVolumeReclaimPolicy"];
+        assert_eq!(policy, if is_new { "Delete" } else { "Retain" });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn claim_counts_as_unused_only_if_the_watch_missed_nothing() {
+    let after = async |fault: fn(&ApiSim)| {
+        let ((sim, cluster), claim) = (shop(), record(Value::Null).claim);
+        let usage = Usage::start(&cluster);
+        usage.look(&cluster, &claim).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        fault(&sim);
+        sim.close_watches();
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        usage.check(&claim).map_err(|error| error.to_string())
+    };
+    after(|sim| sim.fault(Fault::first(2).on(Verb::Watch).status(500))).await.unwrap();
+    assert!(after(ApiSim::expire_watches).await.unwrap_err().contains("interrupted"));
+    let forbidden = after(|sim| sim.fault(Fault::every(1).on(Verb::Watch).status(403))).await;
+    assert!(forbidden.unwrap_err().contains("permission"));
+}
+
+#[tokio::test]
+async fn damaged_record_is_superseded_only_by_its_own_claim() {
+    let (directory, claim) = (tempfile::tempdir().unwrap(), record(Value::Null).claim);
+    let settings = Settings::new(Location::parse(directory.path().to_str().unwrap()).unwrap());
+    let repository = Repository::open_or_init(&settings).await.unwrap();
+    let name = Name { stem: claim.stem(), number: 1 };
+    for backup in [name.data().unwrap(), name.record().unwrap()] {
+        let snapshot = SnapshotInfo {
+            volume_id: backup.to_string(),
+            volume_name: claim.title(),
+            snapshot_id: format!("{}.4096", claim.uid),
+            snapshot_name: String::from("export"),
+            taken_ms: 1,
+            size: 0,
+        };
+        let chunks = futures_util::stream::iter([Ok(vec![1; 4096].into())]);
+        Box::pin(repository.create_from_stream(&CreateRequest::new(backup), &snapshot, chunks, &|_| {})).await.unwrap();
+    }
+    std::fs::remove_dir_all(directory.path().join("data")).unwrap();
+    assert_eq!(earlier(&repository, Some(&name), &claim).await.unwrap(), None);
+    let recreated = Claim { uid: String::from("2"), ..claim };
+    assert!(earlier(&repository, Some(&name), &recreated).await.unwrap_err().to_string().contains("another PVC"));
+}
+
 #[tokio::test(start_paused = true)]
 async fn pod_that_could_miss_a_write_between_two_commands_is_replaced() {
     let (files, device) = (record(tree(1, 1)), record(Value::Null));
@@ -193,9 +276,7 @@ async fn pod_that_could_miss_a_write_between_two_commands_is_replaced() {
     for (claim, task, is_adopted) in
         [(&files.claim, &check, false), (&device.claim, &export, false), (&files.claim, &export, true)]
     {
-        let sim = ApiSim::new(1);
-        sim.namespace("shop").unwrap();
-        let cluster = Cluster { client: sim.client("plugin"), request_timeout: Duration::from_secs(10) };
+        let (sim, cluster) = shop();
         let (pods, notify) = (arguments::<Export>("").pods, |_: &str| {});
         let settings = Settings::new(Location::parse("s3://bucket/prefix").unwrap());
         let runner = Runner::new(&cluster, &pods, String::from("ballast"), settings, &notify).unwrap();

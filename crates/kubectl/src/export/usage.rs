@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use futures_util::StreamExt as _;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
+use kube::runtime::watcher::Event;
 use kube::runtime::{WatchStreamExt as _, watcher};
 use tokio::task::JoinHandle;
 
@@ -15,8 +16,46 @@ use crate::error::Error;
 use crate::mover::cluster::Cluster;
 use crate::mover::users::{is_active, names_claim, pods_of};
 
-/// For each watched claim, by namespace and name, the first pod that was seen to use it.
-type Seen = BTreeMap<(String, String), Option<String>>;
+/// Why a claim may have changed.
+enum Doubt {
+    Pod(String),
+    /// The watch has lost events.
+    Gap,
+}
+
+#[derive(Default)]
+struct Seen {
+    /// The watched claims, by namespace and name.
+    claims: BTreeMap<(String, String), Option<Doubt>>,
+    has_listed: bool,
+    is_forbidden: bool,
+}
+
+impl Seen {
+    /// After other errors the watch resumes where it was, or lists the pods again.
+    fn record(&mut self, event: Result<Event<Pod>, watcher::Error>) {
+        match event {
+            Ok(Event::Apply(pod) | Event::InitApply(pod)) if is_user(&pod) => {
+                for ((namespace, name), doubt) in &mut self.claims {
+                    if pod.metadata.namespace.as_ref() == Some(namespace) && names_claim(&pod, name) {
+                        *doubt = Some(Doubt::Pod(pod.name_any()));
+                    }
+                }
+            }
+            Ok(Event::Init) if self.has_listed => {
+                self.claims.values_mut().for_each(|doubt| _ = doubt.get_or_insert(Doubt::Gap));
+            }
+            Ok(Event::Init) => self.has_listed = true,
+            Err(
+                watcher::Error::WatchError(status)
+                | watcher::Error::InitialListFailed(kube::Error::Api(status))
+                | watcher::Error::WatchStartFailed(kube::Error::Api(status))
+                | watcher::Error::WatchFailed(kube::Error::Api(status)),
+            ) => self.is_forbidden |= status.code == 403,
+            _ => {}
+        }
+    }
+}
 
 pub(super) struct Usage {
     seen: Arc<Mutex<Seen>>,
@@ -36,36 +75,36 @@ fn key(claim: &Claim) -> (String, String) {
 }
 
 impl Usage {
-    /// While the watch is broken, only [`Self::look`] finds pods.
     pub(super) fn start(cluster: &Cluster) -> Self {
-        let seen = Arc::new(Mutex::new(Seen::new()));
+        let seen = Arc::new(Mutex::new(Seen::default()));
         let (shared, pods) = (seen.clone(), watcher(cluster.all::<Pod>(), watcher::Config::default()));
-        let watch = tokio::spawn(pods.default_backoff().applied_objects().for_each(move |pod| {
-            if let Some(pod) = pod.ok().filter(is_user) {
-                for ((namespace, name), user) in lock(&shared).iter_mut() {
-                    if pod.metadata.namespace.as_ref() == Some(namespace) && names_claim(&pod, name) {
-                        user.get_or_insert_with(|| pod.name_any());
-                    }
-                }
-            }
+        let watch = tokio::spawn(pods.default_backoff().for_each(move |event| {
+            lock(&shared).record(event);
             std::future::ready(())
         }));
         Self { seen, watch }
     }
 
-    /// Watches the claim from now on. Fails if a pod uses it, or has done so since the first call.
+    /// Watches the claim from now on. Fails if a pod uses it, or may have done so since the first call.
     pub(super) async fn look(&self, cluster: &Cluster, claim: &Claim) -> Result<(), Error> {
-        lock(&self.seen).entry(key(claim)).or_default();
+        lock(&self.seen).claims.entry(key(claim)).or_default();
         if let Some(pod) = pods_of(cluster, &claim.namespace, &claim.name).await?.into_iter().find(is_user) {
-            lock(&self.seen).insert(key(claim), Some(pod.name_any()));
+            lock(&self.seen).claims.insert(key(claim), Some(Doubt::Pod(pod.name_any())));
         }
         self.check(claim)
     }
 
     /// Like [`Self::look`], without a request.
     pub(super) fn check(&self, claim: &Claim) -> Result<(), Error> {
-        match lock(&self.seen).get(&key(claim)) {
-            Some(Some(pod)) => Err(Error::InUse { pod: pod.clone() }),
+        let seen = lock(&self.seen);
+        match seen.claims.get(&key(claim)) {
+            Some(Some(Doubt::Pod(pod))) => Err(Error::InUse { pod: pod.clone() }),
+            _ if seen.is_forbidden => {
+                Err(Error::Export(String::from("an export needs permission to list and watch pods in all namespaces")))
+            }
+            Some(Some(Doubt::Gap)) => Err(Error::Export(String::from(
+                "the watch of pods was interrupted, so one may have used the PVC; run the command again",
+            ))),
             _ => Ok(()),
         }
     }

@@ -167,10 +167,11 @@ impl<'a> Driver<'a> {
             Step::CreateSource => cluster.create(&claims, &objects::source_claim(record, old), false).await,
             Step::StartPod => {
                 check::located(old, self.args.pod.node.as_deref())?;
+                let mut pod = objects::pod(record, world.staging.as_ref(), self.image, &self.args.pod)?;
                 if world.new.is_none() {
                     target.check_no_unclaimed_volume(&record.class).await?;
+                    pod = objects::placeholder(pod);
                 }
-                let pod = objects::pod(record, world.staging.as_ref(), self.image, &self.args.pod)?;
                 cluster.create(&target.pods(), &pod, false).await
             }
             Step::Retry(mut next, pod, failure) => {
@@ -222,6 +223,7 @@ fn title(world: &World, step: &Step<'_>) -> String {
         Step::CreateStaging => format!("Creating PVC {} for the new volume", record.staging_name()),
         Step::Fence(_) => format!("Taking PersistentVolume {old} from the PVC, so that no pod can change it"),
         Step::CreateSource => format!("Creating PVC {} for the old volume", record.source_name()),
+        Step::StartPod if world.new.is_none() => format!("Scheduling pod {} to get the new volume", record.pod_name()),
         Step::StartPod => format!("Starting pod {}", record.pod_name()),
         Step::Retry(_, pod, failure) if failure.cause == Cause::Interrupted => {
             format!("Pod {} was interrupted: {failure}", pod.name_any())

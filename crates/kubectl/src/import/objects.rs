@@ -16,6 +16,8 @@ pub(super) const RETAIN: &str = "Retain";
 pub(super) const DELETE: &str = "Delete";
 /// Annotation on a pod: the flags that it was created with.
 pub(super) const POD_FLAGS: &str = "openebs.io/import-flags";
+/// Annotation on a pod that only makes the scheduler bind the staging claim.
+pub(super) const PLACEHOLDER: &str = "openebs.io/import-placeholder";
 /// The CSI driver reads these when it creates a volume. Other labels would draw backups and GitOps tools.
 const PLACEMENT: [&str; 4] = [
     labels::REPLICA_ANTI_AFFINITY,
@@ -131,4 +133,14 @@ pub(super) fn pod(
     // `kubectl drain` refuses a pod without a controller.
     pod.owner_references_mut().extend(staging.and_then(|claim| claim.controller_owner_ref(&())));
     Ok(pod)
+}
+
+/// A pod that is scheduled like this one, but mounts and copies nothing.
+pub(super) fn placeholder(mut pod: Pod) -> Pod {
+    pod.annotations_mut().insert(PLACEHOLDER.to_owned(), String::from("true"));
+    for container in pod.spec.iter_mut().flat_map(|spec| &mut spec.containers) {
+        container.args = Some(["mover", "--help"].map(String::from).to_vec());
+        (container.volume_mounts, container.volume_devices) = (None, None);
+    }
+    pod
 }

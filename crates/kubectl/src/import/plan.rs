@@ -5,6 +5,7 @@
 //!   only for the claim in its `claimRef`, so no application can make the copy stale.
 //! - The PVC is deleted only after the copy is verified, retained and reserved for its name. A claim that a
 //!   controller creates in the gap therefore gets the copy, and not an empty volume.
+//! - A pod mounts the new volume only once it is known to have been created for this import.
 //! - Pods are deleted only after their claims, so a delayed command cannot start a copy over a verified one.
 
 use ballast_mover::report::{Cause, Failure};
@@ -12,13 +13,11 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::ResourceExt as _;
 
 use super::check::{replaceable, unused};
-use super::objects::{DELETE, is_bound, is_deleted, is_for, policy, saved, volume_of};
+use super::objects::{DELETE, PLACEHOLDER, RETAIN, is_bound, is_deleted, is_for, policy, saved, volume_of};
 use super::problem::Problem;
 use super::record::{Phase, Record};
+use crate::mover::handover::reused_volume;
 use crate::mover::state::{State, state};
-
-/// Between two API servers.
-const CLOCK_SKEW_SECONDS: i64 = 10;
 
 pub(super) struct World {
     pub(super) old: PersistentVolume,
@@ -83,12 +82,8 @@ impl World {
         is_for(volume, &self.record.namespace(), claim)
     }
 
-    /// An existing volume that Kubernetes has bound to the staging claim. It may have data.
-    fn reused(&self) -> Option<&PersistentVolume> {
-        let claimed_at = self.staging.as_ref()?.creation_timestamp()?.0.as_second();
-        self.new
-            .as_ref()
-            .filter(|new| new.creation_timestamp().is_some_and(|at| at.0.as_second() + CLOCK_SKEW_SECONDS < claimed_at))
+    fn reused(&self) -> Option<&str> {
+        self.staging.as_ref().and_then(reused_volume)
     }
 
     fn wait_for_users(&self) -> Result<Option<Step<'_>>, Problem> {
@@ -127,12 +122,16 @@ impl World {
         }
         let Some(pod) = self.mover() else {
             if let Some(volume) = self.reused() {
-                return Err(Problem::ReusedVolume(volume.name_any()));
+                return Err(Problem::ReusedVolume(volume.to_owned()));
             }
             // A pod may have mounted the old volume just before the fence. A fresh mount also has no cached data.
             let detach = |node| Step::Wait(format!("the volumes to be detached from {node}"), None);
             return Ok(self.wait_for_users()?.or(self.attached_to.as_ref().map(detach)).unwrap_or(Step::StartPod));
         };
+        if pod.annotations().contains_key(PLACEHOLDER) {
+            let has_served = self.new.is_some() && !is_deleted(pod);
+            return Ok(if has_served { Step::DeletePod(pod) } else { Step::Follow(pod) });
+        }
         match state(pod) {
             State::Blocked(_) | State::Running => Ok(Step::Follow(pod)),
             State::Failed(failure) => {
@@ -193,12 +192,12 @@ impl World {
 
     fn abort(&self) -> Step<'_> {
         let record = &self.record;
-        // A class that retains its volumes would leave the partial copy behind.
+        // A class that retains its volumes would leave the partial copy behind. A reused volume is not ours to delete.
+        let wanted = if self.reused().is_some() { RETAIN } else { DELETE };
         if let Some(new) =
-            self.new.as_ref().filter(|new| policy(new) != DELETE && self.belongs_to(new, &record.staging_name()))
-            && self.reused().is_none()
+            self.new.as_ref().filter(|new| policy(new) != wanted && self.belongs_to(new, &record.staging_name()))
         {
-            return Step::SetPolicy(new, DELETE);
+            return Step::SetPolicy(new, wanted);
         }
         if let Some(step) = self.clean_up() {
             return step;

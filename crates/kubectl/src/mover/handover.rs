@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use ballast_api::k8s::{CStorVolume, labels};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
@@ -19,6 +20,13 @@ const STALE: [&str; 4] = [
 
 pub(crate) fn drop_stale(annotations: &mut BTreeMap<String, String>) {
     annotations.retain(|key, _| !STALE.iter().any(|prefix| key.starts_with(prefix)));
+}
+
+/// The claim's volume, if Kubernetes has bound one that existed already and may have data. The CSI provisioner names
+/// a new volume after the UID of its claim.
+pub(crate) fn reused_volume(claim: &PersistentVolumeClaim) -> Option<&str> {
+    let volume = claim.spec.as_ref()?.volume_name.as_deref().filter(|name| !name.is_empty())?;
+    claim.uid().is_none_or(|uid| !volume.ends_with(&uid)).then_some(volume)
 }
 
 /// Metrics and the target's placement take the PVC's name from the CStorVolume of this PersistentVolume.

@@ -55,6 +55,8 @@ struct Shop {
     /// A controller creates this claim whenever the name is free.
     recreated: RefCell<Option<PersistentVolumeClaim>>,
     runs: Cell<u32>,
+    /// No volume is provisioned until a pod exists.
+    binds_late: Cell<bool>,
 }
 
 impl Shop {
@@ -72,8 +74,19 @@ impl Shop {
             ran: RefCell::default(),
             recreated: RefCell::default(),
             runs: Cell::new(0),
+            binds_late: Cell::new(false),
         };
         shop.reconcile();
+        shop
+    }
+
+    fn with_late_binding() -> Self {
+        let shop = Self::new();
+        let mut class: StorageClass = shop.sim.get("", "fast").expect("a class");
+        class.metadata = object(json!({"name": "late"}));
+        class.volume_binding_mode = Some(String::from("WaitForFirstConsumer"));
+        shop.sim.insert(&class).expect("a class");
+        shop.binds_late.set(true);
         shop
     }
 
@@ -115,8 +128,10 @@ impl Shop {
                 && wanted.as_ref().is_none_or(|name| *name == volume.name_any())
         };
         let found = self.sim.list::<PersistentVolume>().into_iter().find(fits).map(|volume| volume.name_any());
-        if found.is_none() && wanted.is_none() {
-            self.sim.insert(&volume("new", claim)).expect("only one volume is provisioned");
+        if found.is_none() && wanted.is_none() && !(self.binds_late.get() && self.sim.list::<Pod>().is_empty()) {
+            self.sim
+                .insert(&volume(&format!("new-{}", claim.uid().unwrap_or_default()), claim))
+                .expect("only one volume is provisioned");
         }
         let phase = if found.is_some() { "Bound" } else { "Pending" };
         let complete = |volume: &mut PersistentVolume| {
@@ -169,7 +184,9 @@ impl Shop {
         let volumes =
             volumes.map(|it| format!("{}:{}", it["metadata"]["name"], it["spec"]["persistentVolumeReclaimPolicy"]));
         let all: Vec<String> = claims.chain(volumes).chain([self.sim.list::<Pod>().len().to_string()]).collect();
-        all.join(" ").replace('"', "")
+        let names = self.sim.list::<PersistentVolume>().into_iter().map(|volume| volume.name_any());
+        let text = all.join(" ").replace('"', "");
+        names.filter(|name| name.starts_with("new-")).fold(text, |text, name| text.replace(&name, "new"))
     }
 
     fn start_user(&self) {
@@ -342,4 +359,31 @@ async fn an_existing_volume_that_binds_is_neither_erased_nor_deleted() {
     shop.run("--abort").await.unwrap();
     assert!(shop.ran.borrow().is_empty());
     assert!(shop.sim.get::<PersistentVolume>("", "kept").is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_binding_class_gets_its_volume_before_the_copy_starts() {
+    let shop = Shop::with_late_binding();
+    while shop.run_until("--class=late", 1).await.is_none() {
+        assert!(shop.runs.get() < 30);
+    }
+    assert_eq!(shop.summary(), AFTER);
+    assert_eq!(*shop.ran.borrow(), ["--help", "copy", "verify"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_volume_that_binds_after_the_first_pod_exists_is_neither_erased_nor_deleted() {
+    let shop = Shop::with_late_binding();
+    let bind_existing = async {
+        while shop.sim.list::<Pod>().is_empty() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        let claims = shop.sim.list::<PersistentVolumeClaim>();
+        let staging = claims.iter().find(|claim| claim.name_any().ends_with("-new")).unwrap();
+        shop.sim.insert(&volume("kept", staging)).unwrap();
+    };
+    assert_has(&tokio::join!(shop.error("--class=late"), bind_existing).0, &["existing PersistentVolume kept"]);
+    shop.run("--abort").await.unwrap();
+    assert_eq!(*shop.ran.borrow(), ["--help"]);
+    assert_eq!(shop.summary(), "data=old:Bound kept:Retain old:Delete 0");
 }
