@@ -15,7 +15,7 @@ drop_caches() {
 # Prints MiB/s, by the guest's clock.
 speed() { # pod dd-argument...
   drop_caches
-  in_pod "$1" "read -r began _ </proc/uptime; dd bs=1M count=$MIB ${*:2} 2>/dev/null; read -r ended _ </proc/uptime; echo \$began \$ended" |
+  in_pod "$1" "read -r began _ </proc/uptime; dd bs=1M count=$MIB ${*:2} 2>/dev/null || exit; read -r ended _ </proc/uptime; echo \$began \$ended" |
     awk -v size="$MIB" '{ printf "%.1f", size / ($2 - $1) }'
 }
 
