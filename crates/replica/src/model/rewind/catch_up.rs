@@ -5,12 +5,16 @@
 const ROUND: u32 = 8;
 /// One round may lose ground because it includes the long first pass.
 const STRIKES: u32 = 2;
+/// Slow passes would take long to show two strikes, and each second until then adds another pass.
+const MAX_LOSS: usize = 10;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CatchUp {
     passes: u32,
     /// The snapshots that were left at the start of this round.
     left: Option<usize>,
+    /// The fewest snapshots that were left after the first pass.
+    best: Option<usize>,
     strikes: u32,
 }
 
@@ -20,6 +24,10 @@ impl CatchUp {
         if self.passes.is_multiple_of(ROUND) && !self.is_outrun() {
             let has_gained = self.left.replace(left).is_none_or(|before| left + 2 <= before);
             self.strikes = if has_gained { 0 } else { self.strikes + 1 };
+        }
+        if self.passes > 0 {
+            let best = *self.best.insert(self.best.map_or(left, |best| best.min(left)));
+            self.strikes = if left >= best + MAX_LOSS { STRIKES } else { self.strikes };
         }
         self.passes = self.passes.wrapping_add(1);
     }
@@ -43,6 +51,7 @@ mod tests {
     fn only_a_rebuild_that_keeps_losing_is_outrun() {
         assert!(!is_outrun([100].into_iter().chain((0..5000).rev())));
         assert!(is_outrun(100..120));
+        assert!(is_outrun((100..=116).step_by(4)), "each pass takes five seconds");
         assert!(is_outrun([0, 1].into_iter().cycle().take(20)));
     }
 }
