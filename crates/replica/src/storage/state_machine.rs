@@ -294,6 +294,10 @@ impl RaftStateMachine<Config> for StateMachine {
         };
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
+            // The pool grows before it applies a batch, and rewind points before the expansion keep the old size.
+            if matches!(&entry.payload, EntryPayload::Normal(Command::Grow { .. })) {
+                self.apply_batch(&mut batch).await?;
+            }
             let index = entry.log_id.index;
             let outcome = match &entry.payload {
                 EntryPayload::Blank => Outcome::Done,

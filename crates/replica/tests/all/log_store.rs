@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use ballast_api::{BlockCount, Epoch, Lba, PoolId, ReplicaId, TargetId, VolumeId};
+use ballast_api::{BlockCount, Epoch, Lba, PoolId, ReplicaId, SnapshotId, TargetId, VolumeId};
 use ballast_pool::{DeviceConfig, History, OpenOptions, Pool, PoolConfig, Replica};
 use ballast_replica::member::MemberConfig;
 use ballast_replica::peer::directory::Directory;
@@ -13,7 +13,7 @@ use ballast_replica::raft::network::Network;
 use ballast_replica::raft::state_machine::StateMachine;
 use ballast_replica::raft::types::{Config, Entry, LeaderId, LogId, MemberNode, Vote};
 use ballast_replica::snapshot::Transfers;
-use ballast_replica::volume::Command;
+use ballast_replica::volume::{Command, SnapshotNote};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use openraft::EntryPayload;
@@ -246,6 +246,21 @@ async fn the_payload_is_stored_once() {
     assert_eq!(pool.stats().payload_bytes_written - before, 100 * 4096);
     let data = replica.read(Lba(100 % 64), BlockCount(1)).await.unwrap();
     assert_eq!(data.payload, block(100, 1), "the map points to the block that the log wrote");
+}
+
+#[tokio::test]
+async fn rewind_points_applied_together_with_an_expansion_have_the_size_of_their_time() {
+    let (_fixture, _pool, replica) = Fixture::new().await;
+    let mut log = LogStore::new(replica.clone());
+    let mut machine = StateMachine::open(replica.clone()).await.unwrap();
+    let point = || Command::Snapshot(SnapshotNote { id: SnapshotId::random(), name: "\0point".into(), taken_ms: 0 });
+    let commands = (1..).zip([point(), Command::Grow { blocks: BlockCount(1 << 17) }, point()]);
+    let entries = commands.map(|(index, command)| Entry::new(id(1, index), EntryPayload::Normal(command)));
+    append(&mut log, entries.collect()).await;
+    let entries = log.try_get_log_entries(1..=3).await.unwrap();
+    machine.apply(futures_util::stream::iter(entries.into_iter().map(|entry| Ok((entry, None))))).await.unwrap();
+    assert!(machine.view().snapshots().is_empty(), "they are points, not a user's snapshots");
+    assert_eq!(replica.snapshots().iter().map(|point| point.blocks.0).collect::<Vec<_>>(), [1 << 16, 1 << 17]);
 }
 
 #[tokio::test]
