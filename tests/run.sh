@@ -13,6 +13,7 @@ cd "$(dirname "$0")/.." || exit 1
 export PATH=$HOME/.cargo/bin:$PWD/target/tools:$PATH
 # Short runs of the randomised tests; tests/soak.sh has the long ones.
 export MODEL_SEEDS=${MODEL_SEEDS:-12} FLIPS=${FLIPS:-300} BALLAST_ROUNDS=${BALLAST_ROUNDS:-48}
+export SOAK_SECONDS=${SOAK_SECONDS:-30} KILL_SECONDS=${KILL_SECONDS:-30}
 
 skip=
 while [ $# -gt 0 ]; do
@@ -27,8 +28,12 @@ skips() { [[ ${skip,,}, =~ [,\ ]$1[,\ ] ]]; } # part
 
 readonly DEADLINE=$(($(date +%s) + ${LIMIT_MINUTES:-85} * 60 - 60))
 logs=$(mktemp -d "${TMPDIR:-/tmp}/ballast-tests.XXXXXX")
-system=''
-trap 'kill $system 2>/dev/null; rm -rf "$logs"' EXIT
+system='' memory=''
+trap 'kill $system 2>/dev/null; rm -rf "$logs" $memory' EXIT
+# The replica crate's tests preallocate new pools all the time, and would saturate the disk. Each needs up to 2 GiB.
+if (($(df -k --output=avail /dev/shm | tail -n 1) + 0 > $(nproc) * (3 << 20))); then
+  memory=$(mktemp -d /dev/shm/ballast-tests.XXXXXX) && export BALLAST_GROUP_DIR=$memory
+fi
 trap 'exit 130' INT TERM
 passed=0 failed=0 skipped=0
 

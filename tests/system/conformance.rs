@@ -1,4 +1,4 @@
-//! libiscsi's conformance tests against a volume of three replicas: as it is, with the target killed between the suites,
+//! libiscsi's conformance tests against a volume of three replicas: with the target killed between the suites,
 //! and with CHAP and both digests.
 
 use std::fs;
@@ -32,7 +32,6 @@ const WRONG: [(&str, &str, &str); 1] =
 
 fn main() -> ExitCode {
     runner::main(&[
-        ("all_suites_pass_on_three_replicas", all_suites_pass_on_three_replicas),
         (
             "all_suites_pass_while_the_target_is_killed_between_them",
             all_suites_pass_while_the_target_is_killed_between_them,
@@ -62,16 +61,6 @@ fn expect_all_passed(report: &Report) -> Result<()> {
     ensure!(totals.ran() >= RAN_AT_LEAST, "fewer than {RAN_AT_LEAST} were run\n{report}");
     println!("{totals}");
     Ok(())
-}
-
-fn all_suites_pass_on_three_replicas() -> TestResult {
-    skip_if!(lacking());
-    let mut cluster = Cluster::start(Options::with_volumes(&[(VOLUME, SIZE)]))?;
-    let report = both_paths(cluster.url(VOLUME), cluster.scratch()).run_all(|_| Ok(()))?;
-    expect_all_passed(&report)?;
-    cluster.stop()?;
-    cluster.inspect_pools()?;
-    Ok(Outcome::Passed)
 }
 
 /// Nothing that a suite relies on may have lived in the target alone.

@@ -49,9 +49,10 @@ async fn a_new_pool_gets_its_share_one_move_at_a_time_across_operator_crashes() 
     let mut crashes = BTreeSet::new();
     for _ in 0..900 {
         sleep(Duration::from_secs(1)).await;
-        assert!(counts(&cluster).iter().sum::<usize>() <= 25, "two moves share the new pool");
+        let replicas = cluster.sim.list::<CStorVolumeReplica>().len();
+        assert!(replicas <= 25, "two moves share the new pool");
         assert!(VOLUMES.iter().all(|name| cluster.data_plane.voters(name).len() == 3));
-        if counts(&cluster).iter().sum::<usize>() == 25 && moves(&cluster) % 2 == 0 && crashes.insert(moves(&cluster)) {
+        if replicas == 25 && moves(&cluster) % 2 == 0 && crashes.insert(moves(&cluster)) {
             operator.kill().await;
             operator = cluster.start();
         }

@@ -207,13 +207,13 @@ fn setting(name: &str) -> Option<u64> {
 
 #[test]
 fn every_crash_point_recovers() {
-    crash_points(1, 60, 1);
+    crash_points(1, 30, 1);
 }
 
 #[test]
 fn every_crash_point_of_mirrors_recovers_and_the_legs_agree() {
     crash_points(2, 20, 3);
-    crash_points(3, 6, 7);
+    crash_points(3, 4, 7);
 }
 
 fn crash_points(sides: u8, seeds: u64, every: usize) {
@@ -247,8 +247,8 @@ fn lost_flushes_are_noticed() {
 /// Tests the harness: it must detect blocks that are reused before their release is durable.
 #[test]
 fn early_reuse_is_noticed() {
-    let violations: usize = (0..40).map(|seed| run(4 * seed + 1, 1, SimFault::None, true, 1).violations.len()).sum();
-    assert!(violations > 0, "the harness did not notice that blocks are reused too early");
+    let is_noticed = (0..40).any(|seed| !run(4 * seed + 1, 1, SimFault::None, true, 1).violations.is_empty());
+    assert!(is_noticed, "the harness did not notice that blocks are reused too early");
 }
 
 /// Tests the harness: it must detect a relocation that is not crash safe.

@@ -94,7 +94,7 @@ impl Group {
         // Shown with `RUST_LOG=info cargo test -- --nocapture`.
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
-        let dir = tempfile::tempdir().unwrap();
+        let dir = std::env::var_os("BALLAST_GROUP_DIR").map_or_else(tempfile::tempdir, tempfile::tempdir_in).unwrap();
         let mut nodes = Vec::new();
         for n in 0..count + spares {
             let device = dir.path().join(format!("{n}.img"));
