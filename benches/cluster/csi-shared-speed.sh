@@ -1,6 +1,10 @@
 #!/usr/bin/env bash
 # Measures sequential I/O on a shared volume, as a ratio to a ReadWriteOnce volume. The server runs on uml1,
-# and both pods on uml2. Needs --uml 2. ROUNDS (3) and MIB (256) set the amount.
+# and both pods on uml2. ROUNDS (3) and MIB (256) set the amount.
+#
+# cluster: nodes=3 uml=2
+# minutes: 15
+# covers: crates/share/
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

@@ -1,6 +1,10 @@
 #!/usr/bin/env bash
 # Measures the import of a block volume from tgt, as a ratio to the slower volume's speed under fio on the same node.
 # A pass is timed by its container's start and end, to the second. ROUNDS (3) and MIB (1024) set the amount.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: crates/mover/
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

@@ -1,6 +1,10 @@
 #!/usr/bin/env bash
 # Measures the time from creating a PVC and its pod until the pod is ready, for CSI and in-tree volumes, and the
 # idle node plugin's memory. It prints the figures and sets no limit on them. ROUNDS (6) is the number of pairs.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: crates/csi/ crates/operator/
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"
