@@ -1,5 +1,10 @@
 #!/usr/bin/env bash
 # Kubernetes' external storage suite as a scenario: one verdict per spec. Started by tests/k8s/e2e.
+# The node timeouts are long: the suite saturates the guests, and no spec expects a node to be declared lost.
+#
+# cluster: nodes=3 uml=2 node-grace=120 evict-after=300
+# minutes: 210
+# covers: crates/csi/ crates/share/ charts/ tests/k8s/e2e tests/k8s/external/ tests/k8s/tools/csi/
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"
@@ -87,7 +92,7 @@ status=0
 run_suite || status=$?
 spec_results >"$REPORT/specs.tsv"
 while IFS=$'\t' read -r result name reason; do verdict "$result" "$name" "$reason"; done <"$REPORT/specs.tsv"
-awk '{ n[$1]++ } END { printf "e2e specs: %d passed, %d failed, %d skipped\n", n["PASS"], n["FAIL"], n["SKIPPED"] }' "$REPORT/specs.tsv"
+awk '{ n[$1]++ } END { printf "e2e specs: PASS %d, FAIL %d, SKIPPED %d\n", n["PASS"], n["FAIL"], n["SKIPPED"] }' "$REPORT/specs.tsv"
 check "at least one spec passed" grep -q ^PASS "$REPORT/specs.tsv"
 csi_end
 exit $status

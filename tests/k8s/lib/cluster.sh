@@ -23,7 +23,7 @@ cluster_make_state() { # number of nodes, number of User-Mode Linux nodes
   mkdir -p "$STATE"/{images,bin,tools}
   save_environment
   mkdir -p "$K8S_CACHE/running"
-  echo "$$ $STATE" >"$K8S_CACHE/running/$ID"
+  echo "$BASHPID $STATE" >"$K8S_CACHE/running/$ID"
   make_client kubectl
   make_client helm
 }
@@ -108,7 +108,7 @@ cluster_sweep() {
   for note in "$K8S_CACHE"/running/*; do
     [ -e "$note" ] || continue
     read -r owner state <"$note" 2>/dev/null || continue
-    if grep -qa 'k8s/run\|\./run' "/proc/$owner/cmdline" 2>/dev/null; then continue; fi
+    if grep -qazE '(^|/)run$' "/proc/$owner/cmdline" 2>/dev/null; then continue; fi
     if [ -e "$state/env" ]; then
       say "taking down the cluster that an ended run left in $state"
       (load_environment "$state" && cluster_down)

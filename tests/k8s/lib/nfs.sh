@@ -2,7 +2,7 @@
 # Helpers for shared file volumes. Source this after csi.sh.
 
 if [ "$(wc -w <<<"$UML_NODES")" -lt 2 ]; then
-  skipped "shared volumes" "needs --uml 2"
+  skipped "shared volumes" "needs two User-Mode Linux nodes"
   exit
 fi
 

@@ -1,6 +1,10 @@
 #!/usr/bin/env bash
 # The harness itself: every node runs pods, every pod and node reaches every service, volumes of the node's disk and of the
 # kernel's iSCSI initiator work. When this fails, nothing that other scenarios say counts.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: tests/k8s/run
 source "$K8S_LIB/scenario.sh"
 
 readonly SPACE=smoke

@@ -1,5 +1,9 @@
 #!/usr/bin/env bash
 # The harness itself: a node that loses its power, hangs or is cut off counts as lost, and comes back with its disk.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: tests/k8s/run
 source "$K8S_LIB/scenario.sh"
 
 readonly SPACE=node-loss

@@ -1,5 +1,9 @@
 #!/usr/bin/env bash
 # The harness itself: the images that it makes run. A database on MariaDB survives its pod; Ballast's program starts.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: tests/k8s/run image/
 source "$K8S_LIB/scenario.sh"
 
 readonly SPACE=images

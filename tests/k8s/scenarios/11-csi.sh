@@ -1,6 +1,11 @@
 #!/usr/bin/env bash
 # The CSI driver through the upstream sidecars and the kernel's initiator: ext4, xfs and raw block, fsGroup,
 # mount options, online expansion, a clone, and a snapshot that is restored after its source is deleted.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: crates/api/ crates/ballast/ crates/client/ crates/csi/ crates/kubeutil/ crates/operator/ crates/pool/
+# covers: crates/replica/ crates/target/ charts/ image/ Cargo.toml Cargo.lock
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

@@ -1,6 +1,11 @@
 #!/usr/bin/env bash
 # Runs csi-sanity on uml1 against the deployed controller and node plugin, with the kernel's initiator.
 # SANITY_ACCESS=block tests raw block volumes. SANITY_FOCUS selects specs by regular expression.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: crates/csi/ charts/ballast/templates/csi-controller.yaml charts/ballast/templates/csi-node.yaml
+# covers: tests/k8s/tools/csi/
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

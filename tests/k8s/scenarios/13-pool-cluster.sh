@@ -1,6 +1,12 @@
 #!/usr/bin/env bash
 # cStor 3.x manifests: mirrored and striped CStorPoolClusters, a CStorVolumePolicy and CSI volumes on them.
 # The manifests are the examples, with this cluster's device names. An installed chart is reused.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: crates/api/ crates/ndm/ crates/operator/ crates/planner/ crates/pool/ charts/ballast/crds/
+# covers: charts/ballast/files/shared-crds.yaml examples/cstorpoolcluster-mirror.yaml
+# covers: examples/cstorpoolcluster-stripe.yaml examples/csi-volume-policy.yaml
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

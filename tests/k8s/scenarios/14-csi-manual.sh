@@ -2,6 +2,11 @@
 # Runs the shell blocks of docs/start/kubernetes.md as written, and those of docs/start/getting-started.md on the
 # User-Mode Linux node, which has a kernel initiator. In place of the "Build" block, the guest uses the
 # binary in BALLAST_DIR (target/debug). The guest cannot see the host's /tmp.
+#
+# cluster: nodes=3 uml=1 alone
+# minutes: 15
+# covers: crates/ballast/ crates/local/ charts/ docs/start/kubernetes.md docs/start/getting-started.md
+# covers: examples/storagepoolclaim-sparse.yaml examples/csi-storageclass.yaml examples/csi-pvc.yaml
 source "$K8S_LIB/scenario.sh"
 
 ROOT=$(realpath "$K8S_DIR/../..")

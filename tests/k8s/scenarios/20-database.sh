@@ -1,6 +1,11 @@
 #!/usr/bin/env bash
 # A database on a replicated volume: its committed rows survive kill -9 of the target, of the leading pool and the loss of a
 # node; the status tells the truth, the lost replica is made anew elsewhere, and its remains go when the node is back.
+#
+# cluster: nodes=3 uml=1 alone
+# minutes: 15
+# covers: crates/client/ crates/operator/ crates/planner/ crates/pool/ crates/replica/ crates/target/
+# covers: tests/k8s/images/mariadb.sh
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 

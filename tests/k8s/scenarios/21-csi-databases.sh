@@ -3,6 +3,11 @@
 # into a second database, and kill -9 of the targets and the leading pool, all while clients write.
 #
 # DATABASES ("mongodb mysql") selects the engines. ROW_RATE (50) limits each client's 4 KiB rows per second.
+#
+# cluster: nodes=3 uml=1
+# minutes: 30
+# covers: crates/client/ crates/csi/ crates/pool/ crates/replica/ crates/target/ tests/k8s/workloads/mysql.sh
+# covers: tests/k8s/workloads/mongodb.sh
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

@@ -1,14 +1,18 @@
 #!/usr/bin/env bash
 # A node loses its kubelet while its pods keep writing, and their volumes are force-detached and
 # mounted on another node. No later write from the first node lands: not through the same target, a
-# restarted target or a standby, and not when the volumes return to that node. Needs --uml 2.
+# restarted target or a standby, and not when the volumes return to that node.
+#
+# cluster: nodes=3 uml=2
+# minutes: 15
+# covers: crates/client/ crates/csi/ crates/target/ crates/operator/src/attachments.rs crates/operator/src/volumes/
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"
 source "$K8S_LIB/csi-node.sh"
 
 if [[ $UML_NODES != *uml2* ]]; then
-  skipped "fencing" "needs two User-Mode Linux nodes (--uml 2)"
+  skipped "fencing" "needs two User-Mode Linux nodes"
   exit
 fi
 NODE=uml2

@@ -1,6 +1,10 @@
 #!/usr/bin/env bash
 # The rules of docs/operate/csi-node.md on a real kernel, through the real kubelet. Checks carry the rule's
 # number. 22-csi-fencing covers rule 2.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: crates/csi/ image/ charts/ballast/templates/csi-node.yaml
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

@@ -1,6 +1,10 @@
 #!/usr/bin/env bash
 # scripts/migrate-to-csi.sh moves in-tree volumes to the CSI driver, even if it is killed after every change
 # that it makes. A migrated volume keeps its data and can be expanded, snapshotted, cloned and deleted.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: crates/csi/ scripts/migrate-to-csi.sh tests/k8s/workloads/interrupt/
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

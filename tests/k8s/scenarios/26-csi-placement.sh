@@ -1,12 +1,17 @@
 #!/usr/bin/env bash
 # Two nodes share a raw block volume. Its snapshot is then restored into a class with other pools and
-# more replicas: the pools and class of the README's quick start. Needs --uml 2.
+# more replicas: the pools and class of the README's quick start.
+#
+# cluster: nodes=3 uml=2
+# minutes: 15
+# covers: crates/csi/ crates/operator/ crates/planner/ examples/storagepoolclaim-sparse.yaml
+# covers: examples/csi-storageclass.yaml
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"
 
 if [[ $UML_NODES != *uml2* ]] || [ "$CSI_REPLICAS" != 3 ]; then
-  skipped "placement" "needs three pool nodes and two User-Mode Linux nodes (--uml 2)"
+  skipped "placement" "needs three pool nodes and two User-Mode Linux nodes"
   exit
 fi
 readonly EXAMPLES=$K8S_DIR/../../examples SPARE=/var/openebs/sparse/201-ndm-sparse.img

@@ -1,6 +1,11 @@
 #!/usr/bin/env bash
 # The walkthrough's two-replica class under a writing MySQL. The leader's node loses power, and later the
 # follower's. No I/O fails, no acknowledged row is lost, and the volume gets its second copy back by itself.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: crates/client/ crates/operator/ crates/planner/ crates/replica/ examples/storagepoolclaim-sparse.yaml
+# covers: examples/storageclass.yaml tests/k8s/workloads/mysql.sh
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

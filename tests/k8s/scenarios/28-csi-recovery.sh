@@ -1,6 +1,10 @@
 #!/usr/bin/env bash
 # The last resorts of docs/operate/recovery.md. All of Ballast's objects are lost and a volume is adopted from its
 # pools. Then two of its three nodes are lost and it is salvaged from the third.
+#
+# cluster: nodes=3 uml=1 alone
+# minutes: 15
+# covers: crates/ndm/ crates/operator/ crates/planner/ crates/pool/ crates/replica/ examples/adopt-volume.yaml
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

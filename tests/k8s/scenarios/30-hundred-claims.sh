@@ -3,6 +3,10 @@
 # block.
 #
 #   CLAIMS (100), CLAIM_REPLICAS (3), BOUND_WITHIN (120 seconds)
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: crates/kubeutil/ crates/operator/ crates/planner/ crates/csi/src/provisioner/
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/cpu.sh"

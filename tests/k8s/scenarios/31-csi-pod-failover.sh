@@ -2,14 +2,18 @@
 # MySQL in a StatefulSet serves again on another node, with every acknowledged row, after its node loses
 # power, is cut off, or is drained. No pod is deleted for a dead kubelet or a stopped API server.
 #
-# Needs --uml 2, and Kubernetes' default timeouts: NODE_GRACE=50 EVICT_AFTER=300. API_OUTAGE (300) is in seconds.
+# The cluster has Kubernetes' default timeouts. API_OUTAGE (300) is in seconds.
+#
+# cluster: nodes=3 uml=2 node-grace=50 evict-after=300
+# minutes: 40
+# covers: crates/csi/ crates/operator/ charts/ballast/templates/rbac-failover.yaml tests/k8s/workloads/mysql.sh
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"
 source "$K8S_DIR/workloads/clients.sh"
 
 if [[ $UML_NODES != *uml2* ]] || [ "$NODE_GRACE $EVICT_AFTER" != '50 300' ] || ! conda_client >/dev/null; then
-  skipped "pod failover" "needs --uml 2, NODE_GRACE=50 EVICT_AFTER=300 and a conda client"
+  skipped "pod failover" "needs two User-Mode Linux nodes, Kubernetes' default timeouts and a conda client"
   exit
 fi
 readonly POD=mysql-0 CLAIM=data-mysql-0

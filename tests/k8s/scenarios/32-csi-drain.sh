@@ -1,6 +1,10 @@
 #!/usr/bin/env bash
 # Every storage node is drained and rebooted in turn, under applications that write to volumes of one, two
 # and three replicas. No write fails. A drain that would stop a volume is refused, with the reason.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: crates/operator/ crates/planner/ crates/replica/ charts/ballast/templates/poddisruptionbudgets.yaml
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

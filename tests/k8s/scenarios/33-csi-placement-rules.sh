@@ -1,6 +1,10 @@
 #!/usr/bin/env bash
 # Placement rules of CSI classes: anti-affinity among claims that are created together, allowedTopologies
 # by any node label, required failure domains, and cStor's required target affinity.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: crates/csi/ crates/operator/ crates/planner/
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

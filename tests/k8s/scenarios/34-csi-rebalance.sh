@@ -1,12 +1,16 @@
 #!/usr/bin/env bash
 # A fourth pool joins three under a writing application. Measures the pools' usage afterwards, and the
-# bytes that were moved. Needs --nodes 4.
+# bytes that were moved.
+#
+# cluster: nodes=4 uml=1
+# minutes: 15
+# covers: crates/operator/ crates/planner/ crates/replica/
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"
 source "$K8S_DIR/workloads/lines.sh"
 
-[ "$CSI_POOL_COUNT" = 4 ] || { skipped "rebalancing" "needs --nodes 4"; exit; }
+[ "$CSI_POOL_COUNT" = 4 ] || { skipped "rebalancing" "needs four pool nodes"; exit; }
 # The data in each volume, in MiB.
 readonly SIZES=(20 30 40 50 60 70 80 90)
 

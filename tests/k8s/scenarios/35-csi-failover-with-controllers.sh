@@ -1,14 +1,18 @@
 #!/usr/bin/env bash
 # Measures a pod failover when the dead node also had a pool, the target, the active operator, and then
 # the CSI controller too. The nodes here cannot mount, so the pod is attached but never starts.
+# The cluster has Kubernetes' default timeouts.
 #
-# Needs Kubernetes' default timeouts: NODE_GRACE=50 EVICT_AFTER=300.
+# cluster: nodes=3 uml=1 node-grace=50 evict-after=300
+# minutes: 15
+# covers: crates/kubeutil/ crates/operator/ crates/csi/src/controller/ charts/ballast/templates/csi-controller.yaml
+# covers: charts/ballast/templates/operator.yaml
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"
 
 if [ "$NODE_GRACE $EVICT_AFTER $CSI_REPLICAS" != '50 300 3' ]; then
-  skipped "pod failover" "needs three nodes, and NODE_GRACE=50 EVICT_AFTER=300"
+  skipped "pod failover" "needs three nodes and Kubernetes' default timeouts"
   exit
 fi
 

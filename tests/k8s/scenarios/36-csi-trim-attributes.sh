@@ -1,5 +1,9 @@
 #!/usr/bin/env bash
 # Trims on schedule and on request free space in every pool. A VolumeAttributesClass changes a volume in use.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: crates/csi/ crates/pool/ crates/target/ crates/operator/src/volumes/
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

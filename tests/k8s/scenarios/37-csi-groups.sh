@@ -1,5 +1,10 @@
 #!/usr/bin/env bash
 # Group snapshots of two volumes show one instant, also in schedules. A frozen file system always thaws.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: crates/backup-k8s/ crates/client/ crates/csi/ crates/replica/
+# covers: charts/ballast/templates/snapshot-controller.yaml
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

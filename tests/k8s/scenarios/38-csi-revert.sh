@@ -2,6 +2,11 @@
 # A table is dropped while MySQL is being written to. Rewinding the same PVC to a second before that gives exactly the
 # rows that were acknowledged by then, and the rewind can be undone. The second round kills the volume's leader
 # between the mistake and the rewind. With SeaweedFS, the PVC is also reverted to a backup.
+#
+# cluster: nodes=3 uml=1
+# minutes: 30
+# covers: crates/backup-k8s/ crates/backup-volume/ crates/kubectl/ crates/pool/ crates/replica/
+# covers: crates/operator/src/volumes/ tests/k8s/workloads/mysql.sh
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

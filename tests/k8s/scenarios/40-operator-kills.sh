@@ -3,6 +3,10 @@
 # end everything is as it was wished, data included, and after deleting all nothing is left.
 #
 #   OPERATOR_KILLS (30), KILL_SEED (random)
+#
+# cluster: nodes=3 uml=1 alone
+# minutes: 15
+# covers: crates/kubeutil/ crates/operator/ crates/planner/
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 

@@ -2,6 +2,10 @@
 # MySQL on a local PV and on an iSCSI PV is imported, with kill -9 of the command at each step. Every row arrives, and
 # the old volumes are unchanged. Also: file attributes, a raw block volume into an encrypted class, a killed pod, a source
 # that does not fit, the refusals, a dry run, an abort, the way back, and deleting the old volume.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: crates/kubectl/ crates/mover/ tests/k8s/workloads/mysql.sh
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

@@ -1,7 +1,12 @@
 #!/usr/bin/env bash
 # On a cluster without Ballast, MySQL on a local PV and on an iSCSI PV, a raw block volume and a shared directory are
 # exported, with kills of the command and of its pod. The sources are unchanged. A new cluster restores them under
-# their names, again with kills, and has every row. It replaces the cluster, so run nothing beside it.
+# their names, again with kills, and has every row. It replaces the cluster.
+#
+# cluster: nodes=3 uml=1 alone
+# minutes: 30
+# covers: crates/backup/ crates/backup-k8s/ crates/backup-volume/ crates/kubectl/ crates/mover/
+# covers: tests/k8s/workloads/mysql.sh
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

@@ -1,8 +1,11 @@
 #!/usr/bin/env bash
 # Pods on two nodes append to one file under a lock while its NFS server is killed, moved, and loses its
 # node. Measures each pause. Only nodes where the volume is published can mount it.
+# The cluster has Kubernetes' default timeouts.
 #
-# Needs --uml 2, and Kubernetes' default timeouts: NODE_GRACE=50 EVICT_AFTER=300.
+# cluster: nodes=3 uml=2 node-grace=50 evict-after=300
+# minutes: 15
+# covers: crates/csi/ crates/operator/ crates/share/ image/ charts/ballast/templates/rbac-nfs.yaml
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

@@ -1,6 +1,11 @@
 #!/usr/bin/env bash
 # Shared file volumes: fsGroup, encryption, expansion, snapshots, clones, backups, read-only use, the plugin,
-# a full volume, a failed file system and a forced detach. Needs --uml 2.
+# a full volume, a failed file system and a forced detach.
+#
+# cluster: nodes=3 uml=2
+# minutes: 15
+# covers: crates/backup-k8s/ crates/csi/ crates/kubectl/ crates/share/ crates/operator/src/volumes/ image/
+# covers: charts/ballast/templates/rbac-nfs.yaml
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

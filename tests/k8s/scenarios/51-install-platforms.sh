@@ -1,6 +1,10 @@
 #!/usr/bin/env bash
 # Installs beside OpenEBS cStor, under Pod Security, and from the output of `helm template`.
-# It deletes Ballast's CRDs, so run nothing beside it. One node is enough.
+# It deletes Ballast's CRDs.
+#
+# cluster: nodes=1 uml=0 alone
+# minutes: 15
+# covers: crates/ballast/ charts/
 # shellcheck source=/dev/null
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"

@@ -1,7 +1,11 @@
 #!/usr/bin/env bash
 # The node plugin on a node whose default CHAP algorithm is unusable, as MD5 is in FIPS mode, and
 # whose record database holds another driver's unreadable record. It changes the node's open-iscsi
-# settings, so run nothing beside it.
+# settings.
+#
+# cluster: nodes=3 uml=1 alone
+# minutes: 15
+# covers: crates/csi/src/node/
 # shellcheck source=/dev/null
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"

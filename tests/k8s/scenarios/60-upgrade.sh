@@ -1,6 +1,10 @@
 #!/usr/bin/env bash
 # Upgrade and maintenance under a pod that writes all the while: helm upgrade restarts one pool after the other, kubectl drain
 # takes one node and is refused a second one, and uninstalling is refused while there is data.
+#
+# cluster: nodes=3 uml=1 alone
+# minutes: 15
+# covers: crates/ballast/ crates/operator/ crates/planner/ charts/
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 

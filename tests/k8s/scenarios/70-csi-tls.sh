@@ -1,6 +1,10 @@
 #!/usr/bin/env bash
 # Mutual TLS in a default install: every RPC in the proto files is refused without the right role. Under a
 # writing pod, the certificates are renewed and the operator's CA is replaced by an external one.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: crates/rpc/ crates/api/proto/ crates/operator/src/tls/ crates/replica/ crates/target/ charts/
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

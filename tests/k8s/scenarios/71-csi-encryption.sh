@@ -1,5 +1,9 @@
 #!/usr/bin/env bash
 # Encrypted volumes: no plaintext on any pool; expansion, snapshots and clones; a wrong and a missing passphrase.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: crates/csi/ crates/input/ image/
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

@@ -1,6 +1,11 @@
 #!/usr/bin/env bash
 # Pools of `type: disk` on loop devices inside the guest. Foreign disks are refused, and a mirror keeps
 # serving while one of its disks fails and is replaced.
+#
+# cluster: nodes=3 uml=1 alone
+# minutes: 15
+# covers: crates/ndm/ crates/pool/ crates/operator/src/pools/ charts/ballast/templates/ndm.yaml
+# covers: charts/ballast/templates/ndm-config.yaml
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

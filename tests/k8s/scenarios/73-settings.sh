@@ -1,6 +1,10 @@
 #!/usr/bin/env bash
 # Settings as people type them, the bounds on a claim, CHAP with and without its Secret, I/O limits,
 # and a standby target with the leader on its node.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: crates/api/ crates/input/ crates/operator/ crates/target/ crates/csi/src/provisioner/
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

@@ -1,12 +1,16 @@
 #!/usr/bin/env bash
-# The target's node loses power under Kubernetes' default timeouts: set NODE_GRACE=50 EVICT_AFTER=300.
+# The target's node loses power under Kubernetes' default timeouts.
 # Measures the pause, once with the operator on another node and once with the operator lost too.
+#
+# cluster: nodes=3 uml=1 node-grace=50 evict-after=300
+# minutes: 15
+# covers: crates/client/ crates/kubeutil/ crates/operator/ crates/target/
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"
 source "$K8S_DIR/workloads/lines.sh"
 
-[ "$NODE_GRACE $EVICT_AFTER" = '50 300' ] || { skipped "default timeouts" "set NODE_GRACE=50 EVICT_AFTER=300"; exit; }
+[ "$NODE_GRACE $EVICT_AFTER" = '50 300' ] || { skipped "default timeouts" "the cluster has other timeouts"; exit; }
 
 readonly OPERATOR=app.kubernetes.io/component=operator
 workload() { csi_claim data 1Gi; csi_pod writer data; }

@@ -1,11 +1,15 @@
 #!/usr/bin/env bash
-# Pods and Services with IPv6 addresses only: set IP_FAMILY=6. A CSI volume and an in-tree one are written.
+# Pods and Services with IPv6 addresses only. A CSI volume and an in-tree one are written.
+#
+# cluster: nodes=3 uml=1 ip-family=6
+# minutes: 15
+# covers: crates/csi/ crates/operator/ crates/rpc/ crates/target/ charts/
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"
 source "$K8S_DIR/workloads/lines.sh"
 
-[ "$IP_FAMILY" = 6 ] || { skipped "IPv6" "set IP_FAMILY=6"; exit; }
+[ "$IP_FAMILY" = 6 ] || { skipped "IPv6" "the cluster uses IPv4"; exit; }
 
 workloads() {
   csi_claim csi 1Gi

@@ -2,6 +2,10 @@
 # Without TLS, a raw block volume of the in-tree provisioner is backed up through an S3 outage. It is restored into an
 # in-tree class, and into a larger volume of a CSI class that waits for its first pod. Then the bucket loses an
 # object, which a scheduled verification finds and the next backup replaces.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: crates/backup/ crates/backup-k8s/ crates/backup-volume/ crates/csi/
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

@@ -1,6 +1,10 @@
 #!/usr/bin/env bash
 # A running MySQL is backed up three times, the middle backup is deleted, and the cluster is destroyed. A new cluster
 # with only the bucket and the keys restores every row committed before the last snapshot. Schedules keep what they should.
+#
+# cluster: nodes=3 uml=1 alone
+# minutes: 25
+# covers: crates/backup/ crates/backup-k8s/ crates/backup-volume/ crates/input/ tests/k8s/workloads/mysql.sh
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

@@ -1,6 +1,11 @@
 #!/usr/bin/env bash
 # A real Prometheus discovers and scrapes every component, and evaluates the chart's alerts and dashboard queries.
 # The Prometheus Operator is not installed: `prometheus_config` translates the PodMonitors in its place.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: crates/metrics/ charts/ballast/files/ charts/ballast/templates/_metrics.tpl
+# covers: charts/ballast/templates/podmonitors.yaml charts/ballast/templates/prometheusrule.yaml
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"

@@ -1,5 +1,9 @@
 #!/usr/bin/env bash
 # Statuses name what keeps the pod of a pool, target or standby from running, and the suggested commands work.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: crates/operator/
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 

@@ -1,5 +1,9 @@
 #!/usr/bin/env bash
 # A sparse pool moves to another node with the command that its CStorPoolCluster suggests, and is wiped there when it is deleted.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: crates/ndm/ crates/operator/src/pools/
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 
