@@ -1,6 +1,10 @@
 #!/usr/bin/env bash
 # A real API server accepts every manifest of the chart, rendered with all sets of values, and every example, as strictly as it
 # can; helm finds nothing to object to. Nothing is installed but the definitions and the admission policies under test.
+#
+# cluster: nodes=1 uml=0 alone
+# minutes: 15
+# covers: charts/ examples/
 source "$K8S_LIB/scenario.sh"
 
 readonly CHART=$K8S_DIR/../../charts/ballast EXAMPLES=$K8S_DIR/../../examples
@@ -24,6 +28,91 @@ definitions_are_established() {
   for file in "$CHART"/crds/*.yaml; do
     kubectl wait --for=condition=Established --timeout=10s -f "$file" || return 1
   done
+}
+# Stand-ins for the Prometheus Operator's CRDs, written for this scenario. They have only the fields that the chart uses,
+# so they catch a misspelt or mistyped field, but do not prove that the real definitions accept the values.
+monitoring_stand_ins() { # kubectl argument...
+  kubectl "$@" -f - <<'YAML'
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: podmonitors.monitoring.coreos.com}
+spec:
+  group: monitoring.coreos.com
+  scope: Namespaced
+  names: {kind: PodMonitor, plural: podmonitors}
+  versions:
+  - name: v1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        properties:
+          spec:
+            type: object
+            required: [selector]
+            properties:
+              selector:
+                type: object
+                properties:
+                  matchLabels: {type: object, additionalProperties: {type: string}}
+              podMetricsEndpoints:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    interval: {type: string}
+                    port: {type: string}
+                    relabelings: &relabelings
+                      type: array
+                      items:
+                        type: object
+                        properties:
+                          action: {type: string, enum: [keep, replace]}
+                          regex: {type: string}
+                          replacement: {type: string}
+                          sourceLabels: {type: array, items: {type: string}}
+                          targetLabel: {type: string}
+                    metricRelabelings: *relabelings
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: prometheusrules.monitoring.coreos.com}
+spec:
+  group: monitoring.coreos.com
+  scope: Namespaced
+  names: {kind: PrometheusRule, plural: prometheusrules}
+  versions:
+  - name: v1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        properties:
+          spec:
+            type: object
+            properties:
+              groups:
+                type: array
+                items:
+                  type: object
+                  required: [name]
+                  properties:
+                    name: {type: string}
+                    rules:
+                      type: array
+                      items:
+                        type: object
+                        required: [expr]
+                        properties:
+                          alert: {type: string}
+                          record: {type: string}
+                          expr: {x-kubernetes-int-or-string: true}
+                          for: {type: string}
+                          labels: {type: object, additionalProperties: {type: string}}
+                          annotations: {type: object, additionalProperties: {type: string}}
+YAML
 }
 policies() { # apply|delete
   helm template demo "$CHART" --namespace $RELEASE_SPACE --show-only templates/rbac-csi-node.yaml \
@@ -54,16 +143,14 @@ if [ -e "$BIN/snapshot-crds.yaml" ]; then
   check "the snapshot definitions are accepted" kubectl apply --server-side -f "$BIN/snapshot-crds.yaml"
   check "they are established too" kubectl wait --for=condition=Established -f "$BIN/snapshot-crds.yaml"
 fi
+check "stand-ins for the Prometheus Operator's definitions are accepted" monitoring_stand_ins apply --validate=strict
+check "the stand-ins are established" monitoring_stand_ins wait --for=condition=Established
 kubectl create namespace $RELEASE_SPACE >/dev/null 2>&1 || true
 
 for values in "$CHART"/ci/*-values.yaml; do
   name=$(basename "$values" -values.yaml)
   check "helm lint, $name" helm lint --strict "$CHART" --namespace $RELEASE_SPACE --values "$values"
   check "helm template, $name" render "$values" "$SCRATCH/$name.yaml"
-  if grep -q '^apiVersion: monitoring.coreos.com' "$SCRATCH/$name.yaml"; then
-    skipped "the API server accepts the chart, $name" "the Prometheus Operator's definitions are not installed"
-    continue
-  fi
   check "the API server accepts the chart, $name" server_accepts "$SCRATCH/$name.yaml"
   check "helm would install it, $name" helm_would_install "$values"
 done
@@ -82,6 +169,8 @@ sed 's/maxPools:/maxPool:/' "$EXAMPLES/storagepoolclaim-sparse.yaml" >"$SCRATCH/
 check "a misspelt field of a claim is refused" server_refuses 'unknown field "spec.maxPool"' "$SCRATCH/wrong.yaml"
 sed 's/serviceAccountName:/serviceAccount_Name:/' "$SCRATCH/default.yaml" >"$SCRATCH/wrong.yaml"
 check "a misspelt field of the chart is refused" server_refuses 'unknown field "spec.template.spec.serviceAccount_Name"' "$SCRATCH/wrong.yaml"
+sed 's/podMetricsEndpoints:/podMetricEndpoints:/' "$SCRATCH/monitoring.yaml" >"$SCRATCH/wrong.yaml"
+check "a misspelt field of a PodMonitor is refused" server_refuses 'unknown field "spec.podMetricEndpoints"' "$SCRATCH/wrong.yaml"
 sed 's/Type: mirror/Type: raidz/' "$EXAMPLES/cstorpoolcluster-mirror.yaml" >"$SCRATCH/wrong.yaml"
 check "raidz is refused" server_refuses 'supported values: "stripe", "mirror"' "$SCRATCH/wrong.yaml"
 
@@ -107,6 +196,7 @@ check "it cannot go back to formatting" node_may_not "only move forwards" "$(con
 check "other accounts are not restricted" kubectl -n $RELEASE_SPACE label cstorvolume guarded c=d
 check "the policies are deleted" policies delete
 
+check "the stand-ins are deleted" monitoring_stand_ins delete --timeout=60s
 check "the definitions go" kubectl delete -f "$CHART/crds" --timeout=60s
 kubectl delete namespace $RELEASE_SPACE --wait=false >/dev/null
 eventually 60 "the namespace goes away" namespace_is_gone $RELEASE_SPACE

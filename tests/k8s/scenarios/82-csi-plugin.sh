@@ -2,6 +2,10 @@
 # Every command of `kubectl ballast`, through kubectl, on a volume that a pod writes to and while a pool is stopped.
 # PLUGIN_VOLUMES=100 also compares the time of `status` with `kubectl get cstorvolumes`.
 # PLUGIN names the program to use as the plugin; the default is the one that runs in the cluster.
+#
+# cluster: nodes=3 uml=1
+# minutes: 15
+# covers: crates/dashboard/ crates/kubectl/ crates/overview/
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"
 source "$K8S_LIB/csi.sh"
@@ -159,5 +163,5 @@ check "the pod is deleted" k delete pod writer
 kubectl ballast doctor >>"$SCRATCH/shown" 2>&1 || true
 sed 's/^/    /' "$SCRATCH/shown"
 
-if [ -n "${PLUGIN_VOLUMES:-}" ]; then measure; else skipped "the time of status" "set PLUGIN_VOLUMES=100"; fi
+if [ -n "${PLUGIN_VOLUMES:-}" ]; then measure; fi
 csi_end
