@@ -3,23 +3,32 @@
 
 readonly SPACE=openebs
 
-# Pools stay off the slow User-Mode Linux nodes unless POOLS_ON_UML is set. CHART selects an earlier release's chart.
-install_ballast() { # [helm option...]
-  local options=(--set csi.enabled=false)
-  if [ -n "${CHART:-}" ]; then
-    options=()
-  elif [ -e "$BIN/snapshot-crds.yaml" ]; then
-    kubectl apply --server-side -f "$BIN/snapshot-crds.yaml" || return 1
-    kubectl wait --for condition=Established -f "$BIN/snapshot-crds.yaml" || return 1
-    options=(--values "$K8S_DIR/csi-values.yaml")
+# Sets the caller's `options` to the values that a chart needs on this cluster, and applies the snapshot CRDs if it has CSI.
+# Pools stay off the slow User-Mode Linux nodes unless POOLS_ON_UML is set.
+prepare_for_chart() { # chart
+  options=(--set ndm.sparse.size=2147483648)
+  if chart_has_value "$1" csi; then
+    if [ -e "$BIN/snapshot-crds.yaml" ]; then
+      kubectl apply --server-side -f "$BIN/snapshot-crds.yaml" || return 1
+      kubectl wait --for condition=Established -f "$BIN/snapshot-crds.yaml" || return 1
+      options+=(--values "$K8S_DIR/csi-values.yaml")
+    else
+      options+=(--set csi.enabled=false)
+    fi
   fi
   # The test cluster's kubelets evict at 1% free space.
-  [ -n "${CHART:-}" ] || options+=(--set ndm.sparse.keepFreePercent=1)
+  if chart_has_value "$1" ' *keepFreePercent'; then options+=(--set ndm.sparse.keepFreePercent=1); fi
   [ -n "${POOLS_ON_UML:-}" ] || options+=(--set 'ndm.nodeSelector.ballast\.test/kind=machine')
   kubectl create namespace $SPACE || true
-  helm upgrade --install openebs "${CHART:-$K8S_DIR/../../charts/ballast}" --namespace $SPACE --wait --timeout 5m \
-    --set image.repository=ballast --set image.tag=test --set image.pullPolicy=IfNotPresent \
-    --set ndm.sparse.size=2147483648 "${options[@]}" "$@"
+}
+chart_has_value() { grep -q "^$2:" "$1/values.yaml"; } # chart key
+
+# CHART selects another chart than this checkout's.
+install_ballast() { # [helm option...]
+  local chart=${CHART:-$K8S_DIR/../../charts/ballast} options
+  prepare_for_chart "$chart" || return 1
+  helm upgrade --install openebs "$chart" --namespace $SPACE --wait --timeout 5m \
+    --set image.repository=ballast --set image.tag=test --set image.pullPolicy=IfNotPresent "${options[@]}" "$@"
 }
 uninstall_ballast() { helm uninstall openebs --namespace $SPACE --wait --timeout 3m; }
 
