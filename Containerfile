@@ -1,16 +1,18 @@
-# The main image: docker build -f Containerfile -t ballast:0.1.0 .    (image/README.md)
-ARG RUST=1.95
+# The main image: docker build -f Containerfile -t ballast:0.2.0 .    (image/README.md)
+ARG RUST=1.95.0
 FROM docker.io/library/rust:${RUST}-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends cryptsetup-bin dmsetup e2fsprogs smartmontools xfsprogs
 WORKDIR /src
 COPY . .
+# For `ballast --version`; the build context has no repository.
+ARG BALLAST_COMMIT
 RUN image/rootfs.sh "$(image/static.sh)" /out
 
 FROM build AS build-nfs
 RUN apt-get install -y --no-install-recommends nfs-ganesha nfs-ganesha-vfs
 RUN image/rootfs.sh --nfs /out/usr/local/bin/ballast /out-nfs
 
-# The NFS servers of shared volumes: docker build -f Containerfile --target nfs -t ballast-nfs:0.1.0 .
+# The NFS servers of shared volumes: docker build -f Containerfile --target nfs -t ballast-nfs:0.2.0 .
 FROM scratch AS nfs
 COPY --from=build-nfs /out-nfs /
 ENV PATH=/usr/local/bin:/usr/sbin

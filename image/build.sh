@@ -12,7 +12,7 @@
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 
-version=$(sed -n 's/^version = "\(.*\)"$/\1/p' "$root/Cargo.toml" | sed -n 1p)
+version=$("$root/scripts/version.sh")
 wanted='' binary='' sysroot='' tag='' output=ballast-image.tar nfs=''
 while [ $# -gt 0 ]; do
   case $1 in

@@ -2,6 +2,7 @@
 //!
 //! `docs/ARCHITECTURE.md` defines the terms, under "Terms".
 
+pub mod build;
 mod cause;
 #[cfg(feature = "kubernetes")]
 mod compat;
@@ -13,6 +14,7 @@ pub mod k8s;
 mod limits;
 pub mod placement;
 pub mod protocol;
+pub mod quantity;
 pub mod rewind;
 pub mod size;
 mod units;

@@ -12,14 +12,10 @@ mod logging;
 mod memory;
 mod output;
 mod stats;
+mod version;
 
 use std::io::Write as _;
-use std::path::PathBuf;
 use std::process::ExitCode;
-
-use clap::CommandFactory as _;
-
-use crate::cli::kubectl::Plugin;
 
 /// Buffers are allocated on one thread and freed on another, which the system allocator does slowly.
 #[global_allocator]
@@ -29,16 +25,12 @@ fn main() -> ExitCode {
     let run = || -> anyhow::Result<()> {
         // Before anything that takes time: a supervisor that dies meanwhile would not be noticed.
         ballast_local::parent::die_with_supervisor()?;
-        let mut words = std::env::args_os();
-        let program = PathBuf::from(words.next().unwrap_or_default());
-        match program.file_name().and_then(|name| name.to_str()) {
-            Some("kubectl-ballast") => commands::run(cli::parse::<Plugin>().into()),
-            Some("kubectl_complete-ballast") => {
-                let words: Vec<String> = words.map(|word| word.to_string_lossy().into_owned()).collect();
-                Ok(output::print(&ballast_kubectl::complete::reply(Plugin::command(), &words))?)
-            }
-            _ => commands::run(cli::parse()),
+        version::BUILD.register();
+        #[cfg(feature = "kubernetes")]
+        if let Some(result) = run_as_plugin() {
+            return result;
         }
+        commands::run(cli::parse())
     };
     match run() {
         Ok(()) => ExitCode::SUCCESS,
@@ -47,5 +39,23 @@ fn main() -> ExitCode {
             let _ = writeln!(std::io::stderr(), "ballast: {error}");
             ExitCode::FAILURE
         }
+    }
+}
+
+/// Runs the kubectl plugin or its completion, if the program was started under one of their names.
+#[cfg(feature = "kubernetes")]
+fn run_as_plugin() -> Option<anyhow::Result<()>> {
+    use clap::CommandFactory as _;
+
+    use crate::cli::kubectl::Plugin;
+
+    let mut words = std::env::args_os();
+    match std::path::PathBuf::from(words.next()?).file_name()?.to_str()? {
+        "kubectl-ballast" => Some(commands::run(cli::parse::<Plugin>().into())),
+        "kubectl_complete-ballast" => {
+            let words: Vec<String> = words.map(|word| word.to_string_lossy().into_owned()).collect();
+            Some(output::print(&ballast_kubectl::complete::reply(Plugin::command(), &words)).map_err(Into::into))
+        }
+        _ => None,
     }
 }

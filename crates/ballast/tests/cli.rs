@@ -179,3 +179,11 @@ fn a_pool_makes_itself_once_and_starts_without_good_hints() {
     let said = refused(&mut ballast(&args, dir.path()));
     assert!(said.contains("it was not changed"), "{said}");
 }
+
+#[test]
+fn the_version_names_the_commit_and_the_pool_format() {
+    let output = ballast(&["--version"], Path::new("unused")).output().unwrap();
+    let (version, commit, format) = (env!("CARGO_PKG_VERSION"), env!("BUILD_COMMIT"), ballast_pool::FORMAT_VERSION);
+    let expected = format!("ballast {version} (commit {commit}, pool format {format})");
+    assert!(String::from_utf8_lossy(&output.stdout).starts_with(&expected), "{output:?}");
+}

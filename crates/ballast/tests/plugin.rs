@@ -1,4 +1,5 @@
 //! The program under its other names, without a cluster.
+#![cfg(feature = "kubernetes")]
 
 use std::net::TcpListener;
 use std::process::{Command, Stdio};

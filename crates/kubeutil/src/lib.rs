@@ -5,11 +5,13 @@
 //! * [`Stop`]: how work hears that it should end;
 //! * [`Reporter`]: events that people see in `kubectl describe`;
 //! * [`mod@write`]: server-side apply;
+//! * [`decode`]: JSON decoders that are compiled only once;
 //! * [`finalizer`]: adding and removing finalizers;
 //! * [`queue`]: a work queue, deprecated in favour of kube's controller runtime.
 
 mod client;
 mod compat;
+pub mod decode;
 mod events;
 pub mod finalizer;
 pub mod lease;

@@ -9,7 +9,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use ballast_api::k8s::quantity::parse_bytes;
+use ballast_api::quantity::parse_bytes;
 
 /// A number of bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -3,8 +3,9 @@
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::UNIX_EPOCH;
 
-use k8s_openapi::jiff::Timestamp;
+use ballast_api::build::Build;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, prometheus_text};
 use prometheus_client::registry::Registry;
@@ -19,12 +20,13 @@ impl Exporter {
     /// Starts with the series that every process has.
     pub fn new(component: &'static str) -> Self {
         let exporter = Self(Arc::default());
-        let started = Timestamp::now().as_second();
+        let started = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let build = Build::current().labels();
         exporter.collect(move |samples| {
             samples
                 .with(&[("component", component)])
                 .set("ballast_start_time_seconds", "When the process started, in Unix time.", started)
-                .and(&[("version", env!("CARGO_PKG_VERSION"))])
+                .and(&build.each_ref().map(|(name, value)| (*name, value.as_str())))
                 .set("ballast_build_info", "Always 1.", 1);
         });
         exporter

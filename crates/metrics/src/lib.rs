@@ -5,11 +5,13 @@
 //! path, and a series ends with the object that it describes.
 
 pub mod calls;
+#[cfg(feature = "kubernetes")]
 pub mod cluster;
 mod exporter;
 pub mod pool;
 mod samples;
 #[cfg(test)]
+#[cfg(feature = "kubernetes")]
 mod tests;
 
 pub use exporter::{Exporter, Leadership};

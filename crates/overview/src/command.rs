@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::ops::Range;
 
+#[cfg(feature = "kubernetes")]
 use crate::model::Overview;
 
 const PROGRAMS: [&str; 3] = ["kubectl ", "ballast ", "helm "];
@@ -80,6 +81,7 @@ impl Flags {
     }
 
     /// Applies the flags to every text of an overview that may hold a command.
+    #[cfg(feature = "kubernetes")]
     pub(crate) fn apply_to(&self, overview: &mut Overview) {
         if self.plugin.is_empty() {
             return;

@@ -3,6 +3,7 @@
 pub mod command;
 mod compat;
 mod judge;
+#[cfg(feature = "kubernetes")]
 pub mod kubernetes;
 pub mod model;
 

@@ -53,6 +53,7 @@ pub use device::latency::DiskLatency;
 pub use device::sim;
 pub use engine::LockStats;
 pub use error::PoolError;
+pub use format::FORMAT_VERSION;
 pub use format::checksum::is_lost_block;
 pub use format::integrity::{LostTail, Stamp};
 #[cfg(feature = "sim")]

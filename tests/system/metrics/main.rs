@@ -134,6 +134,13 @@ fn a_port_in_use_does_not_stop_io() -> TestResult {
         let serves = || get(address, "/metrics").is_ok_and(|text| text.contains(name));
         ensure!(process::wait_until(PATIENCE, serves), "{address} does not serve {name} although the port is free");
     }
+    let version = process::run(process::bound(tools::ballast()?).arg("--version"), PATIENCE)?;
+    let commit = version.split_once("commit ").and_then(|(_, rest)| rest.split_once(',')).context("no commit")?.0;
+    let series = format!(
+        r#"ballast_build_info{{component="target",version="{}",commit="{commit}",pool_format=""#,
+        env!("CARGO_PKG_VERSION")
+    );
+    ensure!(get(target, "/metrics")?.contains(&series), "the target lacks {series}");
     the_manual_lists_the_targets_series(&get(target, "/metrics")?)?;
     Ok(Outcome::Passed)
 }

@@ -2,6 +2,7 @@
 
 use ballast_api::k8s::backup::extended::VolumeBackupLocationSpec;
 use ballast_api::k8s::config::VolumeSettings;
+use ballast_kubeutil::decode::from_value;
 use k8s_openapi::api::batch::v1::Job;
 use serde_json::json;
 
@@ -137,7 +138,7 @@ impl NewJob<'_> {
             {"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]},
             {"action": "FailJob", "onExitCodes": {"operator": "In", "values": [PERMANENT_FAILURE]}},
         ]);
-        serde_json::from_value(json!({
+        from_value(json!({
             "metadata": {"name": kind.job_name(self.owner), "namespace": options.namespace, "labels": labels},
             "spec": {
                 "backoffLimit": RETRIES,

@@ -3,12 +3,12 @@
 use clap::{Args, Parser, Subcommand};
 
 use super::dashboard::ListenArg;
-use super::{Cli, Command};
+use super::{Cli, Command, KubernetesCommand};
 use crate::logging::LogFormat;
 
 /// Inspect Ballast in a Kubernetes cluster. Only revert, rewind, import, export and restore change anything there.
 #[derive(Debug, Parser)]
-#[command(name = "kubectl-ballast", bin_name = "kubectl ballast", version)]
+#[command(name = "kubectl-ballast", bin_name = "kubectl ballast", version = crate::version::text())]
 pub(crate) struct Plugin {
     #[command(flatten)]
     args: KubectlArgs,
@@ -40,6 +40,7 @@ pub(crate) enum KubectlCommand {
 
 impl From<Plugin> for Cli {
     fn from(plugin: Plugin) -> Self {
-        Self { log_level: None, log_format: LogFormat::Text, tls_dir: None, command: Command::Kubectl(plugin.args) }
+        let command = Command::Kubernetes(KubernetesCommand::Kubectl(plugin.args));
+        Self { log_level: None, log_format: LogFormat::Text, tls_dir: None, command }
     }
 }

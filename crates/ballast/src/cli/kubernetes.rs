@@ -1,29 +1,44 @@
 //! Arguments of the commands that run in or against a Kubernetes cluster.
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use ballast_operator::options::{FailoverOptions, ShareOptions, TlsOptions};
 use ballast_rpc::Endpoint;
 use clap::{Args, Subcommand};
 
+use super::MetricsArg;
 use crate::output::Format;
 
-#[derive(Clone, Copy, Debug, Args)]
-pub(crate) struct MetricsArg {
-    /// Serve Prometheus metrics at /metrics on this address, for example 0.0.0.0:9500 [default: disabled]
-    #[arg(long, env = "BALLAST_METRICS", value_name = "ADDRESS:PORT", value_parser = parse_metrics_address)]
-    pub(crate) metrics: Option<SocketAddr>,
-}
-
-/// Also accepts an IPv4 address in brackets, so that `[$(POD_IP)]:9500` works in either address family.
-pub(super) fn parse_metrics_address(text: &str) -> Result<SocketAddr, String> {
-    let bracketed = || {
-        let (host, port) = text.strip_prefix('[')?.split_once("]:")?;
-        Some(SocketAddr::from((host.parse::<Ipv4Addr>().ok()?, port.parse::<u16>().ok()?)))
-    };
-    let address = bracketed().or_else(|| super::values::address(text).ok()).filter(|address| address.port() != 0);
-    address.ok_or_else(|| String::from("expected an address and a port other than 0, for example 127.0.0.1:9500"))
+#[derive(Debug, Subcommand)]
+pub(crate) enum KubernetesCommand {
+    /// Inspect a Kubernetes installation; the same as `kubectl ballast`
+    Kubectl(super::kubectl::KubectlArgs),
+    /// Run the Kubernetes operator, which manages pools and volumes
+    Operator(Box<OperatorArgs>),
+    /// Run the Kubernetes provisioner, which creates volumes for PersistentVolumeClaims
+    Provisioner(ProvisionerArgs),
+    /// Run the Kubernetes CSI driver
+    #[command(subcommand)]
+    Csi(CsiCommand),
+    /// Run the node disk manager, which reports this node's disks to Kubernetes
+    Ndm(NdmArgs),
+    /// Run one backup or restore on Kubernetes (started by the operator)
+    #[command(hide = true)]
+    BackupJob(super::backup_job::BackupJobArgs),
+    /// Move the data of one volume (started by `kubectl ballast import` and `export`)
+    #[command(hide = true)]
+    Mover(super::mover::MoverArgs),
+    /// Export one shared volume over NFS (started by the operator)
+    #[command(hide = true)]
+    NfsServer(NfsServerArgs),
+    /// Print or install the CustomResourceDefinitions (CRDs)
+    Crds(CrdsArgs),
+    /// Check each component of a Kubernetes installation (used by `helm test`)
+    Check(CheckArgs),
+    /// Fail if volumes or pools still exist (the chart's pre-delete hook)
+    UninstallCheck(UninstallArgs),
+    /// Delete leftover Kubernetes objects if no volumes or pools exist (the chart's post-delete hook)
+    UninstallClean(UninstallArgs),
 }
 
 #[derive(Debug, Args)]
@@ -228,20 +243,4 @@ pub(crate) struct TlsArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = TlsOptions::default().propagation.as_secs(),
         value_parser = clap::value_parser!(u64).range(15..=86_400))]
     pub(crate) tls_propagation: u64,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_metrics_address_may_be_bracketed_in_either_family() {
-        let parsed = |text| parse_metrics_address(text).ok().map(|address| address.to_string());
-        assert_eq!(parsed("[10.0.0.1]:9500").as_deref(), Some("10.0.0.1:9500"));
-        assert_eq!(parsed("[fd00::1]:9500").as_deref(), Some("[fd00::1]:9500"));
-        assert_eq!(parsed("localhost:9500").as_deref(), Some("127.0.0.1:9500"));
-        for bad in ["", "9500", "[]:9500", "[10.0.0.1]:", "[10.0.0.1]:65536", "127.0.0.1:0"] {
-            assert_eq!(parsed(bad), None, "{bad}");
-        }
-    }
 }

@@ -1,13 +1,19 @@
 //! Command-line definitions. Doc comments on commands and arguments are the `--help` text.
 
 pub(crate) mod backup;
+#[cfg(feature = "kubernetes")]
 pub(crate) mod backup_job;
 mod common;
 pub(crate) mod completions;
 pub(crate) mod dashboard;
+#[cfg(feature = "kubernetes")]
 pub(crate) mod export;
+#[cfg(feature = "kubernetes")]
 pub(crate) mod kubectl;
+#[cfg(feature = "kubernetes")]
 mod kubernetes;
+mod metrics;
+#[cfg(feature = "kubernetes")]
 pub(crate) mod mover;
 mod pool;
 pub(crate) mod repository;
@@ -16,17 +22,23 @@ mod target;
 mod up;
 pub(crate) mod values;
 mod volume;
+#[cfg(not(feature = "kubernetes"))]
+mod without_kubernetes;
 
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
 pub(crate) use self::common::*;
+#[cfg(feature = "kubernetes")]
 pub(crate) use self::kubernetes::*;
+pub(crate) use self::metrics::MetricsArg;
 pub(crate) use self::pool::*;
 pub(crate) use self::target::*;
 pub(crate) use self::up::*;
 pub(crate) use self::volume::*;
+#[cfg(not(feature = "kubernetes"))]
+pub(crate) use self::without_kubernetes::KubernetesCommand;
 use crate::logging::LogFormat;
 
 /// Parses the process's arguments, or exits with the help or an error.
@@ -37,7 +49,7 @@ pub(crate) fn parse<T: Parser>() -> T {
 
 /// Replicated block storage. Each volume is a Raft log, and each block is written once.
 #[derive(Debug, Parser)]
-#[command(name = "ballast", version, propagate_version = true)]
+#[command(name = "ballast", version = crate::version::text(), propagate_version = true)]
 pub(crate) struct Cli {
     /// Log filter for standard error: error, warn, info, or a filter such as 'warn,ballast=info' [env:
     /// RUST_LOG]
@@ -70,39 +82,13 @@ pub(crate) enum Command {
     Backup(backup::BackupArgs),
     /// Serve a read-only web dashboard for the local cluster
     Dashboard(dashboard::DashboardArgs),
-    /// Inspect a Kubernetes installation; the same as `kubectl ballast`
-    Kubectl(kubectl::KubectlArgs),
     /// Print a shell completion script
     Completions(completions::CompletionsArgs),
     /// Run the iSCSI target
     #[command(subcommand)]
     Target(TargetCommand),
-    /// Run the Kubernetes operator, which manages pools and volumes
-    Operator(OperatorArgs),
-    /// Run the Kubernetes provisioner, which creates volumes for PersistentVolumeClaims
-    Provisioner(ProvisionerArgs),
-    /// Run the Kubernetes CSI driver
-    #[command(subcommand)]
-    Csi(CsiCommand),
-    /// Run the node disk manager, which reports this node's disks to Kubernetes
-    Ndm(NdmArgs),
-    /// Run one backup or restore on Kubernetes (started by the operator)
-    #[command(hide = true)]
-    BackupJob(backup_job::BackupJobArgs),
-    /// Move the data of one volume (started by `kubectl ballast import` and `export`)
-    #[command(hide = true)]
-    Mover(mover::MoverArgs),
-    /// Export one shared volume over NFS (started by the operator)
-    #[command(hide = true)]
-    NfsServer(NfsServerArgs),
-    /// Print or install the CustomResourceDefinitions (CRDs)
-    Crds(CrdsArgs),
-    /// Check each component of a Kubernetes installation (used by `helm test`)
-    Check(CheckArgs),
-    /// Fail if volumes or pools still exist (the chart's pre-delete hook)
-    UninstallCheck(UninstallArgs),
-    /// Delete leftover Kubernetes objects if no volumes or pools exist (the chart's post-delete hook)
-    UninstallClean(UninstallArgs),
+    #[command(flatten)]
+    Kubernetes(KubernetesCommand),
 }
 
 #[cfg(test)]

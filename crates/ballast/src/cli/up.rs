@@ -8,7 +8,7 @@ use ballast_local::size::ByteSize;
 use clap::Args;
 
 use super::common::{BusyPollArg, DataDirArg, PoolTuningArgs};
-use super::kubernetes::parse_metrics_address;
+use super::metrics::parse_metrics_address;
 use super::target::TargetRules;
 use super::values;
 

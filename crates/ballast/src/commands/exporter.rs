@@ -9,11 +9,10 @@ use ballast_api::control::pool_control_server::PoolControl as _;
 use ballast_api::control::{Empty, ScrubRequest};
 use ballast_local::datadir::PoolDir;
 use ballast_local::supervisor::{STANDBY, TARGET};
-use ballast_metrics::{Exporter, cluster, pool};
+use ballast_metrics::{Exporter, pool};
 use ballast_replica::members::Members;
 use ballast_replica::service::control::ControlService;
 use tokio::runtime::Handle;
-use tokio::task::JoinSet;
 use tonic::Request;
 
 use super::listen;
@@ -61,17 +60,6 @@ fn engine_figures(pool: &ballast_pool::Pool) -> pool::Engine {
     engine.defrag_moved_bytes = fragmentation.moved_bytes;
     engine.lock_acquisitions = pool.lock_stats().acquisitions;
     engine
-}
-
-/// Serves an operator's metrics. Call the result on becoming the leader, and keep the watches that it returns.
-pub(super) fn operator(arg: MetricsArg, namespace: &str) -> impl FnOnce(&kube::Client) -> Option<JoinSet<()>> + use<> {
-    let exporter = start("operator", arg).map(|exporter| (exporter.leadership(), exporter));
-    let namespace = namespace.to_owned();
-    move |client| {
-        let (leadership, exporter) = exporter?;
-        leadership.acquired();
-        Some(cluster::watch(&exporter, client, &namespace))
-    }
 }
 
 /// Where each child of `ballast up` serves metrics. A pool's port does not depend on the other pools.

@@ -2,36 +2,26 @@
 
 mod address;
 mod backup;
-mod backup_job;
-mod causes;
-mod check;
 mod completions;
-mod crds;
-mod csi;
 mod dashboard;
-mod export_task;
 mod exporter;
-#[cfg(test)]
-mod fake_server;
-mod kubectl;
+#[cfg(feature = "kubernetes")]
+mod kubernetes;
+#[cfg(not(feature = "kubernetes"))]
+#[path = "without_kubernetes.rs"]
+mod kubernetes;
 mod listen;
-mod mover;
-mod ndm;
-mod nfs_server;
-mod operator;
 mod pool_create;
 mod pool_export;
 mod pool_grow;
 mod pool_inspect;
 mod pool_serve;
-mod provisioner;
 mod read;
 mod repair;
 mod salvage;
 mod snapshot;
 mod stats;
 mod target_serve;
-mod uninstall;
 mod up;
 mod verify;
 mod volume;
@@ -39,9 +29,6 @@ mod volume;
 use std::ffi::OsString;
 use std::future::Future;
 use std::time::Duration;
-
-use ballast_kubeutil::Stop;
-use ballast_kubeutil::lease::{Ended, LeaseOptions, lead};
 
 use crate::cli::{Cli, Command, PoolCommand, RuntimeArgs, TargetCommand, VolumeCommand};
 use crate::logging::{self, LogFormat};
@@ -53,18 +40,15 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Up(_) | Command::Pool(PoolCommand::Serve(_)) | Command::Target(TargetCommand::Serve(_)) => {
             "info,openraft=error"
         }
-        Command::Operator(_) | Command::Provisioner(_) | Command::Csi(_) | Command::BackupJob(_) => "info",
-        Command::NfsServer(_) => "info",
-        Command::Ndm(args) if !args.once => "info",
-        // The plugin reports failed requests itself.
-        Command::Kubectl(_) => "warn,kube_client=off",
+        Command::Kubernetes(command) => kubernetes::log_filter(command),
         _ => "warn",
     };
     logging::start(cli.log_level.as_deref(), cli.log_format, default)?;
+    tracing::info!("Ballast {}", crate::version::text());
     crate::environment::check()?;
     ballast_rpc::accept::raise_descriptor_limit();
-    // The operator issues its own credentials; the directory in its pod is for `kubectl exec`.
-    if let Some(directory) = cli.tls_dir.as_deref().filter(|_| !matches!(cli.command, Command::Operator(_))) {
+    let ignores_tls_dir = matches!(&cli.command, Command::Kubernetes(command) if kubernetes::ignores_tls_dir(command));
+    if !ignores_tls_dir && let Some(directory) = &cli.tls_dir {
         ballast_rpc::tls::watch_directory(directory)?;
     }
     let children = child_args(&cli);
@@ -95,40 +79,11 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Volume(VolumeCommand::Clone(args)) => small_runtime(snapshot::clone(args)),
         Command::Volume(VolumeCommand::Stats(args)) => small_runtime(stats::run(args)),
         Command::Volume(VolumeCommand::Delete(args)) => small_runtime(volume::delete(args)),
-        Command::Operator(args) => small_runtime(operator::run(args)),
-        Command::Provisioner(args) => small_runtime(provisioner::run(args)),
         Command::Target(TargetCommand::Serve(args)) => big_runtime(args.runtime, target_serve::run(args)),
-        Command::Csi(command) => csi::run(command),
-        Command::Crds(args) => small_runtime(crds::run(args)),
-        Command::Check(args) => small_runtime(check::run(args)),
-        Command::UninstallCheck(args) => small_runtime(uninstall::check(args)),
-        Command::UninstallClean(args) => small_runtime(uninstall::clean(args)),
         Command::Backup(args) => backup::run(args),
-        Command::BackupJob(args) => backup_job::run(args),
-        Command::Mover(args) => mover::run(args),
         Command::Dashboard(args) => dashboard::run(args),
-        Command::Kubectl(args) => kubectl::run(args),
         Command::Completions(args) => completions::run(args),
-        Command::Ndm(args) => ndm::run(args),
-        Command::NfsServer(args) => nfs_server::run(args),
-    }
-}
-
-/// Works as the one active process of its kind, until it is told to stop.
-async fn leading<W>(lease: &LeaseOptions, work: W) -> anyhow::Result<()>
-where
-    W: AsyncFnOnce(kube::Client, Stop) -> anyhow::Result<()>,
-{
-    let mut signals = StopSignals::new()?;
-    let client = ballast_kubeutil::connect().await?;
-    let shutdown = async {
-        let signal = signals.next().await;
-        tracing::info!(signal, "stopping");
-    };
-    match lead(client.clone(), lease, shutdown, |stop| work(client, stop)).await {
-        Ended::Done(result) => result,
-        Ended::NeverLed => Ok(()),
-        Ended::Lost => anyhow::bail!("lost the leader lease; exiting to restart as a candidate"),
+        Command::Kubernetes(command) => kubernetes::run(command),
     }
 }
 

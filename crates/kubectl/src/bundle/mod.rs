@@ -8,6 +8,7 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use ballast_api::build::Build;
 use ballast_overview::kubernetes::Collector;
 use ballast_overview::model::{Gap, now_ms};
 use flate2::write::GzEncoder;
@@ -76,7 +77,13 @@ async fn fill(collector: &Collector, file: File, name: String) -> io::Result<Wri
             Err(error) => written.gaps.push(Gap { what: file, why: error.to_string(), essential: false }),
         }
     }
-    let manifest = json!({ "plugin_version": env!("CARGO_PKG_VERSION"), "gaps": written.gaps });
+    let build = Build::current();
+    let manifest = json!({
+        "plugin_version": build.version,
+        "plugin_commit": build.commit,
+        "pool_format": build.pool_format,
+        "gaps": written.gaps,
+    });
     archive.json("manifest.json", manifest, &scrubber)?;
     archive.0.into_inner()?.finish()?.sync_all()?;
     Ok(written)

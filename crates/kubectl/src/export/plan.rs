@@ -8,10 +8,11 @@ use ballast_api::k8s::labels::{
 };
 use ballast_api::size::exact_quantity;
 use ballast_input::{fold, text};
+use ballast_kubeutil::decode::from_value;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt as _;
-use serde_json::{from_value, json};
+use serde_json::json;
 
 use super::args::Restore;
 use super::record::Record;

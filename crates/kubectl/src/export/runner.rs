@@ -9,13 +9,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ballast_backup::Settings;
+use ballast_kubeutil::decode::from_value;
 use ballast_mover::export::{Access, Task, access_variables};
 use ballast_mover::report::Cause;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret};
 use kube::ResourceExt as _;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, from_value, json};
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::args::Pods;

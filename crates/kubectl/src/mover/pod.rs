@@ -1,6 +1,7 @@
 //! The manifest of a mover pod. Doc comments on arguments are the `--help` text.
 
 use ballast_api::k8s::class::csi::is_object_name;
+use ballast_kubeutil::decode::from_value;
 use ballast_overview::kubernetes::{COMPONENT, PART_OF};
 use clap::Args;
 use k8s_openapi::api::apps::v1::Deployment;
@@ -128,6 +129,6 @@ impl Mover<'_> {
         }
         // A service mesh's proxy would keep the pod running for ever.
         let annotations = json!({"sidecar.istio.io/inject": "false", "linkerd.io/inject": "disabled"});
-        Ok(serde_json::from_value(json!({"metadata": {"name": self.name, "annotations": annotations}, "spec": spec}))?)
+        Ok(from_value(json!({"metadata": {"name": self.name, "annotations": annotations}, "spec": spec}))?)
     }
 }

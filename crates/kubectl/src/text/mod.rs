@@ -2,6 +2,7 @@
 
 mod escape;
 mod table;
+#[cfg(feature = "kubernetes")]
 pub(crate) mod units;
 
 pub use self::escape::{escape, json};

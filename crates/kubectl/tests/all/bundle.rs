@@ -70,7 +70,7 @@ async fn no_planted_secret_is_in_the_bundle() {
         ("objects/events.json", &["login with [redacted] failed"]),
         ("overview.json", &["login with [redacted] failed"]),
         ("doctor.json", &["node node1"]),
-        ("manifest.json", &["csinodes"]),
+        ("manifest.json", &["csinodes", env!("CARGO_PKG_VERSION"), "plugin_commit", "pool_format"]),
     ] {
         assert_has(&files[file], kept);
     }

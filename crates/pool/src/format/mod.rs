@@ -43,7 +43,7 @@ pub(crate) mod tree;
 /// 5. The metadata store is a tree of checksummed pages.
 /// 6. Change tracking and unfinished rebuilds.
 /// 7. Content hashes, known damage, peers' stamps, and metadata regions in the extent area.
-pub(crate) const FORMAT_VERSION: u16 = 7;
+pub const FORMAT_VERSION: u16 = 7;
 /// The oldest readable version.
 pub(crate) const OLDEST_VERSION: u16 = 1;
 

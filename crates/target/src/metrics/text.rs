@@ -9,6 +9,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 
 use ballast_api::BLOCK_SIZE;
+use ballast_api::build::Build;
 use ballast_api::control::{TargetVolumeStatus, VolumeLatency};
 use ballast_client::{LOGICAL_BLOCK, VolumeState};
 use prometheus_client::collector::Collector;
@@ -58,6 +59,7 @@ pub(crate) fn render(scrape: Scrape) -> String {
 
 impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        encode_build(&mut encoder)?;
         self.encode_status(&mut encoder)?;
         self.encode_latencies(&mut encoder)?;
         self.encode_traffic(&mut encoder)
@@ -114,6 +116,12 @@ impl Scrape {
         let latency = self.latencies.iter().find(|latency| latency.iqn == volume.iqn);
         Some(Traffic { volume, read_bytes, written_bytes, latency })
     }
+}
+
+fn encode_build(encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    let labels = [[("component", "target".to_owned())].as_slice(), &Build::current().labels()].concat();
+    let mut family = encoder.encode_descriptor("ballast_build_info", "Always 1.", None, MetricType::Gauge)?;
+    family.encode_family(&labels)?.encode_gauge(&1u64)
 }
 
 /// Encodes one series per volume: a counter if `name` ends in `_total`, and otherwise a gauge.

@@ -4,8 +4,8 @@ use std::io::Write as _;
 
 use ballast_backup_k8s::job::{self, Failure, PERMANENT_FAILURE};
 
-use super::StopSignals;
 use crate::cli::backup_job::BackupJobArgs;
+use crate::commands::StopSignals;
 
 /// The kubelet copies this file into the pod's status.
 const TERMINATION_LOG: &str = "/dev/termination-log";

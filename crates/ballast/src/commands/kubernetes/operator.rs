@@ -5,15 +5,17 @@ use std::time::Duration;
 
 use ballast_backup_k8s::services::Network;
 use ballast_kubeutil::lease::LeaseOptions;
+use ballast_metrics::cluster;
 use ballast_operator::options::{FailoverOptions, TlsOptions, Wanted};
 use ballast_operator::{Features, Grpc, NodeHeartbeats, Options};
 use tokio::task::JoinSet;
 
 use super::leading;
-use crate::cli::{OperatorArgs, TlsArgs};
+use crate::cli::{MetricsArg, OperatorArgs, TlsArgs};
+use crate::commands::exporter;
 
 pub(super) async fn run(args: OperatorArgs) -> anyhow::Result<()> {
-    let report = super::exporter::operator(args.metrics, &args.namespace);
+    let report = serve_metrics(args.metrics, &args.namespace);
     let mut features = Features::default();
     features.tls = tls_options(args.tls)?;
     features.sparse_keep_free_percent = args.sparse_keep_free_percent;
@@ -64,6 +66,17 @@ fn wanted(when: &str) -> Wanted {
         "true" => Wanted::On,
         "false" => Wanted::Off,
         _ => Wanted::Auto,
+    }
+}
+
+/// Serves an operator's metrics. Call the result on becoming the leader, and keep the watches that it returns.
+fn serve_metrics(arg: MetricsArg, namespace: &str) -> impl FnOnce(&kube::Client) -> Option<JoinSet<()>> + use<> {
+    let exporter = exporter::start("operator", arg).map(|exporter| (exporter.leadership(), exporter));
+    let namespace = namespace.to_owned();
+    move |client| {
+        let (leadership, exporter) = exporter?;
+        leadership.acquired();
+        Some(cluster::watch(&exporter, client, &namespace))
     }
 }
 

@@ -12,6 +12,6 @@ pub(super) fn run(args: &ExportTaskArgs, reporter: &Reporter) -> Result<serde_js
     // The parser's message could quote a key.
     let access: String = access_variables().map_while(|name| std::env::var(name).ok()).collect();
     let access = serde_json::from_str(&access).map_err(|_| invalid("repository settings"))?;
-    let runtime = super::backup::runtime().map_err(|error| Failure::new(Cause::Other, error))?;
+    let runtime = crate::commands::backup::runtime().map_err(|error| Failure::new(Cause::Other, error))?;
     runtime.block_on(export::run(&task, &args.volume, &access, reporter))
 }

@@ -2,8 +2,8 @@
 
 use ballast_share::server::{self, EXIT_VOLUME_FAILED, Options};
 
-use super::StopSignals;
 use crate::cli::NfsServerArgs;
+use crate::commands::StopSignals;
 
 pub(super) fn run(args: NfsServerArgs) -> anyhow::Result<()> {
     // One thread, so that no response is forwarded after the volume's failure has been seen.

@@ -7,7 +7,8 @@ use super::leading;
 use crate::cli::ProvisionerArgs;
 
 pub(super) async fn run(args: ProvisionerArgs) -> anyhow::Result<()> {
-    let leadership = super::exporter::start("provisioner", args.metrics).map(|exporter| exporter.leadership());
+    let leadership =
+        crate::commands::exporter::start("provisioner", args.metrics).map(|exporter| exporter.leadership());
     let lease = LeaseOptions::new(&args.namespace, "ballast-provisioner", &args.identity);
     let options = Options { provisioner: args.provisioner, ..Options::new(&args.namespace, &args.identity) };
     leading(&lease, async |client, stop| {

@@ -12,8 +12,8 @@ use ballast_local::size::ByteSize;
 use ballast_ndm::Report;
 use tracing::info;
 
-use super::StopSignals;
 use crate::cli::NdmArgs;
+use crate::commands::StopSignals;
 use crate::output::{show, table};
 
 pub(super) fn run(args: NdmArgs) -> anyhow::Result<()> {
@@ -23,7 +23,7 @@ pub(super) fn run(args: NdmArgs) -> anyhow::Result<()> {
             return show(&ballast_ndm::once(&args.options).await?, args.output, text);
         }
         let mut signals = StopSignals::new()?;
-        super::exporter::start("ndm", args.metrics);
+        crate::commands::exporter::start("ndm", args.metrics);
         let client = kube::Client::try_default().await.map_err(|error| {
             anyhow::anyhow!(
                 "cannot connect to Kubernetes: {error}. Run in a pod with a service account, set KUBECONFIG, \

@@ -15,7 +15,7 @@ const REFRESH: Duration = Duration::from_secs(2);
 
 pub(super) fn run(args: KubectlArgs) -> anyhow::Result<()> {
     // Errors quote names and the API server's messages.
-    super::small_runtime(Box::pin(execute(args))).map_err(|error| anyhow::anyhow!(escape(&error.to_string())))
+    crate::commands::small_runtime(Box::pin(execute(args))).map_err(|error| anyhow::anyhow!(escape(&error.to_string())))
 }
 
 async fn execute(args: KubectlArgs) -> anyhow::Result<()> {

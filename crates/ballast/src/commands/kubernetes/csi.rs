@@ -6,8 +6,8 @@ use ballast_csi::calls::Observer;
 use ballast_csi::{controller, node};
 use ballast_metrics::calls::Calls;
 
-use super::StopSignals;
 use crate::cli::{CsiArgs, CsiCommand, CsiNodeArgs, MetricsArg};
+use crate::commands::StopSignals;
 
 pub(super) fn run(command: CsiCommand) -> anyhow::Result<()> {
     if let CsiCommand::FreezeGuard { device } = &command {
@@ -34,7 +34,7 @@ async fn serve(command: CsiCommand) -> anyhow::Result<()> {
         }
         CsiCommand::Node(CsiNodeArgs { common, node_name, kubelet_dir, host_root, health_listen }) => {
             let CsiArgs { endpoint, namespace, metrics } = common;
-            let health_listen = health_listen.map(super::listen::endpoint);
+            let health_listen = health_listen.map(crate::commands::listen::endpoint);
             let options = node::Options { endpoint, namespace, node_name, kubelet_dir, host_root, health_listen };
             node::run_with(client, options, observer("csi-node", metrics), stop).await?;
         }
@@ -44,6 +44,6 @@ async fn serve(command: CsiCommand) -> anyhow::Result<()> {
 }
 
 fn observer(component: &'static str, arg: MetricsArg) -> Option<Observer> {
-    let calls = Calls::new(&super::exporter::start(component, arg)?);
+    let calls = Calls::new(&crate::commands::exporter::start(component, arg)?);
     Some(Arc::new(move |method, code, time| calls.record(method, &format!("{code:?}"), time)))
 }
