@@ -15,7 +15,7 @@ umask 022
 
 die() { echo "package.sh: $*" >&2; exit 2; }
 
-version=$(sed -n 's/^version = "\(.*\)"$/\1/p' "$root/Cargo.toml" | sed -n 1p)
+version=$("$root/scripts/version.sh")
 output=$root/target/package tag=ballast:$version binary='' wanted='' sysroot='' nfs=''
 while [ $# -gt 0 ]; do
   case $1 in
@@ -65,7 +65,10 @@ tar --create --directory "$work" --sort=name --mtime=@0 --owner=0 --group=0 --nu
   gzip --no-name >"$work/release/$name.tar.gz"
 
 cp -r "$root/charts/ballast" "$work/chart"
-sed -i -e "/^image:/,/^[a-z]/ { s|^  repository:.*|  repository: \"${tag%:*}\"|; s|^  tag:.*|  tag: \"${tag##*:}\"| }" \
+# `helm upgrade --reuse-values` keeps this chart's defaults, so a tag here would outlive this version.
+chart_tag=${tag##*:}
+[ "$chart_tag" != "$version" ] || chart_tag=''
+sed -i -e "/^image:/,/^[a-z]/ { s|^  repository:.*|  repository: \"${tag%:*}\"|; s|^  tag:.*|  tag: \"$chart_tag\"| }" \
   "$work/chart/values.yaml"
 helm package "$work/chart" --destination "$work/release" >/dev/null
 chart=$(basename "$work"/release/*.tgz)

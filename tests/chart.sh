@@ -4,7 +4,7 @@
 #   tests/chart.sh
 #
 # Needs what scripts/install-tools.sh installs (helm, kubernetes-validate, promtool); what is missing is SKIPPED. Ends with a line
-# in the form of `cargo test`, which tests/run.sh adds up.
+# in the form of `cargo test`.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 PATH=$PATH:$PWD/target/tools
@@ -139,6 +139,9 @@ if command -v helm >/dev/null; then
   ok "Helm itself applies no CRD of cStor 3" helm_installs_only storagepoolclaims volumebackuplocations volumebackups volumerestores volumereverts volumeschedules
   ok "CRDs can be left out" omits "kind: CustomResourceDefinition" --set crds.render=false
   ok "rendered Jobs get new names with a new image" jobs_are_renamed_by --set image.tag=next
+  ok "the default image has the version of the program" renders "image: ballast:$(scripts/version.sh)"
+  ok "an upgrade that keeps the old tag is refused" refused "--set image.tag=" helm template demo $CHART --is-upgrade --set image.tag=0.1.0
+  ok "an upgrade may use any other tag" renders "image: ballast:0.1.0-own" --is-upgrade --set image.tag=0.1.0-own
   ok "the names of Jobs fit a label" job_names_fit_a_label
   ok "pods have a fixed user" renders "runAsUser: 65534"
   ok "OpenShift assigns the user" omits "runAsUser: 65534" "$OPENSHIFT_API" --set snapshotController.enabled=true
@@ -175,6 +178,8 @@ if echo 'int main(void) { return 0; }' | gcc -static -x c -o "$work/static" - 2>
   ok "the image is whole" python3 tests/tools/image.py "$work/1.tar" example.com/ballast:1
   if command -v helm >/dev/null; then
     ok "a release is packaged" scripts/package.sh --binary "$work/static" --tag example.com/ballast:1 --output "$work/package"
+    ok "a release is packaged under its version" scripts/package.sh --binary "$work/static" --output "$work/default"
+    ok "its chart leaves no tag for --reuse-values to keep" grep -x '  tag: ""' <(helm show values "$work"/default/*.tgz)
     ok "its checksums hold and its chart names the image" package_is_whole "$work/package" example.com/ballast:1
   else
     skip "package" "helm is not installed (scripts/install-tools.sh)"

@@ -39,7 +39,12 @@ name: {{ index . 1 }}
 openebs.io/component-name: {{ index . 1 }}
 {{- end -}}
 
+{{/* An earlier version's binary does not know this chart's flags. `--reuse-values` can keep its tag unnoticed. */}}
 {{- define "ballast.image" -}}
+{{- $tag := toString .Values.image.tag -}}
+{{- if and .Release.IsUpgrade (eq $tag "0.1.0") -}}
+{{- fail (printf "image.tag is 0.1.0, but this chart needs the image of version %s: add --set image.tag= for the default, or set the tag that you gave that image" .Chart.AppVersion) -}}
+{{- end -}}
 {{ .Values.image.repository }}:{{ default .Chart.AppVersion .Values.image.tag }}
 {{- end -}}
 
