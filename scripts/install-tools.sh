@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Installs what Ballast needs and this machine lacks. It does nothing if everything is there.
 #
-#   scripts/install-tools.sh [--for run|test|package|bench|bench-all|k8s|arm64] [--skip PART[,PART...]]
-#                            [--arch amd64|arm64]
+#   scripts/install-tools.sh [--for PURPOSE] [--skip PART[,PART...]] [--arch amd64|arm64]
 #
-# The default is test, which includes all but bench-all and arm64. bench-all adds Ceph, MariaDB and sysbench
-# to bench. arm64 is for tests/arm64.sh. --arch adds the compiler and Rust target for that architecture.
+# The purposes are run, core (tests/run.sh), lint, system, k8s, semver, package, bench, bench-all and arm64.
+# The default is test, which includes all but semver, bench-all and arm64. bench-all adds Ceph, MariaDB and sysbench
+# to bench. --arch adds the compiler and Rust target for that architecture.
 # --skip leaves out the tools of these parts of the tests:
-#   browser chart cluster licences lint monitoring s3 system
+#   browser chart cluster iscsi licences lint monitoring s3 system
 #
 # Packages need Debian 12's apt-get, as root or with sudo. Other programs go into target/tools, from
 # conda-forge, PyPI and npm. The exit status is 1 if anything is still missing, and the last lines say what.
@@ -16,7 +16,9 @@ cd "$(dirname "$0")/.."
 source scripts/conda.sh
 PATH=$PWD/target/tools:$PATH:/usr/local/go/bin
 
-readonly RUST_NEEDED=1.95.0
+RUST_NEEDED=$(sed -n 's/^channel = "\(.*\)"$/\1/p' rust-toolchain.toml)
+readonly RUST_NEEDED
+readonly SEMVER_CHECKS=0.51.0
 readonly RATTLER=0.30.0
 readonly RUFF=0.16.9
 readonly ESLINT=9.39.1
@@ -24,12 +26,12 @@ readonly KUBERNETES_VALIDATE=1.37.0
 # This release ignores If-None-Match, which the tests must survive.
 readonly MINIO=2024.02.06.21.36.22
 readonly PRIVATE_QEMU=target/tools/qemu # used when the installed qemu-img and its iSCSI module do not match
-readonly PARTS="browser chart cluster licences lint monitoring s3 system"
+readonly PARTS="browser chart cluster iscsi licences lint monitoring s3 system"
 
 purpose='test' skipped='' architecture=''
 while [ $# -gt 0 ]; do
   case $1 in
-    --for) purpose=${2:?--for needs run, test, package, bench, bench-all, k8s or arm64}; shift 2 ;;
+    --for) purpose=${2:?--for needs a purpose (try --help)}; shift 2 ;;
     --arch) architecture=${2:?--arch needs amd64 or arm64}; shift 2 ;;
     --arch=*) architecture=${1#--arch=}; shift ;;
     --for=*) purpose=${1#--for=}; shift ;;
@@ -43,6 +45,13 @@ skipped=" $(tr 'A-Z,' 'a-z ' <<<"$skipped") "
 for part in $skipped; do
   [[ " $PARTS " == *" $part "* ]] || { echo "unknown part: $part (one of: $PARTS)" >&2; exit 2; }
 done
+# A tier of the tests is the purpose test without the other tiers' parts.
+tier=$purpose
+case $tier in
+  core) purpose='test' skipped+="browser chart cluster licences lint monitoring system " ;;
+  lint) purpose='test' skipped+="browser cluster iscsi s3 system " ;;
+  system) purpose='test' skipped+="chart cluster licences lint " ;;
+esac
 wants() { [[ $skipped != *" $1 "* ]]; } # part
 
 say() { printf 'install-tools: %s\n' "$*"; }
@@ -66,14 +75,18 @@ readonly BENCH="openssl:openssl python3:python3"
 readonly COMMON="jq:jq python3:python3 xz:xz-utils setpriv:util-linux prlimit:util-linux"
 readonly IMAGE="cryptsetup:cryptsetup-bin dmsetup:dmsetup mkfs.ext4:e2fsprogs losetup:mount smartctl:smartmontools
   mkfs.xfs:xfsprogs readelf:binutils"
+readonly FILE_SYSTEMS="mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs"
 readonly BROWSER="chromium:chromium chromedriver:chromium-driver"
-readonly LINT="shellcheck:shellcheck"
+readonly LINT="shellcheck:shellcheck git:git"
 case $purpose in
   run) wanted=$BUILD ;;
+  semver) wanted="$BUILD git:git" ;;
   bench) wanted="$BUILD $LIBISCSI $PEERS $BENCH" ;;
   bench-all) wanted="$BUILD $LIBISCSI $PEERS $BENCH $CEPH $MOUNTED mkfs.ext4:e2fsprogs" ;;
   test)
     wanted="$BUILD $COMMON"
+    if [ "$tier" != lint ]; then wanted+=" $FILE_SYSTEMS"; fi
+    if wants iscsi; then wanted+=" $LIBISCSI losetup:mount"; fi
     if wants system; then wanted+=" $LIBISCSI $PEERS $KERNEL $MOUNTED"; fi
     if wants cluster; then wanted+=" $KERNEL $CLUSTER $IMAGE"; fi
     if wants chart; then wanted+=" $IMAGE"; fi
@@ -81,9 +94,9 @@ case $purpose in
     if wants lint; then wanted+=" $LINT"; fi
     ;;
   package) wanted="$BUILD $IMAGE" ;;
-  k8s) wanted="$BUILD $COMMON $KERNEL $CLUSTER" ;;
+  k8s) wanted="$BUILD $COMMON $KERNEL $CLUSTER $IMAGE fio:fio" ;;
   arm64) wanted="$BUILD $IMAGE $COMMON qemu-aarch64:qemu-user unshare:util-linux ip:iproute2" architecture=arm64 ;;
-  *) echo "unknown purpose: $purpose (run, test, package, bench, bench-all, k8s or arm64)" >&2; exit 2 ;;
+  *) echo "unknown purpose: $purpose (try --help)" >&2; exit 2 ;;
 esac
 case $architecture in
   '') machine=$(uname -m) ;;
@@ -189,14 +202,17 @@ install_rustup() {
   local installer status=0
   installer=$(mktemp)
   say "no cargo; installing Rust for this user with rustup"
-  curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs -o "$installer" && sh "$installer" -y >/dev/null || status=1
+  curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs -o "$installer" &&
+    sh "$installer" -y --default-toolchain "$RUST_NEEDED" >/dev/null || status=1
   rm -f "$installer"
   return $status
 }
 install_rust() {
   local version
   PATH=$HOME/.cargo/bin:$PATH
-  if have rustup && ! cargo --version >/dev/null 2>&1; then rustup toolchain install stable --profile default >/dev/null; fi
+  if have rustup && ! cargo --version >/dev/null 2>&1; then
+    rustup toolchain install "$RUST_NEEDED" --profile minimal --component clippy,rustfmt >/dev/null
+  fi
   have cargo || install_rustup ||
     from_conda "rust=$RUST_NEEDED" cargo rustc rustdoc rustfmt cargo-fmt cargo-clippy clippy-driver || return 1
   version=$(cargo --version | cut -d' ' -f2)
@@ -240,6 +256,19 @@ install_eslint() {
 }
 install_minio() { install_program "minio-server=$MINIO" minio || from_conda minio-server minio; }
 
+install_nextest() {
+  cargo nextest show-config version >/dev/null 2>&1 || from_conda 'cargo-nextest>=0.9.100' cargo-nextest
+}
+install_semver_checks() {
+  local home=target/tools/semver-checks-$SEMVER_CHECKS
+  if [ ! -x "$home/bin/cargo-semver-checks" ]; then
+    say "building cargo-semver-checks $SEMVER_CHECKS"
+    # Unoptimised: the build would take far longer than the checks.
+    CARGO_PROFILE_DEV_DEBUG=false cargo install --quiet --locked --debug --root "$home" "cargo-semver-checks@$SEMVER_CHECKS" || return 1
+  fi
+  ln -sf "${home##*/}/bin/cargo-semver-checks" target/tools/
+}
+
 go_is_recent() { go -C tests/k8s/tools/csi list -m >/dev/null 2>&1; }
 install_go() { go_is_recent || { from_conda go-nocgo=1.26 go && go_is_recent; }; }
 install_conda_client() { conda_client >/dev/null || pip_install "$RATTLER_ENV" "py-rattler==$RATTLER"; }
@@ -254,29 +283,31 @@ need() { # what part command...
 
 install_packages
 mkdir -p target/tools
-case $purpose in run | test | package | arm64) need "Rust $RUST_NEEDED (https://rustup.rs)" '' install_rust ;; esac
+case $purpose in run | test | k8s | semver | package | arm64) need "Rust $RUST_NEEDED (https://rustup.rs)" '' install_rust ;; esac
 if is_cross_build; then need "the Rust target $machine-unknown-linux-gnu, which needs rustup" '' install_rust_target; fi
-case $purpose in test | bench-all | arm64) need "qemu-img with its iSCSI driver" system install_qemu ;; esac
+case $purpose in test | bench-all | arm64) need "qemu-img with its iSCSI driver" iscsi install_qemu ;; esac
 case $purpose in test | package | arm64) need helm chart install_program kubernetes-helm=4 helm ;; esac
 case $purpose in
   test | k8s)
     need "a conda client" cluster install_conda_client
     need "Go 1.26" cluster install_go
+    need SeaweedFS s3 install_program seaweedfs weed
+    [ "$tier" = lint ] || need Prometheus monitoring install_program prometheus prometheus
     ;;
 esac
+if [ "$purpose" = semver ]; then need cargo-semver-checks '' install_semver_checks; fi
 if [ "$purpose" = test ]; then
+  [ "$tier" = lint ] || need cargo-nextest '' install_nextest
   need cargo-deny licences install_program 'cargo-deny>=0.19,<0.21' cargo-deny
   need kubernetes-validate chart install_kubernetes_validate
   need grpcurl system install_program grpcurl grpcurl
   need ruff lint install_ruff
   need eslint lint install_eslint
-  need SeaweedFS s3 install_program seaweedfs weed
   need MinIO s3 install_minio
-  need Prometheus monitoring install_program prometheus prometheus
-  need promtool monitoring install_promtool
+  [ "$tier" = system ] || need promtool monitoring install_promtool
 fi
 left=$(missing_packages)
 [ -z "$left" ] || failures+=("the Debian packages ${left//$'\n'/ }; --help lists the parts that can be skipped")
 for failure in "${failures[@]}"; do say "FAILED to install $failure" >&2; done
 [ ${#failures[@]} = 0 ] || exit 1
-say "everything needed for '$purpose' is there"
+say "everything needed for '$tier' is there"

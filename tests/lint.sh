@@ -1,39 +1,44 @@
 #!/usr/bin/env bash
-# Runs shellcheck, ruff and eslint on every script that is not listed in tests/lint-exempt.txt.
-# Ends with a line in the format of `cargo test`, which tests/run.sh adds up.
+# Checks the format, lints, licences, structure and documentation, and the chart and image without a cluster.
+#
+#   tests/lint.sh [--skip PART[,PART...]]    without installing the tools of chart, licences, lint or monitoring
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
-PATH=$PWD/target/tools:$PATH
-passed=0 failed=0 skipped=0 shell=() python=() javascript=()
+source tests/lib/steps.sh
 
-lint() { # program argument...
-  if ! command -v "$1" >/dev/null; then
-    echo "test $1 ... SKIPPED: not installed (scripts/install-tools.sh)"
-    skipped=$((skipped + 1))
-  elif "$@"; then
-    echo "test $1 ... ok"
-    passed=$((passed + 1))
+read_skip_options "$@"
+install_tools --for lint --skip="$without"
+check format cargo fmt --all --check
+if command -v cargo-deny >/dev/null; then
+  check "licences and sources" cargo deny check licenses bans sources
+  # Advisories need the network and change daily, so only the release check fails for them.
+  if ! timeout 60 cargo deny fetch db >/dev/null 2>&1; then
+    skip advisories "the database cannot be fetched"
+  elif [ -n "${RELEASE_CHECK:-}" ]; then
+    check advisories cargo deny check advisories
   else
-    echo "test $1 ... FAILED"
-    failed=$((failed + 1))
+    timeout 120 cargo deny check advisories || echo "advisories: WARNING: update the dependencies above"
   fi
-}
-
-while IFS= read -r file; do
-  case $file:$(head -n 1 "$file" | tr -d '\0') in
-    *.js:* | *.mjs:*) javascript+=("$file") ;;
-    *.py:* | *:'#!'*python*) python+=("$file") ;;
-    *.sh:* | *:'#!'*sh) shell+=("$file") ;;
-  esac
-done < <(find benches charts crates examples image scripts tests -type f \
-  \( -name '*.sh' -o -name '*.py' -o -name '*.js' -o -name '*.mjs' -o ! -name '*.*' \) |
-  grep -vxFf tests/lint-exempt.txt | sort)
-
-lint shellcheck --external-sources "${shell[@]}"
-[ ${#python[@]} = 0 ] || lint ruff check --quiet --no-cache --isolated --select E4,E7,E9,F,B,ANN "${python[@]}"
-[ ${#javascript[@]} = 0 ] || lint eslint --config tests/eslint.config.mjs --max-warnings 0 "${javascript[@]}"
-
-result=ok
-[ $failed = 0 ] || result=FAILED
-echo "test result: $result. $passed passed; $failed failed; $skipped ignored"
-[ $failed = 0 ]
+else
+  skip "licences and sources" "cargo-deny is not installed (scripts/install-tools.sh)"
+fi
+suite "shellcheck, ruff and eslint" tests/lint-scripts.sh
+suite "module layers" tests/layers.py
+suite "features of dependencies" tests/features/check.py
+suite "links in the manual" tests/links.py
+check "copies of the version" scripts/version.sh --check
+suite "scenario headers" tests/k8s/check-headers
+suite "the test scripts" tests/lib/test.sh
+# This Python has PyYAML.
+python=target/tools/kubernetes-validate/bin/python
+if [ -x $python ]; then
+  check "CRD reference" $python scripts/crd-reference.py --check
+else
+  skip "CRD reference" "kubernetes-validate is not installed (scripts/install-tools.sh)"
+fi
+suite "chart, examples and image" tests/chart.sh
+check clippy cargo clippy --locked --workspace --all-targets -- -D warnings
+# --examples enables the features of dev-dependencies, so that what clippy has checked is reused.
+check documentation env RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --lib --bins --examples --no-deps --quiet
+check "clippy without Kubernetes" cargo clippy --locked --package ballast --no-default-features -- -D warnings
+finish

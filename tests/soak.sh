@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# The long runs, in five parts:
+# The long runs, in six parts:
+#   fresh          2,000 simulator seeds from a random start, and 400 more with a rewind window
 #   simulation     10,000 seeds of the replication simulator
 #   seeds          the model, crash, corruption and fuzz tests with many more cases than tests/run.sh uses
 #   file_systems   ext4 and xfs on volumes whose target and pools are killed, for half an hour
@@ -11,15 +12,21 @@
 #   CRASH_SEEDS=200 tests/soak.sh seeds                    only one part
 set -euo pipefail
 cd "$(dirname "$0")/.."
-./scripts/install-tools.sh --for test
+./scripts/install-tools.sh --for system
+export PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin:$PWD/target/tools
 export SOAK_SECONDS=${SOAK_SECONDS:-1800}
 export MODEL_SEEDS=${MODEL_SEEDS:-700} CRASH_SEEDS=${CRASH_SEEDS:-1000} TREE_SEEDS=${TREE_SEEDS:-500} FLIPS=${FLIPS:-10000}
 export BALLAST_ROUNDS=${BALLAST_ROUNDS:-1000} BALLAST_FUZZ_CASES=${BALLAST_FUZZ_CASES:-10000000}
 export BALLAST_GROUPS=${BALLAST_GROUPS:-200}
 
-[ $# -gt 0 ] || set -- simulation seeds file_systems database undo
+[ $# -gt 0 ] || set -- fresh simulation seeds file_systems database undo
 for name in "$@"; do
-  if [ "$name" = simulation ]; then
+  if [ "$name" = fresh ]; then
+    first=${SIM_FIRST:-$((1000000 + SRANDOM % 1000000000))}
+    echo "SIM_FIRST=$first"
+    SIM_FIRST=$first SIM_SEEDS=${SIM_SEEDS:-2000} cargo test -p ballast-sim no_seed_has_a_violation
+    SIM_FIRST=$first SIM_SEEDS=$((${SIM_SEEDS:-2000} / 5)) cargo test -p ballast-sim rewinds_match
+  elif [ "$name" = simulation ]; then
     SIM_SEEDS=${SIM_SEEDS:-10000} cargo test -p ballast-sim
   elif [ "$name" = seeds ]; then
     # The dev profile, for its overflow checks and debug assertions.

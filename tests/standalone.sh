@@ -3,7 +3,7 @@
 #
 #   tests/standalone.sh [PROGRAM]      default: target/debug/ballast
 #
-# Ends with a line in the format of `cargo test`, which tests/run.sh adds up.
+# Ends with a line in the format of `cargo test`.
 set -uo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 program=$(realpath -e "${1:-${CARGO_TARGET_DIR:-$root/target}/debug/ballast}") || exit 2

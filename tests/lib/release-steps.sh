@@ -1,0 +1,23 @@
+#!/usr/bin/env bash
+# Prints the steps of the release check in order: a name, a time limit in minutes and a command, separated by tabs.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+
+step() { printf '%s\t%s\t%s\n' "$1" "$2" "${*:3}"; }
+
+step tests 90 tests/run.sh
+step lint 90 tests/lint.sh
+step system 90 BALLAST_BACKUP_ROUNDS=3 tests/system.sh
+step semver 90 tests/semver.sh
+step fresh-seeds 180 tests/soak.sh fresh
+# A scenario may first build Ballast, an earlier release and the CSI sidecars.
+tests/k8s/run --list | while IFS=$'\t' read -r name minutes _; do
+  step "scenario-$name" $((minutes + 60)) tests/k8s/run --strict "tests/k8s/scenarios/$name.sh"
+done
+# These set no limit on their figures, but they check the data that they write.
+for file in benches/cluster/*.sh; do step "benchmark-$(basename "$file" .sh)" 90 tests/k8s/run --strict "$file"; done
+step upgrade-from-a9019dc 120 RELEASE=a9019dc tests/k8s/run --strict 61
+for part in simulation seeds file_systems database undo; do step "soak-$part" 360 tests/soak.sh $part; done
+step soak-kills 120 tests/kill-test.sh
+step packages 120 tests/install.sh
+step arm64 180 tests/arm64.sh

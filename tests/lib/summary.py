@@ -1,0 +1,30 @@
+#!/usr/bin/env python3
+"""Sums up a JUnit report of cargo-nextest. A test that passed but printed a SKIPPED line counts as skipped."""
+
+import re
+import sys
+from xml.etree import ElementTree
+
+# libiscsi's own `[SKIPPED]` marks an optional SCSI command, and the conformance tests check those themselves.
+SKIP_LINE = re.compile(r"(?:^|\s)(SKIPPED[: ].*)", re.MULTILINE)
+
+
+def main(report: str) -> int:
+    passed = failed = skipped = 0
+    for case in ElementTree.parse(report).iter("testcase"):
+        name = f"{case.get('classname')} {case.get('name')}"
+        output = "\n".join(case.findtext(stream) or "" for stream in ("system-out", "system-err"))
+        if case.find("failure") is not None or case.find("error") is not None:
+            print(f"test {name} ... FAILED")
+            failed += 1
+        elif reason := SKIP_LINE.search(output):
+            print(f"test {name} ... {reason[1]}")
+            skipped += 1
+        else:
+            passed += 1
+    print(f"{passed} passed, {failed} failed, {skipped} skipped")
+    return int(failed > 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1]))
