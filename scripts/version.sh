@@ -33,7 +33,8 @@ case $#:${1:-} in
   2:--set)
     [[ $2 =~ ^$NUMBER$ ]] || { echo "a version is MAJOR.MINOR.PATCH, not '$2'" >&2; exit 2; }
     version=$2
-    for file in $(files); do
+    list=$(files)
+    for file in $list; do
       if ! updated "$file" | cmp --silent - "$file"; then
         text=$(updated "$file")
         printf '%s\n' "$text" >"$file"
@@ -42,7 +43,8 @@ case $#:${1:-} in
     ;;
   1:--check)
     status=0
-    for file in $(files); do updated "$file" | diff --unified=0 "$file" - || status=1; done
+    list=$(files)
+    for file in $list; do updated "$file" | diff --unified=0 "$file" - || status=1; done
     [ $status = 0 ] || echo "run scripts/version.sh --set $version" >&2
     exit $status
     ;;

@@ -53,6 +53,7 @@ check_cargo() {
   serves_a_volume "$work/cargo/bin/ballast"
 }
 
+"$root/scripts/install-tools.sh" --for core --skip s3
 [ $# -gt 0 ] || set -- archive cargo
 for way in "$@"; do
   case $way in

@@ -5,7 +5,8 @@
 #   KILL_SEED=4711 KILL_SECONDS=600 tests/kill-test.sh     that seed again, for ten minutes
 set -euo pipefail
 cd "$(dirname "$0")/.."
-./scripts/install-tools.sh --for test
+./scripts/install-tools.sh --for core --skip s3
+export PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin:$PWD/target/tools
 export KILL_SECONDS=${KILL_SECONDS:-1800}
 cargo build --release -p ballast
 exec cargo test --release -p ballast-tests --test kill_test -- answered_writes_survive_kills

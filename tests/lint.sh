@@ -11,13 +11,13 @@ install_tools --for lint --skip="$without"
 check format cargo fmt --all --check
 if command -v cargo-deny >/dev/null; then
   check "licences and sources" cargo deny check licenses bans sources
-  # Advisories need the network and change daily, so only the release check fails for them.
-  if ! timeout 60 cargo deny fetch db >/dev/null 2>&1; then
-    skip advisories "the database cannot be fetched"
-  elif [ -n "${RELEASE_CHECK:-}" ]; then
-    check advisories cargo deny check advisories
-  else
-    timeout 120 cargo deny check advisories || echo "advisories: WARNING: update the dependencies above"
+  # Advisories need the network and change daily, so they fail only the release check, which has a step for them.
+  if [ -z "${RELEASE_CHECK:-}" ]; then
+    if timeout 60 cargo deny fetch db >/dev/null 2>&1; then
+      timeout 120 cargo deny check advisories || echo "advisories: WARNING: update the dependencies above"
+    else
+      skip advisories "the database cannot be fetched"
+    fi
   fi
 else
   skip "licences and sources" "cargo-deny is not installed (scripts/install-tools.sh)"

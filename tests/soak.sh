@@ -30,7 +30,7 @@ for name in "$@"; do
     SIM_SEEDS=${SIM_SEEDS:-10000} cargo test -p ballast-sim
   elif [ "$name" = seeds ]; then
     # The dev profile, for its overflow checks and debug assertions.
-    cargo test -p ballast-pool -p ballast-replica -p ballast-client -p ballast-target --no-fail-fast
+    cargo test -p ballast-pool -p ballast-replica -p ballast-client -p ballast-target --no-fail-fast -- --show-output
   else
     cargo build --release -p ballast
     cargo test --release -p ballast-tests --test "$name"

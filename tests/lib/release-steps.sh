@@ -7,6 +7,7 @@ step() { printf '%s\t%s\t%s\n' "$1" "$2" "${*:3}"; }
 
 step tests 90 tests/run.sh
 step lint 90 tests/lint.sh
+step advisories 20 "sh -c 'scripts/install-tools.sh --for lint && cargo deny check advisories'"
 step system 90 BALLAST_BACKUP_ROUNDS=3 tests/system.sh
 step semver 90 tests/semver.sh
 step fresh-seeds 180 tests/soak.sh fresh
@@ -16,6 +17,8 @@ tests/k8s/run --list | while IFS=$'\t' read -r name minutes _; do
 done
 # These set no limit on their figures, but they check the data that they write.
 for file in benches/cluster/*.sh; do step "benchmark-$(basename "$file" .sh)" 90 tests/k8s/run --strict "$file"; done
+# The negative control passes if the upgrade fails at the check of the image.
+step upgrade-without-the-image 120 "KEEP_OLD_IMAGE=1 sh -c 'tests/k8s/run 61 | grep \"^FAIL .*: the image was replaced\"'"
 step upgrade-from-a9019dc 120 RELEASE=a9019dc tests/k8s/run --strict 61
 for part in simulation seeds file_systems database undo; do step "soak-$part" 360 tests/soak.sh $part; done
 step soak-kills 120 tests/kill-test.sh

@@ -1,8 +1,8 @@
 //! Runs whole-system tests with `libtest-mimic`, which prints libtest's output and can skip a test at
 //! run time.
 //!
-//! Tests run one at a time on the main thread, because they take measurements. A test that exceeds
-//! its time limit ends the program.
+//! A process runs its tests one at a time, on the main thread. cargo-nextest starts a process for each.
+//! A test that exceeds its time limit ends the program.
 
 use std::process::ExitCode;
 use std::sync::{Mutex, PoisonError};

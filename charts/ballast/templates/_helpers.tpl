@@ -42,8 +42,8 @@ openebs.io/component-name: {{ index . 1 }}
 {{/* An earlier version's binary does not know this chart's flags. `--reuse-values` can keep its tag unnoticed. */}}
 {{- define "ballast.image" -}}
 {{- $tag := toString .Values.image.tag -}}
-{{- if and .Release.IsUpgrade (eq $tag "0.1.0") -}}
-{{- fail (printf "image.tag is 0.1.0, but this chart needs the image of version %s: add --set image.tag= for the default, or set the tag that you gave that image" .Chart.AppVersion) -}}
+{{- if and .Release.IsUpgrade (regexMatch `^(0|[1-9]\d{0,3})(\.(0|[1-9]\d{0,3})){2}$` $tag) (semverCompare (printf ">=0.1.0 <%s" .Chart.AppVersion) $tag) -}}
+{{- fail (printf "image.tag is %s, but this chart needs the image of version %s: add --set image.tag= for the default, or set the tag that you gave that image" $tag .Chart.AppVersion) -}}
 {{- end -}}
 {{ .Values.image.repository }}:{{ default .Chart.AppVersion .Values.image.tag }}
 {{- end -}}

@@ -6,7 +6,7 @@
 # KEEP_OLD_IMAGE=1 is the negative control: the new tag gets the old binary, so "the image was replaced" must fail.
 #
 # cluster: nodes=3 uml=1 alone
-# minutes: 15
+# minutes: 30
 # covers: crates/api/ crates/ballast/ crates/client/ crates/csi/ crates/ndm/ crates/operator/ crates/planner/
 # covers: crates/pool/ crates/replica/ crates/rpc/ crates/target/ charts/ Cargo.toml scripts/build-release.sh
 # covers: examples/csi-storageclass.yaml tests/k8s/workloads/mysql.sh
@@ -113,8 +113,9 @@ chart_has_rolled_out() {
 
 tls_mode() { kubectl -n "$SPACE" get secret ballast-tls-control -o json | jq -r '.data.mode | @base64d'; }
 pools_refuse_plaintext() {
-  local endpoint
-  for endpoint in $(kubectl get cstorpools -o 'jsonpath={.items[*].status.endpoint}'); do
+  local endpoint endpoints
+  endpoints=$(kubectl get cstorpools -o 'jsonpath={.items[*].status.endpoint}') && [ "$(wc -w <<<"$endpoints")" = 3 ] || return 1
+  for endpoint in $endpoints; do
     { kubectl -n "$SPACE" exec deployment/openebs-provisioner -- ballast pool list --at "$endpoint" 2>&1 || true; } |
       grep 'client certificate is required' || return 1
   done
