@@ -295,7 +295,8 @@ mod tests {
         };
         let counters = "ballast_volume_reads_total ballast_volume_writes_total ballast_volume_retries_total \
             ballast_volume_read_bytes_total ballast_volume_written_bytes_total";
-        let gauges = "ballast_volume_sessions ballast_volume_epoch ballast_volume_size_bytes ballast_volume_state \
+        let gauges = "ballast_build_info \
+            ballast_volume_sessions ballast_volume_epoch ballast_volume_size_bytes ballast_volume_state \
             openebs_reads openebs_writes openebs_total_read_bytes openebs_total_write_bytes openebs_read_block_count \
             openebs_write_block_count openebs_read_time openebs_write_time openebs_sector_size openebs_size_of_volume";
         assert_eq!(names("counter"), counters);
