@@ -48,7 +48,7 @@ mkdir -p "$DIRECTORY" && touch "$RESULTS" || exit 2
 result_of() { awk -F '\t' -v name="$1" '$2 == name { last = $3 } END { print last ? last : "pending" }' "$RESULTS"; }
 record() { printf '%s\t%s\t%s\t%s\t%s\n' "$commit" "$1" "$2" "$3" "$(date --utc +%FT%TZ)" >>"$RESULTS"; } # name result seconds
 # libiscsi's `[SKIPPED]`, and the tests that nextest leaves to another tier, do not match.
-has_skip() { grep -qE '(^|[[:space:]])SKIPPED[: ]|^[0-9]+ passed, [0-9]+ failed, [1-9][0-9]* skipped$' "$1"; }
+has_skip() { grep -qE '\bSKIPPED[: ]|^[0-9]+ passed, [0-9]+ failed, [1-9][0-9]* skipped$' "$1"; }
 
 child=''
 stop() {

@@ -6,7 +6,7 @@ import sys
 from xml.etree import ElementTree
 
 # libiscsi's own `[SKIPPED]` marks an optional SCSI command, and the conformance tests check those themselves.
-SKIP_LINE = re.compile(r"(?:^|\s)(SKIPPED[: ].*)", re.MULTILINE)
+SKIP_LINE = re.compile(r"\bSKIPPED[: ].*")
 
 
 def main(report: str) -> int:
@@ -18,7 +18,7 @@ def main(report: str) -> int:
             print(f"test {name} ... FAILED")
             failed += 1
         elif reason := SKIP_LINE.search(output):
-            print(f"test {name} ... {reason[1]}")
+            print(f"test {name} ... {reason[0].removesuffix(')')}")
             skipped += 1
         else:
             passed += 1

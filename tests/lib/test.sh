@@ -42,7 +42,7 @@ a_test_that_prints_a_skip_is_not_counted_as_passed() {
   cat >"$work/junit.xml" <<'XML'
 <testsuites><testsuite>
 <testcase name="a"><system-out>  [SKIPPED] WRITE ATOMIC is not implemented</system-out></testcase>
-<testcase name="b"><system-out>test b ... SKIPPED: needs root</system-out></testcase>
+<testcase name="b"><system-out>test b ... ignored (SKIPPED: needs root)</system-out></testcase>
 <testcase name="c"><system-err>SKIPPED the rest: no loop devices</system-err></testcase>
 <testcase name="d"><failure/><system-out>SKIPPED: one part</system-out></testcase>
 </testsuite></testsuites>
@@ -50,7 +50,7 @@ XML
   ends_with 1 "1 passed, 1 failed, 2 skipped" "$root/tests/lib/summary.py" "$work/junit.xml"
 }
 the_release_check_fails_for_a_skip() {
-  repository a=true 'b=echo SKIPPED: no root' 'c=echo 1 passed, 0 failed, 2 skipped' 'd=echo 1 passed, 0 failed, 0 skipped'
+  repository a=true 'b=echo "test b ... ignored (SKIPPED: no root)"' 'c=echo 1 passed, 0 failed, 2 skipped' 'd=echo 1 passed, 0 failed, 0 skipped'
   ends_with 1 "2 passed, 2 failed, 0 pending" tests/release.sh
 }
 the_release_check_continues_after_it_is_stopped() {
