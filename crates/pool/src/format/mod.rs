@@ -31,7 +31,7 @@ pub(crate) mod tree;
 
 /// The format version that is written.
 ///
-/// Every version from [`OLDEST_VERSION`] to this one is readable, and all others are refused.
+/// Every version from `OLDEST_VERSION` to this one is readable, and all others are refused.
 /// Opening a pool first rewrites its labels with this version (`device::labels::reconcile`), before
 /// anything that an older release would misread. An older release then reports a wrong version.
 /// Every format change therefore needs a new number, and keeps the earlier decoders.
