@@ -3,6 +3,9 @@
 //! Each iteration collects device completions, starts admitted commands, sends all responses in one
 //! vectored write, reads once, and parses the input. The loop repeats until it makes no progress.
 //! The task then sleeps until the socket, the device, a control message or a timer wakes it.
+//!
+//! The task also yields after each text request. SendTargets takes time in proportion to the number
+//! of targets, and one read can hold thousands of them, which would starve the other sessions.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -10,7 +13,7 @@ use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use ballast_client::{BlockDevice, traced};
@@ -28,6 +31,7 @@ use super::registry::{Control, Portal, Registration, Shared, Target};
 use super::throttle::{Gate, Throttle};
 use super::writer::Writer;
 use crate::iscsi::framing::Deframer;
+use crate::iscsi::pdu::{opcode, opcode_of};
 use crate::iscsi::session::{AsyncEvent, Env, Event, MAX_SESSION_DATA, Session, Work};
 use crate::latency::{Kind, Trace};
 use crate::scsi::{Completion, InitiatorPort, LogicalUnit, execute};
@@ -47,6 +51,8 @@ pub(super) struct Engine<D> {
     stream: TcpStream,
     info: ConnectionInfo,
     deframer: Deframer,
+    /// Whether parsing stopped early, so that the deframer may still hold complete PDUs.
+    parsing_paused: bool,
     writer: Writer,
     session: Session,
     memory: Share,
@@ -105,6 +111,7 @@ impl<D: BlockDevice> Engine<D> {
             stream,
             info,
             deframer,
+            parsing_paused: false,
             writer,
             session,
             memory,
@@ -239,6 +246,8 @@ impl<D: BlockDevice> Engine<D> {
             }
             let flushed_some = self.writer.backlog() < before;
             match self.poll_input(cx, unit) {
+                // Unlike a plain wake-up, this lets the runtime poll the other sockets first.
+                Poll::Ready(Ok(())) if self.parsing_paused => ready!(pin!(tokio::task::yield_now()).poll(cx)),
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(reason)) => return Poll::Ready(reason),
                 Poll::Pending if flushed_some => {}
@@ -247,11 +256,19 @@ impl<D: BlockDevice> Engine<D> {
         }
     }
 
-    /// Reads once and handles all complete PDUs. Also returns `Pending` while the send queue is full.
+    /// Reads at most once and handles the input. Also returns `Pending` while the send queue is full.
     fn poll_input(&mut self, cx: &mut Context<'_>, unit: Option<&LogicalUnit<D>>) -> Poll<Result<(), EndReason>> {
         if self.closing.is_some() || self.session.is_closing() || self.writer.backlog() > MAX_SESSION_DATA {
             return Poll::Pending;
         }
+        if !std::mem::take(&mut self.parsing_paused) {
+            ready!(self.poll_read(cx))?;
+        }
+        self.parse_input(unit);
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), EndReason>> {
         let n = {
             let mut space = self.deframer.space();
             let mut read = pin!(self.stream.read_buf(&mut space));
@@ -271,16 +288,25 @@ impl<D: BlockDevice> Engine<D> {
         }
         self.last_input = now;
         self.session.set_now(now);
+        Poll::Ready(Ok(()))
+    }
+
+    /// Handles the complete PDUs, up to and including the first text request.
+    fn parse_input(&mut self, unit: Option<&LogicalUnit<D>>) {
         let ConnectionInfo { local, initiator } = &self.info;
         let portal = Portal { shared: &*self.shared, initiator, local: *local };
         let env = Env { unit: unit.map(LogicalUnit::state), targets: &portal };
         let parsed = loop {
             match self.deframer.next_pdu() {
                 Ok(None) => break Ok(()),
-                Ok(Some(pdu)) => match self.session.on_pdu(pdu, &env) {
-                    Ok(()) => {}
-                    Err(error) => break Err(error.into()),
-                },
+                Ok(Some(pdu)) => {
+                    self.parsing_paused = opcode_of(&pdu.bhs) == opcode::TEXT_REQUEST;
+                    match self.session.on_pdu(pdu, &env) {
+                        Ok(()) if self.parsing_paused => break Ok(()),
+                        Ok(()) => {}
+                        Err(error) => break Err(error.into()),
+                    }
+                }
                 Err(error) => break Err(error.into()),
             }
         };
@@ -288,7 +314,6 @@ impl<D: BlockDevice> Engine<D> {
             // Queued PDUs, including any Reject, are still sent.
             self.close_after_flush(reason);
         }
-        Poll::Ready(Ok(()))
     }
 
     fn queue_output(&mut self) {

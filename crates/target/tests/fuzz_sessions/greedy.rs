@@ -174,3 +174,21 @@ async fn endless_text_requests_and_unread_responses_are_bounded() {
     })
     .await;
 }
+
+/// The test shares its only thread with the target, so it can act during the burst only if the session yields.
+#[tokio::test]
+async fn a_burst_of_text_requests_lets_other_tasks_run() {
+    const BURST: usize = 100;
+    let (server, address, _) = serve(|_| {}).await;
+    let mut me = Initiator::login(address, "iqn.bad", 1, None, "").await.unwrap();
+    let (itt, ttt) = (5, RESERVED_TAG);
+    let request = TextRequest { immediate: true, last: true, more: false, lun: 0, itt, ttt, cmd_sn: 1, exp_stat_sn: 0 };
+    me.send_raw(&wire(request.encode(), b"SendTargets=All\0").repeat(BURST)).await;
+
+    let mut response = me.recv().await.expect("the first response");
+    server.add_target(OTHER.into(), Arc::new(GatedDevice::new()), TargetAccess::default()).unwrap();
+    for _ in 1..BURST {
+        response = me.recv().await.expect("a response to each request");
+    }
+    assert!(String::from_utf8_lossy(&response.data).contains(OTHER), "the whole burst was handled in one turn");
+}
