@@ -127,12 +127,15 @@ pub fn bytes_written(pid: u32) -> Result<u64> {
     line.parse().context("odd write_bytes")
 }
 
-/// Memory of a process that is its own or shared, resident, in bytes.
+/// The resident memory of a process in bytes, without mapped files. How much of the executable is mapped
+/// depends on the state of the page cache.
 pub fn resident_bytes(pid: u32) -> Result<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).with_context(|| format!("process {pid} is gone"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS in /proc/PID/status")?;
-    let kib: u64 = line.trim().trim_end_matches(" kB").parse().context("odd VmRSS")?;
-    Ok(kib * 1024)
+    let kib = |field: &str| -> Result<u64> {
+        let value = status.lines().find_map(|line| line.strip_prefix(field)).context("a field is missing")?;
+        Ok(value.trim().trim_end_matches(" kB").parse()?)
+    };
+    Ok((kib("VmRSS:")? - kib("RssFile:")?) * 1024)
 }
 
 /// The last `lines` lines of a file, under a heading; empty when there is none. Long lines are cut.

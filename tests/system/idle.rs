@@ -12,7 +12,7 @@ const VOLUMES: usize = 50;
 const WINDOW: Duration = Duration::from_secs(20);
 /// Times a second that a thread of any process is woken. With heartbeats, 50 groups cause 1600.
 const WAKINGS_BOUND: u64 = 800;
-const RESIDENT_BOUND: u64 = 400 << 20;
+const RESIDENT_BOUND: u64 = 184 << 20;
 
 fn main() -> ExitCode {
     runner::main(&[("fifty_idle_volumes_cost_little", fifty_idle_volumes_cost_little)])
