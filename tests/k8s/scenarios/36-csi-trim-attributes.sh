@@ -40,6 +40,10 @@ annotate() { kubectl -n "$SPACE" annotate cstorvolume "$(volume_of "$1")" --over
 used_mib() { # of each pool
   csi_pools | jq -r '.items[].status.capacity.used' | numfmt --from=iec --to-unit=1Mi | paste -sd' '
 }
+usage_is_steady() {
+  local earlier
+  earlier=$(used_mib) && sleep 15 && [ "$(used_mib)" = "$earlier" ]
+}
 every_pool_changed() { # earlier used_mib, operator, MiB
   jq -en --argjson before "[${1// /,}]" --argjson now "[$(used_mib | tr ' ' ,)]" \
     "[\$now, \$before] | ., (transpose | all(.[0] - .[1] $2 $3))"
@@ -66,6 +70,7 @@ check "three claims and their pods are created" apply workloads
 for pod in ext4 xfs block; do eventually 240 "the $pod pod runs" pod_is_ready "$NS" $pod; done
 
 for claim in ext4 xfs; do
+  eventually 120 "$claim: the pools have finished freeing space" usage_is_steady
   before=$(used_mib)
   check "$claim: two files are written" in_pod $claim "dd if=/dev/urandom of=/data/kept bs=1M count=4 conv=fsync
     mkdir /data/a; for n in \$(seq $((FILE_MIB / 4))); do mkdir /data/a/\$n; cp /data/kept /data/a/\$n/; done; sync"
