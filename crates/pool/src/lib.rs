@@ -61,8 +61,8 @@ pub use handle::Relocation;
 #[cfg(test)]
 use handle::testing;
 pub use handle::{
-    Admission, ChangePage, ChangedRange, DeferredAppend, Exporter, Fragmentation, Installer, MapDigest, Pool, Replica,
-    SnapshotReadError, SnapshotReader, SnapshotView, rebuild,
+    Admission, BlockScan, ChangePage, ChangedRange, DeferredAppend, Exporter, Fragmentation, Installer, MapDigest,
+    Pool, Replica, Scanned, SnapshotReadError, SnapshotReader, SnapshotView, rebuild,
 };
 pub use invariant::Invariant;
 #[cfg(feature = "sim")]

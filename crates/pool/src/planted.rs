@@ -15,6 +15,8 @@ pub enum PoolBug {
     UnstoredRelocation,
     /// A checkpoint stores a move without flushing the copy first.
     UnflushedRelocation,
+    /// A pool that was reverted together with its memory does not notice it.
+    TrustedMemory,
 }
 
 #[cfg(feature = "sim")]

@@ -6,6 +6,7 @@ use crate::error::{PoolError, Result};
 use crate::format::BLOCK;
 use crate::format::integrity::{STAMPS_KEY, decode_stamps};
 use crate::format::log::{CHUNK, decode_chunk};
+use crate::format::openings::{OPENINGS_KEY, Openings};
 use crate::format::root::{self, ROOT_KEY, ReplicaRecord, Root};
 use crate::journal::{Journal, Position};
 use crate::meta::MetaStore;
@@ -40,7 +41,10 @@ pub(super) fn load(meta: &dyn MetaStore, devices: &DeviceSet, options: &OpenOpti
     let rings: Vec<u64> = (0..devices.len()).map(|number| devices.layout(number).journal_bytes).collect();
     let position = Position { seq: root.seq, crc: root.crc, incarnation: root.incarnation, heads: root.heads.clone() };
     let mut state = State::new(options, &root, bitmap, Journal::new(&rings, position, pool_hash), meta.usage());
-    state.restore_stamps(meta.get(STAMPS_KEY)?.as_deref().and_then(decode_stamps).unwrap_or_default());
+    state.restore_stamps(
+        meta.get(STAMPS_KEY)?.as_deref().and_then(decode_stamps).unwrap_or_default(),
+        meta.get(OPENINGS_KEY)?.as_deref().and_then(Openings::decode).unwrap_or_default(),
+    );
     for (key, value) in meta.scan(b"V", b"W", usize::MAX)? {
         let slot = key.get(1..5).and_then(|slot| slot.try_into().ok()).map(u32::from_be_bytes);
         let (Some(slot), Some(record)) = (slot, ReplicaRecord::decode(&value)) else { return Err(bad("a replica")) };

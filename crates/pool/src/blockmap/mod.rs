@@ -18,6 +18,7 @@ pub(crate) mod gc;
 mod leaf_cache;
 mod lineage;
 mod snapshots;
+mod spares;
 pub(crate) mod teardown;
 pub(crate) mod versions;
 pub(crate) mod view;

@@ -42,6 +42,16 @@ impl BlockMap {
         true
     }
 
+    /// Lowers the recorded size of the snapshot that was taken at `mark`.
+    pub(crate) fn shrink_snapshot(&mut self, mark: LogMark, blocks: u64) {
+        for snapshot in &mut self.lineage.snapshots {
+            if snapshot.mark == mark && snapshot.visibility == Visibility::Visible {
+                snapshot.blocks = snapshot.blocks.min(blocks);
+                self.dirty = true;
+            }
+        }
+    }
+
     /// Leaves the blocks of this snapshot and of older ones out of [`super::Lineage::displaced`].
     pub(crate) fn count_displaced_after(&mut self, id: Option<SnapshotId>) {
         self.lineage.uncounted_upto = id.and_then(|id| self.lineage.find(id)).map(|snapshot| snapshot.birth);

@@ -15,6 +15,7 @@ use ballast_api::BLOCK_SIZE;
 use bytes::Bytes;
 use quick_cache::sync::Cache;
 
+use super::spares::Spares;
 use crate::format::leaf::MapEntry;
 use crate::planted::PoolBug;
 
@@ -40,18 +41,41 @@ pub(crate) struct WriteCache {
     blocks: Option<Cache<Key, Block>>,
     /// Lets a pool that never served a read skip evictions.
     was_used: AtomicBool,
+    /// Kept here because they need the same evictions, even if the cache is disabled.
+    pub(crate) spares: Spares,
 }
 
 impl WriteCache {
     /// A cache that uses at most `bytes` of memory.
     pub(crate) fn new(bytes: u64) -> Self {
         let blocks = usize::try_from(bytes).unwrap_or(usize::MAX) / (BLOCK_SIZE + OVERHEAD);
-        Self { blocks: (blocks > 0).then(|| Cache::new(blocks)), was_used: AtomicBool::new(false) }
+        Self {
+            blocks: (blocks > 0).then(|| Cache::new(blocks)),
+            was_used: AtomicBool::new(false),
+            spares: Spares::default(),
+        }
     }
 
     pub(crate) fn evict(&self, slot: u32, lbas: impl Iterator<Item = u64>) {
-        if let Some(blocks) =
-            self.blocks.as_ref().filter(|_| self.was_used.load(Ordering::SeqCst) && !PoolBug::CacheByCrc.is_planted())
+        let has_blocks = self.was_used.load(Ordering::SeqCst) && !PoolBug::CacheByCrc.is_planted();
+        let has_spares = self.spares.was_used();
+        if !has_blocks && !has_spares {
+            return;
+        }
+        for lba in lbas {
+            if has_blocks && let Some(blocks) = &self.blocks {
+                blocks.remove(&Key { slot, lba });
+            }
+            if has_spares {
+                self.spares.evict(slot, lba);
+            }
+        }
+    }
+
+    /// Evicts blocks that a read may have cached too late. The spare copies stay, for its retry.
+    pub(crate) fn evict_read(&self, slot: u32, lbas: impl Iterator<Item = u64>) {
+        if let Some(blocks) = &self.blocks
+            && !PoolBug::CacheByCrc.is_planted()
         {
             lbas.for_each(|lba| drop(blocks.remove(&Key { slot, lba })));
         }

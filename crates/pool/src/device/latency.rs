@@ -59,6 +59,12 @@ impl Series {
         }
     }
 
+    /// The highest recent mean, including that of the open window.
+    fn peak(&self, now: Instant) -> Option<Duration> {
+        self.last.filter(|last| now - *last < LIFETIME)?;
+        self.means.iter().copied().chain(self.open.map(|(_, sum, count)| sum / count)).max()
+    }
+
     fn recent(&self, now: Instant) -> Option<Duration> {
         let is_known = self.means.len() == WINDOWS && self.last.is_some_and(|last| now - last < LIFETIME);
         self.means.iter().min().copied().filter(|_| is_known)
@@ -110,6 +116,18 @@ impl Meter {
         DiskLatency { write: stalled.or(writes.0.recent(now)), read: reads.recent(now) }
     }
 
+    /// Like [`Self::recent`], but the worst figure. It rises with the first slow operation.
+    pub(crate) fn peak(&self) -> DiskLatency {
+        #[cfg(feature = "sim")]
+        if let Some(simulated) = *lock(&self.simulated) {
+            return simulated;
+        }
+        let (writes, reads) = (lock(&self.writes), lock(&self.reads));
+        let now = Instant::now();
+        let in_flight = writes.1.map(|began| now - began).filter(|age| *age >= WINDOW / 4);
+        DiskLatency { write: in_flight.max(writes.0.peak(now)), read: reads.peak(now) }
+    }
+
     #[cfg(feature = "sim")]
     pub(crate) fn simulate(&self, latency: DiskLatency) {
         *lock(&self.simulated) = Some(latency);
@@ -154,6 +172,7 @@ mod tests {
         run(&mut series, &mut now, MILLI, 1, WINDOW);
         run(&mut series, &mut now, 100 * MILLI, 1, 2 * WINDOW);
         assert_eq!(series.recent(now), Some(MILLI));
+        assert_eq!(series.peak(now), Some(100 * MILLI));
         run(&mut series, &mut now, 100 * MILLI, 1, WINDOW);
         assert_eq!(series.recent(now), Some(100 * MILLI));
         assert_eq!(series.recent(now + LIFETIME), None);

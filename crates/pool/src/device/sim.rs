@@ -116,6 +116,8 @@ struct State {
     locked: Vec<bool>,
     /// Pages of disks that cannot be read until they are written.
     unreadable: HashSet<(usize, u64)>,
+    /// Selects, by their contents, pages that cannot be read even after they are rewritten.
+    read_errors: Option<fn(&[u8]) -> bool>,
     reads: u64,
 }
 
@@ -189,6 +191,11 @@ impl SimDisks {
     /// Makes a page unreadable until it is rewritten.
     pub fn make_unreadable(&self, disk: usize, offset: u64) {
         self.state().unreadable.insert((disk, offset / PAGE));
+    }
+
+    /// Fails every read that includes a page whose contents `select` picks. `None` ends that.
+    pub fn set_read_errors(&self, select: Option<fn(&[u8]) -> bool>) {
+        self.state().read_errors = select;
     }
 
     /// Injects a fault into one disk.
@@ -332,6 +339,10 @@ impl Device for SimDevice {
             return Err(io::Error::other("simulated read error"));
         }
         state.now[self.disk].read(offset, buf);
+        if state.read_errors.is_some_and(|select| buf.chunks_exact(PAGE as usize).any(select)) {
+            buf.fill(0);
+            return Err(io::Error::other("simulated read error"));
+        }
         Ok(())
     }
 

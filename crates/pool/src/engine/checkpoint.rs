@@ -7,8 +7,6 @@
 
 use super::{Engine, Locked, gc};
 use crate::error::{PoolError, Result};
-use crate::format::integrity::STAMPS_KEY;
-use crate::meta::Change;
 use crate::state::Frozen;
 
 /// The checkpointer thread.
@@ -42,7 +40,7 @@ pub(crate) fn store_stamps(engine: &Engine) -> Result<()> {
         if can_wait { None } else { state.take_changed_stamps() }
     };
     let Some(stamps) = stamps else { return Ok(()) };
-    let stored = engine.meta.commit(vec![Change::Put(STAMPS_KEY.to_vec(), stamps)]);
+    let stored = engine.meta.commit(stamps);
     stored.inspect_err(|error| engine.fault(&format!("cannot store the stamps of other pools: {error}")))
 }
 

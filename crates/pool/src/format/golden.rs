@@ -68,7 +68,7 @@ fn labels_match_the_specification() {
         mirror: None,
     };
     let fields = le8(&[mib(64), mib(1), mib(8), mib(9), mib(4), mib(13)]);
-    let start: [&[u8]; 8] = [b"BLSTLABL", &[7, 0], &[1; 16], &[2; 16], &[1, 3], &fields, b"\x04tank", &[1, 2, 3, 4]];
+    let start: [&[u8]; 8] = [b"BLSTLABL", &[8, 0], &[1; 16], &[2; 16], &[1, 3], &fields, b"\x04tank", &[1, 2, 3, 4]];
     assert_eq!(label.encode(), block(&start));
     let leg = |id, copied| LegLabel { id, copied };
     let legs = vec![leg([2; 16], u64::MAX), leg([7; 16], 4096)];
@@ -89,7 +89,7 @@ fn superblocks_match_the_specification() {
         owner: Owner { pid: 6, boot: String::from("boot"), host: String::from("h") },
     };
     let parts: [&[u8]; 7] =
-        [b"BLSTSUPR\x07\x00", &[1; 16], &le8(&[2, 3]), &[1], &le8(&[4, 5]), &[6, 0, 0, 0], b"\x04boot\x01h"];
+        [b"BLSTSUPR\x08\x00", &[1; 16], &le8(&[2, 3]), &[1], &le8(&[4, 5]), &[6, 0, 0, 0], b"\x04boot\x01h"];
     assert_eq!(superblock.encode(), block(&parts));
 }
 
@@ -159,7 +159,7 @@ fn journal_batches_match_the_specification() {
     finish_batch(&mut out, &head);
     let length = u32::try_from(records.len()).unwrap().to_le_bytes();
     let head: [&[u8]; 6] =
-        [b"BLSTJRNL\x07\x00\x01\x00", &[16, 0, 0, 0], &le8(&[11, 12, 10, 13]), &length, &[14, 0, 0, 0], &[0; 4]];
+        [b"BLSTJRNL\x08\x00\x01\x00", &[16, 0, 0, 0], &le8(&[11, 12, 10, 13]), &length, &[14, 0, 0, 0], &[0; 4]];
     let mut expected = [head.concat(), records].concat();
     expected.resize(BLOCK as usize, 0);
     let crc = crc32fast::hash(&expected).to_le_bytes();

@@ -24,6 +24,7 @@ pub(crate) mod label;
 pub(crate) mod leaf;
 pub(crate) mod lineage;
 pub(crate) mod log;
+pub(crate) mod openings;
 pub(crate) mod root;
 pub(crate) mod scrub;
 pub(crate) mod superblock;
@@ -43,7 +44,8 @@ pub(crate) mod tree;
 /// 5. The metadata store is a tree of checksummed pages.
 /// 6. Change tracking and unfinished rebuilds.
 /// 7. Content hashes, known damage, peers' stamps, and metadata regions in the extent area.
-pub const FORMAT_VERSION: u16 = 7;
+/// 8. The record of openings, and forked replicas.
+pub const FORMAT_VERSION: u16 = 8;
 /// The oldest readable version.
 pub(crate) const OLDEST_VERSION: u16 = 1;
 

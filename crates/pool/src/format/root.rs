@@ -10,6 +10,7 @@
 //! E slot 4 index/64 8              64 log entries        (format/log.rs)
 //! A device 1 region 4              used blocks of an allocation region, one bit each
 //! P                                the stamps of other pools (format/integrity.rs)
+//! Q                                the batches of recent openings (format/openings.rs)
 //! H device 1 region 4              pieces of an allocation region that are holes (format/holes.rs)
 //! ```
 

@@ -54,6 +54,12 @@ impl Pool {
         self.engine().is_stalled.store(is_stalled, std::sync::atomic::Ordering::Relaxed);
     }
 
+    /// Continues an earlier opening, as a machine does that is restored with its memory.
+    #[cfg(feature = "sim")]
+    pub fn resume_opening(&self, opening: u64) {
+        self.engine().state().resume_opening(opening);
+    }
+
     /// Makes the pool refuse new writes, as if it were over its threshold, or ends that.
     #[cfg(feature = "sim")]
     pub fn simulate_full(&self, is_full: bool) {

@@ -21,6 +21,7 @@ mod replica;
 mod replicas;
 #[cfg(feature = "sim")]
 mod scale;
+mod scan;
 mod scrub;
 mod snapshot;
 mod snapshot_reader;
@@ -37,5 +38,6 @@ pub use export::Exporter;
 pub use install::Installer;
 pub use pool::{Admission, Pool};
 pub use replica::Replica;
+pub use scan::{BlockScan, Scanned};
 pub use snapshot::SnapshotView;
 pub use snapshot_reader::{ChangePage, ChangedRange, SnapshotReadError, SnapshotReader};

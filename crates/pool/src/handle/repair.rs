@@ -7,12 +7,16 @@ use super::Replica;
 use crate::blockmap::HEAD;
 use crate::engine::Engine;
 use crate::error::{PoolError, Result};
+use crate::format::integrity::MAX_DAMAGED;
 use crate::format::lineage::Visibility;
 use crate::format::zero_crc;
 use crate::replica::version::BlockVersion;
-use crate::replica::{read, repair};
+use crate::replica::{read, relocate, repair};
 
 impl Replica {
+    /// The capacity of [`Replica::known_damage`].
+    pub const MAX_KNOWN_DAMAGE: usize = MAX_DAMAGED;
+
     /// Runs blocking `work` with the replica's slot.
     pub(super) async fn blocking<T: Send + 'static>(
         &self,
@@ -82,6 +86,20 @@ impl Replica {
         self.blocking(move |engine, slot| repair::copy_of(engine, slot, &version)).await
     }
 
+    /// Whether this replica certainly has no intact copy of a version. A read error proves nothing.
+    pub async fn lacks_version(&self, version: BlockVersion) -> Result<bool, PoolError> {
+        self.blocking(move |engine, slot| repair::lacks(engine, slot, &version)).await
+    }
+
+    /// Whether the device fails to read a block with this CRC, as opposed to returning wrong data.
+    pub async fn has_read_error(&self, lba: Lba, crc: u32) -> Result<bool, PoolError> {
+        self.blocking(move |engine, slot| {
+            let (places, _pinned) = repair::pin_places(engine, slot, lba.0, crc)?;
+            Ok(places.iter().any(|place| repair::has_read_error(engine, place.addr)))
+        })
+        .await
+    }
+
     /// Repairs one of [`Replica::damaged_versions`]. Returns `false` if the replica no longer has it.
     pub async fn repair_version(&self, version: BlockVersion, data: Bytes) -> Result<bool, PoolError> {
         self.blocking(move |engine, slot| {
@@ -90,9 +108,26 @@ impl Replica {
                     || place.version.is_held_by(&version)
                     || (place.version.has_hash() && version.has_hash())
             };
-            repair::rewrite(engine, slot, version.lba().0, &data, is_selected)
+            let lba = version.lba().0;
+            let is_held = repair::rewrite(engine, slot, lba, &data, is_selected)?;
+            let (places, _pinned) = repair::pin_places(engine, slot, lba, version.crc())?;
+            if places.iter().any(|place| place.views == [HEAD] && repair::has_read_error(engine, place.addr)) {
+                relocate::off_bad_sector(engine, slot, lba)?;
+            }
+            Ok(is_held)
         })
         .await
+    }
+
+    /// Makes all repairs so far durable. Otherwise a power loss may bring their damage back.
+    pub async fn flush_repairs(&self) -> Result<(), PoolError> {
+        self.blocking(|engine, _| {
+            let flushed = engine.devices.iter().try_for_each(|device| device.flush());
+            flushed.inspect_err(|error| engine.fault(&error.to_string()))
+        })
+        .await?;
+        // Only a checkpoint stores the new address of a block that has left a bad sector.
+        if self.pool().engine().cache.spares.was_used() { self.pool().checkpoint().await } else { Ok(()) }
     }
 
     /// The block with this CRC in the map, a snapshot or the log. `None` if there is no intact one, or

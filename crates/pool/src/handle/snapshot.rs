@@ -128,6 +128,28 @@ impl Replica {
         self.with_state(|rs| rs.map().gc_awaits_purge(rs.purged_index())).unwrap_or(false)
     }
 
+    /// Corrects a snapshot whose recorded size is too large. Returns `false`, and changes nothing, if it
+    /// has data beyond `blocks`. The next checkpoint stores the change.
+    pub async fn shrink_snapshot(&self, id: SnapshotId, blocks: BlockCount) -> Result<bool, PoolError> {
+        let SnapshotView { hold, snapshot } = self.open_snapshot(id).await?;
+        let fits = move |engine: &Engine| {
+            let beyond = blocks.0.min(snapshot.blocks) / LEAF_BLOCKS..snapshot.blocks.div_ceil(LEAF_BLOCKS);
+            for number in paging::leaves_of_view(engine, hold.slot, beyond)? {
+                let (_, leaf) = paging::view_leaf(engine, hold.slot, snapshot.generation, number)?;
+                if leaf.present().any(|(at, _)| number * LEAF_BLOCKS + at as u64 >= blocks.0) {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
+        };
+        let fits = self.pool().engine().blocking(fits).await?;
+        if fits {
+            self.change(|rs| rs.shrink_snapshot(snapshot.mark, blocks.0));
+            self.request_checkpoint();
+        }
+        Ok(fits)
+    }
+
     /// Opens a snapshot for reading.
     pub async fn open_snapshot(&self, id: SnapshotId) -> Result<SnapshotView, PoolError> {
         self.open_snapshot_if(id, |_| Ok(())).await

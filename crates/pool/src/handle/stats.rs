@@ -14,6 +14,11 @@ impl Pool {
         self.engine().latency.recent()
     }
 
+    /// The worst figures of the period that [`Pool::latency`] covers, and of the write in flight.
+    pub fn peak_latency(&self) -> crate::DiskLatency {
+        self.engine().latency.peak()
+    }
+
     /// How the pool-wide lock has been used.
     pub fn lock_stats(&self) -> crate::LockStats {
         self.engine().lock.stats()

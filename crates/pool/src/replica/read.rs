@@ -96,6 +96,10 @@ fn no_device(device: usize) -> PoolError {
 
 /// Like [`read_unchecked`], for a scan that must not fill the page cache.
 pub(crate) fn scan_unchecked(engine: &Engine, addrs: &[u64]) -> Result<Bytes> {
+    scan_into_buffer(engine, addrs).map(AlignedBuf::into_bytes)
+}
+
+pub(super) fn scan_into_buffer(engine: &Engine, addrs: &[u64]) -> Result<AlignedBuf> {
     let mut buf = AlignedBuf::new(addrs.len() * BLOCK_SIZE);
     let mut parts: Vec<Vec<(u64, &mut [u8])>> = engine.devices.iter().map(|_| Vec::new()).collect();
     let (mut rest, mut done) = (buf.as_mut_slice(), 0);
@@ -106,7 +110,7 @@ pub(crate) fn scan_unchecked(engine: &Engine, addrs: &[u64]) -> Result<Bytes> {
         parts.get_mut(device).ok_or_else(|| no_device(device))?.push((offset, part));
     }
     engine.devices.iter().zip(&mut parts).for_each(|(device, parts)| device.read_scattered(parts));
-    Ok(buf.into_bytes())
+    Ok(buf)
 }
 
 /// Reads blocks synchronously, without verifying them.
@@ -177,7 +181,7 @@ pub(crate) async fn read_mapped(
             return Ok((entries, data));
         }
     }
-    engine.cache.evict(slot, lba..lba + count);
+    engine.cache.evict_read(slot, lba..lba + count);
     engine.blocking(move |engine| read_pinned(engine, slot, lba, count)).await
 }
 
@@ -279,6 +283,7 @@ fn read_allocated(engine: &Engine, slot: u32, lba: u64, entries: &[MapEntry], on
     if first_bad(entries, &buf).is_some() {
         fetch(engine, &addrs, &mut buf, Mode::Direct)?;
         repair::from_mirror(engine, slot, lba, entries, &mut buf)?;
+        engine.cache.spares.fill(slot, (lba..).zip(entries.iter().copied()), &mut buf);
     }
     if on_damage == OnDamage::Placeholder {
         let blocks = entries.iter().zip(buf.chunks_exact_mut(BLOCK_SIZE));

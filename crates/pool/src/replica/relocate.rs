@@ -86,12 +86,25 @@ pub(crate) fn begin<E: Deref<Target = Engine>>(
     Ok(Begun::Copied(copies))
 }
 
+/// Moves a block off a sector that stays unreadable, from its spare copy. A block that a snapshot or the
+/// log refers to cannot move.
+pub(crate) fn off_bad_sector(engine: &Engine, slot: u32, lba: u64) -> Result<()> {
+    let select = |blocks: &mut Blocks| blocks.retain(|(at, _)| *at == lba);
+    if let Begun::Copied(copies) = begin(engine, Segment::containing(slot, lba), Fit::Any, select)? {
+        copies.finish()?;
+    }
+    Ok(())
+}
+
 impl<E: Deref<Target = Engine>> Copies<E> {
     /// Writes the copies and reads them back. A block that is then wrong on any mirror leg does not move: either
     /// its original is damaged and awaits repair, or the device has lost the write.
     fn write(&mut self, extents: &[Extent]) -> Result<()> {
         let engine = &*self.engine;
-        let data = read::scan_unchecked(engine, &self.pinned)?;
+        let mut buf = read::scan_into_buffer(engine, &self.pinned)?;
+        let entries = self.moves.iter().map(|next| (next.lba, next.entry));
+        engine.cache.spares.fill(self.segment.slot, entries, buf.as_mut_slice());
+        let data = buf.into_bytes();
         let mut writes = vec![Vec::new(); engine.devices.len()];
         let mut rest = &data[..];
         for extent in extents {

@@ -4,7 +4,8 @@
 //! its [`BlockVersion`]. A block is pinned under the lock until the write completes, so that it cannot
 //! be reallocated meanwhile.
 //!
-//! A repair is not flushed. If a crash brings the damage back, it is repaired again.
+//! A repair is not flushed. If a crash brings the damage back, it is repaired again. If the device
+//! cannot read the repair back, the good copy is kept in memory.
 
 use std::sync::atomic::Ordering;
 
@@ -83,6 +84,28 @@ pub(crate) fn copy_of(engine: &Engine, slot: u32, wanted: &BlockVersion) -> Resu
     Ok(candidates.filter_map(|place| read_place(engine, place)).find(|copy| wanted.matches(copy)))
 }
 
+/// Whether the device fails to read any copy of a block, which may then still be intact.
+pub(crate) fn has_read_error(engine: &Engine, addr: u64) -> bool {
+    let (device, block) = split_block(addr);
+    engine.devices.get(device).is_some_and(|device| !device.bad_copies(block * BLOCK, 1, &|_, _| true).is_empty())
+}
+
+/// Whether the replica certainly has no intact copy of `wanted`.
+pub(crate) fn lacks(engine: &Engine, slot: u32, wanted: &BlockVersion) -> Result<bool> {
+    let (mut places, _pinned) = pin_places(engine, slot, wanted.lba().0, wanted.crc())?;
+    // If none is known to be this version, any of them may be.
+    if places.iter().any(|place| wanted.is_held_by(&place.version)) {
+        places.retain(|place| wanted.is_held_by(&place.version));
+    }
+    // One read decides: between two, a read error could start or end.
+    let is_wrong = |place: &Place| {
+        let (device, block) = split_block(place.addr);
+        let differs = |_, bytes: &[u8]| !(wanted.matches(bytes) && place.version.matches(bytes));
+        engine.devices[device].bad_copies(block * BLOCK, 1, &differs).is_empty()
+    };
+    Ok(places.iter().all(is_wrong))
+}
+
 /// The contents with this CRC, for a caller that cannot name a version. `None` if versions differ.
 pub(crate) fn only_copy(engine: &Engine, slot: u32, lba: u64, crc: u32) -> Result<Option<Bytes>> {
     let (places, _pinned) = pin_places(engine, slot, lba, crc)?;
@@ -114,6 +137,11 @@ pub(crate) fn rewrite(
         let (device, block) = split_block(place.addr);
         let written = engine.devices[device].write_at(block * BLOCK, aligned.as_slice(), Purpose::Payload);
         written.inspect_err(|error| engine.fault(&error.to_string()))?;
+        if read_place(engine, place).is_none() {
+            engine.cache.spares.put(slot, lba, place.addr, data);
+            tracing::debug!(block, lba, "a rewritten block cannot be read back");
+            continue;
+        }
         engine.repaired_blocks.fetch_add(1, Ordering::Relaxed);
         let (device, volume) =
             (&engine.devices[device].name, engine.state().replicas().get(slot).map(|rs| rs.volume()));

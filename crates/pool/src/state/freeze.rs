@@ -16,6 +16,7 @@ use crate::blockmap::FrozenLeaf;
 use crate::error::Result;
 use crate::format::integrity::STAMPS_KEY;
 use crate::format::lineage::Origin;
+use crate::format::openings::OPENINGS_KEY;
 use crate::format::root::{ROOT_KEY, Root, region_key};
 use crate::meta::{Change, MetaUsage};
 
@@ -75,9 +76,13 @@ impl State {
         self.checkpoints.take_waiters()
     }
 
-    /// The stamps of other pools, encoded, if they have changed. They count as stored afterwards.
-    pub(crate) fn take_changed_stamps(&mut self) -> Option<Vec<u8>> {
-        self.stamps.freeze()
+    /// What to store if the stamps of other pools have changed. They count as stored afterwards.
+    pub(crate) fn take_changed_stamps(&mut self) -> Option<Vec<Change>> {
+        Some(vec![Change::Put(STAMPS_KEY.to_vec(), self.stamps.freeze()?), self.freeze_openings()])
+    }
+
+    fn freeze_openings(&mut self) -> Change {
+        Change::Put(OPENINGS_KEY.to_vec(), self.stamps.freeze_openings(self.journal.durable().seq))
     }
 
     /// The used fraction of the scarcest resource that a checkpoint frees. At 1, writes wait.
@@ -119,6 +124,7 @@ impl State {
         };
         frozen.changes.push(Change::Put(ROOT_KEY.to_vec(), root.encode()));
         frozen.changes.extend(self.stamps.freeze().map(|stamps| Change::Put(STAMPS_KEY.to_vec(), stamps)));
+        frozen.changes.push(self.freeze_openings());
         self.budget.freeze(self.queue.header_bytes());
         frozen
     }

@@ -12,6 +12,7 @@ use crate::blockmap::Version;
 use crate::error::{PoolError, Result};
 use crate::format::batch::{Record, StoredEntry, StoredOp};
 use crate::format::integrity::{LostTail, Stamp};
+use crate::format::openings::Openings;
 use crate::format::root::ReplicaRecord;
 use crate::journal::{Journal, Tail};
 use crate::types::LogMark;
@@ -27,8 +28,8 @@ pub(crate) struct AppliedRecord {
 }
 
 impl State {
-    pub(crate) fn restore_stamps(&mut self, peers: BTreeMap<PoolId, Stamp>) {
-        self.stamps.load(peers);
+    pub(crate) fn restore_stamps(&mut self, peers: BTreeMap<PoolId, Stamp>, openings: Openings) {
+        self.stamps.load(peers, openings);
     }
 
     /// Adds a replica from its record and the decoded chunks of its log; `None` for a damaged chunk.

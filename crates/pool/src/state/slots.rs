@@ -115,8 +115,13 @@ impl State {
     }
 
     /// The losses that a reverted device caused are durably recorded.
-    pub(crate) fn accept_reversion(&mut self) {
-        self.stamps.accept_reversion();
+    pub(crate) fn accept_reversion(&mut self, seen: Stamp) {
+        self.stamps.accept_reversion(seen);
+    }
+
+    #[cfg(feature = "sim")]
+    pub(crate) fn resume_opening(&mut self, opening: u64) {
+        self.stamps.resume_opening(opening);
     }
 
     /// Remembers another pool's stamp. A full table first forgets the pools that are not `known`.

@@ -121,6 +121,34 @@ fn a_peer_that_saw_a_later_batch_reveals_a_reverted_pool() {
 }
 
 #[test]
+fn a_reversion_is_revealed_once_after_more_writes_and_a_restart() {
+    let write = |pool: &Pool, batches| {
+        for _ in 0..batches {
+            put(pool, &pool.replica(volume(1)).unwrap(), 0, &[1]);
+        }
+        pool.note_stamp(PoolId::random(), Stamp::new(1, 2), &[]);
+        pool.store_stamps().unwrap();
+    };
+    for was_stopped in [false, true] {
+        let (disks, pool) = one_batch();
+        write(&pool, 1);
+        let (image, early) = (disks.copy(), pool.stamp());
+        let pool = if was_stopped { open(&disks.copy()) } else { pool };
+        write(&pool, 2);
+
+        let reverted = open(&image);
+        write(&reverted, 8);
+        let image = image.copy();
+        let restarted = open(&image);
+        let reveals = |pool: &Pool, stamp| wait(pool.check_stamp(stamp)).unwrap();
+        assert!(!reveals(&restarted, early) && !reveals(&restarted, reverted.stamp()));
+        assert!(reveals(&restarted, pool.stamp()));
+        restarted.store_stamps().unwrap();
+        assert!(!reveals(&open(&image.copy()), pool.stamp()));
+    }
+}
+
+#[test]
 fn stamps_survive_a_crash_without_a_checkpoint() {
     let (disks, pool) = one_batch();
     let peer = PoolId::random();

@@ -143,11 +143,11 @@ fn unknown_versions_are_refused_and_older_ones_are_upgraded() {
     let paths = create_file_pool(dir.path(), &[64 * MIB]);
     set_version(&paths[0], 9);
     let refused = Pool::open(&paths, OpenOptions::default()).unwrap_err();
-    assert!(matches!(refused, PoolError::WrongVersion { found: 9, supported: 7, .. }), "{refused}");
+    assert!(matches!(refused, PoolError::WrongVersion { found: 9, supported: 8, .. }), "{refused}");
     set_version(&paths[0], 1);
     Pool::open(&paths, OpenOptions::default()).unwrap().close().unwrap();
     let head = std::fs::read(&paths[0]).unwrap();
-    assert_eq!((head[8], head[(64 << 10) + 8]), (7, 7), "both labels lock out older releases");
+    assert_eq!((head[8], head[(64 << 10) + 8]), (8, 8), "both labels lock out older releases");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The damage part of a replica: what it has lost, or cannot read.
 
 use crate::error::PoolError;
-use crate::format::integrity::{Integrity, LostTail};
+use crate::format::integrity::{FORKED, Integrity, LostTail};
 
 #[derive(Debug, Default)]
 pub(crate) struct DamageState {
@@ -21,7 +21,12 @@ impl DamageState {
     }
 
     pub(super) fn map_fault(&self) -> Option<String> {
-        let diverged = |index| format!("its block map differs from those of the other replicas at log index {index}");
+        let diverged = |index| match index {
+            FORKED => {
+                String::from("it may hold acknowledged writes that the other replicas lack, and is kept unchanged")
+            }
+            _ => format!("its block map differs from those of the other replicas at log index {index}"),
+        };
         self.corrupt_map.clone().or_else(|| self.integrity.diverged_at.map(diverged))
     }
 
@@ -49,7 +54,14 @@ impl DamageState {
     }
 
     pub(super) fn mark_diverged(&mut self, index: u64) {
-        self.integrity.diverged_at = Some(index);
+        // A later verification must not turn a fork into an ordinary failure, which is replaced.
+        if self.integrity.diverged_at != Some(FORKED) {
+            self.integrity.diverged_at = Some(index);
+        }
+    }
+
+    pub(super) fn clear_fork(&mut self) {
+        self.integrity.diverged_at.take_if(|index| *index == FORKED);
     }
 
     pub(super) fn mark_map_corrupt(&mut self, error: &PoolError) {

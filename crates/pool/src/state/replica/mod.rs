@@ -280,6 +280,15 @@ impl ReplicaState {
         self.damage.mark_diverged(index);
     }
 
+    pub(crate) fn clear_fork(&mut self) {
+        self.damage.clear_fork();
+    }
+
+    /// The snapshot must map nothing beyond `blocks`.
+    pub(crate) fn shrink_snapshot(&mut self, mark: LogMark, blocks: u64) {
+        self.map.shrink_snapshot(mark, blocks);
+    }
+
     /// Replaces the lost tail with `remaining`, if it still is `known`.
     pub(crate) fn narrow_lost_tail(&mut self, known: LostTail, remaining: Option<LostTail>) {
         self.damage.narrow_lost_tail(known, remaining);
