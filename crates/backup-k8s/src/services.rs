@@ -10,6 +10,7 @@ use ballast_api::k8s::backup::extended;
 use ballast_backup::{Credentials, Error, Location, Repository, Settings};
 use ballast_input::{KeyError, Keys, Warnings};
 use ballast_rpc::Endpoint;
+use ballast_rpc::control::{self, CHANGE_TIMEOUT, STATUS_TIMEOUT};
 use ballast_rpc::group_snapshot::{self, Member};
 use ballast_rpc::tls::Role;
 use jiff::Timestamp;
@@ -18,8 +19,6 @@ use tonic::transport::Channel;
 
 pub use crate::model::claim::Stored;
 
-const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(25);
 const BUCKET_TIMEOUT: Duration = Duration::from_secs(60);
 /// Well within the timeout, so that the status shows the server's own error.
 const BUCKET_RETRIES: Duration = Duration::from_secs(20);
@@ -181,15 +180,10 @@ async fn call_pool<T>(
     limit: Duration,
     rpc: impl AsyncFnOnce(PoolControlClient<Channel>) -> Result<tonic::Response<T>, tonic::Status>,
 ) -> Result<T, CallError> {
-    let exchange = async {
-        let address = endpoint.parse::<Endpoint>().map_err(|error| error.to_string())?;
-        let channel = address.connect_to(Role::Pool).await.map_err(|error| format!("cannot connect ({error})"))?;
-        let client = PoolControlClient::new(channel).max_decoding_message_size(ballast_rpc::MAX_MESSAGE);
-        rpc(client).await.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
-    };
-    let result =
-        tokio::time::timeout(limit, exchange).await.unwrap_or_else(|_| Err(format!("no response in {limit:?}")));
-    result.map_err(|problem| CallError::Unavailable(format!("pool {endpoint}: {problem}")))
+    let failed = |problem: String| CallError::Unavailable(format!("pool {endpoint}: {problem}"));
+    let address = endpoint.parse::<Endpoint>().map_err(|error| failed(error.to_string()))?;
+    let result = control::call(Role::Pool, &address, limit, |channel| rpc(control::pool(channel))).await;
+    result.map_err(|error| failed(error.to_string()))
 }
 
 #[tonic::async_trait]

@@ -5,6 +5,7 @@
 
 pub mod accept;
 pub mod busy_poll;
+pub mod control;
 mod endpoint;
 pub mod framed;
 pub mod group_snapshot;

@@ -5,16 +5,13 @@ use std::time::Duration;
 
 use ballast_api::attachment::target_attachments_client::TargetAttachmentsClient;
 use ballast_api::attachment::{ReplaceRequest, VersionRequest};
-use ballast_api::control::pool_control_client::PoolControlClient;
 use ballast_api::control::{Empty, PoolStatus, SnapshotAtRequest, SnapshotRequest};
 use ballast_rpc::Endpoint;
+use ballast_rpc::control::{self, CHANGE_TIMEOUT, STATUS_TIMEOUT};
 use ballast_rpc::group_snapshot::{self, Member};
 use ballast_rpc::tls::Role;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
-
-const READ_TIMEOUT: Duration = Duration::from_secs(3);
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// A failure is UNAVAILABLE unless a method names others: the outcome is unknown, and the call can be repeated.
 #[tonic::async_trait]
@@ -34,7 +31,6 @@ pub(super) trait DataPlane: Send + Sync {
     ) -> Result<HashMap<String, String>, Status>;
 }
 
-/// Connects for each call, so a retry through a Service can reach the other of two targets.
 pub(super) struct Grpc;
 
 async fn call<T>(
@@ -42,14 +38,9 @@ async fn call<T>(
     limit: Duration,
     rpc: impl AsyncFnOnce(Channel) -> Result<Response<T>, Status>,
 ) -> Result<T, Status> {
-    let exchange = async {
-        let address = endpoint.parse::<Endpoint>().map_err(|error| error.to_string())?;
-        let channel = address.connect_to(role).await.map_err(|error| format!("cannot connect ({error})"))?;
-        rpc(channel).await.map(Response::into_inner).map_err(|status| status.message().to_owned())
-    };
-    let result =
-        tokio::time::timeout(limit, exchange).await.unwrap_or_else(|_| Err(format!("no response in {limit:?}")));
-    result.map_err(|problem| Status::unavailable(format!("{endpoint}: {problem}")))
+    let failed = |problem: String| Status::unavailable(format!("{endpoint}: {problem}"));
+    let address = endpoint.parse::<Endpoint>().map_err(|error| failed(error.to_string()))?;
+    control::call(role, &address, limit, rpc).await.map_err(|error| failed(error.to_string()))
 }
 
 fn too_old(feature: &str) -> Status {
@@ -60,7 +51,7 @@ fn too_old(feature: &str) -> Status {
 impl DataPlane for Grpc {
     async fn snapshot_at(&self, endpoint: &str, request: SnapshotAtRequest) -> Result<(), Status> {
         let time = ballast_input::time::format(request.time_s);
-        let rpc = async |channel| match PoolControlClient::new(channel).snapshot_at(request).await {
+        let rpc = async |channel| match control::pool(channel).snapshot_at(request).await {
             Err(status) if status.code() == Code::OutOfRange => {
                 Ok(Response::new(Err(Status::out_of_range(format!("no snapshot of {time}: {}", status.message())))))
             }
@@ -82,18 +73,18 @@ impl DataPlane for Grpc {
     }
 
     async fn pool_status(&self, endpoint: &str) -> Result<PoolStatus, Status> {
-        let client = |channel| PoolControlClient::new(channel).max_decoding_message_size(ballast_rpc::MAX_MESSAGE);
-        call((Role::Pool, endpoint), READ_TIMEOUT, async |channel| client(channel).status(Empty {}).await).await
+        call((Role::Pool, endpoint), STATUS_TIMEOUT, async |channel| control::pool(channel).status(Empty {}).await)
+            .await
     }
 
     async fn change_snapshot(&self, endpoint: &str, request: SnapshotRequest) -> Result<(), Status> {
-        let rpc = async |channel| PoolControlClient::new(channel).change_snapshot(request).await;
+        let rpc = async |channel| control::pool(channel).change_snapshot(request).await;
         call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await.map(drop)
     }
 
     async fn attachments_version(&self, endpoint: &str, request: VersionRequest) -> Result<u64, Status> {
         let rpc = async |channel| TargetAttachmentsClient::new(channel).get_version(request).await;
-        Ok(call((Role::Target, endpoint), READ_TIMEOUT, rpc).await?.version)
+        Ok(call((Role::Target, endpoint), STATUS_TIMEOUT, rpc).await?.version)
     }
 
     async fn replace_attachments(
