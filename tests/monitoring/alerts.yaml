@@ -215,6 +215,16 @@ tests:
         eval_time: 11m
         exp_samples:
           - {labels: '{pool="a", volume="v", severity="warning"}', value: 1}
+  - name: "BallastReplicaForked: only the forked replica is named"
+    interval: 1m
+    input_series:
+      - {series: 'ballast_replica_forked{pool="a", volume="v"}', values: '1+0x5'}
+      - {series: 'ballast_replica_forked{pool="b", volume="v"}', values: '0+0x5'}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="BallastReplicaForked", alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{pool="a", volume="v", severity="critical"}', value: 1}
   - name: "BallastBlocksLost: a repair clears it"
     interval: 1m
     input_series:

@@ -138,6 +138,14 @@ groups:
         annotations:
           summary: The replica of {{ $labels.volume }} in pool {{ $labels.pool }} may have lost writes, and is not repaired yet.
           runbook_url: docs/runbook.md#a-replica-is-recovering
+      - alert: BallastReplicaForked
+        expr: |
+          max by (pool, volume) (ballast_replica_forked) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The replica of {{ $labels.volume }} in pool {{ $labels.pool }} may have writes that the volume has lost.
+          runbook_url: docs/runbook.md#a-replica-is-forked
       - alert: BallastBlocksLost
         expr: |
           max by (volume) (ballast_replica_lost_blocks) > 0

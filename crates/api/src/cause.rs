@@ -5,6 +5,7 @@
 
 use std::fmt;
 
+use crate::ReplicaRole;
 use crate::control::{PoolStatus, Slowness};
 
 macro_rules! causes {
@@ -98,6 +99,9 @@ causes! {
     ContainerFailing,
     /// No Node has the hostname of a pool.
     NodeGone,
+
+    /// A replica may hold acknowledged writes that its group lacks.
+    ReplicaForked,
 }
 
 impl Cause {
@@ -121,7 +125,7 @@ impl Cause {
         let flags = [
             (status.duplicate, Self::DuplicatePool),
             (status.devices.iter().any(|device| !device.healthy), Self::DeviceUnhealthy),
-            (status.replicas.iter().any(|replica| replica.role == "failed"), Self::ReplicaFailed),
+            (status.replicas.iter().any(|replica| replica.role() == ReplicaRole::Failed), Self::ReplicaFailed),
             (status.read_only, Self::PoolFull),
             (status.filling, Self::Filling),
         ];

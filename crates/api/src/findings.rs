@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::control::{PoolStatus, ReplicaStatus, Slowness};
-use crate::{BLOCK_SIZE, Cause};
+use crate::{BLOCK_SIZE, Cause, ReplicaRole};
 
 /// Further ranges are only counted, so that a status stays readable.
 const MAX_RANGES: usize = 4;
@@ -34,14 +34,22 @@ pub enum Finding {
         /// What is slow.
         cause: Slowness,
     },
+    /// The replica on this pool is [forked](ReplicaRole::Forked).
+    Forked(String),
 }
 
 impl Finding {
+    /// Whether data is missing from the volume, which is then not Healthy.
+    pub fn is_loss(&self) -> bool {
+        matches!(self.cause(), Cause::BlocksLost | Cause::ReplicaForked)
+    }
+
     /// The finding without its details.
     pub fn cause(&self) -> Cause {
         match self {
             Self::Lost { .. } | Self::MoreLost(_) => Cause::BlocksLost,
             Self::Undecided(_) => Cause::ReplicasDiffer,
+            Self::Forked(_) => Cause::ReplicaForked,
             Self::Slow { cause, .. } => Cause::of_slowness(*cause).unwrap_or(Cause::SlowWrites),
         }
     }
@@ -54,7 +62,8 @@ pub fn of_volume<'a>(
     pool_of: impl Fn(u64) -> String,
 ) -> Vec<Finding> {
     let block = BLOCK_SIZE as u64;
-    let ranges = replicas.into_iter().flat_map(|replica| &replica.damage).map(|range| Finding::Lost {
+    let replicas = Vec::from_iter(replicas);
+    let ranges = replicas.iter().flat_map(|replica| &replica.damage).map(|range| Finding::Lost {
         snapshot: Some(range.snapshot.clone()).filter(|name| !name.is_empty()),
         offset: range.lba.saturating_mul(block),
         bytes: range.blocks.saturating_mul(block),
@@ -64,6 +73,8 @@ pub fn of_volume<'a>(
         let more = findings.split_off(MAX_RANGES).len();
         findings.push(Finding::MoreLost(more));
     }
+    let forked = replicas.iter().filter(|replica| replica.role() == ReplicaRole::Forked);
+    findings.extend(forked.map(|replica| Finding::Forked(pool_of(replica.replica))));
     let Some(leader) = leader else { return findings };
     let is_member = |id: &u64| leader.members.iter().any(|member| member.replica == *id);
     let undecided = leader.verification.as_ref().filter(|result| {
@@ -109,6 +120,10 @@ impl fmt::Display for Finding {
                 }
             }
             Self::MoreLost(ranges) => write!(f, "{ranges} more ranges are lost"),
+            Self::Forked(pool) => write!(
+                f,
+                "the replica on {pool} may have writes that the volume has lost; salvage from it, or discard it"
+            ),
             Self::Undecided(pools) => {
                 write!(f, "the replicas on {} differ, and no majority decides", pools.join(" and "))
             }

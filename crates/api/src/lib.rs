@@ -6,6 +6,7 @@ pub mod build;
 mod cause;
 #[cfg(feature = "kubernetes")]
 mod compat;
+mod fault;
 pub mod findings;
 pub mod health;
 mod ids;
@@ -15,13 +16,17 @@ mod limits;
 pub mod placement;
 pub mod protocol;
 pub mod quantity;
+pub mod receipt;
 pub mod rewind;
+mod role;
 pub mod size;
 mod units;
 
 pub use cause::Cause;
+pub use fault::ReplicaFault;
 pub use ids::{Epoch, PoolId, ReplicaId, SnapshotId, TargetId, VolumeId};
 pub use limits::IoLimits;
+pub use role::ReplicaRole;
 pub use units::{BLOCK_SIZE, BlockCount, Lba};
 
 /// The data path: target to leader, replica to replica (`proto/replica.proto`).

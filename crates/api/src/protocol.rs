@@ -4,7 +4,7 @@
 //! member, message or log entry gets a new version, and is used only once the members support it.
 
 /// The version of this build. Pools that report none have version 0.
-pub const CURRENT: u32 = 4;
+pub const CURRENT: u32 = 5;
 /// The first version that serves `Rebuild`.
 pub const DELTA_REBUILD: u32 = 1;
 /// The first version that can be, or lead, a witness.
@@ -15,3 +15,5 @@ pub const IDLE_CHECK: u32 = 2;
 pub const INTEGRITY: u32 = 3;
 /// The first version that keeps a rewind window.
 pub const REWIND: u32 = 4;
+/// The first version that serves `Copies`, and tells an unreadable block from a missing one.
+pub const AUDIT: u32 = 5;

@@ -114,6 +114,7 @@ pub(crate) async fn run(
                 }
             }
         }
+        core.validate();
         publish(&core, &shared);
         // Deadlines exist only while an operation is pending or the leader is unknown.
         let has_deadlines = core.is_busy();
@@ -153,7 +154,7 @@ pub(crate) async fn run(
                     Step::Detoured => actions = core.on_detour_finished(clock()),
                     Step::Connected(Ok(new)) => {
                         stream = Some(new);
-                        actions.push(core.on_connected());
+                        actions.extend([core.present_receipt(), core.on_connected()]);
                     }
                     Step::Connected(Err(why)) => {
                         tracing::debug!(volume = %shared.name, why, "no stream");

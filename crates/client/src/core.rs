@@ -21,6 +21,8 @@
 //!   an open request that the network delayed.
 //! * A takeover carries the newest known epoch and is rejected if a newer one exists, so a delayed
 //!   request cannot displace the owner. It is retried with the epoch from the rejection.
+//! * Every stream starts with the latest [receipt](ballast_api::receipt), so that no leader serves this
+//!   client without the writes that were acknowledged to it.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -28,7 +30,7 @@ use std::time::{Duration, Instant};
 use ballast_api::replica::failure::Code;
 use ballast_api::replica::volume_request::Op as WireOp;
 use ballast_api::replica::volume_response::Result as WireResult;
-use ballast_api::replica::{self as wire, Failure, VolumeRequest, VolumeResponse};
+use ballast_api::replica::{self as wire, Failure, Receipt, VolumeRequest, VolumeResponse};
 use ballast_api::{BlockCount, Epoch, PoolId, TargetId, VolumeId};
 use bytes::Bytes;
 
@@ -45,6 +47,9 @@ pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The limit of the stall timeout, which doubles whenever a new stream does not help, to tolerate a
 /// slow disk. Also the longest time that one operation may remain the oldest while others complete.
 pub(crate) const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(24);
+/// A response within this time resets the timeouts. On slower disks they keep what they have grown to.
+const PROMPT: Duration = Duration::from_millis(750);
+const _: () = assert!(2 * PROMPT.as_millis() < OPEN_TIMEOUT.as_millis(), "a command may wait for two flushes");
 /// How long a follower may take to become the leader.
 pub(crate) const LEAD_TIMEOUT: Duration = Duration::from_secs(6);
 /// The delay between connection attempts.
@@ -145,6 +150,7 @@ pub(crate) struct Core<T> {
     detours: Detours,
     /// When the oldest operation last completed.
     last_progress: Instant,
+    receipt: Receipt,
 }
 
 impl<T> Core<T> {
@@ -172,6 +178,7 @@ impl<T> Core<T> {
             retries: 0,
             detours: Detours::default(),
             last_progress: Instant::now(),
+            receipt: Receipt::default(),
         }
     }
 
@@ -256,6 +263,20 @@ impl<T> Core<T> {
             Op::Unmap { lba, blocks } => WireOp::Unmap(wire::Unmap { epoch, lba: *lba, blocks: *blocks }),
         };
         VolumeRequest { id, op: Some(op) }
+    }
+
+    /// The first request of a new stream.
+    pub(crate) fn present_receipt(&self) -> Action<T> {
+        Action::Send(self.receipt.to_request())
+    }
+
+    /// Checks the invariants that need no history.
+    pub(crate) fn validate(&self) {
+        debug_assert!(!self.is_fenced() || self.ops.is_empty(), "a fenced client holds no operation");
+        debug_assert!(!self.is_online() || self.took_over, "an online client has taken the volume over");
+        debug_assert!(self.hints <= MAX_HINTS, "stale hints must not keep the client from its list");
+        debug_assert!(self.ops.last_key_value().is_none_or(|(id, _)| *id < self.next_id), "ids are not reused");
+        debug_assert!(self.stall_timeout.max(self.open_timeout) <= STALL_TIMEOUT_MAX, "timeouts are bounded");
     }
 
     /// Handles a new stream to the candidate by sending the open request.
@@ -346,7 +367,8 @@ impl<T> Core<T> {
 
     /// Handles a response on the current stream.
     pub(crate) fn on_response(&mut self, now: Instant, response: VolumeResponse) -> Vec<Action<T>> {
-        if self.phase == Phase::Fenced {
+        // Only an older pool responds to a receipt, by refusing it.
+        if self.phase == Phase::Fenced || response.id == ballast_api::receipt::REQUEST_ID {
             return Vec::new();
         }
         if response.id == self.open_id && !self.is_online() {
@@ -363,6 +385,10 @@ impl<T> Core<T> {
                 Verdict::Fail(error) => Err(error),
                 Verdict::Retry(actions) => return actions,
             },
+            Some(WireResult::Opened(reply)) if let Some(receipt) = Receipt::from_acknowledgement(&reply) => {
+                self.receipt = receipt;
+                Ok(Reply::Done)
+            }
             Some(WireResult::Opened(_)) | None => {
                 Err(DeviceError::Internal("the replica's response does not match the request".to_owned()))
             }
@@ -374,8 +400,9 @@ impl<T> Core<T> {
         }
         match self.ops.remove(&id) {
             Some(pending) => {
-                if now.duration_since(pending.sent) < STALL_TIMEOUT {
+                if now.duration_since(pending.sent) < PROMPT {
                     self.stall_timeout = STALL_TIMEOUT;
+                    self.open_timeout = OPEN_TIMEOUT;
                 }
                 vec![Action::Complete(pending.ticket, result, Some(pending.sent))]
             }
@@ -387,8 +414,14 @@ impl<T> Core<T> {
     fn on_open_response(&mut self, now: Instant, result: Option<WireResult>) -> Vec<Action<T>> {
         match result {
             Some(WireResult::Opened(opened)) => {
+                if let Phase::Seeking { since } = self.phase {
+                    // An open takes a flush, so it shows how long a write may take.
+                    let took = now.saturating_duration_since(since);
+                    self.open_timeout = (2 * took).clamp(OPEN_TIMEOUT, STALL_TIMEOUT_MAX);
+                    self.stall_timeout = (3 * took).clamp(self.stall_timeout, STALL_TIMEOUT_MAX);
+                }
                 self.phase = Phase::Online;
-                (self.last_response, self.open_timeout) = (now, OPEN_TIMEOUT);
+                self.last_response = now;
                 self.hints = 0;
                 if self.ops.is_empty() {
                     self.detours.note_progress();

@@ -19,11 +19,19 @@ const REQUEST_INTERVAL: Duration = Duration::from_secs(3);
 pub(crate) struct Detours {
     failures: BTreeMap<PoolId, u32>,
     last_request: BTreeMap<PoolId, Instant>,
+    /// The pools that failed or were asked to lead, in the order of their last such event.
+    tried: Vec<PoolId>,
 }
 
 impl Detours {
+    fn note_tried(&mut self, pool: PoolId) {
+        self.tried.retain(|other| *other != pool);
+        self.tried.push(pool);
+    }
+
     /// Returns the number of failures through `pool` since the last progress.
     pub(crate) fn note_failure(&mut self, pool: PoolId) -> u32 {
+        self.note_tried(pool);
         let failures = self.failures.entry(pool).or_default();
         *failures = failures.saturating_add(1);
         *failures
@@ -38,6 +46,7 @@ impl Detours {
     pub(crate) fn note_progress(&mut self) {
         self.failures.clear();
         self.last_request.clear();
+        self.tried.clear();
     }
 
     /// Whether to request that `follower` replace `leader`. Returning `true` records the request.
@@ -47,15 +56,15 @@ impl Detours {
         let is_needed = is_due && failures(leader) >= FAILURE_THRESHOLD;
         if is_needed {
             self.last_request.insert(follower, now);
+            self.note_tried(follower);
         }
         is_needed
     }
 
-    /// Whether to ignore hints to `leader`, because it has failed and another replica is still untried.
+    /// Whether to ignore hints to `leader`, because another replica has not been tried since it last failed.
     pub(crate) fn prefers_others(&self, leader: PoolId, replicas: &[PoolId]) -> bool {
-        let is_untried = |pool: &PoolId| {
-            *pool != leader && !self.last_request.contains_key(pool) && !self.failures.contains_key(pool)
-        };
+        let position = |pool: PoolId| self.tried.iter().position(|other| *other == pool);
+        let is_untried = |pool: &PoolId| position(*pool) < position(leader);
         self.failures.get(&leader).is_some_and(|failures| *failures >= FAILURE_THRESHOLD)
             && replicas.iter().any(is_untried)
     }
@@ -64,6 +73,19 @@ impl Detours {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_follower_with_an_old_failure_is_asked_after_the_witness_has_refused() {
+        let mut detours = Detours::default();
+        let replicas @ [leader, witness, follower] = [(); 3].map(|()| PoolId::random());
+        for pool in [follower, leader, leader] {
+            detours.note_failure(pool);
+        }
+        assert!(detours.should_request(witness, leader, Instant::now()));
+        assert!(detours.prefers_others(leader, &replicas));
+        assert!(detours.should_request(follower, leader, Instant::now()));
+        assert!(!detours.prefers_others(leader, &replicas));
+    }
 
     #[test]
     fn failures_during_a_restart_do_not_move_the_leader() {

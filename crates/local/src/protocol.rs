@@ -220,6 +220,7 @@ enum PrivateRequest {
     BeginRestore { name: VolumeName, bytes: u64, replicas: Option<usize>, backup: String },
     FinishRestore { volume: VolumeId },
     VerifyVolume { name: VolumeName },
+    DiscardReplica { name: VolumeName, pool: String },
 }
 
 /// `Failed` has the same encoding as in [`Response`], which an older `ballast up` sends.
@@ -229,6 +230,7 @@ enum PrivateResponse {
     Restoring(RestoringVolume),
     Restored { served: bool },
     Verified(VerificationReport),
+    Discarded,
     Failed { message: String },
 }
 
@@ -320,6 +322,14 @@ pub async fn finish_restore(dir: &DataDir, volume: VolumeId) -> Result<bool, Pro
 pub async fn verify_volume(dir: &DataDir, name: VolumeName) -> Result<VerificationReport, ProtocolError> {
     match exchange(dir, &PrivateRequest::VerifyVolume { name }, VERIFY_TIMEOUT + RESPONSE_TIMEOUT).await? {
         PrivateResponse::Verified(report) => Ok(report),
+        other => Err(other.into_error()),
+    }
+}
+
+/// Deletes a forked, failed or former replica, even if it holds data that the others lack.
+pub async fn discard_replica(dir: &DataDir, name: VolumeName, pool: String) -> Result<(), ProtocolError> {
+    match exchange(dir, &PrivateRequest::DiscardReplica { name, pool }, RESPONSE_TIMEOUT).await? {
+        PrivateResponse::Discarded => Ok(()),
         other => Err(other.into_error()),
     }
 }
@@ -489,6 +499,10 @@ async fn handle_private(request: PrivateRequest, cluster: &Cluster) -> PrivateRe
         PrivateRequest::VerifyVolume { name } => {
             cluster.verify_volume(&name).await.map(PrivateResponse::Verified).map_err(Into::into)
         }
+        PrivateRequest::DiscardReplica { name, pool } => Ok(match cluster.discard_replica(&name, &pool).await {
+            Ok(()) => PrivateResponse::Discarded,
+            Err(error) => PrivateResponse::Failed { message: error.to_string() },
+        }),
         PrivateRequest::FinishRestore { volume } => {
             cluster.finish_restore(volume).await.map(|served| PrivateResponse::Restored { served })
         }

@@ -1,29 +1,24 @@
 //! gRPC clients for the control services of pool and target processes.
-//!
-//! Each call opens its own connection. Calls are rare, connecting to a unix socket takes
-//! microseconds, and a persistent connection would have to be monitored while idle.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ballast_api::control::pool_control_client::PoolControlClient;
 use ballast_api::control::pool_recovery_client::PoolRecoveryClient;
 use ballast_api::control::snapshot_request::Action;
-use ballast_api::control::target_control_client::TargetControlClient;
 use ballast_api::control::{
     AddDevicesRequest, AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, Empty, FormGroupRequest,
-    GrowVolumeRequest, LatencyReport, LatencyRequest, PeerTable, PoolStatus, RemoveLearnerRequest, RewindWindowRequest,
-    SalvageRequest, ScrubRequest, ScrubStatus, SnapshotAtRequest, SnapshotRequest, SnapshotUsageReply, TargetStatus,
-    TransferLeadershipRequest, Verification, VolumeRef, VolumeTable,
+    GrowVolumeRequest, LatencyReport, LatencyRequest, PeerTable, PoolStatus, RemoveLearnerRequest,
+    RetireReplicaRequest, RewindWindowRequest, SalvageRequest, ScrubRequest, ScrubStatus, SnapshotAtRequest,
+    SnapshotRequest, SnapshotUsageReply, TargetStatus, TransferLeadershipRequest, Verification, VolumeRef, VolumeTable,
 };
 use ballast_rpc::Endpoint;
+pub(crate) use ballast_rpc::control::CHANGE_TIMEOUT;
+use ballast_rpc::control::{self, root_cause};
 use ballast_rpc::tls::Role;
 use tonic::transport::Channel;
 
 /// After this time a status is unknown. On a busy machine a process may stall for seconds.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
-/// A change is durable when it is acknowledged, which takes a while on a busy disk.
-pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Adding a device writes its journal once, and takes two checkpoints.
 const GROWTH_TIMEOUT: Duration = Duration::from_secs(600);
@@ -68,13 +63,11 @@ pub enum RpcError {
     },
 }
 
-/// The innermost error of the chain. tonic's own text is only "transport error".
-fn root_cause(error: &tonic::transport::Error) -> String {
-    let mut cause: &dyn std::error::Error = error;
-    while let Some(deeper) = cause.source() {
-        cause = deeper;
+impl RpcError {
+    /// Whether the process returned this status code.
+    pub(crate) fn is(&self, code: tonic::Code) -> bool {
+        matches!(self, Self::Refused { status, .. } if status.code() == code)
     }
-    cause.to_string()
 }
 
 /// A client for the control service of one process.
@@ -102,57 +95,54 @@ impl Rpc {
 
     /// Fetches the pool's status.
     pub async fn pool_status(&self) -> Result<PoolStatus, RpcError> {
-        self.call(STATUS_TIMEOUT, async |channel| PoolControlClient::new(channel).status(Empty {}).await).await
+        self.call(STATUS_TIMEOUT, async |channel| control::pool(channel).status(Empty {}).await).await
     }
 
     /// Replaces the pool's peer table.
     pub(crate) async fn set_peers(&self, peers: PeerTable) -> Result<(), RpcError> {
-        self.call(PEERS_TIMEOUT, async |channel| PoolControlClient::new(channel).set_peers(peers).await).await?;
+        self.call(PEERS_TIMEOUT, async |channel| control::pool(channel).set_peers(peers).await).await?;
         Ok(())
     }
 
     /// Creates an empty replica in the pool.
     pub(crate) async fn create_replica(&self, request: CreateReplicaRequest) -> Result<(), RpcError> {
-        self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).create_replica(request).await)
-            .await?;
+        self.call(CHANGE_TIMEOUT, async |channel| control::pool(channel).create_replica(request).await).await?;
         Ok(())
     }
 
     /// Forms a Raft group from members that were all created.
     pub(crate) async fn form_group(&self, request: FormGroupRequest) -> Result<(), RpcError> {
-        self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).form_group(request).await).await?;
+        self.call(CHANGE_TIMEOUT, async |channel| control::pool(channel).form_group(request).await).await?;
         Ok(())
     }
 
     /// Adds a learner, which the leader then rebuilds. Leader only.
     pub(crate) async fn add_learner(&self, request: AddLearnerRequest) -> Result<(), RpcError> {
-        self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).add_learner(request).await).await?;
+        self.call(CHANGE_TIMEOUT, async |channel| control::pool(channel).add_learner(request).await).await?;
         Ok(())
     }
 
     /// Replaces the set of voters. Leader only.
     pub(crate) async fn change_voters(&self, request: ChangeVotersRequest) -> Result<(), RpcError> {
-        self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).change_voters(request).await).await?;
+        self.call(CHANGE_TIMEOUT, async |channel| control::pool(channel).change_voters(request).await).await?;
         Ok(())
     }
 
     /// Removes a member that does not vote. Leader only.
     pub(crate) async fn remove_learner(&self, request: RemoveLearnerRequest) -> Result<(), RpcError> {
-        self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).remove_learner(request).await)
-            .await?;
+        self.call(CHANGE_TIMEOUT, async |channel| control::pool(channel).remove_learner(request).await).await?;
         Ok(())
     }
 
     /// Makes another voter the leader. Leader only.
     pub(crate) async fn transfer_leadership(&self, request: TransferLeadershipRequest) -> Result<(), RpcError> {
-        self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).transfer_leadership(request).await)
-            .await?;
+        self.call(CHANGE_TIMEOUT, async |channel| control::pool(channel).transfer_leadership(request).await).await?;
         Ok(())
     }
 
     /// Compares the replicas' maps. Leader only.
     pub(crate) async fn verify_volume(&self, request: VolumeRef) -> Result<Verification, RpcError> {
-        self.call(VERIFY_TIMEOUT, async |channel| PoolControlClient::new(channel).verify_volume(request).await).await
+        self.call(VERIFY_TIMEOUT, async |channel| control::pool(channel).verify_volume(request).await).await
     }
 
     /// Makes the pool's replica the only member of its group.
@@ -163,81 +153,76 @@ impl Rpc {
 
     /// Grows a volume. Leader only.
     pub(crate) async fn grow_volume(&self, request: GrowVolumeRequest) -> Result<(), RpcError> {
-        self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).grow_volume(request).await).await?;
+        self.call(CHANGE_TIMEOUT, async |channel| control::pool(channel).grow_volume(request).await).await?;
         Ok(())
     }
 
     /// Takes, deletes or rolls back to a snapshot. Leader only.
     pub(crate) async fn change_snapshot(&self, request: SnapshotRequest) -> Result<(), RpcError> {
         let limit = if request.action() == Action::Rollback { ROLLBACK_TIMEOUT } else { CHANGE_TIMEOUT };
-        self.call(limit, async |channel| PoolControlClient::new(channel).change_snapshot(request).await).await?;
+        self.call(limit, async |channel| control::pool(channel).change_snapshot(request).await).await?;
         Ok(())
     }
 
     /// Sets a volume's rewind window. Leader only.
     pub(crate) async fn set_rewind_window(&self, request: RewindWindowRequest) -> Result<(), RpcError> {
-        self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).set_rewind_window(request).await)
-            .await?;
+        self.call(CHANGE_TIMEOUT, async |channel| control::pool(channel).set_rewind_window(request).await).await?;
         Ok(())
     }
 
     /// Turns a past second into a snapshot. Leader only.
     pub(crate) async fn snapshot_at(&self, request: SnapshotAtRequest) -> Result<(), RpcError> {
-        self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).snapshot_at(request).await).await?;
+        self.call(CHANGE_TIMEOUT, async |channel| control::pool(channel).snapshot_at(request).await).await?;
         Ok(())
     }
 
     /// Fetches the space that each snapshot of a volume holds exclusively.
     pub(crate) async fn snapshot_usage(&self, volume: VolumeRef) -> Result<SnapshotUsageReply, RpcError> {
-        self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).snapshot_usage(volume).await).await
+        self.call(CHANGE_TIMEOUT, async |channel| control::pool(channel).snapshot_usage(volume).await).await
     }
 
     /// Adds devices to a running pool.
     pub async fn add_devices(&self, request: AddDevicesRequest) -> Result<(), RpcError> {
-        self.call(GROWTH_TIMEOUT, async |channel| PoolControlClient::new(channel).add_devices(request).await).await?;
+        self.call(GROWTH_TIMEOUT, async |channel| control::pool(channel).add_devices(request).await).await?;
         Ok(())
     }
 
     /// Controls the pool's scrub and returns its progress.
     pub(crate) async fn scrub(&self, request: ScrubRequest) -> Result<ScrubStatus, RpcError> {
-        self.call(STATUS_TIMEOUT, async |channel| PoolControlClient::new(channel).scrub(request).await).await
+        self.call(STATUS_TIMEOUT, async |channel| control::pool(channel).scrub(request).await).await
     }
 
     /// Deletes a replica. Succeeds if the replica does not exist.
     pub(crate) async fn delete_replica(&self, volume: VolumeRef) -> Result<(), RpcError> {
-        let deleted =
-            self.call(CHANGE_TIMEOUT, async |channel| PoolControlClient::new(channel).delete_replica(volume).await);
+        let deleted = self.call(CHANGE_TIMEOUT, async |channel| control::pool(channel).delete_replica(volume).await);
         match deleted.await {
             Err(RpcError::Refused { status, .. }) if status.code() == tonic::Code::NotFound => Ok(()),
             other => other.map(|_| ()),
         }
     }
 
+    /// Deletes a former member, once the volume is shown not to need it.
+    pub(crate) async fn retire_replica(&self, request: RetireReplicaRequest) -> Result<(), RpcError> {
+        self.call(CHANGE_TIMEOUT, async |channel| control::pool(channel).retire_replica(request).await).await?;
+        Ok(())
+    }
+
     /// Fetches the target's status.
     pub(crate) async fn target_status(&self) -> Result<TargetStatus, RpcError> {
-        self.call_as(Role::Target, STATUS_TIMEOUT, async |channel| {
-            TargetControlClient::new(channel).status(Empty {}).await
-        })
-        .await
+        self.call_as(Role::Target, STATUS_TIMEOUT, async |channel| control::target(channel).status(Empty {}).await)
+            .await
     }
 
     /// Fetches the target's command latencies for all volumes.
     pub async fn latencies(&self) -> Result<LatencyReport, RpcError> {
         let all = LatencyRequest::default();
-        self.call_as(Role::Target, STATUS_TIMEOUT, async |channel| {
-            // With hundreds of volumes, the response exceeds tonic's default limit.
-            let client = TargetControlClient::new(channel).max_decoding_message_size(ballast_rpc::MAX_MESSAGE);
-            { client }.latencies(all).await
-        })
-        .await
+        self.call_as(Role::Target, STATUS_TIMEOUT, async |channel| control::target(channel).latencies(all).await).await
     }
 
     /// Replaces the table of volumes that the target serves.
     pub(crate) async fn set_volumes(&self, volumes: VolumeTable) -> Result<(), RpcError> {
-        self.call_as(Role::Target, CHANGE_TIMEOUT, async |channel| {
-            TargetControlClient::new(channel).set_volumes(volumes).await
-        })
-        .await?;
+        self.call_as(Role::Target, CHANGE_TIMEOUT, async |channel| control::target(channel).set_volumes(volumes).await)
+            .await?;
         Ok(())
     }
 
@@ -254,15 +239,11 @@ impl Rpc {
     where
         F: AsyncFnOnce(Channel) -> Result<tonic::Response<T>, tonic::Status>,
     {
-        let connect = |source| RpcError::Connect { process: self.process.clone(), source };
-        let round_trip = async {
-            let channel = self.endpoint.connect_to(server).await.map_err(connect)?;
-            let refused = |status| RpcError::Refused { process: self.process.clone(), status: Box::new(status) };
-            invoke(channel).await.map(tonic::Response::into_inner).map_err(refused)
-        };
-        match tokio::time::timeout(limit, round_trip).await {
-            Ok(result) => result,
-            Err(_) => Err(RpcError::Timeout { process: self.process.clone(), after: limit }),
-        }
+        let process = self.process.clone();
+        control::call(server, &self.endpoint, limit, invoke).await.map_err(|error| match error {
+            control::Error::Connect(source) => RpcError::Connect { process, source },
+            control::Error::Timeout(after) => RpcError::Timeout { process, after },
+            control::Error::Status(status) => RpcError::Refused { process, status },
+        })
     }
 }

@@ -2,7 +2,7 @@
 
 use ballast_api::control::{DeviceStatus, MemberStatus, PoolStatus, ReplicaStatus, ScrubStatus, Verification};
 use ballast_api::health::{Redundancy, ReplicaHealth};
-use ballast_api::{BLOCK_SIZE, Cause, PoolId, ReplicaId, VolumeId};
+use ballast_api::{BLOCK_SIZE, Cause, PoolId, ReplicaId, ReplicaRole, VolumeId};
 
 use crate::Samples;
 
@@ -18,7 +18,7 @@ pub fn collect(samples: &mut Samples, status: &PoolStatus, scrub: &ScrubStatus) 
     }
     for replica in &status.replicas {
         own_replica(samples, &status.name, replica);
-        if replica.role == "leader" {
+        if replica.is_leader() {
             group(samples, &status.name, replica);
         }
     }
@@ -136,10 +136,15 @@ fn own_replica(samples: &mut Samples, pool: &str, replica: &ReplicaStatus) {
     let id = VolumeId::from_slice(&replica.volume).map(|id| id.to_string()).unwrap_or_default();
     let series = samples
         .with(&[("pool", pool), ("volume", if started { &replica.name } else { &id })])
-        .set("ballast_replica_failed", "1 if the replica has failed.", replica.role == "failed")
+        .set("ballast_replica_failed", "1 if the replica has failed.", replica.role() == ReplicaRole::Failed)
+        .set(
+            "ballast_replica_forked",
+            "1 if it may hold writes that its volume lacks.",
+            replica.role() == ReplicaRole::Forked,
+        )
         .set("ballast_replica_recovering", "1 if it may have lost acknowledged writes.", replica.recovering)
         .set("ballast_replica_lost_blocks", "Blocks that cannot be read or repaired.", replica.damaged_blocks)
-        .set("ballast_replica_leader", "1 if the replica leads its volume.", replica.role == "leader");
+        .set("ballast_replica_leader", "1 if the replica leads its volume.", replica.is_leader());
     if started && !ReplicaId(replica.replica).is_witness() {
         series.set("ballast_replica_allocated_bytes", "Space that the replica takes.", replica.allocated_bytes).set(
             "ballast_replica_snapshot_bytes",

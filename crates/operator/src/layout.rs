@@ -8,7 +8,7 @@ use ballast_api::k8s::config::Config;
 use ballast_api::k8s::records::{AllowedTopologies, Placement, Record as _};
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels, quantity};
 use ballast_api::placement::Rules;
-use ballast_api::{Cause, PoolId, ReplicaId, VolumeId};
+use ballast_api::{Cause, PoolId, ReplicaId, ReplicaRole, VolumeId};
 use ballast_planner::layout::{Availability, Layout, Mobility, Pool, Volume};
 use ballast_planner::moves::SETTLE;
 use k8s_openapi::api::core::v1::Node;
@@ -260,8 +260,9 @@ impl<'a> Builder<'a> {
     fn add_transfers(&mut self, volume: &CStorVolume, entry: &Volume, reserved: &[usize]) {
         let statuses = self.statuses_of(volume).to_vec();
         let held = |pool: usize| statuses.iter().find(|(index, _)| *index == pool).map(|(_, replica)| *replica);
-        let is_learner =
-            |replica: &ReplicaStatus| replica.role == "learner" && !ReplicaId(replica.replica).is_witness();
+        let is_learner = |replica: &ReplicaStatus| {
+            replica.role() == ReplicaRole::Learner && !ReplicaId(replica.replica).is_witness()
+        };
         for &index in &entry.replicas {
             let pool = &mut self.pools[index];
             let is_missing = held(index).is_none() && pool.availability != Availability::Unreachable;

@@ -44,6 +44,7 @@ mod pods;
 pub mod pools;
 pub mod processes;
 mod rebalance;
+mod retire;
 pub mod tls;
 pub mod volumes;
 

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! deletion.openebs.io/<volume id>.<Raft id>: "true"    set by the operator: only this replica
+//! deletion.openebs.io/<volume id>.<Raft id>: "kept"    the same, after the pool has held it back for an audit
 //! deletion.openebs.io/<volume id>: "true"              set by an administrator: any replica of the volume
 //! ```
 
@@ -23,6 +24,8 @@ pub(crate) struct PendingDeletion {
 /// Annotation values: delete unconditionally, or only if the replica is unused.
 const UNCONDITIONAL: &str = "true";
 const UNUSED: &str = "unused";
+/// It parses like [`UNUSED`], so that nothing but an audit deletes the replica, also in an older operator.
+pub(crate) const KEPT: &str = "kept";
 
 impl PendingDeletion {
     /// The annotation's key.
@@ -31,6 +34,11 @@ impl PendingDeletion {
             0 => format!("{}{}", labels::PENDING_DELETION, self.volume),
             replica => format!("{}{}.{replica}", labels::PENDING_DELETION, self.volume),
         }
+    }
+
+    /// Whether `pool` has refused this deletion, or has not finished the audit for it.
+    pub(crate) fn is_kept_by(&self, pool: &CStorPool) -> bool {
+        pool.annotations().get(&self.key()).is_some_and(|value| value == KEPT)
     }
 
     /// The annotation's value.

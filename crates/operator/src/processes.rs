@@ -6,23 +6,20 @@ use std::time::Duration;
 use ballast_api::attachment::target_attachments_client::TargetAttachmentsClient;
 use ballast_api::attachment::target_sessions_client::TargetSessionsClient;
 use ballast_api::attachment::{ProbeRequest, ReplaceRequest, VersionRequest};
-use ballast_api::control::pool_control_client::PoolControlClient;
 use ballast_api::control::pool_recovery_client::PoolRecoveryClient;
-use ballast_api::control::target_control_client::TargetControlClient;
 use ballast_api::control::{
     AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, Empty, FormGroupRequest, GrowVolumeRequest,
-    PeerTable, PoolStatus, RemoveLearnerRequest, RewindWindowRequest, SalvageRequest, TargetStatus,
-    TransferLeadershipRequest, VolumeRef, VolumeTable,
+    PeerTable, PoolStatus, RemoveLearnerRequest, RetireReplicaRequest, RewindWindowRequest, SalvageRequest,
+    TargetStatus, TransferLeadershipRequest, VolumeRef, VolumeTable,
 };
 use ballast_rpc::Endpoint;
+use ballast_rpc::control::{self, CHANGE_TIMEOUT};
 use ballast_rpc::tls::Role;
 use tonic::Code;
 use tonic::transport::Channel;
 
 /// The timeout for status polls and peer updates.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout for changes. They are acknowledged only when durable, which is slow on a busy disk.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout for a probe, which a target gives up after 5 s.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -72,6 +69,10 @@ pub trait Processes: Send + Sync + 'static {
     async fn form_group(&self, endpoint: &str, request: FormGroupRequest) -> CallResult<()>;
     /// Deletes a replica. A missing replica counts as success.
     async fn delete_replica(&self, endpoint: &str, volume: VolumeRef) -> CallResult<()>;
+    /// Deletes a former member, once its volume is shown not to need it.
+    async fn retire_replica(&self, endpoint: &str, _request: RetireReplicaRequest) -> CallResult<()> {
+        Err(unsupported(endpoint, "an audit"))
+    }
     /// Adds a non-voting member to a Raft group.
     async fn add_learner(&self, endpoint: &str, request: AddLearnerRequest) -> CallResult<()>;
     /// Changes the voters of a Raft group.
@@ -115,38 +116,25 @@ fn unsupported(endpoint: &str, what: &str) -> CallError {
     CallError::Refused { endpoint: endpoint.to_owned(), code: Code::Unimplemented, message }
 }
 
-/// Sends the RPCs over gRPC. Each call opens its own connection, because calls are infrequent and a
-/// cached connection would need health checks.
+/// Sends the RPCs over gRPC.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Grpc;
-
-/// The innermost error of a chain. tonic's outermost message is only "transport error".
-fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut cause = error;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
-    cause.to_string()
-}
 
 async fn call<T, F>((role, endpoint): (Role, &str), timeout_after: Duration, rpc: F) -> CallResult<T>
 where
     F: AsyncFnOnce(Channel) -> Result<tonic::Response<T>, tonic::Status>,
 {
     let unreachable = |reason: String| CallError::Unreachable { endpoint: endpoint.to_owned(), reason };
-    let exchange = async {
-        let address = endpoint.parse::<Endpoint>().map_err(|error| unreachable(error.to_string()))?;
-        let channel = address.connect_to(role).await.map_err(|error| unreachable(root_cause(&error)))?;
-        rpc(channel).await.map(tonic::Response::into_inner).map_err(|status| match status.code() {
+    let address = endpoint.parse::<Endpoint>().map_err(|error| unreachable(error.to_string()))?;
+    control::call(role, &address, timeout_after, rpc).await.map_err(|error| match &error {
+        control::Error::Connect(error) => unreachable(control::root_cause(error)),
+        control::Error::Timeout(_) => unreachable(error.to_string()),
+        control::Error::Status(status) => match status.code() {
             // The connection broke during the call.
-            Code::Unavailable if status.metadata().is_empty() => unreachable(status.message().to_owned()),
-            code => CallError::Refused { endpoint: endpoint.to_owned(), code, message: status.message().to_owned() },
-        })
-    };
-    match tokio::time::timeout(timeout_after, exchange).await {
-        Ok(result) => result,
-        Err(_) => Err(unreachable(format!("no response within {} s", timeout_after.as_secs()))),
-    }
+            Code::Unavailable if status.metadata().is_empty() => unreachable(error.to_string()),
+            code => CallError::Refused { endpoint: endpoint.to_owned(), code, message: error.to_string() },
+        },
+    })
 }
 
 #[tonic::async_trait]
@@ -175,36 +163,35 @@ impl Processes for Grpc {
     }
 
     async fn pool_status(&self, endpoint: &str) -> CallResult<PoolStatus> {
-        call((Role::Pool, endpoint), STATUS_TIMEOUT, async |channel| {
-            PoolControlClient::new(channel).status(Empty {}).await
-        })
-        .await
+        call((Role::Pool, endpoint), STATUS_TIMEOUT, async |channel| control::pool(channel).status(Empty {}).await)
+            .await
     }
 
     async fn set_peers(&self, endpoint: &str, peers: PeerTable) -> CallResult<()> {
-        call((Role::Pool, endpoint), STATUS_TIMEOUT, async |channel| {
-            PoolControlClient::new(channel).set_peers(peers).await
-        })
-        .await?;
+        call((Role::Pool, endpoint), STATUS_TIMEOUT, async |channel| control::pool(channel).set_peers(peers).await)
+            .await?;
         Ok(())
     }
 
     async fn create_replica(&self, endpoint: &str, request: CreateReplicaRequest) -> CallResult<()> {
-        let rpc = async |channel| PoolControlClient::new(channel).create_replica(request).await;
+        let rpc = async |channel| control::pool(channel).create_replica(request).await;
         call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?;
         Ok(())
     }
 
     async fn form_group(&self, endpoint: &str, request: FormGroupRequest) -> CallResult<()> {
-        call((Role::Pool, endpoint), CHANGE_TIMEOUT, async |channel| {
-            PoolControlClient::new(channel).form_group(request).await
-        })
-        .await?;
+        call((Role::Pool, endpoint), CHANGE_TIMEOUT, async |channel| control::pool(channel).form_group(request).await)
+            .await?;
         Ok(())
     }
 
+    async fn retire_replica(&self, endpoint: &str, request: RetireReplicaRequest) -> CallResult<()> {
+        let rpc = async |channel| control::pool(channel).retire_replica(request).await;
+        call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await.map(|_| ())
+    }
+
     async fn delete_replica(&self, endpoint: &str, volume: VolumeRef) -> CallResult<()> {
-        let rpc = async |channel| PoolControlClient::new(channel).delete_replica(volume).await;
+        let rpc = async |channel| control::pool(channel).delete_replica(volume).await;
         match call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await {
             Err(error) if error.is(Code::NotFound) => Ok(()),
             other => other.map(|_| ()),
@@ -212,50 +199,48 @@ impl Processes for Grpc {
     }
 
     async fn add_learner(&self, endpoint: &str, request: AddLearnerRequest) -> CallResult<()> {
-        let rpc = async |channel| PoolControlClient::new(channel).add_learner(request).await;
+        let rpc = async |channel| control::pool(channel).add_learner(request).await;
         call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?;
         Ok(())
     }
 
     async fn change_voters(&self, endpoint: &str, request: ChangeVotersRequest) -> CallResult<()> {
-        let rpc = async |channel| PoolControlClient::new(channel).change_voters(request).await;
+        let rpc = async |channel| control::pool(channel).change_voters(request).await;
         call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?;
         Ok(())
     }
 
     async fn remove_learner(&self, endpoint: &str, request: RemoveLearnerRequest) -> CallResult<()> {
-        let rpc = async |channel| PoolControlClient::new(channel).remove_learner(request).await;
+        let rpc = async |channel| control::pool(channel).remove_learner(request).await;
         call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?;
         Ok(())
     }
 
     async fn grow_volume(&self, endpoint: &str, request: GrowVolumeRequest) -> CallResult<()> {
-        let rpc = async |channel| PoolControlClient::new(channel).grow_volume(request).await;
+        let rpc = async |channel| control::pool(channel).grow_volume(request).await;
         call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?;
         Ok(())
     }
 
     async fn transfer_leadership(&self, endpoint: &str, request: TransferLeadershipRequest) -> CallResult<()> {
-        let rpc = async |channel| PoolControlClient::new(channel).transfer_leadership(request).await;
+        let rpc = async |channel| control::pool(channel).transfer_leadership(request).await;
         call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?;
         Ok(())
     }
 
     async fn set_rewind_window(&self, endpoint: &str, request: RewindWindowRequest) -> CallResult<()> {
-        let rpc = async |channel| PoolControlClient::new(channel).set_rewind_window(request).await;
+        let rpc = async |channel| control::pool(channel).set_rewind_window(request).await;
         call((Role::Pool, endpoint), CHANGE_TIMEOUT, rpc).await?;
         Ok(())
     }
 
     async fn target_status(&self, endpoint: &str) -> CallResult<TargetStatus> {
-        call((Role::Target, endpoint), STATUS_TIMEOUT, async |channel| {
-            TargetControlClient::new(channel).status(Empty {}).await
-        })
-        .await
+        call((Role::Target, endpoint), STATUS_TIMEOUT, async |channel| control::target(channel).status(Empty {}).await)
+            .await
     }
 
     async fn set_volumes(&self, endpoint: &str, volumes: VolumeTable) -> CallResult<()> {
-        let rpc = async |channel| TargetControlClient::new(channel).set_volumes(volumes).await;
+        let rpc = async |channel| control::target(channel).set_volumes(volumes).await;
         call((Role::Target, endpoint), CHANGE_TIMEOUT, rpc).await?;
         Ok(())
     }

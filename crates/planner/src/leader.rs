@@ -1,7 +1,9 @@
 //! Chooses the replica that should lead a volume. A leader on the target's node saves a network
 //! round trip per command. Where that does not matter, leaders are spread over the pools.
 
-use crate::view::{Replica, State, Target, View};
+use ballast_api::ReplicaRole;
+
+use crate::view::{Replica, Target, View};
 
 /// Where a replica's pool runs.
 #[derive(Clone, Debug)]
@@ -34,7 +36,7 @@ pub struct Serving {
 pub fn steady(view: &View) -> Option<Serving> {
     let group = view.group.as_ref().filter(|group| !group.changing && group.members.len() == view.replicas.len())?;
     let is_sound = |replica: &Replica| {
-        let runs = matches!(&replica.state, State::Here { role, .. } if role == "leader" || role == "follower");
+        let runs = matches!(replica.role(), Some(ReplicaRole::Leader | ReplicaRole::Follower));
         runs && replica.is_intact(group) && group.is_voter(replica.id) && !replica.deleting
     };
     let is_steady = view.target == Target::Serves && view.full.is_empty() && view.replicas.iter().all(is_sound);
@@ -90,6 +92,7 @@ mod tests {
 
     use super::*;
     use crate::view::Group;
+    use crate::view::State;
 
     fn here(role: &str, detail: &str) -> State {
         State::Here { role: role.to_owned(), allocated: 0, detail: detail.to_owned(), last_index: 100 }

@@ -13,11 +13,13 @@
 //! | [`balance`] | Which replica should move next? |
 //! | [`moves`] | How does a move proceed, and when is it abandoned? |
 //! | [`step`] | What is the next membership change? |
+//! | [`gate`] | May a replica leave, and who must vouch for its data? |
 //! | [`witness`] | When does a volume get, keep or give up a witness? |
 //! | [`repair`] | What is the next action, given the pools that are free? |
 //! | [`leader`] | Which replica should lead? |
 
 pub mod balance;
+pub mod gate;
 pub mod layout;
 pub mod leader;
 pub mod moves;

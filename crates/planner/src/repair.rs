@@ -1,6 +1,6 @@
 //! Combines a [`Step`] with the pools that are free.
 
-use ballast_api::ReplicaId;
+use ballast_api::{ReplicaId, ReplicaRole};
 
 use crate::step::Step;
 use crate::view::{Group, Replica, State, View};
@@ -80,7 +80,7 @@ pub fn rebuild_in_place(view: &View) -> Option<Step> {
     let has_witness = |group: &Group| group.voters().any(|member| ReplicaId(member.replica).is_witness());
     let group = view.group.as_ref().filter(|group| !group.changing && !has_witness(group))?;
     let failed = view.voters(group).filter(|replica| !replica.deleting).find(|replica| match &replica.state {
-        State::Here { role, .. } => role == "failed",
+        State::Here { .. } => replica.role() == Some(ReplicaRole::Failed),
         State::Absent => replica.made && !group.caught_up(replica.id),
         _ => false,
     })?;

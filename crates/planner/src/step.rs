@@ -5,7 +5,8 @@
 //! * A voter is removed only if enough current voters remain. A repair never leaves fewer voters
 //!   than wanted, or a majority that does not respond; the leader also refuses the latter. The
 //!   exception is [`crate::repair::free_a_pool`].
-//! * A replica's record is deleted only after the replica has left the group.
+//! * A replica's record is deleted only after the replica has left the group. Its data is deleted
+//!   only through the [`gate`].
 //! * A Raft id is never reused. A replica that has lost its data is replaced under a new id. Under
 //!   the old one it could vote twice in a term (Raft, section 5.2), or lack entries that it has
 //!   acknowledged.
@@ -13,11 +14,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ballast_api::ReplicaId;
 use ballast_api::health::ReplicaHealth;
+use ballast_api::{ReplicaId, ReplicaRole};
 
 use crate::view::{Group, Replica, State, View};
-use crate::witness;
+use crate::{gate, witness};
 
 /// One membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,13 +73,15 @@ pub fn plan(view: &View, wanted: usize, grace: Duration) -> Plan {
         return waiting("the leader cannot reach a majority of the replicas");
     }
     let membership = Membership::new(view, group, wanted, grace);
-    membership
+    let plan = membership
         .remove_unwanted()
         .or_else(|| membership.admit_recorded())
         .or_else(|| membership.change_voters())
         .or_else(|| membership.add_missing())
         .or_else(|| membership.remove_surplus_learner())
-        .unwrap_or_else(|| membership.progress())
+        .unwrap_or_else(|| membership.progress());
+    membership.validate(&plan);
+    plan
 }
 
 /// Membership cannot change until a majority of the voters has elected a leader.
@@ -119,6 +122,15 @@ impl<'a> Membership<'a> {
         let witness_may_join = wanted == witness::REPLICAS && usable.len() >= wanted && data_voters.len() >= wanted;
         let witness = witness::kept(view, group, witness_may_join, grace);
         Self { view, group, wanted, usable, voters, data_voters, witness }
+    }
+
+    fn validate(&self, plan: &Plan) {
+        match &plan.step {
+            Some(Step::Drop { replica }) => assert!(!self.is_member(*replica), "a member is never dropped"),
+            Some(Step::RemoveLearner { replica }) => assert!(!self.voters.contains(replica), "a voter is no learner"),
+            Some(Step::Join { replica }) => assert!(!self.is_member(*replica), "a member joins only once"),
+            Some(Step::ChangeVoters { .. } | Step::AddReplica) | None => {}
+        }
     }
 
     fn is_member(&self, id: u64) -> bool {
@@ -172,8 +184,16 @@ impl<'a> Membership<'a> {
 
     fn change_voters(&self) -> Option<Plan> {
         let next = self.next_voters();
-        (next != self.voters || self.group.changing)
-            .then(|| step(Step::ChangeVoters { voters: next.into_iter().collect() }))
+        if next == self.voters && !self.group.changing {
+            return None;
+        }
+        let voters = Vec::from_iter(next);
+        Some(match gate::removed_fork(self.view, self.group, &voters) {
+            Some(forked) if !self.group.changing => {
+                waiting(format!("the forked replica in pool {} is kept", forked.pool))
+            }
+            _ => step(Step::ChangeVoters { voters }),
+        })
     }
 
     fn next_voters(&self) -> BTreeSet<u64> {
@@ -208,9 +228,8 @@ impl<'a> Membership<'a> {
     /// stopping does not count, because the rebuild would have to start again.
     fn remove_surplus_learner(&self) -> Option<Plan> {
         let is_working = |id: &u64| {
-            let state = self.view.replicas.iter().find(|replica| replica.id == *id).map(|replica| &replica.state);
-            self.group.caught_up(*id)
-                && matches!(state, Some(State::Here { role, .. }) if role != "stopped" && role != "failed")
+            let role = self.view.replicas.iter().find(|replica| replica.id == *id).and_then(Replica::role);
+            self.group.caught_up(*id) && !matches!(role, None | Some(ReplicaRole::Stopped | ReplicaRole::Failed))
         };
         if self.usable.len() <= self.wanted || !self.voters.iter().all(is_working) {
             return None;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ballast_api::control::{MemberStatus, ReplicaStatus};
 use ballast_api::health::ReplicaHealth;
-use ballast_api::{PoolId, ReplicaId};
+use ballast_api::{PoolId, ReplicaFault, ReplicaId, ReplicaRole};
 
 /// A volume at one moment.
 #[derive(Clone, Debug, Default)]
@@ -45,11 +45,11 @@ pub struct Replica {
 pub enum State {
     /// The pool responds and holds the replica.
     Here {
-        /// "leader", "follower", "learner", "candidate", "failed", or briefly "stopped".
+        /// The name of a [`ReplicaRole`]. Decide on [`Replica::role`].
         role: String,
         /// Bytes allocated in the pool.
         allocated: u64,
-        /// A description of its fault; empty if it has none.
+        /// A description of its fault; empty if it has none. Decide on [`Replica::fault`].
         detail: String,
         /// The index of its last log entry.
         last_index: u64,
@@ -110,6 +110,22 @@ impl View {
 }
 
 impl Replica {
+    /// `None` unless its pool responds and holds it.
+    pub fn role(&self) -> Option<ReplicaRole> {
+        match &self.state {
+            State::Here { role, .. } => Some(ReplicaRole::from_name(role)),
+            _ => None,
+        }
+    }
+
+    /// `None` unless its pool responds and reports a fault.
+    pub fn fault(&self) -> Option<ReplicaFault> {
+        match &self.state {
+            State::Here { role, detail, .. } => ReplicaFault::from_wire(role, detail),
+            _ => None,
+        }
+    }
+
     /// Whether it only votes, and stores no data.
     pub fn is_witness(&self) -> bool {
         ReplicaId(self.id).is_witness()
@@ -120,7 +136,7 @@ impl Replica {
         match &self.state {
             State::PoolGone | State::PoolReplaced => true,
             State::Silent { since, .. } => *since >= grace,
-            State::Here { role, .. } => role == "failed",
+            State::Here { .. } => self.role() == Some(ReplicaRole::Failed),
             State::Absent => self.made,
             State::NotAsked => false,
         }
@@ -128,14 +144,12 @@ impl Replica {
 
     /// Whether its pool responds and holds it, and it has not failed.
     pub fn here(&self) -> bool {
-        matches!(&self.state, State::Here { role, .. } if role != "failed")
+        self.role().is_some_and(|role| role != ReplicaRole::Failed)
     }
 
     /// Whether it runs, is current and has no fault.
     pub(crate) fn is_intact(&self, group: &Group) -> bool {
-        self.here()
-            && group.caught_up(self.id)
-            && matches!(&self.state, State::Here { detail, .. } if detail.is_empty())
+        self.here() && group.caught_up(self.id) && self.fault().is_none()
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ballast_api::ReplicaId;
 
+use crate::gate;
 use crate::view::{Group, Replica, View};
 
 /// The replica count that needs a witness to survive a loss.
@@ -31,7 +32,8 @@ pub fn vacate(view: &View) -> Option<(&Replica, Vec<u64>)> {
     let witness = view.voters(group).find(|replica| replica.is_witness() && replica.here() && !replica.deleting)?;
     let intact = view.voters(group).filter(|replica| !replica.is_witness() && replica.is_intact(group));
     let remaining: Vec<u64> = intact.map(|replica| replica.id).collect();
-    remaining.contains(&group.leader).then_some((witness, remaining))
+    let is_safe = remaining.contains(&group.leader) && gate::removed_fork(view, group, &remaining).is_none();
+    is_safe.then_some((witness, remaining))
 }
 
 /// The witness to keep. A witness that does not vote yet must not take a pool from a missing replica.

@@ -26,7 +26,8 @@ pub(crate) fn administer(world: &mut World) {
         (16..24, Some(snapshot)) => change_snapshot(world, (id, node), Action::Delete, snapshot, || {}),
         (24..30, Some(snapshot)) => roll_back(world, at, node, snapshot),
         (30..34, _) if world.bad_disk.is_none() => world.volumes[at].controller.wanted = 1 + world.random.index(3),
-        (34..38, _) => world.volumes[at].controller.draining = Some(world.random.index(world.nodes.len())),
+        (34, _) => world.volumes[at].controller.rebalance_from = Some(world.random.index(world.nodes.len())),
+        (35..38, _) => world.volumes[at].controller.draining = Some(world.random.index(world.nodes.len())),
         (38..43, _) => world.start_client(at, kind > 40),
         (43..45, _) => {
             let request = GrowVolumeRequest { volume, blocks: status.blocks + 100, ..Default::default() };
@@ -65,7 +66,7 @@ fn change_snapshot(
         .call(|pool| async move { pool.change_snapshot(Request::new(request)).await.inspect(|_| done()) });
 }
 
-fn take_snapshot(world: &World, volume: usize, leader: usize) -> SnapshotId {
+pub(crate) fn take_snapshot(world: &World, volume: usize, leader: usize) -> SnapshotId {
     let (id, history) = (SnapshotId::random(), world.volumes[volume].history.clone());
     history.lock().unwrap().begin_snapshot(id);
     let done = move || history.lock().unwrap().acknowledge_snapshot(id);

@@ -160,7 +160,7 @@ impl Load {
 
     async fn write_or_trim(&self, lba: u64, count: u64, is_trim: bool) -> Result<(), DeviceError> {
         let start = self.history.lock().unwrap().tick();
-        let value = |block| if is_trim { 0 } else { start * 10_000 + block };
+        let value = |block| if is_trim { 0 } else { block::value(start, block) };
         for block in blocks().filter(|block| (lba..lba + count).contains(block)) {
             self.history.lock().unwrap().write(block, value(block), start);
         }

@@ -8,10 +8,11 @@ use ballast_api::control::{
     ReplicaStatus, SnapshotRef, VolumeRef,
 };
 use ballast_api::{ReplicaId, VolumeId};
+use ballast_planner::moves::{Move, Progress};
 use ballast_planner::repair::{Action, resolve};
 use ballast_planner::step::{Plan, Step, plan};
 use ballast_planner::view::{Group, Replica, State, View};
-use ballast_planner::witness;
+use ballast_planner::{gate, witness};
 use tonic::Request;
 
 use crate::client::BLOCKS;
@@ -28,6 +29,9 @@ pub(crate) struct Controller {
     volume: VolumeId,
     pub wanted: usize,
     pub draining: Option<usize>,
+    /// The node whose replica moves as soon as the volume is settled.
+    pub rebalance_from: Option<usize>,
+    moving: Option<Move>,
     /// At the last look, every member was current and nothing was left to do.
     pub is_settled: bool,
     grace: Duration,
@@ -74,24 +78,40 @@ impl Controller {
             });
         }
         let wanted = founders.len();
-        Self { volume, wanted, draining: None, is_settled: false, grace, objects, last_id: wanted as u64 }
+        Self {
+            volume,
+            wanted,
+            draining: None,
+            rebalance_from: None,
+            moving: None,
+            is_settled: false,
+            grace,
+            objects,
+            last_id: wanted as u64,
+        }
     }
 
     /// `statuses` has this volume's replica on each node.
     pub(crate) fn reconcile(&mut self, nodes: &[Node], statuses: &[Option<ReplicaStatus>], now: u64) {
         let leader = leader_among(statuses);
-        let view = self.view(nodes, statuses, leader.map(|(_, status)| status), now);
-        let has_strays = self.delete_strays(nodes, statuses);
+        let mut view = self.view(nodes, statuses, leader.map(|(_, status)| status), now);
+        let has_strays = self.retire_strays(nodes, statuses, view.group.as_ref());
+        let next = self.plan(&mut view);
         let is_free = |at: &usize| {
             nodes[*at].process.is_some()
                 && statuses[*at].is_none()
                 && self.draining != Some(*at)
                 && self.objects.iter().all(|object| object.node != *at)
         };
-        let (free, next) = ((0..nodes.len()).find(is_free), plan(&view, self.wanted, self.grace));
+        let free = (0..nodes.len()).find(is_free);
         let needs_witness = witness::is_missing(&view, self.wanted);
         let is_recovering = statuses.iter().flatten().any(|status| status.recovering);
         self.is_settled = next == Plan::default() && !needs_witness && !has_strays && !is_recovering;
+        if self.is_settled
+            && let Some((from, to)) = self.rebalance_from.take().zip(free)
+        {
+            return self.start_move(from, to, now);
+        }
         tracing::debug!(now, ?next, ?statuses);
         let step = match resolve(&view, self.wanted, next.step, |_| free, |_| true) {
             Action::Add(role, node) => {
@@ -105,6 +125,25 @@ impl Controller {
             tracing::info!(now, leader, ?step);
             self.take(step, &nodes[leader], nodes);
         }
+    }
+
+    fn plan(&mut self, view: &mut View) -> Plan {
+        let Some(moving) = self.moving else { return plan(view, self.wanted, self.grace) };
+        let progress = moving.progress(view);
+        moving.mark(view, progress);
+        if progress == Progress::Over {
+            self.moving = None;
+        }
+        moving.plan(view, self.wanted, self.grace)
+    }
+
+    fn start_move(&mut self, from: usize, to: usize, now: u64) {
+        let is_source = |object: &&Object| object.node == from && !ReplicaId(object.id).is_witness();
+        let Some(source) = self.objects.iter().find(is_source) else { return };
+        self.last_id += 1;
+        self.moving = Some(Move::new(source.id, self.last_id));
+        self.is_settled = false;
+        self.add(ReplicaId(self.last_id), to, now);
     }
 
     fn view(
@@ -145,7 +184,7 @@ impl Controller {
         }
     }
 
-    fn delete_strays(&self, nodes: &[Node], statuses: &[Option<ReplicaStatus>]) -> bool {
+    fn retire_strays(&self, nodes: &[Node], statuses: &[Option<ReplicaStatus>], group: Option<&Group>) -> bool {
         let mut found = false;
         for (at, status) in statuses.iter().enumerate() {
             if let Some(status) = status
@@ -153,7 +192,8 @@ impl Controller {
             {
                 let request =
                     VolumeRef { volume: self.volume.to_bytes(), replica: status.replica, ..Default::default() };
-                nodes[at].call(|pool| async move { pool.delete_replica(Request::new(request)).await });
+                let request = gate::retirement(request, group);
+                nodes[at].call(|pool| async move { pool.retire_replica(Request::new(request)).await });
                 found = true;
             }
         }
@@ -178,7 +218,9 @@ impl Controller {
                         pool.delete_replica(Request::new(VolumeRef { volume, replica, ..Default::default() })).await
                     }),
                     None if node.store(self.volume).is_none() => {
-                        let request = Request::new(creation(self.volume, replica));
+                        // The control planes know only the current size.
+                        let blocks = leader.status(self.volume).map_or(BLOCKS, |status| status.blocks);
+                        let request = Request::new(CreateReplicaRequest { blocks, ..creation(self.volume, replica) });
                         node.call(|pool| async move { pool.create_replica(request).await })
                     }
                     None => leader.call(|pool| async move { pool.add_learner(Request::new(request)).await }),

@@ -67,7 +67,7 @@ pub(crate) fn damage_the_last_batch(world: &mut World, partner: usize) {
     world.switch_off(partner, 0);
     world.switch_off(leader, world.now + LEADER_AWAY_MILLIS);
     match newest.filter(|_| world.random.percent(60)) {
-        Some(offset) => damage::spoil_payload(&world.nodes[partner].disks, offset, &mut world.random),
+        Some(block) => damage::spoil_logged(world, partner, MAIN, block),
         None => damage::spoil_last_header(&world.nodes[partner].disks, &mut world.random),
     }
     world.outages.insert(absent, 0);
@@ -76,9 +76,13 @@ pub(crate) fn damage_the_last_batch(world: &mut World, partner: usize) {
 }
 
 /// The leader writes with one follower only. That one's disk is then reverted, while the leader is down.
-pub(crate) fn revert_the_only_other_copy(world: &mut World, partner: usize) {
+pub(crate) fn revert_the_only_other_copy(world: &mut World, partner: usize, with_memory: bool) {
     let (leader, absent) = cast_around(world, partner);
     world.network.disturb(leader, [absent], LinkFault::Cut);
+    if with_memory {
+        let node = &mut world.nodes[partner];
+        node.restored_opening = node.process.as_ref().map(|process| process.pool.stamp().opening);
+    }
     let image = world.nodes[partner].disks.copy();
     world.wait(PROBED_MILLIS);
     world.switch_off(leader, world.now + LEADER_AWAY_MILLIS);
@@ -120,8 +124,8 @@ pub(crate) fn rot_beside_a_stale_copy(world: &mut World, leader: usize) {
     world.wait(1000);
     for _ in 0..4 {
         world.wait(500);
-        for offset in damage::payload(&world.nodes[leader], MAIN) {
-            damage::spoil_payload(&world.nodes[leader].disks, offset, &mut world.random);
+        for block in damage::payload(&world.nodes[leader], MAIN) {
+            damage::spoil_logged(world, leader, MAIN, block);
         }
     }
     world.recover();

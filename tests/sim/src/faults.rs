@@ -13,6 +13,7 @@ pub(crate) fn inject(world: &mut World) {
     if world.random.below(3) > 0 {
         world.network.faults.take();
         world.nodes.iter_mut().for_each(|node| (node.batch_millis, node.is_full) = (0, false));
+        world.nodes.iter_mut().for_each(|node| node.has_read_errors = false);
     }
     rot(world);
     match (kind, &mut world.nodes[node].process) {
@@ -42,15 +43,19 @@ pub(crate) fn inject(world: &mut World) {
         (14, _) => world.nodes[node].batch_millis = 100 + world.random.below(1500),
         (15, _) => world.nodes[node].is_full = true,
         (16, _) => world.clients[world.random.index(hosts - nodes)].host.paused_until = until + 8000,
+        (17 | 18, _) if world.workload.expects_rot => world.nodes[node].has_read_errors = true,
+        (19, _) => world.nodes.iter_mut().for_each(|node| node.batch_millis = 500 + world.random.below(2000)),
         _ => {}
     }
 }
 
 /// Damages a few recently written blocks on the bad disk.
 fn rot(world: &mut World) {
-    let Some(node) = world.bad_disk.map(|node| &world.nodes[node]) else { return };
-    let offsets = damage::payload(node, world.random.pick(&world.volumes).id);
-    for _ in 0..world.random.index(3).min(offsets.len()) {
-        damage::spoil_payload(&node.disks, *world.random.pick(&offsets), &mut world.random);
+    let Some(node) = world.bad_disk else { return };
+    let volume = world.random.pick(&world.volumes).id;
+    let blocks = damage::payload(&world.nodes[node], volume);
+    for _ in 0..world.random.index(3).min(blocks.len()) {
+        let block = *world.random.pick(&blocks);
+        damage::spoil_logged(world, node, volume, block);
     }
 }

@@ -28,6 +28,8 @@ pub(crate) struct History {
     /// The time at which each second of the wall clock began.
     seconds: BTreeMap<u64, u64>,
     pub acknowledged: u64,
+    /// The volume is known to have lost writes, so reads are not checked.
+    pub is_forked: bool,
 }
 
 #[derive(Hash)]
@@ -106,6 +108,9 @@ impl History {
     }
 
     pub(crate) fn read(&mut self, lba: u64, value: u64, start: u64) {
+        if self.is_forked {
+            return;
+        }
         let end = self.tick();
         let sources = self.sources(lba, value, start, end);
         let all = self.block(lba);

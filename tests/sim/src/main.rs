@@ -6,6 +6,7 @@
 //! SIM_SEED=4711 RUST_LOG=info cargo test -p ballast-sim     replays one seed
 //! SIM_REWIND=1 SIM_SEED=3 cargo test -p ballast-sim         replays one seed with a rewind window
 //! SIM_IDLE=1 SIM_SEED=3 cargo test -p ballast-sim           replays one seed of an idle group
+//! SIM_COPIES=1 SIM_SEED=3 cargo test -p ballast-sim         replays one seed of `copies.rs`
 //! ```
 #![allow(clippy::unwrap_used)]
 
@@ -13,6 +14,7 @@ mod admin;
 mod block;
 mod client;
 mod controller;
+mod copies;
 mod damage;
 mod drills;
 mod faults;
@@ -36,7 +38,7 @@ use std::time::Instant;
 
 use anyhow::{Result, bail, ensure};
 use ballast_pool::PoolBug;
-use ballast_replica::planted::Bug;
+use ballast_replica::planted::{Bug, RarePath, Safeguard};
 use ballast_tests::runner::{self, Outcome, TestResult};
 use ballast_tests::{process, tools};
 use tracing_subscriber::filter::Targets;
@@ -49,9 +51,12 @@ const CHILD: &str = "SIM_CHILD";
 const IDLE: &str = "SIM_IDLE";
 /// If set, a seed's volumes have a rewind window.
 const REWIND: &str = "SIM_REWIND";
+/// If set, a seed runs a scenario of [`copies`].
+const COPIES: &str = "SIM_COPIES";
 /// The name of each bug that can be planted, how to plant it, and the violation that counts as a catch.
 /// An assertion that a release build leaves out does not count.
-const BUGS: [(&str, fn(), &str); 8] = [
+type Planted = (&'static str, fn(), &'static str);
+const BUGS: [Planted; 8] = [
     ("EarlyAck", || Bug::EarlyAck.plant(), "wrong data"),
     ("StaleLeader", || Bug::StaleLeader.plant(), "wrong data"),
     ("MissedTrim", || Bug::MissedTrim.plant(), "wrong data"),
@@ -61,6 +66,23 @@ const BUGS: [(&str, fn(), &str); 8] = [
     ("UnnoticedReversion", || Bug::UnnoticedReversion.plant(), "wrong data"),
     ("BlockedSend", ballast_rpc::sim::plant_blocked_send, "the standby did not take over"),
 ];
+/// Like [`BUGS`], each with the scenario of [`copies`] that must catch it.
+const UNDONE_FIXES: [(Planted, u64); 6] = [
+    (("NoAudit", || Safeguard::Audit.disable(), DESTROYED), copies::READ_ERRORS),
+    (("NoAudit", || Safeguard::Audit.disable(), DESTROYED), copies::ROT),
+    (
+        (
+            "ReplacedFork",
+            || [Safeguard::KeptFork, Safeguard::Audit].into_iter().for_each(Safeguard::disable),
+            DESTROYED,
+        ),
+        copies::REVERTED_MAJORITY,
+    ),
+    (("NoReceipts", || Safeguard::Receipts.disable(), "wrong data"), copies::REVERTED_UNDER_A_TARGET),
+    (("TrustedMemory", || PoolBug::TrustedMemory.plant(), "wrong data"), copies::REVERTED_MEMORY),
+    (("NoReservedTerms", || Safeguard::ReservedTerms.disable(), "elected no leader"), copies::SLOW_DISKS),
+];
+const DESTROYED: &str = "the last good copy was destroyed";
 /// Tried first, to save time. A change to the scenario gives these seeds other runs.
 const LIKELY_CATCHES: [u64; 6] = [2, 6, 7, 19, 37, 461];
 
@@ -75,6 +97,8 @@ fn main() -> ExitCode {
             ("a_stream_that_outlives_a_purge_ends", a_stream_that_outlives_a_purge_ends),
             ("a_damaged_uncommitted_entry_does_not_block_writes", a_damaged_uncommitted_entry_does_not_block_writes),
             ("planted_bugs_are_caught", planted_bugs_are_caught),
+            ("the_last_good_copy_survives", the_last_good_copy_survives),
+            ("undone_fixes_are_caught", undone_fixes_are_caught),
             ("idle_groups_go_quiet_and_fail_over", idle_groups_go_quiet_and_fail_over),
         ]),
     }
@@ -95,9 +119,17 @@ fn simulate(seed: u64, bug: &str) -> ExitCode {
         let filter: Targets = filter.parse().expect("RUST_LOG must be a list of target=level");
         tracing_subscriber::registry().with(fmt::layer().with_ansi(false).without_time()).with(filter).init();
     }
-    BUGS.into_iter().filter(|(name, ..)| *name == bug).for_each(|(_, plant, _)| plant());
+    let bugs = BUGS.into_iter().chain(UNDONE_FIXES.map(|(planted, _)| planted));
+    bugs.filter(|(name, ..)| *name == bug).for_each(|(_, plant, _)| plant());
     let is_set = |name| env::var_os(name).is_some();
-    println!("{}", if is_set(IDLE) { idle::run(seed) } else { scenario::run(seed, is_set(REWIND)) });
+    let summary = if is_set(IDLE) {
+        idle::run(seed)
+    } else if is_set(COPIES) {
+        copies::run(seed)
+    } else {
+        scenario::run(seed, is_set(REWIND))
+    };
+    println!("{summary}");
     ExitCode::SUCCESS
 }
 
@@ -120,15 +152,52 @@ fn summary(child: &mut Command) -> Result<String> {
     Ok(text)
 }
 
-/// In this seed, only the new leader has the entry, and both followers have just lost the election.
-fn a_damaged_uncommitted_entry_does_not_block_writes() -> TestResult {
-    run(502_091, None)?;
+/// A change to the scenario gives a seed another run. `no_seed_has_a_violation` prints the seeds that reach each path.
+fn reaches(seed: u64, path: RarePath) -> TestResult {
+    ensure!(run(seed, None)?.contains(&format!("{path:?}")), "seed {seed} no longer reaches {path:?}; pin another");
     Ok(Outcome::Passed)
 }
 
-/// In this seed, a reverted follower is rebuilt while its old stream is stalled.
+fn a_damaged_uncommitted_entry_does_not_block_writes() -> TestResult {
+    reaches(908, RarePath::SentDamagedEntry)
+}
+
 fn a_stream_that_outlives_a_purge_ends() -> TestResult {
-    run(207_653, None)?;
+    reaches(394, RarePath::StreamOutlivedPurge)
+}
+
+fn the_last_good_copy_survives() -> TestResult {
+    let (first, count) = (number("SIM_FIRST").unwrap_or(0), number("SIM_SEEDS").unwrap_or(6 * copies::SCENARIOS));
+    runner::allow(std::time::Duration::from_secs(2 * count));
+    let (mut failed, mut healed) = (0, 0);
+    for seed in first..first + count {
+        match summary(child(seed, None)?.env(COPIES, "1")) {
+            Ok(summary) if seed % copies::SCENARIOS == copies::REVERTED_UNDER_A_TARGET => {
+                healed += u64::from(summary.contains("forked: false"));
+            }
+            Ok(_) => {}
+            Err(error) => {
+                println!("{COPIES}=1 SIM_SEED={seed}: {error:#}");
+                failed += 1;
+            }
+        }
+    }
+    println!("seeds: {count}, reverted majorities that healed: {healed}, with a violation: {failed}");
+    ensure!(failed == 0, "there were violations");
+    ensure!(2 * healed >= count / copies::SCENARIOS, "too few reverted majorities waited for the intact replica");
+    Ok(Outcome::Passed)
+}
+
+fn undone_fixes_are_caught() -> TestResult {
+    let run = |seed, bug| summary(child(seed, bug)?.env(COPIES, "1"));
+    for ((bug, _, violation), scenario) in UNDONE_FIXES {
+        let is_caught = |seed: &u64| run(*seed, Some(bug)).is_err_and(|error| error.to_string().contains(violation));
+        let Some(seed) = (0..50).map(|nth| nth * copies::SCENARIOS + scenario).find(is_caught) else {
+            bail!("{bug} was not caught in scenario {scenario}")
+        };
+        run(seed, None)?;
+        println!("{bug} is caught by seed {seed}");
+    }
     Ok(Outcome::Passed)
 }
 
@@ -144,6 +213,9 @@ fn no_seed_has_a_violation() -> TestResult {
         {
             match run(seed, None) {
                 Ok(summary) => {
+                    if !summary.contains("rare: []") {
+                        print!("SIM_SEED={seed} took a rare path: {summary}");
+                    }
                     let pause = field(&summary, "pause");
                     pauses.lock().unwrap().extend(pause.filter(|millis| *millis > 0).map(|millis| (millis, seed)));
                     moved.fetch_add(summary.contains("moved: true").into(), Ordering::Relaxed);

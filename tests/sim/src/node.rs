@@ -21,8 +21,8 @@ use tokio::io::DuplexStream;
 use tokio::sync::{mpsc, watch};
 use tonic::{Request, Response, Status};
 
-use crate::client;
 use crate::host::Host;
+use crate::{block, client};
 
 /// Blocks that all pools of this seed have relocated.
 pub(crate) static RELOCATED: AtomicU64 = AtomicU64::new(0);
@@ -38,6 +38,11 @@ pub(crate) struct Node {
     /// The milliseconds that a slow disk takes for each batch; otherwise 0.
     pub batch_millis: u64,
     pub is_full: bool,
+    /// The process cannot read any of the clients' blocks. No stored byte changes.
+    pub has_read_errors: bool,
+    /// The next process continues this opening, as if its memory had been restored.
+    pub restored_opening: Option<u64>,
+    cache: u64,
     /// When the last batch was written.
     written_at: u64,
     /// The first disk event whose effects nobody has seen yet.
@@ -70,7 +75,7 @@ fn relocate(pool: &Pool, relocation: &mut Option<Relocation>, millis: u64, rando
 }
 
 impl Node {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(cache: u64) -> Self {
         let disks = SimDisks::new(&[48 << 20]);
         let config = PoolConfig {
             name: "sim".to_owned(),
@@ -79,7 +84,19 @@ impl Node {
             ..PoolConfig::default()
         };
         let id = Pool::create_on(&disks.devices(), &config).unwrap();
-        Self { id, disks, process: None, stalled_until: 0, batch_millis: 0, is_full: false, written_at: 0, unseen: 0 }
+        Self {
+            id,
+            disks,
+            process: None,
+            stalled_until: 0,
+            batch_millis: 0,
+            is_full: false,
+            has_read_errors: false,
+            restored_opening: None,
+            cache,
+            written_at: 0,
+            unseen: 0,
+        }
     }
 
     pub(crate) fn start(
@@ -91,12 +108,15 @@ impl Node {
         self.disks.record();
         let options = OpenOptions {
             manual: true,
-            cache: 64 << 10,
+            cache: self.cache,
             tail_memory: 16 << 10,
             map_memory: 0,
             ..OpenOptions::default()
         };
         let pool = Pool::open_on(self.disks.devices(), options).unwrap();
+        if let Some(opening) = self.restored_opening.take() {
+            pool.resume_opening(opening);
+        }
         // Logs of a few entries make rebuilds common, and a low rate lets faults interrupt them.
         pool.set_log_memory(2000 << random.below(4));
         pool.set_rebuild_rate((32 << 10) << random.below(4));
@@ -122,6 +142,13 @@ impl Node {
     /// Runs the process, and the work of the pool's threads.
     pub(crate) fn run(&mut self, now: u64, millis: u64, random: &mut Rng) {
         self.unseen = self.disks.events();
+        // Only the process gets read errors, not the simulator's checks.
+        self.disks.set_read_errors(self.has_read_errors.then_some(|page| block::address(page).is_some()));
+        self.run_process(now, millis, random);
+        self.disks.set_read_errors(None);
+    }
+
+    fn run_process(&mut self, now: u64, millis: u64, random: &mut Rng) {
         let Some(Process { host, pool, is_full, relocation, .. }) = &mut self.process else { return };
         if std::mem::replace(is_full, self.is_full) != self.is_full {
             pool.simulate_full(self.is_full);

@@ -3,6 +3,8 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::atomic::Ordering;
 
+use ballast_replica::planted::{RarePath, Safeguard};
+
 use crate::volume::COMPARED;
 use crate::world::World;
 use crate::{admin, drills, faults, liveness, rewind, verify};
@@ -11,6 +13,10 @@ const ROUNDS: usize = 7;
 
 /// Panics at a violation. The summary is the same for each run of a seed.
 pub(crate) fn run(seed: u64, rewinds: bool) -> String {
+    // The pools must be safe by themselves, because a target that is old or has just started has no receipt.
+    if !seed.is_multiple_of(4) {
+        Safeguard::Receipts.disable();
+    }
     let mut world = World::new(seed);
     world.has_wall_clock = rewinds;
     if world.random.percent(15) {
@@ -30,7 +36,7 @@ pub(crate) fn run(seed: u64, rewinds: bool) -> String {
         (6, _) => admin::clone_main(&mut world),
         (7..9, _) => drills::lose_the_only_durable_copy(&mut world),
         (9..11, Some(node)) => drills::damage_the_last_batch(&mut world, node),
-        (11..13, Some(node)) => drills::revert_the_only_other_copy(&mut world, node),
+        (11..13, Some(node)) => drills::revert_the_only_other_copy(&mut world, node, false),
         (13..15, Some(node)) => drills::rot_beside_a_stale_copy(&mut world, node),
         (15, Some(node)) => drills::revert_while_all_are_down(&mut world, node),
         _ => {}
@@ -61,9 +67,11 @@ pub(crate) fn run(seed: u64, rewinds: bool) -> String {
     let (now, writes, rebuilt) = (world.now, world.volumes[0].acknowledged(), world.has_rebuilt);
     verify::delete_everything(&mut world);
     let moved = crate::node::RELOCATED.load(Ordering::Relaxed) > 0;
+    let mut rare = vec![RarePath::StreamOutlivedPurge, RarePath::SentDamagedEntry];
+    rare.retain(|path| path.was_reached());
     format!(
         "{now} ms, writes: {writes}, rebuilt: {rebuilt}, moved: {moved}, lost: {lost}, pause: {pause}, \
-         seconds: {seconds}, pins: {pins}, history: {:x}",
+         seconds: {seconds}, pins: {pins}, rare: {rare:?}, history: {:x}",
         hash.finish()
     )
 }

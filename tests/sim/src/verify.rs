@@ -23,7 +23,7 @@ fn replicas(world: &World, volume: &Volume) -> Vec<Replica> {
     world.holders(volume.id).into_iter().filter_map(|node| world.nodes[node].store(volume.id)).collect()
 }
 
-fn converge(world: &mut World) {
+pub(crate) fn converge(world: &mut World) {
     let has_converged = |world: &World, volume: &Volume| {
         let replicas = replicas(world, volume);
         let last = replicas.iter().filter_map(|replica| replica.log_state().last).max_by_key(|mark| mark.index);
@@ -87,11 +87,11 @@ fn compare_maps(world: &mut World, at: usize) {
     world.expect(1, "the replicas did not verify their maps", |_| false);
 }
 
-/// Returns whether a block was lost on all replicas, which only a bad disk may cause.
+/// Returns whether a block was lost on all replicas, which only faults that damaged every copy may cause.
 pub(crate) fn compare_replicas(world: &mut World) -> bool {
     world.clients.iter().for_each(Client::stop);
     converge(world);
-    if world.bad_disk.is_some() {
+    if world.workload.expects_rot {
         scrub(world);
     }
     let mut is_any_lost = false;
@@ -108,14 +108,18 @@ pub(crate) fn compare_replicas(world: &mut World) -> bool {
             assert_eq!(replica.snapshots(), replicas[0].snapshots(), "wrong data: snapshots differ");
             assert_eq!(values, contents(&replicas[0]), "wrong data: replicas differ");
             assert_eq!(replica.usage().mapped, replicas[0].usage().mapped, "wrong data: mapped blocks");
-            is_any_lost |= values.contains(&None);
+            for (lba, _) in
+                Vec::from_iter(client::blocks()).iter().cycle().zip(&values).filter(|(_, value)| value.is_none())
+            {
+                assert!(world.destroyed.contains(lba), "the last good copy was destroyed: block {lba}");
+                is_any_lost = true;
+            }
         }
     }
-    assert!(!is_any_lost || world.bad_disk.is_some(), "wrong data: a block cannot be read");
     (0..world.volumes.len()).for_each(|at| compare_maps(world, at));
     for node in &world.nodes {
         // Blocks that only a log still holds are not repaired.
-        let report = inspect_on(node.disks.copy().devices(), world.bad_disk.is_none()).unwrap();
+        let report = inspect_on(node.disks.copy().devices(), !world.workload.expects_rot).unwrap();
         assert!(report.problems.is_empty(), "{report}");
     }
     is_any_lost

@@ -28,6 +28,8 @@ pub(crate) struct Volume {
     pub id: VolumeId,
     pub controller: Controller,
     pub history: Arc<Mutex<History>>,
+    /// A majority was reverted, so Raft's own guarantees are not checked.
+    pub may_fork: bool,
     /// The highest applied index, and the highest term in any log at that time.
     committed: (u64, u64),
     /// The highest applied index at recent times.
@@ -42,6 +44,7 @@ impl Volume {
             id,
             controller,
             history: Arc::default(),
+            may_fork: false,
             committed: (0, 0),
             progress: VecDeque::new(),
             misleads_since: None,
@@ -60,7 +63,10 @@ impl Volume {
             let Some(last) = store.log_state().last else { continue };
             let term = u64::from_le_bytes(*last.tag.first_chunk().unwrap());
             let (index, before) = self.committed;
-            assert!(term <= before || last.index > index, "wrong data: term {term} replaces committed entry {index}");
+            assert!(
+                self.may_fork || term <= before || last.index > index,
+                "wrong data: term {term} replaces committed entry {index}"
+            );
             newest = newest.max(term);
         }
         if applied > self.committed.0 {
@@ -92,14 +98,14 @@ impl Volume {
         let voters = leader_among(statuses).and_then(|(_, leader)| {
             let voters = leader.members.iter().filter(|member| member.voter).map(|member| {
                 let at = nodes.iter().position(|node| node.id.to_bytes() == member.pool)?;
-                let own = statuses[at].as_ref().filter(|own| own.replica == member.replica && own.detail.is_empty())?;
+                let own = statuses[at].as_ref().filter(|own| own.replica == member.replica && own.fault().is_none())?;
                 let responds = nodes[at].process.as_ref()?.host.paused_until <= now;
                 let is_current = ReplicaHealth::of(member, leader.replica, leader.last_index) == ReplicaHealth::Current;
                 (responds && is_current).then_some(own.last_index)
             });
             voters.collect::<Option<Vec<u64>>>()
         });
-        let misleads = voters.is_some_and(|last| last.iter().any(|last| *last < self.progress[0].1));
+        let misleads = !self.may_fork && voters.is_some_and(|last| last.iter().any(|last| *last < self.progress[0].1));
         self.misleads_since = misleads.then(|| self.misleads_since.unwrap_or(now));
         assert!(self.misleads_since.is_none_or(|since| now - since < STATUS_MILLIS), "wrongly Healthy: {statuses:?}");
     }

@@ -1,6 +1,6 @@
 //! All hosts, advanced in steps of a few milliseconds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -32,11 +32,21 @@ pub(crate) struct World {
     pub outages: BTreeMap<usize, u64>,
     /// The one node whose disk damages flushed data. Every volume then has three replicas.
     pub bad_disk: Option<usize>,
+    /// The addresses at which a fault has damaged what may have been a version's only copy. No other block may be lost.
+    pub destroyed: BTreeSet<u64>,
     pub has_rebuilt: bool,
     /// The histories record when each second begins.
     pub has_wall_clock: bool,
-    workload: Workload,
+    pub workload: Workload,
     grace: Duration,
+}
+
+/// Four nodes without a block cache, and no bad disk.
+#[derive(Clone, Copy)]
+pub(crate) struct Layout {
+    pub replicas: usize,
+    pub grace: Duration,
+    pub reads_may_fail: bool,
 }
 
 fn peers(nodes: &[Node]) -> Vec<(PoolId, Endpoint)> {
@@ -46,16 +56,25 @@ fn peers(nodes: &[Node]) -> Vec<(PoolId, Endpoint)> {
 impl World {
     /// A world with the main volume under load.
     pub(crate) fn new(seed: u64) -> Self {
+        Self::with_layout(seed, None)
+    }
+
+    /// Without a layout, the seed chooses one.
+    pub(crate) fn with_layout(seed: u64, layout: Option<Layout>) -> Self {
         let mut random = Rng::new(seed);
         let network = Rc::new(Network::new(*random.pick(&[16 << 10, 64 << 10, 4 << 20])));
         ballast_rpc::sim::install(network.clone());
-        let mut nodes: Vec<_> = (0..3 + random.below(2)).map(|_| Node::new()).collect();
+        let (count, cache) = if layout.is_some() { (4, 0) } else { (3 + random.below(2), 64 << 10) };
+        let mut nodes: Vec<_> = (0..count).map(|_| Node::new(cache)).collect();
         let peers = peers(&nodes);
         nodes.iter_mut().enumerate().for_each(|(at, node)| node.start(peers.clone(), network.listen(at), &mut random));
         let grace = Duration::from_secs(if random.below(3) == 0 { 2 } else { 300 });
         let bad_disk = random.percent(35).then(|| random.index(3));
         let replicas = if bad_disk.is_some() || random.percent(40) { 3 } else { 2 };
-        let workload = Workload { shares_crcs: random.percent(50), expects_rot: bad_disk.is_some() };
+        let Layout { replicas, grace, reads_may_fail } =
+            layout.unwrap_or(Layout { replicas, grace, reads_may_fail: bad_disk.is_some() });
+        let bad_disk = if layout.is_some() { None } else { bad_disk };
+        let workload = Workload { shares_crcs: random.percent(50), expects_rot: reads_may_fail };
         let (clients, volumes, outages) = Default::default();
         let mut world = Self {
             now: 0,
@@ -66,6 +85,7 @@ impl World {
             volumes,
             outages,
             bad_disk,
+            destroyed: BTreeSet::new(),
             has_rebuilt: false,
             has_wall_clock: false,
             workload,
@@ -159,6 +179,7 @@ impl World {
         self.outages.values_mut().for_each(|until| *until = 0);
         for node in &mut self.nodes {
             (node.stalled_until, node.batch_millis, node.is_full) = (0, 0, false);
+            node.has_read_errors = false;
             node.process.iter_mut().for_each(|process| process.host.paused_until = 0);
         }
         self.clients.iter_mut().for_each(|client| client.host.paused_until = 0);

@@ -1,5 +1,6 @@
 //! Lost disks, full pools and the commands that recover from them, under `ballast up`.
 
+mod copies;
 mod damage;
 mod defrag;
 mod delta;
@@ -28,7 +29,14 @@ fn main() -> ExitCode {
         ("the_witness_makes_way_for_a_lost_replica", witness::the_witness_makes_way_for_a_lost_replica),
         ("pools_of_format_5_open", upgrade::pools_of_format_5_open),
         ("pools_of_format_6_open", upgrade::pools_of_format_6_open),
+        ("pools_of_format_7_open", upgrade::pools_of_format_7_open),
         ("a_reverted_disk_is_brought_up_to_date", damage::a_reverted_disk_is_brought_up_to_date),
+        ("a_forked_replica_can_be_exported_and_salvaged", copies::a_forked_replica_can_be_exported_and_salvaged),
+        ("a_forked_replica_is_discarded_only_on_request", copies::a_forked_replica_is_discarded_only_on_request),
+        (
+            "a_former_member_does_not_resurrect_a_deleted_volume",
+            copies::a_former_member_does_not_resurrect_a_deleted_volume,
+        ),
         ("a_copied_pool_is_refused", damage::a_copied_pool_is_refused),
         (
             "a_lost_block_is_named_and_survives_a_rebuild_as_lost",

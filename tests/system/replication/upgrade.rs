@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use ballast_tests::cluster::{Cluster, Options};
 use ballast_tests::process::{self, PATIENCE};
 use ballast_tests::runner::{Outcome, TestResult};
-use ballast_tests::skip_if;
+use ballast_tests::{initiator, skip_if};
 
 use crate::support::{ballast, image_in, io, no_qemu, plug_in, unplug, wait_status};
 
@@ -24,6 +24,24 @@ pub(crate) fn pools_of_format_6_open() -> TestResult {
     pools_open(6)
 }
 
+pub(crate) fn pools_of_format_7_open() -> TestResult {
+    pools_open(7)
+}
+
+/// A clone is refused while any replica has a larger size for the snapshot than the leader.
+fn expect_repaired_snapshot(cluster: &Cluster) -> Result<()> {
+    let has_its_size = || {
+        let is_cloned = ballast(cluster, "volume clone grown small check").is_ok();
+        let is_right = is_cloned
+            && initiator::capacity(&cluster.url("check")).is_ok_and(|bytes| bytes == 8 << 20)
+            && expect(&cluster.url("check"), &[8, 0]).is_ok();
+        _ = ballast(cluster, "volume delete check --yes");
+        is_right
+    };
+    ensure!(process::wait_until(PATIENCE, has_its_size), "the snapshot kept its wrong size");
+    ballast(cluster, "volume delete grown --yes").map(drop)
+}
+
 fn pools_open(format: u8) -> TestResult {
     skip_if!(no_qemu());
     let mut cluster = Cluster::stopped(Options::default())?;
@@ -31,6 +49,9 @@ fn pools_open(format: u8) -> TestResult {
     let archive = format!("{}/fixtures/format-{format}.tar.xz", env!("CARGO_MANIFEST_DIR"));
     process::run(Command::new("tar").args(["-xf", &archive, "-C"]).arg(cluster.data_dir()), PATIENCE)?;
     cluster.up()?;
+    if format == 7 {
+        expect_repaired_snapshot(&cluster)?;
+    }
     ballast(&cluster, "volume clone v first later")?;
     for (volume, patterns) in
         [("v", [1, 2, 0, 1, 4]), ("copy", [3, 1, 1, 1, 0]), ("later", [1, 1, 1, 1, 0]), ("pair", [7, 0, 0, 0, 0])]

@@ -93,7 +93,7 @@ async fn leaders_with_snapshots(context: &Context) -> Result<Vec<(String, Replic
     let mut leaders = Vec::new();
     for (status, endpoint) in join_all(calls).await.into_iter().zip(&endpoints) {
         for replica in status.map(|status| status.replicas).unwrap_or_default() {
-            if replica.role == "leader" && replica.snapshots.iter().any(|held| snapshots::automatic(held).is_some()) {
+            if replica.is_leader() && replica.snapshots.iter().any(|held| snapshots::automatic(held).is_some()) {
                 leaders.push((endpoint.clone(), replica));
             }
         }

@@ -34,8 +34,10 @@ pub(crate) enum VolumeCommand {
     Verify(VolumeRepairArgs),
     /// Change a volume's replica count online
     Scale(VolumeScaleArgs),
-    /// Restart a volume from one replica after it lost its quorum (last resort; may lose writes)
+    /// Restart a volume from one replica after it lost its quorum or forked (last resort; may lose writes)
     Salvage(VolumeSalvageArgs),
+    /// Delete a replica that is kept because it may hold data that the others lack
+    DiscardReplica(DiscardReplicaArgs),
     /// Create, list, delete or roll back to snapshots
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
@@ -132,6 +134,20 @@ pub(crate) struct VolumeSalvageArgs {
     #[arg(long, value_name = "POOL")]
     pub(crate) from: String,
     /// Perform the salvage; without this flag, only show what may be lost
+    #[arg(long, short)]
+    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) dir: DataDirArg,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DiscardReplicaArgs {
+    /// Volume name
+    pub(crate) name: VolumeName,
+    /// Pool whose replica is deleted
+    #[arg(long, value_name = "POOL")]
+    pub(crate) pool: String,
+    /// Confirm that the data which only this replica holds may be lost
     #[arg(long, short)]
     pub(crate) yes: bool,
     #[command(flatten)]

@@ -74,6 +74,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Volume(VolumeCommand::Repair(args)) => small_runtime(repair::repair(args)),
         Command::Volume(VolumeCommand::Scale(args)) => small_runtime(repair::scale(args)),
         Command::Volume(VolumeCommand::Verify(args)) => small_runtime(verify::run(args)),
+        Command::Volume(VolumeCommand::DiscardReplica(args)) => small_runtime(salvage::discard(args)),
         Command::Volume(VolumeCommand::Salvage(args)) => small_runtime(salvage::run(args)),
         Command::Volume(VolumeCommand::Snapshot(command)) => small_runtime(snapshot::run(command)),
         Command::Volume(VolumeCommand::Clone(args)) => small_runtime(snapshot::clone(args)),

@@ -1,10 +1,10 @@
-//! `ballast volume salvage`.
+//! `ballast volume salvage` and `ballast volume discard-replica`.
 
 use anyhow::bail;
 use ballast_local::datadir::DataDir;
-use ballast_local::protocol::{Request, Response, ask};
+use ballast_local::protocol::{Request, Response, ask, discard_replica};
 
-use crate::cli::VolumeSalvageArgs;
+use crate::cli::{DiscardReplicaArgs, VolumeSalvageArgs};
 use crate::output::progress;
 
 pub(super) async fn run(args: VolumeSalvageArgs) -> anyhow::Result<()> {
@@ -23,10 +23,21 @@ pub(super) async fn run(args: VolumeSalvageArgs) -> anyhow::Result<()> {
             None => format!("  {pool}: unavailable, may hold later writes"),
         });
     }
+    progress("If a disk was restored from a snapshot, the histories differ, and a higher entry may lack writes.");
     if !yes {
         bail!("nothing was changed; add --yes to salvage volume {name}");
     }
     progress(&format!("Volume {name} is salvaged. Check its file system before you mount it."));
     progress(&format!("Replicas are being rebuilt; run `ballast volume repair {name}` to wait for them."));
+    Ok(())
+}
+
+pub(super) async fn discard(args: DiscardReplicaArgs) -> anyhow::Result<()> {
+    let DiscardReplicaArgs { name, pool, yes, dir } = args;
+    if !yes {
+        bail!("data that only this replica holds would be lost; save it with `ballast pool export`, and add --yes");
+    }
+    discard_replica(&DataDir::new(&dir.data_dir)?, name.clone(), pool.clone()).await?;
+    progress(&format!("The replica in {pool} is deleted; run `ballast volume repair {name}` to wait for any rebuild."));
     Ok(())
 }

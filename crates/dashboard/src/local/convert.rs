@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use ballast_api::BLOCK_SIZE;
 use ballast_api::control::{PoolStatus, ReplicaStatus, SnapshotStatus};
 use ballast_api::health::ReplicaHealth;
+use ballast_api::{BLOCK_SIZE, ReplicaRole};
 use ballast_local::backups::BackupRecord;
 use ballast_local::report::{
     PoolReport, PoolState, ProcessKind, ProcessReport, ProcessState, ReplicaReport, StatusReport, VolumeReport,
@@ -103,10 +103,11 @@ fn health_of(
     member: &ReplicaReport,
     statuses: &BTreeMap<String, PoolStatus>,
 ) -> Option<ReplicaHealth> {
-    let own = status_of(volume, member, statuses)
-        .filter(|own| own.role == "learner" || (own.role == "follower" && !own.recovering))?;
+    let own = status_of(volume, member, statuses).filter(|own| {
+        own.role() == ReplicaRole::Learner || (own.role() == ReplicaRole::Follower && own.fault().is_none())
+    })?;
     let all = volume.replicas.iter().filter_map(|other| status_of(volume, other, statuses));
-    let leader = all.filter(|status| status.role == "leader").max_by_key(|status| status.term)?;
+    let leader = all.filter(|status| status.is_leader()).max_by_key(|status| status.term)?;
     Some(ReplicaHealth::of_replica(member.replica, own, leader))
 }
 

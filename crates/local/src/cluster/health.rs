@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use ballast_api::PoolId;
 use ballast_api::control::{PoolStatus, ReplicaStatus, TargetVolumeStatus};
-use ballast_api::findings;
+use ballast_api::findings::{self, Finding};
 use ballast_api::health::{Redundancy, ReplicaHealth};
+use ballast_api::{PoolId, ReplicaRole};
 
 use super::model::{Phase, Table, Volume, quorum};
 use crate::report::{ReplicaReport, VolumeReport, VolumeState};
@@ -87,7 +87,7 @@ pub(crate) fn volume_report(
         })
         .collect();
     let statuses = || found.iter().filter_map(|response| response.received().copied().flatten());
-    let leader = statuses().filter(|status| status.role == "leader").max_by_key(|status| status.term);
+    let leader = statuses().filter(|status| status.is_leader()).max_by_key(|status| status.term);
 
     let mut standings = Vec::with_capacity(found.len());
     let mut witness_standing = None;
@@ -150,7 +150,7 @@ pub(crate) fn volume_report(
         match with_full_pools(volume_state(volume, &standings, witness_standing, redundancy, target), &full) {
             (VolumeState::Degraded, _) if leader.is_none() && statuses().any(|status| status.recovering) => (
                 VolumeState::Offline,
-                "no leader: a replica may have lost writes; if this persists, see `ballast volume salvage --help`"
+                "no leader: a replica may have lost writes; start all pools, and if this persists, see `ballast volume salvage --help`"
                     .to_owned(),
             ),
             other => other,
@@ -161,7 +161,13 @@ pub(crate) fn volume_report(
             .find(|report| report.replica == id)
             .map_or_else(|| format!("replica {id}"), |report| report.pool.clone())
     };
-    let detail = findings::append(detail, &findings::of_volume(leader, statuses(), pool_of));
+    let mut findings = findings::of_volume(leader, statuses(), pool_of);
+    // Without a leader no audit runs, so a former member is not marked as forked.
+    let suspects_all = volume.members.len() == 1 && leader.is_none() && statuses().any(|status| status.recovering);
+    findings.extend(forked_strays(volume, table, pools, suspects_all));
+    let has_loss = findings.iter().any(Finding::is_loss);
+    let state = if state == VolumeState::Healthy && has_loss { VolumeState::Degraded } else { state };
+    let detail = findings::append(detail, &findings);
     let (mut witnesses, replicas): (Vec<_>, Vec<_>) =
         replicas.into_iter().partition(|report| ballast_api::ReplicaId(report.replica).is_witness());
     VolumeReport {
@@ -180,18 +186,38 @@ pub(crate) fn volume_report(
     }
 }
 
+fn forked_strays(
+    volume: &Volume,
+    table: &Table,
+    pools: &BTreeMap<PoolId, Response<PoolStatus>>,
+    suspects_all: bool,
+) -> Vec<Finding> {
+    let is_forked = |replica: &ReplicaStatus| {
+        replica.volume[..] == volume.id.as_bytes()[..]
+            && (replica.role() == ReplicaRole::Forked
+                || (suspects_all && !ballast_api::ReplicaId(replica.replica).is_witness()))
+            && !volume.members.iter().any(|member| member.is(replica))
+    };
+    let holders =
+        pools.iter().filter(|(_, pool)| pool.received().is_some_and(|pool| pool.replicas.iter().any(is_forked)));
+    holders.map(|(id, _)| Finding::Forked(table.pool_name(*id))).collect()
+}
+
 fn classify(status: &ReplicaStatus, health: Option<ReplicaHealth>) -> (Standing, &str, String) {
+    use ReplicaRole::{Candidate, Failed, Follower, Leader, Learner};
+
     let (role, detail) = (status.role.as_str(), status.detail.clone());
-    let (standing, detail) = match (role, health) {
-        ("leader" | "follower" | "candidate", _) if status.recovering => (Standing::Lagging, detail),
-        ("leader", _) if detail.is_empty() => (Standing::Leader, detail),
-        ("leader", _) | ("failed", Some(ReplicaHealth::Current)) if !detail.is_empty() => (Standing::Lagging, detail),
-        ("follower", None | Some(ReplicaHealth::Current)) => (Standing::Follower, detail),
-        ("follower" | "learner", Some(health)) => {
+    let (standing, detail) = match (status.role(), health) {
+        (Leader | Follower | Candidate, _) if status.fault().is_some() => (Standing::Lagging, detail),
+        (Leader, _) => (Standing::Leader, detail),
+        // One that lists its group still runs, and votes until it is replaced.
+        (Failed, Some(ReplicaHealth::Current)) if !status.members.is_empty() => (Standing::Lagging, detail),
+        (Follower, None | Some(ReplicaHealth::Current)) => (Standing::Follower, detail),
+        (Follower | Learner, Some(health)) => {
             let out = matches!(health, ReplicaHealth::Rebuilding { .. } | ReplicaHealth::Stalled(_));
             (if out { Standing::Impaired } else { Standing::Lagging }, health.to_string())
         }
-        ("candidate", _) => (Standing::Candidate, detail),
+        (Candidate, _) => (Standing::Candidate, detail),
         _ => (Standing::Impaired, detail),
     };
     (standing, role, detail)

@@ -30,7 +30,7 @@ pub(super) fn leader_among<'a>(
 ) -> Option<(PoolId, &'a ReplicaStatus)> {
     let replicas = pools.flat_map(|(pool, status)| status.replicas.iter().map(move |replica| (pool, replica)));
     replicas
-        .filter(|(_, replica)| replica.volume[..] == volume.as_bytes()[..] && replica.role == "leader")
+        .filter(|(_, replica)| replica.volume[..] == volume.as_bytes()[..] && replica.is_leader())
         .max_by_key(|(_, replica)| replica.term)
 }
 

@@ -14,6 +14,7 @@ mod placement;
 mod rebalance;
 mod reconcile;
 mod registry;
+mod removal;
 mod repair;
 mod repair_plan;
 mod restore;

@@ -58,6 +58,7 @@ impl Rebalancer {
         let volumes: Vec<Observed<'_>> = table.served().filter_map(|volume| Observed::new(volume, &scans)).collect();
         let is_done = |observed: &Observed<'_>| {
             observed.volume.repair.moving.is_none()
+                && !observed.has_leaving_stray()
                 && matches!(observed.decide(&table), Decision::Report(RepairProgress::Done { .. }))
         };
         let steady: BTreeSet<VolumeId> = volumes.iter().filter(|v| is_done(v)).map(|v| v.volume.id).collect();
@@ -157,7 +158,7 @@ impl Rebalancer {
     ) -> Result<bool, VolumeError> {
         let leaders = |name: &str| {
             let pool = scans.iter().filter(|(scan, _)| table.pool_name(scan.pool) == name);
-            pool.flat_map(|(_, status)| &status.replicas).filter(|replica| replica.role == "leader").count()
+            pool.flat_map(|(_, status)| &status.replicas).filter(|replica| replica.is_leader()).count()
         };
         let now = Instant::now();
         let successor = |observed: &Observed<'_>| {

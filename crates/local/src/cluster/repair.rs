@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::PoolId;
-use ballast_api::control::{
-    self, AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, RemoveLearnerRequest, VolumeRef,
-};
+use ballast_api::control::{self, AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, RemoveLearnerRequest};
 
 use super::error::{RepairError, VolumeError};
 use super::model::Volume;
@@ -33,7 +31,9 @@ pub(super) async fn repair_loop(cluster: Arc<Cluster>) {
         for volume in table.served() {
             let Some(observed) = Observed::new(volume, &scans) else { continue };
             let progress = match observed.decide(&table) {
-                Decision::Report(progress) if observed.volume == *volume => Ok(progress),
+                Decision::Report(progress) if observed.volume == *volume && observed.strays().is_empty() => {
+                    Ok(progress)
+                }
                 _ => cluster.advance(&volume.name).await,
             };
             // A move's new replica is briefly out of contact, which counts as blocked.
@@ -73,7 +73,7 @@ impl Cluster {
         let mut volume = self.ready_volume(name)?;
         check_pools(&volume, wanted, self.open_pools().count())?;
         let scans = self.scan().await;
-        if let Some(observed) = Observed::new(&volume, &scans).filter(|observed| !observed.leader.detail.is_empty()) {
+        if let Some(observed) = Observed::new(&volume, &scans).filter(|observed| observed.leader.fault().is_some()) {
             return Err(RepairError::DamagedLeader(observed.leader.detail.clone()).into());
         }
         volume.repair.wanted = Some(wanted);
@@ -114,19 +114,15 @@ impl Cluster {
             self.save(observed.volume.clone()).await?;
             self.push_volumes_or_retry().await;
         }
-        let change = match observed.decide(&self.table()) {
-            Decision::Apply(change) => change,
-            Decision::Report(progress) => return Ok(progress),
-        };
-        Ok(match self.apply(&observed, change).await {
-            Ok(done) => {
-                tracing::info!(volume = %name, "{done}");
-                RepairProgress::Working(done)
+        // A stray that has to be kept must not hold up a repair.
+        let retirement = self.retire_strays(&observed).await;
+        Ok(match (retirement, observed.decide(&self.table())) {
+            (Some(Ok(done)), _) => progress_of(name, Ok(done)),
+            (_, Decision::Apply(change)) => progress_of(name, self.apply(&observed, change).await),
+            (_, Decision::Report(progress @ RepairProgress::Working(_))) | (None, Decision::Report(progress)) => {
+                progress
             }
-            Err(error) => {
-                tracing::warn!(volume = %name, %error, "membership change failed; it will be retried");
-                RepairProgress::Blocked(error.to_string())
-            }
+            (Some(Err(error)), Decision::Report(_)) => progress_of(name, Err(error)),
         })
     }
 
@@ -160,13 +156,6 @@ impl Cluster {
                 leader.remove_learner(RemoveLearnerRequest { volume, pool, replica }).await?;
                 Ok(format!("cancelled the rebuild of replica {replica}"))
             }
-            Change::Delete(stray) => {
-                let node = self.node_of(stray.pool)?;
-                let replica =
-                    VolumeRef { volume, pool: stray.pool.to_bytes(), replica: stray.replica.0, unused: false };
-                node.rpc.delete_replica(replica).await?;
-                Ok(format!("deleted the former replica in {}", node.name))
-            }
         }
     }
 
@@ -182,6 +171,21 @@ impl Cluster {
     pub(super) async fn await_startup(&self) {
         let started = self.nodes().iter().map(async |node| _ = node.configured().wait_for(|start| *start > 0).await);
         _ = tokio::time::timeout(STARTUP_TIMEOUT, futures_util::future::join_all(started)).await;
+    }
+}
+
+fn progress_of(name: &VolumeName, change: Result<String, VolumeError>) -> RepairProgress {
+    match change {
+        Ok(done) => {
+            tracing::info!(volume = %name, "{done}");
+            RepairProgress::Working(done)
+        }
+        // An audit or another change is in flight.
+        Err(VolumeError::Rpc(error)) if error.is(tonic::Code::Aborted) => RepairProgress::Working(error.to_string()),
+        Err(error) => {
+            tracing::warn!(volume = %name, %error, "membership change failed; it will be retried");
+            RepairProgress::Blocked(error.to_string())
+        }
     }
 }
 

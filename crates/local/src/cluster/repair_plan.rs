@@ -1,13 +1,15 @@
 //! Presents a volume to [`ballast_planner`], and translates its next action. No I/O.
 //!
 //! The operator keeps an object for each replica. Here the leader's member list takes that role,
-//! and a replica that a pool holds outside of that list is a stray, to be deleted.
+//! and a replica that a pool holds outside of that list is a stray, to be retired.
 
 use std::time::Duration;
 
 use ballast_api::PoolId;
 use ballast_api::ReplicaId;
+use ballast_api::ReplicaRole;
 use ballast_api::control::{PoolStatus, ReplicaStatus};
+use ballast_api::findings::Finding;
 use ballast_api::health::ReplicaHealth;
 use ballast_api::protocol;
 use ballast_planner::moves::{Move, Progress};
@@ -23,8 +25,6 @@ use crate::size::ByteSize;
 
 /// The maximum replica count of a volume.
 pub(super) const MAX_REPLICAS: usize = 5;
-/// The planner's id for every stray. No member has it.
-const STRAY: u64 = 0;
 
 /// One membership change.
 #[derive(Debug, PartialEq, Eq)]
@@ -32,7 +32,6 @@ pub(super) enum Change {
     Add(Member),
     SetVoters(Vec<u64>),
     RemoveLearner(u64),
-    Delete(Member),
 }
 
 /// What to do about a volume.
@@ -57,7 +56,7 @@ pub(super) struct Observed<'a> {
     pub(super) volume: Volume,
     pub(super) leader: &'a ReplicaStatus,
     pub(super) leader_pool: PoolId,
-    group: Group,
+    pub(super) group: Group,
     replicas: Vec<(PoolId, &'a ReplicaStatus)>,
     scans: &'a [(PoolScan, PoolStatus)],
 }
@@ -65,7 +64,7 @@ pub(super) struct Observed<'a> {
 impl<'a> Observed<'a> {
     pub(super) fn new(volume: &Volume, scans: &'a [(PoolScan, PoolStatus)]) -> Option<Self> {
         let replicas = replicas_of(volume, scans);
-        let leaders = replicas.iter().filter(|(_, replica)| replica.role == "leader");
+        let leaders = replicas.iter().filter(|(_, replica)| replica.is_leader());
         let &(leader_pool, leader) = leaders.max_by_key(|(_, replica)| replica.term)?;
         let (group, position) = (Group::led_by(leader, leader_pool.to_string()), Position::of(leader));
         let superseded = replicas.iter().any(|(_, replica)| Position::of(replica).generation > position.generation);
@@ -105,17 +104,18 @@ impl<'a> Observed<'a> {
             None => plan(&view, self.wanted(), Duration::MAX).step,
         };
         let can_hold_data = |witness: &Replica| {
-            self.scans.iter().any(|(scan, pool)| Some(scan.pool) == witness.pool_id && self.fits(pool))
+            // The witness stays while a stray may be about to free another pool.
+            !self.has_leaving_stray()
+                && self.scans.iter().any(|(scan, pool)| Some(scan.pool) == witness.pool_id && self.fits(pool))
         };
         let action = resolve(&view, self.wanted(), step, |role| self.free_pool(table, role), can_hold_data);
-        match (action, self.stray()) {
-            (Action::Add(role, pool), _) => {
+        match action {
+            Action::Add(role, pool) => {
                 Decision::Apply(Change::Add(Member { replica: role.replica_id(self.unused_id().0), pool }))
             }
-            (Action::Take(Step::ChangeVoters { voters }), _) => Decision::Apply(Change::SetVoters(voters)),
-            (Action::Take(Step::RemoveLearner { replica }), _) => Decision::Apply(Change::RemoveLearner(replica)),
-            (Action::Take(Step::Drop { replica: STRAY }), Some(stray)) => Decision::Apply(Change::Delete(stray)),
-            (Action::NoFreePool, _) => Decision::Report(RepairProgress::Blocked(format!(
+            Action::Take(Step::ChangeVoters { voters }) => Decision::Apply(Change::SetVoters(voters)),
+            Action::Take(Step::RemoveLearner { replica }) => Decision::Apply(Change::RemoveLearner(replica)),
+            Action::NoFreePool => Decision::Report(RepairProgress::Blocked(format!(
                 "no pool can hold another replica of {}; free some space, or add a pool with `ballast up --pools N`",
                 ByteSize(self.data_bytes())
             ))),
@@ -143,8 +143,7 @@ impl<'a> Observed<'a> {
         let members = self.volume.members.iter();
         let members = members
             .map(|member| replica(member.replica.0, member.pool, table.is_draining(member.pool), self.state(member)));
-        let stray = self.stray().map(|stray| replica(STRAY, stray.pool, true, State::Absent));
-        View { replicas: members.chain(stray).collect(), group: Some(self.group.clone()), ..View::default() }
+        View { replicas: members.collect(), group: Some(self.group.clone()), ..View::default() }
     }
 
     fn state(&self, member: &Member) -> State {
@@ -156,11 +155,19 @@ impl<'a> Observed<'a> {
         }
     }
 
-    fn stray(&self) -> Option<Member> {
-        self.replicas.iter().find_map(|&(pool, replica)| {
+    /// Whether a stray is expected to go without an administrator.
+    pub(super) fn has_leaving_stray(&self) -> bool {
+        let strays = self.strays();
+        let mut held = self.replicas.iter().filter(|(pool, _)| strays.iter().any(|stray| stray.pool == *pool));
+        held.any(|(_, replica)| replica.role() != ReplicaRole::Forked)
+    }
+
+    pub(super) fn strays(&self) -> Vec<Member> {
+        let strays = self.replicas.iter().filter_map(|&(pool, replica)| {
             let is_member = self.volume.members.iter().any(|member| member.pool == pool && member.is(replica));
             (!is_member).then_some(Member { replica: ReplicaId(replica.replica), pool })
-        })
+        });
+        strays.collect()
     }
 
     /// Every addition lengthens the log, so an id derived from its length is never used twice, even
@@ -178,7 +185,11 @@ impl<'a> Observed<'a> {
     }
 
     fn free_pool(&self, table: &Table, role: Role) -> Option<PoolId> {
-        let is_taken = |id| table.is_draining(id) || self.volume.members.iter().any(|member| member.pool == id);
+        let is_taken = |id| {
+            table.is_draining(id)
+                || self.replicas.iter().any(|(pool, _)| *pool == id)
+                || self.volume.members.iter().any(|member| member.pool == id)
+        };
         let suits = |pool: &PoolStatus| match role {
             Role::Data => self.fits(pool),
             Role::Witness => pool.protocol >= protocol::WITNESS,
@@ -189,6 +200,9 @@ impl<'a> Observed<'a> {
 
     /// The progress when there is no step to take. Replacements have the highest ids and come first.
     fn progress(&self, table: &Table) -> RepairProgress {
+        if let Some((pool, _)) = self.replicas.iter().find(|(_, replica)| replica.role() == ReplicaRole::Forked) {
+            return RepairProgress::Blocked(Finding::Forked(table.pool_name(*pool)).to_string());
+        }
         let mut blocked = None;
         for (member, status) in self.volume.members.iter().zip(&self.group.members).rev() {
             let health = self.group.health(status);
@@ -199,7 +213,7 @@ impl<'a> Observed<'a> {
                 _ => return RepairProgress::Working(text),
             }
         }
-        let damaged = (!self.leader.detail.is_empty()).then(|| self.leader.detail.clone());
+        let damaged = self.leader.fault().map(|_| self.leader.detail.clone());
         blocked.or(damaged).map_or(RepairProgress::Done { replicas: self.wanted() }, RepairProgress::Blocked)
     }
 }

@@ -1,7 +1,7 @@
 //! Restarts a volume from one replica. `ballast_replica::salvage` explains the generations.
 
-use ballast_api::ReplicaId;
 use ballast_api::control::{ReplicaStatus, SalvageRequest};
+use ballast_api::{ReplicaId, ReplicaRole};
 
 use super::Cluster;
 use super::error::{RepairError, SalvageError, VolumeError};
@@ -31,12 +31,21 @@ impl Cluster {
             .ok_or_else(|| SalvageError::NoReplica { pool: from.to_owned(), volume: name.clone() })?;
         let replicas: Vec<_> = running.iter().map(|(_, replica)| *replica).collect();
         let newest = replicas.iter().copied().map(Position::of).fold(volume.repair.members_at, Ord::max);
-        if has_majority(&replicas, newest.generation) {
+        // After a fork, a majority may be the side that has lost writes.
+        let is_forked = replicas.iter().any(|replica| replica.role() == ReplicaRole::Forked);
+        if !is_forked && has_majority(&replicas, newest.generation) {
             return Err(SalvageError::HasMajority(name.clone()).into());
         }
-        let others = volume.replicas().filter(|member| member.pool != pool);
+        // Former members that were kept are deleted too.
+        let mut others: Vec<_> = volume.replicas().map(|member| member.pool).collect();
+        for (holder, replica) in &running {
+            if !others.contains(holder) && !ReplicaId(replica.replica).is_witness() {
+                others.push(*holder);
+            }
+        }
+        others.retain(|other| *other != pool);
         let others =
-            others.map(|other| (table.pool_name(other.pool), in_pool(other.pool).map(|replica| replica.last_index)));
+            others.into_iter().map(|other| (table.pool_name(other), in_pool(other).map(|replica| replica.last_index)));
         let report = SalvageReport { last_index: survivor.last_index, others: others.collect() };
         if confirmed {
             // Saved first: afterwards the group no longer shows how many replicas it had.
@@ -81,7 +90,7 @@ fn has_majority(running: &[&ReplicaStatus], generation: u32) -> bool {
     let is_recovering = eligible().any(|replica| replica.recovering);
     // During a change of voters a majority of each set is needed, and the status shows only their union.
     present.count() >= quorum(voters.count())
-        && (!(newest.changing || needs_witness || is_recovering) || eligible().any(|replica| replica.role == "leader"))
+        && (!(newest.changing || needs_witness || is_recovering) || eligible().any(|replica| replica.is_leader()))
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ballast_api::control::snapshot_request::Action;
 use ballast_api::control::{ReplicaStatus, SnapshotStatus, SnapshotUsageReply, VolumeRef};
-use ballast_api::{BLOCK_SIZE, ReplicaId, SnapshotId, VolumeId};
+use ballast_api::{BLOCK_SIZE, ReplicaId, ReplicaRole, SnapshotId, VolumeId};
 
 use super::error::{SnapshotError, VolumeError};
 use super::leader::{Change, leader_among};
@@ -223,7 +223,11 @@ impl Cluster {
             let scans = self.scan().await;
             let running = volume.replicas().filter_map(|member| {
                 let (_, pool) = scans.iter().find(|(scan, _)| scan.pool == member.pool)?;
-                Some((*member, replica_of(&pool.replicas, volume.id).filter(|replica| replica.role != "failed")?))
+                Some((
+                    *member,
+                    replica_of(&pool.replicas, volume.id)
+                        .filter(|replica| !matches!(replica.role(), ReplicaRole::Failed | ReplicaRole::Forked))?,
+                ))
             });
             let (holders, others): (Vec<_>, Vec<_>) = running
                 .partition(|(_, replica)| replica.snapshots.iter().any(|held| held.snapshot.as_ref() == id.as_bytes()));

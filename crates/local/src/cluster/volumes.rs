@@ -9,7 +9,7 @@
 //! A creation that fails becomes a deletion.
 
 use ballast_api::control::{CreateReplicaRequest, FormGroupRequest, SnapshotRef, VolumeRef};
-use ballast_api::{BLOCK_SIZE, PoolId, VolumeId};
+use ballast_api::{BLOCK_SIZE, PoolId, ReplicaId, VolumeId};
 use ballast_planner::witness;
 
 use super::error::VolumeError;
@@ -112,7 +112,7 @@ impl Cluster {
     }
 
     /// The caller holds the change lock.
-    pub(super) async fn delete(&self, volume: Volume) -> Result<bool, VolumeError> {
+    pub(super) async fn delete(&self, mut volume: Volume) -> Result<bool, VolumeError> {
         let scans = self.scan().await;
         let responds = |member: &&Member| {
             matches!(self.locate(member.pool), Location::Gone) || scans.iter().any(|(scan, _)| scan.pool == member.pool)
@@ -120,6 +120,15 @@ impl Cluster {
         let answered = volume.members.iter().filter(responds).count();
         if answered < volume.quorum() {
             return Err(VolumeError::TooFewToDelete { name: volume.name, answered, total: volume.members.len() });
+        }
+        // The record may lack a member that was just added, and never lists former ones. Either would
+        // resurrect the volume, so the tombstone names every pool that may hold a replica.
+        for pool in self.table().pools.values().map(|pool| pool.id) {
+            let scan = scans.iter().map(|(scan, _)| scan).find(|scan| scan.pool == pool);
+            let may_hold = scan.is_none_or(|scan| scan.replicas.iter().any(|replica| replica.volume == volume.id));
+            if may_hold && volume.members.iter().all(|member| member.pool != pool) {
+                volume.members.push(Member { replica: ReplicaId(0), pool });
+            }
         }
         self.begin_deletion(volume.clone()).await?;
         // Update the target first, so that its sessions close cleanly instead of failing with

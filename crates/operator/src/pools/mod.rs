@@ -3,6 +3,7 @@ pub(crate) mod budget;
 pub(crate) mod claim;
 pub(crate) mod cluster;
 pub(crate) mod conditions;
+mod deletions;
 pub(crate) mod device;
 pub(crate) mod devices;
 mod foreign;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::PoolId;
-use ballast_api::control::{PoolStatus, VolumeRef};
+use ballast_api::control::PoolStatus;
 use ballast_api::k8s::conditions::{IMPAIRED, problem};
 use ballast_api::k8s::config::{Config, PoolSettings};
 use ballast_api::k8s::pool::CStorPoolStatus;
@@ -24,14 +24,13 @@ use super::conditions::{FULL, conditions, holds_orphaned_data, nearly_full_warni
 use super::devices::{bind_devices, release_devices, release_replaced};
 use super::replicas::finalize_ownerless;
 use super::status::{ObservedState, status};
-use super::{mirrors, objects, outage};
+use super::{deletions, mirrors, objects, outage};
 use crate::api;
 use crate::clock;
 use crate::context::{Context, is_cordoned};
 use crate::error::Error;
 use crate::ids::{pool_of, volume_id};
 use crate::objects::{metadata, text_map};
-use crate::pending_deletion::pending_deletions;
 
 /// The interval between status polls. Together with [`crate::observe::STALE`], it makes an outage
 /// appear in the status within 15 s.
@@ -247,29 +246,7 @@ async fn sync_pool(
     {
         tracing::warn!(pool = pool.name_any(), %error, "cannot send the peer list to the pool");
     }
-    let pools: Api<CStorPool> = Api::all(context.client.clone());
-    for pending in pending_deletions(pool) {
-        let (key, volume) = (pending.key(), pending.volume);
-        let request = VolumeRef {
-            volume: volume.to_bytes(),
-            pool: id.to_bytes(),
-            replica: pending.replica,
-            unused: pending.unused,
-        };
-        let deleted = context.processes.delete_replica(endpoint, request).await;
-        let cleared = match deleted {
-            Ok(()) => {
-                api::merge(&pools, &pool.name_any(), &json!({ "metadata": { "annotations": { key: null } } })).await
-            }
-            Err(error) => {
-                tracing::warn!(pool = pool.name_any(), %volume, %error, "cannot delete a replica; will retry");
-                continue;
-            }
-        };
-        if let Err(error) = cleared {
-            tracing::warn!(pool = pool.name_any(), %volume, %error, "cannot record a deletion; will retry");
-        }
-    }
+    deletions::carry_out(pool, context, endpoint, id).await;
 }
 
 /// Releases replaced mirror legs, and clears the lost-legs annotation, which applies to one start
@@ -404,6 +381,9 @@ async fn delete(pools: &Api<CStorPool>, pool: &CStorPool, context: &Context) -> 
     let was_polled = observation.is_some() || context.observations.outage(&name).is_some();
     let was_initialized = pool.status.as_ref().is_some_and(|status| status.pool_id.is_some());
     let blocker = match replicas {
+        0 if deletions::awaits_audit(pool, context) => {
+            Some(String::from("a former replica in this pool may hold data that its volume lacks"))
+        }
         // The objects may have been restored from a time when the pool was empty.
         0 if observation.is_none() && was_initialized => was_polled.then(|| String::from(CONTENTS_UNKNOWN)),
         0 => observation

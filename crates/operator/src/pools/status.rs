@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ballast_api::ReplicaRole;
 use ballast_api::control::PoolStatus;
 use ballast_api::k8s::pool::{CStorPoolStatus, PoolCapacity};
 use ballast_api::size::short;
@@ -52,7 +53,7 @@ pub fn status(
                 .filter(|device| !device.healthy)
                 .map(|device| format!("{}: {}", device.path, device.detail))
                 .collect();
-            let failed = pool.replicas.iter().filter(|replica| replica.role == "failed").count();
+            let failed = pool.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Failed).count();
             (new.phase, new.message) = match (unhealthy.is_empty(), failed) {
                 (false, _) => (String::from("Degraded"), format!("unhealthy devices: {}", unhealthy.join("; "))),
                 (true, 0) => (String::from("Healthy"), String::new()),

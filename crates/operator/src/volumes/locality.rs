@@ -63,7 +63,7 @@ async fn check(volume: &CStorVolume, view: &View, in_use: bool, context: &Contex
 
 fn leaders(pool: &str, context: &Context) -> usize {
     let status = context.observations.last(pool).map(|observation| observation.status);
-    status.map_or(0, |status| status.replicas.iter().filter(|replica| replica.role == "leader").count())
+    status.map_or(0, |status| status.replicas.iter().filter(|replica| replica.is_leader()).count())
 }
 
 async fn transfer(volume: &CStorVolume, view: &View, successor: &Replica, context: &Context) -> Result<(), Error> {

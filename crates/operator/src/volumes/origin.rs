@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use ballast_api::ReplicaRole;
 use ballast_api::k8s::records::Origin;
 use kube::ResourceExt as _;
 
@@ -16,7 +17,10 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// Whether the pool has recently reported the snapshot.
 pub(super) fn holds(pool: &str, origin: &Origin, context: &Context) -> bool {
-    let replica = context.observations.replica(pool, origin.volume).filter(|replica| replica.role != "failed");
+    let replica = context
+        .observations
+        .replica(pool, origin.volume)
+        .filter(|replica| !matches!(replica.role(), ReplicaRole::Failed | ReplicaRole::Forked));
     replica.is_some_and(|replica| replica.snapshots.iter().any(|held| held.snapshot == origin.snapshot.to_bytes()))
 }
 

@@ -1,5 +1,7 @@
 //! Deletes a replica's data and its object.
 
+use std::sync::Arc;
+
 use ballast_api::control::VolumeRef;
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels};
 use ballast_api::{PoolId, ReplicaId};
@@ -13,10 +15,12 @@ use crate::api;
 use crate::context::Context;
 use crate::error::Error;
 use crate::ids::{pool_of, volume_id};
-use crate::pending_deletion::PendingDeletion;
+use crate::pending_deletion::{PendingDeletion, pending_deletions};
+use crate::retire::retire;
 
 /// Deletes a replica that has left its group or whose volume is being deleted. Marks its object for
-/// deletion, deletes its data (deferred if the pool is unreachable), and removes the finalizer.
+/// deletion, deletes its data and removes the finalizer. The pool controller takes over if
+/// the pool is unreachable or the audit has not passed yet.
 pub(crate) async fn delete_replica(
     volume: &CStorVolume,
     replica: &CStorVolumeReplica,
@@ -56,7 +60,11 @@ pub(crate) async fn delete_replica(
         let endpoint = endpoint_of(context, &name);
         let deleted = match &endpoint {
             Ok(endpoint) if context.observations.fresh(&name).is_some() => {
-                context.processes.delete_replica(endpoint, request).await.map_err(Error::from)
+                if formed && !volume_deleted {
+                    retire(endpoint, id, request, context).await.map_err(Error::from)
+                } else {
+                    context.processes.delete_replica(endpoint, request).await.map_err(Error::from)
+                }
             }
             _ => Err(Error::NotYet(String::from("the pool is not responding"))),
         };
@@ -78,6 +86,24 @@ pub(crate) async fn delete_replica(
     }
     if let Some(current) = objects.get_opt(&replica.name_any()).await? {
         finalizer::remove(&objects, &current, labels::REPLICA_FINALIZER).await?;
+    }
+    Ok(())
+}
+
+/// The volume's former replicas that their pools hold back for an audit.
+pub(super) fn kept_replicas(volume: &CStorVolume, context: &Context) -> Vec<(Arc<CStorPool>, PendingDeletion)> {
+    let mut kept = Vec::new();
+    for pool in context.pools.state() {
+        let is_kept = |pending: &PendingDeletion| volume_id(volume) == Ok(pending.volume) && pending.is_kept_by(&pool);
+        kept.extend(pending_deletions(&pool).into_iter().filter(is_kept).map(|pending| (pool.clone(), pending)));
+    }
+    kept
+}
+
+/// Lets the pools delete those replicas, because the volume is being deleted.
+pub(super) async fn release_kept_replicas(volume: &CStorVolume, context: &Context) -> Result<(), Error> {
+    for (pool, pending) in kept_replicas(volume, context) {
+        defer_deletion(&pool, &PendingDeletion { unused: false, ..pending }, context).await?;
     }
     Ok(())
 }

@@ -43,7 +43,7 @@ pub(super) async fn reconcile(
     let id = volume_id(volume)?;
     let group = view.group.as_ref().filter(|group| group.has_quorum());
     let leader = group.and_then(|group| context.observations.replica(&group.pool, id));
-    let Some(leader) = leader.filter(|leader| leader.role == "leader") else { return Ok(None) };
+    let Some(leader) = leader.filter(|leader| leader.is_leader()) else { return Ok(None) };
     let (status, published) = (leader.rewind.as_ref(), volume.annotations().get(STATUS_ANNOTATION));
     let window = status.map(Window::from);
     let old = published.map(|text| serde_json::from_str::<Window>(text).unwrap_or_default());

@@ -5,10 +5,10 @@
 //! ```
 //! Every step after the record can be repeated.
 
-use ballast_api::ReplicaId;
 use ballast_api::control::SalvageRequest;
 use ballast_api::k8s::records::{Record as _, SALVAGE_CONFIRM, SALVAGE_FROM, Salvage, is_set};
 use ballast_api::k8s::{CStorVolume, CStorVolumeReplica};
+use ballast_api::{ReplicaId, ReplicaRole};
 use ballast_planner::view::{Group, Replica, State, View};
 use k8s_openapi::api::apps::v1::Deployment;
 use kube::{Api, ResourceExt as _};
@@ -61,7 +61,9 @@ struct Request<'a> {
 impl Request<'_> {
     async fn decide(&self, last: Option<Salvage>) -> Result<String, Error> {
         let (from, replicas) = (&self.volume.annotations()[SALVAGE_FROM], &self.view.replicas);
-        if self.view.group.as_ref().is_some_and(Group::has_quorum) {
+        // After a fork, a quorum may be the side that has lost writes.
+        let is_forked = replicas.iter().any(|replica| replica.role() == Some(ReplicaRole::Forked));
+        if !is_forked && self.view.group.as_ref().is_some_and(Group::has_quorum) {
             return self
                 .refuse("the volume has a quorum and will be repaired automatically without data loss", last)
                 .await;

@@ -12,7 +12,7 @@ use ballast_api::k8s::conditions::{DAMAGED, IMPAIRED, MISPLACED, READ_ONLY, SLOW
 use ballast_api::k8s::replica::{CStorVolumeReplicaStatus, RebuildProgress, ReplicaCapacity};
 use ballast_api::k8s::volume::{CStorVolumeStatus, ReplicaStatus};
 use ballast_api::k8s::{CStorVolume, Condition, labels};
-use ballast_api::{BLOCK_SIZE, Cause, ReplicaId, size};
+use ballast_api::{BLOCK_SIZE, Cause, ReplicaId, ReplicaRole, size};
 use ballast_planner::layout::Violation;
 use ballast_planner::step::Plan;
 use ballast_planner::view::{Group, Replica, State, Target, View};
@@ -161,7 +161,7 @@ pub(crate) fn add_violation(
     new.message = if new.message.is_empty() { text } else { format!("{}; {text}", new.message) };
 }
 
-/// Adds `findings` to the message and the conditions of the `new` status.
+/// Adds `findings` to the message and the conditions of the `new` status. A loss makes it Degraded.
 pub(crate) fn add_findings(
     new: &mut CStorVolumeStatus,
     old: &CStorVolumeStatus,
@@ -169,6 +169,14 @@ pub(crate) fn add_findings(
     now: &dyn Fn() -> String,
 ) {
     new.message = findings::append(std::mem::take(&mut new.message), findings);
+    if new.phase == "Healthy" && findings.iter().any(Finding::is_loss) {
+        new.phase = String::from("Degraded");
+        new.last_transition_time = if old.phase == new.phase { old.last_transition_time.clone() } else { Some(now()) };
+        let ready = Condition::ready(&new.phase, &["Degraded"], &new.message).keep_time(&old.conditions, now);
+        if let Some(condition) = new.conditions.iter_mut().find(|condition| condition.type_ == ready.type_) {
+            *condition = ready;
+        }
+    }
     let (slow, damage): (Vec<_>, Vec<_>) = findings.iter().cloned().partition(|finding| finding.cause().is_slowness());
     for (type_, findings) in [(DAMAGED, damage), (SLOW, slow)] {
         if let Some(first) = findings.first() {
@@ -251,10 +259,13 @@ fn mode(replica: &Replica, group: Option<&Group>) -> Mode {
             impaired("Error", Cause::ReplicaAbsent, "it is missing from its pool and will be rebuilt")
         }
         State::Absent => plain("Init", ""),
-        State::Here { role, detail, .. } if role == "failed" => {
+        State::Here { detail, .. } if replica.role() == Some(ReplicaRole::Forked) => {
+            impaired("Error", Cause::ReplicaForked, detail)
+        }
+        State::Here { detail, .. } if replica.role() == Some(ReplicaRole::Failed) => {
             impaired("Error", Cause::ReplicaFailed, &format!("{detail}; it will be rebuilt unless it recovers"))
         }
-        State::Here { detail, .. } if !detail.is_empty() => impaired("Degraded", Cause::ReplicaDamaged, detail),
+        State::Here { detail, .. } if replica.fault().is_some() => impaired("Degraded", Cause::ReplicaDamaged, detail),
         State::Here { .. } => match (group, group.and_then(|group| group.member(replica.id))) {
             (None, _) => impaired("Degraded", Cause::NoLeader, "its Raft group has no leader"),
             (Some(_), None) => plain("Init", "it has not joined the volume's Raft group yet"),
@@ -443,6 +454,7 @@ mod tests {
         add_findings(&mut new, &old, &[Finding::MoreLost(2), slow], &String::new);
         assert_eq!(Vec::from_iter(causes(&new.conditions)), [Cause::BlocksLost, Cause::SlowReads]);
         assert_eq!(new.message, "2 more ranges are lost; p2 is slow to read");
+        assert_eq!((old.phase.as_str(), new.phase.as_str()), ("Healthy", "Degraded"));
     }
 
     #[test]

@@ -37,7 +37,7 @@ pub fn view(
             (Some(observation), Some(expected)) if observation.id != expected => State::PoolReplaced,
             (Some(_), _) => match pools.replica(&pool, id) {
                 Some(status) => {
-                    if status.role == "leader" && best.as_ref().is_none_or(|(term, _)| *term < status.term) {
+                    if status.is_leader() && best.as_ref().is_none_or(|(term, _)| *term < status.term) {
                         best = Some((status.term, Group::led_by(&status, pool.clone())));
                     }
                     // A replica that failed to start reports id 0.

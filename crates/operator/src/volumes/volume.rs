@@ -11,7 +11,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_api::Cause;
 use ballast_api::findings::{self, Finding};
 use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::config::{Config, VolumeSettings};
@@ -19,6 +18,7 @@ use ballast_api::k8s::records::{SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::replica::PROGRESS;
 use ballast_api::k8s::volume::CStorVolumeStatus;
 use ballast_api::k8s::{CStorVolume, CStorVolumeReplica, labels};
+use ballast_api::{Cause, ReplicaRole};
 use ballast_kubeutil::finalizer;
 use ballast_planner::step::Plan;
 use ballast_planner::view::{Group, Target, View};
@@ -204,10 +204,16 @@ fn findings_of(volume: &CStorVolume, observed: &View, context: &Context) -> Vec<
         observed.replicas.iter().filter_map(|replica| context.observations.replica(&replica.pool, id)).collect();
     let leader =
         statuses.iter().find(|status| observed.group.as_ref().is_some_and(|group| group.leader == status.replica));
-    findings::of_volume(leader, &statuses, |id| {
+    let mut found = findings::of_volume(leader, &statuses, |id| {
         let replica = observed.replicas.iter().find(|replica| replica.id == id);
         replica.map_or_else(|| format!("replica {id}"), |replica| format!("pool {}", replica.pool))
-    })
+    });
+    for (pool, _) in removal::kept_replicas(volume, context) {
+        if context.observations.replica(&pool.name_any(), id).is_some_and(|held| held.role() == ReplicaRole::Forked) {
+            found.push(Finding::Forked(format!("pool {}", pool.name_any())));
+        }
+    }
+    found
 }
 
 /// Writes the status of the volume and its replicas, and publishes an event when the phase changes.
@@ -257,6 +263,7 @@ async fn delete(volumes: &Api<CStorVolume>, volume: &CStorVolume, context: &Cont
     let replicas = list_replicas(volume, context).await?;
     let deletions = replicas.iter().map(|replica| removal::delete_replica(volume, replica, &replicas, context));
     futures_util::future::try_join_all(deletions).await?;
+    removal::release_kept_replicas(volume, context).await?;
     let config_maps: Api<k8s_openapi::api::core::v1::ConfigMap> =
         api::namespaced(&context.client, &context.options.namespace);
     api::delete(&config_maps, &objects::target_name(volume)).await?;

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod advice;
+mod audit;
 mod drain;
 mod environment;
 mod failover;

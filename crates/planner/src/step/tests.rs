@@ -288,3 +288,13 @@ fn a_witness_takes_a_free_pool_and_gives_it_up_for_a_lost_replica() {
     assert_eq!(action(&view, 2, None, false), Action::NoFreePool);
     assert_eq!(action(&view, 2, None, true), Action::Take(Step::ChangeVoters { voters: vec![1] }));
 }
+
+#[test]
+fn a_forked_replica_is_neither_replaced_nor_scaled_away() {
+    let mut view = healthy();
+    view.replicas[2].state = here("forked");
+    view.group.as_mut().unwrap().members[2] = member(3, true, 0, false);
+    assert_eq!((next(&view, 3), next(&view, 1), rebuild_in_place(&view)), (None, None, None));
+    view.replicas[2].state = State::Absent;
+    assert_eq!(next(&view, 1), Some(Step::ChangeVoters { voters: vec![1] }), "after it was discarded");
+}

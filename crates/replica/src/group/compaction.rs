@@ -58,10 +58,14 @@ pub(crate) async fn compact_log(volume: VolumeId, store: Replica, raft: Raft, tr
     // After a crash, the last checkpoint may hold an older volume state, and the current one was
     // recovered from the log. The log is needed until another checkpoint saves that state.
     let mut is_state_saved = false;
+    let mut must_purge_first = false;
     loop {
         let changed = tokio::select! {
             changed = checkpoints.changed() => changed.is_ok(),
-            () = requested.notified() => store.checkpoint().await.is_ok(),
+            () = requested.notified() => {
+                must_purge_first = true;
+                store.checkpoint().await.is_ok()
+            }
             Ok(()) = damaged.changed() => {
                 let is_purged = *damaged.borrow() == 0;
                 is_purged || store.checkpoint().await.is_ok()
@@ -123,9 +127,9 @@ pub(crate) async fn compact_log(volume: VolumeId, store: Replica, raft: Raft, tr
         if !is_held && behind() < usual {
             rebuild_backlog = 0;
         }
-        // No entry holds a clone's initial contents. Purging the first entry forces new members to
-        // be rebuilt.
-        let from = if store.began_as_clone() { kept.from.max(1) } else { kept.from };
+        // No entry holds a clone's initial contents, or a volume's initial size. Purging the first entry
+        // forces new members to be rebuilt.
+        let from = if store.began_as_clone() || must_purge_first { kept.from.max(1) } else { kept.from };
         let from = if lost > 0 { from.max(lost + 1).min(covered.index + 1) } else { from };
         let Some(upto) = from.checked_sub(1) else { continue };
         // openraft purges only what its Raft snapshot covers, so wait for that snapshot.

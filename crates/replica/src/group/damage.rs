@@ -7,8 +7,10 @@ use std::time::Duration;
 use ballast_api::Lba;
 use ballast_api::control::DamagedRange;
 use ballast_pool::Replica;
+use futures_util::{StreamExt as _, stream};
 use tokio::time::Instant;
 
+use super::scan::{PARALLEL_REPAIRS, Scan};
 use crate::model::rewind::point::Point;
 use crate::storage::state_machine::VolumeView;
 use crate::transport::directory::Directory;
@@ -16,6 +18,8 @@ use crate::transport::repair::repair;
 
 /// A member with a good copy may have returned, or the block may have been overwritten.
 const RETRY_EVERY: Duration = Duration::from_secs(10);
+/// How often the whole replica is read while its list of damage is full and none of it can be repaired.
+const RESCAN_EVERY: Duration = Duration::from_secs(3600);
 const MAX_RANGES: usize = 64;
 
 #[derive(Default)]
@@ -24,6 +28,8 @@ struct Found {
     reviewed: Option<(Vec<(Lba, u32)>, Instant)>,
     ranges: Vec<DamagedRange>,
     blocks: u64,
+    /// While the list is full: the damaged blocks that the last scan found, and when it ended.
+    scanned: Option<(u64, Instant)>,
 }
 
 /// The damage of one replica that its status shows.
@@ -38,7 +44,7 @@ impl Damage {
     /// The first ranges, and the number of blocks.
     pub(super) fn report(&self) -> (Vec<DamagedRange>, u64) {
         let found = self.found();
-        (found.ranges.clone(), found.blocks)
+        (found.ranges.clone(), found.blocks.max(found.scanned.map_or(0, |(blocks, _)| blocks)))
     }
 
     pub(super) fn needs_review(&self, store: &Replica) -> bool {
@@ -56,9 +62,13 @@ impl Damage {
             // A placeholder in the log is found only once it is written.
             _ = store.wait_durable(last.index).await;
         }
-        for (lba, crc) in known {
-            if matches!(repair(store, directory, lba, crc).await, Ok(true)) {
-                store.forget_damage(lba, crc);
+        let is_full = known.len() == Replica::MAX_KNOWN_DAMAGE;
+        let retry = |(lba, crc)| async move { (lba, crc, repair(store, directory, lba, crc).await) };
+        let results: Vec<_> = stream::iter(known).map(retry).buffered(PARALLEL_REPAIRS).collect().await;
+        let mut repaired = Vec::new();
+        for (lba, crc, result) in results {
+            if matches!(result, Ok(true)) {
+                repaired.push((lba, crc));
                 continue;
             }
             remaining.push((lba, crc));
@@ -75,6 +85,23 @@ impl Damage {
             };
             DamagedRange { snapshot: run[0].0.map(name).unwrap_or_default(), lba: run[0].1, blocks: run.len() as u64 }
         });
-        *self.found() = Found { reviewed: Some((remaining, Instant::now())), ranges: ranges.collect(), blocks };
+        let scanned = if is_full { self.found().scanned } else { None };
+        *self.found() =
+            Found { reviewed: Some((remaining, Instant::now())), ranges: ranges.collect(), blocks, scanned };
+        // A full list is the only durable sign of further damage, so it stays full until a scan has ended.
+        let mut unlisted = Vec::new();
+        if is_full {
+            let is_due = scanned.is_none_or(|(_, at)| at.elapsed() >= RESCAN_EVERY)
+                || 8 * repaired.len() >= Replica::MAX_KNOWN_DAMAGE;
+            let scan = Scan { store, directory, leaving: &[] };
+            let result = if is_due { scan.all().await.ok() } else { None };
+            let mut found = self.found();
+            found.reviewed = Some((store.known_damage(), Instant::now()));
+            let Some(unreadable) = result else { return };
+            found.scanned = Some((unreadable.blocks, Instant::now()));
+            unlisted = unreadable.listed;
+        }
+        repaired.into_iter().for_each(|(lba, crc)| store.forget_damage(lba, crc));
+        unlisted.into_iter().for_each(|(lba, crc)| store.note_damage(lba, crc));
     }
 }

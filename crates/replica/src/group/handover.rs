@@ -1,4 +1,4 @@
-//! Leadership transfers: on request, off a slow pool, and off a pool that the target cannot use.
+//! Leadership transfers: on request, off a slow or failing pool, and off a pool that the target cannot use.
 //!
 //! The successor is elected without waiting for the lease, so the old leader must stop serving
 //! reads first. openraft's own transfer does not ensure that: the old leader keeps its role, and
@@ -20,6 +20,7 @@ use super::member::{CONTACT, Member};
 use super::metrics::group_view;
 use crate::model::codec::{log_id_to_wire, vote_to_wire};
 use crate::model::membership::{CAUGHT_UP, GroupView};
+use crate::model::reservation::SLOW_WRITE;
 use crate::model::settings::ELECTION_MAX_MS;
 use crate::model::slowness;
 use crate::model::types::Vote;
@@ -45,8 +46,10 @@ pub(crate) enum Error {
     Busy,
     #[error("replica {0} is not a voter with data, so it cannot lead")]
     CannotLead(ReplicaId),
-    #[error("the pool of replica {0} is slow, or the target recently made no progress through it")]
+    #[error("the pool of replica {0} is slow or has read errors, or the target recently made no progress through it")]
     Unfit(ReplicaId),
+    #[error("the writes wait for slow disks, and those of replica {0} are slow too")]
+    EquallySlow(ReplicaId),
     #[error(transparent)]
     Link(#[from] LinkError),
     #[error("replica {0} is not responding to the leader")]
@@ -66,6 +69,7 @@ pub(crate) enum Reason {
     /// respond.
     Requested,
     SlowPool,
+    ReadErrors,
     NoProgress,
 }
 
@@ -82,18 +86,42 @@ fn check_successor(view: &GroupView, to: ReplicaId) -> Result<PoolId, Error> {
     successor.map(|successor| successor.pool).ok_or(Error::CannotLead(to))
 }
 
-/// The voter that should take over because this leader's disks are slow, if any. Returning a voter
-/// counts as a move for the backoff.
-pub(super) fn choose_faster(member: &Member, own: DiskLatency) -> Option<ReplicaId> {
+/// Whether `to` may take over for this reason. Every transfer passes this test. Returns its pool.
+fn may_lead(member: &Member, group: &GroupView, to: ReplicaId, reason: Reason) -> Result<PoolId, Error> {
+    let (pool, directory) = (check_successor(group, to)?, member.directory());
+    let is_usable = !member.handover().is_shunned(pool) && !directory.condition(pool).fails_reads;
+    let is_fit = match reason {
+        Reason::Requested => is_usable && directory.slowness(pool) == Slowness::None,
+        Reason::SlowPool | Reason::ReadErrors => is_usable,
+        Reason::NoProgress if waits_for_equally_slow_disks(member, group, pool) => return Err(Error::EquallySlow(to)),
+        // Any leader is better than one that the target cannot use.
+        Reason::NoProgress => true,
+    };
+    if is_fit { Ok(pool) } else { Err(Error::Unfit(to)) }
+}
+
+/// Whether the target's commands have arrived, and would take as long on `pool`.
+fn waits_for_equally_slow_disks(member: &Member, group: &GroupView, pool: PoolId) -> bool {
+    let own = member.store().pool();
+    let theirs = member.directory().condition(pool).peak_write;
+    member.store().applied().is_some_and(|applied| applied.index < group.last)
+        && own.peak_latency().write.min(theirs) >= Some(SLOW_WRITE)
+        && slowness::compare(own.latency(), DiskLatency::new(theirs, None)) == Slowness::None
+}
+
+/// The voter that should take over because this leader's disks are slow or failing, if any. Returning a
+/// voter counts as a move for the backoff.
+pub(super) fn choose_better(member: &Member, own: DiskLatency, reason: Reason) -> Option<ReplicaId> {
     let (now, handover) = (Instant::now(), member.handover());
     let group = view(member, now.checked_sub(CONTACT)?).ok().filter(|_| handover.allows_move(now))?;
     let candidates = group.members.iter().filter_map(|(id, other)| {
         let is_ready = other.in_contact && other.matched.saturating_add(CAUGHT_UP) >= group.last;
-        let pool = check_successor(&group, *id).ok().filter(|pool| is_ready && !handover.is_shunned(*pool))?;
-        let their_latency = member.directory().link(pool).ok()?.health().report()?.latency();
-        let is_better = slowness::compare(own, their_latency) != Slowness::None
-            && slowness::compare(their_latency, own) == Slowness::None;
-        is_better.then(|| (member.directory().slowness(pool) != Slowness::None, their_latency.write, *id))
+        let pool = may_lead(member, &group, *id, reason).ok()?;
+        let report = member.directory().link(pool).ok()?.health().report()?;
+        let is_faster = slowness::compare(own, report.worst_latency()) != Slowness::None
+            && slowness::compare(report.latency(), own) == Slowness::None;
+        let is_better = is_ready && (is_faster || reason == Reason::ReadErrors);
+        is_better.then(|| (member.directory().slowness(pool) != Slowness::None, report.latency().write, *id))
     });
     let (.., successor) = candidates.min()?;
     handover.record_move(now);
@@ -107,11 +135,7 @@ pub(crate) async fn transfer(member: &Member, to: ReplicaId, reason: Reason) -> 
     if to == member.config().replica {
         return Ok(());
     }
-    let pool = check_successor(&before, to)?;
-    if reason == Reason::Requested && (handover.is_shunned(pool) || member.directory().slowness(pool) != Slowness::None)
-    {
-        return Err(Error::Unfit(to));
-    }
+    let pool = may_lead(member, &before, to, reason)?;
     let link = member.directory().link(pool)?;
     let _running = handover.try_begin().ok_or(Error::Busy)?;
     let _held = (reason != Reason::Requested).then(|| handover.hold_writes());

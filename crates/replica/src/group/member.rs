@@ -1,6 +1,7 @@
 //! One running member of a volume's Raft group: the Raft core, its storage and its background tasks.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -18,6 +19,8 @@ use openraft::type_config::alias::OneshotReceiverOf;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
+use super::acknowledged::Acknowledged;
+use super::audits::Audits;
 use super::compaction::{Signals, compact_log};
 use super::damage::Damage;
 use super::handover_state::HandoverState;
@@ -27,11 +30,11 @@ use super::quiet::Quiet;
 use super::recorder::Recorder;
 use super::verifier::Verifier;
 use super::write_pause::WritePause;
-use crate::model::codec::decode_vote;
+use crate::model::codec::{decode_vote, log_id_of};
 use crate::model::lag::ReplicationErrors;
 use crate::model::membership::{CAUGHT_UP, GroupView, MemberView, check_voters};
 use crate::model::settings;
-use crate::model::types::{Config, LeaderId, MemberNode, generation};
+use crate::model::types::{Config, LeaderId, LogId, MemberNode, generation};
 use crate::model::volume::Command;
 use crate::rebuild::delta::receive::Incoming;
 use crate::rebuild::delta::watch::Watch;
@@ -135,6 +138,11 @@ pub struct Member {
     escalation: Arc<Escalation>,
     handover: HandoverState,
     damage: Damage,
+    audits: Audits,
+    acknowledged: Acknowledged,
+    /// A survey has found a loss that no other voter can repair. Sessions read this without the pool's lock.
+    has_final_loss: AtomicBool,
+    last_at_start: Option<LogId>,
     digests: Digests,
     verifier: Verifier,
     recorder: Recorder,
@@ -158,13 +166,14 @@ impl Member {
     pub async fn start(pool: Pool, volume: VolumeId, directory: Directory) -> Result<Self, MemberError> {
         let (store, directory) = (pool.replica(volume)?, directory.for_group());
         let may_have_followed = store.hard_state().is_some();
+        let last_at_start = store.log_state().last.as_ref().map(log_id_of);
         let replica_config = store.config();
         let config: MemberConfig = postcard::from_bytes(&replica_config.user)?;
         let transfers = Transfers::default();
         let log = LogStore::new(store.clone()).beside(directory.clone());
         let purge = Arc::new(Notify::new());
-        let first = || config.members.iter().map(|(id, _)| *id).collect();
-        let cloned = store.began_as_clone().then(|| Cloned { first: first(), purge: purge.clone() });
+        let start = Cloned { first: config.members.iter().map(|(id, _)| *id).collect(), purge: purge.clone() };
+        let cloned = store.began_as_clone().then(|| start.clone());
         let network = Network::new(volume, directory.clone(), transfers.clone(), &log, cloned);
         let acks = network.answered();
         let errors = network.errors();
@@ -177,6 +186,7 @@ impl Member {
         let machine = StateMachine::open(store.clone()).await.map_err(|e| MemberError::Start(e.to_string()))?;
         let machine = machine.reporting_to(early.clone());
         let (view, digests) = (machine.view(), machine.digests());
+        let network = network.rebuilding_after_growth(start, view.clone());
         let mut settings = settings::config();
         Arc::make_mut(&mut settings).enable_elect = !is_witness;
         let raft = Raft::new(config.replica.0, settings, network, log, machine)
@@ -224,6 +234,10 @@ impl Member {
             escalation,
             handover,
             damage: Damage::default(),
+            audits: Audits::default(),
+            acknowledged: Acknowledged::default(),
+            has_final_loss: AtomicBool::new(false),
+            last_at_start,
             digests,
             verifier: Verifier::default(),
             recorder: Recorder::default(),
@@ -255,6 +269,7 @@ impl Member {
     /// Stops the member; the replica stays in the pool.
     pub async fn stop(&self) {
         self.background.abort();
+        self.audits.cancel();
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(volume = %self.volume, %error, "Raft member did not stop cleanly");
         }
@@ -337,6 +352,27 @@ impl Member {
 
     pub(super) fn transfers(&self) -> &Transfers {
         &self.transfers
+    }
+
+    pub(super) fn audits(&self) -> &Audits {
+        &self.audits
+    }
+
+    pub(crate) fn acknowledged(&self) -> &Acknowledged {
+        &self.acknowledged
+    }
+
+    pub(super) fn note_final_loss(&self) {
+        self.has_final_loss.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_final_loss(&self) -> bool {
+        self.has_final_loss.load(Ordering::Relaxed)
+    }
+
+    /// The end of the log when this member started.
+    pub(crate) fn last_at_start(&self) -> Option<LogId> {
+        self.last_at_start
     }
 
     pub(super) fn damage(&self) -> &Damage {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ballast_api::ReplicaId;
+use ballast_api::{ReplicaId, ReplicaRole};
 use openraft::{Instant, ServerState};
 
 use crate::model::membership::{GroupView, MemberView};
@@ -47,16 +47,20 @@ pub fn group_view(metrics: &openraft::RaftMetrics<Config>, since: tokio::time::I
 
 /// A member's role, as shown in the status.
 pub fn role(metrics: &openraft::RaftMetrics<Config>) -> &'static str {
+    role_of(metrics).as_str()
+}
+
+pub(crate) fn role_of(metrics: &openraft::RaftMetrics<Config>) -> ReplicaRole {
     // A stopped member is restarted promptly. `Members::failed` lists the members that keep
     // failing.
     if metrics.running_state.is_err() {
-        return "stopped";
+        return ReplicaRole::Stopped;
     }
     match metrics.state {
-        ServerState::Leader => "leader",
-        ServerState::Follower => "follower",
-        ServerState::Candidate => "candidate",
-        ServerState::Learner => "learner",
-        ServerState::Shutdown => "stopped",
+        ServerState::Leader => ReplicaRole::Leader,
+        ServerState::Follower => ReplicaRole::Follower,
+        ServerState::Candidate => ReplicaRole::Candidate,
+        ServerState::Learner => ReplicaRole::Learner,
+        ServerState::Shutdown => ReplicaRole::Stopped,
     }
 }

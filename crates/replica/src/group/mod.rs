@@ -1,5 +1,8 @@
 //! The members of Raft groups: their lifecycle, log compaction and disaster recovery.
 
+mod acknowledged;
+pub(crate) mod audit;
+mod audits;
 pub(crate) mod clock;
 mod compaction;
 mod damage;
@@ -13,8 +16,11 @@ pub mod owner;
 pub(crate) mod quiet;
 mod recorder;
 pub(crate) mod recovery;
+pub(crate) mod removal;
 pub(crate) mod rewind;
 pub mod salvage;
+mod scan;
+mod sizes;
 mod steward;
 mod verifier;
 pub(crate) mod verify;

@@ -19,7 +19,7 @@ use crate::model::codec::{
     decode_state, decode_vote, encode_state, log_id_from_wire, log_id_of, log_id_to_wire, vote_from_wire, vote_to_wire,
 };
 use crate::model::recovery::{Loss, Report, narrow};
-use crate::model::types::{LogId, StoredMembership, Vote};
+use crate::model::types::{LeaderId, LogId, StoredMembership, Vote};
 use crate::model::volume::VolumeState;
 use crate::storage::loss::{self, loss_of};
 use crate::transport::response;
@@ -50,12 +50,13 @@ pub(crate) fn respond(member: &Member) -> SurveyReply {
     }
 }
 
-/// Whether the group's only voter has lost flushed writes. No replica can repair that, so the
-/// volume stays closed until a salvage accepts the loss.
+/// Whether the group's only voter has lost flushed writes, or this leader lacks acknowledged ones. Raft
+/// cannot repair that, so the volume stays closed until a salvage.
 pub(crate) fn needs_salvage(member: &Member) -> bool {
     let own = member.config().replica.0;
-    member.store().lost_tail() == Some(LostTail::Flushed)
-        && member.raft().metrics().borrow_watched().membership_config.voter_ids().eq([own])
+    let is_alone = || member.raft().metrics().borrow_watched().membership_config.voter_ids().eq([own]);
+    (member.store().lost_tail() == Some(LostTail::Flushed) && is_alone())
+        || member.acknowledged().has_refused(member.leader_id())
 }
 
 /// Runs one survey, and records what it shows.
@@ -88,6 +89,7 @@ pub(super) async fn survey(member: &Member) {
             None => vec![voters.into_keys().collect()],
         };
         if stored == LostTail::Flushed && sets.iter().flatten().all(|id| *id == own) {
+            member.note_final_loss();
             return;
         }
         let reports = replies.iter().map(|(id, reply)| (*id, report(reply))).collect();
@@ -139,11 +141,19 @@ async fn survey_peer(member: &Member, to: u64, pool: PoolId) -> Option<SurveyRep
 /// and will not campaign in a term that it has used. Returns whether the adopted vote is durable.
 async fn adopt_highest_vote(member: &Member, replies: &[(u64, SurveyReply)]) -> bool {
     let leaders = replies.iter().filter_map(|(_, reply)| Some(vote_from_wire(reply.vote).ok()?.leader_id));
-    let is_adopted = |highest| stored_vote(member.store()).is_some_and(|vote| vote.leader_id >= highest);
-    let Some(highest) = leaders.max().filter(|highest| !is_adopted(*highest)) else { return true };
+    let Some(highest) = leaders.max() else { return true };
+    if has_adopted(member, highest).await {
+        return true;
+    }
     // A vote for itself would make it a candidate.
     let node = if highest.node_id == member.config().replica.0 { u64::MAX } else { highest.node_id };
     let mut request = VoteRequest::new(Vote::new(highest.term, node), last_log(member.store()));
     request.leadership_transfer = true;
-    member.raft().vote(request).await.is_ok() && is_adopted(highest)
+    member.raft().vote(request).await.is_ok() && has_adopted(member, highest).await
+}
+
+/// Both votes count, because the stored one may be a reservation that the running member has not reached.
+async fn has_adopted(member: &Member, leader: LeaderId) -> bool {
+    stored_vote(member.store()).is_some_and(|vote| vote.leader_id >= leader)
+        && member.raft().with_raft_state(move |state| state.vote_ref().leader_id >= leader).await.unwrap_or(false)
 }

@@ -56,6 +56,10 @@ pub(crate) async fn force_sole_member(store: &Replica, id: ReplicaId, generation
     let leader_id = LeaderId { term: u64::from(generation) << 32, node_id: id.0 };
     // The vote comes first: Raft requires that no entry is newer than it.
     store.save_hard_state(encode_vote(&Vote { leader_id, committed: true })).await?;
+    // From here on, the generation keeps the former members out.
+    if store.is_forked() {
+        store.clear_fork().await?;
+    }
     let log_id = LogId { leader_id, index: store.log_state().last.map_or(0, |last| last.index + 1) };
     let record = record_of(Entry::new(log_id, EntryPayload::Membership(membership)));
     let log = store.clone();

@@ -1,4 +1,4 @@
-//! The periodic work of a pool's members: probes, pacing, moving leaders off slow disks, surveys after
+//! The periodic work of a pool's members: probes, pacing, moving leaders off bad disks, surveys after
 //! a loss, reviews of damage, expiry of rewind history, and verification when a scrub starts.
 //!
 //! A round only starts jobs, at most one of each kind for each volume, so no peer can hold it up.
@@ -9,19 +9,21 @@ use std::time::SystemTime;
 
 use ballast_api::control::Slowness;
 use ballast_api::{PoolId, VolumeId};
-use ballast_pool::Pool;
+use ballast_pool::{DiskLatency, Pool};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::task::JoinHandle;
 
 use super::handover::{self, Reason};
 use super::member::Member;
-use super::{recovery, rewind, verify};
+use super::{recovery, rewind, sizes, verify};
 use crate::model::slowness;
 use crate::storage::loss::loss_of;
 use crate::transport::directory::Directory;
 
 /// Rounds between two probes.
 const PROBE_ROUNDS: u64 = 2;
+/// Rounds between two comparisons of snapshot sizes. After a start, the interval doubles up to this.
+const SIZE_ROUNDS: u64 = 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Job {
@@ -30,6 +32,7 @@ enum Job {
     Review(VolumeId),
     Move(VolumeId),
     Rewind(VolumeId),
+    Sizes(VolumeId),
     Verify,
 }
 
@@ -39,6 +42,8 @@ pub(super) struct Steward {
     jobs: BTreeMap<Job, JoinHandle<()>>,
     /// The start of the last scrub for which the volumes were verified.
     verified_for: Option<SystemTime>,
+    /// This pool's latency when the last probes were sent.
+    probed_latency: DiskLatency,
 }
 
 impl Drop for Steward {
@@ -54,7 +59,12 @@ fn last_scrub(pool: &Pool) -> Option<SystemTime> {
 
 impl Steward {
     pub(super) fn new(pool: &Pool) -> Self {
-        Self { rounds: 0, jobs: BTreeMap::new(), verified_for: pool.scrub_status().last.map(|last| last.started) }
+        Self {
+            rounds: 0,
+            probed_latency: DiskLatency::default(),
+            jobs: BTreeMap::new(),
+            verified_for: pool.scrub_status().last.map(|last| last.started),
+        }
     }
 
     pub(super) fn stop(&mut self) {
@@ -72,7 +82,12 @@ impl Steward {
             self.probe(pool, directory, members);
         }
         self.rounds += 1;
-        let slow = (directory.prober().slowness() != Slowness::None).then(|| pool.latency());
+        let reason_to_move = if directory.prober().condition().fails_reads {
+            Some(Reason::ReadErrors)
+        } else {
+            (directory.prober().slowness() != Slowness::None).then_some(Reason::SlowPool)
+        };
+        let compares_sizes = self.rounds.is_power_of_two() || self.rounds.is_multiple_of(SIZE_ROUNDS);
         for member in members {
             let volume = member.volume();
             member.update_pace();
@@ -90,12 +105,19 @@ impl Steward {
                 let member = member.clone();
                 self.start(Job::Rewind(volume), async move { rewind::maintain(&member).await });
             }
+            if compares_sizes && member.view().has_grown() {
+                let member = member.clone();
+                self.start(Job::Sizes(volume), async move { sizes::repair(member.store(), member.directory()).await });
+            }
             // A quiet group has nothing to gain.
-            if let Some(to) = slow.filter(|_| !member.is_quiet()).and_then(|own| handover::choose_faster(member, own)) {
+            if let Some(reason) = reason_to_move
+                && !member.is_quiet()
+                && let Some(to) = handover::choose_better(member, pool.latency(), reason)
+            {
                 let member = member.clone();
                 self.start(Job::Move(volume), async move {
-                    if let Err(error) = handover::transfer(&member, to, Reason::SlowPool).await {
-                        tracing::warn!(%volume, %error, "cannot move the leader off this slow pool");
+                    if let Err(error) = handover::transfer(&member, to, reason).await {
+                        tracing::warn!(%volume, %error, ?reason, "cannot move the leader off this pool");
                     }
                 });
             }
@@ -123,16 +145,19 @@ impl Steward {
         }
         peers.remove(&pool.id());
         let links: Vec<_> = peers.into_iter().filter_map(|peer| Some((peer, directory.link(peer).ok()?))).collect();
-        let (own, was) = (pool.latency(), directory.prober().slowness());
+        let (latency, was) = (pool.latency(), directory.prober().slowness());
+        // The peers' reports are one probe old, so a slowdown of every disk shows here first.
+        let before = std::mem::replace(&mut self.probed_latency, latency);
+        let own = DiskLatency::new(latency.write.min(before.write), latency.read.min(before.read));
         let best = links.iter().filter_map(|(_, link)| link.health().round_trip()).min();
         for (peer, link) in links {
             {
                 let mut health = link.health();
                 let is_slow = slowness::is_slow_link(health.round_trip(), best);
                 health.observe_link(is_slow);
-                directory
-                    .prober()
-                    .observe(health.report().map_or(Slowness::None, |other| slowness::compare(own, other.latency())));
+                directory.prober().observe(
+                    health.report().map_or(Slowness::None, |other| slowness::compare(own, other.worst_latency())),
+                );
             }
             self.start(Job::Probe(peer), async move { link.probe().await });
         }

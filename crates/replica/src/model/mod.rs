@@ -7,7 +7,9 @@ pub mod membership;
 pub(crate) mod pacing;
 #[cfg(feature = "sim")]
 pub mod planted;
+pub(crate) mod read_errors;
 pub(crate) mod recovery;
+pub(crate) mod reservation;
 pub(crate) mod retention;
 pub(crate) mod rewind;
 pub(crate) mod settings;

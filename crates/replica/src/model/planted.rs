@@ -19,7 +19,55 @@ pub enum Bug {
     UnnoticedReversion,
 }
 
+/// A protection that the simulator can turn off, to show that it needs it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Safeguard {
+    /// Replicas check the receipts of targets.
+    Receipts,
+    /// A replica is removed only after an audit.
+    Audit,
+    /// A forked replica is kept.
+    KeptFork,
+    /// Slow disks reserve terms.
+    ReservedTerms,
+}
+
+impl Safeguard {
+    /// Turns it off for this thread.
+    pub fn disable(self) {
+        DISABLED.set(DISABLED.get() | 1 << self as u8);
+    }
+
+    pub(crate) fn is_disabled(self) -> bool {
+        DISABLED.get() & 1 << self as u8 != 0
+    }
+}
+
+/// A rare path. A test that pins a seed checks that the seed still reaches it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RarePath {
+    /// A replication stream asked for entries that were purged meanwhile.
+    StreamOutlivedPurge,
+    /// An uncommitted entry was sent with a placeholder.
+    SentDamagedEntry,
+}
+
+impl RarePath {
+    pub(crate) fn reach(self) {
+        REACHED.set(REACHED.get() | 1 << self as u8);
+    }
+
+    /// Whether this thread has taken it.
+    pub fn was_reached(self) -> bool {
+        REACHED.get() & 1 << self as u8 != 0
+    }
+}
+
 thread_local! {
+    static REACHED: Cell<u8> = const { Cell::new(0) };
+    static DISABLED: Cell<u8> = const { Cell::new(0) };
     static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
 }
 

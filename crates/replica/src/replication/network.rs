@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ballast_api::replica::peer_request::Op;
-use ballast_api::{PoolId, ReplicaId, VolumeId, replica as wire};
+use ballast_api::{Lba, PoolId, ReplicaId, VolumeId, replica as wire};
 use ballast_pool::Replica;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
@@ -28,10 +28,12 @@ use super::pipeline::{
 use super::witness::Feed;
 use crate::model::codec::{log_id_to_wire, vote_to_wire};
 use crate::model::lag::ReplicationErrors;
+use crate::model::recovery::Loss;
 use crate::model::types::{Config, MemberNode};
 use crate::rebuild::transfers::Transfers;
 use crate::storage::log_store::LogStore;
 use crate::storage::loss::loss_of;
+use crate::storage::state_machine::VolumeView;
 use crate::transport::directory::Directory;
 use crate::transport::link::{Link, LinkError};
 use crate::transport::response;
@@ -49,6 +51,8 @@ pub struct Network {
     witness: Arc<Feed>,
     escalation: Arc<Escalation>,
     cloned: Option<Cloned>,
+    /// See [`Network::rebuilding_after_growth`].
+    growth: Option<(Cloned, Arc<VolumeView>)>,
     purging: watch::Sender<Purge>,
     unreadable: watch::Receiver<u64>,
     store: Replica,
@@ -88,12 +92,25 @@ impl Network {
             witness: Arc::default(),
             escalation: Arc::default(),
             cloned,
+            growth: None,
             purging,
             unreadable,
             store: log.replica().clone(),
             pacer: Arc::default(),
             is_muted: Arc::default(),
         }
+    }
+
+    /// Treats a volume that has grown like a clone. Its log lacks the initial size, so a new member that
+    /// replayed it would give the early snapshots the current size.
+    pub(crate) fn rebuilding_after_growth(self, start: Cloned, view: Arc<VolumeView>) -> Self {
+        Self { growth: Some((start, view)), ..self }
+    }
+
+    /// `Some` if member `to` cannot be filled from the start of the log.
+    fn incomplete_log(&self, to: ReplicaId) -> Option<&Cloned> {
+        let grown = self.growth.as_ref().filter(|(_, view)| view.has_grown() && !to.is_witness());
+        self.cloned.as_ref().or(grown.map(|(start, _)| start)).filter(|start| !start.first.contains(&to))
     }
 
     pub(crate) fn pacer(&self) -> Arc<Pacer> {
@@ -136,7 +153,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 struct NoConnection(ReplicaId);
 
 #[derive(Debug, thiserror::Error)]
-#[error("the volume is a clone; replica {0} will be rebuilt once the first log entries are purged")]
+#[error("the volume is a clone or has grown; replica {0} will be rebuilt once the first log entries are purged")]
 struct NeedsRebuild(ReplicaId);
 
 #[derive(Debug, thiserror::Error)]
@@ -145,6 +162,8 @@ enum Withheld {
     Campaign,
     #[error("this leader is giving way to another")]
     Muted,
+    #[error("this leader has lost part of its log, and is about to step down")]
+    Reverted,
 }
 
 impl From<Withheld> for RPCError<Config> {
@@ -163,6 +182,7 @@ impl RaftNetworkFactory<Config> for Network {
             pool: node.pool,
             heartbeat: false,
             has_checkpointed: false,
+            obstacle: None,
         }
     }
 
@@ -173,6 +193,7 @@ impl RaftNetworkFactory<Config> for Network {
             pool: node.pool,
             heartbeat: true,
             has_checkpointed: false,
+            obstacle: None,
         }
     }
 }
@@ -185,6 +206,8 @@ pub struct Client {
     heartbeat: bool,
     /// The last attempt to rebuild only made a checkpoint.
     has_checkpointed: bool,
+    /// The address and CRC of the block that stopped the last attempt to rebuild.
+    obstacle: Option<(Lba, u32)>,
 }
 
 impl Client {
@@ -194,6 +217,11 @@ impl Client {
 
     fn check_not_muted(&self) -> Result<(), Withheld> {
         if self.network.is_muted.load(Ordering::Relaxed) { Err(Withheld::Muted) } else { Ok(()) }
+    }
+
+    /// Call this after connecting, because the probe of a new connection may reveal the loss.
+    fn check_not_reverted(&self) -> Result<(), Withheld> {
+        if loss_of(&self.network.store) == Some(Loss::Unknown) { Err(Withheld::Reverted) } else { Ok(()) }
     }
 
     async fn request_vote(&self, op: Op) -> Result<VoteResponse<Config>, RPCError<Config>> {
@@ -250,9 +278,7 @@ impl NetStreamAppend<Config> for Client {
             let Some(first) = first else { return Ok(stream::empty().boxed()) };
             self.check_not_muted()?;
             let is_first = first.prev_log_id.is_none() && !first.entries.is_empty();
-            if is_first
-                && let Some(cloned) = self.network.cloned.as_ref().filter(|cloned| !cloned.first.contains(&self.to))
-            {
+            if is_first && let Some(cloned) = self.network.incomplete_log(self.to) {
                 cloned.purge.notify_one();
                 return Err(RPCError::Unreachable(Unreachable::new(&NeedsRebuild(self.to))));
             }
@@ -262,6 +288,7 @@ impl NetStreamAppend<Config> for Client {
             let opened = tokio::time::timeout(OPEN_TIMEOUT, link.open_stream(self.network.volume, self.to)).await;
             let opened = opened.map_err(|_| RPCError::Unreachable(Unreachable::new(&NoConnection(self.to))))?;
             let (sender, receiver) = opened.map_err(rpc_error)?;
+            self.check_not_reverted()?;
             let network = &self.network;
             Ok(pipeline::responses(Parts {
                 volume: network.volume,

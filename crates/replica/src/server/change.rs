@@ -20,6 +20,7 @@ use tonic::{Code, Status};
 use crate::group::handover::{self, Reason};
 use crate::group::member::{CONTACT, Member};
 use crate::group::metrics::group_view;
+use crate::group::removal::Removal;
 use crate::model::membership::{GroupView, Plan, Refusal, check_voters};
 use crate::model::types::{Config, LogId, MemberNode};
 
@@ -81,24 +82,20 @@ async fn check_rewind_support(member: &Member, pool: PoolId) -> Result<(), Statu
 /// Replaces the set of voters.
 pub(super) async fn change_voters(member: &Member, voters: BTreeSet<ReplicaId>) -> Result<(), Status> {
     check_voters(&voters).map_err(|error| Status::invalid_argument(error.to_string()))?;
-    // A member that just died still has a recent acknowledgement, so send a new heartbeat to all.
-    let since = Instant::now();
-    _ = member.raft().trigger().heartbeat().await;
-    let mut metrics = member.raft().metrics();
-    let (view, at) = loop {
-        let (view, at) = leaders_view(member, since)?;
-        match view.change_voters(&voters) {
-            Err(Refusal::Silent(_) | Refusal::NoMajority { .. }) if since.elapsed() < CONTACT => {
-                if let Ok(Err(_)) = timeout_at(since + CONTACT, metrics.changed()).await {
-                    return Err(stopped());
-                }
-            }
-            plan => match decide(plan)? {
-                Plan::Nothing => return Ok(()),
-                Plan::Propose => break (view, at),
-            },
-        }
-    };
+    let Some((mut view, at)) = validate_voters(member, &voters).await? else { return Ok(()) };
+    // A replica that cannot be asked for its blocks leaves at once. It is deleted only after an audit.
+    let directory = member.directory();
+    let pools =
+        |ids: &BTreeSet<ReplicaId>| ids.iter().filter_map(|id| Some((*id, view.members.get(id)?.pool))).collect();
+    let mut leaving: Vec<_> = pools(&(&view.voters - &voters));
+    leaving.retain(|(id, pool)| !id.is_witness() && !directory.is_silent(*pool));
+    if !leaving.is_empty() && !view.joint {
+        let (store, keepers) = (member.store(), pools(&voters));
+        Removal { store, member: Some(member), directory, is_suspected: false, leaving, keepers }.prove().await?;
+        // A member may have failed meanwhile. The precondition `at` covers a change of membership.
+        let Some((current, _)) = validate_voters(member, &voters).await? else { return Ok(()) };
+        view = current;
+    }
     // A new joint configuration would leave this leader out before it could finish that. So it finishes
     // the interrupted change instead, and its successor makes the new one.
     let own = member.config().replica;
@@ -107,6 +104,28 @@ pub(super) async fn change_voters(member: &Member, voters: BTreeSet<ReplicaId>) 
     // Outgoing voters leave the group. As learners they would receive the log indefinitely.
     propose(member, Change::ReplaceAllVoters(voters.into_iter().map(|id| id.0).collect()), false, at).await?;
     if hands_over { Err(not_leader(member, None)) } else { Ok(()) }
+}
+
+/// The view in which the group can change to `voters`; `None` if it has them already.
+async fn validate_voters(
+    member: &Member,
+    voters: &BTreeSet<ReplicaId>,
+) -> Result<Option<(GroupView, Option<LogId>)>, Status> {
+    // A member that just died still has a recent acknowledgement, so send a new heartbeat to all.
+    let since = Instant::now();
+    _ = member.raft().trigger().heartbeat().await;
+    let mut metrics = member.raft().metrics();
+    loop {
+        let (view, at) = leaders_view(member, since)?;
+        match view.change_voters(voters) {
+            Err(Refusal::Silent(_) | Refusal::NoMajority { .. }) if since.elapsed() < CONTACT => {
+                if let Ok(Err(_)) = timeout_at(since + CONTACT, metrics.changed()).await {
+                    return Err(stopped());
+                }
+            }
+            plan => return Ok((decide(plan)? == Plan::Propose).then_some((view, at))),
+        }
+    }
 }
 
 /// Removes a learner.

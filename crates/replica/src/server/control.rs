@@ -7,15 +7,17 @@ use ballast_api::control::pool_recovery_server::PoolRecovery;
 use ballast_api::control::{
     AddDevicesRequest, AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, Empty, FormGroupRequest,
     GrowVolumeRequest, Member as WireMember, NewDevice, PauseRequest, PeerTable, PoolStatus, RemoveLearnerRequest,
-    ReplicaStatus, RewindWindowRequest, SalvageRequest, ScrubRequest, ScrubStatus, SnapshotAtRequest, SnapshotRef,
-    SnapshotRequest, SnapshotUsageReply, TakePausedRequest, TransferLeadershipRequest, Verification, VolumeRef,
+    ReplicaStatus, RetireReplicaRequest, RewindWindowRequest, SalvageRequest, ScrubRequest, ScrubStatus,
+    SnapshotAtRequest, SnapshotRef, SnapshotRequest, SnapshotUsageReply, TakePausedRequest, TransferLeadershipRequest,
+    Verification, VolumeRef,
 };
-use ballast_api::{BlockCount, PoolId, ReplicaId, VolumeId};
+use ballast_api::{BlockCount, PoolId, ReplicaId, ReplicaRole, VolumeId};
 use ballast_pool::{DeviceConfig, PoolError};
 use tonic::{Request, Response, Status};
 
+use super::rebuild::detached;
 use super::status::{device_status, replica_status, wire_peer};
-use super::{change, group_snapshot, grow, integrity, rewind, scrub, snapshots};
+use super::{change, group_snapshot, grow, integrity, retire, rewind, scrub, snapshots};
 use crate::group::handover::Reason;
 use crate::group::member::{Member, MemberConfig, MemberError};
 use crate::group::members::{Members, Only};
@@ -137,6 +139,15 @@ impl PoolControl for ControlService {
         let only = Only { replica, unused: request.unused };
         self.members.delete(volume_id(&request.volume)?, only).await.map_err(status_of)?;
         Ok(Response::new(Empty {}))
+    }
+
+    async fn retire_replica(&self, request: Request<RetireReplicaRequest>) -> Result<Response<Empty>, Status> {
+        let request = request.into_inner();
+        let replica = request.replica.ok_or_else(|| Status::invalid_argument("the replica is missing"))?;
+        self.check_pool(&replica.pool)?;
+        let (members, volume, keepers) = (self.members.clone(), volume_id(&replica.volume)?, group(request.keepers)?);
+        let expected = (replica.replica != 0).then_some(ReplicaId(replica.replica));
+        detached(async move { retire::retire(&members, volume, expected, keepers).await.map(|()| Empty {}) }).await
     }
 
     async fn add_learner(&self, request: Request<AddLearnerRequest>) -> Result<Response<Empty>, Status> {
@@ -274,7 +285,7 @@ impl PoolControl for ControlService {
         replicas.iter_mut().flat_map(|replica| &mut replica.origin).for_each(|origin| self.name_origin(origin));
         replicas.extend(failed.into_iter().map(|(volume, why)| ReplicaStatus {
             volume: volume.to_bytes(),
-            role: "failed".to_owned(),
+            role: ReplicaRole::Failed.as_str().to_owned(),
             detail: why,
             ..ReplicaStatus::default()
         }));

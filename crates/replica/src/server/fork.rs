@@ -1,19 +1,82 @@
 //! Detects a leader whose log contradicts what this replica has applied.
 //!
 //! Raft rules that out, so openraft does not check. It happens if a reverted disk helped to elect the
-//! leader while every pool that could have exposed it was down.
+//! leader while every pool that could have exposed it was down. This replica may then have the only copy of
+//! acknowledged writes, so it is marked as forked and accepts no further change.
 
-use ballast_pool::Replica;
+use ballast_api::{PoolId, protocol};
+use openraft::EntryPayload::Normal;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::entry::RaftEntry;
 use openraft::raft::AppendEntriesRequest;
 
 use crate::group::member::Member;
-use crate::model::codec::log_id_of;
-use crate::model::types::{Config, LogId};
+use crate::model::codec::{entry_of, log_id_of, mark_of};
+use crate::model::types::{Config, Entry, LeaderId, LogId};
+use crate::model::volume::Command;
 
-/// The last entry that the replica has applied.
-pub(super) fn applied(store: &Replica) -> Option<LogId> {
-    store.applied().as_ref().map(log_id_of)
+pub(super) const NOT_PROBED: &str = "this pool has not heard from the replica's other pools yet; retry";
+
+fn voter_pools(member: &Member) -> Vec<PoolId> {
+    let stored = member.raft().metrics().borrow_watched().membership_config.clone();
+    stored.voter_ids().filter_map(|id| Some(stored.membership().get_node(&id)?.pool)).collect()
+}
+
+/// Whether [`is_majority_reverted`] can be trusted, because each voter's pool has responded to a probe or
+/// failed to.
+pub(super) fn has_probed_voters(member: &Member) -> bool {
+    let others = voter_pools(member).into_iter().filter(|pool| *pool != member.store().pool().id());
+    others.filter_map(|pool| member.directory().link(pool).ok()).all(|link| {
+        let health = link.health();
+        health.is_silent()
+            || health.report().is_some()
+            || link.protocol().is_some_and(|version| version < protocol::INTEGRITY)
+    })
+}
+
+/// Whether a majority of the voters, without this one, has recently found its disks reverted. Raft's
+/// guarantees then do not hold.
+pub(super) fn is_majority_reverted(member: &Member) -> bool {
+    let (directory, pools) = (member.directory(), voter_pools(member));
+    let reverted = pools.iter().filter(|pool| directory.condition(**pool).was_reverted).count();
+    2 * reverted > pools.len() && !directory.prober().was_reverted()
+}
+
+/// The last entry that no leader may replace.
+pub(super) fn protected(member: &Member) -> Option<LogId> {
+    let applied = member.store().applied().as_ref().map(log_id_of);
+    let is_unapplied = |id: &LogId| Some(*id) > applied && member.store().log_mark(id.index) == Some(mark_of(id));
+    // A member does not know which of its last entries were acknowledged before it stopped.
+    let tail = member.last_at_start().filter(|id| is_unapplied(id) && is_majority_reverted(member));
+    applied.max(tail).max(member.acknowledged().entry().filter(is_unapplied))
+}
+
+/// Whether a rebuild from `leader` could overwrite writes that it lacks. Its log no longer reaches back far
+/// enough to compare. The replica is then marked as forked.
+pub(super) async fn refuses_rebuild(member: &Member, leader: LeaderId) -> bool {
+    let Some(own) = protected(member) else { return false };
+    let has_nothing_to_lose = member.config().replica.is_witness() || member.store().is_rebuilding();
+    if has_nothing_to_lose || leader <= own.leader_id || !is_majority_reverted(member) {
+        return false;
+    }
+    mark(member, own).await;
+    true
+}
+
+async fn mark(member: &Member, own: LogId) {
+    let store = member.store();
+    if store.has_diverged() {
+        return;
+    }
+    tracing::error!(
+        volume = %member.volume(), entry = %own,
+        "the leader lacks writes that were acknowledged, probably because a disk was reverted; check the data"
+    );
+    let is_kept = !member.config().replica.is_witness();
+    #[cfg(feature = "sim")]
+    let is_kept = is_kept && !crate::model::planted::Safeguard::KeptFork.is_disabled();
+    // A failure has faulted the pool.
+    _ = if is_kept { store.mark_forked().await } else { store.mark_diverged(own.index.max(1)).await };
 }
 
 /// Whether no log can hold both entries.
@@ -22,28 +85,38 @@ fn contradicts(entry: &LogId, applied: &LogId) -> bool {
         && (entry.leader_id > applied.leader_id || (entry.index == applied.index && entry != applied))
 }
 
+/// Whether this replica has another command with the log id of `entry`. Reverted pools have forgotten
+/// their votes, so they can elect the same leader in the same term again.
+fn reuses_id(member: &Member, entry: &Entry) -> bool {
+    let id = entry.log_id;
+    let stored = member.store().records_without_payload(id.index..id.index + 1, 1).pop();
+    let stored = stored.and_then(|record| entry_of(record).ok()).filter(|stored| stored.log_id == id);
+    match (stored.as_ref().map(|stored| &stored.payload), &entry.payload) {
+        (
+            Some(Normal(Command::Write { lba: own_lba, crcs: own_crcs, .. })),
+            Normal(Command::Write { lba, crcs, .. }),
+        ) => (own_lba, own_crcs) != (lba, crcs),
+        (Some(Normal(own)), Normal(sent)) => own != sent,
+        _ => false,
+    }
+}
+
 /// Whether `request` shows that the logs have forked at or before `applied`. The replica is then marked
-/// as diverged.
+/// as forked.
 pub(super) async fn is_forked(member: &Member, request: &AppendEntriesRequest<Config>, applied: Option<LogId>) -> bool {
     let Some(applied) = applied else { return false };
     let entries = request.prev_log_id.into_iter().chain(request.entries.iter().map(RaftEntry::log_id));
-    let Some(entry) =
-        entries.take_while(|entry| entry.index <= applied.index).find(|entry| contradicts(entry, &applied))
-    else {
+    let mut repeated = request.entries.iter().take_while(|entry| entry.log_id.index <= applied.index);
+    let differs = entries.take_while(|entry| entry.index <= applied.index).any(|entry| contradicts(&entry, &applied))
+        || (!member.config().replica.is_witness() && repeated.any(|entry| reuses_id(member, entry)));
+    if !differs {
         return false;
-    };
+    }
     // A deposed leader may have entries that were never committed.
     let sender = request.vote.leader_id;
     if !member.raft().with_raft_state(move |state| sender >= state.vote_ref().leader_id).await.unwrap_or(false) {
         return false;
     }
-    if !member.store().has_diverged() {
-        tracing::error!(
-            volume = %member.volume(), %entry, %applied,
-            "the leader lacks writes that were acknowledged, probably because a disk was reverted; check the data"
-        );
-        // A failure has faulted the pool.
-        _ = member.store().mark_diverged(entry.index).await;
-    }
+    mark(member, applied).await;
     true
 }

@@ -46,10 +46,20 @@ impl Integrity for IntegrityService {
     async fn read_version(&self, request: Request<VersionRequest>) -> Result<Response<VersionReply>, Status> {
         let VersionRequest { volume, version } = request.into_inner();
         let version = BlockVersion::decode(&version).ok_or_else(|| Status::invalid_argument("malformed version"))?;
-        let copy = self.member(&volume, 0)?.store().copy_of_version(version).await;
-        let copy = copy.map_err(|error| Status::data_loss(error.to_string()))?;
-        let payload = copy.ok_or_else(|| Status::not_found("no intact copy of this version"))?;
-        Ok(Response::new(VersionReply { payload }))
+        let volume = VolumeId::from_slice(&volume).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        // From the pool, because a replica whose member has failed may still have the block.
+        let failed = |error: PoolError| match error {
+            PoolError::UnknownReplica { .. } | PoolError::OutOfRange { .. } => Status::not_found(error.to_string()),
+            _ => Status::data_loss(error.to_string()),
+        };
+        let store = self.0.pool().replica(volume).map_err(failed)?;
+        match store.copy_of_version(version.clone()).await.map_err(failed)? {
+            Some(payload) => Ok(Response::new(VersionReply { payload })),
+            None if store.lacks_version(version).await.map_err(failed)? => {
+                Err(Status::not_found("no intact copy of this version"))
+            }
+            None => Err(Status::unavailable("a possible copy of this version cannot be read or identified")),
+        }
     }
 
     async fn survey(&self, request: Request<SurveyRequest>) -> Result<Response<SurveyReply>, Status> {
@@ -84,7 +94,10 @@ impl Integrity for IntegrityService {
 
     async fn digest(&self, request: Request<DigestRequest>) -> Result<Response<DigestReply>, Status> {
         let DigestRequest { volume, to, index } = request.into_inner();
-        Ok(Response::new(match self.member(&volume, to)?.digest(index) {
+        let member = self.member(&volume, to)?;
+        Ok(Response::new(match member.digest(index) {
+            // It will never reach the entry.
+            _ if member.store().is_forked() => DigestReply::default(),
             Digest::Pending => DigestReply { pending: true, digest: None },
             Digest::Done(digest) => DigestReply { pending: false, digest: Some(digest) },
             Digest::Missing => DigestReply::default(),

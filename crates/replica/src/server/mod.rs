@@ -3,6 +3,7 @@
 mod admission;
 pub mod change;
 pub mod control;
+mod copies;
 pub mod data;
 pub mod departure;
 mod detour;
@@ -16,6 +17,7 @@ pub mod peer;
 pub mod process;
 mod proposal;
 mod rebuild;
+mod retire;
 mod rewind;
 mod scrub;
 mod session;

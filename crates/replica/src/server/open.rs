@@ -14,19 +14,27 @@ use std::sync::Arc;
 use ballast_api::replica::failure::Code;
 use ballast_api::replica::volume_request::Op;
 use ballast_api::replica::volume_response::Result as Reply;
-use ballast_api::replica::{Failure, Open, OwnerReply, VolumeRequest, VolumeResponse};
+use ballast_api::replica::{Failure, Open, OwnerReply, Receipt, VolumeRequest, VolumeResponse};
 use ballast_api::{Epoch, TargetId, VolumeId};
 use futures_util::{Stream, StreamExt};
 use tokio::sync::mpsc;
 
-use super::failure::{failure, redirect_to_leader};
+use super::failure::{failure, not_leader, redirect_to_leader};
 use super::proposal::propose;
 use super::status::NEEDS_SALVAGE;
 use crate::group::member::Member;
 use crate::group::members::Members;
 use crate::group::owner::OwnerStream;
 use crate::group::recovery::needs_salvage;
+use crate::model::codec::log_id_from_wire;
 use crate::model::volume::Command;
+
+/// A stream that has opened its volume.
+pub(super) struct Session {
+    pub(super) member: Arc<Member>,
+    pub(super) owner: OwnerStream,
+    pub(super) wants_receipts: bool,
+}
 
 /// Handles the requests of a new stream until one opens the volume; `None` if the target
 /// disconnects first.
@@ -34,14 +42,19 @@ pub(super) async fn open<S>(
     members: &Members,
     requests: &mut S,
     out: &mpsc::Sender<Result<VolumeResponse, tonic::Status>>,
-) -> Option<(Arc<Member>, OwnerStream)>
+) -> Option<Session>
 where
     S: Stream<Item = Result<VolumeRequest, tonic::Status>> + Unpin,
 {
+    let mut receipt = None;
     loop {
         let request = requests.next().await?.ok()?;
+        if let Some(presented) = Receipt::from_request(&request) {
+            receipt = Some(presented);
+            continue;
+        }
         let handled = tokio::select! {
-            handled = handle(members, request) => handled,
+            handled = handle(members, request, receipt) => handled,
             // Without a majority there is no response.
             () = out.closed() => return None,
         };
@@ -53,7 +66,11 @@ where
     }
 }
 
-async fn handle(members: &Members, request: VolumeRequest) -> (VolumeResponse, Option<(Arc<Member>, OwnerStream)>) {
+async fn handle(
+    members: &Members,
+    request: VolumeRequest,
+    receipt: Option<Receipt>,
+) -> (VolumeResponse, Option<Session>) {
     let id = request.id;
     let Some(Op::Open(open)) = request.op else {
         return (failure(id, Code::Internal, "the first request of a stream must open the volume"), None);
@@ -66,6 +83,20 @@ async fn handle(members: &Members, request: VolumeRequest) -> (VolumeResponse, O
         Ok(target) => target,
         Err(error) => return (failure(id, Code::Internal, error), None),
     };
+    if let Some(entry) = receipt.and_then(|receipt| receipt.committed) {
+        member.acknowledged().raise(log_id_from_wire(entry));
+    }
+    if !needs_salvage(&member) && member.acknowledged().missing_from(member.store()).is_some() {
+        // A follower or a deposed leader may lack the entry without harm.
+        if !member.confirm_leadership().await {
+            return (not_leader(id, &member), None);
+        }
+        // It may have caught up and been elected meanwhile.
+        if let Some(entry) = member.acknowledged().missing_from(member.store()) {
+            tracing::error!(volume = %member.volume(), %entry, "this leader lacks an acknowledged write, and serves no I/O");
+            member.acknowledged().refuse(member.leader_id());
+        }
+    }
     if needs_salvage(&member) {
         return (failure(id, Code::Unavailable, NEEDS_SALVAGE), None);
     }
@@ -77,7 +108,7 @@ async fn handle(members: &Members, request: VolumeRequest) -> (VolumeResponse, O
         Some(Reply::Opened(opened)) => Some(member.owner().opened(Epoch(opened.epoch), open.portal)),
         _ => None,
     };
-    (response, owner.map(|owner| (member, owner)))
+    (response, owner.map(|owner| Session { member, owner, wants_receipts: receipt.is_some() }))
 }
 
 fn find(members: &Members, volume: &[u8]) -> Result<Arc<Member>, Failure> {

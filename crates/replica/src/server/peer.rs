@@ -65,6 +65,8 @@ pub(crate) enum Refusal {
     Recovering,
     #[error("this replica has applied entries that the leader lacks")]
     Forked,
+    #[error("the candidate lacks a write that was acknowledged to the target")]
+    LacksAcknowledged,
     #[error("malformed probe")]
     Probe,
     #[error("a witness cannot lead")]
@@ -163,11 +165,12 @@ pub(crate) fn member(members: &Members, volume: &[u8], to: ReplicaId) -> Result<
     }
 }
 
-/// Refuses a sender from before the latest salvage. Refuses all senders while the member's loss is
-/// unknown.
+/// Refuses a sender from before the latest salvage. Refuses all senders while the member is forked,
+/// or its loss is unknown.
 pub(crate) fn check_generation(member: &Member, sender: Option<RaftVote>) -> Result<(), Refusal> {
     match sender {
         Some(vote) if generation(vote.term) < member.generation() => Err(Refusal::Salvaged),
+        _ if member.store().is_forked() => Err(Refusal::Forked),
         _ if loss_of(member.store()) == Some(Loss::Unknown) => Err(Refusal::Recovering),
         _ => Ok(()),
     }
@@ -199,7 +202,7 @@ async fn append_all(member: &Member, reply: &Reply, mut appends: mpsc::Receiver<
     let feeder = async {
         // Moved here, so that it is dropped however the feeder ends.
         let feed = feed;
-        let (mut checked, applied) = (None, fork::applied(member.store()));
+        let (mut checked, applied) = (None, fork::protected(member));
         while let Some(append) = appends.recv().await {
             if append.vote != checked {
                 check_generation(member, append.vote)?;
@@ -342,6 +345,11 @@ async fn serve_single(members: &Members, reply: &Reply, op: Op) -> Result<Vec<u8
     if !loss_of(member.store()).is_none_or(is_allowed) {
         return Err(Refusal::Recovering);
     }
+    if let Op::Vote(vote) | Op::PreVote(vote) = &op
+        && member.acknowledged().withholds_vote(member.store(), vote.last_log.map(log_id_from_wire))
+    {
+        return Err(Refusal::LacksAcknowledged);
+    }
     let raft = member.raft();
     let stopped = |error: String| Refusal::Stopped(error);
     match op {
@@ -377,7 +385,7 @@ async fn heartbeat(
     member: &Member,
     request: AppendEntriesRequest<Config>,
 ) -> Result<StreamAppendResult<Config>, Refusal> {
-    if fork::is_forked(member, &request, fork::applied(member.store())).await {
+    if fork::is_forked(member, &request, fork::protected(member)).await {
         return Err(Refusal::Forked);
     }
     let (raft, vote, prev) = (member.raft(), request.vote, request.prev_log_id);

@@ -11,6 +11,7 @@ use std::time::Duration;
 use ballast_api::PoolId;
 use ballast_api::control::pool_control_server::PoolControlServer;
 use ballast_api::control::pool_recovery_server::PoolRecoveryServer;
+use ballast_api::replica::copies_server::CopiesServer;
 use ballast_api::replica::detour_server::DetourServer;
 use ballast_api::replica::integrity_server::IntegrityServer;
 use ballast_api::replica::rebuild_server::RebuildServer;
@@ -25,6 +26,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::health_reporter;
 
 use super::control::ControlService;
+use super::copies::CopiesService;
 use super::data::DataService;
 use super::detour::DetourService;
 use super::integrity::IntegrityService;
@@ -111,6 +113,7 @@ pub fn router(
         .add_service(InterceptedService::new(snapshots, only(&[Role::Target])))
         .add_service(InterceptedService::new(rebuild, only(&[Role::Pool])))
         .add_service(IntegrityServer::with_interceptor(IntegrityService(members.clone()), only(&[Role::Pool])))
+        .add_service(CopiesServer::with_interceptor(CopiesService(members.clone()), only(&[Role::Pool])))
         .add_service(DetourServer::with_interceptor(DetourService(members.clone()), only(&[Role::Target])))
         .add_service(PoolRecoveryServer::with_interceptor(control(), only(&[Role::Control])))
         .add_service(PoolControlServer::with_interceptor(control(), only(&[Role::Control])))

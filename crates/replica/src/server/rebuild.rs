@@ -9,9 +9,11 @@ use ballast_api::replica::{
 };
 use tonic::{Request, Response, Status};
 
-use super::peer::{check_generation, member};
+use super::fork;
+use super::peer::{Refusal, check_generation, member};
 use crate::group::member::Member;
 use crate::group::members::Members;
+use crate::model::codec::vote_from_wire;
 
 pub(crate) struct RebuildService(pub(crate) Arc<Members>);
 
@@ -48,6 +50,14 @@ impl Rebuild for RebuildService {
         let header = request.source.as_ref().ok_or_else(|| Status::invalid_argument("source is missing"))?;
         let member = self.member(&header.volume, header.to)?;
         check_generation(&member, header.vote).map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
+        if !member.store().is_rebuilding() && !fork::has_probed_voters(&member) {
+            return Err(Status::aborted(fork::NOT_PROBED));
+        }
+        if let Ok(vote) = vote_from_wire(header.vote)
+            && fork::refuses_rebuild(&member, vote.leader_id).await
+        {
+            return Err(Status::failed_precondition(Refusal::Forked.to_string()));
+        }
         detached(async move { member.incoming().begin(member.raft(), member.store(), request).await }).await
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use ballast_api::replica::failure::Code;
 use ballast_api::replica::volume_request::Op;
 use ballast_api::replica::volume_response::Result as Reply;
-use ballast_api::replica::{self as wire, ReadData, VolumeRequest, VolumeResponse};
+use ballast_api::replica::{self as wire, ReadData, Receipt, VolumeRequest, VolumeResponse};
 use ballast_api::{BLOCK_SIZE, BlockCount, Epoch, Lba};
 use ballast_pool::{Admission, PoolError};
 use ballast_rpc::busy_poll::{self, Next};
@@ -19,10 +19,13 @@ use tokio::sync::mpsc;
 
 use super::admission::admit;
 use super::failure::{failure, not_leader};
-use super::open::open;
+use super::open::{Session, open};
 use super::proposal::{Pending, propose, ready};
 use crate::group::member::Member;
 use crate::group::members::Members;
+use crate::group::recovery::needs_salvage;
+use crate::model::codec::log_id_to_wire;
+use crate::model::types::LogId;
 use crate::model::volume::{Command, MAX_TARGET_STATE};
 
 /// The most requests of one stream in flight. Further requests wait in the stream, which applies
@@ -46,19 +49,24 @@ pub(super) async fn serve<S>(
 ) where
     S: Stream<Item = Result<VolumeRequest, tonic::Status>> + Unpin,
 {
-    let Some((member, owner)) = open(&members, &mut requests, &out).await else { return };
+    let Some(Session { member, owner, wants_receipts }) = open(&members, &mut requests, &out).await else { return };
     let mut owner = Some(owner);
     let mut pending: FuturesUnordered<Pending> = FuturesUnordered::new();
     let mut is_receiving = true;
+    let mut last_receipt = None;
     loop {
         tokio::select! {
-            Some(response) = pending.next() => {
+            Some(mut response) = pending.next() => {
+                if wants_receipts && matches!(response.result, Some(Reply::Done(_))) {
+                    add_receipt(&member, &mut response, &mut last_receipt);
+                }
                 busy_poll::message(if pending.is_empty() { Next::Request } else { Next::Answer });
                 if !send(&out, response).await {
                     break;
                 }
             }
             request = requests.next(), if is_receiving && pending.len() < IN_FLIGHT => match request {
+                Some(Ok(_)) if member.has_final_loss() && needs_salvage(&member) => break,
                 Some(Ok(request)) => {
                     let accepted = accept(&member, request).await;
                     pending.push(accepted);
@@ -76,6 +84,15 @@ pub(super) async fn serve<S>(
     // space until then.
     if !pending.is_empty() {
         tokio::spawn(async move { while pending.next().await.is_some() {} });
+    }
+}
+
+/// Turns an acknowledgement into a receipt, unless the `last` one covers it.
+fn add_receipt(member: &Member, response: &mut VolumeResponse, last: &mut Option<LogId>) {
+    if let Some(committed) = member.early_acks().last_committed()
+        && last.replace(committed) != Some(committed)
+    {
+        response.result = Some(Reply::Opened(Receipt::acknowledgement(log_id_to_wire(&committed))));
     }
 }
 

@@ -5,21 +5,21 @@ use std::collections::BTreeSet;
 use ballast_api::control::{
     DeviceStatus, MemberStatus, Peer, ReplicaStatus, SideStatus, SnapshotProgress, SnapshotRef,
 };
-use ballast_api::{BlockCount, PoolId, ReplicaId};
+use ballast_api::{BlockCount, PoolId, ReplicaId, ReplicaRole};
 use ballast_pool::{DeviceStats, SideState, SideStats};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 
 use super::{rewind, snapshots};
 use crate::group::member::{CONTACT, Member};
-use crate::group::metrics::role;
+use crate::group::metrics::role_of;
 use crate::group::recovery::needs_salvage;
 use crate::model::types::MemberNode;
 use crate::storage::loss::loss_of;
 
 const RECOVERING: &str = "it may have lost acknowledged writes, and waits for the other replicas";
 pub(super) const NEEDS_SALVAGE: &str =
-    "the only replica may have lost acknowledged writes; salvage the volume to continue without them";
+    "it may have lost acknowledged writes, and cannot regain them; salvage the volume to continue";
 
 /// A mirror is healthy when all its legs are.
 pub(super) fn device_status(device: &DeviceStats) -> DeviceStatus {
@@ -62,14 +62,16 @@ pub(super) fn replica_status(member: &Member) -> ReplicaStatus {
     let rewind = leads.then(|| rewind::status(member)).flatten();
     let metrics = metrics.borrow_watched();
     let corrupt_map = member.store().corrupt_map();
-    let role = match role(&metrics) {
+    let role = match role_of(&metrics) {
+        _ if member.store().is_forked() => ReplicaRole::Forked,
         // A follower with a corrupt map keeps voting until it is replaced.
-        "follower" if corrupt_map.is_some() => "failed",
-        // The only replica has elected itself, but serves no I/O until it is salvaged.
-        "leader" if needs_salvage => "candidate",
+        ReplicaRole::Follower if corrupt_map.is_some() => ReplicaRole::Failed,
+        // It was elected, but serves no I/O until the volume is salvaged.
+        ReplicaRole::Leader if needs_salvage => ReplicaRole::Candidate,
         role => role,
     };
-    let recovering = loss_of(member.store()).is_some();
+    let recovering =
+        needs_salvage || loss_of(member.store()).is_some() || member.acknowledged().blocks_elections(member.store());
     let detail = metrics.running_state.as_ref().err().map(ToString::to_string).or(corrupt_map);
     let loss = recovering.then_some(if needs_salvage { NEEDS_SALVAGE } else { RECOVERING });
     let detail = detail.or(loss.map(str::to_owned)).unwrap_or_default();
@@ -114,7 +116,7 @@ pub(super) fn replica_status(member: &Member) -> ReplicaStatus {
         name: member.config().name.clone(),
         blocks: member.blocks().0,
         replica: member.config().replica.0,
-        role: role.to_owned(),
+        role: role.as_str().to_owned(),
         term: metrics.current_term,
         last_index: metrics.last_log_index.unwrap_or(0),
         applied_index,

@@ -82,6 +82,11 @@ impl EarlyAcks {
         }
     }
 
+    /// It covers every command that this member has acknowledged.
+    pub(crate) fn last_committed(&self) -> Option<LogId> {
+        self.state().committed
+    }
+
     pub(super) fn truncated(&self) {
         self.state().logged.clear();
     }

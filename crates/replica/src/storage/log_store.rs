@@ -9,7 +9,8 @@
 //! * The log has no holes. The pool refuses an append that does not follow the last entry, and
 //!   entries that follow a full rebuild wait until it is installed. openraft ensures that too, but
 //!   cannot account for work that a stopped member left in flight.
-//! * A vote is durable before it is acknowledged. The commit index is written with the next batch.
+//! * A vote, or a higher one (`model/reservation.rs`), is durable before it is acknowledged.
+//! * The commit index is written with the next batch.
 //! * The payload is stored once. `append` passes its `Bytes` to the pool, which writes them to the
 //!   blocks that the volume's map points to after `apply`.
 
@@ -28,6 +29,7 @@ use tokio::time::Instant;
 
 use super::early_ack::EarlyAcks;
 use crate::model::codec::{decode_vote, encode_vote, entry_of, growth_in, log_id_of, mark_of, record_of};
+use crate::model::reservation::Reservation;
 use crate::model::types::{Config, Entry, LogId, Vote};
 use crate::transport::directory::Directory;
 use crate::transport::repair::with_repair;
@@ -67,6 +69,8 @@ pub struct LogStore {
     /// Outlasts the replication streams, which may restart more often than [`REPAIR_WAIT`].
     repair_wait: Arc<Mutex<Option<RepairWait>>>,
     early: Arc<EarlyAcks>,
+    /// Only the Raft core's copy stores votes.
+    reservation: Reservation,
 }
 
 /// A damaged entry, and when its wait for a repair ends.
@@ -91,6 +95,7 @@ impl LogStore {
             unreadable: watch::Sender::default(),
             repair_wait: Arc::default(),
             early: Arc::new(EarlyAcks::new(last)),
+            reservation: Reservation::default(),
         }
     }
 
@@ -163,7 +168,11 @@ impl LogStore {
                     return Err(error);
                 }
                 Err(PoolError::Corrupt { .. }) if Instant::now() < deadline => tokio::time::sleep(REPAIR_POLL).await,
-                Err(PoolError::Corrupt { .. }) => return self.replica.read_damaged_entry(start).await,
+                Err(PoolError::Corrupt { .. }) => {
+                    #[cfg(feature = "sim")]
+                    crate::model::planted::RarePath::SentDamagedEntry.reach();
+                    return self.replica.read_damaged_entry(start).await;
+                }
                 result => return result,
             }
         }
@@ -223,6 +232,10 @@ impl RaftLogReader<Config> for LogStore {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         let (first, end) = self.bounds(&(start..end));
+        #[cfg(feature = "sim")]
+        if first > start {
+            crate::model::planted::RarePath::StreamOutlivedPurge.reach();
+        }
         // A stream to a follower whose log has reverted may outlive a purge. It must not skip entries.
         if first > start || start >= end {
             return Ok(Vec::new());
@@ -273,7 +286,20 @@ impl RaftLogStorage<Config> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        self.replica.save_hard_state(encode_vote(vote)).await.map_err(to_io)
+        #[cfg(feature = "sim")]
+        if crate::model::planted::Safeguard::ReservedTerms.is_disabled() {
+            return self.replica.save_hard_state(encode_vote(vote)).await.map_err(to_io);
+        }
+        // openraft takes a saved vote as proof that all earlier entries are durable too.
+        let log = self.replica.log_state();
+        if self.reservation.covers(vote) && log.durable >= log.last.map(|last| last.index) {
+            return Ok(());
+        }
+        let started = Instant::now();
+        let stored = self.reservation.vote_to_store(*vote, self.replica.pool().latency().write, started);
+        self.replica.save_hard_state(encode_vote(&stored)).await.map_err(to_io)?;
+        self.reservation.record(*vote, stored, started.elapsed(), Instant::now());
+        Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {

@@ -4,6 +4,7 @@ use ballast_pool::{LostTail, Replica};
 
 use crate::model::codec::{log_id_of, mark_of};
 use crate::model::recovery::Loss;
+use crate::model::types::{LogId, generation};
 
 /// The entries that the replica may have acknowledged but lacks. Clears the record once the log has
 /// regained them.
@@ -25,4 +26,14 @@ pub(crate) fn narrow(store: &Replica, known: LostTail, remaining: Option<Loss>) 
         Loss::Unknown => LostTail::Unknown,
     };
     store.narrow_lost_tail(known, remaining.map(stored));
+}
+
+/// Whether the log ends before entry `id`, or has another entry in its place. A purged entry counts as
+/// present, and so does one that a salvage has given up.
+pub(crate) fn lacks(store: &Replica, id: &LogId) -> bool {
+    let Some(last) = store.log_state().last.as_ref().map(log_id_of) else { return true };
+    if generation(last.leader_id.term) > generation(id.leader_id.term) {
+        return false;
+    }
+    last < *id || last.index < id.index || store.log_mark(id.index).is_some_and(|mark| mark != mark_of(id))
 }

@@ -98,6 +98,10 @@ impl VolumeView {
         BlockCount(self.blocks.load(Ordering::Acquire))
     }
 
+    pub(crate) fn has_grown(&self) -> bool {
+        self.blocks().0 > 0
+    }
+
     /// A counter that is odd during a rollback, and is higher afterwards. A read during which it
     /// changes may mix old and new blocks.
     pub fn rollbacks(&self) -> u64 {

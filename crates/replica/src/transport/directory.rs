@@ -9,12 +9,16 @@ use ballast_rpc::Endpoint;
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::type_config::alias::WatchReceiverOf;
+use tokio::sync::Semaphore;
 
 use super::link::{Link, LinkError};
-use super::probe::Prober;
+use super::probe::{Condition, Prober};
 use super::throttle::Throttle;
 use crate::model::rewind::space::Space;
 use crate::model::types::Config;
+
+/// The reads that all scans of a pool may have in flight.
+const SCAN_READS: usize = 2;
 
 type Metrics = WatchReceiverOf<Config, RaftMetrics<Config>>;
 
@@ -25,6 +29,7 @@ pub struct Directory {
     links: Arc<Mutex<HashMap<PoolId, Arc<Link>>>>,
     throttle: Arc<Throttle>,
     prober: Arc<Prober>,
+    scans: Arc<Semaphore>,
     /// Set in the copy that one group uses.
     group: Arc<OnceLock<Metrics>>,
 }
@@ -32,7 +37,14 @@ pub struct Directory {
 impl Directory {
     /// Creates an empty directory for the pool `own`.
     pub fn new(own: PoolId) -> Self {
-        Self { own, links: Arc::default(), throttle: Arc::default(), prober: Arc::default(), group: Arc::default() }
+        Self {
+            own,
+            links: Arc::default(),
+            throttle: Arc::default(),
+            prober: Arc::default(),
+            scans: Arc::new(Semaphore::new(SCAN_READS)),
+            group: Arc::default(),
+        }
     }
 
     /// A copy with the same links, for [`Self::attach_group`].
@@ -70,6 +82,23 @@ impl Directory {
             return self.prober.space();
         }
         self.link(pool).ok().and_then(|link| link.health().report()).map(|report| report.space).unwrap_or_default()
+    }
+
+    /// What a pool has recently reported about its disks.
+    pub(crate) fn condition(&self, pool: PoolId) -> Condition {
+        if pool == self.own {
+            return self.prober.condition();
+        }
+        self.link(pool).ok().and_then(|link| link.health().report()).map(|report| report.condition).unwrap_or_default()
+    }
+
+    /// Whether a pool's last probe has failed, or its address is unknown.
+    pub(crate) fn is_silent(&self, pool: PoolId) -> bool {
+        pool != self.own && self.link(pool).map_or(true, |link| link.health().is_silent())
+    }
+
+    pub(crate) fn scans(&self) -> &Semaphore {
+        &self.scans
     }
 
     /// The pools to which the link is slow, in order.

@@ -14,6 +14,7 @@ use ballast_pool::{DiskLatency, Pool, PoolError, Stamp};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::model::read_errors::ReadErrors;
 use crate::model::rewind::space::{Sample, Space, SpaceMonitor};
 use crate::model::slowness::Lingering;
 
@@ -24,6 +25,8 @@ pub(crate) const ADDRESS: VolumeId = VolumeId::from_bytes([0xff; 16]);
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a refused duplicate is reported.
 const DUPLICATE_LIFETIME: Duration = Duration::from_secs(30);
+/// How long a pool reports that it has found its disks reverted.
+const REVERSION_LIFETIME: Duration = Duration::from_secs(600);
 const ROUND_TRIPS: usize = 3;
 
 /// A request or its response. Part of the wire format; later fields go at the end.
@@ -39,9 +42,23 @@ pub(crate) struct Probe {
     slowness: i32,
     /// In a response: another running pool has the requester's id.
     pub is_duplicate: bool,
-    /// One more byte, which is omitted if it is 0.
+    /// One more byte, which older pools omit if it is 0.
     #[serde(skip)]
     pub space: Space,
+    /// It follows that byte, from protocol 5 on.
+    #[serde(skip)]
+    pub condition: Condition,
+}
+
+/// What a pool reports about its disks. Part of the wire format.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Condition {
+    pub was_reverted: bool,
+    /// See [`ReadErrors`].
+    pub fails_reads: bool,
+    /// See [`Pool::peak_latency`].
+    pub peak_write: Option<Duration>,
+    peak_read: Option<Duration>,
 }
 
 impl Probe {
@@ -57,20 +74,33 @@ impl Probe {
         DiskLatency::new(self.write_latency, self.read_latency)
     }
 
+    /// The figures to compare another pool with. Load that hits all pools reaches their usual figures at
+    /// different times, and would make one of them look slow.
+    pub(crate) fn worst_latency(&self) -> DiskLatency {
+        let worst = |usual: Option<Duration>, peak: Option<Duration>| usual.and(usual.max(peak));
+        DiskLatency::new(
+            worst(self.write_latency, self.condition.peak_write),
+            worst(self.read_latency, self.condition.peak_read),
+        )
+    }
+
     pub(crate) fn slowness(&self) -> Slowness {
         Slowness::try_from(self.slowness).unwrap_or(Slowness::None)
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         // Plain fields into a Vec cannot fail.
-        let mut bytes = postcard::to_stdvec(self).unwrap_or_default();
-        bytes.extend(Some(self.space.to_byte()).filter(|byte| *byte != 0));
-        bytes
+        postcard::to_stdvec(&(self, self.space.to_byte(), self.condition)).unwrap_or_default()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (probe, rest) = postcard::take_from_bytes(bytes).ok()?;
-        Some(Self { space: Space::from_byte(rest.first().copied().unwrap_or(0)), ..probe })
+        let (space, rest) = rest.split_first().unwrap_or((&0, &[]));
+        Some(Self {
+            space: Space::from_byte(*space),
+            condition: postcard::from_bytes(rest).unwrap_or_default(),
+            ..probe
+        })
     }
 }
 
@@ -85,6 +115,8 @@ pub(crate) struct Prober {
 struct ProberState {
     slowness: Lingering,
     refused_at: Option<Instant>,
+    reverted_at: Option<Instant>,
+    read_errors: ReadErrors,
     peers: Vec<PoolId>,
     space: SpaceMonitor,
 }
@@ -128,6 +160,20 @@ impl Prober {
         self.state().space.note_refusal(Instant::now());
     }
 
+    pub(crate) fn note_read_error(&self) {
+        self.state().read_errors.record(Instant::now());
+    }
+
+    pub(crate) fn was_reverted(&self) -> bool {
+        self.state().reverted_at.is_some_and(|at| at.elapsed() < REVERSION_LIFETIME)
+    }
+
+    pub(crate) fn condition(&self) -> Condition {
+        let peak = self.pool().map(|pool| pool.peak_latency()).unwrap_or_default();
+        let fails_reads = self.state().read_errors.is_failing(Instant::now());
+        Condition { was_reverted: self.was_reverted(), fails_reads, peak_write: peak.write, peak_read: peak.read }
+    }
+
     /// Whether a peer has recently refused this pool as a duplicate.
     pub(crate) fn is_duplicate(&self) -> bool {
         self.state().refused_at.is_some_and(|at| at.elapsed() < DUPLICATE_LIFETIME)
@@ -146,6 +192,7 @@ impl Prober {
             slowness: self.slowness().into(),
             is_duplicate: false,
             space: self.space(),
+            condition: self.condition(),
         })
     }
 
@@ -157,6 +204,7 @@ impl Prober {
         }
         let (Some(pool), Some((opening, batch))) = (self.pool(), probe.seen) else { return Ok(()) };
         if pool.check_stamp(Stamp::new(opening, batch)).await? {
+            self.state().reverted_at = Some(Instant::now());
             tracing::error!(
                 seen_by = %probe.pool(),
                 "this pool has lost writes that it had acknowledged: its disks were reverted or copied; its replicas will be repaired"

@@ -19,7 +19,7 @@ use ballast_api::replica::integrity_client::IntegrityClient;
 use ballast_api::replica::rebuild_client::RebuildClient;
 use ballast_api::replica::replica_client::ReplicaClient;
 use ballast_api::replica::{CopyRequest, PositionRequest, VersionRequest};
-use ballast_api::{BLOCK_SIZE, BlockCount, Lba};
+use ballast_api::{BLOCK_SIZE, BlockCount, Lba, protocol};
 use ballast_pool::{BlockData, BlockVersion, PoolError, Replica};
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -33,6 +33,22 @@ use crate::model::settings::COMMIT_DELAY;
 /// How long a member may take to return a block. This matters only if no other member has the
 /// block.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(8);
+/// The pauses before further attempts after a read error, which may pass. Their sum is below a target's
+/// timeout for a silent leader.
+const READ_RETRIES_MS: [u64; 3] = [100, 400, 1500];
+/// Once this many blocks have failed all attempts, further blocks are not delayed by them.
+const MAX_RETRIED: usize = 16;
+/// The most repairs for one read: several times the blocks of the largest.
+const MAX_REPAIRS: usize = 2048;
+
+/// A replica's response to the request for a block.
+pub(crate) enum Fetched {
+    Copy(Bytes),
+    /// It certainly has no intact copy.
+    Absent,
+    /// It is unreachable or has a read error, or its version cannot tell.
+    Unknown,
+}
 
 /// Runs `read`, and retries it after each repaired block. Fails if a block cannot be repaired.
 pub(crate) async fn with_repair<T, F>(
@@ -44,17 +60,17 @@ where
     F: Future<Output = Result<T, PoolError>>,
 {
     let mut last = None;
-    loop {
+    for _ in 0..MAX_REPAIRS {
         match read().await {
-            Err(damage @ PoolError::Corrupt { lba, expected, .. }) if last != Some((lba, expected)) => {
-                if !repair(store, directory, Lba(lba), expected).await? {
-                    return Err(damage);
-                }
+            Err(PoolError::Corrupt { lba, expected, .. }) if last != Some((lba, expected)) => {
+                // A version that stays damaged may be an obsolete one, which this read does not need.
+                repair(store, directory, Lba(lba), expected).await?;
                 last = Some((lba, expected));
             }
             result => return result,
         }
     }
+    read().await
 }
 
 /// Reads blocks, repairing the damaged ones. Fails if a block is damaged on every replica.
@@ -84,9 +100,17 @@ pub(crate) async fn read_blocks(
 /// which is then added to the replica's known damage.
 pub(crate) async fn repair(store: &Replica, directory: &Directory, lba: Lba, crc: u32) -> Result<bool, PoolError> {
     let (volume, mut others) = (store.volume(), directory.data_members());
-    for attempt in 0..2 {
-        // The other members may not have stored or applied a recent write yet.
-        tokio::time::sleep(attempt * 2 * COMMIT_DELAY).await;
+    // The other members may not have stored or applied a recent write yet.
+    let mut pauses = vec![Duration::ZERO, 2 * COMMIT_DELAY];
+    if store.has_read_error(lba, crc).await? {
+        directory.prober().note_read_error();
+        let known = store.known_damage();
+        if known.len() < MAX_RETRIED && !known.contains(&(lba, crc)) {
+            pauses.extend(READ_RETRIES_MS.map(Duration::from_millis));
+        }
+    }
+    for pause in pauses {
+        tokio::time::sleep(pause).await;
         let mut is_repaired = true;
         for version in store.damaged_versions(lba, crc).await? {
             let Some((payload, from)) = fetch_from_any(store, &mut others, &version).await else {
@@ -101,7 +125,8 @@ pub(crate) async fn repair(store: &Replica, directory: &Directory, lba: Lba, crc
             return Ok(true);
         }
     }
-    if !store.known_damage().contains(&(lba, crc)) {
+    let known = store.known_damage();
+    if known.len() < Replica::MAX_KNOWN_DAMAGE && !known.contains(&(lba, crc)) {
         tracing::error!(%volume, lba = lba.0, "cannot repair a corrupt block: no reachable replica has a good copy");
         store.note_damage(lba, crc);
     }
@@ -115,31 +140,40 @@ async fn fetch_from_any(
     others: &mut Vec<Arc<Link>>,
     version: &BlockVersion,
 ) -> Option<(Bytes, String)> {
-    let fetch_from = |link: Arc<Link>| async move {
-        // A member that ignores its probes would cost every read of a lost block the whole timeout.
-        let timeout = if link.health().is_silent() { FETCH_TIMEOUT / 16 } else { FETCH_TIMEOUT };
-        (tokio::time::timeout(timeout, fetch(store, &link, version)).await, link)
-    };
+    let fetch_from = |link: Arc<Link>| async move { (fetch_in_time(store, &link, version).await, link) };
     let mut fetches: FuturesUnordered<_> = others.iter().cloned().map(fetch_from).collect();
     while let Some((response, link)) = fetches.next().await {
         match response {
-            Ok(Some(payload)) => return Some((payload, link.endpoint().to_string())),
-            Ok(None) => {}
-            Err(_) => others.retain(|other| !Arc::ptr_eq(other, &link)),
+            Some(Fetched::Copy(payload)) => return Some((payload, link.endpoint().to_string())),
+            Some(Fetched::Absent | Fetched::Unknown) => {}
+            None => others.retain(|other| !Arc::ptr_eq(other, &link)),
         }
     }
     None
 }
 
-async fn fetch(store: &Replica, link: &Link, version: &BlockVersion) -> Option<Bytes> {
-    let channel = link.bulk_channel().await.ok()?;
+/// `None` after a timeout.
+pub(crate) async fn fetch_in_time(store: &Replica, link: &Link, version: &BlockVersion) -> Option<Fetched> {
+    // A member that ignores its probes would cost every read of a lost block the whole timeout.
+    let timeout = if link.health().is_silent() { FETCH_TIMEOUT / 16 } else { FETCH_TIMEOUT };
+    tokio::time::timeout(timeout, fetch(store, link, version)).await.ok()
+}
+
+async fn fetch(store: &Replica, link: &Link, version: &BlockVersion) -> Fetched {
+    let Ok(channel) = link.bulk_channel().await else { return Fetched::Unknown };
     let request = VersionRequest { volume: store.volume().to_bytes(), version: version.encode() };
     let payload = match IntegrityClient::new(channel.clone()).read_version(request).await {
-        Ok(reply) => reply.into_inner().payload,
-        Err(status) if status.code() == Code::Unimplemented => fetch_from_older(store, channel, version).await?,
-        Err(_) => return None,
+        Ok(reply) => Some(reply.into_inner().payload),
+        Err(status) if status.code() == Code::Unimplemented => fetch_from_older(store, channel, version).await,
+        Err(status) if status.code() == Code::NotFound && link.protocol() >= Some(protocol::AUDIT) => {
+            return Fetched::Absent;
+        }
+        Err(_) => None,
     };
-    (payload.len() == BLOCK_SIZE && version.matches(&payload)).then_some(payload)
+    match payload {
+        Some(payload) if payload.len() == BLOCK_SIZE && version.matches(&payload) => Fetched::Copy(payload),
+        _ => Fetched::Unknown,
+    }
 }
 
 /// An older pool cannot find a version. Its current block counts if the content hash proves it right,

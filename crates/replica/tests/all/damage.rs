@@ -7,10 +7,12 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use ballast_api::control::Empty;
 use ballast_api::control::snapshot_request::Action;
 use ballast_api::replica::failure::Code;
 use ballast_api::{BLOCK_SIZE, BlockCount, Lba, TargetId};
-use ballast_pool::{Pool, ScrubResult, ScrubState};
+use ballast_pool::sim::SimDisks;
+use ballast_pool::{OpenOptions, Pool, ScrubResult, ScrubState};
 use ballast_test_support::Rng;
 use bytes::Bytes;
 
@@ -139,8 +141,8 @@ async fn fill_from_damaged_blocks() -> bool {
     is_same_leader
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_rebuild_takes_the_last_good_copy_before_emptying_its_receiver() {
+/// Returns the only running node, and a stopped one that needs a full rebuild and has the good copy of block 30.
+async fn before_a_full_rebuild() -> (Group, usize, usize) {
     let (mut group, leader, mut client, device_offsets) = group_with_data(0).await;
     let [lagging, stopped] = [1, 2].map(|n| (leader + n) % 3);
     let snapshot = group.take_snapshot("before").await;
@@ -154,9 +156,39 @@ async fn a_full_rebuild_takes_the_last_good_copy_before_emptying_its_receiver() 
         group.nodes[n].stop().await;
     }
     damage(&group.nodes[leader].device, device_offsets[leader][30]);
-    for n in [leader, lagging] {
-        group.nodes[n].start().await;
-    }
+    group.nodes[leader].start().await;
+    (group, leader, lagging)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_rebuild_waits_for_a_last_good_copy_that_cannot_be_read() {
+    let (mut group, leader, lagging) = before_a_full_rebuild().await;
+    let image = std::fs::read(&group.nodes[lagging].device).unwrap();
+    let disks = SimDisks::new(&[image.len() as u64]);
+    disks.devices()[0].write_through(&[(0, &image)]).unwrap();
+    let pool = Pool::open_on(disks.devices(), OpenOptions::default()).unwrap();
+    disks.set_read_errors(Some(|page| page == block(30, 1)));
+    group.nodes[lagging].serve(pool).await;
+    group.set_peers().await;
+    let stalls = async {
+        loop {
+            let status = group.nodes[leader].control().await.status(Empty {}).await.unwrap().into_inner();
+            if status.replicas[0].members.iter().any(|member| member.error.contains("block at offset 122880")) {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), stalls).await.expect("the rebuild did not wait");
+    disks.set_read_errors(None);
+    assert_eq!(group.open(TargetId::random(), true).await.1.read(30, 1).await.unwrap(), block(30, 1));
+    group.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_rebuild_takes_the_last_good_copy_before_emptying_its_receiver() {
+    let (mut group, _, lagging) = before_a_full_rebuild().await;
+    group.nodes[lagging].start().await;
     group.set_peers().await;
     assert_eq!(group.open(TargetId::random(), true).await.1.read(30, 1).await.unwrap(), block(30, 1));
     group.stop().await;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ballast_api::TargetId;
 use ballast_api::control::pool_recovery_client::PoolRecoveryClient;
-use ballast_api::control::{ReplicaStatus, SalvageRequest};
+use ballast_api::control::{ReplicaStatus, RetireReplicaRequest, SalvageRequest, VolumeRef};
 use ballast_api::replica::failure::Code;
 use ballast_pool::Stamp;
 
@@ -30,13 +30,21 @@ fn restore(device: &Path, image: &[u8]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sole_replica_that_lost_flushed_writes_stays_closed_until_salvaged() {
     let group = Group::with_pools(1, POOL_BYTES).await;
-    group.open(TargetId::random(), true).await.1.write(1, block(1, 1)).await.unwrap();
+    let (_, mut client) = group.open(TargetId::random(), true).await;
+    client.write(1, block(1, 1)).await.unwrap();
     let node = &group.nodes[0];
     assert!(node.pool.as_ref().unwrap().check_stamp(Stamp::new(0, u64::MAX)).await.unwrap());
     // Time for two surveys, which must not dismiss the loss.
     tokio::time::sleep(Duration::from_millis(1100)).await;
     let status = group.status(0).await.unwrap();
     assert!(status.recovering && status.role != "leader", "{status:?}");
+    let ends = async {
+        while client.read(1, 1).await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), ends).await.expect("the open session is still served");
+    drop(client);
     let opened = Client::open(&node.endpoint, group.volume, TargetId::random(), true).await;
     assert_eq!(opened.err(), Some(Some(Code::Unavailable)));
 
@@ -47,7 +55,7 @@ async fn a_sole_replica_that_lost_flushed_writes_stays_closed_until_salvaged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_fails_if_a_reverted_disk_elected_a_leader_without_its_writes() {
+async fn a_replica_is_kept_if_a_reverted_disk_elected_a_leader_without_its_writes() {
     let mut group = Group::with_pools(3, POOL_BYTES).await;
     let (stale, reverted, intact) = (0, 1, 2);
     group.open(TargetId::random(), true).await.1.write(1, block(1, 1)).await.unwrap();
@@ -83,8 +91,30 @@ async fn a_replica_fails_if_a_reverted_disk_elected_a_leader_without_its_writes(
     group.nodes[intact].start().await;
     group.set_peers().await;
     let store = group.nodes[intact].pool.as_ref().unwrap().replica(group.volume).unwrap();
-    await_status(&group, intact, |status| status.role == "failed").await;
+    await_status(&group, intact, |status| status.role == "forked").await;
     assert!(store.has_diverged());
     drop(store);
+
+    let (node, volume) = (&group.nodes[intact], group.volume.to_bytes());
+    let mut retire = RetireReplicaRequest::default();
+    retire.replica = Some(VolumeRef { volume: volume.clone(), ..VolumeRef::default() });
+    retire.keepers = vec![group.member(stale, 1)];
+    let verdict = async {
+        loop {
+            match node.control().await.retire_replica(retire.clone()).await.unwrap_err().code() {
+                // No verdict yet.
+                tonic::Code::Aborted => tokio::time::sleep(Duration::from_millis(100)).await,
+                code => break code,
+            }
+        }
+    };
+    assert_eq!(tokio::time::timeout(Duration::from_secs(60), verdict).await, Ok(tonic::Code::DataLoss));
+
+    let salvage = SalvageRequest { volume, pool: node.id.to_bytes(), generation: 1 };
+    PoolRecoveryClient::new(node.endpoint.connect().await.unwrap()).salvage(salvage).await.unwrap();
+    for node in [stale, reverted] {
+        group.nodes[node].stop().await;
+    }
+    assert_eq!(group.open(TargetId::random(), true).await.1.read(1, 1).await.unwrap(), block(1, 2));
     group.stop().await;
 }

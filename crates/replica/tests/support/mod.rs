@@ -44,7 +44,10 @@ pub struct Group {
 
 impl Node {
     pub async fn start(&mut self) {
-        let pool = Pool::open(std::slice::from_ref(&self.device), OpenOptions::default()).unwrap();
+        self.serve(Pool::open(std::slice::from_ref(&self.device), OpenOptions::default()).unwrap()).await;
+    }
+
+    pub async fn serve(&mut self, pool: Pool) {
         self.pool = Some(pool.clone());
         let (stop, stopped) = oneshot::channel::<()>();
         let options = ServeOptions {

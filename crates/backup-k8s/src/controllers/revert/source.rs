@@ -76,7 +76,7 @@ async fn past(
 async fn check_window(context: &Context, volume: &CStorVolume, second: u64) -> Option<String> {
     let (id, leader) = (volumes::id(volume).ok()?, volumes::leader(context, volume).await.ok()?);
     let replicas = context.services.pool_status(&leader).await.ok()?.replicas;
-    let own = replicas.iter().find(|replica| replica.volume == id.to_bytes() && replica.role == "leader")?;
+    let own = replicas.iter().find(|replica| replica.volume == id.to_bytes() && replica.is_leader())?;
     outside_window(own.rewind.as_ref(), second)
 }
 

@@ -177,3 +177,22 @@ fn a_volume_with_a_full_pool_is_degraded() {
     assert_eq!(report.state, VolumeState::Degraded);
     assert_eq!(report.detail, "new writes are refused: no free space in pool-2");
 }
+
+#[test]
+fn a_former_member_is_named_if_the_only_replica_has_lost_writes() {
+    let mut volume = volume();
+    volume.members.truncate(1);
+    let detail = |role, recovering| {
+        let pools = [(role, 1), ("follower", 2)].map(|(role, id)| {
+            pool_with(role, 9).map(|mut pool| {
+                pool.replicas[0].replica = id;
+                pool.replicas[0].recovering = recovering && id == 1;
+                pool
+            })
+        });
+        let [only, former] = pools;
+        report_of(&volume, [only, former, Response::Down], &target("online")).detail
+    };
+    assert!(detail("candidate", true).contains("the replica on pool-2 may have writes"));
+    assert!(!detail("leader", false).contains("pool-2"));
+}

@@ -11,8 +11,9 @@ use std::sync::{Mutex, MutexGuard};
 use ballast_api::attachment::{ProbeRequest, ReplaceRequest, VersionRequest};
 use ballast_api::control::{
     AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, DeviceStatus, FormGroupRequest, GrowVolumeRequest,
-    MemberStatus, Peer, PeerTable, PoolStatus, RemoveLearnerRequest, ReplicaStatus, RewindStatus, RewindWindowRequest,
-    SideStatus, TargetStatus, TargetVolume, TargetVolumeStatus, TransferLeadershipRequest, VolumeRef, VolumeTable,
+    MemberStatus, Peer, PeerTable, PoolStatus, RemoveLearnerRequest, ReplicaStatus, RetireReplicaRequest, RewindStatus,
+    RewindWindowRequest, SideStatus, TargetStatus, TargetVolume, TargetVolumeStatus, TransferLeadershipRequest,
+    VolumeRef, VolumeTable,
 };
 use ballast_api::k8s::pool::CStorPool;
 use ballast_api::k8s::volume::CStorVolume;
@@ -86,6 +87,8 @@ struct State {
     alive: BTreeSet<String>,
     /// The unrepaired blocks that every replica reports.
     damaged_blocks: u64,
+    /// The error of every audit.
+    audit_error: Option<Code>,
 }
 
 /// Implements [`Processes`] without real processes.
@@ -99,6 +102,14 @@ fn refused(endpoint: &str, code: Code, message: &str) -> CallError {
 }
 
 impl FakeDataPlane {
+    pub(crate) fn replicas_outside(&self, pool: &str) -> usize {
+        self.lock().disks.iter().filter(|(name, _)| *name != pool).map(|(_, disk)| disk.replicas.len()).sum()
+    }
+
+    pub(crate) fn set_audit_error(&self, code: Option<Code>) {
+        self.lock().audit_error = code;
+    }
+
     pub(crate) fn set_damaged_blocks(&self, blocks: u64) {
         self.lock().damaged_blocks = blocks;
     }
@@ -529,6 +540,21 @@ impl Processes for FakeDataPlane {
             state.groups.remove(&volume);
         }
         Ok(())
+    }
+
+    async fn retire_replica(&self, endpoint: &str, request: RetireReplicaRequest) -> CallResult<()> {
+        let (name, replica) = (self.pool_at(endpoint)?, request.replica.unwrap());
+        {
+            let state = self.lock();
+            Self::check_pool_id(&state, &name, endpoint, &replica.pool)?;
+            let error = state.audit_error.or(request.keepers.is_empty().then_some(Code::Unavailable));
+            if let Some(code) = error
+                && state.disks[&name].replicas.contains_key(&id(&replica.volume))
+            {
+                return Err(refused(endpoint, code, "the audit has not passed"));
+            }
+        }
+        self.delete_replica(endpoint, replica).await
     }
 
     async fn add_learner(&self, endpoint: &str, request: AddLearnerRequest) -> CallResult<()> {

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use ballast_api::replica::rebuild_client::RebuildClient;
 use ballast_api::replica::{BeginPassRequest, PositionRequest, SnapshotHeader, WritePieceRequest};
-use ballast_api::{BLOCK_SIZE, Lba, SnapshotId};
+use ballast_api::{BLOCK_SIZE, Lba, SnapshotId, protocol};
 use ballast_pool::rebuild::{Offer, Pass, Piece, RebuildError, Request, Segment, Source};
-use ballast_pool::{Replica, is_lost_block};
+use ballast_pool::{PoolError, Replica, is_lost_block};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tonic::transport::Channel;
@@ -17,7 +17,8 @@ use crate::model::codec::{log_id_to_wire, vote_from_wire, vote_to_wire};
 use crate::model::types::{LogId, Vote};
 use crate::rebuild::transfers::Transfer;
 use crate::transport::directory::Directory;
-use crate::transport::repair::repair;
+use crate::transport::link::Link;
+use crate::transport::repair::{Fetched, fetch_in_time, repair};
 
 /// How long the receiver may take for one call, which includes its checkpoints.
 const CALL_TIMEOUT: Duration = Duration::from_secs(300);
@@ -33,8 +34,16 @@ async fn within_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Res
 pub(crate) enum Error {
     #[error(transparent)]
     Source(#[from] RebuildError),
+    #[error(transparent)]
+    Scan(#[from] PoolError),
     #[error("{}", .0.message())]
     Receiver(#[from] Status),
+    #[error(
+        "it is not emptied for a rebuild, because it may hold the only good copy of the block at offset {}; \
+         fix the read errors, or overwrite that block and delete the snapshots that have it",
+        .lba.0 * BLOCK_SIZE as u64
+    )]
+    LastCopy { lba: Lba, crc: u32 },
 }
 
 impl Error {
@@ -43,6 +52,7 @@ impl Error {
         match self {
             Self::Source(error) => matches!(error, RebuildError::Changed),
             Self::Receiver(status) => status.code() == Code::Aborted,
+            Self::Scan(_) | Self::LastCopy { .. } => false,
         }
     }
 }
@@ -51,10 +61,13 @@ impl Error {
 pub(crate) struct Rebuild<'a> {
     pub replica: &'a Replica,
     pub directory: &'a Directory,
+    pub link: &'a Link,
     pub channel: Channel,
     pub transfer: &'a Transfer,
     pub vote: Vote,
     pub needed: Option<LogId>,
+    /// The address and CRC of a block that stopped an earlier attempt with [`Error::LastCopy`].
+    pub obstacle: Option<(Lba, u32)>,
     /// Bytes per second; 0 is no limit.
     pub rate: u64,
     /// Called with the number of blocks in each delivered piece.
@@ -70,9 +83,9 @@ impl Rebuild<'_> {
     async fn send_passes(&self) -> Result<Vote, Error> {
         let mut client = RebuildClient::new(self.channel.clone());
         let (volume, to) = (self.replica.volume().to_bytes(), self.transfer.to().0);
-        let position = within_timeout(client.position(PositionRequest { volume: volume.clone(), to })).await;
-        if position.is_ok_and(|at| !at.get_ref().rebuilding && self.may_empty_last_copy(at.get_ref().checkpointed)) {
-            self.repair_all().await;
+        let position = within_timeout(client.position(PositionRequest { volume: volume.clone(), to })).await?;
+        if !position.get_ref().rebuilding && self.may_start_empty(position.get_ref().checkpointed) {
+            self.repair_all().await?;
         }
         let mut sent = 0;
         loop {
@@ -108,35 +121,44 @@ impl Rebuild<'_> {
         }
     }
 
-    /// Whether a receiver that has applied up to `applied` may have to start empty, while no third
-    /// replica could repair this one.
-    fn may_empty_last_copy(&self, applied: u64) -> bool {
+    /// Whether a receiver that has applied up to `applied` may have to start empty. It may hold the only
+    /// good copy of a block that has rotted elsewhere.
+    fn may_start_empty(&self, applied: u64) -> bool {
         let starts_empty = |offer: &Offer| {
             offer.rolled_back > applied || (offer.exact_after > applied && !offer.bookmarks.contains(&applied))
         };
-        applied > 0
-            && self.directory.data_members().iter().filter(|link| !link.health().is_silent()).count() < 2
-            && Source::new(self.replica).is_ok_and(|source| starts_empty(source.offer()))
+        applied > 0 && Source::new(self.replica).is_ok_and(|source| starts_empty(source.offer()))
     }
 
-    /// Reads every block once, which repairs the damaged ones. A view that changes meanwhile is left
-    /// unfinished, because starting again could delay the rebuild for ever.
-    async fn repair_all(&self) {
-        let Ok(views) = Source::new(self.replica).map(|source| source.offer().history.snapshots.len()) else { return };
-        for view in 0..=views {
-            if let Err(error) = self.repair_view(view).await {
-                tracing::info!(volume = %self.replica.volume(), view, %error, "the check before a full rebuild is incomplete");
+    /// Reads every block of the volume and its snapshots, and repairs the damaged ones.
+    async fn repair_all(&self) -> Result<(), Error> {
+        // While the same block stands in the way, reading everything again would gain nothing.
+        if let Some((lba, crc)) = self.obstacle {
+            self.secure(lba, crc).await?;
+        }
+        let mut scan = self.replica.scan_blocks().await?;
+        while let Some(step) = scan.step().await? {
+            let repairs = stream::iter(step.suspects).map(|(lba, crc)| self.secure(lba, crc));
+            repairs.buffered(PARALLEL_REPAIRS).try_collect::<()>().await?;
+        }
+        Ok(self.replica.flush_repairs().await?)
+    }
+
+    /// Repairs a block. It may stay damaged only if the receiver certainly lacks it, or is too old to tell.
+    async fn secure(&self, lba: Lba, crc: u32) -> Result<(), Error> {
+        let is_old = self.link.protocol().is_some_and(|version| version < protocol::AUDIT);
+        if repair(self.replica, self.directory, lba, crc).await? || is_old {
+            return Ok(());
+        }
+        for version in self.replica.damaged_versions(lba, crc).await? {
+            match fetch_in_time(self.replica, self.link, &version).await {
+                Some(Fetched::Copy(payload)) => {
+                    self.replica.repair_version(version, payload).await?;
+                }
+                Some(Fetched::Absent) => {}
+                Some(Fetched::Unknown) | None => return Err(Error::LastCopy { lba, crc }),
             }
         }
-    }
-
-    async fn repair_view(&self, view: usize) -> Result<(), RebuildError> {
-        let source = Source::new(self.replica)?;
-        let previous = view.checked_sub(1).and_then(|view| source.offer().history.snapshots.get(view));
-        let segments = previous.map(|info| Segment { end: u64::MAX, index: info.mark.index }).into_iter().collect();
-        let mut pass = source.pass(Request { view, segments }).await?;
-        pass.carry_lost_blocks();
-        while self.read(&mut pass).await?.is_some() {}
         Ok(())
     }
 

@@ -53,6 +53,7 @@ impl NetSnapshot<Config> for Client {
         let link = self.link().map_err(rpc_error)?;
         // This is retried for as long as the member is offline, so it must fail cheaply.
         link.reach().await.map_err(rpc_error)?;
+        self.check_not_reverted().map_err(RPCError::from)?;
         let sent = tokio::select! {
             sent = self.catch_up(&link, vote, snapshot) => sent,
             closed = cancel => return Err(closed.into()),
@@ -96,8 +97,14 @@ impl Client {
         let channel = link.bulk_channel().await.map_err(SendError::from)?;
         let rate = network.escalation.rate(self.to, replica.pool().rebuild_rate());
         let delivered = &|blocks| network.pacer.delivered(self.to, blocks, false);
-        let vote =
-            Rebuild { replica, directory, channel, transfer: &transfer, vote, needed, rate, delivered }.run().await?;
+        let obstacle = self.obstacle.take();
+        let rebuild =
+            Rebuild { replica, directory, link, channel, transfer: &transfer, vote, needed, obstacle, rate, delivered };
+        let result = rebuild.run().await;
+        if let Err(delta::Error::LastCopy { lba, crc }) = result {
+            self.obstacle = Some((lba, crc));
+        }
+        let vote = result?;
         network.escalation.ended(self.to, rate);
         Ok(vote)
     }

@@ -1,0 +1,70 @@
+//! Deletes single replicas: strays after an audit, and kept ones on an administrator's request.
+
+use ballast_api::ReplicaRole;
+use ballast_api::control::VolumeRef;
+use ballast_planner::gate;
+
+use super::Cluster;
+use super::error::{RepairError, VolumeError};
+use super::repair_plan::{Observed, replicas_of};
+use crate::names::VolumeName;
+
+/// Why a replica was not discarded.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DiscardError {
+    #[error(transparent)]
+    Volume(#[from] VolumeError),
+    #[error(transparent)]
+    Repair(#[from] RepairError),
+    #[error(
+        "{pool} runs no forked, failed or former replica of volume {volume}; to remove a working one, use \
+         `ballast pool drain` or `ballast volume scale`"
+    )]
+    NotKept { pool: String, volume: VolumeName },
+}
+
+impl Cluster {
+    /// Deletes the first stray that the volume does not need. `None` if it has no stray.
+    pub(super) async fn retire_strays(&self, observed: &Observed<'_>) -> Option<Result<String, VolumeError>> {
+        // A replica that is leaving may be needed to commit the change.
+        if observed.group.changing {
+            return None;
+        }
+        let mut refusal = None;
+        for stray in observed.strays() {
+            let Ok(node) = self.node_of(stray.pool) else { continue };
+            let (volume, pool) = (observed.volume.id.to_bytes(), stray.pool.to_bytes());
+            let replica = VolumeRef { volume, pool, replica: stray.replica.0, unused: false };
+            match node.rpc.retire_replica(gate::retirement(replica, Some(&observed.group))).await {
+                Ok(()) => return Some(Ok(format!("deleted the former replica in {}", node.name))),
+                Err(error) => refusal = Some(Err(error.into())),
+            }
+        }
+        refusal
+    }
+
+    /// Deletes the replica in pool `from` without an audit.
+    pub(crate) async fn discard_replica(&self, name: &VolumeName, from: &str) -> Result<(), DiscardError> {
+        let _change = self.changes.lock().await;
+        let (volume, scans) = (self.ready_volume(name)?, self.scan().await);
+        let pool = self.table().pool_named(from).ok_or_else(|| RepairError::NoSuchPool(from.to_owned()))?.id;
+        let observed = Observed::new(&volume, &scans).ok_or_else(|| RepairError::NoQuorum(name.clone()))?;
+        let is_stray = !observed.group.changing && observed.strays().iter().any(|stray| stray.pool == pool);
+        let kept = replicas_of(&volume, &scans).into_iter().find(|(held_by, replica)| {
+            *held_by == pool && (is_stray || matches!(replica.role(), ReplicaRole::Forked | ReplicaRole::Failed))
+        });
+        let (_, kept) = kept.ok_or_else(|| DiscardError::NotKept { pool: from.to_owned(), volume: name.clone() })?;
+        // A failed replica may still vote.
+        let group = &observed.group;
+        let others = group.voters().filter(|voter| voter.pool != pool.to_bytes() && group.caught_up(voter.replica));
+        if 2 * others.count() <= group.voters().count() {
+            return Err(RepairError::NoQuorum(name.clone()).into());
+        }
+        let replica =
+            VolumeRef { volume: volume.id.to_bytes(), pool: pool.to_bytes(), replica: kept.replica, unused: false };
+        self.node_of(pool)?.rpc.delete_replica(replica).await.map_err(VolumeError::from)?;
+        tracing::warn!(volume = %name, pool = from, "a replica was discarded on request");
+        self.repairs.notify_one();
+        Ok(())
+    }
+}

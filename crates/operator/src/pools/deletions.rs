@@ -1,0 +1,78 @@
+//! Carries out the replica deletions that are recorded on a CStorPool.
+
+use std::time::Duration;
+
+use ballast_api::PoolId;
+use ballast_api::control::VolumeRef;
+use ballast_api::k8s::{CStorPool, labels};
+use futures_util::{StreamExt as _, stream};
+use kube::{Api, ResourceExt as _};
+use serde_json::json;
+use tonic::Code;
+
+use crate::api;
+use crate::context::Context;
+use crate::ids::volume_id;
+use crate::pending_deletion::{KEPT, PendingDeletion, pending_deletions};
+use crate::retire::retire;
+
+/// The pool's next poll waits for the retirements. One that takes longer continues in the pool.
+const RETIREMENT_WAIT: Duration = Duration::from_secs(3);
+const PARALLEL_RETIREMENTS: usize = 16;
+
+/// Whether the operator recorded the deletion, for a volume that still exists.
+fn needs_audit(pool: &CStorPool, pending: &PendingDeletion, context: &Context) -> bool {
+    if pending.is_kept_by(pool) {
+        return true;
+    }
+    let volumes = context.volumes.state();
+    let mut live = volumes.iter().filter(|volume| volume.metadata.deletion_timestamp.is_none());
+    pending.replica != 0 && !pending.unused && live.any(|volume| volume_id(volume) == Ok(pending.volume))
+}
+
+/// Whether the pool must not be deleted yet. A pool that has been down since its replicas were replaced may be.
+pub(super) fn awaits_audit(pool: &CStorPool, context: &Context) -> bool {
+    let responds = context.observations.fresh(&pool.name_any()).is_some();
+    pending_deletions(pool)
+        .iter()
+        .any(|pending| pending.is_kept_by(pool) || (responds && needs_audit(pool, pending, context)))
+}
+
+pub(super) async fn carry_out(pool: &CStorPool, context: &Context, endpoint: &str, id: PoolId) {
+    let (audited, plain): (Vec<_>, Vec<_>) =
+        pending_deletions(pool).into_iter().partition(|pending| needs_audit(pool, pending, context));
+    for pending in plain {
+        delete(pool, context, (endpoint, id), pending).await;
+    }
+    let retirements = stream::iter(audited)
+        .for_each_concurrent(PARALLEL_RETIREMENTS, |pending| delete(pool, context, (endpoint, id), pending));
+    _ = tokio::time::timeout(RETIREMENT_WAIT, retirements).await;
+}
+
+async fn delete(pool: &CStorPool, context: &Context, (endpoint, id): (&str, PoolId), pending: PendingDeletion) {
+    let (name, PendingDeletion { volume, replica, unused }) = (pool.name_any(), pending);
+    let request = VolumeRef { volume: volume.to_bytes(), pool: id.to_bytes(), replica, unused };
+    let deleted = if needs_audit(pool, &pending, context) {
+        retire(endpoint, volume, request, context).await
+    } else {
+        context.processes.delete_replica(endpoint, request).await
+    };
+    let annotation = match deleted {
+        Ok(()) => None,
+        Err(error) if error.is(Code::Aborted) => Some(KEPT),
+        Err(error) if error.is(Code::DataLoss) || pending.is_kept_by(pool) => {
+            let command = format!("kubectl annotate csp {name} {}{volume}=true", labels::PENDING_DELETION);
+            let note = format!("volume {volume}: {error}. To discard the replica, run `{command}`");
+            context.publish_event(pool, true, "ReplicaKept", &note).await;
+            Some(KEPT)
+        }
+        Err(error) => return tracing::warn!(pool = name, %volume, %error, "cannot delete a replica; will retry"),
+    };
+    if annotation.is_none() || !pending.is_kept_by(pool) {
+        let pools: Api<CStorPool> = Api::all(context.client.clone());
+        let patch = json!({ "metadata": { "annotations": { pending.key(): annotation } } });
+        if let Err(error) = api::merge(&pools, &name, &patch).await {
+            tracing::warn!(pool = name, %volume, %error, "cannot record a deletion; will retry");
+        }
+    }
+}

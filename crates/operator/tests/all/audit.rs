@@ -1,0 +1,48 @@
+//! A former replica stays until an audit has passed, or its volume is deleted.
+
+use std::time::Duration;
+
+use ballast_api::k8s::{CStorPool, CStorVolume, labels};
+use kube::ResourceExt as _;
+use tonic::Code;
+
+use crate::support::{Cluster, NAMESPACE};
+
+/// Deletes a pool whose replica fails its audit, and expects `release` to let both go.
+async fn keeps_the_pool_until(release: impl FnOnce(&Cluster), remaining_replicas: usize) {
+    let mut cluster = Cluster::new(3, 4);
+    let operator = cluster.start();
+    cluster.claim("cstor-pool", 4);
+    cluster.until_pools(4).await;
+    cluster.volume("pvc-1", 3);
+    cluster.until("the volume is healthy", |c| c.phase("pvc-1") == "Healthy").await;
+    let pool = cluster.replicas("pvc-1")[1].labels()[labels::REPLICA_POOL_NAME].clone();
+    let uid = |c: &Cluster| c.sim.get::<CStorPool>("", &pool).and_then(|pool| pool.uid());
+    let original = uid(&cluster);
+
+    cluster.data_plane.set_audit_error(Some(Code::DataLoss));
+    cluster.sim.delete::<CStorPool>("", &pool);
+    cluster.until("the replica is replaced", |c| c.data_plane.voters("pvc-1").contains(&4)).await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    cluster.data_plane.stop(&pool);
+    tokio::time::sleep(Duration::from_secs(120)).await;
+    assert_eq!((&uid(&cluster), cluster.data_plane.replica_count()), (&original, 4));
+
+    cluster.data_plane.restart(&pool);
+    release(&cluster);
+    cluster.until("the pool is deleted", |c| uid(c) != original).await;
+    // The fake does not wipe the disk of a deleted pool.
+    assert_eq!(cluster.data_plane.replicas_outside(&pool), remaining_replicas);
+    assert_eq!(cluster.data_plane.violations(), Vec::<String>::new());
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_pool_waits_for_the_audit_even_while_it_is_down() {
+    keeps_the_pool_until(|cluster| cluster.data_plane.set_audit_error(None), 3).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleting_the_volume_releases_its_kept_replica() {
+    keeps_the_pool_until(|cluster| _ = cluster.sim.delete::<CStorVolume>(NAMESPACE, "pvc-1"), 0).await;
+}
