@@ -20,6 +20,8 @@ esac
 # Short runs of the randomised tests; tests/soak.sh has the long ones.
 export MODEL_SEEDS=${MODEL_SEEDS:-12} FLIPS=${FLIPS:-300} BALLAST_ROUNDS=${BALLAST_ROUNDS:-48}
 export SOAK_SECONDS=${SOAK_SECONDS:-30} KILL_SECONDS=${KILL_SECONDS:-30}
+# A fixed order, so that two minutes always cover the same commands. tests/soak.sh takes a new seed.
+export CAMPAIGN_SEED=${CAMPAIGN_SEED:-1}
 
 # The replica crate's tests preallocate new pools all the time, and would saturate the disk. Four run at once
 # (.config/nextest.toml), and each needs up to 2 GiB.

@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# The long runs, in six parts:
-#   fresh          2,000 simulator seeds from a random start, and 400 more with a rewind window
+# The long runs, in seven parts:
+#   fresh          2,000 simulator seeds from a random start, 400 more with a rewind window, and 400 of lost copies
 #   simulation     10,000 seeds of the replication simulator
 #   seeds          the model, crash, corruption and fuzz tests with many more cases than tests/run.sh uses
 #   file_systems   ext4 and xfs on volumes whose target and pools are killed, for half an hour
 #   database       the same with MariaDB
+#   campaign       two hours of user commands on faulty disks
 #   undo           200 group snapshots while targets and pools are killed
 #
 #   tests/soak.sh                                          all parts; a new seed, printed at the start
@@ -17,15 +18,16 @@ export PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin:$PWD/target/tools
 export SOAK_SECONDS=${SOAK_SECONDS:-1800}
 export MODEL_SEEDS=${MODEL_SEEDS:-700} CRASH_SEEDS=${CRASH_SEEDS:-1000} TREE_SEEDS=${TREE_SEEDS:-500} FLIPS=${FLIPS:-10000}
 export BALLAST_ROUNDS=${BALLAST_ROUNDS:-1000} BALLAST_FUZZ_CASES=${BALLAST_FUZZ_CASES:-10000000}
-export BALLAST_GROUPS=${BALLAST_GROUPS:-200}
+export CAMPAIGN_SECONDS=${CAMPAIGN_SECONDS:-7200} BALLAST_GROUPS=${BALLAST_GROUPS:-200}
 
-[ $# -gt 0 ] || set -- fresh simulation seeds file_systems database undo
+[ $# -gt 0 ] || set -- fresh simulation seeds file_systems database campaign undo
 for name in "$@"; do
   if [ "$name" = fresh ]; then
     first=${SIM_FIRST:-$((1000000 + SRANDOM % 1000000000))}
     echo "SIM_FIRST=$first"
     SIM_FIRST=$first SIM_SEEDS=${SIM_SEEDS:-2000} cargo test -p ballast-sim no_seed_has_a_violation
     SIM_FIRST=$first SIM_SEEDS=$((${SIM_SEEDS:-2000} / 5)) cargo test -p ballast-sim rewinds_match
+    SIM_FIRST=$first SIM_SEEDS=$((${SIM_SEEDS:-2000} / 5)) cargo test -p ballast-sim the_last_good_copy
   elif [ "$name" = simulation ]; then
     SIM_SEEDS=${SIM_SEEDS:-10000} cargo test -p ballast-sim
   elif [ "$name" = seeds ]; then

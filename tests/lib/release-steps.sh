@@ -20,7 +20,7 @@ for file in benches/cluster/*.sh; do step "benchmark-$(basename "$file" .sh)" 90
 # The negative control passes if the upgrade fails at the check of the image.
 step upgrade-without-the-image 120 "KEEP_OLD_IMAGE=1 sh -c 'tests/k8s/run 61 | grep \"^FAIL .*: the image was replaced\"'"
 step upgrade-from-a9019dc 120 RELEASE=a9019dc tests/k8s/run --strict 61
-for part in simulation seeds file_systems database undo; do step "soak-$part" 360 tests/soak.sh $part; done
+for part in simulation seeds file_systems database campaign undo; do step "soak-$part" 360 tests/soak.sh $part; done
 step soak-kills 120 tests/kill-test.sh
 step packages 120 tests/install.sh
 step arm64 180 tests/arm64.sh

@@ -52,6 +52,8 @@ pub struct Options {
     pub chap: Option<PathBuf>,
     /// The rebuild rate limit per second, such as `8Mi`.
     pub rebuild_rate: Option<&'static str>,
+    /// Further arguments of `ballast up`.
+    pub arguments: &'static [&'static str],
 }
 
 impl Default for Options {
@@ -68,6 +70,7 @@ impl Default for Options {
             network: None,
             chap: None,
             rebuild_rate: None,
+            arguments: &[],
         }
     }
 }
@@ -154,6 +157,7 @@ impl Cluster {
         if let Some(directory) = &options.chap {
             command.arg("--chap").arg(directory);
         }
+        command.args(options.arguments);
         command.envs(options.rebuild_rate.map(|rate| ("BALLAST_REBUILD_RATE", rate)));
         Ok(command)
     }

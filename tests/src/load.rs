@@ -74,6 +74,8 @@ pub struct LoadOptions {
     pub resume: bool,
     /// Only answer commands, do not begin to write.
     pub paused: bool,
+    /// The volume may be expanded under the load.
+    pub may_grow: bool,
     /// The target reads and writes a page cache: two halves of a sector may come from different writes.
     pub allow_torn: bool,
 }
@@ -82,7 +84,7 @@ impl LoadOptions {
     /// Depth 32 over the first `span` bytes of a unit that is all zeroes.
     pub fn new(url: String, seed: u64, span: u64, directory: &Path) -> Self {
         let state = directory.join("checkload.state");
-        Self { url, seed, depth: 32, span, state, resume: false, paused: false, allow_torn: false }
+        Self { url, seed, depth: 32, span, state, resume: false, paused: false, may_grow: false, allow_torn: false }
     }
 
     /// The same, going on from the table that the last run left, and only on command.
@@ -97,6 +99,7 @@ pub struct CheckedLoad {
     stdin: Option<ChildStdin>,
     reports: Receiver<Report>,
     errors: PathBuf,
+    is_paused: bool,
 }
 
 impl CheckedLoad {
@@ -115,6 +118,7 @@ impl CheckedLoad {
         command.args(["--span", &options.span.to_string(), "--state"]).arg(&options.state);
         command.args(options.resume.then_some("--load-state"));
         command.args(options.paused.then_some("--paused"));
+        command.args(options.may_grow.then_some("--may-grow"));
         command.args(options.allow_torn.then_some("--allow-torn"));
         let log = std::fs::File::options().create(true).append(true).open(&errors)?;
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log).spawn()?;
@@ -129,7 +133,7 @@ impl CheckedLoad {
                 }
             }
         });
-        let mut load = Self { child, stdin, reports, errors };
+        let mut load = Self { child, stdin, reports, errors, is_paused: options.paused };
         load.wait_for("started", PATIENCE)?;
         Ok(load)
     }
@@ -183,12 +187,20 @@ impl CheckedLoad {
 
     /// Stops issuing and waits until everything in flight has been answered; saves the table.
     pub fn pause(&mut self) -> Result<Report> {
-        self.command("pause", "paused", 2 * PATIENCE)?;
+        if !std::mem::replace(&mut self.is_paused, true) {
+            self.command("pause", "paused", 2 * PATIENCE)?;
+        }
         self.command("save", "saved", PATIENCE)
+    }
+
+    /// Whether it starts no commands.
+    pub fn is_paused(&self) -> bool {
+        self.is_paused
     }
 
     /// Goes on after a pause.
     pub fn resume(&mut self) -> Result<Report> {
+        self.is_paused = false;
         self.command("resume", "resumed", PATIENCE)
     }
 

@@ -75,7 +75,12 @@ impl Campaign {
 
     /// Are the time and the first round over?
     pub fn is_over(&self) -> bool {
-        self.turn >= ODDS.len() && self.begun.elapsed() >= Duration::from_secs(self.seconds)
+        self.turn >= ODDS.len() && self.is_out_of_time()
+    }
+
+    /// Whether the configured time has passed.
+    pub fn is_out_of_time(&self) -> bool {
+        self.begun.elapsed() >= Duration::from_secs(self.seconds)
     }
 
     /// What comes next.

@@ -2,7 +2,7 @@
  * checkload: a load that knows what every sector must hold.
  *
  *   checkload --url iscsi://HOST:PORT/IQN/LUN [--seed N] [--depth 32] [--span 256M] [--seconds 0] [--mix 45:50:5]
- *             [--state FILE] [--load-state] [--stuck-after 100] [--allow-torn] [--paused]
+ *             [--state FILE] [--load-state] [--stuck-after 100] [--allow-torn] [--paused] [--may-grow]
  *
  * The unit must be all zeroes at the start, unless --load-state says to go on from the table that an earlier run left in
  * the --state FILE. Reads, writes and unmaps (--mix, per cent) of random size and place, --depth at a time. Writes that
@@ -516,7 +516,7 @@ static void parse_options(int argc, char **argv)
 		{ "url", 1, 0, 'u' },   { "seed", 1, 0, 's' },       { "depth", 1, 0, 'd' },      { "span", 1, 0, 'n' },
 		{ "seconds", 1, 0, 't' }, { "mix", 1, 0, 'm' },      { "state", 1, 0, 'f' },      { "load-state", 0, 0, 'l' },
 		{ "stuck-after", 1, 0, 'k' }, { "paused", 0, 0, 'p' },
-		{ "allow-torn", 0, 0, 'w' }, { 0, 0, 0, 0 },
+		{ "allow-torn", 0, 0, 'w' }, { "may-grow", 0, 0, 'g' }, { 0, 0, 0, 0 },
 	};
 	int c;
 
@@ -536,6 +536,7 @@ static void parse_options(int argc, char **argv)
 		case 'l': options.load_state = true; break;
 		case 'k': options.stuck_after = strtoull(optarg, NULL, 0); break;
 		case 'p': paused = true; break;
+		case 'g': session.may_grow = true; break;
 		case 'w': options.torn_allowed = true; break;
 		default: options.depth = 0;
 		}

@@ -92,7 +92,8 @@ static void on_capacity(struct iscsi_context *iscsi, int status, void *data, voi
 	} else if (rc->block_length != SECTOR) {
 		fprintf(stderr, "the unit has blocks of %u bytes; these tools need 512\n", rc->block_length);
 		exit(1);
-	} else if (s->probed && rc->returned_lba + 1 != s->capacity) {
+	} else if (s->probed && rc->returned_lba + 1 != s->capacity &&
+		   !(s->may_grow && rc->returned_lba + 1 > s->capacity)) {
 		fprintf(stderr, "the unit's capacity changed from %llu to %llu blocks\n", (unsigned long long)s->capacity,
 			(unsigned long long)(rc->returned_lba + 1));
 		exit(1);

@@ -45,6 +45,7 @@ struct initiator {
 	const char *name; /* NULL: one made of the process id */
 	void (*on_ready)(struct initiator *session, void *context); /* after every login */
 	void *context;
+	bool may_grow; /* a later login may find a larger capacity */
 
 	/* to read */
 	uint64_t capacity; /* in SECTORs; known after the first login */

@@ -1,0 +1,69 @@
+//! The fault campaign: the real binary on faulty disks and links, under a load that checks every sector.
+//!
+//! Each round runs one of the [`operations`] during two or three [`faults`]. No fault damages every copy of
+//! a block. So I/O may fail while they last, but must never return wrong data, and afterwards every block
+//! of the volume, its snapshots and its recorded seconds must be readable.
+//!
+//! `CAMPAIGN_SECONDS` (120) sets the duration, and `CAMPAIGN_SEED` the order.
+
+mod disks;
+mod faults;
+mod fuse;
+mod network;
+mod operations;
+mod rig;
+
+use std::env;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Command, ExitCode};
+use std::time::Instant;
+
+use anyhow::Context as _;
+use ballast_test_support::Rng;
+use ballast_tests::runner::{self, Outcome, TestResult};
+use ballast_tests::strike::Campaign;
+use ballast_tests::{skip_if, tools};
+
+use crate::operations::OPERATIONS;
+use crate::rig::Rig;
+
+/// Set once the process has its own mount namespace, with which its mounts end.
+const UNSHARED: &str = "CAMPAIGN_UNSHARED";
+
+fn main() -> ExitCode {
+    let can_unshare =
+        || Command::new("unshare").args(["--mount", "true"]).output().is_ok_and(|run| run.status.success());
+    if env::var_os(UNSHARED).is_none() && can_unshare() {
+        eprintln!(
+            "cannot run unshare: {}",
+            Command::new("unshare").arg("--mount").args(env::args_os()).env(UNSHARED, "1").exec()
+        );
+        return ExitCode::FAILURE;
+    }
+    runner::main(&[("commands_during_faults_lose_no_block", commands_during_faults_lose_no_block)])
+}
+
+fn commands_during_faults_lose_no_block() -> TestResult {
+    skip_if!(tools::missing_for_own());
+    let can_mount = env::var_os(UNSHARED).is_some() && Path::new("/dev/fuse").exists();
+    skip_if!((!can_mount).then(|| String::from("needs root and /dev/fuse")));
+    let mut campaign = Campaign::from_environment("CAMPAIGN", 120)?;
+    println!("campaign: {}", campaign.settings());
+    let mut rig = Rig::start(campaign.seed())?;
+    let (mut round, mut left) = (0, Vec::new());
+    while !campaign.is_out_of_time() {
+        // Every operation runs once before any runs again.
+        if left.is_empty() {
+            left.extend(OPERATIONS);
+        }
+        let (name, operation) = left.swap_remove(campaign.random.index(left.len()));
+        let (mut random, started) = (Rng::new(campaign.random.next_u64()), Instant::now());
+        round += 1;
+        let result = operation(&mut rig, &mut random).and_then(|()| rig.check_volume());
+        result.with_context(|| format!("round {round}: {name}, {}", campaign.settings()))?;
+        println!("campaign: round {round}: {name} passed in {} s", started.elapsed().as_secs());
+    }
+    rig.finish().with_context(|| format!("after round {round}, {}", campaign.settings()))?;
+    Ok(Outcome::Passed)
+}

@@ -1,0 +1,157 @@
+//! What users do during the faults. A new feature joins the campaign by adding an operation here.
+
+use std::thread::sleep;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context as _, Result};
+use ballast_test_support::Rng;
+
+use crate::rig::{Contents, Rig};
+
+/// It starts with the load running, and may leave it paused.
+type Operation = fn(&mut Rig, &mut Rng) -> Result<()>;
+
+/// Those that delete a replica are listed twice.
+pub(crate) const OPERATIONS: [(&str, Operation); 16] = [
+    ("scale", scale),
+    ("scale", scale),
+    ("drain", drain),
+    ("drain", drain),
+    ("repair", |rig, random| rig.complete("volume repair v", random)),
+    ("verify", |rig, random| rig.complete("volume verify v", random)),
+    ("scrub", |rig, random| rig.attempt("pool scrub start", random).map(drop)),
+    ("grow", grow),
+    ("snapshot", snapshot),
+    ("group snapshot", group_snapshot),
+    ("delete a snapshot", delete_snapshot),
+    ("clone", clone),
+    ("rollback", rollback),
+    ("revert", revert),
+    ("rewind", rewind),
+    ("backup", backup),
+];
+const MAX_SNAPSHOTS: usize = 3;
+
+fn scale(rig: &mut Rig, random: &mut Rng) -> Result<()> {
+    let other = 1 + (rig.holders()?.len() + random.index(2)) % 3;
+    rig.complete(&format!("volume scale v --replicas {other}"), random)
+}
+
+fn drain(rig: &mut Rig, random: &mut Rng) -> Result<()> {
+    let pool = *random.pick(&rig.holders()?);
+    rig.complete(&format!("pool drain pool-{pool}"), random)?;
+    rig.run(&format!("pool drain pool-{pool} --cancel")).map(drop)
+}
+
+fn grow(rig: &mut Rig, random: &mut Rng) -> Result<()> {
+    let bytes = rig.cluster.status()?.volume("v").context("the volume is gone")?.size_bytes;
+    rig.complete(&format!("volume grow v {}", bytes + (1 << 20)), random)
+}
+
+/// Creates something called `name` during faults. A command that has failed may still have taken effect.
+fn create(rig: &mut Rig, (line, list): (&str, &str), name: &str, random: &mut Rng) -> Result<()> {
+    if !rig.attempt(line, random)? && !is_listed(rig, list, name)? {
+        rig.run(line)?;
+    }
+    Ok(())
+}
+
+fn is_listed(rig: &mut Rig, list: &str, name: &str) -> Result<bool> {
+    rig.holders()?;
+    Ok(rig.run(&format!("{list} -o json"))?.contains(&format!("\"{name}\"")))
+}
+
+fn keep(rig: &mut Rig, snapshot: Contents) -> Result<()> {
+    rig.snapshots.push(snapshot);
+    if rig.snapshots.len() > MAX_SNAPSHOTS {
+        let oldest = rig.snapshots.remove(0);
+        rig.check_snapshot(&oldest)?;
+        rig.run(&format!("volume snapshot delete v {}", oldest.0))?;
+    }
+    Ok(())
+}
+
+fn snapshot(rig: &mut Rig, random: &mut Rng) -> Result<()> {
+    let now = rig.record()?;
+    create(rig, (&format!("volume snapshot create v {}", now.0), "volume snapshot list v"), &now.0, random)?;
+    keep(rig, now)
+}
+
+fn group_snapshot(rig: &mut Rig, random: &mut Rng) -> Result<()> {
+    let mut now = rig.record()?;
+    if !rig.attempt(&format!("volume snapshot group {} v", now.0), random)? {
+        // A failed attempt may have left a snapshot with that name.
+        now = rig.record()?;
+        rig.run(&format!("volume snapshot group {} v", now.0))?;
+    }
+    keep(rig, now)
+}
+
+fn delete_snapshot(rig: &mut Rig, random: &mut Rng) -> Result<()> {
+    let Contents(name) = some_snapshot(rig, random)?;
+    rig.snapshots.retain(|snapshot| snapshot.0 != name);
+    let line = format!("volume snapshot delete v {name}");
+    if !rig.attempt(&line, random)? && is_listed(rig, "volume snapshot list v", &name)? {
+        rig.run(&line)?;
+    }
+    Ok(())
+}
+
+/// Takes a snapshot without faults, and returns that one or an older one.
+fn some_snapshot(rig: &mut Rig, random: &mut Rng) -> Result<Contents> {
+    let now = rig.record()?;
+    rig.run(&format!("volume snapshot create v {}", now.0))?;
+    keep(rig, now)?;
+    rig.write_more()?;
+    Ok(random.pick(&rig.snapshots).clone())
+}
+
+fn clone(rig: &mut Rig, random: &mut Rng) -> Result<()> {
+    let snapshot = some_snapshot(rig, random)?;
+    create(rig, (&format!("volume clone v {0} {0}", snapshot.0), "volume list"), &snapshot.0, random)?;
+    rig.check_copy(&snapshot)
+}
+
+fn rollback(rig: &mut Rig, random: &mut Rng) -> Result<()> {
+    let snapshot = some_snapshot(rig, random)?;
+    rig.log_out()?;
+    rig.complete(&format!("volume snapshot rollback v {} --delete-newer", snapshot.0), random)?;
+    while rig.snapshots.pop_if(|newest| newest.0 != snapshot.0).is_some() {}
+    rig.log_in(&snapshot)
+}
+
+fn revert(rig: &mut Rig, random: &mut Rng) -> Result<()> {
+    let snapshot = some_snapshot(rig, random)?;
+    rig.log_out()?;
+    rig.complete(&format!("volume revert v --snapshot {} --no-keep", snapshot.0), random)?;
+    rig.log_in(&snapshot)
+}
+
+fn rewind(rig: &mut Rig, random: &mut Rng) -> Result<()> {
+    rig.run("volume set v --rewind-window 10m --rewind-budget 400Mi")?;
+    rig.write_more()?;
+    let then = rig.record()?;
+    // The window starts with a whole second.
+    sleep(Duration::from_millis(2500));
+    let second = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
+    sleep(Duration::from_secs(1));
+    rig.write_more()?;
+    let line = format!("volume snapshot create v {} --at @{second}", then.0);
+    create(rig, (&line, "volume snapshot list v"), &then.0, random)?;
+    // Later operations run with a short window, or with none.
+    rig.run(&format!("volume set v --rewind-window {}", random.pick(&["off", "5s"])))?;
+    rig.check_snapshot(&then)?;
+    keep(rig, then)
+}
+
+fn backup(rig: &mut Rig, random: &mut Rng) -> Result<()> {
+    let now = rig.record()?;
+    let mut name = now.0.clone();
+    if !rig.attempt(&format!("backup create v --name {name}"), random)? {
+        name.push_str("-again");
+        rig.run(&format!("backup create v --name {name}"))?;
+    }
+    rig.write_more()?;
+    rig.complete(&format!("backup restore {name} {}", now.0), random)?;
+    rig.check_copy(&now)
+}

@@ -1,0 +1,256 @@
+//! A local cluster on [`Disks`], with the volume `v` under a checked load.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+use std::thread::{scope, sleep};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use ballast_test_support::Rng;
+use ballast_tests::cluster::{Cluster, Options};
+use ballast_tests::load::{CheckedLoad, LoadOptions, Report, verify_again};
+use ballast_tests::process::{self, PATIENCE as TIMEOUT};
+use ballast_tests::tools;
+use fuser::BackgroundSession;
+
+use crate::disks::Disks;
+use crate::faults::{Fault, Injector, NORMAL_FLUSH};
+use crate::fuse::{PoolDirectory, file_name};
+use crate::network::Network;
+
+/// The disks of each pool, and the legs of each mirror.
+const POOLS: [(u64, u64); 4] = [(1, 1), (2, 1), (2, 2), (1, 1)];
+const POOL_BYTES: u64 = 768 << 20;
+const SPAN: u64 = 8 << 20;
+
+/// What the volume held at one time: the name of a copy of the load's table.
+#[derive(Clone)]
+pub(crate) struct Contents(pub(crate) String);
+
+pub(crate) struct Rig {
+    /// `None` while an operation needs the volume unused.
+    load: Option<CheckedLoad>,
+    options: LoadOptions,
+    pub(crate) cluster: Cluster,
+    mounts: Vec<BackgroundSession>,
+    disks: Vec<Disks>,
+    network: Network,
+    /// Only this pool rots, so that the damage of several rounds cannot add up to a loss.
+    rotting: usize,
+    /// Oldest first. Each snapshot has the name of its contents.
+    pub(crate) snapshots: Vec<Contents>,
+    recorded: u64,
+}
+
+fn pool_number(name: &str) -> Option<usize> {
+    name.strip_prefix("pool-")?.parse().ok()
+}
+
+fn expect_right_data(report: &Report) -> Result<()> {
+    ensure!(report.lost + report.wrong + report.torn + report.stuck == 0, "wrong data, or a stuck command: {report:?}");
+    Ok(())
+}
+
+impl Rig {
+    pub(crate) fn start(seed: u64) -> Result<Self> {
+        // A small cache, so that reads reach the disks.
+        let options = Options {
+            pools: POOLS.len() as u32,
+            pool_size: "128Mi",
+            arguments: &["--cache", "1Mi"],
+            ..Options::with_volumes(&[("v", "16Mi")])
+        };
+        let cluster = Cluster::stopped(options)?;
+        let options = LoadOptions {
+            depth: 2,
+            may_grow: true,
+            ..LoadOptions::new(cluster.url("v"), seed, SPAN, cluster.scratch())
+        };
+        let (mounts, disks, snapshots) = Default::default();
+        let network = Network::start(&cluster.data_dir(), POOLS.len())?;
+        let rotting = seed as usize % POOLS.len();
+        let mut rig = Self { load: None, options, cluster, mounts, disks, network, rotting, snapshots, recorded: 0 };
+        POOLS.into_iter().try_for_each(|(count, legs)| rig.create_pool(count, legs))?;
+        rig.cluster.up()?;
+        rig.load = Some(CheckedLoad::start(&rig.options)?);
+        rig.load()?.wait_progress(500, TIMEOUT)?;
+        Ok(rig)
+    }
+
+    fn create_pool(&mut self, count: u64, legs: u64) -> Result<()> {
+        let (name, disks) = (format!("pool-{}", self.disks.len()), Disks::default());
+        let path = self.cluster.data_dir().join("pools").join(&name);
+        fs::create_dir_all(&path)?;
+        let files = PoolDirectory { disks: disks.clone(), count, disk_bytes: POOL_BYTES * legs / count };
+        self.mounts
+            .push(fuser::spawn_mount(files, &path, &fuser::Config::default()).context("cannot mount the disks")?);
+        let mut create = Command::new(tools::ballast()?);
+        create.args(["pool", "create", "--name", &name, "--sides", &legs.to_string()]);
+        (0..count).for_each(|disk| _ = create.arg("--device").arg(path.join(file_name(disk))));
+        process::run(&mut create, TIMEOUT)?;
+        disks.media().flush_delay = NORMAL_FLUSH;
+        self.disks.push(disks);
+        Ok(())
+    }
+
+    pub(crate) fn load(&mut self) -> Result<&mut CheckedLoad> {
+        self.load.as_mut().context("the load is stopped")
+    }
+
+    fn command(&self, line: &str) -> Result<Command> {
+        let mut command = self.cluster.ballast(&line.split(' ').collect::<Vec<_>>())?;
+        command.env("BALLAST_BACKUP_REPOSITORY", self.cluster.scratch().join("backups"));
+        Ok(command)
+    }
+
+    /// Runs `ballast` with the words of `line`, until it succeeds. A pool may still be starting or catching up.
+    pub(crate) fn run(&self, line: &str) -> Result<String> {
+        let (mut command, mut result) = (self.command(line)?, Ok(String::new()));
+        process::wait_until(TIMEOUT, || {
+            result = process::run(&mut command, 2 * TIMEOUT).inspect_err(|_| sleep(Duration::from_secs(1)));
+            result.is_ok()
+        });
+        result
+    }
+
+    /// The pools that hold a replica of `v`, the leader first.
+    pub(crate) fn holders(&mut self) -> Result<Vec<usize>> {
+        let status = self.cluster.wait_whole(TIMEOUT)?;
+        let mut replicas = status.volume("v").context("the volume is gone")?.replicas.clone();
+        replicas.sort_by_key(|replica| replica.role != "leader");
+        Ok(replicas.iter().filter_map(|replica| pool_number(&replica.pool)).collect())
+    }
+
+    /// Runs a command during faults, and waits for the cluster to recover. Returns whether it succeeded.
+    pub(crate) fn attempt(&mut self, line: &str, random: &mut Rng) -> Result<bool> {
+        self.network.attach()?;
+        let holders = self.holders()?;
+        let pools = [&holders[..1], &holders[..1], &holders, &Vec::from_iter(0..POOLS.len())].concat();
+        let faults: Vec<_> = (0..2 + random.below(2)).map(|_| Fault::choose(&pools, random)).collect();
+        println!("campaign: `{line}` with replicas on {holders:?} during {faults:?}");
+        if faults.contains(&Fault::Rot) {
+            self.rot(random)?;
+        }
+        let (mut command, status) = (self.command(line)?, self.cluster.status()?);
+        let output = scope(|scope| {
+            let mut injector = Injector::new(&self.disks, &self.network, status);
+            let (before, after) = faults.split_at(random.index(faults.len()));
+            before.iter().for_each(|fault| injector.inject(*fault, random));
+            let running = scope.spawn(|| process::run_any(&mut command, 2 * TIMEOUT));
+            for fault in after {
+                sleep(Duration::from_millis(random.below(1000) >> random.below(4)));
+                injector.inject(*fault, random);
+            }
+            sleep(Duration::from_millis(1000 + random.below(5000)));
+            drop(injector);
+            running.join().expect("the command's thread does not panic")
+        })?;
+        let is_online = || self.cluster.pools().is_ok_and(|pools| pools.iter().all(|pool| pool.state == "Online"));
+        ensure!(process::wait_until(TIMEOUT, is_online), "a pool did not recover: {:?}", self.cluster.pools());
+        Ok(output.status.success())
+    }
+
+    /// Like [`Self::attempt`], but repeats a failed command once the faults have ended.
+    pub(crate) fn complete(&mut self, line: &str, random: &mut Rng) -> Result<()> {
+        if !self.attempt(line, random)? {
+            self.run(line)?;
+        }
+        Ok(())
+    }
+
+    /// Damages blocks of which another replica has a copy.
+    fn rot(&mut self, random: &mut Rng) -> Result<()> {
+        let every = 50 + random.below(200);
+        // A write in flight may have only one copy.
+        let was_running = self.load.as_ref().is_some_and(|load| !load.is_paused());
+        self.load.as_mut().map(CheckedLoad::pause).transpose()?;
+        // Time for the journals to be sealed. Before that, rot looks like a torn write.
+        sleep(Duration::from_millis(1500));
+        let status = self.cluster.wait_whole(TIMEOUT)?;
+        let is_redundant = status.volumes.iter().all(|volume| {
+            volume.replicas.len() > 1
+                && volume.replicas.windows(2).all(|pair| pair[0].applied_index == pair[1].applied_index)
+        });
+        if is_redundant {
+            self.disks[self.rotting].media().rot(every);
+        } else {
+            println!("campaign: no rot, because a block may have only one copy");
+        }
+        if was_running {
+            self.load()?.resume()?;
+        }
+        Ok(())
+    }
+
+    fn table(&self, contents: &Contents) -> PathBuf {
+        self.cluster.scratch().join(format!("{}.state", contents.0))
+    }
+
+    /// Pauses the load, and records what the volume holds.
+    pub(crate) fn record(&mut self) -> Result<Contents> {
+        self.load()?.pause()?;
+        self.recorded += 1;
+        let contents = Contents(format!("s{}", self.recorded));
+        fs::copy(&self.options.state, self.table(&contents))?;
+        Ok(contents)
+    }
+
+    pub(crate) fn write_more(&mut self) -> Result<()> {
+        self.load()?.resume()?;
+        self.load()?.wait_progress(100, TIMEOUT).map(drop)
+    }
+
+    pub(crate) fn log_out(&mut self) -> Result<()> {
+        expect_right_data(&self.load.take().context("the load is stopped")?.finish()?)
+    }
+
+    /// Starts the load again, paused, on a volume that must hold `contents`.
+    pub(crate) fn log_in(&mut self, contents: &Contents) -> Result<()> {
+        fs::copy(self.table(contents), &self.options.state)?;
+        self.cluster.wait_whole(TIMEOUT)?;
+        self.load = Some(CheckedLoad::start(&self.options.to_verify())?);
+        Ok(())
+    }
+
+    /// Reads all of `v`, and resumes the load.
+    pub(crate) fn check_volume(&mut self) -> Result<()> {
+        self.cluster.wait_whole(TIMEOUT)?;
+        let (before, after) = (self.load()?.pause()?, self.load()?.verify_all()?);
+        expect_right_data(&after)?;
+        ensure!(after.errors == before.errors, "the last good copy of a block was destroyed: {after:?}");
+        self.write_more()
+    }
+
+    /// Reads all of the volume with the name of `contents`, and deletes it.
+    pub(crate) fn check_copy(&mut self, contents: &Contents) -> Result<()> {
+        self.cluster.wait_whole(TIMEOUT)?;
+        let options =
+            LoadOptions { url: self.cluster.url(&contents.0), state: self.table(contents), ..self.options.to_verify() };
+        verify_again(&options)?.expect_clean().with_context(|| format!("in the copy {}", contents.0))?;
+        self.run(&format!("volume delete {} --yes", contents.0)).map(drop)
+    }
+
+    pub(crate) fn check_snapshot(&mut self, snapshot: &Contents) -> Result<()> {
+        self.cluster.wait_whole(TIMEOUT)?;
+        self.run(&format!("volume clone v {0} {0}", snapshot.0))?;
+        self.check_copy(snapshot)
+    }
+
+    pub(crate) fn finish(&mut self) -> Result<()> {
+        self.log_out()?;
+        std::mem::take(&mut self.snapshots).iter().try_for_each(|snapshot| self.check_snapshot(snapshot))?;
+        self.run("volume verify v")?;
+        ensure!(self.network.relayed_bytes() > 0, "the pools did not use the relays");
+        self.cluster.stop()
+    }
+}
+
+impl Drop for Rig {
+    fn drop(&mut self) {
+        // The pools must end before their disks, and the mounts before their directory.
+        self.load = None;
+        _ = self.cluster.kill_everything();
+        self.mounts.clear();
+    }
+}
