@@ -10,7 +10,9 @@ use tokio::time::Instant;
 
 const FACTOR: u32 = 10;
 /// Below these, a difference is noise.
-const DISK_FLOOR: Duration = Duration::from_millis(2);
+const WRITE_FLOOR: Duration = Duration::from_millis(2);
+/// On overloaded cores, waiting for the scheduler adds milliseconds to the reads of one pool.
+const READ_FLOOR: Duration = Duration::from_millis(10);
 const LINK_FLOOR: Duration = Duration::from_millis(50);
 /// A pool stays slow for this long after its last slow sample, because it has less to do once it
 /// leads nothing, and may then look better than it is.
@@ -24,9 +26,9 @@ fn exceeds(own: Option<Duration>, other: Option<Duration>, floor: Duration) -> b
 
 /// The kind of I/O, if any, at which a pool is slow compared with another pool.
 pub(crate) fn compare(own: DiskLatency, other: DiskLatency) -> Slowness {
-    if exceeds(own.write, other.write, DISK_FLOOR) {
+    if exceeds(own.write, other.write, WRITE_FLOOR) {
         Slowness::Writes
-    } else if exceeds(own.read, other.read, DISK_FLOOR) {
+    } else if exceeds(own.read, other.read, READ_FLOOR) {
         Slowness::Reads
     } else {
         Slowness::None
@@ -83,6 +85,7 @@ mod tests {
         assert_eq!(compare(micros(300, 10_000), micros(300, 100)), Slowness::Reads);
         assert_eq!(compare(micros(30_000, 9000), micros(8000, 8000)), Slowness::None, "hard disks");
         assert_eq!(compare(micros(1500, 900), micros(30, 10)), Slowness::None, "below the floor");
+        assert_eq!(compare(micros(2600, 3600), micros(2600, 300)), Slowness::None, "overloaded cores");
         assert_eq!(compare(micros(30_000, 9000), DiskLatency::default()), Slowness::None, "an idle peer");
     }
 
