@@ -41,6 +41,10 @@ impl Watch {
             for peer in self.peers() {
                 common = common.min(self.position(peer).await.map_or(0, |position| position.checkpointed));
             }
+            // A former member may return with a lost block, and only an exact birth identifies that copy.
+            if !self.store.known_damage().is_empty() {
+                common = 0;
+            }
             self.store.track_changes_after(common);
             sleep(PAUSE).await;
         }
