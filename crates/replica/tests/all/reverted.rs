@@ -39,7 +39,7 @@ async fn a_sole_replica_that_lost_flushed_writes_stays_closed_until_salvaged() {
     let status = group.status(0).await.unwrap();
     assert!(status.recovering && status.role != "leader", "{status:?}");
     let ends = async {
-        while client.read(1, 1).await.is_ok() {
+        while client.call(client.write_op(2, block(2, 1))).await.is_ok() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
