@@ -150,17 +150,17 @@ impl Steward {
         let before = std::mem::replace(&mut self.probed_latency, latency);
         let own = DiskLatency::new(latency.write.min(before.write), latency.read.min(before.read));
         let best = links.iter().filter_map(|(_, link)| link.health().round_trip()).min();
+        let mut comparisons = Vec::new();
         for (peer, link) in links {
             {
                 let mut health = link.health();
                 let is_slow = slowness::is_slow_link(health.round_trip(), best);
                 health.observe_link(is_slow);
-                directory.prober().observe(
-                    health.report().map_or(Slowness::None, |other| slowness::compare(own, other.worst_latency())),
-                );
+                comparisons.extend(health.report().map(|other| slowness::compare(own, other.worst_latency())));
             }
             self.start(Job::Probe(peer), async move { link.probe().await });
         }
+        directory.prober().observe(&comparisons);
         match directory.prober().slowness() {
             now if now == was => {}
             Slowness::None => tracing::info!("this pool is no longer slow"),

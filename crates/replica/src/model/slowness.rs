@@ -13,6 +13,9 @@ const FACTOR: u32 = 10;
 const WRITE_FLOOR: Duration = Duration::from_millis(2);
 /// On overloaded cores, waiting for the scheduler adds milliseconds to the reads of one pool.
 const READ_FLOOR: Duration = Duration::from_millis(10);
+/// How long reads must stay slow. Only leaders read, so a peer's figure may date from before a stall of a
+/// disk or of processors that both pools share. All pools write, so their write figures are current.
+const READ_ONSET: Duration = Duration::from_secs(20);
 const LINK_FLOOR: Duration = Duration::from_millis(50);
 /// A pool stays slow for this long after its last slow sample, because it has less to do once it
 /// leads nothing, and may then look better than it is.
@@ -56,6 +59,34 @@ impl Lingering {
     }
 }
 
+/// A pool's verdict on its own disks.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct DiskVerdict {
+    verdict: Lingering,
+    /// The start of the current series of rounds that each found the pool slow.
+    slow_since: Option<Instant>,
+}
+
+impl DiskVerdict {
+    /// Takes one round of probes: the result of [`compare`] for each peer.
+    pub(crate) fn observe(&mut self, comparisons: &[Slowness], now: Instant) {
+        let found = [Slowness::Writes, Slowness::Reads].into_iter().find(|kind| comparisons.contains(kind));
+        let Some(slowness) = found else {
+            self.slow_since = None;
+            return;
+        };
+        let since = *self.slow_since.get_or_insert(now);
+        let is_known = self.get(now) != Slowness::None;
+        if slowness == Slowness::Writes || is_known || now - since >= READ_ONSET {
+            self.verdict.observe(slowness, now);
+        }
+    }
+
+    pub(crate) fn get(self, now: Instant) -> Slowness {
+        self.verdict.get(now)
+    }
+}
+
 /// Doubles the pause between one member's moves, in case slowness follows the leader.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct MoveBackoff(Option<(Instant, Duration)>);
@@ -87,6 +118,39 @@ mod tests {
         assert_eq!(compare(micros(1500, 900), micros(30, 10)), Slowness::None, "below the floor");
         assert_eq!(compare(micros(2600, 3600), micros(2600, 300)), Slowness::None, "overloaded cores");
         assert_eq!(compare(micros(30_000, 9000), DiskLatency::default()), Slowness::None, "an idle peer");
+    }
+
+    /// The seconds, of the first 200, in which a pool counts as slow.
+    fn slow_seconds(comparisons: impl Fn(u64) -> [Slowness; 2]) -> Vec<u64> {
+        let (mut verdict, start) = (DiskVerdict::default(), Instant::now());
+        let is_slow = |second: &u64| {
+            let now = start + Duration::from_secs(*second);
+            verdict.observe(&comparisons(*second), now);
+            verdict.get(now) != Slowness::None
+        };
+        (0..200).filter(is_slow).collect()
+    }
+
+    fn slow_if(is_slow: bool, kind: Slowness) -> [Slowness; 2] {
+        [if is_slow { kind } else { Slowness::None }, Slowness::None]
+    }
+
+    #[test]
+    fn short_stalls_of_reads_do_not_make_a_pool_slow() {
+        assert_eq!(slow_seconds(|second| slow_if(second % 20 != 0, Slowness::Reads)), [0; 0]);
+    }
+
+    #[test]
+    fn reads_make_a_pool_slow_after_twenty_seconds_and_writes_at_once() {
+        assert_eq!(slow_seconds(|second| slow_if(second <= 40, Slowness::Reads)), Vec::from_iter(20..70));
+        assert_eq!(slow_seconds(|second| slow_if(second <= 40, Slowness::Writes)), Vec::from_iter(0..70));
+        assert_eq!(slow_seconds(|_| [Slowness::Reads, Slowness::Writes]), Vec::from_iter(0..200));
+    }
+
+    #[test]
+    fn a_slow_pool_stays_slow_through_good_seconds() {
+        let is_slow = |second| second <= 20 || second % 10 == 0;
+        assert_eq!(slow_seconds(|second| slow_if(is_slow(second), Slowness::Reads)), Vec::from_iter(20..200));
     }
 
     #[test]

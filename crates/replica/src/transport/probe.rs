@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::model::read_errors::ReadErrors;
 use crate::model::rewind::space::{Sample, Space, SpaceMonitor};
-use crate::model::slowness::Lingering;
+use crate::model::slowness::{DiskVerdict, Lingering};
 
 /// In place of a volume, this marks an idle check as a probe.
 pub(crate) const ADDRESS: VolumeId = VolumeId::from_bytes([0xff; 16]);
@@ -113,7 +113,7 @@ pub(crate) struct Prober {
 
 #[derive(Default)]
 struct ProberState {
-    slowness: Lingering,
+    slowness: DiskVerdict,
     refused_at: Option<Instant>,
     reverted_at: Option<Instant>,
     read_errors: ReadErrors,
@@ -143,8 +143,9 @@ impl Prober {
         self.state().slowness.get(Instant::now())
     }
 
-    pub(crate) fn observe(&self, slowness: Slowness) {
-        self.state().slowness.observe(slowness, Instant::now());
+    /// See [`DiskVerdict::observe`].
+    pub(crate) fn observe(&self, comparisons: &[Slowness]) {
+        self.state().slowness.observe(comparisons, Instant::now());
     }
 
     pub(crate) fn space(&self) -> Space {
