@@ -17,6 +17,7 @@ pub(crate) mod quiet;
 mod recorder;
 pub(crate) mod recovery;
 pub(crate) mod removal;
+pub(crate) mod reversion;
 pub(crate) mod rewind;
 pub mod salvage;
 mod scan;

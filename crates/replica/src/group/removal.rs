@@ -12,7 +12,8 @@ use tonic::Status;
 
 use super::audit::{self, RESPONSE_WAIT};
 use super::member::Member;
-use crate::model::codec::{log_id_of, log_id_to_wire};
+use crate::model::codec::log_id_to_wire;
+use crate::model::types::LogId;
 use crate::transport::directory::Directory;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -53,6 +54,8 @@ pub(crate) struct Removal<'a> {
     pub directory: &'a Directory,
     /// Reverted disks may have forked this replica unnoticed.
     pub is_suspected: bool,
+    /// The last entry of `store` that may have been acknowledged. The keeper must have it too.
+    pub entry: Option<LogId>,
     pub leaving: Vec<(ReplicaId, PoolId)>,
     pub keepers: Vec<(ReplicaId, PoolId)>,
 }
@@ -94,7 +97,7 @@ impl Removal<'_> {
         request.to = keeper.0;
         request.forked = self.store.is_forked();
         request.suspected = self.is_suspected;
-        request.applied = self.store.applied().map(|mark| log_id_to_wire(&log_id_of(&mark)));
+        request.applied = self.entry.as_ref().map(log_id_to_wire);
         for (id, pool) in &self.leaving {
             let mut leaving = LeavingReplica::default();
             leaving.replica = id.0;

@@ -8,7 +8,7 @@ use futures_util::{StreamExt as _, stream};
 
 use crate::transport::directory::Directory;
 use crate::transport::link::Link;
-use crate::transport::repair::{Fetched, fetch_in_time, repair};
+use crate::transport::repair::{Secured, secure};
 
 pub(super) const PARALLEL_REPAIRS: usize = 16;
 /// A scan may read this many times as fast as a rebuild, so that it adds little to a move.
@@ -24,14 +24,6 @@ pub(super) struct Unreadable {
     pub missing: u64,
     /// The address and CRC of the first of those.
     pub first_missing: Option<(Lba, u32)>,
-}
-
-#[derive(PartialEq, Eq)]
-enum Outcome {
-    Readable,
-    Lost,
-    /// A leaving replica may hold it.
-    Missing,
 }
 
 pub(super) struct Scan<'a> {
@@ -57,44 +49,23 @@ impl Scan<'_> {
 
     /// Checks these blocks, and adds the result to `found`.
     pub(super) async fn check_each(&self, blocks: Vec<(Lba, u32)>, found: &mut Unreadable) -> Result<(), PoolError> {
-        let check = |(lba, crc)| async move { ((lba, crc), self.check(lba, crc).await) };
+        let check =
+            |(lba, crc)| async move { ((lba, crc), secure(self.store, self.directory, self.leaving, lba, crc).await) };
         let mut outcomes = stream::iter(blocks).map(check).buffered(PARALLEL_REPAIRS);
         while let Some((block, outcome)) = outcomes.next().await {
             let outcome = outcome?;
-            if outcome == Outcome::Readable {
+            if outcome == Secured::Readable {
                 continue;
             }
             found.blocks += 1;
             if found.listed.len() < Replica::MAX_KNOWN_DAMAGE {
                 found.listed.push(block);
             }
-            if outcome == Outcome::Missing {
+            if outcome == Secured::Missing {
                 found.missing += 1;
                 found.first_missing.get_or_insert(block);
             }
         }
         Ok(())
-    }
-
-    async fn check(&self, lba: Lba, crc: u32) -> Result<Outcome, PoolError> {
-        let store = self.store;
-        repair(store, self.directory, lba, crc).await?;
-        let damaged = store.damaged_versions(lba, crc).await?;
-        let mut absent = 0;
-        for version in &damaged {
-            for link in self.leaving {
-                match fetch_in_time(store, link, version).await {
-                    Some(Fetched::Copy(payload)) => _ = store.repair_version(version.clone(), payload).await?,
-                    Some(Fetched::Absent) => absent += 1,
-                    Some(Fetched::Unknown) | None => {}
-                }
-            }
-        }
-        // The media decides, because a repair may not have stuck.
-        if store.damaged_views(lba, crc).await?.is_empty() {
-            return Ok(Outcome::Readable);
-        }
-        let is_lost = !damaged.is_empty() && absent == damaged.len() * self.leaving.len();
-        Ok(if is_lost { Outcome::Lost } else { Outcome::Missing })
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The leader commits [`Command::VERIFY`]. Each replica hashes its maps as of that entry, and the leader
 //! collects the hashes. A replica that differs from the majority twice is marked, shows as failed, and
-//! is replaced by the control plane.
+//! is replaced by the control plane. If that majority has reverted disks, the replica is kept as forked.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -10,12 +10,14 @@ use ballast_api::control::Verification;
 use ballast_api::replica::integrity_client::IntegrityClient;
 use ballast_api::replica::{DigestRequest, MemberRef};
 use ballast_api::{PoolId, ReplicaId};
+use ballast_pool::PoolError;
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 
 use super::member::Member;
+use super::reversion::is_majority_reverted;
 use crate::model::verdict::judge;
 use crate::model::volume::Command;
 use crate::storage::digests::Digest;
@@ -34,13 +36,15 @@ pub(crate) struct NotCommitted;
 pub(crate) async fn verify(member: &Member) -> Result<Verification, NotCommitted> {
     let _one_at_a_time = member.verifier().begin().await;
     let mut result = compare(member).await?;
-    if !result.differing.is_empty() {
+    let suspects = result.differing.clone();
+    if !suspects.is_empty() {
         result = compare(member).await?;
     }
     for (id, pool) in data_voters(member).into_iter().filter(|(id, _)| result.differing.contains(id)) {
         let has_majority = !result.agreeing.is_empty();
         tracing::error!(volume = %member.volume(), replica = id, index = result.index, has_majority, "a replica's map differs");
-        if has_majority && timeout(CALL_TIMEOUT, mark(member, id, pool, result.index)).await != Ok(Some(())) {
+        let is_outvoted = has_majority && suspects.contains(&id);
+        if is_outvoted && timeout(CALL_TIMEOUT, mark(member, id, pool, result.index)).await != Ok(Some(())) {
             tracing::warn!(volume = %member.volume(), replica = id, "the replica was not marked; verify the volume again");
         }
     }
@@ -58,6 +62,15 @@ pub(super) async fn request(member: &Member) {
                 .await;
         }
         None => {}
+    }
+}
+
+/// Records that this replica differed from the majority at entry `index`.
+pub(crate) async fn mark_outvoted(member: &Member, index: u64) -> Result<(), PoolError> {
+    if is_majority_reverted(member) {
+        member.store().mark_forked().await
+    } else {
+        member.store().mark_diverged(index).await
     }
 }
 
@@ -106,7 +119,7 @@ async fn fetch_digest(member: &Member, to: u64, pool: PoolId, index: u64) -> Opt
 
 async fn mark(member: &Member, to: u64, pool: PoolId, index: u64) -> Option<()> {
     if to == member.config().replica.0 {
-        return member.store().mark_diverged(index).await.ok();
+        return mark_outvoted(member, index).await.ok();
     }
     let request = DigestRequest { volume: member.volume().to_bytes(), to, index };
     client(member, pool).await?.mark_diverged(request).await.ok().map(drop)

@@ -21,6 +21,7 @@ use crate::group::handover::{self, Reason};
 use crate::group::member::{CONTACT, Member};
 use crate::group::metrics::group_view;
 use crate::group::removal::Removal;
+use crate::model::codec::log_id_of;
 use crate::model::membership::{GroupView, Plan, Refusal, check_voters};
 use crate::model::types::{Config, LogId, MemberNode};
 
@@ -91,7 +92,10 @@ pub(super) async fn change_voters(member: &Member, voters: BTreeSet<ReplicaId>) 
     leaving.retain(|(id, pool)| !id.is_witness() && !directory.is_silent(*pool));
     if !leaving.is_empty() && !view.joint {
         let (store, keepers) = (member.store(), pools(&voters));
-        Removal { store, member: Some(member), directory, is_suspected: false, leaving, keepers }.prove().await?;
+        let entry = store.applied().as_ref().map(log_id_of);
+        Removal { store, member: Some(member), directory, is_suspected: false, entry, leaving, keepers }
+            .prove()
+            .await?;
         // A member may have failed meanwhile. The precondition `at` covers a change of membership.
         let Some((current, _)) = validate_voters(member, &voters).await? else { return Ok(()) };
         view = current;

@@ -4,43 +4,17 @@
 //! leader while every pool that could have exposed it was down. This replica may then have the only copy of
 //! acknowledged writes, so it is marked as forked and accepts no further change.
 
-use ballast_api::{PoolId, protocol};
 use openraft::EntryPayload::Normal;
-use openraft::async_runtime::watch::WatchReceiver;
 use openraft::entry::RaftEntry;
 use openraft::raft::AppendEntriesRequest;
 
 use crate::group::member::Member;
+use crate::group::reversion::is_majority_reverted;
 use crate::model::codec::{entry_of, log_id_of, mark_of};
 use crate::model::types::{Config, Entry, LeaderId, LogId};
 use crate::model::volume::Command;
 
 pub(super) const NOT_PROBED: &str = "this pool has not heard from the replica's other pools yet; retry";
-
-fn voter_pools(member: &Member) -> Vec<PoolId> {
-    let stored = member.raft().metrics().borrow_watched().membership_config.clone();
-    stored.voter_ids().filter_map(|id| Some(stored.membership().get_node(&id)?.pool)).collect()
-}
-
-/// Whether [`is_majority_reverted`] can be trusted, because each voter's pool has responded to a probe or
-/// failed to.
-pub(super) fn has_probed_voters(member: &Member) -> bool {
-    let others = voter_pools(member).into_iter().filter(|pool| *pool != member.store().pool().id());
-    others.filter_map(|pool| member.directory().link(pool).ok()).all(|link| {
-        let health = link.health();
-        health.is_silent()
-            || health.report().is_some()
-            || link.protocol().is_some_and(|version| version < protocol::INTEGRITY)
-    })
-}
-
-/// Whether a majority of the voters, without this one, has recently found its disks reverted. Raft's
-/// guarantees then do not hold.
-pub(super) fn is_majority_reverted(member: &Member) -> bool {
-    let (directory, pools) = (member.directory(), voter_pools(member));
-    let reverted = pools.iter().filter(|pool| directory.condition(**pool).was_reverted).count();
-    2 * reverted > pools.len() && !directory.prober().was_reverted()
-}
 
 /// The last entry that no leader may replace.
 pub(super) fn protected(member: &Member) -> Option<LogId> {
@@ -65,16 +39,18 @@ pub(super) async fn refuses_rebuild(member: &Member, leader: LeaderId) -> bool {
 
 async fn mark(member: &Member, own: LogId) {
     let store = member.store();
-    if store.has_diverged() {
+    let is_kept = !member.config().replica.is_witness();
+    #[cfg(feature = "sim")]
+    let is_kept = is_kept && !crate::model::planted::Safeguard::KeptFork.is_disabled();
+    // A replica that has only diverged would be replaced.
+    let is_marked = if is_kept { store.is_forked() } else { store.has_diverged() };
+    if is_marked {
         return;
     }
     tracing::error!(
         volume = %member.volume(), entry = %own,
         "the leader lacks writes that were acknowledged, probably because a disk was reverted; check the data"
     );
-    let is_kept = !member.config().replica.is_witness();
-    #[cfg(feature = "sim")]
-    let is_kept = is_kept && !crate::model::planted::Safeguard::KeptFork.is_disabled();
     // A failure has faulted the pool.
     _ = if is_kept { store.mark_forked().await } else { store.mark_diverged(own.index.max(1)).await };
 }

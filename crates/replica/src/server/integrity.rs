@@ -106,7 +106,7 @@ impl Integrity for IntegrityService {
 
     async fn mark_diverged(&self, request: Request<DigestRequest>) -> Result<Response<Accepted>, Status> {
         let DigestRequest { volume, to, index } = request.into_inner();
-        let marked = self.member(&volume, to)?.store().mark_diverged(index).await;
+        let marked = verify::mark_outvoted(&*self.member(&volume, to)?, index).await;
         marked.map(|()| Response::new(Accepted {})).map_err(|error| Status::unavailable(error.to_string()))
     }
 

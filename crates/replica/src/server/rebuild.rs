@@ -13,6 +13,7 @@ use super::fork;
 use super::peer::{Refusal, check_generation, member};
 use crate::group::member::Member;
 use crate::group::members::Members;
+use crate::group::reversion;
 use crate::model::codec::vote_from_wire;
 
 pub(crate) struct RebuildService(pub(crate) Arc<Members>);
@@ -46,11 +47,10 @@ impl Rebuild for RebuildService {
     }
 
     async fn begin_pass(&self, request: Request<BeginPassRequest>) -> Result<Response<BeginPassReply>, Status> {
-        let request = request.into_inner();
-        let header = request.source.as_ref().ok_or_else(|| Status::invalid_argument("source is missing"))?;
+        let header = request.get_ref().source.as_ref().ok_or_else(|| Status::invalid_argument("source is missing"))?;
         let member = self.member(&header.volume, header.to)?;
         check_generation(&member, header.vote).map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
-        if !member.store().is_rebuilding() && !fork::has_probed_voters(&member) {
+        if !member.store().is_rebuilding() && !reversion::has_probed_voters(&member) {
             return Err(Status::aborted(fork::NOT_PROBED));
         }
         if let Ok(vote) = vote_from_wire(header.vote)

@@ -8,6 +8,8 @@ use super::fork;
 use crate::group::member::MemberConfig;
 use crate::group::members::{Members, Only};
 use crate::group::removal::{Removal, Unproven};
+use crate::group::reversion;
+use crate::model::codec::log_id_of;
 
 const MAX_KEEPERS: usize = 16;
 
@@ -39,12 +41,14 @@ pub(super) async fn retire(
     let has_failed = !store.is_forked() && (member.is_none() || store.corrupt_map().is_some());
     let blocks_upgrade = has_failed && keepers.len() > 1 && keepers.iter().all(|(_, pool)| is_old(*pool));
     if !is_blank && !blocks_upgrade && !id.is_witness() {
-        if member.as_ref().is_some_and(|member| !fork::has_probed_voters(member)) {
+        if member.as_ref().is_some_and(|member| !reversion::has_probed_voters(member)) {
             return Err(Status::aborted(fork::NOT_PROBED));
         }
-        let is_suspected = member.is_some_and(|member| fork::is_majority_reverted(&member));
+        let is_suspected = member.as_deref().is_some_and(reversion::is_majority_reverted);
+        let entry = member.as_deref().and_then(fork::protected).or(store.applied().as_ref().map(log_id_of));
         let leaving = vec![(id, members.pool().id())];
-        let proof = Removal { store: &store, member: None, directory, is_suspected, leaving, keepers }.prove().await;
+        let proof =
+            Removal { store: &store, member: None, directory, is_suspected, entry, leaving, keepers }.prove().await;
         if matches!(proof, Err(Unproven::Forked)) && !store.is_forked() {
             tracing::error!(%volume, "this former replica may hold acknowledged writes that the volume lacks, and is kept");
             // A failure has faulted the pool.

@@ -42,7 +42,7 @@ const MAX_RETRIED: usize = 16;
 const MAX_REPAIRS: usize = 2048;
 
 /// A replica's response to the request for a block.
-pub(crate) enum Fetched {
+enum Fetched {
     Copy(Bytes),
     /// It certainly has no intact copy.
     Absent,
@@ -133,6 +133,45 @@ pub(crate) async fn repair(store: &Replica, directory: &Directory, lba: Lba, crc
     Ok(false)
 }
 
+/// The state of a block after [`secure`].
+#[derive(PartialEq, Eq)]
+pub(crate) enum Secured {
+    /// It is intact on this replica's media.
+    Readable,
+    /// It is damaged, and every leaving replica certainly lacks it too.
+    Lost,
+    /// It is damaged, and a leaving replica may hold it.
+    Missing,
+}
+
+/// Repairs a block before the `leaving` replicas are deleted or emptied. They need not be members.
+pub(crate) async fn secure(
+    store: &Replica,
+    directory: &Directory,
+    leaving: &[Arc<Link>],
+    lba: Lba,
+    crc: u32,
+) -> Result<Secured, PoolError> {
+    repair(store, directory, lba, crc).await?;
+    let damaged = store.damaged_versions(lba, crc).await?;
+    let mut absent = 0;
+    for version in &damaged {
+        for link in leaving {
+            match fetch_in_time(store, link, version).await {
+                Some(Fetched::Copy(payload)) => _ = store.repair_version(version.clone(), payload).await?,
+                Some(Fetched::Absent) => absent += 1,
+                Some(Fetched::Unknown) | None => {}
+            }
+        }
+    }
+    // The media decides, because a repair may not have stuck.
+    if store.damaged_views(lba, crc).await?.is_empty() {
+        return Ok(Secured::Readable);
+    }
+    let is_lost = !damaged.is_empty() && absent == damaged.len() * leaving.len();
+    Ok(if is_lost { Secured::Lost } else { Secured::Missing })
+}
+
 /// The first intact copy that arrives, and its sender's address. Members that time out are removed
 /// from `others`.
 async fn fetch_from_any(
@@ -153,7 +192,7 @@ async fn fetch_from_any(
 }
 
 /// `None` after a timeout.
-pub(crate) async fn fetch_in_time(store: &Replica, link: &Link, version: &BlockVersion) -> Option<Fetched> {
+async fn fetch_in_time(store: &Replica, link: &Link, version: &BlockVersion) -> Option<Fetched> {
     // A member that ignores its probes would cost every read of a lost block the whole timeout.
     let timeout = if link.health().is_silent() { FETCH_TIMEOUT / 16 } else { FETCH_TIMEOUT };
     tokio::time::timeout(timeout, fetch(store, link, version)).await.ok()

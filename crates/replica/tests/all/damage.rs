@@ -11,6 +11,7 @@ use ballast_api::control::Empty;
 use ballast_api::control::snapshot_request::Action;
 use ballast_api::replica::failure::Code;
 use ballast_api::{BLOCK_SIZE, BlockCount, Lba, TargetId};
+use ballast_pool::rebuild::{Receiver, Source};
 use ballast_pool::sim::SimDisks;
 use ballast_pool::{OpenOptions, Pool, ScrubResult, ScrubState};
 use ballast_test_support::Rng;
@@ -141,14 +142,40 @@ async fn fill_from_damaged_blocks() -> bool {
     is_same_leader
 }
 
-/// Returns the only running node, and a stopped one that needs a full rebuild and has the good copy of block 30.
-async fn before_a_full_rebuild() -> (Group, usize, usize) {
+/// Why a replica must be emptied before it is rebuilt.
+#[derive(Clone, Copy, PartialEq)]
+enum Emptied {
+    AfterRollback,
+    AfterRollbackDuringRebuild,
+    ForItsMap,
+}
+
+/// Returns a stopped group, its leader, and a node that needs a full rebuild and has the good copy of block 30.
+async fn before_a_full_rebuild(cause: Emptied) -> (Group, usize, usize) {
     let (mut group, leader, mut client, device_offsets) = group_with_data(0).await;
     let [lagging, stopped] = [1, 2].map(|n| (leader + n) % 3);
     let snapshot = group.take_snapshot("before").await;
     group.nodes[lagging].stop().await;
-    // The rollback, once it has left the log, makes the rebuild a full one.
-    group.change_snapshot(Action::Rollback, snapshot, "").await.unwrap();
+    client.write(BLOCKS, block(BLOCKS, 1)).await.unwrap();
+    {
+        let pool = Pool::open(std::slice::from_ref(&group.nodes[lagging].device), OpenOptions::default()).unwrap();
+        let store = pool.replica(group.volume).unwrap();
+        if cause == Emptied::ForItsMap {
+            store.mark_diverged(1).await.unwrap();
+        } else if cause == Emptied::AfterRollbackDuringRebuild {
+            let source = group.nodes[leader].pool.as_ref().unwrap().replica(group.volume).unwrap();
+            // The write may have been acknowledged before the leader applied it.
+            while source.applied() != source.log_state().last {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            Receiver::begin(&store, Source::new(&source).unwrap().offer().clone()).await.unwrap();
+            store.checkpoint().await.unwrap();
+        }
+    }
+    if cause != Emptied::ForItsMap {
+        // The rollback, once it has left the log, makes the rebuild a full one.
+        group.change_snapshot(Action::Rollback, snapshot, "").await.unwrap();
+    }
     fill(&mut client, ballast_replica::raft::settings::KEEP_ENTRIES + 2000).await;
     purge(&group, leader).await;
     drop(client);
@@ -156,19 +183,18 @@ async fn before_a_full_rebuild() -> (Group, usize, usize) {
         group.nodes[n].stop().await;
     }
     damage(&group.nodes[leader].device, device_offsets[leader][30]);
-    group.nodes[leader].start().await;
     (group, leader, lagging)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_rebuild_waits_for_a_last_good_copy_that_cannot_be_read() {
-    let (mut group, leader, lagging) = before_a_full_rebuild().await;
-    let image = std::fs::read(&group.nodes[lagging].device).unwrap();
+/// Starts both nodes, of which `failing` cannot read a good copy of block 30. The rebuild must wait for that to end.
+async fn assert_rebuild_waits(mut group: Group, leader: usize, failing: usize, other: usize) {
+    let image = std::fs::read(&group.nodes[failing].device).unwrap();
     let disks = SimDisks::new(&[image.len() as u64]);
     disks.devices()[0].write_through(&[(0, &image)]).unwrap();
     let pool = Pool::open_on(disks.devices(), OpenOptions::default()).unwrap();
     disks.set_read_errors(Some(|page| page == block(30, 1)));
-    group.nodes[lagging].serve(pool).await;
+    group.nodes[failing].serve(pool).await;
+    group.nodes[other].start().await;
     group.set_peers().await;
     let stalls = async {
         loop {
@@ -186,12 +212,40 @@ async fn a_full_rebuild_waits_for_a_last_good_copy_that_cannot_be_read() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_rebuild_takes_the_last_good_copy_before_emptying_its_receiver() {
-    let (mut group, _, lagging) = before_a_full_rebuild().await;
-    group.nodes[lagging].start().await;
+async fn a_full_rebuild_waits_for_a_last_good_copy_that_cannot_be_read() {
+    let (group, leader, lagging) = before_a_full_rebuild(Emptied::AfterRollback).await;
+    assert_rebuild_waits(group, leader, lagging, leader).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_rebuild_waits_while_the_leader_has_a_repair_only_in_memory() {
+    let (group, leader, lagging) = before_a_full_rebuild(Emptied::AfterRollback).await;
+    assert_rebuild_waits(group, leader, leader, lagging).await;
+}
+
+async fn assert_last_good_copy_is_taken(cause: Emptied) {
+    let (mut group, leader, lagging) = before_a_full_rebuild(cause).await;
+    for n in [leader, lagging] {
+        group.nodes[n].start().await;
+    }
     group.set_peers().await;
-    assert_eq!(group.open(TargetId::random(), true).await.1.read(30, 1).await.unwrap(), block(30, 1));
+    assert_eq!(group.open(TargetId::random(), true).await.1.read(30, 1).await, Ok(block(30, 1)));
     group.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_rebuild_takes_the_last_good_copy_before_emptying_its_receiver() {
+    assert_last_good_copy_is_taken(Emptied::AfterRollback).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_rebuild_takes_the_last_good_copy_from_a_half_rebuilt_receiver() {
+    assert_last_good_copy_is_taken(Emptied::AfterRollbackDuringRebuild).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_rebuild_takes_the_last_good_copy_from_a_receiver_with_a_faulty_map() {
+    assert_last_good_copy_is_taken(Emptied::ForItsMap).await;
 }
 
 /// Damage to an overwritten block must neither stop the member that holds it nor keep an offline

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use ballast_api::TargetId;
 use ballast_api::control::pool_recovery_client::PoolRecoveryClient;
-use ballast_api::control::{ReplicaStatus, RetireReplicaRequest, SalvageRequest, VolumeRef};
+use ballast_api::control::{Member, ReplicaStatus, RetireReplicaRequest, SalvageRequest, VolumeRef};
 use ballast_api::replica::failure::Code;
-use ballast_pool::Stamp;
+use ballast_pool::{OpenOptions, Pool, Stamp};
 
 use crate::support::{Client, Group, block};
 
@@ -21,6 +21,24 @@ async fn await_status(group: &Group, node: usize, is_reached: impl Fn(&ReplicaSt
         }
     };
     tokio::time::timeout(Duration::from_secs(60), wait).await.unwrap();
+}
+
+/// The verdict on deleting the replica of `node`.
+async fn retire(group: &Group, node: usize, keeper: Member) -> tonic::Code {
+    let mut request = RetireReplicaRequest::default();
+    request.replica = Some(VolumeRef { volume: group.volume.to_bytes(), ..VolumeRef::default() });
+    request.keepers = vec![keeper];
+    let verdict = async {
+        loop {
+            let result = group.nodes[node].control().await.retire_replica(request.clone()).await;
+            match result.map_or_else(|status| status.code(), |_| tonic::Code::Ok) {
+                // No verdict yet.
+                tonic::Code::Aborted => tokio::time::sleep(Duration::from_millis(100)).await,
+                code => break code,
+            }
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), verdict).await.unwrap()
 }
 
 fn restore(device: &Path, image: &[u8]) {
@@ -56,6 +74,15 @@ async fn a_sole_replica_that_lost_flushed_writes_stays_closed_until_salvaged() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_is_kept_if_a_reverted_disk_elected_a_leader_without_its_writes() {
+    fork_and_salvage(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fork_is_noticed_on_a_replica_that_failed_verification() {
+    fork_and_salvage(true).await;
+}
+
+async fn fork_and_salvage(has_diverged: bool) {
     let mut group = Group::with_pools(3, POOL_BYTES).await;
     let (stale, reverted, intact) = (0, 1, 2);
     group.open(TargetId::random(), true).await.1.write(1, block(1, 1)).await.unwrap();
@@ -88,33 +115,46 @@ async fn a_replica_is_kept_if_a_reverted_disk_elected_a_leader_without_its_write
     }
     drop(group.open(TargetId::random(), true).await);
 
-    group.nodes[intact].start().await;
+    let pool = Pool::open(std::slice::from_ref(&group.nodes[intact].device), OpenOptions::default()).unwrap();
+    let store = pool.replica(group.volume).unwrap();
+    if has_diverged {
+        store.mark_diverged(1).await.unwrap();
+    }
+    group.nodes[intact].serve(pool).await;
     group.set_peers().await;
-    let store = group.nodes[intact].pool.as_ref().unwrap().replica(group.volume).unwrap();
     await_status(&group, intact, |status| status.role == "forked").await;
     assert!(store.has_diverged());
     drop(store);
 
-    let (node, volume) = (&group.nodes[intact], group.volume.to_bytes());
-    let mut retire = RetireReplicaRequest::default();
-    retire.replica = Some(VolumeRef { volume: volume.clone(), ..VolumeRef::default() });
-    retire.keepers = vec![group.member(stale, 1)];
-    let verdict = async {
-        loop {
-            match node.control().await.retire_replica(retire.clone()).await.unwrap_err().code() {
-                // No verdict yet.
-                tonic::Code::Aborted => tokio::time::sleep(Duration::from_millis(100)).await,
-                code => break code,
-            }
-        }
-    };
-    assert_eq!(tokio::time::timeout(Duration::from_secs(60), verdict).await, Ok(tonic::Code::DataLoss));
+    assert_eq!(retire(&group, intact, group.member(stale, 1)).await, tonic::Code::DataLoss);
 
+    let (node, volume) = (&group.nodes[intact], group.volume.to_bytes());
     let salvage = SalvageRequest { volume, pool: node.id.to_bytes(), generation: 1 };
     PoolRecoveryClient::new(node.endpoint.connect().await.unwrap()).salvage(salvage).await.unwrap();
     for node in [stale, reverted] {
         group.nodes[node].stop().await;
     }
     assert_eq!(group.open(TargetId::random(), true).await.1.read(1, 1).await.unwrap(), block(1, 2));
+    group.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_former_member_is_kept_for_unapplied_writes_that_a_reverted_majority_lacks() {
+    let mut group = Group::with_spares(3, 1, POOL_BYTES).await;
+    let (intact, mut client) = group.open(TargetId::random(), true).await;
+    client.write(1, block(1, 1)).await.unwrap();
+    // The replica cannot tell this from a write that the others acknowledged and then lost.
+    group.stop_after_unreplicated_write(intact, client, block(1, 2)).await;
+    let others = [1, 2].map(|n| (intact + n) % 3);
+    for n in others {
+        group.nodes[n].start().await;
+    }
+    group.set_peers().await;
+    group.add(3, 4).await;
+    group.set_voters(&Vec::from_iter((1..=4).filter(|id| *id != intact as u64 + 1))).await;
+
+    group.start_ahead_of(intact, others).await;
+    assert_eq!(retire(&group, intact, group.member(3, 4)).await, tonic::Code::DataLoss);
+    await_status(&group, intact, |status| status.role == "forked").await;
     group.stop().await;
 }

@@ -16,7 +16,7 @@ use ballast_api::replica::volume_request::Op;
 use ballast_api::replica::volume_response::Result as Reply;
 use ballast_api::replica::{self as wire, VolumeRequest, VolumeResponse};
 use ballast_api::{BLOCK_SIZE, PoolId, TargetId, VolumeId};
-use ballast_pool::{DeviceConfig, OpenOptions, Pool, PoolConfig};
+use ballast_pool::{DeviceConfig, OpenOptions, Pool, PoolConfig, Stamp};
 use ballast_replica::{ServeOptions, serve};
 use ballast_rpc::Endpoint;
 use bytes::Bytes;
@@ -178,6 +178,36 @@ impl Group {
     pub async fn status(&self, n: usize) -> Option<ReplicaStatus> {
         let status = self.nodes[n].control().await.status(Empty {}).await.unwrap().into_inner();
         status.replicas.into_iter().find(|replica| replica.volume == self.volume.to_bytes())
+    }
+
+    /// Leaves a write in the log of the leader alone, and stops all three nodes. Returns the leader's earlier status.
+    pub async fn stop_after_unreplicated_write(
+        &mut self,
+        leader: usize,
+        mut client: Client,
+        data: Bytes,
+    ) -> ReplicaStatus {
+        for n in [1, 2] {
+            self.nodes[(leader + n) % 3].stop().await;
+        }
+        let before = self.status(leader).await.unwrap();
+        client.send(client.write_op(1, data));
+        while self.status(leader).await.unwrap().last_index == before.last_index {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        drop(client);
+        self.nodes[leader].stop().await;
+        before
+    }
+
+    /// Starts a node that has seen later batches of the `reverted` nodes, so that they find their disks reverted.
+    pub async fn start_ahead_of(&mut self, n: usize, reverted: [usize; 2]) {
+        self.nodes[n].start().await;
+        let peers = reverted.map(|other| self.nodes[other].id);
+        for peer in peers {
+            self.nodes[n].pool.as_ref().unwrap().note_stamp(peer, Stamp::new(0, u64::MAX), &peers);
+        }
+        self.set_peers().await;
     }
 
     pub async fn stop(mut self) {

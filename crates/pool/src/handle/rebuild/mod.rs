@@ -96,4 +96,7 @@ pub enum RebuildError {
     /// The receiver has data of an entry that the source has not applied.
     #[error("the source has not applied entry {0} yet")]
     SourceBehind(u64),
+    /// See [`Receiver::begin_in_place`].
+    #[error("the replica cannot be rebuilt in place, and has to be emptied first")]
+    NotInPlace,
 }

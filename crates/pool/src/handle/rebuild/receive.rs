@@ -26,6 +26,13 @@ use crate::types::{LogMark, MAX_RECORD_BLOCKS, SnapshotInfo};
 /// Holes that touch more leaves than this are matched with a listing of the leaves that exist.
 const FEW_LEAVES: usize = 512;
 
+/// Whether a pass may start by emptying the replica.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Contents {
+    Kept,
+    Expendable,
+}
+
 /// The receiving end of one pass. Starting another pass invalidates it.
 #[derive(Debug)]
 pub struct Receiver {
@@ -41,8 +48,18 @@ impl Receiver {
     /// Marks `replica` as being rebuilt, durably, and chooses the next pass. If the pool cannot
     /// hold the result, nothing is changed.
     pub async fn begin(replica: &Replica, offer: Offer) -> Result<(Self, Request), RebuildError> {
+        Self::start(replica, offer, Contents::Expendable).await
+    }
+
+    /// Like [`Self::begin`], but changes nothing and fails with [`RebuildError::NotInPlace`] if the replica
+    /// holds blocks and would have to start empty. One of them may be a last good copy.
+    pub async fn begin_in_place(replica: &Replica, offer: Offer) -> Result<(Self, Request), RebuildError> {
+        Self::start(replica, offer, Contents::Kept).await
+    }
+
+    async fn start(replica: &Replica, offer: Offer, contents: Contents) -> Result<(Self, Request), RebuildError> {
         let engine = replica.pool().engine();
-        let (mut pass, request) = freeze(&mut engine.state(), replica, &offer)?;
+        let (mut pass, request) = freeze(&mut engine.state(), replica, &offer, contents)?;
         // A rewind window makes thousands of passes, which cannot each wait for a checkpoint.
         if request.is_none() || replica.with_state(ReplicaState::continues_rebuild) != Some(true) {
             // Afterwards no journal record that changes this map is ever replayed.
@@ -115,7 +132,12 @@ impl Replica {
 }
 
 /// Stops the replica's log and decides whether its contents can be kept.
-fn freeze(state: &mut State, replica: &Replica, offer: &Offer) -> Result<(PassId, Option<Request>), RebuildError> {
+fn freeze(
+    state: &mut State,
+    replica: &Replica,
+    offer: &Offer,
+    contents: Contents,
+) -> Result<(PassId, Option<Request>), RebuildError> {
     state.check()?;
     let slot = state.replicas().slot_of(replica.volume())?;
     let rs = state.replicas().live(slot)?;
@@ -142,7 +164,11 @@ fn freeze(state: &mut State, replica: &Replica, offer: &Offer) -> Result<(PassId
 
     let lost = if request.is_some() { 0 } else { rs.map().lineage().inherited };
     let needed = offer.blocks.saturating_sub(rs.map().mapped() + rs.map().lineage().held + rs.log().log_only() - lost);
+    let holds_blocks = rs.map().mapped() + rs.map().lineage().held > 0;
     state.unpromised_availability(needed)?;
+    if request.is_none() && holds_blocks && contents == Contents::Kept {
+        return Err(RebuildError::NotInPlace);
+    }
 
     let kept = request.as_ref().map(|request| request.segments.clone()).unwrap_or_default();
     Ok((state.begin_pass(slot, kept, offer.applied.index)?, request))

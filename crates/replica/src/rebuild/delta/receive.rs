@@ -8,7 +8,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::sync::Mutex;
 use tonic::Status;
 
-use super::wire::{decode_offer, decode_piece};
+use super::wire::{IN_PLACE, NOT_IN_PLACE, decode_offer, decode_piece};
 use crate::model::codec::{decode_state, log_id_from_wire, log_id_of, vote_from_wire, vote_to_wire};
 use crate::model::types::{SnapshotMeta, Vote};
 use crate::storage::Raft;
@@ -37,6 +37,7 @@ fn stopped(error: impl ToString) -> Status {
 fn refused(error: RebuildError) -> Status {
     match error {
         RebuildError::Changed => Status::aborted(error.to_string()),
+        RebuildError::NotInPlace => Status::new(NOT_IN_PLACE, error.to_string()),
         _ => Status::failed_precondition(error.to_string()),
     }
 }
@@ -46,8 +47,10 @@ impl Incoming {
         &self,
         raft: &Raft,
         store: &Replica,
-        request: BeginPassRequest,
+        request: tonic::Request<BeginPassRequest>,
     ) -> Result<BeginPassReply, Status> {
+        let in_place = request.metadata().contains_key(IN_PLACE);
+        let request = request.into_inner();
         let (offer, header) = decode_offer(&request).zip(request.source).ok_or_else(malformed)?;
         let vote = vote_from_wire(header.vote).map_err(|_| malformed())?;
         let (_, last_membership) = decode_state(&header.state).map_err(|_| malformed())?;
@@ -72,7 +75,9 @@ impl Incoming {
         }
 
         let meta = SnapshotMeta { last_log_id: Some(log_id_of(&offer.applied)), last_membership };
-        let (receiver, wanted) = Receiver::begin(store, offer).await.map_err(refused)?;
+        let begun =
+            if in_place { Receiver::begin_in_place(store, offer).await } else { Receiver::begin(store, offer).await };
+        let (receiver, wanted) = begun.map_err(refused)?;
         tracing::info!(volume = %store.volume(), ?wanted, "rebuild pass started");
         let snapshot = RebuildData::Local { replica: store.clone(), state: header.state };
         let result = (wanted.view == header.snapshots.len()).then_some(Snapshot { meta, snapshot });

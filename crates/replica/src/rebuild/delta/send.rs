@@ -1,5 +1,6 @@
 //! The sender of a delta rebuild, which runs on the leader.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::replica::rebuild_client::RebuildClient;
@@ -9,16 +10,17 @@ use ballast_pool::rebuild::{Offer, Pass, Piece, RebuildError, Request, Segment, 
 use ballast_pool::{PoolError, Replica, is_lost_block};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::wire::{encode_offer, encode_piece};
+use super::wire::{IN_PLACE, NOT_IN_PLACE, encode_offer, encode_piece};
 use crate::model::codec::{log_id_to_wire, vote_from_wire, vote_to_wire};
 use crate::model::types::{LogId, Vote};
 use crate::rebuild::transfers::Transfer;
 use crate::transport::directory::Directory;
 use crate::transport::link::Link;
-use crate::transport::repair::{Fetched, fetch_in_time, repair};
+use crate::transport::repair::{Secured, repair, secure};
 
 /// How long the receiver may take for one call, which includes its checkpoints.
 const CALL_TIMEOUT: Duration = Duration::from_secs(300);
@@ -61,7 +63,7 @@ impl Error {
 pub(crate) struct Rebuild<'a> {
     pub replica: &'a Replica,
     pub directory: &'a Directory,
-    pub link: &'a Link,
+    pub link: &'a Arc<Link>,
     pub channel: Channel,
     pub transfer: &'a Transfer,
     pub vote: Vote,
@@ -83,14 +85,31 @@ impl Rebuild<'_> {
     async fn send_passes(&self) -> Result<Vote, Error> {
         let mut client = RebuildClient::new(self.channel.clone());
         let (volume, to) = (self.replica.volume().to_bytes(), self.transfer.to().0);
-        let position = within_timeout(client.position(PositionRequest { volume: volume.clone(), to })).await?;
-        if !position.get_ref().rebuilding && self.may_start_empty(position.get_ref().checkpointed) {
-            self.repair_all().await?;
+        // An older receiver empties itself without asking.
+        if self.is_receiver_old() {
+            let position = within_timeout(client.position(PositionRequest { volume: volume.clone(), to })).await?;
+            if self.may_start_empty(position.get_ref().checkpointed) {
+                self.repair_all().await?;
+            }
         }
-        let mut sent = 0;
+        let (mut sent, mut may_empty) = (0, false);
         loop {
             let (source, id) = (Source::new(self.replica)?, SnapshotId::random().to_bytes());
-            let reply = within_timeout(client.begin_pass(self.offer(&source, id.clone()))).await?.into_inner();
+            let mut request = tonic::Request::new(self.offer(&source, id.clone()));
+            // A check of the leader's blocks covers only the pass that follows it.
+            let in_place = !std::mem::take(&mut may_empty);
+            if in_place {
+                request.metadata_mut().insert(IN_PLACE, MetadataValue::from_static("1"));
+            }
+            let reply = match within_timeout(client.begin_pass(request)).await {
+                Err(status) if in_place && status.code() == NOT_IN_PLACE => {
+                    drop(source);
+                    self.repair_all().await?;
+                    may_empty = true;
+                    continue;
+                }
+                reply => reply?.into_inner(),
+            };
             if let Ok(vote) = vote_from_wire(reply.done) {
                 return Ok(vote);
             }
@@ -121,6 +140,10 @@ impl Rebuild<'_> {
         }
     }
 
+    fn is_receiver_old(&self) -> bool {
+        self.link.protocol().is_some_and(|version| version < protocol::AUDIT)
+    }
+
     /// Whether a receiver that has applied up to `applied` may have to start empty. It may hold the only
     /// good copy of a block that has rotted elsewhere.
     fn may_start_empty(&self, applied: u64) -> bool {
@@ -146,20 +169,14 @@ impl Rebuild<'_> {
 
     /// Repairs a block. It may stay damaged only if the receiver certainly lacks it, or is too old to tell.
     async fn secure(&self, lba: Lba, crc: u32) -> Result<(), Error> {
-        let is_old = self.link.protocol().is_some_and(|version| version < protocol::AUDIT);
-        if repair(self.replica, self.directory, lba, crc).await? || is_old {
+        if self.is_receiver_old() {
+            repair(self.replica, self.directory, lba, crc).await?;
             return Ok(());
         }
-        for version in self.replica.damaged_versions(lba, crc).await? {
-            match fetch_in_time(self.replica, self.link, &version).await {
-                Some(Fetched::Copy(payload)) => {
-                    self.replica.repair_version(version, payload).await?;
-                }
-                Some(Fetched::Absent) => {}
-                Some(Fetched::Unknown) | None => return Err(Error::LastCopy { lba, crc }),
-            }
+        match secure(self.replica, self.directory, std::slice::from_ref(self.link), lba, crc).await? {
+            Secured::Readable | Secured::Lost => Ok(()),
+            Secured::Missing => Err(Error::LastCopy { lba, crc }),
         }
-        Ok(())
     }
 
     fn offer(&self, source: &Source, pass: Bytes) -> BeginPassRequest {

@@ -9,6 +9,11 @@ use crate::model::codec::{log_id_from_wire, log_id_of, log_id_to_wire, mark_of};
 use crate::rebuild::full::receive::snapshot_from_wire;
 use crate::rebuild::full::send::snapshot_to_wire;
 
+/// Metadata of `BeginPass`, whose message is frozen. With it, a receiver that would have to be emptied
+/// responds with [`NOT_IN_PLACE`] instead.
+pub(super) const IN_PLACE: &str = "ballast-in-place";
+pub(super) const NOT_IN_PLACE: tonic::Code = tonic::Code::AlreadyExists;
+
 /// `header` names the sender and the receiver.
 pub(super) fn encode_offer(offer: &Offer, header: SnapshotHeader) -> BeginPassRequest {
     BeginPassRequest {

@@ -1,5 +1,7 @@
 //! Chooses how a member that is behind the log catches up.
 
+use std::sync::Arc;
+
 use ballast_api::protocol;
 use openraft::OptionalSend;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -68,7 +70,7 @@ impl NetSnapshot<Config> for Client {
 }
 
 impl Client {
-    async fn catch_up(&mut self, link: &Link, vote: Vote, snapshot: Snapshot) -> Result<Vote, Error> {
+    async fn catch_up(&mut self, link: &Arc<Link>, vote: Vote, snapshot: Snapshot) -> Result<Vote, Error> {
         let RebuildData::Local { replica, .. } = &snapshot.snapshot else { return Err(SendError::NotLocal.into()) };
         let (network, needed) = (&self.network, snapshot.meta.last_log_id);
         let (directory, at) = (&network.directory, needed.map_or(0, |id| id.index));
