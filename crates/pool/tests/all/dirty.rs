@@ -265,6 +265,41 @@ fn a_rebuild_carries_a_lost_block_over_as_lost() {
     assert_eq!(read_lost().unwrap().payload, block(2));
 }
 
+/// Sends one pass. Returns whether it was the one over the live volume.
+fn send_pass(from: &Replica, to: &Replica) -> bool {
+    let source = Source::new(from).unwrap();
+    let (mut receiver, request) = wait(Receiver::begin(to, source.offer().clone())).unwrap();
+    let is_last = request.view == source.offer().history.snapshots.len();
+    let mut pass = wait(source.pass(request)).unwrap();
+    while let Some(piece) = wait(pass.next()).unwrap() {
+        wait(receiver.write(piece)).unwrap();
+    }
+    is_last
+}
+
+fn rebuild(from: &Replica, to: &Replica) {
+    while !send_pass(from, to) {}
+    wait(to.finish_rebuild(from.applied().unwrap(), Bytes::new())).unwrap();
+}
+
+#[test]
+fn a_rebuilt_source_sends_the_trim_of_a_block_that_it_never_had() {
+    let [original, rebuilt, lagging] = [(); 3].map(|()| replica(&open(&create_sim_pool(&[48 * MIB])), 1, 1024));
+    [&original, &rebuilt, &lagging].into_iter().for_each(|store| store.track_changes_after(0));
+    let pool = original.pool();
+    put(pool, &original, 0, &[1]);
+    run(&original, LogOp::Snapshot(SnapshotId::random()));
+    // This block is alone in its leaf, which is the same before the write and after the trim.
+    put(pool, &original, 600, &[2]);
+    rebuild(&original, &lagging);
+    run(&original, LogOp::Unmap { lba: Lba(600), count: BlockCount(1) });
+    rebuild(&original, &rebuilt);
+
+    rebuild(&rebuilt, &lagging);
+    assert!(read(&lagging, 600, 1).payload.iter().all(|byte| *byte == 0), "the trimmed block has come back");
+    assert_eq!(digest(&lagging), digest(&original));
+}
+
 #[test]
 fn the_digest_changes_with_any_block_of_any_view() {
     let with = |in_snapshot: (u64, u64), in_head: (u64, u64)| {

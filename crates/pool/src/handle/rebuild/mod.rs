@@ -3,7 +3,8 @@
 //! A rebuild is a series of *passes* over the map: one for each snapshot that the receiver lacks,
 //! oldest first, and then one for the live volume. A pass sends the blocks whose birth is later than
 //! the receiver's [`Segment`], and lists all unmapped ranges, so trims need no tombstones. Once the
-//! receiver has reached a snapshot, a pass visits only the leaves that changed after it.
+//! receiver has reached a snapshot, a pass visits only the leaves that changed after it, if the
+//! source's lists of them are complete.
 //!
 //! The source keeps taking writes and holds no old blocks for the rebuild. The receiver therefore
 //! ends with a mixture of states, none older than the start of the last pass. Replaying the log

@@ -115,13 +115,27 @@ impl Source {
 
     /// Starts the pass that the receiver requested.
     pub async fn pass(self, request: Request) -> Result<Pass, RebuildError> {
+        // A rebuild of this replica brought only the net changes. A leaf that was written and trimmed again
+        // meanwhile is not listed as changed, although the receiver may have the write.
+        let rebuilt_upto = self.replica.rebuilt_upto();
+        let lists_all_changes = request.segments.iter().all(|segment| segment.index >= rebuilt_upto);
+        self.start(request, lists_all_changes).await
+    }
+
+    /// Like [`Self::pass`], for a receiver that has just completed a snapshot's pass from this replica. Its
+    /// contents equal that snapshot, so only the leaves that changed since are visited.
+    pub async fn next_pass(self, request: Request) -> Result<Pass, RebuildError> {
+        self.start(request, true).await
+    }
+
+    async fn start(self, request: Request, lists_all_changes: bool) -> Result<Pass, RebuildError> {
         let find = |id| {
             self.replica.with_state(|rs| rs.map().lineage().find(id).copied()).flatten().ok_or(RebuildError::Changed)
         };
         let snapshot = self.offer.history.snapshots.get(request.view).map(|info| find(info.id)).transpose()?;
         let (slot, capacity) = (self.slot, self.offer.capacity.0);
         let generation = snapshot.map_or(HEAD, |snapshot| snapshot.generation);
-        let changed = self.changed_leaves(&request.segments, generation).await?;
+        let changed = if lists_all_changes { self.changed_leaves(&request.segments, generation).await? } else { None };
         let list = move |engine: &Engine| paging::leaves_of_view(engine, slot, 0..capacity.div_ceil(LEAF_BLOCKS));
         let (is_partial, leaves) = match changed {
             Some(leaves) => (true, leaves),

@@ -92,7 +92,7 @@ impl Rebuild<'_> {
                 self.repair_all().await?;
             }
         }
-        let (mut sent, mut may_empty) = (0, false);
+        let (mut sent, mut may_empty, mut is_first) = (0, false, true);
         loop {
             let (source, id) = (Source::new(self.replica)?, SnapshotId::random().to_bytes());
             let mut request = tonic::Request::new(self.offer(&source, id.clone()));
@@ -119,7 +119,9 @@ impl Rebuild<'_> {
             let missing = if is_last { 0 } else { source.offer().blocks.saturating_sub(reply.blocks) };
             let segments =
                 reply.segments.iter().map(|segment| Segment { end: segment.end, index: segment.index }).collect();
-            let mut pass = source.pass(Request { view: reply.view as usize, segments }).await?;
+            let wanted = Request { view: reply.view as usize, segments };
+            let mut pass = if is_first { source.pass(wanted).await? } else { source.next_pass(wanted).await? };
+            is_first = false;
             pass.carry_lost_blocks();
             let total = sent + pass.count().await?.max(missing);
             let mut next = self.read(&mut pass).await?;
