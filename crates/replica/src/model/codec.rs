@@ -17,8 +17,8 @@
 //!   7 snapshot   postcard(SnapshotNote)      8 drop snapshot, 9 rollback   id [16]
 //! command        = header, for write: + lba u64, for unmap: + lba u64 + count u64   (between replicas)
 //! vote           term u64 | node u64 | committed u8
-//! state          postcard(StateBody) | postcard(Additions) | postcard([SnapshotNote])
-//!                (older releases wrote only the first one or two parts)
+//! state          postcard(StateBody) | postcard(Additions) | postcard([SnapshotNote]) | postcard([term, node, index])
+//!                (older releases wrote only the first parts, and ignore the others)
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +33,7 @@ use openraft::entry::RaftEntry;
 use openraft::vote::RaftLeaderId;
 use serde::{Deserialize, Serialize};
 
+use super::term_ends::TermEnds;
 use super::types::{Entry, LeaderId, LogId, MemberNode, Membership, StoredMembership, Vote};
 use super::volume::{Command, SnapshotNote, VolumeState};
 
@@ -442,8 +443,19 @@ pub fn encode_state(volume: &VolumeState, membership: &StoredMembership) -> Byte
     bytes.into()
 }
 
+/// Like [`encode_state`], followed by the ends of the recent terms.
+pub(crate) fn encode_full_state(volume: &VolumeState, membership: &StoredMembership, ends: &TermEnds) -> Bytes {
+    let ends = postcard::to_stdvec(&ends.to_fields()).unwrap_or_default();
+    [&encode_state(volume, membership)[..], &ends].concat().into()
+}
+
 /// The inverse of [`encode_state`].
 pub fn decode_state(bytes: &[u8]) -> Result<(VolumeState, StoredMembership), DecodeError> {
+    decode_full_state(bytes).map(|(volume, membership, _)| (volume, membership))
+}
+
+/// The inverse of [`encode_full_state`].
+pub(crate) fn decode_full_state(bytes: &[u8]) -> Result<(VolumeState, StoredMembership, TermEnds), DecodeError> {
     let malformed = |source| DecodeError::Structure { what: "volume state", source };
     let (body, rest): (StateBody, &[u8]) = postcard::take_from_bytes(bytes).map_err(malformed)?;
     let (additions, rest): (Additions, &[u8]) = if rest.is_empty() {
@@ -451,8 +463,9 @@ pub fn decode_state(bytes: &[u8]) -> Result<(VolumeState, StoredMembership), Dec
     } else {
         postcard::take_from_bytes(rest).map_err(malformed)?
     };
-    let snapshots: Vec<SnapshotNote> =
-        if rest.is_empty() { Vec::new() } else { postcard::from_bytes(rest).map_err(malformed)? };
+    let (snapshots, rest): (Vec<SnapshotNote>, &[u8]) =
+        if rest.is_empty() { (Vec::new(), rest) } else { postcard::take_from_bytes(rest).map_err(malformed)? };
+    let ends = if rest.is_empty() { Vec::new() } else { postcard::from_bytes(rest).map_err(malformed)? };
     let at = body.membership_at.map(|(term, node, index)| LogId::new(LeaderId::new(term, node), index));
     let membership = StoredMembership::new(at, body.membership.into_membership()?);
     let volume = VolumeState {
@@ -462,7 +475,7 @@ pub fn decode_state(bytes: &[u8]) -> Result<(VolumeState, StoredMembership), Dec
         target_state: additions.target_state.into(),
         snapshots,
     };
-    Ok((volume, membership))
+    Ok((volume, membership, TermEnds::from_fields(ends)))
 }
 
 #[cfg(test)]
@@ -535,6 +548,12 @@ mod tests {
         let membership = StoredMembership::new(Some(id(2)), Membership::new(vec![[1].into()], nodes).unwrap());
         let bytes = encode_state(&volume, &membership);
         assert_eq!(decode_state(&bytes).unwrap(), (volume.clone(), membership.clone()));
+        let mut ends = TermEnds::default();
+        assert_eq!(decode_full_state(&bytes).unwrap().2, ends);
+        ends.push(id(1));
+        let full = encode_full_state(&volume, &membership, &ends);
+        assert!(full.starts_with(&bytes), "older releases read only this prefix");
+        assert_eq!(decode_full_state(&full).unwrap(), (volume.clone(), membership.clone(), ends));
         // A state from a release without `Additions`.
         let (_, additions) = postcard::take_from_bytes::<StateBody>(&bytes).unwrap();
         let old = decode_state(&bytes[..bytes.len() - additions.len()]).unwrap();

@@ -14,6 +14,7 @@ pub(crate) mod retention;
 pub(crate) mod rewind;
 pub(crate) mod settings;
 pub(crate) mod slowness;
+pub(crate) mod term_ends;
 pub(crate) mod types;
 pub(crate) mod verdict;
 pub mod volume;

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use ballast_api::{BlockCount, Epoch, SnapshotId, TargetId};
 use ballast_pool::{LogMark, Replica};
+use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
@@ -27,9 +28,10 @@ use super::digests::{Digests, Job};
 use super::early_ack::EarlyAcks;
 use super::log_store::to_io;
 use super::raft_snapshot::{RebuildData, Snapshot};
-use crate::model::codec::{decode_state, encode_state, entry_of, log_id_of, mark_of};
+use crate::model::codec::{decode_full_state, encode_full_state, entry_of, log_id_of, mark_of};
 use crate::model::lag::Timeline;
 use crate::model::rewind::note::Policy;
+use crate::model::term_ends::TermEnds;
 use crate::model::types::{Config, LogId, SnapshotMeta, StoredMembership};
 use crate::model::volume::{Command, Outcome, SnapshotNote, VolumeState};
 
@@ -43,6 +45,18 @@ struct Version {
     index: u64,
     volume: VolumeState,
     membership: StoredMembership,
+    term_ends: TermEnds,
+}
+
+impl Version {
+    fn decode(index: u64, state: &[u8]) -> Result<Self, io::Error> {
+        let (volume, membership, term_ends) = decode_full_state(state).map_err(io::Error::other)?;
+        Ok(Self { index, volume, membership, term_ends })
+    }
+
+    fn encode(&self) -> Bytes {
+        encode_full_state(&self.volume, &self.membership, &self.term_ends)
+    }
 }
 
 /// The applied state of a volume, which the services read concurrently with the state machine.
@@ -55,7 +69,7 @@ pub struct VolumeView {
     /// neither the old nor the new one.
     rollbacks: AtomicU64,
     /// Versions back to the newest checkpoint, so that its Raft snapshot can be built. There are
-    /// few: one for each takeover, membership change and saved target state.
+    /// few: one for each term, takeover, membership change and saved target state.
     versions: Mutex<VecDeque<Version>>,
     /// The newest applied rewind policy; checked by every write.
     policy: Mutex<Option<Policy>>,
@@ -164,7 +178,7 @@ impl StateMachine {
         let (mark, blob) = replica.state_at_checkpoint();
         let mut version = Version { index: mark.map_or(0, |mark| mark.index), ..Version::default() };
         if let Some(blob) = blob {
-            (version.volume, version.membership) = decode_state(&blob).map_err(io::Error::other)?;
+            version = Version::decode(version.index, &blob)?;
         }
         let view = Arc::new(VolumeView {
             epoch: AtomicU64::new(0),
@@ -182,6 +196,8 @@ impl StateMachine {
             for record in replica.records_without_data(first..applied.index + 1) {
                 let entry = entry_of(record).map_err(io::Error::other)?;
                 let before = (version.volume.clone(), version.membership.clone());
+                let previous = entry.log_id.index.checked_sub(1).and_then(|index| replica.log_mark(index));
+                let ends_term = version.term_ends.observe(previous.as_ref().map(log_id_of), entry.log_id);
                 match &entry.payload {
                     EntryPayload::Blank => {}
                     EntryPayload::Normal(command) => _ = version.volume.apply(command),
@@ -189,13 +205,12 @@ impl StateMachine {
                         version.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
                     }
                 }
-                if before != (version.volume.clone(), version.membership.clone()) {
+                if ends_term || before != (version.volume.clone(), version.membership.clone()) {
                     version.index = entry.log_id.index;
                     view.push(version.clone(), 0);
                 }
             }
-            let state = encode_state(&version.volume, &version.membership);
-            replica.apply(applied.index, &[], Some(state)).await.map_err(to_io)?;
+            replica.apply(applied.index, &[], Some(version.encode())).await.map_err(to_io)?;
         }
         grow(&replica, version.volume.blocks).await?;
         exempt_snapshots(&replica, &version.volume);
@@ -224,7 +239,7 @@ impl StateMachine {
             // The new capacity is committed, so it is valid in any checkpoint that includes it.
             grow(&self.replica, batch.version.volume.blocks).await?;
         }
-        let state = batch.changed.then(|| encode_state(&batch.version.volume, &batch.version.membership));
+        let state = batch.changed.then(|| batch.version.encode());
         let is_rollback = std::mem::take(&mut batch.is_rollback);
         self.view.rollbacks.fetch_add(u64::from(is_rollback), Ordering::AcqRel);
         self.replica.apply(last.index, &batch.skip, state).await.map_err(to_io)?;
@@ -303,6 +318,9 @@ impl RaftStateMachine<Config> for StateMachine {
                 self.apply_batch(&mut batch).await?;
             }
             let index = entry.log_id.index;
+            if batch.version.term_ends.observe(batch.last.or(self.applied), entry.log_id) {
+                (batch.version.index, batch.changed) = (index, true);
+            }
             let outcome = match &entry.payload {
                 EntryPayload::Blank => Outcome::Done,
                 EntryPayload::Normal(command) => batch.version.volume.apply(command),
@@ -359,12 +377,12 @@ impl RaftStateMachine<Config> for StateMachine {
             RebuildData::Local { state, .. } => (self.replica.finish_rebuild(at, state.clone()).await, state),
         };
         finished.map_err(to_io)?;
-        let (volume, membership) = decode_state(&state).map_err(io::Error::other)?;
         let index = meta.last_log_id.map_or(0, |id| id.index);
-        self.replica.grow(volume.blocks);
-        exempt_snapshots(&self.replica, &volume);
+        let version = Version::decode(index, &state)?;
+        self.replica.grow(version.volume.blocks);
+        exempt_snapshots(&self.replica, &version.volume);
         self.view.versions().clear();
-        self.view.push(Version { index, volume, membership }, index);
+        self.view.push(version, index);
         self.applied = meta.last_log_id;
         self.early.applied(index, self.view.epoch());
         Ok(())
@@ -397,7 +415,7 @@ impl RaftSnapshotBuilder<Config> for CheckpointMarker {
 fn current_raft_snapshot(replica: &Replica, view: &VolumeView) -> Option<Snapshot> {
     let mark: LogMark = (*replica.checkpointed().borrow())?;
     let version = view.at(mark.index);
-    let state = encode_state(&version.volume, &version.membership);
+    let state = version.encode();
     let meta = SnapshotMeta { last_log_id: Some(log_id_of(&mark)), last_membership: version.membership };
     Some(Snapshot { meta, snapshot: RebuildData::Local { replica: replica.clone(), state } })
 }

@@ -248,6 +248,47 @@ async fn a_full_rebuild_takes_the_last_good_copy_from_a_receiver_with_a_faulty_m
     assert_last_good_copy_is_taken(Emptied::ForItsMap).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rebuild_keeps_a_last_good_copy_that_is_only_in_the_receivers_log() {
+    let mut group = Group::with_pools(3, POOL).await;
+    let (lagging, client) = group.open(TargetId::random(), true).await;
+    let index = group.stop_after_unreplicated_write(lagging, client, block(1, 2)).await.last_index + 1;
+    // The others have stored the write too, but the first leader stops before it learns that.
+    let others = [1, 2].map(|n| (lagging + n) % 3);
+    {
+        let open = |n: usize| Pool::open(std::slice::from_ref(&group.nodes[n].device), OpenOptions::default()).unwrap();
+        let source = open(lagging).replica(group.volume).unwrap();
+        for n in others {
+            let store = open(n).replica(group.volume).unwrap();
+            let missing = store.log_state().last.map_or(0, |last| last.index + 1)..index + 1;
+            store.append(source.read_log(missing, usize::MAX).await.unwrap(), Box::new(Result::unwrap)).unwrap();
+            store.wait_durable(index).await.unwrap();
+        }
+    }
+    for n in others {
+        group.nodes[n].start().await;
+    }
+    group.set_peers().await;
+    let (_, mut client) = group.open(TargetId::random(), true).await;
+    fill(&mut client, ballast_replica::raft::settings::KEEP_ENTRIES + 2000).await;
+    drop(client);
+    for n in others {
+        purge(&group, n).await;
+    }
+    for n in others {
+        group.nodes[n].stop().await;
+        damage(&group.nodes[n].device, offsets_of(&group.nodes[n].device, &[block(1, 2)]).await[0]);
+    }
+
+    // With only one of the others, the volume opens after the rebuild.
+    for n in [others[0], lagging] {
+        group.nodes[n].start().await;
+    }
+    group.set_peers().await;
+    assert_eq!(group.open(TargetId::random(), true).await.1.read(1, 1).await, Ok(block(1, 2)));
+    group.stop().await;
+}
+
 /// Damage to an overwritten block must neither stop the member that holds it nor keep an offline
 /// follower from catching up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

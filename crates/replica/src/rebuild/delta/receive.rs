@@ -9,8 +9,9 @@ use tokio::sync::Mutex;
 use tonic::Status;
 
 use super::wire::{IN_PLACE, NOT_IN_PLACE, decode_offer, decode_piece};
-use crate::model::codec::{decode_state, log_id_from_wire, log_id_of, vote_from_wire, vote_to_wire};
-use crate::model::types::{SnapshotMeta, Vote};
+use crate::model::codec::{decode_full_state, log_id_from_wire, log_id_of, vote_from_wire, vote_to_wire};
+use crate::model::term_ends::TermEnds;
+use crate::model::types::{LogId, SnapshotMeta, Vote};
 use crate::storage::Raft;
 use crate::storage::raft_snapshot::{RebuildData, Snapshot};
 
@@ -42,6 +43,16 @@ fn refused(error: RebuildError) -> Status {
     }
 }
 
+/// The last unapplied entry of `store` that is certainly committed.
+fn last_proven(store: &Replica, term_ends: &TermEnds) -> Option<LogId> {
+    let unapplied = store.applied().map_or(0, |mark| mark.index + 1)..=store.log_state().last?.index;
+    unapplied
+        .rev()
+        .filter_map(|index| store.log_mark(index))
+        .map(|mark| log_id_of(&mark))
+        .find(|id| term_ends.covers(id))
+}
+
 impl Incoming {
     pub(crate) async fn begin(
         &self,
@@ -53,7 +64,8 @@ impl Incoming {
         let request = request.into_inner();
         let (offer, header) = decode_offer(&request).zip(request.source).ok_or_else(malformed)?;
         let vote = vote_from_wire(header.vote).map_err(|_| malformed())?;
-        let (_, last_membership) = decode_state(&header.state).map_err(|_| malformed())?;
+        let (_, last_membership, mut term_ends) = decode_full_state(&header.state).map_err(|_| malformed())?;
+        term_ends.push(log_id_of(&offer.applied));
         let mut current = self.0.lock().await;
 
         // Raft validates the sender's vote, and checks whether the log makes a rebuild unnecessary.
@@ -69,9 +81,18 @@ impl Incoming {
             AppendEntriesResponse::HigherVote(higher) => return Ok(done(higher)),
             _ => return Ok(done(vote)),
         }
-        let committed = store.committed().map(|mark| mark.index).min(store.log_state().durable);
-        if !store.is_rebuilding() && store.applied().map(|mark| mark.index) < committed {
-            return Err(Status::aborted("the replica is still applying its log"));
+        if !store.is_rebuilding() {
+            // The rebuild discards the log, which may hold the last good copy of a block.
+            let proven = last_proven(store, &term_ends);
+            if proven.is_some() {
+                let commit =
+                    AppendEntriesRequest { vote, prev_log_id: proven, entries: Vec::new(), leader_commit: proven };
+                raft.append_entries(commit).await.map_err(stopped)?;
+            }
+            let committed = store.committed().map(|mark| mark.index).min(store.log_state().durable);
+            if store.applied().map(|mark| mark.index) < committed.max(proven.map(|id| id.index)) {
+                return Err(Status::aborted("the replica is still applying its log"));
+            }
         }
 
         let meta = SnapshotMeta { last_log_id: Some(log_id_of(&offer.applied)), last_membership };
