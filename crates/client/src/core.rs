@@ -332,6 +332,9 @@ impl<T> Core<T> {
 
     /// Handles the end of an [`Action::Detour`], successful or not, by reconnecting to the candidate.
     pub(crate) fn on_detour_finished(&mut self, now: Instant) -> Vec<Action<T>> {
+        if let Some(follower) = self.candidate {
+            self.detours.note_request_ended(follower, now);
+        }
         self.phase = Phase::Seeking { since: now };
         self.connect(None, Duration::ZERO)
     }

@@ -12,7 +12,7 @@ use ballast_api::PoolId;
 
 /// Failures through a leader before the client tries to replace it.
 const FAILURE_THRESHOLD: u32 = 2;
-/// The minimum time between requests to one replica. Its hints are followed in the meantime.
+/// The minimum time from the end of a request to the next one to that replica. Its hints are followed in the meantime.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
@@ -59,6 +59,12 @@ impl Detours {
             self.note_tried(follower);
         }
         is_needed
+    }
+
+    /// Restarts the interval. A request that outlasts it would be due again at once, and the leader would
+    /// never get another try.
+    pub(crate) fn note_request_ended(&mut self, follower: PoolId, now: Instant) {
+        self.last_request.insert(follower, now);
     }
 
     /// Whether to ignore hints to `leader`, because another replica has not been tried since it last failed.

@@ -9,7 +9,7 @@ use ballast_api::replica::{Done, Failure, Opened, VolumeRequest, VolumeResponse}
 use ballast_api::{PoolId, TargetId, VolumeId};
 use bytes::Bytes;
 
-use super::{Action, Core, OPEN_TIMEOUT, Op, STALL_TIMEOUT, STALL_TIMEOUT_MAX};
+use super::{Action, Core, LEAD_TIMEOUT, OPEN_TIMEOUT, Op, STALL_TIMEOUT, STALL_TIMEOUT_MAX};
 use crate::block_device::DeviceError;
 
 type Actions = Vec<Action<u32>>;
@@ -355,4 +355,30 @@ fn write_corrupted_in_transit_is_resent_three_times() {
     }
     let actions = f.core.on_response(f.now, failure(id, Code::BadChecksum, None));
     assert!(matches!(actions[..], [Action::Complete(1, Err(DeviceError::Internal(_)), Some(_))]));
+}
+
+#[test]
+fn a_leader_that_recovers_is_tried_again_although_every_detour_is_slow() {
+    let mut f = fixture();
+    let (leader, mut leader_failures, mut detours) = (f.pools[0], 2, 0);
+    let mut actions = f.core.start(f.now);
+    for _ in 0..30 {
+        actions = match actions.pop().unwrap() {
+            Action::Detour { .. } => {
+                detours += 1;
+                f.now += LEAD_TIMEOUT;
+                f.core.on_detour_finished(f.now)
+            }
+            Action::Connect { pool, .. } if pool != leader => {
+                let (id, _) = open_request(f.core.on_connected());
+                f.core.on_response(f.now, failure(id, Code::NotLeader, Some(leader)))
+            }
+            Action::Connect { .. } if leader_failures > 0 => {
+                leader_failures -= 1;
+                f.core.on_disconnected(f.now)
+            }
+            _ => return assert!(detours > 0, "the failures led to no detour"),
+        };
+    }
+    panic!("the leader was not tried again after {detours} detours");
 }
