@@ -163,7 +163,7 @@ fn a_damaged_uncommitted_entry_does_not_block_writes() -> TestResult {
 }
 
 fn a_stream_that_outlives_a_purge_ends() -> TestResult {
-    reaches(394, RarePath::StreamOutlivedPurge)
+    reaches(84_200_122, RarePath::StreamOutlivedPurge)
 }
 
 fn the_last_good_copy_survives() -> TestResult {
