@@ -130,7 +130,19 @@ pub(crate) async fn repair(store: &Replica, directory: &Directory, lba: Lba, crc
         tracing::error!(%volume, lba = lba.0, "cannot repair a corrupt block: no reachable replica has a good copy");
         store.note_damage(lba, crc);
     }
+    report_to_origin(store, lba, crc).await;
     Ok(false)
+}
+
+/// A clone shares blocks with its origin, whose replicas may be on other pools than the clone's. The origin's
+/// member repairs its known damage in place, which repairs the clone too.
+async fn report_to_origin(store: &Replica, lba: Lba, crc: u32) {
+    let Some(origin) = store.origin().and_then(|(volume, _)| store.pool().replica(volume).ok()) else { return };
+    // The block may be the clone's own, or lie beyond the origin's end.
+    let is_damaged = origin.damaged_versions(lba, crc).await.is_ok_and(|versions| !versions.is_empty());
+    if is_damaged && !origin.known_damage().contains(&(lba, crc)) {
+        origin.note_damage(lba, crc);
+    }
 }
 
 /// The state of a block after [`secure`].

@@ -7,10 +7,10 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use ballast_api::control::Empty;
 use ballast_api::control::snapshot_request::Action;
+use ballast_api::control::{CreateReplicaRequest, Empty, FormGroupRequest, SnapshotRef};
 use ballast_api::replica::failure::Code;
-use ballast_api::{BLOCK_SIZE, BlockCount, Lba, TargetId};
+use ballast_api::{BLOCK_SIZE, BlockCount, Lba, TargetId, VolumeId};
 use ballast_pool::rebuild::{Receiver, Source};
 use ballast_pool::sim::SimDisks;
 use ballast_pool::{OpenOptions, Pool, ScrubResult, ScrubState};
@@ -18,7 +18,7 @@ use ballast_test_support::Rng;
 use bytes::Bytes;
 
 use crate::support::load::{fill, purge};
-use crate::support::{Client, Group, block};
+use crate::support::{Client, Group, VOLUME_BLOCKS, block};
 
 const POOL: u64 = 256 << 20;
 const BLOCKS: u64 = 64;
@@ -286,6 +286,44 @@ async fn a_rebuild_keeps_a_last_good_copy_that_is_only_in_the_receivers_log() {
     }
     group.set_peers().await;
     assert_eq!(group.open(TargetId::random(), true).await.1.read(1, 1).await, Ok(block(1, 2)));
+    group.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_clones_inherited_block_is_repaired_from_the_replicas_of_its_origin() {
+    let (mut group, leader, client, device_offsets) = group_with_data(0).await;
+    let snapshot = group.take_snapshot("base").await.to_bytes();
+    drop(client);
+    damage(&group.nodes[leader].device, device_offsets[leader][30]);
+    let origin = std::mem::replace(&mut group.volume, VolumeId::random()).to_bytes();
+    let (volume, pool, members) =
+        (group.volume.to_bytes(), group.nodes[leader].id.to_bytes(), vec![group.member(leader, 1)]);
+    let clone = CreateReplicaRequest {
+        volume: volume.clone(),
+        name: String::from("clone"),
+        blocks: VOLUME_BLOCKS,
+        replica: 1,
+        members: members.clone(),
+        pool: pool.clone(),
+        origin: Some(SnapshotRef { volume: origin, snapshot }),
+    };
+    let mut control = group.nodes[leader].control().await;
+    let reads = async {
+        // After a change of leader, this pool may not have applied the snapshot yet.
+        while control.create_replica(clone.clone()).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        control.form_group(FormGroupRequest { volume, members, pool }).await.unwrap();
+        let (_, mut client) = group.open(TargetId::random(), true).await;
+        loop {
+            match client.read(30, 1).await {
+                Err(Some(Code::Corrupt)) => tokio::time::sleep(Duration::from_millis(200)).await,
+                result => break result,
+            }
+        }
+    };
+    let read = tokio::time::timeout(Duration::from_secs(60), reads).await.expect("the block stayed unreadable");
+    assert_eq!(read, Ok(block(30, 1)));
     group.stop().await;
 }
 
