@@ -76,7 +76,13 @@ async fn diverge_and_verify(is_majority_reverted: bool, expected: ReplicaRole) {
         }
     };
     assert_eq!(role, expected);
-    let (_, mut client) = group.open(TargetId::random(), true).await;
+    // A forked replica shows its role before it has stepped down.
+    let mut client = loop {
+        match group.open(TargetId::random(), true).await {
+            (serving, client) if serving != leader => break client,
+            _ => tokio::time::sleep(Duration::from_millis(50)).await,
+        }
+    };
     assert_eq!(client.read(1, 1).await.unwrap(), block(1, 2));
     group.stop().await;
 }
