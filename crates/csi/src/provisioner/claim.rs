@@ -43,7 +43,7 @@ pub(super) enum Refusal {
     NoPoolClaim(String),
     #[error(
         "the access mode ReadWriteMany is not supported: a block volume is mounted on one node at a time; use ReadWriteOnce, \
-         and to share files run an NFS server on such a volume"
+         or a StorageClass with the provisioner cstor.csi.openebs.io, which shares files over NFS"
     )]
     ReadWriteMany,
     #[error(
