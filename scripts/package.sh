@@ -60,7 +60,7 @@ fi
 install -D -m 755 "$binary" "$work/$name/bin/ballast"
 ln -s ballast "$work/$name/bin/kubectl-ballast"
 ln -s ballast "$work/$name/bin/kubectl_complete-ballast"
-cp -r "$root"/{LICENSE,README.md,docs,examples} "$work/$name/"
+cp -r "$root"/{LICENSE,README.md,CHANGELOG.md,docs,examples} "$work/$name/"
 tar --create --directory "$work" --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner "$name" |
   gzip --no-name >"$work/release/$name.tar.gz"
 
