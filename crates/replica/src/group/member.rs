@@ -72,6 +72,9 @@ const APPLY_WAIT: Duration = Duration::from_secs(30);
 /// The delay before querying the core again when the acknowledgements do not support its response.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(5);
 
+/// How long the pool may take to store a new group's first entry and vote.
+const FORM_WAIT: Duration = Duration::from_secs(20);
+
 /// The status shows a member as in contact if it acknowledged a message sent within this time.
 /// Three heartbeats, so that a busy machine may be late with one.
 pub const CONTACT: Duration = Duration::from_millis(3 * settings::HEARTBEAT_MS);
@@ -248,7 +251,7 @@ impl Member {
         })
     }
 
-    /// Forms the group. Idempotent.
+    /// Forms the group, durably. Idempotent.
     pub async fn form(&self, members: &[(ReplicaId, PoolId)]) -> Result<(), MemberError> {
         if self.config.members.is_empty() {
             return Err(MemberError::Joins);
@@ -261,9 +264,20 @@ impl Member {
         let nodes: BTreeMap<u64, MemberNode> =
             members.iter().map(|(id, pool)| (id.0, MemberNode { pool: *pool })).collect();
         match self.raft.initialize(nodes).await {
-            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(other) => Err(MemberError::Form(other.to_string())),
+            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
+            Err(other) => return Err(MemberError::Form(other.to_string())),
         }
+        // openraft responds before the first entry is durable, and no caller forms a group twice. The
+        // metrics show a vote once it is stored, which is after the candidate's entries.
+        let mut metrics = self.raft.metrics();
+        let stored = async {
+            while metrics.borrow_watched().vote.leader_id.term == 0 {
+                metrics.changed().await.ok()?;
+            }
+            Some(())
+        };
+        let stored = tokio::time::timeout(FORM_WAIT, stored).await.ok().flatten();
+        stored.ok_or_else(|| MemberError::Form("the pool has not stored its first entry".to_owned()))
     }
 
     /// Stops the member; the replica stays in the pool.

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use ballast_api::{BlockCount, Epoch, Lba, PoolId, ReplicaId, SnapshotId, TargetId, VolumeId};
 use ballast_pool::{DeviceConfig, History, OpenOptions, Pool, PoolConfig, Replica};
-use ballast_replica::member::MemberConfig;
+use ballast_replica::member::{Member, MemberConfig};
 use ballast_replica::peer::directory::Directory;
 use ballast_replica::raft::answered::Message;
 use ballast_replica::raft::log_store::LogStore;
@@ -83,6 +83,22 @@ async fn append(log: &mut LogStore, entries: Vec<Entry>) {
     let (done, wait) = Config::oneshot();
     log.append(entries, IOFlushed::signal(done)).await.unwrap();
     wait.await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn a_group_counts_as_formed_only_once_its_first_entry_is_durable() {
+    let (_fixture, pool, _) = Fixture::new().await;
+    let members: Vec<_> = (1..).map(ReplicaId).zip([pool.id(), PoolId::random(), PoolId::random()]).collect();
+    let config = MemberConfig { name: "v".to_owned(), replica: ReplicaId(1), members: members.clone() };
+    // One attempt could be saved by a fast flush.
+    for volume in std::iter::repeat_with(VolumeId::random).take(20) {
+        let replica = pool.create_replica(volume, config.to_replica_config(BlockCount(64)).unwrap()).await.unwrap();
+        let member = Member::start(pool.clone(), volume, Directory::new(pool.id())).await.unwrap();
+        member.form(&members).await.unwrap();
+        assert_eq!(replica.log_state().durable, Some(0));
+        member.form(&members).await.expect("forming is idempotent");
+        member.stop().await;
+    }
 }
 
 #[tokio::test]
