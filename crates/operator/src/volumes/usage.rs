@@ -5,7 +5,9 @@ use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::records::{REQUIRE_ATTACHMENT, Record as _, is_set};
 use ballast_api::k8s::{CStorVolume, labels};
 use ballast_planner::view::{Replica, View};
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
@@ -16,21 +18,31 @@ use crate::{api, attachments};
 
 /// The smallest group that keeps its quorum when a voter stops.
 const TOLERANT_VOTERS: usize = 3;
+/// A dead node never reports its unmount.
+const UNMOUNT_WAIT: SignedDuration = SignedDuration::from_mins(2);
 /// The label with which the backup controllers name a Job's volume.
 const JOB_VOLUME: &str = "openebs.io/backup-volume";
 
 /// Whether a node, a restore or a revert uses the volume. `sessions` is `None` if its target does not serve.
 pub(super) fn is_attached(volume: &CStorVolume, sessions: Option<u32>, context: &Context) -> bool {
     let is_published = Published::read(volume).map_or(true, |record| record.is_some_and(|r| !r.nodes.is_empty()));
-    // An in-tree volume has no record, but the kubelet lists it as `kubernetes.io/iscsi/PORTAL:IQN:LUN`.
-    let is_mounted = || {
-        let iqn = format!(":{}:", volume.spec.iqn.as_deref().unwrap_or_default());
-        let nodes = context.nodes.state();
-        let mut in_use = nodes.iter().filter_map(|node| node.status.as_ref()?.volumes_in_use.as_ref()).flatten();
-        !is_set(volume, REQUIRE_ATTACHMENT) && in_use.any(|name| name.contains(&iqn))
-    };
     let is_written = [RESTORING, labels::REVERT_WRITING].iter().any(|key| volume.annotations().contains_key(*key));
-    is_published || is_written || sessions.map_or_else(is_mounted, |count| count > 0)
+    is_published || is_written || sessions.map_or_else(|| is_mounted(volume, context), |count| count > 0)
+}
+
+/// An in-tree volume has no record of attachments, but the kubelet lists it as `kubernetes.io/iscsi/PORTAL:IQN:LUN`.
+fn is_mounted(volume: &CStorVolume, context: &Context) -> bool {
+    let iqn = format!(":{}:", volume.spec.iqn.as_deref().unwrap_or_default());
+    let nodes = context.nodes.state();
+    let mut in_use = nodes.iter().filter_map(|node| node.status.as_ref()?.volumes_in_use.as_ref()).flatten();
+    !is_set(volume, REQUIRE_ATTACHMENT) && in_use.any(|name| name.contains(&iqn))
+}
+
+/// Whether a deleted in-tree volume must still be served. Its PVC can go before the node has unmounted it,
+/// and without a target that unmount hangs for two minutes.
+pub(super) fn awaits_unmount(volume: &CStorVolume, context: &Context) -> bool {
+    let is_recent = |deleted: &Time| Timestamp::now().duration_since(deleted.0) < UNMOUNT_WAIT;
+    volume.metadata.deletion_timestamp.as_ref().is_some_and(is_recent) && is_mounted(volume, context)
 }
 
 /// Whether a backup or restore is in progress. Its Job knows only the pools that it started with, so

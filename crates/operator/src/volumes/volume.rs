@@ -257,6 +257,9 @@ async fn update_status(
 /// Finalizes a volume. Deletes the target first, then the replicas; deletions in unreachable pools
 /// are deferred.
 async fn delete(volumes: &Api<CStorVolume>, volume: &CStorVolume, context: &Context) -> Result<Action, Error> {
+    if usage::awaits_unmount(volume, context) {
+        return Ok(Action::requeue(PROGRESS_REQUEUE_DELAY));
+    }
     share::remove(volume, context).await?;
     let deployments: Api<Deployment> = api::namespaced(&context.client, &context.options.namespace);
     api::delete(&deployments, &objects::target_name(volume)).await?;

@@ -8,7 +8,7 @@ use ballast_api::k8s::pool::CStorPool;
 use ballast_api::k8s::volume::CStorVolume;
 use ballast_api::k8s::{CStorVolumeReplica, labels};
 use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{ConfigMap, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Node, Service};
 use kube::ResourceExt as _;
 
 use crate::support::{Cluster, NAMESPACE};
@@ -208,6 +208,33 @@ async fn deletions_do_not_wait_for_dead_pools() {
         .await;
     cluster.sim.collect();
     assert!(cluster.sim.list::<Deployment>().is_empty());
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_in_tree_volume_is_served_until_its_node_has_unmounted_it() {
+    let mut cluster = Cluster::new(7, 3);
+    let operator = cluster.start();
+    cluster.claim("cstor-pool", 3);
+    cluster.until_pools(3).await;
+    cluster.volume("pvc-1", 3);
+    cluster.until("the volume is healthy", |c| c.phase("pvc-1") == "Healthy").await;
+    let sim = cluster.sim.clone();
+    let mount = |volume: &str| {
+        let name = format!("kubernetes.io/iscsi/10.0.0.1:3260:iqn.2016-09.com.openebs.cstor:{volume}:0");
+        let set = |node: &mut Node| node.status.as_mut().unwrap().volumes_in_use = Some(vec![name.clone()]);
+        assert!(sim.edit("", "node1", set).unwrap());
+    };
+    mount("pvc-1");
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    sim.delete::<CStorVolume>(NAMESPACE, "pvc-1");
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    assert!(sim.get::<Deployment>(NAMESPACE, "pvc-1-target").is_some());
+    assert_eq!(cluster.data_plane.replica_count(), 3);
+
+    mount("pvc-10");
+    cluster.until("the volume is gone", |c| c.sim.list::<CStorVolume>().is_empty()).await;
+    assert_eq!(cluster.data_plane.replica_count(), 0);
     operator.stop().await;
 }
 
