@@ -33,14 +33,14 @@ eventually() { # seconds name command...
   check "$name" keep_trying "$seconds" "$@"
 }
 keep_trying() { # seconds command...
-  local until=$((SECONDS + $1)) output
+  local until=$((SECONDS + $1)) polling_since=$SECONDS output
   shift
   until output=$("$@" 2>&1); do
     if [ $SECONDS -ge $until ]; then
       printf 'still failing at the end of the time:\n%s\n' "$output"
       return 1
     fi
-    sleep 0.5
+    pause_poll $polling_since
   done
 }
 

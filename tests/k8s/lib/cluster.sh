@@ -33,6 +33,7 @@ make_client() { # name
   cat >"$STATE/bin/$1" <<CLIENT
 #!/bin/sh
 export KUBECONFIG="$STATE/admin.kubeconfig" HELM_CACHE_HOME="$STATE/helm" HELM_CONFIG_HOME="$STATE/helm" HELM_DATA_HOME="$STATE/helm"
+export GOGC=off GOMEMLIMIT=256MiB
 exec nsenter --net="/run/netns/$(namespace_of control)" "$BIN/$1" "\$@"
 CLIENT
   chmod +x "$STATE/bin/$1"

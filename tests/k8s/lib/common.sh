@@ -13,13 +13,20 @@ say() { printf 'k8s: %s\n' "$*"; }
 complain() { printf 'k8s: %s\n' "$*" >&2; }
 have() { command -v "$1" >/dev/null 2>&1; }
 
-# Runs a command until it succeeds, a few times a second, for so many seconds. The command's output is dropped.
+# Each call of kubectl costs a tenth of a second of CPU time, so a long wait polls less often.
+pause_poll() { # value of SECONDS when the wait began
+  local tenths=$((3 + SECONDS - $1))
+  [ $tenths -le 15 ] || tenths=15
+  sleep $((tenths / 10)).$((tenths % 10))
+}
+
+# Runs a command until it succeeds, for at most so many seconds. The command's output is dropped.
 retry() { # seconds command...
-  local until=$((SECONDS + $1))
+  local until=$((SECONDS + $1)) polling_since=$SECONDS
   shift
   while ! "$@" >/dev/null 2>&1; do
     [ $SECONDS -lt $until ] || return 1
-    sleep 0.3
+    pause_poll $polling_since
   done
 }
 

@@ -164,7 +164,7 @@ node_start_only() { # node
   network_attach "$1"
   if is_uml "$1"; then
     uml_make_disk "$1"
-    machine_boot "$1" uml.sh "$UML_MEMORY_MB"
+    machine_boot "$1" uml.sh "$UML_MEMORY_MB" "$(uml_cpu "$1")"
   else
     cgroup_make "$1"
     machine_boot "$1" node.sh

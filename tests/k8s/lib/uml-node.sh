@@ -15,6 +15,25 @@ uml_make_disk() { # node
   mkfs.ext4 -q -F -m 0 -E lazy_itable_init=1,lazy_journal_init=1 "$disk"
 }
 
+# Prints a guest's core. On its first boot that is the core with the fewest guests of this cluster, and then of all clusters.
+uml_cpu() { # node
+  local file=$STATE/$1/cpu ranges range cpu own all
+  if [ ! -s "$file" ]; then
+    {
+      flock 9
+      own=$(cat "$STATE"/uml*/cpu 2>/dev/null || true)
+      all=$(cat "${STATE%.*}".*/uml*/cpu 2>/dev/null || true)
+      IFS=, read -ra ranges < <(sed -n 's/^Cpus_allowed_list:\s*//p' /proc/self/status)
+      for range in "${ranges[@]}"; do
+        for cpu in $(seq "${range%-*}" "${range#*-}"); do
+          echo "$(grep -cx "$cpu" <<<"$own") $(grep -cx "$cpu" <<<"$all") $cpu"
+        done
+      done | sort -k1,1n -k2,2n -k3,3nr | awk 'NR == 1 { print $3 }' >"$file"
+    } 9>"$K8S_CACHE/cpu.lock"
+  fi
+  cat "$file"
+}
+
 # Why no guest can run here, if none can.
 uml_lacking() {
   local program

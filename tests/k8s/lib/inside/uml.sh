@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs a User-Mode Linux kernel in a machine: first process of that machine, which ends with the guest.
 #
-#   uml.sh MEMORY_MB
+#   uml.sh MEMORY_MB CPU
 set -euo pipefail
 source "$(dirname "$0")/common.sh"
 
@@ -18,11 +18,7 @@ ethtool -K eth0 tx off >/dev/null
 
 mkdir -p /run/uml
 # Every system call in the guest switches between two host processes, which is much faster on one core.
-cpus=()
-for range in $(sed -n 's/^Cpus_allowed_list://p' /proc/self/status | tr , ' '); do
-  mapfile -t -O ${#cpus[@]} cpus < <(seq "${range%-*}" "${range#*-}")
-done
-taskset --cpu-list "${cpus[$(hostname | tr -cd 0-9) % ${#cpus[@]}]}" \
+taskset --cpu-list "$2" \
   linux.uml mem="$1M" rootfstype=hostfs rootflags=/ ro init="$HERE/lib/guest.sh" ubd0="$HERE/disk/disk.img" \
   uml_dir=/run/uml/ umid=guest vec0:transport=tap,ifname=tap0,depth=128,gro=1 \
   "hostname=$(hostname)" panic=-1 quiet con=null con0=null,fd:1 con1=null,fd:1 </dev/null >>"$HERE/log/console.log" 2>&1 &
