@@ -108,6 +108,12 @@ impl Observations {
         ids.map(|id| ballast_api::ReplicaId(id).number()).max().unwrap_or(0)
     }
 
+    /// The volume's replicas in all fresh observations, with the names of their pools.
+    pub(crate) fn replicas(&self, volume: VolumeId) -> Vec<(String, ReplicaStatus)> {
+        let names: Vec<String> = self.pools.read().unwrap_or_else(PoisonError::into_inner).keys().cloned().collect();
+        names.into_iter().filter_map(|name| self.replica(&name, volume).map(|status| (name, status))).collect()
+    }
+
     /// The status of the volume's replica in `pool`, from a fresh observation.
     pub fn replica(&self, pool: &str, volume: VolumeId) -> Option<ReplicaStatus> {
         let observation = self.fresh(pool)?;

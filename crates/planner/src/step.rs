@@ -4,7 +4,7 @@
 //!
 //! * A voter is removed only if enough current voters remain. A repair never leaves fewer voters
 //!   than wanted, or a majority that does not respond; the leader also refuses the latter. The
-//!   exception is [`crate::repair::free_a_pool`].
+//!   exceptions are [`crate::repair::free_a_pool`], and an interrupted change that can end in no other way.
 //! * A replica's record is deleted only after the replica has left the group. Its data is deleted
 //!   only through the [`gate`].
 //! * A Raft id is never reused. A replica that has lost its data is replaced under a new id. Under
@@ -171,7 +171,7 @@ impl<'a> Membership<'a> {
         let outside = self.view.replicas.iter().rev().find(is_outside)?;
         let is_surplus = self.usable.len() > self.wanted;
         Some(match (is_surplus, self.group.changing) {
-            (true, true) => step(Step::ChangeVoters { voters: self.voters.iter().copied().collect() }),
+            (true, true) => self.finish_change(self.voters.clone()),
             (true, false) => step(Step::Drop { replica: outside.id }),
             // The leader adds no member while a change of voters is unfinished.
             (false, true) => return None,
@@ -184,16 +184,39 @@ impl<'a> Membership<'a> {
 
     fn change_voters(&self) -> Option<Plan> {
         let next = self.next_voters();
-        if next == self.voters && !self.group.changing {
+        if self.group.changing {
+            return Some(self.finish_change(next));
+        }
+        if next == self.voters {
             return None;
         }
         let voters = Vec::from_iter(next);
         Some(match gate::removed_fork(self.view, self.group, &voters) {
-            Some(forked) if !self.group.changing => {
-                waiting(format!("the forked replica in pool {} is kept", forked.pool))
-            }
-            _ => step(Step::ChangeVoters { voters }),
+            Some(forked) => waiting(format!("the forked replica in pool {} is kept", forked.pool)),
+            None => step(Step::ChangeVoters { voters }),
         })
+    }
+
+    /// Ends an unfinished change, with the `preferred` voters unless the leader would refuse them. No repair can
+    /// start before that.
+    fn finish_change(&self, preferred: BTreeSet<u64>) -> Plan {
+        let reached = preferred.iter().filter(|id| self.group.reaches(**id)).count();
+        let witnesses = preferred.iter().filter(|id| ReplicaId(**id).is_witness()).count();
+        let is_accepted = 2 * reached > preferred.len() && witnesses <= 1;
+        let voters = if is_accepted { preferred } else { self.voters_with_a_quorum() };
+        step(Step::ChangeVoters { voters: Vec::from_iter(voters) })
+    }
+
+    /// The voters that respond, and as many of the others as they outnumber.
+    fn voters_with_a_quorum(&self) -> BTreeSet<u64> {
+        let (mut kept, mut unreached): (Vec<u64>, Vec<u64>) =
+            self.data_voters.iter().partition(|id| self.group.reaches(**id));
+        if kept.len() == 1 && !unreached.is_empty() {
+            kept.extend(self.voters.difference(&self.data_voters).find(|id| self.group.reaches(**id)));
+        }
+        unreached.sort_by_key(|id| !self.usable.contains(id));
+        unreached.truncate(kept.len().saturating_sub(1));
+        kept.into_iter().chain(unreached).collect()
     }
 
     fn next_voters(&self) -> BTreeSet<u64> {

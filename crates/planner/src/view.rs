@@ -164,6 +164,14 @@ impl From<&ReplicaStatus> for State {
     }
 }
 
+/// Whether `replica` is `leader` or follows it.
+///
+/// A leader counts if this holds for any recorded replica. Its own record may have been dropped on the report of a
+/// deposed leader. Other leaders without a record are former members, such as those that a salvage left behind.
+pub fn is_led_by(replica: &ReplicaStatus, leader: &ReplicaStatus) -> bool {
+    leader.is_leader() && replica.term == leader.term && [replica.replica, replica.leader].contains(&leader.replica)
+}
+
 impl Group {
     /// The group as reported by `leader`, which runs in `pool`.
     pub fn led_by(leader: &ReplicaStatus, pool: String) -> Self {
@@ -203,9 +211,20 @@ impl Group {
         self.members.iter().filter(|member| member.voter)
     }
 
-    /// Whether the leader is in contact with a majority of the voters.
+    /// Whether the leader is in contact with the member that has this Raft id.
+    pub(crate) fn reaches(&self, id: u64) -> bool {
+        self.member(id).is_some_and(|member| self.health(member) != ReplicaHealth::Unreachable)
+    }
+
+    /// Whether the leader is in contact with a quorum of the voters.
+    ///
+    /// During a change, a quorum is a majority of the old voters and one of the new, and may be a minority of
+    /// their union. The status shows only the union, so a leader without such a quorum reports itself as a
+    /// candidate. Version 0.1.0 does not, and is trusted if any two sets would give it a quorum.
     pub fn has_quorum(&self) -> bool {
-        let reached = self.voters().filter(|member| self.health(member) != ReplicaHealth::Unreachable);
-        2 * reached.count() > self.voters().count()
+        let reached = self.voters().filter(|member| self.reaches(member.replica)).count();
+        let unreached = self.voters().count() - reached;
+        let sets = if self.changing { 2 } else { 1 };
+        reached > 0 && unreached <= sets * (reached - 1)
     }
 }

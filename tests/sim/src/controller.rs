@@ -11,7 +11,7 @@ use ballast_api::{ReplicaId, VolumeId};
 use ballast_planner::moves::{Move, Progress};
 use ballast_planner::repair::{Action, resolve};
 use ballast_planner::step::{Plan, Step, plan};
-use ballast_planner::view::{Group, Replica, State, View};
+use ballast_planner::view::{Group, Replica, State, View, is_led_by};
 use ballast_planner::{gate, witness};
 use tonic::Request;
 
@@ -34,6 +34,8 @@ pub(crate) struct Controller {
     moving: Option<Move>,
     /// At the last look, every member was current and nothing was left to do.
     pub is_settled: bool,
+    /// A voter has led the group after its object was dropped.
+    pub met_dropped_leader: bool,
     grace: Duration,
     objects: Vec<Object>,
     last_id: u64,
@@ -85,6 +87,7 @@ impl Controller {
             rebalance_from: None,
             moving: None,
             is_settled: false,
+            met_dropped_leader: false,
             grace,
             objects,
             last_id: wanted as u64,
@@ -176,12 +179,12 @@ impl Controller {
             }
         };
         let replicas = self.objects.iter_mut().map(replica).collect();
-        let is_known = |leader: &&ReplicaStatus| self.objects.iter().any(|object| object.id == leader.replica);
-        View {
-            replicas,
-            group: leader.filter(is_known).map(|leader| Group::led_by(leader, String::new())),
-            ..View::default()
-        }
+        let is_recorded = |status: &ReplicaStatus| self.objects.iter().any(|object| object.id == status.replica);
+        let mut recorded = statuses.iter().flatten().filter(|status| is_recorded(status));
+        let leader = leader.filter(|leader| recorded.any(|status| is_led_by(status, leader)));
+        let is_voter = |leader: &ReplicaStatus| leader.members.iter().any(|m| m.replica == leader.replica && m.voter);
+        self.met_dropped_leader |= leader.is_some_and(|leader| !is_recorded(leader) && is_voter(leader));
+        View { replicas, group: leader.map(|leader| Group::led_by(leader, String::new())), ..View::default() }
     }
 
     fn retire_strays(&self, nodes: &[Node], statuses: &[Option<ReplicaStatus>], group: Option<&Group>) -> bool {
@@ -190,11 +193,14 @@ impl Controller {
             if let Some(status) = status
                 && self.objects.iter().all(|object| object.node != at)
             {
+                found = true;
+                if gate::may_vote(status.replica, statuses.iter().flatten()) {
+                    continue;
+                }
                 let request =
                     VolumeRef { volume: self.volume.to_bytes(), replica: status.replica, ..Default::default() };
                 let request = gate::retirement(request, group);
                 nodes[at].call(|pool| async move { pool.retire_replica(Request::new(request)).await });
-                found = true;
             }
         }
         found

@@ -96,6 +96,7 @@ fn main() -> ExitCode {
             ("a_seed_replays_exactly", a_seed_replays_exactly),
             ("a_stream_that_outlives_a_purge_ends", a_stream_that_outlives_a_purge_ends),
             ("a_damaged_uncommitted_entry_does_not_block_writes", a_damaged_uncommitted_entry_does_not_block_writes),
+            ("a_leader_whose_object_was_dropped_is_replaced", a_leader_whose_object_was_dropped_is_replaced),
             ("planted_bugs_are_caught", planted_bugs_are_caught),
             ("the_last_good_copy_survives", the_last_good_copy_survives),
             ("undone_fixes_are_caught", undone_fixes_are_caught),
@@ -153,7 +154,7 @@ fn summary(child: &mut Command) -> Result<String> {
 }
 
 /// A change to the scenario gives a seed another run. `no_seed_has_a_violation` prints the seeds that reach each path.
-fn reaches(seed: u64, path: RarePath) -> TestResult {
+fn reaches(seed: u64, path: impl std::fmt::Debug) -> TestResult {
     ensure!(run(seed, None)?.contains(&format!("{path:?}")), "seed {seed} no longer reaches {path:?}; pin another");
     Ok(Outcome::Passed)
 }
@@ -164,6 +165,10 @@ fn a_damaged_uncommitted_entry_does_not_block_writes() -> TestResult {
 
 fn a_stream_that_outlives_a_purge_ends() -> TestResult {
     reaches(84_200_122, RarePath::StreamOutlivedPurge)
+}
+
+fn a_leader_whose_object_was_dropped_is_replaced() -> TestResult {
+    reaches(88_706_861, scenario::DroppedLeader)
 }
 
 fn the_last_good_copy_survives() -> TestResult {

@@ -11,6 +11,10 @@ use crate::{admin, drills, faults, liveness, rewind, verify};
 
 const ROUNDS: usize = 7;
 
+/// Like a [`RarePath`], but in the controller: a voter led its group after its object was dropped.
+#[derive(Debug)]
+pub(crate) struct DroppedLeader;
+
 /// Panics at a violation. The summary is the same for each run of a seed.
 pub(crate) fn run(seed: u64, rewinds: bool) -> String {
     // The pools must be safe by themselves, because a target that is old or has just started has no receipt.
@@ -65,10 +69,12 @@ pub(crate) fn run(seed: u64, rewinds: bool) -> String {
     let mut hash = DefaultHasher::new();
     world.volumes.iter().for_each(|volume| volume.history.lock().unwrap().hash(&mut hash));
     let (now, writes, rebuilt) = (world.now, world.volumes[0].acknowledged(), world.has_rebuilt);
+    let met_dropped_leader = world.volumes.iter().any(|volume| volume.controller.met_dropped_leader);
     verify::delete_everything(&mut world);
     let moved = crate::node::RELOCATED.load(Ordering::Relaxed) > 0;
-    let mut rare = vec![RarePath::StreamOutlivedPurge, RarePath::SentDamagedEntry];
-    rare.retain(|path| path.was_reached());
+    let paths = [RarePath::StreamOutlivedPurge, RarePath::SentDamagedEntry].into_iter();
+    let mut rare: Vec<_> = paths.filter(|path| path.was_reached()).map(|path| format!("{path:?}")).collect();
+    rare.extend(met_dropped_leader.then(|| format!("{DroppedLeader:?}")));
     format!(
         "{now} ms, writes: {writes}, rebuilt: {rebuilt}, moved: {moved}, lost: {lost}, pause: {pause}, \
          seconds: {seconds}, pins: {pins}, rare: {rare:?}, history: {:x}",

@@ -26,12 +26,11 @@ pub(crate) enum DiscardError {
 impl Cluster {
     /// Deletes the first stray that the volume does not need. `None` if it has no stray.
     pub(super) async fn retire_strays(&self, observed: &Observed<'_>) -> Option<Result<String, VolumeError>> {
-        // A replica that is leaving may be needed to commit the change.
-        if observed.group.changing {
-            return None;
-        }
         let mut refusal = None;
         for stray in observed.strays() {
+            if observed.may_vote(&stray) {
+                continue;
+            }
             let Ok(node) = self.node_of(stray.pool) else { continue };
             let (volume, pool) = (observed.volume.id.to_bytes(), stray.pool.to_bytes());
             let replica = VolumeRef { volume, pool, replica: stray.replica.0, unused: false };

@@ -12,6 +12,7 @@ use ballast_api::control::{PoolStatus, ReplicaStatus};
 use ballast_api::findings::Finding;
 use ballast_api::health::ReplicaHealth;
 use ballast_api::protocol;
+use ballast_planner::gate;
 use ballast_planner::moves::{Move, Progress};
 use ballast_planner::repair::{Action, Role, resolve};
 use ballast_planner::step::{Step, plan};
@@ -160,6 +161,10 @@ impl<'a> Observed<'a> {
         let strays = self.strays();
         let mut held = self.replicas.iter().filter(|(pool, _)| strays.iter().any(|stray| stray.pool == *pool));
         held.any(|(_, replica)| replica.role() != ReplicaRole::Forked)
+    }
+
+    pub(super) fn may_vote(&self, stray: &Member) -> bool {
+        gate::may_vote(stray.replica.0, self.replicas.iter().map(|(_, replica)| *replica))
     }
 
     pub(super) fn strays(&self) -> Vec<Member> {

@@ -2,6 +2,7 @@
 
 use ballast_api::control::{ReplicaStatus, SalvageRequest};
 use ballast_api::{ReplicaId, ReplicaRole};
+use ballast_planner::view::Group;
 
 use super::Cluster;
 use super::error::{RepairError, SalvageError, VolumeError};
@@ -81,6 +82,10 @@ impl Cluster {
 fn has_majority(running: &[&ReplicaStatus], generation: u32) -> bool {
     let eligible = || running.iter().filter(|replica| Position::of(replica).generation == generation);
     let Some(newest) = eligible().max_by_key(|replica| replica.applied_index) else { return false };
+    // During a change of voters a majority of each set is needed, and only a leader knows whether it has one.
+    if newest.changing {
+        return eligible().any(|replica| replica.is_leader() && Group::led_by(replica, String::new()).has_quorum());
+    }
     let voters = newest.members.iter().filter(|member| member.voter);
     let present = voters.clone().filter(|voter| eligible().any(|replica| replica.replica == voter.replica));
     // A witness that is ahead of the only replica does not vote for it.
@@ -88,9 +93,8 @@ fn has_majority(running: &[&ReplicaStatus], generation: u32) -> bool {
         eligible().partition(|replica| ReplicaId(replica.replica).is_witness());
     let needs_witness = !witnesses.is_empty() && replicas.len() < 2;
     let is_recovering = eligible().any(|replica| replica.recovering);
-    // During a change of voters a majority of each set is needed, and the status shows only their union.
     present.count() >= quorum(voters.count())
-        && (!(newest.changing || needs_witness || is_recovering) || eligible().any(|replica| replica.is_leader()))
+        && (!(needs_witness || is_recovering) || eligible().any(|replica| replica.is_leader()))
 }
 
 #[cfg(test)]
@@ -111,5 +115,20 @@ mod tests {
         };
         assert!(has_majority(&[&follower(1, false), &follower(2, false)], 0));
         assert!(!has_majority(&[&follower(1, false), &follower(2, true)], 0));
+    }
+
+    #[test]
+    fn during_a_change_of_voters_only_a_leader_shows_a_majority() {
+        let voter =
+            |replica| MemberStatus { replica, voter: true, in_contact: Some(replica <= 2), ..MemberStatus::default() };
+        let status = |replica, role: &str| ReplicaStatus {
+            replica,
+            role: role.to_owned(),
+            changing: true,
+            members: (1..=4).map(voter).collect(),
+            ..ReplicaStatus::default()
+        };
+        assert!(has_majority(&[&status(1, "leader"), &status(2, "follower")], 0));
+        assert!(!has_majority(&[&status(1, "candidate"), &status(2, "follower"), &status(3, "follower")], 0));
     }
 }

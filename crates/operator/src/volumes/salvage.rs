@@ -9,7 +9,7 @@ use ballast_api::control::SalvageRequest;
 use ballast_api::k8s::records::{Record as _, SALVAGE_CONFIRM, SALVAGE_FROM, Salvage, is_set};
 use ballast_api::k8s::{CStorVolume, CStorVolumeReplica};
 use ballast_api::{ReplicaId, ReplicaRole};
-use ballast_planner::view::{Group, Replica, State, View};
+use ballast_planner::view::{Replica, State, View};
 use k8s_openapi::api::apps::v1::Deployment;
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
@@ -63,10 +63,14 @@ impl Request<'_> {
         let (from, replicas) = (&self.volume.annotations()[SALVAGE_FROM], &self.view.replicas);
         // After a fork, a quorum may be the side that has lost writes.
         let is_forked = replicas.iter().any(|replica| replica.role() == Some(ReplicaRole::Forked));
-        if !is_forked && self.view.group.as_ref().is_some_and(Group::has_quorum) {
-            return self
-                .refuse("the volume has a quorum and will be repaired automatically without data loss", last)
-                .await;
+        if !is_forked && let Some(group) = self.view.group.as_ref().filter(|group| group.has_quorum()) {
+            let mut reason =
+                String::from("the volume has a quorum and will be repaired automatically without data loss");
+            // A leader of version 0.1.0 does not report that it has lost its quorum during a change.
+            if group.changing {
+                reason += &format!("; if it stays Offline, restart pool {} and try again", group.pool);
+            }
+            return self.refuse(&reason, last).await;
         }
         if replicas.iter().any(|replica| replica.state == State::NotAsked) {
             return Ok(String::from("waiting for the pools' status"));

@@ -3,6 +3,7 @@
 use ballast_api::control::ReplicaStatus;
 use ballast_api::k8s::CStorVolumeReplica;
 use ballast_api::{PoolId, VolumeId};
+use ballast_planner::view::is_led_by;
 use kube::ResourceExt as _;
 
 pub use crate::compat::view::*;
@@ -25,6 +26,7 @@ pub fn view(
 ) -> View {
     let mut view = View::default();
     let mut best: Option<(u64, Group)> = None;
+    let mut running = Vec::new();
     for object in replicas {
         let pool = pool_of(object);
         let pool_id: Option<PoolId> = object.spec.pool_id.parse().ok();
@@ -42,7 +44,9 @@ pub fn view(
                     }
                     // A replica that failed to start reports id 0.
                     if status.replica == 0 || object.spec.replicaid == status.replica.to_string() {
-                        State::from(&status)
+                        let state = State::from(&status);
+                        running.push(status);
+                        state
                     } else {
                         State::Absent // the pool holds a different replica of this volume
                     }
@@ -66,6 +70,17 @@ pub fn view(
         });
     }
     view.replicas.sort_by_key(|replica| replica.id);
-    view.group = best.map(|(_, group)| group);
+    let leaders = best.into_iter().chain(dropped_leader(id, &view, &running, pools));
+    view.group = leaders.max_by_key(|(term, _)| *term).map(|(_, group)| group);
     view
+}
+
+/// The term and the group of a leader that has no CStorVolumeReplica, and that one of the `running` replicas follows.
+fn dropped_leader(id: VolumeId, view: &View, running: &[ReplicaStatus], pools: &Observations) -> Option<(u64, Group)> {
+    let newest = running.iter().map(generation).max()?;
+    let is_dropped = |leader: u64| leader != 0 && view.replicas.iter().all(|replica| replica.id != leader);
+    let followers = running.iter().filter(|status| generation(status) == newest && is_dropped(status.leader));
+    let follower = followers.max_by_key(|status| status.term)?;
+    let (pool, leader) = pools.replicas(id).into_iter().find(|(_, status)| is_led_by(follower, status))?;
+    Some((leader.term, Group::led_by(&leader, pool)))
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ballast_api::k8s::{CStorPool, CStorVolume, labels};
+use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels};
 use kube::ResourceExt as _;
 use tonic::Code;
 
@@ -45,4 +45,30 @@ async fn a_deleted_pool_waits_for_the_audit_even_while_it_is_down() {
 #[tokio::test(start_paused = true)]
 async fn deleting_the_volume_releases_its_kept_replica() {
     keeps_the_pool_until(|cluster| _ = cluster.sim.delete::<CStorVolume>(NAMESPACE, "pvc-1"), 0).await;
+}
+
+/// The operator leaves this state if it drops a replica on the report of a deposed leader.
+#[tokio::test(start_paused = true)]
+async fn a_dropped_replica_that_leads_is_replaced_before_it_is_deleted() {
+    let mut cluster = Cluster::new(3, 4);
+    let operator = cluster.start();
+    cluster.claim("cstor-pool", 4);
+    cluster.until_pools(4).await;
+    cluster.volume("pvc-1", 3);
+    cluster.until("the volume is healthy", |c| c.phase("pvc-1") == "Healthy").await;
+    operator.stop().await;
+
+    let leader = cluster.replicas("pvc-1").into_iter().find(|replica| replica.spec.replicaid == "1").unwrap();
+    let volume = cluster.sim.get::<CStorVolume>(NAMESPACE, "pvc-1").unwrap().uid().unwrap();
+    let deletion = format!("{}{volume}.1", labels::PENDING_DELETION);
+    cluster.annotate(&leader.labels()[labels::REPLICA_POOL_NAME], &deletion, Some("true"));
+    let name = leader.name_any();
+    cluster.sim.edit::<CStorVolumeReplica>(NAMESPACE, &name, |replica| replica.finalizers_mut().clear()).unwrap();
+    cluster.sim.delete::<CStorVolumeReplica>(NAMESPACE, &name);
+
+    let operator = cluster.start();
+    cluster.until("the leader is replaced", |c| c.data_plane.voters("pvc-1") == [2, 3, 4]).await;
+    cluster.until("its data is deleted", |c| c.data_plane.replica_count() == 3).await;
+    assert_eq!(cluster.data_plane.violations(), Vec::<String>::new());
+    operator.stop().await;
 }

@@ -180,6 +180,58 @@ fn an_unfinished_change_of_voters_is_finished() {
     assert_eq!(next(&view, 3), Some(Step::ChangeVoters { voters: vec![1, 2, 3] }));
 }
 
+/// Replica 1 leads a joint configuration, and reaches only `reached`.
+fn joint(voters: &BTreeSet<u64>, reached: &BTreeSet<u64>, others: &State) -> View {
+    let mut view = healthy();
+    let state = |id| if reached.contains(id) { here("follower") } else { others.clone() };
+    view.replicas = voters.iter().map(|id| replica(*id, state(id))).collect();
+    let group = view.group.as_mut().unwrap();
+    group.changing = true;
+    group.members = voters.iter().map(|id| member(*id, true, 100, reached.contains(id))).collect();
+    view
+}
+
+#[test]
+fn a_change_is_finished_after_the_leaving_and_the_joining_voter_have_failed() {
+    let voters = BTreeSet::from([1, 2, 4, ReplicaId::witness(3).0]);
+    let view = joint(&voters, &[1, 2].into(), &here("failed"));
+    assert_eq!(next(&view, 3), Some(Step::ChangeVoters { voters: vec![1, 2, 4] }));
+    assert_eq!(next(&view, 1), Some(Step::ChangeVoters { voters: vec![1] }));
+    assert_eq!(next(&joint(&voters, &[1].into(), &silent(100)), 1), None, "an isolated leader changes nothing");
+}
+
+#[test]
+fn every_joint_configuration_with_a_quorum_gets_voters_that_the_leader_accepts() {
+    let ids = [1, 2, 3, 4, ReplicaId::witness(5).0, ReplicaId::witness(6).0];
+    let subset = |bits: u32| (0..ids.len()).filter(|at| bits >> at & 1 == 1).map(|at| ids[at]).collect();
+    let subsets: Vec<BTreeSet<u64>> = (1..1 << ids.len()).map(subset).collect();
+    let is_accepted = |voters: &BTreeSet<u64>, reached: &BTreeSet<u64>| {
+        let witnesses = voters.iter().filter(|id| ReplicaId(**id).is_witness()).count();
+        (witnesses == 0 || (witnesses == 1 && voters.len() >= 3)) && 2 * (voters & reached).len() > voters.len()
+    };
+    let mut groups = BTreeSet::new();
+    for reached in subsets.iter().filter(|reached| reached.contains(&1)) {
+        let sets = || subsets.iter().filter(|set| is_accepted(set, reached));
+        let unions = sets().flat_map(|old| sets().map(move |new| old | new));
+        groups.extend(unions.filter(|voters| voters.is_superset(reached)).map(|voters| (voters, reached)));
+    }
+    assert!(groups.iter().any(|(voters, reached)| 2 * reached.len() <= voters.len()));
+    for (voters, reached) in groups {
+        for others in [silent(1), silent(100), here("failed")] {
+            let plain = joint(&voters, reached, &others);
+            let (mut draining, mut with_spare) = (plain.clone(), plain.clone());
+            draining.replicas[0].deleting = true;
+            with_spare.replicas.push(replica(7, here("learner")));
+            for view in [plain, draining, with_spare] {
+                for wanted in 1..=5 {
+                    let Some(Step::ChangeVoters { voters }) = next(&view, wanted) else { panic!("{wanted}: {view:?}") };
+                    assert!(is_accepted(&voters.iter().copied().collect(), reached), "{wanted}, {voters:?}: {view:?}");
+                }
+            }
+        }
+    }
+}
+
 /// No step reduces the number of usable, current voters below the wanted count.
 #[test]
 fn no_step_weakens_a_volume() {

@@ -143,6 +143,11 @@ impl GroupView {
         self.members.iter().filter(|(id, _)| id.is_witness()).map(|(_, member)| member.matched).max().unwrap_or(0)
     }
 
+    pub(crate) fn reaches_majority_of(&self, voters: &BTreeSet<u64>) -> bool {
+        let members = voters.iter().filter_map(|id| self.members.get(&ReplicaId(*id)));
+        2 * members.filter(|member| member.in_contact).count() > voters.len()
+    }
+
     /// Whether the other voters that are responsive and caught up form a majority.
     pub fn can_do_without(&self, replica: ReplicaId) -> bool {
         let least = self.last.saturating_sub(CAUGHT_UP).max(self.witness_matched());

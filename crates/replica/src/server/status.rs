@@ -62,12 +62,20 @@ pub(super) fn replica_status(member: &Member) -> ReplicaStatus {
     let rewind = leads.then(|| rewind::status(member)).flatten();
     let metrics = metrics.borrow_watched();
     let corrupt_map = member.store().corrupt_map();
+    let membership = &metrics.membership_config;
+    let now = Instant::now();
+    let view = member.quiet().group_view(&metrics, now.checked_sub(CONTACT).unwrap_or(now));
+    let voter_sets = membership.membership().get_joint_config();
+    let changing = voter_sets.len() > 1 || metrics.committed_membership_config != *membership;
+    let has_quorum = view.as_ref().is_some_and(|view| voter_sets.iter().all(|set| view.reaches_majority_of(set)));
     let role = match role_of(&metrics) {
         _ if member.store().is_forked() => ReplicaRole::Forked,
         // A follower with a corrupt map keeps voting until it is replaced.
         ReplicaRole::Follower if corrupt_map.is_some() => ReplicaRole::Failed,
         // It was elected, but serves no I/O until the volume is salvaged.
         ReplicaRole::Leader if needs_salvage => ReplicaRole::Candidate,
+        // The status lists the union of the old and the new voters, from which a caller cannot derive a quorum.
+        ReplicaRole::Leader if changing && !has_quorum => ReplicaRole::Candidate,
         role => role,
     };
     let recovering =
@@ -76,9 +84,6 @@ pub(super) fn replica_status(member: &Member) -> ReplicaStatus {
     let loss = recovering.then_some(if needs_salvage { NEEDS_SALVAGE } else { RECOVERING });
     let detail = detail.or(loss.map(str::to_owned)).unwrap_or_default();
     let (damage, damaged_blocks) = member.damaged_ranges();
-    let membership = &metrics.membership_config;
-    let now = Instant::now();
-    let view = member.quiet().group_view(&metrics, now.checked_sub(CONTACT).unwrap_or(now));
     let rebuilds = member.rebuilds();
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
     let applied_index = metrics.last_applied.map_or(0, |id| id.index);
@@ -130,8 +135,7 @@ pub(super) fn replica_status(member: &Member) -> ReplicaStatus {
         damage,
         damaged_blocks,
         verification: member.verifier().last(),
-        changing: membership.membership().get_joint_config().len() > 1
-            || metrics.committed_membership_config != *membership,
+        changing,
         snapshots: snapshots::list(member),
         snapshot_bytes: bytes(usage.snapshots),
         mapped_bytes: bytes(usage.mapped),

@@ -9,7 +9,7 @@ use ballast_api::control::{AddLearnerRequest, ChangeVotersRequest, Empty, Volume
 use ballast_api::replica::peer_request::Op;
 use ballast_api::replica::peer_response::Answer;
 use ballast_api::replica::{Append, PeerRequest, PeerResponse, RaftVote};
-use ballast_api::{BlockCount, Lba, TargetId};
+use ballast_api::{BlockCount, Lba, ReplicaRole, TargetId};
 use ballast_pool::{OpenOptions, Pool};
 use ballast_replica::members::Members;
 use ballast_replica::peer::directory::Directory;
@@ -363,6 +363,23 @@ async fn a_joint_configuration_is_resolved_by_repeating_the_request() {
     assert_eq!(status().await, (true, vec![1, 2], 2));
     change(&[1]).await.unwrap();
     assert_eq!(status().await, (false, vec![1], 1));
+
+    // A leader that reaches a majority of only one set has no quorum.
+    let role = async || control.status(Request::new(Empty {})).await.unwrap().into_inner().replicas[0].role();
+    let becomes = async |expected| {
+        let wait = async {
+            while role().await != expected {
+                tokio::time::sleep(Duration::from_millis(25)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), wait).await.unwrap();
+    };
+    let second = AddLearnerRequest { volume: volume.clone(), member: Some(group.member(1, 2)), ..Default::default() };
+    control.add_learner(Request::new(second)).await.unwrap();
+    begin([&[1], &[2]]).await;
+    becomes(ReplicaRole::Leader).await;
+    group.nodes[1].stop().await;
+    becomes(ReplicaRole::Candidate).await;
     members.stop().await;
     pool.close().unwrap();
     group.stop().await;
