@@ -160,7 +160,7 @@ fn reaches(seed: u64, path: impl std::fmt::Debug) -> TestResult {
 }
 
 fn a_damaged_uncommitted_entry_does_not_block_writes() -> TestResult {
-    reaches(908, RarePath::SentDamagedEntry)
+    reaches(91_300_238, RarePath::SentDamagedEntry)
 }
 
 fn a_stream_that_outlives_a_purge_ends() -> TestResult {
