@@ -16,7 +16,7 @@ machine_boot() { # name program...: boots it; the program (in lib/inside) runs a
   rm -f "$directory"/{pid,log/booted}
   (
     exec setsid nsenter --net="/run/netns/$(namespace_of "$name")" \
-      env -i PATH="$PATH" HOME=/root LC_ALL=C.UTF-8 \
+      env -i PATH="$PATH" HOME=/root LC_ALL=C.UTF-8 GOGC=300 \
       unshare --mount --propagation private --uts --ipc --pid --fork --kill-child \
       bash "$K8S_DIR/lib/inside/machine.sh" "$name" "$directory" "$BIN" "$STATE/images" "$@" \
       </dev/null >>"$directory/log/boot.log" 2>&1 7>&- 8>&-
