@@ -121,6 +121,7 @@ kill_again_and_again() {
 
 every_claim_is_bound() { kubectl get pvc -o json | jq -e 'all(.items[]; .status.phase == "Bound")' >/dev/null; }
 # Healthy, with as many replicas as wished, each healthy, none on its way out, no two in one pool; as many volumes as claims.
+# A volume with two replicas also has a witness.
 everything_is_as_wished() {
   local volumes replicas wrong
   volumes=$(kubectl -n "$SPACE" get cstorvolumes -o json) replicas=$(kubectl -n "$SPACE" get cstorvolumereplicas -o json)
@@ -128,7 +129,9 @@ everything_is_as_wished() {
     ($replicas.items | group_by(.metadata.labels["cstorvolume.openebs.io/name"])
       | map({(.[0].metadata.labels["cstorvolume.openebs.io/name"]): .}) | add // {}) as $of
     | ($volumes.items[] | .metadata.name as $name | ($of[$name] // []) as $own
-      | select(.metadata.deletionTimestamp != null or .status.phase != "Healthy" or ($own | length) != .spec.replicationFactor
+      | ([$own[] | select(.metadata.labels["openebs.io/witness"] == "true")] | length) as $witnesses
+      | select(.metadata.deletionTimestamp != null or .status.phase != "Healthy" or ($own | length) - $witnesses != .spec.replicationFactor
+          or $witnesses != (if .spec.replicationFactor == 2 then 1 else 0 end)
           or any($own[]; .metadata.deletionTimestamp != null or .status.phase != "Healthy")
           or ([$own[].metadata.labels["cstorpool.openebs.io/name"]] | unique | length) != ($own | length))
       | "\($name): \(.status.phase) \(.status.message // ""), wanted \(.spec.replicationFactor): \([$own[] | .metadata.name[-4:] + " " + (.status.phase // "")] | join(", "))"),
