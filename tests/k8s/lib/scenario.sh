@@ -11,8 +11,11 @@ SCENARIO=$(basename "$0" .sh)
 SCRATCH=$(mktemp -d "$STATE/scratch.XXXXXX")
 
 show_cluster() {
+  local node
   echo "---- the cluster when $SCENARIO failed ----"
   {
+    # A guest that has crashed explains everything below.
+    for node in $UML_NODES; do tail -n 15 "$STATE/$node/log/console.log" | sed "s/^/$node: /" || true; done
     kubectl get nodes,pods,pv,pvc -A -o wide
     kubectl get events -A --sort-by=.metadata.creationTimestamp | tail -n 25
   } 2>&1 | cut -c1-300
