@@ -52,7 +52,7 @@ status_of() { # anonymous|credentials pool|target method [message in hex]
       --connect-to "::$address" "https://$2.ballast.internal/$3")
   fi
   # curl can miss a response that arrives before it has sent the whole request.
-  for _ in 1 2 3 4 5; do
+  for _ in {1..20}; do
     printf '00%08x%s' $((${#message} / 2)) "$message" | busybox xxd -r -p |
       k exec -i client -- chroot /node curl --silent --max-time 10 --verbose --header content-type:application/grpc \
         --header te:trailers --data-binary @- "${options[@]}" >"$SCRATCH/response" 2>&1 || true
