@@ -230,7 +230,7 @@ fn a_pool_with_few_descriptors_serves_a_client_among_idle_sockets() {
 #[test]
 fn the_dashboard_serves_a_client_among_idle_sockets() {
     let (temp, address) = (tempfile::tempdir().unwrap(), free_address());
-    let args = ["--pools", "1", "--busy-poll", "0", "--dashboard", &address];
+    let args = ["--pools", "1", "--busy-poll", "0", "--cache", "512Ki", "--dashboard", &address];
     let _up = up(&temp.path().join("data"), &free_address(), &args);
     until("the dashboard starts", || TcpStream::connect(&address).ok());
     let _idle = idle_sockets(&address);

@@ -80,7 +80,8 @@ pub(crate) fn pool_spec(
     // missing file may be back.
     args.extend(["--device".into(), dir.pool(&pool.name).into()]);
     args.extend(["--listen".into(), unix_endpoint(&dir.socket(&pool.name)).into()]);
-    args.extend(["--cache".into(), cache.to_string().into()]);
+    // A small number without a unit is refused as a likely mistake.
+    args.extend(["--cache".into(), if cache == 0 { "0".into() } else { format!("{cache}B").into() }]);
     args.extend(["--read-only-percent".into(), read_only_percent.to_string().into()]);
     ChildSpec { name: pool.name.clone(), kind: ProcessKind::Pool, program, args }
 }
