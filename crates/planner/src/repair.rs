@@ -60,6 +60,14 @@ pub fn resolve<P>(
     }
 }
 
+/// The Raft id of a current voter whose record was dropped on the report of a deposed leader. If no pool is free
+/// for its replacement, the controller records it again, as a replica that was [made](Replica::made).
+pub fn dropped_voter(view: &View) -> Option<u64> {
+    let group = view.group.as_ref().filter(|group| !group.changing)?;
+    let mut current = group.voters().map(|member| member.replica).filter(|id| group.caught_up(*id));
+    current.find(|id| !ReplicaId(*id).is_witness() && view.replicas.iter().all(|replica| replica.id != *id))
+}
+
 /// The alternative to [`Step::AddReplica`] when no pool is free: the voters that remain after a
 /// failed replica or the witness has given up its pool. `can_hold_data` receives the witness, and
 /// returns whether its pool could take a data replica.

@@ -9,7 +9,7 @@ use ballast_api::control::{
 };
 use ballast_api::{ReplicaId, VolumeId};
 use ballast_planner::moves::{Move, Progress};
-use ballast_planner::repair::{Action, resolve};
+use ballast_planner::repair::{Action, dropped_voter, resolve};
 use ballast_planner::step::{Plan, Step, plan};
 use ballast_planner::view::{Group, Replica, State, View, is_led_by};
 use ballast_planner::{gate, witness};
@@ -116,6 +116,13 @@ impl Controller {
             return self.start_move(from, to, now);
         }
         tracing::debug!(now, ?next, ?statuses);
+        if next.step == Some(Step::AddReplica)
+            && free.is_none()
+            && let Some(id) = dropped_voter(&view)
+            && let Some(node) = statuses.iter().position(|status| status.as_ref().is_some_and(|s| s.replica == id))
+        {
+            return self.objects.push(Object { id, node, heard_at: now });
+        }
         let step = match resolve(&view, self.wanted, next.step, |_| free, |_| true) {
             Action::Add(role, node) => {
                 self.last_id += 1;
@@ -211,6 +218,10 @@ impl Controller {
         Step::Join { replica: id }
     }
 
+    pub(crate) fn drop_object(&mut self, replica: u64) {
+        self.objects.retain(|object| object.id != replica);
+    }
+
     fn take(&mut self, step: Step, leader: &Node, nodes: &[Node]) {
         let (volume, pool) = (self.volume.to_bytes(), leader.id.to_bytes());
         match step {
@@ -238,7 +249,7 @@ impl Controller {
             Step::RemoveLearner { replica } => leader.call(|node| async move {
                 node.remove_learner(Request::new(RemoveLearnerRequest { volume, pool, replica })).await
             }),
-            Step::Drop { replica } => self.objects.retain(|object| object.id != replica),
+            Step::Drop { replica } => self.drop_object(replica),
             Step::AddReplica => {}
         }
     }

@@ -130,3 +130,11 @@ pub(crate) fn rot_beside_a_stale_copy(world: &mut World, leader: usize) {
     }
     world.recover();
 }
+
+/// The controller drops the leader's object, as it can on the report of a deposed leader.
+pub(crate) fn drop_the_leaders_object(world: &mut World) {
+    if let Some((_, leader)) = world.leader().filter(|_| world.holders(MAIN).len() > 1) {
+        world.volumes[0].controller.drop_object(leader.replica);
+        world.recover();
+    }
+}

@@ -43,6 +43,7 @@ pub(crate) fn run(seed: u64, rewinds: bool) -> String {
         (11..13, Some(node)) => drills::revert_the_only_other_copy(&mut world, node, false),
         (13..15, Some(node)) => drills::rot_beside_a_stale_copy(&mut world, node),
         (15, Some(node)) => drills::revert_while_all_are_down(&mut world, node),
+        (15, None) => drills::drop_the_leaders_object(&mut world),
         _ => {}
     }
     for _ in 0..ROUNDS {

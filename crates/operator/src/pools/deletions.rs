@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ballast_api::PoolId;
 use ballast_api::control::VolumeRef;
-use ballast_api::k8s::{CStorPool, labels};
+use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels};
 use futures_util::{StreamExt as _, stream};
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
@@ -30,6 +30,24 @@ fn needs_audit(pool: &CStorPool, pending: &PendingDeletion, context: &Context) -
     pending.replica != 0 && !pending.unused && live.any(|volume| volume_id(volume) == Ok(pending.volume))
 }
 
+/// Whether the replica is a voter that has its CStorVolumeReplica again.
+fn is_revoked(pending: &PendingDeletion, context: &Context) -> bool {
+    let statuses = context.observations.replicas(pending.volume).into_iter().map(|(_, status)| status);
+    let Some(leader) = statuses.filter(|status| status.is_leader()).max_by_key(|status| status.term) else {
+        return false;
+    };
+    let is_live =
+        |volume: &CStorVolume| volume.metadata.deletion_timestamp.is_none() && volume_id(volume) == Ok(pending.volume);
+    let is_record = |object: &CStorVolumeReplica| {
+        object.labels().get(labels::CSTOR_VOLUME) == Some(&leader.name)
+            && object.spec.replicaid == pending.replica.to_string()
+            && object.metadata.deletion_timestamp.is_none()
+    };
+    leader.members.iter().any(|member| member.voter && member.replica == pending.replica)
+        && context.volumes.state().iter().any(|volume| is_live(volume))
+        && context.replicas.state().iter().any(|object| is_record(object))
+}
+
 /// Whether the pool must not be deleted yet. A pool that has been down since its replicas were replaced may be.
 pub(super) fn awaits_audit(pool: &CStorPool, context: &Context) -> bool {
     let responds = context.observations.fresh(&pool.name_any()).is_some();
@@ -52,7 +70,9 @@ pub(super) async fn carry_out(pool: &CStorPool, context: &Context, endpoint: &st
 async fn delete(pool: &CStorPool, context: &Context, (endpoint, id): (&str, PoolId), pending: PendingDeletion) {
     let (name, PendingDeletion { volume, replica, unused }) = (pool.name_any(), pending);
     let request = VolumeRef { volume: volume.to_bytes(), pool: id.to_bytes(), replica, unused };
-    let deleted = if needs_audit(pool, &pending, context) {
+    let deleted = if is_revoked(&pending, context) {
+        Ok(())
+    } else if needs_audit(pool, &pending, context) {
         retire(endpoint, volume, request, context).await
     } else {
         context.processes.delete_replica(endpoint, request).await

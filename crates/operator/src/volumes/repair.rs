@@ -6,7 +6,7 @@ use ballast_api::control::{
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels};
 use ballast_api::{BlockCount, PoolId, ReplicaId};
 use ballast_planner::layout::Purpose;
-use ballast_planner::repair::{Role, free_a_pool};
+use ballast_planner::repair::{Role, dropped_voter, free_a_pool};
 use ballast_planner::step::Step;
 use ballast_planner::view::{Replica, State, View};
 use kube::{Api, ResourceExt as _};
@@ -21,6 +21,7 @@ use crate::api;
 use crate::context::Context;
 use crate::error::Error;
 use crate::ids::{pool_of, volume_id};
+use crate::pending_deletion::pending_deletions;
 
 /// Executes `step`. If no pool can take a new replica, it does nothing and returns the reason.
 pub(crate) async fn execute(
@@ -69,12 +70,27 @@ async fn add_replica(
             add_member(volumes, volume, replicas, pool, (Role::Data, None), context).await?;
         }
         Err(shortage) => {
+            if let Some(replica) = dropped_replica(volume, view, context)
+                && api::create(&api::namespaced(&context.client, &context.options.namespace), &replica).await?
+            {
+                return Ok(None);
+            }
             let can_hold_data = |witness: &Replica| placement::could_take_data(&subject, &witness.pool, context);
             let Some(voters) = free_a_pool(view, can_hold_data) else { return Ok(Some(placement::explain(&shortage))) };
             change_voters(volume, view, &voters, context).await?;
         }
     }
     Ok(None)
+}
+
+/// A new CStorVolumeReplica for a [`dropped_voter`]. Its pool's controller then cancels the deletion.
+fn dropped_replica(volume: &CStorVolume, view: &View, context: &Context) -> Option<CStorVolumeReplica> {
+    let (id, replica) = (volume_id(volume).ok()?, dropped_voter(view)?);
+    let (name, _) = context.observations.replicas(id).into_iter().find(|(_, status)| status.replica == replica)?;
+    let (pool, pool_id) = (context.pool(&name)?, context.observations.fresh(&name)?.id);
+    let is_pending = pending_deletions(&pool).iter().any(|pending| (pending.volume, pending.replica) == (id, replica));
+    // A founding replica of a formed group is never created again.
+    is_pending.then(|| objects::replica(volume, (&pool, pool_id), replica, true))
 }
 
 async fn change_voters(volume: &CStorVolume, view: &View, voters: &[u64], context: &Context) -> Result<(), Error> {

@@ -47,13 +47,11 @@ async fn deleting_the_volume_releases_its_kept_replica() {
     keeps_the_pool_until(|cluster| _ = cluster.sim.delete::<CStorVolume>(NAMESPACE, "pvc-1"), 0).await;
 }
 
-/// The operator leaves this state if it drops a replica on the report of a deposed leader.
-#[tokio::test(start_paused = true)]
-async fn a_dropped_replica_that_leads_is_replaced_before_it_is_deleted() {
-    let mut cluster = Cluster::new(3, 4);
+/// The operator leaves this state if it drops a replica on the report of a deposed leader. Returns its pool.
+async fn drop_the_leader(cluster: &mut Cluster, pools: u8) -> String {
     let operator = cluster.start();
-    cluster.claim("cstor-pool", 4);
-    cluster.until_pools(4).await;
+    cluster.claim("cstor-pool", pools.into());
+    cluster.until_pools(pools.into()).await;
     cluster.volume("pvc-1", 3);
     cluster.until("the volume is healthy", |c| c.phase("pvc-1") == "Healthy").await;
     operator.stop().await;
@@ -65,7 +63,29 @@ async fn a_dropped_replica_that_leads_is_replaced_before_it_is_deleted() {
     let name = leader.name_any();
     cluster.sim.edit::<CStorVolumeReplica>(NAMESPACE, &name, |replica| replica.finalizers_mut().clear()).unwrap();
     cluster.sim.delete::<CStorVolumeReplica>(NAMESPACE, &name);
+    leader.labels()[labels::REPLICA_POOL_NAME].clone()
+}
 
+#[tokio::test(start_paused = true)]
+async fn a_dropped_voter_is_recorded_again_if_no_pool_is_free() {
+    let mut cluster = Cluster::new(3, 3);
+    let pool = drop_the_leader(&mut cluster, 3).await;
+    let operator = cluster.start();
+    let is_cancelled = |cluster: &Cluster| {
+        let pool = cluster.sim.get::<CStorPool>("", &pool).unwrap();
+        !pool.annotations().keys().any(|key| key.starts_with(labels::PENDING_DELETION))
+    };
+    cluster.until("the deletion is cancelled", is_cancelled).await;
+    cluster.until("the volume is whole", |c| c.replicas("pvc-1").len() == 3 && c.phase("pvc-1") == "Healthy").await;
+    assert_eq!(cluster.data_plane.voters("pvc-1"), [1, 2, 3]);
+    assert_eq!(cluster.data_plane.violations(), Vec::<String>::new());
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dropped_replica_that_leads_is_replaced_before_it_is_deleted() {
+    let mut cluster = Cluster::new(3, 4);
+    drop_the_leader(&mut cluster, 4).await;
     let operator = cluster.start();
     cluster.until("the leader is replaced", |c| c.data_plane.voters("pvc-1") == [2, 3, 4]).await;
     cluster.until("its data is deleted", |c| c.data_plane.replica_count() == 3).await;
