@@ -33,6 +33,7 @@ use ballast_api::replica::volume_response::Result as WireResult;
 use ballast_api::replica::{self as wire, Failure, Receipt, VolumeRequest, VolumeResponse};
 use ballast_api::{BlockCount, Epoch, PoolId, TargetId, VolumeId};
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use crate::block_device::DeviceError;
 use crate::detour::Detours;
@@ -79,7 +80,7 @@ pub(crate) enum Reply {
 
 pub(crate) type OpResult = Result<Reply, DeviceError>;
 
-/// An effect for the actor to perform.
+/// An effect for the driver to perform.
 #[derive(Debug)]
 pub(crate) enum Action<T> {
     /// Drop the stream, wait for `pause`, and connect to `pool`, at the hinted endpoint `at` if
@@ -369,13 +370,13 @@ impl<T> Core<T> {
     }
 
     /// Handles a response on the current stream.
-    pub(crate) fn on_response(&mut self, now: Instant, response: VolumeResponse) -> Vec<Action<T>> {
+    pub(crate) fn on_response(&mut self, now: Instant, response: VolumeResponse) -> SmallVec<[Action<T>; 1]> {
         // Only an older pool responds to a receipt, by refusing it.
         if self.phase == Phase::Fenced || response.id == ballast_api::receipt::REQUEST_ID {
-            return Vec::new();
+            return SmallVec::new();
         }
         if response.id == self.open_id && !self.is_online() {
-            return self.on_open_response(now, response.result);
+            return self.on_open_response(now, response.result).into();
         }
         let id = response.id;
         let result = match response.result {
@@ -386,7 +387,7 @@ impl<T> Core<T> {
             }
             Some(WireResult::Failure(failure)) => match self.on_failure(now, id, failure) {
                 Verdict::Fail(error) => Err(error),
-                Verdict::Retry(actions) => return actions,
+                Verdict::Retry(actions) => return actions.into(),
             },
             Some(WireResult::Opened(reply)) if let Some(receipt) = Receipt::from_acknowledgement(&reply) => {
                 self.receipt = receipt;
@@ -407,10 +408,10 @@ impl<T> Core<T> {
                     self.stall_timeout = STALL_TIMEOUT;
                     self.open_timeout = OPEN_TIMEOUT;
                 }
-                vec![Action::Complete(pending.ticket, result, Some(pending.sent))]
+                SmallVec::from_buf([Action::Complete(pending.ticket, result, Some(pending.sent))])
             }
             // The operation has already timed out.
-            None => Vec::new(),
+            None => SmallVec::new(),
         }
     }
 

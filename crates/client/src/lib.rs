@@ -3,8 +3,7 @@
 //!
 //! ```text
 //! RaftVolume (volume.rs)   bytes to blocks, checksums, read-modify-write under a range lock
-//!      | one channel
-//! actor (actor.rs)         one task that owns the stream and the timers, and drives
+//! Driver (driver.rs)       the stream and the timers
 //! Core (core.rs)           the leader, the epoch and the pending operations; no I/O
 //!      | one stream
 //! leader replica
@@ -16,14 +15,15 @@
 //! Callers compile this crate's futures into their own code. Small functions on the I/O path are
 //! therefore marked `#[inline]`.
 
-mod actor;
 mod attachments;
 mod block_device;
 mod core;
 mod detour;
+mod driver;
 mod locks;
 mod saved;
 mod status;
+mod stream;
 mod trace;
 mod volume;
 

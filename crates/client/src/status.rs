@@ -1,4 +1,4 @@
-//! The state that the actor publishes for the volume's handle.
+//! The state that the driver publishes for the volume's handle.
 
 use std::sync::atomic::AtomicU64;
 
@@ -55,7 +55,7 @@ pub struct VolumeStats {
     pub retries: u64,
 }
 
-/// State shared by a volume's handle and its actor.
+/// State shared by a volume's handle and its driver.
 pub(crate) struct Shared {
     pub(crate) name: String,
     /// Capacity in blocks; never decreases.

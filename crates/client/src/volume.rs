@@ -8,13 +8,13 @@ use std::time::Duration;
 use ballast_api::{BLOCK_SIZE, BlockCount, Epoch, PoolId, TargetId, VolumeId};
 use ballast_rpc::Endpoint;
 use bytes::{Bytes, BytesMut};
-use futures_util::future::{join_all, try_join_all};
-use tokio::sync::{OwnedMutexGuard, mpsc, oneshot};
+use futures_util::future::{join_all, try_join, try_join_all};
+use tokio::sync::OwnedMutexGuard;
 
-use crate::actor::{self, Command};
 use crate::attachments::Attachments;
 use crate::block_device::{ATOMIC, BlockDevice, DeviceError, Extent, Geometry, LOGICAL_BLOCK};
 use crate::core::{Core, Op, Reply};
+use crate::driver::Driver;
 use crate::locks::RangeLocks;
 use crate::saved::Saved;
 use crate::status::{Shared, VolumeState, VolumeStats};
@@ -71,7 +71,7 @@ struct Counters {
 /// The client of one volume. Dropping it ends its task.
 pub struct RaftVolume {
     volume: VolumeId,
-    commands: mpsc::UnboundedSender<Command>,
+    driver: Driver,
     shared: Arc<Shared>,
     read_only: AtomicBool,
     counters: Counters,
@@ -88,17 +88,15 @@ impl RaftVolume {
     /// Starts the search for the leader. I/O may be submitted immediately. Must be called inside a
     /// tokio runtime.
     pub fn open(options: VolumeOptions) -> Self {
-        let (commands, receiver) = mpsc::unbounded_channel();
         let shared = Arc::new(Shared::new(options.name, options.blocks));
         let io_wait = options.io_wait;
         let pools = options.replicas.iter().map(|(pool, _)| *pool).collect();
         let core = Core::new(options.volume, options.target, pools, options.io_wait);
         let core = core.with_portal(options.portal, options.heard);
         let replicas: HashMap<_, _> = options.replicas.into_iter().collect();
-        tokio::spawn(actor::run(core, replicas, receiver, shared.clone()));
         Self {
             volume: options.volume,
-            commands,
+            driver: Driver::start(core, replicas, shared.clone()),
             shared,
             read_only: AtomicBool::new(options.read_only),
             counters: Counters::default(),
@@ -143,7 +141,7 @@ impl RaftVolume {
 
     /// Replaces the list of replicas and their endpoints.
     pub fn set_replicas(&self, replicas: Vec<(PoolId, Endpoint)>) {
-        _ = self.commands.send(Command::Replicas(replicas));
+        self.driver.set_replicas(replicas);
     }
 
     /// The largest capacity reported so far.
@@ -166,7 +164,7 @@ impl RaftVolume {
 
     /// Searches for the leader again, as after a lost connection. Call it when the leader has changed.
     pub fn look_again(&self) {
-        _ = self.commands.send(Command::Reconnect);
+        self.driver.reconnect();
     }
 
     /// Returns when another target has taken the volume over.
@@ -194,10 +192,8 @@ impl RaftVolume {
     }
 
     async fn submit(&self, op: Op) -> Result<Reply, DeviceError> {
-        let closed = || DeviceError::Unavailable("the volume is being closed".to_owned());
-        let (ticket, reply) = oneshot::channel();
-        self.commands.send(Command::Submit(op, ticket)).map_err(|_| closed())?;
-        let completion = reply.await.map_err(|_| closed())?;
+        let closed = |_| DeviceError::Unavailable("the volume is being closed".to_owned());
+        let completion = self.driver.submit(op).await.map_err(closed)?;
         if let Some(exchange) = completion.exchange {
             trace::leader_answered(exchange);
         }
@@ -261,14 +257,18 @@ impl RaftVolume {
         let (first, end) = covering_blocks(offset, data.len() as u64);
         let mut whole = BytesMut::with_capacity(((end - first) * BLOCK) as usize);
         let head = (offset - first * BLOCK) as usize;
-        if head > 0 {
-            whole.extend_from_slice(&self.read_blocks(first, 1).await?[..head]);
-        }
+        let tail = (head + data.len()) % BLOCK_SIZE;
+        let (before, after) = if end - first == 1 {
+            let block = self.read_blocks(first, 1).await?;
+            (block.clone(), block)
+        } else {
+            let read =
+                |lba, cut| async move { if cut > 0 { self.read_blocks(lba, 1).await } else { Ok(Bytes::new()) } };
+            try_join(read(first, head), read(end - 1, tail)).await?
+        };
+        whole.extend_from_slice(&before[..head]);
         whole.extend_from_slice(&data);
-        let tail = whole.len() % BLOCK_SIZE;
-        if tail > 0 {
-            whole.extend_from_slice(&self.read_blocks(end - 1, 1).await?[tail..]);
-        }
+        whole.extend_from_slice(if tail > 0 { &after[tail..] } else { &[] });
         self.write_blocks(first, whole.freeze()).await
     }
 }
@@ -301,8 +301,13 @@ impl AttachmentsGuard {
 /// Waits for all requests, even after one fails. The caller then releases its range lock, and a
 /// request still in flight could overwrite the next write to the same blocks.
 async fn complete_all(
-    requests: impl Iterator<Item = impl Future<Output = Result<Reply, DeviceError>>>,
+    mut requests: impl Iterator<Item = impl Future<Output = Result<Reply, DeviceError>>>,
 ) -> Result<(), DeviceError> {
+    if requests.size_hint().1 == Some(1)
+        && let Some(only) = requests.next()
+    {
+        return only.await.map(drop);
+    }
     join_all(requests).await.into_iter().try_for_each(|result| result.map(drop))
 }
 
@@ -377,7 +382,7 @@ impl BlockDevice for RaftVolume {
         if offset.is_multiple_of(BLOCK) && (data.len() as u64).is_multiple_of(BLOCK) {
             self.write_blocks(first, data).await
         } else {
-            self.write_partial(offset, data).await
+            Box::pin(self.write_partial(offset, data)).await
         }
     }
 
@@ -476,7 +481,7 @@ impl RaftVolume {
         if len == 0 {
             return Ok(());
         }
-        self.write_partial(offset, Bytes::from(vec![0; len as usize])).await
+        Box::pin(self.write_partial(offset, Bytes::from(vec![0; len as usize]))).await
     }
 }
 

@@ -9,6 +9,7 @@ mod all {
     mod crash;
     mod create;
     mod defrag;
+    mod direct_reads;
     mod dirty;
     mod discard;
     mod equal_crcs;

@@ -4,7 +4,7 @@
 # cluster: nodes=3 uml=1
 # minutes: 15
 # covers: crates/api/ crates/ballast/ crates/client/ crates/csi/ crates/kubeutil/ crates/ndm/ crates/operator/
-# covers: crates/planner/ crates/pool/ crates/replica/ crates/rpc/ crates/target/ charts/ image/ Cargo.toml Cargo.lock
+# covers: crates/planner/ crates/pool/ crates/replica/ crates/rpc/ crates/shard/ crates/target/ charts/ image/ Cargo.toml Cargo.lock
 # covers: examples/storagepoolclaim-sparse.yaml examples/storageclass.yaml
 source "$K8S_LIB/scenario.sh"
 source "$K8S_LIB/ballast.sh"

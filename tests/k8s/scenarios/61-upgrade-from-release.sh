@@ -8,7 +8,7 @@
 # cluster: nodes=3 uml=1 alone
 # minutes: 30
 # covers: crates/api/ crates/ballast/ crates/client/ crates/csi/ crates/ndm/ crates/operator/ crates/planner/
-# covers: crates/pool/ crates/replica/ crates/rpc/ crates/target/ charts/ Cargo.toml scripts/build-release.sh
+# covers: crates/pool/ crates/replica/ crates/rpc/ crates/shard/ crates/target/ charts/ Cargo.toml scripts/build-release.sh
 # covers: examples/csi-storageclass.yaml tests/k8s/workloads/mysql.sh
 # release: 65312ab
 source "$K8S_LIB/scenario.sh"

@@ -84,7 +84,7 @@ const UNDONE_FIXES: [(Planted, u64); 6] = [
 ];
 const DESTROYED: &str = "the last good copy was destroyed";
 /// Tried first, to save time. A change to the scenario gives these seeds other runs.
-const LIKELY_CATCHES: [u64; 6] = [2, 6, 7, 19, 37, 461];
+const LIKELY_CATCHES: [u64; 5] = [2, 6, 7, 27, 36];
 
 fn main() -> ExitCode {
     match (number("SIM_SEED"), env::var(CHILD)) {
@@ -96,7 +96,10 @@ fn main() -> ExitCode {
             ("a_seed_replays_exactly", a_seed_replays_exactly),
             ("a_stream_that_outlives_a_purge_ends", a_stream_that_outlives_a_purge_ends),
             ("a_damaged_uncommitted_entry_does_not_block_writes", a_damaged_uncommitted_entry_does_not_block_writes),
-            ("a_leader_whose_object_was_dropped_is_replaced", a_leader_whose_object_was_dropped_is_replaced),
+            (
+                "a_leader_whose_object_was_dropped_is_kept_or_replaced",
+                a_leader_whose_object_was_dropped_is_kept_or_replaced,
+            ),
             ("planted_bugs_are_caught", planted_bugs_are_caught),
             ("the_last_good_copy_survives", the_last_good_copy_survives),
             ("undone_fixes_are_caught", undone_fixes_are_caught),
@@ -160,15 +163,17 @@ fn reaches(seed: u64, path: impl std::fmt::Debug) -> TestResult {
 }
 
 fn a_damaged_uncommitted_entry_does_not_block_writes() -> TestResult {
-    reaches(91_300_238, RarePath::SentDamagedEntry)
+    reaches(92_400_259, RarePath::SentDamagedEntry)
 }
 
 fn a_stream_that_outlives_a_purge_ends() -> TestResult {
-    reaches(84_200_122, RarePath::StreamOutlivedPurge)
+    reaches(92_400_577, RarePath::StreamOutlivedPurge)
 }
 
-fn a_leader_whose_object_was_dropped_is_replaced() -> TestResult {
-    reaches(88_706_861, scenario::DroppedLeader)
+fn a_leader_whose_object_was_dropped_is_kept_or_replaced() -> TestResult {
+    // The first seed has no free pool.
+    reaches(92_400_013, scenario::DroppedLeader)?;
+    reaches(92_400_098, scenario::DroppedLeader)
 }
 
 fn the_last_good_copy_survives() -> TestResult {

@@ -69,7 +69,7 @@ impl Fixture {
     fn online(&mut self, epoch: u64) -> Actions {
         let (id, _) = open_request(self.core.on_connected());
         let opened = WireResult::Opened(Opened { epoch, blocks: 10, state: SAVED_STATE });
-        self.core.on_response(self.now, VolumeResponse { id, result: Some(opened) })
+        self.core.on_response(self.now, VolumeResponse { id, result: Some(opened) }).into_vec()
     }
 
     fn submit(&mut self, op: Op, ticket: u32) -> Actions {
@@ -102,7 +102,7 @@ fn operations_wait_for_the_leader_and_are_sent_in_order() {
     let id = requests[0].id;
     let opened = f.now;
     f.now += Duration::from_secs(1);
-    let done = f.core.on_response(f.now, VolumeResponse { id, result: Some(WireResult::Done(Done {})) });
+    let done = f.core.on_response(f.now, VolumeResponse { id, result: Some(WireResult::Done(Done {})) }).into_vec();
     assert!(
         matches!(done[..], [Action::Complete(1, Ok(_), Some(sent))] if sent == opened),
         "the send time must be that of the open, not of the submission"
@@ -131,11 +131,11 @@ fn leader_hint_selects_the_next_candidate() {
     let mut f = fixture();
     f.core.start(f.now);
     let (id, _) = open_request(f.core.on_connected());
-    let actions = f.core.on_response(f.now, failure(id, Code::NotLeader, Some(f.pools[2])));
+    let actions = f.core.on_response(f.now, failure(id, Code::NotLeader, Some(f.pools[2]))).into_vec();
     assert_eq!(connects(&actions), [f.pools[2]]);
     // Following a hint to the replica that has just rejected the request would loop.
     let (id, _) = open_request(f.core.on_connected());
-    let actions = f.core.on_response(f.now, failure(id, Code::NotLeader, Some(f.pools[2])));
+    let actions = f.core.on_response(f.now, failure(id, Code::NotLeader, Some(f.pools[2]))).into_vec();
     assert_eq!(connects(&actions), [f.pools[1]]);
 }
 
@@ -157,7 +157,7 @@ fn attempts_until(
         }
         let (id, _) = open_request(f.core.on_connected());
         actions = match hint_from(pool) {
-            Some((leader, endpoint)) => f.core.on_response(f.now, not_leader(id, leader, endpoint)),
+            Some((leader, endpoint)) => f.core.on_response(f.now, not_leader(id, leader, endpoint)).into_vec(),
             None => f.core.on_disconnected(f.now),
         };
     }
@@ -205,7 +205,7 @@ fn reconnect_resends_a_pending_save_and_ignores_the_stored_state() {
     let requests = sent(&resent);
     assert_eq!((resent.len(), requests.len(), epoch_of(requests[0])), (2, 1, 2));
     let id = requests[0].id;
-    let done = f.core.on_response(f.now, VolumeResponse { id, result: Some(WireResult::Done(Done {})) });
+    let done = f.core.on_response(f.now, VolumeResponse { id, result: Some(WireResult::Done(Done {})) }).into_vec();
     assert!(matches!(done[..], [Action::Complete(1, Ok(_), Some(_))]));
 }
 
@@ -246,7 +246,7 @@ fn newer_epoch_from_its_own_delayed_open_does_not_fence_the_client() {
     f.core.start(f.now);
     f.online(1);
     let id = sent(&f.submit(write(5), 1))[0].id;
-    let actions = f.core.on_response(f.now, failure(id, Code::Fenced, None));
+    let actions = f.core.on_response(f.now, failure(id, Code::Fenced, None)).into_vec();
     assert_eq!(connects(&actions), [f.pools[0]], "the client reconnects to the same replica");
     let resent = f.online(3);
     assert_eq!((sent(&resent)[0].id, epoch_of(sent(&resent)[0])), (id, 3));
@@ -261,7 +261,7 @@ fn fenced_client_fails_all_operations_and_never_reconnects() {
     let id = sent(&actions)[0].id;
     f.core.on_response(f.now, failure(id, Code::Fenced, None));
     let (id, _) = open_request(f.core.on_connected());
-    let actions = f.core.on_response(f.now, failure(id, Code::Fenced, None));
+    let actions = f.core.on_response(f.now, failure(id, Code::Fenced, None)).into_vec();
     assert!(matches!(actions[..], [Action::Complete(1, Err(DeviceError::Fenced), None)]));
     assert!(matches!(f.submit(write(6), 2)[..], [Action::Complete(2, Err(DeviceError::Fenced), None)]));
     assert!(f.core.on_disconnected(f.now).is_empty());
@@ -350,10 +350,10 @@ fn write_corrupted_in_transit_is_resent_three_times() {
     f.online(1);
     let id = sent(&f.submit(write(5), 1))[0].id;
     for _ in 0..3 {
-        let actions = f.core.on_response(f.now, failure(id, Code::BadChecksum, None));
+        let actions = f.core.on_response(f.now, failure(id, Code::BadChecksum, None)).into_vec();
         assert_eq!(sent(&actions)[0].id, id);
     }
-    let actions = f.core.on_response(f.now, failure(id, Code::BadChecksum, None));
+    let actions = f.core.on_response(f.now, failure(id, Code::BadChecksum, None)).into_vec();
     assert!(matches!(actions[..], [Action::Complete(1, Err(DeviceError::Internal(_)), Some(_))]));
 }
 
@@ -371,7 +371,7 @@ fn a_leader_that_recovers_is_tried_again_although_every_detour_is_slow() {
             }
             Action::Connect { pool, .. } if pool != leader => {
                 let (id, _) = open_request(f.core.on_connected());
-                f.core.on_response(f.now, failure(id, Code::NotLeader, Some(leader)))
+                f.core.on_response(f.now, failure(id, Code::NotLeader, Some(leader))).into_vec()
             }
             Action::Connect { .. } if leader_failures > 0 => {
                 leader_failures -= 1;

@@ -6,6 +6,7 @@
 const ALIGN: usize = ballast_api::BLOCK_SIZE;
 
 /// A zeroed, aligned buffer: the part of an oversized vector that starts at a 4 KiB boundary.
+#[derive(Default)]
 pub(crate) struct AlignedBuf {
     memory: Vec<u8>,
     start: usize,
@@ -22,6 +23,9 @@ impl AlignedBuf {
     /// A copy of the parts, one after the other. It is not zeroed first.
     pub(crate) fn concat<'a>(parts: impl Iterator<Item = &'a [u8]> + Clone) -> Self {
         let len = parts.clone().map(<[u8]>::len).sum();
+        if len == 0 {
+            return Self::default();
+        }
         let mut memory: Vec<u8> = Vec::with_capacity(len + ALIGN - 1);
         let start = memory.as_ptr().align_offset(ALIGN).min(ALIGN - 1);
         memory.resize(start, 0);

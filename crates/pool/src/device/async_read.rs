@@ -1,18 +1,27 @@
 //! Direct reads that need no thread of their own.
 //!
-//! One task submits all queued reads with one system call and collects their completions, on the
-//! caller's runtime. It only ever reports success. After an error, a timeout or a full queue, the caller
-//! repeats the read on a reader thread, which handles errors and is watched for hangs.
+//! The reads of one turn are submitted with one system call. A lone read collects its own completion. With
+//! several, a task collects them, so that a caller that stalls delays no other.
+//!
+//! This module only ever reports success. After an error, a timeout or a full queue, the caller repeats the
+//! read on a reader thread, which handles errors and is watched for hangs.
 
+use std::future::poll_fn;
 use std::io;
 use std::ops::Range;
-use std::sync::Arc;
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{self, Poll, Waker};
 use std::time::Duration;
 
+use ballast_shard::{Flush, defer};
+use futures_util::FutureExt;
+use smallvec::SmallVec;
 use tokio::io::unix::AsyncFd;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::buffers::Buffers;
 use super::system::aio::{Context, Finished, Read};
 use super::{AlignedBuf, PoolDevice};
 
@@ -24,22 +33,41 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// A contiguous part of a read: its device, its byte offset there, and its place in the buffer.
 pub(crate) type Piece = (Arc<PoolDevice>, u64, Range<usize>);
 
+pub(crate) type Pieces = SmallVec<[Piece; 1]>;
+
 struct Request {
-    pieces: Vec<Piece>,
+    pieces: Pieces,
     buffer: AlignedBuf,
-    reply: oneshot::Sender<AlignedBuf>,
+    reply: Option<oneshot::Sender<AlignedBuf>>,
 }
 
-/// What the task keeps while the kernel has a request's buffer.
+/// What is kept while the kernel has a request's buffer.
 struct InFlight {
     reply: Option<oneshot::Sender<AlignedBuf>>,
     is_late: bool,
-    devices: Vec<Arc<PoolDevice>>,
+    devices: SmallVec<[Arc<PoolDevice>; 1]>,
 }
 
+struct Queue {
+    context: Context<InFlight>,
+    completions: AsyncFd<OwnedFd>,
+    unsubmitted: Vec<Request>,
+    task: Waker,
+    /// Whether the task's timer runs. It stops when it finds no read.
+    is_timing: bool,
+}
+
+/// Empty once the reader or its task is gone.
+struct Shared(Mutex<Option<Queue>>);
+
+/// Closes the queue when it is dropped.
+struct Handle(Arc<Shared>);
+
 /// The handle that submits reads.
-#[derive(Debug)]
-pub(crate) struct AsyncReader(mpsc::UnboundedSender<Request>);
+pub(crate) struct AsyncReader {
+    queue: Handle,
+    pub(crate) buffers: Arc<Buffers>,
+}
 
 impl AsyncReader {
     /// Returns the reader and its task, which ends when the reader is dropped. Call this in a tokio runtime
@@ -47,62 +75,120 @@ impl AsyncReader {
     pub(crate) fn new() -> io::Result<(Self, impl Future<Output = ()> + Send + 'static)> {
         let context = Context::new(DEPTH)?;
         let completions = context.completions()?;
-        let (sender, requests) = mpsc::unbounded_channel();
-        Ok((Self(sender), run(context, completions, requests)))
+        let queue =
+            Queue { context, completions, unsubmitted: Vec::new(), task: Waker::noop().clone(), is_timing: false };
+        let shared = Arc::new(Shared(Mutex::new(Some(queue))));
+        Ok((Self { queue: Handle(shared.clone()), buffers: Arc::default() }, run(Handle(shared))))
     }
 
     /// Fills the pieces of `buffer`. `None` means that the caller must read on a thread.
-    pub(crate) async fn read(&self, pieces: Vec<Piece>, buffer: AlignedBuf) -> Option<AlignedBuf> {
-        let (reply, result) = oneshot::channel();
-        self.0.send(Request { pieces, buffer, reply }).ok()?;
-        result.await.ok()
+    pub(crate) async fn read(&self, pieces: Pieces, buffer: AlignedBuf) -> Option<AlignedBuf> {
+        let shared = &self.queue.0;
+        let (reply, mut result) = oneshot::channel();
+        shared.lock().as_mut()?.push(Request { pieces, buffer, reply: Some(reply) });
+        defer(shared);
+        poll_fn(|cx| {
+            let mut queue = shared.lock();
+            // Under the lock, an open channel proves that the queue still has this read.
+            match result.try_recv() {
+                Err(oneshot::error::TryRecvError::Empty) => {}
+                done => return Poll::Ready(done.ok()),
+            }
+            if let Some(queue) = queue.as_mut().filter(|queue| queue.len() == 1) {
+                queue.reap(cx.waker());
+            }
+            result.poll_unpin(cx).map(Result::ok)
+        })
+        .await
     }
 }
 
-async fn run(
-    mut context: Context<InFlight>,
-    completions: AsyncFd<std::os::fd::OwnedFd>,
-    mut requests: mpsc::UnboundedReceiver<Request>,
-) {
-    let mut batch = Vec::new();
-    let mut check = std::pin::pin!(tokio::time::sleep(TIMEOUT));
-    loop {
-        tokio::select! {
-            biased;
-            Ok(mut ready) = completions.readable(), if context.is_busy() => {
-                // Each completion is a new edge, so the event counter is never read.
-                ready.clear_ready();
-                context.reap(finish);
-            }
-            () = &mut check, if context.is_busy() => {
-                for read in context.in_flight() {
-                    if std::mem::replace(&mut read.is_late, true) {
-                        read.reply = None;
-                    }
-                }
-                check.as_mut().reset(Instant::now() + TIMEOUT);
-            }
-            received = requests.recv_many(&mut batch, DEPTH) => {
-                if received == 0 {
-                    return;
-                }
-                submit(&mut context, &mut batch);
-            }
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, Option<Queue>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Flush for Shared {
+    fn flush(&self) {
+        if let Some(queue) = self.lock().as_mut() {
+            queue.submit();
         }
     }
 }
 
-fn submit(context: &mut Context<InFlight>, batch: &mut Vec<Request>) {
-    // These keep the descriptors open until the system call.
-    let (pieces, rest): (Vec<_>, Vec<_>) = batch.drain(..).map(|read| (read.pieces, (read.buffer, read.reply))).unzip();
-    let reads = pieces.iter().zip(rest).filter_map(|(pieces, (buffer, reply))| {
-        let parts = pieces.iter().map(|(device, offset, range)| Some((device.async_fd()?, *offset, range.clone())));
-        let parts = parts.collect::<Option<_>>()?;
-        let devices: Vec<_> = pieces.iter().map(|(device, ..)| Arc::clone(device)).collect();
-        devices.iter().for_each(|device| device.in_flight.begin_unwatched());
-        Some(Read { parts, buffer, owner: InFlight { reply: Some(reply), is_late: false, devices } })
-    });
-    context.submit(reads, finish);
+impl Drop for Handle {
+    fn drop(&mut self) {
+        let queue = self.0.lock().take();
+        queue.inspect(|queue| queue.task.wake_by_ref());
+    }
+}
+
+impl Queue {
+    fn len(&self) -> usize {
+        self.unsubmitted.len() + self.context.len()
+    }
+
+    fn push(&mut self, request: Request) {
+        self.unsubmitted.push(request);
+        if self.len() == 2 {
+            self.reap(&self.task.clone());
+        }
+        if !std::mem::replace(&mut self.is_timing, true) {
+            self.task.wake_by_ref();
+        }
+    }
+
+    /// Completes the finished reads. The next completion wakes `collector` and no other task.
+    fn reap(&mut self, collector: &Waker) {
+        while let Poll::Ready(Ok(mut ready)) =
+            self.completions.poll_read_ready(&mut task::Context::from_waker(collector))
+        {
+            // Each completion is a new edge, so the event counter is never read.
+            ready.clear_ready();
+            self.context.reap(finish);
+        }
+    }
+
+    fn submit(&mut self) {
+        let reads = self.unsubmitted.iter_mut().filter_map(|Request { pieces, buffer, reply }| {
+            let parts = pieces.iter().map(|(device, offset, range)| Some((device.async_fd()?, *offset, range.clone())));
+            let parts = parts.collect::<Option<_>>()?;
+            let devices = pieces.iter().map(|(device, ..)| Arc::clone(device)).collect();
+            let owner = InFlight { reply: reply.take(), is_late: false, devices };
+            owner.devices.iter().for_each(|device| device.in_flight.begin_unwatched());
+            Some(Read { parts, buffer: std::mem::take(buffer), owner })
+        });
+        self.context.submit(reads, finish);
+        // The pieces have kept the descriptors open until now.
+        self.unsubmitted.clear();
+    }
+
+    /// Gives up on the reads that were already in flight at the last call.
+    fn expire(&mut self) {
+        for read in self.context.in_flight() {
+            if std::mem::replace(&mut read.is_late, true) {
+                read.reply = None;
+            }
+        }
+        self.is_timing = self.len() > 0;
+    }
+}
+
+async fn run(handle: Handle) {
+    let mut check = std::pin::pin!(tokio::time::sleep(TIMEOUT));
+    poll_fn(|cx| {
+        let mut queue = handle.0.lock();
+        let Some(queue) = queue.as_mut() else { return Poll::Ready(()) };
+        queue.task.clone_from(cx.waker());
+        queue.reap(cx.waker());
+        while queue.is_timing && check.as_mut().poll(cx).is_ready() {
+            queue.expire();
+            check.as_mut().reset(Instant::now() + TIMEOUT);
+        }
+        Poll::Pending
+    })
+    .await;
 }
 
 fn finish(Finished { owner, buffer, result }: Finished<InFlight>) {
@@ -141,7 +227,7 @@ mod tests {
             let read = |first: u64| {
                 let pieces =
                     vec![(Arc::clone(&device), first * 4096, 0..8192), (Arc::clone(&device), 4096, 12288..16384)];
-                reader.read(pieces, AlignedBuf::new(16384))
+                reader.read(pieces.into(), AlignedBuf::new(16384))
             };
             if read(0).await.is_none() && device.async_fd().is_none() {
                 return println!("SKIPPED: this file system has no asynchronous direct reads");
@@ -154,6 +240,11 @@ mod tests {
             {
                 assert!(buffer.as_slice() == [[n; 4096], [n + 1; 4096], [0; 4096], [1; 4096]].concat());
             }
+            let mut stalled = Box::pin(read(1));
+            let early = (&mut stalled).now_or_never();
+            assert!(read(2).await.is_some(), "a caller that stops polling delays no other");
+            assert!(early.is_some() || (&mut stalled).await.is_some());
+            drop(stalled);
             assert!(read(255).await.is_none(), "it ends beyond the file");
             assert!(!device.in_flight.any());
             drop(reader);

@@ -7,6 +7,7 @@ mod aligned;
 mod append_only;
 pub(crate) mod async_read;
 mod bad_blocks;
+mod buffers;
 mod file;
 mod flushes;
 mod in_flight;

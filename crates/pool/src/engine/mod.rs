@@ -57,7 +57,7 @@ const PANICKED: &str = "one of its threads panicked, please report this";
 /// Signals for changes to the state, named after the thread that waits.
 #[derive(Default)]
 pub(crate) struct Signals {
-    pub(crate) writer: Wakeup,
+    pub(crate) writer: Arc<Wakeup>,
     pub(crate) checkpointer: Signal,
     pub(crate) preallocator: Signal,
     pub(crate) resilver: Signal,

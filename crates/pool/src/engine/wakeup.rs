@@ -11,6 +11,12 @@ pub(crate) struct Wakeup {
     thread: OnceLock<Thread>,
 }
 
+impl ballast_shard::Flush for Wakeup {
+    fn flush(&self) {
+        self.notify();
+    }
+}
+
 impl Wakeup {
     /// Ends the current wait, or else the next one.
     pub(crate) fn notify(&self) {

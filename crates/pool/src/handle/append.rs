@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use ballast_api::BLOCK_SIZE;
+use smallvec::SmallVec;
 
 use super::Replica;
 use crate::alloc::Availability;
@@ -18,7 +19,7 @@ use crate::types::{LogOp, LogRecord, MAX_HEADER_BYTES, MAX_RECORD_BLOCKS};
 struct Append {
     records: Vec<LogRecord>,
     /// The content hashes of each write.
-    hashes: Vec<Option<Arc<[u32]>>>,
+    hashes: SmallVec<[Option<Arc<[u32]>>; 1]>,
     done: Done,
 }
 
@@ -101,7 +102,7 @@ impl Replica {
         let hashes = (lba.0..).zip(payload.chunks_exact(BLOCK_SIZE).zip(crcs.iter())).map(|(lba, (block, crc))| {
             verify_received(block, *crc).ok_or(PoolError::PayloadMismatch { lba, volume: self.volume() })
         });
-        hashes.collect::<Result<_>>().map(Some)
+        hashes.collect::<Result<SmallVec<[u32; 32]>>>().map(|hashes| Some(hashes.as_slice().into()))
     }
 
     /// Adds entries whose blocks are available.
@@ -115,11 +116,12 @@ impl Replica {
         if let Some(first) = records.first() {
             rs.check_next(first.mark.index)?;
         }
-        let written: Vec<Range<u64>> = records.iter().filter_map(written_range).collect();
+        let written: SmallVec<[Range<u64>; 4]> = records.iter().filter_map(written_range).collect();
         state.append(slot, records, hashes, done)?;
         drop(state);
         let engine = self.pool().engine();
-        engine.signals.writer.notify();
+        // The appends of one turn share a batch.
+        ballast_shard::defer(&engine.signals.writer);
         // Evict after the allocation, when every earlier version of these blocks has been cached.
         engine.cache.evict(slot, written.into_iter().flatten());
         Ok(())

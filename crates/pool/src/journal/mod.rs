@@ -11,7 +11,7 @@ mod reader;
 mod ring;
 mod writer;
 
-pub(crate) use queue::{Done, Pending, PendingEntries, Queue, entry_bytes, record_bytes};
+pub(crate) use queue::{BatchItems, Done, Pending, PendingEntries, Queue, entry_bytes, record_bytes};
 pub(crate) use reader::{BatchReader, Tail};
 pub(crate) use ring::{Journal, MIN_RING_BYTES, Position, Reservation};
 pub(crate) use writer::{EncodedBatch, Writer};

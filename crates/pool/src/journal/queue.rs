@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use crate::error::{PoolError, Result};
 use crate::format::batch::{Record, StoredEntry, StoredOp};
@@ -14,7 +15,10 @@ const MAX_PAYLOAD: usize = 8 << 20;
 pub(crate) type Done = Box<dyn FnOnce(Result<()>) + Send>;
 
 /// Log entries and their payloads.
-pub(crate) type PendingEntries = Vec<(StoredEntry, Option<Bytes>)>;
+pub(crate) type PendingEntries = SmallVec<[(StoredEntry, Option<Bytes>); 1]>;
+
+/// The items of one batch.
+pub(crate) type BatchItems = SmallVec<[Pending; 2]>;
 
 /// A queue item. It is never split across batches.
 pub(crate) enum Pending {
@@ -125,7 +129,7 @@ impl Queue {
 
     /// Calls `done` when everything that is queued now is durable.
     pub(crate) fn push_barrier(&mut self, done: Done) {
-        self.push(Pending::Append { slot: u32::MAX, entries: Vec::new(), done: Some(done) });
+        self.push(Pending::Append { slot: u32::MAX, entries: PendingEntries::new(), done: Some(done) });
     }
 
     pub(crate) fn note_applied(&mut self, slot: u32) {
@@ -172,8 +176,8 @@ impl Queue {
     ///
     /// An append may overtake appends of other replicas, but never a record or a barrier. Its blocks
     /// were durably free when it was queued, so a replay does not depend on that order.
-    pub(crate) fn take_batch(&mut self, header: usize, limit: usize) -> Vec<Pending> {
-        let (mut items, mut size) = (Vec::new(), Size { header, payload: 0 });
+    pub(crate) fn take_batch(&mut self, header: usize, limit: usize) -> BatchItems {
+        let (mut items, mut size) = (BatchItems::new(), Size { header, payload: 0 });
         while !self.items.is_empty() {
             // Consecutive appends, or one other item.
             let run = self.items.iter().map_while(Pending::appends_to).count().max(1);
@@ -236,7 +240,7 @@ mod tests {
         for index in indexes {
             let mark = LogMark { index, tag: Default::default() };
             let entry = StoredEntry { mark, header: Bytes::new(), op: StoredOp::None };
-            queue.push(Pending::Append { slot, entries: vec![(entry, Some(payload.clone()))], done: None });
+            queue.push(Pending::Append { slot, entries: [(entry, Some(payload.clone()))].into(), done: None });
         }
     }
 
@@ -292,7 +296,7 @@ mod tests {
     #[test]
     fn nothing_overtakes_a_record_or_a_barrier() {
         let record = Pending::Record { record: Record::Delete { slot: 3 }, urgent: false, frees: vec![7], done: None };
-        for fence in [record, Pending::Append { slot: u32::MAX, entries: Vec::new(), done: None }] {
+        for fence in [record, Pending::Append { slot: u32::MAX, entries: PendingEntries::new(), done: None }] {
             let mut queue = Queue::default();
             push(&mut queue, 1, 0..20, LARGE);
             queue.push(fence);

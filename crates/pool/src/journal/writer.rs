@@ -2,25 +2,27 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use super::{Done, Pending, PendingEntries, Reservation};
+use smallvec::{SmallVec, smallvec};
+
+use super::{BatchItems, Done, Pending, PendingEntries, Reservation};
 use crate::device::{AlignedBuf, DeviceSet, Purpose};
 use crate::error::{PoolError, Result};
 use crate::format::batch::{HEADER_BYTES, Record, StoredOp, TagState, finish_batch, put_entry, put_record};
 use crate::format::{BLOCK, split_block};
 
 /// Byte offsets and contents, for one device.
-type Writes<'a> = Vec<(u64, &'a [u8])>;
+type Writes<'a> = SmallVec<[(u64, &'a [u8]); 4]>;
 
 /// A batch that has no place in the journal yet.
 pub(crate) struct EncodedBatch {
-    pub(crate) items: Vec<Pending>,
+    pub(crate) items: BatchItems,
     bytes: Vec<u8>,
     records: u32,
 }
 
 impl EncodedBatch {
     /// Applied records come first, so that a replay frees blocks before it meets their reuse.
-    pub(crate) fn new(applied: &[Record], items: Vec<Pending>, committed: &[Record]) -> Self {
+    pub(crate) fn new(applied: &[Record], items: BatchItems, committed: &[Record]) -> Self {
         let mut bytes = Vec::with_capacity(2 * BLOCK as usize);
         bytes.resize(HEADER_BYTES, 0);
         let mut tags = TagState::default();
@@ -64,7 +66,7 @@ pub(crate) struct Writer {
     /// Whether devices are written concurrently.
     parallel: bool,
     /// Callbacks of the batch in flight. They are kept here so that the watchdog can fail them.
-    in_flight: Mutex<Vec<Done>>,
+    in_flight: Mutex<SmallVec<[Done; 4]>>,
 }
 
 impl Writer {
@@ -79,9 +81,8 @@ impl Writer {
         *self.in_flight.lock().unwrap_or_else(PoisonError::into_inner) = callbacks;
 
         let crc = finish_batch(&mut batch.bytes, &at.head);
-        let mut header = AlignedBuf::new(batch.bytes.len());
-        header.as_mut_slice().copy_from_slice(&batch.bytes);
-        let mut writes: Vec<Writes<'_>> = vec![Vec::new(); devices.len()];
+        let header = AlignedBuf::concat(std::iter::once(batch.bytes.as_slice()));
+        let mut writes: SmallVec<[Writes<'_>; 2]> = smallvec![Writes::new(); devices.len()];
         for item in &batch.items {
             let Pending::Append { entries, .. } = item else { continue };
             add_payloads(entries, &mut writes)?;
@@ -89,7 +90,7 @@ impl Writer {
         writes.iter_mut().for_each(|list| list.sort_by_key(|(offset, _)| *offset));
         writes[at.device].push((devices.layout(at.device).journal_offset + at.block * BLOCK, header.as_slice()));
 
-        let touched: Vec<usize> = (0..writes.len()).filter(|device| !writes[*device].is_empty()).collect();
+        let touched: SmallVec<[usize; 2]> = (0..writes.len()).filter(|device| !writes[*device].is_empty()).collect();
         let header = (at.device, writes[at.device].len() - 1);
         let purpose = |device| move |nth| if (device, nth) == header { Purpose::Journal } else { Purpose::Payload };
         let write = |device: usize| devices[device].write_many(&writes[device], purpose(device));

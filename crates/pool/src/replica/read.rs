@@ -9,9 +9,11 @@ use std::sync::Arc;
 
 use ballast_api::{BLOCK_SIZE, BlockCount, Lba};
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::repair::{self, Pinned};
 use crate::device::AlignedBuf;
+use crate::device::async_read::Pieces;
 use crate::engine::{Engine, paging};
 use crate::error::{PoolError, Result};
 use crate::format::batch::StoredOp;
@@ -57,19 +59,23 @@ fn runs(addrs: &[u64]) -> impl Iterator<Item = (usize, u64, Range<usize>)> {
 /// Reads without a thread, if that is possible. Also returns whether a device was read.
 async fn read_async(engine: &Engine, slot: u32, lba: u64, entries: &[MapEntry]) -> Option<(Bytes, bool)> {
     let reader = engine.async_reader.get()?;
-    let mut wanted: Vec<u64> = entries.iter().map(MapEntry::addr).collect();
+    let mut wanted: SmallVec<[u64; CACHED_READ_BLOCKS]> = entries.iter().map(MapEntry::addr).collect();
     let device = |number| engine.devices.get(number).filter(|device| device.async_fd().is_some());
     runs(&wanted).try_for_each(|(number, ..)| device(number).map(drop))?;
-    let mut buf = AlignedBuf::new(entries.len() * BLOCK_SIZE);
+    let len = entries.len() * BLOCK_SIZE;
+    let mut buf = reader.buffers.take(len);
+    // The cache or the device overwrites every other block.
+    let holes = buf.as_mut_slice().chunks_exact_mut(BLOCK_SIZE).zip(entries).filter(|(_, entry)| !entry.is_some());
+    holes.for_each(|(block, _)| block.fill(0));
     engine.cache.fill(slot, lba, entries, &mut wanted, buf.as_mut_slice());
     let pieces = runs(&wanted).map(|(number, offset, range)| Some((Arc::clone(device(number)?), offset, range)));
-    let pieces: Vec<_> = pieces.collect::<Option<_>>()?;
+    let pieces: Pieces = pieces.collect::<Option<_>>()?;
     let missed = !pieces.is_empty();
     if missed {
         let _timed = engine.latency.begin_read(entries.len());
         buf = reader.read(pieces, buf).await?;
     }
-    Some((buf.into_bytes(), missed))
+    Some((reader.buffers.lend(buf, len), missed))
 }
 
 /// Reads blocks, merging adjacent ones and skipping holes. Returns `false` if [`Mode::Cached`] would block.

@@ -1,9 +1,11 @@
 //! Selects the records of the next journal batch, and applies its completion.
 
+use smallvec::SmallVec;
+
 use super::State;
 use crate::error::Result;
 use crate::format::batch::Record;
-use crate::journal::{Done, Pending, PendingEntries, Reservation, record_bytes};
+use crate::journal::{BatchItems, Done, Pending, PendingEntries, Reservation, record_bytes};
 
 /// The payload tails of all replicas together stay within this many bytes.
 const MAX_TAILS: u64 = 256 << 20;
@@ -11,10 +13,12 @@ const MAX_TAILS: u64 = 256 << 20;
 const SMALL_ITEMS: usize = 8;
 const SMALL_BYTES: usize = 1024;
 
+type Marks = SmallVec<[Record; 1]>;
+
 pub(crate) struct NextBatch {
-    pub(crate) applied: Vec<Record>,
-    pub(crate) items: Vec<Pending>,
-    pub(crate) committed: Vec<Record>,
+    pub(crate) applied: Marks,
+    pub(crate) items: BatchItems,
+    pub(crate) committed: Marks,
     /// Blocks that the Applied records free.
     pub(crate) frees: Vec<u64>,
 }
@@ -36,8 +40,8 @@ impl State {
             return None;
         }
         let (applied, committed) = self.queue.take_marks();
-        let applied: Vec<Record> = applied.into_iter().filter_map(|slot| self.applied_record(slot)).collect();
-        let committed: Vec<Record> = committed.into_iter().filter_map(|slot| self.committed_record(slot)).collect();
+        let applied: Marks = applied.into_iter().filter_map(|slot| self.applied_record(slot)).collect();
+        let committed: Marks = committed.into_iter().filter_map(|slot| self.committed_record(slot)).collect();
         let header = applied.iter().chain(&committed).map(record_bytes).sum();
         let items = self.queue.take_batch(header, self.journal.max_header_bytes() / 2);
         // If a purge is still queued, a replay of this batch would keep its entries and their blocks.

@@ -21,13 +21,13 @@ impl State {
         &mut self,
         slot: u32,
         records: Vec<LogRecord>,
-        hashes: Vec<Option<Arc<[u32]>>>,
+        hashes: impl IntoIterator<Item = Option<Arc<[u32]>>>,
         done: Done,
     ) -> Result<()> {
         self.budget.check_records(&records, self.alloc.bitmap.free())?;
         // The writer adds other records to an item, so leave half of the header for those.
         let max_header = self.journal.max_header_bytes() / 2;
-        let (mut full, mut entries): (Vec<PendingEntries>, PendingEntries) = (Vec::new(), Vec::new());
+        let (mut full, mut entries) = (Vec::new(), PendingEntries::new());
         let (mut header, mut bytes) = (0, 0);
         for (record, hashes) in records.into_iter().zip(hashes) {
             let (stored, payload) = self.place(record, hashes)?;

@@ -9,6 +9,7 @@ use ballast_api::control::{DamagedRange, Lag, Slowness};
 use ballast_api::health::{MAX_LAG_BYTES, MAX_LAG_ENTRIES, MAX_LAG_MILLIS};
 use ballast_api::{BLOCK_SIZE, BlockCount, Lba, PoolId, ReplicaId, VolumeId};
 use ballast_pool::{Admission, BlockData, Pool, PoolError, Replica, ReplicaConfig, SpaceLimit};
+use ballast_shard::Shard;
 use bytes::Bytes;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -124,6 +125,7 @@ pub struct Member {
     config: MemberConfig,
     blocks: BlockCount,
     raft: Raft,
+    shard: Shard,
     view: Arc<VolumeView>,
     store: Replica,
     pool: Pool,
@@ -192,7 +194,9 @@ impl Member {
         let network = network.rebuilding_after_growth(start, view.clone());
         let mut settings = settings::config();
         Arc::make_mut(&mut settings).enable_elect = !is_witness;
-        let raft = Raft::new(config.replica.0, settings, network, log, machine)
+        let shard = directory.assign_shard();
+        let raft = shard
+            .scope(Box::pin(Raft::new(config.replica.0, settings, network, log, machine)))
             .await
             .map_err(|e| MemberError::Start(e.to_string()))?;
         witness.attach(raft.metrics());
@@ -220,6 +224,7 @@ impl Member {
             config,
             blocks,
             raft,
+            shard,
             view,
             store,
             pool,
@@ -284,7 +289,9 @@ impl Member {
     pub async fn stop(&self) {
         self.background.abort();
         self.audits.cancel();
-        if let Err(error) = self.raft.shutdown().await {
+        // In its own task: other calls to the core wait for this one, even if our caller stops polling.
+        let raft = self.raft.clone();
+        if let Err(error) = tokio::spawn(async move { raft.shutdown().await }).await.flatten() {
             tracing::warn!(volume = %self.volume, %error, "Raft member did not stop cleanly");
         }
     }
@@ -297,6 +304,11 @@ impl Member {
     /// The group's Raft handle.
     pub fn raft(&self) -> &Raft {
         &self.raft
+    }
+
+    /// The loop that runs this member's Raft tasks and its target's session.
+    pub(crate) fn shard(&self) -> &Shard {
+        &self.shard
     }
 
     /// Call this before each proposal: a quiet leader's lease has expired, and openraft refuses
@@ -516,12 +528,14 @@ impl Member {
             let settled = has_settled(&metrics);
             // A leader that was removed from the voters leads briefly, while the others may elect a
             // successor without waiting for its lease.
-            let settled = settled && metrics.membership_config.voter_ids().any(|id| id == metrics.id);
+            let voters = metrics.membership_config.membership().get_joint_config();
+            let settled = settled && voters.iter().any(|set| set.contains(&metrics.id));
             if settled && started.checked_sub(READ_LEASE).is_some_and(|oldest| self.is_followed(&metrics, oldest)) {
                 return true;
             }
         }
-        tokio::time::timeout(CONFIRM_WAIT, self.confirm_by_quorum(started)).await.unwrap_or(false)
+        // Boxed, to keep the future of every read small.
+        Box::pin(tokio::time::timeout(CONFIRM_WAIT, self.confirm_by_quorum(started))).await.unwrap_or(false)
     }
 
     /// Confirms leadership through the Raft core, after an election or a period of silence. The

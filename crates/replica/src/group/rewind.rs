@@ -64,7 +64,7 @@ async fn take_point(member: &Member, leader: LeaderId) -> Result<(), NotLeading>
         let mut outcome = member.enqueue(command, Some(leader)).await.map_err(|_| NotLeading)?;
         // The core takes its messages in order, so it has accepted or refused the point once it responds.
         member.raft().with_raft_state(|_| ()).await.map_err(|_| NotLeading)?;
-        match (&mut outcome).now_or_never() {
+        match tokio::task::coop::unconstrained(&mut outcome).now_or_never() {
             Some(Ok(Ok(_))) => {}
             Some(_) => return Err(NotLeading),
             // openraft logs a warning for an outcome that has no receiver.

@@ -149,7 +149,8 @@ pub fn log_id_from_wire(id: wire::LogId) -> LogId {
 /// checksums and payload.
 pub fn record_of(entry: Entry) -> LogRecord {
     let mark = mark_of(&entry.log_id);
-    let mut header = BytesMut::with_capacity(20);
+    // The size for a write. A buffer that is exactly full freezes without another allocation.
+    let mut header = BytesMut::with_capacity(9);
     let op = match entry.payload {
         EntryPayload::Blank => {
             header.put_u8(BLANK);
@@ -305,7 +306,8 @@ fn take_open(bytes: &mut &[u8]) -> Result<Command, DecodeError> {
 /// Converts an entry to its wire form, without copying the payload.
 pub fn entry_to_wire(entry: Entry) -> wire::Entry {
     let id = entry.log_id;
-    let mut command = BytesMut::with_capacity(32);
+    // The size for a write, as in `record_of`.
+    let mut command = BytesMut::with_capacity(17);
     let (mut crcs, mut payload) = (Vec::new(), Bytes::new());
     match entry.payload {
         EntryPayload::Blank => command.put_u8(BLANK),

@@ -1,6 +1,7 @@
 //! Types, encodings, settings and decisions. This layer does no I/O.
 
 pub mod codec;
+pub(crate) mod held_commit;
 pub(crate) mod idle;
 pub(crate) mod lag;
 pub mod membership;
@@ -12,6 +13,7 @@ pub(crate) mod recovery;
 pub(crate) mod reservation;
 pub(crate) mod retention;
 pub(crate) mod rewind;
+mod runtime;
 pub(crate) mod settings;
 pub(crate) mod slowness;
 pub(crate) mod term_ends;

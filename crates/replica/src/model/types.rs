@@ -6,6 +6,7 @@ use ballast_api::PoolId;
 use openraft::impls::{BoxedErrorSource, InlineBatch, OneshotResponder, leader_id_adv};
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
 
+use super::runtime::ShardRuntime;
 use super::volume::{Command, Outcome};
 
 /// A member's location. It names the pool by id, because the pool's address may change.
@@ -42,7 +43,7 @@ impl RaftTypeConfig for Config {
     type Vote = openraft::impls::Vote<Self::LeaderId>;
     type Payload = EntryPayload<Command, u64, MemberNode>;
     type Entry = openraft::impls::Entry<Self::LeaderId, Self::Payload>;
-    type AsyncRuntime = openraft_rt_tokio::TokioRuntime;
+    type AsyncRuntime = ShardRuntime;
     type Responder<T>
         = OneshotResponder<Self, T>
     where

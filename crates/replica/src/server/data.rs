@@ -24,9 +24,10 @@ use crate::group::members::Members;
 use crate::model::codec::mark_of;
 use crate::rebuild::full::receive::receive;
 use crate::transport::link::{PROTOCOL, SENDER};
+use crate::transport::outgoing::Outgoing;
 use crate::transport::response;
 
-/// Responses queued for sending.
+/// Responses queued for a gRPC stream.
 const QUEUE: usize = 64;
 
 /// The service over the members of this process.
@@ -46,34 +47,36 @@ impl DataService {
     pub(super) fn accept(&self, call: Call) {
         match call.service() {
             Service::Volume if call.caller().require(Role::Target).is_ok() => {
-                let ((out, responses), caller) = (mpsc::channel(QUEUE), call.caller().clone());
-                self.serve_volume(caller, call.accept(ReceiverStream::new(responses)), out);
+                let caller = call.caller().clone();
+                let (out, requests) = call.split();
+                self.serve_volume(caller, requests, Outgoing::Framed(out));
             }
             Service::Peer(sender) if call.caller().require(Role::Pool).is_ok() => {
-                let (out, responses) = mpsc::channel(QUEUE);
-                self.serve_peer(Some(sender), call.accept(ReceiverStream::new(responses)), out);
+                let (out, requests) = call.split();
+                self.serve_peer(Some(sender), requests, Outgoing::Framed(out));
             }
             // The client retries with gRPC, which reports the reason.
             _ => {}
         }
     }
 
-    fn serve_volume(&self, caller: Caller, requests: impl Requests<VolumeRequest>, out: Sender<VolumeResponse>) {
+    fn serve_volume(&self, caller: Caller, requests: impl Requests<VolumeRequest>, out: Outgoing<VolumeResponse>) {
+        let out = Arc::new(out);
         let refusals = out.clone();
         let requests = self.until_stopped(requests).map(move |request| {
             let request = request?;
             if let Some(Op::Open(open)) = &request.op {
-                check_target(&caller, &open.volume).inspect_err(|status| _ = refusals.try_send(Err(status.clone())))?;
+                check_target(&caller, &open.volume).inspect_err(|status| refusals.fail(status))?;
             }
             Ok(request)
         });
         tokio::spawn(session::serve(self.members.clone(), requests, out));
     }
 
-    fn serve_peer(&self, sender: Option<PoolId>, requests: impl Requests<PeerRequest>, out: Sender<PeerResponse>) {
+    fn serve_peer(&self, sender: Option<PoolId>, requests: impl Requests<PeerRequest>, out: Outgoing<PeerResponse>) {
         let (members, requests) = (self.members.clone(), self.until_stopped(requests));
-        tokio::spawn(async move {
-            peer::serve(members.clone(), requests, out).await;
+        self.members.directory().assign_shard().spawn(async move {
+            peer::serve_connection(members.clone(), requests, out).await;
             if let Some(sender) = sender {
                 departure::follow_up(&members, sender).await;
             }
@@ -90,8 +93,6 @@ impl DataService {
 trait Requests<T>: Stream<Item = Result<T, Status>> + Send + 'static {}
 
 impl<T, S: Stream<Item = Result<T, Status>> + Send + 'static> Requests<T> for S {}
-
-type Sender<T> = mpsc::Sender<Result<T, Status>>;
 
 /// A target may open and query only its own volume. A malformed ID matches no certificate.
 pub(super) fn check_target(caller: &Caller, volume: &[u8]) -> Result<(), Status> {
@@ -110,7 +111,7 @@ impl ReplicaService for DataService {
         let caller = Caller::of(&request);
         caller.require(Role::Target)?;
         let (out, responses) = mpsc::channel(QUEUE);
-        self.serve_volume(caller, request.into_inner(), out);
+        self.serve_volume(caller, request.into_inner(), Outgoing::Grpc(out));
         Ok(Response::new(Box::pin(ReceiverStream::new(responses))))
     }
 
@@ -119,7 +120,7 @@ impl ReplicaService for DataService {
         let (out, responses) = mpsc::channel(QUEUE);
         let sender = request.metadata().get_bin(SENDER).and_then(|value| value.to_bytes().ok());
         let sender = sender.and_then(|bytes| PoolId::from_slice(&bytes).ok());
-        self.serve_peer(sender, request.into_inner(), out);
+        self.serve_peer(sender, request.into_inner(), Outgoing::Grpc(out));
         let mut response: Response<Self::PeerStream> = Response::new(Box::pin(ReceiverStream::new(responses)));
         response.metadata_mut().insert(PROTOCOL, ballast_api::protocol::CURRENT.into());
         Ok(response)

@@ -17,7 +17,6 @@ use ballast_api::replica::volume_response::Result as Reply;
 use ballast_api::replica::{Failure, Open, OwnerReply, Receipt, VolumeRequest, VolumeResponse};
 use ballast_api::{Epoch, TargetId, VolumeId};
 use futures_util::{Stream, StreamExt};
-use tokio::sync::mpsc;
 
 use super::failure::{failure, not_leader, redirect_to_leader};
 use super::proposal::propose;
@@ -28,6 +27,7 @@ use crate::group::owner::OwnerStream;
 use crate::group::recovery::needs_salvage;
 use crate::model::codec::log_id_from_wire;
 use crate::model::volume::Command;
+use crate::transport::outgoing::Outgoing;
 
 /// A stream that has opened its volume.
 pub(super) struct Session {
@@ -38,11 +38,7 @@ pub(super) struct Session {
 
 /// Handles the requests of a new stream until one opens the volume; `None` if the target
 /// disconnects first.
-pub(super) async fn open<S>(
-    members: &Members,
-    requests: &mut S,
-    out: &mpsc::Sender<Result<VolumeResponse, tonic::Status>>,
-) -> Option<Session>
+pub(super) async fn open<S>(members: &Members, requests: &mut S, out: &Outgoing<VolumeResponse>) -> Option<Session>
 where
     S: Stream<Item = Result<VolumeRequest, tonic::Status>> + Unpin,
 {
@@ -59,7 +55,7 @@ where
             () = out.closed() => return None,
         };
         let (response, opened) = handled;
-        out.send(Ok(response)).await.ok()?;
+        out.send(response).await.ok()?;
         if opened.is_some() {
             return opened;
         }
@@ -103,7 +99,8 @@ async fn handle(
     if let Some(refused) = superseded(&member, target, &open).await {
         return (VolumeResponse { id, result: Some(Reply::Failure(refused)) }, None);
     }
-    let response = propose(&member, id, Command::Open { target, take_over: open.take_over }, None).await.await;
+    let response =
+        propose(&member, id, Command::Open { target, take_over: open.take_over }, None).await.response().await;
     let owner = match &response.result {
         Some(Reply::Opened(opened)) => Some(member.owner().opened(Epoch(opened.epoch), open.portal)),
         _ => None,

@@ -1,45 +1,51 @@
 //! The server side of a peer connection: dispatches each Raft message to its group's member.
 //!
-//! One task handles the appends of a sequence in order. Every other message gets its own task, so
-//! that a vote never waits behind a flush. Payload checksums are verified before an entry reaches
+//! One task on the volume's shard handles the appends of a sequence in order. Every other message gets its own
+//! task, so that a vote never waits behind a flush. Payload checksums are verified before an entry reaches
 //! the log: a block corrupted in transit is refused, and the leader resends it.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ballast_api::replica::peer_request::Op;
 use ballast_api::replica::peer_response::Answer;
 use ballast_api::replica::{Append, PeerRequest, PeerResponse, RaftVote};
 use ballast_api::{BLOCK_SIZE, ReplicaId, VolumeId};
-use ballast_pool::{Pool, Replica, is_lost_block};
+use ballast_pool::{Admission, Pool, Replica, is_lost_block};
 use ballast_rpc::busy_poll::{self, Next};
-use futures_util::{Stream, StreamExt};
+use futures_util::future::{OptionFuture, maybe_done};
+use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::EntryPayload;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult, TransferLeaderRequest, VoteRequest};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::task::coop::unconstrained;
+use tokio::time::{Instant, sleep_until};
 
 use super::fork;
 use crate::group::member::Member;
 use crate::group::members::Members;
 use crate::group::salvage::generation;
-use crate::model::codec::{DecodeError, entry_from_wire, log_id_from_wire, mark_of, vote_from_wire};
+use crate::model::codec::{DecodeError, entry_from_wire, log_id_from_wire, mark_of, vote_from_wire, vote_to_wire};
+use crate::model::held_commit::HeldCommit;
 use crate::model::recovery::Loss;
-use crate::model::types::Config;
+use crate::model::types::{Config, LogId};
 use crate::model::volume::Command;
 use crate::replication::pipeline::IN_FLIGHT;
 use crate::replication::witness;
 use crate::storage::loss::loss_of;
+use crate::transport::outgoing::Outgoing;
 use crate::transport::probe::{self, Probe};
 use crate::transport::response;
 
 /// Appends of one sequence waiting for the Raft core. It holds a leader's whole window.
 const QUEUE: usize = IN_FLIGHT;
+
+/// Appends of one sequence that the Raft core has received and not acknowledged.
+const IN_CORE: usize = 4 * IN_FLIGHT;
 
 /// How long a heartbeat waits for the appends before it to be flushed.
 const FLUSH_WAIT: Duration = Duration::from_millis(100);
@@ -84,33 +90,38 @@ pub(crate) enum Refusal {
 }
 
 /// Serves one peer connection until it ends.
-pub async fn serve<S>(members: Arc<Members>, mut requests: S, out: mpsc::Sender<Result<PeerResponse, tonic::Status>>)
+pub async fn serve<S>(members: Arc<Members>, requests: S, out: mpsc::Sender<Result<PeerResponse, tonic::Status>>)
 where
     S: Stream<Item = Result<PeerRequest, tonic::Status>> + Unpin,
 {
+    serve_connection(members, requests, Outgoing::Grpc(out)).await;
+}
+
+pub(super) async fn serve_connection<S>(members: Arc<Members>, mut requests: S, out: Outgoing<PeerResponse>)
+where
+    S: Stream<Item = Result<PeerRequest, tonic::Status>> + Unpin,
+{
+    let out = Arc::new(out);
     let mut sequences: HashMap<u64, mpsc::Sender<Append>> = HashMap::new();
     while let Some(Ok(request)) = requests.next().await {
         let (to, stream) = (ReplicaId(request.to), request.stream);
-        let pool = members.pool().clone();
-        let reply = Reply { volume: request.volume.clone(), to, stream, out: out.clone(), pool };
+        let reply =
+            || Reply { volume: request.volume.clone(), to, stream, out: out.clone(), pool: members.pool().clone() };
         match request.op {
             Some(Op::Append(append)) => {
                 busy_poll::message(Next::Answer);
-                let sequence = sequences.entry(request.stream).or_insert_with(|| {
-                    let (sender, receiver) = mpsc::channel(QUEUE);
-                    tokio::spawn(serve_sequence(members.clone(), reply.clone(), receiver));
-                    sender
-                });
+                let sequence = sequences.entry(stream).or_insert_with(|| start_sequence(&members, reply()));
                 // If the sequence's task has ended, the peer was sent the reason and opens a new sequence.
                 if let Err(TrySendError::Full(_)) = sequence.try_send(append) {
                     // Waiting here would stall every volume on this connection. The closed channel discards the rest.
                     *sequence = mpsc::channel(1).0;
+                    let reply = reply();
                     tokio::spawn(async move { reply.send(request.seq, Err(Refusal::Overrun)).await });
                 }
             }
             Some(Op::CloseStream(stream)) => _ = sequences.remove(&stream),
             Some(other) => {
-                let members = members.clone();
+                let (members, reply) = (members.clone(), reply());
                 tokio::spawn(async move {
                     let result = serve_single(&members, &reply, other).await;
                     reply.send(request.seq, result).await;
@@ -124,12 +135,11 @@ where
     }
 }
 
-#[derive(Clone)]
 struct Reply {
     volume: bytes::Bytes,
     to: ReplicaId,
     stream: u64,
-    out: mpsc::Sender<Result<PeerResponse, tonic::Status>>,
+    out: Arc<Outgoing<PeerResponse>>,
     pool: Pool,
 }
 
@@ -143,6 +153,12 @@ impl Reply {
         self.respond(seq, Ok(response::encode_append(result)), !self.pool.took_writes()).await;
     }
 
+    /// All earlier appends must be acknowledged. The peer then ends the sequence.
+    async fn refuse(&self, seq: u64, refusal: Refusal) {
+        tracing::warn!(stream = self.stream, %refusal, "append refused");
+        self.send(seq, Err(refusal)).await;
+    }
+
     async fn respond(&self, seq: u64, result: Result<Vec<u8>, Refusal>, full: bool) {
         let answer = match result {
             Ok(bytes) => Answer::Result(bytes.into()),
@@ -150,7 +166,7 @@ impl Reply {
         };
         let volume = self.volume.clone();
         let response = PeerResponse { volume, stream: self.stream, seq, answer: Some(answer), full };
-        _ = self.out.send(Ok(response)).await;
+        _ = self.out.send(response).await;
     }
 }
 
@@ -176,81 +192,126 @@ pub(crate) fn check_generation(member: &Member, sender: Option<RaftVote>) -> Res
     }
 }
 
-async fn serve_sequence(members: Arc<Members>, reply: Reply, appends: mpsc::Receiver<Append>) {
-    let (seq, refusal) = match member(&members, &reply.volume, reply.to) {
-        Err(refusal) => (0, Some(refusal)),
-        Ok(member) => append_all(&member, &reply, appends).await,
-    };
-    if let Some(refusal) = refusal {
-        tracing::warn!(stream = reply.stream, %refusal, "append refused");
-        // All earlier appends are acknowledged by now, so `seq` is the refused one. The peer then
-        // ends the sequence.
-        reply.send(seq, Err(refusal)).await;
+fn start_sequence(members: &Members, reply: Reply) -> mpsc::Sender<Append> {
+    let (sender, appends) = mpsc::channel(QUEUE);
+    match member(members, &reply.volume, reply.to) {
+        Ok(member) => member.shard().clone().spawn(serve_sequence(member, reply, appends)),
+        Err(refusal) => _ = tokio::spawn(async move { reply.refuse(0, refusal).await }),
     }
+    sender
 }
 
-/// Passes appends to the Raft core and acknowledges them. Returns how many were acknowledged, and
-/// why the next was not.
+/// Passes appends to the Raft core and acknowledges them, in order.
 ///
 /// The peer waits for each append, so each must get a response even if the core stops. A new member
 /// replaces this one shortly, and the peer must open a new sequence to reach it.
-async fn append_all(member: &Member, reply: &Reply, mut appends: mpsc::Receiver<Append>) -> (u64, Option<Refusal>) {
-    let (feed, input) = mpsc::channel(QUEUE);
-    // The space reserved for each request, in order, until it is acknowledged. Bounded by what the
-    // feed and the core hold.
-    let (admit, mut admitted) = mpsc::unbounded_channel();
-    let feeder = async {
-        // Moved here, so that it is dropped however the feeder ends.
-        let feed = feed;
-        let (mut checked, applied) = (None, fork::protected(member));
-        while let Some(append) = appends.recv().await {
-            if append.vote != checked {
-                check_generation(member, append.vote)?;
-                checked = append.vote;
-            }
-            let request = restrict(member, decode_append(append)?)?;
-            if fork::is_forked(member, &request, applied).await {
-                return Err(Refusal::Forked);
-            }
-            let admission = member.admit(new_blocks(&request, member.store())).map_err(|error| {
-                // Blocks that only the log holds are released after the next checkpoint.
-                member.store().request_checkpoint();
-                member.directory().prober().note_no_space();
-                Refusal::NoSpace(error)
-            })?;
-            if admit.send(admission).is_err() || feed.send(request).await.is_err() {
-                // The core accepts no more; `responses` reports why.
-                std::future::pending::<()>().await;
-            }
+async fn serve_sequence(member: Arc<Member>, reply: Reply, mut appends: mpsc::Receiver<Append>) {
+    let mut checks = Checks { vote: None, protected: fork::protected(&member) };
+    let mut in_core = VecDeque::new();
+    let mut acknowledged = 0;
+    let (mut refused, mut is_open) = (None, true);
+    let mut commit = HeldCommit::default();
+    let mut commit_timer = std::pin::pin!(sleep_until(Instant::now()));
+    loop {
+        if let Some(due) = commit.due().filter(|due| *due != commit_timer.deadline()) {
+            commit_timer.as_mut().reset(due);
         }
-        Ok(())
-    };
-    let acknowledged = AtomicU64::new(0);
-    let responses = async {
-        let mut results = std::pin::pin!(member.raft().stream_append(ReceiverStream::new(input)));
-        while let Some(result) = results.next().await {
-            _ = admitted.try_recv();
-            let result = result.map_err(|fatal| Refusal::Stopped(fatal.to_string()))?;
-            let is_accepted = result.is_ok();
-            busy_poll::message(Next::Request);
-            reply.acknowledge(acknowledged.fetch_add(1, Ordering::Relaxed), result).await;
-            if !is_accepted {
-                // The peer abandons the sequence after a rejection.
-                return Ok(());
+        let is_accepting = is_open && in_core.len() < IN_CORE;
+        tokio::select! {
+            biased;
+            append = appends.recv(), if is_accepting => {
+                match OptionFuture::from(append.map(|append| checks.admit(&member, append))).await {
+                    Some(Ok((mut request, admission))) => {
+                        commit.filter(&mut request, Instant::now());
+                        // The first poll queues the request, and must not yield to a later one.
+                        let mut call = Box::pin(maybe_done(append_entries(&member, request, Some(admission))));
+                        unconstrained(&mut call).now_or_never();
+                        in_core.push_back(call);
+                    }
+                    end => {
+                        (refused, is_open) = (end.and_then(Result::err), false);
+                        release_commit(&member, &mut commit);
+                    }
+                }
             }
+            Some(()) = OptionFuture::from(in_core.front_mut()) => {
+                let result = match in_core.pop_front().and_then(|mut call| call.as_mut().take_output()) {
+                    Some(Ok(result)) => result,
+                    Some(Err(refusal)) => return reply.refuse(acknowledged, refusal).await,
+                    None => unreachable!("the oldest call has completed"),
+                };
+                let is_rejected = result.is_err();
+                busy_poll::message(Next::Request);
+                reply.acknowledge(acknowledged, result).await;
+                acknowledged += 1;
+                if is_rejected {
+                    // The peer abandons the sequence.
+                    return release_commit(&member, &mut commit);
+                }
+            }
+            () = &mut commit_timer, if commit.due().is_some() => release_commit(&member, &mut commit),
+            else => break,
         }
-        Err(Refusal::Stopped(String::from("its Raft core exited")))
-    };
-    let (mut feeder, mut responses) = (std::pin::pin!(feeder), std::pin::pin!(responses));
-    let refused = tokio::select! {
-        refused = &mut feeder => {
-            // Without the feed, the responses end after the last one is sent.
-            let _ = responses.await;
-            refused
+    }
+    if let Some(refusal) = refused {
+        reply.refuse(acknowledged, refusal).await;
+    }
+}
+
+fn release_commit(member: &Arc<Member>, commit: &mut HeldCommit) {
+    if let Some(notice) = commit.release() {
+        member.shard().spawn(pass_commit(member.clone(), notice).map(drop));
+    }
+}
+
+/// Gives the core a commit index that was held back. The member's state may have changed since it arrived.
+async fn pass_commit(member: Arc<Member>, notice: AppendEntriesRequest<Config>) -> Result<(), Refusal> {
+    check_generation(&member, Some(vote_to_wire(&notice.vote)))?;
+    append_entries(&member, restrict(&member, notice)?, None).await.map(drop)
+}
+
+/// What the appends of one sequence are checked against.
+struct Checks {
+    /// The last sender that passed [`check_generation`].
+    vote: Option<RaftVote>,
+    protected: Option<LogId>,
+}
+
+impl Checks {
+    /// Verifies an append, and reserves its space.
+    async fn admit(
+        &mut self,
+        member: &Member,
+        append: Append,
+    ) -> Result<(AppendEntriesRequest<Config>, Admission), Refusal> {
+        if append.vote != self.vote {
+            check_generation(member, append.vote)?;
+            self.vote = append.vote;
         }
-        ended = &mut responses => ended,
-    };
-    (acknowledged.load(Ordering::Relaxed), refused.err())
+        let request = restrict(member, decode_append(append)?)?;
+        if fork::is_forked(member, &request, self.protected).await {
+            return Err(Refusal::Forked);
+        }
+        let admission = member.admit(new_blocks(&request, member.store())).map_err(|error| {
+            // Blocks that only the log holds are released after the next checkpoint.
+            member.store().request_checkpoint();
+            member.directory().prober().note_no_space();
+            Refusal::NoSpace(error)
+        })?;
+        Ok((request, admission))
+    }
+}
+
+/// Returns when the entries are durable or rejected, and holds their space until then.
+async fn append_entries(
+    member: &Member,
+    request: AppendEntriesRequest<Config>,
+    _admission: Option<Admission>,
+) -> Result<StreamAppendResult<Config>, Refusal> {
+    let prev = request.prev_log_id;
+    let last = request.entries.last().map(RaftEntry::log_id).or(prev);
+    let response = member.raft().append_entries(request).await;
+    Ok(response.map_err(|fatal| Refusal::Stopped(fatal.to_string()))?.into_stream_result(prev, last))
 }
 
 /// Keeps data away from a witness, and new entries and commits from a half-rebuilt replica.
@@ -389,7 +450,7 @@ async fn heartbeat(
         return Err(Refusal::Forked);
     }
     let (raft, vote, prev) = (member.raft(), request.vote, request.prev_log_id);
-    let (last, is_empty) = (request.entries.last().map(RaftEntry::log_id).or(prev), request.entries.is_empty());
+    let is_empty = request.entries.is_empty();
     let follows = async {
         tokio::time::sleep(FLUSH_WAIT).await;
         let is_stored = raft.metrics().borrow_watched().vote == vote;
@@ -402,9 +463,7 @@ async fn heartbeat(
     };
     tokio::select! {
         biased;
-        response = raft.append_entries(request) => {
-            Ok(response.map_err(|error| Refusal::Stopped(error.to_string()))?.into_stream_result(prev, last))
-        }
+        result = append_entries(member, request, None) => result,
         true = follows => Ok(Ok(prev)),
     }
 }

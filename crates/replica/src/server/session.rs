@@ -1,7 +1,7 @@
 //! One target's stream to one volume. Responses are sent as they become ready.
 //!
-//! One task owns the stream. Writes are proposed in arrival order, so a target's overlapping writes
-//! keep their order in the log. They then complete concurrently.
+//! One task on the volume's shard owns the stream. Writes are proposed in arrival order, so a target's
+//! overlapping writes keep their order in the log. They then complete concurrently.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,20 +13,20 @@ use ballast_api::replica::{self as wire, ReadData, Receipt, VolumeRequest, Volum
 use ballast_api::{BLOCK_SIZE, BlockCount, Epoch, Lba};
 use ballast_pool::{Admission, PoolError};
 use ballast_rpc::busy_poll::{self, Next};
-use futures_util::stream::FuturesUnordered;
+use ballast_shard::FutureSet;
 use futures_util::{Stream, StreamExt};
-use tokio::sync::mpsc;
 
 use super::admission::admit;
 use super::failure::{failure, not_leader};
 use super::open::{Session, open};
-use super::proposal::{Pending, propose, ready};
+use super::proposal::{Proposal, propose};
 use crate::group::member::Member;
 use crate::group::members::Members;
 use crate::group::recovery::needs_salvage;
 use crate::model::codec::log_id_to_wire;
 use crate::model::types::LogId;
 use crate::model::volume::{Command, MAX_TARGET_STATE};
+use crate::transport::outgoing::Outgoing;
 
 /// The most requests of one stream in flight. Further requests wait in the stream, which applies
 /// backpressure to the target.
@@ -41,22 +41,29 @@ const MAX_EXTENT_BLOCKS: u32 = 16_384;
 /// A target that accepts no response for this long has hung, and must not keep a standby waiting.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Serves a stream until it ends.
-pub(super) async fn serve<S>(
-    members: Arc<Members>,
-    mut requests: S,
-    out: mpsc::Sender<Result<VolumeResponse, tonic::Status>>,
-) where
+/// Waits for a stream to open a volume, and hands it to that volume's shard.
+pub(super) async fn serve<S>(members: Arc<Members>, mut requests: S, out: Arc<Outgoing<VolumeResponse>>)
+where
+    S: Stream<Item = Result<VolumeRequest, tonic::Status>> + Unpin + Send + 'static,
+{
+    if let Some(session) = open(&members, &mut requests, &out).await {
+        session.member.shard().clone().spawn(run(session, requests, out));
+    }
+}
+
+async fn run<S>(session: Session, mut requests: S, out: Arc<Outgoing<VolumeResponse>>)
+where
     S: Stream<Item = Result<VolumeRequest, tonic::Status>> + Unpin,
 {
-    let Some(Session { member, owner, wants_receipts }) = open(&members, &mut requests, &out).await else { return };
+    let Session { member, owner, wants_receipts } = session;
     let mut owner = Some(owner);
-    let mut pending: FuturesUnordered<Pending> = FuturesUnordered::new();
+    let mut pending = FutureSet::default();
     let mut is_receiving = true;
     let mut last_receipt = None;
     loop {
         tokio::select! {
-            Some(mut response) = pending.next() => {
+            Some(response) = pending.next() => {
+                let mut response: VolumeResponse = response;
                 if wants_receipts && matches!(response.result, Some(Reply::Done(_))) {
                     add_receipt(&member, &mut response, &mut last_receipt);
                 }
@@ -69,7 +76,7 @@ pub(super) async fn serve<S>(
                 Some(Ok(_)) if member.has_final_loss() && needs_salvage(&member) => break,
                 Some(Ok(request)) => {
                     let accepted = accept(&member, request).await;
-                    pending.push(accepted);
+                    pending.push(respond(&member, accepted));
                 }
                 Some(Err(_)) | None => {
                     is_receiving = false;
@@ -82,9 +89,8 @@ pub(super) async fn serve<S>(
     }
     // The target is gone, but proposed writes may still reach the log, and keep their reserved
     // space until then.
-    if !pending.is_empty() {
-        tokio::spawn(async move { while pending.next().await.is_some() {} });
-    }
+    drop((owner, requests, out));
+    while pending.next().await.is_some() {}
 }
 
 /// Turns an acknowledgement into a receipt, unless the `last` one covers it.
@@ -97,50 +103,50 @@ fn add_receipt(member: &Member, response: &mut VolumeResponse, last: &mut Option
 }
 
 /// Returns `false` if the target is gone.
-async fn send(out: &mpsc::Sender<Result<VolumeResponse, tonic::Status>>, response: VolumeResponse) -> bool {
+async fn send(out: &Outgoing<VolumeResponse>, response: VolumeResponse) -> bool {
     #[cfg(feature = "sim")]
     if ballast_rpc::sim::blocks_for_ever() {
-        return out.send(Ok(response)).await.is_ok();
+        return out.send(response).await.is_ok();
     }
-    match out.try_send(Ok(response)) {
-        Err(mpsc::error::TrySendError::Full(response)) => out.send_timeout(response, SEND_TIMEOUT).await.is_ok(),
-        sent => sent.is_ok(),
-    }
+    matches!(tokio::time::timeout(SEND_TIMEOUT, out.send(response)).await, Ok(Ok(())))
 }
 
-async fn accept(member: &Arc<Member>, request: VolumeRequest) -> Pending {
+/// A request whose order among the writes is fixed. A query carries its request id.
+enum Accepted {
+    Read(u64, wire::Read),
+    Extents(u64, wire::Extents),
+    Command(Proposal),
+}
+
+async fn accept(member: &Arc<Member>, request: VolumeRequest) -> Accepted {
     busy_poll::message(Next::Answer);
     let id = request.id;
-    match request.op {
-        Some(Op::Write(write)) => match check_write(member, write).await {
-            Ok((command, admission)) => propose(member, id, command, Some(admission)).await,
-            Err((code, message)) => ready(failure(id, code, message)),
-        },
-        Some(Op::Read(read)) => {
-            let member = member.clone();
-            Box::pin(async move { self::read(&member, id, read).await })
-        }
-        Some(Op::Extents(extents)) => {
-            let member = member.clone();
-            Box::pin(async move { self::extents(&member, id, extents).await })
-        }
-        Some(Op::Unmap(unmap)) => match check_range(member, unmap.lba, unmap.blocks) {
-            Ok(()) => {
-                let (lba, count) = (Lba(unmap.lba), BlockCount(unmap.blocks));
-                propose(member, id, Command::Unmap { epoch: Epoch(unmap.epoch), lba, count }, None).await
-            }
-            Err((code, message)) => ready(failure(id, code, message)),
-        },
+    let checked = match request.op {
+        Some(Op::Read(read)) => return Accepted::Read(id, read),
+        Some(Op::Extents(query)) => return Accepted::Extents(id, query),
+        Some(Op::Write(write)) => check_write(member, write).await.map(|(command, space)| (command, Some(space))),
+        Some(Op::Unmap(unmap)) => check_range(member, unmap.lba, unmap.blocks).map(|()| {
+            (Command::Unmap { epoch: Epoch(unmap.epoch), lba: Lba(unmap.lba), count: BlockCount(unmap.blocks) }, None)
+        }),
         Some(Op::SaveState(save)) if save.state.len() > MAX_TARGET_STATE => {
             let message = format!("the target state has {} bytes; the limit is {MAX_TARGET_STATE}", save.state.len());
-            ready(failure(id, Code::Internal, message))
+            Err((Code::Internal, message))
         }
-        Some(Op::SaveState(save)) => {
-            let command = Command::SaveState { epoch: Epoch(save.epoch), state: save.state };
-            propose(member, id, command, None).await
-        }
-        Some(Op::Open(_)) => ready(failure(id, Code::Internal, "the volume is already open on this stream")),
-        None => ready(failure(id, Code::Internal, "the request has no operation")),
+        Some(Op::SaveState(save)) => Ok((Command::SaveState { epoch: Epoch(save.epoch), state: save.state }, None)),
+        Some(Op::Open(_)) => Err((Code::Internal, "the volume is already open on this stream".to_owned())),
+        None => Err((Code::Internal, "the request has no operation".to_owned())),
+    };
+    Accepted::Command(match checked {
+        Ok((command, admission)) => propose(member, id, command, admission).await,
+        Err((code, message)) => Proposal::Refused(failure(id, code, message)),
+    })
+}
+
+async fn respond(member: &Member, accepted: Accepted) -> VolumeResponse {
+    match accepted {
+        Accepted::Read(id, request) => read(member, id, request).await,
+        Accepted::Extents(id, query) => extents(member, id, query).await,
+        Accepted::Command(proposal) => proposal.response().await,
     }
 }
 

@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use ballast_pool::{LogMark, LogRecord, PoolError, Replica};
-use futures_util::stream::{self, Stream, StreamExt};
+use futures_util::stream::{self, Stream};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::watch;
@@ -248,21 +248,19 @@ impl RaftLogReader<Config> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (start, end) = self.bounds(&range);
-        let log = self.clone();
-        stream::try_unfold(start, move |start| {
-            let log = log.clone();
-            async move {
-                let chunk = log.read_chunk(start, end)?;
-                let next = chunk.last().map(|entry| entry.log_id.index + 1);
-                Ok::<_, io::Error>(next.map(|next| (stream::iter(chunk.into_iter().map(Ok)), next)))
+        let (mut next, end) = self.bounds(&range);
+        let mut chunk = Vec::new().into_iter();
+        stream::iter(std::iter::from_fn(move || {
+            if chunk.len() == 0 && next < end {
+                // An error ends the stream.
+                let start = std::mem::replace(&mut next, end);
+                match self.read_chunk(start, end) {
+                    Ok(entries) => chunk = entries.into_iter(),
+                    Err(error) => return Some(Err(error)),
+                }
             }
-        })
-        .flat_map(|chunk| match chunk {
-            Ok(entries) => entries.left_stream(),
-            Err(error) => stream::iter([Err(error)]).right_stream(),
-        })
-        .boxed()
+            chunk.next().inspect(|entry| next = entry.log_id.index + 1).map(Ok)
+        }))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -329,9 +327,8 @@ impl RaftLogStorage<Config> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries: Vec<Entry> = entries.into_iter().collect();
-        self.early.appending(&entries);
-        let records: Vec<LogRecord> = entries.into_iter().map(record_of).collect();
+        let entries = entries.into_iter().inspect(|entry| self.early.appending(std::slice::from_ref(entry)));
+        let records: Vec<LogRecord> = entries.map(record_of).collect();
         records.iter().for_each(|record| expect_growth(&self.replica, record));
         let last = records.last().map(|record| record.mark.index);
         if let Some(first) = records.first() {

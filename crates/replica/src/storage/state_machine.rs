@@ -167,6 +167,8 @@ pub struct StateMachine {
     early: Arc<EarlyAcks>,
     digests: Digests,
     hashing: Option<Job>,
+    /// The view's newest version, left by the last `apply`. Cloning it copies the members and every snapshot's note.
+    newest: Option<Version>,
 }
 
 impl StateMachine {
@@ -215,7 +217,7 @@ impl StateMachine {
         grow(&replica, version.volume.blocks).await?;
         exempt_snapshots(&replica, &version.volume);
         let (applied, early) = (applied.as_ref().map(log_id_of), Arc::default());
-        Ok(Self { replica, view, applied, early, digests: Digests::default(), hashing: None })
+        Ok(Self { replica, view, applied, early, digests: Digests::default(), hashing: None, newest: None })
     }
 
     /// Reports its progress to the log store's [`EarlyAcks`].
@@ -303,7 +305,7 @@ impl RaftStateMachine<Config> for StateMachine {
         S: Stream<Item = Result<EntryResponder<Config>, io::Error>> + Unpin + OptionalSend,
     {
         let mut batch = Batch {
-            version: self.view.newest(),
+            version: self.newest.take().unwrap_or_else(|| self.view.newest()),
             changed: false,
             is_rollback: false,
             last: None,
@@ -359,7 +361,13 @@ impl RaftStateMachine<Config> for StateMachine {
                 self.hashing = self.digests.start(&self.replica, index).await.map_err(to_io)?;
             }
         }
-        self.apply_batch(&mut batch).await
+        self.apply_batch(&mut batch).await?;
+        debug_assert!(
+            self.view.versions().back().is_some_and(|newest| newest.volume == batch.version.volume),
+            "every change of the state reaches the view"
+        );
+        self.newest = Some(batch.version);
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
@@ -382,6 +390,7 @@ impl RaftStateMachine<Config> for StateMachine {
         self.replica.grow(version.volume.blocks);
         exempt_snapshots(&self.replica, &version.volume);
         self.view.versions().clear();
+        self.newest = None;
         self.view.push(version, index);
         self.applied = meta.last_log_id;
         self.early.applied(index, self.view.epoch());

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use ballast_api::control::Slowness;
 use ballast_api::{PoolId, ReplicaId};
 use ballast_rpc::Endpoint;
+use ballast_shard::{Shard, Shards};
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::type_config::alias::WatchReceiverOf;
@@ -30,6 +31,7 @@ pub struct Directory {
     throttle: Arc<Throttle>,
     prober: Arc<Prober>,
     scans: Arc<Semaphore>,
+    shards: Arc<Shards>,
     /// Set in the copy that one group uses.
     group: Arc<OnceLock<Metrics>>,
 }
@@ -43,6 +45,7 @@ impl Directory {
             throttle: Arc::default(),
             prober: Arc::default(),
             scans: Arc::new(Semaphore::new(SCAN_READS)),
+            shards: Arc::default(),
             group: Arc::default(),
         }
     }
@@ -62,6 +65,11 @@ impl Directory {
         let Some(membership) = membership.filter(|stored| stored.log_id().is_some()) else { return self.links() };
         let others = membership.nodes().filter(|(id, node)| node.pool != self.own && !ReplicaId(**id).is_witness());
         others.filter_map(|(_, node)| self.link(node.pool).ok()).collect()
+    }
+
+    /// The shard for a new member or connection.
+    pub(crate) fn assign_shard(&self) -> Shard {
+        self.shards.assign()
     }
 
     pub(crate) fn prober(&self) -> &Prober {
@@ -120,7 +128,9 @@ impl Directory {
             let kept = links.remove(&pool).filter(|link| *link.endpoint() == endpoint);
             new.insert(
                 pool,
-                kept.unwrap_or_else(|| Link::to_peer(self.own, endpoint, Some((pool, self.prober.clone())))),
+                kept.unwrap_or_else(|| {
+                    Link::to_peer(self.own, endpoint, Some((pool, self.prober.clone())), self.assign_shard())
+                }),
             );
         }
         self.prober.set_peers(new.keys().copied().collect());

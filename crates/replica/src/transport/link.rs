@@ -17,9 +17,10 @@ use ballast_api::replica::peer_response;
 use ballast_api::replica::replica_client::ReplicaClient;
 use ballast_api::replica::{PeerRequest, PeerResponse};
 use ballast_api::{PoolId, ReplicaId, VolumeId, protocol};
-use futures_util::stream::{BoxStream, Stream, StreamExt};
+use ballast_shard::Shard;
+use futures_util::future::{AbortHandle, FutureExt, abortable};
+use futures_util::stream::{BoxStream, StreamExt};
 use tokio::sync::{Mutex as AsyncMutex, mpsc, oneshot};
-use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
@@ -27,9 +28,10 @@ use tonic::transport::Channel;
 use ballast_rpc::framed::{self, Service};
 use ballast_rpc::{Endpoint, EndpointError};
 
+use super::outgoing::Outgoing;
 use super::probe::{self, PeerHealth, Probe, Prober};
 
-/// Messages queued for a peer before senders wait. Memory is bounded by this times the size of an
+/// Messages queued for a gRPC peer before senders wait. Memory is bounded by this times the size of an
 /// append.
 const QUEUE: usize = 32;
 
@@ -85,7 +87,7 @@ enum Route {
 
 /// One stream to the peer. Dropping the last reference closes it on the peer too.
 struct Connection {
-    out: mpsc::Sender<PeerRequest>,
+    out: Outgoing<PeerRequest>,
     responses: Arc<Responses>,
     reader: AbortHandle,
 }
@@ -162,6 +164,8 @@ impl Responses {
     }
 }
 
+type Incoming = BoxStream<'static, Result<PeerResponse, tonic::Status>>;
+
 type Slot = AsyncMutex<Option<Arc<Connection>>>;
 
 /// The connection in a slot, if it is up.
@@ -174,6 +178,8 @@ pub struct Link {
     /// This pool's id, which is sent to the peer.
     own: PoolId,
     endpoint: Endpoint,
+    /// Runs the readers.
+    shard: Shard,
     next_stream: AtomicU64,
     /// The last attempt to connect failed.
     down: AtomicBool,
@@ -192,13 +198,19 @@ pub struct Link {
 impl Link {
     /// A link from pool `own` to `endpoint`, not yet connected.
     pub fn new(own: PoolId, endpoint: Endpoint) -> Arc<Self> {
-        Self::to_peer(own, endpoint, None)
+        Self::to_peer(own, endpoint, None, Shard::default())
     }
 
-    pub(super) fn to_peer(own: PoolId, endpoint: Endpoint, probes: Option<(PoolId, Arc<Prober>)>) -> Arc<Self> {
+    pub(super) fn to_peer(
+        own: PoolId,
+        endpoint: Endpoint,
+        probes: Option<(PoolId, Arc<Prober>)>,
+        shard: Shard,
+    ) -> Arc<Self> {
         Arc::new(Self {
             own,
             endpoint,
+            shard,
             next_stream: AtomicU64::new(1),
             down: AtomicBool::new(false),
             full: Arc::default(),
@@ -353,26 +365,26 @@ impl Link {
         result.map_err(|source| LinkError::Connect { endpoint: self.endpoint.to_string(), source })
     }
 
-    /// Returns the responses and the peer's protocol version.
-    async fn open(
-        &self,
-        requests: impl Stream<Item = PeerRequest> + Send + Unpin + 'static,
-    ) -> Result<(BoxStream<'static, Result<PeerResponse, tonic::Status>>, u32), LinkError> {
+    /// Returns both halves of a new stream, and the peer's protocol version.
+    async fn open(&self, queue: usize) -> Result<(Outgoing<PeerRequest>, Incoming, u32), LinkError> {
         let framed = framed::Connection::open(&self.endpoint, Service::Peer(self.own), CONNECT_TIMEOUT).await;
         if let Some(result) = framed.transpose() {
             let connection = self.note_attempt(result)?;
             let version = connection.protocol();
-            return Ok((connection.start(requests).boxed(), version));
+            let (sender, responses) = connection.split();
+            return Ok((Outgoing::Framed(sender), responses.boxed(), version));
         }
         let mut client = ReplicaClient::new(self.connect().await?)
             .max_decoding_message_size(ballast_rpc::MAX_MESSAGE)
             .max_encoding_message_size(ballast_rpc::MAX_MESSAGE);
         let refused = |source| LinkError::Refused { endpoint: self.endpoint.to_string(), source: Box::new(source) };
-        let mut call = tonic::Request::new(requests);
+        let (sender, requests) = mpsc::channel(queue);
+        let mut call =
+            tonic::Request::new(tokio_stream::StreamExt::map_while(ReceiverStream::new(requests), Result::ok));
         call.metadata_mut().insert_bin(SENDER, tonic::metadata::MetadataValue::from_bytes(self.own.as_bytes()));
         let response = client.peer(call).await.map_err(refused)?;
         let version = response.metadata().get(PROTOCOL).and_then(|value| value.to_str().ok()?.parse().ok());
-        Ok((response.into_inner().boxed(), version.unwrap_or(0)))
+        Ok((Outgoing::Grpc(sender), response.into_inner().boxed(), version.unwrap_or(0)))
     }
 
     async fn connection(&self, slot: &Slot, queue: usize) -> Result<Arc<Connection>, LinkError> {
@@ -380,13 +392,12 @@ impl Link {
         if let Some(connection) = slot.as_ref().filter(|connection| connection.routes().is_some()) {
             return Ok(connection.clone());
         }
-        let (out, requests) = mpsc::channel(queue);
-        let (mut responses, version) = self.open(ReceiverStream::new(requests)).await?;
+        let (out, mut responses, version) = self.open(queue).await?;
         *self.protocol.lock().unwrap_or_else(PoisonError::into_inner) = Some(version);
         let routes = Mutex::new(Some(HashMap::new()));
         let shared = Arc::new(Responses { routes, full: self.full.clone(), stalled_for: AtomicU32::new(0) });
         let (reader, endpoint) = (shared.clone(), self.endpoint.to_string());
-        let task = tokio::spawn(async move {
+        let (task, abort) = abortable(async move {
             let why = loop {
                 match responses.next().await.transpose() {
                     Ok(Some(response)) => reader.deliver(response),
@@ -399,7 +410,8 @@ impl Link {
             *reader.routes() = None;
             reader.full.store(false, Ordering::Relaxed);
         });
-        let connection = Arc::new(Connection { out, responses: shared, reader: task.abort_handle() });
+        self.shard.spawn(task.map(drop));
+        let connection = Arc::new(Connection { out, responses: shared, reader: abort });
         self.exchange(&connection).await?;
         *slot = Some(connection.clone());
         Ok(connection)
@@ -460,13 +472,8 @@ impl Drop for StreamSender {
             seq: self.seq,
             op: Some(Op::CloseStream(self.stream)),
         };
-        if let Err(mpsc::error::TrySendError::Full(close)) = self.connection.out.try_send(close) {
-            // Without this message, the peer keeps the sequence's task until the connection ends.
-            let out = self.connection.out.clone();
-            if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-                runtime.spawn(async move { out.send(close).await });
-            }
-        }
+        // Without this message, the peer keeps the sequence's task until the connection ends.
+        self.connection.out.send_detached(close);
     }
 }
 

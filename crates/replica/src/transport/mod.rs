@@ -4,6 +4,7 @@
 
 pub mod directory;
 pub mod link;
+pub(crate) mod outgoing;
 pub(crate) mod probe;
 pub(crate) mod repair;
 pub mod response;

@@ -64,7 +64,7 @@ where
         match read().await {
             Err(PoolError::Corrupt { lba, expected, .. }) if last != Some((lba, expected)) => {
                 // A version that stays damaged may be an obsolete one, which this read does not need.
-                repair(store, directory, Lba(lba), expected).await?;
+                Box::pin(repair(store, directory, Lba(lba), expected)).await?;
                 last = Some((lba, expected));
             }
             result => return result,
@@ -87,7 +87,7 @@ pub(crate) async fn read_blocks(
             // A device error does not identify the unreadable block.
             for lba in (lba.0..lba.0 + count.0).map(Lba) {
                 if store.read(lba, BlockCount(1)).await.is_err() {
-                    repair(store, directory, lba, store.checksum(lba).await?).await?;
+                    Box::pin(repair(store, directory, lba, store.checksum(lba).await?)).await?;
                 }
             }
             read().await

@@ -27,6 +27,8 @@ const ALIGN: usize = ballast_api::BLOCK_SIZE;
 const READ_BYTES: usize = 64 << 10;
 /// The read size after a large frame. Another is likely, and any payload read with its header is copied.
 const HEADER_READ_BYTES: usize = 1 << 10;
+/// Headers are stored together in allocations of this size.
+const HEADER_BYTES: usize = 1 << 10;
 
 /// Why a stream cannot be read further.
 #[derive(Debug, thiserror::Error)]
@@ -83,9 +85,7 @@ impl Encoder {
     fn prefix(&mut self, kind: u8, header: usize, payloads: &[Bytes]) {
         let total = payloads.iter().map(Bytes::len).sum();
         let head = PREFIX + 4 * payloads.len() + header;
-        if self.headers.capacity() - self.headers.len() < head {
-            self.headers.reserve(head.max(1024));
-        }
+        reserve_header(&mut self.headers, head);
         self.headers.put_u8(kind);
         for number in [payloads.len(), header, total].into_iter().chain(payloads.iter().map(Bytes::len)) {
             // The receiver refuses the largest number.
@@ -124,6 +124,12 @@ impl Encoder {
     }
 }
 
+fn reserve_header(headers: &mut BytesMut, bytes: usize) {
+    if headers.capacity() - headers.len() < bytes {
+        headers.reserve(bytes.max(HEADER_BYTES));
+    }
+}
+
 /// A frame whose payloads are still arriving.
 struct Partial {
     /// The lengths and the header.
@@ -136,6 +142,8 @@ struct Partial {
 #[derive(Default)]
 pub(super) struct Decoder {
     buffer: BytesMut,
+    /// Headers are copied here, because a message's fields keep their memory alive.
+    headers: BytesMut,
     partial: Option<Partial>,
     after_large: bool,
 }
@@ -176,12 +184,12 @@ impl Decoder {
             if self.buffer.len() < PREFIX + head + if is_large { 0 } else { total } {
                 return Ok(None);
             }
-            let head = Bytes::copy_from_slice(&self.buffer[PREFIX..PREFIX + head]);
-            self.buffer.advance(PREFIX + head.len());
+            reserve_header(&mut self.headers, head);
+            self.headers.put_slice(&self.buffer[PREFIX..PREFIX + head]);
+            self.buffer.advance(PREFIX + head);
+            let head = self.headers.split().freeze();
             let mut payload = if is_large { aligned(total) } else { BytesMut::with_capacity(total) };
-            let buffered = total.min(self.buffer.len());
-            payload.put_slice(&self.buffer[..buffered]);
-            self.buffer.advance(buffered);
+            payload.put((&mut self.buffer).take(total));
             self.after_large = is_large;
             match kind {
                 MESSAGE => self.partial = Some(Partial { head, count, payload, total }),

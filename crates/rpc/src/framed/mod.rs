@@ -14,9 +14,11 @@
 //! ```
 
 mod codec;
+mod incoming;
+mod liveness;
 mod message;
-mod pump;
 mod route;
+mod sender;
 #[cfg(test)]
 mod tests;
 
@@ -24,23 +26,22 @@ use std::io;
 use std::time::Duration;
 
 use ballast_api::PoolId;
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::Status;
 
 use crate::endpoint::Socket;
 use crate::tls::Caller;
 use crate::{Endpoint, EndpointError};
+pub use incoming::Incoming;
+use liveness::SILENCE_TIMEOUT;
 pub use message::Message;
-pub use pump::Incoming;
 pub use route::Handler;
 pub(crate) use route::route;
+pub use sender::{Closed, Sender};
 
 /// As long as the HTTP/2 preface, so that a gRPC server rejects it without waiting for more.
 const MAGIC: &[u8; 24] = b"ballast framed stream 1\n";
-
-/// A connection is given up after this much silence. Each side sends pings while it is idle.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// What a client wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,12 +105,17 @@ impl Connection {
         self.protocol
     }
 
+    /// Returns the sender of requests, and the responses.
+    pub fn split<Request: Message, Response: Message>(self) -> (Sender<Request>, Incoming<Response>) {
+        incoming::split(self.socket, &[])
+    }
+
     /// Sends `requests` from a new task, and returns the responses.
     pub fn start<Request: Message, Response: Message>(
         self,
         requests: impl Stream<Item = Request> + Send + Unpin + 'static,
     ) -> Incoming<Response> {
-        pump::start(self.socket, Vec::new(), futures_util::StreamExt::map(requests, Ok))
+        forward(requests.map(Ok), self.split())
     }
 }
 
@@ -139,14 +145,36 @@ impl Call {
         &self.caller
     }
 
+    /// Accepts the client. Returns the sender of responses, and the requests.
+    pub fn split<Request: Message, Response: Message>(self) -> (Sender<Response>, Incoming<Request>) {
+        incoming::split(self.socket, &[MAGIC.as_slice(), &ballast_api::protocol::CURRENT.to_le_bytes()].concat())
+    }
+
     /// Sends `responses` from a new task, and returns the requests. An error ends the stream, and the
     /// client receives its message.
     pub fn accept<Request: Message, Response: Message>(
         self,
         responses: impl Stream<Item = Result<Response, Status>> + Send + Unpin + 'static,
     ) -> Incoming<Request> {
-        pump::start(self.socket, [MAGIC.as_slice(), &ballast_api::protocol::CURRENT.to_le_bytes()].concat(), responses)
+        forward(responses, self.split())
     }
+}
+
+fn forward<In, Out: Message>(
+    outgoing: impl Stream<Item = Result<Out, Status>> + Send + 'static,
+    (sender, incoming): (Sender<Out>, Incoming<In>),
+) -> Incoming<In> {
+    tokio::spawn(async move {
+        let mut outgoing = std::pin::pin!(outgoing.take_until(sender.closed()));
+        while let Some(next) = outgoing.next().await {
+            tokio::task::coop::consume_budget().await;
+            match next {
+                Ok(message) => _ = sender.send(message).await,
+                Err(status) => return sender.fail(status.message()),
+            }
+        }
+    });
+    incoming
 }
 
 /// The first byte is checked alone, because an HTTP/2 server may send fewer bytes than the rest.

@@ -158,7 +158,7 @@ async fn an_older_server_and_a_refusal_both_lead_to_grpc() {
 }
 
 fn idle(socket: tokio::io::DuplexStream) -> Incoming<PeerResponse> {
-    pump::start(Box::new(socket), Vec::new(), futures_util::stream::pending::<Result<PeerResponse, Status>>())
+    forward(futures_util::stream::pending::<Result<PeerResponse, Status>>(), incoming::split(Box::new(socket), &[]))
 }
 
 #[tokio::test(start_paused = true)]
@@ -174,4 +174,46 @@ async fn pings_keep_an_idle_stream_open_and_silence_ends_it() {
     let began = tokio::time::Instant::now();
     assert!(idle(near).next().await.unwrap().unwrap_err().message().contains("nothing was received"));
     assert_eq!(began.elapsed(), Duration::from_secs(10));
+}
+
+fn split(socket: tokio::io::DuplexStream) -> (Sender<PeerRequest>, Incoming<PeerRequest>) {
+    incoming::split(Box::new(socket), &[])
+}
+
+#[tokio::test(start_paused = true)]
+async fn senders_take_turns_on_a_slow_link_and_the_end_follows_their_messages() {
+    let (near, far) = tokio::io::duplex(1000);
+    let ((sender, mut responses), (_pings, mut requests)) = (split(near), split(far));
+    // Unread pings would fill the link in the other direction.
+    tokio::spawn(async move { responses.next().await });
+    let sender = Arc::new(sender);
+    for first in [0, 1000] {
+        let sender = sender.clone();
+        tokio::spawn(async move {
+            for seq in first..first + 100 {
+                sender.send(append(seq, &[32 << 10])).await.unwrap();
+            }
+        });
+    }
+    drop(sender);
+    let mut received = Vec::new();
+    while let Some(request) = requests.next().await {
+        received.push(request.unwrap().seq);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    assert!(received[..100].iter().filter(|seq| **seq >= 1000).count() > 30, "{received:?}");
+    received.sort_by_key(|seq| seq / 1000);
+    assert_eq!(received, Vec::from_iter((0..100).chain(1000..1100)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_peer_that_pings_but_does_not_read_holds_a_bounded_queue_for_a_bounded_time() {
+    let (near, far) = tokio::io::duplex(1000);
+    let ((sender, mut responses), _hung) = (split(near), split(far));
+    let (began, mut queued) = (tokio::time::Instant::now(), 0);
+    while queued < 100 && sender.send(append(queued, &[64 << 10])).await.is_ok() {
+        queued += 1;
+    }
+    assert_eq!((queued, began.elapsed()), (32, Duration::from_secs(10)));
+    assert!(responses.next().await.unwrap().unwrap_err().message().contains("nothing could be sent"));
 }

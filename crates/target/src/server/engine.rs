@@ -17,6 +17,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use ballast_client::{BlockDevice, traced};
+use ballast_shard::{FutureSet, batch};
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::FuturesUnordered;
@@ -164,7 +165,7 @@ pub(super) async fn run<D: BlockDevice>(mut engine: Engine<D>) -> EndReason {
     let target =
         engine.registration.as_ref().map(|registration| (registration.target.clone(), registration.port.clone()));
     let unit = target.as_ref().map(|(target, _)| target.unit.clone());
-    let mut running = FuturesUnordered::new();
+    let mut running = FutureSet::default();
     let preempting = Arc::new(AtomicUsize::new(0));
     let reason = std::future::poll_fn(|cx| {
         let launch =
@@ -192,7 +193,7 @@ impl<D: BlockDevice> Engine<D> {
     fn poll<F: Future<Output = (u32, Completion, Trace)>>(
         &mut self,
         cx: &mut Context<'_>,
-        running: &mut FuturesUnordered<F>,
+        running: &mut FutureSet<F>,
         launch: impl Fn(Instant, Work) -> Option<F>,
         unit: Option<&LogicalUnit<D>>,
     ) -> Poll<EndReason> {
@@ -202,12 +203,15 @@ impl<D: BlockDevice> Engine<D> {
             return Poll::Ready(reason);
         }
         loop {
-            while let Poll::Ready(Some((itt, completion, trace))) = running.poll_next_unpin(cx) {
-                if self.session.on_completion(itt, completion) {
-                    self.queue_output();
-                    self.queued_responses.push_back((self.writer.end(), trace));
+            // New commands start here, and their requests to the leader share a write.
+            batch(|| {
+                while let Poll::Ready(Some((itt, completion, trace))) = running.poll_next_unpin(cx) {
+                    if self.session.on_completion(itt, completion) {
+                        self.queue_output();
+                        self.queued_responses.push_back((self.writer.end(), trace));
+                    }
                 }
-            }
+            });
             if self.session.is_fenced() && self.closing.is_none() {
                 self.session.announce(AsyncEvent::DropSession(RECONNECT_AFTER));
                 self.close_after_flush(EndReason::ClosedByTarget("another target has taken over the volume"));
@@ -221,7 +225,9 @@ impl<D: BlockDevice> Engine<D> {
                 self.gate.leave_queue();
             }
             while may_start && let Some(work) = self.gate.next_work(cx, &mut self.session, self.writer.backlog()) {
-                running.extend(launch(*started.get_or_insert_with(Instant::now), work));
+                if let Some(command) = launch(*started.get_or_insert_with(Instant::now), work) {
+                    running.push(command);
+                }
             }
             self.handle_events(); // first, so that the poll registers a waker for new resets
             while let Poll::Ready(Some(ticket)) = self.resets.poll_next_unpin(cx) {

@@ -7,8 +7,10 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use super::VectoredWrite;
+use smallvec::SmallVec;
+
 use super::aio::{Event, IOCB_CMD_PREAD, Iocb};
+use super::{Transfers, VectoredWrite};
 
 const IOCB_CMD_PWRITEV: u16 = 8;
 const DEPTH: usize = 64;
@@ -32,7 +34,7 @@ impl Context {
     /// The memory that the operations name must be valid for them until this returns.
     unsafe fn run(&self, iocbs: &mut [Iocb], results: &mut [io::Result<usize>]) {
         iocbs.iter_mut().enumerate().for_each(|(at, iocb)| iocb.data = at as u64);
-        let pointers: Vec<*mut Iocb> = iocbs.iter_mut().map(std::ptr::from_mut).collect();
+        let pointers: SmallVec<[*mut Iocb; 8]> = iocbs.iter_mut().map(std::ptr::from_mut).collect();
         // SAFETY: the control blocks are valid during the call, and the loop below waits for what it starts.
         let submitted = unsafe { libc::syscall(libc::SYS_io_submit, self.0, pointers.len(), pointers.as_ptr()) };
         let (mut left, mut events) = (usize::try_from(submitted).unwrap_or(0), [Event::default(); DEPTH]);
@@ -75,7 +77,7 @@ pub(crate) struct AioBatches {
 
 impl AioBatches {
     /// `flags` are those of pwritev2(2).
-    pub(crate) fn write(&self, fd: BorrowedFd<'_>, writes: &[VectoredWrite<'_>], flags: i32) -> Vec<io::Result<usize>> {
+    pub(crate) fn write(&self, fd: BorrowedFd<'_>, writes: &[VectoredWrite<'_>], flags: i32) -> Transfers {
         let iocb = |write: &VectoredWrite<'_>| Iocb {
             rw_flags: flags,
             opcode: IOCB_CMD_PWRITEV,
@@ -90,7 +92,7 @@ impl AioBatches {
         unsafe { self.run(writes.iter().map(iocb).collect()) }
     }
 
-    pub(crate) fn read(&self, fd: BorrowedFd<'_>, reads: &mut [(u64, &mut [u8])]) -> Vec<io::Result<usize>> {
+    pub(crate) fn read(&self, fd: BorrowedFd<'_>, reads: &mut [(u64, &mut [u8])]) -> Transfers {
         let iocb = |(offset, buffer): &mut (u64, &mut [u8])| Iocb {
             opcode: IOCB_CMD_PREAD,
             fd: fd.as_raw_fd(),
@@ -105,8 +107,8 @@ impl AioBatches {
 
     /// # Safety
     /// As for [`Context::run`].
-    unsafe fn run(&self, mut iocbs: Vec<Iocb>) -> Vec<io::Result<usize>> {
-        let mut results: Vec<io::Result<usize>> = iocbs.iter().map(|_| Ok(0)).collect();
+    unsafe fn run(&self, mut iocbs: SmallVec<[Iocb; 4]>) -> Transfers {
+        let mut results: Transfers = iocbs.iter().map(|_| Ok(0)).collect();
         let idle = || self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         let reused = idle().pop();
         let create = || if self.is_unavailable.load(Ordering::Relaxed) { None } else { Context::new() };

@@ -17,13 +17,17 @@ use std::sync::{Mutex, PoisonError};
 
 use io_uring::{IoUring, opcode, types};
 use rustix::ioctl::{self, Opcode, Setter};
+use smallvec::SmallVec;
 
 const ENTRIES: u32 = 64;
+
+/// The byte count or the error of each operation of a submission.
+pub(crate) type Transfers = SmallVec<[io::Result<usize>; 4]>;
 
 /// One vectored write.
 pub(crate) struct VectoredWrite<'a> {
     pub(crate) offset: u64,
-    pub(crate) slices: Vec<IoSlice<'a>>,
+    pub(crate) slices: SmallVec<[IoSlice<'a>; 2]>,
 }
 
 impl VectoredWrite<'_> {
@@ -46,19 +50,14 @@ impl Rings {
         probe.is_supported(opcode::Writev::CODE).then(|| Self { idle: Mutex::new(vec![ring]) })
     }
 
-    /// Submits all writes, with the flags of pwritev2(2). Returns the byte count or the error of each.
-    pub(crate) fn write(
-        &self,
-        fd: BorrowedFd<'_>,
-        writes: &[VectoredWrite<'_>],
-        flags: i32,
-    ) -> io::Result<Vec<io::Result<usize>>> {
+    /// Submits all writes, with the flags of pwritev2(2).
+    pub(crate) fn write(&self, fd: BorrowedFd<'_>, writes: &[VectoredWrite<'_>], flags: i32) -> io::Result<Transfers> {
         let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
         let mut ring = match idle {
             Some(ring) => ring,
             None => IoUring::new(ENTRIES)?,
         };
-        let mut results = Vec::with_capacity(writes.len());
+        let mut results = Transfers::with_capacity(writes.len());
         for part in writes.chunks(ENTRIES as usize) {
             submit(&mut ring, fd, part, flags, &mut results)?;
         }
@@ -108,7 +107,7 @@ fn submit(
     fd: BorrowedFd<'_>,
     writes: &[VectoredWrite<'_>],
     flags: i32,
-    results: &mut Vec<io::Result<usize>>,
+    results: &mut Transfers,
 ) -> io::Result<()> {
     let base = results.len();
     for (at, write) in writes.iter().enumerate() {
