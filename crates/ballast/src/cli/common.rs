@@ -67,8 +67,8 @@ impl PoolTuningArgs {
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct BusyPollArg {
     /// How long pools and targets poll for the next message while messages arrive at least that often;
-    /// 0 disables polling, which saves CPU but raises latency
-    #[arg(long = "busy-poll", env = "BALLAST_BUSY_POLL", value_name = "MICROSECONDS", default_value_t = 300,
+    /// 0 disables polling. Try 300 on a machine with idle cores
+    #[arg(long = "busy-poll", env = "BALLAST_BUSY_POLL", value_name = "MICROSECONDS", default_value_t = 0,
         value_parser = clap::value_parser!(u64).range(..=10_000))]
     pub(crate) microseconds: u64,
 }
