@@ -9,7 +9,7 @@ cd "$(dirname "$0")/.." || exit 1
 export PATH=${CARGO_HOME:-$HOME/.cargo}/bin:$PWD/target/tools:$PATH
 
 readonly CRATES='not (package(=ballast-tests) & kind(test))'
-readonly CORE="$CRATES | binary_id(/^ballast-tests::(volume_roundtrip|restart|snapshots|kill_test)$/) | test(/^pools_of_format_/)"
+readonly CORE="$CRATES | binary_id(/^ballast-tests::(volume_roundtrip|restart|snapshots|kill_test|io_cost)$/) | test(/^pools_of_format_/)"
 case ${1:-} in
   crates) profile=core filter=$CRATES ;;
   core) profile=core filter=$CORE ;;

@@ -170,8 +170,12 @@ impl Cluster {
 
     /// Starts `ballast up` without waiting for it.
     pub fn spawn(&mut self) -> Result<()> {
+        self.spawn_command(self.up_command()?)
+    }
+
+    /// Like [`Self::spawn`], with a modified [`Self::up_command`].
+    pub fn spawn_command(&mut self, mut command: Command) -> Result<()> {
         let log = File::options().create(true).append(true).open(self.home.path().join("up.log"))?;
-        let mut command = self.up_command()?;
         let child = command.stdout(log.try_clone()?).stderr(log).spawn().context("cannot start ballast up")?;
         self.supervisor = Some(child);
         Ok(())

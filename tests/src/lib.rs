@@ -4,6 +4,7 @@
 //! * [`lan`] - standalone pools and a target in network namespaces, with faulty links and slow disks
 //! * [`load`] - the checked load (`tools/checkload.c`) that knows what every sector must hold
 //! * [`mod@bench`] - the measuring load (`tools/iobench.c`)
+//! * [`cost`] - counts the task polls, allocations and copies of an I/O
 //! * [`initiator`] - qemu-img, iscsi-ls and the like
 //! * [`strike`] - kills what can die, in an order that a seed decides
 //! * [`disk`] and [`mounted`] - a volume as a block device and as a mounted file system, without the kernel's initiator
@@ -21,6 +22,7 @@
 pub mod bench;
 pub mod cluster;
 pub mod conformance;
+pub mod cost;
 pub mod data_digest;
 pub mod disk;
 pub mod initiator;
