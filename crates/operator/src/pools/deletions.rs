@@ -31,7 +31,7 @@ fn needs_audit(pool: &CStorPool, pending: &PendingDeletion, context: &Context) -
 }
 
 /// Whether the replica is a voter that has its CStorVolumeReplica again.
-fn is_revoked(pending: &PendingDeletion, context: &Context) -> bool {
+async fn is_revoked(pending: &PendingDeletion, context: &Context) -> bool {
     let statuses = context.observations.replicas(pending.volume).into_iter().map(|(_, status)| status);
     let Some(leader) = statuses.filter(|status| status.is_leader()).max_by_key(|status| status.term) else {
         return false;
@@ -43,9 +43,14 @@ fn is_revoked(pending: &PendingDeletion, context: &Context) -> bool {
             && object.spec.replicaid == pending.replica.to_string()
             && object.metadata.deletion_timestamp.is_none()
     };
-    leader.members.iter().any(|member| member.voter && member.replica == pending.replica)
-        && context.volumes.state().iter().any(|volume| is_live(volume))
-        && context.replicas.state().iter().any(|object| is_record(object))
+    let is_voter = leader.members.iter().any(|member| member.voter && member.replica == pending.replica);
+    if !is_voter || !context.volumes.state().iter().any(|volume| is_live(volume)) {
+        return false;
+    }
+    let Some(cached) = context.replicas.state().into_iter().find(|object| is_record(object)) else { return false };
+    // The cache may still have the object that was dropped.
+    let objects: Api<CStorVolumeReplica> = api::namespaced(&context.client, &context.options.namespace);
+    objects.get(&cached.name_any()).await.is_ok_and(|object| is_record(&object))
 }
 
 /// Whether the pool must not be deleted yet. A pool that has been down since its replicas were replaced may be.
@@ -70,7 +75,7 @@ pub(super) async fn carry_out(pool: &CStorPool, context: &Context, endpoint: &st
 async fn delete(pool: &CStorPool, context: &Context, (endpoint, id): (&str, PoolId), pending: PendingDeletion) {
     let (name, PendingDeletion { volume, replica, unused }) = (pool.name_any(), pending);
     let request = VolumeRef { volume: volume.to_bytes(), pool: id.to_bytes(), replica, unused };
-    let deleted = if is_revoked(&pending, context) {
+    let deleted = if is_revoked(&pending, context).await {
         Ok(())
     } else if needs_audit(pool, &pending, context) {
         retire(endpoint, volume, request, context).await

@@ -3,6 +3,7 @@
 use ballast_api::control::{
     AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, GrowVolumeRequest, Member, RemoveLearnerRequest,
 };
+use ballast_api::k8s::records::{Record as _, Salvage};
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels};
 use ballast_api::{BlockCount, PoolId, ReplicaId};
 use ballast_planner::layout::Purpose;
@@ -16,6 +17,7 @@ use super::capacity::wanted_blocks;
 use super::form::allocate_ids;
 use super::pool_calls::{endpoint_of, ensure_peers_known, leader, refresh_pool};
 use super::removal::delete_replica;
+use super::view::generation;
 use super::{objects, placement};
 use crate::api;
 use crate::context::Context;
@@ -86,7 +88,11 @@ async fn add_replica(
 /// A new CStorVolumeReplica for a [`dropped_voter`]. Its pool's controller then cancels the deletion.
 fn dropped_replica(volume: &CStorVolume, view: &View, context: &Context) -> Option<CStorVolumeReplica> {
     let (id, replica) = (volume_id(volume).ok()?, dropped_voter(view)?);
-    let (name, _) = context.observations.replicas(id).into_iter().find(|(_, status)| status.replica == replica)?;
+    let (name, status) = context.observations.replicas(id).into_iter().find(|(_, status)| status.replica == replica)?;
+    // For a moment after a salvage, the observations may still show the old group.
+    if Salvage::read(volume).ok()?.is_some_and(|salvage| generation(&status) < salvage.generation) {
+        return None;
+    }
     let (pool, pool_id) = (context.pool(&name)?, context.observations.fresh(&name)?.id);
     let is_pending = pending_deletions(&pool).iter().any(|pending| (pending.volume, pending.replica) == (id, replica));
     // A founding replica of a formed group is never created again.

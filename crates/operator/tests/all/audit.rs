@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ballast_api::k8s::records::{Record as _, Salvage};
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels};
 use kube::ResourceExt as _;
 use tonic::Code;
@@ -79,6 +80,19 @@ async fn a_dropped_voter_is_recorded_again_if_no_pool_is_free() {
     cluster.until("the volume is whole", |c| c.replicas("pvc-1").len() == 3 && c.phase("pvc-1") == "Healthy").await;
     assert_eq!(cluster.data_plane.voters("pvc-1"), [1, 2, 3]);
     assert_eq!(cluster.data_plane.violations(), Vec::<String>::new());
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_voter_from_before_a_salvage_is_not_recorded_again() {
+    let mut cluster = Cluster::new(3, 3);
+    drop_the_leader(&mut cluster, 3).await;
+    let salvage = serde_json::to_string(&Salvage { survivor: 2, generation: 1, done: true }).unwrap();
+    let record = |volume: &mut CStorVolume| _ = volume.annotations_mut().insert(Salvage::KEY.into(), salvage.clone());
+    cluster.sim.edit::<CStorVolume>(NAMESPACE, "pvc-1", record).unwrap();
+    let operator = cluster.start();
+    tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+    assert_eq!(cluster.replicas("pvc-1").len(), 2);
     operator.stop().await;
 }
 
