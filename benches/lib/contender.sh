@@ -134,5 +134,5 @@ iscsi_run() { # rw bs depth iobench-option...
   local urls
   mapfile -t urls <"$dir/urls"
   "$TOOLS/iobench" "${urls[@]/#/--url=}" --rw "$1" --bs "$2" --depth "$3" --span "$span" --seconds "$RUN_SECONDS" \
-    --warm "$WARM_SECONDS" --pids "$(contender pids | paste -sd,)" --seed $((RANDOM + 1)) "${@:4}"
+    --warm "$WARM_SECONDS" --pids "$(contender pids | paste -sd,)" --seed $((RANDOM + 1)) ${rate:+--rate "$rate"} "${@:4}"
 }

@@ -3,8 +3,12 @@
 
 readonly IDLE_OUT=${OUT%.tsv}-idle.tsv
 
-pattern_of() { # name -> rw bs depth
-  if [ "$1" = mysql ]; then
+pattern_of() { # name -> rw bs depth [rate]
+  local plain
+  if [[ $1 =~ ^([^@]+-q[0-9]+)@([1-9][0-9]*)$ ]]; then
+    plain=$(pattern_of "${BASH_REMATCH[1]}")
+    echo "$plain ${1#*@}"
+  elif [ "$1" = mysql ]; then
     echo mysql - -
   elif [[ $1 =~ ^m([1-9][0-9]*)k-q([1-9][0-9]*)$ ]]; then
     echo "randrw ${BASH_REMATCH[1]}k ${BASH_REMATCH[2]}"
@@ -55,8 +59,9 @@ counters() {
 
 # Prints one row.
 measure() { # part pattern round
-  local rw bs depth pids before after result warm=$WARM_SECONDS
-  read -r rw bs depth < <(pattern_of "$2")
+  local rw bs depth rate pids before after result warm=$WARM_SECONDS
+  read -r rw bs depth rate < <(pattern_of "$2")
+  [[ -z $rate || ($kind == @(ballast|tgt) && $name != *vol*) ]] || skip "a fixed rate needs a single iSCSI session"
   [[ $name != *+@(fresh|tight|aged|rested)* ]] || warm=0
   contender before_run "$rw" >&2
   evict "$dir"

@@ -8,6 +8,7 @@
  *
  * --url may be repeated. --depth is then the total, divided among the units, with at least one command each.
  * --rw randrw: random I/O with 70% reads. "total_ops" counts the commands of the warm-up too; "ops" does not.
+ * --rate N: starts N commands per second, evenly spaced and up to --depth at once. Latency counts from the time due.
  * --sync each: a SYNCHRONIZE CACHE(10) after every write, in the same slot; the latency is that of the pair.
  * --sync fua: every write carries FUA. The target's CPU time and disk bytes are those of --pids (/proc/PID/stat, io).
  * Written data is random, so that nothing can shrink it. Exit status 0: no command failed and no connection was lost.
@@ -22,6 +23,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/resource.h>
+#include <sys/timerfd.h>
 #include <unistd.h>
 
 #define MAX_DEPTH 256u
@@ -54,7 +56,7 @@ static struct {
 	uint64_t bs, span, seed, ops;
 	unsigned depth, pids, units;
 	int pid[MAX_PIDS];
-	double seconds, warm;
+	double seconds, warm, rate;
 	bool random, write, mixed, sync_each, fua, prefill;
 } options = { .bs = 4096, .span = 1ull << 30, .seed = 1, .depth = 1, .seconds = 5, .warm = 0.5 };
 
@@ -63,6 +65,7 @@ static struct slot slots[MAX_DEPTH];
 static uint64_t buckets[BUCKETS], completed, measured, latency_sum, latency_max, issued, random_state, errors;
 static unsigned in_flight;
 static bool measuring;
+static int timer = -1; /* with --rate: readable when the next command is due */
 
 static unsigned bucket(uint64_t value)
 {
@@ -133,7 +136,7 @@ static struct cost cost_now(void)
 	return cost;
 }
 
-static void begin(struct slot *slot)
+static void begin(struct slot *slot, uint64_t due)
 {
 	uint64_t blocks = options.span / options.bs;
 	uint64_t block = options.random ? random_next(&random_state) % blocks : slot->unit->position++ % blocks;
@@ -151,7 +154,7 @@ static void begin(struct slot *slot)
 			words[i] = random_next(&random_state);
 	}
 	slot->busy = true;
-	slot->begun = now_ns();
+	slot->begun = options.rate ? due : now_ns();
 	in_flight++;
 	issued++;
 	initiator_submit(&slot->unit->session, &slot->io);
@@ -192,7 +195,7 @@ static void serve_sessions(void)
 	int ready;
 
 	if (options.units == 1) {
-		initiator_poll(&units[0].session, -1, 100);
+		initiator_poll(&units[0].session, in_flight < options.depth ? timer : -1, 100);
 		return;
 	}
 	for (unsigned i = 0; i < options.units; i++) {
@@ -205,21 +208,34 @@ static void serve_sessions(void)
 			initiator_poll(&units[i].session, -1, 0);
 }
 
-/* Keeps the depth until the time is over or the number of commands is reached, then lets everything end. */
+/* 0 stops the timer. */
+static void set_timer(uint64_t at)
+{
+	struct itimerspec when = { .it_value = { (time_t)(at / 1000000000), (long)(at % 1000000000) } };
+
+	timerfd_settime(timer, TFD_TIMER_ABSTIME, &when, NULL);
+}
+
+/* Keeps the depth or the rate until the time is over or the number of commands is reached, then lets everything end. */
 static void run(double seconds, uint64_t ops)
 {
-	uint64_t until = now_ns() + (uint64_t)(seconds * 1e9);
+	uint64_t due = now_ns(), until = due + (uint64_t)(seconds * 1e9);
+	uint64_t interval = options.rate ? (uint64_t)(1e9 / options.rate) : 0;
 
 	issued = 0;
 	for (;;) {
-		bool more = !errors && (ops ? issued < ops : now_ns() < until);
-		for (unsigned i = 0; more && i < options.depth; i++)
+		uint64_t now = now_ns();
+		bool more = !errors && (ops ? issued < ops : now < until);
+		for (unsigned i = 0; more && due <= now && i < options.depth; i++)
 			if (!slots[i].busy) {
-				begin(&slots[i]);
+				begin(&slots[i], due);
+				due += interval;
 				more = !ops || issued < ops;
 			}
-		if (!in_flight)
+		if (!in_flight && !more)
 			return;
+		if (options.rate)
+			set_timer(more ? due : 0);
 		serve_sessions();
 	}
 }
@@ -235,7 +251,7 @@ static void parse_options(int argc, char **argv)
 	static const struct option longs[] = {
 		{ "url", 1, 0, 'u' },  { "rw", 1, 0, 'r' },   { "bs", 1, 0, 'b' },      { "depth", 1, 0, 'd' }, { "seconds", 1, 0, 't' },
 		{ "span", 1, 0, 'n' }, { "warm", 1, 0, 'w' }, { "sync", 1, 0, 'y' },    { "pids", 1, 0, 'p' },  { "seed", 1, 0, 's' },
-		{ "ops", 1, 0, 'o' },  { "prefill", 0, 0, 'f' }, { 0, 0, 0, 0 },
+		{ "ops", 1, 0, 'o' },  { "prefill", 0, 0, 'f' }, { "rate", 1, 0, 'a' }, { 0, 0, 0, 0 },
 	};
 	bool good = true, have_rw = false;
 	int c;
@@ -257,6 +273,10 @@ static void parse_options(int argc, char **argv)
 		case 'd': options.depth = (unsigned)atoi(optarg); break;
 		case 't': options.seconds = atof(optarg); break;
 		case 'n': options.span = parse_size(optarg); break;
+		case 'a':
+			options.rate = atof(optarg);
+			good &= options.rate >= 1 && options.rate <= 1e9;
+			break;
 		case 'w': options.warm = atof(optarg); break;
 		case 'y':
 			options.sync_each = !strcmp(optarg, "each");
@@ -279,8 +299,8 @@ static void parse_options(int argc, char **argv)
 		fprintf(stderr, "usage: see the head of iobench.c\n");
 		exit(2);
 	}
-	if (options.prefill && options.units > 1) {
-		fprintf(stderr, "--prefill takes one --url\n");
+	if ((options.prefill || options.rate) && options.units > 1) {
+		fprintf(stderr, "--prefill and --rate take one --url\n");
 		exit(2);
 	}
 	if (options.depth < options.units)
@@ -308,6 +328,10 @@ int main(int argc, char **argv)
 
 	signal(SIGPIPE, SIG_IGN);
 	parse_options(argc, argv);
+	if (options.rate && (timer = timerfd_create(CLOCK_MONOTONIC, 0)) < 0) {
+		perror("timerfd_create");
+		return 1;
+	}
 	for (unsigned i = 0; i < options.units; i++)
 		log_in(&units[i].session);
 	/* Mixed: random_next() counts in equal steps, and other seeds are not to be other places of one sequence. */
