@@ -26,6 +26,9 @@ def read_rows(path: Path) -> list[Row]:
 
 
 def describe(pattern: str) -> str:
+    plain, _, rate = pattern.partition("@")
+    if rate:
+        return f"{describe(plain)}, {rate} per second"
     match = re.fullmatch(r"([rwm])(\d+)k-q(\d+)", pattern)
     if not match:
         return "sysbench transactions" if pattern == "mysql" else pattern
