@@ -3,8 +3,9 @@
 //! It speaks to a real `kube::Client` and keeps objects of any kind as JSON. What controllers lean on is as in the real
 //! server: optimistic locking, generations, the status subresource, finalizers, owners, server-side apply with owners of
 //! fields, selectors, paged lists, watches that resume, bookmark and expire. What is not there: schemas and their checks,
-//! admission, authorization, JSON and strategic patches, dry runs, `metadata.managedFields`, the kubelet and the built-in
-//! controllers but the garbage collector and the one that empties namespaces.
+//! admission, authorization, JSON and strategic patches, dry runs, the kubelet and the built-in
+//! controllers but the garbage collector and the one that empties namespaces. `metadata.managedFields` is stored as a
+//! client writes it, and has no effect.
 //!
 //! Everything that happens in production and rarely in tests can be had on demand: refused requests, answers that get lost
 //! after the work was done, old caches, broken watches, and a client that dies at exactly its n-th request

@@ -312,7 +312,6 @@ fn drop_empty(meta: &mut Value) {
                 && !value.as_object().is_some_and(serde_json::Map::is_empty)
                 && !value.as_array().is_some_and(Vec::is_empty)
         });
-        map.remove("managedFields");
     }
 }
 

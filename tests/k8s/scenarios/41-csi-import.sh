@@ -61,6 +61,13 @@ was_killed_at_each_step() { # claim
     grep -q -- "$step" "$SCRATCH/$1.steps" || { echo "missed: $step"; return 1; }
   done
 }
+# As Helm 4 does. It fails if another manager has the label.
+apply_chart_label() { # claim value
+  # With this annotation, kubectl would move the whole spec to the new manager.
+  k annotate pvc "$1" kubectl.kubernetes.io/last-applied-configuration- || return
+  printf '%s\n' --- "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: $1, labels: {helm.sh/chart: $2}}}" |
+    k apply --server-side --field-manager=helm -f -
+}
 
 # One of each kind of file and attribute, beside the database.
 create_samples() {
@@ -126,6 +133,7 @@ check "it has data and zeroes" write_blocks
 check "a class that waits for a pod" apply late_class
 check "an encrypted class" apply encrypted_class
 check "its passphrase" passphrase
+check "a label from a chart" apply_chart_label local shop-1
 check "a label and an annotation" eval 'k label pvc local app=shop && k annotate pvc local team=a'
 for name in "${DATABASES[@]}"; do check "$name: a pod" apply database_pod "$name"; done
 for name in "${DATABASES[@]}"; do check "$name: the database starts" database_starts "$name"; done
@@ -185,6 +193,7 @@ for name in "${!classes[@]}"; do
 done
 check "no temporary object is left" no_helper_is_left
 expect "the claim keeps its label and annotation" "shop a" k get pvc local -o 'jsonpath={.metadata.labels.app} {.metadata.annotations.team}'
+check "the chart can change its label" apply_chart_label local shop-2
 expect "the CStorVolume names the claim" local \
   kubectl -n "$SPACE" get cstorvolume "$(volume_of local)" -o 'jsonpath={.metadata.labels.openebs\.io/persistent-volume-claim}'
 

@@ -15,6 +15,7 @@ use kube::ResourceExt as _;
 use super::objects::{is_bound, is_deleted, is_for, policy, saved};
 use super::problem::Problem;
 use super::record::{Phase, Record};
+use crate::mover::managers;
 use crate::mover::users::is_active;
 
 const PROTECTION: &str = "kubernetes.io/pvc-protection";
@@ -65,6 +66,7 @@ pub(super) fn begin(
         id: format!("{:010x}", id.finish() >> 24),
         phase: Phase::Preparing,
         claim: saved(claim),
+        managers: Some(managers::saved(claim)),
         class: class.name_any(),
         binds_late: class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer"),
         size: size.unwrap_or(whole),

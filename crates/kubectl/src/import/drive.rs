@@ -18,6 +18,7 @@ use super::record::{Phase, Record};
 use crate::error::Error;
 use crate::mover::cluster::POLL;
 use crate::mover::handover::rename_claim;
+use crate::mover::managers;
 use crate::mover::state::{self, State};
 use crate::text::units::duration;
 
@@ -203,6 +204,14 @@ impl<'a> Driver<'a> {
             Step::DeleteClaim(claim) => cluster.delete(&claims, claim).await,
             Step::DeletePod(pod) => cluster.delete(&target.pods(), pod).await,
             Step::CreateClaim => cluster.create(&claims, &objects::final_claim(record), false).await,
+            Step::RestoreManagers(claim) => {
+                let saved = record.managers.as_deref().unwrap_or_default();
+                if let Some(warning) = managers::restore(cluster, claim, saved).await? {
+                    self.show(format!("Warning: {warning}"));
+                }
+                // The step must not repeat if the API server has refused or ignored the entries.
+                target.save(old, Some(&Record { managers: None, ..record.clone() }), json!({})).await.map(drop)
+            }
             Step::Unfence(uid) => target.patch(old, json!({"spec": rebind(name, uid)})).await.map(drop),
             Step::Forget(policy) => {
                 let policy = policy.unwrap_or(objects::policy(old));
@@ -236,6 +245,7 @@ fn title(world: &World, step: &Step<'_>) -> String {
         Step::DeleteClaim(claim) => format!("Deleting PVC {}", claim.name_any()),
         Step::DeletePod(pod) => format!("Deleting pod {}", pod.name_any()),
         Step::CreateClaim => format!("Creating PVC {} on the new volume", record.name()),
+        Step::RestoreManagers(_) => String::from("Restoring the PVC's field managers"),
         Step::Unfence(_) => format!("Returning PersistentVolume {old} to the PVC"),
         Step::Save(_) | Step::Forget(_) | Step::Follow(_) | Step::Wait(..) | Step::Finished => {
             String::from("Finishing")

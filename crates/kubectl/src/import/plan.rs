@@ -17,6 +17,7 @@ use super::objects::{DELETE, PLACEHOLDER, RETAIN, is_bound, is_deleted, is_for, 
 use super::problem::Problem;
 use super::record::{Phase, Record};
 use crate::mover::handover::reused_volume;
+use crate::mover::managers;
 use crate::mover::state::{State, state};
 
 pub(super) struct World {
@@ -50,6 +51,7 @@ pub(super) enum Step<'a> {
     DeleteClaim(&'a PersistentVolumeClaim),
     DeletePod(&'a Pod),
     CreateClaim,
+    RestoreManagers(&'a PersistentVolumeClaim),
     /// Returns the old volume to the PVC with this UID, or reserves it for the name.
     Unfence(Option<String>),
     /// Removes the record, and sets the old volume's reclaim policy.
@@ -156,6 +158,7 @@ impl World {
         if let Some(original) = self.original() {
             replaceable(original)?;
             next.claim = saved(original);
+            next.managers = Some(managers::saved(original));
         } else if let Some(volume) = self.claim.as_ref().and_then(volume_of) {
             return Err(Problem::Recreated(volume.to_owned()));
         }
@@ -183,6 +186,9 @@ impl World {
         }
         if !is_bound(claim) || is_deleted(claim) {
             return Ok(Step::Wait(String::from("the new PVC to bind"), Some(claim)));
+        }
+        if record.managers.is_some() && !managers::are_restored(claim) {
+            return Ok(Step::RestoreManagers(claim));
         }
         Ok(match record.new_policy.as_deref().filter(|wanted| *wanted != policy(new)) {
             Some(wanted) => Step::SetPolicy(new, wanted),

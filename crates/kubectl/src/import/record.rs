@@ -5,6 +5,7 @@
 
 use ballast_mover::Summary;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +35,8 @@ pub(super) struct Record {
     pub(super) phase: Phase,
     /// The old PVC, without what Kubernetes adds to it.
     pub(super) claim: PersistentVolumeClaim,
+    /// The old PVC's field managers. `None` once the new PVC has got or refused them.
+    pub(super) managers: Option<Vec<ManagedFieldsEntry>>,
     pub(super) class: String,
     /// The class is WaitForFirstConsumer.
     pub(super) binds_late: bool,

@@ -6,6 +6,7 @@
 
 pub(crate) mod cluster;
 pub(crate) mod handover;
+pub(crate) mod managers;
 pub(crate) mod pod;
 pub(crate) mod state;
 pub(crate) mod users;

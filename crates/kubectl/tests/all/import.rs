@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
-use ballast_apisim::{ApiSim, Fault};
+use ballast_apisim::{ApiSim, Fault, Verb};
 use ballast_kubectl::{Import, Options};
 use clap::Parser;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
@@ -386,4 +386,26 @@ async fn a_volume_that_binds_after_the_first_pod_exists_is_neither_erased_nor_de
     shop.run("--abort").await.unwrap();
     assert_eq!(*shop.ran.borrow(), ["--help"]);
     assert_eq!(shop.summary(), "data=old:Bound kept:Retain old:Delete 0");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_new_claim_gets_the_field_managers_of_the_old_one() {
+    let shop = Shop::new();
+    let helm =
+        json!({"manager": "helm", "operation": "Apply", "fieldsV1": {"f:metadata": {"f:labels": {"f:app": {}}}}});
+    let apply = |claim: &mut PersistentVolumeClaim| claim.metadata.managed_fields = object(json!([helm]));
+    shop.sim.edit("shop", "data", apply).unwrap();
+    while shop.run_until(IMPORT, 1).await.is_none() {
+        assert!(shop.runs.get() < 30);
+    }
+    assert_eq!(shop.summary(), AFTER);
+    assert_eq!(json!(shop.sim.get::<PersistentVolumeClaim>("shop", "data"))["metadata"]["managedFields"][0], helm);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_import_finishes_without_the_right_to_patch_claims() {
+    let shop = Shop::new();
+    shop.sim.fault(Fault::every(1).on(Verb::Patch).kind("persistentvolumeclaims").status(403));
+    shop.run(IMPORT).await.unwrap();
+    assert_eq!((shop.summary().as_str(), shop.sim.faults_struck()), (AFTER, 1));
 }
