@@ -2,7 +2,10 @@
 
 use std::path::PathBuf;
 
+use ballast_overview::command::Flags;
 use clap::{Args, Subcommand, ValueEnum};
+
+use crate::values::{namespace, seconds};
 
 /// Flags that every command accepts.
 #[derive(Clone, Debug, Args)]
@@ -29,6 +32,14 @@ pub struct Options {
     /// Output format
     #[arg(long, short, global = true, value_enum, default_value = "table")]
     pub output: Format,
+}
+
+impl Options {
+    /// What a suggested command needs to reach the same cluster.
+    pub(crate) fn cluster_flags(&self) -> Flags {
+        let kubeconfig = self.kubeconfig.as_ref().map(|path| path.to_string_lossy());
+        Flags::new(kubeconfig.as_deref(), self.context.as_deref(), None)
+    }
 }
 
 /// The values of `--output`.
@@ -112,18 +123,4 @@ pub enum Subject {
         /// Name of the pool
         name: String,
     },
-}
-
-fn namespace(text: &str) -> Result<String, &'static str> {
-    let valid = ballast_overview::kubernetes::is_namespace_name(text);
-    valid.then(|| text.to_owned()).ok_or("a namespace has 1 to 63 lower-case letters, digits and inner dashes")
-}
-
-fn seconds(text: &str) -> Result<u64, &'static str> {
-    let (number, unit) = match text.strip_suffix('m') {
-        Some(minutes) => (minutes, 60),
-        None => (text.strip_suffix('s').unwrap_or(text), 1),
-    };
-    let seconds = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
-    seconds.filter(|seconds| (1..=3600).contains(seconds)).ok_or("write a time from 1s to 60m")
 }

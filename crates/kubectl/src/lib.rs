@@ -35,6 +35,10 @@ mod status;
 pub mod text;
 #[cfg(feature = "kubernetes")]
 mod top;
+#[cfg(feature = "kubernetes")]
+mod values;
+#[cfg(feature = "kubernetes")]
+mod version;
 
 #[cfg(feature = "kubernetes")]
 pub use args::{Command, Format, Options, Subject};

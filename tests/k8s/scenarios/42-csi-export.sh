@@ -86,6 +86,18 @@ create_shared() {
     node_exec uml1 sh -ec "echo shared >$FOREIGN_DIR/shared/file"
 }
 all_are_bound() { kubectl get pvc -A -o json | jq -e '[.items[].status.phase] | ., all(. == "Bound")'; }
+# As Helm 4 does. It fails if another manager has the label.
+apply_chart_label() { # claim value
+  # With this annotation, kubectl would move the whole spec to the new manager.
+  k annotate pvc "$1" kubectl.kubernetes.io/last-applied-configuration- || return
+  printf '%s\n' --- "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: $1, labels: {helm.sh/chart: $2}}}" |
+    k apply --server-side --field-manager=helm -f -
+}
+give_owner() { # claim
+  local uid
+  uid=$(k create configmap owner -o 'jsonpath={.metadata.uid}') &&
+    k patch pvc "$1" -p "metadata: {ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: owner, uid: '$uid'}]}"
+}
 
 # A stand-in for the CRD of cStor 3, with a volume that has lost its PersistentVolume.
 cstor_crd() {
@@ -113,6 +125,8 @@ check "a shared directory in another namespace" create_shared
 check "the PVs carry cStor's label" kubectl label pv -l "$FOREIGN_LABEL" openebs.io/cas-type=cstor
 check "a claim has a label" k label pvc local app=shop
 check "and an annotation" k annotate pvc local team=a
+check "a label from a chart" apply_chart_label local shop-1
+check "and an owner" give_owner local
 check "a CRD of cStor" apply cstor_crd
 eventually 30 "a cStor volume without a PV" apply cstor_volume
 check "the namespace is at the baseline level" kubectl label namespace "$NS" pod-security.kubernetes.io/enforce=baseline
@@ -123,7 +137,8 @@ writes_continue "at first"
 eventually 60 "all claims are bound" all_are_bound
 check "the preflight says that cStor must stay" says "NOT safe" plugin export --dry-run
 cat "$SCRATCH/output"
-for text in "pod iscsi uses it" "PVC $OTHER/shared: depends on cStor" "CStorVolume $NS/orphan"; do
+for text in "pod iscsi uses it" "PVC $OTHER/shared: depends on cStor" "CStorVolume $NS/orphan" \
+  "one copy of the data needs" "is new enough for Ballast"; do
   check "it names: $text" printed "$text"
 done
 check "a claim in use is refused" is_refused "pod local uses it" export_claims local
@@ -187,6 +202,8 @@ check "the restore is killed in the handover" killed_in_handover restore iscsi -
 check "the raw volume is restored into the encrypted class" plugin restore raw --class "$NS-encrypted" --node uml1
 check "one command restores the rest" says "raw AlreadyRestored" plugin "${RESTORE[@]}"
 cat "$SCRATCH/output"
+check "it names the owner that this cluster lacks" printed "the owner ConfigMap owner is left out"
+check "the chart can change its label" apply_chart_label local shop-2
 eventually 60 "no pod, Secret or temporary claim is left" no_helper_is_left
 expect "the claim has its label, annotation and size" "shop a 512Mi" \
   k get pvc local -o 'jsonpath={.metadata.labels.app} {.metadata.annotations.team} {.spec.resources.requests.storage}'

@@ -10,9 +10,9 @@ use ballast_overview::model::{Health, State};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::Value;
 
-use super::{Check, Facts, Finding, Verdict, check, items, major_minor, name, string};
+use super::{Check, Facts, Finding, Verdict, check, items, name, string};
+use crate::version::{OLDEST_KUBERNETES, major_minor, too_old};
 
-const OLDEST_KUBERNETES: (u32, u32) = (1, 25);
 const IN_TREE: &str = "openebs.io/provisioner-iscsi";
 
 pub(super) fn checks(facts: &Facts) -> Vec<Check> {
@@ -68,7 +68,7 @@ fn version(response: &str) -> Finding {
     let version = string(&response["gitVersion"]);
     match major_minor(version) {
         Some(found) if found >= OLDEST_KUBERNETES => (Verdict::Ok, version.to_owned()),
-        Some(_) => (Verdict::Failed, format!("{version} is too old; Ballast needs 1.25 or newer")),
+        Some(_) => (Verdict::Failed, too_old(version)),
         None => (Verdict::Unknown, format!("cannot read the version {version:?}")),
     }
 }

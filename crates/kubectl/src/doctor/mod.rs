@@ -135,12 +135,6 @@ fn has_condition(object: &Value, condition: &str) -> bool {
     items(&object["status"]["conditions"]).iter().any(|one| one["type"] == condition && one["status"] == "True")
 }
 
-/// The first two numbers of a version such as `v1.34.2` or `6.1.0-18-amd64`.
-fn major_minor(version: &str) -> Option<(u32, u32)> {
-    let mut numbers = version.trim_start_matches('v').split(|c: char| !c.is_ascii_digit());
-    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
-}
-
 pub(crate) fn text(checks: &[Check]) -> String {
     let mut table = Table::new(&["RESULT", "CHECK", "DETAIL"], &[]);
     for check in checks {

@@ -3,8 +3,9 @@
 use ballast_overview::kubernetes::{DRIVER, FetchError};
 use serde_json::Value;
 
-use super::{Check, Facts, Finding, Verdict, check, has_condition, items, major_minor, name, string};
+use super::{Check, Facts, Finding, Verdict, check, has_condition, items, name, string};
 use crate::text::units::age;
+use crate::version::major_minor;
 
 const OLDEST_KERNEL: (u32, u32) = (4, 18);
 /// The node plugin repeats its warning about every five minutes while iscsid is missing.

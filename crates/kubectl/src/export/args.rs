@@ -6,7 +6,8 @@ use clap::Args;
 use crate::args::Options;
 use crate::error::Error;
 use crate::mover::cluster::Cluster;
-use crate::mover::pod::{PodArgs, object_name};
+use crate::mover::pod::PodArgs;
+use crate::values::{mapping, object_name};
 
 // A doc comment here would replace the command's own in `--help`.
 #[allow(missing_docs)]
@@ -27,6 +28,12 @@ pub struct Export {
     /// Export nothing: read each PVC and its export again, and fail unless cStor can be removed
     #[arg(long, conflicts_with = "dry_run")]
     pub(super) check: bool,
+    /// Allow cStor's removal although the data would not fit on its disks without compression
+    #[arg(long)]
+    pub(super) ignore_space: bool,
+    /// Allow cStor's removal although Ballast cannot be installed on this version of Kubernetes
+    #[arg(long)]
+    pub(super) ignore_version: bool,
     #[command(flatten)]
     pub(super) pods: Pods,
 }
@@ -74,9 +81,4 @@ impl Pods {
         found
             .ok_or_else(|| Error::Export(String::from("Ballast's operator was not found; name its image with --image")))
     }
-}
-
-fn mapping(text: &str) -> Result<(String, String), &'static str> {
-    let (old, new) = text.split_once('=').ok_or("write OLD=NEW")?;
-    Ok((object_name(old)?, object_name(new)?))
 }

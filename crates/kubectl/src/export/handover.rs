@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! mark the PV, and set Retain -> delete the temporary PVC -> reserve the PV for the name -> create the PVC
-//!   -> rename the CStorVolume's claim -> set the PV's own reclaim policy, and unmark it
+//!   -> restore its field managers -> rename the CStorVolume's claim -> set the PV's own reclaim policy, and unmark it
 //! ```
 
 use std::time::Duration;
@@ -12,12 +12,14 @@ use kube::ResourceExt as _;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+use super::owners::Owners;
 use super::plan::{RESTORED_FROM, final_claim, identity, temporary_name};
 use super::record::Record;
 use super::runner::LABEL;
 use crate::error::Error;
 use crate::mover::cluster::{Cluster, POLL};
 use crate::mover::handover::{rename_claim, reused_volume};
+use crate::mover::managers;
 
 /// On a marked PersistentVolume: the reclaim policy of its class.
 const POLICY: &str = "openebs.io/restore-reclaim-policy";
@@ -72,8 +74,12 @@ pub(super) async fn mark(
     marked.ok_or_else(|| Error::Export(format!("PersistentVolume {} was deleted", volume.name_any())))
 }
 
-/// `volume` is marked.
-pub(super) async fn hand_over(cluster: &Cluster, record: &Record, volume: &PersistentVolume) -> Result<(), Error> {
+/// `volume` is marked. Returns warnings about what the PVC did not get back.
+pub(super) async fn hand_over(
+    cluster: &Cluster,
+    record: &Record,
+    volume: &PersistentVolume,
+) -> Result<Vec<String>, Error> {
     let claim = &record.claim;
     let claims = cluster.within::<PersistentVolumeClaim>(&claim.namespace);
     delete_temporary(cluster, record).await?;
@@ -83,7 +89,10 @@ pub(super) async fn hand_over(cluster: &Cluster, record: &Record, volume: &Persi
         patch(cluster, volume, json!({"spec": {"claimRef": reference, "accessModes": claim.attachable_modes()}}))
             .await?;
     }
-    cluster.create(&claims, &final_claim(record, volume)?, false).await?;
+    let Owners { existing, mut warnings } = Owners::find(cluster, claim).await;
+    let mut wanted = final_claim(record, volume)?;
+    wanted.owner_references_mut().extend(existing);
+    cluster.create(&claims, &wanted, false).await?;
     let is_bound = async || {
         let found = cluster.get(&claims, &claim.name).await?.unwrap_or_default();
         match found.spec.and_then(|spec| spec.volume_name) {
@@ -95,10 +104,14 @@ pub(super) async fn hand_over(cluster: &Cluster, record: &Record, volume: &Persi
         }
     };
     wait("the PVC has not been bound", is_bound).await?;
+    if let Some(bound) = cluster.get(&claims, &claim.name).await?.filter(|bound| !managers::are_restored(bound)) {
+        warnings.extend(managers::restore(cluster, &bound, &claim.managers).await?);
+    }
     rename_claim(cluster, &volume.name_any(), &claim.name).await?;
     let mut change = json!({"metadata": {"labels": {LABEL: null}, "annotations": {POLICY: null}}});
     if let Some(policy) = volume.annotations().get(POLICY) {
         change["spec"] = json!({"persistentVolumeReclaimPolicy": policy});
     }
-    patch(cluster, volume, change).await
+    patch(cluster, volume, change).await?;
+    Ok(warnings)
 }

@@ -5,13 +5,20 @@
 
 mod args;
 mod handover;
+mod helm;
 mod inventory;
+mod nfs;
+mod owners;
 mod plan;
 mod preflight;
+mod readiness;
 mod record;
+mod report;
 mod restore;
 mod runner;
 mod save;
+mod selection;
+mod space;
 #[cfg(test)]
 mod tests;
 mod usage;

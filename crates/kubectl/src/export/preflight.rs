@@ -1,44 +1,28 @@
 //! Decides what removing cStor would leave behind. No I/O.
 
 use ballast_api::k8s::attachments::DRIVER;
-use ballast_api::k8s::labels::{CAS_TYPE, IQN_PREFIX};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt as _;
 use kube::api::DynamicObject;
 use serde::Serialize;
 
-use super::inventory::{Inventory, Kind, Listed};
+use super::helm::SnapshotCrds;
+use super::inventory::{Inventory, Kind, Listed, depends_on_cstor, volume_of};
+use super::nfs::{Backing, backing};
 
-/// On a volume of OpenEBS's Local PV Device, whose disk is wiped when its BlockDeviceClaim is deleted.
-const DEVICE_CLAIM: &str = "local.openebs.io/blockdeviceclaim";
 /// On a CStorVolume that is a clone.
 const SOURCE_VOLUME: &str = "openebs.io/source-volume";
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Finding {
     pub(super) object: String,
-    /// Whether removing cStor would destroy data that has no export, or may do so.
+    /// Whether removing cStor may destroy data that has no export, or leave nowhere to restore an export.
     pub(super) blocks: bool,
     pub(super) detail: String,
 }
 
-fn finding(blocks: bool, object: String, detail: impl Into<String>) -> Finding {
+pub(super) fn finding(blocks: bool, object: String, detail: impl Into<String>) -> Finding {
     Finding { object, blocks, detail: detail.into() }
-}
-
-pub(super) fn depends_on_cstor(volume: &PersistentVolume) -> bool {
-    let spec = volume.spec.clone().unwrap_or_default();
-    spec.csi.is_some_and(|csi| csi.driver == DRIVER)
-        || spec.iscsi.is_some_and(|iscsi| iscsi.iqn.starts_with(IQN_PREFIX))
-        || volume.labels().get(CAS_TYPE).is_some_and(|kind| kind == "cstor")
-        || volume.annotations().contains_key(DEVICE_CLAIM)
-}
-
-/// The volume that the claim is bound to.
-pub(super) fn volume_of<'a>(inventory: &'a Inventory, claim: &PersistentVolumeClaim) -> Option<&'a PersistentVolume> {
-    let name = claim.spec.as_ref()?.volume_name.as_ref()?;
-    let volume = inventory.volumes.iter().find(|volume| volume.metadata.name.as_ref() == Some(name))?;
-    (volume.spec.as_ref()?.claim_ref.as_ref()?.uid == claim.metadata.uid).then_some(volume)
 }
 
 fn title(object: &impl kube::Resource) -> String {
@@ -49,23 +33,8 @@ fn title(object: &impl kube::Resource) -> String {
 pub(super) fn left_behind(inventory: &Inventory, selected: &[&str]) -> Vec<Finding> {
     let (mut found, mut claimed) = (Vec::new(), Vec::new());
     for claim in &inventory.claims {
-        let (object, volume) = (format!("PVC {}", title(claim)), volume_of(inventory, claim));
-        claimed.extend(volume.map(|volume| volume.name_any()));
-        if claim.metadata.uid.as_deref().is_some_and(|uid| selected.contains(&uid)) {
-            if let Some(owner) = claim.owner_references().first() {
-                found.push(finding(
-                    false,
-                    object,
-                    format!("is restored without its owner, {} {}", owner.kind, owner.name),
-                ));
-            }
-            continue;
-        }
-        found.push(match volume.map(depends_on_cstor) {
-            Some(true) => finding(true, object, "depends on cStor and is not selected; add -A, or delete it"),
-            Some(false) => finding(false, object, "is not selected, and does not depend on cStor"),
-            None => finding(false, object, "is not bound, so it has no data to export"),
-        });
+        claimed.extend(volume_of(inventory, claim).map(|volume| volume.name_any()));
+        found.extend(judge_claim(inventory, claim, selected));
     }
     for volume in inventory.volumes.iter().filter(|volume| depends_on_cstor(volume)) {
         if !claimed.contains(&volume.name_any()) {
@@ -76,7 +45,10 @@ pub(super) fn left_behind(inventory: &Inventory, selected: &[&str]) -> Vec<Findi
     for Listed { kind, resource, objects } in &inventory.others {
         match objects {
             Err(error) => found.push(finding(
-                !matches!(kind, Kind::Backup | Kind::VeleroSchedule),
+                !matches!(
+                    kind,
+                    Kind::Backup | Kind::VeleroSchedule | Kind::Replica | Kind::PoolInstance | Kind::LegacyPool
+                ),
                 resource.clone(),
                 error.to_string(),
             )),
@@ -88,8 +60,57 @@ pub(super) fn left_behind(inventory: &Inventory, selected: &[&str]) -> Vec<Findi
             Ok(objects) => found.extend(objects.iter().filter_map(|object| judge(inventory, *kind, object))),
         }
     }
-    found.sort_by_key(|finding| !finding.blocks);
+    found.extend(foreign_snapshots(inventory));
     found
+}
+
+fn judge_claim(inventory: &Inventory, claim: &PersistentVolumeClaim, selected: &[&str]) -> Option<Finding> {
+    let is_selected = |claim: &PersistentVolumeClaim| claim.uid().is_some_and(|uid| selected.contains(&uid.as_str()));
+    let object = format!("PVC {}", title(claim));
+    if is_selected(claim) {
+        let owner = claim.owner_references().first()?;
+        let detail = format!("gets its owner back only if you do not delete {} {}", owner.kind, owner.name);
+        return Some(finding(false, object, detail));
+    }
+    Some(match (backing(inventory, claim), volume_of(inventory, claim).map(depends_on_cstor)) {
+        (Backing::InCstor(backing), _) if is_selected(backing) => {
+            let detail = format!(
+                "is served over NFS from PVC {}, and is restored from its export. Delete both when you remove cStor",
+                title(backing)
+            );
+            finding(false, object, detail)
+        }
+        (Backing::InCstor(backing), _) => {
+            let detail = format!("depends on cStor through PVC {}, which is not selected; add -A", title(backing));
+            finding(true, object, detail)
+        }
+        (Backing::Ambiguous(name), _) => {
+            let detail = format!("is served over NFS from one of several PVCs named {name}; delete the others");
+            finding(true, object, detail)
+        }
+        (Backing::None, Some(true)) => {
+            finding(true, object, "depends on cStor and is not selected; add -A, or delete it")
+        }
+        (Backing::None, Some(false)) => finding(false, object, "is not selected, and does not depend on cStor"),
+        (Backing::None, None) => finding(false, object, "is not bound, so it has no data to export"),
+    })
+}
+
+/// Deleting a CRD deletes its objects, and their drivers then delete the data.
+fn foreign_snapshots(inventory: &Inventory) -> Option<Finding> {
+    const GUIDE: &str = "docs/start/from-cstor.md#keep-the-snapshot-crds";
+    let count = inventory.foreign_snapshots();
+    let (blocks, why) = match &inventory.snapshot_crds {
+        SnapshotCrds::DeletedWith(release) => {
+            (true, format!("uninstalling the Helm release {release} would delete their CRDs, and so all of them"))
+        }
+        SnapshotCrds::Unknown(error) => (true, format!("uninstalling cStor may delete their CRDs: {error}")),
+        SnapshotCrds::Independent => (
+            false,
+            String::from("they need the snapshot CRDs and a snapshot controller, and cStor's manifest has both"),
+        ),
+    };
+    (count > 0).then(|| finding(blocks, format!("Snapshots of other drivers ({count})"), format!("{why}. See {GUIDE}")))
 }
 
 fn judge(inventory: &Inventory, kind: Kind, object: &DynamicObject) -> Option<Finding> {
@@ -117,6 +138,6 @@ fn judge(inventory: &Inventory, kind: Kind, object: &DynamicObject) -> Option<Fi
             let detail = "cStor's plugin for Velero does not work with Ballast; use a VolumeSchedule afterwards";
             Some(finding(false, format!("Velero schedule {name}"), detail))
         }
-        Kind::SnapshotContent | Kind::Backup => None,
+        Kind::SnapshotContent | Kind::Backup | Kind::Replica | Kind::PoolInstance | Kind::LegacyPool => None,
     }
 }

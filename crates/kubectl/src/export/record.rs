@@ -16,10 +16,12 @@ use ballast_backup::{BackupName, CreateRequest, Digest, Repository};
 use ballast_mover::export::Summary;
 use ballast_overview::kubernetes::is_namespace_name;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, OwnerReference};
 use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
+use crate::mover::managers;
 
 const VERSION: u32 = 1;
 const PREFIX: &str = "export.";
@@ -30,7 +32,7 @@ const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
 type Strings = BTreeMap<String, String>;
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) version: u32,
     pub(super) exported_ms: u64,
@@ -39,7 +41,7 @@ pub(super) struct Record {
 }
 
 /// A PVC, with all of its annotations. A restore decides which of them still apply.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Claim {
     pub(super) namespace: String,
     pub(super) name: String,
@@ -55,9 +57,26 @@ pub(super) struct Claim {
     pub(super) request: u64,
     /// In bytes.
     pub(super) capacity: u64,
+    #[serde(default)]
+    pub(super) owners: Vec<OwnerReference>,
+    #[serde(default)]
+    pub(super) managers: Vec<ManagedFieldsEntry>,
+    /// The application's PVC, if this one holds the data of its NFS server.
+    pub(super) serves: Option<Box<Claim>>,
 }
 
 impl Claim {
+    /// The claims through which a pod can change the data.
+    pub(super) fn with_served(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(self.serves.as_deref())
+    }
+
+    /// Whether a restore of either gives the data to the same PVC and owners.
+    pub(super) fn has_destination_of(&self, other: &Self) -> bool {
+        let [own, other] = [self, other].map(|claim| claim.serves.as_deref().unwrap_or(claim));
+        own.uid == other.uid && own.owners == other.owners
+    }
+
     /// The CSI attacher refuses ReadWriteOnce with ReadOnlyMany, unless there is also ReadWriteMany.
     pub(super) fn attachable_modes(&self) -> Vec<&str> {
         let mut modes: Vec<&str> = self.access_modes.iter().map(String::as_str).collect();
@@ -90,6 +109,9 @@ impl Claim {
             is_block: spec.volume_mode.as_deref() == Some("Block"),
             request: request.unwrap_or_default(),
             capacity: capacity.unwrap_or_default(),
+            owners: claim.owner_references().to_vec(),
+            managers: managers::saved(claim),
+            serves: None,
         }
     }
 
@@ -158,6 +180,23 @@ impl Record {
         Self { version: VERSION, exported_ms: jiff::Timestamp::now().as_millisecond().unsigned_abs(), claim, data }
     }
 
+    /// The record with the claim that a restore creates.
+    pub(super) fn for_restore(mut self) -> Self {
+        if let Some(served) = self.claim.serves.take() {
+            // Such a volume is expanded through its backing PVC alone.
+            self.claim = Claim { capacity: served.capacity.max(self.claim.capacity), ..*served };
+        }
+        self
+    }
+
+    /// The space that one replica of the data needs.
+    pub(super) async fn data_bytes(&self, repository: &Repository) -> Result<u64, Error> {
+        match &self.data.tree {
+            Some(tree) => Ok(tree.space),
+            None => Ok(repository.describe(&self.data.backup).await?.data_bytes),
+        }
+    }
+
     /// Its names go into the paths of requests, so they are checked.
     pub(super) fn decode(bytes: &[u8], name: &Name) -> Result<Self, &'static str> {
         #[derive(Deserialize)]
@@ -169,8 +208,12 @@ impl Record {
             return Err("a newer release wrote it; upgrade Ballast");
         }
         let is_valid = |Self { claim, data, .. }: &Self| {
-            (is_namespace_name(&claim.namespace) && is_object_name(&claim.name) && claim.stem() == name.stem)
-                && claim.is_block == data.tree.is_none()
+            claim.stem() == name.stem
+                && claim.with_served().all(|each| {
+                    is_namespace_name(&each.namespace)
+                        && is_object_name(&each.name)
+                        && each.is_block == data.tree.is_none()
+                })
         };
         serde_json::from_slice(json).ok().filter(is_valid).ok_or("it is not a valid record")
     }

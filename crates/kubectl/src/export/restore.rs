@@ -9,9 +9,11 @@ use serde::Serialize;
 
 use super::args::Restore;
 use super::handover::{delete_temporary, hand_over, mark};
+use super::owners::Owners;
 use super::plan::{self, PLAN, Plan, RESTORED_FROM, identity};
-use super::record::{Name, Record, newest};
+use super::record::Record;
 use super::runner::{LABEL, Runner, check_repository};
+use super::selection::{Failure, Selection};
 use crate::args::{Format, Options};
 use crate::error::Error;
 use crate::mover::cluster::Cluster;
@@ -19,7 +21,7 @@ use crate::mover::handover::reused_volume;
 use crate::mover::state::warning;
 use crate::session::Output;
 use crate::text::units::size;
-use crate::text::{Table, json, wrap};
+use crate::text::{Table, json};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 enum State {
@@ -43,13 +45,6 @@ struct Report {
     claims: Vec<Row>,
 }
 
-struct Selection {
-    records: Vec<Record>,
-    /// The exports that are damaged or were never completed.
-    failures: Vec<Row>,
-    remarks: String,
-}
-
 impl Restore {
     /// Restores the newest export of each selected PVC. `notify` gets lines of progress.
     pub async fn run(&self, options: &Options, settings: Settings, notify: &dyn Fn(&str)) -> Result<Output, Error> {
@@ -57,8 +52,15 @@ impl Restore {
         let cluster = Cluster::new(crate::connect::connect(options).await?.0, options);
         let repository = Repository::open(&settings).await?;
         let namespace = options.namespace.as_deref().unwrap_or(cluster.client.default_namespace());
-        let Selection { records, failures: mut rows, remarks } =
-            self.select(&repository, (!options.all_namespaces).then_some(namespace)).await?;
+        let Selection { records, failures, remarks } =
+            Selection::read(&repository, &self.claims, (!options.all_namespaces).then_some(namespace)).await?;
+        let failed = |Failure { namespace, name, error }| Row {
+            namespace,
+            name,
+            state: State::Failed,
+            detail: error.to_string(),
+        };
+        let mut rows: Vec<Row> = failures.into_iter().map(failed).collect();
         let image = self.pods.image(&cluster, options).await?;
         let runner = Runner::new(&cluster, &self.pods, image, settings, notify)?;
         for record in records {
@@ -66,6 +68,7 @@ impl Restore {
                 Err(error @ Error::Request { code: None, .. }) => return Err(error),
                 result => result.unwrap_or_else(|error| (State::Failed, error.to_string())),
             };
+            let detail = options.cluster_flags().apply(&detail);
             if !self.dry_run {
                 runner.say(&record.claim, &format!("{state:?}: {detail}"));
             }
@@ -82,50 +85,6 @@ impl Restore {
         Ok(Output { text, remarks, failure })
     }
 
-    async fn select(&self, repository: &Repository, namespace: Option<&str>) -> Result<Selection, Error> {
-        let (complete, unfinished) = (repository.names().await?, repository.list().await?.incomplete);
-        let names = complete.iter().chain(unfinished.iter().map(|backup| &backup.name));
-        let mut names: Vec<Name> = names.filter_map(|name| Some(Name::parse(name.as_str())?.0)).collect();
-        names.sort_by(|one, other| one.stem.cmp(&other.stem).then(other.number.cmp(&one.number)));
-        names.dedup_by(|next, latest| next.stem == latest.stem);
-        let (newest, mut records, mut rows, mut remarks) = (newest(&complete), Vec::new(), Vec::new(), String::new());
-        for latest in names {
-            let (within, start) = latest.claim();
-            let is_wanted =
-                self.claims.is_empty() || self.claims.iter().any(|name| name.get(..100).unwrap_or(name) == start);
-            if !is_wanted || namespace.is_some_and(|namespace| namespace != within) {
-                continue;
-            }
-            if newest.get(&latest.stem).is_some_and(|name| *name != latest) {
-                remarks +=
-                    &wrap(0, &format!("Warning: a later export of {within}/{start} was begun and never completed"));
-            }
-            let record = match newest.get(&latest.stem) {
-                Some(name) => Record::load(repository, name).await,
-                None => Err(Error::Export(String::from("its export was never completed"))),
-            };
-            match record {
-                Ok(record) if self.claims.is_empty() || self.claims.contains(&record.claim.name) => {
-                    records.push(record)
-                }
-                Ok(_) => {}
-                Err(error) => {
-                    let (namespace, name) = (within.to_owned(), start.to_owned());
-                    rows.push(Row { namespace, name, state: State::Failed, detail: error.to_string() });
-                }
-            }
-        }
-        let found: Vec<&String> =
-            records.iter().map(|record| &record.claim.name).chain(rows.iter().map(|row| &row.name)).collect();
-        let place =
-            namespace.map(|namespace| format!(" from namespace {namespace}; -A selects all")).unwrap_or_default();
-        match self.claims.iter().find(|name| !found.contains(name)) {
-            Some(name) => Err(Error::NoMatch(format!("the repository has no export of PVC {name}{place}"))),
-            None if found.is_empty() => Err(Error::NoMatch(format!("the repository has no export{place}"))),
-            None => Ok(Selection { records, failures: rows, remarks }),
-        }
-    }
-
     async fn restore(&self, cluster: &Cluster, runner: &Runner<'_>, record: &Record) -> Result<(State, String), Error> {
         let (claim, wanted) = (&record.claim, identity(record));
         let mut detail = format!("exported at {}", time::format(record.exported_ms / 1000));
@@ -139,7 +98,7 @@ impl Restore {
                 ));
             }
             runner.remove(claim).await?;
-            return hand_over(cluster, record, marked).await.map(|()| (State::Restored, detail));
+            return Ok((State::Restored, with_warnings(detail, &hand_over(cluster, record, marked).await?)));
         }
         if let Some(existing) =
             cluster.get(&cluster.within::<PersistentVolumeClaim>(&claim.namespace), &claim.name).await?
@@ -158,15 +117,15 @@ impl Restore {
             detail += "; warning: this class has 4096-byte sectors, which breaks a partition table for 512-byte ones";
         }
         if self.dry_run {
-            return Ok((State::Planned, detail));
+            return Ok((State::Planned, with_warnings(detail, &Owners::find(cluster, claim).await.warnings)));
         }
         runner.say(claim, "restoring");
         let (volume, verdict) = self.fill(cluster, runner, &plan).await?;
         if verdict != Verdict::Same {
             detail += "; some owners, modes, times or extended attributes differ";
         }
-        hand_over(cluster, record, &mark(cluster, record, &volume).await?).await?;
-        Ok((State::Restored, detail))
+        let warnings = hand_over(cluster, record, &mark(cluster, record, &volume).await?).await?;
+        Ok((State::Restored, with_warnings(detail, &warnings)))
     }
 
     /// Returns the verified volume, which the temporary PVC still holds.
@@ -210,4 +169,8 @@ impl Restore {
             (Err(error), Some(_)) => Err(error),
         }
     }
+}
+
+fn with_warnings(detail: String, warnings: &[String]) -> String {
+    warnings.iter().fold(detail, |text, warning| text + "; warning: " + warning)
 }

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use ballast_backup::{Repository, Settings};
 use ballast_input::time;
 use ballast_mover::export::{Task, Verdict};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt as _;
-use serde::Serialize;
 
 use super::args::Export;
-use super::inventory::Inventory;
-use super::preflight::{Finding, depends_on_cstor, left_behind, volume_of};
+use super::inventory::{Inventory, depends_on_cstor, volume_of};
+use super::nfs::{Backing, backing, served};
 use super::record::{Claim, Name, Record, newest};
+use super::report::{Outcome, Report, State};
 use super::runner::{Runner, check_repository};
 use super::usage::{Usage, is_user};
 use crate::args::{Format, Options};
@@ -20,85 +20,59 @@ use crate::error::Error;
 use crate::mover::cluster::Cluster;
 use crate::mover::users::names_claim;
 use crate::session::Output;
-use crate::text::units::size;
-use crate::text::{Table, json, wrap};
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-enum State {
-    /// Copied and verified in this run.
-    Exported,
-    /// Compared with an earlier export in this run.
-    Unchanged,
-    /// It has an export, which a dry run does not read.
-    Unchecked,
-    NotExported,
-    Changed,
-    Damaged,
-    InUse,
-    Failed,
-}
-
-type Outcome = (State, String);
-
-#[derive(Serialize)]
-struct Row {
-    namespace: String,
-    name: String,
-    class: Option<String>,
-    size_bytes: u64,
-    state: State,
-    detail: String,
-}
-
-#[derive(Serialize)]
-struct Report {
-    claims: Vec<Row>,
-    left_behind: Vec<Finding>,
-    safe_to_remove_cstor: bool,
-}
+use crate::text::json;
 
 impl Export {
     /// Exports or checks each selected PVC, and reports what is left. `notify` gets lines of progress.
     pub async fn run(&self, options: &Options, settings: Settings, notify: &dyn Fn(&str)) -> Result<Output, Error> {
         check_repository(&settings)?;
         let cluster = Cluster::new(crate::connect::connect(options).await?.0, options);
-        let mut inventory = Inventory::read(&cluster).await?;
+        self.run_on(&cluster, options, settings, notify).await
+    }
+
+    pub(super) async fn run_on(
+        &self,
+        cluster: &Cluster,
+        options: &Options,
+        settings: Settings,
+        notify: &dyn Fn(&str),
+    ) -> Result<Output, Error> {
+        let mut inventory = Inventory::read(cluster).await?;
         let namespace = options.namespace.as_deref().unwrap_or(cluster.client.default_namespace());
         let claims = self.select(&inventory, (!options.all_namespaces).then_some(namespace))?;
         let outcomes = if self.dry_run || claims.is_empty() {
-            preview(&cluster, &settings, &claims).await?
+            preview(cluster, &settings, &claims).await?
         } else {
-            let outcomes = self.work(&cluster, options, settings, &claims, notify).await?;
+            let outcomes = self.work(cluster, options, settings, &claims, notify).await?;
             // Hours may have passed.
-            inventory = Inventory::read(&cluster).await?;
+            inventory = Inventory::read(cluster).await?;
             outcomes
         };
-        let selected: Vec<&str> = claims.iter().map(|claim| claim.uid.as_str()).collect();
-        let left_behind = left_behind(&inventory, &selected);
-        let undone = outcomes.iter().filter(|(state, _)| !matches!(state, State::Exported | State::Unchanged)).count();
-        let safe_to_remove_cstor = undone == 0 && left_behind.iter().all(|finding| !finding.blocks);
-        let row = |(claim, (state, detail)): (Claim, Outcome)| {
-            let Claim { namespace, name, class, capacity: size_bytes, .. } = claim;
-            Row { namespace, name, class, size_bytes, state, detail }
-        };
-        let report =
-            Report { claims: claims.into_iter().zip(outcomes).map(row).collect(), left_behind, safe_to_remove_cstor };
-        let failure = if self.check && !safe_to_remove_cstor {
-            Some(String::from("removing cStor now would lose data"))
+        let undone = outcomes.iter().filter(|outcome| !outcome.is_verified()).count();
+        let report = Report::new(self, &inventory, &claims, outcomes);
+        let failure = if self.check && !report.safe_to_remove_cstor {
+            Some(String::from("removing cStor now would lose data, or leave nowhere to restore it"))
         } else {
-            (undone > 0 && !self.dry_run).then(|| format!("{undone} of {} PVCs are not exported", report.claims.len()))
+            (undone > 0 && !self.dry_run).then(|| format!("{undone} of {} PVCs are not exported", claims.len()))
         };
-        let text = if options.output == Format::Json { json(&report)? } else { text(&report) };
+        let text = if options.output == Format::Json { json(&report)? } else { report.text() };
         Ok(Output { text, remarks: String::new(), failure })
     }
 
+    /// The PVC of an NFS volume selects its backing PVC in cStor instead of itself.
     pub(super) fn select(&self, inventory: &Inventory, namespace: Option<&str>) -> Result<Vec<Claim>, Error> {
+        let describe = |object: &PersistentVolumeClaim| {
+            let within = inventory.namespaces.iter().find(|within| within.metadata.name == object.metadata.namespace);
+            Claim::of(object, &within.cloned().unwrap_or_default())
+        };
         let mut selected = Vec::new();
         for object in &inventory.claims {
-            let within = inventory.namespaces.iter().find(|within| within.metadata.name == object.metadata.namespace);
-            let claim = Claim::of(object, &within.cloned().unwrap_or_default());
             let Some(volume) = volume_of(inventory, object) else { continue };
-            let is_wanted = match self.all || !self.claims.is_empty() || !self.classes.is_empty() {
+            if matches!(backing(inventory, object), Backing::InCstor(_)) {
+                continue;
+            }
+            let claim = Claim { serves: served(inventory, object).map(describe).map(Box::new), ..describe(object) };
+            let is_wanted = |claim: &Claim| match self.all || !self.claims.is_empty() || !self.classes.is_empty() {
                 true => {
                     self.all
                         || self.claims.contains(&claim.name)
@@ -106,15 +80,16 @@ impl Export {
                 }
                 false => depends_on_cstor(volume),
             };
-            if is_wanted && namespace.is_none_or(|namespace| namespace == claim.namespace) {
+            if claim.with_served().any(|each| is_wanted(each) && namespace.is_none_or(|name| name == each.namespace)) {
                 selected.push(claim);
             }
         }
+        let matched = || selected.iter().flat_map(Claim::with_served);
         let place = namespace.map(|namespace| format!(" in namespace {namespace}")).unwrap_or_default();
-        if let Some(name) = self.claims.iter().find(|name| selected.iter().all(|claim| claim.name != **name)) {
+        if let Some(name) = self.claims.iter().find(|name| matched().all(|claim| claim.name != **name)) {
             return Err(Error::NoMatch(format!("there is no bound PVC named {name}{place}")));
         }
-        match self.classes.iter().find(|class| selected.iter().all(|claim| claim.class.as_ref() != Some(class))) {
+        match self.classes.iter().find(|class| matched().all(|claim| claim.class.as_ref() != Some(class))) {
             Some(class) => Err(Error::NoMatch(format!("no bound PVC has the class {class}{place}"))),
             None => Ok(selected),
         }
@@ -138,7 +113,7 @@ impl Export {
         let mut outcomes = Vec::new();
         for claim in claims {
             let outcome = outcome_of(Box::pin(exporter.bring_up_to_date(claim)).await)?;
-            exporter.runner.say(claim, &format!("{:?}: {}", outcome.0, outcome.1));
+            exporter.runner.say(claim, &format!("{:?}: {}", outcome.state, outcome.detail));
             outcomes.push(outcome);
         }
         // A pod may have started on an earlier claim while the later ones were copied.
@@ -154,9 +129,9 @@ impl Export {
 /// One claim's failure does not stop the others, unless the API server is gone.
 fn outcome_of(result: Result<Outcome, Error>) -> Result<Outcome, Error> {
     match result {
-        Err(error @ Error::InUse { .. }) => Ok((State::InUse, error.to_string())),
+        Err(error @ Error::InUse { .. }) => Ok(Outcome::new(State::InUse, error.to_string())),
         Err(error @ Error::Request { code: None, .. }) => Err(error),
-        result => Ok(result.unwrap_or_else(|error| (State::Failed, error.to_string()))),
+        result => Ok(result.unwrap_or_else(|error| Outcome::new(State::Failed, error.to_string()))),
     }
 }
 
@@ -208,6 +183,11 @@ fn exported_at(record: &Record) -> String {
     format!("exported at {} as {}", time::format(record.exported_ms / 1000), record.data.backup)
 }
 
+/// If the size cannot be read, the report falls back on an estimate and says so.
+async fn measured(outcome: Outcome, repository: &Repository, record: &Record) -> Outcome {
+    Outcome { data_bytes: record.data_bytes(repository).await.ok(), ..outcome }
+}
+
 async fn preview(cluster: &Cluster, settings: &Settings, claims: &[Claim]) -> Result<Vec<Outcome>, Error> {
     let (repository, names) = match Repository::open(settings).await {
         Err(ballast_backup::Error::NoRepository(_)) => (None, BTreeMap::new()),
@@ -215,7 +195,9 @@ async fn preview(cluster: &Cluster, settings: &Settings, claims: &[Claim]) -> Re
         Ok(repository) => (Some(repository.clone()), newest(&repository.names().await?)),
     };
     let uses = |pod: &Pod, claim: &Claim| {
-        pod.metadata.namespace.as_ref() == Some(&claim.namespace) && names_claim(pod, &claim.name)
+        claim
+            .with_served()
+            .any(|each| pod.metadata.namespace.as_ref() == Some(&each.namespace) && names_claim(pod, &each.name))
     };
     let users =
         cluster.list(&cluster.all(), "", |pod| is_user(pod) && claims.iter().any(|claim| uses(pod, claim))).await?;
@@ -226,8 +208,13 @@ async fn preview(cluster: &Cluster, settings: &Settings, claims: &[Claim]) -> Re
             (None, Some(repository)) => earlier(repository, names.get(&claim.stem()), claim).await,
             (None, None) => Ok(None),
         };
-        let describe = |record: Record| (State::Unchecked, exported_at(&record));
-        outcomes.push(outcome_of(record.map(|record| record.map_or((State::NotExported, String::new()), describe)))?);
+        outcomes.push(match (record, &repository) {
+            (Ok(Some(record)), Some(repository)) => {
+                measured(Outcome::new(State::Unchecked, exported_at(&record)), repository, &record).await
+            }
+            (Ok(_), _) => Outcome::new(State::NotExported, ""),
+            (Err(error), _) => outcome_of(Err(error))?,
+        });
     }
     Ok(outcomes)
 }
@@ -249,7 +236,7 @@ impl Exporter<'_> {
         let guard = || self.usage.check(claim);
         let last = newest(&self.repository.names().await?).remove(&claim.stem());
         let next = Name { stem: claim.stem(), number: last.as_ref().map_or(1, |last| last.number.saturating_add(1)) };
-        let problem = match earlier(&self.repository, last.as_ref(), claim).await? {
+        let (state, why) = match earlier(&self.repository, last.as_ref(), claim).await? {
             None if last.is_some() => (State::Damaged, String::from("the record of its export is damaged")),
             None => (State::NotExported, String::new()),
             Some(record) => {
@@ -259,9 +246,16 @@ impl Exporter<'_> {
                         if record.claim != *claim && !self.only_checks {
                             Record { claim: claim.clone(), ..record.clone() }.store(&self.repository, &next).await?;
                         }
+                        if self.only_checks && !record.claim.has_destination_of(claim) {
+                            let detail =
+                                "its export lacks its current owners or the PVC that it serves; export it again";
+                            return Ok(Outcome::new(State::Changed, detail));
+                        }
                         let is_outdated = record.claim != *claim && self.only_checks;
-                        let remark = if is_outdated { "; export it again to save later edits of the PVC" } else { "" };
-                        return Ok((State::Unchanged, exported_at(&record) + remark));
+                        let remark =
+                            if is_outdated { "; export it again to save the PVC's current metadata" } else { "" };
+                        let outcome = Outcome::new(State::Unchanged, exported_at(&record) + remark);
+                        return Ok(measured(outcome, &self.repository, &record).await);
                     }
                     Verdict::Damaged(why) => (State::Damaged, why),
                     _ => (State::Changed, format!("it has changed since it was {}", exported_at(&record))),
@@ -269,45 +263,16 @@ impl Exporter<'_> {
             }
         };
         if self.only_checks {
-            return Ok(problem);
+            return Ok(Outcome::new(state, why));
         }
-        self.runner.say(
-            claim,
-            &if problem.1.is_empty() {
-                String::from("exporting")
-            } else {
-                format!("{}; exporting it again", problem.1)
-            },
-        );
+        self.runner
+            .say(claim, &if why.is_empty() { String::from("exporting") } else { format!("{why}; exporting it again") });
         let task =
             Task::Export { backup: next.data()?, record: next.record()?, claim: claim.title(), uid: claim.uid.clone() };
         let record = Record::new(claim.clone(), self.runner.run(claim, &claim.name, &task, &guard).await?);
         self.usage.look(self.cluster, claim).await?;
         record.store(&self.repository, &next).await?;
-        Ok((State::Exported, format!("verified as {}", record.data.backup)))
+        let outcome = Outcome::new(State::Exported, format!("verified as {}", record.data.backup));
+        Ok(measured(outcome, &self.repository, &record).await)
     }
-}
-
-fn text(report: &Report) -> String {
-    let mut claims = Table::new(&["PVC", "CLASS", "SIZE", "STATE"], &[2]);
-    for Row { namespace, name, class, size_bytes, state, detail } in &report.claims {
-        let class = class.clone().unwrap_or_else(|| String::from("-"));
-        claims.row([format!("{namespace}/{name}"), class, size(Some(*size_bytes)), format!("{state:?}")]);
-        claims.note(detail);
-    }
-    let mut text = if report.claims.is_empty() { String::from("No PVC is selected.\n") } else { claims.to_string() };
-    for (blocks, heading) in [(true, "Would be lost with cStor:"), (false, "Also note:")] {
-        let findings = report.left_behind.iter().filter(|finding| finding.blocks == blocks);
-        let lines: String =
-            findings.map(|finding| wrap(2, &format!("{}: {}", finding.object, finding.detail))).collect();
-        if !lines.is_empty() {
-            text += &format!("\n{heading}\n{lines}");
-        }
-    }
-    let verdict = match (report.safe_to_remove_cstor, report.claims.is_empty()) {
-        (true, true) => "This cluster has no data in cStor.",
-        (true, false) => "It is safe to remove cStor, as long as no pod uses these PVCs again.",
-        (false, _) => "It is NOT safe to remove cStor.",
-    };
-    format!("{text}\n{verdict}\n")
 }

@@ -87,9 +87,11 @@ impl Usage {
 
     /// Watches the claim from now on. Fails if a pod uses it, or may have done so since the first call.
     pub(super) async fn look(&self, cluster: &Cluster, claim: &Claim) -> Result<(), Error> {
-        lock(&self.seen).claims.entry(key(claim)).or_default();
-        if let Some(pod) = pods_of(cluster, &claim.namespace, &claim.name).await?.into_iter().find(is_user) {
-            lock(&self.seen).claims.insert(key(claim), Some(Doubt::Pod(pod.name_any())));
+        for each in claim.with_served() {
+            lock(&self.seen).claims.entry(key(each)).or_default();
+            if let Some(pod) = pods_of(cluster, &each.namespace, &each.name).await?.into_iter().find(is_user) {
+                lock(&self.seen).claims.insert(key(each), Some(Doubt::Pod(pod.name_any())));
+            }
         }
         self.check(claim)
     }
@@ -97,12 +99,12 @@ impl Usage {
     /// Like [`Self::look`], without a request.
     pub(super) fn check(&self, claim: &Claim) -> Result<(), Error> {
         let seen = lock(&self.seen);
-        match seen.claims.get(&key(claim)) {
-            Some(Some(Doubt::Pod(pod))) => Err(Error::InUse { pod: pod.clone() }),
+        match claim.with_served().find_map(|each| seen.claims.get(&key(each))?.as_ref()) {
+            Some(Doubt::Pod(pod)) => Err(Error::InUse { pod: pod.clone() }),
             _ if seen.is_forbidden => {
                 Err(Error::Export(String::from("an export needs permission to list and watch pods in all namespaces")))
             }
-            Some(Some(Doubt::Gap)) => Err(Error::Export(String::from(
+            Some(Doubt::Gap) => Err(Error::Export(String::from(
                 "the watch of pods was interrupted, so one may have used the PVC; run the command again",
             ))),
             _ => Ok(()),

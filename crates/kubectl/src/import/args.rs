@@ -4,7 +4,8 @@ use ballast_api::k8s::quantity::parse_bytes;
 use ballast_input::time;
 use clap::Args;
 
-use crate::mover::pod::{PodArgs, object_name};
+use crate::mover::pod::PodArgs;
+use crate::values::object_name;
 
 // A doc comment here would replace the command's own in `--help`.
 #[allow(missing_docs)]

@@ -48,8 +48,7 @@ impl Import {
             return Err(Problem::AllNamespaces.into());
         }
         let namespace = options.namespace.clone().unwrap_or_else(|| client.default_namespace().to_owned());
-        let kubeconfig = options.kubeconfig.as_ref().map(|path| path.to_string_lossy());
-        let flags = Flags::new(kubeconfig.as_deref(), options.context.as_deref(), None);
+        let flags = options.cluster_flags();
         let target = Target { cluster: Cluster::new(client, options), namespace, name: self.claim.clone() };
         let run = Run { args: self, options, target, flags, say: &|line| report(&escape(line)) };
         if self.delete_old {

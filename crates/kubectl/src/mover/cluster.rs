@@ -16,7 +16,7 @@ use crate::error::Error;
 pub(crate) const POLL: Duration = Duration::from_secs(1);
 /// Of a request that gets a server error or no response.
 const ATTEMPTS: u32 = 10;
-const PAGE: u32 = 500;
+pub(crate) const PAGE: u32 = 500;
 
 pub(crate) trait Object: Resource<DynamicType = ()> + Clone + Debug + Serialize + DeserializeOwned {}
 impl<K: Resource<DynamicType = ()> + Clone + Debug + Serialize + DeserializeOwned> Object for K {}

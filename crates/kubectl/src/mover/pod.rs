@@ -1,6 +1,5 @@
 //! The manifest of a mover pod. Doc comments on arguments are the `--help` text.
 
-use ballast_api::k8s::class::csi::is_object_name;
 use ballast_kubeutil::decode::from_value;
 use ballast_overview::kubernetes::{COMPONENT, PART_OF};
 use clap::Args;
@@ -10,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::cluster::Cluster;
 use crate::error::Error;
+use crate::values::object_name;
 
 pub(super) const CONTAINER: &str = "mover";
 /// Enough to read every file. The `baseline` Pod Security level allows it.
@@ -50,10 +50,6 @@ impl PodArgs {
             .find(|container| container.name == "operator")
             .and_then(|found| found.image))
     }
-}
-
-pub(crate) fn object_name(text: &str) -> Result<String, &'static str> {
-    is_object_name(text).then(|| text.to_owned()).ok_or("a name has lower-case letters, digits, dashes and dots")
 }
 
 /// A claim in a mover pod.

@@ -1,8 +1,9 @@
 //! The arguments of the commands that change a volume. Doc comments are the `--help` text.
 
-use ballast_api::k8s::class::csi::is_object_name;
 use ballast_input::time;
 use clap::{ArgGroup, Args, Subcommand};
+
+use crate::values::object_name;
 
 /// What to change.
 #[derive(Clone, Debug, Subcommand)]
@@ -13,10 +14,10 @@ pub enum Change {
     #[non_exhaustive]
     Revert {
         /// A VolumeSnapshot of the PVC
-        #[arg(long, group = "source", value_name = "NAME", value_parser = name)]
+        #[arg(long, group = "source", value_name = "NAME", value_parser = object_name)]
         snapshot: Option<String>,
         /// A completed VolumeBackup
-        #[arg(long, group = "source", value_name = "NAME", value_parser = name)]
+        #[arg(long, group = "source", value_name = "NAME", value_parser = object_name)]
         backup: Option<String>,
         /// A second in the rewind window: '5 minutes ago', or 2026-03-01T14:05:09Z
         #[arg(long, group = "source", value_name = "TIME")]
@@ -42,7 +43,7 @@ pub enum Change {
 #[derive(Clone, Debug, Args)]
 pub struct How {
     /// Name of the PVC
-    #[arg(value_name = "PVC", value_parser = name)]
+    #[arg(value_name = "PVC", value_parser = object_name)]
     pub(super) claim: String,
     /// Scale the Deployments and StatefulSets that use the PVC to zero, and back afterwards
     #[arg(long)]
@@ -51,13 +52,9 @@ pub struct How {
     #[arg(long)]
     pub(super) no_keep: bool,
     /// VolumeSnapshotClass of the snapshots that the revert takes [default: that of Ballast]
-    #[arg(long, value_name = "NAME", value_parser = name)]
+    #[arg(long, value_name = "NAME", value_parser = object_name)]
     pub(super) snapshot_class: Option<String>,
     /// Stop waiting after this long; the revert continues
     #[arg(long, default_value = "2h", value_name = "TIME", value_parser = time::duration)]
     pub(super) timeout: u64,
-}
-
-fn name(text: &str) -> Result<String, &'static str> {
-    is_object_name(text).then(|| text.to_owned()).ok_or("a name has lower-case letters, digits, dashes and dots")
 }

@@ -1,5 +1,10 @@
 //! Names, records, the preflight and the plan. Scenario 42 runs the commands.
 
+mod handover;
+mod nfs;
+mod removal;
+mod site;
+
 use std::time::Duration;
 
 use ballast_apisim::{ApiSim, Fault, Verb};
