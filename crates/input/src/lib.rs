@@ -9,6 +9,7 @@ pub mod json;
 mod keys;
 mod log;
 mod names;
+pub mod number;
 mod scalar;
 #[cfg(test)]
 mod tests;

@@ -2,6 +2,9 @@
 
 use jiff::{SignedDuration, Timestamp};
 
+use crate::number::{Ambiguous, check_separators};
+use crate::text::trim;
+
 const MAX_BYTES: usize = 64;
 
 /// Text that is not a duration or not a past time.
@@ -23,13 +26,16 @@ pub enum TimeError {
     /// The time has not come yet.
     #[error("{0} is in the future")]
     Future(String),
+    /// A number may have a separator between its thousands.
+    #[error("{0}")]
+    Ambiguous(Ambiguous),
 }
 
 fn normalise(text: &str) -> Result<String, TimeError> {
     if text.len() > MAX_BYTES {
         return Err(TimeError::TooLong);
     }
-    Ok(text.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase())
+    Ok(trim(text).split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase())
 }
 
 /// The seconds of a duration such as `1h`, `90 s` or `1h30m`. `0` and `off` are 0.
@@ -38,6 +44,7 @@ pub fn duration(text: &str) -> Result<u64, TimeError> {
     if plain == "0" || plain == "off" {
         return Ok(0);
     }
+    check_separators(text).map_err(TimeError::Ambiguous)?;
     let parsed = plain.parse::<SignedDuration>().ok().filter(|duration| duration.subsec_nanos() == 0);
     parsed.and_then(|duration| duration.as_secs().try_into().ok()).ok_or_else(|| TimeError::Duration(text.to_owned()))
 }
@@ -47,7 +54,11 @@ pub fn duration(text: &str) -> Result<u64, TimeError> {
 pub fn past(text: &str, now: u64) -> Result<u64, TimeError> {
     let plain = normalise(text)?;
     let seconds = if let Some(span) = plain.strip_suffix(" ago") {
-        duration(span).ok().and_then(|span| now.checked_sub(span))
+        match duration(span) {
+            Ok(seconds) if span != "off" => now.checked_sub(seconds),
+            Err(error @ TimeError::Ambiguous(_)) => return Err(error),
+            _ => None,
+        }
     } else if let Some(seconds) = plain.strip_prefix('@') {
         seconds.parse().ok()
     } else {

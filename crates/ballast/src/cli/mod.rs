@@ -19,6 +19,7 @@ mod pool;
 pub(crate) mod repository;
 pub(crate) mod revert;
 mod target;
+mod typed;
 mod up;
 pub(crate) mod values;
 mod volume;
@@ -43,7 +44,7 @@ use crate::logging::LogFormat;
 
 /// Parses the process's arguments, or exits with the help or an error.
 pub(crate) fn parse<T: Parser>() -> T {
-    let mut command = values::lenient(T::command());
+    let mut command = typed::install(T::command());
     T::from_arg_matches(&command.get_matches_mut()).unwrap_or_else(|error| error.format(&mut command).exit())
 }
 
@@ -100,12 +101,12 @@ mod tests {
 
     #[test]
     fn the_command_line_is_consistent() {
-        values::lenient(Cli::command()).debug_assert();
+        typed::install(Cli::command()).debug_assert();
     }
 
     #[test]
     fn keywords_ignore_letter_case() {
-        let matches = values::lenient(Cli::command()).get_matches_from(["ballast", "status", "-o", "JSON"]);
+        let matches = typed::install(Cli::command()).get_matches_from(["ballast", "status", "-o", "JSON"]);
         let Command::Status(args) = <Cli as clap::FromArgMatches>::from_arg_matches(&matches).unwrap().command else {
             panic!()
         };

@@ -158,9 +158,10 @@ impl std::str::FromStr for DeviceArg {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (path, size) = match text.rsplit_once(',').and_then(|(path, option)| Some((path, option.split_once('=')?)))
-        {
-            Some((path, (key, size))) if fold(key) == "size" => (path, Some(values::size(size)?)),
+        // The path and a mistyped size may both contain commas.
+        let option = text.rsplit_once('=').and_then(|(start, size)| Some((start.rsplit_once(',')?, size)));
+        let (path, size) = match option {
+            Some(((path, key), size)) if fold(key) == "size" => (path, Some(values::size(size)?)),
             _ => (text, None),
         };
         if path.is_empty() {

@@ -1,7 +1,6 @@
 //! Arguments that select a backup repository, and the commands that need nothing else.
 
 use std::env::{self, VarError};
-use std::num::ParseIntError;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -10,6 +9,7 @@ use ballast_backup::{Addressing, BackupName, Credentials, Location, Settings};
 use ballast_input::text;
 use clap::Args;
 
+use super::values;
 use crate::output::Format;
 
 pub(crate) const PASSPHRASE_VARIABLE: &str = "BALLAST_BACKUP_PASSPHRASE";
@@ -106,8 +106,11 @@ fn addressing(written: &str) -> ballast_backup::Result<Addressing> {
     if text::trim(written).is_empty() { Ok(Addressing::default()) } else { written.parse() }
 }
 
-fn seconds(written: &str) -> Result<Seconds, ParseIntError> {
-    Some(text::trim(written)).filter(|number| !number.is_empty()).map(str::parse).transpose()
+fn seconds(written: &str) -> Result<Seconds, String> {
+    if text::trim(written).is_empty() {
+        return Ok(None);
+    }
+    u32::try_from(values::seconds(written)?).map(Some).map_err(|_| format!("the limit is {} seconds", u32::MAX))
 }
 
 fn unreadable(path: &Path) -> impl FnOnce(std::io::Error) -> anyhow::Error {
