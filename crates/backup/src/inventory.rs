@@ -145,9 +145,8 @@ impl Repository {
     }
 
     async fn versions(&self, folder: &str) -> Result<BTreeMap<String, String>> {
-        let entries =
-            self.store.list(folder).try_filter(|entry| std::future::ready(entry.name.parse::<BackupName>().is_ok()));
-        entries.map_ok(|entry| (format!("{folder}/{}", entry.name), entry.version())).try_collect().await
+        let records = self.list_records(folder).await?.into_iter();
+        Ok(records.map(|(name, version)| (format!("{folder}/{name}"), version)).collect())
     }
 
     async fn summary(&self, path: &str, version: String) -> Result<Stored<Summary>> {

@@ -1,5 +1,6 @@
 //! Opens a repository, and reads its records.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use crate::format::codec::{Codec, max_blob};
 use crate::format::config::{self, MAX_CONFIG};
 use crate::format::layout::{self, Id};
 use crate::format::records::{Manifest, Pending, Record};
+use crate::format::stray;
 use crate::name::BackupName;
 use crate::report::{BackupInfo, Damage, Incomplete, Listing, OnProgress};
 use crate::run::Packs;
@@ -83,7 +85,7 @@ impl Repository {
             Err(Error::Missing { .. }) => {
                 // If there are backups, the file is lost or has just been created. A new key must not
                 // take its place.
-                if store.list(layout::BACKUPS).try_next().await?.is_none() {
+                if !may_have_backups(&store).await? {
                     if !init {
                         return Err(Error::NoRepository(settings.location.to_string()));
                     }
@@ -110,7 +112,7 @@ impl Repository {
         self.store.keeps_versions()
     }
 
-    /// The sorted names of the complete backups, including damaged ones. It reads no manifest.
+    /// The sorted names of the complete backups, including damaged ones. It normally reads no manifest.
     pub async fn names(&self) -> Result<Vec<BackupName>> {
         self.names_in(layout::BACKUPS).await
     }
@@ -187,16 +189,42 @@ impl Repository {
         Ok(names.map(move |name| async move { self.record(&format!("{folder}/{name}")).await }).buffered(16).boxed())
     }
 
-    /// Ignores objects that Ballast cannot have written, such as a file manager's.
     async fn names_in(&self, folder: &str) -> Result<Vec<BackupName>> {
-        let mut names = Vec::new();
+        Ok(self.list_records(folder).await?.into_keys().collect())
+    }
+
+    /// The names and versions in a folder, without the objects that Ballast has not written.
+    pub(crate) async fn list_records(&self, folder: &str) -> Result<BTreeMap<BackupName, String>> {
+        let mut records = BTreeMap::new();
         let mut entries = self.store.list(folder);
         while let Some(entry) = entries.try_next().await? {
-            names.extend(entry.name.parse::<BackupName>().ok());
+            let Ok(name) = entry.name.parse::<BackupName>() else { continue };
+            match self.is_stray(folder, name.as_str()).await {
+                Ok(true) => {}
+                Err(error) if !error.is_damage() => return Err(error),
+                Ok(false) | Err(_) => _ = records.insert(name, entry.version()),
+            }
         }
-        names.sort();
-        names.dedup();
-        Ok(names)
+        Ok(records)
+    }
+
+    async fn is_stray(&self, folder: &str, name: &str) -> Result<bool> {
+        if !stray::is_candidate(name) {
+            return Ok(false);
+        }
+        let limit = max_blob(Manifest::MAX_JSON);
+        let belongs_at = |path: &str, blob: &[u8]| self.codec.decode(path, blob, Manifest::MAX_JSON).is_ok();
+        let path = format!("{folder}/{name}");
+        let (blob, _) = self.store.get_range(&path, 0..limit as u64).await?;
+        if belongs_at(&path, &blob) {
+            return Ok(false);
+        }
+        if stray::is_system_file(name) || stray::is_document(name, &blob) {
+            return Ok(true);
+        }
+        // Without an intact original, a copy may be the only way to its data.
+        let Some(original) = stray::original(name).map(|name| format!("{folder}/{name}")) else { return Ok(false) };
+        Ok(belongs_at(&original, &blob) && belongs_at(&original, &self.store.get(&original, limit).await?))
     }
 
     pub(crate) fn packs(&self, volume: Id) -> Packs {
@@ -225,6 +253,16 @@ impl fmt::Debug for Repository {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Repository").field("encrypted", &self.is_encrypted()).finish_non_exhaustive()
     }
+}
+
+async fn may_have_backups(store: &Store) -> Result<bool> {
+    let mut entries = store.list(layout::BACKUPS);
+    while let Some(entry) = entries.try_next().await? {
+        if !entry.name.starts_with('.') && !stray::is_system_file(&entry.name) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 fn unlock(file: &[u8], passphrases: &[String]) -> Result<Codec> {

@@ -6,6 +6,7 @@ pub(crate) mod config;
 pub(crate) mod layout;
 pub(crate) mod pack;
 pub(crate) mod records;
+pub(crate) mod stray;
 
 /// The repository format that this release writes, and the newest that it reads.
 pub const FORMAT_VERSION: u64 = 1;

@@ -13,6 +13,7 @@ mod quirks;
 mod repair;
 mod server;
 mod stores;
+mod strays;
 mod streams;
 mod volume;
 

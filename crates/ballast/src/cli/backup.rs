@@ -42,6 +42,9 @@ pub(crate) struct CreateArgs {
     /// Upload all data, not only the changes since the last backup
     #[arg(long)]
     pub(crate) full: bool,
+    /// Create the repository if it is missing, even if earlier backups went to this address
+    #[arg(long)]
+    pub(crate) new_repository: bool,
     #[command(flatten)]
     pub(crate) repository: RepositoryArgs,
     #[command(flatten)]

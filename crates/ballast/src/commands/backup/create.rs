@@ -1,9 +1,10 @@
 //! `ballast backup create`.
 
 use std::io::Write as _;
+use std::path::Path;
 
 use anyhow::{anyhow, bail};
-use ballast_backup::{BackupInfo, BackupName, CreateRequest, Created, KnownBackup, Repository, Settings};
+use ballast_backup::{BackupInfo, BackupName, CreateRequest, Created, Error, KnownBackup, Repository, Settings};
 use ballast_backup_volume::{PoolSource, Selector};
 use ballast_local::backups::{self, BackupRecord};
 use ballast_local::datadir::DataDir;
@@ -48,8 +49,21 @@ pub(super) async fn run(args: CreateArgs) -> anyhow::Result<()> {
     let snapshots = volume.snapshots().await?;
     let chosen = args.snapshot.as_deref().map(|name| find(&volume, &snapshots, name)).transpose()?;
 
-    let repository = Repository::open_or_init(&settings).await?;
+    let last = last_backup(&volume.dir, &settings);
+    let repository = match Repository::open(&settings).await {
+        Err(Error::NoRepository(_)) => create_repository(&args, &settings, &snapshots, last.is_some()).await?,
+        opened => opened?,
+    };
     let all = repository.known_backups(&id.to_string()).await?;
+    if let Some(last) = last
+        && !args.new_repository
+        && all.iter().all(|backup| backup.name.as_str() != last)
+    {
+        tracing::warn!(
+            "the repository lacks backup {last}, the last that went to {}; check that the right file system is mounted",
+            settings.location
+        );
+    }
     let automatic = Automatic::new(&repository_tags(&settings, &args.repository.repository));
     let mut session = Session { settings, repository, volume, automatic, snapshots, known: own(&all) };
     let wanted = args.name.as_ref().map(BackupName::as_str);
@@ -78,6 +92,39 @@ pub(super) async fn run(args: CreateArgs) -> anyhow::Result<()> {
     let followed_by = created.get(1).map(|current| &current.backup);
     let report = Report { backup: &created[0].backup, resumed_bytes: created[0].resumed_bytes, followed_by };
     show(&report, args.read.output, |_| created.iter().map(summary).collect())
+}
+
+/// The name of the latest backup of any volume that went to this directory. The history does not tell the buckets
+/// of different S3 servers apart.
+fn last_backup(dir: &DataDir, settings: &Settings) -> Option<String> {
+    let directory = settings.location.path()?;
+    let real = directory.canonicalize().ok();
+    // Resolving the other addresses could block on a share that is down.
+    let is_here = |path: &Path| path == directory || Some(path) == real.as_deref();
+    let history = backups::history(dir).unwrap_or_default();
+    history.into_iter().rfind(|backup| is_here(Path::new(&backup.repository))).map(|backup| backup.name)
+}
+
+/// An address that has had a repository is probably the mount point of a share that is not mounted.
+async fn create_repository(
+    args: &CreateArgs,
+    settings: &Settings,
+    snapshots: &[SnapshotReport],
+    is_in_history: bool,
+) -> anyhow::Result<Repository> {
+    let location = &settings.location;
+    let automatic = Automatic::new(&repository_tags(settings, &args.repository.repository));
+    let was_used = is_in_history || snapshots.iter().any(|snapshot| automatic.includes(snapshot));
+    if was_used && !args.new_repository {
+        let advice = if location.is_directory() { "mount its file system" } else { "check the bucket" };
+        bail!(
+            "there is no repository at {location}, but earlier backups went there; {advice}, or add \
+             --new-repository to start an empty one"
+        );
+    }
+    let repository = Repository::open_or_init(settings).await?;
+    _ = writeln!(std::io::stderr(), "created a new repository at {location}");
+    Ok(repository)
 }
 
 impl Session {
@@ -123,7 +170,7 @@ impl Session {
     }
 }
 
-fn find(volume: &LocalVolume, snapshots: &[SnapshotReport], name: &str) -> anyhow::Result<SnapshotReport> {
+pub(super) fn find(volume: &LocalVolume, snapshots: &[SnapshotReport], name: &str) -> anyhow::Result<SnapshotReport> {
     let (found, volume) = (snapshots.iter().find(|snapshot| snapshot.name == name), &volume.name);
     found.cloned().ok_or_else(|| {
         anyhow!("volume {volume} has no snapshot {}; see `ballast volume snapshot list {volume}`", printable(name))

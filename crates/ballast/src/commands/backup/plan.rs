@@ -22,11 +22,16 @@ impl Automatic {
         Self { prefixes: repository_tags.iter().map(|tag| format!("backup-{}-", tag.as_ref())).collect() }
     }
 
+    /// The temporary snapshots of `ballast volume export`.
+    pub(super) fn for_exports() -> Self {
+        Self { prefixes: vec![String::from("ballast-export-")] }
+    }
+
     pub(super) fn name(&self, now: Timestamp) -> String {
         format!("{}{}", self.prefixes[0], now.strftime("%Y%m%d-%H%M%S%.3f"))
     }
 
-    fn includes(&self, snapshot: &SnapshotReport) -> bool {
+    pub(super) fn includes(&self, snapshot: &SnapshotReport) -> bool {
         let shape = |time: &str| time.replace(|c: char| c.is_ascii_digit(), "0");
         let mut times = self.prefixes.iter().filter_map(|prefix| snapshot.name.strip_prefix(prefix));
         times.any(|time| shape(time) == "00000000-000000.000")
