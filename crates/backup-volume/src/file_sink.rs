@@ -1,4 +1,4 @@
-//! A sparse raw image, as the destination of a restore.
+//! A sparse raw image, as the destination of a restore or an export.
 
 use std::fs::File;
 use std::io;
@@ -31,7 +31,7 @@ pub struct FileSink {
     checkpoint: Option<Checkpoint>,
 }
 
-fn directory(path: &Path) -> &Path {
+pub(crate) fn directory(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
@@ -58,7 +58,7 @@ fn open_partial(path: &Path) -> io::Result<File> {
     let is_locked = file.try_lock().is_ok();
     let metadata = file.metadata()?;
     if !is_locked || path.symlink_metadata()?.ino() != metadata.ino() {
-        return Err(io::Error::other("another restore is writing it"));
+        return Err(io::Error::other("another restore or export is writing it"));
     }
     // NFS can map the user to another, so what counts is the owner that a new file gets here.
     let is_foreign = metadata.uid() != tempfile::tempfile_in(directory(path))?.metadata()?.uid();
@@ -84,13 +84,22 @@ impl FileSink {
 
     /// Like [`Self::create`], but continues an unfinished restore of the same snapshot to the same path.
     pub fn resume(path: &Path, snapshot: &SnapshotInfo) -> Result<Self, Error> {
+        Self::reopen(path, snapshot.size, |checkpoint| checkpoint.is_of(snapshot))
+    }
+
+    /// Like [`Self::create`], but reclaims the partial file of a killed attempt.
+    pub(crate) fn restart(path: &Path, size: u64) -> Result<Self, Error> {
+        Self::reopen(path, size, |_| false)
+    }
+
+    fn reopen(path: &Path, size: u64, is_usable: impl FnOnce(&Checkpoint) -> bool) -> Result<Self, Error> {
         check_absent(path).map_err(|error| failed(path, error))?;
         let name = crc32fast::hash(path.file_name().unwrap_or_default().as_bytes());
-        let (partial, size) = (directory(path).join(format!("{PREFIX}{name:08x}{SUFFIX}")), snapshot.size);
+        let partial = directory(path).join(format!("{PREFIX}{name:08x}{SUFFIX}"));
         let open = || {
             let (file, mut stored) = (open_partial(&partial)?, [0; Checkpoint::LEN]);
             let stored = file.read_exact_at(&mut stored, size).ok().and_then(|()| Checkpoint::from_bytes(&stored));
-            let checkpoint = stored.filter(|checkpoint| checkpoint.is_of(snapshot));
+            let checkpoint = stored.filter(is_usable);
             let mut partial = TempPath::try_from_path(&partial)?;
             partial.disable_cleanup(checkpoint.is_some());
             if checkpoint.is_none() {

@@ -64,6 +64,9 @@ pub enum ImageError {
     /// The volume cannot be written.
     #[error("{0}")]
     Volume(Error),
+    /// Like [`Self::NotRaw`], with the name of a less common format.
+    #[error("its format looks like {0}, not a raw image; unpack it, or add --raw to copy its bytes as they are")]
+    Packed(String),
 }
 
 impl From<Errno> for ImageError {
@@ -101,8 +104,13 @@ impl Image {
         }
         if !is_raw {
             let (head, tail) = (image.read(0..len.min(512))?, image.read(len.saturating_sub(512)..len)?);
-            if let Some(Container { format, advice }) = container::detect(&head, &tail) {
+            if let Some(Container { format, advice }) =
+                container::detect(&head, &tail).or_else(|| container::by_name(path))
+            {
                 return Err(ImageError::NotRaw { format, advice });
+            }
+            if let Some(format) = container::packed_format(&head) {
+                return Err(ImageError::Packed(format.name().to_owned()));
             }
         }
         Ok(image)
@@ -212,7 +220,7 @@ fn write_error(error: ballast_backup::volume::VolumeError) -> ImageError {
 }
 
 /// The ranges of consecutive blocks that are not all zeroes.
-fn data_runs(chunk: &[u8]) -> Vec<Range<usize>> {
+pub(crate) fn data_runs(chunk: &[u8]) -> Vec<Range<usize>> {
     let mut runs: Vec<Range<usize>> = Vec::new();
     for (index, _) in chunk.chunks(ZEROES.len()).enumerate().filter(|(_, block)| *block != ZEROES) {
         let block = index * ZEROES.len()..(index + 1) * ZEROES.len();

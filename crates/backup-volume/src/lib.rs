@@ -1,7 +1,8 @@
 //! Connects backups to volumes: reads snapshots from pools, writes restored volumes and images, and
-//! reverts volumes in place. It also copies raw images into new volumes.
+//! reverts volumes in place. It also copies raw images into new volumes, and out of snapshots.
 
 mod error;
+mod export;
 mod file_sink;
 mod image;
 mod replicas;
@@ -10,6 +11,7 @@ mod source;
 mod volume_sink;
 
 pub use error::Error;
+pub use export::{Destination, ExportError};
 pub use file_sink::FileSink;
 pub use image::{Image, ImageError};
 pub use revert::Revert;

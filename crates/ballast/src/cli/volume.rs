@@ -16,6 +16,8 @@ pub(crate) enum VolumeCommand {
     Create(VolumeCreateArgs),
     /// Create a volume from a raw image or a block device, keeping holes
     Import(VolumeImportArgs),
+    /// Write a consistent raw image of a volume to a new file, a device or a pipe; the volume stays in use
+    Export(VolumeExportArgs),
     /// List volumes
     List(ReadArgs),
     /// Show the space used by each replica, its snapshots and its log
@@ -92,6 +94,22 @@ pub(crate) struct VolumeImportArgs {
     /// Copy the bytes even if they look like qcow2, VMDK, VHD, VDI, an archive or compressed data
     #[arg(long)]
     pub(crate) raw: bool,
+    #[command(flatten)]
+    pub(crate) dir: DataDirArg,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct VolumeExportArgs {
+    /// Volume name
+    pub(crate) name: VolumeName,
+    /// A file that does not exist, a device, a named pipe, or - for standard output
+    pub(crate) file: PathBuf,
+    /// Export this existing snapshot instead of the present state
+    #[arg(long, value_name = "NAME")]
+    pub(crate) snapshot: Option<String>,
+    /// Confirm that the device's contents may be destroyed; a file is never overwritten
+    #[arg(long)]
+    pub(crate) overwrite: bool,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
 }

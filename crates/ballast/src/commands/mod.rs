@@ -65,6 +65,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Pool(PoolCommand::Serve(args)) => big_runtime(args.runtime, pool_serve::run(args)),
         Command::Volume(VolumeCommand::Create(args)) => small_runtime(volume::create(args)),
         Command::Volume(VolumeCommand::Import(args)) => backup::runtime()?.block_on(backup::import(args)),
+        Command::Volume(VolumeCommand::Export(args)) => backup::export(args),
         Command::Volume(VolumeCommand::List(args)) => small_runtime(read::volume_list(args)),
         Command::Volume(VolumeCommand::Usage(args)) => small_runtime(read::volume_usage(args)),
         Command::Volume(VolumeCommand::Grow(args)) => small_runtime(volume::grow(args)),

@@ -36,7 +36,7 @@ impl LocalVolume {
         let lock = backups::try_lock(&dir, &name)
             .map_err(|error| anyhow!("cannot lock volume {name} in {}: {error}", dir.root().display()))?
             .ok_or_else(|| {
-                anyhow!("an import, revert, backup or restore of volume {name} is already running; wait for it to end")
+                anyhow!("an import, export, revert, backup or restore of volume {name} is already running; wait for it to end")
             })?;
         Ok(Self { dir, name, status, _lock: lock })
     }

@@ -1,7 +1,8 @@
-//! `ballast backup`, and the volume commands that also copy data: `import`, `revert` and `rewind`.
+//! `ballast backup`, and the volume commands that also copy data: `import`, `export`, `revert` and `rewind`.
 
 mod create;
 mod delete;
+mod export;
 mod import;
 mod list;
 mod local;
@@ -17,6 +18,7 @@ use ballast_local::datadir::DataDir;
 
 pub(super) use self::import::import;
 pub(super) use self::revert::{revert, rewind};
+use crate::cli::VolumeExportArgs;
 use crate::cli::backup::{BackupArgs, BackupCommand, LocalDeleteArgs};
 
 /// Transfers and checksums run on these. More would only add to the memory use.
@@ -35,6 +37,14 @@ pub(super) fn run(args: BackupArgs) -> anyhow::Result<()> {
         BackupCommand::Restore(args) => runtime.block_on(restore::run(args)),
         BackupCommand::Delete(args) => runtime.block_on(delete_and_forget(args)),
     }
+}
+
+pub(super) fn export(args: VolumeExportArgs) -> anyhow::Result<()> {
+    let runtime = runtime()?;
+    let result = runtime.block_on(export::run(args));
+    // After a signal, a write may still be waiting for the pipe's reader.
+    runtime.shutdown_background();
+    result
 }
 
 /// Also removes the backups from the data directory's history, if there is one.
