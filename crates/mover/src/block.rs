@@ -57,7 +57,8 @@ fn open<'a>(source: &'a Path, destination: &'a Path, write: bool) -> Result<(Dev
         return Err(Error::TooSmall { needed: from.size, available: to.size, unit: "bytes" });
     }
     let sectors = ioctl_blksszget(&from.file).ok().zip(ioctl_blksszget(&to.file).ok());
-    let summary = Summary { bytes: from.size, files: 0, sector_sizes: sectors.filter(|(old, new)| old != new) };
+    let sector_sizes = sectors.filter(|(old, new)| old != new);
+    let summary = Summary { bytes: from.size, sector_sizes, ..Summary::default() };
     Ok((from, to, summary))
 }
 

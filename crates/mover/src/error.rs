@@ -9,8 +9,20 @@ pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    #[error("cannot {doing} {}: {source}", .path.display())]
+    #[error("cannot {doing} {}: {source}{}", .path.display(), advice(.source))]
     Io { doing: &'static str, path: PathBuf, source: io::Error },
+    #[error("cannot set the attribute {name} of {}: {source}", .path.display())]
+    Attribute { name: String, path: PathBuf, source: io::Error },
+    #[error(
+        "the new file system cannot store the attribute {name} ({len} bytes) of {}; ext4 holds 4 KiB of attributes \
+         per file, so use an xfs class", .path.display()
+    )]
+    AttributeTooLarge { name: String, len: usize, path: PathBuf },
+    #[error(
+        "the new file system cannot store the modification time of {}; xfs holds the years 1902 to 2037, and ext4 \
+         those to 2445", .0.display()
+    )]
+    TimeOutOfRange(PathBuf),
     #[error("the source needs {needed} {unit}, and the new volume has {available}")]
     TooSmall { needed: u64, available: u64, unit: &'static str },
     #[error("the copy of {} differs in its {what}", .path.display())]
@@ -29,21 +41,34 @@ impl Error {
     pub(crate) fn differs(path: &Path, what: impl ToString) -> Self {
         Self::Differs { path: path.to_owned(), what: what.to_string() }
     }
-}
 
-impl From<Error> for Failure {
-    fn from(error: Error) -> Self {
-        let cause = match &error {
-            Error::Io { source, .. } => match source.kind() {
+    pub(crate) fn cause(&self) -> Cause {
+        match self {
+            Self::Io { source, .. } | Self::Attribute { source, .. } => match source.kind() {
                 io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Cause::Full,
                 io::ErrorKind::PermissionDenied => Cause::Denied,
                 _ => Cause::Other,
             },
-            Error::TooSmall { .. } => Cause::Full,
-            Error::Differs { .. } => Cause::Mismatch,
+            Self::TooSmall { .. } => Cause::Full,
+            Self::Differs { .. } => Cause::Mismatch,
             _ => Cause::Other,
-        };
-        Self::new(cause, error)
+        }
+    }
+}
+
+/// For the limits of a type of file system, which a larger volume does not raise.
+fn advice(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::TooManyLinks => "; ext4 holds 65,000 hard links per file, so use an xfs class",
+        io::ErrorKind::FileTooLarge => "; ext4 holds files below 16 TiB, so use an xfs class",
+        io::ErrorKind::InvalidFilename => "; a symbolic link with a target over 1,023 bytes needs an ext4 class",
+        _ => "",
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self::new(error.cause(), error)
     }
 }
 

@@ -1,8 +1,10 @@
 //! What runs in the pods of `kubectl ballast import` and `export`. It has no access to the Kubernetes API.
 
 mod block;
+mod caveats;
 mod error;
 pub mod export;
+mod namespaces;
 pub mod report;
 mod tree;
 mod workers;
@@ -12,6 +14,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::caveats::Caveats;
 use crate::error::{Context as _, Error};
 use crate::report::{Failure, Reporter};
 
@@ -33,6 +36,9 @@ pub struct Summary {
     pub files: u64,
     /// Those of the source and the destination, if they differ.
     pub sector_sizes: Option<(u32, u32)>,
+    /// What a copy of a file system has left out. A verification reports none.
+    #[serde(skip_serializing_if = "Caveats::is_empty")]
+    pub caveats: Caveats,
 }
 
 /// Replaces the contents of a directory or block device, durably. An interrupted copy of a directory resumes by

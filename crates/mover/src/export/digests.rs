@@ -6,15 +6,10 @@
 use ring::digest::{Context, SHA256};
 use rustix::fs::FileType;
 
-pub(super) const LOST_AND_FOUND: &str = "lost+found";
-/// The extended attributes that are kept. Others, such as SELinux labels, belong to a node or a file system.
-pub(super) const KEPT: [&str; 4] = ["user.", "trusted.", "security.capability", "system.posix_acl_"];
-/// XFS shows its ACLs a second time under these names.
-pub(super) const NOT_KEPT: &str = "trusted.SGI_";
+use crate::namespaces::{Extended, Namespace};
+use crate::tree::attributes::Attributes;
 
-pub(super) fn is_kept(attribute: &[u8]) -> bool {
-    KEPT.iter().any(|prefix| attribute.starts_with(prefix.as_bytes())) && !attribute.starts_with(NOT_KEPT.as_bytes())
-}
+pub(super) const LOST_AND_FOUND: &str = "lost+found";
 
 pub(super) enum Body {
     Directory,
@@ -32,13 +27,12 @@ pub(super) enum Body {
     },
 }
 
-#[derive(Default)]
-pub(super) struct Attributes {
-    pub(super) owner: (u64, u64),
-    pub(super) mode: u32,
-    /// Seconds and nanoseconds.
-    pub(super) modified: (i64, u32),
-    pub(super) extended: Vec<(Vec<u8>, Vec<u8>)>,
+/// See the fields of [`super::Tree`].
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Finished {
+    pub(super) contents: String,
+    pub(super) attributes: String,
+    pub(super) security: Option<String>,
 }
 
 pub(super) struct Fields(Context);
@@ -59,6 +53,11 @@ impl Fields {
         numbers.iter().for_each(|number| self.0.update(&number.to_le_bytes()));
     }
 
+    fn extended(&mut self, extended: &Extended) {
+        self.numbers([extended.len() as u64]);
+        extended.iter().flat_map(|(name, value)| [name, value]).for_each(|bytes| self.bytes(bytes));
+    }
+
     pub(super) fn finish(self) -> String {
         data_encoding::HEXLOWER.encode(self.0.finish().as_ref())
     }
@@ -68,6 +67,7 @@ impl Fields {
 pub(super) struct Digests {
     contents: Fields,
     attributes: Fields,
+    security: Option<Fields>,
 }
 
 impl Digests {
@@ -96,16 +96,23 @@ impl Digests {
             }
             Body::Special { kind, major, minor } => contents.numbers([bits(*kind), (*major).into(), (*minor).into()]),
         }
-        let Attributes { owner: (user, group), mode, modified: (seconds, nanoseconds), mut extended } = attributes;
-        extended.retain(|(name, _)| is_kept(name));
-        extended.sort_unstable();
-        self.attributes.numbers([user, group, (mode & 0o7777).into(), seconds.cast_unsigned(), nanoseconds.into()]);
-        self.attributes.numbers([extended.len() as u64]);
-        extended.iter().flat_map(|(name, value)| [name, value]).for_each(|bytes| self.attributes.bytes(bytes));
+        let Attributes { owner: (user, group), mode, modified: (seconds, nanoseconds), extended, .. } = attributes;
+        let (security, others): (Extended, Extended) =
+            extended.into_iter().partition(|(name, _)| Namespace::of(name) == Namespace::Security);
+        self.attributes.numbers([user.into(), group.into(), mode.into(), seconds.cast_unsigned(), nanoseconds.into()]);
+        self.attributes.extended(&others);
+        if !security.is_empty() {
+            let fields = self.security.get_or_insert_default();
+            fields.bytes(name);
+            fields.extended(&security);
+        }
     }
 
-    /// The digests of the contents and of the attributes.
-    pub(super) fn finish(self) -> (String, String) {
-        (self.contents.finish(), self.attributes.finish())
+    pub(super) fn finish(self) -> Finished {
+        Finished {
+            contents: self.contents.finish(),
+            attributes: self.attributes.finish(),
+            security: self.security.map(Fields::finish),
+        }
     }
 }

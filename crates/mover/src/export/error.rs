@@ -14,8 +14,17 @@ pub(super) enum Error {
     Repository(#[from] ballast_backup::Error),
     #[error("{}: {error}", path.display())]
     Io { path: PathBuf, error: io::Error },
-    #[error("tar failed: {0}")]
-    Tar(String),
+    #[error("{0}")]
+    Extraction(#[from] crate::error::Error),
+    #[error(
+        "at {}, the names of hard-linked files and of open directories need more than {} MiB of memory; move some \
+         files to another volume", path.display(), limit >> 20
+    )]
+    TooManyNames { path: PathBuf, limit: usize },
+    #[error("{} has more than {limit} holes; replace it with a copy from cp --sparse=never", path.display())]
+    TooManyExtents { path: PathBuf, limit: usize },
+    #[error("the upload ended before the archive")]
+    UploadEnded,
     #[error("the volume changed during the export; stop whatever writes to it")]
     Changed,
     #[error("the copy differs from the volume: {0}")]
@@ -26,11 +35,9 @@ pub(super) enum Error {
     Committed(BackupName),
     #[error("the device has {actual} bytes, but the export needs {needed}")]
     TooSmall { actual: u64, needed: u64 },
-    #[error("the volume is full: {0}")]
-    Full(String),
     #[error(
-        "all data was restored, but some owners, modes, times or extended attributes differ; add --privileged if the \
-         export used it, choose a class with another file system, or add --ignore-attributes. {0}"
+        "all data was restored, but some owners, modes, times or extended attributes differ; add --privileged for \
+         security.* and trusted.* attributes, choose a class with another file system, or add --ignore-attributes. {0}"
     )]
     Attributes(String),
 }
@@ -55,7 +62,8 @@ impl Error {
             // A new pod continues the work.
             Self::Repository(error) if error.is_transient() => Cause::Interrupted,
             Self::Io { error, .. } if error.kind() == io::ErrorKind::PermissionDenied => Cause::Denied,
-            Self::TooSmall { .. } | Self::Full(_) => Cause::Full,
+            Self::Extraction(error) => error.cause(),
+            Self::TooSmall { .. } => Cause::Full,
             Self::Changed | Self::Differs(_) | Self::Attributes(_) => Cause::Mismatch,
             _ => Cause::Other,
         };

@@ -11,12 +11,19 @@ mod archive;
 mod device;
 mod digests;
 mod error;
+mod extract;
+mod first_names;
+mod listing;
+mod member;
+mod packed;
 mod pax;
+mod source;
 mod stream;
 mod survey;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod walk;
 
 use std::path::Path;
 

@@ -7,8 +7,10 @@ use ballast_backup::volume::SnapshotInfo;
 use ballast_backup::{BackupInfo, BackupName, CreateRequest, Created, Progress, Repository};
 
 use super::error::Error;
+use super::extract::extract;
 use super::stream::{Contents, chunks};
 use super::survey::{stamp, survey};
+use super::walk::{ADMISSION_MEMORY, MAX_MEMORY};
 use super::{Summary, Verdict, archive, device, pax};
 use crate::report::Reporter;
 
@@ -16,6 +18,13 @@ pub(super) struct Work<'a> {
     pub(super) repository: Repository,
     pub(super) volume: &'a Path,
     pub(super) reporter: &'a Reporter,
+}
+
+/// What a volume is to the export that it is compared with.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Source,
+    Destination,
 }
 
 impl Work<'_> {
@@ -28,7 +37,7 @@ impl Work<'_> {
         uid: &str,
     ) -> Result<Summary, Error> {
         let (before, size) = match self.volume.is_dir() {
-            true => stamp(self.volume, self.reporter).map(|(stamp, size)| (Some(stamp), size))?,
+            true => stamp(self.volume, ADMISSION_MEMORY, self.reporter).map(|(stamp, size)| (Some(stamp), size))?,
             false => (None, device::len(self.volume)?),
         };
         let snapshot = SnapshotInfo {
@@ -78,7 +87,7 @@ impl Work<'_> {
         let mode = if self.volume.is_dir() { "Archive" } else { "Block" };
         request.labels.insert(String::from("volumeMode"), mode.to_owned());
         Ok(if self.volume.is_dir() {
-            let (request, archive) = (request.with_content("tar"), archive::create(self.volume)?);
+            let (request, archive) = (request.with_content("tar"), archive::create(self.volume));
             self.repository.create_from_stream(&request, snapshot, archive, &progress).await?
         } else {
             let device = tokio::fs::File::open(self.volume).await.map_err(Error::at(self.volume))?;
@@ -99,12 +108,12 @@ impl Work<'_> {
         let stored = pax::digests(async || Ok(contents.next().await?.map(|(_, data)| data))).await?;
         let tree = survey(self.volume, self.reporter);
         // A change explains any other failure.
-        if stamp(self.volume, self.reporter)?.0 != before {
+        if stamp(self.volume, MAX_MEMORY, self.reporter)?.0 != before {
             return Err(Error::Changed);
         }
         let tree = tree?;
-        if (&stored.0, &stored.1) != (&tree.contents, &tree.attributes) {
-            let what = if stored.0 == tree.contents { "attributes" } else { "names or data" };
+        if stored != tree.digests() {
+            let what = if stored.contents == tree.contents { "attributes" } else { "names or data" };
             return Err(Error::Differs(format!("the archive has other {what}")));
         }
         let digest = backup.digest().unwrap_or_default().to_owned();
@@ -123,7 +132,7 @@ impl Work<'_> {
     pub(super) async fn check(&self, summary: &Summary) -> Result<Verdict, Error> {
         let verdict = match summary.tree {
             None if device::len(self.volume)? != summary.bytes => Verdict::ContentsDiffer,
-            _ => self.compare(summary)?,
+            _ => self.compare(summary, Role::Source)?,
         };
         if verdict == Verdict::Same {
             self.contents(&self.describe(summary).await?, "Verifying").await?.drain().await?;
@@ -141,25 +150,30 @@ impl Work<'_> {
             // An earlier attempt may have been killed after the extraction.
             let directory = std::fs::File::open(self.volume).map_err(Error::at(self.volume))?;
             rustix::fs::syncfs(directory).map_err(Error::at(self.volume))?;
-            if self.compare(summary)? == Verdict::Same {
+            if self.compare(summary, Role::Destination)? == Verdict::Same {
                 return Ok(Verdict::Same);
             }
-            complaints = archive::extract(self.volume, self.contents(&backup, "Restoring").await?).await?;
+            let mut contents = self.contents(&backup, "Restoring").await?;
+            let refused = extract(self.volume, async || Ok(contents.next().await?.map(|(_, data)| data))).await?;
+            complaints = refused.map(|error| format!("First error: {error}")).unwrap_or_default();
         } else {
             device::fill(self.volume, summary.bytes, self.contents(&backup, "Restoring").await?).await?;
         }
-        match self.compare(summary)? {
+        match self.compare(summary, Role::Destination)? {
             verdict if is_accepted(&verdict) => Ok(verdict),
             Verdict::AttributesDiffer => Err(Error::Attributes(complaints)),
             _ => Err(Error::Differs(format!("the restored data fails its digest. {complaints}"))),
         }
     }
 
-    fn compare(&self, summary: &Summary) -> Result<Verdict, Error> {
+    fn compare(&self, summary: &Summary, role: Role) -> Result<Verdict, Error> {
         let (has_contents, has_attributes) = match &summary.tree {
             Some(wanted) => {
                 let found = survey(self.volume, self.reporter)?;
-                (found.contents == wanted.contents, found.attributes == wanted.attributes)
+                // A node's security module may label new files. On the source, what the export lacks would be lost.
+                let has_security =
+                    found.security == wanted.security || (role == Role::Destination && wanted.security.is_none());
+                (found.contents == wanted.contents, found.attributes == wanted.attributes && has_security)
             }
             None => (device::digest(self.volume, summary.bytes, self.reporter)? == summary.digest, true),
         };

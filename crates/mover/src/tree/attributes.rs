@@ -1,23 +1,31 @@
 //! Owners, modes, times and extended attributes, which include POSIX ACLs and file capabilities.
 
-use std::collections::BTreeMap;
 use std::ffi::{CStr, OsStr};
 use std::fs::File;
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{self, AtFlags, FileType, Gid, Mode, Statx, StatxTimestamp, Timespec, Timestamps, Uid, XattrFlags};
+use rustix::fs::{
+    self, AtFlags, CWD, FileType, Gid, Mode, OFlags, Statx, StatxFlags, Timespec, Timestamps, Uid, XattrFlags,
+};
 use rustix::io::{Errno, Result as Call};
 
 use super::walk::kind;
 use crate::error::{Context as _, Error, Result};
+use crate::namespaces::{Extended, Namespace};
+
+const SET_ID_BITS: u32 = 0o6000;
+const XFS_MAGIC: fs::FsWord = 0x5846_5342;
+/// With this many free bytes, a lack of space does not explain why ext4 refuses an attribute.
+const AMPLE_SPACE: u64 = 1 << 20;
 
 /// Links and special files cannot be opened without side effects, so they are named.
 #[derive(Clone, Copy)]
-pub(super) enum Inode<'a> {
+pub(crate) enum Inode<'a> {
     Open(&'a File),
     Named(BorrowedFd<'a>, &'a CStr),
+    Path(&'a Path),
 }
 
 /// Linux has calls for extended attributes that are relative to a directory only since 6.13.
@@ -34,79 +42,162 @@ fn sized(read: impl Fn(&mut [u8]) -> Call<usize>) -> Call<Vec<u8>> {
     with(256).or_else(|error| if error == Errno::RANGE { with(64 << 10) } else { Err(error) })
 }
 
-/// The rest belongs to one kind of file system, or to the node: the kubelet sets SELinux labels for each pod.
-fn is_portable(name: &[u8]) -> bool {
-    let kept: [&[u8]; 4] = [b"user.", b"trusted.", b"security.", b"system.posix_acl_"];
-    kept.iter().any(|prefix| name.starts_with(prefix))
-        && name != b"security.selinux"
-        && !name.starts_with(b"trusted.SGI_")
-}
-
-impl Inode<'_> {
-    fn extended(self) -> Call<BTreeMap<Vec<u8>, Vec<u8>>> {
-        let names = match sized(|buffer| match self {
-            Self::Open(file) => fs::flistxattr(file, buffer),
-            Self::Named(parent, name) => fs::llistxattr(through_proc(parent, name), buffer),
-        }) {
-            Err(Errno::NOTSUP) => Vec::new(),
-            other => other?,
-        };
-        let value = |key: &[u8]| {
-            sized(|buffer| match self {
-                Self::Open(file) => fs::fgetxattr(file, key, buffer),
-                Self::Named(parent, name) => fs::lgetxattr(through_proc(parent, name), key, buffer),
-            })
-        };
-        names
-            .split(|byte| *byte == 0)
-            .filter(|key| is_portable(key))
-            .map(|key| Ok((key.to_vec(), value(key)?)))
-            .collect()
+impl<'a> Inode<'a> {
+    /// Calls the function that suits the inode. `named` must not follow a symbolic link.
+    fn at<T>(self, open: impl FnOnce(&File) -> T, named: impl FnOnce(BorrowedFd<'a>, &Path) -> T) -> T {
+        match self {
+            Self::Open(file) => open(file),
+            Self::Named(parent, name) => named(parent, Path::new(OsStr::from_bytes(name.to_bytes()))),
+            Self::Path(path) => named(CWD, path),
+        }
     }
 
-    fn set_extended(self, key: &[u8], value: Option<&[u8]>) -> Call<()> {
+    /// The same for calls that take no directory.
+    fn by_path<T>(self, open: impl FnOnce(&File) -> T, named: impl FnOnce(&Path) -> T) -> T {
+        match self {
+            Self::Open(file) => open(file),
+            Self::Named(parent, name) => named(&through_proc(parent, name)),
+            Self::Path(path) => named(path),
+        }
+    }
+
+    /// Of all extended attributes, including those that are not kept.
+    pub(crate) fn attribute_names(self) -> Call<Vec<Vec<u8>>> {
+        let list = self.by_path(
+            |file| sized(|buffer| fs::flistxattr(file, buffer)),
+            |path| sized(|buffer| fs::llistxattr(path, buffer)),
+        );
+        if list == Err(Errno::NOTSUP) {
+            return Ok(Vec::new());
+        }
+        Ok(list?.split(|byte| *byte == 0).filter(|name| !name.is_empty()).map(Vec::from).collect())
+    }
+
+    pub(crate) fn kept_values(self, names: &[Vec<u8>]) -> Call<Extended> {
+        let value = |name: &[u8]| {
+            self.by_path(
+                |file| sized(|buffer| fs::fgetxattr(file, name, buffer)),
+                |path| sized(|buffer| fs::lgetxattr(path, name, buffer)),
+            )
+        };
+        names.iter().filter(|name| Namespace::of(name).is_kept()).map(|name| Ok((name.clone(), value(name)?))).collect()
+    }
+
+    fn extended(self) -> Call<Extended> {
+        self.kept_values(&self.attribute_names()?)
+    }
+
+    fn set_extended(self, name: &[u8], value: &[u8], path: &Path) -> Result<()> {
         let any = XattrFlags::empty();
-        match (self, value) {
-            (Self::Open(file), Some(value)) => fs::fsetxattr(file, key, value, any),
-            (Self::Open(file), None) => fs::fremovexattr(file, key),
-            (Self::Named(parent, name), Some(value)) => fs::lsetxattr(through_proc(parent, name), key, value, any),
-            (Self::Named(parent, name), None) => fs::lremovexattr(through_proc(parent, name), key),
+        self.by_path(|file| fs::fsetxattr(file, name, value, any), |path| fs::lsetxattr(path, name, value, any))
+            .map_err(|errno| self.refusal(errno, name, value.len(), path))
+    }
+
+    /// ext4 reports `ENOSPC` also when a file's attributes exceed their one block. XFS has no such limit.
+    pub(super) fn refusal(self, errno: Errno, name: &[u8], len: usize, path: &Path) -> Error {
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let volume =
+            || self.at(|file| fs::fstatfs(file), |at, name| fs::fstatfs(fs::openat(at, name, flags, Mode::empty())?));
+        let is_too_large = match errno {
+            Errno::NOSPC => volume().is_ok_and(|volume| {
+                volume.f_type != XFS_MAGIC && volume.f_bavail.saturating_mul(volume.f_bsize as u64) >= AMPLE_SPACE
+            }),
+            Errno::RANGE | Errno::TOOBIG => true,
+            _ => false,
+        };
+        let (name, path) = (name.escape_ascii().to_string(), path.to_owned());
+        match is_too_large {
+            true => Error::AttributeTooLarge { name, len, path },
+            false => Error::Attribute { name, path, source: errno.into() },
         }
     }
 }
 
-/// Call this after the last write. The order matters: a write or a new owner clears capabilities and set-id bits.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Attributes {
+    pub(crate) owner: (u32, u32),
+    /// Without the type.
+    pub(crate) mode: u32,
+    /// Seconds and nanoseconds.
+    pub(crate) modified: (i64, u32),
+    /// An archive has none.
+    pub(crate) accessed: Option<(i64, u32)>,
+    /// Only those that are kept.
+    pub(crate) extended: Extended,
+}
+
+impl Attributes {
+    pub(crate) fn new(stat: &Statx, extended: Extended) -> Self {
+        Self {
+            owner: (stat.stx_uid, stat.stx_gid),
+            mode: u32::from(stat.stx_mode) & 0o7777,
+            modified: (stat.stx_mtime.tv_sec, stat.stx_mtime.tv_nsec),
+            accessed: Some((stat.stx_atime.tv_sec, stat.stx_atime.tv_nsec)),
+            extended,
+        }
+    }
+
+    /// Call this after the last write. The order matters: a write or a new owner clears capabilities and set-id bits.
+    /// `refused` gets each attribute that cannot be set, and decides whether to continue.
+    pub(crate) fn apply(
+        &self,
+        to: Inode<'_>,
+        kind: FileType,
+        path: &Path,
+        mut refused: impl FnMut(Error) -> Result<()>,
+    ) -> Result<()> {
+        let (user, group) = (Some(Uid::from_raw(self.owner.0)), Some(Gid::from_raw(self.owner.1)));
+        let owned = to.at(
+            |file| fs::fchown(file, user, group),
+            |at, name| fs::chownat(at, name, user, group, AtFlags::SYMLINK_NOFOLLOW),
+        );
+        owned.to("set the owner of", path).or_else(&mut refused)?;
+
+        // An ACL may have been inherited.
+        for name in to.attribute_names().to("read the extended attributes of the copy of", path)? {
+            if Namespace::of(&name).is_kept() && !self.extended.contains_key(&name) {
+                let name = name.as_slice();
+                let removed = to.by_path(|file| fs::fremovexattr(file, name), |path| fs::lremovexattr(path, name));
+                removed.to("remove an inherited attribute of", path).or_else(&mut refused)?;
+            }
+        }
+        for (name, value) in &self.extended {
+            to.set_extended(name, value, path).or_else(&mut refused)?;
+        }
+
+        if kind != FileType::Symlink {
+            // With the wrong owner, a set-id program would run as root.
+            let mode = Mode::from_raw_mode(if owned.is_ok() { self.mode } else { self.mode & !SET_ID_BITS });
+            let set = to.at(|file| fs::fchmod(file, mode), |at, name| fs::chmodat(at, name, mode, AtFlags::empty()));
+            set.to("set the mode of", path).or_else(&mut refused)?;
+        }
+        self.set_times(to, path).or_else(refused)
+    }
+
+    fn set_times(&self, to: Inode<'_>, path: &Path) -> Result<()> {
+        let time = |(tv_sec, nanoseconds): (i64, u32)| Timespec { tv_sec, tv_nsec: nanoseconds.into() };
+        let last_access = self.accessed.map_or(Timespec { tv_sec: 0, tv_nsec: fs::UTIME_OMIT }, time);
+        let times = Timestamps { last_access, last_modification: time(self.modified) };
+        to.at(|file| fs::futimens(file, &times), |at, name| fs::utimensat(at, name, &times, AtFlags::SYMLINK_NOFOLLOW))
+            .to("set the times of", path)?;
+        // Linux clamps a time to the file system's range without an error.
+        if i32::try_from(self.modified.0).is_err() {
+            let stat = to.at(
+                |file| fs::statx(file, c"", AtFlags::EMPTY_PATH, StatxFlags::MTIME),
+                |at, name| fs::statx(at, name, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::MTIME),
+            );
+            if stat.to("examine the copy of", path)?.stx_mtime.tv_sec != self.modified.0 {
+                return Err(Error::TimeOutOfRange(path.to_owned()));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Call this after the last write.
 pub(super) fn copy(from: Inode<'_>, stat: &Statx, to: Inode<'_>, path: &Path) -> Result<()> {
-    let (owner, group) = (Some(Uid::from_raw(stat.stx_uid)), Some(Gid::from_raw(stat.stx_gid)));
-    match to {
-        Inode::Open(file) => fs::fchown(file, owner, group),
-        Inode::Named(parent, name) => fs::chownat(parent, name, owner, group, AtFlags::SYMLINK_NOFOLLOW),
-    }
-    .to("set the owner of", path)?;
-
-    let wanted = from.extended().to("read the extended attributes of", path)?;
-    // An ACL may have been inherited.
-    let present = to.extended().to("read the extended attributes of the copy of", path)?;
-    let removed = present.keys().filter(|key| !wanted.contains_key(*key)).map(|key| (key, None));
-    for (key, value) in removed.chain(wanted.iter().map(|(key, value)| (key, Some(value.as_slice())))) {
-        to.set_extended(key, value).to("set the extended attributes of", path)?;
-    }
-
-    let mode = Mode::from_raw_mode(stat.stx_mode.into());
-    match to {
-        Inode::Open(file) => fs::fchmod(file, mode),
-        Inode::Named(..) if kind(stat) == FileType::Symlink => Ok(()),
-        Inode::Named(parent, name) => fs::chmodat(parent, name, mode, AtFlags::empty()),
-    }
-    .to("set the mode of", path)?;
-
-    let time = |time: StatxTimestamp| Timespec { tv_sec: time.tv_sec, tv_nsec: time.tv_nsec.into() };
-    let times = Timestamps { last_access: time(stat.stx_atime), last_modification: time(stat.stx_mtime) };
-    match to {
-        Inode::Open(file) => fs::futimens(file, &times),
-        Inode::Named(parent, name) => fs::utimensat(parent, name, &times, AtFlags::SYMLINK_NOFOLLOW),
-    }
-    .to("set the times of", path)
+    let extended = from.extended().to("read the extended attributes of", path)?;
+    Attributes::new(stat, extended).apply(to, kind(stat), path, Err)
 }
 
 /// Access times are left out, because reading may change them.

@@ -43,7 +43,7 @@ pub(crate) fn copy(source: &Path, destination: &Path, interval: u64, reporter: &
         walk(&from, &mut Copier { queue, workspace, links, resume, interval, unsaved: 0, reporter }, &mut to)
     })?;
     fs::syncfs(&to).to("flush", destination)?;
-    Ok(Summary { bytes: found.bytes, files, sector_sizes: None })
+    Ok(Summary { bytes: found.bytes, files, sector_sizes: None, caveats: found.caveats })
 }
 
 type Job = (Arc<Transfer>, Range<u64>);

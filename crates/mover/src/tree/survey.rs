@@ -1,4 +1,4 @@
-//! A first walk of the source, for its size and its fingerprint.
+//! A first walk of the source, for its size, its caveats and its fingerprint.
 
 use std::fs::File;
 use std::hash::{Hash as _, Hasher as _};
@@ -6,8 +6,10 @@ use std::hash::{Hash as _, Hasher as _};
 use rustix::fs::FileType;
 use twox_hash::XxHash3_64;
 
+use super::attributes::Inode;
 use super::walk::{Entry, Visitor, kind, walk};
-use crate::error::Result;
+use crate::caveats::Caveats;
+use crate::error::{Context as _, Result};
 use crate::report::Reporter;
 
 #[derive(Default)]
@@ -19,6 +21,7 @@ pub(super) struct Survey {
     pub(super) inodes: u64,
     /// Changes with any file's change time, and with the order of the walk.
     pub(super) fingerprint: u64,
+    pub(super) caveats: Caveats,
 }
 
 struct Surveyor<'a> {
@@ -29,7 +32,8 @@ struct Surveyor<'a> {
 
 pub(super) fn survey(root: &File, reporter: &Reporter) -> Result<Survey> {
     reporter.stage("Scanning", 0, 0);
-    let mut surveyor = Surveyor { found: Survey::default(), hasher: XxHash3_64::new(), reporter };
+    let found = Survey { caveats: Caveats::of_this_process(), ..Survey::default() };
+    let mut surveyor = Surveyor { found, hasher: XxHash3_64::new(), reporter };
     let entries = walk(root, &mut surveyor, &mut ())?;
     Ok(Survey { entries, fingerprint: surveyor.hasher.finish(), ..surveyor.found })
 }
@@ -55,6 +59,8 @@ impl Visitor for Surveyor<'_> {
         let bytes = size.min(stat.stx_blocks.saturating_mul(512)) / names;
         self.found.bytes = self.found.bytes.saturating_add(bytes);
         self.found.inodes += u64::from(names == 1);
+        let attributes = Inode::Named(entry.parent, entry.name).attribute_names();
+        self.found.caveats.count(stat, &attributes.to("read the extended attributes of", entry.path)?);
         self.reporter.add(bytes, 1);
         Ok(())
     }

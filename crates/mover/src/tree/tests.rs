@@ -207,3 +207,19 @@ fn overlapping_or_unlike_volumes_are_refused() {
         assert!(old.join("a/file").exists());
     }
 }
+
+#[test]
+fn a_refused_attribute_is_named_and_means_full_only_without_free_space() {
+    use rustix::io::Errno;
+    // procfs has no free blocks.
+    for (volume, errno, cause) in [
+        ("/dev/shm/.", Errno::NOSPC, Cause::Other),
+        ("/proc", Errno::NOSPC, Cause::Full),
+        ("/proc", Errno::PERM, Cause::Denied),
+    ] {
+        let inode = super::attributes::Inode::Path(Path::new(volume));
+        let error = inode.refusal(errno, b"user.metadata", 6000, Path::new("/photo"));
+        assert_eq!(error.cause(), cause, "{error}");
+        assert!(error.to_string().contains("user.metadata"), "{error}");
+    }
+}

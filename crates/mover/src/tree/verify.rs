@@ -33,7 +33,7 @@ pub(crate) fn verify(source: &Path, destination: &Path, reporter: &Reporter) -> 
         if !verifier.unlinked.is_empty() {
             return Err(Error::differs(Path::new("/"), "hard links"));
         }
-        Ok(Summary { bytes: verifier.bytes, files, sector_sizes: None })
+        Ok(Summary { bytes: verifier.bytes, files, ..Summary::default() })
     })
 }
 

@@ -93,7 +93,7 @@ pub(super) fn stat(parent: impl AsFd, name: &CStr) -> rustix::io::Result<Statx> 
     statx(parent, name, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::BASIC_STATS)
 }
 
-pub(super) fn kind(stat: &Statx) -> FileType {
+pub(crate) fn kind(stat: &Statx) -> FileType {
     FileType::from_raw_mode(stat.stx_mode.into())
 }
 

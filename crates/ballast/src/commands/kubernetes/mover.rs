@@ -1,9 +1,11 @@
 //! `ballast mover`
 
+use std::io::Write as _;
 use std::path::Path;
 
 use ballast_mover::report::{Failure, Reporter, write_outcome};
-use serde::Serialize;
+use ballast_mover::{Caveats, export};
+use serde::{Deserialize as _, Serialize};
 
 use crate::cli::mover::{MoverArgs, MoverCommand};
 
@@ -11,12 +13,27 @@ pub(super) fn run(args: MoverArgs) -> anyhow::Result<()> {
     let reporter = Reporter::stdout();
     match args.command {
         MoverCommand::Copy { volumes, resume_at } => {
-            finish(&args.outcome, ballast_mover::copy(&volumes.source, &volumes.destination, resume_at, &reporter))
+            let outcome = ballast_mover::copy(&volumes.source, &volumes.destination, resume_at, &reporter);
+            finish(&args.outcome, outcome.inspect(|summary| warn(&summary.caveats)))
         }
-        MoverCommand::Export(task) => finish(&args.outcome, super::export_task::run(&task, &reporter)),
+        MoverCommand::Export(task) => {
+            let outcome = super::export_task::run(&task, &reporter);
+            let summary = outcome.as_ref().ok().and_then(|result| export::Summary::deserialize(result).ok());
+            if let Some(tree) = summary.and_then(|summary| summary.tree) {
+                warn(&tree.caveats);
+            }
+            finish(&args.outcome, outcome)
+        }
         MoverCommand::Verify(volumes) => {
             finish(&args.outcome, ballast_mover::verify(&volumes.source, &volumes.destination, &reporter))
         }
+    }
+}
+
+/// A log that cannot be written must not cost the outcome.
+fn warn(caveats: &Caveats) {
+    for warning in caveats.warnings() {
+        _ = writeln!(std::io::stderr(), "Warning: {warning}");
     }
 }
 

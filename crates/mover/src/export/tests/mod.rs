@@ -1,4 +1,7 @@
-//! Whole tasks, with GNU tar and a repository in a directory. A regular file stands in for a device.
+//! Whole tasks, with a repository in a directory. A regular file stands in for a device.
+
+mod archives;
+mod released;
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
@@ -134,7 +137,7 @@ async fn files_are_restored_with_links_holes_and_attributes() {
 async fn unchanged_tree_gives_the_same_archive() {
     let rig = Rig::new().await;
     rig.create_tree();
-    let archive = async || archive::create(&rig.path("old")).unwrap().try_collect::<Vec<_>>().await.unwrap();
+    let archive = async || archive::create(&rig.path("old")).try_collect::<Vec<_>>().await.unwrap();
     assert!(archive().await == archive().await);
 }
 
@@ -143,11 +146,11 @@ async fn archive_has_the_digests_of_its_tree_unless_it_is_altered() {
     let rig = Rig::new().await;
     rig.create_tree();
     let (root, tree) = (rig.path("old"), survey::survey(&rig.path("old"), &quiet()).unwrap());
-    let bytes = archive::create(&root).unwrap().try_collect::<Vec<_>>().await.unwrap().concat();
+    let bytes = archive::create(&root).try_collect::<Vec<_>>().await.unwrap().concat();
     let matches = |bytes: &[u8], piece: usize| {
         let mut pieces = bytes.chunks(piece).map(bytes::Bytes::copy_from_slice);
         let digests = pax::digests(async || Ok(pieces.next())).now_or_never().unwrap();
-        digests.is_ok_and(|digests| digests == (tree.contents.clone(), tree.attributes.clone()))
+        digests.is_ok_and(|digests| digests == tree.digests())
     };
     let used: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
     let data = bytes.windows(6).position(|window| window == b"middle").unwrap();
@@ -214,4 +217,34 @@ async fn device_is_restored_over_noise_and_stays_thin() {
     assert!(fs::metadata(rig.path("new")).unwrap().blocks() < 1024);
     File::create(rig.path("new")).unwrap().set_len(5 << 20).unwrap();
     assert_eq!(rig.restore(&summary, false).await.unwrap_err().cause, Cause::Full);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn samba_acl_is_restored_and_an_export_without_it_fails_its_check() {
+    let rig = Rig::new().await;
+    rig.create_tree();
+    let without = rig.export(quiet()).await.unwrap();
+    if let Err(error) = rustix::fs::setxattr(rig.path("old/link"), "security.NTACL", b"acl", XattrFlags::empty()) {
+        return println!("SKIPPED: cannot set security.NTACL: {error}");
+    }
+    assert_eq!(rig.check(&without).await, Verdict::AttributesDiffer);
+    let summary = rig.export(quiet()).await.unwrap();
+    for _ in 0..2 {
+        assert_eq!(rig.restore(&summary, false).await, Ok(Verdict::Same));
+        assert_eq!(rustix::fs::getxattr(rig.path("new/link"), "security.NTACL", &mut [0; 8][..]), Ok(3));
+        rustix::fs::removexattr(rig.path("new/link"), "security.NTACL").unwrap();
+    }
+    let caveats = json!(summary.tree.unwrap().caveats);
+    assert_eq!([&caveats["need_privilege"], &caveats["sockets"], &caveats["special_links"]], [1, 1, 2]);
+}
+
+#[test]
+fn walk_fails_at_its_memory_limit() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str, number| directory.path().join(format!("{name}{number}"));
+    (0..200).for_each(|number| fs::write(path("a", number), "").unwrap());
+    let walk = || walk::walk(directory.path(), 8000, |_| Ok(()));
+    walk().unwrap();
+    (0..200).for_each(|number| fs::hard_link(path("a", number), path("b", number)).unwrap());
+    assert!(matches!(walk(), Err(Error::TooManyNames { .. })));
 }
