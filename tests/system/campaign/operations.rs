@@ -12,7 +12,7 @@ use crate::rig::{Contents, Rig};
 type Operation = fn(&mut Rig, &mut Rng) -> Result<()>;
 
 /// Those that delete a replica are listed twice.
-pub(crate) const OPERATIONS: [(&str, Operation); 16] = [
+pub(crate) const OPERATIONS: [(&str, Operation); 17] = [
     ("scale", scale),
     ("scale", scale),
     ("drain", drain),
@@ -29,6 +29,7 @@ pub(crate) const OPERATIONS: [(&str, Operation); 16] = [
     ("revert", revert),
     ("rewind", rewind),
     ("backup", backup),
+    ("export", export),
 ];
 const MAX_SNAPSHOTS: usize = 3;
 
@@ -142,6 +143,22 @@ fn rewind(rig: &mut Rig, random: &mut Rng) -> Result<()> {
     rig.run(&format!("volume set v --rewind-window {}", random.pick(&["off", "5s"])))?;
     rig.check_snapshot(&then)?;
     keep(rig, then)
+}
+
+/// The image is checked by importing it. A failed export must leave no file, or the second one is refused.
+fn export(rig: &mut Rig, random: &mut Rng) -> Result<()> {
+    let (contents, option) = if random.below(2) == 0 {
+        (rig.record()?, String::new())
+    } else {
+        let snapshot = some_snapshot(rig, random)?;
+        (snapshot.clone(), format!(" --snapshot {}", snapshot.0))
+    };
+    let image = rig.cluster.scratch().join("export.img");
+    rig.complete(&format!("volume export v {}{option}", image.display()), random)?;
+    rig.holders()?;
+    rig.run(&format!("volume import {} {} --raw", contents.0, image.display()))?;
+    std::fs::remove_file(image)?;
+    rig.check_copy(&contents)
 }
 
 fn backup(rig: &mut Rig, random: &mut Rng) -> Result<()> {
