@@ -189,6 +189,11 @@ impl Record {
         self
     }
 
+    /// What the export has left out of a file system, and what its restore needs.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        self.data.tree.iter().flat_map(|tree| tree.caveats.warnings()).collect()
+    }
+
     /// The space that one replica of the data needs.
     pub(super) async fn data_bytes(&self, repository: &Repository) -> Result<u64, Error> {
         match &self.data.tree {

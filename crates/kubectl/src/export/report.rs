@@ -154,3 +154,7 @@ impl Report {
         if pools.is_empty() { text } else { format!("{text}\n{table}") }
     }
 }
+
+pub(super) fn with_warnings(detail: String, warnings: &[String]) -> String {
+    warnings.iter().fold(detail, |text, warning| text + "; warning: " + warning)
+}

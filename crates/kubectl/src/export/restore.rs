@@ -12,6 +12,7 @@ use super::handover::{delete_temporary, hand_over, mark};
 use super::owners::Owners;
 use super::plan::{self, PLAN, Plan, RESTORED_FROM, identity};
 use super::record::Record;
+use super::report::with_warnings;
 use super::runner::{LABEL, Runner, check_repository};
 use super::selection::{Failure, Selection};
 use crate::args::{Format, Options};
@@ -117,6 +118,7 @@ impl Restore {
             detail += "; warning: this class has 4096-byte sectors, which breaks a partition table for 512-byte ones";
         }
         if self.dry_run {
+            let detail = with_warnings(detail, &record.warnings());
             return Ok((State::Planned, with_warnings(detail, &Owners::find(cluster, claim).await.warnings)));
         }
         runner.say(claim, "restoring");
@@ -169,8 +171,4 @@ impl Restore {
             (Err(error), Some(_)) => Err(error),
         }
     }
-}
-
-fn with_warnings(detail: String, warnings: &[String]) -> String {
-    warnings.iter().fold(detail, |text, warning| text + "; warning: " + warning)
 }

@@ -12,7 +12,7 @@ use super::args::Export;
 use super::inventory::{Inventory, depends_on_cstor, volume_of};
 use super::nfs::{Backing, backing, served};
 use super::record::{Claim, Name, Record, newest};
-use super::report::{Outcome, Report, State};
+use super::report::{Outcome, Report, State, with_warnings};
 use super::runner::{Runner, check_repository};
 use super::usage::{Usage, is_user};
 use crate::args::{Format, Options};
@@ -183,9 +183,10 @@ fn exported_at(record: &Record) -> String {
     format!("exported at {} as {}", time::format(record.exported_ms / 1000), record.data.backup)
 }
 
-/// If the size cannot be read, the report falls back on an estimate and says so.
+/// Adds the export's size and warnings. If the size cannot be read, the report shows an estimate.
 async fn measured(outcome: Outcome, repository: &Repository, record: &Record) -> Outcome {
-    Outcome { data_bytes: record.data_bytes(repository).await.ok(), ..outcome }
+    let detail = with_warnings(outcome.detail, &record.warnings());
+    Outcome { state: outcome.state, detail, data_bytes: record.data_bytes(repository).await.ok() }
 }
 
 async fn preview(cluster: &Cluster, settings: &Settings, claims: &[Claim]) -> Result<Vec<Outcome>, Error> {

@@ -129,6 +129,7 @@ impl Run<'_> {
                 "Warning: the sector size has changed from {from} to {to} bytes. A partition table counts in sectors."
             ));
         }
+        lines.extend(record.copied.caveats.warnings().iter().map(|warning| format!("Warning: {warning}.")));
         self.output(&old, record, "Done", &lines)
     }
 
@@ -228,6 +229,7 @@ impl Run<'_> {
                 "namespace": record.namespace(), "pvc": record.name(), "phase": phase, "class": record.class,
                 "sizeBytes": record.size, "oldVolume": old.name_any(), "newVolume": record.new_volume,
                 "copiedBytes": record.copied.bytes, "copiedFiles": record.copied.files,
+                "warnings": record.copied.caveats.warnings(),
             }))?,
         };
         Ok(Output { text, ..Output::default() })

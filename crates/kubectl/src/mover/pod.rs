@@ -29,7 +29,7 @@ pub(crate) struct PodArgs {
     /// Run those pods on this node, and tolerate its NoSchedule taints
     #[arg(long, value_name = "NAME", value_parser = object_name)]
     pub(crate) node: Option<String>,
-    /// Run them privileged, which SELinux and the trusted.* extended attributes require
+    /// Run them privileged, which SELinux and trusted.* or security.* extended attributes require
     #[arg(long)]
     pub(crate) privileged: bool,
 }

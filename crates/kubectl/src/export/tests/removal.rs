@@ -77,6 +77,14 @@ async fn claim_without_readable_replicas_counts_as_full_and_unchecked() {
     assert!(site.blockers("").await.is_empty());
 }
 
+#[tokio::test]
+async fn report_says_what_an_export_has_left_out() {
+    let (site, mut files) = (compressed_claim().await, tree(1, 1));
+    files["caveats"] = json!({"sockets": 2});
+    site.export(site.select("", None).await.remove(0), 1, files).await;
+    assert!(site.report("").await["claims"][0]["detail"].as_str().unwrap().contains("sockets are not kept (2 files)"));
+}
+
 async fn store_revision(site: &Site, revision: u32, manifest: &str) {
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(json!({"manifest": manifest}).to_string().as_bytes()).unwrap();
