@@ -16,7 +16,10 @@ const MAX_BYTES: u64 = 1 << 63;
 /// A size. A small number without a unit is refused unless it is a number of whole blocks.
 pub(crate) fn size(text: &str) -> Result<ByteSize, String> {
     let text = trim(text);
-    check_separators(text).map_err(|error| error.to_string())?;
+    // A point is a decimal mark, as in a Kubernetes quantity. Only `.000` makes no sense as a fraction.
+    if text.contains(',') || text.contains(".000") {
+        check_separators(text).map_err(|error| error.to_string())?;
+    }
     let size = match (text.parse::<ByteSize>(), parse_bytes(text)) {
         (Ok(size), _) => size,
         // A spelling that only Kubernetes has, such as 1e9.

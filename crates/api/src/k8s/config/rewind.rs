@@ -1,6 +1,6 @@
 //! The settings of the rewind window.
 
-use ballast_input::{number, time};
+use ballast_input::time;
 
 use super::{Config, ConfigError, REWIND_BUDGET, REWIND_WINDOW};
 use crate::k8s::quantity::parse_bytes;
@@ -27,7 +27,6 @@ impl Config {
         let Some(text) = self.single(REWIND_BUDGET)?.filter(|text| !text.eq_ignore_ascii_case("none")) else {
             return Ok(0);
         };
-        number::check_separators(&text).map_err(|error| self.invalid_value(REWIND_BUDGET, &error.to_string()))?;
         let bytes = parse_bytes(&text).ok().filter(|bytes| *bytes >= MIN_BUDGET);
         bytes.ok_or_else(|| self.invalid_value(REWIND_BUDGET, "write a size of at least 1Mi, such as 10Gi, or none"))
     }
@@ -49,6 +48,6 @@ mod tests {
         let budgets = ["1Gi", "none", "10", "big"].map(|text| config(REWIND_BUDGET, text).rewind_budget().ok());
         assert_eq!(budgets, [Some(1 << 30), Some(0), None, None]);
         assert!(config(REWIND_WINDOW, "1,000s").rewind_window().is_err());
-        assert!(config(REWIND_BUDGET, "1.000Mi").rewind_budget().is_err());
+        assert_eq!(config(REWIND_BUDGET, "1.125Gi").rewind_budget().ok(), Some(1152 << 20));
     }
 }

@@ -57,7 +57,7 @@ fn every_size_is_read_alike() {
     check(
         |argument| ["SIZE", "BYTES"].contains(&value_name(argument)) || number(argument, "1Gi").is_some(),
         &[("1.5Gi", 3 << 29), (" 2 gib\r\n", 2 << 30), ("500m", 500_000_000), ("1e9", 1_000_000_000), ("4096", 4096)],
-        &["1,000Mi", "1.000Mi", "1.024Gi", "4096,000", "1 000Mi", "1'000Mi", "1.000.000", "-1Gi", "1.5", "9000Pi", ""],
+        &["1,000Mi", "1.000Mi", "4096,000", "1 000Mi", "1'000Mi", "1.000.000", "-1Gi", "1.5", "9000Pi", ""],
     );
     for (path, argument) in arguments(|argument| value_name(argument).contains("=SIZE")) {
         let start = if value_name(&argument).starts_with("PATH") { "a,size" } else { "a" };
