@@ -214,7 +214,7 @@ impl<'a> Runner<'a> {
         let container = &mut pod["spec"]["containers"][0];
         let variable = |key| json!({"name": key, "valueFrom": {"secretKeyRef": {"name": name(claim), "key": key}}});
         container["env"] = self.access.keys().map(variable).collect();
-        // The upload buffers packs, and tar sorts each directory in memory.
+        // The upload buffers packs, and the mover keeps the names of directories and hard links in memory.
         container["resources"]["limits"]["memory"] = json!("1Gi");
         Ok(from_value(pod)?)
     }
