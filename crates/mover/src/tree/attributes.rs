@@ -161,13 +161,22 @@ impl Attributes {
                 removed.to("remove an inherited attribute of", path).or_else(&mut refused)?;
             }
         }
-        for (name, value) in &self.extended {
-            to.set_extended(name, value, path).or_else(&mut refused)?;
+        // With the wrong owner, a set-id program would run as root.
+        let mut mode = if owned.is_ok() { self.mode } else { self.mode & !SET_ID_BITS };
+        // Largest first, so that a small one does not waste the space in an ext4 inode.
+        let mut extended: Vec<_> = self.extended.iter().collect();
+        extended.sort_by_key(|(name, value)| std::cmp::Reverse(name.len() + value.len()));
+        for (name, value) in extended {
+            let set = to.set_extended(name, value, path);
+            // Without its ACL, the mode would admit users whom the ACL denies.
+            if set.is_err() && name == b"system.posix_acl_access" {
+                mode &= !0o077;
+            }
+            set.or_else(&mut refused)?;
         }
 
         if kind != FileType::Symlink {
-            // With the wrong owner, a set-id program would run as root.
-            let mode = Mode::from_raw_mode(if owned.is_ok() { self.mode } else { self.mode & !SET_ID_BITS });
+            let mode = Mode::from_raw_mode(mode);
             let set = to.at(|file| fs::fchmod(file, mode), |at, name| fs::chmodat(at, name, mode, AtFlags::empty()));
             set.to("set the mode of", path).or_else(&mut refused)?;
         }
@@ -218,4 +227,19 @@ pub(super) fn compare_stats(old: &Statx, new: &Statx, path: &Path) -> Result<()>
 pub(super) fn compare_extended(old: Inode<'_>, new: Inode<'_>, path: &Path) -> Result<()> {
     let read = |inode: Inode<'_>| inode.extended().to("read the extended attributes of", path);
     if read(old)? == read(new)? { Ok(()) } else { Err(Error::differs(path, "extended attributes")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_whose_acl_is_refused_admits_only_its_owner() {
+        let file = tempfile::tempfile().unwrap();
+        let mut stat = fs::statx(&file, c"", AtFlags::EMPTY_PATH, StatxFlags::BASIC_STATS).unwrap();
+        stat.stx_mode = 0o664;
+        let attributes = Attributes::new(&stat, [(b"system.posix_acl_access".to_vec(), vec![9; 5])].into());
+        attributes.apply(Inode::Open(&file), FileType::RegularFile, Path::new("file"), |_| Ok(())).unwrap();
+        assert_eq!(fs::fstat(&file).unwrap().st_mode & 0o777, 0o600);
+    }
 }
