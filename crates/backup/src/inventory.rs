@@ -11,6 +11,7 @@ use crate::error::{Error, Result};
 use crate::format::catalog::{Catalog, Summary};
 use crate::format::layout::{self, Id};
 use crate::format::records::{Manifest, Pending};
+use crate::format::stray;
 use crate::name::BackupName;
 use crate::report::{BackupInfo, Damage, KnownBackup};
 use crate::repository::{Repository, Stored};
@@ -99,7 +100,15 @@ impl Repository {
                     }
                     inventory.catalog.records.insert(path, summary);
                 }
-                Stored::Damaged(damage) if is_manifest => inventory.damaged.push(damage),
+                Stored::Damaged(damage) if is_manifest => {
+                    // Only its entry in the catalog may tell this backup from a stray file.
+                    if path.rsplit('/').next().is_some_and(stray::is_candidate)
+                        && let Some(known) = cached.records.get(&path)
+                    {
+                        inventory.catalog.records.insert(path, known.clone());
+                    }
+                    inventory.damaged.push(damage);
+                }
                 Stored::Absent if is_manifest && is_listed => vanished.push(path),
                 Stored::Damaged(_) | Stored::Absent => {}
             }

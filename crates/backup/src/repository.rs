@@ -9,6 +9,7 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 
 use crate::error::{Error, Result};
+use crate::format::catalog::Catalog;
 use crate::format::codec::{Codec, max_blob};
 use crate::format::config::{self, MAX_CONFIG};
 use crate::format::layout::{self, Id};
@@ -220,7 +221,9 @@ impl Repository {
             return Ok(false);
         }
         if stray::is_system_file(name) || stray::is_document(name, &blob) {
-            return Ok(true);
+            // A backup may have such a name, and have been damaged.
+            let catalog = self.record::<Catalog>(layout::CATALOG).await?;
+            return Ok(!matches!(catalog, Stored::Found(known) if known.records.contains_key(&path)));
         }
         // Without an intact original, a copy may be the only way to its data.
         let Some(original) = stray::original(name).map(|name| format!("{folder}/{name}")) else { return Ok(false) };

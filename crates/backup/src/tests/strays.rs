@@ -53,11 +53,12 @@ async fn a_backup_that_is_named_like_a_file_is_listed_and_its_damage_is_reported
             repository.create(&CreateRequest::new(name(file)), &second, &|_| {}).await.unwrap();
         }
         assert_eq!(repository.names().await.unwrap().len(), 4);
-        for path in ["backups/shop.log", "backups/v-1.old"] {
+        for path in ["backups/Thumbs.db", "backups/shop.log", "backups/v-1.old"] {
             let intact = bucket.contents(path).remove(path).unwrap();
             for damaged in [Vec::new(), vec![0; intact.len()], intact[1..].to_vec(), intact[..64].to_vec()] {
                 bucket.store().put(path, damaged).await.unwrap();
                 assert!(repository.list().await.unwrap().damaged.iter().any(|damage| damage.object == path));
+                repository.inventory().await.unwrap();
             }
         }
     }
