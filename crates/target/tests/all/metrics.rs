@@ -15,9 +15,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tonic::transport::Channel;
 
+/// Each process has its own loopback address, so that no other takes the port after its release.
+async fn listen() -> TcpListener {
+    let [_, a, b, c] = std::process::id().to_be_bytes();
+    TcpListener::bind(SocketAddr::from(([127, a | 0x80, b, c], 0))).await.unwrap()
+}
+
 /// An unused loopback address.
 async fn free_address() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap()
+    listen().await.local_addr().unwrap()
 }
 
 /// Starts a target with one volume whose replica is unreachable. Dropping the sender stops it.
@@ -145,7 +151,7 @@ async fn bad_requests_and_idle_sockets_do_not_block_scrapes() {
 #[tokio::test]
 async fn metrics_port_in_use_is_retried_and_does_not_affect_volumes() {
     let dir = tempfile::tempdir().unwrap();
-    let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let taken = listen().await;
     let address = taken.local_addr().unwrap();
     let (channel, id, _stop) = start(dir.path(), address).await;
     let mut control = TargetControlClient::new(channel);
