@@ -55,6 +55,7 @@ group_on_new_cluster() { # cluster index...
       node-grace=*) export NODE_GRACE=${setting#*=} ;;
       evict-after=*) export EVICT_AFTER=${setting#*=} ;;
       ip-family=*) export IP_FAMILY=${setting#*=} ;;
+      proxy-sync=*) export PROXY_SYNC=${setting#*=}s ;;
     esac
   done
   source "$K8S_DIR/lib/cluster.sh"

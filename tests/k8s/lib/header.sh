@@ -2,7 +2,7 @@
 # Parses the header of a scenario. README.md describes the format. Sourced, never run.
 
 readonly POSITIVE='^[1-9][0-9]{0,4}$' COUNT='^(0|[1-9][0-9]?)$'
-readonly CLUSTER_KEYS=(nodes uml node-grace evict-after ip-family)
+readonly CLUSTER_KEYS=(nodes uml node-grace evict-after ip-family proxy-sync)
 
 # The result of header_read. A setting of the cluster that the header omits has no entry.
 declare -A header=()
@@ -66,7 +66,7 @@ header_cluster() { # word...
       alone) pattern=alone ;;
       nodes=*) pattern='^[1-9][0-9]?$' ;;
       uml=*) pattern=$COUNT ;;
-      node-grace=* | evict-after=*) pattern=$POSITIVE ;;
+      node-grace=* | evict-after=* | proxy-sync=*) pattern=$POSITIVE ;;
       ip-family=*) pattern='^[46]$' ;;
       *) problem="unknown cluster setting '$word'"; return ;;
     esac

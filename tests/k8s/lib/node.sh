@@ -31,6 +31,7 @@ node_configure() { # node
     FIRST_IMAGES+=" $SIDECARS"
   fi
   declare -p NAME ADDRESS KIND TAINTS FIRST_IMAGES POD_RANGE IP_FAMILY >"$config/settings"
+  printf 'PROXY_SYNC=%q\n' "${PROXY_SYNC:-}" >>"$config/settings"
 }
 
 containerd_settings() { # node

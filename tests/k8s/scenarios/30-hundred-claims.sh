@@ -4,7 +4,7 @@
 #
 #   CLAIMS (100), CLAIM_REPLICAS (3), BOUND_WITHIN (120 seconds)
 #
-# cluster: nodes=3 uml=1
+# cluster: nodes=3 uml=1 proxy-sync=30
 # minutes: 15
 # covers: crates/kubeutil/ crates/operator/ crates/planner/ crates/csi/src/provisioner/
 source "$K8S_LIB/scenario.sh"

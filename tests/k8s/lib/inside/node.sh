@@ -29,7 +29,7 @@ keep kubelet "$HERE/bin/kubelet" --config="$HERE/config/kubelet.yaml" --kubeconf
 
 # It must not touch the limits of connection tracking, which belong to the whole system.
 keep kube-proxy "$HERE/bin/kube-proxy" --kubeconfig="$HERE/config/proxy.kubeconfig" --hostname-override="$NAME" \
-  --proxy-mode=iptables --cluster-cidr="$POD_RANGE" --iptables-sync-period=60s --iptables-min-sync-period=200ms \
+  --proxy-mode=iptables --cluster-cidr="$POD_RANGE" --iptables-sync-period=60s --iptables-min-sync-period="${PROXY_SYNC:-200ms}" \
   --conntrack-max-per-core=0 --conntrack-tcp-timeout-established=0s --conntrack-tcp-timeout-close-wait=0s
 
 reap_forever
