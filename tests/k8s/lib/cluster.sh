@@ -33,6 +33,8 @@ make_client() { # name
   cat >"$STATE/bin/$1" <<CLIENT
 #!/bin/sh
 export KUBECONFIG="$STATE/admin.kubeconfig" HELM_CACHE_HOME="$STATE/helm" HELM_CONFIG_HOME="$STATE/helm" HELM_DATA_HOME="$STATE/helm"
+# All clusters have the same address, so by default they would share a discovery cache.
+export KUBECACHEDIR="$STATE/kube-cache"
 export GOGC=off GOMEMLIMIT=256MiB
 exec nsenter --net="/run/netns/$(namespace_of control)" "$BIN/$1" "\$@"
 CLIENT
