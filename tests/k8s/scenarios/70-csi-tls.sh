@@ -96,7 +96,7 @@ for server in pool target; do
 done
 check "all $(methods | wc -l) RPCs refuse a pod without credentials" refused_everywhere_but anonymous $UNAUTHENTICATED '^$'
 check "a target may only open volumes" refused_everywhere_but target $PERMISSION_DENIED 'Replica/Volume$'
-check "a pool may only replicate" refused_everywhere_but pool $PERMISSION_DENIED '(Rebuild|Integrity|Copies)/|Replica/(Peer|ReadCopy|InstallSnapshot)$'
+check "a pool may only replicate" refused_everywhere_but pool $PERMISSION_DENIED '(Rebuild|Integrity|Copies|Points)/|Replica/(Peer|ReadCopy|InstallSnapshot)$'
 check "the control plane may not read or write data" refused_everywhere_but control $PERMISSION_DENIED '\.(Pool|Target)[A-Za-z]*/'
 expect "the control plane is served" $OK status_of control pool ballast.control.v1.PoolControl/Status
 expect "a target may ask about its volume" $OK status_of target pool ballast.replica.v1.Replica/Owner "0a10$(volume_id other)"
