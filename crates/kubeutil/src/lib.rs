@@ -3,6 +3,7 @@
 //! * [`connect`]: a client, and an error that says what to do when there is none;
 //! * [`lease`]: one active controller among several processes;
 //! * [`Stop`]: how work hears that it should end;
+//! * [`Workers`]: a fair limit on concurrent reconciliations;
 //! * [`Reporter`]: events that people see in `kubectl describe`;
 //! * [`mod@write`]: server-side apply;
 //! * [`decode`]: JSON decoders that are compiled only once;
@@ -17,8 +18,10 @@ pub mod finalizer;
 pub mod lease;
 pub mod queue;
 mod stop;
+mod workers;
 pub mod write;
 
 pub use client::{ConnectError, connect};
 pub use events::Reporter;
 pub use stop::{Stop, Stopper};
+pub use workers::{Priority, Turn, Workers};

@@ -54,11 +54,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::k8s::{CStorPool, CStorPoolCluster, CStorVolume, StoragePoolClaim, VolumeHistory};
-use ballast_kubeutil::Reporter;
+use ballast_kubeutil::{Priority, Reporter, Workers};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
-use kube::runtime::controller::{Action, Config, Controller};
-use kube::runtime::reflector::{self, Store};
+use kube::runtime::controller::{Action, Controller};
+use kube::runtime::reflector::{self, ObjectRef, Store};
 use kube::runtime::{WatchStreamExt as _, watcher};
 use kube::{Api, Client};
 use tokio::task::JoinSet;
@@ -73,9 +73,9 @@ use context::{Context, Stores};
 use options::{FailoverOptions, Wanted};
 
 /// Concurrent volume reconciliations. Each spends most of its time waiting for pools.
-const VOLUME_CONCURRENCY: u16 = 16;
+const VOLUME_CONCURRENCY: usize = 16;
 /// Concurrent pool reconciliations.
-const POOL_CONCURRENCY: u16 = 32;
+const POOL_CONCURRENCY: usize = 32;
 /// Requeue delay after an error. It balances the user's wait against the load on a failing server.
 const ERROR_REQUEUE_DELAY: Duration = Duration::from_secs(2);
 /// Cancels a reconciliation that hangs on an unresponsive peer. Cancellation is safe at any point.
@@ -199,7 +199,7 @@ async fn run_controllers(
     let clusters: Api<CStorPoolCluster> = namespaced(&client, &namespace);
     let clusters = run_controller(
         clusters,
-        1,
+        (1, |_| Priority::Urgent),
         pools::cluster::controller::reconcile,
         stream::pending(),
         &context,
@@ -211,14 +211,21 @@ async fn run_controllers(
         context.exposure.changed.notified().await;
         Some(((), context))
     });
-    let claims = run_controller(claims, 1, pools::claim::reconcile, exposed, &context, shutdown.clone());
+    let claims =
+        run_controller(claims, (1, |_| Priority::Urgent), pools::claim::reconcile, exposed, &context, shutdown.clone());
     let pools: Api<CStorPool> = Api::all(client.clone());
-    let pools =
-        run_controller(pools, POOL_CONCURRENCY, pools::pool::reconcile, stream::pending(), &context, shutdown.clone());
+    let pools = run_controller(
+        pools,
+        (POOL_CONCURRENCY, |_| Priority::Urgent),
+        pools::pool::reconcile,
+        stream::pending(),
+        &context,
+        shutdown.clone(),
+    );
     let volumes: Api<CStorVolume> = namespaced(&client, &namespace);
     let volumes = run_controller(
         volumes,
-        VOLUME_CONCURRENCY,
+        (VOLUME_CONCURRENCY, volumes::volume::priority),
         volumes::volume::reconcile,
         stream::pending(),
         &context,
@@ -256,7 +263,7 @@ async fn failover_options(context: &Context) -> Option<FailoverOptions> {
 /// all of them when `triggers` yields.
 fn run_controller<K, R>(
     api: Api<K>,
-    concurrency: u16,
+    (concurrency, priority): (usize, fn(&K) -> Priority),
     reconcile: fn(Arc<K>, Arc<Context>) -> R,
     triggers: impl Stream<Item = ()> + Send + Sync + 'static,
     context: &Arc<Context>,
@@ -271,9 +278,17 @@ where
         tracing::warn!(kind = %K::kind(&()), name, %error, "reconciliation failed; will retry");
         Action::requeue(ERROR_REQUEUE_DELAY)
     };
+    let controller = Controller::new(api, watcher::Config::default());
+    let (store, workers) = (controller.store(), Arc::new(Workers::new(concurrency)));
+    let closing = workers.clone();
     let reconcile = move |object: Arc<K>, context: Arc<Context>| {
-        let reconciliation = reconcile(object.clone(), context.clone());
+        let (store, workers) = (store.clone(), workers.clone());
+        let (key, priority) = (ObjectRef::from_obj(&*object), priority(&object));
         async move {
+            let Some(_turn) = workers.turn(priority).await else { return Ok(Action::await_change()) };
+            let Some(object) = store.get(&key) else { return Ok(Action::await_change()) };
+            // Boxed, so that waiting objects take little memory.
+            let reconciliation = Box::pin(reconcile(object.clone(), context.clone()));
             let timed_out = |_| Error::NotYet(format!("reconciliation timed out after {RECONCILE_TIMEOUT:?}"));
             let result = tokio::time::timeout(RECONCILE_TIMEOUT, reconciliation).await.map_err(timed_out)?;
             // Publish an event, because users would not find the rejection in the operator's log.
@@ -283,10 +298,9 @@ where
             result
         }
     };
-    Controller::new(api, watcher::Config::default())
-        .with_config(Config::default().concurrency(concurrency))
+    controller
         .reconcile_all_on(triggers)
-        .graceful_shutdown_on(shutdown)
+        .graceful_shutdown_on(shutdown.map(move |()| closing.close()))
         .run(reconcile, on_error, context.clone())
         .for_each(|_| std::future::ready(()))
 }

@@ -34,13 +34,19 @@ impl Obstacle {
     }
 }
 
+/// Selects a Deployment's pods from the API server's cache, which may be slightly stale. A consistent list
+/// can read every pod of the namespace from etcd.
+pub(crate) fn selected_by(deployment: &Deployment) -> ListParams {
+    let labels = deployment.spec.selector.match_labels.iter().flatten();
+    let selector: Vec<String> = labels.map(|(key, value)| format!("{key}={value}")).collect();
+    ListParams::default().labels(&selector.join(",")).match_any()
+}
+
 /// The obstacle to one of the pods of this Deployment. It may list pods, so call it only for a
 /// process that is known to be missing.
 pub(crate) async fn obstacle(deployment: &str, context: &Context) -> Option<Obstacle> {
     let deployment = context.cached(&context.deployments, deployment)?;
-    let labels = deployment.spec.selector.match_labels.iter().flatten();
-    let selector: Vec<String> = labels.map(|(key, value)| format!("{key}={value}")).collect();
-    let selected = ListParams::default().labels(&selector.join(","));
+    let selected = selected_by(&deployment);
     if let Some(first) = refusal(&deployment) {
         let message = latest_refusal(&selected, context).await.unwrap_or(first);
         return Some(Obstacle::quoting(Cause::PodRefused, "its pod cannot be created", Some(&message)));

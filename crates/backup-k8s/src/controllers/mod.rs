@@ -22,10 +22,12 @@ use std::time::Duration;
 
 use ballast_api::k8s::VolumeRevert;
 use ballast_api::k8s::backup::extended::{VolumeBackup, VolumeBackupLocation, VolumeRestore, VolumeSchedule};
+use ballast_kubeutil::{Priority, Workers};
 use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use kube::api::ListParams;
-use kube::runtime::controller::{Action, Config, Controller};
+use kube::runtime::controller::{Action, Controller};
+use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 use kube::{Api, Client, ResourceExt as _};
 
@@ -38,7 +40,7 @@ use crate::services::Services;
 /// When to reconcile an object again; `None` waits for a change.
 type Next = Option<Duration>;
 
-const AT_A_TIME: u16 = 8;
+const AT_A_TIME: usize = 8;
 /// After an API error.
 const RETRY: Duration = Duration::from_secs(3);
 /// While a Job runs or a volume is being created.
@@ -102,10 +104,15 @@ where
         tracing::warn!(kind = %K::kind(&()), namespace, name, %error, "reconciliation failed; will retry");
         Action::requeue(RETRY)
     };
+    let controller = Controller::new(api, watcher::Config::default());
+    let (store, workers) = (controller.store(), Arc::new(Workers::new(AT_A_TIME)));
     let pacer = Arc::new(Pacer::default());
     let paced = move |object: Arc<K>, context| {
-        let pacer = pacer.clone();
+        let (pacer, store, workers) = (pacer.clone(), store.clone(), workers.clone());
+        let key = ObjectRef::from_obj(&*object);
         async move {
+            let _turn = workers.turn(Priority::Urgent).await;
+            let Some(object) = store.get(&key) else { return Ok(Action::await_change()) };
             let version = (object.uid(), object.meta().generation);
             if let Some(rest) = pacer.remaining(&version) {
                 return Ok(Action::requeue(rest));
@@ -117,7 +124,5 @@ where
             Ok::<_, Error>(Action::requeue(delay))
         }
     };
-    let controller =
-        Controller::new(api, watcher::Config::default()).with_config(Config::default().concurrency(AT_A_TIME));
     Box::pin(controller.run(paced, on_error, context.clone()).for_each(|_| std::future::ready(())))
 }

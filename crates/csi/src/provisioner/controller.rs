@@ -10,10 +10,10 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ballast_kubeutil::Stop;
-use futures_util::StreamExt as _;
+use ballast_kubeutil::{Priority, Stop, Workers};
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use futures_util::{FutureExt as _, StreamExt as _};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt as _;
 use kube::core::{ObjectMeta, PartialObjectMeta, PartialObjectMetaExt as _};
@@ -34,6 +34,7 @@ type Key = PartialObjectMeta<PersistentVolume>;
 
 struct Context {
     worker: Worker,
+    workers: Workers,
     cache: Cache,
     keys: Mutex<Writer<Key>>,
     /// Consecutive failures by key.
@@ -47,13 +48,16 @@ pub(super) async fn run(worker: Worker, cache: Cache, changes: BoxStream<'static
     // The applier waits for the first listing of its store.
     keys.apply_watcher_event(&Event::InitDone);
     let store = keys.as_reader();
-    let context = Arc::new(Context { worker, cache, keys: Mutex::new(keys), failures: Mutex::default() });
+    let workers = Workers::new(at_once);
+    let context = Arc::new(Context { worker, workers, cache, keys: Mutex::new(keys), failures: Mutex::default() });
     let shared = Arc::clone(&context);
-    let requests = changes.take_until(stop.requested()).map(move |name| Ok::<_, Infallible>(request(name, &shared)));
-    // kube takes 0 to mean unlimited.
-    let config = Config::default().concurrency(u16::try_from(at_once.max(1)).unwrap_or(u16::MAX));
+    let closing = Arc::clone(&context);
+    let stopped = stop.requested().map(move |()| closing.workers.close());
+    let requests = changes.take_until(stopped).map(move |name| Ok::<_, Infallible>(request(name, &shared)));
     // The worker logs its own failures.
-    applier(reconcile, retry, context, store, requests.boxed(), config).for_each(|_| std::future::ready(())).await;
+    applier(reconcile, retry, context, store, requests.boxed(), Config::default())
+        .for_each(|_| std::future::ready(()))
+        .await;
 }
 
 fn request(name: String, context: &Context) -> ReconcileRequest<Key> {
@@ -65,6 +69,7 @@ fn request(name: String, context: &Context) -> ReconcileRequest<Key> {
 
 fn reconcile(key: Arc<Key>, context: Arc<Context>) -> BoxFuture<'static, Result<Action, StepFailed>> {
     Box::pin(async move {
+        let Some(_turn) = context.workers.turn(Priority::Urgent).await else { return Ok(Action::await_change()) };
         let name = key.name_any();
         let cached = context.cache.view(&name);
         // The watches run in this task too, so no object can appear between the view and the removal.
@@ -72,7 +77,7 @@ fn reconcile(key: Arc<Key>, context: Arc<Context>) -> BoxFuture<'static, Result<
         if cached.is_empty() {
             lock(&context.keys).apply_watcher_event(&Event::Delete(Key::clone(&key)));
         }
-        let action = context.worker.step(&name, &cached).await?;
+        let action = Box::pin(context.worker.step(&name, &cached)).await?;
         lock(&context.failures).remove(&name);
         Ok(action)
     })

@@ -13,9 +13,9 @@ use k8s_openapi::api::core::v1::{
     NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodAffinity, WeightedPodAffinityTerm,
 };
 use kube::Api;
-use kube::api::ListParams;
 
 use crate::context::Context;
+use crate::pods::selected_by;
 
 /// The nodes that a target's Deployment avoids.
 pub(super) fn excluded(deployment: &Deployment) -> BTreeSet<String> {
@@ -66,10 +66,8 @@ pub(super) async fn has_dead_initiator(volume: &CStorVolume, context: &Context) 
 /// Of the nodes that an unresponsive target runs on or avoids, those whose kubelet is also
 /// unresponsive.
 pub(super) async fn dead_nodes(deployment: &Deployment, context: &Context) -> kube::Result<BTreeSet<String>> {
-    let labels = deployment.spec.selector.match_labels.iter().flatten();
-    let selector: Vec<String> = labels.map(|(key, value)| format!("{key}={value}")).collect();
     let pods: Api<Pod> = Api::namespaced(context.client.clone(), &context.options.namespace);
-    let pods = pods.list(&ListParams::default().labels(&selector.join(","))).await?;
+    let pods = pods.list(&selected_by(deployment)).await?;
     let live = pods.into_iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
     let hosts: BTreeSet<String> = live.filter_map(|pod| pod.spec?.node_name).collect();
     let avoided = excluded(deployment);

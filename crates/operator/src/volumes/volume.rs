@@ -19,7 +19,7 @@ use ballast_api::k8s::replica::PROGRESS;
 use ballast_api::k8s::volume::CStorVolumeStatus;
 use ballast_api::k8s::{CStorVolume, CStorVolumeReplica, labels};
 use ballast_api::{Cause, ReplicaRole};
-use ballast_kubeutil::finalizer;
+use ballast_kubeutil::{Priority, finalizer};
 use ballast_planner::step::Plan;
 use ballast_planner::view::{Group, Target, View};
 use k8s_openapi::api::apps::v1::Deployment;
@@ -44,6 +44,16 @@ use crate::layout::rules_of;
 const RESYNC: Duration = Duration::from_secs(3);
 /// The requeue delay after a repair step, and while the volume is being created.
 const PROGRESS_REQUEUE_DELAY: Duration = Duration::from_secs(1);
+
+/// Creation, deletion and repair come before volumes that are healthy or wait for their first target.
+pub(crate) fn priority(volume: &CStorVolume) -> Priority {
+    let only_waits = |status: &CStorVolumeStatus| status.formed && ["Healthy", "Init"].contains(&status.phase.as_str());
+    if volume.metadata.deletion_timestamp.is_none() && volume.status.as_ref().is_some_and(only_waits) {
+        Priority::Routine
+    } else {
+        Priority::Urgent
+    }
+}
 
 pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -> Result<Action, Error> {
     let volumes: Api<CStorVolume> = api::namespaced(&context.client, &context.options.namespace);
@@ -85,7 +95,9 @@ pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
     if let Err(error) = volume_id(&volume) {
         return mark_invalid(&volumes, &volume, &error.to_string()).await;
     }
-    let steady = old.formed && old.phase == "Healthy";
+    // A list reads the replicas of all volumes from etcd, which is too much for each target that is starting.
+    let awaits_target = old.phase == "Init" && context.exposure.is_redundant(&volume.name_any());
+    let steady = old.formed && (old.phase == "Healthy" || awaits_target);
     let mut replicas =
         if steady { cached_replicas(&volume, &context) } else { list_replicas(&volume, &context).await? };
     // An obstacle to creation is reported in the status instead of failing the reconciliation.
