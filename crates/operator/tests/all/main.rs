@@ -8,6 +8,7 @@ mod audit;
 mod drain;
 mod environment;
 mod failover;
+mod fairness;
 mod fault_injection;
 mod lifecycle;
 mod limits;

@@ -91,6 +91,8 @@ struct State {
     damaged_blocks: u64,
     /// The error of every audit.
     audit_error: Option<Code>,
+    /// While polls of targets time out: the endpoints that were polled.
+    timed_out: Option<BTreeSet<String>>,
 }
 
 /// Implements [`Processes`] without real processes.
@@ -114,6 +116,11 @@ impl FakeDataPlane {
 
     pub(crate) fn set_audit_error(&self, code: Option<Code>) {
         self.lock().audit_error = code;
+    }
+
+    /// Makes polls of all targets time out. Returns how many targets were polled since the last call.
+    pub(crate) fn time_out_targets(&self) -> usize {
+        self.lock().timed_out.replace(BTreeSet::new()).map_or(0, |polled| polled.len())
     }
 
     pub(crate) fn set_damaged_blocks(&self, blocks: u64) {
@@ -685,6 +692,10 @@ impl Processes for FakeDataPlane {
     }
 
     async fn target_status(&self, endpoint: &str) -> CallResult<TargetStatus> {
+        if self.lock().timed_out.as_mut().map(|polled| polled.insert(endpoint.to_owned())).is_some() {
+            tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+            return Err(CallError::Unreachable { endpoint: endpoint.to_owned(), reason: String::from("timed out") });
+        }
         let name = self.target_at(endpoint)?;
         let table = self.lock().targets.get(&name).cloned().unwrap_or_else(|| self.target_file(&name));
         let initiators = self.lock().initiators.clone();
