@@ -49,7 +49,7 @@ pub struct Authority {
 impl Authority {
     /// Creates a self-signed CA.
     pub fn generate() -> Result<KeyedCertificate, AuthorityError> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         // The name is unique so that two generations can share a trust bundle.
         let id: String = key.der_bytes().iter().rev().take(6).map(|byte| format!("{byte:02x}")).collect();
         let mut params = parameters(&format!("Ballast CA {id}"), Vec::new(), AUTHORITY_LIFETIME)?;
@@ -85,7 +85,7 @@ impl Authority {
         let mut params = parameters(role.dns_name(), names.collect(), lifetime)?;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         Ok(KeyedCertificate { certificate: params.signed_by(&key, &self.issuer)?.pem(), key: key.serialize_pem() })
     }
 }
@@ -138,6 +138,11 @@ impl rcgen::SigningKey for Key {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
         self.signer.sign(message).map_err(|_| rcgen::Error::RemoteKeyError)
     }
+}
+
+/// Every poll makes a handshake, and rcgen's default of P-384 takes far more CPU time for one.
+fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
 #[cfg(test)]
