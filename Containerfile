@@ -9,8 +9,8 @@ ARG BALLAST_COMMIT
 RUN image/rootfs.sh "$(image/static.sh)" /out
 
 FROM build AS build-nfs
-RUN apt-get install -y --no-install-recommends nfs-ganesha nfs-ganesha-vfs
-RUN image/rootfs.sh --nfs /out/usr/local/bin/ballast /out-nfs
+RUN image/sysroot.sh --nfs "$(dpkg --print-architecture)" /sysroot
+RUN image/rootfs.sh --nfs /out/usr/local/bin/ballast /out-nfs /sysroot
 
 # The NFS servers of shared volumes: docker build -f Containerfile --target nfs -t ballast-nfs:0.2.0 .
 FROM scratch AS nfs

@@ -10,11 +10,14 @@ export LC_ALL=C
 umask 022
 
 readonly PACKAGES=(base-files ca-certificates cryptsetup-bin dmsetup e2fsprogs mount smartmontools tar util-linux xfsprogs)
+# Linux 6.19 needs nfs-ganesha 9.11 or newer, which Debian has only in this release's backports.
+readonly NFS_RELEASE=trixie
 
 die() { echo "sysroot.sh: $*" >&2; exit 1; }
 
 packages=("${PACKAGES[@]}")
-if [ "${1:-}" = --nfs ]; then packages=(base-files nfs-ganesha nfs-ganesha-vfs ca-certificates); shift; fi
+nfs=''
+if [ "${1:-}" = --nfs ]; then nfs=1 packages=(base-files nfs-ganesha nfs-ganesha-vfs ca-certificates); shift; fi
 if [ $# != 2 ] || [[ ! $1 =~ ^(amd64|arm64)$ ]]; then
   sed -n '2,7s/^# \{0,1\}//p' "$0" >&2
   exit 2
@@ -46,8 +49,30 @@ Dir::State::Status "$work/status";
 CONF
 apt() { apt-get -qq --config-file "$work/apt.conf" "$@" >&2; }
 
+# Prints an apt source on the mirror that this machine uses for the archive.
+source_line() { # archive-label suite
+  local mirror
+  # shellcheck disable=SC2016 # apt expands it
+  mirror=$(apt-get --config-file "$work/apt.conf" indextargets --format '$(REPO_URI)' "Label: $1" | sed -n 1p)
+  [ -n "$mirror" ] || die "this machine's apt sources have no $1 mirror; use the Containerfile (image/README.md)"
+  echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $2 main"
+}
+
 # A third-party source may lack this architecture. The download shows whether that matters.
 apt update || true
+if [ -n "$nfs" ]; then
+  {
+    source_line Debian $NFS_RELEASE
+    source_line Debian $NFS_RELEASE-backports
+    source_line Debian-Security $NFS_RELEASE-security
+  } >"$work/sources.list"
+  cat >>"$work/apt.conf" <<CONF
+Dir::Etc::SourceList "$work/sources.list";
+Dir::Etc::SourceParts "-";
+APT::Default-Release "$NFS_RELEASE-backports";
+CONF
+  apt update || die "cannot read Debian $NFS_RELEASE; is debian-archive-keyring up to date?"
+fi
 apt install --download-only --yes "${packages[@]}" ||
   die "this machine's apt sources have no $architecture packages; pass --sysroot (image/README.md)"
 

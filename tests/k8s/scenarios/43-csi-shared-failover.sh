@@ -72,6 +72,8 @@ check "a pod has the other claim" start_pod pod_on uml2 other other
 check "a pod on uml2 holds a lock" start_pod locker uml2 holder data hold held
 address=$(server_status data address)
 check "uml2 can mount the export by hand" mount_by_hand uml2 "$address"
+expect "a directory delegation is refused as not supported" 10004 \
+  node_exec uml2 /usr/bin/python3 -c "$(<"$K8S_DIR/../tools/dir_delegation.py")" "$address" 2049
 check "uml1, where the volume is not published, cannot" cannot_mount uml1 "$address"
 pod_address=$(kubectl -n "$SPACE" get pod "$(server_of data)" -o 'jsonpath={.status.podIP}')
 check "nor from the pod's address" cannot_mount uml1 "$pod_address"

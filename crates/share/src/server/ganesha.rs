@@ -99,11 +99,12 @@ fn configuration(options: &Options, state: &Path) -> String {
     // nfs-ganesha rejects an IPv4 address in a pod without one. The export still admits only the gate.
     let has_ipv4 = std::fs::read_to_string("/proc/net/route").is_ok_and(|routes| routes.lines().count() > 1);
     let bind = if has_ipv4 { format!("Bind_addr = {};", ADDRESS.ip()) } else { String::new() };
+    // Marking the process as an I/O flusher would need CAP_SYS_RESOURCE.
     format!(
         r#"NFS_CORE_PARAM {{
     Protocols = 4; NFS_Port = {port}; {bind}
     Enable_UDP = false; Enable_NLM = false; Enable_RQUOTA = false; Clustered = false;
-    RPC_Max_Connections = 4096;
+    RPC_Max_Connections = 4096; Allow_Set_Io_Flusher_Fail = true;
 }}
 NFS_KRB5 {{ Active_krb5 = false; }}
 NFSv4 {{
