@@ -71,7 +71,8 @@ eventually 30 "the plugin shows the server" describes data 'NFS server: +Running
 
 check "a passphrase and an encrypted class" eval 'k create secret generic luks --from-literal passphrase=right && apply encrypted_class'
 CLASS=$NS-luks check "an encrypted shared claim" apply shared_claim secret 1Gi
-check "a pod has it" start_pod pod_on uml2 secret secret
+check "a pod without root or an fsGroup has it" start_pod pod_on uml2 secret secret 'securityContext: {runAsUser: 1000}'
+expect "it has only the server's state" .ballast-nfs in_pod secret 'ls -A /data'
 check "it writes a marker" in_pod secret 'yes secret-marker | head -c 1048576 >/data/file'
 check "so does a pod on the plain volume" in_pod one 'yes plain-marker | head -c 1048576 >/data/marker'
 check "only the plain marker is in a pool" eval 'is_in_a_pool plain-marker && ! is_in_a_pool secret-marker'

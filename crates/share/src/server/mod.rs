@@ -2,6 +2,7 @@
 //! nfs-ganesha or the volume fails. NFS clients wait for the next server.
 
 mod admissions;
+mod first_use;
 mod ganesha;
 mod gate;
 mod identity;
@@ -92,6 +93,7 @@ pub async fn run(volumes: Api<CStorVolume>, options: Options) -> Result<Infallib
     let first = timeout(START_TIMEOUT, updates.next()).await.ok().flatten();
     let clients = first.ok_or(Error::Timeout("the Kubernetes API server"))??;
 
+    first_use::prepare(&options.export).map_err(Error::Volume)?;
     let state = recovery::prepare(&options, &clients).map_err(Error::Volume)?;
     let watchdog = Watchdog::open(&options.export, &state).map_err(Error::Volume)?;
     let device_cache = identity::pin(&options).map_err(|error| Error::Io("register the volume's device", error))?;
