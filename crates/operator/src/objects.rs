@@ -18,6 +18,8 @@ use crate::options::Options;
 const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "ballast-operator");
 /// The label selector for [`MANAGED_BY`].
 pub(crate) const MANAGED: &str = "app.kubernetes.io/managed-by=ballast-operator";
+/// The label `app` of an NFS server and its objects.
+pub(crate) const NFS_APP: &str = "ballast-nfs";
 
 /// Metadata for an object in the operator's namespace, with the standard labels and `extra_labels`.
 pub(crate) fn metadata<const N: usize>(options: &Options, name: &str, extra_labels: [(&str, &str); N]) -> ObjectMeta {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ballast_api::VolumeId;
-use ballast_api::k8s::CStorVolume;
+use ballast_api::k8s::{CStorVolume, labels};
 use ballast_rpc::tls::{Files, Role};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::apps::v1::Deployment;
@@ -15,7 +15,7 @@ use kube::ResourceExt as _;
 use super::authority::KeyedCertificate;
 use super::plan::{Issued, Policy, Rollout};
 use crate::api::digest;
-use crate::objects::{env, metadata, owner_reference, text_map};
+use crate::objects::{NFS_APP, env, metadata, owner_reference, text_map};
 use crate::options::Options;
 
 pub(super) const OWN_CA: &str = "ballast-ca";
@@ -154,7 +154,8 @@ pub(super) fn mount(deployment: &mut Deployment, holder: &Holder) {
 
 pub(super) fn rollout<'a>(deployments: impl Iterator<Item = &'a Deployment>) -> Rollout {
     let mut rollout = Rollout::default();
-    for deployment in deployments {
+    // NFS servers call no pool or target, and never get credentials.
+    for deployment in deployments.filter(|found| found.labels().get(labels::APP).is_none_or(|app| app != NFS_APP)) {
         let mut volumes = deployment.spec.template.spec.iter().flat_map(|pod| pod.volumes.iter().flatten());
         if !volumes.any(|volume| volume.name == VOLUME) {
             rollout.without += 1;
@@ -169,4 +170,19 @@ pub(super) fn rollout<'a>(deployments: impl Iterator<Item = &'a Deployment>) -> 
         rollout.updating += usize::from(!updated);
     }
     rollout
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_nfs_server_does_not_keep_tls_permissive() {
+        let without_credentials = |app| {
+            let mut deployment = Deployment::default();
+            deployment.metadata.labels = Some(text_map([(labels::APP, app)]));
+            rollout([&deployment].into_iter()).without
+        };
+        assert_eq!([NFS_APP, "cstor-pool"].map(without_credentials), [0, 1]);
+    }
 }

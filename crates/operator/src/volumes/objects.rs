@@ -132,7 +132,7 @@ pub fn config_map(options: &Options, volume: &CStorVolume, volumes: &str) -> Con
     }
 }
 
-pub(super) fn short_toleration(key: &str) -> Toleration {
+fn short_toleration(key: &str) -> Toleration {
     Toleration {
         key: Some(key.to_owned()),
         operator: Some(String::from("Exists")),

@@ -52,6 +52,8 @@ async fn server_runs_while_there_are_clients_and_keeps_its_address() {
     let spec = json!(own.spec);
     assert_eq!(spec["csi"], json!({ "driver": DRIVER, "volumeHandle": "pvc-1:nfs", "nodeStageSecretRef": secret }));
     assert_eq!(spec["mountOptions"], json!(["noatime"]));
+    let pod = cluster.sim.get::<Deployment>(NAMESPACE, NAME).unwrap().spec.template.spec.unwrap();
+    assert_eq!(pod.tolerations.unwrap_or_default(), [], "a short outage of the kubelet must not evict it");
 
     let address = server(&cluster).address.unwrap().to_string();
     let services: kube::Api<Service> = kube::Api::namespaced(cluster.sim.client("user"), NAMESPACE);

@@ -16,11 +16,10 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use kube::ResourceExt as _;
 
-use crate::objects::{container_port, service_port, text_map, unprivileged, with_requests};
+use crate::objects::{NFS_APP, container_port, service_port, text_map, unprivileged, with_requests};
 use crate::options::{Options, ShareOptions};
-use crate::volumes::objects::{meta, rolling_update_strategy, short_toleration};
+use crate::volumes::objects::{meta, rolling_update_strategy};
 
-const APP: &str = "ballast-nfs";
 const REQUESTS: [(&str, &str); 2] = [("cpu", "10m"), ("memory", "64Mi")];
 /// nfs-ganesha opens files by handle, and acts as any user.
 const CAPABILITIES: [&str; 8] =
@@ -32,13 +31,13 @@ pub(super) fn name(volume: &CStorVolume) -> String {
 }
 
 pub(super) fn selector(volume: &CStorVolume) -> BTreeMap<String, String> {
-    text_map([(labels::APP, APP), (labels::PERSISTENT_VOLUME, volume.name_any().as_str())])
+    text_map([(labels::APP, NFS_APP), (labels::PERSISTENT_VOLUME, volume.name_any().as_str())])
 }
 
 fn metadata(options: &Options, volume: &CStorVolume) -> ObjectMeta {
     let mut metadata = meta(options, volume, &name(volume));
     // A backup of the application's claim has the data.
-    let labels = text_map([(labels::APP, APP), ("velero.io/exclude-from-backup", "true")]);
+    let labels = text_map([(labels::APP, NFS_APP), ("velero.io/exclude-from-backup", "true")]);
     metadata.labels.get_or_insert_default().extend(labels);
     metadata
 }
@@ -124,8 +123,6 @@ pub(super) fn deployment(options: &Options, share: &ShareOptions, volume: &CStor
     let claim = PersistentVolumeClaimVolumeSource { claim_name: name(volume), read_only: None };
     // In memory, so that a node with a full disk can still start a server.
     let scratch = EmptyDirVolumeSource { medium: Some(String::from("Memory")), ..EmptyDirVolumeSource::default() };
-    let mut tolerations = share.tolerations.clone();
-    tolerations.extend(["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"].map(short_toleration));
     let pod = PodSpec {
         automount_service_account_token: Some(true),
         containers: vec![container],
@@ -134,7 +131,8 @@ pub(super) fn deployment(options: &Options, share: &ShareOptions, volume: &CStor
         priority_class_name: options.priority_class.clone(),
         service_account_name: Some(share.service_account.clone()),
         termination_grace_period_seconds: Some(10),
-        tolerations: Some(tolerations),
+        // Unlike a target, it gains nothing from an early eviction: its successor needs the node to be fenced.
+        tolerations: Some(share.tolerations.clone()),
         volumes: Some(vec![
             Volume { name: String::from("export"), persistent_volume_claim: Some(claim), ..Volume::default() },
             Volume { name: String::from("scratch"), empty_dir: Some(scratch), ..Volume::default() },
