@@ -58,7 +58,7 @@ async fn fail_over_workload(
 ) -> Result<(), Error> {
     let mut volumes = users.clone();
     volumes.retain(|volume, _| workload.volumes.contains(volume));
-    if volumes.is_empty() {
+    if volumes.is_empty() && !workload.is_nfs_client {
         return Ok(());
     }
     if let Some(refusal) = workload.refusal() {
@@ -120,8 +120,7 @@ async fn explain(workload: &Workload<'_>, note: &str, context: &Context) -> Resu
     Ok(())
 }
 
-/// The PVCs that are bound to a CSI volume of this installation, by namespace and name. The clients of
-/// a shared volume have no attachment to fence, so their claims are left out.
+/// The PVCs that are bound to a CSI volume of this installation, by namespace and name.
 fn claims(context: &Context) -> BTreeMap<(String, String), Claim> {
     let entry = |persistent: &PersistentVolume| {
         let (spec, phase) = (persistent.spec.as_ref()?, persistent.status.as_ref()?.phase.as_deref()?);
@@ -129,11 +128,9 @@ fn claims(context: &Context) -> BTreeMap<(String, String), Claim> {
         let (name, is_server) = handle::split(handle);
         let volume = context.cached(&context.volumes, name)?;
         let is_multi_node = spec.access_modes.iter().flatten().any(|mode| mode.ends_with("Many"));
-        if is_multi_node && spec.volume_mode.as_deref() != Some("Block") {
-            return None;
-        }
         let config = Config::parse(volume.annotations().get(labels::CONFIG).map_or("", String::as_str));
         let claim = match config.and_then(|config| config.pod_failover()) {
+            _ if is_multi_node && spec.volume_mode.as_deref() != Some("Block") => Claim::Shared,
             _ if is_server => Claim::Ballast(name.to_owned()),
             Ok(true) => Claim::Ballast(handle.clone()),
             Ok(false) | Err(_) => Claim::OptedOut(handle.clone()),

@@ -21,6 +21,7 @@ use std::time::Duration;
 use ballast_api::k8s::attachments::{Fence, Published};
 use ballast_api::k8s::records::Record as _;
 use ballast_share::handle::is_server_user;
+use ballast_share::records::Clients;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use kube::ResourceExt as _;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -50,6 +51,7 @@ struct Attached {
     users: BTreeMap<String, String>,
     /// Unfinished failovers.
     fences: Vec<Fence>,
+    is_nfs_client: bool,
 }
 
 /// Never returns. `grace` is how late a kubelet may be with the renewal of its Lease.
@@ -91,6 +93,10 @@ fn fenced_nodes(context: &Context) -> Vec<String> {
 fn attachments(scope: Scope, context: &Context) -> HashMap<String, Attached> {
     let mut nodes = HashMap::<String, Attached>::new();
     for volume in context.volumes.state() {
+        let clients = Clients::read(&volume).ok().flatten().filter(|_| scope == Scope::AllPods);
+        for node in clients.unwrap_or_default().nodes() {
+            nodes.entry(node.to_owned()).or_default().is_nfs_client = true;
+        }
         for (node, publication) in Published::read(&volume).ok().flatten().unwrap_or_default().nodes {
             let attached = nodes.entry(node).or_default();
             match publication.fence {
@@ -130,7 +136,8 @@ async fn reconcile(node: &str, is_silent: bool, attached: &Attached, context: &C
         let is_pending = |volume: &String| attached.fences.iter().any(|fence| fence.volumes.contains_key(volume));
         let mut users = attached.users.clone();
         users.retain(|volume, _| is_silent && !is_pending(volume));
-        if users.is_empty() { Ok(()) } else { detect::fail_over(node, &users, context).await }
+        let has_pods_at_risk = !users.is_empty() || (is_silent && attached.is_nfs_client);
+        if has_pods_at_risk { detect::fail_over(node, &users, context).await } else { Ok(()) }
     };
     let (unfinished, new) = futures_util::future::join(futures_util::future::join_all(unfinished), new).await;
     unfinished.into_iter().chain([new]).collect()

@@ -15,6 +15,8 @@ pub(super) enum Claim {
     Ballast(String),
     /// Its class has opted out of failover.
     OptedOut(String),
+    /// Mounted over NFS, so the node has no attachment to fence.
+    Shared,
 }
 
 /// Why a pod is not failed over. `Display` completes "the pod ...".
@@ -26,6 +28,8 @@ enum Refusal {
     ClassOptedOut(String),
     #[error("has the volume {0:?}, which Ballast cannot fence")]
     ForeignVolume(String),
+    #[error("has the shared volume {0:?}, whose clients Ballast does not fence")]
+    SharedVolume(String),
     #[error("has no controller that would create it again")]
     NoController,
     #[error("is bound to its node, or tolerates its loss")]
@@ -38,6 +42,8 @@ pub(super) struct Workload<'a> {
     pub(super) pods: Vec<&'a Pod>,
     /// The names of their CStorVolumes.
     pub(super) volumes: BTreeSet<String>,
+    /// Whether one of the pods mounts a shared volume, which `volumes` leaves out.
+    pub(super) is_nfs_client: bool,
     /// The first pod that may not be failed over, as `NAMESPACE/NAME`.
     refused: Option<(String, Refusal)>,
 }
@@ -70,11 +76,12 @@ pub(super) fn group(pods: &[Pod], claim: impl Fn(&str, &str) -> Option<Claim>) -
         for old in workloads.extract_if(.., |old| !old.volumes.is_disjoint(&own) || old.pods.iter().any(is_related)) {
             new.pods.extend(old.pods);
             new.volumes.extend(old.volumes);
+            new.is_nfs_client |= old.is_nfs_client;
             new.refused = old.refused.or(new.refused);
         }
         workloads.push(new);
     }
-    workloads.retain(|workload| !workload.volumes.is_empty());
+    workloads.retain(|workload| workload.is_nfs_client || !workload.volumes.is_empty());
     workloads
 }
 
@@ -87,6 +94,7 @@ fn owns(owner: &Pod, pod: &Pod) -> bool {
 fn inspect<'a>(pod: &'a Pod, claim: impl Fn(&str, &str) -> Option<Claim>) -> Workload<'a> {
     let Some(spec) = &pod.spec else { return Workload::default() };
     let (mut volumes, mut refusal) = (BTreeSet::new(), own_refusal(pod, spec));
+    let mut is_nfs_client = false;
     for volume in spec.volumes.iter().flatten().filter(|volume| !is_harmless(volume, spec)) {
         let ephemeral = volume.ephemeral.as_ref().map(|_| format!("{}-{}", pod.name_any(), volume.name));
         let name = volume.persistent_volume_claim.as_ref().map(|claim| claim.claim_name.clone()).or(ephemeral);
@@ -96,10 +104,14 @@ fn inspect<'a>(pod: &'a Pod, claim: impl Fn(&str, &str) -> Option<Claim>) -> Wor
                 volumes.insert(name);
                 refusal.get_or_insert(Refusal::ClassOptedOut(volume.name.clone()));
             }
+            Some(Claim::Shared) => {
+                is_nfs_client = true;
+                refusal.get_or_insert(Refusal::SharedVolume(volume.name.clone()));
+            }
             None => _ = refusal.get_or_insert(Refusal::ForeignVolume(volume.name.clone())),
         }
     }
-    Workload { pods: vec![pod], volumes, refused: refusal.map(|refusal| (key(pod), refusal)) }
+    Workload { pods: vec![pod], volumes, is_nfs_client, refused: refusal.map(|refusal| (key(pod), refusal)) }
 }
 
 fn own_refusal(pod: &Pod, spec: &PodSpec) -> Option<Refusal> {

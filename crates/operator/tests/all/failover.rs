@@ -5,9 +5,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ballast_api::k8s::attachments::DRIVER;
+use ballast_api::k8s::records::Record as _;
 use ballast_api::k8s::{CStorVolume, labels};
 use ballast_apisim::Fault;
 use ballast_operator::options::{FailoverOptions, Wanted};
+use ballast_share::records::Clients;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
@@ -228,5 +230,25 @@ async fn failover_stays_off_after_an_upgrade_until_it_is_switched_on() {
         sleep(Duration::from_secs(60)).await;
         assert_eq!(world.has_pod(), wanted != Wanted::On);
     }
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_with_only_shared_volumes_is_told_why_it_stays() {
+    let (world, operator) = World::new(Some(FailoverOptions::default()), "").await;
+    let mut clients = Clients::default();
+    clients.add("node4", false, None).unwrap();
+    for name in VOLUMES {
+        let publish = |volume: &mut CStorVolume| {
+            volume.annotations_mut().remove("openebs.io/attachments");
+            clients.write(volume);
+        };
+        world.cluster.sim.edit(NAMESPACE, name, publish).unwrap();
+        let modes = Some(vec![String::from("ReadWriteMany")]);
+        let share = |volume: &mut PersistentVolume| volume.spec.as_mut().unwrap().access_modes = modes;
+        world.cluster.sim.edit("", name, share).unwrap();
+    }
+    world.power_off(&["node4"]);
+    world.assert_untouched("pod shop/db has the shared volume \"pvc-1\"").await;
     operator.stop().await;
 }
