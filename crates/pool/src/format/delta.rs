@@ -5,14 +5,14 @@
 //! ```
 
 use super::codec::{Reader, put_varint, seal, unseal};
-use super::leaf::{Births, LEAF_BLOCKS, Leaf, MapEntry};
+use super::leaf::{LEAF_BLOCKS, Leaf, MapEntry};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Delta {
     /// Blocks that only the next version maps, in ascending order.
     unmapped: Vec<u16>,
-    /// Entries of this version that differ in the next.
-    changed: Leaf,
+    /// Entries of this version that differ in the next, in ascending order.
+    changed: Vec<(usize, MapEntry)>,
 }
 
 impl Delta {
@@ -23,7 +23,7 @@ impl Delta {
                 continue;
             }
             if old.is_some() {
-                delta.changed.entries[at] = *old;
+                delta.changed.push((at, *old));
             } else {
                 delta.unmapped.push(at as u16);
             }
@@ -34,16 +34,21 @@ impl Delta {
     /// Reconstructs the old version from the next one.
     pub(crate) fn before(&self, next: &Leaf) -> Leaf {
         let mut leaf = next.clone();
-        self.unmapped.iter().for_each(|at| leaf.entries[usize::from(*at)] = MapEntry::default());
-        self.changed.present().for_each(|(at, entry)| leaf.entries[at] = *entry);
+        self.undo(&mut leaf);
         leaf
+    }
+
+    /// Turns the next version into the old one.
+    pub(crate) fn undo(&self, leaf: &mut Leaf) {
+        self.unmapped.iter().for_each(|at| leaf.entries[usize::from(*at)] = MapEntry::default());
+        self.changed.iter().for_each(|(at, entry)| leaf.entries[*at] = *entry);
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         put_varint(&mut out, self.unmapped.len() as u64);
         self.unmapped.iter().for_each(|at| out.extend_from_slice(&at.to_le_bytes()));
-        out.extend_from_slice(&self.changed.encode(&Births::default()));
+        out.extend_from_slice(&Leaf::encode_sparse(&self.changed));
         seal(&mut out);
         out
     }
@@ -52,9 +57,11 @@ impl Delta {
         let mut r = Reader::new(unseal(bytes)?);
         let count = r.varint().filter(|count| *count <= LEAF_BLOCKS)?;
         let unmapped: Vec<u16> = (0..count).map(|_| r.u16()).collect::<Option<_>>()?;
-        let changed = Leaf::decode(r.rest())?;
+        let mut changed = Vec::new();
+        Leaf::decode_each(r.rest(), |at, entry| changed.push((at, entry)))?;
+        let is_changed = |at: u16| changed.binary_search_by_key(&usize::from(at), |(at, _)| *at).is_ok();
         let is_valid = unmapped.is_sorted_by(|a, b| a < b)
-            && unmapped.iter().all(|at| changed.entries.get(usize::from(*at)).is_some_and(|entry| !entry.is_some()));
+            && unmapped.iter().all(|at| u64::from(*at) < LEAF_BLOCKS && !is_changed(*at));
         is_valid.then_some(Self { unmapped, changed })
     }
 }

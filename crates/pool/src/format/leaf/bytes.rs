@@ -64,7 +64,7 @@ pub(in crate::format) fn encode(leaf: &super::Leaf) -> Vec<u8> {
     let mut out = vec![(wa | (wb << 4)) as u8 | if list { LIST } else { 0 }];
     put_varint(&mut out, addrs.0);
     put_varint(&mut out, births.0);
-    Positions::of(leaf).put(&mut out, list);
+    Positions::of(leaf.present().map(|(at, _)| at)).put(&mut out, list);
     for (_, entry) in entries {
         out.extend_from_slice(&(entry.addr() - addrs.0).to_le_bytes()[..wa]);
         out.extend_from_slice(&(entry.birth() - births.0).to_le_bytes()[..wb]);

@@ -109,17 +109,34 @@ impl Leaf {
 
     /// Encodes the leaf, with births rounded by `births`.
     pub(crate) fn encode(&self, births: &Births) -> Vec<u8> {
-        packed::encode(self, births)
+        let mut mapped = Vec::with_capacity(ENTRIES);
+        mapped.extend(self.present().map(|(at, entry)| (at, *entry)));
+        packed::encode(&mapped, births)
+    }
+
+    /// Encodes a leaf that maps only these entries, which are in ascending order.
+    pub(super) fn encode_sparse(mapped: &[(usize, MapEntry)]) -> Vec<u8> {
+        packed::encode(mapped, &Births::default())
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let stored = Stored::parse(bytes)?;
-        let (mut leaf, mut nth) = (Self::default(), 0);
-        for at in (0..ENTRIES).filter(|at| stored.positions().has(*at)) {
-            leaf.entries[at] = stored.entry(nth)?;
-            nth += 1;
-        }
+        let mut leaf = Self::default();
+        Self::decode_each(bytes, |at, entry| leaf.entries[at] = entry)?;
         Some(leaf)
+    }
+
+    /// Visits the mapped entries in order, in time that is proportional to their number.
+    pub(super) fn decode_each(bytes: &[u8], mut visit: impl FnMut(usize, MapEntry)) -> Option<()> {
+        let stored = Stored::parse(bytes)?;
+        let mut nth = 0;
+        for (index, mut word) in stored.positions().0.into_iter().enumerate() {
+            while word != 0 {
+                visit(index * 64 + word.trailing_zeros() as usize, stored.entry(nth)?);
+                word &= word - 1;
+                nth += 1;
+            }
+        }
+        Some(())
     }
 
     /// Decodes a range of entries. The checksum of the whole leaf is verified.
@@ -167,9 +184,9 @@ impl<'a> Stored<'a> {
 struct Positions([u64; ENTRIES / 64]);
 
 impl Positions {
-    fn of(leaf: &Leaf) -> Self {
+    fn of(mapped: impl Iterator<Item = usize>) -> Self {
         let mut positions = Self([0; ENTRIES / 64]);
-        leaf.present().for_each(|(at, _)| positions.0[at / 64] |= 1 << (at % 64));
+        mapped.for_each(|at| positions.0[at / 64] |= 1 << (at % 64));
         positions
     }
 

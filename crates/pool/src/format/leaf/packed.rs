@@ -10,7 +10,7 @@
 //! metadata page instead of two. That requires both bit fields and few distinct births
 //! ([`super::Births`]).
 
-use super::{Births, Leaf, MAX48, MapEntry, Positions, word_at};
+use super::{Births, MAX48, MapEntry, Positions, word_at};
 use crate::format::checksum::NO_HASH;
 use crate::format::codec::{Reader, put_varint, seal};
 use crate::format::{pool_block, split_block};
@@ -51,17 +51,17 @@ fn sorted(values: impl Iterator<Item = u64>) -> Vec<u64> {
     all
 }
 
-pub(super) fn encode(leaf: &Leaf, births: &Births) -> Vec<u8> {
-    let positions = Positions::of(leaf);
-    let count = positions.count();
-    // Device, block and birth.
-    let entries: Vec<(u64, u64, u64)> = leaf
-        .present()
-        .map(|(_, entry)| {
-            let (device, block) = split_block(entry.addr());
-            (device as u64, block, births.stored(entry.birth()))
-        })
-        .collect();
+/// `mapped` are the entries and their positions, in ascending order.
+pub(super) fn encode(mapped: &[(usize, MapEntry)], births: &Births) -> Vec<u8> {
+    let positions = Positions::of(mapped.iter().map(|(at, _)| *at));
+    let count = mapped.len();
+    // Device, block and birth. Rounding searches all snapshots, so neighbours of one birth share it.
+    let mut entries: Vec<(u64, u64, u64)> = Vec::with_capacity(count);
+    for run in mapped.chunk_by(|a, b| a.1.birth() == b.1.birth()) {
+        let birth = births.stored(run[0].1.birth());
+        let places = run.iter().map(|(_, entry)| split_block(entry.addr()));
+        entries.extend(places.map(|(device, block)| (device as u64, block, birth)));
+    }
     let devices = sorted(entries.iter().map(|entry| entry.0));
     let births = sorted(entries.iter().map(|entry| entry.2));
     let lowest = entries.iter().map(|entry| entry.1).min().unwrap_or(0);
@@ -99,15 +99,15 @@ pub(super) fn encode(leaf: &Leaf, births: &Births) -> Vec<u8> {
         bytes.copy_from_slice(&word.to_le_bytes());
     }
     out.truncate(start + widths.bytes(count));
-    leaf.present().for_each(|(_, entry)| out.extend_from_slice(&entry.crc.to_le_bytes()));
-    put_hashes(&mut out, leaf);
+    mapped.iter().for_each(|(_, entry)| out.extend_from_slice(&entry.crc.to_le_bytes()));
+    put_hashes(&mut out, mapped);
     seal(&mut out);
     out
 }
 
 /// Entries are grouped by hash, so that a leaf of identical blocks costs one byte for each.
-fn put_hashes(out: &mut Vec<u8>, leaf: &Leaf) {
-    let hashes = leaf.present().zip(0..).map(|((_, entry), nth)| (entry.hash, nth));
+fn put_hashes(out: &mut Vec<u8>, mapped: &[(usize, MapEntry)]) {
+    let hashes = mapped.iter().zip(0..).map(|((_, entry), nth)| (entry.hash, nth));
     let mut hashes: Vec<(u32, u64)> = hashes.filter(|(hash, _)| *hash != NO_HASH).collect();
     hashes.sort_unstable();
     for group in hashes.chunk_by(|a, b| a.0 == b.0) {
