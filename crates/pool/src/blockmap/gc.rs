@@ -352,6 +352,11 @@ impl BlockMap {
         leaf.or_else(|| self.gc.unscanned.take().map(Compaction::Scan))
     }
 
+    /// Takes back a [`Compaction::Leaf`].
+    pub(crate) fn defer_compaction(&mut self, leaf: u64, new: u32) {
+        self.gc.outdated.entry(leaf).and_modify(|first| *first = new.min(*first)).or_insert(new);
+    }
+
     /// Records the result of a scan, and where the next one starts.
     pub(crate) fn add_compaction_candidates(&mut self, leaves: impl Iterator<Item = u64>, next: Option<u64>) {
         self.gc.outdated.extend(leaves.map(|leaf| (leaf, 0)));

@@ -22,7 +22,7 @@ use crate::error::{PoolError, Result};
 use crate::format::delta::Delta;
 use crate::format::leaf::{LEAF_BLOCKS, Leaf};
 use crate::format::root::{delta_key, key_after_leaf, leaf_key, leaf_of_key};
-use crate::meta::{Change, MetaRead, MetaStore, Pair};
+use crate::meta::{Change, MetaRead, MetaStore, Pair, stored_bytes_for};
 
 /// The number of newest versions that stay whole.
 pub(crate) const WHOLE: usize = 2;
@@ -138,6 +138,18 @@ impl Run {
         relink_before(slot, number, &self.versions, usize::from(self.has_newer), keep)
     }
 
+    /// The changes that turn whole versions into deltas, and about how much of the store they free.
+    pub(crate) fn compact(&self, slot: u32, number: u64) -> (Vec<Change>, u64) {
+        let changes = self.relink(slot, number, |_| true);
+        let saving = |change: &Change| {
+            let Change::Put(key, delta) = change else { return None };
+            let at = self.versions.binary_search_by_key(&leaf_of_key(key)?.1, |stored| stored.version).ok()?;
+            stored_bytes_for(self.versions[at].bytes).checked_sub(stored_bytes_for(delta.len()))
+        };
+        let saved = changes.iter().filter_map(saving).sum();
+        (changes, saved)
+    }
+
     /// The versions that only deleted snapshots after generation `floor` and up to `last` may have shown,
     /// with their neighbours. No checkpoint may run meanwhile.
     pub(crate) fn after_deletion(
@@ -197,8 +209,16 @@ pub(crate) fn version_at(
         deltas = meta.scan(&delta_key(slot, number, version), &delta_key(slot, number, end), usize::MAX)?;
         Ok(())
     })?;
-    let found = assemble(whole, deltas).ok_or_else(|| damaged(volume, number))?;
-    Ok(found.into_iter().next().map(|oldest| (oldest.version, oldest.leaf)))
+    whole.first().map(|whole| oldest(whole, &deltas).ok_or_else(|| damaged(volume, number))).transpose()
+}
+
+/// Decodes the first of the `deltas` that precede a whole version, without a copy of each version between.
+fn oldest(whole: &Pair, deltas: &[Pair]) -> Option<(u32, Arc<Leaf>)> {
+    let mut leaf = Leaf::decode(&whole.1)?;
+    for (_, delta) in deltas.iter().rev() {
+        Delta::decode(delta)?.undo(&mut leaf);
+    }
+    Some((version_of(deltas.first().unwrap_or(whole))?, Arc::new(leaf)))
 }
 
 /// The versions up to a generation, oldest first, back to the last whole one. Decoding them together takes

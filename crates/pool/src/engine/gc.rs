@@ -3,17 +3,14 @@
 //! The decisions are in [`crate::blockmap::gc`]; this module does the store reads. Nothing else changes
 //! stored leaf versions meanwhile.
 
-use super::{Engine, teardown};
-use crate::blockmap::gc::{Compaction, Job, STEP_LEAVES, Work, decode_piece};
-use crate::blockmap::versions::{Run, WHOLE, whole_versions};
-use crate::error::{Result, unless_damaged};
-use crate::meta::Stopwatch;
-use crate::state::{Kind, State};
+use std::collections::BTreeSet;
 
-/// Leaf versions in one scan for compaction candidates.
-const SCAN: usize = 4096;
-/// Leaves that a manual pool compacts in one step. Its checkpoints must not depend on time.
-const MANUAL_LEAVES: usize = 16;
+use super::compaction::Compactor;
+use super::{Engine, teardown};
+use crate::blockmap::gc::{Job, STEP_LEAVES, Work, decode_piece};
+use crate::blockmap::versions::Run;
+use crate::error::{Result, unless_damaged};
+use crate::state::Kind;
 
 /// Takes a step for every slot. Returns whether work remains for the next checkpoint.
 pub(super) fn step(engine: &Engine) -> Result<bool> {
@@ -21,25 +18,34 @@ pub(super) fn step(engine: &Engine) -> Result<bool> {
     // Simulations have small volumes, and need small steps to see the states in between.
     let mut budget =
         if engine.is_manual() { 1 << (engine.state().checkpoints().count() % 14) } else { teardown::LEAVES };
-    let (begun, mut more, mut awaits_checkpoint) = (engine.meta.pace().begin(), false, false);
+    let (mut more, mut awaits_checkpoint, mut to_compact) = (false, false, Vec::new());
     for (slot, kind) in slots {
         let work = engine.state().begin_gc_step(slot);
-        // One kind of work per slot, because they change the same keys.
+        let mut changed = BTreeSet::new();
         match work {
             Work::Job(job) => {
-                collect(engine, slot, job)?;
+                changed = collect(engine, slot, job)?;
                 more = true;
             }
             Work::AfterCheckpoint => awaits_checkpoint = true,
             Work::Nothing if kind.is_gone() => more |= !teardown::step(engine, slot, &mut budget)?,
-            Work::Nothing => more |= !compact(engine, slot, begun)?,
+            Work::Nothing => {}
+        }
+        if !kind.is_gone() {
+            to_compact.push((slot, changed));
         }
     }
-    engine.state().end_gc_round(more);
+    // A rewind window may always have points to collect, so compaction cannot wait for that to end.
+    let mut compactor = Compactor::new(engine);
+    for (slot, changed) in to_compact {
+        more |= !compactor.compact(slot, &changed)?;
+    }
+    engine.state().end_gc_round(more, compactor.finish());
     Ok(more || awaits_checkpoint)
 }
 
-fn collect(engine: &Engine, slot: u32, mut job: Job) -> Result<()> {
+/// Returns the leaves whose versions it has changed.
+fn collect(engine: &Engine, slot: u32, mut job: Job) -> Result<BTreeSet<u64>> {
     let meta = &*engine.meta;
     let stored_pieces = engine.state().replicas().get(slot).map_or(0, |rs| rs.map().lineage().pieces);
     job.measure(meta, stored_pieces)?;
@@ -49,16 +55,17 @@ fn collect(engine: &Engine, slot: u32, mut job: Job) -> Result<()> {
         let Some(piece) = unless_damaged(decode_piece(slot, &value))? else { continue };
         engine.state().collect_piece(slot, &mut job, key, piece);
     }
-    drop_unused_versions(engine, slot, &mut job)?;
+    let changed = drop_unused_versions(engine, slot, &mut job)?;
     if is_finishing {
         let changes = job.drop_lists(meta)?;
         engine.state().stage(changes);
     }
     engine.state().end_gc_step(slot, job);
-    Ok(())
+    Ok(changed)
 }
 
-fn drop_unused_versions(engine: &Engine, slot: u32, job: &mut Job) -> Result<()> {
+fn drop_unused_versions(engine: &Engine, slot: u32, job: &mut Job) -> Result<BTreeSet<u64>> {
+    let mut changed = BTreeSet::new();
     let pace = engine.meta.pace();
     let begun = pace.begin();
     for _ in 0..STEP_LEAVES {
@@ -88,51 +95,12 @@ fn drop_unused_versions(engine: &Engine, slot: u32, job: &mut Job) -> Result<()>
             all.iter().zip(&keep).filter(|(_, keep)| !**keep).for_each(|(gone, _)| job.unlist(gone.version, number));
         }
         let changes = run.relink(slot, number, |at| keep[at]);
-        engine.state().stage(changes);
-    }
-    Ok(())
-}
-
-/// Turns old leaf versions into deltas. Returns whether no candidate is left.
-fn compact(engine: &Engine, slot: u32, begun: Stopwatch) -> Result<bool> {
-    let (meta, mut visited) = (&*engine.meta, 0);
-    engine.state().begin_compaction(slot);
-    loop {
-        let (next, volume) = {
-            let mut state = engine.state();
-            let must_stop =
-                if engine.is_manual() { visited == MANUAL_LEAVES } else { is_out_of_time(engine, &state, begun) };
-            let Some(rs) = state.replicas().get(slot) else { return Ok(true) };
-            if must_stop {
-                return Ok(!rs.map().has_compaction_candidates());
-            }
-            let volume = rs.volume();
-            (state.next_compaction(slot), volume)
-        };
-        match next {
-            None => return Ok(true),
-            Some(Compaction::Scan(from)) => {
-                let stored = whole_versions(meta, slot, from, u64::MAX, SCAN)?;
-                let next = stored.get(SCAN - 1).map(|(number, _)| number + 1);
-                engine.state().add_compaction_candidates(slot, stored.iter().map(|(number, _)| *number), next);
-            }
-            Some(Compaction::Leaf(number, new)) => {
-                visited += 1;
-                meta.pace().pause();
-                if whole_versions(meta, slot, number, number + 1, WHOLE + 1)?.len() > WHOLE {
-                    let run = unless_damaged(Run::to_compact(meta, (volume, slot, number), new))?.unwrap_or_default();
-                    let changes = run.relink(slot, number, |_| true);
-                    engine.state().stage(changes);
-                }
-            }
+        if !changes.is_empty() {
+            changed.insert(number);
+            engine.state().stage(changes);
         }
     }
-}
-
-fn is_out_of_time(engine: &Engine, state: &State, begun: Stopwatch) -> bool {
-    // Yield to writes that are about to wait, but not once the region is half full.
-    let is_urgent = state.budget().pressure() > 0.75 && !state.budget().is_half_full();
-    is_urgent || engine.meta.pace().worked_since(begun) > state.budget().gc_time()
+    Ok(changed)
 }
 
 #[cfg(test)]
@@ -142,6 +110,7 @@ mod tests {
     use super::*;
     use crate::LogOp;
     use crate::admin::ownership::Problem;
+    use crate::blockmap::versions::whole_versions;
     use crate::format::root::leaf_key;
     use crate::inspect_on;
     use crate::meta::Change;

@@ -15,6 +15,7 @@
 pub(crate) mod backpressure;
 pub(crate) mod checkpoint;
 pub(crate) mod commit;
+mod compaction;
 mod gc;
 pub(crate) mod holes;
 mod lock;

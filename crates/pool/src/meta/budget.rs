@@ -26,6 +26,14 @@ const GC_TIME: Duration = Duration::from_millis(200);
 /// At the first limit, each checkpoint admits this fraction of a step, which is less than it frees.
 const GC_SHARE: u64 = 4;
 
+/// The result of the compaction before one checkpoint.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Compacted {
+    pub(crate) saved_bytes: u64,
+    /// It left out leaves that garbage collection had just changed.
+    pub(crate) has_deferred: bool,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Budget {
     /// As of the last checkpoint.
@@ -34,6 +42,12 @@ pub(crate) struct Budget {
     pending: u64,
     /// The same for the checkpoint in progress.
     in_flight: u64,
+    /// The usage without the leaf versions that the last checkpoint stored whole, if those can become deltas.
+    settled: u64,
+    /// The last round did not update `settled`.
+    skipped_settling: bool,
+    /// The leaf versions that the last checkpoint stored.
+    new_leaves: usize,
     gc_unfinished: bool,
     /// The next checkpoint will free metadata.
     will_shrink: bool,
@@ -42,7 +56,7 @@ pub(crate) struct Budget {
 
 impl Budget {
     pub(crate) fn new(usage: MetaUsage) -> Self {
-        Self { usage, ..Self::default() }
+        Self { usage, settled: usage.stored, ..Self::default() }
     }
 
     pub(crate) fn usage(&self) -> MetaUsage {
@@ -67,15 +81,37 @@ impl Budget {
 
     /// `compactable`: the checkpoint stored leaf versions that can become deltas. Returns whether
     /// writes need the next checkpoint soon.
-    pub(crate) fn checkpoint_durable(&mut self, usage: MetaUsage, compactable: bool) -> bool {
+    pub(crate) fn checkpoint_durable(&mut self, usage: MetaUsage, leaves: usize, compactable: bool) -> bool {
+        self.settled = if compactable { self.settled.min(usage.stored) } else { usage.stored };
+        self.new_leaves = leaves;
         self.usage = usage;
         self.in_flight = 0;
         self.will_shrink = self.gc_unfinished || compactable;
-        self.will_shrink && usage.stored > usage.soft_limit()
+        // Only the next compaction shows whether history has to yield.
+        let is_in_doubt = self.is_nearly_short() && !self.must_yield(|| false);
+        is_in_doubt || (self.will_shrink && usage.stored > usage.soft_limit())
     }
 
-    pub(crate) fn set_gc_unfinished(&mut self, unfinished: bool) {
+    pub(crate) fn end_gc_round(&mut self, unfinished: bool, compacted: Compacted) {
         self.gc_unfinished = unfinished;
+        // The next round compacts what this one has deferred. Waiting for longer could hide a real shortage.
+        self.skipped_settling = compacted.has_deferred && !self.skipped_settling;
+        if !self.skipped_settling {
+            self.settled = self.usage.stored.saturating_sub(compacted.saved_bytes);
+        }
+    }
+
+    /// The leaves that compaction visits however long it takes. On a slow processor, writes then slow down
+    /// instead of filling the region with whole versions.
+    pub(crate) fn compaction_quota(&self) -> usize {
+        if self.usage.stored > self.usage.soft_limit() / 2 { self.new_leaves } else { 0 }
+    }
+
+    /// Whether rewind history should be deleted. Snapshots that are deleted already get some time to free
+    /// their metadata.
+    pub(crate) fn must_yield(&self, is_collecting: impl FnOnce() -> bool) -> bool {
+        let limit = self.usage.soft_limit();
+        self.settled > limit / 8 * 7 || (self.settled > limit / 4 * 3 && !is_collecting())
     }
 
     /// How long a checkpoint may collect garbage. It grows as the region fills.
@@ -172,4 +208,24 @@ impl Budget {
 
 fn full(needed: u64, free: u64) -> PoolError {
     PoolError::NoSpace { needed, free, limit: SpaceLimit::Metadata }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_waits_one_round_for_deferred_compaction() {
+        let usage = |stored| MetaUsage { stored, usable: 1200, step: 100 };
+        let deferred = Compacted { saved_bytes: 0, has_deferred: true };
+        for (next, must_yield) in [(Compacted { saved_bytes: 250, has_deferred: false }, false), (deferred, true)] {
+            let mut budget = Budget::new(usage(700));
+            assert!(budget.checkpoint_durable(usage(950), 1, true), "another checkpoint must follow");
+            budget.end_gc_round(true, deferred);
+            assert!(!budget.must_yield(|| false));
+            budget.checkpoint_durable(usage(950), 0, true);
+            budget.end_gc_round(true, next);
+            assert_eq!(budget.must_yield(|| false), must_yield);
+        }
+    }
 }

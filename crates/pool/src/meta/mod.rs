@@ -25,7 +25,7 @@ mod upgrade;
 mod verify;
 mod writer;
 
-pub(crate) use budget::Budget;
+pub(crate) use budget::{Budget, Compacted};
 pub(crate) use capacity::{MetaUsage, data_for, region_len, stored_bytes_for};
 pub(crate) use pace::{Pace, Stopwatch};
 pub(crate) use pages::Pages;

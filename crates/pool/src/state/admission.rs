@@ -53,7 +53,8 @@ impl State {
     }
 
     pub(crate) fn is_short_of_space(&self) -> bool {
-        self.budget.is_nearly_short()
+        let is_collecting = || self.replicas.values().any(|rs| rs.map().gc_progress(rs.purged_index()).is_some());
+        self.budget.must_yield(is_collecting)
             || self.threshold.is_short(&self.alloc.bitmap, || lasting_blocks(&self.replicas, &self.alloc))
     }
 

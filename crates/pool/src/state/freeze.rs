@@ -142,6 +142,7 @@ impl State {
                 self.checkpoints.request();
             }
         }
+        let leaves = frozen.leaves.len();
         for leaf in frozen.leaves {
             if let Some(rs) = self.replicas.get_mut(leaf.slot) {
                 rs.map_mut().leaf_stored(leaf);
@@ -154,7 +155,7 @@ impl State {
         }
         self.checkpoints.request_if(self.leaves.shrink(&mut self.replicas));
         let compactable = self.replicas.values().any(|rs| !rs.kind().is_gone() && rs.map().is_compactable());
-        self.checkpoints.request_if(self.budget.checkpoint_durable(room, compactable));
+        self.checkpoints.request_if(self.budget.checkpoint_durable(room, leaves, compactable));
         self.exceeded_limit();
     }
 }

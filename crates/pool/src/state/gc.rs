@@ -8,7 +8,7 @@ use crate::blockmap::{BlockMap, LeafCache};
 use crate::format::dead::{DeadBlock, DeadPiece};
 use crate::format::leaf::Leaf;
 use crate::format::root::chunk_key;
-use crate::meta::Change;
+use crate::meta::{Change, Compacted};
 
 /// Garbage collection and compaction.
 impl State {
@@ -40,8 +40,8 @@ impl State {
     }
 
     /// All slots have had their step. `unfinished`: the next checkpoint will free more metadata.
-    pub(crate) fn end_gc_round(&mut self, unfinished: bool) {
-        self.budget.set_gc_unfinished(unfinished);
+    pub(crate) fn end_gc_round(&mut self, unfinished: bool, compacted: Compacted) {
+        self.budget.end_gc_round(unfinished, compacted);
     }
 
     /// Drops the compaction candidates of a map that has too few snapshots for deltas.
@@ -49,6 +49,13 @@ impl State {
         if let Some(rs) = self.replicas.get_mut(slot).filter(|rs| !rs.map().has_deltas()) {
             rs.map_mut().clear_compaction();
         }
+    }
+
+    /// Takes back the candidates that a step has skipped. Returns whether none is left.
+    pub(crate) fn end_compaction(&mut self, slot: u32, deferred: Vec<(u64, u32)>) -> bool {
+        let Some(rs) = self.replicas.get_mut(slot) else { return true };
+        deferred.into_iter().for_each(|(leaf, new)| rs.map_mut().defer_compaction(leaf, new));
+        !rs.map().has_compaction_candidates()
     }
 
     pub(crate) fn next_compaction(&mut self, slot: u32) -> Option<Compaction> {

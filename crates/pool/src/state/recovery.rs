@@ -208,7 +208,7 @@ impl State {
             self.checkpoints.request_if(rs.finish_replay());
         }
         if is_half_full {
-            self.budget.checkpoint_durable(self.budget.usage(), true);
+            self.budget.checkpoint_durable(self.budget.usage(), 0, true);
             self.checkpoints.request();
         }
     }

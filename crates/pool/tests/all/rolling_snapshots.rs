@@ -129,3 +129,67 @@ fn snapshots_that_are_discarded_outside_the_log_leave_a_consistent_pool_after_an
     settle(&replica);
     assert_eq!(replica.usage().snapshots, 0);
 }
+
+/// A replica whose leaves are so full that each whole version takes a page.
+fn dense_replica(disks: &SimDisks, leaves: u64) -> Replica {
+    let pool = Pool::open_on(disks.devices(), OpenOptions { manual: true, ..OpenOptions::default() }).unwrap();
+    let replica = replica(&pool, 1, leaves * 512);
+    for leaf in 0..leaves {
+        put(&pool, &replica, leaf * 512, &Vec::from_iter(1..=256));
+    }
+    settle(&replica);
+    replica
+}
+
+/// Changes every leaf and takes a snapshot. Returns it with the changed blocks.
+fn record_second(replica: &Replica, leaves: u64, second: u64) -> (SnapshotId, BTreeMap<u64, u64>) {
+    let blocks = BTreeMap::from_iter((0..leaves).map(|leaf| (leaf * 512 + second % 7, 1000 * second + leaf)));
+    blocks.iter().for_each(|(lba, tag)| _ = put(replica.pool(), replica, *lba, &[*tag]));
+    let id = SnapshotId::random();
+    run(replica, LogOp::Snapshot(id));
+    (id, blocks)
+}
+
+/// Each checkpoint has deleted snapshots to collect, and more leaves than its usual step compacts.
+#[test]
+fn a_window_that_always_has_garbage_to_collect_is_still_compacted() {
+    const MANY: u64 = 24;
+    let disks: SimDisks = create_sim_pool(&[128 * MIB]);
+    let replica = dense_replica(&disks, MANY);
+    let (mut window, mut collecting) = (VecDeque::new(), 0);
+    for second in 1..=120 {
+        window.push_back(record_second(&replica, MANY, second));
+        if window.len() > 30 {
+            run(&replica, LogOp::DropSnapshot(window.pop_front().unwrap().0));
+        }
+        replica.purge(ready(replica.checkpoint()).unwrap().unwrap()).unwrap();
+        collecting += u32::from(replica.gc_progress().is_some());
+        assert!(!replica.pool().is_short_of_space(), "second {second}: {:?}", replica.pool().stats());
+    }
+    assert!(collecting > 80, "only {collecting} checkpoints had garbage to collect");
+    window.iter().for_each(|snapshot| assert_contents(&replica, snapshot));
+    let report = inspect_on(disks.copy().devices(), true).unwrap();
+    assert!(report.problems.is_empty(), "{report}");
+}
+
+#[test]
+fn a_pool_is_short_of_metadata_space_only_if_compaction_cannot_help_and_before_it_refuses_writes() {
+    let replica = dense_replica(&create_sim_pool(&[128 * MIB]), LEAVES);
+    let pool = replica.pool();
+    for second in 1..1000 {
+        record_second(&replica, LEAVES, second);
+        if second % 5 == 0 || pool.wants_checkpoint() {
+            replica.purge(ready(replica.checkpoint()).unwrap().unwrap()).unwrap();
+        }
+        assert!(pool.takes_writes(), "second {second}");
+        if pool.is_short_of_space() {
+            settle(&replica);
+            settle(&replica);
+            // In so small a region, the threshold is half of the usable size. Purging the log frees a few pages.
+            let stats = pool.stats();
+            assert!(stats.metadata_used_bytes + 16 * 4096 > stats.metadata_bytes / 2, "second {second}: {stats:?}");
+            return;
+        }
+    }
+    panic!("the metadata space never ran short");
+}
