@@ -426,6 +426,18 @@ tests:
         eval_time: 16m
         exp_samples:
           - {labels: '{volume="a", pvc="data", pvc_namespace="shop", severity="warning"}', value: 1}
+  - name: "BallastHistoryShortened: a window that refills soon does not alert"
+    interval: 1m
+    input_series:
+      - {series: 'ballast_volume_info{volume="a", pvc="data", pvc_namespace="shop"}', values: '1+0x30'}
+      - {series: 'ballast_volume_info{volume="b", pvc="logs", pvc_namespace="shop"}', values: '1+0x30'}
+      - {series: 'ballast_rewind_shortened{volume="a"}', values: '1+0x30'}
+      - {series: 'ballast_rewind_shortened{volume="b"}', values: '1+0x3 0+0x20'}
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="BallastHistoryShortened", alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{volume="a", pvc="data", pvc_namespace="shop", severity="warning"}', value: 1}
   - name: "BallastClockWrong: a node with two pools alerts once"
     interval: 1m
     input_series:

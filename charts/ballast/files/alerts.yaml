@@ -99,6 +99,15 @@ groups:
         annotations:
           summary: No rewind history is recorded for volume {{ $labels.volume }} (PVC {{ $labels.pvc_namespace }}/{{ $labels.pvc }}).
           runbook_url: docs/runbook.md#history-is-not-recorded
+      - alert: BallastHistoryShortened
+        expr: |
+          (max by (volume) (ballast_rewind_shortened) == 1)
+          * on (volume) group_left (pvc, pvc_namespace) ballast:volume_pvc:info
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The rewind window of volume {{ $labels.volume }} (PVC {{ $labels.pvc_namespace }}/{{ $labels.pvc }}) is shorter than its setting.
+          runbook_url: docs/runbook.md#history-is-shortened
   - name: ballast-pools
     rules:
       - alert: BallastPoolOffline

@@ -10,6 +10,10 @@ use crate::control::{HistoryReport, PoolReport, RecordingGap, ReplicaStatus, Rew
 /// The annotation of a CStorVolume that holds its [`Window`] as JSON.
 pub const STATUS_ANNOTATION: &str = "openebs.io/rewind-status";
 
+/// The note in the status of a volume whose history has yielded.
+pub const SHORTENED: &str =
+    "the rewind window is shortened: history exceeded its budget, or a pool ran short of data or metadata space";
+
 /// The longest rewind window, in seconds. Each replica keeps about 100 bytes of memory for every
 /// second with writes, and a rebuild takes one pass for each.
 pub const MAX_WINDOW_SECONDS: u32 = 7200;
@@ -48,6 +52,8 @@ pub struct Window {
     pub trimmed_bytes: Vec<u64>,
     /// No history is deleted until it is released.
     pub frozen: bool,
+    /// Seconds of the window were deleted early; see [`SHORTENED`].
+    pub shortened: bool,
 }
 
 impl Window {
@@ -70,7 +76,13 @@ impl Window {
             RecordingGap::Frozen => Some("the frozen history has reached its limit"),
         };
         let paused = gap.map(str::to_owned).or(self.paused);
-        Self { paused, frozen: report.frozen, trimmed_bytes: report.trimmed_bytes.clone(), ..self }
+        Self {
+            paused,
+            frozen: report.frozen,
+            shortened: report.shortened,
+            trimmed_bytes: report.trimmed_bytes.clone(),
+            ..self
+        }
     }
 }
 

@@ -289,6 +289,7 @@ fn rewind_text() -> String {
     let leader = ReplicaStatus { name: "db".into(), role: "leader".into(), rewind, ..ReplicaStatus::default() };
     let (mut report, mut history) = (PoolReport::default(), HistoryReport::default());
     history.frozen = true;
+    history.shortened = true;
     history.set_gap(RecordingGap::Clock);
     report.status = Some(PoolStatus { replicas: vec![leader], ..PoolStatus::default() });
     report.clock_offset_ms = Some(-2500);
@@ -299,9 +300,9 @@ fn rewind_text() -> String {
 #[test]
 fn a_window_counts_only_its_available_seconds() {
     let text = rewind_text();
-    let names = ["available_seconds", "oldest_timestamp_seconds", "used_bytes", "paused", "frozen"];
+    let names = ["available_seconds", "oldest_timestamp_seconds", "used_bytes", "paused", "frozen", "shortened"];
     let values = names.map(|name| value(&text, &format!("ballast_rewind_{name}"), &["db"]));
-    assert_eq!(values, [11.0, 10.0, 7.0, 1.0, 1.0].map(Some));
+    assert_eq!(values, [11.0, 10.0, 7.0, 1.0, 1.0, 1.0].map(Some));
     assert_eq!(value(&text, "ballast_pool_clock_offset_seconds", &[]), Some(-2.5));
 }
 

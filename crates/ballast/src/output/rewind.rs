@@ -76,6 +76,9 @@ pub(super) fn notes(rewind: &RewindReport, volume: &str, volume_bytes: u64) -> V
         "frozen" => "history is paused, because the frozen history has reached its limit".to_owned(),
         other => format!("history is paused: {other}"),
     }));
+    if rewind.shortened {
+        notes.push(ballast_api::rewind::SHORTENED.to_owned());
+    }
     if rewind.frozen {
         notes.push(format!("history is frozen until you run `ballast volume rewind {volume} --release`"));
     }

@@ -16,10 +16,10 @@ const button = (label, onclick) => h("button", { type: "button", key: label, onc
 /** A bar of the whole window fits, with a margin on both sides. */
 const zoomedSeconds = (page) => Math.max(MIN_ZOOMED_SECONDS, Math.ceil(1.5 * page.rewind.interval_s));
 
-function summary({ available, paused, frozen, used_bytes: used, window_s: length }) {
+function summary({ available, paused, shortened, frozen, used_bytes: used, window_s: length }) {
   const seconds = available.reduce((sum, [first, last]) => sum + last - first, 0);
   const facts = [`${format.duration(seconds)} of ${format.duration(length)}`, format.bytes(used)];
-  const text = [...facts, paused && `paused: ${paused}`].filter(Boolean).join(" · ");
+  const text = [...facts, shortened && "shortened for lack of space", paused && `paused: ${paused}`].filter(Boolean).join(" · ");
   return h("span.muted", frozen && [h("strong.frozen", "Frozen"), " · "], text);
 }
 

@@ -31,6 +31,8 @@ pub struct RewindReport {
     pub trimmed_bytes: Vec<u64>,
     /// No history is deleted until it is released.
     pub frozen: bool,
+    /// Seconds of the window were deleted early, for the budget or for space.
+    pub shortened: bool,
 }
 
 impl RewindReport {
@@ -41,7 +43,13 @@ impl RewindReport {
             RecordingGap::None => self.paused,
             gap => Some(gap.as_str_name().trim_start_matches(GAP_PREFIX).to_lowercase()),
         };
-        Self { paused, frozen: history.frozen, trimmed_bytes: history.trimmed_bytes.clone(), ..self }
+        Self {
+            paused,
+            frozen: history.frozen,
+            shortened: history.shortened,
+            trimmed_bytes: history.trimmed_bytes.clone(),
+            ..self
+        }
     }
 }
 
@@ -110,7 +118,7 @@ mod tests {
         let json = serde_json::json!({
             "window_s": 60, "budget_bytes": 1, "available": [{"first_s": 2, "last_s": 3}], "used_bytes": 4,
             "paused": "space", "written_bytes": [5, 6], "interval_s": 7, "now_s": 8,
-            "trimmed_bytes": [], "frozen": false,
+            "trimmed_bytes": [], "frozen": false, "shortened": false,
         });
         let status = RewindStatus::from(&serde_json::from_value::<RewindReport>(json.clone()).unwrap());
         assert_eq!(status.paused(), RewindPause::Space);

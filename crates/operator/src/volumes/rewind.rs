@@ -4,7 +4,7 @@ use ballast_api::control::{FreezeHistoryRequest, RewindWindowRequest};
 use ballast_api::k8s::config::{Config, ConfigError};
 use ballast_api::k8s::records::{SNAPSHOTS_ONLY, is_set};
 use ballast_api::k8s::{CStorVolume, labels};
-use ballast_api::rewind::{STATUS_ANNOTATION, Window};
+use ballast_api::rewind::{SHORTENED, STATUS_ANNOTATION, Window};
 use ballast_planner::view::View;
 use futures_util::FutureExt as _;
 use kube::{Api, ResourceExt as _};
@@ -50,7 +50,9 @@ fn wanted(volume: &CStorVolume) -> Result<(u32, u64), ConfigError> {
 }
 
 fn is_outdated(old: &Window, new: &Window) -> bool {
-    let shape = |window: &Window| (window.window_s, window.frozen, window.paused.clone(), window.available.len());
+    let shape = |window: &Window| {
+        (window.window_s, window.frozen, window.shortened, window.paused.clone(), window.available.len())
+    };
     let is_busy = old.used_bytes != new.used_bytes || new.written_bytes.iter().rev().take(2).any(|bytes| *bytes > 0);
     shape(old) != shape(new) || old.now_s.abs_diff(new.now_s) >= if is_busy { BUSY_REFRESH } else { REFRESH }
 }
@@ -122,5 +124,8 @@ pub(super) async fn reconcile(
             return Ok(Some(format!("cannot set the rewind window: {error}")));
         }
     }
-    Ok(window.and_then(|window| window.paused).map(|reason| format!("no rewind history is recorded: {reason}")))
+    Ok(window.and_then(|window| match window.paused {
+        Some(reason) => Some(format!("no rewind history is recorded: {reason}")),
+        None => window.shortened.then(|| SHORTENED.to_owned()),
+    }))
 }

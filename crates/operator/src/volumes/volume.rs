@@ -158,14 +158,14 @@ pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
     if let Some(revert) = volume.annotations().get(labels::REVERTING) {
         _ = next.waiting.get_or_insert(format!("not served until VolumeRevert {revert} or a later one has completed"));
     }
-    // The window is no reason to delay a move or to stop reporting the volume's state.
+    // The NFS server and the window are no reason to delay a move or to stop reporting the volume's state.
     let is_settled = formed && next == Plan::default();
-    let rewind = rewind::reconcile(&volumes, &volume, &members.view, &context).await;
-    if let Some(note) = rewind.unwrap_or_else(|error| Some(format!("cannot update the rewind window: {error}"))) {
-        _ = next.waiting.get_or_insert(note);
-    }
     let share = share::reconcile(&volumes, &volume, &context).await;
     if let Some(note) = share.unwrap_or_else(|error| Some(format!("cannot update its NFS server: {error}"))) {
+        _ = next.waiting.get_or_insert(note);
+    }
+    let rewind = rewind::reconcile(&volumes, &volume, &members.view, &context).await;
+    if let Some(note) = rewind.unwrap_or_else(|error| Some(format!("cannot update the rewind window: {error}"))) {
         _ = next.waiting.get_or_insert(note);
     }
     let is_redundant = formed && is_redundant(&volume, &members.view);

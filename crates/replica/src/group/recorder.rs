@@ -24,6 +24,8 @@ struct State {
     counted: Option<(u64, u64)>,
     short_at: Option<Instant>,
     shed_at: Option<Instant>,
+    /// The age in seconds of the youngest point that was deleted inside the window, and when that was.
+    deleted_early: Option<(u32, Instant)>,
 }
 
 #[derive(Default)]
@@ -85,6 +87,19 @@ impl Recorder {
         Counts { written: self.written.swap(0, Ordering::Relaxed), ..counts }
     }
 
+    /// A point of this age in seconds is being deleted.
+    pub(super) fn note_deletion(&self, age: u32, window: u32, now: Instant) {
+        if age < window && !self.is_shortened(age, now) {
+            self.state().deleted_early = Some((age, now));
+        }
+    }
+
+    /// Whether a window of this many seconds lacks a point that was deleted early.
+    pub(crate) fn is_shortened(&self, window: u32, now: Instant) -> bool {
+        let is_inside = |(age, at): (u32, Instant)| u64::from(age) + (now - at).as_secs() < u64::from(window);
+        self.state().deleted_early.is_some_and(is_inside)
+    }
+
     /// Adds the recent past to what the pools report now.
     pub(super) fn smooth(&self, reported: Pressure, now: Instant) -> Pressure {
         let mut state = self.state();
@@ -101,5 +116,22 @@ impl Recorder {
             Pressure::None if within(state.short_at, SETTLE) => Pressure::Settling,
             other => other,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_window_is_shortened_until_its_youngest_deleted_point_would_have_expired() {
+        let (recorder, now) = (Recorder::default(), Instant::now());
+        recorder.note_deletion(101, 100, now);
+        assert!(!recorder.is_shortened(200, now), "expiry does not count, even if the window then grows");
+        for age in [60, 30, 90, 500] {
+            recorder.note_deletion(age, 100, now);
+        }
+        assert_eq!([69, 70].map(|later| recorder.is_shortened(100, now + Duration::from_secs(later))), [true, false]);
+        assert!(!recorder.is_shortened(30, now));
     }
 }

@@ -108,6 +108,14 @@ pub(super) fn points(member: &Member) -> Vec<Held> {
     held.collect()
 }
 
+/// Call this before deleting points, so that the status shows if they were still in the window.
+pub(super) fn note_deletion(member: &Member, is_deleted: impl Fn(&SnapshotId) -> bool) {
+    let youngest = points(member).into_iter().rfind(|held| is_deleted(&held.point.id()));
+    if let Some((held, policy)) = youngest.zip(member.view().policy()) {
+        member.recorder().note_deletion(held.age, policy.window, Instant::now());
+    }
+}
+
 /// `None` if the volume never had a window.
 pub(crate) fn history(member: &Member) -> Option<History> {
     history_at(member, situation(member).time)
@@ -185,6 +193,7 @@ pub(super) async fn maintain(member: &Member) {
                 vec![Command::policy(Note::Pause(reason))]
             }
             Step::Delete(ids) => {
+                note_deletion(member, |id| ids.last() == Some(id));
                 if matches!(rebuild, Rebuild::Blocked(_)) {
                     member.transfers().note_yielded();
                 }

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::handover::{self, Reason};
 use super::member::Member;
-use super::rewind::{STEP_TIMEOUT, commit_all, points};
+use super::rewind::{STEP_TIMEOUT, commit_all, note_deletion, points};
 use crate::model::codec::entry_of;
 use crate::model::rewind::point::Point;
 use crate::model::rewind::space::Sample;
@@ -57,6 +57,7 @@ pub(super) fn shed(member: &Member) {
     }
     let all = points(member);
     let ids: Vec<_> = all.iter().rev().skip(1).filter(|held| !held.is_pinned).map(|held| held.point.id()).collect();
+    note_deletion(member, |id| ids.last() == Some(id));
     if !ids.is_empty() && store.discard_snapshots(&ids) {
         tracing::warn!(volume = %member.volume(), points = ids.len(), "the pool is full; deleted rewind history without a leader");
     }
@@ -153,6 +154,7 @@ pub(crate) async fn align(member: &Member) {
         member.wake().await;
         // A new leader may not have applied a freeze yet.
         if member.confirm_leadership().await && member.view().policy().is_some_and(|policy| !policy.is_frozen) {
+            note_deletion(member, |id| partial.contains(id));
             commit_all(member, partial.into_iter().map(|id| Command::DropSnapshot { id }).collect(), leader).await;
         }
     };

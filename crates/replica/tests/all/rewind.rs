@@ -3,7 +3,9 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ballast_api::control::snapshot_request::Action;
-use ballast_api::control::{FreezeHistoryRequest, RewindStatus, RewindWindowRequest, SnapshotAtRequest, VolumeRef};
+use ballast_api::control::{
+    Empty, FreezeHistoryRequest, RewindStatus, RewindWindowRequest, SnapshotAtRequest, VolumeRef,
+};
 use ballast_api::replica::failure;
 use ballast_api::snapshot::snapshot_reader_client::SnapshotReaderClient;
 use ballast_api::snapshot::{BlockRange, ReadRequest};
@@ -220,5 +222,27 @@ async fn a_point_that_the_leaders_pool_gave_up_is_no_corruption_and_can_still_be
     assert!(first_block(&group, snapshot_at(&group, seconds[0], "first").await.unwrap()).await == block(0, 1));
     wait_for(&group, |_| shedder.has_diverged()).await;
     drop(shedder);
+    group.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn history_that_yields_to_a_filling_pool_is_reported_as_shortened() {
+    let group = Group::with_pools(1, 100 << 20).await;
+    record_versions(&group).await;
+    let is_shortened =
+        async || group.nodes[0].control().await.report(Empty {}).await.unwrap().into_inner().histories[0].shortened;
+    assert!(!is_shortened().await);
+    let (_, mut client) = group.open(TargetId::random(), true).await;
+    let fill = async {
+        while !is_shortened().await {
+            for lba in (0..1024).step_by(64) {
+                if !group.nodes[0].pool.as_ref().unwrap().is_short_of_space() {
+                    client.write(lba, block(lba, 9).repeat(64).into()).await.unwrap();
+                }
+            }
+            next_second().await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, fill).await.expect("the report shows the deletion");
     group.stop().await;
 }
