@@ -144,7 +144,7 @@ fn dense_replica(disks: &SimDisks, leaves: u64) -> Replica {
 /// Changes every leaf and takes a snapshot. Returns it with the changed blocks.
 fn record_second(replica: &Replica, leaves: u64, second: u64) -> (SnapshotId, BTreeMap<u64, u64>) {
     let blocks = BTreeMap::from_iter((0..leaves).map(|leaf| (leaf * 512 + second % 7, 1000 * second + leaf)));
-    blocks.iter().for_each(|(lba, tag)| _ = put(replica.pool(), replica, *lba, &[*tag]));
+    blocks.iter().for_each(|(lba, tag)| put(replica.pool(), replica, *lba, &[*tag]));
     let id = SnapshotId::random();
     run(replica, LogOp::Snapshot(id));
     (id, blocks)
