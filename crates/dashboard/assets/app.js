@@ -4,6 +4,7 @@ import { patch } from "./dom.js";
 import { frame } from "./frame.js";
 import { backupsView, snapshotsView } from "./views/backups.js";
 import { eventsView } from "./views/events.js";
+import { nodeView, nodesView } from "./views/nodes.js";
 import { overviewView } from "./views/overview.js";
 import { poolsView } from "./views/pools.js";
 import { volumeView } from "./views/volume.js";
@@ -21,6 +22,7 @@ const VIEWS = new Map([
   ["", overviewView],
   ["volumes", volumesView],
   ["pools", poolsView],
+  ["nodes", nodesView],
   ["backups", backupsView],
   ["snapshots", snapshotsView],
   ["events", eventsView],
@@ -48,14 +50,15 @@ function storage(use) {
 }
 
 function route() {
-  const [, section = "", name] = location.hash.split("/");
-  let volume = section === "volumes" && name ? name : null;
+  const [, section = "", encoded = ""] = location.hash.split("/");
+  let name = encoded;
   try {
-    volume &&= decodeURIComponent(volume);
+    name = decodeURIComponent(encoded);
   } catch {
-    // A malformed name is shown as a volume that does not exist.
+    // A malformed name is shown as an object that does not exist.
   }
-  return { section: VIEWS.has(section) ? section : "", volume: volume?.slice(0, 253) ?? null };
+  const nameIn = (list) => (section === list && name ? name.slice(0, 253) : null);
+  return { section: VIEWS.has(section) ? section : "", volume: nameIn("volumes"), node: nameIn("nodes") };
 }
 
 function update(changes) {
@@ -99,6 +102,7 @@ function staleness(ageMs) {
 function content(page) {
   if (!page.overview) return empty(page.stale ? "No data" : "Connecting…", "This page updates by itself.");
   try {
+    if (page.node !== null) return nodeView(page);
     return page.volume === null ? VIEWS.get(page.section)(page) : volumeView(page);
   } catch (error) {
     // Otherwise the last picture would stay, and look current.
@@ -114,6 +118,7 @@ function draw() {
   const page = {
     ...ui,
     overview: last?.state.overview,
+    users: last?.state.users,
     io: last?.volume === ui.volume ? io : { ...io, points: [] },
     rewind: last?.volume === ui.volume ? last.state.rewind : null,
     rewindCommand: last?.state.rewind_command,
@@ -138,10 +143,14 @@ async function poll() {
   polling = true;
   const { volume } = ui;
   try {
-    const query = volume === null ? "" : `?${new URLSearchParams({ volume })}`;
-    const response = await fetch(`api/state${query}`, { signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) });
+    const { overview, users, revision: known } = last?.state ?? {};
+    const query = String(new URLSearchParams({ ...(volume && { volume }), ...(known && { known }) }));
+    const url = query ? `api/state?${query}` : "api/state";
+    const response = await fetch(url, { signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) });
     if (!response.ok) throw new Error(`HTTP ${response.status}`);
-    last = { state: await response.json(), receivedMs: Date.now(), volume };
+    const state = await response.json();
+    if (state.revision === known) Object.assign(state, { overview, users });
+    last = { state, receivedMs: Date.now(), volume };
     failure = null;
   } catch (error) {
     failure = error.message;

@@ -8,6 +8,7 @@ const SECTIONS = [
   ["", "Overview"],
   ["volumes", "Volumes"],
   ["pools", "Pools"],
+  ["nodes", "Nodes"],
   ["backups", "Backups"],
   ["snapshots", "Snapshots"],
   ["events", "Events"],
@@ -16,6 +17,8 @@ const SECTIONS = [
 export function frame(page, content) {
   const link = ([section, name]) =>
     h("a", { href: `#/${section}`, "aria-current": section === page.section && "page" }, name);
+  // Local mode has no nodes.
+  const sections = SECTIONS.filter(([section]) => section !== "nodes" || page.overview?.namespace);
   const themeLabel = `Switch to the ${page.dark ? "light" : "dark"} theme`;
   const top = h(
     "header.top",
@@ -25,7 +28,7 @@ export function frame(page, content) {
       h("strong", "Ballast"),
       h("span.muted", page.overview?.cluster),
     ),
-    h("nav", { "aria-label": "Sections" }, SECTIONS.map(link)),
+    h("nav", { "aria-label": "Sections" }, sections.map(link)),
     page.overview && h("span.live", { class: page.stale ? "unknown" : "good" }, page.stale ? "Not live" : "Live"),
     h(
       "button.theme",

@@ -6,6 +6,9 @@ import * as format from "./format.js";
 /** Longer tables are cut, with a note. */
 const MAX_ROWS = 300;
 
+/** The same for the collapsed part of a list. */
+const MAX_COLLAPSED = 50;
+
 const CIRCLE = "M8 1.5a6.5 6.5 0 1 0 0 13a6.5 6.5 0 0 0 0-13z";
 
 /** Each tone has a shape of its own, so that no state depends on colour. */
@@ -52,7 +55,10 @@ export function worstFirst(objects, name = (object) => object.name) {
   const states = [...TONES.keys()];
   const rank = (object) => states.indexOf(condition(object));
   const collator = new Intl.Collator("en", { numeric: true });
-  return [...objects].sort((a, b) => rank(a) - rank(b) || collator.compare(name(a), name(b)));
+  return objects
+    .map((object) => ({ object, rank: rank(object), name: name(object) }))
+    .sort((a, b) => a.rank - b.rank || collator.compare(a.name, b.name))
+    .map(({ object }) => object);
 }
 
 export function icon(shape) {
@@ -142,6 +148,21 @@ export function table(headings, items, row) {
   ];
 }
 
+/** A list that shows `count` items, and more on request. */
+export function collapsed(selector, items, count, draw) {
+  const limit = count + MAX_COLLAPSED;
+  return [
+    h(selector, items.slice(0, count).map(draw)),
+    items.length > count &&
+      h(
+        "details",
+        h("summary", `${items.length - count} more`),
+        h(selector, items.slice(count, limit).map(draw)),
+        items.length > limit && h("p.muted", `Showing the first ${limit} of ${items.length}.`),
+      ),
+  ];
+}
+
 /** The heading of a page with a filter box. */
 export function filterBar(page, heading, placeholder) {
   const oninput = (event) => page.update({ filter: event.target.value });
@@ -181,6 +202,10 @@ export function volumeHref(volume) {
 
 export function volumeLink(volume) {
   return h("a.name", { href: volumeHref(volume) }, format.title(volume));
+}
+
+export function nodeLink(name) {
+  return h("a.name", { href: `#/nodes/${encodeURIComponent(name)}` }, name);
 }
 
 export function role(replica) {

@@ -8,12 +8,14 @@ use std::time::Duration;
 use ballast_api::rewind::{Timeline, Window};
 use ballast_overview::command::{Flags, quote};
 use ballast_overview::model::now_ms;
+use ballast_overview::users::Users;
 use ballast_overview::{IoSample, Overview};
 use serde::Serialize;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::history::{Charts, History};
+use crate::sampling::Sampling;
 use crate::timelines::Timelines;
 
 /// A page counts as open for this long after its last request.
@@ -30,8 +32,10 @@ const WAKE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct PageState {
     /// The server's clock, which the other times are compared with.
     now_ms: u64,
-    /// The last overview of a reachable cluster.
+    /// The last overview of a reachable cluster. Left out, like `users`, if the page has this `revision`.
     overview: Option<Overview>,
+    users: Option<Users>,
+    revision: u64,
     /// Time since `overview` arrived, by a monotonic clock.
     age_ms: Option<u128>,
     /// Why the last poll failed.
@@ -46,6 +50,7 @@ pub(crate) struct PageState {
 }
 
 type Find<T> = dyn Fn(&str) -> Option<T> + Send + Sync;
+type CurrentUsers = dyn Fn() -> Option<Users> + Send + Sync;
 
 /// Finds a fact by the name of its volume. The wrapper keeps the auto traits of `Dashboard`.
 pub(crate) struct Lookup<T>(AssertUnwindSafe<Box<Find<T>>>);
@@ -62,6 +67,8 @@ pub(crate) struct Lookups {
     pub(crate) windows: Option<Lookup<Window>>,
     pub(crate) nfs_servers: Option<Lookup<String>>,
     pub(crate) timelines: Option<Timelines>,
+    pub(crate) users: Option<AssertUnwindSafe<Box<CurrentUsers>>>,
+    pub(crate) sampling: Sampling,
     pub(crate) flags: Flags,
 }
 
@@ -78,6 +85,9 @@ fn find<T>(lookup: Option<&Lookup<T>>, volume: Option<&str>) -> Option<T> {
 #[derive(Default)]
 struct Latest {
     overview: Option<(Overview, Instant)>,
+    users: Option<Users>,
+    /// Grows with each overview. It follows the clock, so that a restarted server does not repeat one.
+    revision: u64,
     error: Option<String>,
     history: History,
     requested: Option<Instant>,
@@ -110,7 +120,10 @@ impl Feed {
     }
 
     /// The current state, with the charts of `volume` or of the whole cluster.
-    pub(crate) async fn state(&self, volume: Option<&str>) -> PageState {
+    pub(crate) async fn state(&self, volume: Option<&str>, known: Option<u64>) -> PageState {
+        if let Some(volume) = volume {
+            self.lookups.sampling.record_view(volume);
+        }
         let polled = self.polled.notified();
         let was_watched = {
             let mut latest = self.latest();
@@ -124,9 +137,15 @@ impl Feed {
             let _elapsed = timeout(WAKE_TIMEOUT, polled).await;
         }
         let latest = self.latest();
+        let (overview, users) = match &latest.overview {
+            Some((overview, _)) if known != Some(latest.revision) => (Some(overview.clone()), latest.users.clone()),
+            _ => (None, None),
+        };
         PageState {
             now_ms: now_ms(),
-            overview: latest.overview.as_ref().map(|(overview, _)| overview.clone()),
+            overview,
+            users,
+            revision: latest.revision,
             age_ms: latest.overview.as_ref().map(|(_, at)| at.elapsed().as_millis()),
             error: latest.error.clone(),
             io: latest.history.charts(volume),
@@ -154,13 +173,16 @@ impl Feed {
         loop {
             let begun = Instant::now();
             let result = match timeout(POLL_TIMEOUT, collect()).await {
-                Ok(overview) => reachable(overview),
+                Ok(overview) => reachable(Overview { problems: overview.digest(), ..overview }),
                 Err(_) => Err(format!("no response within {} s", POLL_TIMEOUT.as_secs())),
             };
             {
                 let mut latest = self.latest();
                 latest.error = result.as_ref().err().cloned();
                 if let Ok(overview) = result {
+                    self.lookups.sampling.set_volumes(&overview.volumes);
+                    latest.users = self.lookups.users.as_ref().and_then(|current| (current.0)());
+                    latest.revision = now_ms().max(latest.revision + 1);
                     latest.overview = Some((overview, Instant::now()));
                 }
             }
@@ -256,7 +278,7 @@ mod tests {
         };
         let pages = async {
             for _ in 0..100 {
-                assert!(feed.state(None).await.overview.is_some());
+                assert!(feed.state(None, None).await.overview.is_some());
                 tokio::task::yield_now().await;
             }
         };
@@ -270,6 +292,29 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_large_overview_is_sent_once_and_sampled_in_part() {
+        let users: Box<CurrentUsers> = Box::new(|| Some(Users::default()));
+        let feed = Feed::new(Lookups { users: Some(AssertUnwindSafe(users)), ..Lookups::default() });
+        let volumes: Vec<_> = (0..5000).map(|n| Volume { name: n.to_string(), ..Volume::default() }).collect();
+        let overview = async || Overview { volumes: volumes.clone(), ..Overview::default() };
+        let page = async {
+            let first = feed.state(None, Some(0)).await;
+            assert!(first.overview.is_some() && first.users.is_some());
+            for volume in &volumes[4900..] {
+                let next = feed.state(Some(&volume.name), Some(first.revision)).await;
+                assert!(next.overview.is_none() && next.users.is_none());
+                assert!(feed.lookups.sampling.includes(&volume.name));
+            }
+        };
+        tokio::select! {
+            biased;
+            () = page => {}
+            never = feed.poll_overview(Duration::from_secs(3600), overview) => match never {},
+        }
+        assert_eq!(volumes.iter().filter(|volume| feed.lookups.sampling.includes(&volume.name)).count(), 216);
+    }
+
+    #[tokio::test]
     async fn an_unreachable_cluster_keeps_its_last_overview_beside_the_error() {
         let (feed, reached) = (Feed::default(), Cell::new(true));
         let overview = async || {
@@ -280,7 +325,7 @@ mod tests {
             for now_reached in [true, false, true] {
                 reached.set(now_reached);
                 feed.polled.notified().await;
-                let state = feed.state(None).await;
+                let state = feed.state(None, None).await;
                 assert_eq!(state.overview.unwrap().cluster, "reached: true");
                 assert_eq!(state.error.as_deref(), (!now_reached).then_some("pools: refused"));
             }

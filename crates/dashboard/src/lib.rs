@@ -7,6 +7,7 @@
 //! routes            the embedded files and `/api`
 //! feed              one poll of the cluster, shared by all pages
 //! history           I/O rates for the charts
+//! sampling          the volumes whose counters are read
 //! timelines         the seconds of a rewind window, on request
 //! guard, listener   checks on requests, and the connection limit
 //! ```
@@ -19,20 +20,24 @@ mod history;
 mod listener;
 mod local;
 mod routes;
+mod sampling;
 mod timelines;
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::rewind::{Timeline, Window};
 use ballast_local::datadir::DataDir;
 use ballast_overview::command::Flags;
+use ballast_overview::users::Users;
 use ballast_overview::{IoSample, Overview};
 
 use crate::feed::{Feed, Lookup, Lookups};
 use crate::listener::LimitedListener;
+pub use crate::sampling::Sampling;
 use crate::timelines::Timelines;
 
 /// The default listen address.
@@ -93,6 +98,17 @@ impl Dashboard {
     #[must_use]
     pub fn with_nfs_servers(self, lookup: impl Fn(&str) -> Option<String> + Send + Sync + 'static) -> Self {
         Self { lookups: Lookups { nfs_servers: Some(Lookup::new(lookup)), ..self.lookups }, ..self }
+    }
+
+    /// Shows the pods that `current` returns after each overview, or `None` if they are unknown. It must not block.
+    #[must_use]
+    pub fn with_users(self, current: impl Fn() -> Option<Users> + Send + Sync + 'static) -> Self {
+        Self { lookups: Lookups { users: Some(AssertUnwindSafe(Box::new(current))), ..self.lookups }, ..self }
+    }
+
+    /// A bounded selection of volumes for the `io` argument of [`Self::serve`].
+    pub fn sampling(&self) -> Sampling {
+        self.lookups.sampling.clone()
     }
 
     /// The address to open in a browser on this machine.

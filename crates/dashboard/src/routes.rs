@@ -29,9 +29,11 @@ const ASSETS: &[(&str, &str, &str)] = &[
     asset!("dom.js", SCRIPT),
     asset!("format.js", SCRIPT),
     asset!("frame.js", SCRIPT),
+    asset!("relations.js", SCRIPT),
     asset!("widgets.js", SCRIPT),
     asset!("views/backups.js", SCRIPT),
     asset!("views/events.js", SCRIPT),
+    asset!("views/nodes.js", SCRIPT),
     asset!("views/overview.js", SCRIPT),
     asset!("views/pools.js", SCRIPT),
     asset!("views/rewind.js", SCRIPT),
@@ -42,6 +44,8 @@ const ASSETS: &[(&str, &str, &str)] = &[
 #[derive(Deserialize)]
 struct Selection {
     volume: Option<String>,
+    /// The revision of the overview that the page already has.
+    known: Option<u64>,
 }
 
 pub(crate) fn router(feed: Arc<Feed>) -> Router {
@@ -53,7 +57,7 @@ pub(crate) fn router(feed: Arc<Feed>) -> Router {
 }
 
 async fn state(State(feed): State<Arc<Feed>>, Query(selection): Query<Selection>) -> Json<PageState> {
-    Json(feed.state(selection.volume.as_deref()).await)
+    Json(feed.state(selection.volume.as_deref(), selection.known).await)
 }
 
 async fn timeline(

@@ -5,6 +5,8 @@ use std::cmp::Reverse;
 use ballast_overview::Overview;
 use ballast_overview::kubernetes::{Collector, NfsServer, ReplicaIds};
 use ballast_overview::model::{Backup, Event, Gap, Pool, Replica, State, Volume};
+use ballast_overview::names::{abridge, use_claim_names};
+use ballast_overview::users::User;
 use serde::Serialize;
 
 use crate::error::Error;
@@ -14,11 +16,14 @@ use crate::text::Table;
 use crate::text::units::{age, duration, or_dash, size};
 
 const SHOWN_EVENTS: usize = 10;
+const SHOWN_PODS: usize = 10;
 
 #[derive(Serialize)]
 pub(crate) struct VolumeDescription<'a> {
     #[serde(flatten)]
     volume: &'a Volume,
+    /// `None` if the pods cannot be listed.
+    pods: Option<Vec<User>>,
     /// In the order of the volume's replicas.
     replica_ids: Vec<Option<u64>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -63,13 +68,15 @@ pub(crate) async fn volume<'a>(
     let mut subjects = vec![(Some(collector.namespace()), "CStorVolume", volume.name.as_str())];
     subjects.extend(volume.pvc.as_deref().map(|pvc| (volume.namespace.as_deref(), "PersistentVolumeClaim", pvc)));
     let is_own = |b: &&Backup| b.namespace == volume.namespace && Some(&b.source) == volume.pvc.as_ref();
+    let users = collector.users(volume.namespace.as_deref()).await.map_err(|gap| gaps.push(gap)).ok();
     Ok(VolumeDescription {
         volume,
+        pods: users.map(|users| users.of(volume).to_vec()),
         replica_ids: volume.replicas.iter().map(|replica| ids.get(volume, replica)).collect(),
         nfs_server: collector.nfs_server(&volume.name),
         eta_seconds: lists::eta_seconds(volume),
         backups: overview.backups.iter().filter(is_own).cloned().collect(),
-        events: events(collector, &subjects, gaps).await,
+        events: events(collector, overview, &subjects, gaps).await,
         gaps: gaps.clone(),
         collected_ms: overview.collected_ms,
     })
@@ -100,14 +107,19 @@ pub(crate) async fn pool<'a>(
         pool,
         eta_seconds: etas.and_then(|etas| etas.into_iter().max()),
         volumes,
-        events: events(collector, &[(None, "CStorPool", name)], gaps).await,
+        events: events(collector, overview, &[(None, "CStorPool", name)], gaps).await,
         gaps: gaps.clone(),
         collected_ms: overview.collected_ms,
     })
 }
 
 /// The newest events of objects that are given by namespace, kind and name.
-async fn events(collector: &Collector, subjects: &[(Option<&str>, &str, &str)], gaps: &mut Vec<Gap>) -> Vec<Event> {
+async fn events(
+    collector: &Collector,
+    overview: &Overview,
+    subjects: &[(Option<&str>, &str, &str)],
+    gaps: &mut Vec<Gap>,
+) -> Vec<Event> {
     let mut events = Vec::new();
     for (namespace, kind, name) in subjects {
         // A claim's namespace may come from an annotation, and becomes part of a path.
@@ -121,6 +133,7 @@ async fn events(collector: &Collector, subjects: &[(Option<&str>, &str, &str)], 
     }
     events.sort_by_key(|event| Reverse(event.time_ms));
     events.truncate(SHOWN_EVENTS);
+    use_claim_names(&mut events, &overview.volumes);
     events
 }
 
@@ -130,6 +143,7 @@ pub(crate) fn volume_text(found: &VolumeDescription<'_>) -> String {
     let mut head = Table::new(&[], &[]);
     head.row(["PVC:", &or_dash(volume.pvc.as_ref().map(|_| volume.title()))]);
     head.row(["Volume:", &volume.name]);
+    head.row(["Used by:", &or_dash(found.pods.as_deref().map(pods_text))]);
     head.row(["Size:", &format!("{}, {} used", size(volume.size_bytes), size(volume.used_bytes))]);
     head.row(["Replicas:", &format!("{} healthy", lists::replica_count(volume))]);
     if let Some(server) = &found.nfs_server {
@@ -206,6 +220,11 @@ fn replica_cells(replica: &Replica) -> [String; 3] {
     let percent = replica.rebuild.and_then(|rebuild| rebuild.percent);
     let percent = percent.map(|percent| format!(" {percent}%")).unwrap_or_default();
     [role.to_owned(), format!("{}{percent}", replica.state), size(replica.used_bytes)]
+}
+
+fn pods_text(pods: &[User]) -> String {
+    let placed = |pod: &User| format!("{} on {}", pod.name, pod.node.as_deref().unwrap_or("no node yet"));
+    if pods.is_empty() { String::from("no pod") } else { abridge(pods.iter().map(placed), SHOWN_PODS) }
 }
 
 fn events_text(events: &[Event], now_ms: u64) -> String {

@@ -1,25 +1,60 @@
 //! The tables of volumes, pools, snapshots and backups. A cause goes below its row.
 
-use ballast_overview::model::{Backup, Pool, Snapshot, State, Volume};
+use ballast_overview::kubernetes::Collector;
+use ballast_overview::model::{Backup, Gap, Pool, Snapshot, State, Volume};
+use ballast_overview::names::abridge;
+use ballast_overview::users::User;
 use serde::Serialize;
 
 use crate::scope::Scope;
 use crate::text::Table;
 use crate::text::units::{age, duration, or_dash, size};
 
-pub(crate) fn volumes(volumes: &[&Volume], scope: &Scope) -> String {
-    let mut table = Table::new(&["PVC", "STATE", "SIZE", "USED", "REPLICAS", "NODES"], &[2, 3, 4]);
-    for volume in volumes {
+/// A volume with the pods that use it.
+#[derive(Serialize)]
+pub(crate) struct UsedVolume<'a> {
+    #[serde(flatten)]
+    volume: &'a Volume,
+    /// `None` if the pods cannot be listed.
+    pods: Option<Vec<User>>,
+}
+
+/// Lists the pods of all namespaces only if the volumes are in several.
+pub(crate) async fn with_pods<'a>(
+    collector: &Collector,
+    volumes: &[&'a Volume],
+    gaps: &mut Vec<Gap>,
+) -> Vec<UsedVolume<'a>> {
+    let Some(first) = volumes.first() else { return Vec::new() };
+    let is_common = volumes.iter().all(|volume| volume.namespace == first.namespace);
+    let namespace = if is_common { first.namespace.as_deref() } else { None };
+    let users = collector.users(namespace).await.map_err(|gap| gaps.push(gap)).ok();
+    volumes
+        .iter()
+        .map(|volume| UsedVolume { volume, pods: users.as_ref().map(|all| all.of(volume).to_vec()) })
+        .collect()
+}
+
+pub(crate) fn volumes(volumes: &[UsedVolume<'_>], scope: &Scope) -> String {
+    let mut header = vec!["PVC", "STATE", "SIZE", "USED", "REPLICAS", "NODES"];
+    if volumes.iter().filter_map(|volume| volume.pods.as_ref()).any(|pods| !pods.is_empty()) {
+        header.push("USED BY");
+    }
+    let mut table = Table::new(&header, &[2, 3, 4]);
+    for UsedVolume { volume, pods } in volumes {
+        let pods = abridge(pods.iter().flatten().map(|pod| &pod.name), 1);
         let nodes = volume.replicas.iter().filter(|replica| !replica.witness);
         let nodes: Vec<&str> = nodes.filter_map(|replica| replica.node.as_deref()).collect();
-        table.row([
+        let cells = [
             scope.title(volume),
             volume.state.to_string(),
             size(volume.size_bytes),
             size(volume.used_bytes),
             replica_count(volume),
             or_dash((!nodes.is_empty()).then(|| nodes.join(" "))),
-        ]);
+            or_dash((!pods.is_empty()).then_some(pods)),
+        ];
+        table.row(&cells[..header.len()]);
         let eta = eta_seconds(volume).map(|eta| format!("; about {} left", duration(eta))).unwrap_or_default();
         table.note(&format!("{}{eta}", volume.cause.as_deref().unwrap_or_default()));
     }

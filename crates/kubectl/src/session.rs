@@ -6,7 +6,7 @@ use ballast_api::rewind::Timeline;
 use ballast_overview::Overview;
 use ballast_overview::command::Flags;
 use ballast_overview::kubernetes::{Collector, Detail, Fetcher, locate};
-use ballast_overview::model::Gap;
+use ballast_overview::model::{Gap, Health};
 use kube::Client;
 use serde::Serialize;
 
@@ -100,16 +100,21 @@ impl Session {
         let (collector, scope) = (&self.collector, &self.scope);
         match command {
             Command::Status => {
-                let overview = collector.collect(Detail::default()).await;
+                let mut overview = collector.collect(Detail::default()).await;
+                let mut failovers = None;
+                if overview.health != Health::Healthy && readable(&overview, "volumes").is_ok() {
+                    failovers = collector.failovers(&overview).await.map_err(|gap| overview.gaps.push(gap)).ok();
+                }
                 // The essential ones are among the problems.
                 let gaps: Vec<Gap> = overview.gaps.iter().filter(|gap| !gap.essential).cloned().collect();
-                let mut output = self.show(&status::Summary::of(&overview), &gaps, status::text)?;
+                let mut output = self.show(&status::Summary::of(&overview, failovers), &gaps, status::text)?;
                 output.failure = readable(&overview, "volumes").err().map(|error| error.to_string());
                 Ok(output)
             }
             Command::Volumes { name } => {
-                let (overview, gaps) = self.read(REPLICAS, "volumes", &["replicas", "persistent volumes"]).await?;
+                let (overview, mut gaps) = self.read(REPLICAS, "volumes", &["replicas", "persistent volumes"]).await?;
                 let volumes = scope.select(&overview.volumes, name.as_deref())?;
+                let volumes = lists::with_pods(collector, &volumes, &mut gaps).await;
                 self.list(&volumes, &gaps, &scope.nothing("volumes"), |volumes| lists::volumes(volumes, scope))
             }
             Command::Pools => {

@@ -58,7 +58,7 @@ pub(crate) async fn measure<'a>(
 }
 
 fn load<'a>(volume: &'a Volume, before: &IoSample, after: &IoSample) -> Load<'a> {
-    let [old, new] = [before, after].map(|sample| sample.volumes.iter().find(|io| io.volume == volume.name));
+    let [old, new] = [before, after].map(|sample| find(&sample.volumes, &volume.name, |io| &io.volume));
     let rates = match old.zip(new) {
         Some((old, new)) => {
             let seconds = new.time_ms.saturating_sub(old.time_ms) as f64 / 1000.0;
@@ -66,13 +66,17 @@ fn load<'a>(volume: &'a Volume, before: &IoSample, after: &IoSample) -> Load<'a>
             both.ok_or_else(|| String::from("its target restarted"))
         }
         None => {
-            let gap = after.gaps.iter().chain(&before.gaps).find(|gap| gap.what == volume.name);
+            let gap = [after, before].into_iter().find_map(|sample| find(&sample.gaps, &volume.name, |gap| &gap.what));
             Err(gap.map_or_else(|| String::from("no running target was found"), |gap| gap.why.clone()))
         }
     };
     let (read, write) = rates.as_ref().ok().copied().unzip();
     let (namespace, pvc) = (volume.namespace.as_ref(), volume.pvc.as_ref());
     Load { of: volume, volume: &volume.name, namespace, pvc, read, write, cause: rates.err() }
+}
+
+fn find<'a, T>(sorted: &'a [T], name: &str, name_of: impl Fn(&T) -> &str) -> Option<&'a T> {
+    sorted.get(sorted.binary_search_by(|item| name_of(item).cmp(name)).ok()?)
 }
 
 /// `None` if the counters went back.

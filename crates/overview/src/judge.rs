@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use crate::model::{BackupState, Health, Overview, Problem, State};
+use crate::model::{BackupState, Health, Node, Overview, Problem, State, Volume};
 
 impl Overview {
     /// Sets `health` and `problems` from the other fields. A collector calls it last.
@@ -26,7 +26,7 @@ impl Overview {
             add(Health::Degraded, component.name.clone(), message(component.state, component.cause.as_ref()), None);
         }
         for node in self.nodes.iter().filter(|node| is_wrong(node.state)) {
-            add(Health::Degraded, format!("node {}", node.name), message(node.state, node.cause.as_ref()), None);
+            add(Health::Degraded, node_subject(node), message(node.state, node.cause.as_ref()), None);
         }
         for pool in self.pools.iter().filter(|pool| is_wrong(pool.state) || pool.read_only || pool.nearly_full) {
             let message = message(pool.state, pool.cause.as_ref());
@@ -39,7 +39,7 @@ impl Overview {
                 _ => Health::Degraded,
             };
             let message = message(volume.state, volume.cause.as_ref());
-            add(severity, format!("volume {}", volume.title()), message, volume.next_step.as_ref());
+            add(severity, volume_subject(volume), message, volume.next_step.as_ref());
         }
         // A failure stops mattering once a newer backup of the same source has completed.
         let mut finished: Vec<_> =
@@ -59,6 +59,14 @@ impl Overview {
     }
 }
 
+pub(crate) fn node_subject(node: &Node) -> String {
+    format!("node {}", node.name)
+}
+
+pub(crate) fn volume_subject(volume: &Volume) -> String {
+    format!("volume {}", volume.title())
+}
+
 fn message(state: State, cause: Option<&String>) -> String {
     match (state, cause) {
         (State::Healthy, Some(cause)) => cause.clone(),
@@ -70,7 +78,7 @@ fn message(state: State, cause: Option<&String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Backup, Gap, Pool, Volume};
+    use crate::model::{Backup, Gap, Pool};
 
     fn health(mut overview: Overview) -> Health {
         overview.judge();

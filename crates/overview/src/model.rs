@@ -121,7 +121,7 @@ pub struct Component {
 pub struct Node {
     /// What [`Pool::node`] and [`Replica::node`] refer to.
     pub name: String,
-    /// Healthy, Offline or Unknown.
+    /// Healthy, Degraded, Offline or Unknown.
     pub state: State,
     /// Why it is not healthy.
     pub cause: Option<String>,

@@ -121,15 +121,15 @@ check "it keeps writing" in_pod writer \
 check "a snapshot is requested" apply csi_snapshot nightly data
 pool=$(csi_pools | jq -r '.items[] | select(.spec.hostName == "node3") | .metadata.name')
 
-eventually 90 "status" shows 'Health: +Healthy .*Pools: +3 Healthy .*Volumes: +1 Healthy' status
-check "volumes" shows 'data +Healthy +1Gi .* 3/3 +node1 node2 node3' volumes -n "$NS"
+eventually 90 "status" shows 'Health: +Healthy .*Nodes: +4 Healthy .*Pools: +3 Healthy .*Volumes: +1 Healthy' status
+check "volumes" shows 'data +Healthy +1Gi .* 3/3 +node1 node2 node3 +writer' volumes -n "$NS"
 check "volumes of all namespaces" reports ".items[0] | .namespace == \"$NS\" and .name == \"$(volume_of data)\"" volumes -A
 check "volumes of the context's namespace" shows 'No volumes found in namespace default' volumes
 check "pools" shows "$pool +node3 +Healthy" pools
 check "disks" shows "InUse .*in pool $pool" disks --node node3
 eventually 90 "snapshots" shows 'nightly +data +yes +1Gi' snapshots -n "$NS"
 check "backups" shows 'No backups found' backups -A
-check "describe volume" shows 'State: +Healthy .* leader +Healthy .*nightly' describe volume data -n "$NS"
+check "describe volume" shows 'Used by: +writer on .*State: +Healthy .* leader +Healthy .*nightly' describe volume data -n "$NS"
 check "describe pool" shows "Node: +node3 .*$NS/data +Healthy" describe pool "$pool"
 eventually 60 "top" shows 'W-IOPS .* data .* [1-9][0-9]* +[0-9.]+[KM]i +[0-9.]+(us|ms|s) $' top -n "$NS"
 # The nodes in namespaces have no iscsid, and the guest has one.
@@ -145,10 +145,12 @@ setpriv --pdeathsig KILL kubectl ballast dashboard --listen $DASHBOARD >"$SCRATC
 dashboard=$!
 eventually 60 "the dashboard has the volume, its snapshot and its writes" dashboard_reports \
   '(.overview.volumes[0] | .pvc == "data" and .snapshots[0].ready) and any(.io.points[]; .write.iops > 0)'
+check "the dashboard has its pod" dashboard_reports ".users[\"$NS/data\"][0].name == \"writer\""
 
 check "node3 is cordoned" kubectl cordon node3
 check "its pool is stopped" kubectl -n "$SPACE" delete pods -l "openebs.io/cstor-pool=$pool"
 eventually 90 "status names the pool and the volume" shows "Health: +Degraded .*pool $pool +Offline.*volume $NS/data +Degraded" status
+check "status can select the events of failovers" reports '.failovers | type == "array"' status
 eventually 30 "volumes gives the cause" shows 'data +Degraded .* 2/3 .*2 of 3 replicas' volumes -n "$NS"
 eventually 30 "pools gives the cause" shows "$pool +node3 +Offline .*its pod cannot be scheduled" pools
 check "describe volume gives the next step" shows "Next step: +Bring back pool $pool" describe volume "$NS/data"

@@ -1,7 +1,7 @@
-// Runs in the page. Turns each real response into one of a Kubernetes cluster with 100 volumes.
+// Runs in the page. Turns each real response into one of a Kubernetes cluster with `count` volumes.
 // The test changes `mock`: `suffix` is appended to every string that a user can influence.
 
-const mock = (window.mock = { suffix: "", cause: "2 of 3 replicas are current", ageMs: 0, overrides: {} });
+const mock = (window.mock = { count: 100, suffix: "", cause: "2 of 3 replicas are current", ageMs: 0, overrides: {} });
 const GIB = 2 ** 30;
 const range = (count) => [...Array(count).keys()];
 
@@ -10,7 +10,7 @@ function enlarge(real, now) {
   const place = (index) => ({ pool: text(`fast-${index % 4}`), node: text(`node-${index % 4}`) });
   const see = "See `kubectl -n ballast describe replicasets,pods -l openebs.io/persistent-volume=pvc-0f1b2458-e22d`.";
   const advice = { cause: text(`${mock.cause}. ${see}`), next_step: text(`Check the pool's pod. ${see}`) };
-  const volumes = range(100).map((index) => ({
+  const volumes = range(mock.count).map((index) => ({
     ...real.volumes[0],
     name: text(`pvc-${index}`),
     pvc: text(`data-${index}`),
@@ -69,21 +69,36 @@ function enlarge(real, now) {
     time_ms: now - index * 60_000,
     warning: index === 0,
     kind: text("CStorVolume"),
-    namespace: null,
+    namespace: "ballast",
     object: volumes[70 - index].name,
     reason: text(index === 0 ? "Degraded" : "Healthy"),
     message: index === 0 ? advice.cause : text("all replicas are current"),
     count: 1 + (index % 2),
   });
+  const failover = {
+    ...event(8),
+    warning: true,
+    kind: "Pod",
+    namespace: "shop",
+    object: text("db-2"),
+    reason: "FailedOver",
+    message: text("deleted pod shop/db-2, after node node-2 was fenced from its volumes"),
+  };
+  const ofTarget = { ...event(9), kind: "Pod", object: "pvc-61-target-0", reason: "Started" };
   return {
     ...real,
     cluster: text("production"),
     namespace: "ballast",
     health: "Critical",
     problems: [90, 70, 50].map(problem),
-    nodes: pools.map((pool) => ({ name: pool.node, state: "Healthy", cause: null, zone: text("zone-a") })),
+    nodes: pools.map((pool, index) => ({
+      name: pool.node,
+      state: index === 2 ? "Offline" : "Healthy",
+      cause: index === 2 ? text("it stopped responding; failing over shop/db-70; being fenced from shop/data-70") : null,
+      zone: text("zone-a"),
+    })),
     backups: ["Running", "Completed", "Failed"].map(backup),
-    events: range(8).map(event),
+    events: [...range(8).map(event), failover, ofTarget],
     pools,
     volumes,
     ...mock.overrides,
@@ -91,7 +106,11 @@ function enlarge(real, now) {
 }
 
 const realFetch = window.fetch;
-window.fetch = async (...request) => {
-  const state = await (await realFetch(...request)).json();
-  return Response.json({ ...state, age_ms: mock.ageMs, overview: enlarge(state.overview, state.now_ms) });
+window.fetch = async (url, options) => {
+  // Each response has a new overview, so that it follows `mock`.
+  const state = await (await realFetch(url.replace(/[?&]known=\d+/, ""), options)).json();
+  const overview = enlarge(state.overview, state.now_ms);
+  const pods = (index) => [{ name: `db-${index}${mock.suffix}`, node: `node-${index % 4}${mock.suffix}` }];
+  const users = Object.fromEntries(overview.volumes?.map((one, n) => [`${one.namespace}/${one.pvc}`, pods(n)]) ?? []);
+  return Response.json({ ...state, age_ms: mock.ageMs, revision: state.now_ms, overview, users });
 };

@@ -11,7 +11,7 @@ use crate::browser::{self, Browser};
 /// WebDriver's codes of two keys.
 const TAB: &str = "\u{e004}";
 const ENTER: &str = "\u{e007}";
-const SECTIONS: [&str; 6] = ["volumes", "pools", "backups", "snapshots", "events", ""];
+const SECTIONS: [&str; 7] = ["volumes", "pools", "nodes", "backups", "snapshots", "events", ""];
 
 pub(crate) fn a_hundred_volumes_are_usable() -> TestResult {
     skip_if!(browser::missing());
@@ -39,6 +39,8 @@ pub(crate) fn a_hundred_volumes_are_usable() -> TestResult {
     page.wait_text("h1", "shop/data-70")?;
     page.wait_text("td", "node-2")?;
     page.screenshot("large-volume")?;
+    pages_name_nodes_claims_and_pods(&page)?;
+    lists_are_bounded_with_5000_volumes(&page)?;
 
     let background = || page.run("return getComputedStyle(document.documentElement).backgroundColor", &[]);
     let light = background()?;
@@ -55,6 +57,9 @@ pub(crate) fn a_hundred_volumes_are_usable() -> TestResult {
     page.run("document.querySelector('tbody a').click()", &[])?;
     page.wait_text("h1", MARKUP)?;
     ensure!(page.texts(".injected")?.is_empty(), "text became markup on a volume's page");
+    page.run("document.querySelector('tbody a').click()", &[])?;
+    page.wait_text("h1", &format!("node-2{MARKUP}"))?;
+    ensure!(page.texts(".injected")?.is_empty(), "text became markup on a node's page");
 
     page.run("mock.suffix = ''", &[])?;
     page.go("")?;
@@ -71,6 +76,40 @@ pub(crate) fn a_hundred_volumes_are_usable() -> TestResult {
     Ok(Outcome::Passed)
 }
 
+/// Starts on the page of `shop/data-70`.
+fn pages_name_nodes_claims_and_pods(page: &Browser) -> anyhow::Result<()> {
+    page.wait_text("td", "db-70")?;
+    page.go("events")?;
+    let subjects =
+        ["shop/data-70", "analytics/data-69 and 6 more volumes", "shop/db-2", "analytics/data-61 (target-0)"];
+    page.wait(".event div > [title]", |found| found == subjects)?;
+    page.go("nodes")?;
+    page.wait("tbody tr:first-child td + td", |cells| cells == ["Offline", "zone-a", "fast-2", "75", "25"])?;
+    page.run("document.querySelector('tbody a').click()", &[])?;
+    page.wait_text(".cause", "failing over shop/db-70")?;
+    page.wait(".event .name", |names| names == ["shop/db-2"])?;
+    page.wait("tbody tr", |rows| rows.len() == 25 + 75)?;
+    page.screenshot("large-node")?;
+    page.run("mock.overrides = {nodes: []}", &[])?;
+    page.wait_text(".heading .badge", "Unknown")
+}
+
+fn lists_are_bounded_with_5000_volumes(page: &Browser) -> anyhow::Result<()> {
+    page.go("")?;
+    let problems = "Array(5000).fill({severity: 'Critical', subject: 'volume', message: 'Offline'})";
+    page.run(&format!("Object.assign(mock, {{count: 5000, overrides: {{problems: {problems}}}}})"), &[])?;
+    page.wait(".problems li", |problems| problems.len() == 55)?;
+    page.go("pools")?;
+    page.wait_text("h3", "Replicas (3750)")?;
+    page.wait(".chip", |chips| chips.len() == 4 * 62)?;
+    page.go("volumes")?;
+    page.wait("tbody tr", |rows| rows.len() == 300)?;
+    page.press("/db-4998")?;
+    page.wait("tbody a", |names| names == ["shop/data-4998"])?;
+    page.run("Object.assign(mock, {count: 100, overrides: {}})", &[])?;
+    page.go("")
+}
+
 /// Ends on the overview.
 fn every_view_fits_a_phone(page: &Browser) -> anyhow::Result<()> {
     page.run(include_str!("clipped.js"), &[])?;
@@ -85,6 +124,9 @@ fn every_view_fits_a_phone(page: &Browser) -> anyhow::Result<()> {
     page.run("location.hash = '#/volumes/pvc-70'", &[])?;
     page.wait_text("h1", "shop/data-70")?;
     fits("volume")?;
+    page.run("location.hash = '#/nodes/node-2'", &[])?;
+    page.wait_text("h1", "node-2")?;
+    fits("node")?;
     for section in SECTIONS {
         page.go(section)?;
         fits(if section.is_empty() { "overview" } else { section })?;

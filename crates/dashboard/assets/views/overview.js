@@ -3,10 +3,12 @@
 import { charts, isCurrent } from "../chart.js";
 import { h } from "../dom.js";
 import * as format from "../format.js";
+import { eventsOf } from "../relations.js";
 import {
   advice,
   ago,
   card,
+  collapsed,
   condition,
   gapOf,
   icon,
@@ -53,7 +55,7 @@ export function overviewView(page) {
       card(
         "Events",
         all("events", events),
-        events.length > 0 ? eventList(page, events.slice(0, ROWS)) : noEvents(page),
+        events.length > 0 ? eventList(page, eventsOf(page.overview), ROWS) : noEvents(page),
       ),
     ),
     // Essential gaps are among the problems.
@@ -66,7 +68,6 @@ function health({ overview, stale }) {
   const problems = stale ? [] : overview.problems;
   const problem = ({ severity, subject, message, next_step: next }) =>
     h("li", icon(tone(severity)), h("div", h("strong", subject), " · ", prose(message), advice(next)));
-  const rest = problems.slice(ROWS);
   return h(
     "section.card.health",
     { key: "health", class: tone(state) },
@@ -79,12 +80,7 @@ function health({ overview, stale }) {
         h("p.muted", stale ? "What follows is the last known state." : SUMMARIES[state]),
       ),
     ),
-    problems.length > 0 &&
-      h(
-        "div.problems",
-        h("ul", problems.slice(0, ROWS).map(problem)),
-        rest.length > 0 && h("details", h("summary", `${rest.length} more`), h("ul", rest.map(problem))),
-      ),
+    problems.length > 0 && h("div.problems", collapsed("ul", problems, ROWS, problem)),
   );
 }
 
@@ -133,7 +129,7 @@ function tiles(page) {
       ? tile(
           "backups",
           "Last backup",
-          ago(page, Math.max(...completed.map((backup) => backup.created_ms)) || null),
+          ago(page, completed.reduce((newest, backup) => Math.max(newest, backup.created_ms), 0) || null),
           `${format.counted(completed.length, "backup")}, ${snapshots}`,
         )
       : tile("backups", "Last backup", "None", snapshots),

@@ -2,9 +2,11 @@
 
 import { h } from "../dom.js";
 import * as format from "../format.js";
+import { groupBy } from "../relations.js";
 import {
   advice,
   badge,
+  collapsed,
   condition,
   filterBar,
   filtered,
@@ -22,7 +24,8 @@ const MAX_CHIPS = 12;
 export function poolsView(page) {
   const { pools, volumes, nodes } = page.overview;
   const placed = volumes.flatMap((volume) => volume.replicas.map((replica) => ({ ...replica, volume })));
-  const held = (pool) => placed.filter((replica) => replica.pool === pool.name);
+  const byPool = groupBy(placed, (replica) => replica.pool);
+  const held = (pool) => byPool.get(pool.name) ?? [];
   const texts = (pool) => [
     pool.name,
     pool.node,
@@ -61,8 +64,7 @@ function poolCard(pool, node, replicas) {
   ].filter(Boolean);
   const chip = (replica) =>
     replicaChip(replica, h("a", { href: volumeHref(replica.volume) }, format.title(replica.volume)));
-  const chips = worstFirst(replicas, (replica) => format.title(replica.volume)).map(chip);
-  const rest = chips.slice(MAX_CHIPS);
+  const sorted = worstFirst(replicas, (replica) => format.title(replica.volume));
   return h(
     "section.card.pool",
     { key: pool.name },
@@ -73,12 +75,7 @@ function poolCard(pool, node, replicas) {
     ),
     (pool.cause || pool.next_step) && h("div", prose(pool.cause ?? ""), advice(pool.next_step)),
     poolUsage(pool),
-    h(
-      "div",
-      h("h3", `Replicas (${replicas.length})`),
-      h("ul.chips", chips.slice(0, MAX_CHIPS)),
-      rest.length > 0 && h("details", h("summary", `${rest.length} more`), h("ul.chips", rest)),
-    ),
+    h("div", h("h3", `Replicas (${replicas.length})`), collapsed("ul.chips", sorted, MAX_CHIPS, chip)),
     pool.devices.length > 0 &&
       h(
         "div",

@@ -3,7 +3,22 @@
 import { charts } from "../chart.js";
 import { h } from "../dom.js";
 import * as format from "../format.js";
-import { advice, badge, card, cause, condition, empty, meter, prose, role, table, volumeLink } from "../widgets.js";
+import { eventsOf, podsOf } from "../relations.js";
+import {
+  advice,
+  badge,
+  card,
+  cause,
+  condition,
+  empty,
+  meter,
+  nodeLink,
+  nothing,
+  prose,
+  role,
+  table,
+  volumeLink,
+} from "../widgets.js";
 import { backupTable, noBackups, noSnapshots, snapshotTable, snapshotsOf } from "./backups.js";
 import { eventList, noEvents } from "./events.js";
 import { rewindCard } from "./rewind.js";
@@ -15,8 +30,8 @@ export function volumeView(page) {
 
   const isClaim = (namespace, name) => namespace === volume.namespace && name === (volume.pvc ?? volume.name);
   const backups = page.overview.backups.filter((backup) => isClaim(backup.namespace, backup.source));
-  const events = page.overview.events.filter(
-    (event) => event.object === volume.name || isClaim(event.namespace, event.object),
+  const events = eventsOf(page.overview).filter(
+    (event) => event.volume === volume || event.object === volume.name || isClaim(event.namespace, event.object),
   );
   const snapshots = snapshotsOf([volume]);
   const facts = [
@@ -38,11 +53,17 @@ export function volumeView(page) {
     rebuilds([volume], Infinity),
     charts(page),
     page.rewind && rewindCard(page),
+    volume.pvc && card("Used by", null, podTable(page, podsOf(page, volume))),
     card("Replicas", null, replicaTable(volume)),
     card("Snapshots", null, snapshots.length > 0 ? snapshotTable(page, snapshots) : noSnapshots(page)),
     card("Backups", null, backups.length > 0 ? backupTable(page, backups) : noBackups(page)),
     card("Events", null, events.length > 0 ? eventList(page, events) : noEvents(page)),
   ];
+}
+
+function podTable(page, pods) {
+  const row = (pod) => h("tr", h("td.name", pod.name), h("td", pod.node ? nodeLink(pod.node) : "Not scheduled"));
+  return pods.length > 0 ? table(["Pod", "Node"], pods, row) : nothing(page, "pods");
 }
 
 function replicaTable({ replicas }) {
@@ -52,7 +73,7 @@ function replicaTable({ replicas }) {
     h(
       "tr",
       h("td.name", replica.pool),
-      hasNodes && h("td", replica.node ?? format.UNKNOWN),
+      hasNodes && h("td", replica.node ? nodeLink(replica.node) : format.UNKNOWN),
       h("td", badge(replica.state), cause(replica.cause)),
       h("td", role(replica) ?? (hasLeader && replica.state === "Healthy" ? "follower" : format.UNKNOWN)),
       h("td.number", format.bytes(replica.used_bytes)),

@@ -3,6 +3,7 @@
 import { isCurrent } from "../chart.js";
 import { h } from "../dom.js";
 import * as format from "../format.js";
+import { podsOf } from "../relations.js";
 import {
   badge,
   cause,
@@ -23,9 +24,10 @@ export function volumesView(page) {
   const texts = (volume) => [
     [format.title(volume), volume.name, volume.state, condition(volume)],
     volume.replicas.flatMap((replica) => [replica.pool, replica.node]),
+    podsOf(page, volume).flatMap((pod) => [pod.name, pod.node]),
   ];
   return [
-    filterBar(page, "Volumes", "Filter by name, state, pool or node"),
+    filterBar(page, "Volumes", "Filter by name, state, pod, pool or node"),
     h(
       "section.card",
       volumes.length > 0 ? filtered(page, volumes, texts, (found) => volumeTable(page, found)) : noVolumes(page),
@@ -50,6 +52,7 @@ export function volumeTable(page, volumes) {
       { key: volume.name, "data-volume": volume.name },
       h("td", volumeLink(volume), cause(volume.cause)),
       h("td", badge(condition(volume))),
+      page.users && h("td", usedBy(podsOf(page, volume))),
       h(
         "td",
         h(
@@ -61,5 +64,11 @@ export function volumeTable(page, volumes) {
       h("td.number", format.iops(isCurrent(page, latest) ? latest.read.iops + latest.write.iops : null)),
     );
   };
-  return table(["Volume", "State", "Replicas", "Allocated", ">IOPS"], volumes, row);
+  const headings = ["Volume", "State", page.users && "Used by", "Replicas", "Allocated", ">IOPS"];
+  return table(headings.filter(Boolean), volumes, row);
+}
+
+function usedBy([first, ...others]) {
+  if (!first) return h("span.muted", "No pod");
+  return [first.name, h("div.muted.small", others.length > 0 ? `and ${others.length} more` : first.node)];
 }

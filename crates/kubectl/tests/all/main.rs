@@ -6,5 +6,6 @@ mod cluster;
 mod doctor;
 mod history;
 mod import;
+mod nodes;
 mod revert;
 mod views;

@@ -1,18 +1,20 @@
 //! Turns the lists into an overview: a pure function.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_api::Cause;
 use ballast_api::k8s::conditions::{CLOCK_SKEW, causes, has_cause};
-use ballast_api::k8s::labels;
 
 use super::advice::Host;
 use super::fetch::FetchError;
+use super::nodes::{Attached, Nodes};
 use super::objects::{self, non_empty, short_bytes, time_ms};
 use super::{COMPONENT, Listed, advice, volumes};
 use crate::model::{Backup, BackupState, Component, Event, Gap, Node, Overview, Pool, State};
+use crate::names::use_claim_names;
 
+/// For each kind of object, so that the events of a dead node's volumes do not displace those of its pools and pods.
 const MAX_EVENTS: usize = 200;
 /// The operator counts as stopped when its Lease was not renewed for this many durations.
 const MISSED_LEASES: u64 = 2;
@@ -74,21 +76,21 @@ pub(super) fn overview(seen: Seen, cluster: &str, namespace: &str, now_ms: u64) 
     let nodes_listed = seen.nodes.is_ok();
     let listed_nodes = gaps.take("nodes", true, seen.nodes);
     let hosts: BTreeSet<&str> = listed_pools.iter().map(|pool| pool.spec.host_name.as_str()).collect();
-    let node_of = |host: &str| node(host, &listed_nodes, nodes_listed);
-    let with_clock = |host: &str| match (node_of(host), clock_skew(host, &listed_pools)) {
+    let all_nodes = Nodes(nodes_listed.then_some(&listed_nodes));
+    let with_clock = |host: &str| match (all_nodes.of_host(host), clock_skew(host, &listed_pools)) {
         (node, Some(cause)) if node.state != State::Offline && stale.is_none() => {
             Node { state: State::Degraded, cause: Some(cause), ..node }
         }
         (node, _) => node,
     };
-    let nodes: Vec<Node> = hosts.into_iter().map(with_clock).collect();
-    let host_of = |pool: &objects::Pool| host(&pool.spec.host_name, &listed_nodes, nodes_listed);
+    let pool_nodes: Vec<Node> = hosts.into_iter().map(with_clock).collect();
+    let host_of = |pool: &objects::Pool| all_nodes.host(&pool.spec.host_name);
     let nodeless = listed_pools.iter().filter(|pool| host_of(pool) == Host::Gone);
     let nodeless: BTreeSet<&str> = nodeless.map(|pool| pool.metadata.name.as_str()).collect();
     let mut pools: Vec<Pool> = listed_pools
         .iter()
         .map(|listed| {
-            let (mut pool, node) = (pool(listed), node_of(&listed.spec.host_name));
+            let (mut pool, node) = (pool(listed), all_nodes.of_host(&listed.spec.host_name));
             if stale.is_some() {
                 outdate(&mut pool.state, &mut pool.cause);
             }
@@ -121,13 +123,16 @@ pub(super) fn overview(seen: Seen, cluster: &str, namespace: &str, now_ms: u64) 
         };
         volumes.push(volume);
     }
+    let lacks_pods = components.iter().any(|component| component.ready < component.wanted);
+    let nodes = all_nodes.relevant(pool_nodes, &Attached::by_node(&listed_volumes, &volumes), lacks_pods);
 
     // Without the CRD there are no backups, so none can have failed.
     let essential = !matches!(seen.backups, Err(FetchError::NotFound));
     let mut backups: Vec<Backup> = gaps.take("backups", essential, seen.backups).iter().map(backup).collect();
     backups.sort_by_key(|backup| Reverse(backup.created_ms));
     let mut events = events(gaps.take("events", false, seen.events));
-    events.truncate(MAX_EVENTS);
+    keep_newest(&mut events);
+    use_claim_names(&mut events, &volumes);
 
     let mut overview = Overview {
         cluster: cluster.to_owned(),
@@ -183,34 +188,6 @@ fn component(workload: &objects::Workload, namespace: &str) -> Component {
         _ => format!("{ready} of {wanted} pods are ready{refusal}. {}", advice::component(&name, namespace)),
     };
     Component { name, state, ready, wanted, cause: (state != State::Healthy).then_some(cause) }
-}
-
-/// The node whose hostname label is `host`.
-fn find_node<'a>(host: &str, nodes: &'a [objects::Node]) -> Option<&'a objects::Node> {
-    nodes.iter().find(|node| node.metadata.label(labels::HOSTNAME).unwrap_or(&node.metadata.name) == host)
-}
-
-fn host<'a>(host: &str, nodes: &'a [objects::Node], listed: bool) -> Host<'a> {
-    match find_node(host, nodes) {
-        None if listed => Host::Gone,
-        Some(found) if node(host, nodes, listed).state == State::Offline => Host::NotReady(&found.metadata.name),
-        Some(found) if found.spec.unschedulable => Host::Cordoned(&found.metadata.name),
-        _ => Host::Usable,
-    }
-}
-
-fn node(host: &str, nodes: &[objects::Node], listed: bool) -> Node {
-    let Some(node) = find_node(host, nodes) else {
-        let state = if listed { State::Offline } else { State::Unknown };
-        let cause = listed.then(|| String::from("no Node has this hostname"));
-        return Node { name: host.to_owned(), state, cause, zone: None };
-    };
-    let ready = node.status.iter().flat_map(|status| &status.conditions).find(|condition| condition.type_ == "Ready");
-    let (state, cause) = match ready {
-        Some(ready) if ready.status == "True" => (State::Healthy, None),
-        _ => (State::Offline, ready.and_then(|ready| non_empty(&ready.message)).or(Some(String::from("not ready")))),
-    };
-    Node { name: node.metadata.name.clone(), state, cause, zone: node.metadata.label(labels::ZONE).map(str::to_owned) }
 }
 
 /// What a pool on `host` says about the node's wrong clock.
@@ -277,6 +254,15 @@ fn backup(backup: &objects::Backup) -> Backup {
         size_bytes: u64::try_from(status.size_bytes).ok().filter(|bytes| *bytes > 0),
         stored_bytes: u64::try_from(status.uploaded_bytes).ok().filter(|_| state == BackupState::Completed),
     }
+}
+
+fn keep_newest(events: &mut Vec<Event>) {
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    events.retain(|event| {
+        let count = counts.entry(event.kind.clone()).or_default();
+        *count += 1;
+        *count <= MAX_EVENTS
+    });
 }
 
 /// Newest first.

@@ -5,7 +5,9 @@ mod assemble;
 mod fetch;
 mod io;
 mod locate;
+mod nodes;
 mod objects;
+mod pods;
 mod replica_ids;
 mod volumes;
 
@@ -21,7 +23,9 @@ pub use self::fetch::{FetchError, Fetcher, Query};
 pub use self::locate::{LocateError, is_namespace_name, locate};
 pub use self::replica_ids::ReplicaIds;
 use crate::command::Flags;
-use crate::model::{Event, IoSample, Overview, now_ms};
+use crate::model::{Event, Gap, IoSample, Overview, now_ms};
+use crate::names::use_claim_names;
+use crate::users::Users;
 
 /// The name of Ballast's CSI driver.
 pub const DRIVER: &str = "cstor.csi.openebs.io";
@@ -34,6 +38,9 @@ pub const SNAPSHOT_API: &str = "snapshot.storage.k8s.io/v1";
 
 /// With more volumes than this, listing all replicas is no slower than selecting theirs.
 const MAX_SELECTED: usize = 25;
+/// Selects the operator's events about Kubernetes' own objects, such as pods and nodes.
+const CORE_EVENTS: &str = "reportingComponent=ballast-operator,involvedObject.apiVersion=v1";
+const FAILOVER_REASONS: [&str; 3] = ["FailedOver", "NotFailedOver", "FailoverSuspended"];
 
 /// The optional parts of an overview. Health does not depend on them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -140,15 +147,16 @@ impl Collector {
                 return Ok(Vec::new());
             }
             // Events of cluster-scoped objects and of backups are outside Ballast's namespace.
-            let (mut ours, warnings): (Vec<objects::Event>, Vec<objects::Event>) = tokio::try_join!(
+            let elsewhere = format!("{CORE_EVENTS},metadata.namespace!={}", self.namespace);
+            let (failovers, ours, warnings) = tokio::try_join!(
+                fetcher.list::<objects::Event>(Query::new("v1", "events").fields(&elsewhere)),
                 fetcher.list(Query::new("v1", "events").fields("involvedObject.apiVersion=openebs.io/v1alpha1")),
                 fetcher.list(
                     own(Query::new("v1", "events"))
                         .fields("type=Warning,involvedObject.apiVersion!=openebs.io/v1alpha1")
                 ),
             )?;
-            ours.extend(warnings);
-            Ok(ours)
+            Ok([failovers, ours, warnings].into_iter().flatten().collect())
         };
         let (volumes, pools, lease, deployments, daemon_sets, nodes, backups, snapshots, events) = tokio::join!(
             self.volumes(detail.replicas),
@@ -218,15 +226,32 @@ impl Collector {
         Ok(assemble::events(self.fetcher.list(query).await?))
     }
 
+    /// The events that say which pods were failed over, or why not. Newest first, with the overview's claim names.
+    pub async fn failovers(&self, overview: &Overview) -> Result<Vec<Event>, Gap> {
+        let mut events = self.events(None, CORE_EVENTS).await.map_err(|error| optional("failovers", &error))?;
+        events.retain(|event| FAILOVER_REASONS.contains(&event.reason.as_str()));
+        use_claim_names(&mut events, &overview.volumes);
+        Ok(events)
+    }
+
+    /// The pods that use claims. `None` searches all namespaces.
+    pub async fn users(&self, namespace: Option<&str>) -> Result<Users, Gap> {
+        pods::users(&self.fetcher, namespace).await.map_err(|error| optional("pods", &error))
+    }
+
     /// The I/O counters of all volumes, from their targets' metrics.
     pub async fn io(&self) -> IoSample {
         self.io_of(|_| true).await
     }
 
-    /// The I/O counters of the volumes whose name is `wanted`.
+    /// The I/O counters of the volumes whose name is `wanted`. Volumes and gaps are sorted by name.
     pub async fn io_of(&self, wanted: impl Fn(&str) -> bool) -> IoSample {
         io::sample(&self.fetcher, &self.namespace, wanted).await
     }
+}
+
+fn optional(what: &str, error: &FetchError) -> Gap {
+    Gap { what: what.to_owned(), why: error.to_string(), essential: false }
 }
 
 type Listed<T> = Result<Vec<T>, FetchError>;

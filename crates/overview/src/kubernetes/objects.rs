@@ -84,6 +84,13 @@ pub(super) struct ReplicaStatus {
 #[serde(default)]
 pub(super) struct NodeSpec {
     pub(super) unschedulable: bool,
+    pub(super) taints: Vec<Taint>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Taint {
+    pub(super) key: String,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -1,7 +1,7 @@
 //! Joins each CStorVolume with its claim, replicas and snapshots.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_api::Cause;
 use ballast_api::k8s::backup::RESTORING;
@@ -94,6 +94,7 @@ pub(super) fn assemble(listed: &[objects::Volume], related: &Related, pools: &[P
         let imported = || Some(source.snapshot_handle.as_deref()?.split_once('@')?.0);
         source.volume_handle.as_deref().or_else(imported).filter(|_| content.spec.driver == DRIVER)
     });
+    let waiting = waiting_snapshots(related);
     let mut volumes: Vec<(Volume, Diagnosis)> = listed
         .iter()
         .map(|listed| {
@@ -111,8 +112,8 @@ pub(super) fn assemble(listed: &[objects::Volume], related: &Related, pools: &[P
                 volume.state = State::Rebuilding;
             }
             volume.snapshots = contents.get(name).into_iter().flatten().map(|content| snapshot(content)).collect();
-            let waiting = waiting_snapshots(&volume, related);
-            volume.snapshots.extend(waiting);
+            let claim = volume.namespace.as_deref().zip(volume.pvc.as_deref());
+            volume.snapshots.extend(claim.and_then(|claim| waiting.get(&claim).cloned()).unwrap_or_default());
             volume.snapshots.sort_by_key(|snapshot| Reverse(snapshot.created_ms.unwrap_or(u64::MAX)));
             (volume, diagnose(listed, own_replicas))
         })
@@ -223,23 +224,19 @@ fn snapshot(content: &objects::Content) -> Snapshot {
     }
 }
 
-/// The VolumeSnapshots of the volume's claim that have no content yet.
-fn waiting_snapshots(volume: &Volume, related: &Related) -> Vec<Snapshot> {
-    let is_waiting = |snapshot: &&objects::Snapshot| {
-        let meta = &snapshot.metadata;
-        let has_content = |content: &objects::Content| {
-            let owner = &content.spec.volume_snapshot_ref;
-            owner.name == meta.name && owner.namespace == meta.namespace
-        };
-        volume.pvc.is_some()
-            && (&meta.namespace, &snapshot.spec.source.persistent_volume_claim_name) == (&volume.namespace, &volume.pvc)
-            && snapshot.status.as_ref().is_none_or(|status| status.bound_volume_snapshot_content_name.is_none())
-            && !related.contents.iter().any(has_content)
-    };
-    let waiting = |snapshot: &objects::Snapshot| {
-        let error = snapshot.status.as_ref().and_then(|status| non_empty(&status.error.as_ref()?.message));
-        let cause = error.unwrap_or_else(|| String::from("waiting for the snapshot controller"));
-        Snapshot { name: snapshot.metadata.name.clone(), cause: Some(cause), ..Snapshot::default() }
-    };
-    related.snapshots.iter().filter(is_waiting).map(waiting).collect()
+/// The VolumeSnapshots that have no content yet, by namespace and claim.
+fn waiting_snapshots(related: &Related) -> BTreeMap<(&str, &str), Vec<Snapshot>> {
+    let owners = related.contents.iter().map(|content| &content.spec.volume_snapshot_ref);
+    let owners: BTreeSet<_> = owners.map(|owner| (&owner.namespace, &owner.name)).collect();
+    let mut waiting: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for objects::Snapshot { metadata, spec, status } in &related.snapshots {
+        let has_content = owners.contains(&(&metadata.namespace, &metadata.name))
+            || status.as_ref().is_some_and(|status| status.bound_volume_snapshot_content_name.is_some());
+        let claim = metadata.namespace.as_deref().zip(spec.source.persistent_volume_claim_name.as_deref());
+        let (Some(claim), false) = (claim, has_content) else { continue };
+        let error = status.as_ref().and_then(|status| non_empty(&status.error.as_ref()?.message));
+        let cause = error.or_else(|| Some(String::from("waiting for the snapshot controller")));
+        waiting.entry(claim).or_default().push(Snapshot { name: metadata.name.clone(), cause, ..Snapshot::default() });
+    }
+    waiting
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ballast_dashboard::Dashboard;
 use ballast_kubectl::text::escape;
 use ballast_kubectl::{Command, Output, Session};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::cli::kubectl::{KubectlArgs, KubectlCommand};
 use crate::output::{progress, try_print};
@@ -42,7 +42,9 @@ async fn serve(session: &Session, dashboard: Dashboard) -> anyhow::Result<()> {
     let (windows, servers) = (collector.clone(), collector.clone());
     // Timelines are read one at a time, and to the end: an abandoned request would leave its VolumeHistory.
     let (requests, mut queue) = mpsc::channel(QUEUED_TIMELINES);
+    let (users, last_users) = watch::channel(None);
     let dashboard = dashboard
+        .with_users(move || last_users.borrow().clone())
         .with_flags(session.flags().clone())
         .with_rewind_windows(move |volume| windows.rewind_window(volume))
         .with_nfs_servers(move |volume| Some(servers.nfs_server(volume)?.to_string()))
@@ -57,7 +59,13 @@ async fn serve(session: &Session, dashboard: Dashboard) -> anyhow::Result<()> {
         }
     };
     progress(&format!("Dashboard: {}", dashboard.url()));
-    let server = dashboard.serve(REFRESH, async || collector.overview().await, async || collector.io().await);
+    let overview = async || {
+        let (mut overview, listed) = tokio::join!(collector.overview(), collector.users(None));
+        users.send_replace(listed.map_err(|gap| overview.gaps.push(gap)).ok());
+        overview
+    };
+    let sampling = dashboard.sampling();
+    let server = dashboard.serve(REFRESH, overview, async || collector.io_of(|name| sampling.includes(name)).await);
     tokio::select! {
         served = server => Ok(served?),
         () = timelines => Ok(()),
