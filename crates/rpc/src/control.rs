@@ -5,11 +5,13 @@
 
 use std::time::Duration;
 
+use ballast_api::VolumeId;
 use ballast_api::control::pool_control_client::PoolControlClient;
 use ballast_api::control::target_control_client::TargetControlClient;
 use ballast_api::control::{Empty, PoolReport};
+use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
-use tonic::{Code, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use crate::tls::Role;
 use crate::{Endpoint, MAX_MESSAGE};
@@ -18,6 +20,9 @@ use crate::{Endpoint, MAX_MESSAGE};
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout for a change. It is acknowledged only when durable, which is slow on a busy disk.
 pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// The header that [`brief_report`] sets.
+pub const SNAPSHOTS_OF: &str = "ballast-snapshots-of-bin";
 
 /// The stage at which a call failed.
 #[derive(Debug, thiserror::Error)]
@@ -48,8 +53,26 @@ pub fn pool(channel: Channel) -> PoolControlClient<Channel> {
 }
 
 /// A pool's report. That of an older pool has only the status.
-pub async fn report(mut pool: PoolControlClient<Channel>) -> Result<Response<PoolReport>, Status> {
-    match pool.report(Empty {}).await {
+pub async fn report(pool: PoolControlClient<Channel>) -> Result<Response<PoolReport>, Status> {
+    request_report(pool, Request::new(Empty {})).await
+}
+
+/// Like [`report`], but volumes other than `snapshots_of` may list only their newest snapshot.
+pub async fn brief_report(
+    pool: PoolControlClient<Channel>,
+    snapshots_of: Option<VolumeId>,
+) -> Result<Response<PoolReport>, Status> {
+    let mut request = Request::new(Empty {});
+    let volume = snapshots_of.map(|volume| volume.to_bytes()).unwrap_or_default();
+    request.metadata_mut().insert_bin(SNAPSHOTS_OF, MetadataValue::from_bytes(&volume));
+    request_report(pool, request).await
+}
+
+async fn request_report(
+    mut pool: PoolControlClient<Channel>,
+    request: Request<Empty>,
+) -> Result<Response<PoolReport>, Status> {
+    match pool.report(request).await {
         Err(status) if status.code() == Code::Unimplemented => {
             let mut report = PoolReport::default();
             report.status = Some(pool.status(Empty {}).await?.into_inner());

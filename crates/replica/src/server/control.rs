@@ -13,6 +13,7 @@ use ballast_api::control::{
 };
 use ballast_api::{BlockCount, PoolId, ReplicaId, ReplicaRole, VolumeId};
 use ballast_pool::{DeviceConfig, PoolError};
+use ballast_rpc::control::SNAPSHOTS_OF;
 use tonic::{Request, Response, Status};
 
 use super::rebuild::detached;
@@ -297,7 +298,7 @@ impl PoolControl for ControlService {
         Ok(Response::new(report))
     }
 
-    async fn status(&self, _request: Request<Empty>) -> Result<Response<PoolStatus>, Status> {
+    async fn status(&self, request: Request<Empty>) -> Result<Response<PoolStatus>, Status> {
         // Read in this order, so that a replica that starts meanwhile is in both lists rather than
         // in neither.
         let mut failed = self.members.failed();
@@ -307,7 +308,13 @@ impl PoolControl for ControlService {
             return Err(Status::unavailable("the pool is shutting down"));
         }
         failed.retain(|(volume, _)| running.iter().all(|member| member.volume() != *volume));
-        let mut replicas: Vec<_> = running.iter().map(|member| replica_status(member)).collect();
+        let snapshots_of = request.metadata().get_bin(SNAPSHOTS_OF).and_then(|value| value.to_bytes().ok());
+        let max_snapshots = |member: &Member| match &snapshots_of {
+            // Placement needs to know whether there is any.
+            Some(volume) if *volume != member.volume().to_bytes() => 1,
+            _ => usize::MAX,
+        };
+        let mut replicas: Vec<_> = running.iter().map(|member| replica_status(member, max_snapshots(member))).collect();
         replicas.iter_mut().flat_map(|replica| &mut replica.origin).for_each(|origin| self.name_origin(origin));
         replicas.extend(failed.into_iter().map(|(volume, why)| ReplicaStatus {
             volume: volume.to_bytes(),

@@ -58,7 +58,7 @@ impl snapshot_reader_server::SnapshotReader for SnapshotReaderService {
     async fn list(&self, request: Request<ListRequest>) -> Result<Response<ListReply>, Status> {
         let member = self.member(&Caller::of(&request), &request.get_ref().volume)?;
         // A snapshot has no size until the pool has applied it.
-        let applied = snapshots::list(&member).into_iter().filter(|snapshot| snapshot.blocks > 0);
+        let applied = snapshots::list(&member, usize::MAX).into_iter().filter(|snapshot| snapshot.blocks > 0);
         let snapshots = applied.map(|snapshot| Snapshot {
             id: snapshot.snapshot,
             name: snapshot.name,

@@ -139,7 +139,8 @@ pub(super) async fn change(member: &Member, request: &SnapshotRequest) -> Result
 }
 
 /// The snapshots, as applied here.
-pub(super) fn list(member: &Member) -> Vec<SnapshotStatus> {
+/// Beyond `limit`, the oldest are left out.
+pub(super) fn list(member: &Member, limit: usize) -> Vec<SnapshotStatus> {
     let held = member.store().snapshots();
     let status = |(note, stored): (SnapshotNote, SnapshotId)| {
         let info = held.iter().find(|info| info.id == stored);
@@ -151,7 +152,9 @@ pub(super) fn list(member: &Member) -> Vec<SnapshotStatus> {
             mapped_blocks: info.map_or(0, |info| info.mapped.0),
         }
     };
-    member.view().stored_snapshots().into_iter().map(status).collect()
+    let all = member.view().stored_snapshots();
+    let skipped = all.len().saturating_sub(limit);
+    all.into_iter().skip(skipped).map(status).collect()
 }
 
 /// The space that only each snapshot holds in this pool.

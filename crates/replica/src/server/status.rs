@@ -55,7 +55,7 @@ pub(super) fn wire_peer((pool, endpoint): (PoolId, ballast_rpc::Endpoint)) -> Pe
     Peer { pool: pool.to_bytes(), endpoint: endpoint.to_string() }
 }
 
-pub(super) fn replica_status(member: &Member) -> ReplicaStatus {
+pub(super) fn replica_status(member: &Member, max_snapshots: usize) -> ReplicaStatus {
     let needs_salvage = needs_salvage(member);
     let metrics = member.raft().metrics();
     let leads = metrics.borrow_watched().state.is_leader();
@@ -136,7 +136,7 @@ pub(super) fn replica_status(member: &Member) -> ReplicaStatus {
         damaged_blocks,
         verification: member.verifier().last(),
         changing,
-        snapshots: snapshots::list(member),
+        snapshots: snapshots::list(member, max_snapshots),
         snapshot_bytes: bytes(usage.snapshots),
         mapped_bytes: bytes(usage.mapped),
         shared_bytes: bytes(usage.inherited),

@@ -7,6 +7,7 @@ use ballast_api::control::snapshot_request::Action;
 use ballast_api::control::{CreateReplicaRequest, FormGroupRequest, Member, SnapshotRef};
 use ballast_api::{BlockCount, Lba, SnapshotId, TargetId, VolumeId};
 use ballast_replica::raft::settings::KEEP_ENTRIES;
+use ballast_rpc::control::brief_report;
 use bytes::Bytes;
 use tonic::Code;
 
@@ -195,4 +196,18 @@ async fn a_new_replica_of_an_unpurged_clone_gets_its_initial_contents() {
     let expected = [&contents(1)[..4096], &[9; 4096], &contents(1)[2 * 4096..]].concat();
     assert!(client.read(0, BLOCKS as u32).await.unwrap() == expected);
     group.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_brief_report_lists_only_the_newest_snapshot_of_other_volumes() {
+    let group = Group::with_spares(1, 0, POOL_BYTES).await;
+    group.open(TargetId::random(), true).await;
+    for name in ["a", "b", "c"] {
+        group.take_snapshot(name).await;
+    }
+    for (volume, expected) in [(None, "c"), (Some(VolumeId::random()), "c"), (Some(group.volume), "abc")] {
+        let report = brief_report(group.nodes[0].control().await, volume).await.unwrap().into_inner();
+        let listed = report.status.unwrap().replicas.remove(0).snapshots;
+        assert_eq!(listed.into_iter().map(|snapshot| snapshot.name).collect::<String>(), expected);
+    }
 }
