@@ -17,6 +17,10 @@ use tokio::time::Instant;
 const REPEAT_AFTER: Duration = Duration::from_secs(300);
 /// A message that has not been written for this long is forgotten.
 const FORGET_AFTER: Duration = Duration::from_secs(3000);
+/// A recorder takes several KiB. Beyond this many messages, a repetition is a new event instead of a higher count.
+const MAX_RECORDERS: usize = 500;
+/// Beyond this many, the oldest message is forgotten early.
+const MAX_MESSAGES: usize = 10_000;
 /// The longest note that the API accepts, in bytes.
 const MAX_NOTE: usize = 1024;
 /// The recorder names an Event after its object and appends 17 bytes; a name can have 253.
@@ -32,7 +36,7 @@ struct Message {
 #[derive(Clone)]
 struct Written {
     /// One per message: a recorder merges events that differ only in their note, and keeps the first.
-    recorder: Recorder,
+    recorder: Option<Box<Recorder>>,
     at: Instant,
 }
 
@@ -82,11 +86,7 @@ impl Reporter {
         let uid = object.uid.clone().unwrap_or_default();
         let message = Message { uid, reason: reason.to_owned(), note: note.to_owned() };
         let now = Instant::now();
-        let previous = {
-            let mut written = self.written();
-            written.retain(|_, written| written.at + FORGET_AFTER > now);
-            written.get(&message).cloned()
-        };
+        let previous = self.written().get(&message).filter(|written| written.at + FORGET_AFTER > now).cloned();
         if previous.as_ref().is_some_and(|written| written.at + REPEAT_AFTER > now) {
             return;
         }
@@ -106,7 +106,7 @@ impl Reporter {
         };
         let is_repeat = previous.is_some();
         let new_recorder = || Recorder::new(self.client.clone(), self.source.clone());
-        let mut recorder = previous.map_or_else(new_recorder, |written| written.recorder);
+        let mut recorder = previous.and_then(|written| written.recorder).map_or_else(new_recorder, |kept| *kept);
         let mut result = recorder.publish(&event, &object).await;
         if is_repeat && crate::write::is_status(&result, 404) {
             // The Event has expired or was deleted, and this recorder would keep trying to patch it.
@@ -117,8 +117,19 @@ impl Reporter {
             tracing::warn!(%error, reason, note, "cannot write an event");
         }
         if result.is_ok() || self.logs {
-            self.written().insert(message, Written { recorder, at: Instant::now() });
+            self.remember(message, recorder);
         }
+    }
+
+    fn remember(&self, message: Message, recorder: Recorder) {
+        let (mut all, now) = (self.written(), Instant::now());
+        let evicted = if all.len() < MAX_MESSAGES { None } else { all.values().map(|written| written.at).min() };
+        all.retain(|_, written| {
+            let lifetime = if written.recorder.is_some() { FORGET_AFTER } else { REPEAT_AFTER };
+            written.at + lifetime > now && Some(written.at) != evicted
+        });
+        let recorder = (all.len() < MAX_RECORDERS).then(|| Box::new(recorder));
+        all.insert(message, Written { recorder, at: now });
     }
 }
 

@@ -1,7 +1,7 @@
 //! The registry of one process.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::UNIX_EPOCH;
 
@@ -14,12 +14,16 @@ use crate::Samples;
 
 /// The metrics of one process. Clones share them.
 #[derive(Clone, Debug)]
-pub struct Exporter(Arc<Mutex<Registry>>);
+pub struct Exporter {
+    registry: Arc<Mutex<Registry>>,
+    /// The length of the last scrape. Growing a text of many MiB would briefly double it.
+    length: Arc<AtomicUsize>,
+}
 
 impl Exporter {
     /// Starts with the series that every process has.
     pub fn new(component: &'static str) -> Self {
-        let exporter = Self(Arc::default());
+        let exporter = Self { registry: Arc::default(), length: Arc::default() };
         let started = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         let build = Build::current().labels();
         exporter.collect(move |samples| {
@@ -49,15 +53,16 @@ impl Exporter {
 
     /// All series in Prometheus' text format 0.0.4.
     pub fn render(&self) -> String {
-        let mut text = String::new();
+        let mut text = String::with_capacity(self.length.load(Ordering::Relaxed) / 8 * 9);
         if let Err(error) = prometheus_text::encode(&mut text, &self.registry()) {
             tracing::error!(%error, "cannot encode the metrics");
         }
+        self.length.store(text.len(), Ordering::Relaxed);
         text
     }
 
     pub(crate) fn registry(&self) -> MutexGuard<'_, Registry> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

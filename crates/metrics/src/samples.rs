@@ -1,18 +1,23 @@
 //! The values of one scrape.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fmt;
+use std::sync::Arc;
 
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
-type Labels = Vec<(&'static str, String)>;
+type Labels = Vec<(&'static str, Arc<str>)>;
 
 /// Series grouped by name. A series that is set twice keeps its last value.
 #[derive(Debug, Default)]
-pub struct Samples(BTreeMap<&'static str, Family>);
+pub struct Samples {
+    families: BTreeMap<&'static str, Family>,
+    /// The labels' values. Each of a volume's series repeats several.
+    values: HashSet<Arc<str>>,
+}
 
 #[derive(Debug)]
 struct Family {
@@ -27,13 +32,14 @@ impl Samples {
     }
 
     pub(crate) fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        for (name, family) in &self.0 {
+        for (name, family) in &self.families {
             // The encoder appends the suffix of a counter itself.
             let counter = name.strip_suffix("_total");
             let kind = if counter.is_some() { MetricType::Counter } else { MetricType::Gauge };
             let mut encoder = encoder.encode_descriptor(counter.unwrap_or(name), family.help, None, kind)?;
             for (labels, value) in &family.series {
-                let encoder = encoder.encode_family(labels)?;
+                let labels: Vec<_> = labels.iter().map(|(key, value)| (*key, &**value)).collect();
+                let encoder = encoder.encode_family(&labels)?;
                 match counter {
                     Some(_) => ConstCounter::new(*value).encode(encoder)?,
                     None => ConstGauge::new(*value).encode(encoder)?,
@@ -53,14 +59,18 @@ pub(crate) struct Series<'a> {
 impl Series<'_> {
     /// Continues with more labels.
     pub(crate) fn and(mut self, labels: &[(&'static str, &str)]) -> Self {
-        self.labels.extend(labels.iter().map(|(key, value)| (*key, (*value).to_owned())));
+        for &(key, value) in labels {
+            let shared = self.samples.values.get(value).cloned().unwrap_or_else(|| value.into());
+            self.samples.values.insert(shared.clone());
+            self.labels.push((key, shared));
+        }
         self
     }
 
     /// Sets a counter if `name` ends in `_total`, and otherwise a gauge. `None` leaves the series out.
     pub(crate) fn set(self, name: &'static str, help: &'static str, value: impl Value) -> Self {
         if let Some(value) = value.number() {
-            let family = self.samples.0.entry(name).or_insert(Family { help, series: BTreeMap::new() });
+            let family = self.samples.families.entry(name).or_insert(Family { help, series: BTreeMap::new() });
             family.series.insert(self.labels.clone(), value);
         }
         self

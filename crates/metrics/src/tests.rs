@@ -15,6 +15,7 @@ use proptest::test_runner::RngSeed;
 
 use crate::calls::Calls;
 use crate::cluster::claims::Claims;
+use crate::cluster::summaries::{Summaries, Summary};
 use crate::cluster::{backups, storage};
 use crate::{Exporter, Samples, pool};
 
@@ -129,6 +130,12 @@ fn only_the_leader_reports_lag_and_rebuilds() {
     assert_eq!(value(&text, "openebs_actual_used", &[]), Some(0.5));
 }
 
+fn summarize<S: Summary<Object: Clone>>(objects: &[Arc<S::Object>]) -> Summaries<S> {
+    let mut summaries = Summaries::default();
+    objects.iter().for_each(|object| summaries.apply(Event::Apply((**object).clone())));
+    summaries
+}
+
 fn storage_text() -> String {
     storage_text_with(Claims::default())
 }
@@ -153,7 +160,7 @@ fn storage_text_with(claims: Claims) -> String {
     let pools = [Arc::new(ballast_api::k8s::CStorPool::new("p", Default::default()))];
     let devices = ["a", "b"].map(|name| Arc::new(ballast_api::k8s::BlockDevice::new(name, Default::default())));
     render(move |samples| {
-        storage::volumes(samples, &volumes, &replicas, &claims);
+        storage::volumes(samples, &summarize(&volumes), &summarize(&replicas), &claims);
         storage::pools(samples, &pools);
         storage::devices(samples, &devices);
     })
@@ -212,7 +219,7 @@ fn causes_text() -> String {
     let device = |health| json!({"metadata": {"name": health, "labels": {"ndm.io/health": health}}, "spec": {}});
     let devices = objects(["Failing", "NoKnownFault"].map(device));
     render(move |samples| {
-        storage::volumes(samples, &volumes, &[], &Claims::default());
+        storage::volumes(samples, &summarize(&volumes), &summarize(&[]), &Claims::default());
         storage::pools(samples, &pools);
         storage::devices(samples, &devices);
     })

@@ -2,23 +2,25 @@
 //!
 //! A CStorVolume records only its first claim, which for CDI and Velero's data mover is a temporary one.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 use ballast_api::k8s::attachments::DRIVER;
 use ballast_api::k8s::labels;
 use k8s_openapi::api::core::v1::PersistentVolume;
-use kube::ResourceExt as _;
-use kube::runtime::watcher::Event;
+
+use super::summaries::{Summaries, Summary};
 
 /// All that is kept of a PersistentVolume, which takes several KiB.
-pub(super) struct Claim {
+pub(crate) struct Claim {
     volume: String,
     is_bound: bool,
     pub(super) namespace: String,
     pub(super) name: String,
 }
 
-impl Claim {
+impl Summary for Claim {
+    type Object = PersistentVolume;
+
     fn of(persistent: PersistentVolume) -> Option<Self> {
         let spec = persistent.spec?;
         let volume = match spec.csi {
@@ -31,28 +33,12 @@ impl Claim {
     }
 }
 
-/// Both maps are keyed by the PersistentVolume's name.
-#[derive(Default)]
-pub(crate) struct Claims {
-    current: BTreeMap<String, Option<Claim>>,
-    /// Replaces `current` when the list is complete.
-    listed: BTreeMap<String, Option<Claim>>,
-}
+pub(crate) type Claims = Summaries<Claim>;
 
 impl Claims {
-    pub(crate) fn apply(&mut self, event: Event<PersistentVolume>) {
-        match event {
-            Event::Init => self.listed.clear(),
-            Event::InitApply(persistent) => _ = self.listed.insert(persistent.name_any(), Claim::of(persistent)),
-            Event::InitDone => self.current = std::mem::take(&mut self.listed),
-            Event::Apply(persistent) => _ = self.current.insert(persistent.name_any(), Claim::of(persistent)),
-            Event::Delete(persistent) => _ = self.current.remove(&persistent.name_any()),
-        }
-    }
-
     /// If several PersistentVolumes name one volume, a bound one wins.
     pub(super) fn by_volume(&self) -> HashMap<&str, &Claim> {
-        let mut claims: Vec<&Claim> = self.current.values().flatten().collect();
+        let mut claims: Vec<&Claim> = self.iter().collect();
         claims.sort_by_key(|claim| claim.is_bound);
         claims.into_iter().map(|claim| (claim.volume.as_str(), claim)).collect()
     }

@@ -3,12 +3,12 @@
 pub(crate) mod backups;
 pub(crate) mod claims;
 pub(crate) mod storage;
+pub(crate) mod summaries;
 
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::StreamExt as _;
-use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::serde::de::DeserializeOwned;
 use kube::runtime::reflector::{self, Store};
@@ -18,7 +18,9 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use tokio::task::JoinSet;
 
-use self::claims::Claims;
+use self::claims::Claim;
+use self::storage::{Replica, Volume};
+use self::summaries::{Summaries, Summary};
 use crate::Exporter;
 
 /// Watches Ballast's objects and reports on them, until the result is dropped.
@@ -28,26 +30,17 @@ pub fn watch(exporter: &Exporter, client: &Client, namespace: &str) -> JoinSet<(
     let mut watches = Watches::default();
     let help = "Failed attempts to list or watch a kind";
     exporter.registry().register("ballast_watch_errors", help, watches.errors.clone());
-    let volumes = watches.start(Api::namespaced(client.clone(), namespace));
-    let replicas = watches.start(Api::namespaced(client.clone(), namespace));
+    let volumes = watches.summarize::<Volume>(Api::namespaced(client.clone(), namespace));
+    let replicas = watches.summarize::<Replica>(Api::namespaced(client.clone(), namespace));
     let devices = watches.start(Api::namespaced(client.clone(), namespace));
     let locations = watches.start(Api::namespaced(client.clone(), namespace));
     let pools = watches.start(Api::all(client.clone()));
     let backups = watches.start(Api::all(client.clone()));
     let restores = watches.start(Api::all(client.clone()));
     let schedules = watches.start(Api::all(client.clone()));
-    let claims = Arc::new(Mutex::new(Claims::default()));
-    let writer = claims.clone();
-    watches.follow(Api::<PersistentVolume>::all(client.clone()), move |event| {
-        writer.lock().unwrap_or_else(PoisonError::into_inner).apply(event);
-    });
+    let claims = watches.summarize::<Claim>(Api::all(client.clone()));
     exporter.collect(move |samples| {
-        storage::volumes(
-            samples,
-            &volumes.state(),
-            &replicas.state(),
-            &claims.lock().unwrap_or_else(PoisonError::into_inner),
-        );
+        storage::volumes(samples, &lock(&volumes), &lock(&replicas), &lock(&claims));
         storage::pools(samples, &pools.state());
         storage::devices(samples, &devices.state());
         backups::backups(samples, &backups.state(), &schedules.state(), Timestamp::now().as_second());
@@ -56,6 +49,13 @@ pub fn watch(exporter: &Exporter, client: &Client, namespace: &str) -> JoinSet<(
         backups::locations(samples, &locations.state());
     });
     watches.tasks
+}
+
+/// Objects in one response. A page is decoded before it is trimmed.
+const PAGE_SIZE: u32 = 100;
+
+fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The contents of a store.
@@ -82,13 +82,23 @@ impl Watches {
         store
     }
 
+    fn summarize<S: Summary + Send + 'static>(&mut self, api: Api<S::Object>) -> Arc<Mutex<Summaries<S>>>
+    where
+        S::Object: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
+    {
+        let summaries = Arc::new(Mutex::new(Summaries::default()));
+        let writer = summaries.clone();
+        self.follow(api, move |event| lock(&writer).apply(event));
+        summaries
+    }
+
     fn follow<K>(&mut self, api: Api<K>, mut apply: impl FnMut(watcher::Event<K>) + Send + 'static)
     where
         K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
     {
         let kind = K::kind(&()).into_owned();
         let errors = self.errors.get_or_create(&[("kind", kind.clone())]).clone();
-        let events = watcher(api, watcher::Config::default()).default_backoff();
+        let events = watcher(api, watcher::Config::default().page_size(PAGE_SIZE)).default_backoff();
         let events = events.modify(|object| object.meta_mut().managed_fields = None);
         self.tasks.spawn(events.for_each(move |event| {
             match event {

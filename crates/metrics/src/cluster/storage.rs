@@ -1,7 +1,8 @@
 //! The health of volumes, replicas, pools and block devices.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
+use ballast_api::Cause;
 use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::conditions::causes;
 use ballast_api::k8s::device::DeviceHealth;
@@ -10,6 +11,7 @@ use ballast_api::k8s::{BlockDevice, CStorPool, CStorVolume, CStorVolumeReplica, 
 use kube::ResourceExt;
 
 use super::claims::{Claim, Claims};
+use super::summaries::{Summaries, Summary};
 use super::{Objects, phase_or};
 use crate::Samples;
 
@@ -21,40 +23,90 @@ fn named<'a>(object: &'a impl ResourceExt, key: &str) -> &'a str {
     object.annotations().get(key).or(object.labels().get(key)).map_or("", String::as_str)
 }
 
-fn volume_labels<'a>(volume: &'a CStorVolume, claim: Option<&'a Claim>) -> [(&'static str, &'a str); 3] {
-    let (namespace, name) = match claim {
-        Some(claim) => (claim.namespace.as_str(), claim.name.as_str()),
-        None => (named(volume, labels::PVC_NAMESPACE), named(volume, labels::PERSISTENT_VOLUME_CLAIM)),
-    };
-    [("volume", volume.metadata.name.as_deref().unwrap_or_default()), ("pvc", name), ("pvc_namespace", namespace)]
+pub(crate) struct Volume {
+    name: String,
+    /// Of the PVC that it was created for.
+    namespace: String,
+    claim: String,
+    class: String,
+    phase: String,
+    desired: i32,
+    healthy: usize,
+    degraded: usize,
+    restoring: bool,
+    causes: Vec<Cause>,
+}
+
+impl Summary for Volume {
+    type Object = CStorVolume;
+
+    fn of(mut volume: CStorVolume) -> Option<Self> {
+        let status = volume.status.take().unwrap_or_default();
+        let count = |modes: &[&str]| {
+            status.replica_statuses.iter().filter(|replica| modes.contains(&replica.mode.as_str())).count()
+        };
+        Some(Self {
+            name: volume.name_any(),
+            namespace: named(&volume, labels::PVC_NAMESPACE).to_owned(),
+            claim: named(&volume, labels::PERSISTENT_VOLUME_CLAIM).to_owned(),
+            class: named(&volume, labels::STORAGE_CLASS).to_owned(),
+            phase: phase_or(Some(&status.phase), "Init").to_owned(),
+            desired: volume.spec.replication_factor,
+            healthy: count(&["Healthy"]),
+            degraded: count(&["Degraded", "Rebuilding"]),
+            restoring: volume.annotations().contains_key(RESTORING),
+            causes: causes(&status.conditions).collect(),
+        })
+    }
+}
+
+pub(crate) struct Replica {
+    volume: String,
+    pool: String,
+    node: String,
+    id: String,
+    phase: String,
+}
+
+impl Summary for Replica {
+    type Object = CStorVolumeReplica;
+
+    fn of(replica: CStorVolumeReplica) -> Option<Self> {
+        (!replica.labels().contains_key(WITNESS)).then(|| Self {
+            volume: named(&replica, labels::CSTOR_VOLUME).to_owned(),
+            pool: named(&replica, labels::REPLICA_POOL_NAME).to_owned(),
+            node: named(&replica, labels::REPLICA_HOSTNAME).to_owned(),
+            id: replica.spec.replicaid.clone(),
+            phase: phase_or(replica.status.as_ref().map(|status| &status.phase), "Init").to_owned(),
+        })
+    }
+}
+
+fn volume_labels<'a>(volume: &'a Volume, claim: Option<&'a Claim>) -> [(&'static str, &'a str); 3] {
+    let (namespace, name) = claim.map_or((&volume.namespace, &volume.claim), |claim| (&claim.namespace, &claim.name));
+    [("volume", &volume.name), ("pvc", name), ("pvc_namespace", namespace)]
 }
 
 pub(crate) fn volumes(
     samples: &mut Samples,
-    volumes: &Objects<CStorVolume>,
-    replicas: &Objects<CStorVolumeReplica>,
+    volumes: &Summaries<Volume>,
+    replicas: &Summaries<Replica>,
     claims: &Claims,
 ) {
     let claims = claims.by_volume();
-    for volume in volumes {
-        volume_health(samples, volume, claims.get(volume.name_any().as_str()).copied());
+    for volume in volumes.iter() {
+        volume_health(samples, volume, claims.get(volume.name.as_str()).copied());
     }
-    let by_name: HashMap<_, _> = volumes.iter().map(|volume| (volume.name_any(), volume)).collect();
-    for replica in replicas.iter().filter(|replica| !replica.labels().contains_key(WITNESS)) {
-        let name = named(&**replica, labels::CSTOR_VOLUME);
-        if let Some(volume) = by_name.get(name) {
-            replica_health(samples, volume, claims.get(name).copied(), replica);
+    for replica in replicas.iter() {
+        if let Some(volume) = volumes.get(&replica.volume) {
+            replica_health(samples, volume, claims.get(volume.name.as_str()).copied(), replica);
         }
     }
 }
 
-fn volume_health(samples: &mut Samples, volume: &CStorVolume, claim: Option<&Claim>) {
-    let status = volume.status.as_ref();
-    let phase = phase_or(status.map(|status| &status.phase), "Init");
-    let replicas = status.map(|status| status.replica_statuses.as_slice()).unwrap_or_default();
-    let count = |modes: &[&str]| replicas.iter().filter(|replica| modes.contains(&replica.mode.as_str())).count();
-    let (healthy, degraded) = (count(&["Healthy"]), count(&["Degraded", "Rebuilding"]));
-    let restoring = volume.annotations().contains_key(RESTORING);
+fn volume_health(samples: &mut Samples, volume: &Volume, claim: Option<&Claim>) {
+    let Volume { healthy, degraded, restoring, .. } = *volume;
+    let phase = volume.phase.as_str();
     let code = match phase {
         "Offline" => 1,
         "Degraded" => 2,
@@ -64,24 +116,24 @@ fn volume_health(samples: &mut Samples, volume: &CStorVolume, claim: Option<&Cla
     samples
         .with(&volume_labels(volume, claim))
         .one_of("ballast_volume_phase", "1 for the CStorVolume's phase.", ("phase", &VOLUME_PHASES), phase)
-        .set("ballast_volume_desired_replicas", "The configured replica count.", volume.spec.replication_factor)
+        .set("ballast_volume_desired_replicas", "The configured replica count.", volume.desired)
         .set("ballast_volume_healthy_replicas", "Replicas that are healthy.", healthy)
         .set("ballast_volume_restoring", "1 while a backup is restored into the volume.", restoring)
         .set("openebs_volume_status", "1 Offline, 2 Degraded, 3 Healthy, 4 Unknown.", code)
         .set("openebs_healthy_replica_count", "Replicas that are healthy.", healthy)
         .set("openebs_degraded_replica_count", "Replicas that are degraded or rebuilding.", degraded)
         .set("openebs_total_replica_count", "Replicas that are running.", healthy + degraded)
-        .and(&[("storage_class", named(volume, labels::STORAGE_CLASS))])
+        .and(&[("storage_class", &volume.class)])
         .set("ballast_volume_info", "Always 1. Maps a volume to its PVC.", 1);
-    for cause in status.into_iter().flat_map(|status| causes(&status.conditions)) {
+    for cause in &volume.causes {
         let series = samples.with(&volume_labels(volume, claim)).and(&[("cause", cause.as_str())]);
         series.set("ballast_volume_cause", "1 for each cause in the CStorVolume's conditions.", 1);
     }
 }
 
-fn replica_health(samples: &mut Samples, volume: &CStorVolume, claim: Option<&Claim>, replica: &CStorVolumeReplica) {
-    let phase = phase_or(replica.status.as_ref().map(|status| &status.phase), "Init");
-    let pool = ("pool", named(replica, labels::REPLICA_POOL_NAME));
+fn replica_health(samples: &mut Samples, volume: &Volume, claim: Option<&Claim>, replica: &Replica) {
+    let phase = replica.phase.as_str();
+    let pool = ("pool", replica.pool.as_str());
     let code = match phase {
         "Healthy" => 1,
         "Degraded" => 2,
@@ -90,11 +142,11 @@ fn replica_health(samples: &mut Samples, volume: &CStorVolume, claim: Option<&Cl
     };
     samples
         .with(&volume_labels(volume, claim))
-        .and(&[pool, ("node", named(replica, labels::REPLICA_HOSTNAME))])
-        .and(&[("replica", &replica.spec.replicaid), ("phase", phase)])
+        .and(&[pool, ("node", &replica.node)])
+        .and(&[("replica", &replica.id), ("phase", phase)])
         .set("ballast_replica_info", "Always 1. Where a replica is, and its phase.", 1);
     let help = "0 Offline, 1 Healthy, 2 Degraded, 3 Rebuilding.";
-    samples.with(&volume_labels(volume, claim)).and(&[pool, ("vol", &volume.name_any())]).set(
+    samples.with(&volume_labels(volume, claim)).and(&[pool, ("vol", &volume.name)]).set(
         "openebs_replica_status",
         help,
         code,
