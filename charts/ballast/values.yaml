@@ -250,6 +250,8 @@ sharedVolumes:
   image: ""
   # Refuses Endpoints and EndpointSlices with port 2049 that users write in other namespaces. Needs Kubernetes 1.30.
   restrictEndpoints: false
+  # A fixed label spares a relabelling of all files at each start; see docs/operate/shared-volumes.md.
+  seLinuxOptions: {}
   # They must run where the CSI node plugin and iscsid run.
   nodeSelector: {}
   tolerations: []

@@ -190,7 +190,7 @@ spec:
                 nullable: true
                 type: string
               lastUpdateTime:
-                description: When the pool last responded, RFC 3339, to the minute.
+                description: When a report of the pool last changed the status, RFC 3339, to the minute.
                 nullable: true
                 type: string
               message:

@@ -179,7 +179,7 @@ spec:
                 nullable: true
                 type: string
               lastUpdateTime:
-                description: When the leader last responded, RFC 3339, to the minute.
+                description: When a report of the leader last changed the status, RFC 3339, to the minute.
                 nullable: true
                 type: string
               leader:

@@ -70,7 +70,7 @@ volumeSnapshotClass:
 {{- end -}}
 {{- $pod := dict "image" (default $image $all.sharedVolumes.image) -}}
 {{- $_ := set $pod "serviceAccount" (include "ballast.serviceAccountName" (list . "nfs")) -}}
-{{- range $key := list "nodeSelector" "tolerations" "resources" -}}
+{{- range $key := list "nodeSelector" "tolerations" "resources" "seLinuxOptions" -}}
 {{- with get $all.sharedVolumes $key }}{{ $_ := set $pod $key . }}{{ end -}}
 {{- end -}}
 {{- toJson $pod -}}

@@ -90,6 +90,11 @@ impl NodeHeartbeats {
         overdue.map(|(node, heartbeat)| (node.clone(), heartbeat.seen.elapsed())).collect()
     }
 
+    /// The time since the node's renewal was due. It may have worked until then.
+    pub(crate) fn silent_for(&self, node: &str) -> Duration {
+        self.lock().get(node).map_or(Duration::ZERO, |last| last.seen.elapsed().saturating_sub(last.interval))
+    }
+
     /// Whether the node has been seen to renew its Lease, and is not overdue.
     pub(crate) fn is_renewing(&self, node: &str) -> bool {
         self.lock().get(node).is_some_and(|heartbeat| heartbeat.has_changed && !heartbeat.is_overdue(MARGIN))

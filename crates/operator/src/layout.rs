@@ -141,6 +141,8 @@ struct Builder<'a> {
     deletions: HashMap<VolumeId, Vec<usize>>,
     /// The volumes that share blocks with a clone or an origin.
     sharing: BTreeSet<VolumeId>,
+    /// By the annotations that define them, which most volumes share. `None` if they are invalid.
+    rules: HashMap<[Option<String>; 2], Option<Rules>>,
 }
 
 impl<'a> Builder<'a> {
@@ -148,8 +150,8 @@ impl<'a> Builder<'a> {
         let all_nodes = context.nodes.state();
         let host = |node: &Node| node.labels().get(labels::HOSTNAME).cloned().unwrap_or_else(|| node.name_any());
         let nodes: HashMap<String, &Node> = all_nodes.iter().map(|node| (host(node), &**node)).collect();
-        let (indexes, statuses, deletions, sharing) = Default::default();
-        let mut this = Self { pools: Vec::new(), observed, indexes, statuses, deletions, sharing };
+        let (indexes, statuses, deletions, sharing, rules) = Default::default();
+        let mut this = Self { pools: Vec::new(), observed, indexes, statuses, deletions, sharing, rules };
         let mut fit_since = HashMap::new();
         for (index, (object, observation)) in observed.iter().enumerate() {
             let status = observation.as_ref().map(|observation| &*observation.status);
@@ -211,7 +213,7 @@ impl<'a> Builder<'a> {
             }
         }
         self.add_transfers(volume, &entry, &reserved);
-        if let Some(Ok(rules)) = rules.then(|| rules_of(volume)) {
+        if rules && let Some(rules) = self.rules_of(volume) {
             entry.rules = rules;
             let pinned = Placement::read(volume).ok().flatten().unwrap_or_default().pools;
             entry.pinned = pinned.iter().map(|pool| self.indexes.get(pool).copied().unwrap_or(usize::MAX)).collect();
@@ -283,6 +285,11 @@ impl<'a> Builder<'a> {
             // The destination of a move is among these, until the source is gone.
             entry.replicas.iter().for_each(|other| self.pools[*other].busy = true);
         }
+    }
+
+    fn rules_of(&mut self, volume: &CStorVolume) -> Option<Rules> {
+        let key = [labels::CONFIG, AllowedTopologies::KEY].map(|key| volume.annotations().get(key).cloned());
+        self.rules.entry(key).or_insert_with(|| rules_of(volume).ok()).clone()
     }
 
     fn statuses_of(&self, volume: &CStorVolume) -> &[(usize, &'a ReplicaStatus)] {

@@ -28,9 +28,11 @@
 
 mod api;
 mod attachments;
+mod cache;
 pub mod clock;
 mod compat;
 mod context;
+mod controller;
 pub mod error;
 mod failover;
 mod heartbeats;
@@ -49,17 +51,14 @@ mod retire;
 pub mod tls;
 pub mod volumes;
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_api::k8s::{CStorPool, CStorPoolCluster, CStorVolume, StoragePoolClaim, VolumeHistory};
-use ballast_kubeutil::{Priority, Reporter, Workers};
+use ballast_api::k8s::{CStorPool, CStorPoolCluster, StoragePoolClaim};
+use ballast_kubeutil::Reporter;
 use futures_util::future::BoxFuture;
-use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
-use kube::runtime::controller::{Action, Controller};
-use kube::runtime::reflector::{self, ObjectRef, Store};
-use kube::runtime::{WatchStreamExt as _, watcher};
+use futures_util::{FutureExt as _, stream};
+use kube::runtime::reflector;
 use kube::{Api, Client};
 use tokio::task::JoinSet;
 
@@ -68,19 +67,13 @@ pub use heartbeats::NodeHeartbeats;
 pub use options::{Features, Options};
 pub use processes::{Grpc, Processes};
 
-use api::{Object, namespaced};
+use api::namespaced;
 use context::{Context, Stores};
+use controller::ERROR_REQUEUE_DELAY;
 use options::{FailoverOptions, Wanted};
 
-/// Concurrent volume reconciliations. Each spends most of its time waiting for pools.
-const VOLUME_CONCURRENCY: usize = 16;
 /// Concurrent pool reconciliations.
 const POOL_CONCURRENCY: usize = 32;
-/// Requeue delay after an error. It balances the user's wait against the load on a failing server.
-const ERROR_REQUEUE_DELAY: Duration = Duration::from_secs(2);
-/// Cancels a reconciliation that hangs on an unresponsive peer. Cancellation is safe at any point.
-const RECONCILE_TIMEOUT: Duration = Duration::from_secs(120);
-
 /// How long reconciliations in flight may continue at shutdown. It is shorter than the pod's
 /// termination grace period.
 const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(10);
@@ -149,24 +142,7 @@ async fn run_controllers(
 ) -> Result<(), RunError> {
     let mut watches = JoinSet::new();
     let namespace = options.namespace.clone();
-    let managed = watcher::Config::default().labels(objects::MANAGED);
-    let all = watcher::Config::default;
-    let stores = Stores {
-        pools: watch(&mut watches, Api::all(client.clone()), all()),
-        volumes: watch(&mut watches, namespaced(&client, &namespace), all()),
-        replicas: watch(&mut watches, namespaced(&client, &namespace), all()),
-        devices: watch(&mut watches, namespaced(&client, &namespace), all()),
-        device_claims: watch(&mut watches, namespaced(&client, &namespace), all()),
-        nodes: watch(&mut watches, Api::all(client.clone()), all()),
-        persistent_volumes: watch(&mut watches, Api::all(client.clone()), all()),
-        histories: watch_trimmed(&mut watches, Api::all(client.clone()), all(), |history: &mut VolumeHistory| {
-            history.status.iter_mut().for_each(|status| status.seconds = Vec::new());
-        }),
-        deployments: watch(&mut watches, namespaced(&client, &namespace), managed.clone()),
-        services: watch(&mut watches, namespaced(&client, &namespace), managed.clone()),
-        config_maps: watch(&mut watches, namespaced(&client, &namespace), managed.clone()),
-        budgets: watch(&mut watches, namespaced(&client, &namespace), managed),
-    };
+    let stores = Stores::start(&mut watches, &client, &namespace);
     let shutdown = shutdown.shared();
     tokio::select! {
         ready = stores.ready() => ready?,
@@ -197,9 +173,9 @@ async fn run_controllers(
         }
     };
     let clusters: Api<CStorPoolCluster> = namespaced(&client, &namespace);
-    let clusters = run_controller(
+    let clusters = controller::run(
         clusters,
-        (1, |_| Priority::Urgent),
+        1,
         pools::cluster::controller::reconcile,
         stream::pending(),
         &context,
@@ -211,30 +187,16 @@ async fn run_controllers(
         context.exposure.changed.notified().await;
         Some(((), context))
     });
-    let claims =
-        run_controller(claims, (1, |_| Priority::Urgent), pools::claim::reconcile, exposed, &context, shutdown.clone());
+    let claims = controller::run(claims, 1, pools::claim::reconcile, exposed, &context, shutdown.clone());
     let pools: Api<CStorPool> = Api::all(client.clone());
-    let pools = run_controller(
-        pools,
-        (POOL_CONCURRENCY, |_| Priority::Urgent),
-        pools::pool::reconcile,
-        stream::pending(),
-        &context,
-        shutdown.clone(),
-    );
-    let volumes: Api<CStorVolume> = namespaced(&client, &namespace);
-    let volumes = run_controller(
-        volumes,
-        (VOLUME_CONCURRENCY, volumes::volume::priority),
-        volumes::volume::reconcile,
-        stream::pending(),
-        &context,
-        shutdown.clone(),
-    );
+    let pools =
+        controller::run(pools, POOL_CONCURRENCY, pools::pool::reconcile, stream::pending(), &context, shutdown.clone());
+    let volumes = volumes::queue::run(&context, shutdown.clone().boxed());
     tokio::select! {
         _ = futures_util::future::join4(clusters, claims, pools, volumes) => {}
         () = rebalance::run(&context) => {}
         () = volumes::history::run(&context) => {}
+        () = volumes::triggers::run(&context) => {}
         () = failover => {}
         // Reconciliations in flight get time to finish, but are safe to abandon.
         () = async { shutdown.await; tokio::time::sleep(SHUTDOWN_GRACE_PERIOD).await } => {}
@@ -257,78 +219,4 @@ async fn failover_options(context: &Context) -> Option<FailoverOptions> {
         }
         tokio::time::sleep(ERROR_REQUEUE_DELAY).await;
     }
-}
-
-/// Runs a controller that reconciles each object of one kind when it changes or is requeued, and
-/// all of them when `triggers` yields.
-fn run_controller<K, R>(
-    api: Api<K>,
-    (concurrency, priority): (usize, fn(&K) -> Priority),
-    reconcile: fn(Arc<K>, Arc<Context>) -> R,
-    triggers: impl Stream<Item = ()> + Send + Sync + 'static,
-    context: &Arc<Context>,
-    shutdown: impl Future<Output = ()> + Send + Sync + 'static,
-) -> impl Future<Output = ()>
-where
-    K: Object + Unpin,
-    R: Future<Output = Result<Action, Error>> + Send + 'static,
-{
-    let on_error = |object: Arc<K>, error: &Error, _: Arc<Context>| {
-        let name = kube::ResourceExt::name_any(&*object);
-        tracing::warn!(kind = %K::kind(&()), name, %error, "reconciliation failed; will retry");
-        Action::requeue(ERROR_REQUEUE_DELAY)
-    };
-    let controller = Controller::new(api, watcher::Config::default());
-    let (store, workers) = (controller.store(), Arc::new(Workers::new(concurrency)));
-    let closing = workers.clone();
-    let reconcile = move |object: Arc<K>, context: Arc<Context>| {
-        let (store, workers) = (store.clone(), workers.clone());
-        let (key, priority) = (ObjectRef::from_obj(&*object), priority(&object));
-        async move {
-            let Some(_turn) = workers.turn(priority).await else { return Ok(Action::await_change()) };
-            let Some(object) = store.get(&key) else { return Ok(Action::await_change()) };
-            // Boxed, so that waiting objects take little memory.
-            let reconciliation = Box::pin(reconcile(object.clone(), context.clone()));
-            let timed_out = |_| Error::NotYet(format!("reconciliation timed out after {RECONCILE_TIMEOUT:?}"));
-            let result = tokio::time::timeout(RECONCILE_TIMEOUT, reconciliation).await.map_err(timed_out)?;
-            // Publish an event, because users would not find the rejection in the operator's log.
-            if let Some(note) = result.as_ref().err().and_then(Error::rejection) {
-                context.publish_event(&*object, true, "Refused", &note).await;
-            }
-            result
-        }
-    };
-    controller
-        .reconcile_all_on(triggers)
-        .graceful_shutdown_on(shutdown.map(move |()| closing.close()))
-        .run(reconcile, on_error, context.clone())
-        .for_each(|_| std::future::ready(()))
-}
-
-/// Spawns a reflector for one kind of resource and returns its cache.
-fn watch<K: Object>(tasks: &mut JoinSet<()>, api: Api<K>, config: watcher::Config) -> Store<K> {
-    watch_trimmed(tasks, api, config, |_| {})
-}
-
-/// Like [`watch`]. `trim` removes what the cache need not hold.
-fn watch_trimmed<K: Object>(
-    tasks: &mut JoinSet<()>,
-    api: Api<K>,
-    config: watcher::Config,
-    trim: fn(&mut K),
-) -> Store<K> {
-    let (reader, writer) = reflector::store();
-    let trim = move |object: &mut K| {
-        // These are often larger than the rest of the object.
-        object.meta_mut().managed_fields = None;
-        trim(object);
-    };
-    let objects = reflector::reflector(writer, watcher(api, config).default_backoff().modify(trim)).for_each(|event| {
-        if let Err(error) = event {
-            tracing::warn!(kind = %K::kind(&()), %error, "watch failed; retrying");
-        }
-        std::future::ready(())
-    });
-    tasks.spawn(objects);
-    reader
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use ballast_api::k8s::labels;
+use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{
     Capabilities, ContainerPort, EnvVar, EnvVarSource, GRPCAction, ObjectFieldSelector, Probe, ResourceRequirements,
     SeccompProfile, SecurityContext, ServicePort,
@@ -127,4 +128,13 @@ pub(crate) fn unprivileged(user: i64) -> SecurityContext {
         seccomp_profile: Some(SeccompProfile { type_: String::from("RuntimeDefault"), localhost_profile: None }),
         ..SecurityContext::default()
     }
+}
+
+/// Whether all pods of the Deployment have its current template.
+pub(crate) fn is_rolled_out(deployment: &Deployment) -> bool {
+    deployment.status.as_ref().is_some_and(|status| {
+        status.observed_generation == deployment.metadata.generation
+            && status.updated_replicas == status.replicas
+            && status.updated_replicas.unwrap_or(0) >= deployment.spec.replicas.unwrap_or(1)
+    })
 }

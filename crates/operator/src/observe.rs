@@ -60,7 +60,9 @@ impl Observations {
 
     /// Like [`Self::record_response`], with the additions of a report.
     pub(crate) fn record_report(&self, pool: &str, id: PoolId, mut report: PoolReport, sent_at: Instant) {
-        let status = report.status.take().unwrap_or_default();
+        let mut status = report.status.take().unwrap_or_default();
+        // A clone has no spare capacity.
+        status.replicas = status.replicas.to_vec();
         let report = Arc::new(report);
         let observation = Some(Observation { id, status: Arc::new(status), at: sent_at });
         let mut pools = self.pools.write().unwrap_or_else(PoisonError::into_inner);
@@ -93,6 +95,10 @@ impl Observations {
     /// Removes the entry of a deleted pool.
     pub fn forget(&self, pool: &str) {
         self.pools.write().unwrap_or_else(PoisonError::into_inner).remove(pool);
+    }
+
+    pub(crate) fn was_polled(&self, pool: &str) -> bool {
+        self.pools.read().unwrap_or_else(PoisonError::into_inner).contains_key(pool)
     }
 
     /// The pool's latest observation, if it is younger than [`STALE`].
@@ -166,7 +172,7 @@ impl Heartbeats {
         (outage >= STALE).then_some(outage)
     }
 
-    /// Removes the entry of a deleted volume.
+    /// Removes the entry of a volume that is no longer polled.
     pub fn forget(&self, volume: &str) {
         self.last.lock().unwrap_or_else(PoisonError::into_inner).remove(volume);
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{ResourceRequirements, Toleration};
+use k8s_openapi::api::core::v1::{ResourceRequirements, SELinuxOptions, Toleration};
 use serde::Deserialize;
 
 /// Operator-wide settings.
@@ -46,6 +46,8 @@ pub struct Features {
     /// Whether drained nodes lose their disks, so that their pools must be emptied. `Auto` follows the
     /// labels of managed node groups.
     pub ephemeral_nodes: Option<Wanted>,
+    /// How often a healthy volume is checked while nothing changes. By default that follows the number of volumes.
+    pub dormant_period: Option<Duration>,
 }
 
 /// Settings for the pods of NFS servers. They are parsed from JSON.
@@ -66,6 +68,9 @@ pub struct ShareOptions {
     /// Replaces the default requests.
     #[serde(default)]
     pub resources: Option<ResourceRequirements>,
+    /// A fixed label lets the container runtime skip relabelling the volume.
+    #[serde(default)]
+    pub se_linux_options: Option<SELinuxOptions>,
 }
 
 // Kubernetes' types lack `Eq`, although these have no floating-point field.

@@ -45,7 +45,7 @@ pub(crate) fn selected_by(deployment: &Deployment) -> ListParams {
 /// The obstacle to one of the pods of this Deployment. It may list pods, so call it only for a
 /// process that is known to be missing.
 pub(crate) async fn obstacle(deployment: &str, context: &Context) -> Option<Obstacle> {
-    let deployment = context.cached(&context.deployments, deployment)?;
+    let deployment = context.unpacked(&context.deployments, deployment)?;
     let selected = selected_by(&deployment);
     if let Some(first) = refusal(&deployment) {
         let message = latest_refusal(&selected, context).await.unwrap_or(first);
@@ -63,7 +63,7 @@ pub(crate) async fn obstacle(deployment: &str, context: &Context) -> Option<Obst
 
 /// The obstacle to a Deployment's second pod, while another one serves.
 pub(crate) async fn standby_obstacle(deployment: &str, context: &Context) -> Option<Obstacle> {
-    let cached = context.cached(&context.deployments, deployment)?;
+    let cached = context.unpacked(&context.deployments, deployment)?;
     let (wanted, ready) = (cached.spec.replicas?, cached.status.as_ref()?.ready_replicas.unwrap_or(0));
     if wanted > 1 && ready < wanted { obstacle(deployment, context).await } else { None }
 }

@@ -3,13 +3,14 @@
 
 use std::time::Duration;
 
+use ballast_api::VolumeId;
 use ballast_api::attachment::target_attachments_client::TargetAttachmentsClient;
 use ballast_api::attachment::target_sessions_client::TargetSessionsClient;
 use ballast_api::attachment::{ProbeRequest, ReplaceRequest, VersionRequest};
 use ballast_api::control::pool_recovery_client::PoolRecoveryClient;
 use ballast_api::control::{
     AddLearnerRequest, ChangeVotersRequest, CreateReplicaRequest, Empty, FormGroupRequest, FreezeHistoryRequest,
-    GrowVolumeRequest, PeerTable, PoolReport, PoolStatus, RemoveLearnerRequest, RetireReplicaRequest,
+    GrowVolumeRequest, PeerTable, PoolReport, PoolStatus, RemoveLearnerRequest, ReplicaStatus, RetireReplicaRequest,
     RewindWindowRequest, SalvageRequest, TargetStatus, Timeline, TransferLeadershipRequest, VolumeRef, VolumeTable,
 };
 use ballast_rpc::Endpoint;
@@ -61,11 +62,16 @@ pub type CallResult<T> = Result<T, CallError>;
 pub trait Processes: Send + Sync + 'static {
     /// Returns the status of a pool and its replicas.
     async fn pool_status(&self, endpoint: &str) -> CallResult<PoolStatus>;
-    /// Returns that status with its later additions, which an older pool leaves empty.
+    /// Returns that status with its later additions, which an older pool leaves empty. Each replica may
+    /// list only its newest snapshot.
     async fn pool_report(&self, endpoint: &str) -> CallResult<PoolReport> {
         let mut report = PoolReport::default();
         report.status = Some(self.pool_status(endpoint).await?);
         Ok(report)
+    }
+    /// Returns the status of a volume's replica, with all its snapshots.
+    async fn replica_status(&self, endpoint: &str, volume: VolumeId) -> CallResult<Option<ReplicaStatus>> {
+        Ok(replica_in(self.pool_status(endpoint).await?, volume))
     }
     /// Sends a pool the addresses of its peers.
     async fn set_peers(&self, endpoint: &str, peers: PeerTable) -> CallResult<()>;
@@ -125,6 +131,10 @@ pub trait Processes: Send + Sync + 'static {
     }
 }
 
+fn replica_in(status: PoolStatus, volume: VolumeId) -> Option<ReplicaStatus> {
+    status.replicas.into_iter().find(|replica| replica.volume == volume.to_bytes())
+}
+
 fn unsupported(endpoint: &str, what: &str) -> CallError {
     let message = format!("{what} is not supported");
     CallError::Refused { endpoint: endpoint.to_owned(), code: Code::Unimplemented, message }
@@ -182,8 +192,18 @@ impl Processes for Grpc {
     }
 
     async fn pool_report(&self, endpoint: &str) -> CallResult<PoolReport> {
-        call((Role::Pool, endpoint), STATUS_TIMEOUT, async |channel| control::report(control::pool(channel)).await)
-            .await
+        let rpc = async |channel| control::brief_report(control::pool(channel), None).await;
+        let mut report = call((Role::Pool, endpoint), STATUS_TIMEOUT, rpc).await?;
+        // An older pool sends all snapshots.
+        for replica in report.status.iter_mut().flat_map(|status| &mut status.replicas) {
+            replica.snapshots = replica.snapshots.split_off(replica.snapshots.len().saturating_sub(1));
+        }
+        Ok(report)
+    }
+
+    async fn replica_status(&self, endpoint: &str, volume: VolumeId) -> CallResult<Option<ReplicaStatus>> {
+        let rpc = async |channel| control::brief_report(control::pool(channel), Some(volume)).await;
+        Ok(replica_in(call((Role::Pool, endpoint), STATUS_TIMEOUT, rpc).await?.status.unwrap_or_default(), volume))
     }
 
     async fn rewind_timeline(&self, endpoint: &str, volume: VolumeRef) -> CallResult<Timeline> {

@@ -10,23 +10,35 @@ use crate::layout::Survey;
 
 /// At most one move starts per interval.
 const INTERVAL: Duration = Duration::from_secs(3);
+/// A survey reads every volume, so a balanced cluster with dormant volumes has only this many per period.
+const IDLE_SURVEYS: u32 = 4;
 
 /// Never returns.
 pub(crate) async fn run(context: &Context) {
+    let mut pause = INTERVAL;
     loop {
-        tokio::time::sleep(INTERVAL).await;
-        survey(context);
+        tokio::time::sleep(pause).await;
+        let idle_pause = (context.dormant_period().unwrap_or_default() / IDLE_SURVEYS).max(INTERVAL);
+        pause = if survey(context) { INTERVAL } else { (2 * pause).min(idle_pause) };
     }
 }
 
-fn survey(context: &Context) {
+/// Returns whether it has proposed a move.
+fn survey(context: &Context) -> bool {
     let mut ledger = context.ledger();
     let Survey { layout, volumes, .. } = Survey::new(None, &mut ledger, context);
     let violation = |index: usize| Some((layout.volumes()[index].name.clone(), layout.violation(index)?));
-    ledger.violations = (0..volumes.len()).filter_map(violation).collect();
-    let Some(found) = context.features.rebalance.then(|| next_move(&layout)).flatten() else { return };
+    let before = std::mem::replace(&mut ledger.violations, (0..volumes.len()).filter_map(violation).collect());
+    for volume in before.keys().chain(ledger.violations.keys()) {
+        if before.get(volume) != ledger.violations.get(volume) {
+            context.agenda.wake(volume);
+        }
+    }
+    let Some(found) = context.features.rebalance.then(|| next_move(&layout)).flatten() else { return false };
     let (volume, name) = (&layout.volumes()[found.volume], |pool: usize| layout.pools()[pool].name.clone());
     let mut reservation = Reservation::new(volumes[found.volume].clone(), vec![name(found.to)], volume.size_bytes);
     reservation.proposal = Some((name(found.from), found.reason));
     ledger.reservations.insert(volume.name.clone(), reservation);
+    context.agenda.wake(&volume.name);
+    true
 }

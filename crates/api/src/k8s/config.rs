@@ -40,6 +40,8 @@ pub const FAILURE_DOMAIN_REQUIRED: &str = "FailureDomainRequired";
 pub const POOL_SELECTOR: &str = "PoolSelector";
 /// The setting that, when false, exempts a volume's pods from failover.
 pub const POD_FAILOVER: &str = "PodFailover";
+/// How long a node must be silent before the volume's pods are failed over.
+pub const POD_FAILOVER_DELAY: &str = "PodFailoverDelay";
 /// The setting for the days between two trims of a CSI volume's file system.
 pub const TRIM_INTERVAL_DAYS: &str = "TrimIntervalDays";
 pub(crate) const MAX_TRIM_INTERVAL_DAYS: u32 = 365;

@@ -100,7 +100,7 @@ pub struct CStorPoolStatus {
     /// When the phase last changed, RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_transition_time: Option<String>,
-    /// When the pool last responded, RFC 3339, to the minute.
+    /// When a report of the pool last changed the status, RFC 3339, to the minute.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_update_time: Option<String>,
     /// The pool's UUID, from the labels on its devices. A different UUID under the same name means

@@ -103,7 +103,7 @@ pub struct CStorVolumeStatus {
     /// When the phase last changed, RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_transition_time: Option<String>,
-    /// When the leader last responded, RFC 3339, to the minute.
+    /// When a report of the leader last changed the status, RFC 3339, to the minute.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_update_time: Option<String>,
     /// Ready, Redundant and ReadOnly. Unavailable, Damaged, Slow, Impaired and Misplaced are present

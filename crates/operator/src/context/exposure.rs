@@ -14,6 +14,7 @@ const LINGER: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 struct Entry {
     is_redundant: bool,
+    is_attached: bool,
     used_at: Option<Instant>,
     /// The pools that must not be evicted.
     needed: Vec<String>,
@@ -45,7 +46,11 @@ impl Exposure {
     pub(crate) fn record_use(&self, volume: &str, is_attached: bool) -> bool {
         let mut volumes = self.lock();
         let entry = volumes.entry(volume.to_owned()).or_default();
-        entry.used_at = is_attached.then(Instant::now).or(entry.used_at);
+        // The previous call for a dormant volume was long before the detach.
+        if is_attached || entry.is_attached {
+            entry.used_at = Some(Instant::now());
+        }
+        entry.is_attached = is_attached;
         entry.used_at.is_some_and(|at| at.elapsed() < LINGER)
     }
 
@@ -57,6 +62,13 @@ impl Exposure {
             self.changed.notify_one();
         }
         (entry.is_redundant, entry.needed) = (is_redundant, needed);
+    }
+
+    /// Holds until the volume's next reconciliation.
+    pub(crate) fn record_degraded(&self, volume: &str) {
+        if let Some(entry) = self.lock().get_mut(volume) {
+            entry.is_redundant = false;
+        }
     }
 
     pub(crate) fn forget(&self, volume: &str) {

@@ -1,42 +1,41 @@
 //! State shared by all controllers: watch caches, observations and rate limits.
 
+mod agenda;
 mod exposure;
 mod ledger;
 mod orphans;
+mod restarts;
+mod stores;
 mod transfers;
 
-use std::collections::HashMap;
+use std::ops::Deref;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ballast_api::PoolId;
 use ballast_api::control::{Peer, PeerTable};
-use ballast_api::k8s::{
-    BlockDevice, BlockDeviceClaim, CStorPool, CStorVolume, CStorVolumeReplica, VolumeHistory, labels,
-};
+use ballast_api::k8s::{CStorPool, labels};
 use ballast_kubeutil::Reporter;
-use k8s_openapi::api::apps::v1::Deployment;
-use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolume, Service};
-use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use kube::runtime::reflector::store::WriterDropped;
+use k8s_openapi::api::core::v1::Node;
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::{Client, ResourceExt as _};
-use tokio::time::Instant;
 
+pub(crate) use self::agenda::POLL;
 use self::exposure::Exposure;
 pub(crate) use self::ledger::{Ledger, Reservation};
 pub(crate) use self::orphans::Orphans;
+pub(crate) use self::restarts::Restart;
+use self::restarts::Restarts;
+pub(crate) use self::stores::Stores;
 use self::transfers::Schedules;
 use crate::api::Object;
+use crate::cache::{Entry, Packed};
 use crate::heartbeats::NodeHeartbeats;
 use crate::nodes::{self, Departure};
 use crate::observe::{Heartbeats, Observations};
 use crate::options::{Features, Options};
 use crate::processes::Processes;
 use crate::tls::CertificateManager;
-
-/// The minimum time between two pod restarts, which lets a failure of the first become visible.
-const RESTART_INTERVAL: Duration = Duration::from_secs(20);
 
 /// State shared by all reconciliations. The watch caches may be slightly stale; decisions that need
 /// current data read from the API server.
@@ -64,59 +63,15 @@ pub(crate) struct Context {
     ledger: Mutex<Ledger>,
     events: Reporter,
 
-    // Watch caches.
-    pub(crate) pools: Store<CStorPool>,
-    pub(crate) volumes: Store<CStorVolume>,
-    pub(crate) replicas: Store<CStorVolumeReplica>,
-    pub(crate) devices: Store<BlockDevice>,
-    pub(crate) device_claims: Store<BlockDeviceClaim>,
-    pub(crate) nodes: Store<Node>,
-    pub(crate) persistent_volumes: Store<PersistentVolume>,
-    /// Never ready if the CRD is missing, so nothing waits for it.
-    pub(crate) histories: Store<VolumeHistory>,
-
-    // Watch caches that hold only objects that the operator manages.
-    pub(crate) deployments: Store<Deployment>,
-    pub(crate) services: Store<Service>,
-    pub(crate) config_maps: Store<ConfigMap>,
-    pub(crate) budgets: Store<PodDisruptionBudget>,
-
-    /// The time of the last pod restart, by kind of pod.
-    last_restart: Mutex<HashMap<&'static str, Instant>>,
+    pub(crate) restarts: Restarts,
+    stores: Stores,
 }
 
-/// The watch caches of a [`Context`].
-pub(crate) struct Stores {
-    pub(crate) pools: Store<CStorPool>,
-    pub(crate) volumes: Store<CStorVolume>,
-    pub(crate) replicas: Store<CStorVolumeReplica>,
-    pub(crate) devices: Store<BlockDevice>,
-    pub(crate) device_claims: Store<BlockDeviceClaim>,
-    pub(crate) nodes: Store<Node>,
-    pub(crate) persistent_volumes: Store<PersistentVolume>,
-    /// Never ready if the CRD is missing, so nothing waits for it.
-    pub(crate) histories: Store<VolumeHistory>,
-    pub(crate) deployments: Store<Deployment>,
-    pub(crate) services: Store<Service>,
-    pub(crate) config_maps: Store<ConfigMap>,
-    pub(crate) budgets: Store<PodDisruptionBudget>,
-}
+impl Deref for Context {
+    type Target = Stores;
 
-impl Stores {
-    /// Waits for the initial sync of all caches. An unsynced cache would look like an empty
-    /// cluster.
-    pub(crate) async fn ready(&self) -> Result<(), WriterDropped> {
-        self.pools.wait_until_ready().await?;
-        self.volumes.wait_until_ready().await?;
-        self.replicas.wait_until_ready().await?;
-        self.devices.wait_until_ready().await?;
-        self.device_claims.wait_until_ready().await?;
-        self.nodes.wait_until_ready().await?;
-        self.persistent_volumes.wait_until_ready().await?;
-        self.deployments.wait_until_ready().await?;
-        self.services.wait_until_ready().await?;
-        self.config_maps.wait_until_ready().await?;
-        self.budgets.wait_until_ready().await
+    fn deref(&self) -> &Stores {
+        &self.stores
     }
 }
 
@@ -129,20 +84,7 @@ impl Context {
         events: Reporter,
         stores: Stores,
     ) -> Self {
-        let Stores {
-            pools,
-            volumes,
-            replicas,
-            devices,
-            device_claims,
-            nodes,
-            persistent_volumes,
-            histories,
-            deployments,
-            services,
-            config_maps,
-            budgets,
-        } = stores;
+        let Stores { volumes, deployments, .. } = &stores;
         let manager = |tls| {
             Arc::new(CertificateManager::new(&client, (options.clone(), tls), volumes.clone(), deployments.clone()))
         };
@@ -161,25 +103,24 @@ impl Context {
             exposure: Exposure::default(),
             ledger: Mutex::default(),
             events,
-            pools,
-            volumes,
-            replicas,
-            devices,
-            device_claims,
-            nodes,
-            persistent_volumes,
-            histories,
-            deployments,
-            services,
-            config_maps,
-            budgets,
-            last_restart: Mutex::default(),
+            restarts: Restarts::default(),
+            stores,
         }
     }
 
     /// Looks up a cached object in the operator's namespace.
-    pub(crate) fn cached<K: Object>(&self, store: &Store<K>, name: &str) -> Option<Arc<K>> {
+    pub(crate) fn cached<K: Entry>(&self, store: &Store<K>, name: &str) -> Option<Arc<K>> {
         store.get(&ObjectRef::new(name).within(&self.options.namespace))
+    }
+
+    /// Like [`Self::cached`], and decodes the object.
+    pub(crate) fn unpacked<K: Object + Default>(&self, store: &Store<Packed<K>>, name: &str) -> Option<Arc<K>> {
+        Some(self.cached(store, name)?.unpack())
+    }
+
+    /// How often a dormant volume is checked; `None` if no volume becomes dormant.
+    pub(crate) fn dormant_period(&self) -> Option<Duration> {
+        self.features.dormant_period.or_else(|| agenda::period(self.volumes.len()))
     }
 
     /// Looks up a cached CStorPool.
@@ -190,10 +131,10 @@ impl Context {
     /// Looks up a cached node by its kubernetes.io/hostname label, or by name if it has no such
     /// label.
     pub(crate) fn node(&self, host: &str) -> Option<Arc<Node>> {
-        let named = |node: &&Arc<Node>| {
+        let named = |node: &Node| {
             node.labels().get(labels::HOSTNAME).map_or_else(|| node.name_any() == host, |label| label == host)
         };
-        self.nodes.state().iter().find(named).cloned()
+        self.nodes.get(&ObjectRef::new(host)).filter(|node| named(node)).or_else(|| self.nodes.find(named))
     }
 
     /// The addresses of all known pools, sorted by pool id.
@@ -225,17 +166,6 @@ impl Context {
     /// Whether a drain ends with the loss of the node's disks.
     pub(crate) fn is_ephemeral(&self, node: &Node) -> bool {
         nodes::is_ephemeral(node, self.features.ephemeral_nodes)
-    }
-
-    /// Rate-limits pod restarts. Returns whether a pod of this kind may restart now, and if so
-    /// records the restart.
-    pub(crate) fn try_start_restart(&self, kind: &'static str) -> bool {
-        let mut last_restart = self.last_restart.lock().unwrap_or_else(PoisonError::into_inner);
-        if last_restart.get(kind).is_some_and(|at| at.elapsed() < RESTART_INTERVAL) {
-            return false;
-        }
-        last_restart.insert(kind, Instant::now());
-        true
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 /// A volume must be steady for this long, under one leader and one target.
 const SETTLE: Duration = Duration::from_secs(60);
-/// The time between two checks of a volume that has not changed. Each lists its target's pods.
+/// The time between two checks of a volume that has not changed.
 const RECHECK: Duration = Duration::from_secs(10 * 60);
 /// The wait after a transfer. It doubles with each further one, up to [`MAX_BACKOFF`].
 const FIRST_BACKOFF: Duration = Duration::from_secs(10 * 60);

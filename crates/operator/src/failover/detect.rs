@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ballast_api::k8s::attachments::{DRIVER, Fence};
-use ballast_api::k8s::config::Config;
-use ballast_api::k8s::labels;
+use ballast_api::k8s::config::{Config, ConfigError};
+use ballast_api::k8s::{CStorVolume, labels};
 use ballast_share::handle;
 use futures_util::future::{join_all, try_join_all};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
@@ -37,13 +37,18 @@ pub(super) async fn fail_over(node: &str, users: &BTreeMap<String, String>, cont
     }
     let on_node = ListParams::default().fields(&format!("spec.nodeName={node}"));
     let pods = Api::<Pod>::all(context.client.clone()).list(&on_node).await?.items;
-    let claims = claims(context);
-    let claim = |namespace: &str, name: &str| claims.get(&(namespace.to_owned(), name.to_owned())).cloned();
+    let claim = |namespace: &str, name: &str| {
+        context.persistent_volumes_of(namespace, name).iter().find_map(|persistent| claim_of(persistent, context))
+    };
     let mut workloads = workload::group(&pods, claim);
     // The pods of such a volume were deleted by force, and it would stay attached for six minutes.
     let is_abandoned = |volume: &&String| !workloads.iter().any(|workload| workload.volumes.contains(*volume));
     let abandoned: Vec<_> = users.keys().filter(is_abandoned).cloned().collect();
-    let allows_failover = |volume: &String| claims.values().any(|claim| *claim == Claim::Ballast(volume.clone()));
+    let allows_failover = |volume: &String| {
+        let handles = [volume.clone(), handle::of_server(volume)];
+        let mut all = handles.iter().flat_map(|handle| context.persistent_volumes_with(handle));
+        all.any(|persistent| claim_of(&persistent, context) == Some(Claim::Ballast(volume.clone())))
+    };
     workloads.extend(abandoned.into_iter().filter(allows_failover).map(Workload::without_pods));
     let attempts: Vec<_> =
         workloads.iter().map(|workload| fail_over_workload(node, workload, users, context)).collect();
@@ -63,6 +68,13 @@ async fn fail_over_workload(
     }
     if let Some(refusal) = workload.refusal() {
         return explain(workload, &format!("node {node} is silent, but {refusal}"), context).await;
+    }
+    let delay_of = |name: &String| config_of(&*context.cached(&context.volumes, name)?).ok()?.pod_failover_delay().ok();
+    let delay = workload.volumes.iter().filter_map(delay_of).max().unwrap_or_default();
+    if context.node_heartbeats.silent_for(node) < delay {
+        let note =
+            format!("node {node} is silent, but a volume's PodFailoverDelay of {} s has not passed", delay.as_secs());
+        return explain(workload, &note, context).await;
     }
     let probes: Vec<_> = volumes.iter().map(|(name, user)| is_alive(name, user, context)).collect();
     match try_join_all(probes).await {
@@ -120,23 +132,21 @@ async fn explain(workload: &Workload<'_>, note: &str, context: &Context) -> Resu
     Ok(())
 }
 
-/// The PVCs that are bound to a CSI volume of this installation, by namespace and name.
-fn claims(context: &Context) -> BTreeMap<(String, String), Claim> {
-    let entry = |persistent: &PersistentVolume| {
-        let (spec, phase) = (persistent.spec.as_ref()?, persistent.status.as_ref()?.phase.as_deref()?);
-        let handle = &spec.csi.as_ref().filter(|csi| csi.driver == DRIVER && phase == "Bound")?.volume_handle;
-        let (name, is_server) = handle::split(handle);
-        let volume = context.cached(&context.volumes, name)?;
-        let is_multi_node = spec.access_modes.iter().flatten().any(|mode| mode.ends_with("Many"));
-        let config = Config::parse(volume.annotations().get(labels::CONFIG).map_or("", String::as_str));
-        let claim = match config.and_then(|config| config.pod_failover()) {
-            _ if is_multi_node && spec.volume_mode.as_deref() != Some("Block") => Claim::Shared,
-            _ if is_server => Claim::Ballast(name.to_owned()),
-            Ok(true) => Claim::Ballast(handle.clone()),
-            Ok(false) | Err(_) => Claim::OptedOut(handle.clone()),
-        };
-        let reference = spec.claim_ref.clone()?;
-        Some((reference.namespace.zip(reference.name)?, claim))
-    };
-    context.persistent_volumes.state().iter().filter_map(|persistent| entry(persistent)).collect()
+fn config_of(volume: &CStorVolume) -> Result<Config, ConfigError> {
+    Config::parse(volume.annotations().get(labels::CONFIG).map_or("", String::as_str))
+}
+
+/// `None` unless it is a bound CSI volume of this installation.
+fn claim_of(persistent: &PersistentVolume, context: &Context) -> Option<Claim> {
+    let (spec, phase) = (persistent.spec.as_ref()?, persistent.status.as_ref()?.phase.as_deref()?);
+    let handle = &spec.csi.as_ref().filter(|csi| csi.driver == DRIVER && phase == "Bound")?.volume_handle;
+    let (name, is_server) = handle::split(handle);
+    let volume = context.cached(&context.volumes, name)?;
+    let is_multi_node = spec.access_modes.iter().flatten().any(|mode| mode.ends_with("Many"));
+    Some(match config_of(&volume).and_then(|config| config.pod_failover_delay().and(config.pod_failover())) {
+        _ if is_multi_node && spec.volume_mode.as_deref() != Some("Block") => Claim::Shared,
+        _ if is_server => Claim::Ballast(name.to_owned()),
+        Ok(true) => Claim::Ballast(handle.clone()),
+        Ok(false) | Err(_) => Claim::OptedOut(handle.clone()),
+    })
 }

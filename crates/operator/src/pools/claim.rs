@@ -53,12 +53,14 @@ pub(crate) async fn reconcile(claim: Arc<StoragePoolClaim>, context: Arc<Context
     let mut pools: Vec<CStorPool> = context.pools.state().iter().map(|pool| CStorPool::clone(pool)).collect();
     // Update the budget first: node drains depend on it even if the claim is invalid.
     protect(&claim, &pools, &context).await;
+    let mut devices: Vec<BlockDevice> = context.devices.state().into_iter().map(Arc::unwrap_or_clone).collect();
     let mut selected =
-        checked.map_err(|error| error.to_string()).and_then(|_| select_devices(&claim, &pools, &context));
+        checked.map_err(|error| error.to_string()).and_then(|_| select_devices(&claim, &devices, &pools, &context));
     // Select again from a live list before any change: a stale cache could assign a device twice.
     if selected.as_ref().is_ok_and(Selection::changes) {
         pools = all.list(&ListParams::default()).await?.items;
-        selected = select_devices(&claim, &pools, &context);
+        mark_foreign(&mut devices, &context);
+        selected = select_devices(&claim, &devices, &pools, &context);
     }
     let mut selection = match selected {
         Ok(selection) => selection,
@@ -153,29 +155,38 @@ fn retirement_blocker(pool: &str, claim_pools: &[&CStorPool], context: &Context)
     })
 }
 
-fn select_devices(claim: &StoragePoolClaim, pools: &[CStorPool], context: &Context) -> Result<Selection, String> {
+/// This decodes every PersistentVolume, so it is done only before a change.
+fn mark_foreign(devices: &mut [BlockDevice], context: &Context) {
+    for packed in context.persistent_volumes.state() {
+        let volume = packed.unpack();
+        for device in devices.iter_mut().filter(|device| !is_sparse(device)) {
+            foreign::mark(device, std::iter::once(&*volume));
+        }
+    }
+}
+
+fn select_devices(
+    claim: &StoragePoolClaim,
+    devices: &[BlockDevice],
+    pools: &[CStorPool],
+    context: &Context,
+) -> Result<Selection, String> {
     if claim.name_any().len() > objects::MAX_NAME {
         return Err(format!(
             "the name must have at most {} characters, because it is used as a label",
             objects::MAX_NAME
         ));
     }
-    let mut devices: Vec<BlockDevice> =
-        context.devices.state().iter().map(|device| BlockDevice::clone(device)).collect();
-    let persistent_volumes = context.persistent_volumes.state();
-    for device in devices.iter_mut().filter(|device| !is_sparse(device)) {
-        foreign::mark(device, persistent_volumes.iter().map(AsRef::as_ref));
-    }
     let usable = |host: &str| is_node_usable(context, host);
     match Layout::of(claim) {
-        Ok(Some(layout)) => Ok(layout.select(&claim.name_any(), &devices, pools, &usable)),
+        Ok(Some(layout)) => Ok(layout.select(&claim.name_any(), devices, pools, &usable)),
         Ok(None) => {
-            let mut selection = select(claim, &devices, pools, &usable).map_err(|error| error.to_string())?;
+            let mut selection = select(claim, devices, pools, &usable).map_err(|error| error.to_string())?;
             let own: Vec<&CStorPool> = pools.iter().filter(|pool| belongs(pool, claim)).collect();
             let is_replacing = listed(claim).is_none() && own.iter().any(|pool| Departure::of(pool).is_some());
             if is_replacing && !selection.picks.is_empty() {
                 // One successor at a time, because each changes the ranking.
-                let pick_on = |host: &String| select(claim, &devices, pools, &|other| other == host).ok()?.picks.pop();
+                let pick_on = |host: &String| select(claim, devices, pools, &|other| other == host).ok()?.picks.pop();
                 let hosts = departure::rank_hosts(claim, &own, context);
                 selection.picks = Vec::from_iter(hosts.iter().filter(|host| usable(host)).find_map(pick_on));
                 if selection.picks.is_empty() {

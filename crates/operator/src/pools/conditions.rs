@@ -22,7 +22,7 @@ use crate::pending_deletion::pending_deletions;
 const MAX_LISTED_VOLUMES: usize = 5;
 
 /// The conditions of a pool whose new status is `status`. `response` is `None` if the pool is not
-/// responding. `known` holds the ids of all volumes that have a CStorVolume.
+/// responding. `known` holds the ids of its volumes that have a CStorVolume.
 pub(crate) fn conditions(
     pool: &CStorPool,
     status: &CStorPoolStatus,

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use ballast_api::PoolId;
 use ballast_api::control::VolumeRef;
-use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels};
+use ballast_api::k8s::{CStorPool, CStorVolumeReplica, labels};
+use ballast_api::{PoolId, VolumeId};
 use futures_util::{StreamExt as _, stream};
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
@@ -12,7 +12,6 @@ use tonic::Code;
 
 use crate::api;
 use crate::context::Context;
-use crate::ids::volume_id;
 use crate::pending_deletion::{KEPT, PendingDeletion, pending_deletions};
 use crate::retire::retire;
 
@@ -25,9 +24,11 @@ fn needs_audit(pool: &CStorPool, pending: &PendingDeletion, context: &Context) -
     if pending.is_kept_by(pool) {
         return true;
     }
-    let volumes = context.volumes.state();
-    let mut live = volumes.iter().filter(|volume| volume.metadata.deletion_timestamp.is_none());
-    pending.replica != 0 && !pending.unused && live.any(|volume| volume_id(volume) == Ok(pending.volume))
+    pending.replica != 0 && !pending.unused && is_live(pending.volume, context)
+}
+
+fn is_live(volume: VolumeId, context: &Context) -> bool {
+    context.volumes_with_id(volume).iter().any(|volume| volume.metadata.deletion_timestamp.is_none())
 }
 
 /// Whether the replica is a voter that has its CStorVolumeReplica again.
@@ -36,18 +37,18 @@ async fn is_revoked(pending: &PendingDeletion, context: &Context) -> bool {
     let Some(leader) = statuses.filter(|status| status.is_leader()).max_by_key(|status| status.term) else {
         return false;
     };
-    let is_live =
-        |volume: &CStorVolume| volume.metadata.deletion_timestamp.is_none() && volume_id(volume) == Ok(pending.volume);
     let is_record = |object: &CStorVolumeReplica| {
         object.labels().get(labels::CSTOR_VOLUME) == Some(&leader.name)
             && object.spec.replicaid == pending.replica.to_string()
             && object.metadata.deletion_timestamp.is_none()
     };
     let is_voter = leader.members.iter().any(|member| member.voter && member.replica == pending.replica);
-    if !is_voter || !context.volumes.state().iter().any(|volume| is_live(volume)) {
+    if !is_voter || !is_live(pending.volume, context) {
         return false;
     }
-    let Some(cached) = context.replicas.state().into_iter().find(|object| is_record(object)) else { return false };
+    let Some(cached) = context.replicas_of(&leader.name).into_iter().find(|object| is_record(object)) else {
+        return false;
+    };
     // The cache may still have the object that was dropped.
     let objects: Api<CStorVolumeReplica> = api::namespaced(&context.client, &context.options.namespace);
     objects.get(&cached.name_any()).await.is_ok_and(|object| is_record(&object))

@@ -21,8 +21,7 @@ const ZONE: &str = "topology.kubernetes.io/zone";
 /// Whether the loss of the pool's disks may lose a replica, a kept or orphaned one included.
 pub(super) fn may_hold_data(pool: &CStorPool, context: &Context) -> bool {
     let name = pool.name_any();
-    let is_recorded =
-        || context.replicas.find(|replica| replica.labels().get(labels::REPLICA_POOL_NAME) == Some(&name)).is_some();
+    let is_recorded = || !context.replicas_in(&name).is_empty();
     let may_hold_more = match context.observations.last(&name) {
         Some(observation) => holds_orphaned_data(pool, &observation),
         None => is_unaccounted_for(pool),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ballast_api::k8s::{CStorPool, CStorVolume, labels};
+use ballast_api::k8s::{CStorPool, CStorVolume};
 use kube::ResourceExt as _;
 
 use super::departure::may_hold_data;
@@ -80,10 +80,9 @@ fn recovering_pools(context: &Context) -> BTreeMap<String, String> {
     let formed = context.volumes.state().into_iter().filter(|volume| is_formed(volume)).map(|volume| volume.name_any());
     let volumes: BTreeSet<String> = formed.filter(|name| !context.exposure.is_redundant(name)).collect();
     let mut pools = BTreeMap::<String, String>::new();
-    for replica in context.replicas.state() {
-        if let Some(volume) = replica.labels().get(labels::CSTOR_VOLUME).filter(|name| volumes.contains(*name)) {
-            let first = pools.entry(pool_of(&replica)).or_insert_with(|| volume.clone());
-            *first = volume.min(first).clone();
+    for volume in &volumes {
+        for replica in context.replicas_of(volume) {
+            pools.entry(pool_of(&replica)).or_insert_with(|| volume.clone());
         }
     }
     pools

@@ -189,9 +189,11 @@ fn priority_class(pool: &CStorPool) -> Option<String> {
 pub(crate) fn rate_flags(pool: &CStorPool) -> Result<Vec<String>, ballast_api::k8s::config::ConfigError> {
     let config = Config::parse(pool.annotations().get(labels::CONFIG).map_or("", String::as_str))?;
     let mut flags = Vec::new();
-    for (flag, name, least) in
-        [("--rebuild-rate", "RebuildMiBPerSecond", 1), ("--defrag-rate", "DefragMiBPerSecond", 0)]
-    {
+    for (flag, name, least) in [
+        ("--rebuild-rate", "RebuildMiBPerSecond", 1),
+        ("--defrag-rate", "DefragMiBPerSecond", 0),
+        ("--scrub-rate", "ScrubMiBPerSecond", 1),
+    ] {
         match config.number(name, least, 100_000)? {
             Some(0) => flags.extend([flag, "0"].map(String::from)),
             Some(rate) => flags.extend([String::from(flag), format!("{rate}Mi")]),
@@ -339,6 +341,7 @@ mod tests {
         assert_eq!(flags("DefragMiBPerSecond", "8").as_deref(), Some("--defrag-rate 8Mi"));
         assert_eq!(flags("RebuildMiBPerSecond", "8").as_deref(), Some("--rebuild-rate 8Mi"));
         assert_eq!(flags("RebuildMiBPerSecond", "0"), None);
+        assert_eq!(flags("ScrubMiBPerSecond", "200").as_deref(), Some("--scrub-rate 200Mi"));
     }
 
     #[test]

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_api::PoolId;
 use ballast_api::control::PoolStatus;
 use ballast_api::k8s::conditions::{IMPAIRED, problem};
 use ballast_api::k8s::config::{Config, PoolSettings};
 use ballast_api::k8s::pool::CStorPoolStatus;
 use ballast_api::k8s::{CStorPool, CStorVolumeReplica, labels};
+use ballast_api::{PoolId, VolumeId};
 use ballast_kubeutil::finalizer;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
@@ -27,9 +27,9 @@ use super::status::{ObservedState, status};
 use super::{deletions, departure, mirrors, objects, outage};
 use crate::api;
 use crate::clock;
-use crate::context::Context;
+use crate::context::{Context, Restart};
 use crate::error::Error;
-use crate::ids::{pool_of, volume_id};
+use crate::ids::pool_of;
 use crate::nodes::{Departure, is_cordoned};
 use crate::objects::{metadata, text_map};
 
@@ -102,12 +102,16 @@ async fn build_status(
         ObservedState::Answers(response) => Some(&**response),
         _ => None,
     };
-    let volumes = context.volumes.state().iter().filter_map(|volume| volume_id(volume).ok()).collect();
+    let held = response.iter().flat_map(|response| &response.replicas);
+    let held = held.filter_map(|replica| VolumeId::from_slice(&replica.volume).ok());
+    let volumes = held.filter(|id| !context.volumes_with_id(*id).is_empty()).collect();
     new.conditions = conditions(pool, &new, response, &volumes, &context.orphans, clock::now);
     new.conditions.extend(obstacle);
     let offset_ms = context.observations.report(&pool.name_any()).and_then(|report| report.clock_offset_ms);
     new.conditions.extend(offset_ms.and_then(|offset_ms| clock_skew(pool, offset_ms, clock::now)));
-    new
+    let old = pool.status.clone().unwrap_or_default();
+    let only_time_differs = new == CStorPoolStatus { last_update_time: new.last_update_time.clone(), ..old.clone() };
+    if only_time_differs { old } else { new }
 }
 
 /// Reconciles everything except the status subresource. Returns the pool's state, and the old
@@ -139,7 +143,7 @@ async fn reconcile_resources(
     let sparse = bind_devices(pool, context).await?;
 
     let services: Api<Service> = api::namespaced(&context.client, &options.namespace);
-    let current = context.cached(&context.services, &objects::service_name(&name));
+    let current = context.unpacked(&context.services, &objects::service_name(&name));
     let service = api::ensure(&services, &objects::service(options, pool), current.as_deref()).await?;
     let address = service.spec.and_then(|spec| spec.cluster_ip).filter(|ip| !ip.is_empty() && ip != "None");
     finalize_ownerless(&name, context).await?;
@@ -177,7 +181,7 @@ async fn reconcile_resources(
             Ok((settings_error.map_or(ObservedState::Answers(response), ObservedState::Broken), new))
         }
         Response::Failed | Response::Unidentified => {
-            let deployment = context.cached(&context.deployments, &name);
+            let deployment = context.unpacked(&context.deployments, &name);
             let ready = deployment.and_then(|d| d.status.as_ref()?.ready_replicas).unwrap_or(0);
             let state = match context.observations.outage(&name) {
                 Some((since, error)) if new.pool_id.is_none() => ObservedState::Starting { since, error },
@@ -287,7 +291,7 @@ async fn ensure_peers_config_map(context: &Context) -> Result<(), Error> {
         ..ConfigMap::default()
     };
     let maps: Api<ConfigMap> = api::namespaced(&context.client, &context.options.namespace);
-    let current = context.cached(&context.config_maps, objects::PEERS);
+    let current = context.unpacked(&context.config_maps, objects::PEERS);
     api::ensure(&maps, &wanted, current.as_deref()).await?;
     Ok(())
 }
@@ -311,7 +315,7 @@ async fn ensure_deployment(
         tls.secure_pool(&mut wanted);
     }
     let deployments: Api<Deployment> = api::namespaced(&context.client, &context.options.namespace);
-    let current = context.cached(&context.deployments, &name);
+    let current = context.unpacked(&context.deployments, &name);
     if let Some(current) = &current
         && api::differs(&wanted, current)
     {
@@ -331,7 +335,7 @@ async fn ensure_deployment(
                 context.publish_event(pool, false, "RestartWaits", &note).await;
                 return Ok(());
             }
-            if !context.try_start_restart("pool") {
+            if !context.restarts.try_start(Restart::Pool) {
                 return Ok(());
             }
         }
@@ -349,20 +353,16 @@ fn cordon_blocker(pool: &CStorPool, context: &Context) -> Option<String> {
 /// The reason that the pool must not restart now, if any: one of its volumes is unhealthy, or
 /// another pool of those volumes is unresponsive, so their recorded health may be stale.
 fn restart_blocker(name: &str, context: &Context) -> Option<String> {
-    let replicas = context.replicas.state();
-    let volume_of = |replica: &CStorVolumeReplica| replica.labels().get(labels::CSTOR_VOLUME).cloned();
-    let volumes_here: BTreeSet<String> =
-        replicas.iter().filter(|replica| pool_of(replica) == name).filter_map(|replica| volume_of(replica)).collect();
-    let siblings =
-        replicas.iter().filter(|replica| volume_of(replica).is_some_and(|volume| volumes_here.contains(&volume)));
-    let siblings: BTreeSet<String> = siblings.map(|replica| pool_of(replica)).filter(|pool| pool != name).collect();
+    let volume_of = |replica: Arc<CStorVolumeReplica>| replica.labels().get(labels::CSTOR_VOLUME).cloned();
+    let volumes: BTreeSet<String> = context.replicas_in(name).into_iter().filter_map(volume_of).collect();
+    let siblings = volumes.iter().flat_map(|volume| context.replicas_of(volume));
+    let siblings: BTreeSet<String> = siblings.map(|replica| pool_of(&replica)).filter(|pool| pool != name).collect();
     if let Some(unresponsive) = siblings.iter().find(|pool| context.observations.fresh(pool).is_none()) {
         return Some(format!("pool {unresponsive}, which holds replicas of the same volumes, is not responding"));
     }
-    let volumes = context.volumes.state();
-    let mut volumes_here =
-        volumes.iter().map(|volume| volume.name_any()).filter(|volume| volumes_here.contains(volume));
-    volumes_here
+    volumes
+        .iter()
+        .filter(|volume| context.cached(&context.volumes, volume).is_some())
         .find(|volume| !context.exposure.is_redundant(volume))
         .map(|volume| format!("volume {volume} is not Healthy"))
 }
@@ -376,7 +376,7 @@ async fn delete(pools: &Api<CStorPool>, pool: &CStorPool, context: &Context) -> 
     let Some(pool) = fresh.as_ref() else { return Ok(Action::await_change()) };
     finalize_ownerless(&name, context).await?;
     let forced = pool.annotations().get(labels::FORCE_DELETE).is_some_and(|value| value == "true");
-    let mut replicas = context.replicas.state().iter().filter(|replica| pool_of(replica) == name).count();
+    let mut replicas = context.replicas_in(&name).len();
     if replicas == 0 && !forced {
         // Confirm with the API server: the cache may be stale, and the devices are wiped next.
         let all: Api<CStorVolumeReplica> = api::namespaced(&context.client, &context.options.namespace);

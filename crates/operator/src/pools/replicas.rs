@@ -7,16 +7,19 @@ use kube::{Api, ResourceExt as _};
 use crate::api;
 use crate::context::Context;
 use crate::error::Error;
-use crate::ids::pool_of;
 
 /// Removes the finalizer of each terminating CStorVolumeReplica in `pool` whose CStorVolume is gone,
 /// because no other controller would. The data stays in the pool, which reports it as orphaned.
 pub(super) async fn finalize_ownerless(pool: &str, context: &Context) -> Result<(), Error> {
     let owner = |replica: &CStorVolumeReplica| replica.owner_references().first().cloned();
-    let is_known = |uid: &str| context.volumes.state().iter().any(|volume| volume.uid().as_deref() == Some(uid));
-    for replica in context.replicas.state() {
-        let terminating = replica.metadata.deletion_timestamp.is_some() && pool_of(&replica) == pool;
-        let Some(owner) = owner(&replica).filter(|owner| terminating && !is_known(&owner.uid)) else { continue };
+    let is_known = |name: &str, uid: &str| {
+        context.cached(&context.volumes, name).is_some_and(|volume| volume.uid().as_deref() == Some(uid))
+    };
+    for replica in context.replicas_in(pool) {
+        let terminating = replica.metadata.deletion_timestamp.is_some();
+        let Some(owner) = owner(&replica).filter(|owner| terminating && !is_known(&owner.name, &owner.uid)) else {
+            continue;
+        };
         // The watch cache may be stale.
         let volumes: Api<CStorVolume> = api::namespaced(&context.client, &context.options.namespace);
         if volumes.get_opt(&owner.name).await?.is_none_or(|volume| volume.uid().as_deref() != Some(&owner.uid)) {

@@ -17,6 +17,7 @@ use super::authority::Authority;
 use super::plan::{self, Issued, Policy};
 use super::secrets::{self, Holder, Leaf};
 use crate::api;
+use crate::cache::{PAGE_SIZE, Packed};
 use crate::error::Error;
 use crate::ids::volume_id;
 use crate::objects::MANAGED;
@@ -24,6 +25,8 @@ use crate::options::Options;
 use crate::options::{TlsOptions, Wanted};
 
 const INTERVAL: Duration = Duration::from_secs(15);
+/// Each sync reads every volume's Secret, so many volumes lengthen the interval.
+const INTERVAL_PER_VOLUME: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_secs(2);
 
 struct State {
@@ -37,7 +40,7 @@ pub(crate) struct CertificateManager {
     options: Options,
     tls: TlsOptions,
     volumes: Store<CStorVolume>,
-    deployments: Store<Deployment>,
+    deployments: Store<Packed<Deployment>>,
     state: Mutex<Option<Arc<State>>>,
 }
 
@@ -50,7 +53,7 @@ impl CertificateManager {
         client: &Client,
         (options, tls): (Options, TlsOptions),
         volumes: Store<CStorVolume>,
-        deployments: Store<Deployment>,
+        deployments: Store<Packed<Deployment>>,
     ) -> Self {
         let secrets = api::namespaced(client, &options.namespace);
         Self { secrets, options, tls, volumes, deployments, state: Mutex::default() }
@@ -59,7 +62,7 @@ impl CertificateManager {
     /// Returns once the mode is known. Before that, the operator must not create or call any pod.
     pub(crate) async fn start(&self) {
         while let Err(error) = self.sync().await {
-            let rollout = secrets::rollout(self.deployments.state().iter().map(AsRef::as_ref));
+            let rollout = secrets::rollout(self.deployments.state().iter().map(|packed| packed.unpack()));
             // An install with its own RBAC rules keeps working after an upgrade.
             let plaintext = rollout.with == 0
                 && (self.tls.wanted == Wanted::Off || self.tls.wanted == Wanted::Auto && rollout.without > 0);
@@ -74,7 +77,9 @@ impl CertificateManager {
     /// Renews certificates and advances a migration. Never returns.
     pub(crate) async fn run(&self) {
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            let scaled = INTERVAL_PER_VOLUME.saturating_mul(u32::try_from(self.volumes.len()).unwrap_or(u32::MAX));
+            // Several syncs must fall between a certificate's renewal time and its expiry.
+            tokio::time::sleep(scaled.min(self.tls.lifetime / 50).max(INTERVAL)).await;
             if let Err(error) = self.sync().await {
                 tracing::error!(%error, "certificates are not being renewed");
             }
@@ -116,9 +121,25 @@ impl CertificateManager {
         self.state().filter(|state| state.policy.mode != Mode::Off)
     }
 
+    /// The operator's Secrets, by name.
+    async fn list(&self) -> Result<HashMap<String, Packed<Secret>>, Error> {
+        let (mut all, mut request) = (HashMap::new(), ListParams::default().labels(MANAGED).limit(PAGE_SIZE));
+        loop {
+            let page = self.secrets.list(&request).await?;
+            for mut secret in page.items {
+                secret.metadata.managed_fields = None;
+                all.insert(secret.name_any(), Packed::new(secret));
+            }
+            request.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+            if request.continue_token.is_none() {
+                return Ok(all);
+            }
+        }
+    }
+
     async fn sync(&self) -> Result<(), Error> {
-        let listed = self.secrets.list(&ListParams::default().labels(MANAGED)).await?;
-        let stored: HashMap<String, Secret> = listed.into_iter().map(|secret| (secret.name_any(), secret)).collect();
+        let stored = self.list().await?;
+        let secret_of = |holder: &Holder| stored.get(&holder.secret).map(Packed::unpack);
         let (control, pools) = (Holder::control(), Holder::pools());
         let authority = match (self.authority(&stored).await, self.state()) {
             (Ok(authority), _) => Arc::new(authority),
@@ -132,19 +153,21 @@ impl CertificateManager {
         let live = volumes.iter().filter(|volume| volume.metadata.deletion_timestamp.is_none());
         let targets = live.filter_map(|volume| Some(Holder::target(volume, volume_id(volume).ok()?)));
         let targets: Vec<Holder> = targets.collect();
-        let read = |holder: &Holder| Leaf::read(stored.get(&holder.secret)?, holder, authority.certificate());
+        let read = |holder: &Holder| Leaf::read(&*secret_of(holder)?, holder, authority.certificate());
         let issued: Vec<Issued> =
             targets.iter().chain([&pools, &control]).filter_map(read).map(|leaf| leaf.issued).collect();
-        let old = [&control, &pools].into_iter().find_map(|holder| secrets::policy(stored.get(&holder.secret)?));
-        let rollout = secrets::rollout(self.deployments.state().iter().map(AsRef::as_ref));
+        let old = [&control, &pools].into_iter().find_map(|holder| secrets::policy(&*secret_of(holder)?));
+        let rollout = secrets::rollout(self.deployments.state().iter().map(|packed| packed.unpack()));
         let policy = plan::next(old.as_ref(), authority.certificate(), (rollout, &issued), &self.tls, Timestamp::now());
         let state = Arc::new(State { authority, policy });
 
         // The control Secret records the policy, so it is written last.
         for holder in [&pools].into_iter().chain(&targets) {
-            let current = stored.get(&holder.secret);
+            // Checking an unchanged Secret never waits, and there may be thousands.
+            tokio::task::coop::consume_budget().await;
+            let current = secret_of(holder);
             if current.is_some() || state.policy.mode != Mode::Off {
-                match self.write(holder, current, &state).await {
+                match self.write(holder, current.as_deref(), &state).await {
                     // A quota must not stop the renewal of the Secrets that exist.
                     Err(error) if current.is_none() && holder.volume.is_some() => {
                         tracing::warn!(secret = holder.secret, %error, "cannot create a target's certificate");
@@ -153,7 +176,7 @@ impl CertificateManager {
                 }
             }
         }
-        let own = self.write(&control, stored.get(&control.secret), &state).await?;
+        let own = self.write(&control, secret_of(&control).as_deref(), &state).await?;
         let credentials =
             Credentials::new(&own.files(&state.policy)).map_err(|error| failed(&control.secret, error))?;
         ballast_rpc::tls::install(credentials);
@@ -164,7 +187,7 @@ impl CertificateManager {
         Ok(())
     }
 
-    async fn authority(&self, stored: &HashMap<String, Secret>) -> Result<Authority, Error> {
+    async fn authority(&self, stored: &HashMap<String, Packed<Secret>>) -> Result<Authority, Error> {
         let name = self.tls.ca_secret.as_deref().unwrap_or(secrets::OWN_CA);
         let what = format!("the CA Secret {name}");
         if self.tls.ca_secret.is_none() && !stored.contains_key(name) {

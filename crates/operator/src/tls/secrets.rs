@@ -1,6 +1,7 @@
 //! The Secrets that hold credentials, and how pods mount them. Pure builders.
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::time::Duration;
 
 use ballast_api::VolumeId;
@@ -15,7 +16,7 @@ use kube::ResourceExt as _;
 use super::authority::KeyedCertificate;
 use super::plan::{Issued, Policy, Rollout};
 use crate::api::digest;
-use crate::objects::{NFS_APP, env, metadata, owner_reference, text_map};
+use crate::objects::{NFS_APP, env, is_rolled_out, metadata, owner_reference, text_map};
 use crate::options::Options;
 
 pub(super) const OWN_CA: &str = "ballast-ca";
@@ -152,7 +153,7 @@ pub(super) fn mount(deployment: &mut Deployment, holder: &Holder) {
     }
 }
 
-pub(super) fn rollout<'a>(deployments: impl Iterator<Item = &'a Deployment>) -> Rollout {
+pub(super) fn rollout(deployments: impl Iterator<Item = impl Deref<Target = Deployment>>) -> Rollout {
     let mut rollout = Rollout::default();
     // NFS servers call no pool or target, and never get credentials.
     for deployment in deployments.filter(|found| found.labels().get(labels::APP).is_none_or(|app| app != NFS_APP)) {
@@ -162,12 +163,7 @@ pub(super) fn rollout<'a>(deployments: impl Iterator<Item = &'a Deployment>) -> 
             continue;
         }
         rollout.with += 1;
-        let updated = deployment.status.as_ref().is_some_and(|status| {
-            status.observed_generation == deployment.metadata.generation
-                && status.updated_replicas == status.replicas
-                && status.updated_replicas.unwrap_or(0) >= deployment.spec.replicas.unwrap_or(1)
-        });
-        rollout.updating += usize::from(!updated);
+        rollout.updating += usize::from(!is_rolled_out(&deployment));
     }
     rollout
 }

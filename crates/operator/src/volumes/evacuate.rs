@@ -4,6 +4,7 @@
 //! volume's log fences the old one.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use ballast_api::k8s::CStorVolume;
 use ballast_api::k8s::attachments::Published;
@@ -65,11 +66,19 @@ pub(super) async fn has_dead_initiator(volume: &CStorVolume, context: &Context) 
 
 /// Of the nodes that an unresponsive target runs on or avoids, those whose kubelet is also
 /// unresponsive.
-pub(super) async fn dead_nodes(deployment: &Deployment, context: &Context) -> kube::Result<BTreeSet<String>> {
-    let pods: Api<Pod> = Api::namespaced(context.client.clone(), &context.options.namespace);
-    let pods = pods.list(&selected_by(deployment)).await?;
+pub(super) async fn dead_nodes(
+    volume: &str,
+    deployment: &Deployment,
+    context: &Context,
+) -> kube::Result<BTreeSet<String>> {
+    let mut pods = context.target_pods(volume);
+    // That cache may not be filled.
+    if pods.is_empty() {
+        let api: Api<Pod> = Api::namespaced(context.client.clone(), &context.options.namespace);
+        pods.extend(api.list(&selected_by(deployment)).await?.into_iter().map(Arc::new));
+    }
     let live = pods.into_iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
-    let hosts: BTreeSet<String> = live.filter_map(|pod| pod.spec?.node_name).collect();
+    let hosts: BTreeSet<String> = live.filter_map(|pod| pod.spec.as_ref()?.node_name.clone()).collect();
     let avoided = excluded(deployment);
     let mut dead = BTreeSet::new();
     for node in hosts.union(&avoided) {

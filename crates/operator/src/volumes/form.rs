@@ -76,12 +76,7 @@ async fn missing_founders(
     if !replicas.is_empty() {
         return Ok(Vec::new());
     }
-    let refresh = |pool: String| async move {
-        if let Ok(endpoint) = endpoint_of(context, &pool) {
-            _ = refresh_pool(context, &pool, &endpoint).await;
-        }
-    };
-    let mut holders = origin::holders(&origin, context, refresh).await?;
+    let mut holders = origin::holders(&origin, context).await?;
     holders.retain(|name| context.pool(name).is_some_and(|pool| pool.metadata.deletion_timestamp.is_none()));
     let count = missing.min(holders.len().max(1));
     placement::choose(&subject, count, Purpose::Clone, |pool| holders.contains(&pool.name), context).map_err(no_pools)
@@ -133,6 +128,17 @@ async fn discard_if_unusable(
     context: &Context,
 ) -> Result<(), Error> {
     let (id, origin) = (volume_id(volume)?, Origin::read(volume)?);
+    let mut without_origin = Vec::new();
+    for replica in replicas.iter() {
+        let pool = pool_of(replica);
+        let absent = context.observations.fresh(&pool).is_some() && context.observations.replica(&pool, id).is_none();
+        if absent
+            && let Some(origin) = &origin
+            && origin::holds(&pool, origin, context).await == Some(false)
+        {
+            without_origin.push(pool);
+        }
+    }
     let usable = |replica: &CStorVolumeReplica| {
         let pool = pool_of(replica);
         let replaced = context
@@ -141,8 +147,7 @@ async fn discard_if_unusable(
             .is_some_and(|observation| observation.id.to_string() != replica.spec.pool_id);
         let unresponsive = context.observations.outage(&pool).is_some();
         let gone = context.pool(&pool).is_none_or(|pool| pool.metadata.deletion_timestamp.is_some());
-        let absent = context.observations.fresh(&pool).is_some() && context.observations.replica(&pool, id).is_none();
-        let cannot_clone = absent && origin.as_ref().is_some_and(|origin| !origin::holds(&pool, origin, context));
+        let cannot_clone = without_origin.contains(&pool);
         replica.metadata.deletion_timestamp.is_none() && !replaced && !unresponsive && !gone && !cannot_clone
     };
     if replicas.iter().all(usable) {

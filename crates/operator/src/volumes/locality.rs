@@ -11,12 +11,10 @@ use ballast_api::k8s::{CStorVolume, labels};
 use ballast_planner::leader::{self, Site};
 use ballast_planner::view::{Replica, View};
 use k8s_openapi::api::core::v1::Pod;
-use kube::api::ListParams;
-use kube::{Api, ResourceExt as _};
+use kube::ResourceExt as _;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-use super::objects;
 use super::pool_calls::{self, endpoint_of, refresh_pool};
 use crate::context::{Context, is_unschedulable};
 use crate::error::Error;
@@ -45,7 +43,7 @@ pub(super) async fn improve(volume: &CStorVolume, view: &View, is_idle: bool, in
 }
 
 async fn check(volume: &CStorVolume, view: &View, in_use: bool, context: &Context) -> Result<(), Error> {
-    let node = target_node(volume, context).await?;
+    let node = target_node(volume, context).await;
     let site = |pool: &str| site(pool, context);
     let successor = match (&node, context.features.rebalance) {
         (None, _) if in_use => None,
@@ -86,28 +84,26 @@ async fn transfer(volume: &CStorVolume, view: &View, successor: &Replica, contex
 fn site(name: &str, context: &Context) -> Option<Site> {
     let pool = context.pool(name)?;
     let node = context.node(&pool.spec.host_name)?;
-    let deployment = context.cached(&context.deployments, name)?;
+    let deployment = context.unpacked(&context.deployments, name)?;
     let containers = &deployment.spec.template.spec.as_ref()?.containers;
     let is_upgraded = containers.iter().any(|container| container.image.as_ref() == Some(&context.options.image));
     Some(Site::new(node.name_any(), is_unschedulable(&pool) || is_cordoned(&node) || !is_upgraded))
 }
 
 /// The node of the target that serves the volume; `None` while one of its pods starts or stops.
-async fn target_node(volume: &CStorVolume, context: &Context) -> Result<Option<String>, Error> {
-    let selector: Vec<String> = objects::selector(volume).iter().map(|(key, value)| format!("{key}={value}")).collect();
-    let api: Api<Pod> = Api::namespaced(context.client.clone(), &context.options.namespace);
-    let mut pods = api.list(&ListParams::default().labels(&selector.join(","))).await?.items;
+async fn target_node(volume: &CStorVolume, context: &Context) -> Option<String> {
+    let mut pods = context.target_pods(&volume.name_any());
     // An evicted pod stays listed until it is collected.
     pods.retain(|pod| !matches!(phase(pod), Some("Failed" | "Succeeded")));
     if pods.iter().any(|pod| pod.metadata.deletion_timestamp.is_some() || phase(pod) != Some("Running")) {
-        return Ok(None);
+        return None;
     }
     for pod in &pods {
         if pods.len() == 1 || serves(pod, context).await {
-            return Ok(pod.spec.as_ref().and_then(|spec| spec.node_name.clone()));
+            return pod.spec.as_ref()?.node_name.clone();
         }
     }
-    Ok(None)
+    None
 }
 
 fn phase(pod: &Pod) -> Option<&str> {

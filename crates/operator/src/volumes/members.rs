@@ -1,5 +1,7 @@
 //! Observes the replicas of a volume, and plans and makes the next change to them.
 
+use std::sync::Arc;
+
 use ballast_api::k8s::records::{Origin, Record as _};
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels};
 use ballast_planner::repair::Role;
@@ -29,10 +31,7 @@ pub(super) struct Members {
 
 /// The volume's CStorVolumeReplicas from the watch cache.
 pub(super) fn cached_replicas(volume: &CStorVolume, context: &Context) -> Vec<CStorVolumeReplica> {
-    let name = volume.name_any();
-    let of_volume = |replica: &CStorVolumeReplica| replica.labels().get(labels::CSTOR_VOLUME) == Some(&name);
-    let stored = context.replicas.state();
-    stored.iter().filter(|replica| of_volume(replica)).map(|r| CStorVolumeReplica::clone(r)).collect()
+    context.replicas_of(&volume.name_any()).into_iter().map(Arc::unwrap_or_clone).collect()
 }
 
 /// The volume's CStorVolumeReplicas from the API server.
@@ -64,12 +63,13 @@ impl Members {
     /// The next step. Before it returns one, it confirms the objects with the API server.
     pub(super) async fn plan(&mut self, volume: &CStorVolume, context: &Context) -> Result<Plan, Error> {
         // A stale cache must not make a healthy volume's status flap either.
-        let needs_nothing = self.next(volume, context) == Plan::default()
-            && self.view.replicas.iter().all(Replica::here)
-            && self.moving.is_none();
-        if !needs_nothing {
-            self.confirm(volume, context).await?;
+        let next = self.next(volume, context);
+        let is_healthy = next == Plan::default() && self.view.replicas.iter().all(Replica::here);
+        let needs_nothing = self.moving.is_none() && (is_healthy || (next.step.is_none() && self.matches_group()));
+        if needs_nothing {
+            return Ok(next);
         }
+        self.confirm(volume, context).await?;
         // No pool would refuse to delete a replica that is still needed, so confirm the membership
         // with fresh polls.
         if matches!(self.next(volume, context).step, Some(Step::Drop { .. })) {
@@ -147,6 +147,14 @@ impl Members {
             Some(moving) => moving.replicas.plan(&self.view, wanted, grace),
             None => plan(&self.view, wanted, grace),
         }
+    }
+
+    /// Whether the leader reports exactly the members that have objects.
+    fn matches_group(&self) -> bool {
+        self.view.group.as_ref().is_some_and(|group| {
+            group.members.len() == self.view.replicas.len()
+                && self.view.replicas.iter().all(|replica| group.member(replica.id).is_some())
+        })
     }
 
     fn is_steady(&self, volume: &CStorVolume, context: &Context) -> bool {

@@ -2,7 +2,7 @@
 //!
 //! `volume` is the controller, and `members` its part for a volume that has a Raft group. `form`,
 //! `repair`, `moves`, `target` and `locality` carry out the steps that [`ballast_planner`] decides.
-//! [`view`], [`status`], [`objects`] and `placement` do no I/O.
+//! [`view`], [`status`], [`objects`] and `placement` do no I/O. `queue` and `triggers` decide when it runs.
 
 mod adopt;
 mod capacity;
@@ -16,6 +16,7 @@ pub mod objects;
 mod origin;
 mod placement;
 mod pool_calls;
+pub(crate) mod queue;
 mod removal;
 pub(crate) mod repair;
 mod rewind;
@@ -23,6 +24,7 @@ mod salvage;
 mod share;
 pub mod status;
 pub(crate) mod target;
+pub(crate) mod triggers;
 mod usage;
 pub mod view;
 pub(crate) mod volume;

@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use ballast_api::ReplicaRole;
 use ballast_api::k8s::records::Origin;
+use futures_util::future::join_all;
 use kube::ResourceExt as _;
 
+use super::pool_calls::endpoint_of;
 use crate::context::Context;
 use crate::error::Error;
 
@@ -15,21 +17,17 @@ use crate::error::Error;
 const ATTEMPTS: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Whether the pool has recently reported the snapshot.
-pub(super) fn holds(pool: &str, origin: &Origin, context: &Context) -> bool {
-    let replica = context
-        .observations
-        .replica(pool, origin.volume)
-        .filter(|replica| !matches!(replica.role(), ReplicaRole::Failed | ReplicaRole::Forked));
-    replica.is_some_and(|replica| replica.snapshots.iter().any(|held| held.snapshot == origin.snapshot.to_bytes()))
+/// Asks a pool whether it has the snapshot; `None` if it does not respond.
+pub(super) async fn holds(pool: &str, origin: &Origin, context: &Context) -> Option<bool> {
+    let replica = context.processes.replica_status(&endpoint_of(context, pool).ok()?, origin.volume).await.ok()?;
+    let replica = replica.filter(|replica| !matches!(replica.role(), ReplicaRole::Failed | ReplicaRole::Forked));
+    Some(
+        replica.is_some_and(|replica| replica.snapshots.iter().any(|held| held.snapshot == origin.snapshot.to_bytes())),
+    )
 }
 
-/// The pools that hold the snapshot; at least one. `refresh` updates the observation of a pool.
-pub(super) async fn holders<F: Future<Output = ()>>(
-    origin: &Origin,
-    context: &Context,
-    refresh: impl Fn(String) -> F,
-) -> Result<Vec<String>, Error> {
+/// The pools that hold the snapshot; at least one.
+pub(super) async fn holders(origin: &Origin, context: &Context) -> Result<Vec<String>, Error> {
     let mut pools: Vec<String> = context.pools.state().iter().map(|pool| pool.name_any()).collect();
     pools.retain(|pool| {
         context
@@ -37,16 +35,18 @@ pub(super) async fn holders<F: Future<Output = ()>>(
             .replica(pool, origin.volume)
             .is_some_and(|replica| !ballast_api::ReplicaId(replica.replica).is_witness())
     });
+    let mut holders = Vec::new();
     for _ in 0..ATTEMPTS {
-        futures_util::future::join_all(pools.clone().into_iter().map(&refresh)).await;
-        if pools.iter().all(|pool| holds(pool, origin, context)) {
+        let calls: Vec<_> = pools.iter().map(|pool| holds(pool, origin, context)).collect();
+        let mut results = join_all(calls).await.into_iter();
+        holders.extend(pools.extract_if(.., |_| results.next().flatten() == Some(true)));
+        if pools.is_empty() {
             break;
         }
         tokio::time::sleep(PAUSE).await;
     }
-    pools.retain(|pool| holds(pool, origin, context));
-    if pools.is_empty() {
+    if holders.is_empty() {
         return Err(Error::NotYet(format!("no reachable pool holds the data of {}", origin.source)));
     }
-    Ok(pools)
+    Ok(holders)
 }

@@ -23,6 +23,10 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::ids::volume_id;
 
+pub(super) fn is_requested(volume: &CStorVolume) -> Result<bool, Error> {
+    Ok(volume.annotations().contains_key(SALVAGE_FROM) || Salvage::read(volume)?.is_some_and(|salvage| !salvage.done))
+}
+
 /// Takes the next step of a salvage. `Some`: the text for the status; nothing else may be changed.
 pub(super) async fn advance(
     volumes: &Api<CStorVolume>,
@@ -33,7 +37,7 @@ pub(super) async fn advance(
 ) -> Result<Option<String>, Error> {
     let last = Salvage::read(volume)?;
     let unfinished = last.clone().filter(|salvage| !salvage.done);
-    if unfinished.is_none() && !volume.annotations().contains_key(SALVAGE_FROM) {
+    if !is_requested(volume)? {
         return Ok(None);
     }
     // A stale copy of the object would drop the replicas that were added after the salvage.

@@ -19,6 +19,7 @@ use crate::api;
 use crate::context::Context;
 use crate::error::Error;
 use crate::ids::{target_endpoint, volume_id};
+use crate::objects::is_rolled_out;
 use crate::pods;
 
 /// What is known about a volume's target.
@@ -31,6 +32,8 @@ pub(crate) struct Report {
     pub(crate) obstacle: Option<Cause>,
     /// `None` unless the serving target has responded.
     pub(crate) sessions: Option<u32>,
+    /// The serving target has yet to report the current volume table, or to recover from a restart.
+    pub(crate) needs_poll: bool,
 }
 
 /// Ensures that the target exists and has the current replica list. If `settings` is `None`, the
@@ -59,7 +62,7 @@ pub(crate) async fn ensure(
         }
         return Ok(Report::default());
     }
-    let current = context.cached(&context.config_maps, &name);
+    let current = context.unpacked(&context.config_maps, &name);
     let (read_only, limits) = match settings {
         Some(settings) => {
             let config = Config::parse(volume.annotations().get(labels::CONFIG).map_or("", String::as_str))?;
@@ -98,20 +101,22 @@ pub(crate) async fn ensure(
         }
         _ => {}
     }
+    let online = status.iter().flat_map(|status| &status.volumes).find(|served| served.state == "online");
+    let sessions = online.map(|served| served.sessions);
     if let Some(settings) = settings
-        && let Err(error) = ensure_deployment(volume, view, settings, status.is_err(), context).await
+        && let Err(error) = ensure_deployment(volume, view, settings, (sessions, status.is_err()), context).await
     {
         rejection = Some(error.rejection().ok_or(error)?);
     }
     if let Ok(status) = &status {
         warn_of_two_nodes(volume, status, context).await;
     }
-    let online = status.iter().flat_map(|status| &status.volumes).find(|served| served.state == "online");
-    let sessions = online.map(|served| served.sessions);
-    if changed || status.is_ok_and(|status| !is_up_to_date(&status, &table)) {
+    let is_outdated = changed || status.is_ok_and(|status| !is_up_to_date(&status, &table));
+    if is_outdated {
         send_table(volume, table, context).await;
     }
-    Ok(Report { state: serving, rejection, obstacle: cause, sessions })
+    let needs_poll = is_outdated || sessions.is_none() || context.restarts.is_unconfirmed(&volume.name_any());
+    Ok(Report { state: serving, rejection, obstacle: cause, sessions, needs_poll })
 }
 
 /// The pod affinity from the volume's CStorVolumePolicy.
@@ -138,12 +143,12 @@ async fn ensure_deployment(
     volume: &CStorVolume,
     view: &View,
     settings: &VolumeSettings,
-    unresponsive: bool,
+    (sessions, unresponsive): (Option<u32>, bool),
     context: &Context,
 ) -> Result<(), Error> {
     let name = objects::target_name(volume);
     let deployments: Api<Deployment> = api::namespaced(&context.client, &context.options.namespace);
-    let current = context.cached(&context.deployments, &name);
+    let current = context.unpacked(&context.deployments, &name);
     let hosts: Vec<String> = view
         .replicas
         .iter()
@@ -162,7 +167,7 @@ async fn ensure_deployment(
     }
     let mut evacuates = false;
     if let Some(current) = current.as_deref().filter(|_| unresponsive && settings.target_replicas == 1) {
-        match evacuate::dead_nodes(current, context).await {
+        match evacuate::dead_nodes(&volume.name_any(), current, context).await {
             Ok(dead) if dead != evacuate::excluded(current) => {
                 evacuate::exclude(&mut wanted, &dead);
                 evacuates = true;
@@ -188,13 +193,30 @@ async fn ensure_deployment(
         tls.secure_target(&mut wanted, volume)?;
     }
     let restarts = current.as_deref().is_some_and(|current| api::differs(&wanted, current));
-    if current.is_none() || evacuates || (restarts && context.try_start_restart("target")) {
+    if !restarts
+        && let Some(sessions) = sessions
+        && current.as_deref().is_some_and(is_ready)
+    {
+        context.restarts.confirm(&volume.name_any(), sessions > 0);
+    }
+    if current.is_none() || evacuates || (restarts && try_restart(&volume.name_any(), sessions, context)) {
         if let Some(tls) = &context.tls {
             tls.issue_for(volume).await?;
         }
         api::ensure(&deployments, &wanted, current.as_deref()).await?;
     }
     Ok(())
+}
+
+/// Whether all pods are up to date and ready.
+fn is_ready(deployment: &Deployment) -> bool {
+    is_rolled_out(deployment)
+        && deployment.status.as_ref().is_some_and(|status| status.ready_replicas == status.replicas)
+}
+
+fn try_restart(volume: &str, sessions: Option<u32>, context: &Context) -> bool {
+    let nodes = context.target_pods(volume).iter().filter_map(|pod| pod.spec.as_ref()?.node_name.clone()).collect();
+    context.restarts.try_start_target(volume, nodes, sessions.is_some_and(|count| count > 0))
 }
 
 /// The read-only flag and the I/O limits in the target's current ConfigMap.

@@ -31,7 +31,7 @@ pub(super) fn is_attached(volume: &CStorVolume, sessions: Option<u32>, context: 
 }
 
 /// An in-tree volume has no record of attachments, but the kubelet lists it as `kubernetes.io/iscsi/PORTAL:IQN:LUN`.
-fn is_mounted(volume: &CStorVolume, context: &Context) -> bool {
+pub(super) fn is_mounted(volume: &CStorVolume, context: &Context) -> bool {
     let iqn = format!(":{}:", volume.spec.iqn.as_deref().unwrap_or_default());
     let nodes = context.nodes.state();
     let mut in_use = nodes.iter().filter_map(|node| node.status.as_ref()?.volumes_in_use.as_ref()).flatten();

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::findings::{self, Finding};
+use ballast_api::k8s::attachments::REVOKING;
 use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::config::{Config, VolumeSettings};
 use ballast_api::k8s::records::{SNAPSHOTS_ONLY, is_set};
@@ -19,12 +20,11 @@ use ballast_api::k8s::replica::PROGRESS;
 use ballast_api::k8s::volume::CStorVolumeStatus;
 use ballast_api::k8s::{CStorVolume, CStorVolumeReplica, labels};
 use ballast_api::{Cause, ReplicaRole};
-use ballast_kubeutil::{Priority, finalizer};
+use ballast_kubeutil::finalizer;
 use ballast_planner::step::Plan;
 use ballast_planner::view::{Group, Target, View};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Service;
-use kube::runtime::controller::Action;
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
@@ -35,27 +35,23 @@ use super::status::{
 use super::{form, locality, objects, removal, rewind, salvage, share, target, usage};
 use crate::api;
 use crate::clock;
-use crate::context::Context;
+use crate::context::{Context, POLL};
 use crate::error::Error;
 use crate::ids::volume_id;
 use crate::layout::rules_of;
 
-/// Changes in the pools' status do not trigger this controller.
-const RESYNC: Duration = Duration::from_secs(3);
 /// The requeue delay after a repair step, and while the volume is being created.
 const PROGRESS_REQUEUE_DELAY: Duration = Duration::from_secs(1);
 
-/// Creation, deletion and repair come before volumes that are healthy or wait for their first target.
-pub(crate) fn priority(volume: &CStorVolume) -> Priority {
-    let only_waits = |status: &CStorVolumeStatus| status.formed && ["Healthy", "Init"].contains(&status.phase.as_str());
-    if volume.metadata.deletion_timestamp.is_none() && volume.status.as_ref().is_some_and(only_waits) {
-        Priority::Routine
-    } else {
-        Priority::Urgent
-    }
+/// When a volume needs its next reconciliation, unless its object changes.
+pub(super) enum Next {
+    After(Duration),
+    /// It waits for nothing that must be polled.
+    Dormant,
+    Never,
 }
 
-pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -> Result<Action, Error> {
+pub(super) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -> Result<Next, Error> {
     let volumes: Api<CStorVolume> = api::namespaced(&context.client, &context.options.namespace);
     if volume.metadata.deletion_timestamp.is_some() {
         return delete(&volumes, &volume, &context).await;
@@ -66,7 +62,7 @@ pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
         let fresh = volumes.get_opt(&volume.name_any()).await?;
         match fresh.filter(|fresh| fresh.uid() == volume.uid() && fresh.metadata.deletion_timestamp.is_none()) {
             Some(fresh) => volume = fresh,
-            None => return Ok(Action::requeue(PROGRESS_REQUEUE_DELAY)), // being deleted; the watch will deliver that
+            None => return Ok(Next::After(PROGRESS_REQUEUE_DELAY)), // being deleted; the watch will deliver that
         }
     }
     let old = volume.status.clone().unwrap_or_default();
@@ -95,9 +91,11 @@ pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
     if let Err(error) = volume_id(&volume) {
         return mark_invalid(&volumes, &volume, &error.to_string()).await;
     }
-    // A list reads the replicas of all volumes from etcd, which is too much for each target that is starting.
+    // A list reads the replicas of all volumes from etcd, which is too much for each target that is starting, or
+    // for each volume of a dead node.
     let awaits_target = old.phase == "Init" && context.exposure.is_redundant(&volume.name_any());
-    let steady = old.formed && (old.phase == "Healthy" || awaits_target);
+    let is_led = old.phase != "Init" && old.leader.is_some();
+    let steady = old.formed && (is_led || awaits_target) && !salvage::is_requested(&volume)?;
     let mut replicas =
         if steady { cached_replicas(&volume, &context) } else { list_replicas(&volume, &context).await? };
     // An obstacle to creation is reported in the status instead of failing the reconciliation.
@@ -116,6 +114,8 @@ pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
     let mut members = Members::observe(&volume, replicas, steady, &context)?;
     let mut next = Plan { step: None, waiting: blocker };
     let (mut in_use, mut obstacle) = (false, None);
+    // Set while the volume waits for something that would not wake it.
+    let mut needs_poll = is_set(&volume, REVOKING) || context.agenda.is_endangered(&volume.name_any());
     if formed
         && let Some(text) = salvage::advance(&volumes, &volume, &members.view, &members.replicas, &context).await?
     {
@@ -125,8 +125,10 @@ pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
         next = members.plan(&volume, &context).await?;
         let target = target::ensure(&volume, &members.view, settings.as_ref().ok(), &context).await?;
         (members.view.target, rejection, obstacle) = (target.state, rejection.or(target.rejection), target.obstacle);
-        in_use =
-            context.exposure.record_use(&volume.name_any(), usage::is_attached(&volume, target.sessions, &context));
+        let is_attached = usage::is_attached(&volume, target.sessions, &context);
+        in_use = context.exposure.record_use(&volume.name_any(), is_attached);
+        // A kubelet lists an in-tree volume before it logs in.
+        needs_poll |= target.needs_poll || (!is_attached && (in_use || usage::is_mounted(&volume, &context)));
         if target.sessions.is_some()
             && let Err(error) = usage::finish_revocation(&volumes, &volume, &context).await
         {
@@ -134,6 +136,7 @@ pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
         }
         next = members.advance(&volumes, &mut volume, next, in_use, &context).await?;
     }
+    needs_poll |= next != Plan::default() || rejection.is_some();
     if let Some(note) = rejection {
         context.publish_event(&volume, true, "Refused", &note).await;
         if let Target::Late(reason) | Target::Away(reason) = &mut members.view.target {
@@ -161,10 +164,12 @@ pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
     // The NFS server and the window are no reason to delay a move or to stop reporting the volume's state.
     let is_settled = formed && next == Plan::default();
     let share = share::reconcile(&volumes, &volume, &context).await;
+    needs_poll |= !matches!(share, Ok(None)) || share::is_starting(&volume);
     if let Some(note) = share.unwrap_or_else(|error| Some(format!("cannot update its NFS server: {error}"))) {
         _ = next.waiting.get_or_insert(note);
     }
     let rewind = rewind::reconcile(&volumes, &volume, &members.view, &context).await;
+    needs_poll |= rewind.is_err();
     if let Some(note) = rewind.unwrap_or_else(|error| Some(format!("cannot update the rewind window: {error}"))) {
         _ = next.waiting.get_or_insert(note);
     }
@@ -172,14 +177,18 @@ pub(crate) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
     context.exposure.record(&volume.name_any(), is_redundant, members.needed_pools(in_use));
     update_status(&volumes, &volume, &old, &members, (&next, obstacle), &context).await?;
     locality::improve(&volume, &members.view, is_settled, in_use, &context).await;
-    Ok(Action::requeue(if formed && next.step.is_none() { RESYNC } else { PROGRESS_REQUEUE_DELAY }))
+    if !formed || next.step.is_some() {
+        return Ok(Next::After(PROGRESS_REQUEUE_DELAY));
+    }
+    let may_sleep = !needs_poll && is_redundant && members.view.target == Target::Serves;
+    Ok(if may_sleep { Next::Dormant } else { Next::After(POLL) })
 }
 
 /// Applies the target's Service and records its address in the volume's spec.
 async fn ensure_service(volumes: &Api<CStorVolume>, volume: &mut CStorVolume, context: &Context) -> Result<(), Error> {
     let services: Api<Service> = api::namespaced(&context.client, &context.options.namespace);
     let name = volume.name_any();
-    let current = context.cached(&context.services, &name);
+    let current = context.unpacked(&context.services, &name);
     let service = api::ensure(&services, &objects::service(&context.options, volume), current.as_deref()).await?;
     let address = service.spec.and_then(|spec| spec.cluster_ip).filter(|ip| !ip.is_empty());
     let address = address.ok_or_else(|| Error::NotYet(format!("the Service {name} has no address yet")))?;
@@ -201,12 +210,12 @@ async fn ensure_service(volumes: &Api<CStorVolume>, volume: &mut CStorVolume, co
 }
 
 /// Sets the phase to Invalid. A volume with invalid settings is not created.
-async fn mark_invalid(volumes: &Api<CStorVolume>, volume: &CStorVolume, problem: &str) -> Result<Action, Error> {
+async fn mark_invalid(volumes: &Api<CStorVolume>, volume: &CStorVolume, problem: &str) -> Result<Next, Error> {
     let mut status = volume.status.clone().unwrap_or_default();
     status.phase = String::from("Invalid");
     status.message = problem.to_owned();
     api::set_status(volumes, &volume.name_any(), volume.status.as_ref(), &status).await?;
-    Ok(Action::requeue(Duration::from_secs(30)))
+    Ok(Next::After(Duration::from_secs(30)))
 }
 
 /// Slow members, lost blocks and replicas that differ.
@@ -251,7 +260,9 @@ async fn update_status(
         let note = format!("{} -> {} {}", old.phase, new.phase, new.message);
         context.publish_event(volume, new.phase != "Healthy", &new.phase, note.trim()).await;
     }
-    api::set_status(volumes, &volume.name_any(), volume.status.as_ref(), &new).await?;
+    if new != (CStorVolumeStatus { last_update_time: new.last_update_time.clone(), ..current }) {
+        api::set_status(volumes, &volume.name_any(), volume.status.as_ref(), &new).await?;
+    }
     let objects: Api<CStorVolumeReplica> = api::namespaced(&context.client, &context.options.namespace);
     let find = |name: &str| replicas.iter().find(|replica| replica.name_any() == name);
     let before = |name: &str| find(name).and_then(|replica| replica.status.clone()).unwrap_or_default();
@@ -268,9 +279,9 @@ async fn update_status(
 
 /// Finalizes a volume. Deletes the target first, then the replicas; deletions in unreachable pools
 /// are deferred.
-async fn delete(volumes: &Api<CStorVolume>, volume: &CStorVolume, context: &Context) -> Result<Action, Error> {
+async fn delete(volumes: &Api<CStorVolume>, volume: &CStorVolume, context: &Context) -> Result<Next, Error> {
     if usage::awaits_unmount(volume, context) {
-        return Ok(Action::requeue(PROGRESS_REQUEUE_DELAY));
+        return Ok(Next::After(PROGRESS_REQUEUE_DELAY));
     }
     share::remove(volume, context).await?;
     let deployments: Api<Deployment> = api::namespaced(&context.client, &context.options.namespace);
@@ -285,9 +296,10 @@ async fn delete(volumes: &Api<CStorVolume>, volume: &CStorVolume, context: &Cont
     let services: Api<Service> = api::namespaced(&context.client, &context.options.namespace);
     api::delete(&services, &volume.name_any()).await?;
     context.targets.forget(&volume.name_any());
+    context.restarts.forget(&volume.name_any());
     context.transfers.forget(&volume.name_any());
     context.exposure.forget(&volume.name_any());
     context.ledger().forget(&volume.name_any());
     finalizer::remove(volumes, volume, labels::VOLUME_FINALIZER).await?;
-    Ok(Action::await_change())
+    Ok(Next::Never)
 }

@@ -49,7 +49,7 @@ pub(crate) fn may_evict(cluster: &Cluster, node: &str) -> bool {
     budgets.iter().all(|budget| budget.max_unavailable == Some(IntOrString::Int(1)))
 }
 
-fn set_attached(cluster: &Cluster, attached: bool) {
+pub(crate) fn set_attached(cluster: &Cluster, attached: bool) {
     let record = if attached { r#"{"app":{"chapUser":"u","multiNode":false,"readOnly":false}}"# } else { "{}" };
     let edit =
         |volume: &mut CStorVolume| _ = volume.annotations_mut().insert("openebs.io/attachments".into(), record.into());

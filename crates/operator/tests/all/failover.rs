@@ -21,6 +21,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use crate::dormant::{NEVER, run_target};
 use crate::placement::{healthy, racks};
 use crate::support::{Cluster, NAMESPACE, Operator};
 
@@ -250,5 +251,31 @@ async fn a_pod_with_only_shared_volumes_is_told_why_it_stays() {
     }
     world.power_off(&["node4"]);
     world.assert_untouched("pod shop/db has the shared volume \"pvc-1\"").await;
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_waits_for_the_longest_delay_of_its_volumes() {
+    let (world, operator) = World::new(auto(), "{name: PodFailoverDelay, value: 2m}").await;
+    world.power_off(&["node4"]);
+    world.assert_untouched("PodFailoverDelay of 120 s").await;
+    assert!((20..=46).contains(&world.until_failed_over().await));
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_target_of_a_dormant_volume_leaves_a_dead_node() {
+    let (mut world, operator) = World::new(auto(), "").await;
+    operator.stop().await;
+    world.cluster.features.dormant_period = Some(NEVER);
+    run_target(&world.cluster, "pvc-1", "node1");
+    let operator = world.cluster.start();
+    sleep(Duration::from_secs(30)).await;
+    world.cluster.data_plane.stop("pvc-1-target");
+    world.power_off(&["node1"]);
+    sleep(Duration::from_secs(16)).await;
+    let pod = json!(world.cluster.sim.get::<Deployment>(NAMESPACE, "pvc-1-target").unwrap().spec.template.spec);
+    let required = &pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
+    assert_eq!(required["nodeSelectorTerms"][0]["matchFields"][0]["values"], json!(["node1"]));
     operator.stop().await;
 }

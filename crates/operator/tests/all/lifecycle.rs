@@ -62,12 +62,19 @@ async fn nothing_is_written_while_nothing_changes() {
     cluster.volume("pvc-1", 3);
     cluster.until("the volume is healthy", |c| c.phase("pvc-1") == "Healthy").await;
     tokio::time::sleep(Duration::from_secs(30)).await;
+    operator.stop().await;
+    // The wall clock does not follow the test's, so the objects are aged instead.
+    let earlier = || Some(String::from("2020-01-01T00:00:00Z"));
+    let age_volume = |volume: &mut CStorVolume| volume.status.as_mut().unwrap().last_update_time = earlier();
+    cluster.sim.edit(NAMESPACE, "pvc-1", age_volume).unwrap();
+    let age_pool = |pool: &mut CStorPool| pool.status.as_mut().unwrap().last_update_time = earlier();
+    cluster.sim.edit("", &cluster.pool_on("node1"), age_pool).unwrap();
     let before = cluster.sim.log().len();
+    let operator = cluster.start();
     tokio::time::sleep(Duration::from_secs(50)).await;
     let after: Vec<_> = cluster.sim.log().split_off(before).into_iter().filter(|entry| entry.verb.writes()).collect();
-    // last_update_time may advance by a minute once: one write for each pool and one for the
-    // volume.
-    assert!(after.len() <= 4, "{after:?}");
+    // A new operator closes the budget until it has seen the volumes.
+    assert!(after.len() <= 2 && after.iter().all(|entry| entry.kind.plural == "poddisruptionbudgets"), "{after:?}");
     operator.stop().await;
 }
 

@@ -5,6 +5,7 @@
 
 mod advice;
 mod audit;
+mod dormant;
 mod drain;
 mod environment;
 mod failover;

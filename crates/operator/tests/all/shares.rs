@@ -36,7 +36,8 @@ fn objects(Cluster { sim, .. }: &Cluster) -> [bool; 4] {
 
 #[tokio::test(start_paused = true)]
 async fn server_runs_while_there_are_clients_and_keeps_its_address() {
-    let options = r#"{"image": "nfs:1", "serviceAccount": "nfs"}"#.parse().unwrap();
+    let options =
+        r#"{"image": "nfs:1", "serviceAccount": "nfs", "seLinuxOptions": {"level": "s0:c1,c2"}}"#.parse().unwrap();
     let (cluster, operator) = racks("abc", |cluster| cluster.features.shares = Some(options)).await;
     healthy(&cluster, "pvc-1", 3, "").await;
     publish(&cluster, &["node1"]);
@@ -53,6 +54,7 @@ async fn server_runs_while_there_are_clients_and_keeps_its_address() {
     assert_eq!(spec["csi"], json!({ "driver": DRIVER, "volumeHandle": "pvc-1:nfs", "nodeStageSecretRef": secret }));
     assert_eq!(spec["mountOptions"], json!(["noatime"]));
     let pod = cluster.sim.get::<Deployment>(NAMESPACE, NAME).unwrap().spec.template.spec.unwrap();
+    assert_eq!(json!(pod.containers[0].security_context)["seLinuxOptions"], json!({ "level": "s0:c1,c2" }));
     assert_eq!(pod.tolerations.unwrap_or_default(), [], "a short outage of the kubelet must not evict it");
 
     let address = server(&cluster).address.unwrap().to_string();

@@ -11,8 +11,8 @@ pub use self::attributes::Attributes;
 use crate::IoLimits;
 use crate::k8s::config::typed::{ENCRYPTION, PERMISSIONS, RESTRICTIONS};
 use crate::k8s::config::{
-    Config, ConfigError, FAILURE_DOMAIN, FAILURE_DOMAIN_REQUIRED, MAX_TRIM_INTERVAL_DAYS, POD_FAILOVER, POOL_SELECTOR,
-    REWIND_BUDGET, REWIND_WINDOW, TRIM_INTERVAL_DAYS,
+    Config, ConfigError, FAILURE_DOMAIN, FAILURE_DOMAIN_REQUIRED, MAX_TRIM_INTERVAL_DAYS, POD_FAILOVER,
+    POD_FAILOVER_DELAY, POOL_SELECTOR, REWIND_BUDGET, REWIND_WINDOW, TRIM_INTERVAL_DAYS,
 };
 
 /// The parameter that turns encryption on. It is also a key of the volume context.
@@ -44,6 +44,7 @@ pub const KNOWN: &[&str] = &[
     "failureDomainRequired",
     "poolSelector",
     "podFailover",
+    "podFailoverDelay",
     TRIM_INTERVAL,
     REWIND[0].0,
     REWIND[1].0,
@@ -150,11 +151,14 @@ impl<'a> Unread<'a> {
         for (name, setting) in [("failureDomainRequired", FAILURE_DOMAIN_REQUIRED), ("podFailover", POD_FAILOVER)] {
             settings.extend(self.flag(name)?.map(|flag| (setting, flag.to_string())));
         }
-        for (name, setting) in [("failureDomain", FAILURE_DOMAIN), ("poolSelector", POOL_SELECTOR)] {
+        for (name, setting) in [
+            ("failureDomain", FAILURE_DOMAIN),
+            ("poolSelector", POOL_SELECTOR),
+            ("podFailoverDelay", POD_FAILOVER_DELAY),
+        ] {
             let Some(value) = self.text(name) else { continue };
-            if let Err(ConfigError::Value { problem, .. }) =
-                Config::from_iter([(setting.to_owned(), value.into())]).placement_rules()
-            {
+            let config = Config::from_iter([(setting.to_owned(), value.into())]);
+            if let Err(ConfigError::Value { problem, .. }) = config.placement_rules().and(config.pod_failover_delay()) {
                 return Err(ParameterError(format!("parameter {name} is {value:?}; {problem}")));
             }
             settings.push((setting, value.to_owned()));

@@ -11,6 +11,7 @@ pub fn volume(config: &Config) -> Result<VolumeSettings, ConfigError> {
     tolerations(config, "TargetTolerations")?;
     config.placement_rules()?;
     config.pod_failover()?;
+    config.pod_failover_delay()?;
     let is_label = |(key, value): (&String, &String)| is_label_key(key) && (value.is_empty() || is_label_value(value));
     if !settings.node_selector.iter().all(is_label) {
         return Err(config.invalid_value("TargetNodeSelector", "write valid Kubernetes labels"));

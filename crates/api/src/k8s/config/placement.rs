@@ -1,8 +1,16 @@
 //! The settings for placement and pod failover.
 
+use std::time::Duration;
+
+use ballast_input::time;
+
 use super::names::{is_label_key, is_label_value};
-use super::{Config, ConfigError, FAILURE_DOMAIN, FAILURE_DOMAIN_REQUIRED, POD_FAILOVER, POOL_SELECTOR};
+use super::{
+    Config, ConfigError, FAILURE_DOMAIN, FAILURE_DOMAIN_REQUIRED, POD_FAILOVER, POD_FAILOVER_DELAY, POOL_SELECTOR,
+};
 use crate::placement::{Labels, Rules};
+
+const MAX_FAILOVER_DELAY: Duration = Duration::from_secs(3600);
 
 impl Config {
     /// A volume's placement rules, without the allowed topologies, which are not a setting.
@@ -23,6 +31,13 @@ impl Config {
     /// Whether the volume's pods may be failed over.
     pub fn pod_failover(&self) -> Result<bool, ConfigError> {
         Ok(self.single(POD_FAILOVER)?.is_none() || self.flag(POD_FAILOVER)?)
+    }
+
+    /// How long a node must be silent before the volume's pods are failed over; zero if it is not set.
+    pub fn pod_failover_delay(&self) -> Result<Duration, ConfigError> {
+        let Some(text) = self.single(POD_FAILOVER_DELAY)? else { return Ok(Duration::ZERO) };
+        let delay = time::duration(&text).ok().map(Duration::from_secs).filter(|delay| *delay <= MAX_FAILOVER_DELAY);
+        delay.ok_or_else(|| self.invalid_value(POD_FAILOVER_DELAY, "write a duration of at most 1h, such as 90s"))
     }
 
     /// Like [`Self::text`], which would read a list or a map as absent and so drop the rule.
@@ -74,6 +89,9 @@ mod tests {
         assert!(config(FAILURE_DOMAIN, vec!["rack"]).placement_rules().is_err());
         assert!(config(FAILURE_DOMAIN_REQUIRED, "always").placement_rules().is_err());
         assert!(config(POD_FAILOVER, "never").pod_failover().is_err());
+        for delay in ["soon", "61m", "-5s"] {
+            assert!(config(POD_FAILOVER_DELAY, delay).pod_failover_delay().is_err(), "{delay}");
+        }
     }
 
     #[test]

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::{
     Config, ConfigError, FAILURE_DOMAIN, FAILURE_DOMAIN_REQUIRED, MAX_IOPS, MAX_MIB_PER_SECOND, POD_FAILOVER,
-    POOL_SELECTOR, PoolSettings, check, scalar,
+    POD_FAILOVER_DELAY, POOL_SELECTOR, PoolSettings, check, scalar,
 };
 
 /// Limits on one annotation. The size applies both before and after YAML aliases are expanded.
@@ -74,6 +74,7 @@ const VOLUME: &[(&str, Kind)] = &[
     (FAILURE_DOMAIN_REQUIRED, Kind::Keyword),
     (POOL_SELECTOR, Kind::Text),
     (POD_FAILOVER, Kind::Keyword),
+    (POD_FAILOVER_DELAY, Kind::Text),
     (MAX_TARGET_RESOURCES, Kind::Resources),
     (ALLOWED_CLAIM_SETTINGS, Kind::Text),
 ];
@@ -86,6 +87,7 @@ const POOL: &[(&str, Kind)] = &[
     ("PoolPriorityClassName", Kind::Text),
     ("RebuildMiBPerSecond", Kind::Keyword),
     ("DefragMiBPerSecond", Kind::Keyword),
+    ("ScrubMiBPerSecond", Kind::Keyword),
 ];
 
 /// cStor's settings for parts that Ballast does not have.
@@ -130,6 +132,7 @@ pub fn read_pool(annotation: &str) -> Result<Typed, ConfigError> {
     PoolSettings::from_config(&typed.config)?;
     typed.config.number("RebuildMiBPerSecond", 1, 100_000)?;
     typed.config.number("DefragMiBPerSecond", 0, 100_000)?;
+    typed.config.number("ScrubMiBPerSecond", 1, 100_000)?;
     check::resources(&typed.config, "PoolResourceRequests", "PoolResourceLimits")?;
     check::tolerations(&typed.config, "Tolerations")?;
     Ok(typed)

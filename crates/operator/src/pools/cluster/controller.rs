@@ -167,13 +167,12 @@ async fn sync_instances(cluster: &CStorPoolCluster, pools: &[Arc<CStorPool>], co
     let instances: Api<CStorPoolInstance> = api::namespaced(&context.client, &context.options.namespace);
     let selector = ListParams::default().labels(&format!("{}={}", labels::POOL_CLUSTER, cluster.name_any()));
     let existing = instances.list(&selector).await?.items;
-    let replicas = context.replicas.state();
     for pool in pools {
         let (name, wanted) = (pool.name_any(), report::instance(&context.options, cluster, pool));
         let current = existing.iter().find(|instance| instance.name_any() == name && instance.spec == wanted.spec);
         let old = api::ensure(&instances, &wanted, current).await?.status.unwrap_or_default();
         let response = context.observations.last(&name).map(|observation| observation.status);
-        let new = report::instance_status(&old, pool, response.as_deref(), &replicas, clock::now);
+        let new = report::instance_status(&old, pool, response.as_deref(), &context.replicas_in(&name), clock::now);
         api::set_status(&instances, &name, Some(&old), &new).await?;
     }
     for name in existing.iter().map(ResourceExt::name_any) {

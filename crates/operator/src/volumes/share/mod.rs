@@ -6,7 +6,7 @@
 mod objects;
 
 use ballast_api::k8s::CStorVolume;
-use ballast_api::k8s::attachments::{DRIVER, Published};
+use ballast_api::k8s::attachments::Published;
 use ballast_api::k8s::records::{Record as _, SNAPSHOTS_ONLY, is_set};
 use ballast_share::handle::is_server_user;
 use ballast_share::records::{Clients, Server, ServerState};
@@ -18,7 +18,7 @@ use kube::runtime::reflector::ObjectRef;
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
-use crate::context::Context;
+use crate::context::{Context, Restart};
 use crate::error::Error;
 use crate::options::ShareOptions;
 use crate::{api, pods};
@@ -59,13 +59,18 @@ pub(super) async fn reconcile(
     Ok(server.problem.map(|problem| format!("its NFS server is not running: {problem}")))
 }
 
+/// Whether the server's pod has to be polled.
+pub(super) fn is_starting(volume: &CStorVolume) -> bool {
+    Server::read(volume).ok().flatten().is_some_and(|server| server.state == ServerState::Starting)
+}
+
 /// Sets the server's address and state. Returns what blocks it.
 async fn run(volume: &CStorVolume, server: &mut Server, context: &Context) -> Result<Option<String>, Error> {
     let Some(options) = &context.features.shares else {
         return Ok(Some(String::from("shared volumes are disabled; set the chart value sharedVolumes.enabled")));
     };
     let name = objects::name(volume);
-    let current = context.cached(&context.services, &name);
+    let current = context.unpacked(&context.services, &name);
     let wanted = objects::service(&context.options, volume, server.address);
     let service = api::ensure(&own::<Service>(context), &wanted, current.as_deref()).await?;
     server.address = server.address.or_else(|| service.spec?.cluster_ip?.parse().ok());
@@ -84,7 +89,7 @@ async fn run(volume: &CStorVolume, server: &mut Server, context: &Context) -> Re
 /// The server's PersistentVolume copies the application's, which has the mount options and Secrets.
 async fn ensure_claim(volume: &CStorVolume, context: &Context) -> Result<Option<String>, Error> {
     let (name, all) = (objects::name(volume), Api::<PersistentVolume>::all(context.client.clone()));
-    let current = context.persistent_volumes.get(&ObjectRef::new(&name));
+    let current = context.persistent_volumes.get(&ObjectRef::new(&name)).map(|packed| packed.unpack());
     let phase = current.as_ref().map(|found| found.status.as_ref().and_then(|status| status.phase.as_deref()));
     match phase {
         Some(Some("Bound")) => return Ok(None),
@@ -96,11 +101,8 @@ async fn ensure_claim(volume: &CStorVolume, context: &Context) -> Result<Option<
         }
         Some(_) => {}
         None => {
-            let cached = context.persistent_volumes.state();
-            let mut specs = cached.iter().filter_map(|found| found.spec.as_ref());
-            let handle = volume.name_any();
-            let source =
-                specs.find(|spec| spec.csi.iter().any(|csi| csi.driver == DRIVER && csi.volume_handle == handle));
+            let cached = context.persistent_volumes_with(&volume.name_any());
+            let source = cached.iter().find_map(|found| found.spec.as_ref());
             let Some(source) = source else { return Ok(Some(String::from("the volume has no PersistentVolume"))) };
             api::create(&all, &objects::persistent_volume(&context.options, volume, source)).await?;
         }
@@ -112,8 +114,11 @@ async fn ensure_claim(volume: &CStorVolume, context: &Context) -> Result<Option<
 /// Returns whether a pod is ready.
 async fn ensure_deployment(volume: &CStorVolume, options: &ShareOptions, context: &Context) -> Result<bool, Error> {
     let wanted = objects::deployment(&context.options, options, volume);
-    let current = context.cached(&context.deployments, &objects::name(volume));
-    if current.as_deref().is_none_or(|current| api::differs(&wanted, current) && context.try_start_restart("nfs")) {
+    let current = context.unpacked(&context.deployments, &objects::name(volume));
+    if current
+        .as_deref()
+        .is_none_or(|current| api::differs(&wanted, current) && context.restarts.try_start(Restart::NfsServer))
+    {
         api::ensure(&own::<Deployment>(context), &wanted, current.as_deref()).await?;
     }
     Ok(current.and_then(|current| current.status.as_ref()?.ready_replicas).is_some_and(|ready| ready > 0))

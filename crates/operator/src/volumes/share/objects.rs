@@ -103,6 +103,7 @@ pub(super) fn deployment(options: &Options, share: &ShareOptions, volume: &CStor
         format!("--uid={}", volume.uid().unwrap_or_default()),
     ];
     let mut security = unprivileged(0);
+    security.se_linux_options.clone_from(&share.se_linux_options);
     // The default profile of older runtimes allows name_to_handle_at(2) only with CAP_SYS_ADMIN.
     security.seccomp_profile.get_or_insert_default().type_ = String::from("Unconfined");
     security.capabilities.get_or_insert_default().add = Some(CAPABILITIES.map(String::from).to_vec());
