@@ -3,9 +3,9 @@
 #
 #   scripts/install-tools.sh [--for PURPOSE] [--skip PART[,PART...]] [--arch amd64|arm64]
 #
-# The purposes are run, core (tests/run.sh), lint, system, k8s, semver, package, bench, bench-all and arm64.
-# The default is test, which includes all but semver, bench-all and arm64. bench-all adds Ceph, MariaDB and sysbench
-# to bench. --arch adds the compiler and Rust target for that architecture.
+# The purposes are run, core (tests/run.sh), lint, system, k8s, semver, package, migration, bench, bench-all and arm64.
+# The default is test, which includes all but semver, migration, bench-all and arm64. bench-all adds Ceph, MariaDB, sysbench
+# and the operator's mocks to bench. --arch adds the compiler and Rust target for that architecture.
 # --skip leaves out the tools of these parts of the tests:
 #   browser chart cluster iscsi licences lint monitoring s3 system
 #
@@ -72,6 +72,8 @@ readonly CLUSTER="etcd:etcd-server containerd:containerd runc:runc crun:crun /us
   cryptsetup:cryptsetup-bin dmsetup:dmsetup smartctl:smartmontools setfacl:acl setfattr:attr setcap:libcap2-bin"
 readonly CEPH="ceph-mon:ceph-mon ceph-osd:ceph-osd rbd:ceph-common"
 readonly BENCH="openssl:openssl python3:python3"
+readonly MOCKS="protoc:protobuf-compiler ip:iproute2 /usr/lib/python3/dist-packages/aiohttp:python3-aiohttp
+  /usr/lib/python3/dist-packages/grpc:python3-grpcio /usr/lib/python3/dist-packages/google/protobuf:python3-protobuf"
 readonly COMMON="jq:jq python3:python3 xz:xz-utils setpriv:util-linux prlimit:util-linux"
 readonly IMAGE="cryptsetup:cryptsetup-bin dmsetup:dmsetup mkfs.ext4:e2fsprogs losetup:mount smartctl:smartmontools
   mkfs.xfs:xfsprogs readelf:binutils"
@@ -82,7 +84,7 @@ case $purpose in
   run) wanted=$BUILD ;;
   semver) wanted="$BUILD git:git" ;;
   bench) wanted="$BUILD $LIBISCSI $PEERS $BENCH" ;;
-  bench-all) wanted="$BUILD $LIBISCSI $PEERS $BENCH $CEPH $MOUNTED mkfs.ext4:e2fsprogs" ;;
+  bench-all) wanted="$BUILD $LIBISCSI $PEERS $BENCH $CEPH $MOCKS $MOUNTED mkfs.ext4:e2fsprogs" ;;
   test)
     wanted="$BUILD $COMMON"
     if [ "$tier" != lint ]; then wanted+=" $FILE_SYSTEMS"; fi
@@ -93,6 +95,7 @@ case $purpose in
     if wants browser; then wanted+=" $BROWSER"; fi
     if wants lint; then wanted+=" $LINT"; fi
     ;;
+  migration) wanted="$BUILD qemu-system-x86_64:qemu-system-x86" ;;
   package) wanted="$BUILD $IMAGE" ;;
   k8s) wanted="$BUILD $COMMON $KERNEL $CLUSTER $IMAGE fio:fio" ;;
   arm64) wanted="$BUILD $IMAGE $COMMON qemu-aarch64:qemu-user unshare:util-linux ip:iproute2" architecture=arm64 ;;
@@ -285,7 +288,7 @@ install_packages
 mkdir -p target/tools
 case $purpose in run | test | k8s | semver | package | arm64) need "Rust $RUST_NEEDED (https://rustup.rs)" '' install_rust ;; esac
 if is_cross_build; then need "the Rust target $machine-unknown-linux-gnu, which needs rustup" '' install_rust_target; fi
-case $purpose in test | bench-all | arm64) need "qemu-img with its iSCSI driver" iscsi install_qemu ;; esac
+case $purpose in test | migration | bench-all | arm64) need "qemu-img with its iSCSI driver" iscsi install_qemu ;; esac
 case $purpose in test | package | arm64) need helm chart install_program kubernetes-helm=4 helm ;; esac
 case $purpose in
   test | k8s)

@@ -9,6 +9,8 @@ step tests 90 tests/run.sh
 step lint 90 tests/lint.sh
 step advisories 20 "sh -c 'scripts/install-tools.sh --for lint && cargo deny check advisories'"
 step system 90 BALLAST_BACKUP_ROUNDS=3 tests/system.sh
+step migration 60 "sh -c 'scripts/install-tools.sh --for migration && cargo build -p ballast && tests/migration.sh'"
+step operator-scale 90 "sh -c 'scripts/install-tools.sh --for bench-all && benches/operator.sh'"
 step semver 90 tests/semver.sh
 step fresh-seeds 180 tests/soak.sh fresh
 # A scenario may first build Ballast, an earlier release and the CSI sidecars.
