@@ -46,7 +46,9 @@ class Operator:
     async def until(self, description: str, condition: Callable[[], bool]) -> float:
         began = time.monotonic()
         while not condition():
-            if self.process.poll() is not None or time.monotonic() - began > STEP_TIMEOUT_S:
+            if self.process.poll() is not None:
+                raise RuntimeError(f"the operator has exited before {description}")
+            if time.monotonic() - began > STEP_TIMEOUT_S:
                 raise RuntimeError(f"gave up waiting until {description}")
             await asyncio.sleep(0.1)
         return time.monotonic() - began
@@ -148,7 +150,7 @@ async def measure(options: argparse.Namespace) -> list[str]:
     peaks: list[int] = []
     scrapes: list[int] = []
     await asyncio.get_running_loop().create_server(web.Server(cluster.api.handle), "127.0.0.1", API_PORT)
-    async with asyncio.TaskGroup() as tasks:
+    async with contextlib.aclosing(processes), asyncio.TaskGroup() as tasks:
         background = [tasks.create_task(cluster.renew_leases()), tasks.create_task(scrape(scrapes))]
         await populate(options, cluster, processes, peaks)
         processes.polled_targets.clear()
@@ -169,7 +171,6 @@ async def measure(options: argparse.Namespace) -> list[str]:
                 print(f"dead node: {statistics.median(times):.1f} ({min(times):.1f}-{max(times):.1f}) s")
         for task in background:
             task.cancel()
-    await processes.stop()
     print(f"peak memory: {max(peaks)} MiB, with {len(scrapes)} scrapes of up to {max(scrapes) / 2**20:.1f} MiB")
     requirements = {
         f"memory stays within {options.limit_mib} MiB": max(peaks) <= options.limit_mib,

@@ -48,7 +48,7 @@ class Processes:
     async def serve_targets(self, secret: str) -> None:
         await self._serve("TargetControl", TARGET_PORT, secret, {"Status": self._target_status})
 
-    async def stop(self) -> None:
+    async def aclose(self) -> None:
         for server in self.servers:
             await server.stop(None)
 

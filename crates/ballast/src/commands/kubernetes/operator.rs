@@ -4,15 +4,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_backup_k8s::services::Network;
+use ballast_kubeutil::Stop;
 use ballast_kubeutil::lease::LeaseOptions;
 use ballast_metrics::cluster;
 use ballast_operator::options::{FailoverOptions, TlsOptions, Wanted};
 use ballast_operator::{Features, Grpc, NodeHeartbeats, Options};
+use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 
 use super::leading;
 use crate::cli::{MetricsArg, OperatorArgs, TlsArgs};
 use crate::commands::exporter;
+
+/// As for a main thread. Kubernetes' types are large.
+const STACK_BYTES: usize = 8 << 20;
 
 pub(super) async fn run(args: OperatorArgs) -> anyhow::Result<()> {
     let report = serve_metrics(args.metrics, &args.namespace);
@@ -40,7 +45,8 @@ pub(super) async fn run(args: OperatorArgs) -> anyhow::Result<()> {
         replica_grace_period: Duration::from_secs(args.replica_grace_period),
         identity: args.identity,
     };
-    leading(&lease, async |client, stop| {
+    let controllers = move |stop: Stop| async move {
+        let client = ballast_kubeutil::connect().await?;
         let _watches = report(&client);
         let backups = ballast_backup_k8s::run(client.clone(), backup_options(&options), Arc::new(Network));
         let stop = Box::pin(stop.requested());
@@ -50,8 +56,18 @@ pub(super) async fn run(args: OperatorArgs) -> anyhow::Result<()> {
             result = storage => Ok(result?),
             () = backups => anyhow::bail!("the backup controllers have stopped"),
         }
+    };
+    // The controllers have their own thread and connections, so that a backlog cannot delay the Lease's renewal.
+    let runtime = Builder::new_multi_thread().worker_threads(1).thread_stack_size(STACK_BYTES).enable_all().build()?;
+    let result = leading(&lease, async |_, stop| {
+        // Dropping the set stops the controllers.
+        let mut task = JoinSet::new();
+        task.spawn_on(controllers(stop), runtime.handle());
+        task.join_all().await.into_iter().collect()
     })
-    .await
+    .await;
+    runtime.shutdown_background();
+    result
 }
 
 fn backup_options(operator: &Options) -> ballast_backup_k8s::Options {
