@@ -9,14 +9,15 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
-type Labels = Vec<(&'static str, Arc<str>)>;
+type Label = Arc<(&'static str, String)>;
+type Labels = Vec<Label>;
 
 /// Series grouped by name. A series that is set twice keeps its last value.
 #[derive(Debug, Default)]
 pub struct Samples {
     families: BTreeMap<&'static str, Family>,
-    /// The labels' values. Each of a volume's series repeats several.
-    values: HashSet<Arc<str>>,
+    /// Each of a volume's series repeats several.
+    labels: HashSet<Label>,
 }
 
 #[derive(Debug)]
@@ -38,7 +39,7 @@ impl Samples {
             let kind = if counter.is_some() { MetricType::Counter } else { MetricType::Gauge };
             let mut encoder = encoder.encode_descriptor(counter.unwrap_or(name), family.help, None, kind)?;
             for (labels, value) in &family.series {
-                let labels: Vec<_> = labels.iter().map(|(key, value)| (*key, &**value)).collect();
+                let labels: Vec<_> = labels.iter().map(|label| (label.0, label.1.as_str())).collect();
                 let encoder = encoder.encode_family(&labels)?;
                 match counter {
                     Some(_) => ConstCounter::new(*value).encode(encoder)?,
@@ -60,9 +61,10 @@ impl Series<'_> {
     /// Continues with more labels.
     pub(crate) fn and(mut self, labels: &[(&'static str, &str)]) -> Self {
         for &(key, value) in labels {
-            let shared = self.samples.values.get(value).cloned().unwrap_or_else(|| value.into());
-            self.samples.values.insert(shared.clone());
-            self.labels.push((key, shared));
+            let label = (key, value.to_owned());
+            let shared = self.samples.labels.get(&label).cloned().unwrap_or_else(|| Arc::new(label));
+            self.samples.labels.insert(shared.clone());
+            self.labels.push(shared);
         }
         self
     }

@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use super::summaries::{Summaries, Summary};
 
 /// All that is kept of a PersistentVolume, which takes several KiB.
+#[derive(PartialEq)]
 pub(crate) struct Claim {
     volume: String,
     is_bound: bool,

@@ -82,7 +82,7 @@ impl Watches {
         store
     }
 
-    fn summarize<S: Summary + Send + 'static>(&mut self, api: Api<S::Object>) -> Arc<Mutex<Summaries<S>>>
+    fn summarize<S: Summary + Send + Sync + 'static>(&mut self, api: Api<S::Object>) -> Arc<Mutex<Summaries<S>>>
     where
         S::Object: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
     {

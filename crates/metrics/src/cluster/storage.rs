@@ -23,6 +23,7 @@ fn named<'a>(object: &'a impl ResourceExt, key: &str) -> &'a str {
     object.annotations().get(key).or(object.labels().get(key)).map_or("", String::as_str)
 }
 
+#[derive(PartialEq)]
 pub(crate) struct Volume {
     name: String,
     /// Of the PVC that it was created for.
@@ -60,6 +61,7 @@ impl Summary for Volume {
     }
 }
 
+#[derive(PartialEq)]
 pub(crate) struct Replica {
     volume: String,
     pool: String,

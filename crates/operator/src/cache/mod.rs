@@ -4,11 +4,12 @@ mod index;
 mod packed;
 
 use std::collections::HashSet;
+use std::hash::BuildHasher as _;
 
 use futures_util::StreamExt as _;
 use kube::Api;
 use kube::runtime::reflector::store::Writer;
-use kube::runtime::reflector::{Lookup, ObjectRef, Store};
+use kube::runtime::reflector::{Lookup, Store};
 use kube::runtime::watcher::Event;
 use kube::runtime::{WatchStreamExt as _, watcher};
 use tokio::task::JoinSet;
@@ -67,12 +68,13 @@ pub(crate) fn watch<K: Object, T: Entry>(
     store
 }
 
-enum Phase<T: Entry> {
+enum Phase {
     FirstList,
     Watching,
     /// A later list updates the cache in place. kube would keep two copies until it ends, and report no deletion.
     Relisting {
-        seen: HashSet<ObjectRef<T>>,
+        /// The hashes of the listed objects' names.
+        seen: HashSet<u64>,
     },
 }
 
@@ -80,7 +82,7 @@ type Listener<T> = dyn Fn(&Change<'_, T>) + Send;
 
 struct Updater<T: Entry> {
     writer: Writer<T>,
-    phase: Phase<T>,
+    phase: Phase,
     on_change: Box<Listener<T>>,
 }
 
@@ -100,10 +102,13 @@ impl<T: Entry> Updater<T> {
                 (self.on_change)(&Change { old: None, new: Some(&new), is_initial: true });
                 return self.writer.apply_watcher_event(&Event::InitApply(new));
             }
-            Phase::Relisting { seen } => _ = seen.insert(key),
+            Phase::Relisting { seen } => _ = seen.insert(seen.hasher().hash_one(&key)),
             Phase::Watching => {}
         }
-        // A restored etcd can repeat a version with other contents, so the object is always stored.
+        // Replacing every object in a list would fragment the heap.
+        if old.as_deref().is_some_and(|old| old.resource_version() == new.resource_version()) {
+            return;
+        }
         self.writer.apply_watcher_event(&Event::Apply(new.clone()));
         (self.on_change)(&Change { old: old.as_deref(), new: Some(&new), is_initial: false });
     }
@@ -112,7 +117,11 @@ impl<T: Entry> Updater<T> {
         match std::mem::replace(&mut self.phase, Phase::Watching) {
             Phase::FirstList => self.writer.apply_watcher_event(&Event::InitDone),
             Phase::Relisting { seen } => {
-                for gone in self.writer.as_reader().state_filter(|entry| !seen.contains(&entry.to_object_ref(()))) {
+                for gone in self
+                    .writer
+                    .as_reader()
+                    .state_filter(|entry| !seen.contains(&seen.hasher().hash_one(entry.to_object_ref(()))))
+                {
                     self.remove(&gone);
                 }
             }
@@ -127,13 +136,6 @@ impl<T: Entry> Updater<T> {
     }
 }
 
-impl<T: Entry> Change<'_, T> {
-    /// Whether this is more than a list that shows a known version again.
-    pub(crate) fn is_news(&self) -> bool {
-        !self.is_initial && self.old.map(Lookup::resource_version) != self.new.map(Lookup::resource_version)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use k8s_openapi::api::core::v1::Node;
@@ -142,7 +144,8 @@ mod tests {
     use super::*;
 
     fn node(name: &str, rack: &str) -> Node {
-        from_value(json!({ "metadata": { "name": name, "labels": { "rack": rack } } })).unwrap()
+        from_value(json!({ "metadata": { "name": name, "resourceVersion": rack, "labels": { "rack": rack } } }))
+            .unwrap()
     }
 
     #[test]

@@ -20,14 +20,14 @@ use tokio::task::JoinSet;
 
 use super::agenda::Agenda;
 use crate::api::{Object, namespaced};
-use crate::cache::{Change, Entry, Index, Packed, watch};
+use crate::cache::{Change, Index, Packed, watch};
 use crate::ids::volume_id;
 use crate::objects::MANAGED;
 
 pub(crate) struct Stores {
     pub(crate) pools: Store<CStorPool>,
     pub(crate) volumes: Store<CStorVolume>,
-    /// Without the labels and annotations that only people read.
+    /// Without the labels and annotations that only people read, and until its deletion without finalizers and owners.
     pub(crate) replicas: Store<CStorVolumeReplica>,
     pub(crate) devices: Store<BlockDevice>,
     pub(crate) device_claims: Store<BlockDeviceClaim>,
@@ -192,6 +192,10 @@ fn trim_replica(mut replica: CStorVolumeReplica) -> CStorVolumeReplica {
         replica.labels_mut().remove(key);
     }
     replica.annotations_mut().remove(labels::REPLICA_HOSTNAME);
+    if replica.metadata.deletion_timestamp.is_none() {
+        replica.metadata.finalizers = None;
+        replica.metadata.owner_references = None;
+    }
     replica
 }
 
@@ -231,8 +235,8 @@ impl Changes {
         move |change| handle(&this, change)
     }
 
-    fn wake<T: Entry>(&self, change: &Change<'_, T>, volume_of: fn(&T) -> Option<String>) {
-        if change.is_news() {
+    fn wake<T>(&self, change: &Change<'_, T>, volume_of: fn(&T) -> Option<String>) {
+        if !change.is_initial {
             change.versions().filter_map(volume_of).for_each(|volume| self.agenda.wake(&volume));
         }
     }
@@ -240,7 +244,7 @@ impl Changes {
     fn volume(&self, change: &Change<'_, CStorVolume>) {
         self.indexes.volumes_by_id.update(change.old, change.new);
         match (change.old, change.new) {
-            (_, Some(volume)) if change.is_news() => self.agenda.request(volume.name_any()),
+            (_, Some(volume)) if !change.is_initial => self.agenda.request(volume.name_any()),
             (Some(volume), None) => self.agenda.forget(&volume.name_any()),
             _ => {}
         }
