@@ -68,6 +68,10 @@ spec:
     matchLabels: {app: ballast-nfs}
   policyTypes: [Ingress]
   ingress:
+    # The operator probes the clients of a silent node.
+    - ports: [{port: 2050}]
+      from:
+        - {{ first $control | toJson }}
     # Nodes reach these from the same addresses as iSCSI.
     - ports: [{port: 2049}, {port: 2050}]
       {{- with $values.iscsiFrom }}

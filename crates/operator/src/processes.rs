@@ -1,6 +1,7 @@
 //! RPCs to pool and target processes. [`Grpc`] implements them; tests substitute a fake through the
 //! [`Processes`] trait.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use ballast_api::VolumeId;
@@ -16,6 +17,7 @@ use ballast_api::control::{
 use ballast_rpc::Endpoint;
 use ballast_rpc::control::{self, CHANGE_TIMEOUT};
 use ballast_rpc::tls::Role;
+use ballast_share::probe::{self, ClientState};
 use tonic::Code;
 use tonic::transport::Channel;
 
@@ -129,6 +131,10 @@ pub trait Processes: Send + Sync + 'static {
     async fn probe_initiator(&self, endpoint: &str, _request: ProbeRequest) -> CallResult<bool> {
         Err(unsupported(endpoint, "probing"))
     }
+    /// Asks an NFS server about one of its clients.
+    async fn probe_nfs_client(&self, server: SocketAddr, _client: &str) -> CallResult<ClientState> {
+        Err(unsupported(&server.to_string(), "probing"))
+    }
 }
 
 fn replica_in(status: PoolStatus, volume: VolumeId) -> Option<ReplicaStatus> {
@@ -176,6 +182,11 @@ impl Processes for Grpc {
     async fn probe_initiator(&self, endpoint: &str, request: ProbeRequest) -> CallResult<bool> {
         let rpc = async |channel| TargetSessionsClient::new(channel).probe(request).await;
         Ok(call((Role::Target, endpoint), PROBE_TIMEOUT, rpc).await?.alive)
+    }
+
+    async fn probe_nfs_client(&self, server: SocketAddr, client: &str) -> CallResult<ClientState> {
+        let result = probe::send(server, client).await;
+        result.map_err(|error| CallError::Unreachable { endpoint: server.to_string(), reason: error.to_string() })
     }
 
     async fn salvage(&self, endpoint: &str, request: SalvageRequest) -> CallResult<()> {

@@ -15,12 +15,13 @@
 
 pub mod handle;
 pub mod login;
+pub mod probe;
 pub mod records;
 pub mod server;
 
 /// The server's NFS port.
 pub const NFS_PORT: u16 = 2049;
-/// The server's port for a [`login`].
+/// The server's port for a [`login`] or a [`probe`].
 pub const LOGIN_PORT: u16 = 2050;
 /// The directory at the root of the volume that holds the server's state.
 pub const STATE_DIRECTORY: &str = ".ballast-nfs";

@@ -21,7 +21,7 @@ pub(crate) const ACCEPTED: u8 = b'Y';
 pub(crate) const REFUSED: u8 = b'N';
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(1);
 /// Short, because a Service routes to a dead pod until that is replaced.
-const TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// 32 hexadecimal digits. It has no `Debug`, which keeps it out of logs.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
+use ballast_api::k8s::attachments::Fence;
 use ballast_api::k8s::records::Record;
 use serde::{Deserialize, Serialize};
 
 use crate::login::Secret;
+use crate::probe::ID_BYTES;
 
 /// Keeps the record far below Kubernetes' limit for annotations.
 pub const MAX_CLIENTS: usize = 128;
@@ -17,7 +19,7 @@ const MAX_SECRETS: usize = 4;
 pub(crate) const WRITERS: u8 = 1;
 pub(crate) const READERS: u8 = 2;
 
-/// The nodes where the volume is published. The CSI controller writes this.
+/// The nodes where the volume is published. The CSI controller writes this, and the operator adds fences.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Clients {
@@ -26,13 +28,19 @@ pub struct Clients {
     last_slot: u16,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Client {
     slot: u16,
     read_only: bool,
     /// Of its secrets, oldest first. Every node can read this record.
     digests: Vec<String>,
+    /// Present once a pod failover has taken its access. Only a detach removes it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    fence: Option<Fence>,
+    /// A fence moves the digests here, so that it also holds in programs that do not know of fences.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    revoked: Vec<String>,
 }
 
 impl Record for Clients {
@@ -49,6 +57,9 @@ pub enum Refusal {
     /// There are [`MAX_CLIENTS`] already.
     #[error("is already published to {MAX_CLIENTS} nodes")]
     Full,
+    /// The node's pods are being failed over.
+    #[error("has fenced this node, which must be detached first")]
+    Fenced,
 }
 
 impl Client {
@@ -72,10 +83,11 @@ impl Clients {
     /// Adds the node if it is new, and lets it log in with `secret`, if there is one.
     pub fn add(&mut self, node: &str, read_only: bool, secret: Option<&Secret>) -> Result<(), Refusal> {
         let mut client = match self.nodes.get(node) {
+            Some(client) if client.fence.is_some() => return Err(Refusal::Fenced),
             Some(client) if client.read_only != read_only => return Err(Refusal::OtherMode),
             Some(client) => client.clone(),
             None if self.nodes.len() >= MAX_CLIENTS => return Err(Refusal::Full),
-            None => Client { slot: self.new_slot(), read_only, digests: Vec::new() },
+            None => Client { slot: self.new_slot(), read_only, ..Client::default() },
         };
         client.digests.extend(secret.map(Secret::digest));
         client.digests.drain(..client.digests.len().saturating_sub(MAX_SECRETS));
@@ -95,6 +107,31 @@ impl Clients {
             let slot = self.new_slot();
             self.nodes.insert(node.to_owned(), Client { slot, ..client });
         }
+    }
+
+    /// Revokes the node's secrets and [expires](Self::expire) it. Returns false if it is unknown or already fenced.
+    pub fn fence(&mut self, node: &str, fence: &Fence) -> bool {
+        let Some(client) = self.nodes.get_mut(node).filter(|client| client.fence.is_none()) else { return false };
+        client.fence = Some(fence.clone());
+        client.revoked = std::mem::take(&mut client.digests);
+        self.expire(node);
+        true
+    }
+
+    /// The failover that has fenced the node.
+    pub fn fence_of(&self, node: &str) -> Option<&Fence> {
+        self.nodes.get(node)?.fence.as_ref()
+    }
+
+    /// An id that no later attachment of the node has. `None` unless the node may log in.
+    pub fn id_of(&self, node: &str) -> Option<&str> {
+        self.nodes.get(node)?.digests.last().map(|digest| id_from(digest))
+    }
+
+    /// The node with this id, even if it is fenced.
+    pub fn node_with_id(&self, id: &str) -> Option<&str> {
+        let has_id = |client: &Client| client.digests.iter().chain(&client.revoked).any(|digest| id_from(digest) == id);
+        self.nodes.iter().find(|(_, client)| has_id(client)).map(|(node, _)| node.as_str())
     }
 
     /// The node that may log in with this secret.
@@ -124,6 +161,10 @@ impl Clients {
             }
         }
     }
+}
+
+fn id_from(digest: &str) -> &str {
+    digest.get(..ID_BYTES).unwrap_or(digest)
 }
 
 /// The volume's server. The operator writes this.
@@ -207,6 +248,20 @@ mod tests {
         clients.last_slot = 0;
         clients.add("a", true, Some(&secret)).unwrap();
         assert_eq!(clients.address_for(&secret), Some(Ipv4Addr::new(127, READERS, 0, 2)));
+    }
+
+    #[test]
+    fn fenced_node_keeps_its_id_and_is_refused_until_it_is_detached() {
+        let (mut clients, secret) = (Clients::default(), Secret::generate());
+        clients.add("a", false, Some(&secret)).unwrap();
+        let (id, address) = (clients.id_of("a").unwrap().to_owned(), clients.address_for(&secret).unwrap());
+        assert!(clients.fence("a", &Fence::default()) && !clients.fence("a", &Fence::default()));
+        assert_eq!((clients.node_with(&secret), clients.node_with_id(&id)), (None, Some("a")));
+        assert!(!clients.has_address(address.into()));
+        assert_eq!(clients.add("a", false, None), Err(Refusal::Fenced));
+        clients.remove(|_| true);
+        clients.add("a", false, Some(&Secret::generate())).unwrap();
+        assert_eq!(clients.node_with_id(&id), None);
     }
 
     #[test]

@@ -48,6 +48,7 @@ abort_file_system() { # claim
   local disk
   disk=$(disk_of "$1") && on_node "echo 1 >/sys/fs/ext4/$disk/trigger_fs_error"
 }
+waits_for_old_pod() { k get events --field-selector "involvedObject.name=$1" | grep -F 'fenced or detached'; }
 force_detach() { # claim node
   kubectl delete volumeattachment "csi-$(printf %s "$(volume_of "$1")$CSI_DRIVER$2" | sha256sum | cut -d' ' -f1)"
 }
@@ -119,7 +120,9 @@ check "the pods continue" eval "holds one third && in_pod two 'echo fourth >/dat
 
 check "the volume is detached from uml2 by force" force_detach data uml2
 eventually 120 "Kubernetes attaches it again" prints 2 server_status data clients
+check "a new pod is created there" apply pod_on uml2 three data
+eventually 120 "it waits, because its login would readmit the old pod" waits_for_old_pod three
 check "the old pod can be deleted" k delete pod two --timeout=120s
-check "a new pod there has the data" eval 'start_pod pod_on uml2 three data && holds three fourth'
+check "the new pod has the data" eval 'start_pod pod_on uml2 three data && holds three fourth'
 check "servers may start anywhere" schedule_anywhere
 csi_end

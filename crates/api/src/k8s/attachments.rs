@@ -17,6 +17,10 @@ pub const DRIVER: &str = "cstor.csi.openebs.io";
 /// list in the log once a target serves.
 pub const REVOKING: &str = "openebs.io/revoking";
 
+/// Annotation "true": the volume is detached and needs no target. The list in its log is empty, so this
+/// must be removed before a node is admitted.
+pub const TARGET_STOPPED: &str = "openebs.io/target-stopped";
+
 /// The attachments by node name. Their secrets are in the volume's log, not here.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -66,6 +70,9 @@ impl Publication {
 pub struct Fence {
     /// The CHAP user to revoke, by volume.
     pub volumes: BTreeMap<String, String>,
+    /// The id of the NFS client to revoke, by shared volume.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub shares: BTreeMap<String, String>,
     /// The uid of each pod to delete, by `NAMESPACE/NAME`.
     pub pods: BTreeMap<String, String>,
 }

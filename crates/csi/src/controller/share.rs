@@ -36,6 +36,7 @@ fn admit(volume: &mut CStorVolume, node: &str, read_only: bool, secret: Option<&
     let mut clients: Clients = read_or_empty(volume)?;
     clients.add(node, read_only, secret).map_err(|refusal| match refusal {
         Refusal::Full => Status::resource_exhausted(format!("volume {name} {refusal}")),
+        Refusal::Fenced => Status::failed_precondition(format!("volume {name} {refusal}")),
         _ => Status::already_exists(format!("volume {name} {refusal}")),
     })?;
     clients.write(volume);

@@ -26,6 +26,8 @@ pub(super) enum Fault {
     NotPropagated(PathBuf),
     #[error("the volume is still published at {0}")]
     Published(PathBuf),
+    #[error("a pod from before this node was fenced or detached still has the volume at {0}; delete that pod")]
+    StaleMount(PathBuf),
     #[error("{reason}; delete the pod that uses {path} so that the volume can be mounted again")]
     StaleInUse { reason: &'static str, path: PathBuf },
     #[error("the attachment in publish_context has been revoked")]
@@ -92,6 +94,7 @@ impl From<Fault> for Status {
             Fault::Occupied(_)
             | Fault::NotPropagated(_)
             | Fault::Published(_)
+            | Fault::StaleMount(_)
             | Fault::StaleInUse { .. }
             | Fault::Revoked
             | Fault::NoIscsid

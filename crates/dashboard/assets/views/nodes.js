@@ -60,7 +60,7 @@ export function nodesView(page) {
 export function nodeView(page) {
   const back = h("a", { href: "#/nodes" }, "All nodes");
   const isHere = (object) => object.node === page.node;
-  // The overview lacks a node that only mounts shared or in-tree volumes.
+  // The overview lacks a node that only mounts in-tree volumes.
   const hasPods = Object.values(page.users ?? {}).some((pods) => pods.some(isHere));
   const unlisted = hasPods && { name: page.node, state: "Unknown" };
   const node = page.overview.nodes.find((one) => one.name === page.node) ?? unlisted;

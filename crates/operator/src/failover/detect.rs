@@ -7,14 +7,14 @@ use ballast_api::k8s::attachments::{DRIVER, Fence};
 use ballast_api::k8s::config::{Config, ConfigError};
 use ballast_api::k8s::{CStorVolume, labels};
 use ballast_share::handle;
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::{join_all, try_join, try_join_all};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 use tokio::time::Instant;
 
 use super::workload::{self, Claim, Workload};
-use super::{fence, node};
+use super::{fence, nfs, node};
 use crate::attachments;
 use crate::context::Context;
 use crate::error::Error;
@@ -28,8 +28,15 @@ const TARGET_PAUSE: Duration = Duration::from_millis(250);
 const CONFIRMATION_POLLS: u32 = 10;
 const CONFIRMATION_PAUSE: Duration = Duration::from_millis(200);
 
-/// `users` has the CHAP user of each volume that is attached to the node.
-pub(super) async fn fail_over(node: &str, users: &BTreeMap<String, String>, context: &Context) -> Result<(), Error> {
+/// How a node reaches its volumes, by their names.
+pub(super) struct Access {
+    /// CHAP users.
+    pub(super) users: BTreeMap<String, String>,
+    /// Ids of NFS clients.
+    pub(super) clients: BTreeMap<String, String>,
+}
+
+pub(super) async fn fail_over(node: &str, access: &Access, context: &Context) -> Result<(), Error> {
     if context.node_heartbeats.silence(node) == Some(Silence::Widespread) {
         let note = "many nodes went silent together, so their pods are not failed over";
         node::publish_event(node, "FailoverSuspended", note, context).await;
@@ -43,49 +50,60 @@ pub(super) async fn fail_over(node: &str, users: &BTreeMap<String, String>, cont
     let mut workloads = workload::group(&pods, claim);
     // The pods of such a volume were deleted by force, and it would stay attached for six minutes.
     let is_abandoned = |volume: &&String| !workloads.iter().any(|workload| workload.volumes.contains(*volume));
-    let abandoned: Vec<_> = users.keys().filter(is_abandoned).cloned().collect();
+    let abandoned: Vec<_> = access.users.keys().filter(is_abandoned).cloned().collect();
     let allows_failover = |volume: &String| {
         let handles = [volume.clone(), handle::of_server(volume)];
         let mut all = handles.iter().flat_map(|handle| context.persistent_volumes_with(handle));
         all.any(|persistent| claim_of(&persistent, context) == Some(Claim::Ballast(volume.clone())))
     };
     workloads.extend(abandoned.into_iter().filter(allows_failover).map(Workload::without_pods));
+    for volume in access.clients.keys() {
+        let allowed = Some(Claim::Shared { volume: volume.clone(), is_opted_out: false });
+        if !workloads.iter().any(|workload| workload.shares.contains(volume))
+            && context.persistent_volumes_with(volume).iter().any(|persistent| claim_of(persistent, context) == allowed)
+        {
+            workloads.push(Workload::of_share_without_pods(volume.clone()));
+        }
+    }
     let attempts: Vec<_> =
-        workloads.iter().map(|workload| fail_over_workload(node, workload, users, context)).collect();
+        workloads.iter().map(|workload| fail_over_workload(node, workload, access, context)).collect();
     join_all(attempts).await.into_iter().collect()
 }
 
 async fn fail_over_workload(
     node: &str,
     workload: &Workload<'_>,
-    users: &BTreeMap<String, String>,
+    access: &Access,
     context: &Context,
 ) -> Result<(), Error> {
-    let mut volumes = users.clone();
+    let (mut volumes, mut shares) = (access.users.clone(), access.clients.clone());
     volumes.retain(|volume, _| workload.volumes.contains(volume));
-    if volumes.is_empty() && !workload.is_nfs_client {
+    shares.retain(|volume, _| workload.shares.contains(volume));
+    if volumes.is_empty() && shares.is_empty() {
         return Ok(());
     }
     if let Some(refusal) = workload.refusal() {
         return explain(workload, &format!("node {node} is silent, but {refusal}"), context).await;
     }
     let delay_of = |name: &String| config_of(&*context.cached(&context.volumes, name)?).ok()?.pod_failover_delay().ok();
-    let delay = workload.volumes.iter().filter_map(delay_of).max().unwrap_or_default();
+    let delay = workload.volumes.union(&workload.shares).filter_map(delay_of).max().unwrap_or_default();
     if context.node_heartbeats.silent_for(node) < delay {
         let note =
             format!("node {node} is silent, but a volume's PodFailoverDelay of {} s has not passed", delay.as_secs());
         return explain(workload, &note, context).await;
     }
     let probes: Vec<_> = volumes.iter().map(|(name, user)| is_alive(name, user, context)).collect();
-    match try_join_all(probes).await {
-        Ok(alive) if alive.contains(&true) => {
+    let nfs_probes: Vec<_> = shares.iter().map(|(name, client)| nfs::is_alive(name, client, context)).collect();
+    match try_join(try_join_all(probes), try_join_all(nfs_probes)).await {
+        Ok((iscsi, nfs)) if iscsi.contains(&true) || nfs.contains(&true) => {
             let note = format!("the kubelet of node {node} is silent, but the node still uses the volume");
             return explain(workload, &note, context).await;
         }
         Ok(_) => {}
         Err(error) => {
             tracing::info!(node, %error, "cannot probe the node's sessions yet");
-            let note = format!("node {node} is silent, but cannot be fenced until the targets of its volumes serve");
+            let needed = if shares.is_empty() { "targets" } else { "targets and NFS servers" };
+            let note = format!("node {node} is silent, but cannot be fenced until the {needed} of its volumes serve");
             return explain(workload, &note, context).await;
         }
     }
@@ -96,7 +114,7 @@ async fn fail_over_workload(
     node::set_taint(node, true, context).await?;
     let pods = workload.pods.iter().map(|pod| (workload::key(pod), pod.uid().unwrap_or_default()));
     let mut record = Fence::default();
-    (record.volumes, record.pods) = (volumes, pods.collect());
+    (record.volumes, record.shares, record.pods) = (volumes, shares, pods.collect());
     fence::start(node, &record, context).await
 }
 
@@ -144,7 +162,9 @@ fn claim_of(persistent: &PersistentVolume, context: &Context) -> Option<Claim> {
     let volume = context.cached(&context.volumes, name)?;
     let is_multi_node = spec.access_modes.iter().flatten().any(|mode| mode.ends_with("Many"));
     Some(match config_of(&volume).and_then(|config| config.pod_failover_delay().and(config.pod_failover())) {
-        _ if is_multi_node && spec.volume_mode.as_deref() != Some("Block") => Claim::Shared,
+        allowed if is_multi_node && spec.volume_mode.as_deref() != Some("Block") => {
+            Claim::Shared { volume: name.to_owned(), is_opted_out: !allowed.unwrap_or(false) }
+        }
         _ if is_server => Claim::Ballast(name.to_owned()),
         Ok(true) => Claim::Ballast(handle.clone()),
         Ok(false) | Err(_) => Claim::OptedOut(handle.clone()),

@@ -1,7 +1,7 @@
 //! Restarts the pods of a dead node elsewhere.
 //!
 //! ```text
-//! Lease overdue -> sessions silent -> record the fence -> revoke in each volume's log
+//! Lease overdue -> sessions silent -> record the fence -> revoke in each volume's log or NFS server
 //!   -> delete the pods -> release the attachments
 //! ```
 //!
@@ -12,6 +12,7 @@
 mod detect;
 mod fence;
 pub(crate) mod install;
+mod nfs;
 mod node;
 mod workload;
 
@@ -49,9 +50,10 @@ pub(crate) enum Scope {
 struct Attached {
     /// The CHAP user of each attachment that is not fenced, by volume.
     users: BTreeMap<String, String>,
+    /// Likewise the id of each NFS client.
+    clients: BTreeMap<String, String>,
     /// Unfinished failovers.
     fences: Vec<Fence>,
-    is_nfs_client: bool,
 }
 
 /// Never returns. `grace` is how late a kubelet may be with the renewal of its Lease.
@@ -84,18 +86,35 @@ pub(crate) async fn run(grace: Duration, scope: Scope, context: &Context) {
 
 /// The nodes with an unfinished failover. This runs often, so it parses only records that may have one.
 fn fenced_nodes(context: &Context) -> Vec<String> {
-    let mut volumes = context.volumes.state();
-    volumes.retain(|volume| volume.annotations().get(Published::KEY).is_some_and(|text| text.contains("\"fence\"")));
-    let records = volumes.iter().filter_map(|volume| Published::read(volume).ok()?);
-    records.flat_map(|record| record.nodes).filter(|(_, found)| found.fence.is_some()).map(|(node, _)| node).collect()
+    let mut nodes = Vec::new();
+    for volume in context.volumes.state() {
+        let has_fence = |key: &str| volume.annotations().get(key).is_some_and(|text| text.contains("\"fence\""));
+        if has_fence(Published::KEY)
+            && let Ok(Some(published)) = Published::read(&volume)
+        {
+            nodes.extend(published.nodes.into_iter().filter(|(_, found)| found.fence.is_some()).map(|(node, _)| node));
+        }
+        if has_fence(Clients::KEY)
+            && let Ok(Some(clients)) = Clients::read(&volume)
+        {
+            nodes.extend(clients.nodes().filter(|node| clients.fence_of(node).is_some()).map(str::to_owned));
+        }
+    }
+    nodes
 }
 
 fn attachments(scope: Scope, context: &Context) -> HashMap<String, Attached> {
     let mut nodes = HashMap::<String, Attached>::new();
     for volume in context.volumes.state() {
-        let clients = Clients::read(&volume).ok().flatten().filter(|_| scope == Scope::AllPods);
-        for node in clients.unwrap_or_default().nodes() {
-            nodes.entry(node.to_owned()).or_default().is_nfs_client = true;
+        let clients = Clients::read(&volume).ok().flatten().unwrap_or_default();
+        for node in clients.nodes() {
+            let attached = nodes.entry(node.to_owned()).or_default();
+            match clients.fence_of(node) {
+                Some(fence) if attached.fences.contains(fence) => {}
+                Some(fence) => attached.fences.push(fence.clone()),
+                None if scope == Scope::NfsServers => {}
+                None => attached.clients.extend(clients.id_of(node).map(|id| (volume.name_any(), id.to_owned()))),
+            }
         }
         for (node, publication) in Published::read(&volume).ok().flatten().unwrap_or_default().nodes {
             let attached = nodes.entry(node).or_default();
@@ -133,11 +152,15 @@ async fn reconcile(node: &str, is_silent: bool, attached: &Attached, context: &C
     // A volume that cannot be fenced must not hold up the others.
     let unfinished: Vec<_> = attached.fences.iter().map(|fence| fence::resume(node, fence, context)).collect();
     let new = async {
-        let is_pending = |volume: &String| attached.fences.iter().any(|fence| fence.volumes.contains_key(volume));
-        let mut users = attached.users.clone();
-        users.retain(|volume, _| is_silent && !is_pending(volume));
-        let has_pods_at_risk = !users.is_empty() || (is_silent && attached.is_nfs_client);
-        if has_pods_at_risk { detect::fail_over(node, &users, context).await } else { Ok(()) }
+        let (mut users, mut clients) = (attached.users.clone(), attached.clients.clone());
+        for pending in &attached.fences {
+            users.retain(|volume, _| !pending.volumes.contains_key(volume));
+            clients.retain(|volume, _| !pending.shares.contains_key(volume));
+        }
+        if !is_silent || (users.is_empty() && clients.is_empty()) {
+            return Ok(());
+        }
+        detect::fail_over(node, &detect::Access { users, clients }, context).await
     };
     let (unfinished, new) = futures_util::future::join(futures_util::future::join_all(unfinished), new).await;
     unfinished.into_iter().chain([new]).collect()

@@ -15,8 +15,11 @@ pub(super) enum Claim {
     Ballast(String),
     /// Its class has opted out of failover.
     OptedOut(String),
-    /// Mounted over NFS, so the node has no attachment to fence.
-    Shared,
+    /// Mounted over NFS.
+    Shared {
+        volume: String,
+        is_opted_out: bool,
+    },
 }
 
 /// Why a pod is not failed over. `Display` completes "the pod ...".
@@ -28,8 +31,6 @@ enum Refusal {
     ClassOptedOut(String),
     #[error("has the volume {0:?}, which Ballast cannot fence")]
     ForeignVolume(String),
-    #[error("has the shared volume {0:?}, whose clients Ballast does not fence")]
-    SharedVolume(String),
     #[error("has no controller that would create it again")]
     NoController,
     #[error("is bound to its node, or tolerates its loss")]
@@ -42,8 +43,8 @@ pub(super) struct Workload<'a> {
     pub(super) pods: Vec<&'a Pod>,
     /// The names of their CStorVolumes.
     pub(super) volumes: BTreeSet<String>,
-    /// Whether one of the pods mounts a shared volume, which `volumes` leaves out.
-    pub(super) is_nfs_client: bool,
+    /// Those that they mount over NFS. These do not tie a client to the server's pod, which has to move first.
+    pub(super) shares: BTreeSet<String>,
     /// The first pod that may not be failed over, as `NAMESPACE/NAME`.
     refused: Option<(String, Refusal)>,
 }
@@ -51,6 +52,10 @@ pub(super) struct Workload<'a> {
 impl Workload<'_> {
     pub(super) fn without_pods(volume: String) -> Self {
         Self { volumes: [volume].into(), ..Self::default() }
+    }
+
+    pub(super) fn of_share_without_pods(volume: String) -> Self {
+        Self { shares: [volume].into(), ..Self::default() }
     }
 
     /// Why these pods are not failed over.
@@ -71,17 +76,18 @@ pub(super) fn group(pods: &[Pod], claim: impl Fn(&str, &str) -> Option<Claim>) -
     };
     for pod in pods.iter().filter(|pod| !has_ended(pod)) {
         let mut new = inspect(pod, &claim);
-        let own = new.volumes.clone();
+        let (volumes, shares) = (new.volumes.clone(), new.shares.clone());
+        let overlaps = |old: &Workload<'_>| !old.volumes.is_disjoint(&volumes) || !old.shares.is_disjoint(&shares);
         let is_related = |other: &&Pod| owns(pod, other) || owns(other, pod);
-        for old in workloads.extract_if(.., |old| !old.volumes.is_disjoint(&own) || old.pods.iter().any(is_related)) {
+        for old in workloads.extract_if(.., |old| overlaps(old) || old.pods.iter().any(is_related)) {
             new.pods.extend(old.pods);
             new.volumes.extend(old.volumes);
-            new.is_nfs_client |= old.is_nfs_client;
+            new.shares.extend(old.shares);
             new.refused = old.refused.or(new.refused);
         }
         workloads.push(new);
     }
-    workloads.retain(|workload| workload.is_nfs_client || !workload.volumes.is_empty());
+    workloads.retain(|workload| !workload.shares.is_empty() || !workload.volumes.is_empty());
     workloads
 }
 
@@ -94,7 +100,7 @@ fn owns(owner: &Pod, pod: &Pod) -> bool {
 fn inspect<'a>(pod: &'a Pod, claim: impl Fn(&str, &str) -> Option<Claim>) -> Workload<'a> {
     let Some(spec) = &pod.spec else { return Workload::default() };
     let (mut volumes, mut refusal) = (BTreeSet::new(), own_refusal(pod, spec));
-    let mut is_nfs_client = false;
+    let mut shares = BTreeSet::new();
     for volume in spec.volumes.iter().flatten().filter(|volume| !is_harmless(volume, spec)) {
         let ephemeral = volume.ephemeral.as_ref().map(|_| format!("{}-{}", pod.name_any(), volume.name));
         let name = volume.persistent_volume_claim.as_ref().map(|claim| claim.claim_name.clone()).or(ephemeral);
@@ -104,14 +110,16 @@ fn inspect<'a>(pod: &'a Pod, claim: impl Fn(&str, &str) -> Option<Claim>) -> Wor
                 volumes.insert(name);
                 refusal.get_or_insert(Refusal::ClassOptedOut(volume.name.clone()));
             }
-            Some(Claim::Shared) => {
-                is_nfs_client = true;
-                refusal.get_or_insert(Refusal::SharedVolume(volume.name.clone()));
+            Some(Claim::Shared { volume: name, is_opted_out }) => {
+                shares.insert(name);
+                if is_opted_out {
+                    refusal.get_or_insert(Refusal::ClassOptedOut(volume.name.clone()));
+                }
             }
             None => _ = refusal.get_or_insert(Refusal::ForeignVolume(volume.name.clone())),
         }
     }
-    Workload { pods: vec![pod], volumes, is_nfs_client, refused: refusal.map(|refusal| (key(pod), refusal)) }
+    Workload { pods: vec![pod], volumes, shares, refused: refusal.map(|refusal| (key(pod), refusal)) }
 }
 
 fn own_refusal(pod: &Pod, spec: &PodSpec) -> Option<Refusal> {
@@ -185,6 +193,7 @@ mod tests {
     fn grouped(pods: &[Pod]) -> Vec<Workload<'_>> {
         group(pods, |_, name| match name {
             "foreign" => None,
+            "a-by-nfs" => Some(Claim::Shared { volume: String::from("a"), is_opted_out: false }),
             "exempt" => Some(Claim::OptedOut(name.to_owned())),
             _ => Some(Claim::Ballast(name.to_owned())),
         })
@@ -233,6 +242,17 @@ mod tests {
                 assert_eq!(summary, [wanted], "{root}, and {plugged} in {namespace}");
             }
         }
+    }
+
+    #[test]
+    fn nfs_clients_stay_together_but_do_not_hold_back_their_server() {
+        let pods = [
+            pod("server", &["a"], |_| {}),
+            pod("one", &["a-by-nfs"], |_| {}),
+            pod("two", &["a-by-nfs", "foreign"], |_| {}),
+        ];
+        let summary: Vec<_> = grouped(&pods).iter().map(|found| (found.pods.len(), found.refused.is_some())).collect();
+        assert_eq!(summary, [(1, false), (2, true)]);
     }
 
     #[test]

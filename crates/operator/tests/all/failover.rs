@@ -9,7 +9,8 @@ use ballast_api::k8s::records::Record as _;
 use ballast_api::k8s::{CStorVolume, labels};
 use ballast_apisim::Fault;
 use ballast_operator::options::{FailoverOptions, Wanted};
-use ballast_share::records::Clients;
+use ballast_share::login::Secret;
+use ballast_share::records::{Clients, Server};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
@@ -98,6 +99,22 @@ impl World {
             "status": { "phase": "Running", "conditions": [{ "type": "PodScheduled", "status": "True" }] },
         });
         self.cluster.sim.insert::<Pod>(&from_value(pod).unwrap()).unwrap();
+    }
+
+    /// Makes the node mount the volume over NFS instead.
+    fn share(&self, index: u8) {
+        let (name, mut clients, mut server) = (VOLUMES[usize::from(index)], Clients::default(), Server::default());
+        clients.add("node4", false, Some(&Secret::generate())).unwrap();
+        server.address = Some([192, 0, 2, index].into());
+        let publish = |volume: &mut CStorVolume| {
+            volume.annotations_mut().remove("openebs.io/attachments");
+            clients.write(volume);
+            server.write(volume);
+        };
+        self.cluster.sim.edit(NAMESPACE, name, publish).unwrap();
+        let modes = Some(vec![String::from("ReadWriteMany")]);
+        let share = |volume: &mut PersistentVolume| volume.spec.as_mut().unwrap().access_modes = modes;
+        self.cluster.sim.edit("", name, share).unwrap();
     }
 
     fn power_off(&self, nodes: &[&'static str]) {
@@ -235,22 +252,49 @@ async fn failover_stays_off_after_an_upgrade_until_it_is_switched_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_with_only_shared_volumes_is_told_why_it_stays() {
-    let (world, operator) = World::new(Some(FailoverOptions::default()), "").await;
-    let mut clients = Clients::default();
-    clients.add("node4", false, None).unwrap();
-    for name in VOLUMES {
-        let publish = |volume: &mut CStorVolume| {
-            volume.annotations_mut().remove("openebs.io/attachments");
-            clients.write(volume);
-        };
-        world.cluster.sim.edit(NAMESPACE, name, publish).unwrap();
-        let modes = Some(vec![String::from("ReadWriteMany")]);
-        let share = |volume: &mut PersistentVolume| volume.spec.as_mut().unwrap().access_modes = modes;
-        world.cluster.sim.edit("", name, share).unwrap();
+async fn a_pod_with_only_shared_volumes_is_deleted_once_each_server_has_confirmed_the_fence() {
+    let (mut world, operator) = World::new(auto(), "").await;
+    world.share(0);
+    world.share(1);
+    world.silent.lock().unwrap().insert("node4");
+    world.assert_untouched("still uses the volume").await;
+    world.cluster.data_plane.stop("pvc-2-nfs");
+    world.power_off(&[]);
+    world.assert_untouched("until the targets and NFS servers").await;
+    world.cluster.data_plane.stop("pvc-2-nfs-watch");
+    world.cluster.data_plane.restart("pvc-2-nfs");
+    sleep(Duration::from_secs(60)).await;
+    assert!(world.has_pod() && world.admitted() == 1);
+
+    operator.kill().await;
+    world.cluster.data_plane.restart("pvc-2-nfs-watch");
+    let operator = world.cluster.start();
+    world.until_failed_over().await;
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_with_both_kinds_of_volume_fails_over_unless_the_shared_one_has_opted_out() {
+    for settings in ["", "{name: PodFailover, value: false}"] {
+        let (world, operator) = World::new(auto(), settings).await;
+        world.share(1);
+        world.power_off(&["node4"]);
+        match settings {
+            "" => _ = world.until_failed_over().await,
+            _ => world.assert_untouched("whose class has opted out").await,
+        }
+        operator.stop().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_node_is_fenced_even_if_its_pod_was_deleted_by_force() {
+    let (world, operator) = World::new(auto(), "").await;
+    world.share(1);
     world.power_off(&["node4"]);
-    world.assert_untouched("pod shop/db has the shared volume \"pvc-1\"").await;
+    assert!(world.cluster.sim.delete::<Pod>("shop", "db"));
+    world.cluster.until("both volumes are released", |c| c.sim.list::<VolumeAttachment>().is_empty()).await;
+    assert_eq!(world.admitted(), 0);
     operator.stop().await;
 }
 

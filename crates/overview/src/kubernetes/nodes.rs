@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ballast_api::k8s::attachments::Published;
 use ballast_api::k8s::labels;
 use ballast_api::k8s::records::Record as _;
+use ballast_share::records::Clients;
 
 use super::advice::Host;
 use super::objects::{self, non_empty};
@@ -77,17 +78,18 @@ impl<'a> Nodes<'a> {
 
 impl Attached {
     pub(super) fn by_node(listed: &[objects::Volume], volumes: &[Volume]) -> BTreeMap<String, Self> {
-        let records: BTreeMap<&str, &str> = listed
-            .iter()
-            .filter_map(|one| Some((one.metadata.name.as_str(), one.metadata.annotation(Published::KEY)?)))
-            .collect();
+        let metadata: BTreeMap<&str, _> =
+            listed.iter().map(|one| (one.metadata.name.as_str(), &one.metadata)).collect();
         let mut nodes: BTreeMap<String, Self> = BTreeMap::new();
         for volume in volumes {
-            let record =
-                records.get(volume.name.as_str()).and_then(|text| serde_json::from_str::<Published>(text).ok());
-            for (node, publication) in record.unwrap_or_default().nodes {
+            let record = |key| metadata.get(volume.name.as_str()).and_then(|found| found.annotation(key)).unwrap_or("");
+            let published: Published = serde_json::from_str(record(Published::KEY)).unwrap_or_default();
+            let clients: Clients = serde_json::from_str(record(Clients::KEY)).unwrap_or_default();
+            let iscsi = published.nodes.into_iter().map(|(node, publication)| (node, publication.fence));
+            let nfs = clients.nodes().map(|node| (node.to_owned(), clients.fence_of(node).cloned()));
+            for (node, fence) in iscsi.chain(nfs) {
                 let attached = nodes.entry(node).or_default();
-                if let Some(fence) = publication.fence {
+                if let Some(fence) = fence {
                     attached.fenced_claims.insert(volume.title());
                     attached.fenced_pods.extend(fence.pods.into_keys());
                 } else {

@@ -16,7 +16,8 @@ use tracing::{debug, info, warn};
 
 use super::admissions::Admissions;
 use super::watchdog::Probes;
-use crate::login::{ACCEPTED, HEARTBEAT, REFUSED, SECRET_BYTES, Secret};
+use crate::login::{ACCEPTED, HEARTBEAT, REFUSED, SECRET_BYTES, Secret, TIMEOUT};
+use crate::probe::{self, ClientState, OBSERVATION};
 use crate::records::{Clients, MAX_CLIENTS};
 
 /// Per port. A node has at most 16 connections, with the mount option `nconnect`.
@@ -28,6 +29,11 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 const BUFFER_BYTES: usize = 256 << 10;
 /// Ends the connection of a node that has gone.
 const PEER_TIMEOUT: Duration = Duration::from_secs(60);
+
+const _: () = assert!(
+    HEARTBEAT.as_millis() + TIMEOUT.as_millis() < OBSERVATION.as_millis(),
+    "a probe must outlast a dead node's login"
+);
 
 pub(super) struct Gate {
     admissions: watch::Sender<Admissions>,
@@ -57,21 +63,44 @@ impl Gate {
         let waiting = strangers.try_acquire().map_err(io::Error::other)?;
         let mut text = [0; SECRET_BYTES];
         timeout(ADMISSION_TIMEOUT, stream.read_exact(&mut text)).await??;
+        let text = String::from_utf8_lossy(&text);
+        if let Some(id) = text.strip_prefix(probe::PREFIX) {
+            return timeout(PEER_TIMEOUT, stream.write_u8(self.observe(id).await as u8)).await?;
+        }
         drop(waiting);
-        let secret: Secret = String::from_utf8_lossy(&text).parse().map_err(io::Error::other)?;
+        // Ends the login soon after the node stops acknowledging. A live one would have given up by then.
+        sockopt::set_tcp_user_timeout(&stream, TIMEOUT.as_millis().try_into().unwrap_or(u32::MAX))?;
+        let secret: Secret = text.parse().map_err(io::Error::other)?;
         let mut node = None;
         self.admissions.send_if_modified(|admissions| {
             node = admissions.log_in(peer, &secret);
             node.is_some()
         });
         if let Some(node) = node {
-            info!(node, %peer, "admitted");
+            info!(%node, %peer, "admitted");
             while self.admissions.borrow().source_for(peer).is_some() {
                 timeout(PEER_TIMEOUT, stream.write_u8(ACCEPTED)).await??;
                 sleep(HEARTBEAT).await;
             }
         }
         timeout(PEER_TIMEOUT, stream.write_u8(REFUSED)).await?
+    }
+
+    async fn observe(&self, id: &str) -> ClientState {
+        let mut admissions = self.admissions.subscribe();
+        let is_fenced = |now: &Admissions| now.state_of(id) == ClientState::Fenced;
+        if admissions.borrow().state_of(id) == ClientState::Unknown {
+            return ClientState::Unknown;
+        }
+        let confirmation = async {
+            _ = admissions.wait_for(is_fenced).await;
+            self.probes.await_success().await;
+        };
+        let is_confirmed = timeout(OBSERVATION, confirmation).await.is_ok();
+        match self.admissions.borrow().state_of(id) {
+            ClientState::Fenced if !is_confirmed => ClientState::Unknown,
+            state => state,
+        }
     }
 
     async fn connection(&self, stream: TcpStream, peer: IpAddr, strangers: &Semaphore) -> io::Result<()> {
@@ -193,6 +222,46 @@ mod tests {
         tokio::select! {
             _ = async { tokio::join!(gate.serve(logins, connections), ganesha(upstream)) } => unreachable!(),
             _ = async { tokio::join!(test, stranger) } => {}
+        }
+    }
+
+    #[tokio::test]
+    async fn a_probe_tells_live_from_silent_nodes_and_confirms_a_fence_only_while_the_volume_responds() {
+        let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (logins, connections, upstream) = (bind().await, bind().await, bind().await);
+        let [login, nfs, server] = [&logins, &connections, &upstream].map(|listener| listener.local_addr().unwrap());
+        let (mut clients, secret, probes) = (Clients::default(), Secret::generate(), Probes::default());
+        clients.add("a", false, Some(&secret)).unwrap();
+        let id = clients.id_of("a").unwrap().to_owned();
+        let gate = Gate::new(clients.clone(), server, probes.clone());
+        let state = async || probe::send(login, &id).await.unwrap();
+        let test = async {
+            assert_eq!(probe::send(login, &"0".repeat(id.len())).await.unwrap(), ClientState::Unknown);
+            let open = Login::open(login, &secret).await.unwrap();
+            let (mut stream, _) = connect([127, 0, 0, 1], nfs).await;
+            assert_eq!(state().await, ClientState::Alive);
+            drop(open);
+            assert_eq!(state().await, ClientState::Silent);
+
+            clients.fence("a", &Default::default());
+            gate.set_clients(clients);
+            assert_eq!(stream.read(&mut [0]).await.unwrap(), 0);
+            assert!(matches!(Login::open(login, &secret).await, Err(LoginError::Refused)));
+            assert_eq!(state().await, ClientState::Unknown);
+            let volume = async {
+                loop {
+                    sleep(Duration::from_millis(10)).await;
+                    probes.record_success();
+                }
+            };
+            tokio::select! {
+                () = volume => unreachable!(),
+                state = state() => assert_eq!(state, ClientState::Fenced),
+            }
+        };
+        tokio::select! {
+            _ = async { tokio::join!(gate.serve(logins, connections), ganesha(upstream)) } => unreachable!(),
+            () = test => {}
         }
     }
 }

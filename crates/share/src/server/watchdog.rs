@@ -33,6 +33,19 @@ impl Probes {
         self.0.borrow().is_some_and(|began| began.elapsed() > STALL)
     }
 
+    /// Waits until two probes have ended, so that the volume has had an interval to finish earlier requests.
+    pub(super) async fn await_success(&self) {
+        let mut probes = self.0.subscribe();
+        for _ in 0..2 {
+            _ = probes.changed().await;
+            _ = probes.wait_for(Option::is_none).await;
+        }
+    }
+
+    pub(super) fn record_success(&self) {
+        self.0.send_replace(None);
+    }
+
     /// Delays a response during a stall. It must not be held longer, because clients renew their leases
     /// over the same connection.
     pub(super) async fn await_verdict(&self) {
@@ -78,7 +91,7 @@ impl Watchdog {
             if let Err(error) = result.unwrap_or_else(|error| Err(error.into())) {
                 return error;
             }
-            self.probes.0.send_replace(None);
+            self.probes.record_success();
             sleep(INTERVAL).await;
         }
     }

@@ -76,11 +76,15 @@ async fn stay_logged_in(volume: VolumeId, grant: Grant, link: watch::Sender<Link
     }
 }
 
-/// After a forced detach, the node's pods would wait for the server for ever, and could not be killed.
-async fn abort_if_revoked(volumes: &Api<CStorVolume>, runner: &Runner, volume: &VolumeId, grant: &Grant) -> Result<()> {
+pub(super) async fn is_revoked(volumes: &Api<CStorVolume>, volume: &VolumeId, grant: &Grant) -> Result<bool> {
     let object = call(volumes.get_opt(volume.as_str())).await?;
     let clients = object.as_ref().map(Clients::read).transpose()?.flatten().unwrap_or_default();
-    if clients.node_with(&grant.secret).is_some() {
+    Ok(clients.node_with(&grant.secret).is_none())
+}
+
+/// After a forced detach, the node's pods would wait for the server for ever, and could not be killed.
+async fn abort_if_revoked(volumes: &Api<CStorVolume>, runner: &Runner, volume: &VolumeId, grant: &Grant) -> Result<()> {
+    if !is_revoked(volumes, volume, grant).await? {
         return Ok(());
     }
     warn!(volume = volume.as_str(), "the volume is no longer published here; failing its NFS requests");

@@ -18,7 +18,7 @@ use tracing::{info, warn};
 
 pub(super) use self::expander::expand_servers;
 use self::grants::Grants;
-use self::keeper::{Keeper, Link};
+use self::keeper::{Keeper, Link, is_revoked};
 use super::catalog::call;
 use super::error::{Fault, Result};
 use super::host::{Host, Usage};
@@ -99,7 +99,16 @@ impl Shares {
         Ok(Stats { bytes, inodes: Some(inodes), problem: None })
     }
 
-    async fn log_in(&self, Share { volume, grant, .. }: &Share) -> Result<()> {
+    async fn log_in(&self, Share { volume, grant, path, .. }: &Share) -> Result<()> {
+        // The server admits the node's address, so a new login would let a fenced pod write through its old mount.
+        let previous = self.keepers().get(volume).map(|keeper| keeper.grant.clone());
+        if let Some(previous) = previous
+            && previous != *grant
+            && is_revoked(&self.volumes, volume, &previous).await?
+        {
+            let path = path.clone();
+            self.change("discard", volume, move |host, volume| nfs::discard(host, volume, &path)).await?;
+        }
         let mut link = {
             let mut keepers = self.keepers();
             if keepers.get(volume).is_none_or(|keeper| keeper.grant != *grant) {

@@ -63,6 +63,14 @@ pub(in crate::node) fn unstage(host: &dyn Host, volume: &VolumeId, path: &Path, 
     mounts.iter().try_for_each(|_| host.unmount(path))
 }
 
+/// Removes a mount whose access was revoked, with the requests that wait in it.
+pub(in crate::node) fn discard(host: &dyn Host, volume: &VolumeId, path: &Path) -> Result<()> {
+    match unstage(host, volume, path, false) {
+        Err(Fault::Published(target)) => Err(Fault::StaleMount(target)),
+        result => result,
+    }
+}
+
 /// All mounts of a volume share one client, so one abort reaches them all.
 pub(in crate::node) fn abort(host: &dyn Host, volume: &VolumeId) -> Result<()> {
     mounts(host, volume)?.first().map_or(Ok(()), |mount| host.abort_nfs(&mount.path))

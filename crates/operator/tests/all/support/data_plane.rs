@@ -6,6 +6,7 @@
 //! voters runs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard};
 
 use ballast_api::attachment::{ProbeRequest, ReplaceRequest, VersionRequest};
@@ -16,11 +17,14 @@ use ballast_api::control::{
     TargetStatus, TargetVolume, TargetVolumeStatus, Timeline, TransferLeadershipRequest, VolumeRef, VolumeTable,
 };
 use ballast_api::k8s::pool::CStorPool;
+use ballast_api::k8s::records::Record as _;
 use ballast_api::k8s::volume::CStorVolume;
 use ballast_api::{PoolId, VolumeId};
 use ballast_apisim::ApiSim;
 use ballast_operator::Processes;
 use ballast_operator::processes::{CallError, CallResult};
+use ballast_share::probe::ClientState;
+use ballast_share::records::{Clients, Server};
 use bytes::Bytes;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
@@ -733,6 +737,27 @@ impl Processes for FakeDataPlane {
             tokio::time::sleep(std::time::Duration::from_secs(5)).await;
         }
         Ok(self.lock().alive.contains(&request.user))
+    }
+
+    /// A server is stopped as `VOLUME-nfs`, and its watch as `VOLUME-nfs-watch`.
+    async fn probe_nfs_client(&self, server: SocketAddr, client: &str) -> CallResult<ClientState> {
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        let has_address =
+            |volume: &CStorVolume| Server::read(volume).unwrap().unwrap_or_default().address == Some(server.ip());
+        let volume = self.sim.list::<CStorVolume>().into_iter().find(has_address).unwrap();
+        let (name, clients, mut state) = (volume.name_any(), Clients::read(&volume).unwrap().unwrap(), self.lock());
+        if state.stopped.contains(&format!("{name}-nfs")) {
+            return Err(CallError::Unreachable { endpoint: server.to_string(), reason: String::from("refused") });
+        }
+        Ok(match clients.node_with_id(client) {
+            None => ClientState::Unknown,
+            Some(node) if clients.fence_of(node).is_some() && !state.stopped.contains(&format!("{name}-nfs-watch")) => {
+                state.attachments.remove(&format!("{name}-target"));
+                ClientState::Fenced
+            }
+            Some(_) if state.alive.contains(&name) => ClientState::Alive,
+            Some(_) => ClientState::Silent,
+        })
     }
 
     async fn set_volumes(&self, endpoint: &str, volumes: VolumeTable) -> CallResult<()> {
