@@ -138,6 +138,8 @@ operator:
   replicas: 2
   # Seconds that a pool may be offline before its replicas are rebuilt in other pools; at least 15.
   replicaGracePeriod: 300
+  # Seconds after which the target of a detached CSI volume is stopped. 0 keeps all targets running.
+  idleTargetTimeout: 0
   extraArgs: []
   extraEnv: []
   resources:

@@ -55,6 +55,9 @@ spec:
             - {{ printf "--tls-ca-secret=%s" . | quote }}
             {{- end }}
             - --replica-grace-period={{ int64 $values.replicaGracePeriod }}
+            {{- with $values.idleTargetTimeout }}
+            - --idle-target-timeout={{ int64 . }}
+            {{- end }}
             - --pool-service-account={{ include "ballast.serviceAccountName" (list . "data") }}
             - --pod-failover={{ $nodes.failover }}
             - --pod-failover-grace={{ int64 $nodes.graceSeconds }}

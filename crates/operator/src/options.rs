@@ -48,6 +48,8 @@ pub struct Features {
     pub ephemeral_nodes: Option<Wanted>,
     /// How often a healthy volume is checked while nothing changes. By default that follows the number of volumes.
     pub dormant_period: Option<Duration>,
+    /// Stops the target of a CSI volume that has been detached for this long.
+    pub idle_target_timeout: Option<Duration>,
 }
 
 /// Settings for the pods of NFS servers. They are parsed from JSON.

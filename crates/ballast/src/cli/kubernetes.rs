@@ -73,6 +73,9 @@ pub(crate) struct OperatorArgs {
     #[arg(long, env = "BALLAST_REPLICA_GRACE_PERIOD", default_value_t = 300, value_name = "SECONDS",
         value_parser = clap::value_parser!(u64).range(15..))]
     pub(crate) replica_grace_period: u64,
+    /// Stops the target of a CSI volume that has been detached for this long; 0 keeps all targets running
+    #[arg(long, value_name = "SECONDS", default_value_t = 0)]
+    pub(crate) idle_target_timeout: u64,
     /// ServiceAccount of pool and target pods, which need no API access
     #[arg(long, env = "BALLAST_POOL_SERVICE_ACCOUNT", value_name = "NAME")]
     pub(crate) pool_service_account: Option<String>,

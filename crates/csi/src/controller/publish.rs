@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 
 use ballast_api::Cause;
 use ballast_api::attachment::{ReplaceRequest, VersionRequest};
-use ballast_api::k8s::attachments::REVOKING;
+use ballast_api::k8s::attachments::{REVOKING, TARGET_STOPPED};
 use ballast_api::k8s::conditions::causes;
-use ballast_api::k8s::records::Record as _;
+use ballast_api::k8s::records::{Record as _, is_set};
 use ballast_api::k8s::{CStorVolume, labels};
 use ballast_share::handle::{self, SERVER_USER_PREFIX, is_server_user};
 use ballast_share::records::Clients;
@@ -90,6 +90,7 @@ fn admit(volume: &mut CStorVolume, name: &str, node: &str, wanted: &Publication)
     if published.nodes.len() >= MAX_NODES {
         return Err(Status::resource_exhausted(format!("volume {name} is already published to {MAX_NODES} nodes")));
     }
+    volume.annotations_mut().remove(TARGET_STOPPED);
     published.nodes.insert(node.to_owned(), wanted.clone());
     published.write(volume);
     Ok(wanted.chap_user.clone())
@@ -122,6 +123,8 @@ fn remove(volume: &mut CStorVolume, node: &str, is_server: bool) -> Result<bool,
     let removed =
         published.nodes.extract_if(.., |name, one| is_meant(name) && is_server_user(&one.chap_user) == is_server);
     for (name, publication) in removed {
+        // An older controller may have admitted the node without removing this.
+        volume.annotations_mut().remove(TARGET_STOPPED);
         if let Some(clients) = clients.as_mut().filter(|_| publication.fence.is_some()) {
             clients.expire(&name);
             clients.write(volume);
@@ -135,6 +138,9 @@ fn remove(volume: &mut CStorVolume, node: &str, is_server: bool) -> Result<bool,
 /// Enforces the record, or leaves that to the operator if the target's pod cannot start. Either way
 /// no other node gets a secret before the record is enforced, because publishing enforces it too.
 async fn revoke_or_defer(cluster: &Cluster, name: &str) -> Result<(), Status> {
+    if is_set(&cluster.live(name).await?, TARGET_STOPPED) {
+        return Ok(());
+    }
     let Err(status) = enforce(cluster, name).await else { return Ok(()) };
     let defer = |volume: &mut CStorVolume| {
         let cannot_start =

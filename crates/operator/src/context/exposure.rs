@@ -16,6 +16,7 @@ struct Entry {
     is_redundant: bool,
     is_attached: bool,
     used_at: Option<Instant>,
+    first_seen: Option<Instant>,
     /// The pools that must not be evicted.
     needed: Vec<String>,
 }
@@ -51,7 +52,16 @@ impl Exposure {
             entry.used_at = Some(Instant::now());
         }
         entry.is_attached = is_attached;
+        entry.first_seen.get_or_insert_with(Instant::now);
         entry.used_at.is_some_and(|at| at.elapsed() < LINGER)
+    }
+
+    /// How long this process has seen the volume detached.
+    pub(crate) fn unused_for(&self, volume: &str) -> Duration {
+        self.lock()
+            .get(volume)
+            .and_then(|entry| entry.used_at.or(entry.first_seen))
+            .map_or(Duration::ZERO, |at| at.elapsed())
     }
 
     /// Records whether all replicas are healthy, and the pools without which an application would stop.

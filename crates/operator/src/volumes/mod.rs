@@ -9,6 +9,7 @@ mod capacity;
 pub(crate) mod evacuate;
 pub(crate) mod form;
 pub(crate) mod history;
+mod idle;
 mod locality;
 mod members;
 mod moves;

@@ -14,7 +14,7 @@ use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 
 use super::capacity::blocks;
-use super::{evacuate, objects};
+use super::{evacuate, idle, objects};
 use crate::api;
 use crate::context::Context;
 use crate::error::Error;
@@ -47,7 +47,8 @@ pub(crate) async fn ensure(
     let maps: Api<ConfigMap> = api::namespaced(&context.client, &context.options.namespace);
     let name = objects::target_name(volume);
     // A revert writes to the replicas directly, and waits until the target is gone.
-    if is_set(volume, SNAPSHOTS_ONLY) || volume.annotations().contains_key(labels::REVERT_WRITING) {
+    let is_reverting = volume.annotations().contains_key(labels::REVERT_WRITING);
+    if is_reverting || is_set(volume, SNAPSHOTS_ONLY) || idle::is_stopped(volume, context).await? {
         if context.cached(&context.deployments, &name).is_some() {
             let deployments: Api<Deployment> = api::namespaced(&context.client, &context.options.namespace);
             api::delete(&deployments, &name).await?;

@@ -32,7 +32,7 @@ use super::members::{Members, cached_replicas, list_replicas};
 use super::status::{
     add_findings, add_target_obstacle, add_violation, is_redundant, replica_progress, replica_statuses, volume_status,
 };
-use super::{form, locality, objects, removal, rewind, salvage, share, target, usage};
+use super::{form, idle, locality, objects, removal, rewind, salvage, share, target, usage};
 use crate::api;
 use crate::clock;
 use crate::context::{Context, POLL};
@@ -133,6 +133,11 @@ pub(super) async fn reconcile(volume: Arc<CStorVolume>, context: Arc<Context>) -
             && let Err(error) = usage::finish_revocation(&volumes, &volume, &context).await
         {
             tracing::warn!(volume = volume.name_any(), %error, "cannot revoke a detached node's access; will retry");
+        }
+        if target.sessions == Some(0)
+            && let Err(error) = idle::stop_if_due(&volume, &context).await
+        {
+            tracing::info!(volume = volume.name_any(), %error, "cannot stop the idle target; will retry");
         }
         next = members.advance(&volumes, &mut volume, next, in_use, &context).await?;
     }

@@ -11,6 +11,7 @@ mod environment;
 mod failover;
 mod fairness;
 mod fault_injection;
+mod idle;
 mod lifecycle;
 mod limits;
 mod locality;

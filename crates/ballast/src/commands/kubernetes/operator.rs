@@ -26,6 +26,7 @@ pub(super) async fn run(args: OperatorArgs) -> anyhow::Result<()> {
     features.sparse_keep_free_percent = args.sparse_keep_free_percent;
     features.rebalance = args.rebalance;
     features.ephemeral_nodes = Some(wanted(&args.ephemeral_nodes));
+    features.idle_target_timeout = Some(Duration::from_secs(args.idle_target_timeout)).filter(|time| !time.is_zero());
     features.shares = args.nfs_servers;
     features.over_provisioning_percent = args.over_provisioning_percent;
     let (heartbeats, mut watch) = (NodeHeartbeats::default(), JoinSet::new());

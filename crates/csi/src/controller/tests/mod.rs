@@ -14,7 +14,7 @@ use ballast_api::Cause;
 use ballast_api::attachment::{ReplaceRequest, VersionRequest};
 use ballast_api::control::snapshot_request::Action;
 use ballast_api::control::{PoolStatus, ReplicaStatus, SnapshotAtRequest, SnapshotRequest, SnapshotStatus};
-use ballast_api::k8s::attachments::{Fence, Published, REVOKING};
+use ballast_api::k8s::attachments::{Fence, Published, REVOKING, TARGET_STOPPED};
 use ballast_api::k8s::backup::RESTORING;
 use ballast_api::k8s::class::csi::{Parameters, is_object_name};
 use ballast_api::k8s::conditions::{IMPAIRED, problem};
@@ -352,6 +352,22 @@ async fn a_detach_does_not_wait_for_a_target_that_cannot_start_but_the_next_atta
     world.storage.lock().unwrap().target_down = false;
     let b = world.publish("b", Mode::SingleNodeWriter).await.unwrap();
     assert_eq!(world.users(), [b]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repeated_detach_needs_no_stopped_target_and_an_attach_asks_for_it() {
+    let world = World::new();
+    world.create("v", None).await.unwrap();
+    world.publish("a", Mode::SingleNodeWriter).await.unwrap();
+    world.unpublish("a").await.unwrap();
+    world
+        .sim
+        .edit::<CStorVolume>(NS, "v", |v| _ = v.annotations_mut().insert(TARGET_STOPPED.into(), "true".into()))
+        .unwrap();
+    world.storage.lock().unwrap().target_down = true;
+    world.unpublish("a").await.unwrap();
+    assert_eq!(world.publish("b", Mode::SingleNodeWriter).await.unwrap_err().code(), Code::Unavailable);
+    assert!(!world.volume("v").annotations().contains_key(TARGET_STOPPED));
 }
 
 #[tokio::test(start_paused = true)]
