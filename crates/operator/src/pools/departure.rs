@@ -12,6 +12,7 @@ use serde_json::json;
 
 use super::conditions::holds_orphaned_data;
 use super::deletions;
+use super::device::is_inactive;
 use crate::api;
 use crate::context::Context;
 use crate::nodes::{Departure, admits, is_cordoned};
@@ -61,6 +62,13 @@ fn next_state(pool: &CStorPool, context: &Context) -> Option<Departure> {
     Some(if is_empty && !may_hold_data(pool, context) { Departure::Emptied } else { Departure::Emptying })
 }
 
+/// A node that was reimaged keeps its name, and cannot get a new pool beside the old one.
+fn has_lost_its_devices(pool: &CStorPool, context: &Context) -> bool {
+    let mut devices = pool.spec.group.iter().flat_map(|group| &group.block_device);
+    context.observations.outage(&pool.name_any()).is_some()
+        && devices.all(|device| context.cached(&context.devices, &device.name).is_none_or(|found| is_inactive(&found)))
+}
+
 /// Takes the pool's next step. `is_listed`: its claim names its devices, so only the user removes it.
 pub(super) async fn advance(pool: &CStorPool, is_listed: bool, context: &Context) -> kube::Result<()> {
     let pools: Api<CStorPool> = Api::all(context.client.clone());
@@ -80,7 +88,7 @@ pub(super) async fn advance(pool: &CStorPool, is_listed: bool, context: &Context
     } else if next == Some(Departure::Emptied)
         && !is_listed
         && pool.metadata.deletion_timestamp.is_none()
-        && context.node(host).is_none()
+        && context.node(host).is_none_or(|_| has_lost_its_devices(pool, context))
         && !may_hold_data(pool, context)
     {
         let unchanged = Preconditions { resource_version: pool.resource_version(), uid: pool.uid() };

@@ -91,3 +91,8 @@ pub(crate) fn stable_path(device: &BlockDevice) -> Option<String> {
     };
     link("by-id").or_else(|| link("by-path"))
 }
+
+/// Whether the disk manager of its node no longer finds the device.
+pub(super) fn is_inactive(device: &BlockDevice) -> bool {
+    device.status.as_ref().is_some_and(|status| status.state == "Inactive")
+}

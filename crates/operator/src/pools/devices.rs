@@ -145,7 +145,8 @@ async fn release(pool: &CStorPool, device: &str, context: &Context) -> Result<()
     }
     let object = devices.get_opt(device).await?;
     let has_no_node = object.as_ref().is_some_and(|object| context.node(&super::device::host_of(object)).is_none());
-    if has_no_node && Departure::of(pool) == Some(Departure::Emptied) {
+    let is_gone = has_no_node || object.as_ref().is_some_and(super::device::is_inactive);
+    if is_gone && Departure::of(pool) == Some(Departure::Emptied) {
         // The wipe would never happen, or would hit a new disk on a node of the same name.
         api::delete(&devices, device).await?;
     } else if let Some(object) = object {

@@ -92,6 +92,30 @@ async fn every_node_is_replaced_in_turn_and_takes_the_operator_along() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_emptied_pool_is_deleted_when_its_node_returns_without_its_disk() {
+    let (cluster, operator) = three_nodes(Wanted::On).await;
+    add_node(&cluster.sim, "spare");
+    taint(&cluster, "node1");
+    let is_released = |cluster: &Cluster| {
+        allow_witnesses(cluster);
+        may_evict(cluster, "node1")
+    };
+    cluster.until("the pool may be evicted", is_released).await;
+    cluster.data_plane.stop(&cluster.pool_on("node1"));
+    sleep(Duration::from_secs(60)).await;
+    cluster.sim.edit::<Node>("", "node1", |node| node.spec = None).unwrap();
+    sleep(Duration::from_secs(60)).await;
+    let pool = cluster.pools().into_iter().find(|pool| pool.spec.host_name == "node1").unwrap();
+
+    let device = &pool.spec.group[0].block_device[0].name;
+    let lose = |device: &mut BlockDevice| device.status.as_mut().unwrap().state = String::from("Inactive");
+    cluster.sim.edit(NAMESPACE, device, lose).unwrap();
+    cluster.until("the node is free for a successor", |c| hosts(c) == "node2 node3 spare").await;
+    assert!(cluster.sim.get::<BlockDevice>(NAMESPACE, device).is_none(), "a wipe could hit another disk");
+    operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn nodes_that_are_drained_together_wait_for_successors_despite_the_override() {
     let (cluster, operator) = three_nodes(Wanted::On).await;
     for node in NODES {

@@ -63,7 +63,10 @@ pub(super) fn pool(pool: &Pool, host: Host<'_>, causes: &[Cause], namespace: &st
             )
         }
         _ if causes.contains(&Cause::PodUnschedulable) => {
-            format!("Free resources on its node, or let the pool tolerate the node's taints. See {describe}.")
+            format!(
+                "Free resources on its node, or let the pool tolerate the node's taints. Never tolerate the taint of a \
+                 node that is being deleted, because such a pool is not emptied first. See {describe}."
+            )
         }
         _ => format!("Find out why its pod is not serving: {describe}."),
     })
