@@ -75,6 +75,12 @@ signal_pool() { # signal
   node_exec "${at% *}" ctr --address /run/containerd/containerd.sock --namespace k8s.io tasks kill --signal "$1" "${at#* containerd://}"
 }
 
+only_the_backup_alerts() { holds ALERTS && holds 'count(ALERTS) == 1 and on () ALERTS{alertname="BallastBackupFailed"}'; }
+no_watch_has_failed() {
+  kubectl -n "$SPACE" logs -l app.kubernetes.io/component=operator --tail=-1 | grep -F 'watch for metrics failed' || true
+  holds 'sum(ballast_watch_errors_total) == 0'
+}
+
 csi_begin csi-metrics --set metrics.enabled=true --set operator.replicas=2
 check "a claim and a pod are created" apply workload
 check "the chart's monitors and rules are rendered" prometheus_config
@@ -98,7 +104,7 @@ eventually 30 "the target's and the pools' series join with the PVC" \
 eventually 30 "cStor's series have cStor's labels" holds 'openebs_volume_status{openebs_pv=~"pvc-.+"} == 3 and on () openebs_pool_size{cstor_pool!=""}'
 eventually 30 "both halves of the CSI driver count calls" holds 'count(ballast_csi_calls_total{method=~"CreateVolume|NodeStageVolume", code="Ok"}) == 2'
 eventually 30 "the backup is two hours old" holds "ballast_backup_age_seconds{$DATA} >= 7200 < 7800"
-eventually 30 "the operator may watch every kind" holds 'sum(ballast_watch_errors_total) == 0'
+eventually 30 "the operator may watch every kind" no_watch_has_failed
 eventually 60 "the dashboard's queries return data" dashboard_has_data
 eventually 30 "the failed backup raises its alert" holds "ALERTS{alertname=\"BallastBackupFailed\", $DATA}"
 
@@ -107,7 +113,7 @@ check "a pool hangs" signal_pool STOP
 eventually 60 "the volume's alert names its PVC" holds "ALERTS{alertname=\"BallastVolumeDegraded\", $DATA}"
 eventually 60 "the pool raises its alert" holds 'ALERTS{alertname="BallastPoolOffline"}'
 check "the pool is killed" signal_pool KILL
-eventually 120 "only the backup's alert remains" holds 'count(ALERTS) == 1 and on () ALERTS{alertname="BallastBackupFailed"}'
+eventually 120 "only the backup's alert remains" only_the_backup_alerts
 check "every rule evaluates" rules_are_healthy
 
 kill $prometheus_pid
