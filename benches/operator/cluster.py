@@ -75,7 +75,9 @@ class Cluster:
         """Adds a volume whose Raft group has just been formed. The operator creates its other objects."""
         number, pools = len(self.volumes), list(self.pool_nodes)
         stride = 1 + number // len(pools) % (len(pools) // 3)
-        pools = [pools[(number + stride * member) % len(pools)] for member in range(3)]
+        # With fewer volumes than pools, steps of one would leave a layout that the operator rebalances.
+        first = number * (3 if len(pools) % 3 else 1)
+        pools = [pools[(first + stride * member) % len(pools)] for member in range(3)]
         name, claim = f"pvc-{uuid.uuid4()}", {"namespace": "production", "name": f"data-database-{number}"}
         volume = self.volumes[name] = Volume(name, uuid.uuid4(), pools, self.pool_nodes[pools[0]])
         of_claim = {"openebs.io/persistent-volume-claim": claim["name"], "openebs.io/pvc-namespace": claim["namespace"]}

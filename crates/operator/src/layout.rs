@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ballast_api::control::{PoolStatus, ReplicaStatus};
 use ballast_api::k8s::config::Config;
-use ballast_api::k8s::records::{AllowedTopologies, Placement, Record as _};
+use ballast_api::k8s::records::{AllowedTopologies, Origin, Placement, Record as _};
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels, quantity};
 use ballast_api::placement::Rules;
 use ballast_api::{Cause, PoolId, ReplicaId, ReplicaRole, VolumeId};
@@ -15,9 +15,10 @@ use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt as _;
 use tokio::time::Instant;
 
+use crate::cache::ReplicaSummary;
 use crate::context::{Context, Ledger, is_draining, is_unschedulable};
 use crate::error::Error;
-use crate::ids::{is_witness, pool_of, replaces, volume_id};
+use crate::ids::volume_id;
 use crate::nodes::is_cordoned;
 use crate::observe::Observation;
 use crate::pending_deletion::pending_deletions;
@@ -53,10 +54,9 @@ impl Survey {
         let observe = |pool: Arc<CStorPool>| (pool.clone(), context.observations.fresh(&pool.name_any()));
         let pools: Vec<_> = objects.into_iter().map(observe).collect();
         let cached = context.replicas.state();
-        let mut replicas: HashMap<&str, Vec<&CStorVolumeReplica>> = HashMap::new();
+        let mut replicas: HashMap<&str, Vec<&ReplicaSummary>> = HashMap::new();
         for replica in &cached {
-            let volume = replica.labels().get(labels::CSTOR_VOLUME).map_or("", String::as_str);
-            replicas.entry(volume).or_default().push(replica);
+            replicas.entry(&replica.summary.volume).or_default().push(&replica.summary);
         }
         release_fulfilled(ledger, &replicas, context);
 
@@ -122,10 +122,9 @@ fn config_of(volume: &CStorVolume) -> Result<Config, Error> {
 }
 
 /// Drops the reservations that have expired, and those that the watch caches show as carried out.
-fn release_fulfilled(ledger: &mut Ledger, replicas: &HashMap<&str, Vec<&CStorVolumeReplica>>, context: &Context) {
+fn release_fulfilled(ledger: &mut Ledger, replicas: &HashMap<&str, Vec<&ReplicaSummary>>, context: &Context) {
     ledger.reservations.retain(|name, reservation| {
-        let exists =
-            |pool: &String| replicas.get(name.as_str()).is_some_and(|all| all.iter().any(|r| pool_of(r) == *pool));
+        let exists = |pool: &String| replicas.get(name.as_str()).is_some_and(|all| all.iter().any(|r| r.pool == *pool));
         let has_size = context.cached(&context.volumes, name).is_some_and(|v| size_of(&v) >= reservation.size_bytes);
         !(reservation.has_expired() || (has_size && reservation.pools.iter().all(exists)))
     });
@@ -143,6 +142,8 @@ struct Builder<'a> {
     sharing: BTreeSet<VolumeId>,
     /// By the annotations that define them, which most volumes share. `None` if they are invalid.
     rules: HashMap<[Option<String>; 2], Option<Rules>>,
+    /// Likewise, whether clones are spread.
+    spreading: HashMap<String, bool>,
 }
 
 impl<'a> Builder<'a> {
@@ -150,8 +151,8 @@ impl<'a> Builder<'a> {
         let all_nodes = context.nodes.state();
         let host = |node: &Node| node.labels().get(labels::HOSTNAME).cloned().unwrap_or_else(|| node.name_any());
         let nodes: HashMap<String, &Node> = all_nodes.iter().map(|node| (host(node), &**node)).collect();
-        let (indexes, statuses, deletions, sharing, rules) = Default::default();
-        let mut this = Self { pools: Vec::new(), observed, indexes, statuses, deletions, sharing, rules };
+        let (indexes, statuses, deletions, sharing, rules, spreading) = Default::default();
+        let mut this = Self { pools: Vec::new(), observed, indexes, statuses, deletions, sharing, rules, spreading };
         let mut fit_since = HashMap::new();
         for (index, (object, observation)) in observed.iter().enumerate() {
             let status = observation.as_ref().map(|observation| &*observation.status);
@@ -179,27 +180,20 @@ impl<'a> Builder<'a> {
     }
 
     fn subject(&mut self, subject: &Subject<'_>) -> Volume {
-        let replicas: Vec<_> = subject.replicas.iter().collect();
-        let is_leaving = |replica: &CStorVolumeReplica| subject.leaving.contains(replica.name_any().as_str());
-        let mut entry = self.volume(subject.volume, &replicas, is_leaving);
+        let summaries: Vec<_> = subject.replicas.iter().map(ReplicaSummary::of).collect();
+        let leaving = subject.replicas.iter().map(|replica| subject.leaving.contains(replica.name_any().as_str()));
+        let mut entry = self.volume(subject.volume, summaries.iter().zip(leaving));
         // Rules that cannot be read must not block a repair. The volume's status reports them.
         (entry.rules, entry.size_bytes) = (rules_of(subject.volume).unwrap_or_default(), subject.size_bytes);
         self.add_transfers(subject.volume, &entry, &[]);
         entry
     }
 
-    fn other(
-        &mut self,
-        volume: &CStorVolume,
-        replicas: &[&CStorVolumeReplica],
-        rules: bool,
-        ledger: &Ledger,
-    ) -> Volume {
-        let sources: Vec<String> = replicas.iter().filter_map(|r| replaces(r)).map(|id| id.to_string()).collect();
-        let is_leaving = |replica: &CStorVolumeReplica| {
-            replica.metadata.deletion_timestamp.is_some() || sources.contains(&replica.spec.replicaid)
-        };
-        let mut entry = self.volume(volume, replicas, is_leaving);
+    fn other(&mut self, volume: &CStorVolume, replicas: &[&ReplicaSummary], rules: bool, ledger: &Ledger) -> Volume {
+        let sources: Vec<u64> = replicas.iter().filter_map(|replica| replica.replaces).collect();
+        let is_leaving =
+            |replica: &ReplicaSummary| replica.is_terminating || replica.id.is_some_and(|id| sources.contains(&id));
+        let mut entry = self.volume(volume, replicas.iter().map(|replica| (*replica, is_leaving(replica))));
         let reservation = ledger.reservations.get(&entry.name);
         let mut reserved = Vec::new();
         if let Some(reservation) = reservation {
@@ -227,26 +221,28 @@ impl<'a> Builder<'a> {
         entry
     }
 
-    fn volume(
-        &self,
+    /// Each replica comes with whether it is leaving.
+    fn volume<'r>(
+        &mut self,
         volume: &CStorVolume,
-        replicas: &[&CStorVolumeReplica],
-        is_leaving: impl Fn(&CStorVolumeReplica) -> bool,
+        replicas: impl Iterator<Item = (&'r ReplicaSummary, bool)>,
     ) -> Volume {
         let mut entry = Volume::default();
         (entry.name, entry.class) = (volume.name_any(), claim_of(volume).unwrap_or_default());
         if let Some(anti_affinity) = &volume.spec.replica_anti_affinity {
             (entry.group, entry.group_required) = (Some(anti_affinity.group.clone()), anti_affinity.required);
+        } else {
+            entry.group = self.clone_group(volume);
         }
         (entry.preferred_node, entry.size_bytes) = (volume.spec.preferred_node.clone(), size_of(volume));
-        for replica in replicas {
-            let Some(&index) = self.indexes.get(&pool_of(replica)) else { continue };
+        for (replica, is_leaving) in replicas {
+            let Some(&index) = self.indexes.get(&replica.pool) else { continue };
             let (pool, observation) = &self.observed[index];
             // A pool that was recreated under a new id has lost its replica, and may get a new one.
-            if observation.as_ref().is_some_and(|observation| observation.id.to_string() != replica.spec.pool_id) {
+            if observation.as_ref().is_some_and(|observation| Some(observation.id) != replica.pool_id) {
                 continue;
             }
-            match (is_witness(replica), is_leaving(replica) || is_draining(pool)) {
+            match (replica.is_witness, is_leaving || is_draining(pool)) {
                 (true, _) => entry.excluded.push(index),
                 (false, true) => entry.leaving.push(index),
                 (false, false) => entry.replicas.push(index),
@@ -290,6 +286,16 @@ impl<'a> Builder<'a> {
     fn rules_of(&mut self, volume: &CStorVolume) -> Option<Rules> {
         let key = [labels::CONFIG, AllowedTopologies::KEY].map(|key| volume.annotations().get(key).cloned());
         self.rules.entry(key).or_insert_with(|| rules_of(volume).ok()).clone()
+    }
+
+    /// The anti-affinity group of a clone that prefers to be apart from the others of its origin.
+    fn clone_group(&mut self, volume: &CStorVolume) -> Option<String> {
+        let origin = Origin::read(volume).ok()??;
+        let spreads = self.spreading.entry(volume.annotations().get(labels::CONFIG)?.clone());
+        let spreads =
+            spreads.or_insert_with(|| config_of(volume).is_ok_and(|config| config.spread_clones().unwrap_or(false)));
+        // The groups of PVCs come from labels, which have no spaces.
+        spreads.then(|| format!("clones of {}", origin.volume))
     }
 
     fn statuses_of(&self, volume: &CStorVolume) -> &[(usize, &'a ReplicaStatus)] {

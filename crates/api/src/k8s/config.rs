@@ -38,6 +38,8 @@ pub const FAILURE_DOMAIN: &str = "FailureDomain";
 pub const FAILURE_DOMAIN_REQUIRED: &str = "FailureDomainRequired";
 /// The setting that lists the labels which a volume's pools must have.
 pub const POOL_SELECTOR: &str = "PoolSelector";
+/// The setting that moves a clone away from the other clones of its origin.
+pub const SPREAD_CLONES: &str = "SpreadClones";
 /// The setting that, when false, exempts a volume's pods from failover.
 pub const POD_FAILOVER: &str = "PodFailover";
 /// How long a node must be silent before the volume's pods are failed over.

@@ -52,7 +52,7 @@ pub fn watch(exporter: &Exporter, client: &Client, namespace: &str) -> JoinSet<(
 }
 
 /// Objects in one response. A page is decoded before it is trimmed.
-const PAGE_SIZE: u32 = 100;
+const PAGE_SIZE: u32 = 40;
 
 fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)

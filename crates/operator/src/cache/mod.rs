@@ -2,6 +2,7 @@
 
 mod index;
 mod packed;
+mod replica;
 
 use std::collections::HashSet;
 use std::hash::BuildHasher as _;
@@ -16,10 +17,11 @@ use tokio::task::JoinSet;
 
 pub(crate) use self::index::Index;
 pub(crate) use self::packed::Packed;
+pub(crate) use self::replica::{CachedReplica, ReplicaSummary};
 use crate::api::Object;
 
 /// Objects in one response. All kinds are listed together, and a page is decoded before it is trimmed.
-pub(crate) const PAGE_SIZE: u32 = 100;
+pub(crate) const PAGE_SIZE: u32 = 40;
 
 /// An object as a cache holds it.
 pub(crate) trait Entry: Lookup<DynamicType = ()> + Clone + Send + Sync + 'static {}
@@ -44,13 +46,13 @@ pub(crate) fn watch<K: Object, T: Entry>(
     tasks: &mut JoinSet<()>,
     api: Api<K>,
     selector: Option<&str>,
-    convert: fn(K) -> T,
+    mut convert: impl FnMut(K) -> T + Send + 'static,
     on_change: impl Fn(&Change<'_, T>) + Send + 'static,
 ) -> Store<T> {
     let mut updater = Updater { writer: Writer::default(), phase: Phase::FirstList, on_change: Box::new(on_change) };
     let store = updater.writer.as_reader();
     let config = watcher::Config { label_selector: selector.map(str::to_owned), ..Default::default() };
-    let convert = move |mut object: K| {
+    let mut convert = move |mut object: K| {
         // These are often larger than the rest of the object.
         object.meta_mut().managed_fields = None;
         convert(object)

@@ -6,9 +6,7 @@ use std::sync::Arc;
 
 use ballast_api::VolumeId;
 use ballast_api::k8s::attachments::DRIVER;
-use ballast_api::k8s::{
-    BlockDevice, BlockDeviceClaim, CStorPool, CStorVolume, CStorVolumeReplica, VolumeHistory, labels,
-};
+use ballast_api::k8s::{BlockDevice, BlockDeviceClaim, CStorPool, CStorVolume, VolumeHistory, labels};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolume, Pod, PodSpec, PodStatus, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -20,15 +18,14 @@ use tokio::task::JoinSet;
 
 use super::agenda::Agenda;
 use crate::api::{Object, namespaced};
-use crate::cache::{Change, Index, Packed, watch};
+use crate::cache::{CachedReplica, Change, Index, Packed, ReplicaSummary, watch};
 use crate::ids::volume_id;
 use crate::objects::MANAGED;
 
 pub(crate) struct Stores {
     pub(crate) pools: Store<CStorPool>,
     pub(crate) volumes: Store<CStorVolume>,
-    /// Without the labels and annotations that only people read, and until its deletion without finalizers and owners.
-    pub(crate) replicas: Store<CStorVolumeReplica>,
+    pub(crate) replicas: Store<CachedReplica>,
     pub(crate) devices: Store<BlockDevice>,
     pub(crate) device_claims: Store<BlockDeviceClaim>,
     pub(crate) nodes: Store<Node>,
@@ -49,8 +46,8 @@ pub(crate) struct Stores {
 #[derive(Clone)]
 struct Indexes {
     volumes_by_id: Index<CStorVolume>,
-    replicas_by_volume: Index<CStorVolumeReplica>,
-    replicas_by_pool: Index<CStorVolumeReplica>,
+    replicas_by_volume: Index<CachedReplica>,
+    replicas_by_pool: Index<CachedReplica>,
     persistent_by_handle: Index<Packed<PersistentVolume>>,
     persistent_by_claim: Index<Packed<PersistentVolume>>,
     pods_by_volume: Index<Packed<Pod>>,
@@ -62,8 +59,8 @@ impl Indexes {
         let own = Some(namespace);
         Self {
             volumes_by_id: Index::new(own, |volume| Some(volume_id(volume).ok()?.to_string())),
-            replicas_by_volume: Index::new(own, |replica| label(replica, labels::CSTOR_VOLUME)),
-            replicas_by_pool: Index::new(own, |replica| label(replica, labels::REPLICA_POOL_NAME)),
+            replicas_by_volume: Index::new(own, |replica: &CachedReplica| Some(replica.summary.volume.clone())),
+            replicas_by_pool: Index::new(own, |replica: &CachedReplica| Some(replica.summary.pool.clone())),
             persistent_by_handle: Index::new(None, |packed: &Packed<PersistentVolume>| {
                 Some(
                     packed
@@ -93,10 +90,17 @@ impl Stores {
         let (indexes, agenda) = (Indexes::new(namespace), Arc::<Agenda>::default());
         let changes = Changes { indexes: indexes.clone(), agenda: agenda.clone() };
         let managed = Some(MANAGED);
+        let mut pack_pod = Packed::packer();
         Self {
             pools: watch(tasks, Api::all(client.clone()), None, identity, |_| {}),
             volumes: watch(tasks, namespaced(client, namespace), None, identity, changes.on(Changes::volume)),
-            replicas: watch(tasks, namespaced(client, namespace), None, trim_replica, changes.on(Changes::replica)),
+            replicas: watch(
+                tasks,
+                namespaced(client, namespace),
+                None,
+                Packed::packer_with(ReplicaSummary::of),
+                changes.on(Changes::replica),
+            ),
             devices: watch(tasks, namespaced(client, namespace), None, identity, |_| {}),
             device_claims: watch(tasks, namespaced(client, namespace), None, identity, |_| {}),
             nodes: watch(tasks, Api::all(client.clone()), None, trim_node, changes.on(Changes::node)),
@@ -104,19 +108,37 @@ impl Stores {
                 tasks,
                 Api::all(client.clone()),
                 None,
-                Packed::new,
+                Packed::packer(),
                 changes.on(Changes::persistent),
             ),
             histories: watch(tasks, Api::all(client.clone()), None, trim_history, changes.on(Changes::history)),
-            deployments: watch(tasks, namespaced(client, namespace), managed, Packed::new, changes.on(Changes::owned)),
-            services: watch(tasks, namespaced(client, namespace), managed, Packed::new, changes.on(Changes::owned)),
-            config_maps: watch(tasks, namespaced(client, namespace), managed, Packed::new, changes.on(Changes::owned)),
+            deployments: watch(
+                tasks,
+                namespaced(client, namespace),
+                managed,
+                Packed::packer(),
+                changes.on(Changes::owned),
+            ),
+            services: watch(
+                tasks,
+                namespaced(client, namespace),
+                managed,
+                Packed::packer(),
+                changes.on(Changes::owned),
+            ),
+            config_maps: watch(
+                tasks,
+                namespaced(client, namespace),
+                managed,
+                Packed::packer(),
+                changes.on(Changes::owned),
+            ),
             budgets: watch(tasks, namespaced(client, namespace), managed, identity, |_| {}),
             target_pods: watch(
                 tasks,
                 namespaced(client, namespace),
                 Some(&format!("{}=cstor-target", labels::TARGET)),
-                trim_pod,
+                move |pod| pack_pod(trim_pod(pod)),
                 changes.on(Changes::pod),
             ),
             indexes,
@@ -144,11 +166,11 @@ impl Stores {
         self.indexes.volumes_by_id.get(&self.volumes, &id.to_string())
     }
 
-    pub(crate) fn replicas_of(&self, volume: &str) -> Vec<Arc<CStorVolumeReplica>> {
+    pub(crate) fn replicas_of(&self, volume: &str) -> Vec<Arc<CachedReplica>> {
         self.indexes.replicas_by_volume.get(&self.replicas, volume)
     }
 
-    pub(crate) fn replicas_in(&self, pool: &str) -> Vec<Arc<CStorVolumeReplica>> {
+    pub(crate) fn replicas_in(&self, pool: &str) -> Vec<Arc<CachedReplica>> {
         self.indexes.replicas_by_pool.get(&self.replicas, pool)
     }
 
@@ -187,18 +209,6 @@ fn volume_of<K: Object + Default>(packed: &Packed<K>) -> Option<String> {
     label(&*packed.unpack(), labels::PERSISTENT_VOLUME)
 }
 
-fn trim_replica(mut replica: CStorVolumeReplica) -> CStorVolumeReplica {
-    for key in [labels::REPLICA_POOL_UID, labels::PERSISTENT_VOLUME, labels::BALLAST_VERSION] {
-        replica.labels_mut().remove(key);
-    }
-    replica.annotations_mut().remove(labels::REPLICA_HOSTNAME);
-    if replica.metadata.deletion_timestamp.is_none() {
-        replica.metadata.finalizers = None;
-        replica.metadata.owner_references = None;
-    }
-    replica
-}
-
 fn trim_node(mut node: Node) -> Node {
     if let Some(status) = &mut node.status {
         status.images = None;
@@ -212,14 +222,14 @@ fn trim_history(mut history: VolumeHistory) -> VolumeHistory {
     history
 }
 
-fn trim_pod(mut pod: Pod) -> Packed<Pod> {
+fn trim_pod(mut pod: Pod) -> Pod {
     pod.labels_mut().retain(|key, _| key == labels::PERSISTENT_VOLUME);
     let ObjectMeta { name, namespace, labels, resource_version, deletion_timestamp, .. } = pod.metadata;
-    Packed::new(Pod {
+    Pod {
         metadata: ObjectMeta { name, namespace, labels, resource_version, deletion_timestamp, ..Default::default() },
         spec: pod.spec.map(|PodSpec { node_name, .. }| PodSpec { node_name, ..Default::default() }),
         status: pod.status.map(|PodStatus { phase, pod_ip, .. }| PodStatus { phase, pod_ip, ..Default::default() }),
-    })
+    }
 }
 
 /// Applies each kind's changes to the indexes and the agenda.
@@ -250,10 +260,10 @@ impl Changes {
         }
     }
 
-    fn replica(&self, change: &Change<'_, CStorVolumeReplica>) {
+    fn replica(&self, change: &Change<'_, CachedReplica>) {
         self.indexes.replicas_by_volume.update(change.old, change.new);
         self.indexes.replicas_by_pool.update(change.old, change.new);
-        self.wake(change, |replica| label(replica, labels::CSTOR_VOLUME));
+        self.wake(change, |replica: &CachedReplica| Some(replica.summary.volume.clone()));
     }
 
     fn owned<K: Object + Default>(&self, change: &Change<'_, Packed<K>>) {

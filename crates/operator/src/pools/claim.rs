@@ -25,7 +25,6 @@ use crate::api;
 use crate::clock;
 use crate::context::{Context, is_draining};
 use crate::error::Error;
-use crate::ids::pool_of;
 use crate::nodes::{Departure, is_cordoned};
 
 /// Changes of devices and nodes do not trigger this controller.
@@ -139,10 +138,8 @@ async fn protect(claim: &StoragePoolClaim, pools: &[CStorPool], context: &Contex
 
 /// The reason that a pool cannot be retired yet: too few other pools could take its replicas.
 fn retirement_blocker(pool: &str, claim_pools: &[&CStorPool], context: &Context) -> Option<String> {
-    let replicas = context.replicas.state();
-    let in_pool = replicas.iter().filter(|replica| pool_of(replica) == pool);
-    let volumes: Vec<&String> = in_pool.filter_map(|replica| replica.labels().get(labels::CSTOR_VOLUME)).collect();
-    let pool_volumes = context.volumes.state().into_iter().filter(|volume| volumes.contains(&&volume.name_any()));
+    let replicas = context.replicas_in(pool);
+    let pool_volumes = replicas.iter().filter_map(|replica| context.cached(&context.volumes, &replica.summary.volume));
     let copies = pool_volumes.filter_map(|volume| usize::try_from(volume.spec.replication_factor).ok()).max()?;
     let stays = |other: &CStorPool| other.metadata.deletion_timestamp.is_none() && !is_draining(other);
     let can_take_replicas = |other: &&&CStorPool| other.name_any() != pool && stays(other);

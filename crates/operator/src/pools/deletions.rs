@@ -46,7 +46,12 @@ async fn is_revoked(pending: &PendingDeletion, context: &Context) -> bool {
     if !is_voter || !is_live(pending.volume, context) {
         return false;
     }
-    let Some(cached) = context.replicas_of(&leader.name).into_iter().find(|object| is_record(object)) else {
+    let Some(cached) = context
+        .replicas_of(&leader.name)
+        .iter()
+        .filter_map(|replica| replica.try_unpack())
+        .find(|object| is_record(object))
+    else {
         return false;
     };
     // The cache may still have the object that was dropped.

@@ -7,7 +7,6 @@ use kube::ResourceExt as _;
 
 use super::departure::may_hold_data;
 use crate::context::{Context, allows_eviction};
-use crate::ids::pool_of;
 use crate::nodes::Departure;
 
 /// Why a pool must keep running.
@@ -82,7 +81,7 @@ fn recovering_pools(context: &Context) -> BTreeMap<String, String> {
     let mut pools = BTreeMap::<String, String>::new();
     for volume in &volumes {
         for replica in context.replicas_of(volume) {
-            pools.entry(pool_of(&replica)).or_insert_with(|| volume.clone());
+            pools.entry(replica.summary.pool.clone()).or_insert_with(|| volume.clone());
         }
     }
     pools

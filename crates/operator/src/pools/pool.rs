@@ -29,7 +29,6 @@ use crate::api;
 use crate::clock;
 use crate::context::{Context, Restart};
 use crate::error::Error;
-use crate::ids::pool_of;
 use crate::nodes::{Departure, is_cordoned};
 use crate::objects::{metadata, text_map};
 
@@ -353,10 +352,11 @@ fn cordon_blocker(pool: &CStorPool, context: &Context) -> Option<String> {
 /// The reason that the pool must not restart now, if any: one of its volumes is unhealthy, or
 /// another pool of those volumes is unresponsive, so their recorded health may be stale.
 fn restart_blocker(name: &str, context: &Context) -> Option<String> {
-    let volume_of = |replica: Arc<CStorVolumeReplica>| replica.labels().get(labels::CSTOR_VOLUME).cloned();
-    let volumes: BTreeSet<String> = context.replicas_in(name).into_iter().filter_map(volume_of).collect();
+    let volumes: BTreeSet<String> =
+        context.replicas_in(name).iter().map(|replica| replica.summary.volume.clone()).collect();
     let siblings = volumes.iter().flat_map(|volume| context.replicas_of(volume));
-    let siblings: BTreeSet<String> = siblings.map(|replica| pool_of(&replica)).filter(|pool| pool != name).collect();
+    let siblings: BTreeSet<String> =
+        siblings.map(|replica| replica.summary.pool.clone()).filter(|pool| pool != name).collect();
     if let Some(unresponsive) = siblings.iter().find(|pool| context.observations.fresh(pool).is_none()) {
         return Some(format!("pool {unresponsive}, which holds replicas of the same volumes, is not responding"));
     }

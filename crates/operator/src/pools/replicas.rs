@@ -15,9 +15,10 @@ pub(super) async fn finalize_ownerless(pool: &str, context: &Context) -> Result<
     let is_known = |name: &str, uid: &str| {
         context.cached(&context.volumes, name).is_some_and(|volume| volume.uid().as_deref() == Some(uid))
     };
-    for replica in context.replicas_in(pool) {
-        let terminating = replica.metadata.deletion_timestamp.is_some();
-        let Some(owner) = owner(&replica).filter(|owner| terminating && !is_known(&owner.name, &owner.uid)) else {
+    let terminating = context.replicas_in(pool).into_iter().filter(|replica| replica.summary.is_terminating);
+    let terminating: Vec<_> = terminating.filter_map(|replica| replica.try_unpack()).collect();
+    for replica in terminating {
+        let Some(owner) = owner(&replica).filter(|owner| !is_known(&owner.name, &owner.uid)) else {
             continue;
         };
         // The watch cache may be stale.

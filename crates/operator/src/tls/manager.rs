@@ -124,11 +124,12 @@ impl CertificateManager {
     /// The operator's Secrets, by name.
     async fn list(&self) -> Result<HashMap<String, Packed<Secret>>, Error> {
         let (mut all, mut request) = (HashMap::new(), ListParams::default().labels(MANAGED).limit(PAGE_SIZE));
+        let mut pack = Packed::packer();
         loop {
             let page = self.secrets.list(&request).await?;
             for mut secret in page.items {
                 secret.metadata.managed_fields = None;
-                all.insert(secret.name_any(), Packed::new(secret));
+                all.insert(secret.name_any(), pack(secret));
             }
             request.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
             if request.continue_token.is_none() {

@@ -31,7 +31,12 @@ pub(super) struct Members {
 
 /// The volume's CStorVolumeReplicas from the watch cache.
 pub(super) fn cached_replicas(volume: &CStorVolume, context: &Context) -> Vec<CStorVolumeReplica> {
-    context.replicas_of(&volume.name_any()).into_iter().map(Arc::unwrap_or_clone).collect()
+    context
+        .replicas_of(&volume.name_any())
+        .iter()
+        .filter_map(|replica| replica.try_unpack())
+        .map(Arc::unwrap_or_clone)
+        .collect()
 }
 
 /// The volume's CStorVolumeReplicas from the API server.

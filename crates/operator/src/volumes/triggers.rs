@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ballast_api::control::{MemberStatus, PoolReport, PoolStatus, ReplicaStatus};
 use ballast_api::health::ReplicaHealth;
-use ballast_api::k8s::{CStorPool, labels};
+use ballast_api::k8s::CStorPool;
 use ballast_api::{PoolId, VolumeId};
 use kube::ResourceExt as _;
 
@@ -105,8 +105,8 @@ fn is_current(member: &MemberStatus, leader: &ReplicaStatus) -> bool {
 }
 
 fn wake_pool(pool: &str, context: &Context) {
-    for volume in context.replicas_in(pool).iter().filter_map(|replica| replica.labels().get(labels::CSTOR_VOLUME)) {
-        context.agenda.wake(volume);
+    for replica in context.replicas_in(pool) {
+        context.agenda.wake(&replica.summary.volume);
     }
 }
 

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ballast_api::Cause;
+use ballast_api::k8s::records::{Origin, Record as _};
 use ballast_api::k8s::{CStorVolume, CStorVolumeReplica, StoragePoolClaim, labels};
+use ballast_api::{Cause, SnapshotId, VolumeId};
 use kube::ResourceExt as _;
 use tokio::time::sleep;
 
@@ -112,4 +113,31 @@ async fn leaders_are_spread_over_the_pools() {
     cluster.until("one pool leads all volumes", |c| leaders(c) == [6, 0, 0]).await;
     cluster.until("each leads two", |c| leaders(c) == [2, 2, 2]).await;
     operator.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn clones_of_one_origin_spread_over_the_pools_only_if_their_class_asks() {
+    for (setting, wanted) in [("false", vec![0, 4, 4, 4]), ("true", vec![3; 4])] {
+        let mut cluster = Cluster::new(1, 4);
+        cluster.features.rebalance = true;
+        let operator = cluster.start();
+        cluster.claim("cstor-pool", 3);
+        cluster.until_pools(3).await;
+        for (index, name) in (0..4).zip(VOLUMES) {
+            healthy(&cluster, name, 3, &format!("{{name: SpreadClones, value: {setting}}}")).await;
+            // Too little to move for the pools' usage, and too much for their counts.
+            cluster.data_plane.fill(name, 8 << 20);
+            let origin = Origin {
+                source: "image".into(),
+                volume: VolumeId::from_bytes([1; 16]),
+                snapshot: SnapshotId::from_bytes([index; 16]),
+            };
+            cluster.sim.edit(NAMESPACE, name, |volume: &mut CStorVolume| origin.write(volume)).unwrap();
+        }
+        cluster.sim.edit::<StoragePoolClaim>("", "cstor-pool", |claim| claim.spec.max_pools = Some(4)).unwrap();
+        sleep(Duration::from_secs(400)).await;
+        assert_eq!(moves(&cluster), i64::try_from(wanted[0]).unwrap());
+        assert_eq!(counts(&cluster), wanted);
+        operator.stop().await;
+    }
 }

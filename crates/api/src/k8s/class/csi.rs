@@ -12,7 +12,7 @@ use crate::IoLimits;
 use crate::k8s::config::typed::{ENCRYPTION, PERMISSIONS, RESTRICTIONS};
 use crate::k8s::config::{
     Config, ConfigError, FAILURE_DOMAIN, FAILURE_DOMAIN_REQUIRED, MAX_TRIM_INTERVAL_DAYS, POD_FAILOVER,
-    POD_FAILOVER_DELAY, POOL_SELECTOR, REWIND_BUDGET, REWIND_WINDOW, TRIM_INTERVAL_DAYS,
+    POD_FAILOVER_DELAY, POOL_SELECTOR, REWIND_BUDGET, REWIND_WINDOW, SPREAD_CLONES, TRIM_INTERVAL_DAYS,
 };
 
 /// The parameter that turns encryption on. It is also a key of the volume context.
@@ -43,6 +43,7 @@ pub const KNOWN: &[&str] = &[
     "failureDomain",
     "failureDomainRequired",
     "poolSelector",
+    "spreadClones",
     "podFailover",
     "podFailoverDelay",
     TRIM_INTERVAL,
@@ -148,7 +149,11 @@ impl<'a> Unread<'a> {
 
     fn settings(&mut self) -> Result<Vec<(&'static str, String)>, ParameterError> {
         let mut settings = Vec::new();
-        for (name, setting) in [("failureDomainRequired", FAILURE_DOMAIN_REQUIRED), ("podFailover", POD_FAILOVER)] {
+        for (name, setting) in [
+            ("failureDomainRequired", FAILURE_DOMAIN_REQUIRED),
+            ("podFailover", POD_FAILOVER),
+            ("spreadClones", SPREAD_CLONES),
+        ] {
             settings.extend(self.flag(name)?.map(|flag| (setting, flag.to_string())));
         }
         for (name, setting) in [

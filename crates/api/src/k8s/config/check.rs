@@ -10,6 +10,7 @@ pub fn volume(config: &Config) -> Result<VolumeSettings, ConfigError> {
     resources(config, "TargetResourceRequests", "TargetResourceLimits")?;
     tolerations(config, "TargetTolerations")?;
     config.placement_rules()?;
+    config.spread_clones()?;
     config.pod_failover()?;
     config.pod_failover_delay()?;
     let is_label = |(key, value): (&String, &String)| is_label_key(key) && (value.is_empty() || is_label_value(value));

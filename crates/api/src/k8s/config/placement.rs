@@ -7,6 +7,7 @@ use ballast_input::time;
 use super::names::{is_label_key, is_label_value};
 use super::{
     Config, ConfigError, FAILURE_DOMAIN, FAILURE_DOMAIN_REQUIRED, POD_FAILOVER, POD_FAILOVER_DELAY, POOL_SELECTOR,
+    SPREAD_CLONES,
 };
 use crate::placement::{Labels, Rules};
 
@@ -26,6 +27,12 @@ impl Config {
         })?;
         let domain_required = self.flag(FAILURE_DOMAIN_REQUIRED)?;
         Ok(Rules { failure_domain, domain_required, pool_selector, topologies: Vec::new() })
+    }
+
+    /// Whether a clone prefers the pools with the fewest clones of the same origin.
+    pub fn spread_clones(&self) -> Result<bool, ConfigError> {
+        self.single(SPREAD_CLONES)?;
+        self.flag(SPREAD_CLONES)
     }
 
     /// Whether the volume's pods may be failed over.

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::{
     Config, ConfigError, FAILURE_DOMAIN, FAILURE_DOMAIN_REQUIRED, MAX_IOPS, MAX_MIB_PER_SECOND, POD_FAILOVER,
-    POD_FAILOVER_DELAY, POOL_SELECTOR, PoolSettings, check, scalar,
+    POD_FAILOVER_DELAY, POOL_SELECTOR, PoolSettings, SPREAD_CLONES, check, scalar,
 };
 
 /// Limits on one annotation. The size applies both before and after YAML aliases are expanded.
@@ -73,6 +73,7 @@ const VOLUME: &[(&str, Kind)] = &[
     (FAILURE_DOMAIN, Kind::Text),
     (FAILURE_DOMAIN_REQUIRED, Kind::Keyword),
     (POOL_SELECTOR, Kind::Text),
+    (SPREAD_CLONES, Kind::Keyword),
     (POD_FAILOVER, Kind::Keyword),
     (POD_FAILOVER_DELAY, Kind::Text),
     (MAX_TARGET_RESOURCES, Kind::Resources),

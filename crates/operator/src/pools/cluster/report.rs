@@ -8,13 +8,11 @@ use ballast_api::k8s::pool_cluster::{CStorPoolClusterStatus, RaidDevice, RaidGro
 use ballast_api::k8s::pool_instance::{
     CStorPoolInstanceSpec, CStorPoolInstanceStatus, InstanceCapacity, InstanceConfig,
 };
-use ballast_api::k8s::{
-    CStorPool, CStorPoolCluster, CStorPoolInstance, CStorVolumeReplica, Condition, StoragePoolClaim, labels,
-};
+use ballast_api::k8s::{CStorPool, CStorPoolCluster, CStorPoolInstance, Condition, StoragePoolClaim, labels};
 use ballast_api::size::decimal_quantity;
 use kube::ResourceExt as _;
 
-use crate::ids::{is_witness, pool_of};
+use crate::cache::CachedReplica;
 use crate::objects::{metadata, owned_by, text_map};
 use crate::options::Options;
 use crate::pools::layout::{Layout, PoolLayout};
@@ -130,13 +128,12 @@ pub(super) fn instance_status(
     old: &CStorPoolInstanceStatus,
     pool: &CStorPool,
     response: Option<&PoolStatus>,
-    replicas: &[Arc<CStorVolumeReplica>],
+    replicas: &[Arc<CachedReplica>],
     now: fn() -> String,
 ) -> CStorPoolInstanceStatus {
-    let (name, status) = (pool.name_any(), pool.status.clone().unwrap_or_default());
-    let in_pool: Vec<_> = replicas.iter().filter(|replica| pool_of(replica) == name && !is_witness(replica)).collect();
-    let healthy =
-        in_pool.iter().filter(|replica| replica.status.as_ref().is_some_and(|status| status.phase == "Healthy"));
+    let status = pool.status.clone().unwrap_or_default();
+    let in_pool: Vec<_> = replicas.iter().filter(|replica| !replica.summary.is_witness).collect();
+    let healthy = in_pool.iter().filter(|replica| replica.summary.is_healthy);
     let capacity = |response: &PoolStatus| InstanceCapacity {
         total: decimal_quantity(response.capacity_bytes),
         free: decimal_quantity(response.free_bytes),
