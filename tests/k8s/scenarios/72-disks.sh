@@ -42,6 +42,11 @@ claim_says() { kubectl get storagepoolclaim "$1" -o 'jsonpath={.status.condition
 mirror() { kubectl get cstorpools -l openebs.io/storage-pool-claim=$CLAIM -o json | jq -e '.items[0]'; }
 mirror_is() { mirror | jq -e --arg phase "$1" '.status | ., .phase == $phase'; }
 mirror_has() { prints "$1" jq -r '[.spec.group[].blockDevice[].deviceID] | sort | join(" ")' <(mirror); }
+# The pool restarts once more to release the old disk. If a leg fails meanwhile, it waits for an administrator.
+runs_without_old_disk() {
+  kubectl -n "$SPACE" get pods -l app=cstor-pool -o json | jq -e '.items | length == 1 and all(
+    .metadata.deletionTimestamp == null and .status.containerStatuses[0].ready and (.spec | tostring | contains("--leaving") | not))'
+}
 follow_advice() { # loop number
   local advice
   # shellcheck disable=SC2016 # backquotes enclose the command in the message
@@ -81,7 +86,9 @@ lines_continue writer "on the other disk"
 eventually 90 "the pool is degraded" mirror_is Degraded
 check "the claim lists a new disk in its place" apply echo "$replacement"
 eventually 400 "the mirror has the new disk" mirror_has '/dev/loop2 /dev/loop3'
+eventually 180 "the pool has released the old disk" runs_without_old_disk
 eventually 120 "it is healthy" mirror_is Healthy
+lines_continue writer "on both disks"
 check "the other original disk fails" guest 'truncate -s 0 /var/disk2; losetup --set-capacity /dev/loop2'
 lines_continue writer "on the new disk alone"
 verify_lines writer
