@@ -10,7 +10,7 @@ use std::hash::BuildHasher as _;
 use futures_util::StreamExt as _;
 use kube::Api;
 use kube::runtime::reflector::store::Writer;
-use kube::runtime::reflector::{Lookup, Store};
+use kube::runtime::reflector::{Lookup, ObjectRef, Store};
 use kube::runtime::watcher::Event;
 use kube::runtime::{WatchStreamExt as _, watcher};
 use tokio::task::JoinSet;
@@ -60,7 +60,7 @@ pub(crate) fn watch<K: Object, T: Entry>(
     tasks.spawn(watcher(api, config.page_size(PAGE_SIZE)).default_backoff().for_each(move |event| {
         match event {
             Ok(Event::Init) => updater.begin_list(),
-            Ok(Event::InitApply(object) | Event::Apply(object)) => updater.put(convert(object)),
+            Ok(Event::InitApply(object) | Event::Apply(object)) => updater.put(object, &mut convert),
             Ok(Event::InitDone) => updater.end_list(),
             Ok(Event::Delete(object)) => updater.remove(&convert(object)),
             Err(error) => tracing::warn!(kind = %T::kind(&()), %error, "watch failed; retrying"),
@@ -96,21 +96,24 @@ impl<T: Entry> Updater<T> {
         }
     }
 
-    fn put(&mut self, new: T) {
-        let key = new.to_object_ref(());
+    fn put<K: Object>(&mut self, object: K, convert: impl FnOnce(K) -> T) {
+        let mut key = ObjectRef::new(object.meta().name.as_deref().unwrap_or_default());
+        key.namespace.clone_from(&object.meta().namespace);
         let old = self.writer.as_reader().get(&key);
         match &mut self.phase {
             Phase::FirstList => {
+                let new = convert(object);
                 (self.on_change)(&Change { old: None, new: Some(&new), is_initial: true });
                 return self.writer.apply_watcher_event(&Event::InitApply(new));
             }
             Phase::Relisting { seen } => _ = seen.insert(seen.hasher().hash_one(&key)),
             Phase::Watching => {}
         }
-        // Replacing every object in a list would fragment the heap.
-        if old.as_deref().is_some_and(|old| old.resource_version() == new.resource_version()) {
+        // Replacing every object in a list would take long, and fragment the heap.
+        if old.as_deref().is_some_and(|old| old.resource_version() == object.resource_version()) {
             return;
         }
+        let new = convert(object);
         self.writer.apply_watcher_event(&Event::Apply(new.clone()));
         (self.on_change)(&Change { old: old.as_deref(), new: Some(&new), is_initial: false });
     }
@@ -160,7 +163,7 @@ mod tests {
         let names = |rack| index.get(&store, rack).iter().filter_map(|node| node.name()).collect::<String>();
         let mut list = |nodes: &[(&str, &str)], is_complete: bool| {
             updater.begin_list();
-            nodes.iter().for_each(|(name, rack)| updater.put(node(name, rack)));
+            nodes.iter().for_each(|(name, rack)| updater.put(node(name, rack), std::convert::identity));
             if is_complete {
                 updater.end_list();
             }
@@ -171,5 +174,6 @@ mod tests {
         assert_eq!(list(&[("a", "1")], false), ["ab", "c"]);
         assert_eq!(list(&[("b", "2"), ("c", "2")], true), ["", "bc"]);
         assert_eq!(store.len(), 2);
+        updater.put(node("b", "2"), |_| panic!("an unchanged object was converted"));
     }
 }

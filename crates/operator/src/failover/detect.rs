@@ -48,6 +48,7 @@ pub(super) async fn fail_over(node: &str, access: &Access, context: &Context) ->
         context.persistent_volumes_of(namespace, name).iter().find_map(|persistent| claim_of(persistent, context))
     };
     let mut workloads = workload::group(&pods, claim);
+    drop(pods);
     // The pods of such a volume were deleted by force, and it would stay attached for six minutes.
     let is_abandoned = |volume: &&String| !workloads.iter().any(|workload| workload.volumes.contains(*volume));
     let abandoned: Vec<_> = access.users.keys().filter(is_abandoned).cloned().collect();
@@ -70,12 +71,7 @@ pub(super) async fn fail_over(node: &str, access: &Access, context: &Context) ->
     join_all(attempts).await.into_iter().collect()
 }
 
-async fn fail_over_workload(
-    node: &str,
-    workload: &Workload<'_>,
-    access: &Access,
-    context: &Context,
-) -> Result<(), Error> {
+async fn fail_over_workload(node: &str, workload: &Workload, access: &Access, context: &Context) -> Result<(), Error> {
     let (mut volumes, mut shares) = (access.users.clone(), access.clients.clone());
     volumes.retain(|volume, _| workload.volumes.contains(volume));
     shares.retain(|volume, _| workload.shares.contains(volume));
@@ -115,7 +111,7 @@ async fn fail_over_workload(
     let pods = workload.pods.iter().map(|pod| (workload::key(pod), pod.uid().unwrap_or_default()));
     let mut record = Fence::default();
     (record.volumes, record.shares, record.pods) = (volumes, shares, pods.collect());
-    fence::start(node, &record, context).await
+    Box::pin(fence::start(node, &record, context)).await
 }
 
 async fn is_alive(name: &str, chap_user: &str, context: &Context) -> Result<bool, Error> {
@@ -143,9 +139,9 @@ async fn is_lost(node: &str, context: &Context) -> Result<bool, Error> {
     Ok(false)
 }
 
-async fn explain(workload: &Workload<'_>, note: &str, context: &Context) -> Result<(), Error> {
+async fn explain(workload: &Workload, note: &str, context: &Context) -> Result<(), Error> {
     for pod in &workload.pods {
-        context.publish_event(*pod, true, "NotFailedOver", note).await;
+        context.publish_event(pod, true, "NotFailedOver", note).await;
     }
     Ok(())
 }

@@ -14,6 +14,7 @@ mod fence;
 pub(crate) mod install;
 mod nfs;
 mod node;
+mod schedule;
 mod workload;
 
 use std::collections::{BTreeMap, HashMap};
@@ -25,8 +26,9 @@ use ballast_share::handle::is_server_user;
 use ballast_share::records::Clients;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use kube::ResourceExt as _;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::MissedTickBehavior;
 
+use self::schedule::Schedule;
 use crate::context::Context;
 use crate::error::Error;
 
@@ -56,27 +58,32 @@ struct Attached {
     fences: Vec<Fence>,
 }
 
+impl Attached {
+    fn count(&self) -> usize {
+        let fenced: usize = self.fences.iter().map(|fence| fence.volumes.len() + fence.shares.len()).sum();
+        self.users.len() + self.clients.len() + fenced
+    }
+}
+
 /// Never returns. `grace` is how late a kubelet may be with the renewal of its Lease.
 pub(crate) async fn run(grace: Duration, scope: Scope, context: &Context) {
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut attempts = FuturesUnordered::new();
-    // When the next attempt for a node may start; `None` while one runs.
-    let mut next = HashMap::<String, Option<Instant>>::new();
+    let mut schedule = Schedule::default();
     loop {
         tokio::select! {
-            Some((node, retry)) = attempts.next() => {
-                next.insert(node, Some(Instant::now() + retry));
-            }
+            Some((node, retry)) = attempts.next() => schedule.finish(node, retry),
             _ = ticks.tick() => {
-                next.retain(|_, at| at.is_none_or(|at| at > Instant::now()));
                 let mut silences: HashMap<_, _> = context.node_heartbeats.overdue(grace).into_iter().collect();
                 let others = node::tainted(context).into_iter().chain(fenced_nodes(context));
-                let mut nodes: Vec<String> = silences.keys().cloned().chain(others).collect();
-                nodes.retain(|node| !next.contains_key(node) && next.insert(node.clone(), None).is_none());
+                let nodes = schedule.due(silences.keys().cloned().chain(others).collect());
                 let mut attached = if nodes.is_empty() { HashMap::new() } else { attachments(scope, context) };
                 for node in nodes {
                     let (silence, attached) = (silences.remove(&node), attached.remove(&node).unwrap_or_default());
+                    if !schedule.try_start(&node, attached.count()) {
+                        break;
+                    }
                     attempts.push(attempt(node, silence, attached, context));
                 }
             }

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use ballast_api::k8s::labels;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Toleration, Volume};
 use kube::ResourceExt as _;
+use kube::api::ObjectMeta;
 
 /// A PVC that is bound to the Ballast CSI volume of this name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,8 +40,9 @@ enum Refusal {
 
 /// Pods of one node that are connected by shared volumes or by ownership.
 #[derive(Debug, Default)]
-pub(super) struct Workload<'a> {
-    pub(super) pods: Vec<&'a Pod>,
+pub(super) struct Workload {
+    /// Only their identities and owners.
+    pub(super) pods: Vec<Pod>,
     /// The names of their CStorVolumes.
     pub(super) volumes: BTreeSet<String>,
     /// Those that they mount over NFS. These do not tie a client to the server's pod, which has to move first.
@@ -49,7 +51,7 @@ pub(super) struct Workload<'a> {
     refused: Option<(String, Refusal)>,
 }
 
-impl Workload<'_> {
+impl Workload {
     pub(super) fn without_pods(volume: String) -> Self {
         Self { volumes: [volume].into(), ..Self::default() }
     }
@@ -69,16 +71,16 @@ pub(super) fn key(pod: &Pod) -> String {
 }
 
 /// Groups the pods that have a Ballast CSI volume. `claim` looks up a PVC by namespace and name.
-pub(super) fn group(pods: &[Pod], claim: impl Fn(&str, &str) -> Option<Claim>) -> Vec<Workload<'_>> {
-    let mut workloads: Vec<Workload<'_>> = Vec::new();
+pub(super) fn group(pods: &[Pod], claim: impl Fn(&str, &str) -> Option<Claim>) -> Vec<Workload> {
+    let mut workloads: Vec<Workload> = Vec::new();
     let has_ended = |pod: &Pod| {
         pod.status.as_ref().is_some_and(|status| matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")))
     };
     for pod in pods.iter().filter(|pod| !has_ended(pod)) {
         let mut new = inspect(pod, &claim);
         let (volumes, shares) = (new.volumes.clone(), new.shares.clone());
-        let overlaps = |old: &Workload<'_>| !old.volumes.is_disjoint(&volumes) || !old.shares.is_disjoint(&shares);
-        let is_related = |other: &&Pod| owns(pod, other) || owns(other, pod);
+        let overlaps = |old: &Workload| !old.volumes.is_disjoint(&volumes) || !old.shares.is_disjoint(&shares);
+        let is_related = |other: &Pod| owns(pod, other) || owns(other, pod);
         for old in workloads.extract_if(.., |old| overlaps(old) || old.pods.iter().any(is_related)) {
             new.pods.extend(old.pods);
             new.volumes.extend(old.volumes);
@@ -97,7 +99,7 @@ fn owns(owner: &Pod, pod: &Pod) -> bool {
         && pod.owner_references().iter().any(|reference| Some(&reference.uid) == owner.metadata.uid.as_ref())
 }
 
-fn inspect<'a>(pod: &'a Pod, claim: impl Fn(&str, &str) -> Option<Claim>) -> Workload<'a> {
+fn inspect(pod: &Pod, claim: impl Fn(&str, &str) -> Option<Claim>) -> Workload {
     let Some(spec) = &pod.spec else { return Workload::default() };
     let (mut volumes, mut refusal) = (BTreeSet::new(), own_refusal(pod, spec));
     let mut shares = BTreeSet::new();
@@ -119,7 +121,14 @@ fn inspect<'a>(pod: &'a Pod, claim: impl Fn(&str, &str) -> Option<Claim>) -> Wor
             None => _ = refusal.get_or_insert(Refusal::ForeignVolume(volume.name.clone())),
         }
     }
-    Workload { pods: vec![pod], volumes, shares, refused: refusal.map(|refusal| (key(pod), refusal)) }
+    let ObjectMeta { name, namespace, uid, owner_references, .. } = pod.metadata.clone();
+    let metadata = ObjectMeta { name, namespace, uid, owner_references, ..ObjectMeta::default() };
+    Workload {
+        pods: vec![Pod { metadata, ..Pod::default() }],
+        volumes,
+        shares,
+        refused: refusal.map(|refusal| (key(pod), refusal)),
+    }
 }
 
 fn own_refusal(pod: &Pod, spec: &PodSpec) -> Option<Refusal> {
@@ -190,7 +199,7 @@ mod tests {
         serde_json::from_value(pod).unwrap()
     }
 
-    fn grouped(pods: &[Pod]) -> Vec<Workload<'_>> {
+    fn grouped(pods: &[Pod]) -> Vec<Workload> {
         group(pods, |_, name| match name {
             "foreign" => None,
             "a-by-nfs" => Some(Claim::Shared { volume: String::from("a"), is_opted_out: false }),
