@@ -7,6 +7,7 @@ treats a server-side apply as a merge patch.
 import asyncio
 import collections
 import datetime
+import functools
 import json
 import uuid
 from collections.abc import Callable
@@ -72,6 +73,8 @@ class Kind:
         self.revision = 1
         self.history: collections.deque[tuple[set[str], str]] = collections.deque(maxlen=HISTORY)
         self.changed = asyncio.Event()
+        # Sorting for each page of a list would stall the mock pools, which share this process.
+        self.select = functools.lru_cache(maxsize=8)(self._select)
 
     def get(self, key: Key) -> Object | None:
         if key not in self.objects:
@@ -80,7 +83,7 @@ class Kind:
         del item["metadata"]["managedFields"]
         return item
 
-    def select(self, terms: set[str]) -> list[Key]:
+    def _select(self, terms: frozenset[str], _revision: int) -> list[Key]:
         sets = sorted((self.index[term] for term in terms), key=len)
         return sorted(set.intersection(*sets) if sets else self.objects)
 
@@ -175,10 +178,10 @@ class ApiServer:
     def _list(self, request: web.BaseRequest, plural: str, terms: set[str]) -> web.Response:
         kind = self.kinds[plural]
         revision, start = map(int, request.query.get("continue", f"{kind.revision}-0").split("-"))
-        keys = kind.select(terms)
+        keys = kind.select(frozenset(terms), revision)
         end = start + int(request.query.get("limit", len(keys)))
         metadata = {"resourceVersion": str(revision)} | ({"continue": f"{revision}-{end}"} if end < len(keys) else {})
-        items = [kind.objects[key] for key in keys[start:end]]
+        items = [kind.objects[key] for key in keys[start:end] if key in kind.objects]
         self.listed[plural] += len(items)
         return web.json_response(text=f'{{"metadata":{json.dumps(metadata)},"items":[{",".join(items)}]}}')
 

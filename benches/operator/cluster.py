@@ -26,6 +26,7 @@ class Volume:
     # The first one leads.
     pools: list[str]
     target_node: str
+    client_node: str
 
 
 def pool_id(pool: str) -> uuid.UUID:
@@ -42,6 +43,7 @@ class Cluster:
         self.api = ApiServer(self._admit)
         self.nodes = [f"ip-10-0-0-{number}.compute.internal" for number in range(nodes)]
         self.dead: set[str] = set()
+        self.kubelets_are_silent = False
         self.volumes: dict[str, Volume] = {}
         self.pool_nodes: dict[str, str] = {}
         # The name of each Service, by its address.
@@ -71,6 +73,23 @@ class Cluster:
             status={"claimState": "Unclaimed", "state": "Active"},
         )
 
+    def _add_client(self, claim: dict[str, str], node: str) -> None:
+        owner = {"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "database", "uid": "1", "controller": True}
+        container = {
+            "name": "database",
+            "image": "database",
+            "env": [{"name": f"SETTING_{number}", "value": "value"} for number in range(20)],
+            "volumeMounts": [{"name": "data", "mountPath": "/data"}],
+        }
+        volume = {"name": "data", "persistentVolumeClaim": {"claimName": claim["name"]}}
+        self._put(
+            "v1",
+            "Pod",
+            claim | {"ownerReferences": [owner]},
+            spec={"nodeName": node, "containers": [container], "volumes": [volume]},
+            status={"phase": "Running", "conditions": conditions("PodScheduled", "Initialized", "Ready")},
+        )
+
     def add_volume(self) -> None:
         """Adds a volume whose Raft group has just been formed. The operator creates its other objects."""
         number, pools = len(self.volumes), list(self.pool_nodes)
@@ -79,15 +98,17 @@ class Cluster:
         first = number * (3 if len(pools) % 3 else 1)
         pools = [pools[(first + stride * member) % len(pools)] for member in range(3)]
         name, claim = f"pvc-{uuid.uuid4()}", {"namespace": "production", "name": f"data-database-{number}"}
-        volume = self.volumes[name] = Volume(name, uuid.uuid4(), pools, self.pool_nodes[pools[0]])
+        client_node = self.nodes[(number + 1) % len(self.nodes)]
+        volume = self.volumes[name] = Volume(name, uuid.uuid4(), pools, self.pool_nodes[pools[0]], client_node)
         of_claim = {"openebs.io/persistent-volume-claim": claim["name"], "openebs.io/pvc-namespace": claim["namespace"]}
         common = {VOLUME_LABEL: name, "openebs.io/version": "0.2.0"}
+        self._add_client(claim, client_node)
         attachment = {"chapUser": uuid.uuid4().hex, "multiNode": False, "readOnly": False}
         settings = [{"name": "StoragePoolClaim", "value": CLAIM}, {"name": "ReplicaCount", "value": "3"}]
         provisioner = {"pv.kubernetes.io/provisioned-by": DRIVER}
         annotations = {
             "cas.openebs.io/config": json.dumps(settings),
-            "openebs.io/attachments": json.dumps({self.nodes[(number + 1) % len(self.nodes)]: attachment}),
+            "openebs.io/attachments": json.dumps({client_node: attachment}),
             "openebs.io/require-attachment": "true",
             "openebs.io/content": "used",
         }
@@ -142,7 +163,7 @@ class Cluster:
         while True:
             began = time.monotonic()
             for number, node in enumerate(self.nodes, 1):
-                if node not in self.dead:
+                if node not in self.dead and not self.kubelets_are_silent:
                     spec = {"renewTime": now(), "leaseDurationSeconds": 4 * LEASE_INTERVAL_S}
                     self._put(
                         "coordination.k8s.io/v1", "Lease", {"name": node, "namespace": "kube-node-lease"}, spec=spec

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import aiohttp
 from aiohttp import web
-from cluster import NAMESPACE, SERVICES, Cluster
+from cluster import LEASE_INTERVAL_S, NAMESPACE, SERVICES, Cluster
 from processes import Processes
 
 API_PORT = 8080
@@ -24,6 +24,7 @@ SCRAPE_INTERVAL_S = 30
 STEP_TIMEOUT_S = 900
 # The operator takes this long to trust its view of the volumes.
 SETTLE_S = 65
+OUTAGE_S = 45
 FLAGS = [f"--namespace={NAMESPACE}", "--image=ballast", "--identity=bench", f"--metrics={METRICS}"]
 # The chart's defaults. The mock pools cannot rebuild a replica.
 FLAGS += ["--tls=auto", "--pod-failover=auto", "--rebalance", "--replica-grace-period=3600"]
@@ -118,14 +119,44 @@ async def idle(running: Operator, cluster: Cluster, seconds: int) -> int:
     return writes.total()
 
 
-async def relist(running: Operator, cluster: Cluster) -> None:
+async def relist(running: Operator, cluster: Cluster) -> int:
+    """Returns the number of writes to pools and volumes."""
+    writes = cluster.api.writes.copy()
     cluster.api.listed.clear()
     for kind in cluster.api.kinds.values():
         kind.expire_watches()
     # The longest list, for the controllers and for the metrics.
     count = 2 * len(cluster.api.kinds["cstorvolumereplicas"].objects)
     seconds = await running.until("all is listed again", lambda: cluster.api.listed["cstorvolumereplicas"] >= count)
-    running.report(f"listed again after all watches expired, in {seconds:.0f} s")
+    changes = sum((cluster.api.writes - writes)[kind] for kind in ("cstorpools", "cstorvolumes"))
+    running.report(f"listed again after all watches expired, in {seconds:.0f} s, with {changes} changes of status")
+    return changes
+
+
+async def silence_kubelets(running: Operator, cluster: Cluster) -> int:
+    """Returns the number of changes to Deployments."""
+    writes = cluster.api.writes.copy()
+    cluster.kubelets_are_silent = True
+    await asyncio.sleep(OUTAGE_S)
+    cluster.kubelets_are_silent = False
+    await asyncio.sleep(LEASE_INTERVAL_S)
+    writes = cluster.api.writes - writes
+    running.report(f"no kubelet renewed its Lease for {OUTAGE_S} s, writes: {dict(writes)}")
+    await running.until("the volumes are healthy", lambda: is_healthy(cluster))
+    return writes["deployments"]
+
+
+async def lose_zone(running: Operator, cluster: Cluster) -> None:
+    """Up to a quarter of the nodes die together. Each volume keeps a replica, which the mock pools need."""
+    for node in cluster.nodes:
+        cluster.dead.add(node)
+        if 4 * len(cluster.dead) > len(cluster.nodes) or not all(map(cluster.live_pools, cluster.volumes.values())):
+            cluster.dead.remove(node)
+    await asyncio.sleep(OUTAGE_S)
+    running.report(f"{len(cluster.dead)} nodes were dead for {OUTAGE_S} s")
+    cluster.dead.clear()
+    seconds = await running.until("the volumes have recovered", lambda: is_healthy(cluster))
+    running.report(f"all is Healthy {seconds:.0f} s after their return")
 
 
 async def lose_node(running: Operator, cluster: Cluster, node: str) -> float:
@@ -165,10 +196,12 @@ async def measure(options: argparse.Namespace) -> list[str]:
             await asyncio.sleep(SETTLE_S - more)
             writes = await idle(running, cluster, options.idle_seconds)
             stayed_healthy = is_healthy(cluster)
-            await relist(running, cluster)
+            changes = await relist(running, cluster)
+            restarts = await silence_kubelets(running, cluster)
             nodes = [volume.target_node for volume in cluster.volumes.values()][: options.rounds]
             if times := [await lose_node(running, cluster, node) for node in nodes]:
                 print(f"dead node: {statistics.median(times):.1f} ({min(times):.1f}-{max(times):.1f}) s")
+            await lose_zone(running, cluster)
         for task in background:
             task.cancel()
     print(f"peak memory: {max(peaks)} MiB, with {len(scrapes)} scrapes of up to {max(scrapes) / 2**20:.1f} MiB")
@@ -176,6 +209,8 @@ async def measure(options: argparse.Namespace) -> list[str]:
         f"memory stays within {options.limit_mib} MiB": max(peaks) <= options.limit_mib,
         "nothing is written while idle": writes == 0,
         "all pools and volumes are Healthy": stayed_healthy,
+        "listing again changes no status": changes == 0,
+        "silent kubelets restart no working target": restarts == 0,
     }
     return [requirement for requirement, is_met in requirements.items() if not is_met]
 

@@ -9,6 +9,7 @@ import json
 import uuid
 from collections.abc import Awaitable, Callable
 
+import attachment_pb2 as attachment
 import control_pb2 as proto
 import grpc
 from cluster import NAMESPACE, Cluster, Volume, pool_id
@@ -21,6 +22,7 @@ LAST_INDEX = 1_000_000
 HANG_S = 60
 
 Handler = Callable[[bytes, grpc.aio.ServicerContext], Awaitable[bytes]]
+Services = dict[str, dict[str, Handler]]
 
 
 class Processes:
@@ -43,22 +45,30 @@ class Processes:
         self.servers: list[grpc.aio.Server] = []
 
     async def serve_pools(self, secret: str) -> None:
-        await self._serve("PoolControl", POOL_PORT, secret, {"Report": self._report, "SetPeers": self._set_peers})
+        services: Services = {
+            f"{proto.DESCRIPTOR.package}.PoolControl": {"Report": self._report, "SetPeers": self._set_peers}
+        }
+        await self._serve(POOL_PORT, secret, services)
 
     async def serve_targets(self, secret: str) -> None:
-        await self._serve("TargetControl", TARGET_PORT, secret, {"Status": self._target_status})
+        services: Services = {
+            f"{proto.DESCRIPTOR.package}.TargetControl": {"Status": self._target_status},
+            f"{attachment.DESCRIPTOR.package}.TargetAttachments": {"GetVersion": self._version},
+            f"{attachment.DESCRIPTOR.package}.TargetSessions": {"Probe": self._probe},
+        }
+        await self._serve(TARGET_PORT, secret, services)
 
     async def aclose(self) -> None:
         for server in self.servers:
             await server.stop(None)
 
-    async def _serve(self, service: str, port: int, secret: str, methods: dict[str, Handler]) -> None:
+    async def _serve(self, port: int, secret: str, services: Services) -> None:
         data = self._data("secrets", secret)
         key, certificate, authority = (base64.b64decode(data[name]) for name in ("tls.key", "tls.crt", "ca.crt"))
-        handlers = {name: grpc.unary_unary_rpc_method_handler(method) for name, method in methods.items()}
-        server = grpc.aio.server(
-            handlers=[grpc.method_handlers_generic_handler(f"{proto.DESCRIPTOR.package}.{service}", handlers)]
-        )
+        server = grpc.aio.server()
+        for service, methods in services.items():
+            handlers = {name: grpc.unary_unary_rpc_method_handler(method) for name, method in methods.items()}
+            server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service, handlers)])
         server.add_secure_port(f"0.0.0.0:{port}", grpc.ssl_server_credentials([(key, certificate)], authority, True))
         await server.start()
         self.servers.append(server)
@@ -122,6 +132,15 @@ class Processes:
             members=members,
             snapshots=self.snapshots,
         )
+
+    async def _version(self, _: bytes, call: grpc.aio.ServicerContext) -> bytes:
+        await self._hang_if_dead(self.cluster.volumes[self._service(call)].target_node, call)
+        return b""
+
+    async def _probe(self, _: bytes, call: grpc.aio.ServicerContext) -> bytes:
+        """The mocks cannot fence a node, so the probes of a dead one time out and are repeated."""
+        await self._hang_if_dead(self.cluster.volumes[self._service(call)].client_node, call)
+        return bytes(attachment.ProbeResponse(alive=True).SerializeToString())
 
     async def _target_status(self, _: bytes, call: grpc.aio.ServicerContext) -> bytes:
         volume = self.cluster.volumes[self._service(call)]
