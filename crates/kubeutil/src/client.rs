@@ -1,28 +1,28 @@
-//! The client of a controller process.
+//! Creates the Kubernetes client of a controller process.
 
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use kube::{Client, Config};
 
-/// There is no API server to talk to.
+/// Why a Kubernetes client could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// Neither in a pod nor with a kubeconfig.
+    /// Neither an in-cluster configuration nor a kubeconfig could be loaded.
     #[error("no Kubernetes API server is configured: run in a pod with a service account, or set KUBECONFIG ({0})")]
     Config(Box<kube::config::InferConfigError>),
-    /// The configuration cannot be used.
+    /// The configuration is invalid.
     #[error("invalid Kubernetes client configuration: check KUBECONFIG or the service account's token ({0})")]
     Client(Box<kube::Error>),
 }
 
-/// A client from the pod's service account or from a kubeconfig. Says nothing yet about whether the server answers.
+/// Creates a client from a kubeconfig or the pod's service account. Does not contact the API server.
 ///
-/// A boxed future is compiled here, once, and not in the crate of each caller.
+/// The future is boxed so that it is compiled once, here, instead of in each calling crate.
 pub fn connect() -> BoxFuture<'static, Result<Client, ConnectError>> {
     Box::pin(async {
         let mut config = Config::infer().await.map_err(|error| ConnectError::Config(Box::new(error)))?;
-        // A server whose address answers nothing is tried again soon.
+        // Fail early on an unreachable server, so that the caller can retry.
         config.connect_timeout = Some(Duration::from_secs(10));
         Client::try_from(config).map_err(|error| ConnectError::Client(Box::new(error)))
     })

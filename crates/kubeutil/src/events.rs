@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn notes_fit() {
+    fn a_long_note_is_truncated_at_a_character_boundary() {
         assert_eq!(shorten("a", MAX_NOTE), "a");
         assert_eq!(shorten(&"ä".repeat(600), MAX_NOTE).len(), 1024);
         assert_eq!(shorten(&format!("x{}", "ä".repeat(600)), MAX_NOTE).len(), 1023);

@@ -1,14 +1,15 @@
-//! One active controller among several processes, by a Lease
-//! (<https://kubernetes.io/docs/concepts/architecture/leases/>), after the rules of Kubernetes' own controllers.
+//! Leader election with a Lease (<https://kubernetes.io/docs/concepts/architecture/leases/>), following the rules of
+//! Kubernetes' own controllers.
 //!
-//! * Nobody compares its clock with another machine's: a candidate measures, on its own clock, how long a record has not
-//!   changed, and takes the lease over only after the record's whole duration.
-//! * Every write carries the version of the record that it was decided on, so that two candidates cannot both win.
-//! * The leader counts from *before* the request that last renewed. When `renew_within` passes without another success it
-//!   drops its work, well before a candidate may take over. This holds although the API server cannot be reached.
+//! * Clocks of different machines are never compared. A candidate takes over only after the Lease has been unchanged
+//!   for its full duration, measured on the candidate's clock.
+//! * Every update is conditional on the resource version that was read, so two candidates cannot both win.
+//! * The leader measures from *before* its last successful renewal request. If `renew_within` passes without another
+//!   renewal, it cancels its work, well before a candidate may take over. This holds even if the API server is
+//!   unreachable.
 //!
-//! Requests that a leader sent before it stopped can still arrive later. Work must therefore be such that it does no harm
-//! when two do it at once: each write decided on the version it read, or the same whoever does it.
+//! A former leader's requests can still arrive after it has stopped. The work must therefore be safe to run
+//! concurrently: each write is either conditional on the version that was read, or the same from any process.
 
 use std::time::Duration;
 
@@ -22,25 +23,26 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::Stop;
 
-/// Which lease, for whom, and how quickly it changes hands.
+/// Leader election settings.
 #[derive(Clone, Debug)]
 pub struct LeaseOptions {
-    /// Where the Lease is.
+    /// The namespace of the Lease.
     pub namespace: String,
-    /// Its name.
+    /// The name of the Lease.
     pub name: String,
-    /// Who this is: the name of the pod. A process that comes back under the same name goes on at once.
+    /// The holder identity, usually the pod's name. A process that restarts with the same identity reacquires its lease
+    /// immediately.
     pub identity: String,
-    /// A lease that was not renewed for so long may be taken.
+    /// How long a lease must go without renewal before another candidate may take it.
     pub duration: Duration,
-    /// A leader that could not renew for so long stops. Shorter than `duration`.
+    /// The leader stops if it cannot renew within this time. Must be shorter than `duration`.
     pub renew_within: Duration,
-    /// Between two tries.
+    /// The interval between attempts to acquire or renew the lease.
     pub retry: Duration,
 }
 
 impl LeaseOptions {
-    /// The times that Kubernetes' own controllers use: 15 s, 10 s, 2 s.
+    /// Uses the defaults of Kubernetes' own controllers: `duration` 15 s, `renew_within` 10 s and `retry` 2 s.
     pub fn new(namespace: &str, name: &str, identity: &str) -> Self {
         Self {
             namespace: namespace.to_owned(),
@@ -53,52 +55,51 @@ impl LeaseOptions {
     }
 }
 
-/// Why leading ended.
+/// The outcome of [`lead`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Ended<T> {
-    /// The work ended by itself, or because it was asked to; the lease is free again.
+    /// The work finished, on its own or after a stop request. The lease was released if possible.
     Done(T),
-    /// Asked to stop before this process was the leader.
+    /// Shutdown was requested before this process became the leader.
     NeverLed,
-    /// Another process may lead now; the work was dropped where it stood. End the process and start anew.
+    /// The lease was lost and the work was cancelled. Another process may be the leader, so this one should restart.
     Lost,
 }
 
-/// What a candidate knows of the record, on its own clock.
+/// The latest known version of the Lease, and when it was first observed on the local clock.
 #[derive(Clone, Debug)]
-struct Seen {
+struct Observation {
     spec: LeaseSpec,
     version: Option<String>,
     since: Instant,
 }
 
-/// What to do about a record.
 #[derive(Debug, PartialEq)]
-enum Move {
-    /// Write this.
+enum Decision {
+    /// Acquire or renew the lease with this spec.
     Write(Box<LeaseSpec>),
-    /// Another one leads.
+    /// Another process holds the lease.
     Wait,
 }
 
-/// Decides on a record that has looked as it does for `unchanged`.
-fn decide(spec: Option<&LeaseSpec>, unchanged: Duration, options: &LeaseOptions, now: Timestamp) -> Move {
+/// `unchanged` is how long the Lease has been observed at its current version.
+fn decide(spec: Option<&LeaseSpec>, unchanged: Duration, options: &LeaseOptions, now: Timestamp) -> Decision {
     let empty = LeaseSpec::default();
     let spec = spec.unwrap_or(&empty);
     let holder = spec.holder_identity.as_deref().unwrap_or_default();
-    let mine = holder == options.identity;
+    let is_holder = holder == options.identity;
     let seconds = spec.lease_duration_seconds.and_then(|seconds| u64::try_from(seconds).ok());
     let duration = seconds.map_or(options.duration, Duration::from_secs);
-    if !holder.is_empty() && !mine && unchanged < duration {
-        return Move::Wait;
+    if !holder.is_empty() && !is_holder && unchanged < duration {
+        return Decision::Wait;
     }
-    let changes = spec.lease_transitions.unwrap_or_default();
-    Move::Write(Box::new(LeaseSpec {
+    let transitions = spec.lease_transitions.unwrap_or_default();
+    Decision::Write(Box::new(LeaseSpec {
         holder_identity: Some(options.identity.clone()),
         lease_duration_seconds: i32::try_from(options.duration.as_secs()).ok(),
         renew_time: Some(MicroTime(now)),
-        acquire_time: if mine { spec.acquire_time.clone() } else { Some(MicroTime(now)) },
-        lease_transitions: Some(if mine { changes } else { changes.saturating_add(1) }),
+        acquire_time: if is_holder { spec.acquire_time.clone() } else { Some(MicroTime(now)) },
+        lease_transitions: Some(if is_holder { transitions } else { transitions.saturating_add(1) }),
         ..spec.clone()
     }))
 }
@@ -106,69 +107,69 @@ fn decide(spec: Option<&LeaseSpec>, unchanged: Duration, options: &LeaseOptions,
 struct Candidate<'a> {
     api: Api<Lease>,
     options: &'a LeaseOptions,
-    seen: Option<Seen>,
+    observed: Option<Observation>,
 }
 
-enum Tried {
-    /// Leading, by a request that was sent then.
-    Led(Instant),
-    Other(String),
+enum Attempt {
+    /// This process holds the lease, through a request sent at this time.
+    Acquired(Instant),
+    HeldBy(String),
 }
 
 impl Candidate<'_> {
-    /// One look at the record and, when it is free or ours, one write. Boxed, so that it is compiled here, once.
-    fn attempt(&mut self) -> BoxFuture<'_, Result<Tried, Error>> {
+    /// Reads the Lease, and writes it if it is free, expired or already ours. Boxed so that it is compiled only once.
+    fn attempt(&mut self) -> BoxFuture<'_, Result<Attempt, Error>> {
         Box::pin(self.try_once())
     }
 
-    async fn try_once(&mut self) -> Result<Tried, Error> {
+    async fn try_once(&mut self) -> Result<Attempt, Error> {
         let options = self.options;
         let sent = Instant::now();
         let lease = self.api.get_opt(&options.name).await?;
         let Some(lease) = lease else {
-            let Move::Write(spec) = decide(None, Duration::ZERO, options, Timestamp::now()) else {
-                return Ok(Tried::Other(String::new()));
+            let Decision::Write(spec) = decide(None, Duration::ZERO, options, Timestamp::now()) else {
+                return Ok(Attempt::HeldBy(String::new()));
             };
             let metadata = ObjectMeta { name: Some(options.name.clone()), ..ObjectMeta::default() };
             let lease = Lease { metadata, spec: Some(*spec) };
-            let made = self.api.create(&PostParams::default(), &lease).await?;
-            self.note(&made, sent);
-            return Ok(Tried::Led(sent));
+            let created = self.api.create(&PostParams::default(), &lease).await?;
+            self.observe(&created, sent);
+            return Ok(Attempt::Acquired(sent));
         };
         let version = lease.metadata.resource_version.clone();
-        if self.seen.as_ref().is_none_or(|seen| seen.version != version) {
-            // Now, not when the request was sent: the record may be as young as its answer.
-            self.note(&lease, Instant::now());
+        if self.observed.as_ref().is_none_or(|observed| observed.version != version) {
+            // Use the time of the response: the Lease may have been renewed while the request was in flight.
+            self.observe(&lease, Instant::now());
         }
-        let unchanged = self.seen.as_ref().map_or(Duration::ZERO, |seen| seen.since.elapsed());
+        let unchanged = self.observed.as_ref().map_or(Duration::ZERO, |observed| observed.since.elapsed());
         match decide(lease.spec.as_ref(), unchanged, options, Timestamp::now()) {
-            Move::Wait => Ok(Tried::Other(lease.spec.and_then(|spec| spec.holder_identity).unwrap_or_default())),
-            Move::Write(spec) => {
+            Decision::Wait => Ok(Attempt::HeldBy(lease.spec.and_then(|spec| spec.holder_identity).unwrap_or_default())),
+            Decision::Write(spec) => {
                 let sent = Instant::now();
-                // The version that was read is sent back: a change meanwhile is a conflict.
+                // Keeps the resource version that was read, so a concurrent change causes a conflict.
                 let lease = Lease { spec: Some(*spec), ..lease };
                 let written = self.api.replace(&options.name, &PostParams::default(), &lease).await?;
-                self.note(&written, sent);
-                Ok(Tried::Led(sent))
+                self.observe(&written, sent);
+                Ok(Attempt::Acquired(sent))
             }
         }
     }
 
-    fn note(&mut self, lease: &Lease, since: Instant) {
+    fn observe(&mut self, lease: &Lease, since: Instant) {
         let spec = lease.spec.clone().unwrap_or_default();
-        self.seen = Some(Seen { spec, version: lease.metadata.resource_version.clone(), since });
+        self.observed = Some(Observation { spec, version: lease.metadata.resource_version.clone(), since });
     }
 
-    /// Until the lease is ours. When the request that won was sent.
+    /// Retries until the lease is acquired. Returns the time at which the successful request was sent.
     async fn acquire(&mut self) -> Instant {
-        let mut told = None;
+        let mut logged_holder = None;
         loop {
             match timeout(self.options.renew_within, self.attempt()).await {
-                Ok(Ok(Tried::Led(sent))) => return sent,
-                Ok(Ok(Tried::Other(holder))) => {
-                    if told.as_ref() != Some(&holder) {
+                Ok(Ok(Attempt::Acquired(sent))) => return sent,
+                Ok(Ok(Attempt::HeldBy(holder))) => {
+                    if logged_holder.as_ref() != Some(&holder) {
                         tracing::info!(lease = self.options.name, holder, "another process holds the lease; waiting");
-                        told = Some(holder);
+                        logged_holder = Some(holder);
                     }
                 }
                 Ok(Err(Error::Api(status))) if status.code == 409 => {}
@@ -181,8 +182,8 @@ impl Candidate<'_> {
         }
     }
 
-    /// As long as the lease is ours.
-    async fn keep(&mut self, mut renewed: Instant) {
+    /// Renews the lease periodically. Returns once it is lost.
+    async fn keep_renewing(&mut self, mut renewed: Instant) {
         loop {
             let left = (renewed + self.options.renew_within).saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -192,8 +193,8 @@ impl Candidate<'_> {
             sleep(self.options.retry.min(left)).await;
             let left = (renewed + self.options.renew_within).saturating_duration_since(Instant::now());
             match timeout(left, self.attempt()).await {
-                Ok(Ok(Tried::Led(sent))) => renewed = sent,
-                Ok(Ok(Tried::Other(holder))) => {
+                Ok(Ok(Attempt::Acquired(sent))) => renewed = sent,
+                Ok(Ok(Attempt::HeldBy(holder))) => {
                     tracing::error!(lease = self.options.name, holder, "another process took the lease; stopping");
                     return;
                 }
@@ -203,21 +204,21 @@ impl Candidate<'_> {
         }
     }
 
-    /// Leaves the lease to the next one at once.
+    /// Releases the lease, so that the next leader need not wait for it to expire.
     fn release(&mut self) -> BoxFuture<'_, ()> {
-        Box::pin(self.give_back())
+        Box::pin(self.clear_holder())
     }
 
-    async fn give_back(&mut self) {
-        let Some(seen) = self.seen.take() else { return };
+    async fn clear_holder(&mut self) {
+        let Some(observed) = self.observed.take() else { return };
         let spec = LeaseSpec {
             holder_identity: Some(String::new()),
             lease_duration_seconds: Some(1),
             renew_time: Some(MicroTime(Timestamp::now())),
-            ..seen.spec
+            ..observed.spec
         };
         let name = Some(self.options.name.clone());
-        let metadata = ObjectMeta { name, resource_version: seen.version, ..ObjectMeta::default() };
+        let metadata = ObjectMeta { name, resource_version: observed.version, ..ObjectMeta::default() };
         let lease = Lease { metadata, spec: Some(spec) };
         let params = PostParams::default();
         let written = timeout(self.options.retry, self.api.replace(&self.options.name, &params, &lease)).await;
@@ -230,9 +231,10 @@ impl Candidate<'_> {
     }
 }
 
-/// Waits for the lease, works while it is held, gives it back. `work` gets a [`Stop`] that is requested when `shutdown`
-/// is done, and must end soon after; when the lease is lost it is dropped at once, wherever it stands. Everything that the
-/// work does must therefore happen inside its future: tasks that it spawned would go on.
+/// Acquires the lease, runs `work` while holding it, and then releases it.
+///
+/// When `shutdown` resolves, the [`Stop`] passed to `work` is triggered, and `work` must return promptly. If the lease
+/// is lost, its future is dropped immediately. It must therefore not spawn detached tasks, which would keep running.
 pub async fn lead<T, W>(
     client: Client,
     options: &LeaseOptions,
@@ -243,7 +245,7 @@ where
     W: Future<Output = T>,
 {
     let api = Api::namespaced(client, &options.namespace);
-    let mut candidate = Candidate { api, options, seen: None };
+    let mut candidate = Candidate { api, options, observed: None };
     tokio::pin!(shutdown);
     let renewed = tokio::select! {
         renewed = candidate.acquire() => renewed,
@@ -262,7 +264,7 @@ where
     };
     let done = tokio::select! {
         done = work => done,
-        () = candidate.keep(renewed) => return Ended::Lost,
+        () = candidate.keep_renewing(renewed) => return Ended::Lost,
     };
     candidate.release().await;
     Ended::Done(done)
@@ -287,24 +289,24 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_another_one_is_left_alone_for_its_whole_duration() {
+    fn a_held_lease_is_taken_over_only_after_its_full_duration() {
         let now = Timestamp::now();
         let unchanged = |seconds| decide(Some(&record("a")), Duration::from_secs(seconds), &options("b"), now);
-        assert_eq!(unchanged(0), Move::Wait);
-        assert_eq!(unchanged(14), Move::Wait);
-        let Move::Write(spec) = unchanged(15) else { panic!("not taken") };
+        assert_eq!(unchanged(0), Decision::Wait);
+        assert_eq!(unchanged(14), Decision::Wait);
+        let Decision::Write(spec) = unchanged(15) else { panic!("not taken") };
         assert_eq!(spec.holder_identity.as_deref(), Some("b"));
         assert_eq!((spec.lease_transitions, spec.acquire_time), (Some(4), Some(MicroTime(now))));
     }
 
     #[test]
-    fn ones_own_record_is_renewed_and_a_free_one_taken() {
+    fn an_own_lease_is_renewed_and_a_free_lease_is_acquired() {
         let now = Timestamp::now();
-        let Move::Write(spec) = decide(Some(&record("a")), Duration::ZERO, &options("a"), now) else { panic!() };
+        let Decision::Write(spec) = decide(Some(&record("a")), Duration::ZERO, &options("a"), now) else { panic!() };
         assert_eq!((spec.lease_transitions, &spec.renew_time), (Some(3), &Some(MicroTime(now))));
         assert_eq!(spec.acquire_time, Some(MicroTime(Timestamp::UNIX_EPOCH)));
         for free in [None, Some(&record(""))] {
-            let Move::Write(spec) = decide(free, Duration::ZERO, &options("b"), now) else { panic!() };
+            let Decision::Write(spec) = decide(free, Duration::ZERO, &options("b"), now) else { panic!() };
             assert_eq!(spec.holder_identity.as_deref(), Some("b"));
         }
     }

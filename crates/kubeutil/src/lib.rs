@@ -1,10 +1,10 @@
-//! What all controllers of Ballast need of Kubernetes, each in one place:
+//! Kubernetes utilities shared by Ballast's controllers:
 //!
-//! * [`connect`]: a client, and an error that says what to do when there is none;
-//! * [`lease`]: one active controller among several processes;
-//! * [`Stop`]: how work hears that it should end;
+//! * [`connect`]: creating a client;
+//! * [`lease`]: leader election;
+//! * [`Stop`]: a signal for graceful shutdown;
 //! * [`Workers`]: a fair limit on concurrent reconciliations;
-//! * [`Reporter`]: events that people see in `kubectl describe`;
+//! * [`Reporter`]: events for `kubectl describe`;
 //! * [`mod@write`]: server-side apply;
 //! * [`decode`]: JSON decoders that are compiled only once;
 //! * [`finalizer`]: adding and removing finalizers;

@@ -1,8 +1,8 @@
-//! A work queue: keys that something should be done about.
+//! A work queue of keys to reconcile.
 //!
-//! A key is worked on by one at a time, however often it is added; what is added while it is worked on is done after that.
-//! After a failure it comes back later and later, and the others are not held up. All work happens inside [`Queue::run`], so
-//! dropping that ends it.
+//! Keys are deduplicated, and no key is processed twice concurrently. A key that is added while it is being processed
+//! is processed again afterwards. Failures are retried with exponential backoff and do not delay other keys. All work
+//! runs inside [`Queue::run`], so dropping that future cancels it.
 //!
 //! Deprecated: Ballast no longer uses it. It remains because it is part of a released API.
 #![allow(deprecated)]
@@ -19,57 +19,59 @@ use tokio::time::Instant;
 
 use crate::Stop;
 
-/// The first wait after a failure; doubled by each further one.
-const FIRST: Duration = Duration::from_millis(500);
-/// The longest wait after failures.
-const LONGEST: Duration = Duration::from_secs(120);
+/// The delay after a key's first failure. Each further failure doubles it.
+const FIRST_BACKOFF: Duration = Duration::from_millis(500);
+const MAX_BACKOFF: Duration = Duration::from_secs(120);
 
-/// What to do after work on a key.
+/// When to process a key again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[deprecated(note = "use `kube::runtime::controller::Action`")]
 pub enum After {
-    /// Nothing, until the key is added again.
+    /// Only when it is added again.
     Change,
-    /// The same again after so long, unless it is added before.
+    /// After this delay, or earlier if it is added again.
     Time(Duration),
-    /// It failed: again, later and later.
+    /// After an exponential backoff, because processing failed.
     Failure,
 }
 
 struct State<K> {
-    /// In the order of their time.
+    /// Ordered by due time, then by insertion.
     due: BTreeMap<(Instant, u64), K>,
-    place: HashMap<K, (Instant, u64)>,
+    position: HashMap<K, (Instant, u64)>,
     running: HashSet<K>,
     failures: HashMap<K, u32>,
-    number: u64,
+    sequence: u64,
 }
 
 impl<K: Clone + Eq + Hash> State<K> {
-    /// The earlier time counts.
+    /// If the key is already queued, the earlier due time wins.
     fn add(&mut self, key: K, at: Instant) {
-        if let Some(place) = self.place.get(&key).copied() {
-            if place.0 <= at {
+        if let Some(position) = self.position.get(&key).copied() {
+            if position.0 <= at {
                 return;
             }
-            self.due.remove(&place);
+            self.due.remove(&position);
         }
-        self.number += 1;
-        let place = (at, self.number);
-        self.due.insert(place, key.clone());
-        self.place.insert(key, place);
+        self.sequence += 1;
+        let position = (at, self.sequence);
+        self.due.insert(position, key.clone());
+        self.position.insert(key, position);
     }
 
-    /// The first key that is due and not being worked on; else when to look again, None when only a change can help.
+    /// Takes the first key that is due and not running. Otherwise returns the next due time of an idle key, if any.
     fn next(&mut self, now: Instant) -> Result<K, Option<Instant>> {
-        let found =
-            self.due.iter().find(|(_, key)| !self.running.contains(*key)).map(|(place, key)| (*place, key.clone()));
+        let found = self
+            .due
+            .iter()
+            .find(|(_, key)| !self.running.contains(*key))
+            .map(|(position, key)| (*position, key.clone()));
         match found {
             None => Err(None),
-            Some((place, _)) if place.0 > now => Err(Some(place.0)),
-            Some((place, key)) => {
-                self.due.remove(&place);
-                self.place.remove(&key);
+            Some((position, _)) if position.0 > now => Err(Some(position.0)),
+            Some((position, key)) => {
+                self.due.remove(&position);
+                self.position.remove(&key);
                 self.running.insert(key.clone());
                 Ok(key)
             }
@@ -86,7 +88,7 @@ impl<K: Clone + Eq + Hash> State<K> {
             After::Time(time) => self.add(key, now + time),
             After::Failure => {
                 let failures = self.failures.entry(key.clone()).or_default();
-                let wait = FIRST.saturating_mul(1 << (*failures).min(16)).min(LONGEST);
+                let wait = FIRST_BACKOFF.saturating_mul(1 << (*failures).min(16)).min(MAX_BACKOFF);
                 *failures += 1;
                 self.add(key, now + wait);
             }
@@ -99,7 +101,7 @@ struct Inner<K> {
     changed: Notify,
 }
 
-/// The queue. Clones are the same.
+/// A work queue. Clones share the same queue.
 #[deprecated(note = "use `kube::runtime::controller`")]
 pub struct Queue<K>(Arc<Inner<K>>);
 
@@ -113,10 +115,10 @@ impl<K: Clone + Eq + Hash + Debug> Default for Queue<K> {
     fn default() -> Self {
         let state = State {
             due: BTreeMap::new(),
-            place: HashMap::new(),
+            position: HashMap::new(),
             running: HashSet::new(),
             failures: HashMap::new(),
-            number: 0,
+            sequence: 0,
         };
         Self(Arc::new(Inner { state: Mutex::new(state), changed: Notify::new() }))
     }
@@ -127,14 +129,14 @@ impl<K: Clone + Eq + Hash + Debug> Queue<K> {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Something changed about the key: it is worked on as soon as there is room, also when it waits after a failure.
+    /// Schedules the key for the next free worker, cutting short any backoff.
     pub fn add(&self, key: K) {
         self.lock().add(key, Instant::now());
         self.0.changed.notify_one();
     }
 
-    /// Works until it is told to stop; then begins nothing new and ends when what was begun is done. `work` says what
-    /// comes after.
+    /// Processes up to `at_once` keys concurrently. After `stop`, it starts no more work and returns when the work in
+    /// flight has finished.
     pub async fn run<W: Future<Output = After>>(&self, at_once: usize, stop: Stop, work: impl Fn(K) -> W) {
         let mut running = FuturesUnordered::new();
         let stop = stop.requested();
@@ -188,17 +190,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn many_at_once_but_one_key_only_once() {
+    async fn keys_run_concurrently_and_duplicates_are_merged() {
         let queue = Queue::default();
         (0..10).for_each(|key| queue.add(key));
         (0..10).for_each(|key| queue.add(key));
-        let (now, most, all) = (AtomicUsize::new(0), AtomicUsize::new(0), Mutex::new(Vec::new()));
+        let (now, peak, all) = (AtomicUsize::new(0), AtomicUsize::new(0), Mutex::new(Vec::new()));
         run(&queue, 4, 100, |key| {
-            let (now, most, all, queue) = (&now, &most, &all, &queue);
+            let (now, peak, all, queue) = (&now, &peak, &all, &queue);
             async move {
-                most.fetch_max(now.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
+                peak.fetch_max(now.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
                 if all.lock().unwrap().iter().filter(|done| **done == 3).count() == 0 && key == 3 {
-                    // While it is worked on: once more after that.
+                    // Adding a running key schedules exactly one more run.
                     queue.add(3);
                     queue.add(3);
                 }
@@ -209,14 +211,14 @@ mod tests {
             }
         })
         .await;
-        assert_eq!(most.load(Ordering::Relaxed), 4);
+        assert_eq!(peak.load(Ordering::Relaxed), 4);
         let mut all = all.into_inner().unwrap();
         all.sort_unstable();
         assert_eq!(all, [0, 1, 2, 3, 3, 4, 5, 6, 7, 8, 9]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn failures_wait_longer_and_longer_and_hold_up_nobody() {
+    async fn a_failing_key_backs_off_exponentially_up_to_the_limit() {
         let queue = Queue::default();
         queue.add(0);
         queue.add(1);
@@ -238,7 +240,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_begun_is_finished() {
+    async fn work_in_flight_finishes_after_a_stop() {
         let queue = Queue::default();
         queue.add(0);
         let (stopper, stop) = Stop::pair();
@@ -248,11 +250,11 @@ mod tests {
             done.fetch_add(1, Ordering::Relaxed);
             After::Time(Duration::ZERO)
         });
-        let tell = async {
+        let request_stop = async {
             tokio::time::sleep(Duration::from_secs(1)).await;
             stopper.stop();
         };
-        tokio::join!(work, tell);
+        tokio::join!(work, request_stop);
         assert_eq!(done.load(Ordering::Relaxed), 1);
     }
 }

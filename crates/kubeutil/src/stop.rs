@@ -1,36 +1,36 @@
-//! How work hears that it should end.
+//! A signal for graceful shutdown.
 
 use tokio::sync::watch;
 
-/// Tells to stop, once and for all; also by being dropped.
+/// The sending half. Dropping it also requests a stop. A request cannot be withdrawn.
 #[derive(Debug)]
 pub struct Stopper(watch::Sender<bool>);
 
-/// Hears it. Clones hear the same.
+/// The receiving half. All clones observe the same signal.
 #[derive(Clone, Debug)]
 pub struct Stop(watch::Receiver<bool>);
 
 impl Stop {
-    /// The two ends.
+    /// Creates both halves of a signal.
     pub fn pair() -> (Stopper, Self) {
         let (sender, receiver) = watch::channel(false);
         (Stopper(sender), Self(receiver))
     }
 
-    /// Waits until work should end.
+    /// Waits until a stop is requested.
     pub async fn requested(mut self) {
-        // An error means that the other end was dropped.
+        // An error means that the `Stopper` was dropped.
         let _ = self.0.wait_for(|stop| *stop).await;
     }
 
-    /// Whether work should end.
+    /// Whether a stop has been requested.
     pub fn is_requested(&self) -> bool {
         *self.0.borrow() || self.0.has_changed().is_err()
     }
 }
 
 impl Stopper {
-    /// Work should end now.
+    /// Requests a stop.
     pub fn stop(&self) {
         self.0.send_replace(true);
     }
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn told_or_dropped() {
+    async fn stopping_or_dropping_the_stopper_requests_a_stop() {
         let (stopper, stop) = Stop::pair();
         let late = stop.clone();
         assert!(!stop.is_requested());

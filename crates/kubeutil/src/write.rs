@@ -10,27 +10,27 @@ use serde::de::DeserializeOwned;
 
 pub use crate::compat::write::*;
 
-/// A conflict of an apply is one of timing and goes away when it is sent again.
-const TRIES: u32 = 4;
+/// A forced apply conflicts only when it races with another write, so it is retried.
+const MAX_ATTEMPTS: u32 = 4;
 
 /// Whether a request failed with this status.
 pub fn is_status<T>(result: &Result<T, Error>, code: u16) -> bool {
     matches!(result, Err(Error::Api(status)) if status.code == code)
 }
 
-/// Server-side apply as one field manager, which takes the fields that it names.
+/// Forced server-side apply: the field manager takes ownership of every field that it sets.
 #[derive(Clone, Debug)]
 pub struct Applier {
     manager: String,
 }
 
 impl Applier {
-    /// The name under which fields are owned.
+    /// Creates an applier for the field manager `manager`.
     pub fn new(manager: &str) -> Self {
         Self { manager: manager.to_owned() }
     }
 
-    /// The name, for other writes.
+    /// The field manager's name, for use in other writes.
     pub fn manager(&self) -> &str {
         &self.manager
     }
@@ -39,13 +39,13 @@ impl Applier {
         PatchParams::apply(&self.manager).force()
     }
 
-    /// Applies an object's own fields.
+    /// Applies `config` to the object, excluding its status.
     pub async fn apply<K>(&self, api: &Api<K>, name: &str, config: &(impl Serialize + Debug)) -> Result<K, Error>
     where
         K: Clone + DeserializeOwned + Debug,
     {
         let (params, patch) = (self.params(), Patch::Apply(config));
-        again(|| api.patch(name, &params, &patch)).await
+        retry_on_conflict(|| api.patch(name, &params, &patch)).await
     }
 
     /// Applies an object's status.
@@ -54,12 +54,12 @@ impl Applier {
         K: Clone + DeserializeOwned + Debug,
     {
         let (params, patch) = (self.params(), Patch::Apply(config));
-        again(|| api.patch_status(name, &params, &patch)).await
+        retry_on_conflict(|| api.patch_status(name, &params, &patch)).await
     }
 }
 
-async fn again<T, F: Future<Output = Result<T, Error>>>(request: impl Fn() -> F) -> Result<T, Error> {
-    for attempt in 1..TRIES {
+async fn retry_on_conflict<T, F: Future<Output = Result<T, Error>>>(request: impl Fn() -> F) -> Result<T, Error> {
+    for attempt in 1..MAX_ATTEMPTS {
         let result = request().await;
         if !is_status(&result, 409) {
             return result;

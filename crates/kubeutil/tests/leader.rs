@@ -1,4 +1,4 @@
-//! One leader at a time, whatever happens to processes and to the API server.
+//! Leader election, events, finalizers and server-side apply, against a simulated API server.
 
 #![allow(clippy::unwrap_used)]
 
@@ -18,20 +18,20 @@ use tokio::time::{Instant, sleep};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Who leads, and whether there ever were two.
+/// Records each leader, and panics if there are two at once.
 #[derive(Clone, Default)]
-struct Throne {
-    sitting: Arc<AtomicUsize>,
+struct LeaderLog {
+    active: Arc<AtomicUsize>,
     names: Arc<Mutex<Vec<String>>>,
 }
 
-struct Seat(Throne);
+struct LeaderGuard(LeaderLog);
 
-impl Throne {
-    fn sit(&self, name: &str) -> Seat {
-        assert_eq!(self.sitting.fetch_add(1, Ordering::SeqCst), 0, "two leaders");
+impl LeaderLog {
+    fn enter(&self, name: &str) -> LeaderGuard {
+        assert_eq!(self.active.fetch_add(1, Ordering::SeqCst), 0, "two leaders");
         self.names.lock().unwrap().push(name.to_owned());
-        Seat(self.clone())
+        LeaderGuard(self.clone())
     }
 
     fn names(&self) -> Vec<String> {
@@ -39,19 +39,19 @@ impl Throne {
     }
 }
 
-impl Drop for Seat {
+impl Drop for LeaderGuard {
     fn drop(&mut self) {
-        self.0.sitting.fetch_sub(1, Ordering::SeqCst);
+        self.0.active.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
-fn start(sim: &ApiSim, name: &str, throne: &Throne, stop: Stop) -> (Connection, JoinHandle<Ended<&'static str>>) {
+fn start(sim: &ApiSim, name: &str, leaders: &LeaderLog, stop: Stop) -> (Connection, JoinHandle<Ended<&'static str>>) {
     let connection = sim.connect(name);
-    let (client, throne, options) = (connection.client(), throne.clone(), LeaseOptions::new("default", "l", name));
+    let (client, leaders, options) = (connection.client(), leaders.clone(), LeaseOptions::new("default", "l", name));
     let task = tokio::spawn(async move {
         let name = options.identity.clone();
         lead(client, &options, stop.requested(), |stop| async move {
-            let _seat = throne.sit(&name);
+            let _guard = leaders.enter(&name);
             stop.requested().await;
             "stopped"
         })
@@ -66,20 +66,20 @@ fn holder(sim: &ApiSim) -> String {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_stops_gives_the_lease_back() {
-    let (sim, throne) = (ApiSim::default(), Throne::default());
+async fn a_leader_releases_the_lease_on_shutdown() {
+    let (sim, leaders) = (ApiSim::default(), LeaderLog::default());
     let (stop_a, a_stop) = Stop::pair();
     let (stop_b, b_stop) = Stop::pair();
-    let (_, a) = start(&sim, "a", &throne, a_stop);
+    let (_, a) = start(&sim, "a", &leaders, a_stop);
     sleep(SECOND).await;
-    let (_, b) = start(&sim, "b", &throne, b_stop);
-    // Not just when b looks.
+    let (_, b) = start(&sim, "b", &leaders, b_stop);
+    // The half second avoids a tie with one of b's polls.
     sleep(60 * SECOND + SECOND / 2).await;
-    assert_eq!((holder(&sim).as_str(), throne.names()), ("a", vec!["a".to_owned()]));
+    assert_eq!((holder(&sim).as_str(), leaders.names()), ("a", vec!["a".to_owned()]));
     stop_a.stop();
     assert_eq!(a.await.unwrap(), Ended::Done("stopped"));
     assert_eq!(holder(&sim), "");
-    // At the next look, not after the lease's time.
+    // b takes over at its next poll, without waiting for the lease to expire.
     sleep(3 * SECOND).await;
     assert_eq!(holder(&sim), "b");
     let lease: Lease = sim.get("default", "l").unwrap();
@@ -89,13 +89,13 @@ async fn a_leader_that_stops_gives_the_lease_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_never_led_just_ends() {
-    let (sim, throne) = (ApiSim::default(), Throne::default());
-    let (_hold, a_stop) = Stop::pair();
+async fn a_candidate_shuts_down_without_taking_the_lease() {
+    let (sim, leaders) = (ApiSim::default(), LeaderLog::default());
+    let (_stopper, a_stop) = Stop::pair();
     let (stop_b, b_stop) = Stop::pair();
-    let (_, a) = start(&sim, "a", &throne, a_stop);
+    let (_, a) = start(&sim, "a", &leaders, a_stop);
     sleep(SECOND).await;
-    let (_, b) = start(&sim, "b", &throne, b_stop);
+    let (_, b) = start(&sim, "b", &leaders, b_stop);
     sleep(10 * SECOND).await;
     stop_b.stop();
     assert_eq!(b.await.unwrap(), Ended::NeverLed);
@@ -104,28 +104,28 @@ async fn one_that_never_led_just_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dead_leader_is_followed_after_its_lease() {
-    let (sim, throne) = (ApiSim::default(), Throne::default());
-    let (_hold, stop) = Stop::pair();
-    let (_, a) = start(&sim, "a", &throne, stop.clone());
+async fn a_crashed_leader_is_replaced_after_its_lease_expires() {
+    let (sim, leaders) = (ApiSim::default(), LeaderLog::default());
+    let (_stopper, stop) = Stop::pair();
+    let (_, a) = start(&sim, "a", &leaders, stop.clone());
     sleep(5 * SECOND).await;
     a.abort();
     let died = Instant::now();
-    let (_, b) = start(&sim, "b", &throne, stop);
+    let (_, b) = start(&sim, "b", &leaders, stop);
     assert!(sim.until(60 * SECOND, |sim| holder(sim) == "b").await);
     assert!((15 * SECOND..20 * SECOND).contains(&died.elapsed()), "{:?}", died.elapsed());
     b.abort();
 }
 
-/// The leader cannot reach the server, or hears no answers: it stops before another one begins (`Throne` panics else).
+/// Covers both failing and hanging requests. `LeaderLog` panics if the two leaders overlap.
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_is_cut_off_stops_in_time() {
+async fn a_partitioned_leader_stops_before_its_successor_starts() {
     for dead in [false, true] {
-        let (sim, throne) = (ApiSim::default(), Throne::default());
-        let (_hold, stop) = Stop::pair();
-        let (connection, a) = start(&sim, "a", &throne, stop.clone());
+        let (sim, leaders) = (ApiSim::default(), LeaderLog::default());
+        let (_stopper, stop) = Stop::pair();
+        let (connection, a) = start(&sim, "a", &leaders, stop.clone());
         sleep(SECOND).await;
-        let (_, b) = start(&sim, "b", &throne, stop);
+        let (_, b) = start(&sim, "b", &leaders, stop);
         sleep(20 * SECOND).await;
         if dead {
             connection.freeze()
@@ -137,23 +137,23 @@ async fn a_leader_that_is_cut_off_stops_in_time() {
         assert!(cut.elapsed() <= 10 * SECOND);
         assert!(sim.until(60 * SECOND, |sim| holder(sim) == "b").await);
         sleep(SECOND).await;
-        assert_eq!(throne.names(), ["a", "b"]);
+        assert_eq!(leaders.names(), ["a", "b"]);
         b.abort();
     }
 }
 
-/// Many candidates, lost requests, lost answers, deaths: never two.
+/// Several candidates, with failed requests, lost responses and crashes.
 #[tokio::test(start_paused = true)]
-async fn never_two_under_faults() {
+async fn leaders_never_overlap_under_random_faults() {
     for seed in 0..30 {
-        let (sim, throne) = (ApiSim::new(seed), Throne::default());
+        let (sim, leaders) = (ApiSim::new(seed), LeaderLog::default());
         sim.fault(Fault::random(10).disconnect().applied());
         sim.fault(Fault::random(10).status(500));
         sim.fault(Fault::random(5).delay(7 * SECOND));
-        let (_hold, stop) = Stop::pair();
+        let (_stopper, stop) = Stop::pair();
         let mut tasks = Vec::new();
         for number in 0..4 {
-            tasks.push(start(&sim, &format!("p{number}"), &throne, stop.clone()));
+            tasks.push(start(&sim, &format!("p{number}"), &leaders, stop.clone()));
         }
         for round in 0..20 {
             sleep(30 * SECOND).await;
@@ -164,13 +164,13 @@ async fn never_two_under_faults() {
                 task.abort()
             }
             let name = format!("p{}", tasks.len());
-            tasks.push(start(&sim, &name, &throne, stop.clone()));
+            tasks.push(start(&sim, &name, &leaders, stop.clone()));
         }
         sleep(30 * SECOND).await;
-        assert!(throne.names().len() >= 3, "seed {seed}: {:?}", throne.names());
+        assert!(leaders.names().len() >= 3, "seed {seed}: {:?}", leaders.names());
         tasks.iter().for_each(|(_, task)| task.abort());
         for (_, task) in tasks {
-            // A panic is two leaders.
+            // A panic means that there were two leaders.
             assert!(!task.await.is_err_and(|error| error.is_panic()), "seed {seed}");
         }
     }
@@ -182,7 +182,7 @@ fn map(sim: &ApiSim) -> ConfigMap {
 }
 
 #[tokio::test(start_paused = true)]
-async fn events_say_each_thing_once() {
+async fn repeated_events_are_deduplicated() {
     let sim = ApiSim::default();
     let object = map(&sim);
     let reporter = Reporter::new(sim.client("test"), "openebs.io/test", "pod");
@@ -191,9 +191,9 @@ async fn events_say_each_thing_once() {
     }
     reporter.warning(&object, "Failed", "two").await;
     let notes = || sim.list::<Event>().iter().map(|event| event.note.clone().unwrap()).collect::<Vec<_>>();
-    let mut said = notes();
-    said.sort();
-    assert_eq!(said, ["one", "two"]);
+    let mut published = notes();
+    published.sort();
+    assert_eq!(published, ["one", "two"]);
     sleep(601 * SECOND).await;
     reporter.warning(&object, "Failed", "one").await;
     assert_eq!(notes().len(), 2);
@@ -201,7 +201,7 @@ async fn events_say_each_thing_once() {
         sim.list::<Event>().iter().filter_map(|event| event.series.as_ref()).map(|series| series.count).sum::<i32>(),
         2
     );
-    // The server forgets events; so is a failure to write one.
+    // An expired Event is recreated, and a failed write does not count towards the rate limit.
     sim.list::<Event>().iter().for_each(|event| {
         sim.delete::<Event>("default", event.metadata.name.as_ref().unwrap());
     });
@@ -225,7 +225,7 @@ async fn an_object_with_the_longest_name_gets_events() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn finalizers_go_on_and_off_what_was_read() {
+async fn finalizer_changes_are_conditional_on_the_version_read() {
     let sim = ApiSim::default();
     let api: Api<ConfigMap> = Api::namespaced(sim.client("test"), "default");
     let object = map(&sim);
@@ -242,7 +242,7 @@ async fn finalizers_go_on_and_off_what_was_read() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_apply_is_sent_again_after_conflicts() {
+async fn an_apply_is_retried_after_conflicts() {
     let sim = ApiSim::default();
     let api: Api<ConfigMap> = Api::namespaced(sim.client("test"), "default");
     let applier = write::Applier::new("test");
