@@ -1,4 +1,4 @@
-//! What a node is told so that it can log in to a volume.
+//! The publish context: the address and credentials that a node needs to log in to a volume.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};

@@ -11,11 +11,11 @@ use kube::ResourceExt as _;
 
 /// Set by the scheduler on a claim whose class waits for a consumer.
 pub(crate) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// The class of a claim, before it had a field.
-const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
-/// Who made a PersistentVolume or a CStorVolume: the provisioner's name. Kubernetes looks at it too.
+/// The legacy annotation that predates `spec.storageClassName`.
+const LEGACY_CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
+/// Names the provisioner that created a PersistentVolume or a CStorVolume. Kubernetes reads it too.
 pub(crate) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
-/// A label of what the provisioner made.
+/// The label that names the component that created a CStorVolume.
 pub(crate) const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 
 pub(crate) struct NewVolume<'a> {
@@ -99,18 +99,18 @@ fn add_claim(volume: &mut CStorVolume, claim: &PersistentVolumeClaim) {
         group(labels::REPLICA_ANTI_AFFINITY, true).or_else(|| group(labels::PREFERRED_REPLICA_ANTI_AFFINITY, false));
 }
 
-/// The class of a claim.
+/// The name of the claim's StorageClass. The legacy annotation takes precedence.
 pub(crate) fn class_name(claim: &PersistentVolumeClaim) -> Option<&str> {
-    let old = claim.annotations().get(OLD_CLASS).map(String::as_str);
+    let old = claim.annotations().get(LEGACY_CLASS_ANNOTATION).map(String::as_str);
     old.or_else(|| claim.spec.as_ref()?.storage_class_name.as_deref()).filter(|name| !name.is_empty())
 }
 
-/// A name as the value of a label, which has at most 63 letters; longer names end in a checksum of the whole.
+/// Fits a name into a label value of at most 63 characters. A longer name is truncated and gets a hash suffix.
 pub(crate) fn label_value(name: &str) -> String {
     if name.len() <= 63 {
         return name.to_owned();
     }
-    // FNV-1a: short, the same everywhere, and no secret depends on it.
+    // FNV-1a is short and stable across platforms. The hash need not be cryptographic.
     let hash = name
         .bytes()
         .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3));

@@ -80,7 +80,7 @@ impl Cluster {
         Ok(list.into_iter().filter(|volume| volume.metadata.deletion_timestamp.is_none()).collect())
     }
 
-    /// Applies `change` to the current object, again if another writer gets in between.
+    /// Applies `change` to the current object, and retries on a conflict.
     pub(super) async fn update<T>(
         &self,
         name: &str,

@@ -76,7 +76,7 @@ pub(super) async fn delete(cluster: &Cluster, id: &str, snapshot_ids: &[String])
     let listed = snapshot_ids.iter().filter_map(|handle| handle.split_once('@')).filter(|(_, name)| *name == id);
     let volumes: Vec<&str> = listed.map(|(volume, _)| volume).filter(|volume| is_object_name(volume)).collect();
     let _locks = cluster.lock_all(&volumes).await;
-    // A group that is in use stays whole.
+    // Check all members first, so that a group in use is not partly deleted.
     for (volume, record) in &members {
         snapshots::check_unused(cluster, volume, id, record.id).await?;
     }

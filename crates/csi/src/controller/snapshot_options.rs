@@ -1,4 +1,4 @@
-//! What a snapshot's class and its Kubernetes object ask for.
+//! Snapshot options, from the class's parameters and the snapshot object's annotations.
 
 use std::collections::HashMap;
 

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use crate::freeze::LIMIT;
 
-/// A thaw is repeated this often, a second apart, if `fsfreeze` cannot be started or is killed.
+/// How many times a thaw is retried, a second apart, if `fsfreeze` cannot be started or is killed.
 const THAW_RETRIES: u32 = 3600;
 
 /// Why the file system was not frozen until its release.
@@ -26,7 +26,7 @@ pub enum GuardError {
     /// The kernel refused.
     #[error("{0}")]
     Refused(String),
-    /// The time was up.
+    /// The freeze reached its time limit.
     #[error("the file system was thawed at the limit of {LIMIT:?}")]
     Lapsed,
     /// A system call failed, or `fsfreeze` did not run to its end.

@@ -1,4 +1,4 @@
-//! What the watches show: the objects of each kind, and which volume's key a change is about.
+//! Watch caches of the provisioner's objects. Maps each change to the keys of the affected volumes.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,7 +21,7 @@ use super::claim::{bound_to, class_name};
 use super::objects::volume_name;
 use super::plan::View;
 
-/// The objects as the watches last showed them.
+/// The objects as last reported by the watches. They may be stale.
 #[derive(Clone)]
 pub(super) struct Cache {
     namespace: String,
@@ -29,13 +29,13 @@ pub(super) struct Cache {
     classes: Store<StorageClass>,
     pool_claims: Store<StoragePoolClaim>,
     volumes: Store<CStorVolume>,
-    persistents: Store<PersistentVolume>,
+    pvs: Store<PersistentVolume>,
     /// Claims by the name of their volume.
-    places: Arc<Mutex<HashMap<String, ObjectRef<PersistentVolumeClaim>>>>,
+    claim_refs: Arc<Mutex<HashMap<String, ObjectRef<PersistentVolumeClaim>>>>,
     changes: UnboundedSender<String>,
 }
 
-/// Starts the watches; they run as long as the future is polled and send the key of each change to `changes`.
+/// Creates the watches. They run while the returned future is polled, and send each affected key to `changes`.
 pub(super) fn start(
     client: &Client,
     options: &Options,
@@ -45,29 +45,21 @@ pub(super) fn start(
     let (classes, class_writer) = store();
     let (pool_claims, pool_claim_writer) = store();
     let (volumes, volume_writer) = store();
-    let (persistents, persistent_writer) = store();
-    let places = Arc::default();
-    let cache = Cache {
-        namespace: options.namespace.clone(),
-        claims,
-        classes,
-        pool_claims,
-        volumes,
-        persistents,
-        places,
-        changes,
-    };
-    let on = |about: fn(&Cache, Seen<'_, PersistentVolumeClaim>)| (cache.clone(), about);
+    let (pvs, pv_writer) = store();
+    let claim_refs = Arc::default();
+    let cache =
+        Cache { namespace: options.namespace.clone(), claims, classes, pool_claims, volumes, pvs, claim_refs, changes };
+    let on = |handler: fn(&Cache, Change<'_, PersistentVolumeClaim>)| (cache.clone(), handler);
     let watches = futures_util::future::join5(
-        follow(Api::all(client.clone()), claim_writer, on(Cache::claim_changed)),
-        follow(Api::all(client.clone()), class_writer, (cache.clone(), Cache::class_changed)),
-        follow(Api::all(client.clone()), pool_claim_writer, (cache.clone(), Cache::pool_claim_changed)),
-        follow(
+        run_watch(Api::all(client.clone()), claim_writer, on(Cache::claim_changed)),
+        run_watch(Api::all(client.clone()), class_writer, (cache.clone(), Cache::class_changed)),
+        run_watch(Api::all(client.clone()), pool_claim_writer, (cache.clone(), Cache::pool_claim_changed)),
+        run_watch(
             Api::namespaced(client.clone(), &options.namespace),
             volume_writer,
             (cache.clone(), Cache::volume_changed),
         ),
-        follow(Api::all(client.clone()), persistent_writer, (cache.clone(), Cache::persistent_changed)),
+        run_watch(Api::all(client.clone()), pv_writer, (cache.clone(), Cache::pv_changed)),
     );
     (
         cache,
@@ -77,26 +69,28 @@ pub(super) fn start(
     )
 }
 
-/// What a watch shows.
-enum Seen<'a, K> {
-    /// An object is there, or changed.
-    There(&'a K),
-    Gone(&'a K),
-    /// All objects were listed; those that went meanwhile are not shown one by one.
+enum Change<'a, K> {
+    /// An object was listed, created or modified.
+    Applied(&'a K),
+    Deleted(&'a K),
+    /// A full list has completed. Objects deleted since the previous watch get no `Deleted` event.
     Listed,
 }
 
-async fn follow<K>(api: Api<K>, writer: reflector::store::Writer<K>, (cache, about): (Cache, fn(&Cache, Seen<'_, K>)))
-where
+async fn run_watch<K>(
+    api: Api<K>,
+    writer: reflector::store::Writer<K>,
+    (cache, handler): (Cache, fn(&Cache, Change<'_, K>)),
+) where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + std::fmt::Debug + Send + Sync + 'static,
 {
     let stream = watcher(api, watcher::Config::default()).modify(|object| object.managed_fields_mut().clear());
     let mut events = std::pin::pin!(stream.default_backoff().reflect(writer));
     while let Some(event) = events.next().await {
         match &event {
-            Ok(Event::Apply(object) | Event::InitApply(object)) => about(&cache, Seen::There(object)),
-            Ok(Event::Delete(object)) => about(&cache, Seen::Gone(object)),
-            Ok(Event::InitDone) => about(&cache, Seen::Listed),
+            Ok(Event::Apply(object) | Event::InitApply(object)) => handler(&cache, Change::Applied(object)),
+            Ok(Event::Delete(object)) => handler(&cache, Change::Deleted(object)),
+            Ok(Event::InitDone) => handler(&cache, Change::Listed),
             Ok(Event::Init) => {}
             Err(error) => {
                 let hint = "check that the API server is reachable, the CRDs are installed and the role allows watch";
@@ -107,28 +101,27 @@ where
 }
 
 impl Cache {
-    /// Waits until everything was listed once.
+    /// Waits for the initial list of every kind.
     pub(super) async fn ready(&self) {
-        // An error means that the watches ended, and with them this process's work.
+        // An error means that the watches have ended, which also stops the provisioner.
         let _ = self.claims.wait_until_ready().await;
         let _ = self.classes.wait_until_ready().await;
         let _ = self.pool_claims.wait_until_ready().await;
         let _ = self.volumes.wait_until_ready().await;
-        let _ = self.persistents.wait_until_ready().await;
+        let _ = self.pvs.wait_until_ready().await;
     }
 
-    /// What there is under a key.
+    /// The cached objects of one key.
     pub(super) fn view(&self, name: &str) -> View {
-        let place = self.places().get(name).cloned();
-        let claim = place.and_then(|place| self.claims.get(&place));
+        let claim_ref = self.claim_refs().get(name).cloned();
+        let claim = claim_ref.and_then(|claim_ref| self.claims.get(&claim_ref));
         let claim = claim.filter(|claim| volume_name(claim).as_deref() == Some(name)).map(|claim| (*claim).clone());
         let class = claim.as_ref().and_then(|claim| self.class_of(claim));
         let volume = self.volumes.get(&ObjectRef::new(name).within(&self.namespace)).map(|volume| (*volume).clone());
-        let persistent = self.persistents.get(&ObjectRef::new(name)).map(|persistent| (*persistent).clone());
-        View { claim, class, volume, persistent }
+        let pv = self.pvs.get(&ObjectRef::new(name)).map(|pv| (*pv).clone());
+        View { claim, class, volume, pv }
     }
 
-    /// The class of a claim.
     pub(super) fn class_of(&self, claim: &PersistentVolumeClaim) -> Option<StorageClass> {
         self.classes.get(&ObjectRef::new(class_name(claim)?)).map(|class| (*class).clone())
     }
@@ -137,16 +130,16 @@ impl Cache {
         self.pool_claims.get(&ObjectRef::new(name)).is_some_and(|claim| !claim.is_closing())
     }
 
-    /// Whether any PersistentVolume, under whatever name, is about this iSCSI name.
-    pub(super) fn uses(&self, iqn: &str) -> bool {
-        self.persistents.state().iter().any(|persistent| {
-            let iscsi = persistent.spec.as_ref().and_then(|spec| spec.iscsi.as_ref());
+    /// Whether any PersistentVolume, regardless of its name, refers to this IQN.
+    pub(super) fn is_iqn_in_use(&self, iqn: &str) -> bool {
+        self.pvs.state().iter().any(|pv| {
+            let iscsi = pv.spec.as_ref().and_then(|spec| spec.iscsi.as_ref());
             iscsi.is_some_and(|iscsi| iscsi.iqn == iqn)
         })
     }
 
-    fn places(&self) -> MutexGuard<'_, HashMap<String, ObjectRef<PersistentVolumeClaim>>> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+    fn claim_refs(&self) -> MutexGuard<'_, HashMap<String, ObjectRef<PersistentVolumeClaim>>> {
+        self.claim_refs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn changed(&self, name: String) {
@@ -154,76 +147,76 @@ impl Cache {
         let _ = self.changes.send(name);
     }
 
-    fn claim_changed(&self, seen: Seen<'_, PersistentVolumeClaim>) {
-        match seen {
-            Seen::There(claim) => {
+    fn claim_changed(&self, change: Change<'_, PersistentVolumeClaim>) {
+        match change {
+            Change::Applied(claim) => {
                 if let Some(name) = volume_name(claim) {
-                    self.places().insert(name.clone(), ObjectRef::from_obj(claim));
+                    self.claim_refs().insert(name.clone(), ObjectRef::from_obj(claim));
                     self.changed(name);
                 }
             }
-            Seen::Gone(claim) => {
+            Change::Deleted(claim) => {
                 if let Some(name) = volume_name(claim) {
-                    self.places().remove(&name);
+                    self.claim_refs().remove(&name);
                     self.changed(name);
                 }
             }
-            Seen::Listed => {
-                let names: Vec<String> = self.places().keys().cloned().collect();
+            Change::Listed => {
+                let names: Vec<String> = self.claim_refs().keys().cloned().collect();
                 names.into_iter().for_each(|name| self.changed(name));
-                let exists = |name: &String, place: &ObjectRef<PersistentVolumeClaim>| {
-                    self.claims.get(place).is_some_and(|claim| volume_name(&claim).as_ref() == Some(name))
+                let exists = |name: &String, claim_ref: &ObjectRef<PersistentVolumeClaim>| {
+                    self.claims.get(claim_ref).is_some_and(|claim| volume_name(&claim).as_ref() == Some(name))
                 };
-                self.places().retain(|name, place| exists(name, place));
+                self.claim_refs().retain(|name, claim_ref| exists(name, claim_ref));
             }
         }
     }
 
-    fn add_waiting_claims(&self, which: impl Fn(&PersistentVolumeClaim) -> bool) {
+    fn requeue_unbound_claims(&self, predicate: impl Fn(&PersistentVolumeClaim) -> bool) {
         for claim in self.claims.state() {
-            if bound_to(&claim).is_none() && which(&claim) {
+            if bound_to(&claim).is_none() && predicate(&claim) {
                 volume_name(&claim).into_iter().for_each(|name| self.changed(name));
             }
         }
     }
 
-    fn class_changed(&self, seen: Seen<'_, StorageClass>) {
-        match seen {
-            Seen::There(class) | Seen::Gone(class) => {
+    fn class_changed(&self, change: Change<'_, StorageClass>) {
+        match change {
+            Change::Applied(class) | Change::Deleted(class) => {
                 let name = class.name_any();
-                self.add_waiting_claims(|claim| class_name(claim) == Some(&name));
+                self.requeue_unbound_claims(|claim| class_name(claim) == Some(&name));
             }
-            Seen::Listed => self.add_waiting_claims(|_| true),
+            Change::Listed => self.requeue_unbound_claims(|_| true),
         }
     }
 
-    fn pool_claim_changed(&self, seen: Seen<'_, StoragePoolClaim>) {
-        // Objects of this kind change their status often; only their coming lets a claim go on.
-        if let Seen::Gone(_) = seen {
+    fn pool_claim_changed(&self, change: Change<'_, StoragePoolClaim>) {
+        // A deletion cannot unblock a claim. Status updates are frequent, so only claims without a volume are requeued.
+        if let Change::Deleted(_) = change {
             return;
         }
-        self.add_waiting_claims(|claim| {
+        self.requeue_unbound_claims(|claim| {
             volume_name(claim)
                 .is_some_and(|name| self.volumes.get(&ObjectRef::new(&name).within(&self.namespace)).is_none())
         });
     }
 
-    fn volume_changed(&self, seen: Seen<'_, CStorVolume>) {
-        match seen {
-            Seen::There(volume) | Seen::Gone(volume) => self.changed(volume.name_any()),
-            Seen::Listed => {
+    fn volume_changed(&self, change: Change<'_, CStorVolume>) {
+        match change {
+            Change::Applied(volume) | Change::Deleted(volume) => self.changed(volume.name_any()),
+            Change::Listed => {
                 self.volumes.state().iter().for_each(|volume| self.changed(volume.name_any()));
-                self.persistents.state().iter().for_each(|persistent| self.changed(persistent.name_any()));
-                self.add_waiting_claims(|_| true);
+                self.pvs.state().iter().for_each(|pv| self.changed(pv.name_any()));
+                self.requeue_unbound_claims(|_| true);
             }
         }
     }
 
-    fn persistent_changed(&self, seen: Seen<'_, PersistentVolume>) {
-        match seen {
-            Seen::There(persistent) | Seen::Gone(persistent) => self.changed(persistent.name_any()),
-            Seen::Listed => {
-                self.persistents.state().iter().for_each(|persistent| self.changed(persistent.name_any()));
+    fn pv_changed(&self, change: Change<'_, PersistentVolume>) {
+        match change {
+            Change::Applied(pv) | Change::Deleted(pv) => self.changed(pv.name_any()),
+            Change::Listed => {
+                self.pvs.state().iter().for_each(|pv| self.changed(pv.name_any()));
                 self.volumes.state().iter().for_each(|volume| self.changed(volume.name_any()));
             }
         }

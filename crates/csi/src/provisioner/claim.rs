@@ -1,4 +1,4 @@
-//! What a claim asks for, and why it may not get it.
+//! Validates a PersistentVolumeClaim and converts it into a volume request.
 
 use ballast_api::k8s::class::in_tree::{self, SettingsError};
 use ballast_api::k8s::config::{Config, ConfigError, VolumeSettings, check};
@@ -10,27 +10,28 @@ use kube::ResourceExt as _;
 use crate::new_volume::SELECTED_NODE;
 pub(super) use crate::new_volume::class_name;
 
-/// Set by Kubernetes on a claim that a provisioner should serve, and the older name of the same
+/// The annotation with which Kubernetes assigns a claim to a provisioner, and its legacy name
 /// (<https://kubernetes.io/docs/reference/labels-annotations-taints/#volume-kubernetes-io-storage-provisioner>).
-const ASKED: [&str; 2] = ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
-/// Sizes are multiples of a block.
+const PROVISIONER_ANNOTATIONS: [&str; 2] =
+    ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
+/// Volume sizes are rounded up to a multiple of this many bytes.
 const BLOCK: u64 = 4096;
-/// A smaller size lacks its unit.
+/// A smaller size probably lacks its unit.
 const MIN_SIZE: u64 = 1_000_000;
 /// A smaller volume cannot hold a file system.
 const MIN_SIZE_IN_KIB: u64 = 128 << 10;
 
-/// What a claim asks for.
+/// The validated settings of a claim and its StorageClass.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Wish {
+pub(super) struct VolumeRequest {
     pub(super) settings: VolumeSettings,
     pub(super) config: Config,
-    /// A Kubernetes quantity, a multiple of a block.
+    /// A Kubernetes quantity that is a multiple of the block size.
     pub(super) capacity: String,
     pub(super) node: Option<String>,
 }
 
-/// Why a claim gets no volume now. The text says what to do.
+/// Why a claim cannot be provisioned at present. The message is published as an event on the claim.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refusal {
     #[error("{0}")]
@@ -69,9 +70,9 @@ pub(super) enum Refusal {
         "CStorVolume {0} exists but was not created by this provisioner: delete it, or create its PersistentVolume manually"
     )]
     ForeignVolume(String),
-    /// `soon`: it may be a matter of seconds.
+    /// `transient` means that the volume may become ready without intervention.
     #[error("volume {name} is not ready yet: {message}")]
-    NotFormed { name: String, message: String, soon: bool },
+    NotFormed { name: String, message: String, transient: bool },
 }
 
 impl From<ConfigError> for Refusal {
@@ -80,32 +81,33 @@ impl From<ConfigError> for Refusal {
     }
 }
 
-/// The volume that a claim is bound to, or should be.
+/// The PersistentVolume that a claim is bound or pre-bound to.
 pub(super) fn bound_to(claim: &PersistentVolumeClaim) -> Option<&str> {
     claim.spec.as_ref()?.volume_name.as_deref().filter(|name| !name.is_empty())
 }
 
-/// Whether Kubernetes asks this provisioner for a volume now.
-pub(super) fn asks(claim: &PersistentVolumeClaim, class: &StorageClass, provisioner: &str) -> bool {
-    let asked = ASKED.iter().any(|name| claim.annotations().get(*name).is_some_and(|text| text == provisioner));
+/// Whether the claim is assigned to this provisioner and ready to be provisioned.
+pub(super) fn needs_provisioning(claim: &PersistentVolumeClaim, class: &StorageClass, provisioner: &str) -> bool {
+    let is_assigned = PROVISIONER_ANNOTATIONS
+        .iter()
+        .any(|name| claim.annotations().get(*name).is_some_and(|text| text == provisioner));
     let waits = class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer");
-    asked
+    is_assigned
         && class.provisioner == provisioner
         && bound_to(claim).is_none()
         && claim.metadata.deletion_timestamp.is_none()
         && (!waits || claim.annotations().contains_key(SELECTED_NODE))
 }
 
-/// What the claim asks for.
-pub(super) fn wish(
+pub(super) fn parse_request(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
     pool_claim_exists: impl Fn(&str) -> bool,
-) -> Result<Wish, Refusal> {
+) -> Result<VolumeRequest, Refusal> {
     let config = in_tree::settings(class, claim.annotations())?.config;
     let settings = check::volume(&config)?;
     let spec = claim.spec.clone().unwrap_or_default();
-    access(spec.access_modes.as_deref().unwrap_or_default())?;
+    check_access_modes(spec.access_modes.as_deref().unwrap_or_default())?;
     if let Some(mode) = &spec.volume_mode
         && mode != "Filesystem"
         && mode != "Block"
@@ -127,10 +129,10 @@ pub(super) fn wish(
         return Err(Refusal::NoPoolClaim(settings.storage_pool_claim));
     }
     let node = claim.annotations().get(SELECTED_NODE).filter(|node| !node.is_empty()).cloned();
-    Ok(Wish { settings, config, capacity, node })
+    Ok(VolumeRequest { settings, config, capacity, node })
 }
 
-fn access(modes: &[String]) -> Result<(), Refusal> {
+fn check_access_modes(modes: &[String]) -> Result<(), Refusal> {
     for mode in modes {
         match mode.as_str() {
             "ReadWriteOnce" | "ReadWriteOncePod" => {}
@@ -142,7 +144,7 @@ fn access(modes: &[String]) -> Result<(), Refusal> {
     if modes.is_empty() { Err(Refusal::NoAccessMode) } else { Ok(()) }
 }
 
-/// The claim's own words where they are a whole number of blocks, else the next one up in bytes.
+/// Keeps the quantity as written if it is a multiple of the block size. Otherwise rounds it up, in bytes.
 fn capacity(text: &str, is_raw: bool) -> Result<String, Refusal> {
     let bytes = parse_bytes(text).map_err(|error| Refusal::Size(error.to_string()))?;
     if bytes == 0 {
@@ -194,44 +196,45 @@ pub(super) mod tests {
 
     pub(in crate::provisioner) const POOLS: &str = "[{name: StoragePoolClaim, value: pools}]";
 
-    fn wished(claim: &Value, config: &str) -> Result<Wish, Refusal> {
-        wish(&serde_json::from_value(claim.clone()).unwrap(), &class(config), |name| name == "pools")
+    fn parsed(claim: &Value, config: &str) -> Result<VolumeRequest, Refusal> {
+        parse_request(&serde_json::from_value(claim.clone()).unwrap(), &class(config), |name| name == "pools")
     }
 
     #[test]
-    fn the_claims_settings_go_before_the_classes() {
+    fn claim_settings_override_class_settings() {
         let mut claim = claim();
         claim["metadata"]["annotations"][labels::CONFIG] =
             json!("[{name: ReplicaCount, value: 2}, {name: Later, value: kept}]");
-        let wish = wished(&claim, "[{name: StoragePoolClaim, value: pools}, {name: ReplicaCount, value: 5}]").unwrap();
-        assert_eq!((wish.settings.replica_count, wish.capacity.as_str(), wish.node), (2, "1Gi", None));
-        assert_eq!(wish.config.text("Later").as_deref(), Some("kept"));
-        assert_eq!(wish.config.text("StoragePoolClaim").as_deref(), Some("pools"));
+        let request =
+            parsed(&claim, "[{name: StoragePoolClaim, value: pools}, {name: ReplicaCount, value: 5}]").unwrap();
+        assert_eq!((request.settings.replica_count, request.capacity.as_str(), request.node), (2, "1Gi", None));
+        assert_eq!(request.config.text("Later").as_deref(), Some("kept"));
+        assert_eq!(request.config.text("StoragePoolClaim").as_deref(), Some("pools"));
     }
 
     #[test]
-    fn parameters_count_and_a_claim_cannot_remove_chap() {
+    fn class_parameters_apply_and_a_claim_cannot_remove_chap() {
         let mut class = class("[{name: storagepoolclaim, value: pools}, {name: CHAPSecret, value: chap}]");
         let parameters = [("replicaCount", "1"), ("fsType", "XFS"), ("openebs.io/fstype", "xfs"), ("lunn", "0")];
         class.parameters = Some(crate::new_volume::strings(parameters));
         let mut claim: PersistentVolumeClaim = serde_json::from_value(claim()).unwrap();
-        let settings = wish(&claim, &class, |_| true).unwrap().settings;
+        let settings = parse_request(&claim, &class, |_| true).unwrap().settings;
         assert_eq!((settings.replica_count, settings.fs_type.as_str()), (1, "xfs"));
         assert_eq!(settings.chap_secret.as_deref(), Some("chap"));
         let warnings = in_tree::settings(&class, claim.annotations()).unwrap().warnings;
         assert_eq!(warnings, ["unknown setting \"lunn\" is ignored; the nearest known name is Lun"]);
         claim.annotations_mut().insert(labels::CONFIG.into(), "[{name: chapsecret, value: none}]".into());
-        assert!(matches!(wish(&claim, &class, |_| true), Err(Refusal::Settings(SettingsError::Config(_)))));
+        assert!(matches!(parse_request(&claim, &class, |_| true), Err(Refusal::Settings(SettingsError::Config(_)))));
         claim.annotations_mut().insert(labels::CONFIG.into(), "[{name: Encrypted, value: true}]".into());
-        assert_eq!(wish(&claim, &class, |_| true), Err(Refusal::Settings(SettingsError::Encrypted)));
+        assert_eq!(parse_request(&claim, &class, |_| true), Err(Refusal::Settings(SettingsError::Encrypted)));
     }
 
     #[test]
-    fn what_cannot_be_is_refused() {
+    fn invalid_or_unsupported_claims_are_refused() {
         let refused = |change: &dyn Fn(&mut Value)| {
             let mut claim = claim();
             change(&mut claim);
-            wished(&claim, POOLS).unwrap_err()
+            parsed(&claim, POOLS).unwrap_err()
         };
         let modes = |modes: Value| refused(&|claim| claim["spec"]["accessModes"] = modes.clone());
         assert_eq!(modes(json!(["ReadWriteMany"])), Refusal::ReadWriteMany);
@@ -246,10 +249,10 @@ pub(super) mod tests {
         assert_eq!(refused(&|claim| claim["spec"]["selector"] = json!({})), Refusal::Selector);
         let source = json!({"kind": "PersistentVolumeClaim", "name": "x"});
         assert_eq!(refused(&|claim| claim["spec"]["dataSource"] = source.clone()), Refusal::Source);
-        let elsewhere = wished(&claim(), "[{name: StoragePoolClaim, value: others}]");
+        let elsewhere = parsed(&claim(), "[{name: StoragePoolClaim, value: others}]");
         assert_eq!(elsewhere, Err(Refusal::NoPoolClaim("others".into())));
         for config in ["", "x", "[{name: StoragePoolClaim, value: pools}, {name: ReplicaCount, value: 9}]"] {
-            assert!(matches!(wished(&claim(), config), Err(Refusal::Settings(SettingsError::Config(_)))), "{config}");
+            assert!(matches!(parsed(&claim(), config), Err(Refusal::Settings(SettingsError::Config(_)))), "{config}");
         }
     }
 
@@ -270,15 +273,15 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn only_those_that_ask() {
-        let asks = |claim: &Value, class: &StorageClass| {
-            super::asks(&serde_json::from_value(claim.clone()).unwrap(), class, "p")
+    fn only_unbound_claims_assigned_to_this_provisioner_need_provisioning() {
+        let needs_provisioning = |claim: &Value, class: &StorageClass| {
+            super::needs_provisioning(&serde_json::from_value(claim.clone()).unwrap(), class, "p")
         };
         let mut class = class(POOLS);
-        assert!(asks(&claim(), &class));
+        assert!(needs_provisioning(&claim(), &class));
         let mut old = claim();
         old["metadata"]["annotations"] = json!({"volume.beta.kubernetes.io/storage-provisioner": "p"});
-        assert!(asks(&old, &class));
+        assert!(needs_provisioning(&old, &class));
         for (pointer, value) in [
             ("/metadata/annotations", json!({})),
             ("/metadata/annotations", json!({"volume.kubernetes.io/storage-provisioner": "q"})),
@@ -289,15 +292,15 @@ pub(super) mod tests {
             claim["spec"]["volumeName"] = json!("");
             claim["metadata"]["deletionTimestamp"] = Value::Null;
             *claim.pointer_mut(pointer).unwrap() = value;
-            assert!(!asks(&claim, &class), "{pointer}");
+            assert!(!needs_provisioning(&claim, &class), "{pointer}");
         }
         class.volume_binding_mode = Some("WaitForFirstConsumer".into());
-        assert!(!asks(&claim(), &class));
+        assert!(!needs_provisioning(&claim(), &class));
         let mut chosen = claim();
         chosen["metadata"]["annotations"]["volume.kubernetes.io/selected-node"] = json!("w1");
-        assert!(asks(&chosen, &class));
-        assert_eq!(wished(&chosen, POOLS).unwrap().node.as_deref(), Some("w1"));
+        assert!(needs_provisioning(&chosen, &class));
+        assert_eq!(parsed(&chosen, POOLS).unwrap().node.as_deref(), Some("w1"));
         class.provisioner = "q".into();
-        assert!(!asks(&chosen, &class));
+        assert!(!needs_provisioning(&chosen, &class));
     }
 }

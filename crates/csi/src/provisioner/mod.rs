@@ -1,17 +1,18 @@
-//! The provisioner of in-tree iSCSI volumes: from a PersistentVolumeClaim to a CStorVolume to a PersistentVolume, and back
-//! (docs/start/kubernetes.md, "Volume lifecycle", "In-tree iSCSI volumes").
+//! The provisioner of in-tree iSCSI volumes. It creates a CStorVolume and a PersistentVolume for each claim, and
+//! reclaims them (docs/start/kubernetes.md, "Volume lifecycle", "In-tree iSCSI volumes").
 //!
-//! Everything about one volume has one key, the name `pvc-<uid of the claim>`: that of its CStorVolume and of its
-//! PersistentVolume. `plan::next` looks at what there is under a key and says the one next step; it has no I/O. The
-//! worker does that step and waits for the watches to show what became of it.
+//! Each volume's key is `pvc-<uid of the claim>`, the name of both its CStorVolume and its PersistentVolume.
+//! `plan::next` computes the next step from a key's objects, without I/O. The worker executes that step, and the
+//! resulting watch event triggers the next one.
 //!
-//! What must hold:
-//! * Whether there is something to do is decided on caches, which are old. What is done is decided again on what the API
-//!   server says now, and each deletion names the uid that was looked at.
-//! * Each step can be done twice, and the process can end between any two.
-//! * Data is deleted only for a PersistentVolume that is released or being deleted under the policy Delete, or for a claim
-//!   that went before it got a PersistentVolume. A volume that had a PersistentVolume with another policy is marked as kept
-//!   before anything else, and is never deleted here.
+//! Invariants:
+//! * The caches may be stale, so they only determine whether there is work. A step is planned again from live reads
+//!   before it is executed, and each deletion has a uid precondition.
+//! * Each step is idempotent, and the process may crash between any two steps.
+//! * Data is deleted in only two cases: its PersistentVolume has the reclaim policy Delete and is released or being
+//!   deleted, or its claim was deleted or bound elsewhere before the PersistentVolume was created.
+//! * Under any other policy, the CStorVolume is first marked as retained. It is then never deleted here, unless the
+//!   policy is changed to Delete.
 
 mod cache;
 mod claim;
@@ -29,28 +30,29 @@ use futures_util::{StreamExt as _, stream};
 use kube::Client;
 use tokio::sync::mpsc;
 
-/// The finalizer of PersistentVolumes with the policy Delete: one that is deleted by hand stays until its volume is gone.
+/// The finalizer on PersistentVolumes with the reclaim policy Delete. It keeps a manually deleted PersistentVolume
+/// until its CStorVolume is gone.
 pub const FINALIZER: &str = "persistentvolume.openebs.io/finalizer";
-/// The field manager of what the provisioner writes.
+/// The provisioner's field manager.
 pub const MANAGER: &str = "ballast-provisioner";
 
-/// How a provisioner works.
+/// Settings of the provisioner.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Where the CStorVolumes are: the operator's namespace.
+    /// The namespace of the CStorVolumes, which is the operator's namespace.
     pub namespace: String,
-    /// The name that storage classes say: `openebs.io/provisioner-iscsi`.
+    /// The provisioner name in StorageClasses; by default `openebs.io/provisioner-iscsi`.
     pub provisioner: String,
-    /// Who this is, for the annotation `openEBSProvisionerIdentity` and for events.
+    /// Identifies this process in events and in the annotation `openEBSProvisionerIdentity`.
     pub identity: String,
-    /// How many volumes are worked on at once.
+    /// The maximum number of volumes that are reconciled concurrently.
     pub at_once: usize,
-    /// A volume without claim and PersistentVolume is deleted after so long.
+    /// The grace period before a volume with neither a claim nor a PersistentVolume is deleted.
     pub orphan_after: Duration,
 }
 
 impl Options {
-    /// With the usual name and times.
+    /// Uses the default provisioner name, concurrency and grace period.
     pub fn new(namespace: &str, identity: &str) -> Self {
         Self {
             namespace: namespace.to_owned(),
@@ -62,10 +64,11 @@ impl Options {
     }
 }
 
-/// Works until it is told to stop, and ends when what was begun is done. Only one may do this at a time
-/// ([`ballast_kubeutil::lease`]); two for a short while do no harm. All work happens inside this future.
+/// Runs until `stop` is requested and the steps in flight have finished. All work runs inside the returned future.
 ///
-/// A boxed future is compiled here, once, and not in the crate of each caller.
+/// Only the leader should call this (see [`ballast_kubeutil::lease`]), but a brief overlap of two instances is safe.
+///
+/// The future is boxed so that it is compiled once, here, instead of in each calling crate.
 pub fn run(client: Client, options: Options, stop: Stop) -> BoxFuture<'static, ()> {
     Box::pin(provision(client, options, stop))
 }

@@ -1,4 +1,4 @@
-//! The objects that the provisioner makes: CStorVolume and PersistentVolume.
+//! Builds the CStorVolume and the PersistentVolume of a claim.
 
 use std::collections::BTreeMap;
 
@@ -14,16 +14,15 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
 
-use super::claim::{Refusal, Wish};
+use super::claim::{Refusal, VolumeRequest};
 use super::{FINALIZER, MANAGER, Options};
 pub(super) use crate::new_volume::PROVISIONED_BY;
 use crate::new_volume::{MANAGED_BY, NewVolume, label_value, strings};
 
-/// As cStor has it.
+/// The same annotation as in cStor.
 const IDENTITY: &str = "openEBSProvisionerIdentity";
-/// On a CStorVolume, an annotation: "true" when its PersistentVolume had another policy than Delete, so that the volume
-/// outlives it.
-pub(super) const KEPT: &str = "openebs.io/keep-volume";
+/// A CStorVolume annotation, "true" if the reclaim policy is not Delete. Such a volume outlives its PersistentVolume.
+pub(super) const RETAINED: &str = "openebs.io/keep-volume";
 
 /// The name of a claim's CStorVolume and PersistentVolume.
 pub(super) fn volume_name(claim: &PersistentVolumeClaim) -> Option<String> {
@@ -31,52 +30,56 @@ pub(super) fn volume_name(claim: &PersistentVolumeClaim) -> Option<String> {
 }
 
 /// The CStorVolume of a claim.
-pub(super) fn volume(name: &str, claim: &PersistentVolumeClaim, wish: &Wish, options: &Options) -> CStorVolume {
+pub(super) fn volume(
+    name: &str,
+    claim: &PersistentVolumeClaim,
+    request: &VolumeRequest,
+    options: &Options,
+) -> CStorVolume {
     let volume = NewVolume {
         name,
         namespace: &options.namespace,
         claim: Some(claim),
-        pool_claim: &wish.settings.storage_pool_claim,
-        replicas: wish.settings.replica_count,
-        capacity: &wish.capacity,
-        config: &wish.config,
-        node: wish.node.clone(),
+        pool_claim: &request.settings.storage_pool_claim,
+        replicas: request.settings.replica_count,
+        capacity: &request.capacity,
+        config: &request.config,
+        node: request.node.clone(),
         manager: MANAGER,
         provisioner: &options.provisioner,
     };
     volume.build()
 }
 
-/// The iSCSI name of a volume.
 pub(super) fn iqn(name: &str) -> String {
     format!("{}{name}", labels::IQN_PREFIX)
 }
 
-/// Whether this provisioner made a CStorVolume.
-pub(super) fn made(volume: &CStorVolume, options: &Options) -> bool {
+/// Whether this provisioner created the CStorVolume.
+pub(super) fn is_managed(volume: &CStorVolume, options: &Options) -> bool {
     let is =
-        |map: &BTreeMap<String, String>, name: &str, value: &str| map.get(name).is_some_and(|there| there == value);
+        |map: &BTreeMap<String, String>, name: &str, value: &str| map.get(name).is_some_and(|actual| actual == value);
     is(volume.labels(), MANAGED_BY, MANAGER) && is(volume.annotations(), PROVISIONED_BY, &options.provisioner)
 }
 
 /// Whether a CStorVolume outlives its PersistentVolume.
-pub(super) fn kept(volume: &CStorVolume) -> bool {
-    volume.annotations().get(KEPT).is_some_and(|text| text == "true")
+pub(super) fn is_retained(volume: &CStorVolume) -> bool {
+    volume.annotations().get(RETAINED).is_some_and(|text| text == "true")
 }
 
-/// Namespace and name of the claim that a CStorVolume was made for.
+/// The namespace and name of the claim that a CStorVolume was created for.
 pub(super) fn claim_of(volume: &CStorVolume) -> Option<(&str, &str)> {
     let annotations = volume.annotations();
     Some((annotations.get(labels::PVC_NAMESPACE)?, annotations.get(labels::PERSISTENT_VOLUME_CLAIM)?))
 }
 
 /// Whether PersistentVolumes of this class are deleted with their claims.
-pub(super) fn deletes(class: &StorageClass) -> bool {
+pub(super) fn has_delete_policy(class: &StorageClass) -> bool {
     class.reclaim_policy.as_deref().unwrap_or("Delete") == "Delete"
 }
 
 /// The PersistentVolume of a claim, for a volume whose target is at `portal`.
-pub(super) fn persistent(
+pub(super) fn persistent_volume(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
     volume: &CStorVolume,
@@ -84,7 +87,7 @@ pub(super) fn persistent(
     options: &Options,
 ) -> Result<PersistentVolume, Refusal> {
     let name = volume.name_any();
-    // As they were when the volume was made: the class may be another one by now.
+    // Use the settings recorded at creation, because the class may have changed since.
     let config = Config::parse(volume.annotations().get(labels::CONFIG).map_or("", String::as_str))?;
     let settings = VolumeSettings::from_config(&config)?;
     let spec = claim.spec.clone().unwrap_or_default();
@@ -99,7 +102,7 @@ pub(super) fn persistent(
                 (labels::CAS_TYPE, "cstor"),
                 (PROVISIONED_BY, &options.provisioner),
             ])),
-            finalizers: deletes(class).then(|| vec![FINALIZER.to_owned()]),
+            finalizers: has_delete_policy(class).then(|| vec![FINALIZER.to_owned()]),
             ..ObjectMeta::default()
         },
         spec: Some(PersistentVolumeSpec {
@@ -128,7 +131,9 @@ pub(super) fn persistent(
                 ..ISCSIPersistentVolumeSource::default()
             }),
             mount_options: class.mount_options.clone().filter(|options| !options.is_empty()),
-            persistent_volume_reclaim_policy: Some(if deletes(class) { "Delete" } else { "Retain" }.to_owned()),
+            persistent_volume_reclaim_policy: Some(
+                if has_delete_policy(class) { "Delete" } else { "Retain" }.to_owned(),
+            ),
             storage_class_name: Some(class_name),
             volume_mode: Some(if block { "Block" } else { "Filesystem" }.to_owned()),
             ..PersistentVolumeSpec::default()
@@ -142,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_names_are_labels_too() {
+    fn long_names_become_distinct_label_values() {
         assert_eq!(label_value("short"), "short");
         let (one, two) = (label_value(&format!("{}a", "x".repeat(80))), label_value(&format!("{}b", "x".repeat(80))));
         assert_eq!((one.len(), two.len()), (63, 63));

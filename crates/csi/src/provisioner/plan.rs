@@ -1,12 +1,12 @@
-//! The next step for one volume. No I/O.
+//! Plans the next step for one volume, without I/O. PV is its PersistentVolume.
 //!
 //! ```text
-//! claim                       -> MakeVolume
-//! claim + formed volume       -> [Keep, when the policy is not Delete] -> MakePersistent
-//! released, policy Delete     -> DeleteVolume -> DeletePersistent -> LetGo
-//! deleted by hand, Delete     -> DeleteVolume -> LetGo
-//! deleted by hand, other      -> Keep -> LetGo
-//! volume alone                -> DeleteOrphan, unless it is kept
+//! claim only                -> CreateVolume
+//! claim and formed volume   -> [SetRetained, unless the policy is Delete] -> CreatePersistentVolume
+//! PV released, Delete       -> DeleteVolume -> DeletePersistentVolume -> RemoveFinalizer
+//! PV deleted, Delete        -> DeleteVolume -> RemoveFinalizer
+//! PV deleted, other policy  -> SetRetained -> RemoveFinalizer
+//! volume only               -> DeleteOrphan, unless it is retained
 //! ```
 
 use ballast_api::k8s::CStorVolume;
@@ -16,85 +16,85 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt as _;
 
-use super::claim::{Refusal, asks, bound_to, class_name, wish};
+use super::claim::{Refusal, bound_to, class_name, needs_provisioning, parse_request};
 use super::objects::{self, PROVISIONED_BY};
 use super::{FINALIZER, Options};
 
-/// What there is under one key.
+/// The objects that belong to one key.
 #[derive(Clone, Debug, Default)]
 pub(super) struct View {
-    /// The claim with this uid.
+    /// The claim whose uid is in the key.
     pub(super) claim: Option<PersistentVolumeClaim>,
     /// The claim's class.
     pub(super) class: Option<StorageClass>,
     pub(super) volume: Option<CStorVolume>,
-    pub(super) persistent: Option<PersistentVolume>,
+    pub(super) pv: Option<PersistentVolume>,
 }
 
 impl View {
     pub(super) fn is_empty(&self) -> bool {
-        self.claim.is_none() && self.volume.is_none() && self.persistent.is_none()
+        self.claim.is_none() && self.volume.is_none() && self.pv.is_none()
     }
 }
 
-/// What to do.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
     /// Wait for a change.
     Nothing,
-    /// Tell the claim's owner.
+    /// Publish a warning event on the claim.
     Refuse(Refusal),
-    MakeVolume(Box<CStorVolume>),
-    MakePersistent(Box<PersistentVolume>),
-    /// Mark the volume as outliving its PersistentVolume, or no longer so.
-    Keep(bool),
-    /// Put the finalizer on the PersistentVolume.
-    Hold,
-    /// Take the finalizer off the PersistentVolume.
-    LetGo,
-    /// Delete the volume of a PersistentVolume.
+    CreateVolume(Box<CStorVolume>),
+    CreatePersistentVolume(Box<PersistentVolume>),
+    /// Set or clear the annotation that lets the CStorVolume outlive its PersistentVolume.
+    SetRetained(bool),
+    /// Add the finalizer to the PersistentVolume.
+    AddFinalizer,
+    /// Remove the finalizer from the PersistentVolume.
+    RemoveFinalizer,
+    /// Delete the CStorVolume behind a PersistentVolume.
     DeleteVolume,
-    DeletePersistent,
+    DeletePersistentVolume,
     /// Delete a volume that has neither claim nor PersistentVolume.
     DeleteOrphan,
 }
 
-/// The next step.
 pub(super) fn next(name: &str, view: &View, options: &Options, pool_claim_exists: impl Fn(&str) -> bool) -> Step {
-    match (&view.persistent, &view.volume, &view.claim) {
-        (Some(persistent), volume, _) => of_persistent(name, persistent, volume.as_ref(), options),
-        (None, Some(volume), Some(claim)) => of_pair(name, claim, view.class.as_ref(), volume, options),
-        (None, Some(volume), None) => of_volume(volume, options),
-        (None, None, Some(claim)) => of_claim(name, claim, view.class.as_ref(), options, pool_claim_exists),
+    match (&view.pv, &view.volume, &view.claim) {
+        (Some(pv), volume, _) => plan_persistent_volume(name, pv, volume.as_ref(), options),
+        (None, Some(volume), Some(claim)) => plan_claim_with_volume(name, claim, view.class.as_ref(), volume, options),
+        (None, Some(volume), None) => plan_unclaimed_volume(volume, options),
+        (None, None, Some(claim)) => plan_claim(name, claim, view.class.as_ref(), options, pool_claim_exists),
         (None, None, None) => Step::Nothing,
     }
 }
 
-fn of_claim(
+fn plan_claim(
     name: &str,
     claim: &PersistentVolumeClaim,
     class: Option<&StorageClass>,
     options: &Options,
     pool_claim_exists: impl Fn(&str) -> bool,
 ) -> Step {
-    // Without its class nobody knows whose the claim is.
-    let Some(class) = class.filter(|class| asks(claim, class, &options.provisioner)) else { return Step::Nothing };
-    match wish(claim, class, pool_claim_exists) {
-        Ok(wish) => {
-            let mut volume = objects::volume(name, claim, &wish, options);
+    // Without its class, the claim's provisioner cannot be confirmed.
+    let Some(class) = class.filter(|class| needs_provisioning(claim, class, &options.provisioner)) else {
+        return Step::Nothing;
+    };
+    match parse_request(claim, class, pool_claim_exists) {
+        Ok(request) => {
+            let mut volume = objects::volume(name, claim, &request, options);
             if let Some(value) = class.labels().get(STS_TARGET_AFFINITY) {
                 volume.labels_mut().insert(STS_TARGET_AFFINITY.to_owned(), value.clone());
             }
             if let Some(topologies) = AllowedTopologies::of_class(class) {
                 topologies.write(&mut volume);
             }
-            Step::MakeVolume(Box::new(volume))
+            Step::CreateVolume(Box::new(volume))
         }
         Err(refusal) => Step::Refuse(refusal),
     }
 }
 
-fn of_pair(
+fn plan_claim_with_volume(
     name: &str,
     claim: &PersistentVolumeClaim,
     class: Option<&StorageClass>,
@@ -102,17 +102,17 @@ fn of_pair(
     options: &Options,
 ) -> Step {
     if volume.metadata.deletion_timestamp.is_some() || claim.metadata.deletion_timestamp.is_some() {
-        // The claim may be served again, or the volume becomes an orphan.
+        // Once the deletion completes, either the claim is provisioned again or the volume becomes an orphan.
         return Step::Nothing;
     }
     match bound_to(claim) {
-        // Its PersistentVolume was there and is lost; nobody knows what happened to it.
+        // The PersistentVolume has disappeared for an unknown reason, so keep the data.
         Some(bound) if bound == name => return Step::Nothing,
-        // It has another one, for good: this field never changes again.
-        Some(_) => return of_volume(volume, options),
+        // The claim is bound to another volume, and `volumeName` is immutable once set.
+        Some(_) => return plan_unclaimed_volume(volume, options),
         None => {}
     }
-    if !objects::made(volume, options) {
+    if !objects::is_managed(volume, options) {
         // The CSI driver names its volumes the same way.
         let ours = class.is_some_and(|class| class.provisioner == options.provisioner);
         return if ours { Step::Refuse(Refusal::ForeignVolume(name.to_owned())) } else { Step::Nothing };
@@ -123,65 +123,65 @@ fn of_pair(
         if status.message.is_empty() {
             return Step::Nothing;
         }
-        // The operator also says what it waits for when all goes well.
-        let soon = status.phase != "Invalid";
-        return Step::Refuse(Refusal::NotFormed { name: name.to_owned(), message: status.message, soon });
+        // The operator also sets a message during normal progress.
+        let transient = status.phase != "Invalid";
+        return Step::Refuse(Refusal::NotFormed { name: name.to_owned(), message: status.message, transient });
     };
     let Some(class) = class else {
         return Step::Refuse(Refusal::NoClass(class_name(claim).unwrap_or_default().to_owned()));
     };
-    let keep = !objects::deletes(class);
-    if keep != objects::kept(volume) {
-        return Step::Keep(keep);
+    let retain = !objects::has_delete_policy(class);
+    if retain != objects::is_retained(volume) {
+        return Step::SetRetained(retain);
     }
-    match objects::persistent(claim, class, volume, portal, options) {
-        Ok(persistent) => Step::MakePersistent(Box::new(persistent)),
+    match objects::persistent_volume(claim, class, volume, portal, options) {
+        Ok(pv) => Step::CreatePersistentVolume(Box::new(pv)),
         Err(refusal) => Step::Refuse(refusal),
     }
 }
 
-fn of_volume(volume: &CStorVolume, options: &Options) -> Step {
+fn plan_unclaimed_volume(volume: &CStorVolume, options: &Options) -> Step {
     let deleting = volume.metadata.deletion_timestamp.is_some();
-    let known = objects::made(volume, options) && objects::claim_of(volume).is_some();
-    if deleting || !known || objects::kept(volume) { Step::Nothing } else { Step::DeleteOrphan }
+    let known = objects::is_managed(volume, options) && objects::claim_of(volume).is_some();
+    if deleting || !known || objects::is_retained(volume) { Step::Nothing } else { Step::DeleteOrphan }
 }
 
-fn of_persistent(name: &str, persistent: &PersistentVolume, volume: Option<&CStorVolume>, options: &Options) -> Step {
-    let spec = persistent.spec.clone().unwrap_or_default();
-    let by_us = persistent.annotations().get(PROVISIONED_BY).is_some_and(|by| *by == options.provisioner);
-    // One that was made by hand under this name need not be about this volume.
-    if !by_us || spec.iscsi.is_none_or(|iscsi| iscsi.iqn != objects::iqn(name)) {
+fn plan_persistent_volume(name: &str, pv: &PersistentVolume, volume: Option<&CStorVolume>, options: &Options) -> Step {
+    let spec = pv.spec.clone().unwrap_or_default();
+    let is_ours = pv.annotations().get(PROVISIONED_BY).is_some_and(|by| *by == options.provisioner);
+    // A manually created PersistentVolume of this name may refer to a different volume.
+    if !is_ours || spec.iscsi.is_none_or(|iscsi| iscsi.iqn != objects::iqn(name)) {
         return Step::Nothing;
     }
-    let deletes = spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete");
-    let deleting = persistent.metadata.deletion_timestamp.is_some();
-    let held = persistent.finalizers().iter().any(|finalizer| finalizer == FINALIZER);
-    let phase = persistent.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default();
-    let standing = volume.filter(|volume| volume.metadata.deletion_timestamp.is_none());
-    if !deletes {
-        // First the mark: without finalizer, the PersistentVolume can go at any time.
-        return match standing {
-            Some(volume) if !objects::kept(volume) => Step::Keep(true),
-            _ if held => Step::LetGo,
+    let has_delete_policy = spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete");
+    let deleting = pv.metadata.deletion_timestamp.is_some();
+    let has_finalizer = pv.finalizers().iter().any(|finalizer| finalizer == FINALIZER);
+    let phase = pv.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default();
+    let live_volume = volume.filter(|volume| volume.metadata.deletion_timestamp.is_none());
+    if !has_delete_policy {
+        // Mark the volume first: without the finalizer, the PersistentVolume can disappear at any time.
+        return match live_volume {
+            Some(volume) if !objects::is_retained(volume) => Step::SetRetained(true),
+            _ if has_finalizer => Step::RemoveFinalizer,
             _ => Step::Nothing,
         };
     }
     if !deleting {
-        if !held {
-            return Step::Hold;
+        if !has_finalizer {
+            return Step::AddFinalizer;
         }
-        if standing.is_some_and(objects::kept) {
-            return Step::Keep(false);
+        if live_volume.is_some_and(objects::is_retained) {
+            return Step::SetRetained(false);
         }
     }
-    let over = if deleting { phase != "Bound" } else { phase == "Released" };
-    match (over, volume, standing) {
+    let is_reclaimable = if deleting { phase != "Bound" } else { phase == "Released" };
+    match (is_reclaimable, volume, live_volume) {
         (false, ..) => Step::Nothing,
         (true, _, Some(_)) => Step::DeleteVolume,
-        // It is being deleted.
+        // The CStorVolume is already being deleted.
         (true, Some(_), None) => Step::Nothing,
-        (true, None, None) if !deleting => Step::DeletePersistent,
-        (true, None, None) if held => Step::LetGo,
+        (true, None, None) if !deleting => Step::DeletePersistentVolume,
+        (true, None, None) if has_finalizer => Step::RemoveFinalizer,
         (true, None, None) => Step::Nothing,
     }
 }
@@ -194,13 +194,13 @@ mod tests {
     use super::*;
 
     const NAME: &str = "pvc-u";
-    const GONE: &str = "2026-01-01T00:00:00Z";
+    const DELETED_AT: &str = "2026-01-01T00:00:00Z";
 
     fn options() -> Options {
         Options { provisioner: "p".into(), ..Options::new("openebs", "me") }
     }
 
-    /// The kinds of Kubernetes cannot all be compared; what they show can.
+    /// Not all of the Kubernetes types implement `PartialEq`, so this compares the `Debug` output.
     impl PartialEq for Step {
         fn eq(&self, other: &Self) -> bool {
             format!("{self:?}") == format!("{other:?}")
@@ -211,18 +211,18 @@ mod tests {
         next(NAME, view, &options(), |name| name == "pools")
     }
 
-    fn view(claim: Option<Value>, volume: Option<CStorVolume>, persistent: Option<Value>) -> View {
+    fn view(claim: Option<Value>, volume: Option<CStorVolume>, pv: Option<Value>) -> View {
         View {
             claim: claim.map(|claim| serde_json::from_value(claim).unwrap()),
             class: Some(class(POOLS)),
             volume,
-            persistent: persistent.map(|persistent| serde_json::from_value(persistent).unwrap()),
+            pv: pv.map(|pv| serde_json::from_value(pv).unwrap()),
         }
     }
 
     fn volume() -> CStorVolume {
         match step(&view(Some(claim()), None, None)) {
-            Step::MakeVolume(volume) => *volume,
+            Step::CreateVolume(volume) => *volume,
             other => panic!("{other:?}"),
         }
     }
@@ -234,22 +234,22 @@ mod tests {
         volume
     }
 
-    fn kept(mut volume: CStorVolume) -> CStorVolume {
-        volume.annotations_mut().insert(objects::KEPT.into(), "true".into());
+    fn retained(mut volume: CStorVolume) -> CStorVolume {
+        volume.annotations_mut().insert(objects::RETAINED.into(), "true".into());
         volume
     }
 
     fn deleting(mut volume: CStorVolume) -> CStorVolume {
-        volume.metadata.deletion_timestamp = Some(serde_json::from_value(json!(GONE)).unwrap());
+        volume.metadata.deletion_timestamp = Some(serde_json::from_value(json!(DELETED_AT)).unwrap());
         volume
     }
 
-    fn persistent(policy: &str, phase: &str, held: bool, deleted: bool) -> Value {
-        let finalizers = if held { json!(["kubernetes.io/pv-protection", FINALIZER]) } else { json!([]) };
+    fn persistent_volume(policy: &str, phase: &str, has_finalizer: bool, deleted: bool) -> Value {
+        let finalizers = if has_finalizer { json!(["kubernetes.io/pv-protection", FINALIZER]) } else { json!([]) };
         json!({
             "metadata": {
                 "name": NAME, "annotations": {PROVISIONED_BY: "p"}, "finalizers": finalizers,
-                "deletionTimestamp": if deleted { json!(GONE) } else { Value::Null },
+                "deletionTimestamp": if deleted { json!(DELETED_AT) } else { Value::Null },
             },
             "spec": {
                 "persistentVolumeReclaimPolicy": policy,
@@ -260,18 +260,18 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_as_cstor_has_it() {
+    fn a_new_volume_has_the_fields_and_labels_of_cstor() {
         let mut claim = claim();
         claim["metadata"]["labels"] =
             json!({"openebs.io/replica-anti-affinity": "db", "openebs.io/target-affinity": "app"});
         claim["metadata"]["annotations"]["volume.kubernetes.io/selected-node"] = json!("w1");
-        let Step::MakeVolume(volume) = step(&view(Some(claim), None, None)) else { panic!() };
+        let Step::CreateVolume(volume) = step(&view(Some(claim), None, None)) else { panic!() };
         let spec = &volume.spec;
         assert_eq!((spec.capacity.as_str(), spec.replication_factor, spec.consistency_factor), ("1Gi", 3, 2));
         assert_eq!(spec.iqn.as_deref(), Some("iqn.2016-09.com.openebs.cstor:pvc-u"));
         assert_eq!((spec.target_port.as_deref(), spec.preferred_node.as_deref()), (Some("3260"), Some("w1")));
-        let apart = spec.replica_anti_affinity.as_ref().unwrap();
-        assert_eq!((apart.group.as_str(), apart.required), ("db", true));
+        let anti_affinity = spec.replica_anti_affinity.as_ref().unwrap();
+        assert_eq!((anti_affinity.group.as_str(), anti_affinity.required), ("db", true));
         assert_eq!(volume.labels()["openebs.io/persistent-volume"], NAME);
         assert_eq!(volume.labels()["openebs.io/persistent-volume-claim"], "c");
         assert_eq!(volume.labels()["openebs.io/pvc-namespace"], "n");
@@ -281,13 +281,13 @@ mod tests {
     }
 
     #[test]
-    fn a_persistent_volume_as_cstor_has_it() {
+    fn a_new_persistent_volume_has_the_fields_and_labels_of_cstor() {
         let mut view = view(Some(claim()), Some(formed()), None);
         view.class.as_mut().unwrap().mount_options = Some(vec!["noatime".into()]);
-        let Step::MakePersistent(made) = step(&view) else { panic!() };
-        let made = serde_json::to_value(*made).unwrap();
+        let Step::CreatePersistentVolume(created) = step(&view) else { panic!() };
+        let created = serde_json::to_value(*created).unwrap();
         assert_eq!(
-            made,
+            created,
             json!({
                 "apiVersion": "v1", "kind": "PersistentVolume",
                 "metadata": {
@@ -313,37 +313,37 @@ mod tests {
         let mut raw = claim();
         raw["spec"]["volumeMode"] = json!("Block");
         view.claim = Some(serde_json::from_value(raw).unwrap());
-        let Step::MakePersistent(made) = step(&view) else { panic!() };
-        let spec = made.spec.unwrap();
+        let Step::CreatePersistentVolume(created) = step(&view) else { panic!() };
+        let spec = created.spec.unwrap();
         assert_eq!((spec.volume_mode.as_deref(), spec.iscsi.unwrap().fs_type), (Some("Block"), None));
     }
 
     #[test]
-    fn making() {
+    fn a_persistent_volume_is_created_only_for_a_formed_managed_volume() {
         // Not formed, with and without a reason.
         assert_eq!(step(&view(Some(claim()), Some(volume()), None)), Step::Nothing);
         let mut stuck = volume();
         let status = ballast_api::k8s::volume::CStorVolumeStatus { message: "add a pool".into(), ..Default::default() };
         stuck.status = Some(status);
-        let refusal = Refusal::NotFormed { name: NAME.into(), message: "add a pool".into(), soon: true };
+        let refusal = Refusal::NotFormed { name: NAME.into(), message: "add a pool".into(), transient: true };
         assert_eq!(step(&view(Some(claim()), Some(stuck), None)), Step::Refuse(refusal));
         // Formed, but its address is not known.
-        let mut nowhere = formed();
-        nowhere.spec.target_portal = None;
-        assert_eq!(step(&view(Some(claim()), Some(nowhere), None)), Step::Nothing);
-        // Another policy: first the mark.
+        let mut without_portal = formed();
+        without_portal.spec.target_portal = None;
+        assert_eq!(step(&view(Some(claim()), Some(without_portal), None)), Step::Nothing);
+        // Under the policy Retain, the volume is marked first.
         let mut retain = view(Some(claim()), Some(formed()), None);
         retain.class.as_mut().unwrap().reclaim_policy = Some("Retain".into());
-        assert_eq!(step(&retain), Step::Keep(true));
-        retain.volume = Some(kept(formed()));
-        let Step::MakePersistent(made) = step(&retain) else { panic!() };
-        assert_eq!(made.spec.unwrap().persistent_volume_reclaim_policy.as_deref(), Some("Retain"));
-        assert_eq!(made.metadata.finalizers, None);
+        assert_eq!(step(&retain), Step::SetRetained(true));
+        retain.volume = Some(retained(formed()));
+        let Step::CreatePersistentVolume(created) = step(&retain) else { panic!() };
+        assert_eq!(created.spec.unwrap().persistent_volume_reclaim_policy.as_deref(), Some("Retain"));
+        assert_eq!(created.metadata.finalizers, None);
         // The class is gone.
         retain.class = None;
         assert_eq!(step(&retain), Step::Refuse(Refusal::NoClass("sc".into())));
         assert_eq!(step(&View { volume: None, ..retain }), Step::Nothing);
-        // Somebody else's volume.
+        // A volume that this provisioner did not create.
         let mut foreign = formed();
         foreign.labels_mut().clear();
         let mut csi = view(Some(claim()), Some(foreign.clone()), None);
@@ -355,10 +355,10 @@ mod tests {
     }
 
     #[test]
-    fn volumes_alone() {
+    fn an_orphan_is_deleted_only_if_managed_and_not_retained() {
         assert_eq!(step(&view(None, Some(formed()), None)), Step::DeleteOrphan);
         assert_eq!(step(&view(None, Some(volume()), None)), Step::DeleteOrphan);
-        assert_eq!(step(&view(None, Some(kept(formed())), None)), Step::Nothing);
+        assert_eq!(step(&view(None, Some(retained(formed())), None)), Step::Nothing);
         assert_eq!(step(&view(None, Some(deleting(formed())), None)), Step::Nothing);
         let mut foreign = formed();
         foreign.labels_mut().clear();
@@ -366,7 +366,7 @@ mod tests {
         let mut nameless = formed();
         nameless.annotations_mut().remove(ballast_api::k8s::labels::PVC_NAMESPACE);
         assert_eq!(step(&view(None, Some(nameless), None)), Step::Nothing);
-        // The claim took another volume; or this one, whose PersistentVolume is lost.
+        // The claim is bound to another volume, or to this one without a PersistentVolume.
         let bound = |to: &str| {
             let mut claim = claim();
             claim["spec"]["volumeName"] = json!(to);
@@ -376,40 +376,40 @@ mod tests {
     }
 
     #[test]
-    fn deleting_persistent_volumes() {
+    fn reclaim_steps_follow_the_policy_phase_and_finalizer() {
         use Step::*;
-        let (some, none, going) = (Some(formed()), None, Some(deleting(formed())));
-        for (policy, phase, held, deleted, volume, expected) in [
+        let (some, none, terminating) = (Some(formed()), None, Some(deleting(formed())));
+        for (policy, phase, has_finalizer, deleted, volume, expected) in [
             ("Delete", "Bound", true, false, &some, Nothing),
-            ("Delete", "Pending", false, false, &some, Hold),
+            ("Delete", "Pending", false, false, &some, AddFinalizer),
             ("Delete", "Released", true, false, &some, DeleteVolume),
-            ("Delete", "Released", true, false, &going, Nothing),
-            ("Delete", "Released", true, false, &none, DeletePersistent),
-            ("Delete", "Released", true, true, &none, LetGo),
+            ("Delete", "Released", true, false, &terminating, Nothing),
+            ("Delete", "Released", true, false, &none, DeletePersistentVolume),
+            ("Delete", "Released", true, true, &none, RemoveFinalizer),
             ("Delete", "Released", false, true, &none, Nothing),
             ("Delete", "Bound", true, true, &some, Nothing),
             ("Delete", "Available", true, true, &some, DeleteVolume),
-            ("Delete", "Failed", true, true, &going, Nothing),
-            ("Retain", "Released", false, false, &some, Keep(true)),
-            ("Retain", "Released", false, true, &some, Keep(true)),
-            ("Retain", "Bound", true, false, &some, Keep(true)),
-            ("Retain", "Bound", true, false, &Some(kept(formed())), LetGo),
-            ("Retain", "Released", false, false, &Some(kept(formed())), Nothing),
-            ("Retain", "Released", true, true, &Some(kept(formed())), LetGo),
-            ("Retain", "Released", true, true, &none, LetGo),
-            ("Recycle", "Released", false, false, &Some(kept(formed())), Nothing),
-            ("Delete", "Bound", false, false, &Some(kept(formed())), Hold),
-            ("Delete", "Bound", true, false, &Some(kept(formed())), Keep(false)),
-            ("Delete", "Released", true, false, &Some(kept(formed())), Keep(false)),
+            ("Delete", "Failed", true, true, &terminating, Nothing),
+            ("Retain", "Released", false, false, &some, SetRetained(true)),
+            ("Retain", "Released", false, true, &some, SetRetained(true)),
+            ("Retain", "Bound", true, false, &some, SetRetained(true)),
+            ("Retain", "Bound", true, false, &Some(retained(formed())), RemoveFinalizer),
+            ("Retain", "Released", false, false, &Some(retained(formed())), Nothing),
+            ("Retain", "Released", true, true, &Some(retained(formed())), RemoveFinalizer),
+            ("Retain", "Released", true, true, &none, RemoveFinalizer),
+            ("Recycle", "Released", false, false, &Some(retained(formed())), Nothing),
+            ("Delete", "Bound", false, false, &Some(retained(formed())), AddFinalizer),
+            ("Delete", "Bound", true, false, &Some(retained(formed())), SetRetained(false)),
+            ("Delete", "Released", true, false, &Some(retained(formed())), SetRetained(false)),
         ] {
-            let view = view(None, volume.clone(), Some(persistent(policy, phase, held, deleted)));
-            assert_eq!(step(&view), expected, "{policy} {phase} held {held} deleted {deleted}");
+            let view = view(None, volume.clone(), Some(persistent_volume(policy, phase, has_finalizer, deleted)));
+            assert_eq!(step(&view), expected, "{policy} {phase} finalizer {has_finalizer} deleted {deleted}");
         }
-        // Somebody else's, or about something else.
-        let mut other = persistent("Delete", "Released", true, false);
+        // A PersistentVolume of another provisioner, and one with another IQN.
+        let mut other = persistent_volume("Delete", "Released", true, false);
         other["metadata"]["annotations"] = json!({});
         assert_eq!(step(&view(None, some.clone(), Some(other))), Nothing);
-        let mut other = persistent("Delete", "Released", true, false);
+        let mut other = persistent_volume("Delete", "Released", true, false);
         other["spec"]["iscsi"]["iqn"] = json!("iqn.x");
         assert_eq!(step(&view(None, some, Some(other))), Nothing);
     }

@@ -1,4 +1,4 @@
-//! Does the steps: looks again at what the API server says now, and acts on that.
+//! Executes provisioning steps, after planning them again from live reads of the API server.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -17,26 +17,26 @@ use tokio::time::{Instant, timeout};
 
 use super::cache::Cache;
 use super::claim::Refusal;
-use super::objects::{self, KEPT};
+use super::objects::{self, RETAINED};
 use super::plan::{self, Step, View};
 use super::{FINALIZER, MANAGER, Options};
 use crate::oversize;
 
-/// What was refused is looked at again after so long, although nothing changed.
-const REFUSED: Duration = Duration::from_secs(300);
-/// What was done shows in the watches; this is for the case that it does not.
-const DONE: Duration = Duration::from_secs(60);
+/// A refused claim is checked again after this delay, even without a change.
+const REQUEUE_AFTER_REFUSAL: Duration = Duration::from_secs(300);
+/// A completed step normally triggers a watch event. This requeue is the fallback.
+const REQUEUE_AFTER_STEP: Duration = Duration::from_secs(60);
 
-/// A step may be given up anywhere. The API server may be gone without a word, and then a request would wait for many minutes.
-const LONGEST_STEP: Duration = Duration::from_secs(60);
+/// Without it, a request on a dead connection would hang for many minutes. A step is safe to cancel at any point.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A volume that is not formed for so long is worth a warning.
-const FORMING: Duration = Duration::from_secs(30);
+/// How long a volume may take to form before its claim gets a warning.
+const FORMING_GRACE: Duration = Duration::from_secs(30);
 
-/// States that may pass by themselves.
+/// A state that may resolve itself, and therefore gets a grace period.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Passing {
-    Alone,
+enum TransientState {
+    Orphaned,
     Forming,
 }
 
@@ -45,34 +45,34 @@ enum Passing {
 #[error("the provisioning step failed")]
 pub(super) struct StepFailed;
 
-/// Does the steps of all volumes.
+/// Executes the steps of all volumes.
 pub(super) struct Worker {
     client: Client,
     options: Options,
     cache: Cache,
     reporter: Reporter,
     volumes: Api<CStorVolume>,
-    persistents: Api<PersistentVolume>,
-    /// Since when there are states that may pass by themselves.
-    patience: Mutex<HashMap<String, (Passing, Instant)>>,
+    pvs: Api<PersistentVolume>,
+    /// The volumes that are in a transient state, and when each entered it.
+    transient_states: Mutex<HashMap<String, (TransientState, Instant)>>,
 }
 
 impl Worker {
     pub(super) fn new(client: Client, options: Options, cache: Cache) -> Self {
         let reporter = Reporter::new(client.clone(), &options.provisioner, &options.identity);
         let volumes = Api::namespaced(client.clone(), &options.namespace);
-        let persistents = Api::all(client.clone());
-        Self { client, options, cache, reporter, volumes, persistents, patience: Mutex::default() }
+        let pvs = Api::all(client.clone());
+        Self { client, options, cache, reporter, volumes, pvs, transient_states: Mutex::default() }
     }
 
     fn next(&self, name: &str, view: &View) -> Step {
         plan::next(name, view, &self.options, |name| self.cache.pool_claim_exists(name))
     }
 
-    /// The next step of one volume.
+    /// Plans and executes the next step of one volume.
     pub(super) async fn step(&self, name: &str, cached: &View) -> Result<Action, StepFailed> {
         let step = self.next(name, cached);
-        if let Some(action) = self.wait(name, &step) {
+        if let Some(action) = self.defer(name, &step) {
             return Ok(action);
         }
         match step {
@@ -83,12 +83,12 @@ impl Worker {
                 if let (Refusal::Settings(SettingsError::Config(_)), Some(claim)) = (&refusal, &cached.claim) {
                     self.warn_of_settings(claim, cached.class.as_ref()).await;
                 }
-                Ok(Action::requeue(REFUSED))
+                Ok(Action::requeue(REQUEUE_AFTER_REFUSAL))
             }
-            _ => match timeout(LONGEST_STEP, self.act(name, cached)).await {
+            _ => match timeout(STEP_TIMEOUT, self.execute(name, cached)).await {
                 Ok(Ok(action)) => Ok(action),
                 Ok(Err(error)) => {
-                    self.failed(name, cached.claim.as_ref(), &error).await;
+                    self.report_failure(name, cached.claim.as_ref(), &error).await;
                     Err(StepFailed)
                 }
                 Err(_) => {
@@ -99,19 +99,19 @@ impl Worker {
         }
     }
 
-    /// What may pass by itself is given some time: what to do then, None to go on.
-    fn wait(&self, name: &str, step: &Step) -> Option<Action> {
-        let mut patience = self.patience.lock().unwrap_or_else(PoisonError::into_inner);
+    /// Returns a requeue while the step's grace period lasts, or `None` if the step may proceed.
+    fn defer(&self, name: &str, step: &Step) -> Option<Action> {
+        let mut transient_states = self.transient_states.lock().unwrap_or_else(PoisonError::into_inner);
         let (state, time) = match step {
-            Step::DeleteOrphan => (Passing::Alone, self.options.orphan_after),
-            Step::Refuse(Refusal::NotFormed { soon: true, .. }) => (Passing::Forming, FORMING),
+            Step::DeleteOrphan => (TransientState::Orphaned, self.options.orphan_after),
+            Step::Refuse(Refusal::NotFormed { transient: true, .. }) => (TransientState::Forming, FORMING_GRACE),
             _ => {
-                patience.remove(name);
+                transient_states.remove(name);
                 return None;
             }
         };
         let now = Instant::now();
-        let entry = patience.entry(name.to_owned()).or_insert((state, now));
+        let entry = transient_states.entry(name.to_owned()).or_insert((state, now));
         if entry.0 != state {
             *entry = (state, now);
         }
@@ -126,9 +126,9 @@ impl Worker {
         }
     }
 
-    async fn failed(&self, name: &str, claim: Option<&PersistentVolumeClaim>, error: &Error) {
+    async fn report_failure(&self, name: &str, claim: Option<&PersistentVolumeClaim>, error: &Error) {
         tracing::warn!(volume = name, %error, "provisioning step failed; retrying");
-        // What an administrator must mend; all else passes by itself.
+        // These errors need an administrator. The others are treated as transient.
         if let (Some(claim), Error::Api(status)) = (claim, error)
             && matches!(status.code, 400 | 401 | 403 | 405 | 413 | 415 | 422)
         {
@@ -138,59 +138,60 @@ impl Worker {
         }
     }
 
-    /// What the API server says now. The claim is found where the cache or the volume say.
-    async fn look(&self, name: &str, cached: &View) -> Result<View, Error> {
-        let persistent = self.persistents.get_opt(name).await?;
+    /// Reads the key's objects from the API server; only the class is cached. The claim's name comes from the cache or
+    /// from the CStorVolume's annotations.
+    async fn read_live(&self, name: &str, cached: &View) -> Result<View, Error> {
+        let pv = self.pvs.get_opt(name).await?;
         let volume = self.volumes.get_opt(name).await?;
-        let place = match (&cached.claim, &volume) {
+        let claim_ref = match (&cached.claim, &volume) {
             (Some(claim), _) => claim.namespace().map(|namespace| (namespace, claim.name_any())),
             (None, Some(volume)) => {
                 objects::claim_of(volume).map(|(namespace, claim)| (namespace.to_owned(), claim.to_owned()))
             }
             (None, None) => None,
         };
-        let claim = match place {
+        let claim = match claim_ref {
             Some((namespace, claim)) => {
                 let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &namespace);
-                // Another claim may have its name by now.
+                // The claim may have been recreated under the same name.
                 claims.get_opt(&claim).await?.filter(|claim| objects::volume_name(claim).as_deref() == Some(name))
             }
             None => None,
         };
         let class = claim.as_ref().and_then(|claim| self.cache.class_of(claim));
-        Ok(View { claim, class, volume, persistent })
+        Ok(View { claim, class, volume, pv })
     }
 
-    async fn act(&self, name: &str, cached: &View) -> Result<Action, Error> {
-        let live = self.look(name, cached).await?;
+    async fn execute(&self, name: &str, cached: &View) -> Result<Action, Error> {
+        let live = self.read_live(name, cached).await?;
         let step = self.next(name, &live);
-        // The cache may not have shown yet that the volume is alone.
-        if let Some(action) = self.wait(name, &step) {
+        // The live read may show an orphan that the cache did not.
+        if let Some(action) = self.defer(name, &step) {
             return Ok(action);
         }
-        let (volume, persistent) = (live.volume.as_ref(), live.persistent.as_ref());
+        let (volume, pv) = (live.volume.as_ref(), live.pv.as_ref());
         match step {
-            // The caches will show why.
+            // The cache was stale, and a watch event will follow.
             Step::Nothing => {}
             Step::Refuse(refusal) => {
                 self.refuse(live.claim.as_ref(), &refusal.to_string()).await;
-                return Ok(Action::requeue(REFUSED));
+                return Ok(Action::requeue(REQUEUE_AFTER_REFUSAL));
             }
-            Step::MakeVolume(volume) => self.make_volume(&live, &volume).await?,
-            Step::MakePersistent(persistent) => self.make_persistent(&live, &persistent).await?,
-            Step::Keep(keep) => {
+            Step::CreateVolume(volume) => self.create_volume(&live, &volume).await?,
+            Step::CreatePersistentVolume(pv) => self.create_persistent_volume(&live, &pv).await?,
+            Step::SetRetained(retain) => {
                 if let Some(volume) = volume {
-                    self.keep(volume, keep).await?;
+                    self.set_retained(volume, retain).await?;
                 }
             }
-            Step::Hold => {
-                if let Some(persistent) = persistent {
-                    finalizer::try_add(&self.persistents, persistent, FINALIZER).await?;
+            Step::AddFinalizer => {
+                if let Some(pv) = pv {
+                    finalizer::try_add(&self.pvs, pv, FINALIZER).await?;
                 }
             }
-            Step::LetGo => {
-                if let Some(persistent) = persistent {
-                    finalizer::try_remove(&self.persistents, persistent, FINALIZER).await?;
+            Step::RemoveFinalizer => {
+                if let Some(pv) = pv {
+                    finalizer::try_remove(&self.pvs, pv, FINALIZER).await?;
                 }
             }
             Step::DeleteVolume => {
@@ -199,32 +200,32 @@ impl Worker {
                     delete(&self.volumes, volume, false).await?;
                 }
             }
-            Step::DeletePersistent => {
-                if let Some(persistent) = persistent {
-                    // As it was looked at: it must not have been given to another claim, or another policy, meanwhile.
-                    delete(&self.persistents, persistent, true).await?;
+            Step::DeletePersistentVolume => {
+                if let Some(pv) = pv {
+                    // Require the version that was read, in case the claim or the policy has changed since.
+                    delete(&self.pvs, pv, true).await?;
                 }
             }
             Step::DeleteOrphan => {
                 if let Some(volume) = volume
-                    && !self.cache.uses(&objects::iqn(name))
+                    && !self.cache.is_iqn_in_use(&objects::iqn(name))
                 {
                     tracing::info!(volume = name, "deleting an orphaned volume");
                     delete(&self.volumes, volume, false).await?;
                 }
             }
         }
-        Ok(Action::requeue(DONE))
+        Ok(Action::requeue(REQUEUE_AFTER_STEP))
     }
 
-    async fn make_volume(&self, live: &View, volume: &CStorVolume) -> Result<(), Error> {
-        // Not an apply: one that is there already may have been changed since, and stays as it is.
+    async fn create_volume(&self, live: &View, volume: &CStorVolume) -> Result<(), Error> {
+        // Create instead of apply, so that later changes to an existing volume are not overwritten.
         let params = PostParams { field_manager: Some(MANAGER.to_owned()), ..PostParams::default() };
-        let made = self.volumes.create(&params, volume).await;
-        if write::is_status(&made, 409) {
+        let created = self.volumes.create(&params, volume).await;
+        if write::is_status(&created, 409) {
             return Ok(());
         }
-        let name = made?.name_any();
+        let name = created?.name_any();
         tracing::info!(volume = name, "CStorVolume created");
         if let Some(claim) = &live.claim {
             let note = format!("creating volume {name}");
@@ -253,13 +254,13 @@ impl Worker {
         }
     }
 
-    async fn make_persistent(&self, live: &View, persistent: &PersistentVolume) -> Result<(), Error> {
+    async fn create_persistent_volume(&self, live: &View, pv: &PersistentVolume) -> Result<(), Error> {
         let params = PostParams { field_manager: Some(MANAGER.to_owned()), ..PostParams::default() };
-        let made = self.persistents.create(&params, persistent).await;
-        if write::is_status(&made, 409) {
+        let created = self.pvs.create(&params, pv).await;
+        if write::is_status(&created, 409) {
             return Ok(());
         }
-        let name = made?.name_any();
+        let name = created?.name_any();
         tracing::info!(volume = name, "PersistentVolume created");
         if let Some(claim) = &live.claim {
             let note = format!("created volume {name}");
@@ -268,17 +269,19 @@ impl Worker {
         Ok(())
     }
 
-    async fn keep(&self, volume: &CStorVolume, keep: bool) -> Result<(), Error> {
-        let value = keep.then_some("true");
+    async fn set_retained(&self, volume: &CStorVolume, retain: bool) -> Result<(), Error> {
+        let value = retain.then_some("true");
         let patch = json!({"metadata": {
-            "annotations": {KEPT: value}, "uid": volume.metadata.uid, "resourceVersion": volume.metadata.resource_version,
+            "annotations": {RETAINED: value},
+            "uid": volume.metadata.uid,
+            "resourceVersion": volume.metadata.resource_version,
         }});
         let params = PatchParams { field_manager: Some(MANAGER.to_owned()), ..PatchParams::default() };
         self.volumes.patch(&volume.name_any(), &params, &Patch::Merge(patch)).await.map(|_| ())
     }
 }
 
-/// Deletes the object that was looked at, and no other of its name.
+/// Deletes the object with a precondition on its uid and, if `unchanged` is set, on its resource version.
 async fn delete<K>(api: &Api<K>, object: &K, unchanged: bool) -> Result<(), Error>
 where
     K: Resource + Clone + serde::de::DeserializeOwned + std::fmt::Debug,

@@ -1,4 +1,4 @@
-//! The provisioner under death, old caches, lost answers, and many claims at once.
+//! The provisioner under crashes, stale caches, lost responses and many concurrent claims.
 
 use std::time::Duration;
 
@@ -10,25 +10,25 @@ use kube::ResourceExt as _;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::{Cluster, MINUTE, SECOND, bound, empty, end, orphan, start};
+use crate::cluster::{Cluster, MINUTE, SECOND, bound, empty, normalized_objects, orphan, start};
 
-/// A claim is made; for `Retain` with a class of that policy.
+/// Creates the claim `a`, with the reclaim policy Retain if `retain` is set.
 fn claim(cluster: &Cluster, retain: bool) -> String {
     cluster.add_class("retain", |class| class["reclaimPolicy"] = json!("Retain"));
     let class = if retain { "retain" } else { "openebs-sparse-sc" };
     cluster.add_claim("a", |claim| claim["spec"]["storageClassName"] = json!(class))
 }
 
-/// Kills the first process at its n-th request, for each n until it is done before that, and lets a second one finish.
+/// For each n, kills the first process at its nth request and lets a second process finish.
 async fn killed_at_each_request(retain: bool) {
-    let mut ends: Vec<(Vec<Value>, bool)> = Vec::new();
+    let mut results: Vec<(Vec<Value>, bool)> = Vec::new();
     for step in 1.. {
         let cluster = Cluster::new(1);
         let sim = &cluster.sim;
         let name = claim(&cluster, retain);
         sim.fault(Fault::nth(step).from("first").freeze());
         let first = start(sim, "first");
-        // First half: the claim is bound, by the first or by the second process.
+        // Provisioning, by the first or the second process.
         let mut second = None;
         if !sim.until(30 * SECOND, |sim| bound(sim, "a")).await {
             assert!(first.connection.is_frozen(), "stuck without a fault at {step}");
@@ -37,51 +37,51 @@ async fn killed_at_each_request(retain: bool) {
             assert!(cluster.until_bound("a").await, "killed at {step}");
         }
         sleep(5 * SECOND).await;
-        let made = end(sim);
+        let objects = normalized_objects(sim);
         assert_eq!((sim.list::<PersistentVolume>().len(), sim.list::<CStorVolume>().len()), (1, 1), "killed at {step}");
-        // Second half: the claim is deleted.
+        // Deletion.
         sim.delete::<PersistentVolumeClaim>("app", "a");
-        let over = |sim: &ballast_apisim::ApiSim| {
+        let is_done = |sim: &ballast_apisim::ApiSim| {
             if retain { sim.list::<PersistentVolumeClaim>().is_empty() } else { empty(sim) }
         };
-        if !sim.until(30 * SECOND, over).await {
+        if !sim.until(30 * SECOND, is_done).await {
             assert!(first.connection.is_frozen(), "stuck without a fault at {step}");
             first.kill();
             second = Some(start(sim, "second"));
-            assert!(sim.until(20 * MINUTE, over).await, "killed at {step}");
+            assert!(sim.until(20 * MINUTE, is_done).await, "killed at {step}");
         }
         sleep(5 * MINUTE).await;
         if retain {
             assert!(cluster.volume(&name).unwrap().metadata.deletion_timestamp.is_none(), "killed at {step}");
         }
-        let died = first.connection.is_frozen();
+        let crashed = first.connection.is_frozen();
         drop(second);
-        ends.push((made, died));
-        if !died {
+        results.push((objects, crashed));
+        if !crashed {
             break;
         }
     }
-    let (expected, _) = ends.last().unwrap();
-    let deaths = ends.len() - 1;
-    for (step, (made, _)) in ends.iter().enumerate() {
-        assert_eq!(made, expected, "killed at {}", step + 1);
+    let (expected, _) = results.last().unwrap();
+    let crashes = results.len() - 1;
+    for (step, (objects, _)) in results.iter().enumerate() {
+        assert_eq!(objects, expected, "killed at {}", step + 1);
     }
-    assert!(deaths > 20, "{deaths}");
+    assert!(crashes > 20, "{crashes}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn killed_at_each_request_of_a_deleted_volume() {
+async fn a_volume_is_provisioned_and_deleted_despite_a_crash_at_any_request() {
     killed_at_each_request(false).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn killed_at_each_request_of_a_retained_volume() {
+async fn a_volume_is_provisioned_and_retained_despite_a_crash_at_any_request() {
     killed_at_each_request(true).await;
 }
 
-/// Each answer in turn is lost, or each request refused, after or instead of being carried out.
+/// Fails each request in turn, before or after it takes effect.
 #[tokio::test(start_paused = true)]
-async fn each_request_fails_once() {
+async fn a_volume_is_provisioned_and_deleted_despite_any_one_failed_request() {
     let outcomes: [fn(Fault) -> Fault; 5] = [
         |fault| fault.disconnect().applied(),
         |fault| fault.disconnect(),
@@ -107,9 +107,9 @@ async fn each_request_fails_once() {
     }
 }
 
-/// Everything at once, for many claims that come and go.
+/// Combines all kinds of faults while claims are created and deleted.
 #[tokio::test(start_paused = true)]
-async fn random_faults_and_restarts() {
+async fn provisioning_converges_under_random_faults_and_restarts() {
     for seed in 0..25 {
         let cluster = Cluster::new(seed);
         let sim = &cluster.sim;
@@ -130,7 +130,7 @@ async fn random_faults_and_restarts() {
                     process = start(sim, "p");
                 }
                 _ => {
-                    // Some of them before they are made.
+                    // Some claims are deleted before they are provisioned.
                     sim.delete::<PersistentVolumeClaim>("app", &format!("c{}", number - 3));
                     sim.delete::<PersistentVolumeClaim>("app", &format!("c{number}"));
                 }
@@ -148,9 +148,9 @@ async fn random_faults_and_restarts() {
     }
 }
 
-/// Two at once, as for a moment when the lease changes hands.
+/// Two provisioners can overlap briefly when the leader changes.
 #[tokio::test(start_paused = true)]
-async fn two_do_no_harm() {
+async fn two_concurrent_provisioners_create_one_volume_per_claim() {
     let cluster = Cluster::new(1);
     let (_one, _two) = (start(&cluster.sim, "one"), start(&cluster.sim, "two"));
     for number in 0..10 {
@@ -168,15 +168,15 @@ async fn two_do_no_harm() {
     assert!(cluster.until_empty().await);
 }
 
-/// A hundred claims with answers that take 50 ms each: the work flows, 16 at a time.
+/// Each request takes 50 ms, so the time limits are met only with concurrent steps (16 at a time).
 #[tokio::test(start_paused = true)]
-async fn a_hundred_claims_at_once() {
+async fn a_hundred_claims_are_provisioned_concurrently() {
     let cluster = Cluster::new(1);
     let sim = &cluster.sim;
     let _process = start(sim, "p");
     sleep(SECOND).await;
     sim.fault(Fault::every(1).from("p").delay(Duration::from_millis(50)));
-    // One that does not get on holds up nobody.
+    // A refused claim must not block the others.
     cluster.add_claim("stuck", |claim| claim["spec"]["accessModes"] = json!(["ReadWriteMany"]));
     let began = Instant::now();
     for number in 0..100 {
@@ -197,9 +197,8 @@ async fn a_hundred_claims_at_once() {
     assert!(took < 10 * SECOND, "{took:?}");
 }
 
-/// A volume that takes long to go holds up no other.
 #[tokio::test(start_paused = true)]
-async fn slow_deletions_hold_up_nobody() {
+async fn slow_deletions_do_not_block_provisioning() {
     let cluster = Cluster::new(1);
     let sim = &cluster.sim;
     let _process = start(sim, "p");
@@ -214,15 +213,15 @@ async fn slow_deletions_hold_up_nobody() {
     cluster.add_claim("quick", |_| {});
     assert!(sim.until(2 * SECOND, |sim| bound(sim, "quick")).await);
     for name in &slow {
-        assert!(cluster.persistent(name).is_some());
+        assert!(cluster.persistent_volume(name).is_some());
         sim.edit("openebs", name, |volume: &mut CStorVolume| volume.finalizers_mut().clear()).unwrap();
     }
     assert!(sim.until(MINUTE, |sim| sim.list::<PersistentVolume>().len() == 1).await);
 }
 
-/// The cache still shows the policy Delete when an administrator has already said Retain.
+/// The cache still shows the policy Delete after an administrator has changed it to Retain.
 #[tokio::test(start_paused = true)]
-async fn an_old_cache_deletes_nothing() {
+async fn a_stale_cached_policy_does_not_delete_a_retained_volume() {
     let cluster = Cluster::new(1);
     let sim = &cluster.sim;
     let _process = start(sim, "p");
@@ -245,9 +244,9 @@ async fn an_old_cache_deletes_nothing() {
     assert!(cluster.volume(&name).unwrap().metadata.deletion_timestamp.is_none());
 }
 
-/// The watch of the claims lost one that is there: its volume only looks alone.
+/// The watch misses a claim, so its volume appears to be orphaned.
 #[tokio::test(start_paused = true)]
-async fn a_lost_claim_loses_no_volume() {
+async fn a_claim_missing_from_the_cache_keeps_its_volume() {
     let cluster = Cluster::new(1);
     let sim = &cluster.sim;
     let _process = start(sim, "p");
@@ -264,9 +263,8 @@ async fn a_lost_claim_loses_no_volume() {
     assert!(cluster.until_empty().await);
 }
 
-/// Events that watches lose are made up for when they list again.
 #[tokio::test(start_paused = true)]
-async fn lost_events() {
+async fn a_relist_recovers_from_lost_watch_events() {
     let cluster = Cluster::new(1);
     let sim = &cluster.sim;
     let _process = start(sim, "p");
@@ -288,21 +286,20 @@ async fn lost_events() {
     }
 }
 
-/// A provisioner whose role lacks something says so on the claim.
 #[tokio::test(start_paused = true)]
-async fn a_missing_right_is_told() {
+async fn a_missing_permission_is_reported_on_the_claim() {
     let cluster = Cluster::new(1);
     cluster.sim.fault(Fault::first(5).on(Verb::Create).kind("cstorvolumes").status(403));
     let _process = start(&cluster.sim, "p");
     cluster.add_claim("a", |_| {});
-    assert!(cluster.until_told("check its role").await);
+    assert!(cluster.until_warned("check its role").await);
     assert!(cluster.until_bound("a").await);
     let warnings = cluster.sim.list::<Event>().into_iter().filter(|event| event.type_.as_deref() == Some("Warning"));
     assert_eq!(warnings.count(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_stops_when_told_also_before_it_began() {
+async fn the_provisioner_stops_before_or_after_its_caches_are_ready() {
     let cluster = Cluster::new(1);
     let process = start(&cluster.sim, "p");
     process.connection.cut();

@@ -1,5 +1,5 @@
 //! The provisioner in a simulated cluster.
-// Code of tests: a failed unwrap is a failed test.
+// In tests, a failed unwrap is a test failure.
 #![allow(clippy::unwrap_used)]
 
 mod cluster;

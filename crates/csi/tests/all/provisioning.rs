@@ -1,4 +1,4 @@
-//! From claims to volumes and back, and what is said when that cannot be.
+//! Provisioning and reclaiming volumes, and the events that report failures.
 
 use ballast_api::k8s::volume::CStorVolumeStatus;
 use ballast_api::k8s::{CStorVolume, StoragePoolClaim};
@@ -12,22 +12,22 @@ use tokio::time::sleep;
 use crate::cluster::{Cluster, MINUTE, SECOND, form, orphan, start};
 
 #[tokio::test(start_paused = true)]
-async fn the_walkthrough() {
+async fn the_walkthrough_claim_is_provisioned_and_reclaimed() {
     let cluster = Cluster::new(1);
     let process = start(&cluster.sim, "p");
     let name = cluster.add_claim("mongo-pvc-mongo-0", |_| {});
     assert!(cluster.until_bound("mongo-pvc-mongo-0").await);
-    let persistent = serde_json::to_value(cluster.persistent(&name).unwrap()).unwrap();
+    let pv = serde_json::to_value(cluster.persistent_volume(&name).unwrap()).unwrap();
     assert_eq!(
-        persistent["spec"]["iscsi"],
+        pv["spec"]["iscsi"],
         json!({
             "targetPortal": "10.96.1.1:3260", "iqn": format!("iqn.2016-09.com.openebs.cstor:{name}"), "lun": 0,
             "iscsiInterface": "default", "fsType": "ext4",
         })
     );
     let labels = json!({"openebs.io/cas-type": "cstor", "openebs.io/storageclass": "openebs-sparse-sc"});
-    assert_eq!(persistent["metadata"]["labels"], labels);
-    assert_eq!(persistent["metadata"]["annotations"]["pv.kubernetes.io/provisioned-by"], crate::cluster::PROVISIONER);
+    assert_eq!(pv["metadata"]["labels"], labels);
+    assert_eq!(pv["metadata"]["annotations"]["pv.kubernetes.io/provisioned-by"], crate::cluster::PROVISIONER);
     let volume = cluster.volume(&name).unwrap();
     assert_eq!((volume.spec.replication_factor, volume.spec.consistency_factor), (2, 2));
     assert_eq!(volume.spec.storage_pool_claim, "cstor-pool");
@@ -35,7 +35,7 @@ async fn the_walkthrough() {
     assert_eq!(cluster.notes("Provisioning").len(), 1);
     assert_eq!(cluster.notes("ProvisioningSucceeded").len(), 1);
     assert!(cluster.notes("ProvisioningFailed").is_empty());
-    // Nothing more is asked of the server when there is nothing to do.
+    // An idle provisioner sends almost no requests.
     let requests = cluster.sim.requests("p");
     sleep(4 * MINUTE).await;
     assert!(cluster.sim.requests("p") - requests < 10, "{}", cluster.sim.requests("p") - requests);
@@ -46,22 +46,22 @@ async fn the_walkthrough() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_cannot_be_made_is_told_and_made_when_it_can_be() {
+async fn a_refused_claim_gets_a_warning_and_is_provisioned_once_corrected() {
     let cluster = Cluster::new(1);
     let _process = start(&cluster.sim, "p");
     cluster.add_claim("many", |claim| claim["spec"]["accessModes"] = json!(["ReadWriteMany"]));
-    assert!(cluster.until_told("ReadWriteMany is not supported").await);
+    assert!(cluster.until_warned("ReadWriteMany is not supported").await);
     cluster.add_claim("read", |claim| claim["spec"]["accessModes"] = json!(["ReadOnlyMany"]));
-    assert!(cluster.until_told("ReadOnlyMany is not supported").await);
+    assert!(cluster.until_warned("ReadOnlyMany is not supported").await);
     cluster.add_claim("zero", |claim| claim["spec"]["resources"]["requests"]["storage"] = json!("0"));
-    assert!(cluster.until_told("set spec.resources.requests.storage").await);
+    assert!(cluster.until_warned("set spec.resources.requests.storage").await);
     cluster
         .add_claim("copy", |claim| claim["spec"]["dataSource"] = json!({"kind": "PersistentVolumeClaim", "name": "x"}));
-    assert!(cluster.until_told("creates only empty volumes").await);
+    assert!(cluster.until_warned("creates only empty volumes").await);
     let wrong = "- {name: ReplicaCount, value: nine}";
     cluster.add_claim("wrong", |claim| claim["metadata"]["annotations"] = json!({"cas.openebs.io/config": wrong}));
-    assert!(cluster.until_told("write a number from 1 to 5").await);
-    // Mended, it is made.
+    assert!(cluster.until_warned("write a number from 1 to 5").await);
+    // The corrected claim is provisioned.
     cluster
         .sim
         .edit("app", "wrong", |claim: &mut PersistentVolumeClaim| {
@@ -73,17 +73,17 @@ async fn what_cannot_be_made_is_told_and_made_when_it_can_be() {
     cluster.sim.delete::<StoragePoolClaim>("", "cstor-pool");
     sleep(SECOND).await;
     cluster.add_claim("early", |_| {});
-    assert!(cluster.until_told("the StoragePoolClaim cstor-pool does not exist").await);
+    assert!(cluster.until_warned("the StoragePoolClaim cstor-pool does not exist").await);
     cluster.add_pool_claim();
     assert!(cluster.sim.until(SECOND, |_| cluster.bound("early")).await);
 
     cluster.add_class("bad", |class| class["metadata"]["annotations"]["cas.openebs.io/config"] = json!("x"));
     cluster.add_claim("classless", |claim| claim["spec"]["storageClassName"] = json!("bad"));
-    assert!(cluster.until_told("is not a YAML list").await);
+    assert!(cluster.until_warned("is not a YAML list").await);
     cluster.add_class("bad", |_| {});
     assert!(cluster.sim.until(SECOND, |_| cluster.bound("classless")).await);
 
-    // None of this is said again and again, and nothing was made of it.
+    // No warning is repeated, and only the corrected claims have volumes.
     sleep(5 * MINUTE).await;
     assert_eq!(cluster.notes("ProvisioningFailed").len(), 7);
     assert_eq!(cluster.sim.list::<PersistentVolume>().len(), 3);
@@ -91,7 +91,7 @@ async fn what_cannot_be_made_is_told_and_made_when_it_can_be() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn others_claims_are_left_alone() {
+async fn claims_of_other_provisioners_are_ignored() {
     let cluster = Cluster::new(1);
     let _process = start(&cluster.sim, "p");
     cluster.add_class("other", |class| class["provisioner"] = json!("example.com/other"));
@@ -120,7 +120,7 @@ async fn a_class_can_wait_for_its_consumer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn kinds_of_volumes() {
+async fn claim_and_class_options_reach_the_volume() {
     let cluster = Cluster::new(1);
     let _process = start(&cluster.sim, "p");
     cluster.add_class("tuned", |class| class["mountOptions"] = json!(["noatime", "discard"]));
@@ -136,21 +136,20 @@ async fn kinds_of_volumes() {
     for claim in ["raw", "xfs", &long] {
         assert!(cluster.until_bound(claim).await, "{claim}");
     }
-    let spec = |name: &str| cluster.persistent(name).unwrap().spec.unwrap();
+    let spec = |name: &str| cluster.persistent_volume(name).unwrap().spec.unwrap();
     assert_eq!((spec(&raw).volume_mode.as_deref(), spec(&raw).iscsi.unwrap().fs_type), (Some("Block"), None));
     let xfs_spec = spec(&xfs);
     assert_eq!(xfs_spec.iscsi.unwrap().fs_type.as_deref(), Some("xfs"));
     assert_eq!(xfs_spec.access_modes.unwrap(), ["ReadWriteOncePod"]);
     assert_eq!(xfs_spec.mount_options.unwrap(), ["noatime", "discard"]);
     assert!(cluster.volume(&xfs).unwrap().spec.replica_anti_affinity.unwrap().required);
-    // Whole blocks, at least what was asked for.
+    // The size is rounded up to whole blocks.
     assert_eq!(spec(&odd).capacity.unwrap()["storage"].0, "1003520");
     assert_eq!(cluster.volume(&odd).unwrap().annotations()["openebs.io/persistent-volume-claim"], long);
 }
 
-/// What keeps the operator from forming a volume is shown on the claim.
 #[tokio::test(start_paused = true)]
-async fn a_volume_that_cannot_be_formed() {
+async fn a_volume_that_cannot_form_is_reported_on_its_claim() {
     let cluster = Cluster::with(1, false);
     let _process = start(&cluster.sim, "p");
     let name = cluster.add_claim("a", |_| {});
@@ -159,21 +158,20 @@ async fn a_volume_that_cannot_be_formed() {
         let status = CStorVolumeStatus { phase: phase.into(), message: message.into(), ..Default::default() };
         cluster.sim.edit("openebs", &name, |volume: &mut CStorVolume| volume.status = Some(status)).unwrap();
     };
-    // What may pass in a moment is no warning yet.
+    // A transient state gets no warning during its grace period.
     stuck("Init", "not enough pools: 1 of 2");
     sleep(20 * SECOND).await;
     assert!(cluster.notes("ProvisioningFailed").is_empty());
-    assert!(cluster.until_told("not enough pools: 1 of 2").await);
+    assert!(cluster.until_warned("not enough pools: 1 of 2").await);
     stuck("Invalid", "the size is not a size");
     assert!(cluster.sim.until(SECOND, |_| cluster.notes("ProvisioningFailed").len() == 2).await);
-    assert!(cluster.persistent(&name).is_none());
+    assert!(cluster.persistent_volume(&name).is_none());
     form(&cluster.sim, &name);
     assert!(cluster.until_bound("a").await);
 }
 
-/// An administrator scaled the volume; the provisioner starts anew.
 #[tokio::test(start_paused = true)]
-async fn what_was_changed_since_stays() {
+async fn a_restart_keeps_manual_changes_to_a_volume() {
     let cluster = Cluster::new(1);
     let first = start(&cluster.sim, "p");
     let name = cluster.add_claim("a", |_| {});
@@ -186,28 +184,28 @@ async fn what_was_changed_since_stays() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn retained_volumes_outlive_everything() {
+async fn a_retained_volume_outlives_its_claim_and_persistent_volume() {
     let cluster = Cluster::new(1);
     let first = start(&cluster.sim, "p");
     cluster.add_class("retain", |class| class["reclaimPolicy"] = json!("Retain"));
     let name = cluster.add_claim("a", |claim| claim["spec"]["storageClassName"] = json!("retain"));
     assert!(cluster.until_bound("a").await);
-    assert!(!cluster.persistent(&name).unwrap().finalizers().contains(&FINALIZER.to_owned()));
+    assert!(!cluster.persistent_volume(&name).unwrap().finalizers().contains(&FINALIZER.to_owned()));
     cluster.sim.delete::<PersistentVolumeClaim>("app", "a");
     sleep(10 * MINUTE).await;
-    assert_eq!(cluster.persistent(&name).unwrap().status.unwrap().phase.as_deref(), Some("Released"));
-    // By hand: the object goes, the volume stays, also with another provisioner process.
+    assert_eq!(cluster.persistent_volume(&name).unwrap().status.unwrap().phase.as_deref(), Some("Released"));
+    // The volume survives a manual deletion of its PersistentVolume, and a restart of the provisioner.
     cluster.sim.delete::<PersistentVolume>("", &name);
     sleep(10 * MINUTE).await;
     first.stop().await;
     let _second = start(&cluster.sim, "q");
     sleep(10 * MINUTE).await;
-    assert!(cluster.persistent(&name).is_none());
+    assert!(cluster.persistent_volume(&name).is_none());
     assert!(cluster.volume(&name).unwrap().metadata.deletion_timestamp.is_none());
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_policy_can_be_changed() {
+async fn a_changed_reclaim_policy_takes_effect() {
     let cluster = Cluster::new(1);
     let _process = start(&cluster.sim, "p");
     let policy = |name: &str, policy: &str| {
@@ -217,30 +215,31 @@ async fn the_policy_can_be_changed() {
         };
         cluster.sim.edit("", name, set).unwrap();
     };
-    let held = |name: &str| cluster.persistent(name).unwrap().finalizers().contains(&FINALIZER.to_owned());
+    let has_finalizer =
+        |name: &str| cluster.persistent_volume(name).unwrap().finalizers().contains(&FINALIZER.to_owned());
     let (a, b) = (cluster.add_claim("a", |_| {}), cluster.add_claim("b", |_| {}));
     assert!(cluster.until_bound("a").await && cluster.until_bound("b").await);
-    assert!(held(&a));
+    assert!(has_finalizer(&a));
     policy(&a, "Retain");
     policy(&b, "Retain");
     sleep(MINUTE).await;
-    assert!(!held(&a));
+    assert!(!has_finalizer(&a));
     cluster.sim.delete::<PersistentVolumeClaim>("app", "a");
     sleep(10 * MINUTE).await;
-    assert!(cluster.volume(&a).is_some() && cluster.persistent(&a).is_some());
-    // And back: the one that is released already goes now.
+    assert!(cluster.volume(&a).is_some() && cluster.persistent_volume(&a).is_some());
+    // After a change back to Delete, the released volume is deleted.
     policy(&a, "Delete");
     policy(&b, "Delete");
     sleep(10 * MINUTE).await;
-    assert!(cluster.volume(&a).is_none() && cluster.persistent(&a).is_none());
-    assert!(held(&b));
+    assert!(cluster.volume(&a).is_none() && cluster.persistent_volume(&a).is_none());
+    assert!(has_finalizer(&b));
     cluster.sim.delete::<PersistentVolumeClaim>("app", "b");
     assert!(cluster.until_empty().await);
 }
 
-/// Changed to Retain and deleted at once, before the provisioner could do anything about the first.
+/// The deletion arrives before the provisioner has reacted to the change of policy.
 #[tokio::test(start_paused = true)]
-async fn retained_and_deleted_in_one_moment() {
+async fn a_volume_survives_a_deletion_right_after_a_change_to_retain() {
     let cluster = Cluster::new(1);
     let _process = start(&cluster.sim, "p");
     let name = cluster.add_claim("a", |_| {});
@@ -253,12 +252,12 @@ async fn retained_and_deleted_in_one_moment() {
     cluster.sim.delete::<PersistentVolume>("", &name);
     cluster.sim.delete::<PersistentVolumeClaim>("app", "a");
     sleep(20 * MINUTE).await;
-    assert!(cluster.persistent(&name).is_none());
+    assert!(cluster.persistent_volume(&name).is_none());
     assert!(cluster.volume(&name).unwrap().metadata.deletion_timestamp.is_none());
 }
 
 #[tokio::test(start_paused = true)]
-async fn deleted_by_hand_while_in_use() {
+async fn a_deleted_persistent_volume_keeps_its_data_while_bound() {
     let cluster = Cluster::new(1);
     let _process = start(&cluster.sim, "p");
     let name = cluster.add_claim("a", |_| {});
@@ -267,20 +266,20 @@ async fn deleted_by_hand_while_in_use() {
     cluster.sim.delete::<PersistentVolume>("", &name);
     sleep(10 * MINUTE).await;
     // The claim still uses it.
-    assert!(cluster.persistent(&name).unwrap().metadata.deletion_timestamp.is_some());
+    assert!(cluster.persistent_volume(&name).unwrap().metadata.deletion_timestamp.is_some());
     assert!(cluster.volume(&name).unwrap().metadata.deletion_timestamp.is_none());
     cluster.sim.delete::<PersistentVolumeClaim>("app", "a");
     assert!(cluster.until_empty().await);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_claim_that_goes_before_its_volume_is_made() {
+async fn an_unformed_volume_is_deleted_after_its_claim() {
     let cluster = Cluster::with(1, false);
     let _process = start(&cluster.sim, "p");
     let name = cluster.add_claim("a", |_| {});
     assert!(cluster.sim.until(MINUTE, |_| cluster.volume(&name).is_some()).await);
     cluster.sim.delete::<PersistentVolumeClaim>("app", "a");
-    // A claim of the same name is another one.
+    // A new claim with the same name gets its own volume.
     let other = cluster.add_claim("a", |_| {});
     sleep(5 * MINUTE).await;
     assert!(cluster.volume(&name).is_none());
@@ -288,7 +287,7 @@ async fn a_claim_that_goes_before_its_volume_is_made() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_ones_own_orphans_go() {
+async fn only_unused_orphans_of_this_provisioner_are_deleted() {
     let cluster = Cluster::new(1);
     let put = |name: &str, change: &dyn Fn(&mut Value)| {
         cluster.sim.insert(&orphan(name, change)).unwrap();
@@ -301,7 +300,7 @@ async fn only_ones_own_orphans_go() {
     });
     put("pvc-kept", &|volume| volume["metadata"]["annotations"]["openebs.io/keep-volume"] = json!("true"));
     put("pvc-used", &|_| {});
-    // By hand, after a loss of the cluster's database: the same volume under another name.
+    // A PersistentVolume that was recreated manually under another name, as after a loss of etcd.
     let used = json!({
         "metadata": {"name": "by-hand"},
         "spec": {"iscsi": {"iqn": "iqn.2016-09.com.openebs.cstor:pvc-used", "lun": 0, "targetPortal": "10.96.1.1:3260"}},
@@ -315,9 +314,8 @@ async fn only_ones_own_orphans_go() {
     assert_eq!(left, ["pvc-kept", "pvc-nameless", "pvc-other", "pvc-unlabelled", "pvc-used"]);
 }
 
-/// The claim got another volume, made by hand.
 #[tokio::test(start_paused = true)]
-async fn a_claim_that_takes_another_volume() {
+async fn a_volume_is_deleted_if_its_claim_binds_elsewhere() {
     let cluster = Cluster::with(1, false);
     let _process = start(&cluster.sim, "p");
     let name = cluster.add_claim("a", |_| {});
@@ -329,7 +327,7 @@ async fn a_claim_that_takes_another_volume() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_class_that_is_gone_in_between() {
+async fn provisioning_resumes_when_a_deleted_class_is_recreated() {
     let cluster = Cluster::with(1, false);
     let _process = start(&cluster.sim, "p");
     let name = cluster.add_claim("a", |_| {});
@@ -337,7 +335,7 @@ async fn a_class_that_is_gone_in_between() {
     cluster.sim.delete::<StorageClass>("", "openebs-sparse-sc");
     sleep(SECOND).await;
     form(&cluster.sim, &name);
-    assert!(cluster.until_told("the StorageClass openebs-sparse-sc no longer exists").await);
+    assert!(cluster.until_warned("the StorageClass openebs-sparse-sc no longer exists").await);
     cluster.add_class("openebs-sparse-sc", |_| {});
     assert!(cluster.until_bound("a").await);
 }

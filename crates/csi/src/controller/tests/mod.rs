@@ -51,7 +51,7 @@ struct Storage {
     history: std::ops::Range<u64>,
     /// The number of each attempt at a group is the time of its snapshots.
     attempts: u64,
-    /// So many attempts fail after their first member.
+    /// The number of attempts that fail after their first member.
     group_failures: u64,
     version: u64,
     users: Vec<String>,

@@ -1,4 +1,4 @@
-//! A cluster around a provisioner: what Kubernetes' volume controller and Ballast's operator do, undisturbed by faults.
+//! Simulates Kubernetes' volume controller and Ballast's operator. Injected faults do not affect them.
 
 #![allow(clippy::unwrap_used, dead_code)]
 
@@ -22,12 +22,12 @@ pub(crate) const PROVISIONER: &str = "openebs.io/provisioner-iscsi";
 
 pub(crate) struct Cluster {
     pub(crate) sim: ApiSim,
-    others: JoinHandle<()>,
+    controllers: JoinHandle<()>,
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        self.others.abort();
+        self.controllers.abort();
     }
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// At once, wherever it stands.
+    /// Aborts the provisioner without a graceful shutdown.
     pub(crate) fn kill(&self) {
         self.task.abort();
     }
@@ -69,12 +69,12 @@ impl Cluster {
         Self::with(seed, true)
     }
 
-    /// `forms`: whether there is an operator that forms volumes. Without one, volumes still go when they are deleted.
+    /// `forms` selects whether the simulated operator forms volumes. It always finalizes deleted ones.
     pub(crate) fn with(seed: u64, forms: bool) -> Self {
         let sim = ApiSim::new(seed);
         sim.namespace("openebs").unwrap();
         sim.namespace("app").unwrap();
-        let cluster = Self { others: tokio::spawn(others(sim.clone(), forms)), sim };
+        let cluster = Self { controllers: tokio::spawn(run_controllers(sim.clone(), forms)), sim };
         cluster.add_pool_claim();
         cluster.add_class("openebs-sparse-sc", |_| {});
         cluster
@@ -98,7 +98,7 @@ impl Cluster {
         self.sim.insert(&serde_json::from_value::<StorageClass>(class).unwrap()).unwrap();
     }
 
-    /// Makes a claim and says the name of its volume.
+    /// Creates a claim and returns the name of its volume.
     pub(crate) fn add_claim(&self, name: &str, change: impl FnOnce(&mut Value)) -> String {
         let mut claim = json!({
             "metadata": {"name": name, "namespace": "app"},
@@ -116,7 +116,7 @@ impl Cluster {
         self.sim.get("app", name)
     }
 
-    pub(crate) fn persistent(&self, name: &str) -> Option<PersistentVolume> {
+    pub(crate) fn persistent_volume(&self, name: &str) -> Option<PersistentVolume> {
         self.sim.get("", name)
     }
 
@@ -132,12 +132,12 @@ impl Cluster {
         self.sim.until(10 * MINUTE, |sim| bound(sim, claim)).await
     }
 
-    /// Neither volume nor PersistentVolume is left.
+    /// Waits until no CStorVolume or PersistentVolume is left.
     pub(crate) async fn until_empty(&self) -> bool {
         self.sim.until(20 * MINUTE, empty).await
     }
 
-    /// The notes of all events of this reason.
+    /// The notes of all events with this reason.
     pub(crate) fn notes(&self, reason: &str) -> Vec<String> {
         let events = self.sim.list::<Event>();
         events
@@ -147,7 +147,7 @@ impl Cluster {
             .collect()
     }
 
-    pub(crate) async fn until_told(&self, words: &str) -> bool {
+    pub(crate) async fn until_warned(&self, words: &str) -> bool {
         self.sim.until(MINUTE, |_| self.notes("ProvisioningFailed").iter().any(|note| note.contains(words))).await
     }
 }
@@ -161,10 +161,10 @@ pub(crate) fn empty(sim: &ApiSim) -> bool {
     sim.list::<PersistentVolume>().is_empty() && sim.list::<CStorVolume>().is_empty()
 }
 
-/// Kubernetes and the operator: after each change, all that they would do about it.
-async fn others(sim: ApiSim, forms: bool) {
+/// Runs the simulated controllers after each change.
+async fn run_controllers(sim: ApiSim, forms: bool) {
     sim.until(Duration::from_secs(100_000_000), |sim| {
-        ask(sim);
+        assign_provisioner(sim);
         bind(sim);
         release(sim);
         operate(sim, forms);
@@ -173,46 +173,47 @@ async fn others(sim: ApiSim, forms: bool) {
     .await;
 }
 
-/// The volume controller asks the class's provisioner; for a class that waits, when a node is chosen.
-fn ask(sim: &ApiSim) {
-    const ASKED: &str = "volume.kubernetes.io/storage-provisioner";
+/// Annotates claims with their provisioner. Under `WaitForFirstConsumer`, this waits until a node is selected.
+fn assign_provisioner(sim: &ApiSim) {
+    const PROVISIONER_ANNOTATION: &str = "volume.kubernetes.io/storage-provisioner";
     for claim in sim.list::<PersistentVolumeClaim>() {
         let spec = claim.spec.clone().unwrap_or_default();
         let class: Option<StorageClass> = sim.get("", spec.storage_class_name.as_deref().unwrap_or_default());
         let Some(class) = class else { continue };
         let waits = class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer");
         let chosen = claim.annotations().contains_key("volume.kubernetes.io/selected-node");
-        if spec.volume_name.is_none() && !claim.annotations().contains_key(ASKED) && (!waits || chosen) {
+        if spec.volume_name.is_none() && !claim.annotations().contains_key(PROVISIONER_ANNOTATION) && (!waits || chosen)
+        {
             sim.edit("app", &claim.name_any(), |claim: &mut PersistentVolumeClaim| {
-                claim.annotations_mut().insert(ASKED.to_owned(), class.provisioner);
+                claim.annotations_mut().insert(PROVISIONER_ANNOTATION.to_owned(), class.provisioner);
             })
             .unwrap();
         }
     }
 }
 
-fn phase(persistent: &PersistentVolume) -> String {
-    persistent.status.as_ref().and_then(|status| status.phase.clone()).unwrap_or_default()
+fn phase(pv: &PersistentVolume) -> String {
+    pv.status.as_ref().and_then(|status| status.phase.clone()).unwrap_or_default()
 }
 
 fn set_phase(sim: &ApiSim, name: &str, phase: &str) {
-    sim.edit("", name, |persistent: &mut PersistentVolume| {
-        persistent.status.get_or_insert_default().phase = Some(phase.to_owned());
+    sim.edit("", name, |pv: &mut PersistentVolume| {
+        pv.status.get_or_insert_default().phase = Some(phase.to_owned());
     })
     .unwrap();
 }
 
-fn claim_of(sim: &ApiSim, persistent: &PersistentVolume) -> Option<PersistentVolumeClaim> {
-    let reference = persistent.spec.as_ref()?.claim_ref.as_ref()?;
+fn claim_of(sim: &ApiSim, pv: &PersistentVolume) -> Option<PersistentVolumeClaim> {
+    let reference = pv.spec.as_ref()?.claim_ref.as_ref()?;
     let claim: PersistentVolumeClaim = sim.get(reference.namespace.as_deref()?, reference.name.as_deref()?)?;
     (claim.uid() == reference.uid).then_some(claim)
 }
 
 fn bind(sim: &ApiSim) {
-    for persistent in sim.list::<PersistentVolume>() {
-        let Some(claim) = claim_of(sim, &persistent) else { continue };
-        let name = persistent.name_any();
-        if phase(&persistent) == "Pending" && persistent.metadata.deletion_timestamp.is_none() {
+    for pv in sim.list::<PersistentVolume>() {
+        let Some(claim) = claim_of(sim, &pv) else { continue };
+        let name = pv.name_any();
+        if phase(&pv) == "Pending" && pv.metadata.deletion_timestamp.is_none() {
             set_phase(sim, &name, "Bound");
         }
         if claim.spec.as_ref().is_some_and(|spec| spec.volume_name.is_none()) {
@@ -226,11 +227,11 @@ fn bind(sim: &ApiSim) {
 }
 
 fn release(sim: &ApiSim) {
-    for persistent in sim.list::<PersistentVolume>() {
-        let reference = persistent.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
-        let gone = reference.is_some() && claim_of(sim, &persistent).is_none();
-        if gone && phase(&persistent) != "Released" {
-            set_phase(sim, &persistent.name_any(), "Released");
+    for pv in sim.list::<PersistentVolume>() {
+        let reference = pv.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
+        let gone = reference.is_some() && claim_of(sim, &pv).is_none();
+        if gone && phase(&pv) != "Released" {
+            set_phase(sim, &pv.name_any(), "Released");
         }
     }
 }
@@ -251,7 +252,7 @@ fn operate(sim: &ApiSim, forms: bool) {
     }
 }
 
-/// What the operator writes when a volume is made.
+/// Marks a volume as formed, as the operator would.
 pub(crate) fn form(sim: &ApiSim, name: &str) {
     sim.edit("openebs", name, |volume: &mut CStorVolume| {
         volume.spec.target_ip = Some("10.96.1.1".into());
@@ -262,8 +263,8 @@ pub(crate) fn form(sim: &ApiSim, name: &str) {
     .unwrap();
 }
 
-/// The objects of volumes without what differs from run to run.
-pub(crate) fn end(sim: &ApiSim) -> Vec<Value> {
+/// The claims, PersistentVolumes and CStorVolumes, without the fields that differ between runs.
+pub(crate) fn normalized_objects(sim: &ApiSim) -> Vec<Value> {
     let mut objects = sim.snapshot(&["persistentvolumes", "persistentvolumeclaims", "cstorvolumes"]);
     for object in &mut objects {
         if let Some(reference) = object["spec"].get_mut("claimRef").and_then(Value::as_object_mut) {
@@ -276,7 +277,7 @@ pub(crate) fn end(sim: &ApiSim) -> Vec<Value> {
     objects
 }
 
-/// A volume that this provisioner made for a claim of the name `gone`.
+/// A volume that this provisioner created for a claim named `gone`.
 pub(crate) fn orphan(name: &str, change: impl FnOnce(&mut Value)) -> CStorVolume {
     let mut volume = json!({
         "apiVersion": "openebs.io/v1alpha1", "kind": "CStorVolume",
