@@ -1,5 +1,5 @@
-//! Hints at start: files that say what SetPeers and SetVolumes said last, so that a restarted process finds its peers or
-//! its volumes while nobody is there to tell it. In a cluster they are mounted from ConfigMaps.
+//! Hint files: copies of the latest SetPeers and SetVolumes requests. They let a restarted process find its peers or
+//! volumes while the control plane is down. On Kubernetes they are mounted from ConfigMaps.
 //!
 //! ```json
 //! {"peers": [{"pool": "6f0c…-uuid", "endpoint": "pool-a.storage.svc:7000"}]}
@@ -51,35 +51,17 @@ const VOLUME_KEYS: Keys = Keys::new(
 /// A process has one file, which it may read every second.
 static WARNINGS: WarningLog = WarningLog::new();
 
-/// A file that gives no hint.
+/// Why a hint file cannot be used.
 #[derive(Debug, thiserror::Error)]
 enum HintError {
-    /// It cannot be read.
     #[error("cannot read {}: {source}", path.display())]
-    Read {
-        /// Which.
-        path: PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
-    /// It is not what it should be.
+    Read { path: PathBuf, source: std::io::Error },
     #[error("{} is malformed: {source}; see `--help` for the format", path.display())]
-    Form {
-        /// Which.
-        path: PathBuf,
-        /// Where and why.
-        source: serde_json::Error,
-    },
+    Malformed { path: PathBuf, source: serde_json::Error },
     #[error("{}: {source}", path.display())]
     Key { path: PathBuf, source: KeyError },
-    /// An address is wrong.
     #[error("{}: {source}", path.display())]
-    Endpoint {
-        /// Which file.
-        path: PathBuf,
-        /// What is wrong.
-        source: EndpointError,
-    },
+    Endpoint { path: PathBuf, source: EndpointError },
     /// An I/O limit is out of range or not a number.
     #[error("{}: {key} of volume {volume} is {value}; write a number from 1 to {}", path.display(), IoLimits::MAX)]
     Limit { path: PathBuf, volume: String, key: &'static str, value: String },
@@ -145,9 +127,9 @@ struct Volume {
     max_mib_per_second: Option<Value>,
 }
 
-/// The other pools.
+/// Loads a pool's peers at startup. The list is empty without a valid file.
 pub(crate) fn peers(path: Option<&Path>) -> Vec<(PoolId, Endpoint)> {
-    told(path, |path| {
+    load_and_log(path, |path| {
         let Some(file) = read::<PeersFile>(path)? else { return Ok(None) };
         let peers = file.peers.iter().map(|peer| Ok((peer.pool, endpoint(path, peer)?)));
         peers.collect::<Result<_, _>>().map(Some)
@@ -155,13 +137,13 @@ pub(crate) fn peers(path: Option<&Path>) -> Vec<(PoolId, Endpoint)> {
     .unwrap_or_default()
 }
 
-/// The volumes of a target; `None` when nothing says which these are.
+/// Loads a target's volumes at startup; `None` without a valid file.
 pub(crate) fn volumes(path: Option<&Path>) -> Option<Vec<TargetVolume>> {
-    told(path, read_volumes)
+    load_and_log(path, read_volumes)
 }
 
-/// The same while the process runs: a file that says nothing, or nothing that can be understood, changes nothing.
-pub(crate) fn volumes_now(path: &Path) -> Option<Vec<TargetVolume>> {
+/// Reloads the volumes at run time. `None` if the file is missing or invalid, so that the current list is kept.
+pub(crate) fn reload_volumes(path: &Path) -> Option<Vec<TargetVolume>> {
     read_volumes(path)
         .inspect_err(|error| tracing::warn!(%error, "cannot reload the volume list; keeping the current one"))
         .ok()
@@ -225,8 +207,7 @@ fn endpoint(path: &Path, peer: &Peer) -> Result<Endpoint, HintError> {
     peer.endpoint.parse().map_err(|source| HintError::Endpoint { path: path.to_owned(), source })
 }
 
-/// Reads a hint and says in the log what came of it.
-fn told<T>(path: Option<&Path>, read: impl FnOnce(&Path) -> Result<Option<T>, HintError>) -> Option<T> {
+fn load_and_log<T>(path: Option<&Path>, read: impl FnOnce(&Path) -> Result<Option<T>, HintError>) -> Option<T> {
     let path = path?;
     match read(path) {
         Ok(Some(hint)) => {
@@ -244,14 +225,14 @@ fn told<T>(path: Option<&Path>, read: impl FnOnce(&Path) -> Result<Option<T>, Hi
     }
 }
 
-/// `None`: there is no such file.
+/// `None` if the file does not exist.
 fn read<T: HintFile>(path: &Path) -> Result<Option<T>, HintError> {
     let text = match text::read(path, MAX_BYTES) {
         Ok(text) => text,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(HintError::Read { path: path.to_owned(), source }),
     };
-    let malformed = |source| HintError::Form { path: path.to_owned(), source };
+    let malformed = |source| HintError::Malformed { path: path.to_owned(), source };
     let (mut file, mut warnings) = (json::parse(&text).map_err(malformed)?, Warnings::default());
     let normalized = T::normalize(&mut file, &mut warnings);
     WARNINGS.report(path, warnings);
@@ -273,18 +254,18 @@ mod tests {
     }
 
     #[test]
-    fn what_they_say_is_what_set_peers_and_set_volumes_would_say() {
-        let said = file(&format!(
+    fn hint_files_parse_into_peers_and_volumes() {
+        let hint = file(&format!(
             r#"{{"peers": [{{"pool": "{POOL}", "endpoint": "pool-a.storage.svc:7000", "zone": "new"}}], "version": 2}}"#
         ));
-        let peers = peers(Some(said.path()));
+        let peers = peers(Some(hint.path()));
         assert_eq!(peers, [(POOL.parse().unwrap(), Endpoint::Tcp("pool-a.storage.svc:7000".into()))]);
 
-        let said = file(&format!(
+        let hint = file(&format!(
             r#"{{"volumes": [{{"volume": "{VOLUME}", "name": "db", "iqn": "iqn.2016-09.com.openebs.cstor:db",
                  "blocks": 262144, "readOnly": true, "replicas": [{{"pool": "{POOL}", "endpoint": "http://[fd00::1]:7000"}}]}}]}}"#
         ));
-        let volumes = volumes(Some(said.path())).unwrap();
+        let volumes = volumes(Some(hint.path())).unwrap();
         let expected = TargetVolume {
             volume: VOLUME.parse::<VolumeId>().unwrap().to_bytes(),
             name: "db".into(),
@@ -385,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn no_volumes_is_something_else_than_no_hint() {
+    fn an_empty_volume_list_differs_from_a_missing_file() {
         assert_eq!(volumes(Some(file(r#"{"volumes": []}"#).path())), Some(Vec::new()));
         assert_eq!(volumes(None), None);
         assert_eq!(volumes(Some(Path::new("/nonexistent/volumes.json"))), None);
@@ -393,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_malformed_file_says_what_is_wrong() {
+    fn the_error_for_a_malformed_file_names_the_problem() {
         let wrong = |text: &str| {
             let file = file(text);
             let read = read::<PeersFile>(file.path())

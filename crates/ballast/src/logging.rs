@@ -1,4 +1,4 @@
-//! Logs: to standard error, by `tracing`. `--log-level` or `RUST_LOG` chooses what is said.
+//! Logging to standard error with `tracing`, filtered by `--log-level` or `RUST_LOG`.
 
 use std::io::{IsTerminal as _, Write as _};
 
@@ -14,7 +14,6 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-/// The filter cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("invalid log filter '{filter}' ({source}); use error, warn, info, or a filter such as 'warn,ballast=info'")]
 pub(crate) struct LogError {
@@ -22,7 +21,7 @@ pub(crate) struct LogError {
     source: tracing_subscriber::filter::ParseError,
 }
 
-/// Starts the log. `level` wins over `RUST_LOG`, which wins over `default`.
+/// Initializes logging. The filter is `level`, or else `RUST_LOG`, or else `default`.
 pub(crate) fn start(level: Option<&str>, format: LogFormat, default: &str) -> Result<(), LogError> {
     let from_env = std::env::var(EnvFilter::DEFAULT_ENV).ok().filter(|filter| !filter.trim().is_empty());
     let filter = level.map(str::to_owned).or(from_env).unwrap_or_else(|| default.to_owned());
@@ -32,7 +31,7 @@ pub(crate) fn start(level: Option<&str>, format: LogFormat, default: &str) -> Re
         .with_env_filter(env_filter)
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal())
-        // A log that cannot be written (disk full) must not write about that.
+        // A failure to write the log, as on a full disk, must not be logged in turn.
         .log_internal_errors(false);
     match format {
         LogFormat::Text => builder.init(),

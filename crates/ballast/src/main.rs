@@ -23,7 +23,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let run = || -> anyhow::Result<()> {
-        // Before anything that takes time: a supervisor that dies meanwhile would not be noticed.
+        // This comes first, because the supervisor's death goes unnoticed until then.
         ballast_local::parent::die_with_supervisor()?;
         version::BUILD.register();
         #[cfg(feature = "kubernetes")]

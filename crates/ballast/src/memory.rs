@@ -1,15 +1,15 @@
-//! How much memory this process may use, and the part of it that is for the pools' caches.
+//! Derives the default sizes of a pool's caches from the memory available to this process.
 
 use std::path::Path;
 
-/// The share of the memory that is for recently written blocks when nothing is said: what a file server's page cache
-/// would take at least, and little enough for a machine that does other work.
+/// The default block cache is the memory divided by this. A file server's page cache would take at least as much, and
+/// it leaves enough for other workloads.
 const CACHE_SHARE: u64 = 8;
 
-/// When the kernel does not tell how much memory there is.
+/// The assumed memory in bytes, if the kernel does not report it.
 const FALLBACK: u64 = 1 << 30;
 
-/// An eighth of the memory: of the machine's, or of the control group's where that has less.
+/// An eighth of the machine's memory or of the cgroup's limit, whichever is lower.
 pub(crate) fn default_cache() -> u64 {
     available() / CACHE_SHARE
 }
@@ -35,7 +35,7 @@ fn total(meminfo: &str) -> Option<u64> {
     line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
 }
 
-/// Where the limit of a version 2 control group stands (`max` when it has none).
+/// The path of the cgroup v2 memory limit. The file contains `max` if there is no limit.
 fn limit_file(cgroup: &str) -> Option<std::path::PathBuf> {
     let group = cgroup.lines().find_map(|line| line.strip_prefix("0::"))?;
     Some(Path::new("/sys/fs/cgroup").join(group.trim_start_matches('/')).join("memory.max"))
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_kernel_says_is_understood() {
+    fn meminfo_and_cgroup_files_are_parsed() {
         assert_eq!(total("MemTotal:       24576 kB\nMemFree: 1 kB\n"), Some(24 << 20));
         assert_eq!(total("MemFree: 1 kB\n"), None);
         let path = limit_file("12:cpu:/x\n0::/kubepods/pod7\n").unwrap();

@@ -1,8 +1,9 @@
-//! What `ballast volume stats` says, as data: also the JSON for scripts.
+//! The data of `ballast volume stats`, which is also its JSON output.
 //!
-//! The JSON is stable: fields are added, never renamed or removed. Times are in microseconds; `null` where nothing was
-//! counted. `seconds` is the time that the numbers are from, with `--watch` from the second print on; `null`: since the target
-//! began to serve the volume. What the stages are: `crates/target/src/latency`.
+//! The JSON is stable: fields are added, never renamed or removed. Latencies are in microseconds, and `null` without
+//! samples. With `--watch`, `seconds` is the length of the interval, from the second report on. If it is `null`, the
+//! figures cover the time since the target began to serve the volume. The stages are defined in
+//! `crates/target/src/latency`.
 //!
 //! ```text
 //! ballast volume stats -o json
@@ -16,48 +17,40 @@ use ballast_api::control::{LatencyReport, VolumeLatency};
 use ballast_target::latency::Snapshot;
 use serde::Serialize;
 
-/// The commands of one volume.
+/// The command latencies of one volume.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct VolumeStats {
-    /// Its name.
     pub(crate) name: String,
-    /// Its uuid.
+    /// The volume's UUID.
     pub(crate) id: String,
-    /// Its iSCSI name.
     pub(crate) iqn: String,
-    /// The time that the numbers are from.
+    /// The length of the interval; `None` for cumulative figures.
     pub(crate) seconds: Option<f64>,
-    /// Reads, writes, others.
     pub(crate) kinds: Vec<KindStats>,
 }
 
-/// Commands of one kind.
+/// The latencies of one kind of command.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct KindStats {
     /// `read`, `write`, `other`
     pub(crate) kind: String,
-    /// In order, the total last.
+    /// In processing order, followed by the total.
     pub(crate) stages: Vec<StageStats>,
 }
 
-/// One part of their time, in microseconds.
+/// The latency distribution of one stage, in microseconds.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct StageStats {
     /// `queue`, `send`, `replicate`, `answer`, `total`
     pub(crate) stage: String,
-    /// Commands.
+    /// The number of commands.
     pub(crate) count: u64,
-    /// Mean.
     pub(crate) mean_us: Option<f64>,
-    /// Half of them took no longer.
     pub(crate) p50_us: Option<f64>,
-    /// 90 of 100.
     pub(crate) p90_us: Option<f64>,
-    /// 99 of 100.
     pub(crate) p99_us: Option<f64>,
-    /// 999 of 1000.
+    /// The 99.9th percentile.
     pub(crate) p999_us: Option<f64>,
-    /// The longest.
     pub(crate) max_us: Option<f64>,
 }
 
@@ -78,19 +71,18 @@ impl StageStats {
     }
 }
 
-/// An earlier answer, to show what came since.
-pub(crate) struct Earlier<'a> {
-    /// What was said.
+/// An earlier report, which is subtracted to get the figures of an interval.
+pub(crate) struct Baseline<'a> {
     pub(crate) report: &'a LatencyReport,
-    /// So many seconds ago.
+    /// The age of the report.
     pub(crate) seconds: f64,
 }
 
-/// The answers of several targets as if they were one: each volume is told by the target that serves it.
+/// Merges the reports of several targets. Each volume's figures come from the target that serves it.
 pub(crate) fn merge(reports: Vec<LatencyReport>) -> LatencyReport {
     let mut merged = LatencyReport::default();
     for report in reports {
-        // When one of them is another one, all counts may be.
+        // Concatenate the ids, so that a restart of any target invalidates the baseline.
         merged.target = [&merged.target[..], &report.target].concat().into();
         for volume in report.volumes {
             match merged.volumes.iter_mut().find(|known| known.volume == volume.volume) {
@@ -104,17 +96,17 @@ pub(crate) fn merge(reports: Vec<LatencyReport>) -> LatencyReport {
     merged
 }
 
-/// All volumes, or the one of that name.
-pub(crate) fn volumes(now: &LatencyReport, earlier: Option<&Earlier<'_>>, name: Option<&str>) -> Vec<VolumeStats> {
+/// The statistics of all volumes, or only of the volume `name`.
+pub(crate) fn volumes(now: &LatencyReport, earlier: Option<&Baseline<'_>>, name: Option<&str>) -> Vec<VolumeStats> {
     let wanted = now.volumes.iter().filter(|volume| name.is_none_or(|name| name == volume.name));
-    // Another run of the target began to count anew.
+    // A restarted target has reset its counters.
     let earlier = earlier.filter(|earlier| earlier.report.target == now.target);
     let one = |volume: &VolumeLatency| {
         let before = earlier.and_then(|earlier| {
             let before = earlier.report.volumes.iter().find(|before| before.volume == volume.volume)?;
             Some((before, earlier.seconds))
         });
-        // So did one that was taken away and given back.
+        // A volume's counters are also reset if it is removed from the target and added again.
         let (seconds, times) = before
             .and_then(|(before, seconds)| Some((Some(seconds), differences(volume, before)?)))
             .unwrap_or_else(|| (None, volume.stages.iter().map(Snapshot::from_message).collect()));
@@ -123,7 +115,7 @@ pub(crate) fn volumes(now: &LatencyReport, earlier: Option<&Earlier<'_>>, name: 
     wanted.map(one).collect()
 }
 
-/// What came to each stage; `None` when they began anew.
+/// The samples added to each stage since `before`; `None` if the counters were reset.
 fn differences(now: &VolumeLatency, before: &VolumeLatency) -> Option<Vec<Snapshot>> {
     let of = |stage: &ballast_api::control::StageLatency| {
         let now = Snapshot::from_message(stage);
@@ -155,7 +147,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// A report of a target that has run since `run`, with writes of these times.
+    /// A report with these write latencies in microseconds. `run` identifies the target process.
     pub(crate) fn report(run: u8, times: &[u64]) -> LatencyReport {
         let histogram = Histogram::default();
         times.iter().for_each(|us| histogram.record(Duration::from_micros(*us)));
@@ -178,7 +170,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn of_two_targets_the_one_that_serves_tells() {
+    fn a_merged_report_uses_the_serving_target() {
         let mut standby = report(1, &[]);
         standby.volumes[0].stages.clear();
         for order in [[standby.clone(), report(2, &[7])], [report(2, &[7]), standby]] {
@@ -205,13 +197,13 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn only_what_came_since_is_shown_unless_the_counts_began_anew() {
+    fn the_baseline_is_subtracted_unless_the_counters_were_reset() {
         let old = report(1, &[100, 100]);
-        let earlier = Earlier { report: &old, seconds: 5.0 };
+        let earlier = Baseline { report: &old, seconds: 5.0 };
         let since = |now: &LatencyReport| writes(&volumes(now, Some(&earlier), None));
         assert_eq!(since(&report(1, &[100, 100, 7])), (Some(5.0), 1));
-        assert_eq!(since(&report(2, &[100, 100, 7])), (None, 3), "another run of the target");
-        assert_eq!(since(&report(1, &[100])), (None, 1), "taken away and given back");
+        assert_eq!(since(&report(2, &[100, 100, 7])), (None, 3), "the target restarted");
+        assert_eq!(since(&report(1, &[100])), (None, 1), "the volume was removed and added again");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The program as a user meets it when nothing runs: every refusal says what to do next.
+//! The command line without a running cluster. Every error must explain what to do next.
 
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -9,14 +9,14 @@ fn ballast(args: &[&str], data_dir: &Path) -> Command {
     command
 }
 
-/// Runs a command that must fail; returns what it said.
+/// Runs a command that must fail, and returns its standard error.
 fn refused(command: &mut Command) -> String {
     let Output { status, stdout, stderr } = command.output().expect("the program runs");
-    let said = String::from_utf8(stderr).expect("text");
-    assert!(!status.success(), "{said}");
+    let message = String::from_utf8(stderr).expect("text");
+    assert!(!status.success(), "{message}");
     assert!(stdout.is_empty(), "errors go to standard error");
-    assert!(!said.contains("panicked"), "{said}");
-    said
+    assert!(!message.contains("panicked"), "{message}");
+    message
 }
 
 #[test]
@@ -31,28 +31,31 @@ fn commands_without_a_running_ballast_say_what_to_start() {
         &["volume", "create", "demo", "1Gi"],
         &["volume", "delete", "demo", "--yes"],
     ] {
-        let said = refused(&mut ballast(args, dir.path()));
-        assert!(said.contains("ballast up --data-dir") && said.contains(dir.path().to_str().unwrap()), "{said}");
+        let message = refused(&mut ballast(args, dir.path()));
+        assert!(
+            message.contains("ballast up --data-dir") && message.contains(dir.path().to_str().unwrap()),
+            "{message}"
+        );
     }
 }
 
 #[test]
 fn bad_arguments_are_explained() {
     let dir = tempfile::tempdir().unwrap();
-    let said = refused(&mut ballast(&["volume", "create", "Not_A_Name", "1Gi"], dir.path()));
-    assert!(said.contains("RFC 1123"), "{said}");
-    let said = refused(&mut ballast(&["volume", "create", "demo", "1Zi"], dir.path()));
-    assert!(said.contains("not a unit"), "{said}");
-    let said = refused(&mut ballast(&["up", "--volume", "demo"], dir.path()));
-    assert!(said.contains("NAME=SIZE"), "{said}");
-    let said = refused(&mut ballast(&["status", "--log-level", "a=b=c"], dir.path()));
-    assert!(said.contains("log filter"), "{said}");
-    let said = refused(&mut ballast(&["volume", "stats", "--watch", "0"], dir.path()));
-    assert!(said.contains("1..="), "{said}");
-    let said = refused(&mut ballast(&["volume", "stats", "--target", "nowhere"], dir.path()));
-    assert!(said.contains("host:port"), "{said}");
-    let said = refused(&mut ballast(&["volume", "stats", "--target", "127.0.0.1:1"], dir.path()));
-    assert!(said.contains("127.0.0.1:1") && said.contains("cannot be reached"), "{said}");
+    let message = refused(&mut ballast(&["volume", "create", "Not_A_Name", "1Gi"], dir.path()));
+    assert!(message.contains("RFC 1123"), "{message}");
+    let message = refused(&mut ballast(&["volume", "create", "demo", "1Zi"], dir.path()));
+    assert!(message.contains("not a unit"), "{message}");
+    let message = refused(&mut ballast(&["up", "--volume", "demo"], dir.path()));
+    assert!(message.contains("NAME=SIZE"), "{message}");
+    let message = refused(&mut ballast(&["status", "--log-level", "a=b=c"], dir.path()));
+    assert!(message.contains("log filter"), "{message}");
+    let message = refused(&mut ballast(&["volume", "stats", "--watch", "0"], dir.path()));
+    assert!(message.contains("1..="), "{message}");
+    let message = refused(&mut ballast(&["volume", "stats", "--target", "nowhere"], dir.path()));
+    assert!(message.contains("host:port"), "{message}");
+    let message = refused(&mut ballast(&["volume", "stats", "--target", "127.0.0.1:1"], dir.path()));
+    assert!(message.contains("127.0.0.1:1") && message.contains("cannot be reached"), "{message}");
     assert!(std::fs::read_dir(dir.path()).unwrap().next().is_none(), "nothing was made");
 }
 
@@ -62,8 +65,8 @@ fn up_refuses_a_directory_in_use() {
     let lock = std::fs::File::create(dir.path().join("lock")).unwrap();
     std::fs::write(dir.path().join("lock"), "4711\n").unwrap();
     rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive).unwrap();
-    let said = refused(&mut ballast(&["up"], dir.path()));
-    assert!(said.contains("in use") && said.contains("4711"), "{said}");
+    let message = refused(&mut ballast(&["up"], dir.path()));
+    assert!(message.contains("in use") && message.contains("4711"), "{message}");
     assert!(!dir.path().join("pools/pool-0").exists());
 }
 
@@ -71,13 +74,13 @@ fn up_refuses_a_directory_in_use() {
 fn a_child_whose_supervisor_is_gone_does_not_start() {
     let dir = tempfile::tempdir().unwrap();
     // Pid 1 is not the parent of this command.
-    let said = refused(ballast(&["status"], dir.path()).env("BALLAST_SUPERVISOR_PID", "1"));
-    assert!(said.contains("supervisor (pid 1)"), "{said}");
-    let said = refused(ballast(&["status"], dir.path()).env("BALLAST_SUPERVISOR_PID", "x"));
-    assert!(said.contains("not a pid"), "{said}");
+    let message = refused(ballast(&["status"], dir.path()).env("BALLAST_SUPERVISOR_PID", "1"));
+    assert!(message.contains("supervisor (pid 1)"), "{message}");
+    let message = refused(ballast(&["status"], dir.path()).env("BALLAST_SUPERVISOR_PID", "x"));
+    assert!(message.contains("not a pid"), "{message}");
     let own = std::process::id().to_string();
-    let said = refused(ballast(&["status"], dir.path()).env("BALLAST_SUPERVISOR_PID", own));
-    assert!(said.contains("ballast is not running"), "{said}");
+    let message = refused(ballast(&["status"], dir.path()).env("BALLAST_SUPERVISOR_PID", own));
+    assert!(message.contains("ballast is not running"), "{message}");
 }
 
 #[test]
@@ -90,7 +93,7 @@ fn a_closed_pipe_is_not_a_panic() {
 }
 
 #[test]
-fn the_node_disk_manager_tells_what_it_would_report() {
+fn ndm_once_prints_the_device_report() {
     let dir = tempfile::tempdir().unwrap();
     let (path, tree) = (|name: &str| dir.path().join(name), dir.path().to_str().unwrap());
     for name in ["sys/class/block", "sys/devices/sdb", "proc/1", "dev", "udev", "sparse"] {
@@ -130,14 +133,14 @@ fn the_node_disk_manager_tells_what_it_would_report() {
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success() && text.contains("/dev/sdb: not offered: it holds xfs"), "{text}");
 
-    let said = refused(&mut ndm(&[&format!("--config={}", at("bad"))]));
-    assert!(said.contains("filterconfigs"), "{said}");
-    let said = refused(ballast(&["ndm", "--output=json"], dir.path()).env_remove("KUBECONFIG"));
-    assert!(said.contains("--once"), "{said}");
+    let message = refused(&mut ndm(&[&format!("--config={}", at("bad"))]));
+    assert!(message.contains("filterconfigs"), "{message}");
+    let message = refused(ballast(&["ndm", "--output=json"], dir.path()).env_remove("KUBECONFIG"));
+    assert!(message.contains("--once"), "{message}");
 }
 
-/// Starts a pool, waits until it listens, asks it to stop; returns what it logged.
-fn serve_for_a_moment(dir: &Path, args: &[&str]) -> String {
+/// Starts a pool, waits until it listens, and stops it. Returns its log.
+fn start_and_stop_pool(dir: &Path, args: &[&str]) -> String {
     let socket = dir.join("pool.sock");
     let listen = format!("unix:{}", socket.display());
     let mut command = ballast(&["pool", "serve", "--name", "a", "--listen", &listen], dir);
@@ -151,33 +154,33 @@ fn serve_for_a_moment(dir: &Path, args: &[&str]) -> String {
     let pid = rustix::process::Pid::from_child(&child);
     rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("it runs");
     let output = child.wait_with_output().expect("it ends");
-    let said = String::from_utf8(output.stderr).expect("text");
-    assert!(output.status.success(), "{said}");
-    said
+    let message = String::from_utf8(output.stderr).expect("text");
+    assert!(output.status.success(), "{message}");
+    message
 }
 
 #[test]
-fn a_pool_makes_itself_once_and_starts_without_good_hints() {
+fn a_pool_is_created_once_and_starts_with_missing_or_malformed_hints() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
     let (device, peers) = (path("disk.img"), path("peers.json"));
     let sized = format!("{device},size=256Mi");
     let create = ["--device", &sized, "--create", "--peers", &peers];
-    let said = serve_for_a_moment(dir.path(), &create);
-    assert!(said.contains("pool created") && said.contains("no hints"), "{said}");
+    let message = start_and_stop_pool(dir.path(), &create);
+    assert!(message.contains("pool created") && message.contains("no hints"), "{message}");
     std::fs::write(&peers, "{").unwrap();
-    let said = serve_for_a_moment(dir.path(), &create);
-    assert!(!said.contains("pool created") && said.contains("malformed"), "{said}");
+    let message = start_and_stop_pool(dir.path(), &create);
+    assert!(!message.contains("pool created") && message.contains("malformed"), "{message}");
     std::fs::write(&peers, r#"{"peers": []}"#).unwrap();
-    let said = serve_for_a_moment(dir.path(), &["--device", &device, "--peers", &peers]);
-    assert!(said.contains("starting with hints"), "{said}");
+    let message = start_and_stop_pool(dir.path(), &["--device", &device, "--peers", &peers]);
+    assert!(message.contains("starting with hints"), "{message}");
 
     let other = path("other.img");
     std::fs::write(&other, vec![7; 64 << 20]).unwrap();
     let listen = format!("unix:{}", path("pool.sock"));
     let args = ["pool", "serve", "--name", "a", "--listen", &listen, "--device", &other, "--create"];
-    let said = refused(&mut ballast(&args, dir.path()));
-    assert!(said.contains("it was not changed"), "{said}");
+    let message = refused(&mut ballast(&args, dir.path()));
+    assert!(message.contains("it was not changed"), "{message}");
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! A target that was not told where its volume's replicas have gone finds them all the same.
-// Code of tests: a failed unwrap is a failed test.
+//! A target with a stale replica list still finds the volume's leader.
+// In tests, a failed unwrap is a test failure.
 #![allow(missing_docs, clippy::unwrap_used)]
 
 use std::path::Path;
@@ -36,7 +36,7 @@ async fn connect(endpoint: &Endpoint) -> PoolControlClient<Channel> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_replica_of_the_list_that_answers_is_enough() {
+async fn a_target_finds_the_leader_through_one_reachable_follower() {
     let dir = tempfile::tempdir().unwrap();
     let pools = [pool(dir.path(), "a"), pool(dir.path(), "b")];
     // Pools find each other by hints alone.
@@ -78,7 +78,7 @@ async fn one_replica_of_the_list_that_answers_is_enough() {
     };
     let leader = tokio::time::timeout(Duration::from_secs(30), find).await.unwrap();
 
-    // The leader is not in the list; neither is the first of it there at all.
+    // The list omits the leader, and its first pool does not exist.
     let gone = (PoolId::random(), Endpoint::Unix(dir.path().join("gone.sock")));
     let device = RaftVolume::open(VolumeOptions {
         volume,

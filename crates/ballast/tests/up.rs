@@ -1,4 +1,4 @@
-//! `ballast up` with its real children: start, use, kill, start again, stop.
+//! `ballast up` with real child processes: startup, use, crashes, restart and shutdown.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::Value;
 
 /// Far beyond what is needed, so that only a hang fails.
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A running `ballast up`; killed when the test ends early, and its children with it.
 struct Up(Child);
@@ -35,16 +35,16 @@ fn up(data_dir: &Path, portal: &str, args: &[&str]) -> Up {
     let mut child = command.args(args).stdout(Stdio::piped()).spawn().expect("the program runs");
     let stdout = BufReader::new(child.stdout.take().expect("is piped"));
     let up = Up(child);
-    let mut said = String::new();
+    let mut printed = String::new();
     for line in stdout.lines() {
         let line = line.expect("text");
-        said += &format!("{line}\n");
+        printed += &format!("{line}\n");
         if line.starts_with("Ctrl-C") {
-            assert!(said.contains(portal), "{said}");
+            assert!(printed.contains(portal), "{printed}");
             return up;
         }
     }
-    panic!("ballast up ended: {said}");
+    panic!("ballast up ended: {printed}");
 }
 
 fn run(data_dir: &Path, args: &[&str]) -> (bool, String) {
@@ -53,8 +53,8 @@ fn run(data_dir: &Path, args: &[&str]) -> (bool, String) {
 }
 
 fn status(data_dir: &Path) -> Value {
-    let (good, text) = run(data_dir, &["status", "--output", "json"]);
-    assert!(good, "{text}");
+    let (success, text) = run(data_dir, &["status", "--output", "json"]);
+    assert!(success, "{text}");
     serde_json::from_str(&text).expect("JSON")
 }
 
@@ -64,7 +64,7 @@ fn until<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
         if let Some(value) = check() {
             return value;
         }
-        assert!(start.elapsed() < PATIENCE, "waited too long: {what}");
+        assert!(start.elapsed() < TIMEOUT, "waited too long: {what}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -88,10 +88,10 @@ fn wait_healthy(data_dir: &Path) {
 }
 
 #[test]
-fn a_life_of_ballast_up() {
+fn a_local_cluster_keeps_its_volumes_across_crashes_and_restarts() {
     let temp = tempfile::tempdir().expect("a directory");
     let dir = temp.path();
-    // An address that nobody else uses: the port is free for a while when the target is killed.
+    // Use an address unique to this process, because another test could take the port while the target is down.
     let [_, high, middle, low] = std::process::id().to_be_bytes();
     let address = Ipv4Addr::new(127, 128 + (high & 0x3f), middle, low);
     let port = TcpListener::bind((address, 0)).and_then(|socket| socket.local_addr()).expect("a port").port();
@@ -105,30 +105,30 @@ fn a_life_of_ballast_up() {
     assert_eq!(now["volumes"][0]["replicas"].as_array().map(Vec::len), Some(3));
     assert!(now["pools"].as_array().is_some_and(|pools| pools.iter().all(|pool| pool["state"] == "Online")));
 
-    let (good, said) = run(dir, &["up", "--portal", &portal]);
-    assert!(!good && said.contains("in use"), "{said}");
-    // As those are asked that another one runs.
+    let (success, printed) = run(dir, &["up", "--portal", &portal]);
+    assert!(!success && printed.contains("in use"), "{printed}");
+    // Query a pool by its endpoint, as for a pool outside the local cluster.
     let endpoint = format!("unix:{}", dir.join("run/pool-0.sock").display());
-    let (good, said) = run(dir, &["pool", "list", "--at", &endpoint]);
-    assert!(good && said.contains("pool-0") && !said.contains("pool-1"), "{said}");
-    let (good, said) = run(dir, &["pool", "scrub", "--at", &endpoint]);
-    assert!(good && said.contains("pool-0"), "{said}");
-    let (good, said) = run(dir, &["volume", "stats"]);
-    assert!(good && said == "volume demo, since the target started serving it: no commands\n", "{said}");
-    let (good, said) = run(dir, &["volume", "stats", "demo", "--output", "json"]);
-    let stats: Value = serde_json::from_str(&said).expect("JSON");
-    assert!(good && stats[0]["kinds"][1]["stages"][4]["stage"] == "total", "{said}");
-    let (good, said) = run(dir, &["volume", "stats", "other"]);
-    assert!(!good && said.contains("ballast volume list"), "{said}");
-    let (good, said) = run(dir, &["volume", "create", "more", "32Mi", "--replicas", "1"]);
-    assert!(good && said.contains("cstor:more"), "{said}");
-    let (good, said) = run(dir, &["volume", "create", "more", "32Mi"]);
-    assert!(!good && said.contains("already exists"), "{said}");
-    let (good, said) = run(dir, &["volume", "delete", "more"]);
-    assert!(!good && said.contains("--yes"), "{said}");
+    let (success, printed) = run(dir, &["pool", "list", "--at", &endpoint]);
+    assert!(success && printed.contains("pool-0") && !printed.contains("pool-1"), "{printed}");
+    let (success, printed) = run(dir, &["pool", "scrub", "--at", &endpoint]);
+    assert!(success && printed.contains("pool-0"), "{printed}");
+    let (success, printed) = run(dir, &["volume", "stats"]);
+    assert!(success && printed == "volume demo, since the target started serving it: no commands\n", "{printed}");
+    let (success, printed) = run(dir, &["volume", "stats", "demo", "--output", "json"]);
+    let stats: Value = serde_json::from_str(&printed).expect("JSON");
+    assert!(success && stats[0]["kinds"][1]["stages"][4]["stage"] == "total", "{printed}");
+    let (success, printed) = run(dir, &["volume", "stats", "other"]);
+    assert!(!success && printed.contains("ballast volume list"), "{printed}");
+    let (success, printed) = run(dir, &["volume", "create", "more", "32Mi", "--replicas", "1"]);
+    assert!(success && printed.contains("cstor:more"), "{printed}");
+    let (success, printed) = run(dir, &["volume", "create", "more", "32Mi"]);
+    assert!(!success && printed.contains("already exists"), "{printed}");
+    let (success, printed) = run(dir, &["volume", "delete", "more"]);
+    assert!(!success && printed.contains("--yes"), "{printed}");
     wait_healthy(dir);
 
-    // A killed pool and a killed target come back, and the volumes with them.
+    // A killed pool and a killed target are restarted, and the volumes recover.
     for index in [0, 3] {
         let before = pids(&status(dir));
         kill_process(before[index], Signal::KILL).expect("it runs");
@@ -139,19 +139,19 @@ fn a_life_of_ballast_up() {
     }
     wait_healthy(dir);
 
-    // Without the supervisor nothing goes on running.
+    // No child outlives the supervisor.
     let children = pids(&status(dir));
     first.0.kill().expect("it runs");
     first.0.wait().expect("it ends");
     until("all children are gone", || children.iter().all(|pid| test_kill_process(*pid).is_err()).then_some(()));
 
-    // Everything is found again, also without the registry.
+    // The volumes are rediscovered even without the registry.
     std::fs::remove_dir_all(dir.join("registry")).expect("the registry is there");
     let mut second = up(dir, &portal, &[]);
     wait_healthy(dir);
     assert_eq!(names(&status(dir)), ["demo", "more"]);
-    let (good, said) = run(dir, &["volume", "delete", "more", "--yes"]);
-    assert!(good, "{said}");
+    let (success, printed) = run(dir, &["volume", "delete", "more", "--yes"]);
+    assert!(success, "{printed}");
     assert_eq!(names(&status(dir)), ["demo"]);
 
     let children = pids(&status(dir));
@@ -159,11 +159,11 @@ fn a_life_of_ballast_up() {
     assert!(second.0.wait().expect("it ends").success());
     assert!(children.iter().all(|pid| test_kill_process(*pid).is_err()), "a child outlived an orderly stop");
 
-    // The pools are whole, and the deleted volume does not come back.
+    // The pools are intact, and the deleted volume does not reappear.
     for pool in 0..3 {
         let image = dir.join(format!("pools/pool-{pool}/disk-0.img"));
-        let (good, said) = run(dir, &["pool", "inspect", image.to_str().expect("text"), "--verify"]);
-        assert!(good, "{said}");
+        let (success, printed) = run(dir, &["pool", "inspect", image.to_str().expect("text"), "--verify"]);
+        assert!(success, "{printed}");
     }
     let _third = up(dir, &portal, &["--pools", "4"]);
     wait_healthy(dir);

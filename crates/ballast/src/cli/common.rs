@@ -73,8 +73,8 @@ pub(crate) struct BusyPollArg {
     pub(crate) microseconds: u64,
 }
 
-/// A quarter of the processors, at most four: a process's work is mostly hand-offs between its own tasks, which are
-/// cheapest on one thread, and staying awake for the next message works best there (docs/reference/performance.md).
+/// A quarter of the CPUs, from one to four. The work is mostly hand-offs between tasks, which are cheapest on one
+/// thread, and busy polling works best there too (docs/reference/performance.md).
 fn runtime_threads() -> usize {
     std::thread::available_parallelism().map_or(1, |processors| (processors.get() / 4).clamp(1, 4))
 }

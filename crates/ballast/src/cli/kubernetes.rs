@@ -145,7 +145,7 @@ pub(crate) struct NdmArgs {
     pub(crate) output: Format,
 }
 
-/// A name that no other process has: two that hold a Lease under one name would both lead.
+/// A unique identity. Two processes with the same Lease identity would both act as the leader.
 fn process_name() -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     format!("{}-{}", host.trim(), std::process::id())

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn pools_and_targets_as_an_operator_starts_them() {
+    fn the_operators_pool_and_target_command_lines_parse() {
         let line = "ballast pool serve --name a --device /dev/sdb --device a.img,size=1Gi --create --listen [::]:7000 \
                     --peers /etc/ballast/peers.json";
         let Command::Pool(PoolCommand::Serve(args)) = Cli::parse_from(line.split_whitespace()).command else {
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn volumes_and_devices() {
+    fn volume_and_device_arguments_are_parsed_and_validated() {
         let volume: VolumeArg = "demo=1Gi".parse().unwrap();
         assert_eq!((volume.name.as_str(), volume.size.0), ("demo", 1 << 30));
         for text in ["demo", "=1Gi", "demo=", "De=1Gi", "demo=0"] {

@@ -148,7 +148,6 @@ pub(crate) struct PoolGrowArgs {
 /// `PATH[,size=SIZE]`
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DeviceArg {
-    /// The device.
     pub(crate) path: PathBuf,
     /// Size of a sparse file.
     pub(crate) size: Option<ByteSize>,
@@ -172,7 +171,6 @@ impl std::str::FromStr for DeviceArg {
 }
 
 impl DeviceArg {
-    /// For the pool.
     pub(crate) fn config(&self) -> DeviceConfig {
         DeviceConfig { path: self.path.clone(), size: self.size.map(|size| size.0) }
     }

@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn the_variables_of_the_aws_tools_count() {
+    fn aws_variables_apply_unless_options_override_them() {
         let variables = [("AWS_DEFAULT_REGION", "a"), ("AWS_ENDPOINT_URL", "b"), ("AWS_ENDPOINT_URL_S3", "c")];
         let read = |line| settings(line, &variables).map(|it| [it.region.unwrap(), it.endpoint.unwrap()]).unwrap();
         assert_eq!(read("-r s3://bucket"), ["a", "c"]);

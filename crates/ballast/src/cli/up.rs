@@ -71,9 +71,7 @@ pub(crate) struct UpArgs {
 /// `NAME=SIZE`
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct VolumeArg {
-    /// The volume's name.
     pub(crate) name: VolumeName,
-    /// Its size.
     pub(crate) size: ByteSize,
 }
 

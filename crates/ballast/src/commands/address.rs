@@ -1,4 +1,4 @@
-//! What `ballast up` prints when it is ready: the addresses, and what to type next.
+//! The summary that `ballast up` prints when it is ready: addresses and suggested commands.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -6,9 +6,8 @@ use std::path::Path;
 use ballast_local::report::StatusReport;
 use ballast_local::size::ByteSize;
 
-/// The address block.
 pub(super) fn address_block(report: &StatusReport, data_dir: &Path, default_dir: bool) -> String {
-    // As it was typed: the program need not be on the PATH.
+    // Use the name as invoked, because the program may not be on the PATH.
     let program = std::env::args().next().unwrap_or_else(|| "ballast".to_owned());
     let portal = &report.portal;
     let mut text = String::new();

@@ -36,10 +36,9 @@ use ballast_local::datadir::DataDir;
 use crate::cli::{Cli, Command, DataDirArg, PoolCommand, RuntimeArgs, TargetCommand, VolumeCommand};
 use crate::logging::{self, LogFormat};
 
-/// Runs the command.
 pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
     let default = match &cli.command {
-        // openraft tells each step of each vote of each volume.
+        // openraft would log every step of every volume's elections.
         Command::Up(_) | Command::Pool(PoolCommand::Serve(_)) | Command::Target(TargetCommand::Serve(_)) => {
             "info,openraft=error"
         }
@@ -103,8 +102,7 @@ fn within(dir: DataDirArg, command: impl FnOnce() -> anyhow::Result<()>) -> anyh
     command().map_err(|error| crate::output::complete_error(&dir, error))
 }
 
-/// What was said on the command line about the log and the processor holds for the children too; the environment they
-/// inherit.
+/// The logging and busy-poll options to pass on to child processes. They inherit the environment anyway.
 fn child_args(cli: &Cli) -> Vec<OsString> {
     let level = cli.log_level.iter().flat_map(|level| ["--log-level".into(), level.into()]);
     let format = match cli.log_format {
@@ -118,13 +116,13 @@ fn child_args(cli: &Cli) -> Vec<OsString> {
     level.chain(format.into_iter().flatten()).chain(busy_poll.into_iter().flatten()).collect()
 }
 
-/// For commands and the supervisor: everything on the main thread. The kernel's "parent died" signal to children goes
-/// by the thread that started them, so the supervisor must never start one from a thread that may end.
+/// Runs a command or the supervisor on the main thread. The kernel sends the parent-death signal when the thread that
+/// spawned a child exits, so the supervisor must never spawn one from a short-lived thread.
 fn small_runtime(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
 }
 
-/// For the processes that carry data.
+/// Runs a data path process: a pool or a target.
 fn big_runtime(args: RuntimeArgs, work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     let threads = args.worker_threads.max(1);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
@@ -141,13 +139,13 @@ struct StopSignals {
 }
 
 impl StopSignals {
-    /// From now on SIGTERM and SIGINT do not end the process by themselves.
+    /// Installs handlers, so that SIGTERM and SIGINT no longer terminate the process.
     fn new() -> std::io::Result<Self> {
         use tokio::signal::unix::{SignalKind, signal};
         Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
 
-    /// Waits for the next one; says which.
+    /// Waits for the next signal and returns its name.
     async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",

@@ -1,4 +1,4 @@
-//! `ballast pool grow`: more devices for a pool in use.
+//! `ballast pool grow`: adds devices to a running pool.
 
 use anyhow::Context as _;
 use ballast_api::control::{AddDevicesRequest, NewDevice};

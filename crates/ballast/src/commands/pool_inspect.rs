@@ -1,4 +1,4 @@
-//! `ballast pool inspect`: a read-only look at the devices of a pool that does not run. Fails when something is wrong.
+//! `ballast pool inspect`: checks the devices of a stopped pool, read-only. Fails if it finds a problem.
 //!
 //! The JSON is stable, like that of `ballast_local::report`:
 //! ```text
@@ -83,7 +83,7 @@ pub(super) fn run(args: &PoolInspectArgs) -> anyhow::Result<()> {
         Ok(report) => report,
         Err(error) => {
             if args.output == Format::Table {
-                print(&args.paths.iter().map(|path| alone(path)).collect::<String>())?;
+                print(&args.paths.iter().map(|path| describe_device(path)).collect::<String>())?;
             }
             return Err(error.into());
         }
@@ -98,8 +98,8 @@ pub(super) fn run(args: &PoolInspectArgs) -> anyhow::Result<()> {
     }
 }
 
-/// What a device says of itself, when the pool cannot be looked at as a whole.
-fn alone(path: &Path) -> String {
+/// Describes a single device, for when the pool as a whole cannot be inspected.
+fn describe_device(path: &Path) -> String {
     match ballast_pool::inspect_device(path) {
         Ok((pool, device)) => format!("member of pool {pool}\n{device}"),
         Err(error) => format!("{error}\n"),

@@ -12,7 +12,7 @@ use crate::cli::{DeviceArg, PoolServeArgs};
 use crate::{hints, memory};
 
 pub(super) async fn run(args: PoolServeArgs) -> anyhow::Result<()> {
-    // First of all: a stop that comes during recovery is an orderly one too.
+    // Install the handlers first, so that a signal during recovery also causes a graceful shutdown.
     let mut signals = StopSignals::new()?;
     let listen = super::listen::endpoint(args.listen.parse()?);
     let started = super::exporter::pool(args.metrics, &args.name);
@@ -29,7 +29,7 @@ pub(super) async fn run(args: PoolServeArgs) -> anyhow::Result<()> {
     };
     let devices = devices(&args.devices)?;
     let config = PoolConfig { name: args.name.clone(), devices, sides: args.sides, ..PoolConfig::default() };
-    // Recovery reads the journal and blocks.
+    // Recovery reads the journal with blocking I/O.
     let (leaving, wanted) = (args.leaving.clone(), config.clone());
     let pool = tokio::task::spawn_blocking(move || open(&config, args.create, &args.leaving, &options)).await??;
     if !args.tuning.page_cache {
@@ -56,25 +56,25 @@ pub(super) async fn run(args: PoolServeArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Between two attempts to replace sides of mirrors.
-const REPLACE: Duration = Duration::from_secs(60);
+/// The interval between attempts to replace mirror legs.
+const REPLACE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Until new devices have taken the places of all that are leaving.
+/// Retries until all `leaving` devices are replaced, or the pool is closed or fenced.
 async fn replace(pool: Pool, config: PoolConfig, leaving: Vec<PathBuf>) {
     loop {
-        let (of, config, leaving) = (pool.clone(), config.clone(), leaving.clone());
-        match tokio::task::spawn_blocking(move || of.replace_leaving(&config, &leaving)).await {
+        let (handle, config, leaving) = (pool.clone(), config.clone(), leaving.clone());
+        match tokio::task::spawn_blocking(move || handle.replace_leaving(&config, &leaving)).await {
             Ok(Ok(true)) => return,
             Ok(Ok(false)) => {}
             Ok(Err(PoolError::Closed | PoolError::Fenced { .. })) | Err(_) => return,
             Ok(Err(error)) => tracing::warn!(%error, "cannot replace devices; it will be retried"),
         }
-        tokio::time::sleep(REPLACE).await;
+        tokio::time::sleep(REPLACE_INTERVAL).await;
     }
 }
 
-/// The devices, with those in directories. A file there that has no label beside others that have one does not belong to the pool: a
-/// growth by it was interrupted.
+/// Expands each directory to its device files. An unlabelled file beside labelled ones is skipped: it was left by an
+/// interrupted `pool grow` and is not part of the pool.
 fn devices(given: &[DeviceArg]) -> Result<Vec<DeviceConfig>, DataDirError> {
     let mut all = Vec::new();
     for device in given {
@@ -91,18 +91,18 @@ fn devices(given: &[DeviceArg]) -> Result<Vec<DeviceConfig>, DataDirError> {
 }
 
 /// A killed predecessor holds its lock until the kernel has finished its last I/O.
-const PREDECESSOR: Duration = Duration::from_secs(3);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn open(config: &PoolConfig, create: bool, leaving: &[PathBuf], options: &OpenOptions) -> Result<Pool, PoolError> {
     let paths: Vec<_> = config.devices.iter().map(|device| device.path.clone()).collect();
-    let give_up = Instant::now() + PREDECESSOR;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         let opened = match create {
             true => Pool::open_replacing(config, leaving, options.clone()),
             false => Pool::open(&paths, options.clone()),
         };
         match opened {
-            Err(PoolError::Locked { .. }) if Instant::now() < give_up => std::thread::sleep(Duration::from_millis(50)),
+            Err(PoolError::Locked { .. }) if Instant::now() < deadline => std::thread::sleep(Duration::from_millis(50)),
             result => return result,
         }
     }

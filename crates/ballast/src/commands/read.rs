@@ -1,4 +1,4 @@
-//! `ballast status`, `ballast pool list`, `ballast volume list`: three views of one answer.
+//! `ballast status`, `pool list`, `pool scrub`, `volume list` and `volume usage`.
 
 use anyhow::bail;
 use ballast_local::cluster::pool_report;
@@ -11,7 +11,7 @@ use crate::cli::{DataDirArg, PoolListArgs, ReadArgs, ScrubArgs};
 use crate::output::rewind::{Status, note_wrong_clocks};
 use crate::output::{show, table};
 
-/// Asks the running ballast for its status.
+/// Requests the status from the running `ballast up`.
 pub(super) async fn report(dir: &DataDirArg) -> anyhow::Result<StatusReport> {
     match ask(&DataDir::new(&dir.data_dir)?, &Request::Status).await? {
         Response::Status(report) => Ok(*report),

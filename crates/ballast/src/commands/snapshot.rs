@@ -11,8 +11,7 @@ use ballast_local::protocol::{Request, Response, ask, group_snapshot, snapshot_a
 use crate::cli::{DataDirArg, SnapshotCommand, SnapshotCreateArgs, VolumeCloneArgs};
 use crate::output::{complete_error, progress, show, table};
 
-/// The longest that a command says nothing.
-const SILENCE: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(command: SnapshotCommand) -> anyhow::Result<()> {
     match command {
@@ -34,7 +33,7 @@ pub(super) async fn run(command: SnapshotCommand) -> anyhow::Result<()> {
         }
         SnapshotCommand::Create(SnapshotCreateArgs { snapshot: args, at: None }) => {
             let request = Request::TakeSnapshot { volume: args.volume.clone(), name: args.name.clone() };
-            done(&args.dir, &request).await?;
+            send(&args.dir, &request).await?;
             progress(&format!("snapshot {} of volume {} created", args.name, args.volume));
         }
         SnapshotCommand::Delete(args) => {
@@ -44,19 +43,19 @@ pub(super) async fn run(command: SnapshotCommand) -> anyhow::Result<()> {
                 other => return unexpected(&other),
             };
             let clones: Vec<&str> = clones.iter().map(VolumeName::as_str).collect();
-            let room = match clones.is_empty() {
+            let space_note = match clones.is_empty() {
                 true => String::from("its space is reclaimed in the background"),
                 false => format!("its space is reclaimed when its clones are deleted ({})", clones.join(", ")),
             };
-            progress(&format!("snapshot {} of volume {} deleted; {room}", args.name, args.volume));
+            progress(&format!("snapshot {} of volume {} deleted; {space_note}", args.name, args.volume));
         }
         SnapshotCommand::Rollback(args) => {
             let (volume, name) = (args.snapshot.volume.clone(), args.snapshot.name.clone());
             let request = Request::Rollback { volume, name, delete_newer: args.delete_newer };
-            let rollback = done(&args.snapshot.dir, &request);
+            let rollback = send(&args.snapshot.dir, &request);
             tokio::select! {
                 result = rollback => result?,
-                () = wait(&args.snapshot.volume) => {}
+                () = report_rollback_progress(&args.snapshot.volume) => {}
             }
             progress(&format!("volume {} rolled back to snapshot {}", args.snapshot.volume, args.snapshot.name));
         }
@@ -94,23 +93,23 @@ pub(super) async fn clone(args: VolumeCloneArgs) -> anyhow::Result<()> {
     }
 }
 
-/// Says now and then that a volume is still going back.
-async fn wait(volume: &VolumeName) {
+/// Prints a progress line periodically. Never returns.
+async fn report_rollback_progress(volume: &VolumeName) {
     let began = Instant::now();
     loop {
-        tokio::time::sleep(SILENCE).await;
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
         let seconds = began.elapsed().as_secs();
         progress(&format!("rolling back volume {volume} ({seconds} s elapsed); logins are refused until it finishes"));
     }
 }
 
-async fn done(dir: &DataDirArg, request: &Request) -> anyhow::Result<()> {
+async fn send(dir: &DataDirArg, request: &Request) -> anyhow::Result<()> {
     match ask(&DataDir::new(&dir.data_dir)?, request).await? {
         Response::SnapshotDone => Ok(()),
         other => unexpected(&other),
     }
 }
 
-fn unexpected(answer: &Response) -> anyhow::Result<()> {
-    bail!("unexpected response from `ballast up` ({answer:?}); use the same version for both")
+fn unexpected(response: &Response) -> anyhow::Result<()> {
+    bail!("unexpected response from `ballast up` ({response:?}); use the same version for both")
 }

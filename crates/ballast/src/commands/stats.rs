@@ -1,4 +1,4 @@
-//! `ballast volume stats`: where the time of I/O goes, as the target counts it.
+//! `ballast volume stats`: I/O latency by stage, as measured by the target.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -13,42 +13,36 @@ use ballast_rpc::{Endpoint, EndpointError};
 use super::StopSignals;
 use crate::cli::VolumeStatsArgs;
 use crate::output::{Format, stats as table, try_print};
-use crate::stats::{Earlier, VolumeStats, merge, volumes};
+use crate::stats::{Baseline, VolumeStats, merge, volumes};
 
-/// Why there are no numbers.
 #[derive(Debug, thiserror::Error)]
 enum StatsError {
-    /// An older program.
     #[error("the target is too old to report latencies; restart it with this version")]
-    Older,
-    /// Another volume.
+    TargetTooOld,
     #[error("the target is not serving volume {0}; see `ballast volume list`")]
     NoVolume(String),
-    /// The argument.
     #[error("--target: {0}")]
     Endpoint(#[from] EndpointError),
-    /// No answer.
     #[error(transparent)]
     Rpc(#[from] RpcError),
-    /// Nothing runs.
     #[error(transparent)]
     NotRunning(#[from] ProtocolError),
 }
 
-/// Who is asked.
+/// The targets to query.
 struct Source {
-    /// One target, or also the one that stands by.
+    /// Includes the standby target, if there is one.
     targets: Vec<Rpc>,
-    /// Whose child it is.
+    /// The data directory, if the targets belong to a local cluster.
     supervisor: Option<DataDir>,
 }
 
 impl Source {
     async fn ask(&self) -> Result<LatencyReport, StatsError> {
-        let answers = futures_util::future::join_all(self.targets.iter().map(Rpc::latencies)).await;
+        let responses = futures_util::future::join_all(self.targets.iter().map(Rpc::latencies)).await;
         let (mut reports, mut error) = (Vec::new(), None);
-        for answer in answers {
-            match answer {
+        for response in responses {
+            match response {
                 Ok(report) => reports.push(report),
                 Err(why) => error = Some(why),
             }
@@ -56,11 +50,11 @@ impl Source {
         match error.filter(|_| reports.is_empty()) {
             None => Ok(merge(reports)),
             Some(RpcError::Refused { status, .. }) if status.code() == tonic::Code::Unimplemented => {
-                Err(StatsError::Older)
+                Err(StatsError::TargetTooOld)
             }
             Some(error) => {
                 if let (RpcError::Connect { .. }, Some(dir)) = (&error, &self.supervisor) {
-                    // When nothing runs at all, this says what to start.
+                    // If the supervisor is down too, its error explains how to start it.
                     ask(dir, &Request::Status).await?;
                 }
                 Err(error.into())
@@ -77,37 +71,37 @@ pub(super) async fn run(args: VolumeStatsArgs) -> anyhow::Result<()> {
         }
         None => {
             let dir = DataDir::new(&args.read.dir.data_dir)?;
-            let there = |name: &&str| *name == TARGET || dir.socket(name).exists();
-            let targets = [STANDBY, TARGET].into_iter().filter(there).map(|name| Rpc::new(name, dir.socket(name)));
+            let is_present = |name: &&str| *name == TARGET || dir.socket(name).exists();
+            let targets = [STANDBY, TARGET].into_iter().filter(is_present).map(|name| Rpc::new(name, dir.socket(name)));
             Source { targets: targets.collect(), supervisor: Some(dir) }
         }
     };
-    // From here on a signal ends the loop and not the process, so that a print is whole.
+    // From here on, a signal ends the loop instead of the process, so that no report is truncated.
     let mut signals = StopSignals::new()?;
     let first = tokio::select! {
         first = source.ask() => first?,
         _ = signals.next() => return Ok(()),
     };
     let mut last = (first, Instant::now());
-    if !show(&named(volumes(&last.0, None, args.name.as_deref()), &args)?, &args)? {
+    if !show(&require_named(volumes(&last.0, None, args.name.as_deref()), &args)?, &args)? {
         return Ok(());
     }
     let Some(seconds) = args.watch else { return Ok(()) };
     loop {
-        let look = async {
+        let poll = async {
             tokio::time::sleep(Duration::from_secs(seconds)).await;
             source.ask().await
         };
-        let asked = tokio::select! {
-            asked = look => asked,
+        let polled = tokio::select! {
+            polled = poll => polled,
             _ = signals.next() => return Ok(()),
         };
-        // A target that is being restarted is waited for: that may be what somebody watches.
-        let shown = match asked {
+        // Errors are retried, because the user may be watching a target restart.
+        let shown = match polled {
             Ok(now) => {
                 let at = Instant::now();
-                let earlier = Earlier { report: &last.0, seconds: at.duration_since(last.1).as_secs_f64() };
-                let shown = named(volumes(&now, Some(&earlier), args.name.as_deref()), &args);
+                let earlier = Baseline { report: &last.0, seconds: at.duration_since(last.1).as_secs_f64() };
+                let shown = require_named(volumes(&now, Some(&earlier), args.name.as_deref()), &args);
                 last = (now, at);
                 shown
             }
@@ -121,19 +115,19 @@ pub(super) async fn run(args: VolumeStatsArgs) -> anyhow::Result<()> {
     }
 }
 
-/// A volume that was asked for by its name has to be there.
-fn named(stats: Vec<VolumeStats>, args: &VolumeStatsArgs) -> Result<Vec<VolumeStats>, StatsError> {
+/// Fails if a volume was requested by name and is missing.
+fn require_named(stats: Vec<VolumeStats>, args: &VolumeStatsArgs) -> Result<Vec<VolumeStats>, StatsError> {
     match &args.name {
         Some(name) if stats.is_empty() => Err(StatsError::NoVolume(name.clone())),
         _ => Ok(stats),
     }
 }
 
-/// Prints; false when nobody reads any more.
+/// Prints the statistics. Returns `false` if the reader has closed the pipe.
 fn show(stats: &[VolumeStats], args: &VolumeStatsArgs) -> anyhow::Result<bool> {
     let text = match (args.read.output, args.watch) {
         (Format::Json, None) => serde_json::to_string_pretty(stats)? + "\n",
-        // One line each time.
+        // One line per interval.
         (Format::Json, Some(_)) => serde_json::to_string(stats)? + "\n",
         (Format::Table, None) => table::stats(stats),
         (Format::Table, Some(_)) => table::stats(stats) + "\n",

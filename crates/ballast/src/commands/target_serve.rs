@@ -19,7 +19,7 @@ pub(super) async fn run(args: TargetServeArgs) -> anyhow::Result<()> {
     });
     let volumes = hints::volumes(args.volumes.as_deref());
     let file = args.volumes.clone().filter(|_| args.standby.is_some());
-    let changes = file.map(|file| Arc::new(move || hints::volumes_now(&file)) as Changes);
+    let changes = file.map(|file| Arc::new(move || hints::reload_volumes(&file)) as Changes);
     let mut features = Features::default();
     features.require_attachment = args.require_attachment;
     features.limits = args.volumes.clone().map(|file| Arc::new(move || hints::limits(&file)) as LimitSource);

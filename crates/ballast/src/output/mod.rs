@@ -1,4 +1,4 @@
-//! What commands print: tables for people, JSON for scripts.
+//! Command output: human-readable tables, and JSON for scripts.
 
 mod commands;
 pub(crate) mod rewind;
@@ -21,7 +21,7 @@ pub(crate) enum Format {
     Json,
 }
 
-/// Prints text. A reader that has gone away (`| head`) is not an error, and `println!` would panic on it.
+/// Prints text. Ignores a closed pipe (`| head`), on which `println!` would panic.
 pub(crate) fn print(text: &str) -> io::Result<()> {
     match try_print(text) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
@@ -29,20 +29,20 @@ pub(crate) fn print(text: &str) -> io::Result<()> {
     }
 }
 
-/// Prints text; a reader that has gone away is an error, for what would go on printing.
+/// Prints text and fails on a closed pipe, so that a caller that prints in a loop can stop.
 pub(crate) fn try_print(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     out.write_all(text.as_bytes()).and_then(|()| out.flush())
 }
 
-/// Prints one line of progress; whether somebody reads it does not matter to the work.
+/// Prints one line of progress. A write error does not fail the command.
 pub(crate) fn progress(line: &str) {
     if let Err(error) = print(&format!("{line}\n")) {
         tracing::debug!(%error, "cannot print progress");
     }
 }
 
-/// Prints `value` in the format asked for.
+/// Prints `value` in the requested format.
 pub(crate) fn show<T: Serialize>(value: &T, format: Format, table: impl FnOnce(&T) -> String) -> anyhow::Result<()> {
     let text = match format {
         Format::Json => ballast_kubectl::text::json(value)?,

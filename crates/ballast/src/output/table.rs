@@ -1,5 +1,5 @@
-//! Tables for people, at most 100 columns wide. What is not known is a `-`, never an old value.
-//! Text of unbounded length, such as a cause or a path, goes below its row.
+//! Human-readable tables, at most 100 columns wide. An unknown value is shown as `-`, never as a stale value. Text of
+//! unbounded length, such as a cause or a path, goes below its row.
 
 use ballast_kubectl::text::{Table, wrap};
 use ballast_local::report::{
@@ -10,14 +10,14 @@ use ballast_overview::command::Flags;
 
 use super::rewind::{self, Windows};
 
-/// All of `ballast status`.
+/// `ballast status`
 pub(crate) fn status(report: &StatusReport, windows: &Windows) -> String {
     let head = wrap(0, &format!("target {}   data {}", report.portal, report.data_dir));
     let volumes = volumes(&report.volumes, windows, &report.data_dir);
     format!("{head}\n{}\n{}\n{volumes}", processes(&report.processes), pools(&report.pools))
 }
 
-/// The children.
+/// The supervisor's child processes.
 fn processes(processes: &[ProcessReport]) -> String {
     let rows = processes.iter().map(|process| {
         vec![
@@ -165,7 +165,7 @@ pub(crate) fn snapshots(snapshots: &[SnapshotReport]) -> String {
     render(&["SNAPSHOT", "TAKEN", "SIZE", "WRITTEN", "UNIQUE"], &[2, 3, 4], rows)
 }
 
-/// Plain columns; those in `right` are numbers.
+/// Renders a plain table. `right` lists the right-aligned (numeric) columns.
 pub(crate) fn render(header: &[&str], right: &[usize], rows: impl Iterator<Item = Vec<String>>) -> String {
     let mut table = Table::new(header, right);
     for row in rows {

@@ -1,4 +1,4 @@
-//! What backups, restores and reverts ask of the running `ballast up`.
+//! Requests that backups, restores and reverts send to the running `ballast up`.
 
 use std::time::{Duration, Instant};
 

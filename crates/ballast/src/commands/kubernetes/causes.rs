@@ -1,8 +1,8 @@
-//! The whole story of an error whose own text leaves its causes out.
+//! Formats errors whose messages omit their causes.
 
 use std::error::Error;
 
-/// The error's text, and those of its causes as far as they are not in it already.
+/// The error's message, followed by each cause that it does not already contain.
 pub(super) fn with_causes(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -30,7 +30,7 @@ mod tests {
     }
 
     #[test]
-    fn causes_are_told_once() {
+    fn each_cause_appears_once() {
         let error = |text| Layer { text, source: io::Error::other("connection refused") };
         assert_eq!(with_causes(&error("cannot connect")), "cannot connect: connection refused");
         assert_eq!(with_causes(&error("no: connection refused")), "no: connection refused");

@@ -1,7 +1,7 @@
-//! `ballast check`: whether an installation works, part by part. The chart runs it as its test (`helm test`).
+//! `ballast check`: checks each component of an installation. The chart runs it for `helm test`.
 //!
-//! Only what is stored in the API is looked at. The parts are true about themselves there: a controller that works renews its
-//! Lease, pools and volumes carry a status that the operator keeps true.
+//! It reads only the Kubernetes API, where each component reports its own health: controllers renew their Leases, and
+//! the operator maintains the status of pools and volumes.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -19,10 +19,10 @@ use super::causes::with_causes;
 use crate::cli::{CheckArgs, Part};
 use crate::output::print;
 
-/// The Leases of the controllers, and who they are.
+/// The Lease name and component name of each controller.
 const LEASES: [(&str, &str); 2] = [("ballast-operator", "operator"), ("ballast-provisioner", "provisioner")];
-/// A lease that was not renewed for so many of its durations is nobody's.
-const MISSED: i32 = 2;
+/// A Lease is stale after this many lease durations without a renewal.
+const STALE_AFTER_DURATIONS: i32 = 2;
 const OUR_WORKLOADS: &str = "app.kubernetes.io/part-of=ballast";
 const COMPONENT: &str = "app.kubernetes.io/component";
 /// cStor 3 has kinds of these names in its own group, and kubectl prefers them to Ballast's.
@@ -35,25 +35,25 @@ enum CheckError {
     Failed { failed: usize, all: usize },
 }
 
-/// One line of the answer.
+/// The result of one check.
 #[derive(Debug, PartialEq, Eq)]
 struct Line {
     what: String,
-    /// What is wrong and what to do; nothing when all is well.
-    wrong: Option<String>,
+    /// The problem and its remedy; `None` if the check passed.
+    problem: Option<String>,
 }
 
-fn line(what: impl Into<String>, wrong: Option<String>) -> Line {
-    Line { what: what.into(), wrong }
+fn line(what: impl Into<String>, problem: Option<String>) -> Line {
+    Line { what: what.into(), problem }
 }
 
 pub(super) async fn run(args: CheckArgs) -> anyhow::Result<()> {
-    let lines = look(&ballast_kubeutil::connect().await?, &args, Timestamp::now()).await;
-    let failed = lines.iter().filter(|line| line.wrong.is_some()).count();
+    let lines = run_checks(&ballast_kubeutil::connect().await?, &args, Timestamp::now()).await;
+    let failed = lines.iter().filter(|line| line.problem.is_some()).count();
     for line in &lines {
-        match &line.wrong {
+        match &line.problem {
             None => print(&format!("ok      {}\n", line.what))?,
-            Some(wrong) => print(&format!("FAILED  {}: {wrong}\n", line.what))?,
+            Some(problem) => print(&format!("FAILED  {}: {problem}\n", line.what))?,
         }
     }
     if failed > 0 {
@@ -62,7 +62,7 @@ pub(super) async fn run(args: CheckArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn look(client: &Client, args: &CheckArgs, now: Timestamp) -> Vec<Line> {
+async fn run_checks(client: &Client, args: &CheckArgs, now: Timestamp) -> Vec<Line> {
     let namespace = args.namespace.as_str();
     let own = || namespace.to_owned();
     let mut lines = vec![definitions(client).await];
@@ -73,19 +73,21 @@ async fn look(client: &Client, args: &CheckArgs, now: Timestamp) -> Vec<Line> {
         }
         let leases: Api<Lease> = Api::namespaced(client.clone(), &own());
         lines.push(match leases.get_opt(name).await {
-            Ok(lease) => line(format!("the {part} is running"), stale(lease.as_ref(), part, namespace, now)),
+            Ok(lease) => line(format!("the {part} is running"), lease_problem(lease.as_ref(), part, namespace, now)),
             Err(error) => unknown(&format!("the {part}"), &error),
         });
     }
     if !args.without.contains(&Part::Ndm) {
         let sets: Api<DaemonSet> = Api::namespaced(client.clone(), &own());
         lines.push(match workloads(&sets, "ndm").await {
-            Ok(sets) => line("every node has its node disk manager", daemons(&sets, "ndm", "ndm.enabled", namespace)),
+            Ok(sets) => {
+                line("every node has its node disk manager", daemon_set_problem(&sets, "ndm", "ndm.enabled", namespace))
+            }
             Err(error) => unknown("the node disk managers", &error),
         });
         let devices: Api<BlockDevice> = Api::namespaced(client.clone(), &own());
         lines.push(match list(&devices, "").await {
-            Ok(found) => line(format!("{} block devices discovered", found.len()), none(&found)),
+            Ok(found) => line(format!("{} block devices discovered", found.len()), device_problem(&found)),
             Err(error) => unknown("block devices", &error),
         });
     }
@@ -129,7 +131,9 @@ async fn csi(client: &Client, namespace: &str) -> [Line; 2] {
     };
     let sets: Api<DaemonSet> = Api::namespaced(client.clone(), namespace);
     let nodes = match workloads(&sets, "csi-node").await {
-        Ok(sets) => line("every node has its CSI plugin", daemons(&sets, "csi-node", "csi.enabled", namespace)),
+        Ok(sets) => {
+            line("every node has its CSI plugin", daemon_set_problem(&sets, "csi-node", "csi.enabled", namespace))
+        }
         Err(error) => unknown("the CSI node plugins", &error),
     };
     [controller, nodes]
@@ -166,12 +170,12 @@ async fn definitions(client: &Client) -> Line {
             Err(error) => return unknown("CRDs", &error),
         }
     }
-    let wrong = (!missing.is_empty())
+    let problem = (!missing.is_empty())
         .then(|| format!("{} are not installed or not established: run `ballast crds --apply`", missing.join(", ")));
-    line(format!("{} CRDs are established", wanted.len()), wrong)
+    line(format!("{} CRDs are established", wanted.len()), problem)
 }
 
-/// Uses discovery, which needs no rights. [`definitions`] reports a missing group or a failing API server.
+/// Uses discovery, which needs no permissions. [`definitions`] reports a missing group or a failing API server.
 async fn shadowing_definitions(client: &Client) -> Option<Line> {
     let served = client.list_api_group_resources(&format!("{CSTOR_GROUP}/v1")).await.ok()?.resources;
     let found = SHADOWED.iter().filter(|plural| served.iter().any(|resource| resource.name == **plural));
@@ -183,20 +187,21 @@ async fn shadowing_definitions(client: &Client) -> Option<Line> {
     (!names.is_empty()).then(|| line("cStor left CRDs behind", Some(advice)))
 }
 
-/// Why a Lease shows that nobody works.
-fn stale(lease: Option<&Lease>, part: &str, namespace: &str, now: Timestamp) -> Option<String> {
+/// Describes the problem if the Lease has no active holder.
+fn lease_problem(lease: Option<&Lease>, part: &str, namespace: &str, now: Timestamp) -> Option<String> {
     let see = format!("see `kubectl -n {namespace} logs -l app.kubernetes.io/component={part}`");
     let spec = lease.and_then(|lease| lease.spec.clone()).unwrap_or_default();
     if spec.holder_identity.as_ref().is_none_or(String::is_empty) {
         return Some(format!("its lease has no holder: {see}"));
     }
-    let seconds = u64::try_from(spec.lease_duration_seconds.unwrap_or(15).saturating_mul(MISSED)).unwrap_or(0);
+    let seconds =
+        u64::try_from(spec.lease_duration_seconds.unwrap_or(15).saturating_mul(STALE_AFTER_DURATIONS)).unwrap_or(0);
     let renewed = spec.renew_time.map(|time| time.0).unwrap_or(Timestamp::UNIX_EPOCH);
     let age = Duration::try_from(now.duration_since(renewed)).unwrap_or_default();
     (age > Duration::from_secs(seconds)).then(|| format!("its lease was last renewed {} s ago: {see}", age.as_secs()))
 }
 
-fn daemons(sets: &[DaemonSet], component: &str, setting: &str, namespace: &str) -> Option<String> {
+fn daemon_set_problem(sets: &[DaemonSet], component: &str, setting: &str, namespace: &str) -> Option<String> {
     if sets.is_empty() {
         return Some(format!("no DaemonSet found in namespace {namespace}: check {setting} and the namespace"));
     }
@@ -217,13 +222,13 @@ fn daemons(sets: &[DaemonSet], component: &str, setting: &str, namespace: &str) 
     }
 }
 
-fn none(found: &[BlockDevice]) -> Option<String> {
+fn device_problem(found: &[BlockDevice]) -> Option<String> {
     found
         .is_empty()
         .then(|| String::from("no usable device: check ndm.filters, or set ndm.sparse to use files instead of disks"))
 }
 
-/// Whether all objects of a kind are in one of the good phases.
+/// Checks that all objects of a kind are in one of the `good` phases.
 async fn phases<K>(what: &str, api: &Api<K>, good: &[&str], phase: impl Fn(&K) -> (String, String)) -> Line
 where
     K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned,
@@ -240,8 +245,8 @@ where
             (!good.contains(&phase.as_str())).then(|| format!("{} is {shown} ({message})", object.name_any()))
         })
         .collect();
-    let wrong = (!bad.is_empty()).then(|| bad.join("; "));
-    line(format!("{} of {} {what} are healthy", objects.len() - bad.len(), objects.len()), wrong)
+    let problem = (!bad.is_empty()).then(|| bad.join("; "));
+    line(format!("{} of {} {what} are healthy", objects.len() - bad.len(), objects.len()), problem)
 }
 
 #[cfg(test)]

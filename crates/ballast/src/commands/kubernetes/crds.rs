@@ -1,8 +1,8 @@
-//! `ballast crds`: the definitions of the Kubernetes objects, printed, written to files or installed.
+//! `ballast crds`: prints the CRDs, writes them to files, or installs them.
 //!
 //! The chart runs `ballast crds --apply` before each installation and upgrade, because Helm never upgrades CRDs, and
-//! Helm 4 overwrites them unchecked when it installs. Definitions of the same names that something else made (OpenEBS cStor
-//! itself) are left alone: their objects belong to controllers that would fight with Ballast's.
+//! Helm 4 overwrites them unchecked when it installs. CRDs of the same names from another product (OpenEBS cStor) are
+//! replaced only with `--take-over`: their objects belong to controllers that would conflict with Ballast's.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,14 +18,13 @@ use super::causes::with_causes;
 use crate::cli::CrdsArgs;
 use crate::output::{print, progress};
 
-/// The label by which Ballast knows its own definitions.
+/// The label that marks Ballast's own CRDs.
 const PART_OF: (&str, &str) = ("app.kubernetes.io/part-of", "ballast");
-/// Under this name the API server notes who wrote the fields. Helm 4 applies `crds/` at each installation as "helm", and
-/// would refuse to go on where another writer has set a field otherwise.
-const WRITER: &str = "helm";
-/// How long the API server may take to serve what it accepted, and how often it is asked.
-const SERVED_WITHIN: Duration = Duration::from_secs(30);
-const ASK_EVERY: Duration = Duration::from_millis(200);
+/// Helm 4 applies `crds/` as "helm" at each installation, and would fail on a conflict with another field manager.
+const FIELD_MANAGER: &str = "helm";
+/// How long an applied CRD may take to become established.
+const ESTABLISH_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, thiserror::Error)]
 enum CrdsError {
@@ -40,7 +39,7 @@ enum CrdsError {
     Foreign(String),
     #[error(
         "CRD {0} was accepted but is not established after {wait} s; see `kubectl describe crd {0}`",
-        wait = SERVED_WITHIN.as_secs()
+        wait = ESTABLISH_TIMEOUT.as_secs()
     )]
     NotServed(String),
     #[error("API error while {doing} {name}: {}", with_causes(.error))]
@@ -65,7 +64,7 @@ fn definitions() -> anyhow::Result<Vec<CustomResourceDefinition>> {
         let mut value = serde_json::to_value(crd)?;
         for version in value["spec"]["versions"].as_array_mut().into_iter().flatten() {
             let schema = &mut version["schema"]["openAPIV3Schema"];
-            // What `kubectl explain` says of the kind.
+            // `kubectl explain` shows this as the kind's description.
             schema["description"] = schema["properties"]["spec"]["description"].clone();
             drop_unsigned_formats(schema);
         }
@@ -74,7 +73,8 @@ fn definitions() -> anyhow::Result<Vec<CustomResourceDefinition>> {
     k8s::crds().into_iter().map(finish).collect()
 }
 
-/// Kubernetes knows no formats of unsigned numbers and warns of each at every installation; their `minimum` says it.
+/// Kubernetes does not support unsigned formats and warns about each at every installation. `minimum` already expresses
+/// the constraint.
 fn drop_unsigned_formats(schema: &mut Value) {
     match schema {
         Value::Object(fields) => {
@@ -87,7 +87,7 @@ fn drop_unsigned_formats(schema: &mut Value) {
     }
 }
 
-/// A YAML document for each kind, by the name of its file.
+/// One YAML document per CRD, by file name.
 fn documents() -> anyhow::Result<BTreeMap<String, String>> {
     let document = |crd: CustomResourceDefinition| {
         let yaml = serde_saphyr::to_string(&crd)?;
@@ -106,7 +106,7 @@ fn write(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether it may be replaced: it is not there, or Ballast made it.
+/// Whether the CRD may be applied: it does not exist, or Ballast created it.
 fn is_ours(existing: Option<&CustomResourceDefinition>) -> bool {
     existing.is_none_or(|crd| crd.labels().get(PART_OF.0).is_some_and(|value| value == PART_OF.1))
 }
@@ -131,13 +131,13 @@ async fn apply(client: &Client, wanted: &[CustomResourceDefinition], take_over: 
             foreign.push(name);
         }
     }
-    // All or none: half of the kinds would be of no use to either side.
+    // Apply all or none, because neither product works with a mixed set of CRDs.
     if !foreign.is_empty() && !take_over {
         return Err(CrdsError::Foreign(foreign.join(", ")));
     }
     for crd in wanted {
         let name = crd.name_any();
-        let params = PatchParams::apply(WRITER).force();
+        let params = PatchParams::apply(FIELD_MANAGER).force();
         api.patch(&name, &params, &Patch::Apply(crd)).await.map_err(failed("applying", &name))?;
         progress(&format!("applied {name}"));
     }
@@ -154,10 +154,10 @@ async fn wait_until_served(api: &Api<CustomResourceDefinition>, name: &str) -> R
             if existing.as_ref().is_some_and(is_served) {
                 return Ok(());
             }
-            tokio::time::sleep(ASK_EVERY).await;
+            tokio::time::sleep(POLL).await;
         }
     };
-    tokio::time::timeout(SERVED_WITHIN, wait).await.unwrap_or_else(|_| Err(CrdsError::NotServed(name.to_owned())))
+    tokio::time::timeout(ESTABLISH_TIMEOUT, wait).await.unwrap_or_else(|_| Err(CrdsError::NotServed(name.to_owned())))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! An API server for the tests of commands: answers by method and path, and notes what it was asked.
+//! A fake API server for command tests. It responds by method and path, and records each request.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
@@ -8,17 +8,17 @@ use kube::Client;
 use kube::client::Body;
 use serde_json::{Value, json};
 
-/// The calls so far: method, path, query.
+/// The method, path and query of each recorded request.
 #[derive(Clone, Default)]
 pub(crate) struct Calls(Arc<Mutex<Vec<[String; 3]>>>);
 
 impl Calls {
-    /// The paths of those with this method.
+    /// The paths of the requests with this method.
     pub(crate) fn of(&self, method: &str) -> Vec<String> {
         self.part(1, method)
     }
 
-    /// The queries of those with this method.
+    /// The queries of the requests with this method.
     pub(crate) fn queries(&self, method: &str) -> Vec<String> {
         self.part(2, method)
     }
@@ -29,15 +29,15 @@ impl Calls {
     }
 }
 
-/// A client whose server answers with what `answer` gives for a method and a path, and "not found" without.
-pub(crate) fn server(answer: impl Fn(&str, &str) -> Option<Value> + Send + Sync + 'static) -> (Client, Calls) {
+/// Returns a client whose requests are handled by `respond(method, path)`. `None` becomes a 404.
+pub(crate) fn server(respond: impl Fn(&str, &str) -> Option<Value> + Send + Sync + 'static) -> (Client, Calls) {
     let calls = Calls::default();
-    let (noted, answer) = (calls.clone(), Arc::new(answer));
+    let (recorded, respond) = (calls.clone(), Arc::new(respond));
     let service = tower::service_fn(move |request: Request<Body>| {
         let (method, path) = (request.method().as_str().to_owned(), request.uri().path().to_owned());
         let call = [method.clone(), path.clone(), request.uri().query().unwrap_or_default().to_owned()];
-        noted.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner).push(call);
-        let found = answer(&method, &path);
+        recorded.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner).push(call);
+        let found = respond(&method, &path);
         let code = if found.is_some() { StatusCode::OK } else { StatusCode::NOT_FOUND };
         let body = found.unwrap_or_else(|| {
             json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "reason": "NotFound",

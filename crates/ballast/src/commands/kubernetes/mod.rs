@@ -59,8 +59,8 @@ pub(super) fn run(command: KubernetesCommand) -> anyhow::Result<()> {
     }
 }
 
-/// Works as the one active process of its kind, until it is told to stop.
-async fn leading<W>(lease: &LeaseOptions, work: W) -> anyhow::Result<()>
+/// Runs `work` under leader election. Fails if the lease is lost.
+async fn run_as_leader<W>(lease: &LeaseOptions, work: W) -> anyhow::Result<()>
 where
     W: AsyncFnOnce(kube::Client, Stop) -> anyhow::Result<()>,
 {

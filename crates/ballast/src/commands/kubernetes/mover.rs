@@ -30,7 +30,7 @@ pub(super) fn run(args: MoverArgs) -> anyhow::Result<()> {
     }
 }
 
-/// A log that cannot be written must not cost the outcome.
+/// Ignores write errors, so that the outcome is still reported.
 fn warn(caveats: &Caveats) {
     for warning in caveats.warnings() {
         _ = writeln!(std::io::stderr(), "Warning: {warning}");

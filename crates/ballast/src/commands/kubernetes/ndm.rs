@@ -36,7 +36,7 @@ pub(super) fn run(args: NdmArgs) -> anyhow::Result<()> {
         });
         Ok(ballast_ndm::run(client, args.options, shutdown).await?)
     });
-    // A disk that hangs holds the thread that reads it: do not wait for that one.
+    // A thread that is blocked on a hung disk must not delay the exit.
     runtime.shutdown_background();
     result
 }

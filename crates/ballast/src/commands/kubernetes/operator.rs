@@ -12,7 +12,7 @@ use ballast_operator::{Features, Grpc, NodeHeartbeats, Options};
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 
-use super::leading;
+use super::run_as_leader;
 use crate::cli::{MetricsArg, OperatorArgs, TlsArgs};
 use crate::commands::exporter;
 
@@ -60,7 +60,7 @@ pub(super) async fn run(args: OperatorArgs) -> anyhow::Result<()> {
     };
     // The controllers have their own thread and connections, so that a backlog cannot delay the Lease's renewal.
     let runtime = Builder::new_multi_thread().worker_threads(1).thread_stack_size(STACK_BYTES).enable_all().build()?;
-    let result = leading(&lease, async |_, stop| {
+    let result = run_as_leader(&lease, async |_, stop| {
         // Dropping the set stops the controllers.
         let mut task = JoinSet::new();
         task.spawn_on(controllers(stop), runtime.handle());

@@ -3,7 +3,7 @@
 use ballast_csi::provisioner::{Options, run as provision};
 use ballast_kubeutil::lease::LeaseOptions;
 
-use super::leading;
+use super::run_as_leader;
 use crate::cli::ProvisionerArgs;
 
 pub(super) async fn run(args: ProvisionerArgs) -> anyhow::Result<()> {
@@ -11,7 +11,7 @@ pub(super) async fn run(args: ProvisionerArgs) -> anyhow::Result<()> {
         crate::commands::exporter::start("provisioner", args.metrics).map(|exporter| exporter.leadership());
     let lease = LeaseOptions::new(&args.namespace, "ballast-provisioner", &args.identity);
     let options = Options { provisioner: args.provisioner, ..Options::new(&args.namespace, &args.identity) };
-    leading(&lease, async |client, stop| {
+    run_as_leader(&lease, async |client, stop| {
         if let Some(leadership) = leadership {
             leadership.acquired();
         }

@@ -1,9 +1,11 @@
-//! `ballast uninstall-check` and `ballast uninstall-clean`: what the chart runs before and after it is uninstalled.
+//! `ballast uninstall-check` and `ballast uninstall-clean`: the chart's pre-delete and post-delete hooks.
 //!
-//! Without the operator nobody serves a volume and no finalizer is ever taken away, so the check refuses while there is
-//! anything that holds data. Without the node disk manager nobody wipes what deleted pools gave back, and a later installation
-//! takes such devices for those of pools, so the check waits for that. The clean-up removes what the parts wrote into the API at run time and nobody keeps true
-//! any more, and does nothing at all while there is data or an operator. Definitions stay: deleting one deletes its objects.
+//! The check fails while volumes or pools exist, because only the operator manages them and removes their finalizers.
+//! It also waits for the node disk manager to wipe released devices, which a later installation would otherwise mistake
+//! for pool members.
+//!
+//! The cleanup deletes the objects that the components created at run time and no longer maintain. It does nothing
+//! while volumes, pools or the operator exist. CRDs are kept, because deleting one deletes its objects.
 
 use std::fmt::{Debug, Write as _};
 use std::time::Duration;
@@ -23,21 +25,20 @@ use super::causes::with_causes;
 use crate::cli::UninstallArgs;
 use crate::output::progress;
 
-/// Names that a message lists before it only counts.
+/// The maximum number of names listed per kind. The rest are only counted.
 const NAMES_SHOWN: usize = 20;
-/// On objects that the operator or the provisioner made.
-const MADE_BY_US: &str = "app.kubernetes.io/managed-by in (ballast-operator, ballast-provisioner)";
+/// Selects the objects that the operator or the provisioner created.
+const MANAGED_BY_BALLAST: &str = "app.kubernetes.io/managed-by in (ballast-operator, ballast-provisioner)";
 /// Selects the operator's Deployment.
 const OPERATOR: &str = "app.kubernetes.io/part-of=ballast,app.kubernetes.io/component=operator";
-/// Leases of the parts begin with this.
+/// The name prefix of Ballast's own Leases.
 const OUR_LEASES: &str = "ballast-";
 /// The CSI sidecars end the names of their leases with the driver's name.
 const SIDECAR_LEASES: &str = "cstor-csi-openebs-io";
-/// Devices that are to be wiped are waited for so long: the process of a pool may take 30 s to end. Twice this is less than the
-/// time that the chart gives its Job.
-const WIPED_WITHIN: Duration = Duration::from_secs(75);
-/// Between two looks at them.
-const LOOK: Duration = Duration::from_secs(2);
+/// How long to wait for released devices to be wiped; a pool process may take 30 s to exit. Twice this must be less
+/// than the deadline of the chart's Job.
+const WIPE_TIMEOUT: Duration = Duration::from_secs(75);
+const POLL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
 enum UninstallError {
@@ -47,18 +48,18 @@ enum UninstallError {
     Server { doing: &'static str, kind: String, error: kube::Error },
 }
 
-/// What holds data, by name.
+/// The names of the volumes and pools that block an uninstall.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Holders {
+struct Blockers {
     /// Volumes, each with the claim it serves.
     volumes: Vec<String>,
     clusters: Vec<String>,
-    /// Without those that belong to one of the clusters.
+    /// Excludes the claims that belong to one of `clusters`.
     claims: Vec<String>,
     pools: Vec<String>,
 }
 
-impl Holders {
+impl Blockers {
     async fn find(client: &Client, namespace: &str) -> Result<Self, UninstallError> {
         let volumes: Vec<CStorVolume> = list(&Api::namespaced(client.clone(), namespace), "").await?;
         let mut claims: Vec<StoragePoolClaim> = list(&Api::all(client.clone()), "").await?;
@@ -78,7 +79,7 @@ impl Holders {
         self.volumes.is_empty() && self.clusters.is_empty() && self.claims.is_empty() && self.pools.is_empty()
     }
 
-    /// What there is and what to do about it.
+    /// Lists the objects and explains how to remove them.
     fn refusal(&self) -> String {
         let mut text = String::from("cannot uninstall while volumes or pools exist:");
         for (what, names) in [
@@ -120,7 +121,7 @@ impl Holders {
     }
 }
 
-/// Devices that deleted pools gave back and that are not wiped yet, with what hinders it.
+/// Describes each released device that is not wiped yet, with the reason if there is one.
 async fn unwiped(client: &Client, namespace: &str) -> Result<Vec<String>, UninstallError> {
     let devices: Vec<BlockDevice> = list(&Api::namespaced(client.clone(), namespace), "").await?;
     let unwiped = |device: &BlockDevice| {
@@ -131,16 +132,16 @@ async fn unwiped(client: &Client, namespace: &str) -> Result<Vec<String>, Uninst
     Ok(devices.iter().filter_map(unwiped).collect())
 }
 
-/// Waits until the node disk managers have wiped what deleted pools gave back.
+/// Waits until the node disk managers have wiped all released devices.
 async fn wait_for_wipes(client: &Client, namespace: &str) -> Result<(), UninstallError> {
     let begun = Instant::now();
-    let mut said = false;
+    let mut announced = false;
     loop {
         let devices = unwiped(client, namespace).await?;
         if devices.is_empty() {
             return Ok(());
         }
-        if begun.elapsed() >= WIPED_WITHIN {
+        if begun.elapsed() >= WIPE_TIMEOUT {
             return Err(UninstallError::Data(format!(
                 "these devices of deleted pools are not wiped yet, and uninstalling would leave them \
                  unwiped:\n  {}\nUninstall again when they are Unclaimed: kubectl get blockdevices -n \
@@ -149,11 +150,11 @@ async fn wait_for_wipes(client: &Client, namespace: &str) -> Result<(), Uninstal
                 devices.join("\n  ")
             )));
         }
-        if !said {
+        if !announced {
             progress(&format!("waiting until {} devices of deleted pools are wiped", devices.len()));
-            said = true;
+            announced = true;
         }
-        sleep(LOOK).await;
+        sleep(POLL).await;
     }
 }
 
@@ -166,7 +167,7 @@ fn volume_and_claim(volume: &CStorVolume) -> String {
     }
 }
 
-/// All objects of a kind; none when the cluster does not know the kind.
+/// Lists the matching objects. The result is empty if the kind is not installed.
 async fn list<K>(api: &Api<K>, selector: &str) -> Result<Vec<K>, UninstallError>
 where
     K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned,
@@ -178,14 +179,14 @@ where
     }
 }
 
-/// Deletes the objects that `which` takes, and says how many.
-async fn delete<K>(api: &Api<K>, selector: &str, which: impl Fn(&K) -> bool) -> Result<(), UninstallError>
+/// Deletes the objects that match both `selector` and `predicate`, and prints their number.
+async fn delete<K>(api: &Api<K>, selector: &str, predicate: impl Fn(&K) -> bool) -> Result<(), UninstallError>
 where
     K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned,
 {
     let kind = || K::plural(&()).into_owned();
     let mut deleted = 0;
-    for object in list(api, selector).await?.iter().filter(|object| which(object)) {
+    for object in list(api, selector).await?.iter().filter(|object| predicate(object)) {
         match api.delete(&object.name_any(), &DeleteParams::background()).await {
             Ok(_) => deleted += 1,
             Err(kube::Error::Api(status)) if status.is_not_found() => {}
@@ -201,9 +202,9 @@ pub(super) async fn check(args: UninstallArgs) -> anyhow::Result<()> {
 }
 
 async fn check_with(client: &Client, namespace: &str) -> Result<(), UninstallError> {
-    let holders = Holders::find(client, namespace).await?;
-    if !holders.is_empty() {
-        return Err(UninstallError::Data(holders.refusal()));
+    let blockers = Blockers::find(client, namespace).await?;
+    if !blockers.is_empty() {
+        return Err(UninstallError::Data(blockers.refusal()));
     }
     wait_for_wipes(client, namespace).await?;
     progress("no volumes or pools exist; it is safe to uninstall");
@@ -221,17 +222,17 @@ async fn clean_with(client: &Client, namespace: &str) -> Result<(), UninstallErr
         progress(&format!("Deployment {} exists, so Ballast is still installed; nothing to do", operator.name_any()));
         return Ok(());
     }
-    if !Holders::find(client, namespace).await?.is_empty() {
+    if !Blockers::find(client, namespace).await?.is_empty() {
         progress("volumes or pools exist; keeping their devices and settings for a later installation");
         return Ok(());
     }
     delete(&Api::<BlockDevice>::namespaced(client.clone(), namespace), "", |_| true).await?;
     delete(&Api::<Disk>::all(client.clone()), "", |_| true).await?;
-    delete(&Api::<ConfigMap>::namespaced(client.clone(), namespace), MADE_BY_US, |_| true).await?;
-    delete(&Api::<Secret>::namespaced(client.clone(), namespace), MADE_BY_US, |_| true).await?;
-    delete(&Api::<PodDisruptionBudget>::namespaced(client.clone(), namespace), MADE_BY_US, |_| true).await?;
+    delete(&Api::<ConfigMap>::namespaced(client.clone(), namespace), MANAGED_BY_BALLAST, |_| true).await?;
+    delete(&Api::<Secret>::namespaced(client.clone(), namespace), MANAGED_BY_BALLAST, |_| true).await?;
+    delete(&Api::<PodDisruptionBudget>::namespaced(client.clone(), namespace), MANAGED_BY_BALLAST, |_| true).await?;
     // The Jobs of failed backups, restores and reverts, which were kept for their logs.
-    delete(&Api::<Job>::namespaced(client.clone(), namespace), MADE_BY_US, |_| true).await?;
+    delete(&Api::<Job>::namespaced(client.clone(), namespace), MANAGED_BY_BALLAST, |_| true).await?;
     let ours = |lease: &Lease| lease.name_any().starts_with(OUR_LEASES) || lease.name_any().ends_with(SIDECAR_LEASES);
     delete(&Api::<Lease>::namespaced(client.clone(), namespace), "", ours).await
 }

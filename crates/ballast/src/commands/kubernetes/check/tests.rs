@@ -19,7 +19,7 @@ fn lease(renewed: &str) -> Value {
     }})
 }
 
-/// A good installation's answers.
+/// The API responses of a healthy installation.
 fn good(path: &str) -> Option<Value> {
     let last = path.rsplit('/').next().unwrap_or_default();
     let phase = |name: &str, kind: &str, phase: &str, spec: &Value| {
@@ -54,12 +54,12 @@ fn good(path: &str) -> Option<Value> {
     })
 }
 
-/// The failures of an installation that answers `change` for some paths and is good otherwise.
+/// The failed checks of a healthy installation in which `change` overrides some responses.
 async fn failures(change: impl Fn(&str) -> Option<Value> + Send + Sync + 'static) -> Vec<String> {
     let (client, _) = server(move |_, path| change(path).or_else(|| good(path)));
-    let lines = look(&client, &all(), NOW.parse().unwrap()).await;
+    let lines = run_checks(&client, &all(), NOW.parse().unwrap()).await;
     assert_eq!(lines.len(), 11);
-    lines.into_iter().filter_map(|line| Some(format!("{}: {}", line.what, line.wrong?))).collect()
+    lines.into_iter().filter_map(|line| Some(format!("{}: {}", line.what, line.problem?))).collect()
 }
 
 #[tokio::test]
@@ -68,37 +68,40 @@ async fn a_good_installation_passes() {
 }
 
 #[tokio::test]
-async fn each_part_that_is_away_is_told() {
+async fn each_unhealthy_component_is_reported() {
     let old = |path: &str| path.ends_with("ballast-provisioner").then(|| lease("2026-01-01T00:00:00.000000Z"));
-    let told = failures(old).await;
-    assert!(told.len() == 1 && told[0].contains("the provisioner") && told[0].contains("60 s ago"), "{told:?}");
+    let reported = failures(old).await;
+    assert!(
+        reported.len() == 1 && reported[0].contains("the provisioner") && reported[0].contains("60 s ago"),
+        "{reported:?}"
+    );
 
     let not_held = |path: &str| {
         let mut lease = lease(NOW);
         lease["spec"]["holderIdentity"] = json!("");
         path.ends_with("ballast-operator").then_some(lease)
     };
-    let told = failures(not_held).await;
-    assert!(told.len() == 1 && told[0].contains("its lease has no holder"), "{told:?}");
+    let reported = failures(not_held).await;
+    assert!(reported.len() == 1 && reported[0].contains("its lease has no holder"), "{reported:?}");
 
     let two_of_three = |path: &str| {
         let mut sets = path.ends_with("daemonsets").then(|| good(path))??;
         sets["items"][0]["status"]["numberReady"] = json!(2);
         Some(sets)
     };
-    let told = failures(two_of_three).await;
-    assert!(told.len() == 1 && told[0].contains("2 of 3 are ready"), "{told:?}");
+    let reported = failures(two_of_three).await;
+    assert!(reported.len() == 1 && reported[0].contains("2 of 3 are ready"), "{reported:?}");
 
-    let told = failures(|path| path.ends_with("blockdevices").then(|| list_of(&[]))).await;
-    assert!(told.len() == 1 && told[0].contains("no usable device"), "{told:?}");
+    let reported = failures(|path| path.ends_with("blockdevices").then(|| list_of(&[]))).await;
+    assert!(reported.len() == 1 && reported[0].contains("no usable device"), "{reported:?}");
 
     let degraded = |path: &str| {
         let mut volumes = path.ends_with("cstorvolumes").then(|| good(path))??;
         volumes["items"][0]["status"] = json!({"phase": "Degraded", "message": "2 of 3 replicas are healthy"});
         Some(volumes)
     };
-    let told = failures(degraded).await;
-    assert_eq!(told, ["0 of 1 volumes are healthy: v is Degraded (2 of 3 replicas are healthy)"]);
+    let reported = failures(degraded).await;
+    assert_eq!(reported, ["0 of 1 volumes are healthy: v is Degraded (2 of 3 replicas are healthy)"]);
 }
 
 #[tokio::test]
@@ -114,18 +117,18 @@ async fn csi_and_pool_cluster_failures_are_reported() {
             *list.pointer_mut(field)? = value.clone();
             Some(list)
         };
-        let told = failures(change).await;
-        assert!(told.len() == 1 && told[0].contains(expected), "{told:?}");
+        let reported = failures(change).await;
+        assert!(reported.len() == 1 && reported[0].contains(expected), "{reported:?}");
     }
 }
 
 #[tokio::test]
-async fn what_the_server_does_not_tell_is_not_well() {
+async fn every_check_fails_if_the_server_returns_not_found() {
     let (client, _) = server(|_, _| None);
-    let lines = look(&client, &all(), NOW.parse().unwrap()).await;
-    assert!(lines.iter().all(|line| line.wrong.is_some()), "{lines:?}");
+    let lines = run_checks(&client, &all(), NOW.parse().unwrap()).await;
+    assert!(lines.iter().all(|line| line.problem.is_some()), "{lines:?}");
     let few = CheckArgs { without: vec![Part::Ndm, Part::Provisioner, Part::Csi], ..all() };
-    assert_eq!(look(&client, &few, NOW.parse().unwrap()).await.len(), 6);
+    assert_eq!(run_checks(&client, &few, NOW.parse().unwrap()).await.len(), 6);
 }
 
 #[tokio::test]
@@ -134,9 +137,9 @@ async fn only_leftover_crds_that_shadow_ours_are_reported() {
         let resource = json!({"name": plural, "singularName": "", "kind": "K", "namespaced": true, "verbs": []});
         let (client, _) =
             server(move |_, _| Some(json!({"groupVersion": "cstor.openebs.io/v1", "resources": [resource]})));
-        let wrong = shadowing_definitions(&client).await.and_then(|line| line.wrong);
+        let problem = shadowing_definitions(&client).await.and_then(|line| line.problem);
         assert_eq!(
-            wrong.map(|text| text.ends_with("delete crd cstorvolumes.cstor.openebs.io`")),
+            problem.map(|text| text.ends_with("delete crd cstorvolumes.cstor.openebs.io`")),
             is_reported.then_some(true)
         );
     }

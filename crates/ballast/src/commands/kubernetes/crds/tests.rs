@@ -5,23 +5,23 @@ use serde_json::json;
 use super::super::fake_server::server;
 use super::*;
 
-const AGAIN: &str = "write them again: cargo run --release -p ballast -- crds --dir charts/ballast/crds";
+const REGENERATE: &str = "write them again: cargo run --release -p ballast -- crds --dir charts/ballast/crds";
 
 #[test]
-fn the_charts_files_are_those_of_the_code() {
+fn the_charts_crds_match_the_generated_ones() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../charts/ballast/crds");
     let wanted = documents().unwrap();
-    let there: BTreeSet<_> =
+    let present: BTreeSet<_> =
         std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
-    assert_eq!(there, wanted.keys().cloned().collect(), "files of charts/ballast/crds: {AGAIN}");
+    assert_eq!(present, wanted.keys().cloned().collect(), "files of charts/ballast/crds: {REGENERATE}");
     for (name, text) in wanted {
         let file = std::fs::read_to_string(dir.join(&name)).unwrap();
-        assert!(file == text, "charts/ballast/crds/{name} differs from the code: {AGAIN}");
+        assert!(file == text, "charts/ballast/crds/{name} differs from the code: {REGENERATE}");
     }
 }
 
 #[test]
-fn what_is_written_can_be_read_back() {
+fn crds_round_trip_through_yaml() {
     for (text, crd) in documents().unwrap().into_values().zip({
         let mut all = definitions().unwrap();
         all.sort_by_key(|crd| (crd.spec.group.clone(), crd.spec.names.plural.clone()));
@@ -37,14 +37,14 @@ async fn apply_all(client: &Client, take_over: bool) -> Result<(), CrdsError> {
 }
 
 #[test]
-fn a_kind_says_what_it_is_and_has_only_formats_that_kubernetes_knows() {
+fn every_crd_has_a_description_and_no_unsigned_formats() {
     for crd in definitions().unwrap() {
         let value = serde_json::to_value(&crd).unwrap();
         let schema = &value["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
         assert!(schema["description"].as_str().is_some_and(|text| !text.contains("derived")), "{schema}");
         assert!(!schema.to_string().contains("\"format\":\"uint"), "{schema}");
     }
-    // A field may have that name.
+    // A property that is named `format` must be kept.
     let mut schema = json!({"format": "uint64", "properties": {"format": {"format": "int32"}}});
     drop_unsigned_formats(&mut schema);
     assert_eq!(schema, json!({"properties": {"format": {"format": "int32"}}}));
@@ -59,7 +59,7 @@ fn files_are_written_and_a_wrong_directory_is_named() {
     assert!(error.contains("nowhere"), "{error}");
 }
 
-/// The server's copy of a definition, asked for by `path`.
+/// The server's copy of the CRD at `path`.
 fn stored(path: &str, label: &str, established: &str) -> Option<Value> {
     let name = path.rsplit('/').next()?;
     let mut crd = definitions().unwrap().into_iter().find(|crd| crd.name_any() == name)?;
@@ -70,7 +70,7 @@ fn stored(path: &str, label: &str, established: &str) -> Option<Value> {
 }
 
 #[tokio::test]
-async fn installed_where_nothing_is() {
+async fn missing_crds_are_installed() {
     let (client, calls) = {
         let applied = std::sync::Mutex::new(BTreeSet::new());
         server(move |method, path| {
@@ -86,7 +86,7 @@ async fn installed_where_nothing_is() {
 }
 
 #[tokio::test]
-async fn ours_are_brought_up_to_date_and_anybody_elses_are_left_alone() {
+async fn own_crds_are_updated_and_foreign_ones_need_take_over() {
     let (client, calls) = server(|_, path| stored(path, "ballast", "True"));
     apply_all(&client, false).await.unwrap();
     assert_eq!(calls.of("PATCH").len(), k8s::crds().len());

@@ -10,7 +10,7 @@ fn named(kind: &str, name: &str, spec: &Value) -> Value {
     json!({"apiVersion": "openebs.io/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec})
 }
 
-/// The answer to listing what `path` names.
+/// The response to a list request.
 fn listed(items: &[Value]) -> Option<Value> {
     Some(json!({"apiVersion": "v1", "kind": "List", "metadata": {}, "items": items}))
 }
@@ -28,7 +28,7 @@ fn plural(path: &str) -> &str {
 }
 
 #[tokio::test]
-async fn data_is_named_and_refused() {
+async fn volumes_and_pools_block_the_uninstall_and_are_listed() {
     let (client, calls) = server(|_, path| match plural(path) {
         "cstorvolumes" => listed(&[volume("pvc-1")]),
         "storagepoolclaims" => listed(&[named("StoragePoolClaim", "cstor-pool", &json!({"type": "sparse"}))]),
@@ -66,24 +66,24 @@ async fn a_pool_cluster_is_named_instead_of_its_claim() {
 #[test]
 fn a_long_list_is_cut_and_lone_pools_are_explained() {
     let pools = (0..25).map(|number| format!("p{number}")).collect();
-    let text = Holders { pools, ..Holders::default() }.refusal();
+    let text = Blockers { pools, ..Blockers::default() }.refusal();
     assert!(text.contains("25 CStorPools: p0, p1,") && text.contains("p19 and 5 more\n"), "{text}");
     assert!(text.contains("have no StoragePoolClaim") && !text.contains("PersistentVolumeClaims"), "{text}");
 }
 
 #[tokio::test]
-async fn a_cluster_without_our_kinds_is_free_and_any_other_error_is_not() {
+async fn missing_crds_pass_the_check_but_other_errors_fail_it() {
     let (client, _) = server(|_, _| None);
     check_with(&client, "openebs").await.unwrap();
     clean_with(&client, "openebs").await.unwrap();
-    // Not a list: whatever the server says here, it is not "nothing there".
+    // A malformed response must not count as an empty list.
     let (client, _) = server(|_, _| Some(json!({"kind": "Nonsense"})));
     let error = check_with(&client, "openebs").await.unwrap_err();
     assert!(matches!(error, UninstallError::Server { .. }), "{error}");
 }
 
 #[tokio::test]
-async fn what_the_parts_wrote_is_deleted_and_nothing_else() {
+async fn the_cleanup_deletes_only_ballasts_objects() {
     let lease = |name: &str| json!({"metadata": {"name": name, "namespace": "openebs"}, "spec": {}});
     let (client, calls) = server(move |method, path| match (method, plural(path)) {
         ("GET", "blockdevices") => listed(&[named("BlockDevice", "blockdevice-1", &json!({}))]),
@@ -94,7 +94,7 @@ async fn what_the_parts_wrote_is_deleted_and_nothing_else() {
         ("GET", "configmaps") => listed(&[json!({"metadata": {"name": "ballast-peers"}})]),
         ("GET", "jobs") => listed(&[json!({"metadata": {"name": "backup-1"}})]),
         ("GET", _) => listed(&[]),
-        // One is gone by itself meanwhile.
+        // This object was deleted concurrently.
         ("DELETE", "disk-1") => None,
         _ => Some(json!({"kind": "Status", "apiVersion": "v1", "status": "Success"})),
     });
@@ -117,31 +117,31 @@ async fn nothing_is_cleaned_until_the_operator_is_deleted() {
     }
 }
 
-/// A cluster with one device of a deleted pool, which is wiped at the look of this number.
-fn device_wiped_at(look: u32) -> (Client, Arc<AtomicU32>) {
-    let looks = Arc::new(AtomicU32::new(0));
-    let counted = looks.clone();
+/// A cluster with one released device, which is reported as wiped from poll number `poll` on.
+fn device_wiped_at(poll: u32) -> (Client, Arc<AtomicU32>) {
+    let polls = Arc::new(AtomicU32::new(0));
+    let counted = polls.clone();
     let (client, _) = server(move |_, path| {
         if plural(path) != "blockdevices" {
             return listed(&[]);
         }
-        let wiped = counted.fetch_add(1, Ordering::Relaxed) + 1 >= look;
+        let wiped = counted.fetch_add(1, Ordering::Relaxed) + 1 >= poll;
         let mut device = named("BlockDevice", "sparse-1", &json!({"nodeAttributes": {"nodeName": "n1"}}));
         let state = if wiped { "Unclaimed" } else { "Released" };
         device["status"] = json!({"claimState": state, "state": "Active", "message": "not wiped: in use by p1"});
         listed(&[device])
     });
-    (client, looks)
+    (client, polls)
 }
 
 #[tokio::test(start_paused = true)]
-async fn devices_that_are_to_be_wiped_are_waited_for() {
-    let (client, looks) = device_wiped_at(5);
+async fn the_check_waits_until_released_devices_are_wiped() {
+    let (client, polls) = device_wiped_at(5);
     check_with(&client, "openebs").await.unwrap();
-    assert_eq!(looks.load(Ordering::Relaxed), 5);
+    assert_eq!(polls.load(Ordering::Relaxed), 5);
     let (client, _) = device_wiped_at(u32::MAX);
     let begun = Instant::now();
     let text = check_with(&client, "openebs").await.unwrap_err().to_string();
     assert!(text.contains("sparse-1 on n1: not wiped: in use by p1") && text.contains("delete blockdevice"), "{text}");
-    assert!(begun.elapsed() < WIPED_WITHIN + LOOK * 2);
+    assert!(begun.elapsed() < WIPE_TIMEOUT + POLL * 2);
 }
