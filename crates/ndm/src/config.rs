@@ -1,7 +1,7 @@
-//! The settings file `node-disk-manager.config`, in cStor's form: probes and filters, each with a state.
+//! The configuration file `node-disk-manager.config`, in cStor's format: probes and filters, each enabled or disabled.
 //!
-//! A filter that is not listed keeps its default. A file that may be meant to exclude a disk in a way that is not understood
-//! is refused, so that no such disk is offered.
+//! An unlisted filter keeps its default. A file with an unrecognised setting that might exclude a disk is rejected, so
+//! that the disk is not offered by mistake.
 
 mod parse;
 
@@ -16,27 +16,27 @@ const OS_DISKS: &str = "/,/etc/hosts,/boot";
 const VENDORS: &str = "CLOUDBYT,OpenEBS";
 const PATHS: &str = "loop,/dev/fd0,/dev/sr0,/dev/ram,/dev/dm-,/dev/md,/dev/rbd,/dev/zd,/dev/nbd,/dev/drbd";
 
-/// The settings.
+/// The device filters and probe settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Disks that hold these mount points are left out, with all that is on them.
+    /// Excludes the disks behind these mount points, with their partitions and stacked devices.
     pub os_disks: Filter,
-    /// By vendor, whole words, upper or lower case.
+    /// Matches the whole vendor name, ignoring case.
     pub vendors: Filter,
-    /// By path, also parts of it, upper or lower case.
+    /// Matches a substring of the device path, ignoring case.
     pub paths: Filter,
-    /// Whether SMART may be asked (when that is switched on at all).
+    /// Whether the SMART probe is allowed. It also needs `--smart`.
     pub smart: bool,
 }
 
-/// One filter.
+/// A device filter with include and exclude lists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Filter {
-    /// Whether it does anything.
+    /// A disabled filter passes every device.
     pub enabled: bool,
-    /// When not empty, only these pass.
+    /// If not empty, only matching devices pass.
     pub include: Vec<String>,
-    /// These do not pass.
+    /// Matching devices do not pass, even if they are included.
     pub exclude: Vec<String>,
 }
 
@@ -45,7 +45,7 @@ impl Filter {
         Self { enabled: true, include: Vec::new(), exclude: words(list) }
     }
 
-    /// Whether something passes, given how it is compared with an entry.
+    /// Whether a device passes. `matches` compares the device with one list entry.
     pub fn passes(&self, matches: impl Fn(&str) -> bool) -> bool {
         let any = |list: &[String]| list.iter().any(|entry| matches(entry));
         !self.enabled || ((self.include.is_empty() || any(&self.include)) && !any(&self.exclude))
@@ -63,31 +63,31 @@ impl Default for Config {
     }
 }
 
-/// A settings file that cannot be used.
+/// An error loading the configuration file.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("{path}: {source}. Mount the ConfigMap with node-disk-manager.config there, or omit --config")]
     Read {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// It is not what it should be.
+    /// The file is invalid.
     #[error(
         "{path}: {why}. Expected the lists 'probeconfigs' and 'filterconfigs', with the fields key, state, include and exclude"
     )]
     Parse {
         /// The file.
         path: PathBuf,
-        /// What is wrong, and where.
+        /// The problem and its location.
         why: String,
     },
 }
 
 impl Config {
-    /// Reads a file, and logs what has no effect. Without a file, returns the defaults.
+    /// Reads a file and warns about ignored settings. Without a file, returns the defaults.
     pub fn load(path: Option<&Path>) -> Result<Self, ConfigError> {
         let Some(path) = path else { return Ok(Self::default()) };
         let text = text::read(path, MAX_BYTES).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
@@ -101,7 +101,7 @@ impl Config {
         Ok(config)
     }
 
-    /// Reads the text of a file; the error says what is wrong with it.
+    /// Parses the contents of a configuration file.
     pub fn parse(text: &str) -> Result<Self, String> {
         parse::parse(text, &mut Warnings::default()).map(Option::unwrap_or_default)
     }
@@ -145,7 +145,7 @@ metaconfigs:
 "#;
 
     #[test]
-    fn a_config_map_of_cstor() {
+    fn cstor_config_is_parsed() {
         let config = Config::parse(CSTOR).unwrap();
         assert_eq!(config.os_disks, Config::default().os_disks);
         assert_eq!(config.vendors, Config::default().vendors);
@@ -154,7 +154,7 @@ metaconfigs:
     }
 
     #[test]
-    fn what_is_not_said_keeps_its_default() {
+    fn omitted_settings_keep_their_defaults() {
         for text in ["", "\n# nothing\n", "probeconfigs:\n", "filterconfigs: []\n"] {
             assert_eq!(Config::parse(text), Ok(Config::default()), "{text:?}");
         }
@@ -200,7 +200,7 @@ metaconfigs:
     }
 
     #[test]
-    fn what_has_no_effect_gets_a_warning() {
+    fn ignored_settings_produce_warnings() {
         let mut warnings = Warnings::default();
         parse::parse(CSTOR, &mut warnings).unwrap();
         let [section, filter] = warnings.into_vec().try_into().unwrap();
@@ -208,7 +208,7 @@ metaconfigs:
     }
 
     #[test]
-    fn malformed() {
+    fn malformed_config_is_rejected() {
         for (text, part) in [
             ("filterconfigs: 3", "sequence"),
             ("filterconfigs:\n- state: true\n", "key"),
@@ -224,7 +224,7 @@ metaconfigs:
     }
 
     #[test]
-    fn include_wins_then_exclude() {
+    fn filter_passes_included_devices_unless_excluded() {
         let filter =
             |include: &str, exclude: &str| Filter { enabled: true, include: words(include), exclude: words(exclude) };
         let contains = |text: &'static str| move |entry: &str| text.contains(entry);

@@ -1,4 +1,4 @@
-//! What can go wrong in the node disk manager as a whole.
+//! The crate's top-level error type.
 
 use crate::config::ConfigError;
 use crate::sparse::SparseError;
@@ -7,34 +7,34 @@ use crate::tree::TreeError;
 /// An error of the node disk manager.
 #[derive(Debug, thiserror::Error)]
 pub enum NdmError {
-    /// The settings.
+    /// The configuration cannot be loaded.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The node's trees.
+    /// The node's `/sys` or `/proc` cannot be read.
     #[error(transparent)]
     Tree(#[from] TreeError),
-    /// The sparse files.
+    /// An operation on a sparse file, or a wipe, failed.
     #[error(transparent)]
     Sparse(#[from] SparseError),
-    /// The API server refused, or did not answer.
+    /// An API request failed.
     #[error(
         "{what}: {source}. Check that the API server is reachable and that the node disk manager's role allows the request"
     )]
     Api {
-        /// What was tried.
+        /// The operation.
         what: String,
-        /// What it said.
+        /// The client's error.
         source: Box<kube::Error>,
     },
-    /// The API server took too long.
+    /// An API request timed out.
     #[error("{what}: timed out after {seconds} s. Check that the API server is reachable")]
     Timeout {
-        /// What was tried.
+        /// The operation.
         what: String,
-        /// How long it was waited for.
+        /// The timeout.
         seconds: u64,
     },
-    /// A thread of ours ended badly.
+    /// A blocking task panicked or was cancelled.
     #[error("a device scan thread failed: {0}. This is a bug in the node disk manager")]
     Thread(#[from] tokio::task::JoinError),
 }

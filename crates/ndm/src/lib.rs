@@ -1,18 +1,18 @@
-//! The node disk manager: finds the disks of its node, says which of them are free, and keeps the BlockDevice and Disk
-//! objects of the cluster true.
+//! The node disk manager: discovers a node's disks, reports which are free, and keeps their `BlockDevice` and `Disk`
+//! objects up to date.
 //!
 //! ```text
 //! tree      /sys, /run/udev, /proc  ->  Tree
-//! device    Tree, settings          ->  which devices to look at; with what is on them: the list of devices
-//! content   the devices themselves  ->  label, file system, partition table, nothing
-//! recognise devices, objects        ->  which object each device is
-//! plan      devices, objects        ->  what the objects should say; the writes that are due
-//! run       the loop: uevents, a clock and a watch in; requests and wipes out
+//! device    Tree, config, contents  ->  devices to probe and report
+//! content   device reads            ->  pool label, file system, partition table or blank
+//! recognise devices, objects        ->  the object of each device
+//! plan      devices, objects        ->  desired state and API writes
+//! run       uevents, timers, watch  ->  API requests and wipes
 //! ```
-//! Only `tree`, `content`, `sparse`, `smart` and `run` do I/O; everything that is decided is a function of plain values.
+//! All decisions are pure functions: `device`, `recognise` and `plan` do no I/O.
 //!
-//! It reads devices and never writes to them, but for two things: a device whose pool gave it back (`status.claimState`
-//! Released) is wiped when nothing but a pool's label is on it, and sparse files are made.
+//! Storage is written in only two cases: to create sparse files, and to wipe a released device (`status.claimState` is
+//! `Released`) that holds nothing but a pool.
 
 pub mod config;
 pub mod content;

@@ -1,4 +1,4 @@
-//! The options of `ballast ndm`. Names in the environment are those of cStor's DaemonSet.
+//! The options of `ballast ndm`. Environment variables have the same names as in cStor's `DaemonSet`.
 
 use std::path::PathBuf;
 
@@ -47,12 +47,12 @@ pub struct Options {
 }
 
 impl Options {
-    /// Where the node's trees are.
+    /// The locations of the node's system directories.
     pub fn roots(&self) -> Roots {
         Roots { sys: self.sys.clone(), proc: self.proc.clone(), dev: self.dev.clone(), udev: self.udev.clone() }
     }
 
-    /// The node's name: as told, else the host's.
+    /// The configured node name, or else the hostname.
     pub fn node_name(&self) -> String {
         let host = || std::fs::read_to_string(self.proc.join("sys/kernel/hostname")).unwrap_or_default();
         match self.node.as_deref().filter(|name| !name.is_empty()) {

@@ -1,4 +1,4 @@
-//! `ballast ndm --once`: what would be reported, without a cluster.
+//! `ballast ndm --once`: reports the node's devices without contacting a cluster.
 
 use serde::Serialize;
 
@@ -12,42 +12,42 @@ use crate::plan::{Gone, Node, Objects, desired};
 use crate::scanner::Scanner;
 use crate::smart::Smart;
 
-/// What is on this node.
+/// The devices of this node.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
-    /// Its name.
+    /// The node name.
     pub node: String,
     /// The devices that would have objects.
     pub devices: Vec<ReportDevice>,
-    /// The others.
+    /// The excluded devices.
     pub left_out: Vec<LeftOut>,
 }
 
 /// A device that would have an object.
 #[derive(Clone, Debug, Serialize)]
 pub struct ReportDevice {
-    /// Name of the object; one that exists in a cluster already may have another.
+    /// The name that a new object would get. An existing object may have a different one.
     pub name: String,
-    /// A pool may have it.
+    /// Whether the device is available for a new pool.
     pub offered: bool,
-    /// Why not, or what there is to know.
+    /// The status message, such as the reason why the device is not offered.
     pub message: Option<String>,
-    /// The pool whose label it carries.
+    /// The pool ID in the device's label.
     pub pool: Option<String>,
     /// The object's spec.
     pub spec: BlockDeviceSpec,
 }
 
-/// A device that would have none.
+/// An excluded device, which would have no object.
 #[derive(Clone, Debug, Serialize)]
 pub struct LeftOut {
-    /// Where it is.
+    /// The device path.
     pub path: String,
-    /// Why.
+    /// The reason for the exclusion.
     pub why: String,
 }
 
-/// Looks once. Changes nothing, also makes no sparse files.
+/// Scans once. Modifies nothing, and creates no sparse files.
 pub async fn once(options: &Options) -> Result<Report, NdmError> {
     let config = Config::load(options.config.as_deref())?;
     let node = options.node_name();
@@ -55,8 +55,8 @@ pub async fn once(options: &Options) -> Result<Report, NdmError> {
     let dir = options.sparse_dir.clone().filter(|dir| dir.is_dir());
     let mut scanner = Scanner::new(node.clone(), options.roots(), config, dir, smart);
     let (scan, selection) = scanner.scan().await?;
-    let me = Node { name: node.clone(), hostname: node.clone() };
-    let (wanted, _) = desired(&me, &scan, &Objects::default(), &Gone::new());
+    let this_node = Node { name: node.clone(), hostname: node.clone() };
+    let (wanted, _) = desired(&this_node, &scan, &Objects::default(), &Gone::new());
     let devices = wanted.into_iter().map(|wanted| ReportDevice {
         name: wanted.name,
         offered: wanted.pool_id.is_none() && wanted.in_use.is_none(),

@@ -1,4 +1,4 @@
-//! One look at the node: reads the trees, the devices and the sparse files, and puts them together.
+//! Scans the node: combines the device tree, the devices' contents and the sparse files.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,12 +15,12 @@ use crate::smart::Smart;
 use crate::sparse;
 use crate::tree::{Roots, Tree};
 
-/// How long the devices of a scan may take to answer, all together.
-const LIMIT: Duration = Duration::from_secs(15);
-/// So many scans wait for udev to look at a new device; then it is taken as the kernel shows it.
-const PATIENCE: u32 = 10;
+/// The total timeout for reading all devices of a scan.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+/// After this many scans have waited for udev, the next one reports the device from sysfs alone.
+const MAX_UDEV_WAIT_SCANS: u32 = 10;
 
-/// Looks at the node.
+/// Scans a node's block devices and sparse files.
 #[derive(Debug)]
 pub struct Scanner {
     node: String,
@@ -33,12 +33,12 @@ pub struct Scanner {
 }
 
 impl Scanner {
-    /// For a node.
+    /// Creates a scanner for the named node.
     pub fn new(node: String, roots: Roots, config: Config, sparse_dir: Option<PathBuf>, smart: Option<Smart>) -> Self {
-        Self { node, roots, config, sparse_dir, probes: Probes::new(LIMIT), smart, waited: 0 }
+        Self { node, roots, config, sparse_dir, probes: Probes::new(PROBE_TIMEOUT), smart, waited: 0 }
     }
 
-    /// Where a device is for this process.
+    /// Translates a device path on the node to its path for this process.
     pub fn device(&self, path: &str) -> PathBuf {
         self.roots.device(path)
     }
@@ -48,11 +48,11 @@ impl Scanner {
         self.smart.as_ref().map(Smart::results).unwrap_or_default()
     }
 
-    /// Looks at everything.
+    /// Scans all block devices and sparse files.
     pub async fn scan(&mut self) -> Result<(Scan, Selection), NdmError> {
         let roots = self.roots.clone();
         let tree = tokio::task::spawn_blocking(move || Tree::read(&roots)).await??;
-        let selection = select(&tree, &self.config, self.waited < PATIENCE);
+        let selection = select(&tree, &self.config, self.waited < MAX_UDEV_WAIT_SCANS);
         self.waited = if selection.unsettled.is_empty() { 0 } else { self.waited + 1 };
         let files = match self.sparse_dir.clone() {
             Some(dir) => tokio::task::spawn_blocking(move || sparse::list(&dir)).await??,
@@ -72,7 +72,7 @@ impl Scanner {
         };
         let unread = Content::Unreadable(String::from("it was not read"));
         for file in &files {
-            // A file that goes while we look is not there.
+            // Skip a file that was deleted during the scan.
             if let Ok(meta) = file.metadata() {
                 let content = contents.get(&file.display().to_string()).unwrap_or(&unread);
                 found.push(sparse::device(file, meta.len(), content));

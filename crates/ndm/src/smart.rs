@@ -1,4 +1,4 @@
-//! SMART: what `smartctl` says about a disk's health. Only when it is switched on, and where smartctl is installed.
+//! Disk health checks with `smartctl`. They run only if they are enabled and it is installed.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -10,9 +10,9 @@ use serde::Deserialize;
 use tokio::process::Command;
 
 /// Longer than a disk takes to spin up.
-const LIMIT: Duration = Duration::from_secs(20);
-/// Health changes slowly, and asking may wake a disk.
-const EVERY: Duration = Duration::from_secs(3600);
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// Health changes slowly, and a query may wake a disk.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 #[derive(Deserialize)]
 struct Report {
@@ -51,7 +51,7 @@ fn describe(health: DeviceHealth) -> Option<String> {
     let text = match health {
         DeviceHealth::Failing => "the disk reports that it is failing; replace it",
         DeviceHealth::ThresholdReached => "an attribute has reached its threshold; monitor this disk",
-        DeviceHealth::NotResponding => &format!("the disk did not respond within {} s", LIMIT.as_secs()),
+        DeviceHealth::NotResponding => &format!("the disk did not respond within {} s", TIMEOUT.as_secs()),
         _ => return None,
     };
     Some(format!("SMART: {text}"))
@@ -62,7 +62,7 @@ pub fn verdict(json: &[u8]) -> Option<String> {
     describe(health(json))
 }
 
-/// Asks about disks, each at most once an hour.
+/// Checks the health of each disk at most once an hour.
 #[derive(Debug)]
 pub struct Smart {
     program: String,
@@ -70,21 +70,23 @@ pub struct Smart {
 }
 
 impl Smart {
-    /// With this program, usually "smartctl".
+    /// `program` is the command to run, usually `smartctl`.
     pub fn new(program: impl Into<String>) -> Self {
         Self { program: program.into(), known: HashMap::new() }
     }
 
-    /// What is bad about these disks, by name. Given are name and path.
+    /// Checks the given `(name, path)` pairs and returns fault descriptions by name.
     pub async fn check(&mut self, disks: &[(String, PathBuf)]) -> BTreeMap<String, String> {
         self.known.retain(|known, _| disks.iter().any(|(name, _)| name == known));
-        let due = |disk: &&(String, PathBuf)| self.known.get(&disk.0).is_none_or(|(asked, _)| asked.elapsed() >= EVERY);
+        let due = |disk: &&(String, PathBuf)| {
+            self.known.get(&disk.0).is_none_or(|(checked_at, _)| checked_at.elapsed() >= CHECK_INTERVAL)
+        };
         let due: Vec<&(String, PathBuf)> = disks.iter().filter(due).collect();
-        let verdicts = futures_util::future::join_all(due.iter().map(|(_, path)| self.ask(path))).await;
+        let verdicts = futures_util::future::join_all(due.iter().map(|(_, path)| self.query(path))).await;
         let now = Instant::now();
         self.known.extend(due.into_iter().zip(verdicts).map(|((name, _), verdict)| (name.clone(), (now, verdict))));
-        let bad = self.known.iter().filter_map(|(path, (_, verdict))| Some((path.clone(), describe(*verdict)?)));
-        bad.collect()
+        let faults = self.known.iter().filter_map(|(path, (_, verdict))| Some((path.clone(), describe(*verdict)?)));
+        faults.collect()
     }
 
     /// The results of the last [`Self::check`], by name.
@@ -92,10 +94,10 @@ impl Smart {
         self.known.iter().map(|(name, (_, health))| (name.clone(), *health)).collect()
     }
 
-    async fn ask(&self, path: &Path) -> DeviceHealth {
+    async fn query(&self, path: &Path) -> DeviceHealth {
         let mut command = Command::new(&self.program);
         command.args(["--json", "-H", "-i"]).arg(path).stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
-        match tokio::time::timeout(LIMIT, command.output()).await {
+        match tokio::time::timeout(TIMEOUT, command.output()).await {
             Ok(Ok(output)) => health(&output.stdout),
             Ok(Err(error)) => {
                 tracing::warn!(path = %path.display(), %error, "cannot run smartctl, so disk health is not checked");
@@ -111,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn verdicts() {
+    fn smartctl_output_is_classified() {
         let ok = r#"{"smartctl":{"exit_status":0},"smart_status":{"passed":true},"model_name":"X"}"#;
         assert_eq!(verdict(ok.as_bytes()), None);
         let failing = r#"{"smartctl":{"exit_status":8},"smart_status":{"passed":false}}"#;
@@ -125,7 +127,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_program_that_is_not_there_says_nothing() {
+    async fn missing_smartctl_reports_no_faults() {
         let mut smart = Smart::new("/nonexistent/smartctl");
         assert!(smart.check(&[("/dev/sdx".to_owned(), "/dev/sdx".into())]).await.is_empty());
         assert_eq!(smart.known.len(), 1);

@@ -1,7 +1,7 @@
-//! Sparse files that play disks, for clusters without free ones.
+//! Sparse files that stand in for disks, for clusters without free disks.
 //!
-//! They are made once and then never changed by us: not grown, not cut, and not deleted when fewer are asked for, because
-//! a pool may be on them. Only a file that its pool gave back is replaced by a fresh one.
+//! An existing file may hold a pool, so it is never resized, and is not deleted when the configured count drops. It is
+//! recreated only after its pool has released it.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
@@ -12,22 +12,22 @@ use ballast_pool::PoolError;
 use crate::content::Content;
 use crate::device::{Device, Hardware};
 
-/// The least size of a file, and what cStor's manifests ask for.
+/// The minimum file size in bytes, which is also the size in cStor's manifests.
 pub const MIN_SIZE: u64 = 1 << 30;
 const SUFFIX: &str = "-ndm-sparse.img";
 
-/// What can go wrong with the files.
+/// An error managing sparse files.
 #[derive(Debug, thiserror::Error)]
 pub enum SparseError {
-    /// The directory or a file cannot be made or listed.
+    /// An I/O operation on the directory or a file failed.
     #[error("{path}: {source}. Check that the node's directory for sparse files is mounted there and is writable")]
     Io {
-        /// Which one.
+        /// The directory or file.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: io::Error,
     },
-    /// A file cannot be given back.
+    /// A released file or device cannot be wiped.
     #[error(transparent)]
     Pool(#[from] PoolError),
 }
@@ -37,7 +37,7 @@ fn io_error(path: &Path) -> impl FnOnce(io::Error) -> SparseError {
     move |source| SparseError::Io { path, source }
 }
 
-/// Makes the files that are missing.
+/// Creates any of the first `count` files that are missing.
 pub fn prepare(dir: &Path, size: u64, count: u32) -> Result<(), SparseError> {
     std::fs::create_dir_all(dir).map_err(io_error(dir))?;
     for number in 0..count {
@@ -45,27 +45,27 @@ pub fn prepare(dir: &Path, size: u64, count: u32) -> Result<(), SparseError> {
         if path.exists() {
             continue;
         }
-        fresh(&path, size.max(MIN_SIZE))?;
+        create_empty(&path, size.max(MIN_SIZE))?;
         tracing::info!(path = %path.display(), size = size.max(MIN_SIZE), "created a sparse file");
     }
     Ok(())
 }
 
-/// A new file of this size in place of what is there. Under its own name it is complete from the first moment on.
-fn fresh(path: &Path, size: u64) -> Result<(), SparseError> {
+/// Atomically creates or replaces `path` with an empty sparse file of `size` bytes.
+fn create_empty(path: &Path, size: u64) -> Result<(), SparseError> {
     let temporary = path.with_extension("new");
-    let make = || -> io::Result<()> {
+    let write_and_rename = || -> io::Result<()> {
         let file = OpenOptions::new().write(true).create(true).truncate(true).open(&temporary)?;
         file.set_len(size)?;
         file.sync_all()?;
         std::fs::rename(&temporary, path)?;
-        // The name must survive a power loss as well.
+        // Make the rename durable too.
         path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
     };
-    make().map_err(io_error(path))
+    write_and_rename().map_err(io_error(path))
 }
 
-/// The files that are there, by number.
+/// The existing sparse files, ordered by number.
 pub fn list(dir: &Path) -> Result<Vec<PathBuf>, SparseError> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(dir).map_err(io_error(dir))? {
@@ -81,7 +81,7 @@ pub fn list(dir: &Path) -> Result<Vec<PathBuf>, SparseError> {
     Ok(files.into_iter().map(|(_, path)| path).collect())
 }
 
-/// A file as a device.
+/// Describes a sparse file as a device.
 pub fn device(path: &Path, size: u64, content: &Content) -> Device {
     let label = match content {
         Content::Pool(label) => Some(label.clone()),
@@ -111,8 +111,8 @@ pub fn device(path: &Path, size: u64, content: &Content) -> Device {
     }
 }
 
-/// Replaces a file that its pool gave back by a fresh one of the same size. Refuses while a process has the pool open, and
-/// when the file holds anything but a pool's device.
+/// Replaces a released file with an empty one of the same size. Fails if a process has the pool open, or if the file
+/// holds anything other than a pool.
 pub fn recreate(path: &Path) -> Result<(), SparseError> {
     let name = path.display().to_string();
     let old = OpenOptions::new().read(true).write(true).open(path).map_err(io_error(path))?;
@@ -128,8 +128,8 @@ pub fn recreate(path: &Path) -> Result<(), SparseError> {
         other => return Err(PoolError::ForeignDevice { device: name, found: format!("{other:?}") }.into()),
     }
     let size = old.metadata().map_err(io_error(path))?.len();
-    // The lock is held on the old file until the new one has its name: whoever opens the name later gets the new one.
-    fresh(path, size)
+    // The old file stays locked until the rename, after which any open gets the new file.
+    create_empty(path, size)
 }
 
 #[cfg(test)]
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_made_once_and_kept() {
+    fn existing_files_are_never_resized_or_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().join("made/by/us");
         prepare(&dir, 5 << 20, 2).unwrap();
@@ -149,7 +149,7 @@ mod tests {
         assert_eq!(files, [dir.join("0-ndm-sparse.img"), dir.join("1-ndm-sparse.img")]);
         let meta = files[0].metadata().unwrap();
         assert_eq!((meta.len(), meta.blocks()), (MIN_SIZE, 0), "the floor, and nothing allocated");
-        // An existing file keeps its size, whatever is asked for now; fewer files delete none.
+        // Existing files keep their size, and a lower count deletes none.
         File::options().write(true).open(&files[1]).unwrap().set_len(3 << 30).unwrap();
         prepare(&dir, 2 << 30, 1).unwrap();
         prepare(&dir, 2 << 30, 3).unwrap();
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_was_given_back_is_replaced() {
+    fn released_file_is_recreated_unless_locked_or_foreign() {
         let dir = tempfile::tempdir().unwrap();
         prepare(dir.path(), 0, 1).unwrap();
         let path = dir.path().join("0-ndm-sparse.img");

@@ -1,4 +1,4 @@
-//! Reads the text of the settings file.
+//! Parses the configuration file.
 
 use std::collections::HashSet;
 
@@ -13,7 +13,7 @@ const VENDORS: &str = "vendor-filter";
 const PATHS: &str = "path-filter";
 const SMART: &str = "smart-probe";
 
-/// A key with one of these words may be meant to keep a disk out.
+/// An unknown key with one of these words may be meant to exclude a disk.
 const EXCLUDING: &[&str] =
     &["filter", "filterconfigs", "exclude", "exclusion", "include", "ignore", "skip", "deny", "blacklist", "whitelist"];
 const SECTIONS: Keys = Keys::new("section", &["probeconfigs", "filterconfigs", "metaconfigs"]).safety(EXCLUDING);
@@ -56,7 +56,7 @@ pub(super) fn split(list: &str) -> Vec<String> {
     list.split([',', ';', '\n']).map(text::trim).filter(|word| !word.is_empty()).map(str::to_owned).collect()
 }
 
-fn at_blanks(list: &[String]) -> impl Iterator<Item = String> {
+fn split_on_whitespace(list: &[String]) -> impl Iterator<Item = String> {
     list.iter().flat_map(|entry| entry.split_whitespace()).map(str::to_owned)
 }
 
@@ -90,7 +90,7 @@ pub(super) fn parse(text: &str, warnings: &mut Warnings) -> Result<Option<Config
         if !seen.insert(name) {
             return Err(format!("{name} is listed twice; merge its entries"));
         }
-        // As in cStor, the lists of a filter that is named replace its defaults.
+        // As in cStor, a configured filter replaces its default lists.
         match name {
             OS_DISKS => config.os_disks = filter,
             VENDORS => config.vendors = filter,
@@ -129,7 +129,7 @@ impl Entry {
             };
         };
         if name == PATHS {
-            (include, exclude) = (at_blanks(&include).collect(), at_blanks(&exclude).collect());
+            (include, exclude) = (split_on_whitespace(&include).collect(), split_on_whitespace(&exclude).collect());
             if let Some(pattern) =
                 include.iter().chain(&exclude).find(|entry| enabled && entry.contains(['*', '?', '[']))
             {
@@ -143,7 +143,7 @@ impl Entry {
             warnings
                 .push(format!("{name} excludes {} and each word in it; separate entries with commas", quoted(entry)));
         }
-        exclude.extend(at_blanks(&ambiguous));
+        exclude.extend(split_on_whitespace(&ambiguous));
         if name == OS_DISKS {
             if !include.is_empty() {
                 warnings.push(format!("include has no effect on {OS_DISKS}"));

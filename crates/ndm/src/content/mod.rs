@@ -1,7 +1,7 @@
-//! What is on a device: read from its first and last MiB, never written.
+//! Identifies a device's contents by reading its start and end. Never writes to the device.
 //!
-//! The question is only ever "may a pool have it?", so a device counts as free when its first MiB is all zeroes and nothing
-//! is known by its end; anything else is somebody's, even when we do not know whose.
+//! The result decides whether a pool may use the device. A device is blank only if its first MiB is zero and no
+//! signature is found elsewhere. Unrecognised data in the first MiB counts as in use.
 
 mod read;
 mod signature;
@@ -11,20 +11,20 @@ use ballast_pool::DeviceLabel;
 pub use read::{Probes, read};
 pub use signature::examine;
 
-/// What was found.
+/// The detected contents of a device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Content {
-    /// Nothing.
+    /// The first MiB is zero, and no signature was found.
     Blank,
     /// A pool's label.
     Pool(DeviceLabel),
-    /// A pool's label in a version that this program does not read.
+    /// A pool label with an unsupported format version.
     PoolOfOtherVersion(u16),
-    /// A file system, or a part of something bigger.
+    /// A file system, or a member of a RAID array, volume group or similar.
     Signature {
-        /// The name that blkid has for it: "ext4", "LVM2_member".
+        /// The type as blkid names it, such as `ext4` or `LVM2_member`.
         kind: &'static str,
-        /// Its own id.
+        /// The UUID in the superblock.
         uuid: Option<String>,
     },
     /// A partition table.
@@ -34,8 +34,8 @@ pub enum Content {
         /// The disk's GUID.
         uuid: Option<String>,
     },
-    /// Bytes that we do not know.
+    /// Unrecognised data.
     Unknown,
-    /// It could not be read; why.
+    /// The read failed with this error.
     Unreadable(String),
 }

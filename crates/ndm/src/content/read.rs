@@ -1,5 +1,7 @@
-//! Reading devices. A disk that hangs must not hang the node disk manager: each one is read on a thread of its own, waited
-//! for a while, and not read again before that thread is back. So there is never more than one thread for each device.
+//! Reads devices with a timeout, so that a hung disk cannot block the node disk manager.
+//!
+//! Each read runs on its own thread. A device is not read again until that thread has finished, so there is at most one
+//! thread per device.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
@@ -13,14 +15,14 @@ use tokio::task::JoinHandle;
 
 use super::{Content, examine};
 
-/// What is read of each end.
-const SPAN: u64 = 1 << 20;
-/// VMFS has a signature at 2 MiB.
+/// Bytes read from the end of a device.
+const TAIL: u64 = 1 << 20;
+/// Bytes read from the start of a device. VMFS has a signature at 2 MiB.
 const HEAD: u64 = (2 << 20) + 4096;
-/// Devices that are read at the same time; bounds the memory for it.
-const AT_ONCE: usize = 8;
+/// Bounds the memory used for read buffers.
+const MAX_CONCURRENT_READS: usize = 8;
 
-/// Reads one device.
+/// Identifies the contents of one device. Blocks on I/O.
 pub fn read(path: &Path) -> Content {
     match ballast_pool::label_of(path) {
         Ok(Some(label)) => return Content::Pool(label),
@@ -29,7 +31,7 @@ pub fn read(path: &Path) -> Content {
         Err(PoolError::Io { op, source, .. }) => return Content::Unreadable(format!("{op}: {source}")),
         Err(other) => return Content::Unreadable(other.to_string()),
     }
-    match ends(path) {
+    match examine_ends(path) {
         Ok(Content::Blank) if blkid_recognises(path) => Content::Signature { kind: "other", uuid: None },
         Ok(content) => content,
         Err(error) => Content::Unreadable(format!("read: {error}")),
@@ -43,10 +45,10 @@ fn blkid_recognises(path: &Path) -> bool {
     output.is_ok_and(|output| output.status.code() == Some(8) || output.status.success() && !output.stdout.is_empty())
 }
 
-fn ends(path: &Path) -> std::io::Result<Content> {
+fn examine_ends(path: &Path) -> std::io::Result<Content> {
     let mut file = File::open(path)?;
     let size = file.seek(SeekFrom::End(0))?;
-    let span = SPAN.min(size);
+    let span = TAIL.min(size);
     let mut read = |from: u64, len: u64| -> std::io::Result<Vec<u8>> {
         let mut bytes = vec![0; len as usize];
         file.seek(SeekFrom::Start(from))?;
@@ -57,7 +59,7 @@ fn ends(path: &Path) -> std::io::Result<Content> {
     Ok(examine(&head, &tail, size))
 }
 
-/// Reads many devices, each with a time limit.
+/// Reads devices concurrently, with a timeout.
 #[derive(Debug)]
 pub struct Probes {
     limit: Duration,
@@ -65,12 +67,12 @@ pub struct Probes {
 }
 
 impl Probes {
-    /// Waits this long for all the devices of one call together.
+    /// `limit` is the total timeout for all devices of one [`Self::read`] call.
     pub fn new(limit: Duration) -> Self {
         Self { limit, running: HashMap::new() }
     }
 
-    /// Reads these: name and path.
+    /// Reads the given `(name, path)` pairs and returns their contents by name.
     pub async fn read(&mut self, devices: Vec<(String, PathBuf)>) -> BTreeMap<String, Content> {
         self.read_with(devices, read).await
     }
@@ -81,16 +83,16 @@ impl Probes {
         read: fn(&Path) -> Content,
     ) -> BTreeMap<String, Content> {
         let deadline = tokio::time::Instant::now() + self.limit;
-        // The answer of a late thread may be older than the device of that name: it only ends the wait.
+        // Discard the results of timed-out reads: the name may now belong to a different device.
         self.running.retain(|_, thread| !thread.is_finished());
-        let (late, fresh): (Vec<_>, Vec<_>) =
+        let (in_flight, idle): (Vec<_>, Vec<_>) =
             devices.into_iter().partition(|(name, _)| self.running.contains_key(name));
-        let late = late
+        let in_flight = in_flight
             .into_iter()
             .map(|(name, _)| (name, Content::Unreadable("an earlier read is still in flight".to_owned())));
-        let mut contents: BTreeMap<String, Content> = late.collect();
-        let no_answer = || Content::Unreadable(format!("timed out after {} s", self.limit.as_secs_f32()));
-        let one = |(name, path): (String, PathBuf)| async move {
+        let mut contents: BTreeMap<String, Content> = in_flight.collect();
+        let timed_out = || Content::Unreadable(format!("timed out after {} s", self.limit.as_secs_f32()));
+        let probe = |(name, path): (String, PathBuf)| async move {
             if tokio::time::Instant::now() >= deadline {
                 return (name, None, None);
             }
@@ -101,13 +103,14 @@ impl Probes {
                 Err(_) => (name, None, Some(thread)),
             }
         };
-        let mut answers = futures_util::stream::iter(fresh.into_iter().map(one)).buffer_unordered(AT_ONCE);
+        let mut results =
+            futures_util::stream::iter(idle.into_iter().map(probe)).buffer_unordered(MAX_CONCURRENT_READS);
         let mut running = Vec::new();
-        while let Some((name, content, thread)) = answers.next().await {
+        while let Some((name, content, thread)) = results.next().await {
             running.extend(thread.map(|thread| (name.clone(), thread)));
-            contents.insert(name, content.unwrap_or_else(no_answer));
+            contents.insert(name, content.unwrap_or_else(timed_out));
         }
-        drop(answers);
+        drop(results);
         self.running.extend(running);
         contents
     }
@@ -120,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files() {
+    fn files_are_classified_as_blank_formatted_or_unreadable() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         File::create(&path).unwrap().set_len(8 << 20).unwrap();
@@ -132,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn what_blkid_recognises_beyond_the_first_mib_is_not_blank() {
+    fn device_with_a_signature_beyond_the_first_mib_is_not_blank() {
         use std::os::unix::fs::FileExt as _;
         const SIZE: u64 = 64 << 20;
         let signatures: [(u64, &[u8]); 3] = [
@@ -156,14 +159,14 @@ mod tests {
     #[tokio::test]
     async fn a_device_that_hangs_is_read_by_one_thread_only() {
         static HANGS: AtomicBool = AtomicBool::new(true);
-        /// The runtime waits for its threads, also when the test has failed.
-        struct Ends;
-        impl Drop for Ends {
+        /// Unblocks the read on drop. The runtime joins its threads even if the test has failed.
+        struct Unblock;
+        impl Drop for Unblock {
             fn drop(&mut self) {
                 HANGS.store(false, Ordering::Relaxed);
             }
         }
-        let ends = Ends;
+        let unblock = Unblock;
         let slow = |path: &Path| {
             while path.ends_with("slow") && HANGS.load(Ordering::Relaxed) {
                 std::thread::sleep(Duration::from_millis(1));
@@ -178,7 +181,7 @@ mod tests {
             assert_eq!(found["good"], Content::Blank);
             assert_eq!(probes.running.len(), 1);
         }
-        drop(ends);
+        drop(unblock);
         let mut probes = Probes { limit: Duration::from_secs(60), ..probes };
         while !probes.running["slow"].is_finished() {
             tokio::time::sleep(Duration::from_millis(1)).await;

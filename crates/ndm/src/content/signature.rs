@@ -7,7 +7,7 @@
 
 use super::Content;
 
-/// A signature at a fixed place near the start.
+/// A signature at a fixed offset near the start of a device.
 struct Magic {
     at: usize,
     bytes: &'static [u8],
@@ -15,11 +15,11 @@ struct Magic {
     uuid: Option<Uuid>,
 }
 
-/// Where and how a format keeps its id.
+/// The location and encoding of a format's UUID.
 enum Uuid {
-    /// 16 bytes.
+    /// The offset of 16 raw bytes.
     Raw(usize),
-    /// This many characters.
+    /// The offset and length of a string.
     Text(usize, usize),
 }
 
@@ -65,7 +65,7 @@ const MAGICS: &[Magic] = &[
     magic(54, b"FAT  ", "vfat"),
 ];
 
-/// Says what a device of `size` bytes holds, from its first bytes and its last ones.
+/// Identifies the contents of a device of `size` bytes from its first and last bytes.
 pub fn examine(head: &[u8], tail: &[u8], size: u64) -> Content {
     let gpt = [512, 4096].into_iter().find(|at| starts(head, *at, GPT));
     if let Some(at) = gpt {
@@ -74,7 +74,7 @@ pub fn examine(head: &[u8], tail: &[u8], size: u64) -> Content {
     if let Some(found) = fixed(head).or_else(|| ext(head)).or_else(|| lvm(head)).or_else(|| swap(head)) {
         return found;
     }
-    if let Some(found) = at_the_end(tail, size) {
+    if let Some(found) = trailing_signature(tail, size) {
         return found;
     }
     if zfs(&head[..head.len().min(1 << 20)], 0) || zfs(tail, size - tail.len() as u64) {
@@ -95,7 +95,7 @@ fn array<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..at.checked_add(N)?)?.try_into().ok()
 }
 
-/// 16 bytes as people write a uuid; nothing when they are all zero.
+/// Formats 16 bytes as a hyphenated UUID. Returns `None` if they are all zero.
 fn raw_uuid(bytes: &[u8], at: usize) -> Option<String> {
     let raw: [u8; 16] = array(bytes, at)?;
     let hex: Vec<String> = raw.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -103,7 +103,7 @@ fn raw_uuid(bytes: &[u8], at: usize) -> Option<String> {
     raw.iter().any(|byte| *byte != 0).then(|| [part(0..4), part(4..6), part(6..8), part(8..10), part(10..16)].join("-"))
 }
 
-/// A GUID of UEFI: the first three fields little-endian (UEFI appendix A).
+/// Formats a UEFI GUID, whose first three fields are little-endian (UEFI appendix A).
 fn guid(bytes: &[u8], at: usize) -> Option<String> {
     let mut raw: [u8; 16] = array(bytes, at)?;
     raw[0..4].reverse();
@@ -125,7 +125,7 @@ fn fixed(head: &[u8]) -> Option<Content> {
     Some(Content::Signature { kind: found.kind, uuid })
 }
 
-/// ext2, 3 and 4 differ by their features: a journal makes 3, extents or 64 bits make 4.
+/// Feature flags give the version: a journal means ext3, and extents or 64-bit support mean ext4.
 fn ext(head: &[u8]) -> Option<Content> {
     const SUPER: usize = 1024;
     if !starts(head, SUPER + 56, &[0x53, 0xef]) {
@@ -147,15 +147,15 @@ fn lvm(head: &[u8]) -> Option<Content> {
     Some(Content::Signature { kind: "LVM2_member", uuid })
 }
 
-/// The signature ends the first page, and pages have 4 to 64 KiB.
+/// The swap signature is at the end of the first page. Page sizes range from 4 to 64 KiB.
 fn swap(head: &[u8]) -> Option<Content> {
     let mut pages = [4, 8, 16, 32, 64].into_iter().map(|kib| kib * 1024 - 10);
     let found = pages.any(|at| starts(head, at, b"SWAPSPACE2") || starts(head, at, b"SWAP-SPACE"));
     found.then(|| Content::Signature { kind: "swap", uuid: raw_uuid(head, 1024 + 12) })
 }
 
-/// What keeps its signature behind the data.
-fn at_the_end(tail: &[u8], size: u64) -> Option<Content> {
+/// Detects signatures at the end of a device: md superblocks 0.90 and 1.0, and the backup GPT header.
+fn trailing_signature(tail: &[u8], size: u64) -> Option<Content> {
     let start = size - tail.len() as u64;
     let has = |at: Option<u64>, magic: &[u8]| {
         let at = at.and_then(|at| at.checked_sub(start)).and_then(|at| usize::try_from(at).ok());
@@ -170,19 +170,19 @@ fn at_the_end(tail: &[u8], size: u64) -> Option<Content> {
     backup.then_some(Content::PartitionTable { kind: "gpt", uuid: None })
 }
 
-/// An uberblock at the start of any KiB of the second half of a label; labels lie on 256 KiB.
+/// Searches for an uberblock at each KiB boundary in the second half of a label. Labels are aligned to 256 KiB.
 fn zfs(bytes: &[u8], start: u64) -> bool {
     const MAGIC: [u8; 8] = [0x0c, 0xb1, 0xba, 0, 0, 0, 0, 0];
     let mut reversed = MAGIC;
     reversed.reverse();
     let aligned = (start.next_multiple_of(1024) - start) as usize;
-    let places = (aligned..bytes.len()).step_by(1024);
-    places
+    let offsets = (aligned..bytes.len()).step_by(1024);
+    offsets
         .filter(|at| (start + *at as u64) % (256 << 10) >= 128 << 10)
         .any(|at| starts(bytes, at, &MAGIC) || starts(bytes, at, &reversed))
 }
 
-/// A boot sector whose four entries can be partitions: each is active or not, and nothing else.
+/// Detects an MBR: a boot signature, and a valid boot flag in all four partition entries.
 fn dos_table(head: &[u8]) -> bool {
     starts(head, 510, &[0x55, 0xaa])
         && (0..4).all(|n| head.get(446 + 16 * n).is_some_and(|flag| matches!(flag, 0 | 0x80)))
@@ -221,14 +221,14 @@ mod tests {
     }
 
     #[test]
-    fn each_fixed_signature_is_known_by_itself() {
+    fn every_fixed_signature_is_detected() {
         for magic in MAGICS {
             assert_eq!(kind(head_with(&[(magic.at, magic.bytes)])), magic.kind);
         }
     }
 
     #[test]
-    fn nothing_and_something() {
+    fn zeroes_are_blank_and_other_data_is_unknown() {
         assert_eq!(head_with(&[]), Content::Blank);
         assert_eq!(head_with(&[(700_000, b"x")]), Content::Unknown);
         assert_eq!(examine(&[], &[], 0), Content::Blank);
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn ext_versions_and_ids() {
+    fn ext_version_and_uuid_are_detected() {
         let base: (usize, &[u8]) = (1080, &[0x53, 0xef]);
         assert_eq!(kind(head_with(&[base])), "ext2");
         assert_eq!(kind(head_with(&[base, (1024 + 0x5c, &[4])])), "ext3");
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn partition_tables() {
+    fn gpt_and_dos_partition_tables_are_detected() {
         let uuid: Vec<u8> = (1..=16).collect();
         let pmbr: (usize, &[u8]) = (510, &[0x55, 0xaa]);
         for at in [512, 4096] {
@@ -258,14 +258,14 @@ mod tests {
         assert_eq!(kind(tail_with(512, GPT)), "gpt");
         assert_eq!(kind(tail_with(4096, GPT)), "gpt");
         assert_eq!(kind(head_with(&[pmbr])), "dos");
-        // Boot code of something that is not in the table above.
+        // A boot sector of a format that is not in `MAGICS`.
         assert_eq!(head_with(&[pmbr, (446, &[0x33])]), Content::Unknown);
         // FAT has the boot signature too.
         assert_eq!(kind(head_with(&[pmbr, (82, b"FAT32")])), "vfat");
     }
 
     #[test]
-    fn the_rest() {
+    fn swap_lvm_raid_and_zfs_are_detected() {
         assert_eq!(kind(head_with(&[(4086, b"SWAPSPACE2")])), "swap");
         assert_eq!(kind(head_with(&[(65526, b"SWAPSPACE2")])), "swap");
         assert_eq!(kind(head_with(&[(512, b"LABELONE")])), "LVM2_member");

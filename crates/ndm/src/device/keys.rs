@@ -1,7 +1,7 @@
-//! By what a device is recognised again.
+//! Identity keys, which recognise a device across scans.
 //!
-//! A device has several keys, from the strongest (our own label) to the weakest (its name on this node). Each is a hash, so
-//! that all have one length and fit into an object's name. Only labels and world-wide names are looked for on other nodes.
+//! A device has several keys, from the strongest (its pool label) to the weakest (its kernel name). Each is a hash, so
+//! it has a fixed length and fits in an object name. Only labels and world-wide names match across nodes.
 
 use ballast_pool::DeviceLabel;
 use sha2::{Digest as _, Sha256};
@@ -10,29 +10,29 @@ use super::Hardware;
 use crate::content::Content;
 use crate::tree::{Block, Tree};
 
-/// What a key comes from; the strongest first.
+/// The source of a key, ordered from strongest to weakest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum KeyKind {
     /// Ballast's label: pool and index.
     Label,
     /// World-wide name and serial number.
     Wwn,
-    /// Serial number, on this node only: virtual machines give the same ones to their disks.
+    /// Serial number, scoped to this node because virtual machines reuse serial numbers.
     Serial,
     /// A partition's uuid, or a disk's GUID.
     Partition,
     /// The uuid of a device-mapper or RAID device.
     Mapper,
-    /// The uuid of what is on it.
+    /// The UUID of the file system or other signature.
     FileSystem,
-    /// Where it is plugged in, on this node.
+    /// The bus path or loop backing file, scoped to this node.
     Place,
-    /// Its name, on this node.
+    /// The kernel name, scoped to this node.
     Name,
 }
 
 impl KeyKind {
-    /// All, the strongest first.
+    /// All kinds, from strongest to weakest.
     pub const ALL: [Self; 8] = [
         Self::Label,
         Self::Wwn,
@@ -44,7 +44,7 @@ impl KeyKind {
         Self::Name,
     ];
 
-    /// The word for it in an object.
+    /// The key's prefix in the identity annotation.
     pub fn word(self) -> &'static str {
         match self {
             Self::Label => "label",
@@ -58,45 +58,45 @@ impl KeyKind {
         }
     }
 
-    /// Two devices at once with the same key of this kind are one disk on two paths, or a disk and its copy.
+    /// Whether two devices that share such a key are duplicates: two paths to one disk, or a disk and its clone.
     pub fn must_be_unique(self) -> bool {
         matches!(self, Self::Label | Self::Wwn | Self::Serial)
     }
 
-    /// Recognises a device on another node.
+    /// Whether the key still matches after the device has moved to another node.
     pub fn moves(self) -> bool {
         matches!(self, Self::Label | Self::Wwn)
     }
 
-    /// Only says where a device is, or what is on it for now; not which one it is.
+    /// Whether the key identifies only a location or the current contents, rather than the device itself.
     pub fn is_weak(self) -> bool {
         matches!(self, Self::FileSystem | Self::Place | Self::Name)
     }
 }
 
-/// One key.
+/// An identity key of a device.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
-    /// What it comes from.
+    /// The source of the key.
     pub kind: KeyKind,
     /// 32 hexadecimal digits.
     pub hash: String,
 }
 
 impl Key {
-    /// A key of these parts.
+    /// Hashes `kind` and `parts` into a key.
     pub fn new(kind: KeyKind, parts: &[&str]) -> Self {
         let mut all = vec![kind.word()];
         all.extend(parts);
         Self { kind, hash: hash(&all) }
     }
 
-    /// As it stands in an object.
+    /// Formats the key as `kind:hash`, for the identity annotation.
     pub fn text(&self) -> String {
         format!("{}:{}", self.kind.word(), self.hash)
     }
 
-    /// Reads what [`Key::text`] wrote.
+    /// Parses the output of [`Key::text`].
     pub fn parse(text: &str) -> Option<Self> {
         let (word, hash) = text.split_once(':')?;
         let kind = KeyKind::ALL.into_iter().find(|kind| kind.word() == word)?;
@@ -114,16 +114,18 @@ pub(crate) fn hash(parts: &[&str]) -> String {
     sha.finalize().iter().take(16).map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// What a pool's label says. The sides of a mirror have one place in the pool, and are different disks.
-fn of_label(label: &DeviceLabel) -> Key {
+/// The key for a pool label. Mirror legs share a device index, so their keys also include the device ID.
+fn label_key(label: &DeviceLabel) -> Key {
     let (pool, index) = (label.pool.to_string(), label.index.to_string());
-    let side = label.is_side.then(|| label.device.iter().map(|byte| format!("{byte:02x}")).collect::<String>());
-    let parts: Vec<&str> = [pool.as_str(), &index].into_iter().chain(side.as_deref()).collect();
+    let leg = label.is_side.then(|| label.device.iter().map(|byte| format!("{byte:02x}")).collect::<String>());
+    let parts: Vec<&str> = [pool.as_str(), &index].into_iter().chain(leg.as_deref()).collect();
     Key::new(KeyKind::Label, &parts)
 }
 
-/// The number of an NVMe namespace that has no name of its own, from what the kernel puts together for it. All namespaces of a controller
-/// have its serial number. `None` for the first one, as for all other disks: names of objects depend on it.
+/// The ID of an NVMe namespace without a unique identifier, parsed from the WWID that the kernel synthesises. It
+/// distinguishes the namespaces of a controller, which share its serial number.
+///
+/// Returns `None` for namespace 1 and for all other disks. Existing object names depend on that.
 fn namespace(tree: &Tree, block: &Block) -> Option<String> {
     let disk = block.parent.as_ref().and_then(|parent| tree.blocks.get(parent)).unwrap_or(block);
     let number = disk.wwid.trim().strip_prefix("nvme.")?.rsplit('-').next()?;
@@ -134,11 +136,11 @@ pub(super) fn keys(node: &str, tree: &Tree, block: &Block, hardware: &Hardware, 
     let mut keys = Vec::new();
     let number = block.partition.map(|n| n.to_string()).unwrap_or_default();
     if let Content::Pool(label) = content {
-        keys.push(of_label(label));
+        keys.push(label_key(label));
     }
     let h = hardware;
     if !h.wwn.is_empty() {
-        // Of some models it is only good among the disks of one node.
+        // For some models, the WWN is unique only within a node.
         let scope = if h.is_shared_model() { node } else { "" };
         keys.push(Key::new(KeyKind::Wwn, &[&h.wwn, &h.serial, scope, &number]));
     } else if !h.serial.is_empty() && !h.is_shared_model() {
@@ -173,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_and_back() {
+    fn keys_round_trip_through_text() {
         for kind in KeyKind::ALL {
             let key = Key::new(kind, &["a", "b"]);
             assert_eq!(key.hash.len(), 32);
@@ -183,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sides_of_a_mirror_are_different_disks() {
+    fn mirror_legs_have_different_keys() {
         let label = |device: u8, is_side: bool| DeviceLabel {
             pool: ballast_api::PoolId::from_bytes([1; 16]),
             pool_name: String::from("tank"),
@@ -192,15 +194,15 @@ mod tests {
             devices: 1,
             is_side,
         };
-        assert_ne!(of_label(&label(1, true)), of_label(&label(2, true)));
-        // Names of objects depend on this one.
+        assert_ne!(label_key(&label(1, true)), label_key(&label(2, true)));
+        // Existing object names depend on this key.
         let pool = label(1, false).pool.to_string();
-        assert_eq!(of_label(&label(1, false)), Key::new(KeyKind::Label, &[&pool, "0"]));
+        assert_eq!(label_key(&label(1, false)), Key::new(KeyKind::Label, &[&pool, "0"]));
     }
 
     #[test]
-    fn hashes_are_stable_and_tell_parts_apart() {
-        // Names of objects in clusters depend on this: it must never change.
+    fn hashes_are_stable_and_depend_on_part_boundaries() {
+        // Existing object names depend on this hash, so it must never change.
         assert_eq!(hash(&["wwn", "5000c500a1b2c3d4", "S1"]), hash(&["wwn", "5000c500a1b2c3d4", "S1"]));
         assert_eq!(Key::new(KeyKind::Name, &["node-1", "sdb"]).hash, "1370989a9d4092c6b3b641b6ae2554a7");
         assert_ne!(hash(&["ab", "c"]), hash(&["a", "bc"]));

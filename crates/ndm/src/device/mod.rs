@@ -1,4 +1,4 @@
-//! From the tree and the contents to the list of devices that are reported. Plain functions.
+//! Builds the list of reported devices from the device tree and the devices' contents, without I/O.
 
 mod hardware;
 mod keys;
@@ -19,50 +19,50 @@ pub use select::{Selection, select};
 pub use usage::Refusal;
 pub(crate) use usage::content_refusal;
 
-/// A device of this node that is reported.
+/// A device that this node reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Device {
     /// "disk", "partition", "sparse", "loop", "lvm", "crypt", "mpath", "raid", "dm".
     pub kind: &'static str,
     /// `/dev/NAME`, or the path of a sparse file.
     pub path: String,
-    /// Bytes.
+    /// Size in bytes.
     pub size: u64,
-    /// Bytes of a logical sector.
+    /// Logical sector size in bytes.
     pub logical_sector: u32,
-    /// Bytes of a physical sector.
+    /// Physical sector size in bytes.
     pub physical_sector: u32,
-    /// Bytes of a hardware sector.
+    /// Hardware sector size in bytes.
     pub hardware_sector: u32,
     /// "HDD", "SSD" or "".
     pub drive_type: &'static str,
-    /// What it says of itself.
+    /// The hardware identity.
     pub hardware: Hardware,
     /// Links `/dev/disk/by-id/...`.
     pub by_id: Vec<String>,
     /// Links `/dev/disk/by-path/...`.
     pub by_path: Vec<String>,
-    /// File system, or whatever else is on it; empty when it is free.
+    /// The file system or signature type, or a [`Refusal::word`]. Empty for a free device.
     pub fs_type: String,
-    /// Where it is mounted.
+    /// The mount point, or empty.
     pub mount_point: String,
     /// Whether it has partitions.
     pub partitioned: bool,
-    /// The disk, of a partition.
+    /// For a partition, the path of its disk.
     pub parent: Option<String>,
-    /// The pool's label that it carries.
+    /// The pool label on the device.
     pub label: Option<DeviceLabel>,
-    /// Nothing at all is on it.
+    /// Whether the device is blank and has no partitions.
     pub blank: bool,
-    /// It could be read; else nobody knows whether it has a label.
+    /// Whether the device could be read. If not, it may have a label although `label` is `None`.
     pub readable: bool,
-    /// Why a pool may not have it.
+    /// Why the device is not offered to pools.
     pub refusal: Option<Refusal>,
-    /// By what it is recognised, the best first; none for a sparse file, which is its path.
+    /// Identity keys, strongest first. Empty for a sparse file, which is identified by its path.
     pub keys: Vec<Key>,
 }
 
-/// The devices of the node. `contents` has what was read from each of the [`select`]ed ones.
+/// Describes the devices that [`select`] listed. `contents` is keyed by kernel name.
 pub fn devices(node: &str, tree: &Tree, selection: &Selection, contents: &BTreeMap<String, Content>) -> Vec<Device> {
     let unread = Content::Unreadable(String::from("it was not read"));
     let listed = selection.listed.iter().filter_map(|name| tree.blocks.get(name));
@@ -72,7 +72,8 @@ pub fn devices(node: &str, tree: &Tree, selection: &Selection, contents: &BTreeM
 fn device(node: &str, tree: &Tree, block: &Block, content: &Content) -> Device {
     let hardware = Hardware::of(tree, block);
     let usage = usage::usage(tree, block, content);
-    // A link that another device claims as well leads to either of them. (The paths of one disk are no others.)
+    // Omit links that another device also claims, because they may resolve to either. A multipath device's own paths do
+    // not count.
     let others =
         || tree.blocks.values().filter(|other| other.name != block.name && !block.slaves.contains(&other.name));
     let is_shared =
@@ -114,7 +115,7 @@ fn device(node: &str, tree: &Tree, block: &Block, content: &Content) -> Device {
     }
 }
 
-/// The path in /dev; the kernel writes '!' where that has a directory.
+/// Converts a kernel name to its path in `/dev`. The kernel encodes `/` as `!`.
 pub(crate) fn path(name: &str) -> String {
     format!("/dev/{}", name.replace('!', "/"))
 }

@@ -1,4 +1,4 @@
-//! Which block devices are looked at at all.
+//! Selects the block devices to probe and report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,30 +6,31 @@ use super::{Hardware, is_multipath, path};
 use crate::config::Config;
 use crate::tree::{Block, Tree};
 
-/// Names that are never a disk for a pool, whatever the settings say.
-const NEVER: [&str; 6] = ["ram", "zram", "fd", "sr", "scd", "mtdblock"];
-/// Disks that Ballast itself serves over iSCSI: a pool on its own volume would wait for itself.
+/// Name prefixes that are excluded regardless of the configuration.
+const EXCLUDED_PREFIXES: [&str; 6] = ["ram", "zram", "fd", "sr", "scd", "mtdblock"];
+/// The vendor of Ballast's own iSCSI volumes. A pool on one of its own volumes would deadlock.
 const OWN_VENDOR: &str = "BALLAST";
 /// SCSI peripheral device type of a CD-ROM (SPC-4 table 138).
 const CD_ROM: u32 = 5;
 
-/// What [`select`] found.
+/// The result of [`select`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selection {
-    /// The devices that are reported.
+    /// The kernel names of the devices to report.
     pub listed: Vec<String>,
-    /// The others, and why.
+    /// The excluded devices, each with the reason.
     pub left_out: BTreeMap<String, String>,
-    /// Devices that udev has not looked at yet. They come in the next scan; until then nobody knows what is missing.
+    /// Devices that udev has not processed yet, deferred to a later scan. Until then, no device can be declared
+    /// missing.
     pub unsettled: Vec<String>,
 }
 
-/// Chooses the devices that are reported. With `wait`, those that udev has not looked at yet have to.
+/// Selects the devices to report. With `wait`, defers those that udev has not processed yet.
 pub fn select(tree: &Tree, config: &Config, wait: bool) -> Selection {
     let os = os_disks(tree, config);
     let mut selection = Selection::default();
     for block in tree.blocks.values() {
-        if let Some(why) = never(tree, block).or_else(|| filtered(tree, block, config, &os)) {
+        if let Some(why) = built_in_exclusion(tree, block).or_else(|| configured_exclusion(tree, block, config, &os)) {
             selection.left_out.insert(block.name.clone(), why);
         } else if wait && tree.has_udev && block.udev.is_none() {
             selection.unsettled.push(block.name.clone());
@@ -40,12 +41,12 @@ pub fn select(tree: &Tree, config: &Config, wait: bool) -> Selection {
     selection
 }
 
-fn never(tree: &Tree, block: &Block) -> Option<String> {
+fn built_in_exclusion(tree: &Tree, block: &Block) -> Option<String> {
     let numbered = |prefix: &str| {
         let number = block.name.strip_prefix(prefix);
         number.is_some_and(|rest| !rest.is_empty() && rest.bytes().all(|b| b.is_ascii_digit()))
     };
-    if let Some(prefix) = NEVER.iter().find(|prefix| numbered(prefix)) {
+    if let Some(prefix) = EXCLUDED_PREFIXES.iter().find(|prefix| numbered(prefix)) {
         return Some(format!("devices named {prefix} are not disks"));
     }
     let disk = block.parent.as_ref().and_then(|parent| tree.blocks.get(parent)).unwrap_or(block);
@@ -68,7 +69,7 @@ fn never(tree: &Tree, block: &Block) -> Option<String> {
     None
 }
 
-fn filtered(tree: &Tree, block: &Block, config: &Config, os: &BTreeSet<String>) -> Option<String> {
+fn configured_exclusion(tree: &Tree, block: &Block, config: &Config, os: &BTreeSet<String>) -> Option<String> {
     if tree.disks_of(&block.name).iter().any(|disk| os.contains(disk)) {
         return Some("the operating system is on its disk (os-disk-exclude-filter)".to_owned());
     }
@@ -84,8 +85,8 @@ fn filtered(tree: &Tree, block: &Block, config: &Config, os: &BTreeSet<String>) 
     None
 }
 
-/// The whole disks that the listed mount points are on. The kubelet's is found by /etc/hosts, which it mounts into the
-/// pod from its own directory: therefore this process's mounts count as well as the node's.
+/// The whole disks behind the configured mount points. This process's mounts count as well as the node's: the kubelet
+/// bind-mounts `/etc/hosts` into the pod from its own directory, which reveals the kubelet's disk.
 fn os_disks(tree: &Tree, config: &Config) -> BTreeSet<String> {
     if !config.os_disks.enabled {
         return BTreeSet::new();

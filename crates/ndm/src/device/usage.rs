@@ -4,12 +4,12 @@ use super::path;
 use crate::content::Content;
 use crate::tree::{Block, Tree};
 
-/// Why a pool may not have a device.
+/// Why a device is not offered to pools.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// One word, which stands in `spec.filesystem.fsType` when nothing better does.
+    /// A one-word reason, used as `spec.filesystem.fsType` if no type was detected.
     pub word: &'static str,
-    /// For people: what is, and what to do.
+    /// The explanation for the user, with a remedy if there is one.
     pub message: String,
 }
 
@@ -22,8 +22,8 @@ pub(super) struct Usage {
     pub(super) refusal: Option<Refusal>,
 }
 
-/// Types of partitions that belong to firmware or to the partition table itself, though they may be empty (UEFI section 5.3.3;
-/// the numbers are those of DOS tables).
+/// Partition types that are reserved even when empty, for firmware or the partition table itself. The GUIDs are GPT
+/// types (UEFI section 5.3.3), and the numbers are MBR types.
 const RESERVED: [&str; 9] = [
     // ZFS adds this 8 MiB partition to a whole disk.
     "6a945a3b-1dd2-11b2-99a6-080020736631",
@@ -59,7 +59,8 @@ pub(super) fn usage(tree: &Tree, block: &Block, content: &Content) -> Usage {
     let table = matches!(content, Content::PartitionTable { .. });
     usage.partitioned = table || tree.partitions(&block.name).next().is_some();
     usage.refusal = refusal(tree, block, content, &usage);
-    // The operator takes what has neither; so what is refused has one of them.
+    // The operator treats a device with no file system type and no partitions as free, so a refused device needs one of
+    // the two.
     if let Some(refusal) = &usage.refusal
         && usage.fs_type.is_empty()
         && !usage.partitioned
@@ -102,7 +103,7 @@ fn refusal(tree: &Tree, block: &Block, content: &Content, usage: &Usage) -> Opti
     content_refusal(content)
 }
 
-/// Why a pool may not have what holds this.
+/// Why a device with these contents is not offered to pools.
 pub(crate) fn content_refusal(content: &Content) -> Option<Refusal> {
     let refuse = |word: &'static str, message: String| Some(Refusal { word, message });
     match content {

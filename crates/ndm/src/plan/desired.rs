@@ -1,4 +1,4 @@
-//! From the devices of a scan to what their objects should say.
+//! Computes the desired state of the API objects from a scan.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,32 +12,32 @@ use super::{Gone, Node, Objects, Scan};
 use crate::device::{Device, KeyKind};
 use crate::recognise::{Known, Verdict, recognise, sparse_name};
 
-/// What the objects of one device should say.
+/// The desired state of one device's objects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Desired {
     /// Name of the BlockDevice.
     pub name: String,
     /// Its spec, without a claim.
     pub spec: BlockDeviceSpec,
-    /// The labels that are ours.
+    /// The labels that the node disk manager owns.
     pub labels: BTreeMap<String, String>,
-    /// The keys of the device, for the annotation; none for sparse files, which are their path.
+    /// The identity annotation. `None` for a sparse file, which is identified by its path.
     pub identity: Option<String>,
-    /// What is to be said about it.
+    /// The status message.
     pub message: Option<String>,
-    /// The pool whose label it carries.
+    /// The pool ID in the device's label.
     pub pool_id: Option<String>,
-    /// Nothing is on it.
+    /// Whether the device is blank.
     pub blank: bool,
-    /// It could be read; else what is known of its pool stays.
+    /// Whether the device could be read. If not, the object keeps its recorded pool ID.
     pub readable: bool,
-    /// What keeps it from being wiped.
+    /// Why the device must not be wiped.
     pub in_use: Option<String>,
     /// Name, spec and labels of the Disk.
     pub disk: (String, DiskSpec, BTreeMap<String, String>),
 }
 
-/// What the objects should say, and the nodes that contest a device.
+/// Returns the desired state of each device, and the other nodes that hold the object of a local device.
 pub fn desired(node: &Node, scan: &Scan, objects: &Objects, gone: &Gone) -> (Vec<Desired>, BTreeSet<String>) {
     let is_sparse = |device: &&Device| device.kind == "sparse";
     let (files, blocks): (Vec<&Device>, Vec<&Device>) = scan.devices.iter().partition(is_sparse);
@@ -47,9 +47,10 @@ pub fn desired(node: &Node, scan: &Scan, objects: &Objects, gone: &Gone) -> (Vec
     let found = recognise(&node.name, &blocks, &known, gone);
     let files = files.into_iter().map(|file| {
         let name = sparse_name(&node.hostname, &file.path);
-        one(node, file, &Verdict { name, keys: Vec::new(), duplicate_of: None }, scan)
+        desired_device(node, file, &Verdict { name, keys: Vec::new(), duplicate_of: None }, scan)
     });
-    let blocks = blocks.iter().zip(&found.verdicts).map(|(device, verdict)| one(node, device, verdict, scan));
+    let blocks =
+        blocks.iter().zip(&found.verdicts).map(|(device, verdict)| desired_device(node, device, verdict, scan));
     (blocks.chain(files).collect(), found.contested)
 }
 
@@ -61,7 +62,7 @@ pub fn label_health(devices: &mut [Desired], health: &BTreeMap<String, DeviceHea
     }
 }
 
-fn one(node: &Node, device: &Device, verdict: &Verdict, scan: &Scan) -> Desired {
+fn desired_device(node: &Node, device: &Device, verdict: &Verdict, scan: &Scan) -> Desired {
     let sparse = device.kind == "sparse";
     let mut fs_type = device.fs_type.clone();
     if verdict.duplicate_of.is_some() && fs_type.is_empty() {
@@ -93,7 +94,7 @@ fn one(node: &Node, device: &Device, verdict: &Verdict, scan: &Scan) -> Desired 
         partitioned: if device.partitioned { "Yes" } else { "No" }.to_owned(),
         parent_device: device.parent.clone(),
     };
-    let ours = |key: &str, kind: &str| {
+    let owned_labels = |key: &str, kind: &str| {
         BTreeMap::from([
             (labels::HOSTNAME.to_owned(), node.hostname.clone()),
             (key.to_owned(), kind.to_owned()),
@@ -101,7 +102,7 @@ fn one(node: &Node, device: &Device, verdict: &Verdict, scan: &Scan) -> Desired 
         ])
     };
     Desired {
-        labels: ours(labels::DEVICE_TYPE, if sparse { "sparse" } else { "blockdevice" }),
+        labels: owned_labels(labels::DEVICE_TYPE, if sparse { "sparse" } else { "blockdevice" }),
         identity: (!sparse).then(|| verdict.keys.iter().map(|key| key.text()).collect::<Vec<_>>().join(" ")),
         message: message(device, verdict, scan.health.get(&device.path)),
         pool_id: device.label.as_ref().map(|label| label.pool.to_string()),
@@ -115,7 +116,7 @@ fn one(node: &Node, device: &Device, verdict: &Verdict, scan: &Scan) -> Desired 
         disk: (
             disk_name(&verdict.name),
             disk_spec(&spec),
-            ours(labels::DISK_TYPE, if sparse { "sparse" } else { "disk" }),
+            owned_labels(labels::DISK_TYPE, if sparse { "sparse" } else { "disk" }),
         ),
         name: verdict.name.clone(),
         spec,
@@ -128,7 +129,7 @@ fn links(device: &Device) -> Vec<DevLink> {
     links.map(|(kind, links)| DevLink { kind: kind.to_owned(), links: links.clone() }).collect()
 }
 
-/// As cStor named them: "disk-..." and "sparse-...".
+/// Follows cStor's naming: `disk-...` and `sparse-...`.
 pub(super) fn disk_name(device: &str) -> String {
     device.strip_prefix("blockdevice-").map_or_else(|| device.to_owned(), |hash| format!("disk-{hash}"))
 }

@@ -1,4 +1,4 @@
-//! What the objects should say, and the writes that make them say it. Plain functions.
+//! Plans the desired state of the API objects and the writes that reach it, without I/O.
 
 mod desired;
 mod writes;
@@ -15,41 +15,41 @@ use ballast_api::k8s::{BlockDevice, Disk};
 pub struct Node {
     /// The name of its Node object.
     pub name: String,
-    /// Its label kubernetes.io/hostname, which pods are placed by.
+    /// Its `kubernetes.io/hostname` label, which is used to schedule pods.
     pub hostname: String,
 }
 
-/// The objects as they are.
+/// The observed API objects.
 #[derive(Clone, Debug, Default)]
 pub struct Objects {
-    /// All BlockDevices of the namespace, also those of other nodes: devices move.
+    /// Every `BlockDevice` in the namespace. Those of other nodes are included because devices can move.
     pub devices: BTreeMap<String, BlockDevice>,
-    /// The Disks.
+    /// Every `Disk`, by name.
     pub disks: BTreeMap<String, Disk>,
 }
 
-/// What a scan found.
+/// The result of a device scan.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Scan {
     /// Block devices and sparse files.
     pub devices: Vec<crate::device::Device>,
-    /// Nothing may be called missing yet: some devices could not be looked at.
+    /// Whether some devices are still waiting for udev. If so, no device may be declared missing.
     pub unsettled: bool,
-    /// What SMART says, by path, when it is bad.
+    /// Descriptions of SMART faults, by device path.
     pub health: BTreeMap<String, String>,
 }
 
-/// Objects that nobody may touch: an administrator said so.
+/// False if an administrator has labelled the object as unmanaged, in which case it must not be modified.
 fn is_managed(object: &BlockDevice) -> bool {
     use ballast_api::k8s::labels::NDM_MANAGED;
     let label = object.metadata.labels.iter().flatten().find(|(key, _)| *key == NDM_MANAGED);
     label.is_none_or(|(_, value)| value != "false")
 }
 
-/// Its pool gave it back.
+/// Whether the device's pool has released it.
 pub(crate) fn is_released(object: &BlockDevice) -> bool {
     object.status.as_ref().is_some_and(|status| status.claim_state == "Released")
 }
 
-/// What nodes are known not to run.
+/// The names of nodes that are known to be down or deleted.
 pub type Gone = BTreeSet<String>;

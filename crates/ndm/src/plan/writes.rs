@@ -1,7 +1,8 @@
-//! From what the objects should say and what they say now to the writes: none when they agree.
+//! Computes the API writes from the difference between desired and observed state.
 //!
-//! Specs, labels and status fields are ours and go by server-side apply. `status.claimState` belongs to the operator; we only
-//! set it when it is empty, or Unclaimed again after a wipe, each time on condition that nobody changed the object meanwhile.
+//! The node disk manager owns the spec, labels and status, and writes them with server-side apply. The operator owns
+//! `status.claimState`. That field is set to `Unclaimed` here only when it is empty or after a wipe, and always with a
+//! resource version precondition.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,16 +14,16 @@ use super::desired::disk_name;
 use super::{Desired, Node, Objects, is_managed, is_released};
 use crate::recognise::IDENTITY;
 
-const GONE: &str = "it is missing from its node; it will be recognised when it reappears on any node";
+const MISSING_MESSAGE: &str = "it is missing from its node; it will be recognised when it reappears on any node";
 
-/// One request.
+/// A write request to the API server.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Write {
     /// Apply a BlockDevice: spec, labels, annotation.
     Device(String, Value),
     /// Apply the status of a BlockDevice.
     DeviceStatus(String, Value),
-    /// Set `status.claimState` to Unclaimed, if this is still the object's version.
+    /// Set `status.claimState` to `Unclaimed`, if the object still has this resource version.
     Unclaim(String, Option<String>),
     /// Apply a Disk.
     Disk(String, Value),
@@ -30,20 +31,20 @@ pub enum Write {
     DiskStatus(String, Value),
 }
 
-/// A device that its pool gave back.
+/// A device that its pool has released.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Release {
-    /// The BlockDevice.
+    /// The name of the `BlockDevice`.
     pub name: String,
-    /// Where it is.
+    /// The device path.
     pub path: String,
-    /// A file is replaced; a device is wiped.
+    /// Whether it is a sparse file, which is recreated instead of wiped.
     pub sparse: bool,
-    /// What keeps it from being wiped.
+    /// Why the device must not be wiped.
     pub in_use: Option<String>,
 }
 
-/// The devices of this node that are to be wiped; `cleaned` were.
+/// This node's released devices, except those in `cleaned`, which are already wiped.
 pub fn releases(desired: &[Desired], objects: &Objects, cleaned: &BTreeSet<String>) -> Vec<Release> {
     let released = desired.iter().filter(|wanted| {
         let object = objects.devices.get(&wanted.name);
@@ -59,17 +60,17 @@ pub fn releases(desired: &[Desired], objects: &Objects, cleaned: &BTreeSet<Strin
         .collect()
 }
 
-/// What became of the devices that were to be wiped, by object.
+/// The results of wipes, by object name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wipes {
-    /// Done. Only these become Unclaimed, and only when the last look found nothing on them: that look alone may be older
-    /// than what a pool wrote.
+    /// The wiped devices. A released device becomes `Unclaimed` only if it is listed here and the last scan found it
+    /// blank. The scan alone is not enough, because it may predate the pool's writes.
     pub cleaned: BTreeSet<String>,
-    /// What went wrong.
+    /// Why each of the other wipes failed or was refused.
     pub trouble: BTreeMap<String, String>,
 }
 
-/// The writes that are due. With `vanished`, objects of this node without a device become Inactive.
+/// Returns the required writes. With `vanished`, this node's objects whose device is missing become `Inactive`.
 pub fn writes(node: &Node, desired: &[Desired], objects: &Objects, vanished: bool, wipes: &Wipes) -> Vec<Write> {
     let mut writes = Vec::new();
     for wanted in desired {
@@ -81,16 +82,16 @@ pub fn writes(node: &Node, desired: &[Desired], objects: &Objects, vanished: boo
     }
     if vanished {
         let wanted = |name: &str| desired.iter().any(|wanted| wanted.name == name || wanted.disk.0 == name);
-        state_writes(node, objects, "Inactive", Some(GONE), |name| !wanted(name), &mut writes);
+        state_writes(node, objects, "Inactive", Some(MISSING_MESSAGE), |name| !wanted(name), &mut writes);
     }
     writes
 }
 
-/// The writes of a node disk manager that stops: from now on nobody looks at this node's devices.
+/// The writes for shutdown. They mark this node's active devices `Unknown`, because nothing monitors them any more.
 pub fn farewell(node: &Node, objects: &Objects) -> Vec<Write> {
     let mut writes = Vec::new();
     state_writes(node, objects, "Unknown", None, |_| true, &mut writes);
-    // What was missing stays missing.
+    // Inactive devices stay inactive.
     writes.retain(|write| match write {
         Write::DeviceStatus(name, _) => objects.devices.get(name).is_some_and(|object| state(object) == "Active"),
         Write::DiskStatus(name, _) => disk_state(objects.disks.get(name)) == "Active",
@@ -117,36 +118,36 @@ fn has_all(labels: Option<&BTreeMap<String, String>>, wanted: &BTreeMap<String, 
 
 fn device_writes(wanted: &Desired, object: Option<&BlockDevice>, wipes: &Wipes, writes: &mut Vec<Write>) {
     let name = &wanted.name;
-    let same = object.is_some_and(|object| {
+    let up_to_date = object.is_some_and(|object| {
         let mut spec = object.spec.clone();
         spec.claim_ref = None;
-        let noted = object.metadata.annotations.as_ref().and_then(|annotations| annotations.get(IDENTITY));
+        let recorded = object.metadata.annotations.as_ref().and_then(|annotations| annotations.get(IDENTITY));
         spec == wanted.spec
             && has_all(object.metadata.labels.as_ref(), &wanted.labels)
-            && noted == wanted.identity.as_ref()
+            && recorded == wanted.identity.as_ref()
     });
-    if !same {
+    if !up_to_date {
         let mut metadata = json!({ "name": name, "labels": wanted.labels });
         if let Some(identity) = &wanted.identity {
             metadata["annotations"] = json!({ IDENTITY: identity });
         }
         writes.push(Write::Device(name.clone(), object_body("BlockDevice", metadata, "spec", json!(wanted.spec))));
     }
-    // The status of an object that is not there yet comes when it is.
+    // A new object gets its status in the next round, once it exists.
     let Some(object) = object else { return };
     let released = is_released(object);
-    let trouble = wipes.trouble.get(name).filter(|_| released).map(|why| format!("not wiped: {why}"));
-    let message = trouble.or_else(|| wanted.message.clone());
-    let noted = object.status.as_ref().and_then(|status| status.pool_id.as_deref()).filter(|_| !wanted.readable);
-    status_write(object, "Active", message.as_deref(), wanted.pool_id.as_deref().or(noted), writes);
+    let wipe_error = wipes.trouble.get(name).filter(|_| released).map(|why| format!("not wiped: {why}"));
+    let message = wipe_error.or_else(|| wanted.message.clone());
+    let recorded = object.status.as_ref().and_then(|status| status.pool_id.as_deref()).filter(|_| !wanted.readable);
+    status_write(object, "Active", message.as_deref(), wanted.pool_id.as_deref().or(recorded), writes);
     if claim_state(object).is_empty() || (released && wanted.blank && wipes.cleaned.contains(name)) {
         writes.push(Write::Unclaim(name.clone(), object.metadata.resource_version.clone()));
     }
 }
 
 fn status_write(object: &BlockDevice, state: &str, message: Option<&str>, pool: Option<&str>, writes: &mut Vec<Write>) {
-    let now = object.status.clone().unwrap_or_default();
-    if now.state == state && now.message.as_deref() == message && now.pool_id.as_deref() == pool {
+    let current = object.status.clone().unwrap_or_default();
+    if current.state == state && current.message.as_deref() == message && current.pool_id.as_deref() == pool {
         return;
     }
     let name = object.metadata.name.clone().unwrap_or_default();
@@ -178,29 +179,29 @@ fn disk_status(name: &str, state: &str) -> Write {
     Write::DiskStatus(name.to_owned(), body)
 }
 
-/// All of this node's BlockDevices and Disks that `which` picks by name get a state; the pool that was on them stays noted. With a message that
-/// replaces theirs, else theirs stays.
+/// Sets the state of this node's managed objects whose names satisfy `is_selected`. Keeps the recorded pool ID, and
+/// keeps the status message unless `message` is given.
 fn state_writes(
     node: &Node,
     objects: &Objects,
     state: &str,
     message: Option<&str>,
-    which: impl Fn(&str) -> bool,
+    is_selected: impl Fn(&str) -> bool,
     writes: &mut Vec<Write>,
 ) {
     for (name, object) in &objects.devices {
-        if object.spec.node_attributes.node_name != node.name || !is_managed(object) || !which(name) {
+        if object.spec.node_attributes.node_name != node.name || !is_managed(object) || !is_selected(name) {
             continue;
         }
-        let now = object.status.clone().unwrap_or_default();
-        status_write(object, state, message.or(now.message.as_deref()), now.pool_id.as_deref(), writes);
+        let current = object.status.clone().unwrap_or_default();
+        status_write(object, state, message.or(current.message.as_deref()), current.pool_id.as_deref(), writes);
     }
     let of_unmanaged =
         |disk: &str| objects.devices.iter().any(|(name, object)| disk_name(name) == disk && !is_managed(object));
     for (name, disk) in &objects.disks {
         let label = |key: &str| disk.metadata.labels.as_ref().and_then(|labels| labels.get(key)).map(String::as_str);
         let ours = label(HOSTNAME) == Some(&node.hostname) && label(NDM_MANAGED) != Some("false");
-        if ours && which(name) && !of_unmanaged(name) && disk_state(Some(disk)) != state {
+        if ours && is_selected(name) && !of_unmanaged(name) && disk_state(Some(disk)) != state {
             writes.push(disk_status(name, state));
         }
     }

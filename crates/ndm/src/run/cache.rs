@@ -1,4 +1,4 @@
-//! The objects as they were last seen: by the watch, or in the answer to a write of ours, whichever is newer.
+//! Caches the newest version of each object, from either the watch or the response to a write.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use kube::runtime::watcher::Event;
 #[derive(Debug)]
 pub(super) struct Cache<K> {
     objects: BTreeMap<String, K>,
-    /// What a new list has shown so far.
+    /// The objects received so far during a relist.
     listing: Option<BTreeMap<String, K>>,
     complete: bool,
 }
@@ -19,7 +19,7 @@ impl<K: Resource> Cache<K> {
         Self { objects: BTreeMap::new(), listing: None, complete: false }
     }
 
-    /// Whether all objects have been seen.
+    /// Whether the initial list has completed.
     pub(super) fn is_complete(&self) -> bool {
         self.complete
     }
@@ -28,8 +28,7 @@ impl<K: Resource> Cache<K> {
         &self.objects
     }
 
-    /// What the watch says.
-    pub(super) fn note(&mut self, event: Event<K>) {
+    pub(super) fn apply_event(&mut self, event: Event<K>) {
         match event {
             Event::Init => self.listing = Some(BTreeMap::new()),
             Event::InitApply(object) => match &mut self.listing {
@@ -54,7 +53,7 @@ impl<K: Resource> Cache<K> {
         }
     }
 
-    /// An object as it is now, unless a newer one is known: our own writes are answered before the watch shows them.
+    /// Stores an object unless a newer version is cached. A write's response can arrive before earlier watch events.
     pub(super) fn put(&mut self, object: K) {
         let name = object.meta().name.clone().unwrap_or_default();
         if self.objects.get(&name).is_none_or(|known| !is_older(&object, known)) {
@@ -63,7 +62,8 @@ impl<K: Resource> Cache<K> {
     }
 }
 
-/// Versions of one object count up (Kubernetes API concepts, "Resource versions"). One that is not a number says nothing.
+/// An object's versions increase (Kubernetes API concepts, "Resource versions"). Non-numeric versions are never
+/// considered older.
 fn is_older<K: Resource>(object: &K, known: &K) -> bool {
     let version = |object: &K| object.meta().resource_version.as_deref().and_then(|v| v.parse::<u64>().ok());
     matches!((version(object), version(known)), (Some(object), Some(known)) if object < known)
@@ -83,26 +83,26 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_counts() {
+    fn cache_keeps_the_newest_version() {
         let mut cache = Cache::new();
-        cache.note(Event::Init);
-        cache.note(Event::InitApply(disk("a", "5", "five")));
+        cache.apply_event(Event::Init);
+        cache.apply_event(Event::InitApply(disk("a", "5", "five")));
         assert!(!cache.is_complete() && cache.objects().is_empty());
-        cache.note(Event::InitDone);
+        cache.apply_event(Event::InitDone);
         assert!(cache.is_complete());
         cache.put(disk("a", "9", "nine"));
-        cache.note(Event::Apply(disk("a", "7", "seven")));
+        cache.apply_event(Event::Apply(disk("a", "7", "seven")));
         assert_eq!(cache.objects()["a"].spec.path, "nine", "the watch is late");
-        cache.note(Event::Delete(disk("a", "8", "eight")));
+        cache.apply_event(Event::Delete(disk("a", "8", "eight")));
         assert!(cache.objects().contains_key("a"));
-        cache.note(Event::Delete(disk("a", "10", "ten")));
+        cache.apply_event(Event::Delete(disk("a", "10", "ten")));
         assert!(cache.objects().is_empty());
-        // A new list is the truth, and nothing is forgotten while it comes.
+        // A relist replaces the cache, but only once it is complete.
         cache.put(disk("b", "1", "one"));
-        cache.note(Event::Init);
-        cache.note(Event::InitApply(disk("c", "2", "two")));
+        cache.apply_event(Event::Init);
+        cache.apply_event(Event::InitApply(disk("c", "2", "two")));
         assert!(cache.objects().contains_key("b"));
-        cache.note(Event::InitDone);
+        cache.apply_event(Event::InitDone);
         assert_eq!(cache.objects().keys().collect::<Vec<_>>(), ["c"]);
     }
 }

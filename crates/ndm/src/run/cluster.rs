@@ -10,19 +10,18 @@ use serde_json::json;
 use crate::error::NdmError;
 use crate::plan::{Node, Write};
 
-/// Who we are to server-side apply.
+/// The field manager for server-side apply.
 const MANAGER: &str = "ballast-ndm";
-/// How long one request may take.
-const LIMIT: Duration = Duration::from_secs(10);
-/// Between two tries to learn who we are.
-const RETRY: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay between attempts to read this node's object.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What a write left.
+/// The object that a write returned.
 pub(super) enum Written {
     Device(Box<BlockDevice>),
     Disk(Box<Disk>),
-    /// Somebody was faster, or the object is gone; the watch tells.
-    Nothing,
+    /// The write conflicted, or the object was deleted. The watch will deliver the current state.
+    Stale,
 }
 
 /// The API server.
@@ -42,7 +41,8 @@ impl Cluster {
         }
     }
 
-    /// This node as the scheduler knows it. Waits for the API server: without it nothing could be written anyway.
+    /// Reads this node's hostname label. Retries until the API server responds, because nothing can be written without
+    /// it.
     pub(super) async fn this_node(&self, name: &str) -> Node {
         loop {
             match self.node(name).await {
@@ -50,18 +50,17 @@ impl Cluster {
                     let label = node.and_then(|node| node.metadata.labels?.remove(labels::HOSTNAME));
                     return Node { name: name.to_owned(), hostname: label.unwrap_or_else(|| name.to_owned()) };
                 }
-                Err(NdmError::Api { source, .. }) if is_refusal(&source) => {
+                Err(NdmError::Api { source, .. }) if is_access_denied(&source) => {
                     tracing::warn!(%source, node = name, "cannot read this Node object; using its name as the hostname");
                     return Node { name: name.to_owned(), hostname: name.to_owned() };
                 }
                 Err(error) => tracing::warn!(%error, "retrying"),
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// Whether a node is known not to run: its object is gone, or the control plane does not hear of it. When nothing can be
-    /// learned it counts as running.
+    /// Whether a node is deleted or not ready. If the request fails, the node is assumed to be running.
     pub(super) async fn is_gone(&self, name: &str) -> bool {
         match self.node(name).await {
             Ok(None) => true,
@@ -77,7 +76,7 @@ impl Cluster {
     }
 
     async fn node(&self, name: &str) -> Result<Option<NodeObject>, NdmError> {
-        limited(format!("get node {name}"), self.nodes.get_opt(name)).await
+        with_timeout(format!("get node {name}"), self.nodes.get_opt(name)).await
     }
 
     pub(super) async fn write(&self, write: &Write) -> Result<Written, NdmError> {
@@ -88,12 +87,12 @@ impl Cluster {
             Write::Device(name, body) => {
                 let body = Patch::Apply(body);
                 let request = self.devices.patch(name, &apply, &body);
-                limited(format!("apply BlockDevice {name}"), request).await.map(device)
+                with_timeout(format!("apply BlockDevice {name}"), request).await.map(device)
             }
             Write::DeviceStatus(name, body) => {
                 let body = Patch::Apply(body);
                 let request = self.devices.patch_status(name, &apply, &body);
-                limited(format!("apply the status of BlockDevice {name}"), request).await.map(device)
+                with_timeout(format!("apply the status of BlockDevice {name}"), request).await.map(device)
             }
             Write::Unclaim(name, version) => {
                 let body = json!({
@@ -103,34 +102,34 @@ impl Cluster {
                 let body = Patch::Merge(body);
                 let params = PatchParams { field_manager: Some(MANAGER.to_owned()), ..PatchParams::default() };
                 let request = self.devices.patch_status(name, &params, &body);
-                limited(format!("set BlockDevice {name} to Unclaimed"), request).await.map(device)
+                with_timeout(format!("set BlockDevice {name} to Unclaimed"), request).await.map(device)
             }
             Write::Disk(name, body) => {
                 let body = Patch::Apply(body);
                 let request = self.disks.patch(name, &apply, &body);
-                limited(format!("apply Disk {name}"), request).await.map(disk)
+                with_timeout(format!("apply Disk {name}"), request).await.map(disk)
             }
             Write::DiskStatus(name, body) => {
                 let body = Patch::Apply(body);
                 let request = self.disks.patch_status(name, &apply, &body);
-                limited(format!("apply the status of Disk {name}"), request).await.map(disk)
+                with_timeout(format!("apply the status of Disk {name}"), request).await.map(disk)
             }
         };
         match result {
             Err(NdmError::Api { source, what }) if has_code(&source, &[404, 409]) => {
                 tracing::debug!(what, %source, "the object was modified concurrently");
-                Ok(Written::Nothing)
+                Ok(Written::Stale)
             }
             result => result,
         }
     }
 }
 
-async fn limited<T>(what: String, request: impl Future<Output = Result<T, kube::Error>>) -> Result<T, NdmError> {
-    match tokio::time::timeout(LIMIT, request).await {
-        Ok(Ok(answer)) => Ok(answer),
+async fn with_timeout<T>(what: String, request: impl Future<Output = Result<T, kube::Error>>) -> Result<T, NdmError> {
+    match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
+        Ok(Ok(response)) => Ok(response),
         Ok(Err(source)) => Err(NdmError::Api { what, source: Box::new(source) }),
-        Err(_) => Err(NdmError::Timeout { what, seconds: LIMIT.as_secs() }),
+        Err(_) => Err(NdmError::Timeout { what, seconds: REQUEST_TIMEOUT.as_secs() }),
     }
 }
 
@@ -138,6 +137,6 @@ fn has_code(error: &kube::Error, codes: &[u16]) -> bool {
     matches!(error, kube::Error::Api(status) if codes.contains(&status.code))
 }
 
-fn is_refusal(error: &kube::Error) -> bool {
+fn is_access_denied(error: &kube::Error) -> bool {
     has_code(error, &[401, 403])
 }

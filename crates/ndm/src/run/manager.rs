@@ -1,4 +1,4 @@
-//! What is known, and one step from it: look if that is due, wipe what was given back, write what differs.
+//! Reconciles this node's devices: scans them, wipes released ones, and updates their objects.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
@@ -19,18 +19,18 @@ use crate::plan::{
 use crate::scanner::Scanner;
 use crate::sparse;
 
-/// How long it is believed that another node runs, or does not.
-const NODE_BELIEF: Duration = Duration::from_secs(30);
-/// A write may make another one due (a new object's status); more rounds than this are not needed.
-const ROUNDS: usize = 4;
-const FIRST_RETRY: Duration = Duration::from_secs(2);
-const LAST_RETRY: Duration = Duration::from_secs(60);
+/// How long another node's liveness is cached.
+const NODE_LIVENESS_TTL: Duration = Duration::from_secs(30);
+/// The maximum number of rounds per reconcile. One write can require another, such as a new object's status.
+const MAX_ROUNDS: usize = 4;
+const FIRST_BACKOFF: Duration = Duration::from_secs(2);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
-/// What a step wants.
+/// The result of [`Manager::step`].
 #[derive(Debug, Default)]
 pub(super) struct Step {
-    /// Something was changed on a device, or could not be looked at yet.
-    pub(super) look_again: bool,
+    /// A device was wiped, or is still waiting for udev.
+    pub(super) needs_rescan: bool,
 }
 
 pub(super) struct Manager {
@@ -40,13 +40,12 @@ pub(super) struct Manager {
     devices: Cache<BlockDevice>,
     disks: Cache<Disk>,
     scan: Option<Scan>,
-    /// Devices that were given back. What kept one from being wiped is tried again soon, because mostly its pool has only to
-    /// end first, then ever later: when, and after how long.
     wipes: Wipes,
-    wipe_again: Option<(Instant, Duration)>,
-    /// Other nodes: when they were asked for, and whether they are gone.
+    /// The next retry of failed wipes, and the current backoff. It starts short: usually the pool is just stopping.
+    wipe_retry: Option<(Instant, Duration)>,
+    /// For other nodes: the time of the last check, and whether the node was down.
     nodes: BTreeMap<String, (Instant, bool)>,
-    /// What was written last and the version that it left: the same write again would change nothing.
+    /// The last write for each [`write_key`], and the resource version that it produced.
     written: HashMap<String, (Write, Option<String>)>,
     retry: Option<(Instant, Duration)>,
 }
@@ -61,7 +60,7 @@ impl Manager {
             disks: Cache::new(),
             scan: None,
             wipes: Wipes::default(),
-            wipe_again: None,
+            wipe_retry: None,
             nodes: BTreeMap::new(),
             written: HashMap::new(),
             retry: None,
@@ -70,49 +69,49 @@ impl Manager {
 
     pub(super) fn device_event(&mut self, event: Result<Event<BlockDevice>, WatchError>) {
         match event {
-            Ok(event) => self.devices.note(event),
+            Ok(event) => self.devices.apply_event(event),
             Err(error) => tracing::warn!(%error, "cannot watch BlockDevices; retrying"),
         }
     }
 
     pub(super) fn disk_event(&mut self, event: Result<Event<Disk>, WatchError>) {
         match event {
-            Ok(event) => self.disks.note(event),
+            Ok(event) => self.disks.apply_event(event),
             Err(error) => tracing::warn!(%error, "cannot watch Disks; retrying"),
         }
     }
 
-    /// When writes that failed are due again.
+    /// When to retry failed writes.
     pub(super) fn retry_at(&self) -> Option<Instant> {
         self.retry.map(|(at, _)| at)
     }
 
-    /// When what could not be wiped is due again.
-    pub(super) fn wipe_again_at(&self) -> Option<Instant> {
-        self.wipe_again.map(|(at, _)| at)
+    /// When to retry failed wipes.
+    pub(super) fn wipe_retry_at(&self) -> Option<Instant> {
+        self.wipe_retry.map(|(at, _)| at)
     }
 
-    /// What could not be wiped is tried again.
-    pub(super) fn try_again(&mut self) {
+    /// Lets the next step retry failed wipes, and doubles their backoff.
+    pub(super) fn retry_wipes(&mut self) {
         self.wipes.trouble.clear();
-        self.wipe_again = self.wipe_again.map(|(_, wait)| {
-            let wait = (wait * 2).min(LAST_RETRY);
+        self.wipe_retry = self.wipe_retry.map(|(_, wait)| {
+            let wait = (wait * 2).min(MAX_BACKOFF);
             (Instant::now() + wait, wait)
         });
     }
 
-    pub(super) async fn step(&mut self, look: bool) -> Step {
+    pub(super) async fn step(&mut self, should_scan: bool) -> Step {
         let mut step = Step::default();
-        if look {
+        if should_scan {
             match self.scanner.scan().await {
                 Ok((scan, _)) => {
-                    step.look_again = scan.unsettled;
+                    step.needs_rescan = scan.unsettled;
                     if self.scan.as_ref() != Some(&scan) {
                         tracing::info!(devices = scan.devices.len(), "the node's devices changed");
                     }
                     self.scan = Some(scan);
                 }
-                // What was seen last stays true: a node that cannot be read has not lost its disks.
+                // Keep the previous scan: a failure does not mean that the disks are gone.
                 Err(error) => tracing::error!(%error, "cannot scan the node's devices"),
             }
         }
@@ -125,14 +124,14 @@ impl Manager {
         match self.reconcile().await {
             Ok(wiped) => {
                 self.retry = None;
-                step.look_again |= wiped;
-                self.wipe_again = match self.wipes.trouble.is_empty() {
+                step.needs_rescan |= wiped;
+                self.wipe_retry = match self.wipes.trouble.is_empty() {
                     true => None,
-                    false => self.wipe_again.or(Some((Instant::now() + FIRST_RETRY, FIRST_RETRY))),
+                    false => self.wipe_retry.or(Some((Instant::now() + FIRST_BACKOFF, FIRST_BACKOFF))),
                 };
             }
             Err(error) => {
-                let wait = self.retry.map_or(FIRST_RETRY, |(_, wait)| (wait * 2).min(LAST_RETRY));
+                let wait = self.retry.map_or(FIRST_BACKOFF, |(_, wait)| (wait * 2).min(MAX_BACKOFF));
                 tracing::warn!(%error, seconds = wait.as_secs(), "retrying");
                 self.retry = Some((Instant::now() + wait, wait));
             }
@@ -141,7 +140,7 @@ impl Manager {
     }
 
     /// Marks all devices of this node as unknown.
-    pub(super) async fn farewell(&mut self) {
+    pub(super) async fn mark_devices_unknown(&mut self) {
         for write in farewell(&self.node, &self.objects()) {
             if let Err(error) = self.cluster.write(&write).await {
                 tracing::warn!(%error, "cannot mark this node's devices as unknown");
@@ -154,15 +153,15 @@ impl Manager {
         Objects { devices: self.devices.objects().clone(), disks: self.disks.objects().clone() }
     }
 
-    /// Brings the objects to what they should say. `true` when a device was wiped.
+    /// Brings the objects to their desired state. Returns whether a device was wiped.
     async fn reconcile(&mut self) -> Result<bool, NdmError> {
         let scan = self.scan.clone().unwrap_or_default();
         let mut wiped = false;
-        for _ in 0..ROUNDS {
+        for _ in 0..MAX_ROUNDS {
             let objects = self.objects();
             let mut wanted = self.wanted(&scan, &objects).await;
             label_health(&mut wanted, &self.scanner.health());
-            // What is claimed again, or for the first time, is not clean for ever.
+            // Forget a wipe once the device is no longer released, so that its next release wipes it again.
             let released = |name: &String| objects.devices.get(name).is_some_and(is_released);
             self.wipes.cleaned.retain(released);
             for release in releases(&wanted, &objects, &self.wipes.cleaned) {
@@ -189,7 +188,7 @@ impl Manager {
         }
         let mut gone = Gone::new();
         for name in contested {
-            let known = self.nodes.get(&name).filter(|(asked, _)| asked.elapsed() < NODE_BELIEF);
+            let known = self.nodes.get(&name).filter(|(checked_at, _)| checked_at.elapsed() < NODE_LIVENESS_TTL);
             let is_gone = match known {
                 Some((_, is_gone)) => *is_gone,
                 None => {
@@ -208,7 +207,7 @@ impl Manager {
         desired(&self.node, scan, objects, &gone).0
     }
 
-    /// Takes a device back from its pool; says whether anything was changed.
+    /// Wipes a released device, or recreates a released sparse file. Returns whether it succeeded.
     async fn release(&mut self, release: Release) -> bool {
         let Release { name, path, sparse, in_use } = release;
         if let Some(why) = in_use {
@@ -251,15 +250,15 @@ impl Manager {
                 self.disks.put(*object);
                 version
             }
-            Written::Nothing => return Ok(()),
+            Written::Stale => return Ok(()),
         };
         tracing::debug!(?write, "written");
-        self.written.insert(slot(&write), (write, version));
+        self.written.insert(write_key(&write), (write, version));
         Ok(())
     }
 
-    /// The same was written to the same version already, and the object still differs: somebody else holds a field of ours.
-    /// Writing it again and again would not change that.
+    /// Whether this same write produced the object's current version. If the object still differs, another field
+    /// manager owns one of the fields, and repeating the write would not help.
     fn is_repeated(&self, write: &Write, objects: &Objects) -> bool {
         let version = match write {
             Write::Device(name, _) | Write::DeviceStatus(name, _) | Write::Unclaim(name, _) => {
@@ -270,13 +269,13 @@ impl Manager {
             }
         };
         self.written
-            .get(&slot(write))
-            .is_some_and(|(last, left)| last == write && version.is_some() && *left == version)
+            .get(&write_key(write))
+            .is_some_and(|(last, produced)| last == write && version.is_some() && *produced == version)
     }
 }
 
-/// One memory for each object and part.
-fn slot(write: &Write) -> String {
+/// Identifies the object, and the part of it, that a write changes.
+fn write_key(write: &Write) -> String {
     match write {
         Write::Device(name, _) => format!("device {name}"),
         Write::DeviceStatus(name, _) => format!("device status {name}"),

@@ -1,7 +1,7 @@
-//! The shell: waits for something to happen, looks, and writes what is due.
+//! The event loop.
 //!
-//! A scan is due when the kernel or udev said something (debounced), every minute, and after a wipe. Objects are watched, not
-//! asked for, and written only when they differ from what they should say: while nothing changes there is no request at all.
+//! It scans after uevents (debounced), after a wipe, and at the `--rescan` interval. Objects are watched rather than
+//! polled, and written only when they differ from the desired state, so an idle node sends no requests.
 
 mod cache;
 mod cluster;
@@ -25,16 +25,16 @@ use crate::uevent::{Debounce, Socket};
 use cluster::Cluster;
 use manager::Manager;
 
-/// Between the last message about devices and the scan; udev's links are there then.
-const QUIET: Duration = Duration::from_millis(700);
-/// However many messages come, a scan is not put off longer than this.
-const LONGEST: Duration = Duration::from_secs(5);
-/// How long a stop may take to tell the API server.
-const FAREWELL: Duration = Duration::from_secs(10);
+/// The delay between the last uevent and the scan, which gives udev time to create its links.
+const QUIET_PERIOD: Duration = Duration::from_millis(700);
+/// The longest that a stream of uevents can postpone a scan.
+const MAX_SCAN_DELAY: Duration = Duration::from_secs(5);
+/// The time allowed for marking devices `Unknown` at shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs until `shutdown` is done; then marks this node's devices Unknown.
+/// Runs until `shutdown` resolves, then marks this node's devices `Unknown`.
 ///
-/// A boxed future is compiled here, once, and not in the crate of each caller.
+/// The future is boxed so that it is compiled once, here, rather than in each calling crate.
 pub fn run(
     client: kube::Client,
     options: Options,
@@ -57,15 +57,15 @@ async fn manage(client: kube::Client, options: Options, mut shutdown: BoxFuture<
     let mut devices = std::pin::pin!(watcher(cluster.devices.clone(), watcher::Config::default()).default_backoff());
     let mut disks = std::pin::pin!(watcher(cluster.disks.clone(), watcher::Config::default()).default_backoff());
     let mut uevents = open_socket();
-    let mut debounce = Debounce::new(QUIET, LONGEST);
+    let mut debounce = Debounce::new(QUIET_PERIOD, MAX_SCAN_DELAY);
     let mut rescan = tokio::time::interval(Duration::from_secs(options.rescan));
     rescan.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut manager = Manager::new(cluster, node, scanner);
     loop {
         let wake = manager.retry_at();
-        let wipe = manager.wipe_again_at();
+        let wipe = manager.wipe_retry_at();
         let due = debounce.due().map(Instant::from_std);
-        let mut look = false;
+        let mut should_scan = false;
         tokio::select! {
             () = &mut shutdown => break,
             Some(event) = devices.next() => manager.device_event(event),
@@ -80,39 +80,39 @@ async fn manage(client: kube::Client, options: Options, mut shutdown: BoxFuture<
                     uevents = None;
                 }
             },
-            () = at(due) => look = true,
-            () = at(wake) => {}
-            () = at(wipe) => {
-                manager.try_again();
-                look = true;
+            () = wait_until(due) => should_scan = true,
+            () = wait_until(wake) => {}
+            () = wait_until(wipe) => {
+                manager.retry_wipes();
+                should_scan = true;
             }
             _ = rescan.tick() => {
-                manager.try_again();
-                look = true;
+                manager.retry_wipes();
+                should_scan = true;
             }
         }
-        if look {
+        if should_scan {
             debounce.clear();
         }
         let step = tokio::select! {
-            step = manager.step(look) => step,
+            step = manager.step(should_scan) => step,
             () = &mut shutdown => break,
         };
-        if step.look_again {
+        if step.needs_rescan {
             debounce.note(Instant::now().into_std());
         }
     }
-    if tokio::time::timeout(FAREWELL, manager.farewell()).await.is_err() {
+    if tokio::time::timeout(SHUTDOWN_TIMEOUT, manager.mark_devices_unknown()).await.is_err() {
         tracing::warn!("stopped before this node's devices could be marked as unknown");
     }
     Ok(())
 }
 
-/// The directory for sparse files, when it is wanted and can be used.
+/// Creates the sparse files and returns their directory, or `None` if it is not configured or not usable.
 async fn sparse_dir(options: &Options) -> Result<Option<std::path::PathBuf>, NdmError> {
     let Some(dir) = options.sparse_dir.clone().filter(|dir| !dir.as_os_str().is_empty()) else { return Ok(None) };
-    let (size, count, made) = (options.sparse_size, options.sparse_count, dir.clone());
-    match tokio::task::spawn_blocking(move || sparse::prepare(&made, size, count)).await? {
+    let (size, count, task_dir) = (options.sparse_size, options.sparse_count, dir.clone());
+    match tokio::task::spawn_blocking(move || sparse::prepare(&task_dir, size, count)).await? {
         Ok(()) => Ok(Some(dir)),
         Err(error) => {
             tracing::error!(%error, "cannot create sparse files");
@@ -138,7 +138,7 @@ async fn next(socket: &mut Option<Socket>) -> std::io::Result<crate::uevent::Hea
     }
 }
 
-async fn at(instant: Option<Instant>) {
+async fn wait_until(instant: Option<Instant>) {
     match instant {
         Some(instant) => sleep_until(instant).await,
         None => std::future::pending().await,

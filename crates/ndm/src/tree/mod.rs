@@ -1,7 +1,7 @@
-//! What the kernel and udev say about a node's block devices, read into plain values.
+//! A snapshot of a node's block devices, from sysfs, procfs and the udev database.
 //!
-//! [`Tree::read`] does all the reading; everything that is decided afterwards is a function of the [`Tree`]. All roots can
-//! be moved, so that a pod reads its node's `/proc` and a test reads a tree that it made.
+//! [`Tree::read`] does all the I/O, and later decisions are functions of the [`Tree`]. The root directories are
+//! configurable, so that a pod can read its node's `/proc` and a test can read a fixture.
 
 mod mounts;
 mod sysfs;
@@ -13,7 +13,7 @@ use std::path::PathBuf;
 pub use mounts::{Mount, parse_mountinfo, parse_swaps};
 pub use udev::Udev;
 
-/// Where the node's trees are.
+/// The locations of the node's system directories.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Roots {
     /// Usually `/sys`.
@@ -27,71 +27,71 @@ pub struct Roots {
 }
 
 impl Roots {
-    /// Where the device is that everybody else calls `/dev/...`.
+    /// Translates a `/dev/...` path on the node to its path for this process.
     pub fn device(&self, path: &str) -> PathBuf {
         path.strip_prefix("/dev/").map_or_else(|| PathBuf::from(path), |name| self.dev.join(name))
     }
 }
 
-/// What can keep the tree from being read.
+/// An error reading the device tree.
 #[derive(Debug, thiserror::Error)]
 pub enum TreeError {
-    /// The list of block devices.
+    /// The block devices cannot be listed.
     #[error("{path}: {source}. Mount the node's /sys there, or set another path with --sys")]
     Sys {
-        /// Where it should be.
+        /// The directory.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// The node's mounts: without them a mounted disk would look free.
+    /// The node's mount table cannot be read. Without it, a mounted disk could appear free.
     #[error("{path}: {source}. Mount the node's /proc there, or set another path with --proc")]
     Proc {
-        /// Where it should be.
+        /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: std::io::Error,
     },
 }
 
-/// One block device as the kernel shows it.
+/// A block device as sysfs describes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Block {
     /// The kernel's name: "sda", "nvme0n1p2", "dm-3".
     pub name: String,
     /// Major and minor number.
     pub devno: (u32, u32),
-    /// Bytes.
+    /// Size in bytes.
     pub size: u64,
-    /// The kernel refuses writes.
+    /// Whether the device is read-only.
     pub read_only: bool,
-    /// Its medium, or all of it, can be pulled.
+    /// Whether the device or its medium is removable.
     pub removable: bool,
     /// A path that only the kernel uses (NVMe multipath).
     pub hidden: bool,
-    /// Number of the partition, when it is one.
+    /// For a partition, its number.
     pub partition: Option<u32>,
-    /// The disk of a partition.
+    /// For a partition, the name of its disk.
     pub parent: Option<String>,
-    /// Devices that are built on it.
+    /// The devices stacked on this one.
     pub holders: Vec<String>,
-    /// Devices that it is built on.
+    /// The devices underlying this one.
     pub slaves: Vec<String>,
-    /// Spinning; `None` when the kernel does not say.
+    /// Whether the disk is rotational, if the kernel reports it.
     pub rotational: Option<bool>,
-    /// Bytes of a logical sector.
+    /// Logical sector size in bytes.
     pub logical_sector: u32,
-    /// Bytes of a physical sector.
+    /// Physical sector size in bytes.
     pub physical_sector: u32,
-    /// Bytes of a hardware sector.
+    /// Hardware sector size in bytes.
     pub hardware_sector: u32,
     /// Name and uuid of a device-mapper device.
     pub mapper: Option<(String, String)>,
-    /// It is a software RAID, with this uuid when the kernel tells it.
+    /// For a software RAID array, its UUID. The string is empty if the kernel does not report one.
     pub raid: Option<String>,
     /// The file behind a loop device.
     pub backing_file: Option<String>,
-    /// Who made it.
+    /// Vendor name.
     pub vendor: String,
     /// Model.
     pub model: String,
@@ -99,22 +99,22 @@ pub struct Block {
     pub serial: String,
     /// World-wide name as the kernel writes it: "naa.5000...", "eui.0025...".
     pub wwid: String,
-    /// Firmware.
+    /// Firmware revision.
     pub revision: String,
     /// SCSI peripheral device type (SPC-4 table 138: 0 is a disk, 5 a CD-ROM).
     pub scsi_type: Option<u32>,
-    /// What udev knows of it.
+    /// The device's udev database entry.
     pub udev: Option<Udev>,
 }
 
-/// All of it.
+/// A node's block devices, mounts and swap areas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tree {
     /// Devices by name.
     pub blocks: BTreeMap<String, Block>,
     /// The node's mounts.
     pub mounts: Vec<Mount>,
-    /// The mounts that this process sees; in a pod they tell which disk the kubelet is on.
+    /// This process's mounts. In a pod, they reveal which disk the kubelet uses.
     pub own_mounts: Vec<Mount>,
     /// Devices and files that are swap space.
     pub swaps: Vec<String>,
@@ -123,7 +123,7 @@ pub struct Tree {
 }
 
 impl Tree {
-    /// Reads it.
+    /// Reads the tree from the given directories. Blocks on I/O.
     pub fn read(roots: &Roots) -> Result<Self, TreeError> {
         let has_udev = roots.udev.join("data").is_dir();
         let mut blocks = sysfs::read(&roots.sys)?;
@@ -135,7 +135,7 @@ impl Tree {
             std::fs::read_to_string(&path).map_err(|source| TreeError::Proc { path, source })
         };
         let mounts = parse_mountinfo(&proc("1/mountinfo")?);
-        // These two may be missing: no swap in this kernel; a test's tree.
+        // Both are optional: a test fixture may lack the first, and a kernel without swap lacks the second.
         let own_mounts = proc("self/mountinfo").map(|text| parse_mountinfo(&text)).unwrap_or_default();
         let swaps = proc("swaps").map(|text| parse_swaps(&text)).unwrap_or_default();
         Ok(Self { blocks, mounts, own_mounts, swaps, has_udev })
@@ -149,7 +149,7 @@ impl Tree {
     /// The device behind a path such as `/dev/sda1`, `/dev/mapper/vg-root` or `/dev/disk/by-uuid/...`.
     pub fn by_path(&self, path: &str) -> Option<&Block> {
         let name = path.strip_prefix("/dev/")?;
-        // The kernel writes '!' in names where /dev has a directory: cciss!c0d0.
+        // The kernel encodes `/` as `!`, as in `cciss!c0d0`.
         self.blocks.get(&name.replace('/', "!")).or_else(|| {
             self.blocks.values().find(|block| {
                 let mapped = block.mapper.as_ref().map(|(mapper, _)| mapper.as_str());
@@ -159,8 +159,8 @@ impl Tree {
         })
     }
 
-    /// The device of a mount: by number; by the source's name where the file system has numbers of its own (btrfs). A device that a pod has
-    /// as a raw block volume is a file of /dev that is mounted by itself.
+    /// Finds a mount's device by device number, or by source path if the file system uses anonymous numbers (btrfs). A
+    /// pod's raw block volume appears as a bind mount of a device node.
     pub fn of_mount(&self, mount: &Mount) -> Option<&Block> {
         if mount.fs_type == "devtmpfs" && mount.root != "/" {
             return self.by_path(&format!("/dev{}", mount.root));
@@ -169,20 +169,20 @@ impl Tree {
         (mount.devno.0 != 0).then(by_number).flatten().or_else(|| self.by_path(&mount.source))
     }
 
-    /// The whole disks that a device lives on: through partitions, device-mapper and RAID.
+    /// The whole disks underlying a device, through partitions, device-mapper and RAID.
     pub fn disks_of(&self, name: &str) -> BTreeSet<String> {
-        let (mut disks, mut seen, mut open) = (BTreeSet::new(), BTreeSet::new(), vec![name.to_owned()]);
-        while let Some(name) = open.pop() {
+        let (mut disks, mut seen, mut pending) = (BTreeSet::new(), BTreeSet::new(), vec![name.to_owned()]);
+        while let Some(name) = pending.pop() {
             if !seen.insert(name.clone()) {
                 continue;
             }
             let Some(block) = self.blocks.get(&name) else { continue };
             match &block.parent {
-                Some(parent) => open.push(parent.clone()),
+                Some(parent) => pending.push(parent.clone()),
                 None if block.slaves.is_empty() => {
                     disks.insert(name);
                 }
-                None => open.extend(block.slaves.iter().cloned()),
+                None => pending.extend(block.slaves.iter().cloned()),
             }
         }
         disks

@@ -5,17 +5,17 @@
 pub struct Mount {
     /// Major and minor number of the file system's device; major 0 when it has none of its own.
     pub devno: (u32, u32),
-    /// What of the file system is mounted: `/` for all of it.
+    /// The mounted subtree of the file system, or `/` for all of it.
     pub root: String,
-    /// Where it is mounted.
+    /// The mount point.
     pub point: String,
-    /// Kind of file system.
+    /// The file system type.
     pub fs_type: String,
-    /// What is mounted, as it was named then.
+    /// The source, as it was named at mount time.
     pub source: String,
 }
 
-/// The mounts of a mountinfo file; lines that cannot be understood are left out.
+/// Parses a mountinfo file, skipping malformed lines.
 pub fn parse_mountinfo(text: &str) -> Vec<Mount> {
     text.lines().filter_map(mount).collect()
 }
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mounts() {
+    fn mountinfo_is_parsed_and_unescaped() {
         let text = "22 27 0:21 / /proc rw,relatime - proc proc rw\n\
                     27 1 254:0 / / rw,relatime shared:1 - ext4 /dev/vda rw,discard\n\
                     nonsense\n\
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn swaps() {
+    fn swap_paths_are_parsed_and_unescaped() {
         let text = "Filename Type Size Used Priority\n/dev/dm-1 partition 100 0 -2\n/swap\\040file file 1 0 -3\n";
         assert_eq!(parse_swaps(text), ["/dev/dm-1", "/swap file"]);
         assert!(parse_swaps("Filename Type\n").is_empty());

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::{Block, TreeError};
 
-/// The kernel counts in sectors of 512 bytes, whatever the device's own are.
+/// sysfs reports sizes in 512-byte units, regardless of the device's sector size.
 const SECTOR: u64 = 512;
 
 pub(super) fn read(sys: &Path) -> Result<BTreeMap<String, Block>, TreeError> {
@@ -15,7 +15,7 @@ pub(super) fn read(sys: &Path) -> Result<BTreeMap<String, Block>, TreeError> {
     for entry in std::fs::read_dir(&path).map_err(failed)? {
         let entry = entry.map_err(failed)?;
         let Ok(name) = entry.file_name().into_string() else { continue };
-        // A device may go while we look: then it is not there.
+        // Skip a device that was removed during the scan.
         if let Some(block) = block(&entry.path(), name) {
             blocks.insert(block.name.clone(), block);
         }
@@ -28,7 +28,7 @@ fn block(link: &Path, name: String) -> Option<Block> {
     let (major, minor) =
         text(&dir, "dev")?.split_once(':').and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)))?;
     let partition = number(&dir, "partition").and_then(|n| u32::try_from(n).ok());
-    // The directory of a partition lies in that of its disk; the disk has queue and device.
+    // A partition's directory is inside its disk's. Only the disk has `queue` and `device`.
     let disk = match partition {
         Some(_) => dir.parent()?.to_owned(),
         None => dir.clone(),
@@ -77,7 +77,7 @@ fn text(dir: &Path, name: &str) -> Option<String> {
     std::fs::read(dir.join(name)).ok().map(|bytes| clean(&bytes))
 }
 
-/// Devices pad with spaces and zeroes, and some send bytes that are no text.
+/// Devices pad strings with spaces and NULs, and some return invalid UTF-8.
 fn clean(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).replace(|c: char| c.is_control() && c != '\n', "").trim().to_owned()
 }

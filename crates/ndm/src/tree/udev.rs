@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// What udev knows of one device.
+/// A device's udev database entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Udev {
     /// Properties: ID_SERIAL_SHORT, ID_WWN, ID_PATH ...
@@ -13,12 +13,12 @@ pub struct Udev {
 }
 
 impl Udev {
-    /// A property that is there and not empty.
+    /// Returns a property's trimmed value, unless it is missing or empty.
     pub fn get(&self, key: &str) -> Option<&str> {
         self.properties.get(key).map(|value| value.trim()).filter(|value| !value.is_empty())
     }
 
-    /// Reads the lines of a database file.
+    /// Parses a database file.
     pub fn parse(text: &str) -> Self {
         let mut udev = Self::default();
         for line in text.lines() {
@@ -37,7 +37,7 @@ impl Udev {
     }
 }
 
-/// `None` while udev has not looked at the device (or does not run).
+/// Returns `None` if udev has not processed the device yet, or is not running.
 pub(super) fn read(root: &Path, (major, minor): (u32, u32)) -> Option<Udev> {
     let bytes = std::fs::read(root.join(format!("data/b{major}:{minor}"))).ok()?;
     Some(Udev::parse(&String::from_utf8_lossy(&bytes)))
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_database_file() {
+    fn database_file_yields_links_and_properties() {
         let udev = Udev::parse(
             "S:disk/by-path/pci-1\nS:disk/by-id/wwn-0x1\nI:123\nE:ID_WWN=0x1\nE:ID_MODEL= \nE:odd\nG:systemd\n",
         );

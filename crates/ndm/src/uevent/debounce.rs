@@ -1,8 +1,8 @@
-//! Many messages, few scans: a scan is due when it has been quiet for a while, or when the first message is old enough.
+//! Debounces uevents: a scan is due after a quiet period, or at a maximum delay after the first event.
 
 use std::time::{Duration, Instant};
 
-/// When the next scan is due because of messages. A few words of memory, however many messages come.
+/// Schedules the next scan from uevents, in constant memory.
 #[derive(Debug)]
 pub struct Debounce {
     quiet: Duration,
@@ -12,12 +12,12 @@ pub struct Debounce {
 }
 
 impl Debounce {
-    /// Waits for this much quiet, but no longer than `longest`.
+    /// Waits until there have been no events for `quiet`, but at most `longest` after the first one.
     pub fn new(quiet: Duration, longest: Duration) -> Self {
         Self { quiet, longest, pending: None }
     }
 
-    /// A message came.
+    /// Records an event.
     pub fn note(&mut self, now: Instant) {
         let first = self.pending.map_or(now, |(first, _)| first);
         self.pending = Some((first, now));
@@ -28,7 +28,7 @@ impl Debounce {
         self.pending.map(|(first, last)| (last + self.quiet).min(first + self.longest))
     }
 
-    /// A scan starts: it sees everything that was reported until now.
+    /// Clears the pending events. Call it when a scan starts, because the scan covers them.
     pub fn clear(&mut self) {
         self.pending = None;
     }
@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn one_message_one_scan_when_it_is_quiet() {
+    fn scan_is_due_after_the_quiet_period() {
         assert_eq!(scans([Duration::ZERO]), [QUIET]);
         assert!(scans([]).is_empty());
         let ms = Duration::from_millis;
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn ten_thousand_messages_are_a_bounded_number_of_scans() {
+    fn uevent_flood_causes_a_bounded_number_of_scans() {
         // All within a second: one scan.
         assert_eq!(scans((0..10_000).map(|n| Duration::from_micros(n * 100))).len(), 1);
         // Without a pause for 1000 seconds: one scan every five.

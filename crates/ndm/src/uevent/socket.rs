@@ -10,41 +10,41 @@ use tokio::net::UnixDatagram;
 
 use super::is_block;
 
-/// Group 1 has the kernel's messages. udev repeats them in group 2 when its database is written: where it runs, that is
-/// the moment to look.
+/// Multicast group 1 carries the kernel's events. udev rebroadcasts them to group 2 after updating its database, which
+/// is the right time to scan.
 const GROUPS: u32 = 1 | 2;
-/// The kernel's messages have at most 2 KiB of properties; udev adds its own. Only the subsystem is looked for, which
-/// stands at the front, so a longer message may be cut.
-const LONGEST: usize = 16 * 1024;
+/// Kernel events have at most 2 KiB of properties, and udev adds more. Truncation is harmless, because only `SUBSYSTEM`
+/// is used and it is near the start.
+const BUFFER_SIZE: usize = 16 * 1024;
 
-/// What came.
+/// A notification from the socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Heard {
-    /// Something happened to a block device.
+    /// A block device was added, removed or changed.
     Block,
-    /// The socket overflowed: something may have happened.
+    /// The receive buffer overflowed, and events were lost.
     Lost,
 }
 
-/// A socket that hears of devices.
+/// A netlink socket that receives uevents.
 #[derive(Debug)]
 pub struct Socket {
-    /// tokio has a safe wrapper for datagram sockets of its own kinds only. All that it does with this one is epoll and
-    /// recv(2), which are the same for every kind.
+    /// tokio has no netlink socket type. `UnixDatagram` works because only epoll and recv(2) are used, which are the
+    /// same for every address family.
     socket: UnixDatagram,
     buffer: Vec<u8>,
 }
 
 impl Socket {
-    /// Opens it. Needs a running tokio runtime.
+    /// Opens the socket. Must be called within a tokio runtime.
     pub fn open() -> io::Result<Self> {
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
         let fd = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(KOBJECT_UEVENT))?;
         bind(&fd, &SocketAddrNetlink::new(0, GROUPS))?;
-        Ok(Self { socket: UnixDatagram::from_std(StdDatagram::from(fd))?, buffer: vec![0; LONGEST] })
+        Ok(Self { socket: UnixDatagram::from_std(StdDatagram::from(fd))?, buffer: vec![0; BUFFER_SIZE] })
     }
 
-    /// Waits for the next message that matters. May be dropped at any time without losing one.
+    /// Waits for the next block device event or overflow. It is cancel safe.
     pub async fn next(&mut self) -> io::Result<Heard> {
         loop {
             match self.socket.recv(&mut self.buffer).await {

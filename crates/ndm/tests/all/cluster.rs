@@ -1,4 +1,4 @@
-//! The whole node disk manager on a node of files, against an API server in memory, with its clock stopped.
+//! Tests the whole node disk manager with a fake node, an in-memory API server and paused time.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::support::world::{message, state};
 use crate::support::*;
 
 const NS: &str = "openebs";
-const LONG: Duration = Duration::from_secs(900);
+const TIMEOUT: Duration = Duration::from_secs(900);
 
 /// A running node disk manager.
 struct Running {
@@ -29,7 +29,7 @@ impl Running {
         self.task.await.unwrap().unwrap();
     }
 
-    /// As by SIGKILL.
+    /// Simulates SIGKILL.
     async fn kill(self) {
         self.task.abort();
         let _ = self.task.await;
@@ -81,7 +81,7 @@ fn ready(sim: &ApiSim, name: &str, status: &str) {
     sim.insert(&node).unwrap();
 }
 
-/// The object at a path of a node that is there.
+/// The active object for a device path on a node.
 fn at(sim: &ApiSim, node: &str, path: &str) -> Option<BlockDevice> {
     let here = |object: &BlockDevice| {
         object.spec.node_attributes.node_name == node && object.spec.path == path && state(object) == "Active"
@@ -96,16 +96,17 @@ fn claim(object: &BlockDevice) -> &str {
     object.status.as_ref().map_or("", |status| &status.claim_state)
 }
 
-/// Waits until the object at a path is as it should be.
-async fn wait_at(sim: &ApiSim, node: &str, path: &str, so: impl Fn(&BlockDevice) -> bool) -> BlockDevice {
-    let good = sim.until(LONG, |sim| at(sim, node, path).is_some_and(|object| so(&object))).await;
-    assert!(good, "{path} on {node}: {:#?}", sim.list::<BlockDevice>());
+/// Waits until the active object for a device path satisfies `condition`.
+async fn wait_at(sim: &ApiSim, node: &str, path: &str, condition: impl Fn(&BlockDevice) -> bool) -> BlockDevice {
+    let converged = sim.until(TIMEOUT, |sim| at(sim, node, path).is_some_and(|object| condition(&object))).await;
+    assert!(converged, "{path} on {node}: {:#?}", sim.list::<BlockDevice>());
     at(sim, node, path).unwrap()
 }
 
 async fn wait_state(sim: &ApiSim, name: &str, wanted: &str) {
-    let good = sim.until(LONG, |sim| sim.get::<BlockDevice>(NS, name).is_some_and(|o| state(&o) == wanted)).await;
-    assert!(good, "{name} is not {wanted}: {:#?}", sim.get::<BlockDevice>(NS, name));
+    let converged =
+        sim.until(TIMEOUT, |sim| sim.get::<BlockDevice>(NS, name).is_some_and(|o| state(&o) == wanted)).await;
+    assert!(converged, "{name} is not {wanted}: {:#?}", sim.get::<BlockDevice>(NS, name));
 }
 
 /// Requests of a node disk manager other than watches.
@@ -113,8 +114,8 @@ fn requests(sim: &ApiSim, node: &str) -> usize {
     sim.log().iter().filter(|entry| entry.connection == node && entry.verb != Verb::Watch).count()
 }
 
-/// What the operator does to a claim's state.
-async fn operator(sim: &ApiSim, name: &str, state: &str) {
+/// Sets the claim state as the operator would.
+async fn set_claim_state(sim: &ApiSim, name: &str, state: &str) {
     let api: Api<BlockDevice> = Api::namespaced(sim.client("operator"), NS);
     let body = serde_json::json!({
         "apiVersion": "openebs.io/v1alpha1", "kind": "BlockDevice", "metadata": {"name": name}, "status": {"claimState": state},
@@ -123,7 +124,7 @@ async fn operator(sim: &ApiSim, name: &str, state: &str) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn from_the_first_look_to_the_last() {
+async fn objects_track_devices_through_hotplug_and_restart() {
     let mut fake = Fake::new();
     fake.add(disk("vdb", GIB));
     fake.add(disk("vdc", GIB));
@@ -144,18 +145,18 @@ async fn from_the_first_look_to_the_last() {
     assert_eq!(disks.len(), 3);
     assert!(disks.iter().all(|disk| disk.status.as_ref().is_some_and(|status| status.state == "Active")));
 
-    // Nothing changes: not one request in an hour.
+    // An idle node sends no requests for an hour.
     let before = requests(&sim, "n1");
     tokio::time::sleep(Duration::from_secs(3600)).await;
     assert_eq!(requests(&sim, "n1"), before);
 
-    // The operator's writes are not ours to change, also not after many looks.
-    operator(&sim, &free.name_any(), "Claimed").await;
+    // Rescans do not overwrite the operator's fields.
+    set_claim_state(&sim, &free.name_any(), "Claimed").await;
     tokio::time::sleep(Duration::from_secs(300)).await;
     assert_eq!(claim(&at(&sim, "n1", "/dev/vdb").unwrap()), "Claimed");
     assert_eq!(requests(&sim, "n1"), before);
 
-    // Hot plug, both ways.
+    // Hot-add and remove a disk.
     fake.add(disk("vdd", GIB));
     let new = wait_at(&sim, "n1", "/dev/vdd", |_| true).await;
     fake.remove("vdd");
@@ -166,7 +167,7 @@ async fn from_the_first_look_to_the_last() {
         assert_eq!(state(&sim.get::<BlockDevice>(NS, &object.name_any()).unwrap()), "Unknown");
     }
     assert_eq!(state(&sim.get::<BlockDevice>(NS, &new.name_any()).unwrap()), "Inactive", "it was gone before");
-    // What vanished meanwhile is noticed at the next start.
+    // A disk removed while the manager was stopped is detected at the next start.
     fake.remove("vdc");
     let ndm = start_with(&sim, "n1", &fake, |options| options.sparse_dir = Some(files));
     wait_state(&sim, &free.name_any(), "Active").await;
@@ -176,7 +177,7 @@ async fn from_the_first_look_to_the_last() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_released_is_wiped_and_only_that() {
+async fn released_devices_are_wiped_unless_in_use() {
     let mut fake = Fake::new();
     for name in ["vdb", "vdc", "vdd"] {
         fake.add(disk(name, GIB));
@@ -189,18 +190,18 @@ async fn what_is_released_is_wiped_and_only_that() {
     let sparse = file.display().to_string();
     for path in ["/dev/vdb", "/dev/vdc", "/dev/vdd", &sparse] {
         names.push(wait_at(&sim, "n1", path, |object| claim(object) == "Unclaimed").await.name_any());
-        operator(&sim, &names[names.len() - 1], "Claimed").await;
+        set_claim_state(&sim, &names[names.len() - 1], "Claimed").await;
     }
     label(&fake.path("dev/vdb"));
     let pool = label(&file);
     wait_at(&sim, "n1", &sparse, |object| object.status.as_ref().unwrap().pool_id.as_ref() == Some(&pool)).await;
     wait_at(&sim, "n1", "/dev/vdb", |object| object.status.as_ref().unwrap().pool_id.is_some()).await;
-    // vdc: somebody made a file system on it. vdd: a pool has it open.
+    // vdc now has a file system, and a pool has vdd open.
     fake.put("vdc", 0, b"XFSB");
     label(&fake.path("dev/vdd"));
     let open = ballast_pool::Pool::open(&[fake.path("dev/vdd")], Default::default()).unwrap();
     for name in &names {
-        operator(&sim, name, "Released").await;
+        set_claim_state(&sim, name, "Released").await;
     }
     for (path, name) in [("/dev/vdb", &names[0]), (&sparse, &names[3])] {
         let object = wait_at(&sim, "n1", path, |object| claim(object) == "Unclaimed").await;
@@ -219,13 +220,13 @@ async fn what_is_released_is_wiped_and_only_that() {
         assert_eq!(claim(&at(&sim, "n1", path).unwrap()), "Released");
     }
     assert!(std::fs::read(fake.path("dev/vdc")).unwrap().starts_with(b"XFSB"));
-    // The pool ends: the next look gets it.
+    // Once the pool closes, the next retry wipes the device.
     open.close().unwrap();
     wait_at(&sim, "n1", "/dev/vdd", |object| claim(object) == "Unclaimed").await;
     ndm.stop().await;
 }
 
-/// A pool that goes gives its devices back while its process still stops.
+/// A deleted pool's devices are released while its process is still stopping.
 #[tokio::test(start_paused = true)]
 async fn a_device_is_wiped_soon_after_its_pool_has_ended() {
     let mut fake = Fake::new();
@@ -235,7 +236,7 @@ async fn a_device_is_wiped_soon_after_its_pool_has_ended() {
     let name = wait_at(&sim, "n1", "/dev/vdb", |object| claim(object) == "Unclaimed").await.name_any();
     label(&fake.path("dev/vdb"));
     let open = ballast_pool::Pool::open(&[fake.path("dev/vdb")], Default::default()).unwrap();
-    operator(&sim, &name, "Released").await;
+    set_claim_state(&sim, &name, "Released").await;
     wait_at(&sim, "n1", "/dev/vdb", |object| message(object).contains("in use by")).await;
     open.close().unwrap();
     let ended = tokio::time::Instant::now();
@@ -245,7 +246,7 @@ async fn a_device_is_wiped_soon_after_its_pool_has_ended() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_disk_moves_and_two_nodes_do_not_quarrel() {
+async fn contested_object_moves_only_after_its_node_fails() {
     let wwn = |name| Disk { attributes: vec![("device/wwid", "naa.5000c500a1b2c3d4")], ..disk(name, GIB) };
     let (mut one, mut two) = (Fake::new(), Fake::new());
     one.add(wwn("sda"));
@@ -257,7 +258,7 @@ async fn a_disk_moves_and_two_nodes_do_not_quarrel() {
     let other = wait_at(&sim, "n2", "/dev/sdx", |object| message(object).contains("on node n1")).await;
     assert_ne!(other.name_any(), object.name_any());
     assert!(sim.settle(Duration::from_secs(45)).await);
-    // Both stay as they are: nobody writes.
+    // The state is stable: neither node writes.
     let writes = |sim: &ApiSim| sim.log().iter().filter(|entry| entry.verb.writes()).count();
     let before = writes(&sim);
     tokio::time::sleep(Duration::from_secs(900)).await;
@@ -284,7 +285,7 @@ async fn an_object_that_is_not_managed_is_left_alone() {
     })
     .unwrap();
     label(&fake.path("dev/vdb"));
-    operator(&sim, &name, "Released").await;
+    set_claim_state(&sim, &name, "Released").await;
     let before = requests(&sim, "n1");
     tokio::time::sleep(Duration::from_secs(600)).await;
     assert!(ballast_pool::label_of(&fake.path("dev/vdb")).unwrap().is_some());
@@ -293,9 +294,9 @@ async fn an_object_that_is_not_managed_is_left_alone() {
     assert_eq!(state(&sim.get::<BlockDevice>(NS, &name).unwrap()), "Active");
 }
 
-/// Refused and lost requests, broken watches, a node disk manager that is killed: in the end everything is as it should be.
+/// Injects rejected requests, lost responses and broken watches, and kills the node disk manager.
 #[tokio::test(start_paused = true)]
-async fn an_api_server_with_bad_days() {
+async fn objects_converge_after_api_server_faults() {
     for seed in 0..10 {
         let mut fake = Fake::new();
         for name in ["vdb", "vdc", "vdd"] {
@@ -321,12 +322,12 @@ async fn an_api_server_with_bad_days() {
         let ndm = start(&sim, "n1", &fake);
         tokio::time::sleep(Duration::from_secs(300)).await;
         sim.clear_faults();
-        let good = |sim: &ApiSim| {
+        let converged = |sim: &ApiSim| {
             ["/dev/vdb", "/dev/vdc", "/dev/vde"]
                 .iter()
                 .all(|path| at(sim, "n1", path).is_some_and(|object| claim(&object) == "Unclaimed"))
         };
-        assert!(sim.until(LONG, good).await, "seed {seed}: {:#?}", sim.list::<BlockDevice>());
+        assert!(sim.until(TIMEOUT, converged).await, "seed {seed}: {:#?}", sim.list::<BlockDevice>());
         assert!(sim.settle(Duration::from_secs(130)).await, "seed {seed}");
         let gone = sim.list::<BlockDevice>().into_iter().filter(|object| object.spec.path == "/dev/vdd");
         assert!(gone.into_iter().all(|object| state(&object) == "Inactive"), "seed {seed}");

@@ -1,4 +1,4 @@
-//! Trees of nodes as they are met, and the devices that come out.
+//! Tests device discovery on typical disk layouts.
 
 use ballast_ndm::config::Config;
 use ballast_ndm::device::KeyKind;
@@ -11,7 +11,7 @@ fn reason(fake: &Fake, path: &str) -> String {
 }
 
 #[test]
-fn a_sata_disk() {
+fn sata_disk_reports_its_hardware_and_links() {
     let mut fake = Fake::new();
     fake.add(Disk {
         attributes: vec![
@@ -40,7 +40,7 @@ fn a_sata_disk() {
 }
 
 #[test]
-fn nvme_with_partitions() {
+fn partitioned_nvme_disk_offers_only_its_free_partition() {
     let mut fake = Fake::new();
     fake.add(Disk {
         attributes: vec![("queue/rotational", "0"), ("wwid", "eui.0025385b71b0a1c2"), ("device/serial", "S4EV  ")],
@@ -66,14 +66,14 @@ fn nvme_with_partitions() {
     assert_eq!((free.kind, free.parent.as_deref(), free.drive_type), ("partition", Some("/dev/nvme0n1"), "SSD"));
     assert!(free.refusal.is_none() && free.fs_type.is_empty());
     assert_eq!(free.hardware.serial, "S4EV");
-    // Each has keys of its own.
+    // A partition shares no key with its disk or its sibling.
     let kinds: Vec<KeyKind> = free.keys.iter().map(|key| key.kind).collect();
     assert_eq!(kinds, [KeyKind::Wwn, KeyKind::Partition, KeyKind::Name]);
     assert!(free.keys.iter().all(|key| !whole.keys.contains(key) && !reserved.keys.contains(key)));
 }
 
 #[test]
-fn virtio_without_serial_is_known_by_its_place() {
+fn virtio_disk_without_serial_is_identified_by_bus_path() {
     let mut fake = Fake::new();
     let vdb = Disk {
         attributes: vec![("device/vendor", "0x1af4")],
@@ -91,7 +91,7 @@ fn virtio_without_serial_is_known_by_its_place() {
     fake.add(Disk { name: "vdc", ..vdb });
     let (devices, _) = fake.scan();
     assert_eq!(find(&devices, "/dev/vdc").keys[0], place);
-    // A label is better.
+    // A pool label is a stronger key.
     let pool = label(&fake.path("dev/vdc"));
     let (devices, _) = fake.scan();
     let vdc = find(&devices, "/dev/vdc");
@@ -101,7 +101,7 @@ fn virtio_without_serial_is_known_by_its_place() {
 }
 
 #[test]
-fn models_that_share_their_serials() {
+fn models_with_shared_serials_get_node_scoped_keys() {
     let mut fake = Fake::new();
     let attributes = vec![("device/model", "Virtual_disk"), ("device/wwid", "naa.6000c29000000001")];
     fake.add(Disk { attributes: attributes.clone(), ..disk("sdb", GIB) });
@@ -109,7 +109,7 @@ fn models_that_share_their_serials() {
     let (devices, _) = fake.scan();
     let kinds: Vec<KeyKind> = find(&devices, "/dev/sdc").keys.iter().map(|key| key.kind).collect();
     assert_eq!(kinds, [KeyKind::Name]);
-    // The name counts on this node only: elsewhere the same disk has another key.
+    // The WWN is scoped to the node, so the same disk has a different key elsewhere.
     let tree = ballast_ndm::tree::Tree::read(&fake.roots()).unwrap();
     let selection = ballast_ndm::device::select(&tree, &Config::default(), true);
     let elsewhere = ballast_ndm::device::devices("node-2", &tree, &selection, &Default::default());
@@ -118,7 +118,7 @@ fn models_that_share_their_serials() {
 }
 
 #[test]
-fn lvm_on_dm_crypt_on_a_disk() {
+fn lvm_on_dm_crypt_is_traced_to_its_disk() {
     let mut fake = Fake::new();
     fake.add(disk("sdb", 4 * GIB));
     fake.put("sdb", 0, b"LUKS\xba\xbe");
@@ -144,7 +144,7 @@ fn lvm_on_dm_crypt_on_a_disk() {
     assert_eq!((volume.kind, volume.fs_type.as_str(), volume.mount_point.as_str()), ("lvm", "xfs", "/data"));
     assert_eq!(volume.keys[0].kind, KeyKind::Mapper);
 
-    // The root file system on it takes the whole stack away, also when it is named by the mapper's name only.
+    // A root file system excludes the whole stack, even if the mount gives only the device-mapper name.
     fake.write("proc/1/mountinfo", "27 1 0:40 / / rw - btrfs /dev/mapper/vg-data rw\n");
     let (devices, selection) = fake.scan_with(&config);
     assert!(devices.is_empty(), "{:?}", paths(&devices));
@@ -152,7 +152,7 @@ fn lvm_on_dm_crypt_on_a_disk() {
 }
 
 #[test]
-fn raid_and_the_operating_system() {
+fn os_disk_filter_excludes_all_raid_members() {
     let mut fake = Fake::new();
     for name in ["sda", "sdb", "sdc"] {
         fake.add(disk(name, 4 * GIB));
@@ -165,7 +165,7 @@ fn raid_and_the_operating_system() {
     let raid = vec![("md/uuid", "0123"), ("md/level", "raid1")];
     fake.add(Disk { attributes: raid, slaves: vec!["sda1", "sdb1"], ..disk("md0", 2 * GIB) });
     fake.mount(&[("md0", "/boot", "ext4")]);
-    // Both disks of the mirror, with all their partitions, and the mirror itself.
+    // The array, both member disks and all their partitions are excluded.
     let (devices, _) = fake.scan();
     assert_eq!(paths(&devices), ["/dev/sdc"]);
     // Without that filter they are listed, and in use.
@@ -180,7 +180,8 @@ fn raid_and_the_operating_system() {
     assert!(find(&devices, "/dev/sda2").refusal.is_none());
 }
 
-/// Another driver's volume with `volumeMode: Block`: the kubelet mounts the file in /dev, and nothing else tells of it.
+/// For another driver's volume with `volumeMode: Block`, the only sign of use is the kubelet's bind mount of the device
+/// node.
 #[test]
 fn a_disk_that_a_pod_has_as_a_raw_volume_is_in_use() {
     let mut fake = Fake::new();
@@ -194,7 +195,7 @@ fn a_disk_that_a_pod_has_as_a_raw_volume_is_in_use() {
     assert!(reason(&fake, "/dev/sdb").contains(at));
 }
 
-/// Two namespaces of one controller without names of their own: udev gives both the link with its serial number.
+/// The namespaces have no unique identifiers, so udev gives both the same link, from the controller's serial number.
 #[test]
 fn namespaces_of_one_controller_are_different_disks() {
     let mut fake = Fake::new();
@@ -243,7 +244,7 @@ fn multipath_is_one_device() {
 }
 
 #[test]
-fn what_is_never_listed() {
+fn unsuitable_device_types_are_excluded() {
     let mut fake = Fake::new();
     for name in ["zram0", "ram3", "fd0", "sr0"] {
         fake.add(disk(name, GIB));
@@ -259,14 +260,14 @@ fn what_is_never_listed() {
     let (devices, selection) = fake.scan_with(&config);
     assert_eq!(paths(&devices), [""; 0]);
     assert_eq!(selection.left_out.len(), 11);
-    // Settings change nothing about most of them.
+    // Most of them stay excluded with the filters disabled.
     config.vendors.enabled = false;
     config.paths.enabled = false;
     assert_eq!(paths(&fake.scan_with(&config).0), ["/dev/loop0", "/dev/sde", "/dev/zd0"]);
 }
 
 #[test]
-fn what_is_listed_but_not_offered() {
+fn unusable_devices_are_listed_but_not_offered() {
     let mut fake = Fake::new();
     fake.add(Disk { attributes: vec![("ro", "1")], ..disk("sdb", GIB) });
     fake.add(Disk { attributes: vec![("removable", "1")], ..disk("sdc", GIB) });
@@ -316,13 +317,13 @@ fn a_device_waits_for_udev_where_udev_runs() {
     let (devices, selection) = fake.scan();
     assert!(devices.is_empty());
     assert_eq!(selection.unsettled, ["sdb"]);
-    // Without udev nobody waits.
+    // Without udev, the device is reported immediately.
     std::fs::remove_dir(fake.path("udev/data")).unwrap();
     assert_eq!(paths(&fake.scan().0), ["/dev/sdb"]);
 }
 
 #[test]
-fn filters_of_the_settings() {
+fn configured_filters_select_by_path_and_vendor() {
     let mut fake = Fake::new();
     fake.add(Disk { attributes: vec![("device/vendor", "ATA")], ..disk("sdb", GIB) });
     fake.add(Disk { attributes: vec![("device/vendor", "DELL")], ..disk("sdc", GIB) });
@@ -335,12 +336,12 @@ fn filters_of_the_settings() {
     assert_eq!(with("- {key: path-filter, state: true, include: '/dev/sd', exclude: '/dev/SDC'}"), ["/dev/sdb"]);
     assert_eq!(with("- {key: vendor-filter, state: true, include: 'dell,ibm'}"), ["/dev/sdc"]);
     assert_eq!(with("- {key: vendor-filter, state: true, exclude: dell}"), ["/dev/nvme0n1", "/dev/sdb"]);
-    // A vendor is a whole word.
+    // The whole vendor name must match.
     assert_eq!(with("- {key: vendor-filter, state: true, exclude: DEL}").len(), 3);
 }
 
 #[test]
-fn trees_that_are_missing_are_an_error_not_an_empty_node() {
+fn missing_sysfs_or_procfs_is_an_error() {
     let fake = Fake::new();
     std::fs::remove_file(fake.path("proc/1/mountinfo")).unwrap();
     let error = ballast_ndm::tree::Tree::read(&fake.roots()).unwrap_err().to_string();

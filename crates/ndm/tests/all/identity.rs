@@ -1,4 +1,4 @@
-//! One object for one device, whatever happens to it.
+//! Tests that each device keeps exactly one object through renames, moves, cloning and wipes.
 
 use ballast_ndm::plan::Scan;
 
@@ -16,7 +16,7 @@ const WWN_A: &str = "naa.5000c500a1b2c3d4";
 const WWN_B: &str = "naa.5000c500a1b2c3d5";
 
 #[test]
-fn rename_at_reboot() {
+fn renamed_disks_keep_their_objects() {
     let mut fake = Fake::new();
     fake.add(with_wwn("sda", WWN_A));
     fake.add(with_wwn("sdb", WWN_B));
@@ -59,9 +59,9 @@ fn nothing_is_written_while_nothing_changes() {
     assert_eq!(disk.status.as_ref().unwrap().state, "Active");
 }
 
-/// The claim is the operator's: no write of ours touches it.
+/// The operator owns the claim, so the node disk manager must not change it.
 #[test]
-fn a_claim_stays_through_everything() {
+fn claim_survives_labelling_and_device_removal() {
     let mut fake = Fake::new();
     fake.add(with_wwn("sda", WWN_A));
     let mut world = World::default();
@@ -94,7 +94,7 @@ fn a_label_keeps_the_object_of_a_disk_without_serial() {
     assert_eq!(world.at(N1, "/dev/vdb"), name, "the label changes nothing");
     assert_eq!(message(world.get(&name)), "");
     assert_eq!(world.get(&name).status.as_ref().unwrap().pool_id, Some(pool));
-    // Reboot: its place has a blank disk now, and it is somewhere else.
+    // After a reboot, the disk has a new name and a blank disk has its old one.
     let bytes = std::fs::read(fake.path("dev/vdb")).unwrap()[..2 << 20].to_vec();
     fake.remove("vdb");
     fake.add(disk("vdb", GIB));
@@ -107,9 +107,9 @@ fn a_label_keeps_the_object_of_a_disk_without_serial() {
     assert_eq!(world.step(N1, fake.on(N1)), []);
 }
 
-/// A blank disk where a pool's device was is not the pool's device.
+/// A blank disk in the slot of a pool's device must not inherit its object.
 #[test]
-fn an_exchanged_disk_gets_an_object_of_its_own() {
+fn replacement_disk_gets_a_new_object() {
     let mut fake = Fake::new();
     fake.add(disk("vdb", GIB));
     label(&fake.path("dev/vdb"));
@@ -124,7 +124,7 @@ fn an_exchanged_disk_gets_an_object_of_its_own() {
 }
 
 #[test]
-fn a_disk_that_moves_to_another_node() {
+fn disk_moved_to_another_node_keeps_its_object() {
     let (mut one, mut two) = (Fake::new(), Fake::new());
     one.add(with_wwn("sda", WWN_A));
     let mut world = World::default();
@@ -138,13 +138,13 @@ fn a_disk_that_moves_to_another_node() {
     assert_eq!(world.at(N2, "/dev/sdx"), name);
     assert_eq!(world.get(&name).metadata.labels.as_ref().unwrap()["kubernetes.io/hostname"], "host-node-2");
     assert_eq!((world.objects.devices.len(), world.objects.disks.len()), (1, 1));
-    // The old node has nothing to say about it any more.
+    // The old node no longer writes to the object.
     assert_eq!(world.step(N1, one.on(N1)), []);
     assert_eq!(world.stop(N1), []);
 }
 
 #[test]
-fn two_nodes_with_one_identity_do_not_quarrel() {
+fn first_node_keeps_a_contested_object_until_it_is_down() {
     let (mut one, mut two) = (Fake::new(), Fake::new());
     one.add(with_wwn("sda", WWN_A));
     two.add(with_wwn("sdx", WWN_A));
@@ -161,16 +161,16 @@ fn two_nodes_with_one_identity_do_not_quarrel() {
         assert_eq!(world.step(N1, one.on(N1)), []);
         assert_eq!(world.step(N2, two.on(N2)), []);
     }
-    // The first node is gone: the disk was moved, or is shared. Either way it is here now.
+    // Once the first node is down, the object moves, whether the disk was moved or is shared.
     world.gone.insert(N1.to_owned());
     world.step(N2, two.on(N2));
     assert_eq!(world.at(N2, "/dev/sdx"), name);
     assert_eq!(state(world.get(&other)), "Inactive");
 }
 
-/// Nodes made from one image have the same partition ids: no reason to refuse anything.
+/// Nodes cloned from one image have the same partition UUIDs.
 #[test]
-fn images_share_partition_ids() {
+fn equal_partition_uuids_on_different_nodes_do_not_conflict() {
     let mut world = World::default();
     for node in [N1, N2] {
         let mut fake = Fake::new();
@@ -187,9 +187,9 @@ fn images_share_partition_ids() {
     assert_eq!(world.objects.devices.len(), 4);
 }
 
-/// A node disk manager that restarts has not given anything up, also not to a node that looks just like its own.
+/// This holds even if another node has devices with identical keys.
 #[test]
-fn nobody_takes_the_devices_of_a_node_disk_manager_that_restarts() {
+fn restarting_manager_keeps_its_objects() {
     let node = |fake: &mut Fake, name| {
         fake.add(with_wwn(name, WWN_A));
         fake.add(Disk { parent: Some((name, 1)), udev: vec![("ID_PART_ENTRY_UUID", "77")], ..disk("vdb1", GIB / 2) });
@@ -215,7 +215,7 @@ fn nobody_takes_the_devices_of_a_node_disk_manager_that_restarts() {
 }
 
 #[test]
-fn cloned_disks_with_one_name_are_refused_but_told_apart() {
+fn disks_with_one_wwn_get_separate_objects_and_are_not_offered() {
     let mut fake = Fake::new();
     fake.add(with_wwn("sda", WWN_A));
     fake.add(with_wwn("sdb", WWN_A));
@@ -228,16 +228,15 @@ fn cloned_disks_with_one_name_are_refused_but_told_apart() {
         assert_eq!(world.get(name).spec.filesystem.fs_type, "duplicate");
     }
     assert_eq!(world.step(N1, fake.on(N1)), []);
-    // One goes: the other is offered, as the same object.
+    // After one is removed, the other is offered and keeps its object.
     fake.remove("sdb");
     world.step(N1, fake.on(N1));
     assert_eq!(world.at(N1, "/dev/sda"), a);
     assert_eq!((message(world.get(&a)), world.get(&a).spec.filesystem.fs_type.as_str()), ("", ""));
 }
 
-/// A second path, or a copy, that appears later takes nothing away from the disk that is in use.
 #[test]
-fn the_device_in_use_stays_what_it_is() {
+fn device_keeps_its_object_when_a_duplicate_appears() {
     let mut fake = Fake::new();
     fake.add(with_wwn("sda", WWN_A));
     label(&fake.path("dev/sda"));
@@ -248,7 +247,7 @@ fn the_device_in_use_stays_what_it_is() {
     // A second path to it.
     fake.add(with_wwn("sdb", WWN_A));
     fake.put("sdb", 0, &bytes);
-    // A copy on a disk with a name of its own.
+    // A clone on a disk with a different WWN.
     fake.add(with_wwn("sdc", WWN_B));
     fake.put("sdc", 0, &bytes);
     world.step(N1, fake.on(N1));
@@ -267,9 +266,8 @@ fn the_device_in_use_stays_what_it_is() {
     assert_eq!(world.at(N1, "/dev/sdc"), name);
 }
 
-/// Two disks that say the same name are told apart by their labels.
 #[test]
-fn labels_are_better_than_names() {
+fn labels_distinguish_disks_with_one_wwn() {
     let mut fake = Fake::new();
     fake.add(with_wwn("sda", WWN_A));
     fake.add(with_wwn("sdb", WWN_A));
@@ -283,7 +281,7 @@ fn labels_are_better_than_names() {
 }
 
 #[test]
-fn hot_add_remove_and_what_nobody_may_touch() {
+fn unsettled_scans_and_unmanaged_objects_cause_no_writes() {
     let mut fake = Fake::new();
     fake.add(with_wwn("sda", WWN_A));
     let mut world = World::default();
@@ -292,11 +290,11 @@ fn hot_add_remove_and_what_nobody_may_touch() {
     fake.add(with_wwn("sdb", WWN_B));
     world.step(N1, fake.on(N1));
     let other = world.at(N1, "/dev/sdb");
-    // While something could not be looked at, nothing is missing.
+    // An unsettled scan declares no device missing.
     fake.remove("sda");
     let scan = Scan { devices: fake.on(N1), unsettled: true, ..Scan::default() };
     assert_eq!(world.step_scan(N1, scan), []);
-    // An administrator takes the object.
+    // An administrator marks the object as unmanaged.
     let labels = world.objects.devices.get_mut(&name).unwrap().metadata.labels.as_mut().unwrap();
     labels.insert("ndm.io/managed".to_owned(), "false".to_owned());
     world.claim(&name, "Released");
@@ -308,7 +306,7 @@ fn hot_add_remove_and_what_nobody_may_touch() {
     let stopped = world.stop(N1);
     assert_eq!(stopped.len(), 2, "{stopped:?}");
     assert_eq!((state(world.get(&name)), state(world.get(&other))), ("Active", "Unknown"));
-    // Back again.
+    // The node disk manager restarts.
     world.step(N1, fake.on(N1));
     assert_eq!(state(world.get(&other)), "Active");
 }
@@ -334,7 +332,7 @@ fn a_device_that_cannot_be_read_keeps_its_object_and_its_pool() {
 }
 
 #[test]
-fn release_and_wipe() {
+fn released_device_becomes_unclaimed_only_after_a_wipe() {
     let mut fake = Fake::new();
     fake.add(disk("vdb", GIB));
     fake.add(disk("vdc", GIB));
@@ -348,7 +346,7 @@ fn release_and_wipe() {
     assert_eq!(world.to_wipe(N1, fake.on(N1)), [], "only what was released");
     world.claim(&b, "Released");
     world.claim(&c, "Released");
-    // Somebody made a file system on the second one meanwhile.
+    // The second device has since been formatted.
     fake.put("vdc", 0, &[0; 1 << 20]);
     fake.put("vdc", 0, b"XFSB");
     assert_eq!(world.to_wipe(N1, fake.on(N1)), [("/dev/vdb".to_owned(), true), ("/dev/vdc".to_owned(), false)]);

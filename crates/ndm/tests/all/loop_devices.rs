@@ -1,4 +1,4 @@
-//! Real block devices, where root may make them: loop devices over files, and what the kernel says about them.
+//! Tests with real loop devices and kernel uevents. They are skipped if loop devices cannot be created.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -18,7 +18,7 @@ fn run(program: &str, args: &[&str]) -> Result<String, String> {
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(format!("{program}: {}", text(&output.stderr))) }
 }
 
-/// A loop device; detached when it goes.
+/// A loop device that is detached on drop.
 struct Loop(String);
 
 impl Loop {
@@ -37,7 +37,7 @@ impl Drop for Loop {
     }
 }
 
-/// A mount; undone when it goes.
+/// A mount point that is unmounted on drop.
 struct Mounted(PathBuf);
 
 impl Drop for Mounted {
@@ -57,18 +57,18 @@ fn roots() -> Roots {
     Roots { sys: "/sys".into(), proc: "/proc".into(), dev: "/dev".into(), udev: "/run/udev".into() }
 }
 
-async fn look(path: &str) -> Option<Device> {
+async fn scan_device(path: &str) -> Option<Device> {
     let mut config = Config::default();
     config.paths.exclude.clear();
-    // A loop device on the root file system is not on its disk.
+    // The OS disk filter does not exclude a loop device whose backing file is on the root file system.
     let mut scanner = Scanner::new("node".into(), roots(), config, None, None);
     let (scan, _) = scanner.scan().await.unwrap();
     scan.devices.into_iter().find(|device| device.path == path)
 }
 
 #[tokio::test]
-async fn a_loop_device_from_blank_to_wiped() {
-    let _one = serialize();
+async fn loop_device_is_tracked_through_labelling_wipe_and_mount() {
+    let _lock = serialize();
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("disk");
     std::fs::File::create(&file).unwrap().set_len(192 << 20).unwrap();
@@ -80,24 +80,24 @@ async fn a_loop_device_from_blank_to_wiped() {
         Ok(device) => device,
         Err(error) => return println!("SKIPPED: no loop devices: {error}"),
     };
-    // The kernel tells of it.
-    let heard = tokio::time::timeout(Duration::from_secs(20), socket.next()).await;
-    assert_eq!(heard.expect("a message about the new device").unwrap(), Heard::Block);
+    // Attaching the device emits a uevent.
+    let received = tokio::time::timeout(Duration::from_secs(20), socket.next()).await;
+    assert_eq!(received.expect("a message about the new device").unwrap(), Heard::Block);
 
-    let found = look(&device.0).await.expect("listed");
+    let found = scan_device(&device.0).await.expect("listed");
     assert_eq!((found.kind, found.size, found.blank), ("loop", 192 << 20, true));
     assert_eq!(found.refusal, None);
 
     let devices = vec![DeviceConfig { path: device.0.clone().into(), size: None }];
     let pool = Pool::create(&PoolConfig { name: "p".into(), devices, ..PoolConfig::default() }).unwrap();
-    let found = look(&device.0).await.unwrap();
+    let found = scan_device(&device.0).await.unwrap();
     assert_eq!(found.label.map(|label| label.pool), Some(pool));
 
     // In use by a pool, then free.
     let path = PathBuf::from(&device.0);
     let open = Pool::open(std::slice::from_ref(&path), Default::default()).unwrap();
     assert!(matches!(ballast_pool::wipe(&path), Err(PoolError::Locked { .. })));
-    // Another container has a /dev of its own, where nobody sees our lock on the file.
+    // Another container has its own device node, to which the file lock does not apply.
     let (other, numbers) = (dir.path().join("same"), format!("/sys/class/block/{}/dev", device.name()));
     let numbers = std::fs::read_to_string(numbers).unwrap();
     let (major, minor) = numbers.trim().split_once(':').unwrap();
@@ -110,13 +110,13 @@ async fn a_loop_device_from_blank_to_wiped() {
     }
     open.close().unwrap();
     ballast_pool::wipe(&path).unwrap();
-    assert!(look(&device.0).await.unwrap().blank);
+    assert!(scan_device(&device.0).await.unwrap().blank);
 
     // A file system, mounted.
     if let Err(error) = run("mkfs.ext4", &["-q", &device.0]) {
         return println!("SKIPPED the rest: {error}");
     }
-    let found = look(&device.0).await.unwrap();
+    let found = scan_device(&device.0).await.unwrap();
     assert_eq!(found.fs_type, "ext4");
     let point = dir.path().join("mnt");
     std::fs::create_dir(&point).unwrap();
@@ -124,12 +124,12 @@ async fn a_loop_device_from_blank_to_wiped() {
         return println!("SKIPPED the rest: {error}");
     }
     let mounted = Mounted(point.clone());
-    // The pool's wipe asks the kernel too; a mounted device is not opened exclusively.
+    // A wipe opens the device exclusively, which the kernel refuses while it is mounted.
     assert!(matches!(ballast_pool::wipe(&path), Err(PoolError::Locked { owner, .. }) if owner.contains("kernel")));
     let own = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
     let one = std::fs::read_to_string("/proc/1/mountinfo").unwrap();
     if one.contains(point.to_str().unwrap()) || own == one {
-        assert_eq!(look(&device.0).await.unwrap().mount_point, point.to_str().unwrap());
+        assert_eq!(scan_device(&device.0).await.unwrap().mount_point, point.to_str().unwrap());
     }
     drop(mounted);
     match ballast_pool::wipe(&path) {
@@ -141,10 +141,9 @@ async fn a_loop_device_from_blank_to_wiped() {
     }
 }
 
-/// More messages than the socket holds: some are lost, and we are told.
 #[tokio::test]
-async fn a_flood_of_messages_overflows_into_one_more_look() {
-    let _one = serialize();
+async fn uevent_flood_is_reported_as_an_overflow() {
+    let _lock = serialize();
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("disk");
     std::fs::File::create(&file).unwrap().set_len(1 << 20).unwrap();
@@ -159,16 +158,16 @@ async fn a_flood_of_messages_overflows_into_one_more_look() {
             return println!("SKIPPED: {trigger}: {error}");
         }
     }
-    let (mut heard, mut lost) = (0, 0);
+    let (mut received, mut lost) = (0, 0);
     while let Ok(message) = tokio::time::timeout(Duration::from_secs(1), socket.next()).await {
         match message.unwrap() {
-            Heard::Block => heard += 1,
+            Heard::Block => received += 1,
             Heard::Lost => lost += 1,
         }
     }
-    assert!(lost >= 1, "{heard} messages and no overflow");
-    assert!(heard < 10_000);
-    // And it still hears.
+    assert!(lost >= 1, "{received} messages and no overflow");
+    assert!(received < 10_000);
+    // The socket still works after the overflow.
     std::fs::write(&trigger, "change").unwrap();
     let message = tokio::time::timeout(Duration::from_secs(20), socket.next()).await;
     assert_eq!(message.expect("a message").unwrap(), Heard::Block);

@@ -1,5 +1,5 @@
-//! The node disk manager on nodes made of files, and on real loop devices.
-// Code of tests: a failed unwrap is a failed test.
+//! Tests the node disk manager on fake nodes and real loop devices.
+// In test code, a failed unwrap just fails the test.
 #![allow(clippy::unwrap_used)]
 
 mod cluster;

@@ -1,4 +1,4 @@
-//! A node made of files: /sys, /proc, /dev and /run/udev below a temporary directory.
+//! A fake node: `/sys`, `/proc`, `/dev` and `/run/udev` in a temporary directory.
 
 #![allow(dead_code)]
 
@@ -16,13 +16,13 @@ use ballast_ndm::tree::{Roots, Tree};
 
 pub(crate) const GIB: u64 = 1 << 30;
 
-/// The node.
+/// A fake node.
 pub(crate) struct Fake {
     pub(crate) dir: tempfile::TempDir,
     next_minor: u32,
 }
 
-/// A block device to be made.
+/// The specification of a fake block device.
 #[derive(Clone, Default)]
 pub(crate) struct Disk<'a> {
     pub(crate) name: &'a str,
@@ -66,7 +66,7 @@ impl Fake {
         Roots { sys: self.path("sys"), proc: self.path("proc"), dev: self.path("dev"), udev: self.path("udev") }
     }
 
-    /// Makes a device; its /dev node is a sparse file.
+    /// Adds a device. Its device node is a sparse file.
     pub(crate) fn add(&mut self, disk: Disk<'_>) {
         self.next_minor += 1;
         let at = match disk.parent {
@@ -102,7 +102,7 @@ impl Fake {
         fs::File::create(node).unwrap().set_len(disk.size).unwrap();
     }
 
-    /// Takes a device (and its partitions) away.
+    /// Removes a device and its partitions.
     pub(crate) fn remove(&self, name: &str) {
         let dir = self.path(&format!("sys/class/block/{name}")).canonicalize().unwrap();
         for part in fs::read_dir(&dir).unwrap() {
@@ -125,7 +125,7 @@ impl Fake {
         fs::read_to_string(self.path(&format!("sys/class/block/{name}/dev"))).unwrap().trim().to_owned()
     }
 
-    /// Mounts, as (device, mount point, kind of file system).
+    /// Replaces the mount table with these `(device, mount point, file system type)` entries.
     pub(crate) fn mount(&self, mounts: &[(&str, &str, &str)]) {
         let line = |(device, point, kind): &(&str, &str, &str)| {
             format!("27 1 {} / {point} rw shared:1 - {kind} /dev/{device} rw\n", self.devno(device))
@@ -141,7 +141,7 @@ impl Fake {
         self.scan_as("node-1", config)
     }
 
-    /// The devices as this node names them.
+    /// Scans the devices under the given node name.
     pub(crate) fn on(&self, node: &str) -> Vec<Device> {
         self.scan_as(node, &Config::default()).0
     }
@@ -155,7 +155,7 @@ impl Fake {
     }
 }
 
-/// A pool's label on a device; returns the pool's id.
+/// Creates a pool on a device and returns its ID.
 pub(crate) fn label(path: &Path) -> String {
     let devices = vec![ballast_pool::DeviceConfig { path: path.to_owned(), size: None }];
     let config = ballast_pool::PoolConfig { name: "p".into(), devices, ..Default::default() };

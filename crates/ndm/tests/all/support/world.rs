@@ -1,4 +1,4 @@
-//! Objects in memory, and writes done to them as an API server would.
+//! In-memory objects, to which writes are applied as an API server would apply them.
 
 use ballast_api::k8s::{BlockDevice, Disk};
 use ballast_ndm::device::Device;
@@ -19,7 +19,7 @@ pub(crate) fn node(name: &str) -> Node {
 }
 
 impl World {
-    /// Brings a node's objects to what they should say; returns the writes.
+    /// Reconciles a node's objects and returns the writes.
     pub(crate) fn step(&mut self, name: &str, devices: Vec<Device>) -> Vec<Write> {
         self.step_scan(name, Scan { devices, ..Scan::default() })
     }
@@ -44,7 +44,7 @@ impl World {
         due
     }
 
-    /// The devices that are to be wiped, by path.
+    /// The path of each released device, and whether it may be wiped.
     pub(crate) fn to_wipe(&self, name: &str, devices: Vec<Device>) -> Vec<(String, bool)> {
         let scan = Scan { devices, ..Scan::default() };
         let (wanted, _) = desired(&node(name), &scan, &self.objects, &self.gone);
@@ -85,7 +85,7 @@ impl World {
             }
             Write::Unclaim(name, expected) => {
                 let object = self.objects.devices.get_mut(name).unwrap();
-                // A request that was planned before an earlier write of the same round is refused.
+                // The precondition fails if an earlier write in this round changed the object.
                 if object.metadata.resource_version == *expected {
                     object.status.get_or_insert_default().claim_state = "Unclaimed".to_owned();
                     object.metadata.resource_version = version;
@@ -109,7 +109,7 @@ impl World {
         &self.objects.devices[name]
     }
 
-    /// The object that is at a path of a node and there.
+    /// The name of the active object for a device path on a node.
     pub(crate) fn at(&self, node: &str, path: &str) -> String {
         let here = |object: &&BlockDevice| {
             object.spec.node_attributes.node_name == node && object.spec.path == path && state(object) == "Active"
@@ -125,7 +125,7 @@ impl World {
         object.status.get_or_insert_default().claim_state = state.to_owned();
     }
 
-    /// Objects that are there, with their state.
+    /// The name and state of every object.
     pub(crate) fn states(&self) -> Vec<(&str, &str)> {
         self.objects.devices.iter().map(|(name, object)| (name.as_str(), state(object))).collect()
     }
