@@ -1,14 +1,13 @@
-//! Staying awake between the messages of a busy stream.
+//! Adaptive busy polling between the messages of an active stream.
 //!
-//! A thread that sleeps until its socket has something costs the message a wake-up on another processor: 20 to 30 us on a
-//! virtual machine, several times on the way of one command, which at depth 1 is most of its time (docs/reference/performance.md). So
-//! a process that carries data looks at its sockets again and again instead of sleeping, as long as the next message is
-//! about to come: within the window, by how long it took the last times. Between looks it offers its processor to everybody
-//! who wants it.
+//! Waking a sleeping thread on another CPU takes 20 to 30 us on a virtual machine. One command needs several wake-ups,
+//! which account for most of its latency at queue depth 1 (docs/reference/performance.md). A data path process
+//! therefore polls its sockets instead of sleeping when recent waits predict the next message within the polling
+//! window. It yields the CPU between polls.
 //!
-//! An answer to what is under way and a new request are two different waits, each with its own past: an application that
-//! thinks for a millisecond between two reads is slept for, the answers to its reads are not. What takes longer than the
-//! window is slept for as ever, and heartbeats do not count; so a process with idle or slow volumes burns nothing.
+//! Waits for a response and waits for a new request have separate moving averages. If an application pauses for a
+//! millisecond between reads, the process sleeps during the pause but polls for each response. Waits longer than the
+//! window use normal sleep, and heartbeats are not counted, so idle or slow volumes cause no polling.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -16,46 +15,46 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
-/// The share of the newest wait in the mean: 1/8.
+/// The newest wait has a weight of `1 / WEIGHT` in the moving average.
 const WEIGHT: u64 = 8;
 
-/// What comes after a message.
+/// The kind of message that is expected next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Something is under way.
+    /// A response to a request in flight.
     Answer,
-    /// Nothing is under way.
+    /// A new request. Nothing is in flight.
     Request,
 }
 
 static POLLER: OnceLock<Poller> = OnceLock::new();
 
-/// When to stay awake, from the times of the messages. All times in nanoseconds since some start.
+/// Decides when to poll, from the timing of messages. Times are in nanoseconds since an arbitrary epoch.
 #[derive(Debug)]
 struct Pace {
     window: u64,
     last: AtomicU64,
-    /// Awake until then.
+    /// The end of the current polling period.
     until: AtomicU64,
-    /// What is waited for since then: an index of `means`.
+    /// The kind of the current wait, as an index into `means`.
     next: AtomicUsize,
-    /// How long the waits of each kind were.
+    /// The moving average of each kind of wait.
     means: [AtomicU64; 2],
 }
 
 impl Pace {
     fn new(window: u64) -> Self {
-        // Nothing is known yet: asleep.
+        // Start above the window, so that there is no polling without history.
         let means = std::array::from_fn(|_| AtomicU64::new(2 * window));
         Self { window, last: AtomicU64::new(0), until: AtomicU64::new(0), next: AtomicUsize::new(0), means }
     }
 
-    /// A message passes. Whether the next one is worth staying awake for.
+    /// Records a message, and returns whether to poll for the next one.
     ///
-    /// Of two threads at once one may lose its update, which a mean bears.
+    /// Concurrent calls may lose an update, which is acceptable for an average.
     fn message(&self, now: u64, next: Next) -> bool {
         let waited = now.saturating_sub(self.last.swap(now, Ordering::Relaxed));
-        // One long pause says little about the next wait; several do.
+        // Clamp the sample, so that a single long pause does not dominate the average.
         let waited = waited.min(4 * self.window);
         let of = &self.means[self.next.swap(next as usize, Ordering::Relaxed)];
         let mean = of.load(Ordering::Relaxed);
@@ -87,7 +86,7 @@ impl Poller {
             self.asleep.store(true, Ordering::Release);
             self.wake.notified().await;
             while self.pace.awake(self.now()) {
-                // Others that want this processor go first; then the runtime looks at its sockets without sleeping.
+                // Let other threads run first. The runtime then polls its sockets without sleeping.
                 std::thread::yield_now();
                 tokio::task::yield_now().await;
             }
@@ -95,10 +94,10 @@ impl Poller {
     }
 }
 
-/// From now on this process stays awake for up to `window` after each message, as long as the next one comes that fast.
+/// Enables polling for up to `window` after each message, while the average wait is within that window.
 ///
-/// Must be called inside the runtime that owns the sockets; the first call in a process counts. Does nothing with an empty
-/// window, and on a single processor, where somebody else has to run before anything can arrive.
+/// Must be called inside the runtime that owns the sockets. Only the first call in a process takes effect. Does nothing
+/// if `window` is zero, or on a single CPU, where no message can arrive until another process has run.
 pub fn start(window: Duration) {
     if window.is_zero() || std::thread::available_parallelism().is_ok_and(|processors| processors.get() == 1) {
         return;
@@ -118,11 +117,11 @@ pub fn start(window: Duration) {
     }
 }
 
-/// A message that carries data was received or sent, and what is due after it.
+/// Records that a data message was sent or received, and which kind is expected next.
 pub fn message(next: Next) {
     let Some(poller) = POLLER.get() else { return };
     if poller.pace.message(poller.now(), next) && poller.asleep.load(Ordering::Relaxed) {
-        // Two threads may see it at once; a second permit costs one look at the clock.
+        // Two threads may race here. The extra permit costs only one clock read.
         poller.asleep.store(false, Ordering::Relaxed);
         poller.wake.notify_one();
     }
@@ -134,8 +133,8 @@ mod tests {
 
     const WINDOW: u64 = 200_000;
 
-    /// Requests that come `think` after the answer before, and are answered after `work`; what the pace says in the end
-    /// after a request and after an answer.
+    /// Simulates requests with a think time of `think` and a service time of `work`. Returns the final decisions:
+    /// whether to poll after a request, and after a response.
     fn settled(pace: &Pace, mut now: u64, think: u64, work: u64) -> (bool, bool) {
         let mut verdicts = (false, false);
         for _ in 0..100 {
@@ -148,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn awake_only_for_what_comes_soon() {
+    fn polling_adapts_to_requests_and_responses_separately() {
         let pace = Pace::new(WINDOW);
         assert!(!pace.message(1_000_000_000, Next::Answer), "one message says nothing");
         assert_eq!(settled(&pace, 1_000_000_000, 50_000, 100_000), (true, true));
@@ -159,11 +158,11 @@ mod tests {
     }
 
     #[test]
-    fn it_is_awake_for_a_window_and_only_for_what_comes_soon() {
+    fn polling_lasts_one_window_when_a_message_is_expected() {
         let pace = Pace::new(WINDOW);
         pace.message(5 * WINDOW, Next::Answer);
         assert!(!pace.awake(5 * WINDOW), "nothing is known yet");
-        // Fast answers, slow requests, 100 times.
+        // 100 rounds of fast responses and slow requests.
         assert_eq!(settled(&pace, 10 * WINDOW, 1_000_000, 100_000), (true, false));
         let end = 10 * WINDOW + 100 * 1_100_000;
         assert!(!pace.awake(end), "a request is not due soon");
@@ -173,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn one_long_pause_is_not_the_end_of_it() {
+    fn one_long_pause_does_not_disable_polling() {
         let pace = Pace::new(WINDOW);
         assert_eq!(settled(&pace, 0, 50_000, 100_000), (true, true));
         let later = 3_600_000_000_000;

@@ -1,4 +1,4 @@
-//! Where a process listens: a TCP address, or a unix socket when all live on one machine.
+//! Server addresses: TCP, or a Unix socket when all processes run on one machine.
 
 use std::fmt;
 use std::net::Ipv6Addr;
@@ -18,7 +18,7 @@ pub(crate) const CONNECTION_WINDOW: u32 = 32 << 20;
 /// With HTTP/2's default of 16 KiB, each frame of a large response costs both sides a system call.
 const MAX_RESPONSE_FRAME: u32 = 256 << 10;
 
-/// Longer than any machine takes that answers at all.
+/// Long enough for any reachable host to respond.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The longest path that fits into a `sockaddr_un` with its final zero byte.
@@ -34,36 +34,36 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Socket for T {}
 pub enum Endpoint {
     /// `unix:/path/to/socket`
     Unix(PathBuf),
-    /// `host:port`; an IPv6 address stands in brackets, `[::]` listens on all addresses
+    /// `host:port`, with an IPv6 address in brackets. `[::]` listens on all addresses.
     Tcp(String),
 }
 
-/// An address that cannot be used.
+/// An error parsing, connecting to or listening on an address.
 #[derive(Debug, thiserror::Error)]
 pub enum EndpointError {
-    /// Neither form.
+    /// The address is malformed.
     #[error("`{0}` is not a valid address: use `unix:/path`, `host:port` or `[ipv6]:port`")]
     Form(String),
-    /// The operating system's limit.
+    /// The socket path exceeds the operating system's limit.
     #[error("the socket path {path} has {len} bytes, but the limit is {MAX_SOCKET_PATH}: use a shorter directory")]
     TooLong {
         /// The path.
         path: String,
-        /// Its length.
+        /// Its length in bytes.
         len: usize,
     },
-    /// No connection.
+    /// The connection failed.
     #[error("{0}")]
     Transport(#[from] tonic::transport::Error),
-    /// No answer in time.
+    /// The server did not respond in time.
     #[error("no response within {0:?}")]
     TimedOut(Duration),
-    /// Cannot listen there.
+    /// The address cannot be bound.
     #[error("cannot listen on {endpoint}: {source}")]
     Listen {
-        /// Where.
+        /// The address.
         endpoint: String,
-        /// Why not.
+        /// The I/O error.
         source: std::io::Error,
     },
 }
@@ -135,9 +135,9 @@ impl Endpoint {
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_frame_size(MAX_RESPONSE_FRAME)
-            // Also when it connects again by itself. Packets to a machine without power get no answer at all.
+            // This also applies to automatic reconnects. A powered-off host does not even refuse the connection.
             .connect_timeout(CONNECT_TIMEOUT)
-            // A peer that hangs without closing its socket is given up after this, not after TCP's quarter of an hour.
+            // Detects a peer that hangs without closing its socket, for which TCP would need about 15 minutes.
             .http2_keep_alive_interval(Duration::from_secs(5))
             .keep_alive_timeout(Duration::from_secs(5));
         #[cfg(feature = "sim")]
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_work_is_refused_with_its_reason() {
+    fn malformed_and_overlong_addresses_are_rejected() {
         for text in ["", "unix:", "nohost", ":1", "h:", "h:99999", "::1:7000", "[::1]", "[x]:1", "a/b:1"] {
             assert!(text.parse::<Endpoint>().is_err(), "{text}");
         }

@@ -40,7 +40,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// The arguments are the fields.
+    /// Creates a member from its fields.
     pub fn new(volume: VolumeId, leader: Endpoint, snapshot: SnapshotId, name: String) -> Self {
         Self { volume, leader, snapshot, name }
     }

@@ -1,7 +1,7 @@
 //! Addresses, connections and listening sockets of Ballast's gRPC services.
 //!
-//! Pools, targets and the supervisor speak to each other through these: unix sockets when all run on one machine,
-//! TCP otherwise. The settings fit streams of block payloads.
+//! Pools, targets and the supervisor communicate over Unix sockets when they all run on one machine, and over TCP
+//! otherwise. The transport settings are tuned for streams of block payloads.
 
 pub mod accept;
 pub mod busy_poll;
@@ -19,5 +19,6 @@ pub mod tls;
 pub use endpoint::{Endpoint, EndpointError};
 pub use listen::{Listener, server};
 
-/// Largest message: 1 MiB of payload, one more entry that was already read, and headers.
+/// The maximum message size in bytes. It must cover 1 MiB of payload, one more entry that was already read, and
+/// headers.
 pub const MAX_MESSAGE: usize = 16 << 20;

@@ -1,4 +1,4 @@
-//! The serving side.
+//! Listening sockets and gRPC server settings.
 
 use std::future::Future;
 use std::io::ErrorKind;
@@ -19,9 +19,9 @@ use crate::{Endpoint, EndpointError};
 /// Largest HTTP/2 frame we accept: a whole 128 KiB write with its headers, instead of nine frames of 16 KiB.
 const MAX_FRAME: u32 = 1 << 20;
 
-/// A client whose machine is gone, or that is frozen, closes no connection. It is asked this often whether it is there ...
+/// Keepalive pings detect a client that is frozen or has lost its host, and so never closes its connection.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
-/// ... and let go when it has not answered after this.
+/// A connection is closed if a ping is not acknowledged within this time.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A pool has a connection from each target that it leads, and a few from each peer.
@@ -32,7 +32,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Calls in flight on one connection. Further ones wait.
 const MAX_STREAMS: u32 = 1024;
 
-/// A gRPC server with windows and frames fit for blocks.
+/// A gRPC server whose flow-control windows and frames are sized for block payloads.
 pub fn server() -> Server {
     Server::builder()
         .initial_stream_window_size(STREAM_WINDOW)
@@ -53,8 +53,8 @@ pub enum Listener {
 }
 
 impl Listener {
-    /// Binds. A socket file that a killed process left behind is replaced: the caller holds the lock that shows that
-    /// no other process serves here.
+    /// Binds to the endpoint, replacing any stale socket file. The caller must hold a lock which guarantees that no
+    /// other process is serving there.
     pub async fn bind(endpoint: &Endpoint) -> Result<Self, EndpointError> {
         let failed = |source| EndpointError::Listen { endpoint: endpoint.to_string(), source };
         match endpoint {
@@ -120,13 +120,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_addresses_of_either_family_can_be_listened_on() {
+    async fn listener_binds_ipv4_and_ipv6_wildcard_addresses() {
         let v4 = ("0.0.0.0", IpAddr::V4(Ipv4Addr::LOCALHOST), "127.0.0.1");
         let v6 = ("[::]", IpAddr::V6(Ipv6Addr::LOCALHOST), "[::1]");
         for (all, loopback, name) in [v4, v6] {
             let mut bound = None;
             for _ in 0..10 {
-                // A machine may have no IPv6. Somebody else may take the port.
+                // The host may lack IPv6, and another process may take the port.
                 let Ok(port) = free_port(loopback) else { break };
                 bound = Listener::bind(&format!("{all}:{port}").parse().unwrap()).await.ok().map(|bound| (port, bound));
                 if bound.is_some() {
@@ -139,7 +139,7 @@ mod tests {
             };
             let Listener::Tcp(socket) = &listener else { panic!("{all}") };
             assert!(socket.local_addr().unwrap().ip().is_unspecified());
-            // Connecting ends with an answer of the server, so it must be there.
+            // The client's handshake needs a response, so the server must be running.
             let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
             let router = server().add_routes(tonic::service::Routes::default());
             let serving = tokio::spawn(listener.serve(router, async move { _ = stopped.await }));

@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::opening::{Opening, Stage};
 use super::slot::Slot;
 
-/// An accepted socket, for a server that owns its sockets. It sees from the traffic when the handshake ends.
+/// An accepted socket, for a server that owns its sockets. It detects the end of the handshake from the traffic.
 pub struct Connection<S> {
     socket: S,
     slot: Slot,
@@ -31,7 +31,7 @@ impl<S> Connection<S> {
         &self.socket
     }
 
-    /// Passes on what the traffic has shown, and registers for the slot's expiry.
+    /// Updates the slot with the connection's stage, and registers for the slot's expiry.
     fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         match self.opening.stage() {
             Stage::Handshake => {}

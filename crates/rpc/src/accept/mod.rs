@@ -34,9 +34,9 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Limits {
-    /// What logs call the listener.
+    /// The listener's name in logs.
     pub name: &'static str,
-    /// The most connections that are open at a time.
+    /// The maximum number of open connections.
     pub connections: usize,
     /// The time in which a connection must complete its handshake.
     pub handshake: Duration,

@@ -5,7 +5,7 @@ const PREFACE: usize = 24;
 const FRAME_HEADER: usize = 9;
 const HEADERS: u8 = 0x1;
 
-/// How far a client has got.
+/// The stage that a client's connection has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     Handshake,

@@ -14,7 +14,7 @@ const MAX_UNTRUSTED: usize = 1024;
 /// Why a connection is not admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Admission {
-    /// Another connection will make way.
+    /// A slot will be free once another connection is evicted.
     Wait,
     /// All connections are trusted.
     Refused,

@@ -69,7 +69,7 @@ async fn a_flood_of_idle_sockets_evicts_only_its_own_kind() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_anonymous_connection_makes_way_and_a_trusted_one_does_not() {
+async fn an_anonymous_connection_is_evicted_and_a_trusted_one_is_not() {
     let mut port = Port::new(1);
     let mut anonymous = port.connect().await.unwrap();
     anonymous.set_anonymous();

@@ -45,7 +45,7 @@ pub(super) enum FrameError {
     Remote(String),
 }
 
-/// Bytes that wait for the socket.
+/// Encoded frames that have not been written to the socket yet.
 #[derive(Default)]
 pub(super) struct Encoder {
     chunks: VecDeque<Bytes>,
@@ -88,7 +88,7 @@ impl Encoder {
         reserve_header(&mut self.headers, head);
         self.headers.put_u8(kind);
         for number in [payloads.len(), header, total].into_iter().chain(payloads.iter().map(Bytes::len)) {
-            // The receiver refuses the largest number.
+            // On overflow, the receiver rejects the frame as too long.
             self.headers.put_u32_le(u32::try_from(number).unwrap_or(u32::MAX));
         }
         self.len += head + total;
@@ -149,7 +149,7 @@ pub(super) struct Decoder {
 }
 
 impl Decoder {
-    /// Where to read to, after [`Self::next`] has returned `None`.
+    /// The buffer for the next read, after [`Self::next`] has returned `None`.
     pub(super) fn space(&mut self) -> Limit<&mut BytesMut> {
         if let Some(partial) = &mut self.partial {
             let missing = partial.total - partial.payload.len();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
-/// A connection is given up after this much silence. Each side sends pings while it is idle.
+/// A connection is closed after this long without incoming data. Each side sends pings while it is idle.
 pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Ticks are counted rather than time, so that a pause of this process is not blamed on the peer.

@@ -43,7 +43,7 @@ pub use sender::{Closed, Sender};
 /// As long as the HTTP/2 preface, so that a gRPC server rejects it without waiting for more.
 const MAGIC: &[u8; 24] = b"ballast framed stream 1\n";
 
-/// What a client wants.
+/// The service that a client requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Service {
@@ -135,12 +135,12 @@ impl Call {
         Ok(Self { service: Service::decode(service).ok_or(io::ErrorKind::Unsupported)?, socket, caller })
     }
 
-    /// What the client wants.
+    /// The requested service.
     pub fn service(&self) -> Service {
         self.service
     }
 
-    /// Who the client is. The handler must authorize it.
+    /// The client's identity. The handler must authorize it.
     pub fn caller(&self) -> &Caller {
         &self.caller
     }

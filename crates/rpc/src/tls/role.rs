@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rustls::pki_types::CertificateDer;
 use tonic::{Request, Status};
 
-/// What a process is.
+/// The role that a certificate grants to a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// The operator, the CSI controller or an administrator.
