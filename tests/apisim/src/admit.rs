@@ -1,4 +1,4 @@
-//! What the real server adds to new objects and refuses in all: only what a controller of volumes can stumble over.
+//! Defaulting and validation, limited to the API server rules that affect a storage controller.
 
 use std::net::Ipv4Addr;
 
@@ -8,12 +8,12 @@ use crate::error::ApiError;
 use crate::kinds::Kind;
 use crate::store::{Key, Store};
 
-/// Fields that a new object gets.
+/// Sets the default values of a new object.
 pub(crate) fn defaults(store: &mut Store, kind: &Kind, object: &mut Value) {
     let mut default = |path: &[&str], value: Value| {
-        let place = path.iter().fold(&mut *object, |place, name| &mut place[*name]);
-        if place.is_null() {
-            *place = value;
+        let field = path.iter().fold(&mut *object, |field, name| &mut field[*name]);
+        if field.is_null() {
+            *field = value;
         }
     };
     match (kind.group.as_str(), kind.plural.as_str()) {
@@ -46,8 +46,8 @@ pub(crate) fn defaults(store: &mut Store, kind: &Kind, object: &mut Value) {
     }
 }
 
-/// Fields that a write may leave out without losing them.
-pub(crate) fn keep(kind: &Kind, old: &Value, object: &mut Value) {
+/// Preserves the server-assigned fields that an update omits.
+pub(crate) fn preserve_assigned_fields(kind: &Kind, old: &Value, object: &mut Value) {
     if (kind.group.as_str(), kind.plural.as_str()) == ("", "services") {
         for field in ["clusterIP", "clusterIPs", "type"] {
             if object["spec"][field].is_null() {
@@ -57,27 +57,27 @@ pub(crate) fn keep(kind: &Kind, old: &Value, object: &mut Value) {
     }
 }
 
-/// Names and labels must be as Kubernetes wants them
+/// Validates the name, labels and annotations
 /// (<https://kubernetes.io/docs/concepts/overview/working-with-objects/names/>).
 pub(crate) fn check(key: &Key, object: &Value) -> Result<(), ApiError> {
-    let invalid = |why: String| Err(ApiError::invalid(&key.kind.words(), &key.name, &why));
+    let invalid = |why: String| Err(ApiError::invalid(&key.kind.qualified_name(), &key.name, &why));
     let most = if key.kind == Kind::new("", "services") || key.kind == Kind::new("", "namespaces") { 63 } else { 253 };
     let plain = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit();
     let part = |part: &str| {
         part.starts_with(plain) && part.ends_with(plain) && part.chars().all(|letter| plain(letter) || letter == '-')
     };
-    // Names of roles may hold anything.
-    let free = key.kind.group == "rbac.authorization.k8s.io";
-    if !free && (key.name.len() > most || !key.name.split('.').all(part)) {
+    // The names of RBAC objects need not be DNS names.
+    let is_rbac = key.kind.group == "rbac.authorization.k8s.io";
+    if !is_rbac && (key.name.len() > most || !key.name.split('.').all(part)) {
         return invalid(format!(
             "metadata.name: Invalid value: \"{}\": not a DNS name of up to {most} letters",
             key.name
         ));
     }
     for (name, value) in object["metadata"]["labels"].as_object().into_iter().flatten() {
-        let good = value.as_str().is_some_and(|value| value.is_empty() || is_word(value));
+        let is_valid = value.as_str().is_some_and(|value| value.is_empty() || is_label_token(value));
         let short = name.rsplit('/').next().unwrap_or_default();
-        if !good || !is_word(short) {
+        if !is_valid || !is_label_token(short) {
             return invalid(format!(
                 "metadata.labels: Invalid value: {name}={value}: not up to 63 letters, digits, '-', '_' and '.'"
             ));
@@ -91,7 +91,7 @@ pub(crate) fn check(key: &Key, object: &Value) -> Result<(), ApiError> {
     Ok(())
 }
 
-fn is_word(text: &str) -> bool {
+fn is_label_token(text: &str) -> bool {
     let end = |letter: char| letter.is_ascii_alphanumeric();
     let inner = |letter: char| end(letter) || matches!(letter, '-' | '_' | '.');
     (1..=63).contains(&text.len()) && text.starts_with(end) && text.ends_with(end) && text.chars().all(inner)

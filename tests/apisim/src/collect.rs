@@ -1,7 +1,7 @@
-//! Deletion: finalizers, owners, namespaces.
+//! Deletion: finalizers, garbage collection and namespace termination.
 //!
-//! The real server only marks an object that has finalizers; controllers of Kubernetes do the rest: one deletes what has no
-//! owner left, one empties namespaces. Here both run at once after each write, or when the test says so.
+//! The real API server only marks an object that has finalizers. The garbage collector deletes objects whose owners are
+//! gone, and the namespace controller empties namespaces. Here both run after each write, or on demand.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::owners::Owners;
 use crate::store::{Key, Store};
 use crate::write::check_preconditions;
 
-/// What becomes of the objects that a deleted one owns.
+/// The deletion propagation policy for an object's dependents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Propagation {
     Background,
@@ -30,7 +30,7 @@ fn propagation(options: &Value) -> Propagation {
 }
 
 impl Store {
-    /// DELETE. The object when it stays for its finalizers, else None.
+    /// Handles DELETE. Returns the object if it still exists, for example because of a finalizer.
     pub(crate) fn delete(&mut self, key: &Key, options: &Value) -> Result<Option<Value>, ApiError> {
         let object = self.get(key)?.object.clone();
         check_preconditions(key, &object, &options["preconditions"])?;
@@ -39,7 +39,7 @@ impl Store {
             Propagation::Foreground => self.add_finalizer(key, "foregroundDeletion"),
             Propagation::Orphan => self.orphan_dependents(&object),
         }
-        self.mark_or_take(key);
+        self.mark_or_remove(key);
         after_write(self);
         Ok(self.objects.get(key).map(|stored| stored.object.clone()))
     }
@@ -74,14 +74,15 @@ impl Store {
         self.put(key.clone(), object, stored.owners);
     }
 
-    /// Marks an object for deletion, or takes it away when nothing holds it. Whether anything changed.
-    pub(crate) fn mark_or_take(&mut self, key: &Key) -> bool {
+    /// Removes an object, or only marks it for deletion if it has finalizers or is a non-empty namespace. Returns
+    /// whether anything changed.
+    pub(crate) fn mark_or_remove(&mut self, key: &Key) -> bool {
         let Some(stored) = self.objects.get(key).cloned() else { return false };
         let mut object = stored.object;
-        let held = object["metadata"]["finalizers"].as_array().is_some_and(|list| !list.is_empty());
+        let has_finalizers = object["metadata"]["finalizers"].as_array().is_some_and(|list| !list.is_empty());
         let namespace = key.kind == Kind::new("", "namespaces") && self.in_namespace(&key.name).next().is_some();
-        if !held && !namespace {
-            self.take(key);
+        if !has_finalizers && !namespace {
+            self.remove(key);
             return true;
         }
         if !object["metadata"]["deletionTimestamp"].is_null() {
@@ -103,14 +104,14 @@ impl Store {
     }
 }
 
-/// Runs the collectors unless the test wants to run them itself.
+/// Runs the collectors, unless the test runs them manually.
 pub(crate) fn after_write(store: &mut Store) {
     if store.collect_at_once {
         collect(store);
     }
 }
 
-/// Until there is nothing more to do.
+/// Runs the collectors until nothing changes.
 pub(crate) fn collect(store: &mut Store) {
     while empty_namespaces(store) || delete_unowned(store) || finish_foreground(store) {}
 }
@@ -129,9 +130,9 @@ fn empty_namespaces(store: &mut Store) -> bool {
     let mut changed = false;
     for name in terminating {
         for key in store.in_namespace(&name).cloned().collect::<Vec<_>>() {
-            changed |= store.mark_or_take(&key);
+            changed |= store.mark_or_remove(&key);
         }
-        changed |= store.mark_or_take(&Key { kind: kind.clone(), namespace: String::new(), name });
+        changed |= store.mark_or_remove(&Key { kind: kind.clone(), namespace: String::new(), name });
     }
     changed
 }
@@ -153,23 +154,23 @@ fn delete_unowned(store: &mut Store) -> bool {
     }
     let mut changed = false;
     for (key, references) in owned {
-        // An owner is in the namespace of what it owns, or in none.
-        let lives = |reference: &&Value| {
+        // An owner must be cluster-scoped or in its dependent's namespace.
+        let owner_exists = |reference: &&Value| {
             let namespace = namespaces.get(&reference["uid"].to_string());
             namespace.is_some_and(|namespace| namespace.is_empty() || *namespace == key.namespace)
         };
-        let living: Vec<Value> = references.iter().filter(lives).cloned().collect();
-        if living.is_empty() {
-            changed |= store.mark_or_take(&key);
-        } else if living.len() < references.len() {
-            store.drop_references(&key, |reference| living.contains(reference));
+        let valid: Vec<Value> = references.iter().filter(owner_exists).cloned().collect();
+        if valid.is_empty() {
+            changed |= store.mark_or_remove(&key);
+        } else if valid.len() < references.len() {
+            store.drop_references(&key, |reference| valid.contains(reference));
             changed = true;
         }
     }
     changed
 }
 
-/// An owner that is deleted in the foreground waits for what it owns.
+/// Foreground deletion removes an owner only after its dependents are gone.
 fn finish_foreground(store: &mut Store) -> bool {
     let waits = |object: &Value| {
         deleting(object)
@@ -192,7 +193,7 @@ fn finish_foreground(store: &mut Store) -> bool {
             .map(|(key, _)| key.clone())
             .collect();
         for key in &dependents {
-            changed |= store.mark_or_take(key);
+            changed |= store.mark_or_remove(key);
         }
         if dependents.is_empty()
             && let Some(stored) = store.objects.get(&owner).cloned()
@@ -205,7 +206,7 @@ fn finish_foreground(store: &mut Store) -> bool {
             let owners: Owners = stored.owners;
             store.put(owner.clone(), object, owners);
             if last {
-                store.take(&owner);
+                store.remove(&owner);
             }
             changed = true;
         }

@@ -1,16 +1,16 @@
-//! Answers that say no, in the form that a real API server gives them.
+//! Error responses in the format of a real API server.
 
 use serde_json::{Value, json};
 
-/// A refusal.
+/// An error response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{code} {reason}: {message}")]
 pub struct ApiError {
     /// HTTP status code.
     pub code: u16,
-    /// The word that programs look at.
+    /// The machine-readable reason, such as `NotFound`.
     pub reason: &'static str,
-    /// For people.
+    /// The human-readable description.
     pub message: String,
 }
 
@@ -44,7 +44,7 @@ impl ApiError {
         Self::new(410, "Expired", "The resourceVersion is too old: list again")
     }
 
-    /// The answer to a request that a fault plan refuses.
+    /// The error response for an injected fault.
     pub(crate) fn injected(code: u16) -> Self {
         let reason = match code {
             409 => "Conflict",
@@ -58,7 +58,7 @@ impl ApiError {
         Self::new(code, reason, format!("refused with {code} by the fault plan"))
     }
 
-    /// As the `Status` object of the wire.
+    /// Encodes the error as a `Status` object.
     pub(crate) fn status(&self) -> Value {
         json!({
             "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",

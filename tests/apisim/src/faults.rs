@@ -1,10 +1,10 @@
-//! The fault plan: which requests go wrong, and how.
+//! Fault injection: which requests fail, and how.
 //!
 //! ```
 //! use ballast_apisim::{Fault, Verb};
-//! // The third write of a persistent volume is done, but its answer never arrives.
+//! // The third apply of a persistent volume takes effect, but its response is lost.
 //! let lost = Fault::nth(3).on(Verb::Apply).kind("persistentvolumes").disconnect().applied();
-//! // One request in twenty is told to come back later.
+//! // One request in twenty is throttled.
 //! let busy = Fault::random(5).status(429);
 //! ```
 
@@ -22,27 +22,26 @@ enum When {
     Random(u8),
 }
 
-/// How the caller hears of it.
+/// The outcome of a request as the client sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
-    /// Undisturbed.
-    Own,
+pub(crate) enum Outcome {
+    /// The server's real response.
+    Normal,
     Status(u16),
     Disconnect,
-    /// The connection is frozen: its client hears nothing any more.
+    /// The connection freezes, and the client receives no further responses.
     Freeze,
 }
 
-/// What happens to one request.
+/// The effect of a fault on one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Effect {
-    pub(crate) answer: Answer,
+    pub(crate) outcome: Outcome,
     pub(crate) applied: bool,
     pub(crate) delay: Duration,
 }
 
-/// One line of the fault plan. Without a filter it is about every request; without an effect, a disturbed request is
-/// refused with 500.
+/// A fault injection rule. By default it matches every request, and fails the selected ones with status 500.
 #[derive(Clone, Debug)]
 pub struct Fault {
     when: When,
@@ -52,12 +51,12 @@ pub struct Fault {
     name: Option<String>,
     connection: Option<String>,
     effect: Effect,
-    seen: u64,
-    done: u64,
+    matched: u64,
+    triggered: u64,
 }
 
-/// What a fault looks at.
-pub(crate) struct Subject<'a> {
+/// The request attributes that filters match against.
+pub(crate) struct RequestInfo<'a> {
     pub(crate) connection: &'a str,
     pub(crate) verb: Verb,
     pub(crate) plural: &'a str,
@@ -73,134 +72,134 @@ impl Fault {
             plural: None,
             name: None,
             connection: None,
-            effect: Effect { answer: Answer::Status(500), applied: false, delay: Duration::ZERO },
-            seen: 0,
-            done: 0,
+            effect: Effect { outcome: Outcome::Status(500), applied: false, delay: Duration::ZERO },
+            matched: 0,
+            triggered: 0,
         }
     }
 
-    /// Only the n-th request that the filter lets through, counted from 1.
+    /// Affects only the `n`-th matching request, counting from 1.
     pub fn nth(n: u64) -> Self {
         Self::when(When::Nth(n))
     }
 
-    /// Every k-th one.
+    /// Affects every `k`-th matching request.
     pub fn every(k: u64) -> Self {
         Self::when(When::Every(k.max(1)))
     }
 
-    /// The first n of them.
+    /// Affects the first `n` matching requests.
     pub fn first(n: u64) -> Self {
         Self::when(When::First(n))
     }
 
-    /// So many of a hundred, by the seed of the API server.
+    /// Affects each matching request with this probability, using the server's seed.
     pub fn random(percent: u8) -> Self {
         Self::when(When::Random(percent))
     }
 
-    /// Only requests of this kind; may be repeated.
+    /// Matches only requests with this verb. Repeat it to match several verbs.
     #[must_use]
     pub fn on(mut self, verb: Verb) -> Self {
         self.verbs.push(verb);
         self
     }
 
-    /// Only requests that can change something.
+    /// Matches only mutating requests.
     #[must_use]
     pub fn writes(mut self) -> Self {
         self.writes = true;
         self
     }
 
-    /// Only requests for objects of this kind, by its plural.
+    /// Matches only requests for the resource with this plural name.
     #[must_use]
     pub fn kind(mut self, plural: &str) -> Self {
         self.plural = Some(plural.to_owned());
         self
     }
 
-    /// Only requests for the object of this name.
+    /// Matches only requests for the object with this name.
     #[must_use]
     pub fn named(mut self, name: &str) -> Self {
         self.name = Some(name.to_owned());
         self
     }
 
-    /// Only requests of this client.
+    /// Matches only requests on the named connection.
     #[must_use]
     pub fn from(mut self, connection: &str) -> Self {
         self.connection = Some(connection.to_owned());
         self
     }
 
-    /// The answer is this status: 409, 429, 500, 503, 504.
+    /// Responds with this HTTP status, such as 409, 429, 500, 503 or 504.
     #[must_use]
     pub fn status(mut self, code: u16) -> Self {
-        self.effect.answer = Answer::Status(code);
+        self.effect.outcome = Outcome::Status(code);
         self
     }
 
-    /// There is no answer: the connection breaks.
+    /// Breaks the connection instead of responding.
     #[must_use]
     pub fn disconnect(mut self) -> Self {
-        self.effect.answer = Answer::Disconnect;
+        self.effect.outcome = Outcome::Disconnect;
         self
     }
 
-    /// The request is carried out all the same; only its answer is lost.
+    /// Executes the request despite the fault, so that only its response is lost.
     #[must_use]
     pub fn applied(mut self) -> Self {
         self.effect.applied = true;
         self
     }
 
-    /// The request takes so long, and then succeeds.
+    /// Delays the request, then handles it normally.
     #[must_use]
     pub fn delay(mut self, time: Duration) -> Self {
         self.effect.delay = time;
         self.effect.applied = true;
-        self.effect.answer = Answer::Own;
+        self.effect.outcome = Outcome::Normal;
         self
     }
 
-    /// The client is killed before this request reaches the server: neither it nor any later one is heard of again.
+    /// Simulates a client crash: neither this request nor any later one reaches the server.
     #[must_use]
     pub fn freeze(mut self) -> Self {
-        self.effect.answer = Answer::Freeze;
+        self.effect.outcome = Outcome::Freeze;
         self
     }
 
-    fn concerns(&self, subject: &Subject<'_>) -> bool {
-        (self.verbs.is_empty() || self.verbs.contains(&subject.verb))
-            && (!self.writes || subject.verb.writes())
-            && self.plural.as_deref().is_none_or(|plural| plural == subject.plural)
-            && self.name.as_deref().is_none_or(|name| Some(name) == subject.name)
-            && self.connection.as_deref().is_none_or(|connection| connection == subject.connection)
+    fn matches(&self, request: &RequestInfo<'_>) -> bool {
+        (self.verbs.is_empty() || self.verbs.contains(&request.verb))
+            && (!self.writes || request.verb.writes())
+            && self.plural.as_deref().is_none_or(|plural| plural == request.plural)
+            && self.name.as_deref().is_none_or(|name| Some(name) == request.name)
+            && self.connection.as_deref().is_none_or(|connection| connection == request.connection)
     }
 
-    fn strikes(&mut self, subject: &Subject<'_>, random: &mut Rng) -> bool {
-        if !self.concerns(subject) {
+    fn triggers(&mut self, request: &RequestInfo<'_>, random: &mut Rng) -> bool {
+        if !self.matches(request) {
             return false;
         }
-        self.seen += 1;
-        let now = match self.when {
-            When::Nth(n) => self.seen == n,
-            When::Every(k) => self.seen.is_multiple_of(k),
-            When::First(n) => self.seen <= n,
+        self.matched += 1;
+        let is_due = match self.when {
+            When::Nth(n) => self.matched == n,
+            When::Every(k) => self.matched.is_multiple_of(k),
+            When::First(n) => self.matched <= n,
             When::Random(percent) => random.percent(percent.into()),
         };
-        self.done += u64::from(now);
-        now
+        self.triggered += u64::from(is_due);
+        is_due
     }
 }
 
-/// All faults; the first that strikes counts.
+/// The active fault rules. The first one that triggers determines the effect.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     faults: Vec<Fault>,
-    /// Of faults that are gone.
-    past: u64,
+    /// The number of triggers by rules that have been cleared.
+    cleared_triggers: u64,
 }
 
 impl Plan {
@@ -209,19 +208,19 @@ impl Plan {
     }
 
     pub(crate) fn clear(&mut self) {
-        self.past = self.struck();
+        self.cleared_triggers = self.trigger_count();
         self.faults.clear();
     }
 
-    pub(crate) fn struck(&self) -> u64 {
-        self.past + self.faults.iter().map(|fault| fault.done).sum::<u64>()
+    pub(crate) fn trigger_count(&self) -> u64 {
+        self.cleared_triggers + self.faults.iter().map(|fault| fault.triggered).sum::<u64>()
     }
 
-    pub(crate) fn effect(&mut self, subject: &Subject<'_>, random: &mut Rng) -> Option<Effect> {
+    pub(crate) fn effect(&mut self, request: &RequestInfo<'_>, random: &mut Rng) -> Option<Effect> {
         let mut found = None;
         for fault in &mut self.faults {
-            // All count, also those that come too late.
-            if fault.strikes(subject, random) && found.is_none() {
+            // Every rule counts the request, even if an earlier rule has triggered.
+            if fault.triggers(request, random) && found.is_none() {
                 found = Some(fault.effect);
             }
         }

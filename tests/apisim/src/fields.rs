@@ -1,27 +1,26 @@
-//! Fields of an object as a set of paths, which is what server-side apply reasons with.
+//! Represents an object's fields as a set of paths, for server-side apply.
 //!
-//! A path ends at a leaf: a scalar, a list or map that is one value ("atomic"), or an empty map. Lists of maps with keys
-//! ("containers" by name) are walked into; their items are addressed by their keys. Which lists have keys stands in the
-//! schema of a built-in kind, here in a short table. Custom resources whose schema says nothing, such as Ballast's, have
-//! atomic lists everywhere but in their metadata
-//! (<https://kubernetes.io/docs/reference/using-api/server-side-apply/#merge-strategy>).
+//! A path ends at a leaf: a scalar, an atomic list or map, or an empty map. The items of an associative list are
+//! addressed by their merge keys, such as `name` for `containers`. A short table replaces the schemas that define these
+//! keys for built-in kinds. In custom resources without list type markers, such as Ballast's, all lists outside the
+//! metadata are atomic (<https://kubernetes.io/docs/reference/using-api/server-side-apply/#merge-strategy>).
 
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-/// One step down into an object.
+/// One element of a field path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Step {
     /// A field of a map.
     Field(String),
-    /// An item of a list by its keys, values as JSON text.
+    /// An item of an associative list, identified by its merge keys. The values are JSON text.
     Item(BTreeMap<String, String>),
-    /// An item of a set of words.
-    Word(String),
+    /// An item of a set of scalars, as JSON text.
+    SetItem(String),
 }
 
-/// From the root to a leaf.
+/// The path from the root to a leaf.
 pub(crate) type Path = Vec<Step>;
 
 enum Shape {
@@ -30,7 +29,7 @@ enum Shape {
     Keys(&'static [&'static str]),
 }
 
-/// Lists with keys, by the name of their field and, where one name is used twice, a field that the items have.
+/// Determines a list's merge strategy from its field name and, if that is ambiguous, from its items' fields.
 fn shape(built_in: bool, path: &[Step], items: &[Value]) -> Shape {
     let Some(Step::Field(name)) = path.last() else { return Shape::Atomic };
     let meta = matches!(path, [Step::Field(first), _] if first == "metadata");
@@ -52,7 +51,7 @@ fn shape(built_in: bool, path: &[Step], items: &[Value]) -> Shape {
     Shape::Keys(keys)
 }
 
-/// Maps that are one value.
+/// Whether the map at `path` is replaced as a whole.
 fn atomic_map(built_in: bool, path: &[Step]) -> bool {
     let name = |step: Option<&Step>| match step {
         Some(Step::Field(name)) => name.clone(),
@@ -64,7 +63,7 @@ fn atomic_map(built_in: bool, path: &[Step]) -> bool {
     built_in && atomic.contains(&last.as_str())
 }
 
-/// The keys of a list's item; absent ones have their default.
+/// The merge keys of a list item, with defaults for absent ones.
 fn item_keys(item: &Value, keys: &[&str]) -> BTreeMap<String, String> {
     let value = |key: &str| match item.get(key) {
         Some(value) => value.to_string(),
@@ -97,7 +96,7 @@ fn walk(value: &Value, built_in: bool, path: &mut Path, found: &mut Vec<(Path, V
             Shape::Atomic => found.push((path.clone(), value.clone())),
             Shape::Set => {
                 for item in items {
-                    path.push(Step::Word(item.to_string()));
+                    path.push(Step::SetItem(item.to_string()));
                     found.push((path.clone(), item.clone()));
                     path.pop();
                 }
@@ -114,7 +113,7 @@ fn walk(value: &Value, built_in: bool, path: &mut Path, found: &mut Vec<(Path, V
     }
 }
 
-/// Fields that nobody owns.
+/// Whether the field is excluded from ownership tracking.
 fn server_owned(path: &[Step]) -> bool {
     match path {
         [Step::Field(name)] => matches!(name.as_str(), "apiVersion" | "kind"),
@@ -136,8 +135,8 @@ fn server_owned(path: &[Step]) -> bool {
     }
 }
 
-fn is_word(item: &Value, word: &str) -> bool {
-    item.to_string().as_str() == word
+fn encodes_to(item: &Value, encoded: &str) -> bool {
+    item.to_string().as_str() == encoded
 }
 
 fn item_position(items: &[Value], keys: &BTreeMap<String, String>) -> Option<usize> {
@@ -153,11 +152,11 @@ pub(crate) fn get<'a>(root: &'a Value, path: &[Step]) -> Option<&'a Value> {
             let items = value.as_array()?;
             items.get(item_position(items, keys)?)
         }
-        Step::Word(word) => value.as_array()?.iter().find(|item| is_word(item, word)),
+        Step::SetItem(encoded) => value.as_array()?.iter().find(|item| encodes_to(item, encoded)),
     })
 }
 
-/// Puts a leaf there, with all that leads to it. An empty map does not empty a full one.
+/// Sets a leaf, creating its ancestors. An empty map does not replace an existing map.
 pub(crate) fn set(root: &mut Value, path: &[Step], leaf: &Value) {
     let Some((step, rest)) = path.split_first() else {
         let keep = leaf.as_object().is_some_and(Map::is_empty) && root.is_object();
@@ -175,19 +174,19 @@ pub(crate) fn set(root: &mut Value, path: &[Step], leaf: &Value) {
                 set(map.entry(name.clone()).or_insert(Value::Null), rest, leaf);
             }
         }
-        Step::Item(_) | Step::Word(_) => {
+        Step::Item(_) | Step::SetItem(_) => {
             if !root.is_array() {
                 *root = Value::Array(Vec::new());
             }
             let Value::Array(items) = root else { return };
             let position = match step {
                 Step::Item(keys) => item_position(items, keys),
-                Step::Word(word) => items.iter().position(|item| is_word(item, word)),
+                Step::SetItem(encoded) => items.iter().position(|item| encodes_to(item, encoded)),
                 Step::Field(_) => None,
             };
             let position = position.unwrap_or_else(|| {
                 items.push(match step {
-                    // The keys from the start, so that the next leaf finds its item.
+                    // Set the merge keys now, so that the next leaf finds this item.
                     Step::Item(keys) => Value::Object(keys.iter().filter_map(key_field).collect()),
                     _ => Value::Null,
                 });
@@ -203,7 +202,7 @@ fn key_field((name, value): (&String, &String)) -> Option<(String, Value)> {
     (!value.is_null()).then(|| (name.clone(), value))
 }
 
-/// Takes a leaf away, and the containers that it leaves empty. A key goes only with the last other field of its item.
+/// Removes a leaf and any containers that become empty. A merge key is removed only if its item has no other fields.
 pub(crate) fn remove(root: &mut Value, path: &[Step]) {
     let Some((step, rest)) = path.split_first() else { return };
     match (root, step) {
@@ -235,7 +234,7 @@ pub(crate) fn remove(root: &mut Value, path: &[Step]) {
                 }
             }
         }
-        (Value::Array(items), Step::Word(word)) => items.retain(|item| !is_word(item, word)),
+        (Value::Array(items), Step::SetItem(encoded)) => items.retain(|item| !encodes_to(item, encoded)),
         _ => {}
     }
 }
@@ -274,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_object_is_the_sum_of_its_leaves() {
+    fn object_can_be_rebuilt_and_emptied_leaf_by_leaf() {
         let object = json!({
             "metadata": {"labels": {"a": "1"}, "finalizers": ["x", "y"], "ownerReferences": [{"uid": "u", "name": "n"}]},
             "spec": {
@@ -293,7 +292,7 @@ mod tests {
             set(&mut copy, &path, &leaf);
             assert_eq!(get(&copy, &path), Some(&leaf));
         }
-        // Only the default of a key is added.
+        // The only difference is a defaulted merge key.
         let mut expected = object.clone();
         expected["spec"]["template"]["spec"]["containers"][0]["ports"][0]["protocol"] = json!("TCP");
         assert_eq!(copy, expected);
@@ -307,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_of_custom_resources_are_one_value() {
+    fn lists_in_custom_resources_are_atomic() {
         let object = json!({"spec": {"ports": [{"port": 1}]}, "status": {"conditions": [{"type": "a"}]}});
         assert_eq!(leaves(&object, false).len(), 2);
         assert!(leaves(&object, false).iter().all(|(_, leaf)| leaf.is_array()));
@@ -315,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn merge_patches_of_the_rfc() {
+    fn merge_patch_matches_the_rfc_examples() {
         // RFC 7386, appendix A.
         for (target, patch, result) in [
             (json!({"a": "b"}), json!({"a": "c"}), json!({"a": "c"})),

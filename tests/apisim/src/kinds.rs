@@ -1,6 +1,6 @@
-//! What must be known of kinds: their scope, and whether they are built in or defined by a custom resource.
+//! Resource kinds: their scope, and whether they are built in or custom.
 
-/// A kind, by the words of its URL. Versions of one kind share their objects.
+/// A resource kind, identified by the group and plural in its URL. All versions share the same objects.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Kind {
     /// API group, empty for the core.
@@ -10,28 +10,28 @@ pub struct Kind {
 }
 
 impl Kind {
-    /// By group and plural.
+    /// Creates a kind from its API group and plural name.
     pub fn new(group: &str, plural: &str) -> Self {
         Self { group: group.to_owned(), plural: plural.to_owned() }
     }
 
-    /// Of a type.
+    /// The kind of a resource type.
     pub fn of<K: kube::Resource<DynamicType = ()>>() -> Self {
         Self::new(&K::group(&()), &K::plural(&()))
     }
 
-    /// Whether the API server itself defines it; the others have schemas without merge keys.
+    /// Whether the kind is built in. Custom resources are assumed to have no merge keys.
     pub(crate) fn built_in(&self) -> bool {
         !self.group.contains('.') || self.group.ends_with(".k8s.io")
     }
 
     /// `plural` or `plural.group`, as in error messages.
-    pub(crate) fn words(&self) -> String {
+    pub(crate) fn qualified_name(&self) -> String {
         if self.group.is_empty() { self.plural.clone() } else { format!("{}.{}", self.plural, self.group) }
     }
 }
 
-/// Kinds that are not in a namespace.
+/// The cluster-scoped kinds.
 pub(crate) const CLUSTER_SCOPED: [(&str, &str); 14] = [
     ("", "namespaces"),
     ("", "nodes"),
@@ -49,10 +49,10 @@ pub(crate) const CLUSTER_SCOPED: [(&str, &str); 14] = [
     ("storage.k8s.io", "volumeattachments"),
 ];
 
-/// Kinds whose objects have a field `status` that is no subresource.
+/// Kinds whose `status` is an ordinary field rather than a subresource.
 pub(crate) const PLAIN_STATUS: [(&str, &str); 1] = [("openebs.io", "disks")];
 
-/// Known names of kinds, for lists that are empty. The others are learnt from the first object.
+/// Kind names for empty list responses. Other names are learnt from the first stored object.
 pub(crate) const NAMES: [(&str, &str, &str); 13] = [
     ("", "configmaps", "ConfigMap"),
     ("", "events", "Event"),

@@ -1,16 +1,16 @@
-//! A Kubernetes API server in memory, for tests of controllers.
+//! An in-memory Kubernetes API server for controller tests.
 //!
-//! It speaks to a real `kube::Client` and keeps objects of any kind as JSON. What controllers lean on is as in the real
-//! server: optimistic locking, generations, the status subresource, finalizers, owners, server-side apply with owners of
-//! fields, selectors, paged lists, watches that resume, bookmark and expire. What is not there: schemas and their checks,
-//! admission, authorization, JSON and strategic patches, dry runs, the kubelet and the built-in
-//! controllers but the garbage collector and the one that empties namespaces. `metadata.managedFields` is stored as a
-//! client writes it, and has no effect.
+//! It serves a real `kube::Client` and stores objects of any kind as JSON. It implements optimistic concurrency,
+//! generations, the status subresource, finalizers, owner references, server-side apply, selectors, pagination, and
+//! watches with resumption, bookmarks and expiry.
 //!
-//! Everything that happens in production and rarely in tests can be had on demand: refused requests, answers that get lost
-//! after the work was done, old caches, broken watches, and a client that dies at exactly its n-th request
-//! ([`Fault`], [`Connection::freeze`]). With tokio's clock stopped (`start_paused`) hours pass in a moment, and one seed
-//! gives one run.
+//! It does not implement schema validation, admission, authorization, JSON and strategic merge patches, dry runs or the
+//! kubelet. Its only controllers are the garbage collector and the namespace controller. `metadata.managedFields` is
+//! stored as a client writes it, and has no effect.
+//!
+//! Tests can inject rejected requests, lost responses, stale caches, broken watches, and a client crash at a given
+//! request ([`Fault`], [`Connection::freeze`]). With tokio's clock paused (`start_paused`), waits take no real time and
+//! a seed reproduces a run.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread", start_paused = true)]

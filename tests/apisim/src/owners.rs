@@ -1,9 +1,8 @@
-//! Who owns which field, and what server-side apply makes of it
-//! (<https://kubernetes.io/docs/reference/using-api/server-side-apply/>).
+//! Field ownership and server-side apply (<https://kubernetes.io/docs/reference/using-api/server-side-apply/>).
 //!
-//! A manager owns what it applied, or what it changed by other writes. Applying without a field that one applied before
-//! removes it, unless somebody else owns it too. Applying another value than the one that somebody else owns is a conflict;
-//! with `force` the field changes hands.
+//! A manager owns the fields that it has applied, or changed with other writes. Omitting a previously applied field
+//! removes it, unless another manager also owns it. Changing a field that another manager owns is a conflict, and
+//! `force` transfers the ownership.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +23,7 @@ pub(crate) struct Owners {
     fields: BTreeMap<Manager, BTreeSet<Path>>,
 }
 
-/// Fields that another manager owns with another value.
+/// An apply would change a field that another manager owns.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Conflict {
     pub(crate) with: String,
@@ -32,7 +31,7 @@ pub(crate) struct Conflict {
 }
 
 impl Owners {
-    /// After a write that is not an apply.
+    /// Updates ownership after a write other than an apply.
     pub(crate) fn updated(&mut self, manager: &Manager, old: &Value, new: &Value, built_in: bool) {
         let before: BTreeMap<Path, Value> = fields::leaves(old, built_in).into_iter().collect();
         let after: BTreeMap<Path, Value> = fields::leaves(new, built_in).into_iter().collect();
@@ -61,7 +60,9 @@ impl Owners {
         let paths: BTreeSet<Path> = wanted.iter().map(|(path, _)| path.clone()).collect();
         let differs: Vec<&Path> = wanted
             .iter()
-            .filter(|(path, value)| fields::get(live, path).is_some_and(|there| there != value && !empty_map(value)))
+            .filter(|(path, value)| {
+                fields::get(live, path).is_some_and(|current| current != value && !empty_map(value))
+            })
             .map(|(path, _)| path)
             .collect();
         for (other, owned) in &mut self.fields {
@@ -76,13 +77,13 @@ impl Owners {
             }
         }
         let before = self.fields.insert(manager.clone(), paths.clone()).unwrap_or_default();
-        let gone: Vec<Path> = before
+        let dropped: Vec<Path> = before
             .into_iter()
             .filter(|path| !paths.contains(path) && !self.fields.values().any(|owned| owned.contains(path)))
             .collect();
-        // Keys last: they go only with an item that has nothing else.
+        // Two passes, because a merge key can be removed only after its item's other fields.
         for _ in 0..2 {
-            gone.iter().for_each(|path| fields::remove(live, path));
+            dropped.iter().for_each(|path| fields::remove(live, path));
         }
         for (path, value) in &wanted {
             fields::set(live, path, value);
@@ -100,7 +101,7 @@ fn show(path: &[Step]) -> String {
     let step = |step: &Step| match step {
         Step::Field(name) => format!(".{name}"),
         Step::Item(keys) => format!("{keys:?}"),
-        Step::Word(word) => format!("[{word}]"),
+        Step::SetItem(word) => format!("[{word}]"),
     };
     path.iter().map(step).collect()
 }
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_longer_applied_goes_unless_another_owns_it() {
+    fn omitted_field_is_removed_unless_another_manager_owns_it() {
         let (a, b) = (manager("a", true), manager("b", true));
         let (mut owners, mut live) = (Owners::default(), json!({}));
         owners.apply(&a, &mut live, &json!({"spec": {"x": 1, "y": 1, "z": {"w": 1}}}), false, false).unwrap();
@@ -128,17 +129,17 @@ mod tests {
     }
 
     #[test]
-    fn another_value_is_a_conflict_and_force_takes_the_field() {
+    fn changing_an_owned_field_conflicts_unless_forced() {
         let (a, b, user) = (manager("a", true), manager("b", true), manager("user", false));
         let (mut owners, mut live) = (Owners::default(), json!({}));
         owners.apply(&a, &mut live, &json!({"x": 1}), false, false).unwrap();
         let conflict = owners.apply(&b, &mut live, &json!({"x": 2}), false, false).unwrap_err();
         assert_eq!((conflict.with.as_str(), conflict.field.as_str()), ("a", ".x"));
         owners.apply(&b, &mut live, &json!({"x": 2}), true, false).unwrap();
-        // It is b's now: a's leaving it out changes nothing.
+        // b now owns the field, so it stays when a omits it.
         owners.apply(&a, &mut live, &json!({}), false, false).unwrap();
         assert_eq!(live, json!({"x": 2}));
-        // A plain update takes fields too.
+        // A plain update also takes ownership.
         owners.updated(&user, &live, &json!({"x": 3}), false);
         live = json!({"x": 3});
         assert!(owners.apply(&b, &mut live, &json!({"x": 4}), false, false).is_err());
@@ -147,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn items_with_keys_come_and_go_whole() {
+    fn keyed_list_items_are_added_and_removed_as_a_unit() {
         let (a, b) = (manager("a", true), manager("b", true));
         let (mut owners, mut live) = (Owners::default(), json!({}));
         let config = |names: &[&str]| {

@@ -1,4 +1,4 @@
-//! From a request's method and URL to what it asks for.
+//! Parses a request's method and URL.
 //!
 //! ```text
 //! /api/v1/[namespaces/NS/]PLURAL[/NAME[/status]]            the core group
@@ -12,16 +12,16 @@ use http::Method;
 use crate::error::ApiError;
 use crate::kinds::Kind;
 
-/// What is done to an object or to a collection.
+/// An API operation on an object or a collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Verb {
     /// Read one object.
     Get,
     /// Read a collection.
     List,
-    /// Follow a collection.
+    /// Watch a collection.
     Watch,
-    /// Make an object.
+    /// Create an object.
     Create,
     /// Replace an object.
     Update,
@@ -36,22 +36,22 @@ pub enum Verb {
 }
 
 impl Verb {
-    /// Whether it can change anything.
+    /// Whether the operation is mutating.
     pub fn writes(self) -> bool {
         !matches!(self, Self::Get | Self::List | Self::Watch)
     }
 }
 
-/// A request, understood.
+/// A parsed request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Route {
     pub(crate) verb: Verb,
     pub(crate) kind: Kind,
     pub(crate) version: String,
-    /// None: all namespaces, or a kind without.
+    /// `None` for all namespaces, or for a cluster-scoped kind.
     pub(crate) namespace: Option<String>,
     pub(crate) name: Option<String>,
-    /// Only "status" is served.
+    /// Whether the request is for `status`, the only supported subresource.
     pub(crate) status: bool,
     pub(crate) query: BTreeMap<String, String>,
 }
@@ -68,13 +68,13 @@ impl Route {
 
 pub(crate) fn parse(method: &Method, path: &str, query: Option<&str>, content_type: &str) -> Result<Route, ApiError> {
     let unknown = || ApiError::new(404, "NotFound", format!("the simulated API server does not know the path {path}"));
-    let mut words = path.split('/').filter(|word| !word.is_empty());
-    let (group, version) = match words.next() {
-        Some("api") => ("", words.next().ok_or_else(unknown)?),
-        Some("apis") => (words.next().ok_or_else(unknown)?, words.next().ok_or_else(unknown)?),
+    let mut segments = path.split('/').filter(|segment| !segment.is_empty());
+    let (group, version) = match segments.next() {
+        Some("api") => ("", segments.next().ok_or_else(unknown)?),
+        Some("apis") => (segments.next().ok_or_else(unknown)?, segments.next().ok_or_else(unknown)?),
         _ => return Err(unknown()),
     };
-    let rest: Vec<&str> = words.collect();
+    let rest: Vec<&str> = segments.collect();
     let (namespace, rest) = match rest.as_slice() {
         // The namespace itself, not something in it.
         ["namespaces", _] | ["namespaces", _, "status"] => (None, rest.as_slice()),
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn paths() {
+    fn path_yields_kind_namespace_name_and_subresource() {
         let some = |text: &str| Some(text.to_owned());
         let pods = |namespace, name, status| (String::new(), "pods".to_owned(), namespace, name, status);
         assert_eq!(get("/api/v1/pods"), pods(None, None, false));
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn verbs() {
+    fn method_query_and_content_type_determine_the_verb() {
         let verb = |method: Method, path: &str, query: &str, content: &str| {
             parse(&method, path, Some(query), content).map(|route| route.verb).map_err(|error| error.code)
         };

@@ -12,7 +12,7 @@ enum Rule {
     Absent(String),
 }
 
-/// What a list or a watch is limited to.
+/// The filter of a list or watch request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Selector {
     labels: Vec<Rule>,
@@ -45,8 +45,8 @@ impl Selector {
 
 fn holds(rule: &Rule, value: impl Fn(&str) -> Option<String>) -> bool {
     match rule {
-        Rule::In(name, among) => value(name).is_some_and(|value| among.contains(&value)),
-        Rule::NotIn(name, among) => value(name).is_none_or(|value| !among.contains(&value)),
+        Rule::In(name, values) => value(name).is_some_and(|value| values.contains(&value)),
+        Rule::NotIn(name, values) => value(name).is_none_or(|value| !values.contains(&value)),
         Rule::Exists(name) => value(name).is_some(),
         Rule::Absent(name) => value(name).is_none(),
     }
@@ -67,16 +67,16 @@ fn rules(text: &str) -> Result<Vec<Rule>, ApiError> {
 
 fn rule(text: &str) -> Result<Rule, ApiError> {
     let own = |text: &str| text.trim().to_owned();
-    let among = |text: &str| -> Option<Vec<String>> {
+    let values = |text: &str| -> Option<Vec<String>> {
         let inner = text.trim().strip_prefix('(')?.strip_suffix(')')?;
         Some(inner.split(',').map(own).collect())
     };
     let bad = || ApiError::bad_request(format!("unable to parse requirement: {text}"));
     if let Some((name, set)) = text.split_once(" notin ") {
-        return Ok(Rule::NotIn(own(name), among(set).ok_or_else(bad)?));
+        return Ok(Rule::NotIn(own(name), values(set).ok_or_else(bad)?));
     }
     if let Some((name, set)) = text.split_once(" in ") {
-        return Ok(Rule::In(own(name), among(set).ok_or_else(bad)?));
+        return Ok(Rule::In(own(name), values(set).ok_or_else(bad)?));
     }
     if let Some((name, value)) = text.split_once("!=") {
         return Ok(Rule::NotIn(own(name), vec![own(value)]));
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels() {
+    fn label_selectors_support_equality_sets_and_existence() {
         let object = json!({"metadata": {"name": "n", "labels": {"app": "a", "x/y": ""}}});
         let matches = |text: &str| Selector::parse(Some(text), None, false).unwrap().matches(&object);
         for text in
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn fields() {
+    fn field_selectors_match_spec_fields_only_on_built_in_kinds() {
         let object = json!({"metadata": {"name": "n"}, "spec": {"nodeName": "w"}});
         let matches = |text: &str| Selector::parse(None, Some(text), true).unwrap().matches(&object);
         assert!(matches("metadata.name=n,spec.nodeName=w"));

@@ -1,4 +1,4 @@
-//! From a request to its answer: the service that goes into `kube::Client::new`.
+//! Request handling: the service that is passed to `kube::Client::new`.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -15,23 +15,23 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::error::ApiError;
-use crate::faults::{Answer, Effect, Subject};
+use crate::faults::{Effect, Outcome, RequestInfo};
 use crate::route::{self, Route, Verb};
 use crate::select::Selector;
 use crate::shared::{Link, LogEntry, Shared, State};
 use crate::watch::{self, Watch};
-use crate::write::By;
+use crate::write::WriteOptions;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// A client's way to the server.
+/// One client's connection to the server.
 #[derive(Clone)]
 pub(crate) struct Service {
     pub(crate) shared: Shared,
     pub(crate) connection: usize,
 }
 
-/// What the server says when nothing goes wrong.
+/// A successful response.
 enum Reply {
     Json(u16, Value),
     Watch(Box<Watch>),
@@ -47,11 +47,11 @@ impl tower_service::Service<Request<Body>> for Service {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        Box::pin(answer(self.shared.clone(), self.connection, request))
+        Box::pin(handle(self.shared.clone(), self.connection, request))
     }
 }
 
-async fn answer(
+async fn handle(
     shared: Shared,
     connection: usize,
     request: Request<Body>,
@@ -72,44 +72,44 @@ async fn answer(
             return Ok(json_response(error.code, &error.status()));
         }
     };
-    // Frozen clients wait for ever; a fault can freeze this one.
+    // A request on a frozen connection never completes. A fault can also freeze the connection now.
     let effect = shared.change(|state| {
         match state.links[connection].link {
             Link::Up => {}
-            Link::Frozen => return Effect { answer: Answer::Freeze, applied: false, delay: Duration::ZERO },
-            Link::Cut => return Effect { answer: Answer::Disconnect, applied: false, delay: Duration::ZERO },
+            Link::Frozen => return Effect { outcome: Outcome::Freeze, applied: false, delay: Duration::ZERO },
+            Link::Cut => return Effect { outcome: Outcome::Disconnect, applied: false, delay: Duration::ZERO },
         }
-        let subject = Subject {
+        let info = RequestInfo {
             connection: &state.links[connection].name,
             verb: route.verb,
             plural: &route.kind.plural,
             name: route.name.as_deref().or_else(|| body["metadata"]["name"].as_str()),
         };
-        let effect = state.plan.effect(&subject, &mut state.random);
-        if effect.is_some_and(|effect| effect.answer == Answer::Freeze) {
+        let effect = state.plan.effect(&info, &mut state.random);
+        if effect.is_some_and(|effect| effect.outcome == Outcome::Freeze) {
             state.links[connection].link = Link::Frozen;
         }
-        effect.unwrap_or(Effect { answer: Answer::Own, applied: true, delay: Duration::ZERO })
+        effect.unwrap_or(Effect { outcome: Outcome::Normal, applied: true, delay: Duration::ZERO })
     });
-    if effect.answer == Answer::Freeze {
+    if effect.outcome == Outcome::Freeze {
         std::future::pending::<()>().await;
     }
     if !effect.delay.is_zero() {
         tokio::time::sleep(effect.delay).await;
     }
     let reply = shared.change(|state| {
-        let carried = (effect.applied).then(|| carry_out(state, connection, &route, body.clone()));
-        let own = carried.as_ref().map(|result| match result {
+        let executed = (effect.applied).then(|| execute(state, connection, &route, body.clone()));
+        let real_code = executed.as_ref().map(|result| match result {
             Ok(Reply::Json(code, _)) => *code,
             Ok(Reply::Watch(_)) => 200,
             Err(error) => error.code,
         });
-        let code = match effect.answer {
-            Answer::Own => own,
-            Answer::Status(code) => Some(code),
-            Answer::Disconnect | Answer::Freeze => None,
+        let code = match effect.outcome {
+            Outcome::Normal => real_code,
+            Outcome::Status(code) => Some(code),
+            Outcome::Disconnect | Outcome::Freeze => None,
         };
-        let applied = carried.as_ref().is_some_and(Result::is_ok);
+        let applied = executed.as_ref().is_some_and(Result::is_ok);
         let connection = state.links[connection].name.clone();
         state.log.push(LogEntry {
             connection,
@@ -122,13 +122,13 @@ async fn answer(
             code,
             applied,
         });
-        carried
+        executed
     });
-    match (effect.answer, reply) {
-        (Answer::Status(code), _) => Ok(json_response(code, &ApiError::injected(code).status())),
-        (Answer::Own, Some(Ok(Reply::Json(code, value)))) => Ok(json_response(code, &value)),
-        (Answer::Own, Some(Ok(Reply::Watch(watch)))) => Ok(watch_response(shared, *watch)),
-        (Answer::Own, Some(Err(error))) => Ok(json_response(error.code, &error.status())),
+    match (effect.outcome, reply) {
+        (Outcome::Status(code), _) => Ok(json_response(code, &ApiError::injected(code).status())),
+        (Outcome::Normal, Some(Ok(Reply::Json(code, value)))) => Ok(json_response(code, &value)),
+        (Outcome::Normal, Some(Ok(Reply::Watch(watch)))) => Ok(watch_response(shared, *watch)),
+        (Outcome::Normal, Some(Err(error))) => Ok(json_response(error.code, &error.status())),
         _ => Err("the connection to the API server broke".into()),
     }
 }
@@ -145,10 +145,10 @@ fn watch_response(shared: Shared, watch: Watch) -> Response<UnsyncBoxBody<Bytes,
     Response::new(StreamBody::new(frames).boxed_unsync())
 }
 
-fn carry_out(state: &mut State, connection: usize, route: &Route, body: Value) -> Result<Reply, ApiError> {
+fn execute(state: &mut State, connection: usize, route: &Route, body: Value) -> Result<Reply, ApiError> {
     let selector =
         || Selector::parse(route.param("labelSelector"), route.param("fieldSelector"), route.kind.built_in());
-    let by = By {
+    let options = WriteOptions {
         manager: route.param("fieldManager").unwrap_or_default().to_owned(),
         status: route.status,
         force: route.flag("force"),
@@ -163,28 +163,28 @@ fn carry_out(state: &mut State, connection: usize, route: &Route, body: Value) -
         }
         Verb::List => list(state, route, &selector()?),
         Verb::Watch => watch(state, connection, route, selector()?),
-        Verb::Create => Ok(Reply::Json(201, store.create(&route.kind, namespace, body, &by)?)),
+        Verb::Create => Ok(Reply::Json(201, store.create(&route.kind, namespace, body, &options)?)),
         Verb::Update => {
             let key = store.key(&route.kind, namespace, name)?;
-            Ok(Reply::Json(200, store.replace(&key, body, &by)?))
+            Ok(Reply::Json(200, store.replace(&key, body, &options)?))
         }
         Verb::Patch => {
             let key = store.key(&route.kind, namespace, name)?;
-            Ok(Reply::Json(200, store.patch(&key, &body, &by)?))
+            Ok(Reply::Json(200, store.patch(&key, &body, &options)?))
         }
         Verb::Apply => {
             let key = store.key(&route.kind, namespace, name)?;
             let code = if store.get(&key).is_ok() { 200 } else { 201 };
-            Ok(Reply::Json(code, store.apply(&key, body, &by)?))
+            Ok(Reply::Json(code, store.apply(&key, body, &options)?))
         }
         Verb::Delete => {
             let key = store.key(&route.kind, namespace, name)?;
             let uid = store.get(&key)?.object["metadata"]["uid"].clone();
-            let gone = json!({
+            let deleted = json!({
                 "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 200,
                 "details": {"name": name, "group": route.kind.group, "kind": route.kind.plural, "uid": uid},
             });
-            Ok(Reply::Json(200, store.delete(&key, &body)?.unwrap_or(gone)))
+            Ok(Reply::Json(200, store.delete(&key, &body)?.unwrap_or(deleted)))
         }
         Verb::DeleteCollection => {
             let selector = selector()?;
@@ -273,10 +273,10 @@ fn watch(state: &State, connection: usize, route: &Route, selector: Selector) ->
         selector,
         seen,
         bookmarks,
-        ends: timeout.map(|seconds| now + Duration::from_secs(seconds)),
+        deadline: timeout.map(|seconds| now + Duration::from_secs(seconds)),
         round: state.watch_round,
         lines,
         last_line: now,
-        over: false,
+        finished: false,
     })))
 }

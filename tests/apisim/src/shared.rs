@@ -1,4 +1,4 @@
-//! What the handle, the connections and the watches share.
+//! The state shared by the handle, connections and watches.
 
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,7 +17,7 @@ use crate::store::Store;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Link {
     Up,
-    /// The client is dead: its requests are neither carried out nor answered.
+    /// The client has crashed: its requests are not executed and get no response.
     Frozen,
     /// The server cannot be reached: requests fail at once.
     Cut,
@@ -28,33 +28,33 @@ pub(crate) struct LinkState {
     pub(crate) link: Link,
 }
 
-/// One request, as it was asked and answered.
+/// A logged request and its outcome.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogEntry {
-    /// Which client.
+    /// The name of the client's connection.
     pub connection: String,
-    /// What it asked for.
+    /// The operation.
     pub verb: Verb,
-    /// Of which kind.
+    /// The resource kind.
     pub kind: Kind,
-    /// Where; None for all namespaces and for kinds without.
+    /// `None` for all namespaces, or for a cluster-scoped kind.
     pub namespace: Option<String>,
-    /// Which object; None for collections.
+    /// The object name, or `None` for a collection.
     pub name: Option<String>,
-    /// Whether it was about the subresource `status`.
+    /// Whether the request was for the `status` subresource.
     pub status: bool,
-    /// What it sent, null when nothing.
+    /// The request body, or null.
     pub body: Value,
-    /// The status code that the client got; None when it got no answer.
+    /// The status code that the client received, or `None` if there was no response.
     pub code: Option<u16>,
-    /// Whether the server carried it out.
+    /// Whether the server executed the request successfully.
     pub applied: bool,
 }
 
 pub(crate) struct State {
     pub(crate) store: Store,
     pub(crate) plan: Plan,
-    /// Chance of the fault plan, apart from the store's so that faults do not change names.
+    /// Used for faults only. The store has its own generator, so that fault decisions do not change generated names.
     pub(crate) random: Rng,
     pub(crate) links: Vec<LinkState>,
     pub(crate) log: Vec<LogEntry>,
@@ -62,13 +62,13 @@ pub(crate) struct State {
     pub(crate) watches_held: bool,
     pub(crate) watch_delay: Duration,
     pub(crate) lose_events: usize,
-    /// Rests of long lists, by continue token.
+    /// The continue token, revision and remaining items of each paginated list.
     pub(crate) pages: Vec<(String, u64, Vec<Value>)>,
 }
 
 pub(crate) struct Inner {
     state: Mutex<State>,
-    /// Counts anything that a waiting watch or test should look at.
+    /// Incremented on every state change, to wake waiting watches and tests.
     pub(crate) ticks: watch::Sender<u64>,
 }
 
@@ -94,7 +94,7 @@ impl Inner {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes the state and wakes who waits for that.
+    /// Changes the state and wakes all waiters.
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let result = change(&mut self.lock());
         self.ticks.send_modify(|tick| *tick += 1);

@@ -1,4 +1,4 @@
-//! The handle that a test holds: clients, faults, and a view of the objects that no fault disturbs.
+//! The test's handle to the server: clients, fault injection, and direct object access that bypasses faults.
 
 use std::time::Duration;
 
@@ -17,9 +17,9 @@ use crate::owners::Owners;
 use crate::serve::Service;
 use crate::shared::{Link, LinkState, LogEntry, Shared, State};
 use crate::store::{Key, Store};
-use crate::write::By;
+use crate::write::WriteOptions;
 
-/// A simulated API server. Clones are the same server.
+/// A simulated API server. Clones share its state.
 #[derive(Clone)]
 pub struct ApiSim {
     shared: Shared,
@@ -31,20 +31,20 @@ impl Default for ApiSim {
     }
 }
 
-/// A client's way to the server, which can be cut.
+/// A client's connection, which a test can cut or freeze.
 #[derive(Clone)]
 pub struct Connection {
     service: Service,
 }
 
 impl ApiSim {
-    /// An API server with the namespaces `default` and `kube-system`. The seed decides uids, generated names and the
-    /// chance of faults. Its clock is tokio's, from this moment on.
+    /// Creates a server with the namespaces `default` and `kube-system`. The seed determines UIDs, generated names and
+    /// random faults. The clock starts at the current time and advances with tokio's.
     pub fn new(seed: u64) -> Self {
         Self::starting_at(seed, Timestamp::now())
     }
 
-    /// The same, with a clock that shows this time now: for tests whose objects must not depend on the day.
+    /// Like [`Self::new`], but the clock starts at `time`, which makes timestamps reproducible.
     pub fn starting_at(seed: u64, time: Timestamp) -> Self {
         let state = State {
             store: Store::new(seed, time),
@@ -60,13 +60,13 @@ impl ApiSim {
         };
         let sim = Self { shared: Shared::new(state) };
         for name in ["default", "kube-system"] {
-            // Cannot be refused: these are the first objects.
+            // This cannot fail in an empty store.
             let _ = sim.namespace(name);
         }
         sim
     }
 
-    /// A new connection; faults and the log know it by its name.
+    /// Opens a connection. `name` identifies it in fault filters and the log.
     pub fn connect(&self, name: &str) -> Connection {
         let connection = self.shared.change(|state| {
             state.links.push(LinkState { name: name.to_owned(), link: Link::Up });
@@ -75,37 +75,37 @@ impl ApiSim {
         Connection { service: Service { shared: self.shared.clone(), connection } }
     }
 
-    /// A client of a new connection that nobody needs to cut.
+    /// Returns a client on a new connection, for tests that do not need to control the connection.
     pub fn client(&self, name: &str) -> kube::Client {
         self.connect(name).client()
     }
 
-    /// Says that a kind is not in namespaces; those of Kubernetes and Ballast are known.
+    /// Registers a cluster-scoped kind. The common Kubernetes and Ballast kinds are predefined.
     pub fn cluster_scoped(&self, group: &str, plural: &str) {
         self.shared.change(|state| state.store.add_cluster_scoped(Kind::new(group, plural)));
     }
 
-    /// Says that a kind's `status` is no subresource.
+    /// Declares that a kind's `status` is an ordinary field rather than a subresource.
     pub fn plain_status(&self, group: &str, plural: &str) {
         self.shared.change(|state| state.store.add_plain_status(Kind::new(group, plural)));
     }
 
-    /// Makes a namespace; objects cannot be made in one that is not there.
+    /// Creates a namespace. It must exist before objects are created in it.
     pub fn namespace(&self, name: &str) -> Result<(), ApiError> {
         let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
-        let by = By { manager: "sim".to_owned(), status: false, force: false };
+        let options = WriteOptions { manager: "sim".to_owned(), status: false, force: false };
         let kind = Kind::new("", "namespaces");
-        self.shared.change(|state| state.store.create(&kind, None, object, &by)).map(|_| ())
+        self.shared.change(|state| state.store.create(&kind, None, object, &options)).map(|_| ())
     }
 
-    /// Puts an object there with its status, as if it had grown there; also replaces one.
+    /// Creates or replaces an object, including its status.
     pub fn insert<K>(&self, object: &K) -> Result<K, ApiError>
     where
         K: Resource<DynamicType = ()> + Serialize + DeserializeOwned,
     {
         let object = serde_json::to_value(object).map_err(|error| ApiError::bad_request(error.to_string()))?;
         let kind = Kind::of::<K>();
-        let by = By { manager: "sim".to_owned(), status: false, force: false };
+        let options = WriteOptions { manager: "sim".to_owned(), status: false, force: false };
         let stored = self.shared.change(|state| {
             let store = &mut state.store;
             let namespace = object["metadata"]["namespace"].as_str().map(str::to_owned);
@@ -122,13 +122,13 @@ impl ApiSim {
                 Err(_) => {
                     let mut body = object.clone();
                     body["metadata"]["resourceVersion"] = Value::Null;
-                    store.create(&kind, namespace.as_deref(), body, &by)?
+                    store.create(&kind, namespace.as_deref(), body, &options)?
                 }
             };
             if !object["status"].is_null() {
                 stored["status"] = object["status"].clone();
             }
-            if store.get(&key).is_ok_and(|there| there.object == stored) {
+            if store.get(&key).is_ok_and(|current| current.object == stored) {
                 return Ok(stored);
             }
             let owners = store.objects.get(&key).map_or_else(Owners::default, |stored| stored.owners.clone());
@@ -137,7 +137,7 @@ impl ApiSim {
         typed(stored)
     }
 
-    /// One object, None when there is none. `namespace` is ignored for kinds without.
+    /// Returns an object if it exists. `namespace` is ignored for cluster-scoped kinds.
     pub fn get<K>(&self, namespace: &str, name: &str) -> Option<K>
     where
         K: Resource<DynamicType = ()> + DeserializeOwned,
@@ -159,17 +159,17 @@ impl ApiSim {
         state.store.of_kind(&kind, None).filter_map(|object| typed(object.clone()).ok()).collect()
     }
 
-    /// Changes an object, also its status, as one that no fault disturbs. False when there is none.
+    /// Edits an object, including its status, bypassing faults. Returns false if it does not exist.
     pub fn edit<K>(&self, namespace: &str, name: &str, edit: impl FnOnce(&mut K)) -> Result<bool, ApiError>
     where
         K: Resource<DynamicType = ()> + Serialize + DeserializeOwned,
     {
         let kind = Kind::of::<K>();
-        let by = |status| By { manager: "sim".to_owned(), status, force: false };
+        let options = |status| WriteOptions { manager: "sim".to_owned(), status, force: false };
         self.shared.change(|state| {
             let store = &mut state.store;
             let Ok(key) = store.key(&kind, (!namespace.is_empty()).then_some(namespace), name) else {
-                return Err(ApiError::bad_request(format!("{} have another scope", kind.words())));
+                return Err(ApiError::bad_request(format!("{} have another scope", kind.qualified_name())));
             };
             let Ok(stored) = store.get(&key) else { return Ok(false) };
             let mut object: K = typed(stored.object.clone())?;
@@ -179,15 +179,15 @@ impl ApiSim {
                 meta.remove("resourceVersion");
             }
             if store.has_status(&kind) && new["status"] != Value::Null {
-                store.replace_whole(&key, new.clone(), &by(true))?;
+                store.replace_unconditionally(&key, new.clone(), &options(true))?;
             }
-            // Last: it may take the object away.
-            store.replace_whole(&key, new, &by(false))?;
+            // This comes last, because removing a finalizer may delete the object.
+            store.replace_unconditionally(&key, new, &options(false))?;
             Ok(true)
         })
     }
 
-    /// Deletes an object in the background manner. False when there is none.
+    /// Deletes an object with background propagation. Returns false if it does not exist.
     pub fn delete<K: Resource<DynamicType = ()>>(&self, namespace: &str, name: &str) -> bool {
         let kind = Kind::of::<K>();
         self.shared.change(|state| {
@@ -196,8 +196,8 @@ impl ApiSim {
         })
     }
 
-    /// Every object without what differs from run to run: uids, versions, times. Two runs that came to the same end have
-    /// the same snapshot as long as their objects' names and contents do not hold uids.
+    /// Returns all objects of the given resources, without their UIDs, versions and timestamps. Runs that reach the
+    /// same state have equal snapshots, unless names or contents include UIDs.
     pub fn snapshot(&self, plurals: &[&str]) -> Vec<Value> {
         let state = self.shared.lock();
         let wanted = state.store.objects.iter().filter(|(key, _)| plurals.contains(&key.kind.plural.as_str()));
@@ -213,68 +213,67 @@ impl ApiSim {
         wanted.map(|(_, stored)| plain(&stored.object)).collect()
     }
 
-    /// Adds a line to the fault plan.
+    /// Adds a fault injection rule.
     pub fn fault(&self, fault: Fault) {
         self.shared.change(|state| state.plan.add(fault));
     }
 
-    /// Ends the fault plan.
+    /// Removes all fault injection rules.
     pub fn clear_faults(&self) {
         self.shared.change(|state| state.plan.clear());
     }
 
-    /// How often a fault struck so far.
+    /// The number of times that fault rules have triggered.
     pub fn faults_struck(&self) -> u64 {
-        self.shared.lock().plan.struck()
+        self.shared.lock().plan.trigger_count()
     }
 
-    /// Ends all watches that are open now; clients open them again where they were.
+    /// Closes all open watches. Clients can resume from their last resource version.
     pub fn close_watches(&self) {
         self.shared.change(|state| state.watch_round += 1);
     }
 
-    /// The next so many events get lost on their way: the clients that they were for know nothing of them until they list
-    /// again.
+    /// Drops the next `count` watch events. The affected clients miss them until they relist.
     pub fn lose_events(&self, count: usize) {
         self.shared.change(|state| state.lose_events = count);
     }
 
-    /// Watches show each change only after so long, so that caches are old.
+    /// Delays each watch event by `time`, which makes client caches stale.
     pub fn delay_watches(&self, time: Duration) {
         self.shared.change(|state| state.watch_delay = time);
     }
 
-    /// Watches show nothing until they are released.
+    /// Suspends or resumes the delivery of watch events.
     pub fn hold_watches(&self, held: bool) {
         self.shared.change(|state| state.watches_held = held);
     }
 
-    /// Ends all watches and forgets the history: clients must list again.
+    /// Closes all watches and compacts the history, which forces clients to relist.
     pub fn expire_watches(&self) {
         self.shared.change(|state| {
-            // One more revision, so that not even an up-to-date client can go on.
+            // Advance the revision, so that even an up-to-date client cannot resume.
             state.store.revision += 1;
             state.store.compact();
             state.watch_round += 1;
         });
     }
 
-    /// Whether what has no owner and what is in a deleted namespace goes at once (as at the start) or by `collect`.
+    /// Sets whether garbage collection runs after each write (the default) or only in [`Self::collect`].
     pub fn collect_at_once(&self, at_once: bool) {
         self.shared.change(|state| state.store.collect_at_once = at_once);
     }
 
-    /// Deletes what has no owner and what is in a deleted namespace.
+    /// Deletes objects whose owners are gone or whose namespace is terminating.
     pub fn collect(&self) {
         self.shared.change(|state| collect::collect(&mut state.store));
     }
 
-    /// All requests so far, in the order in which they were carried out.
+    /// All requests so far, in execution order.
     pub fn log(&self) -> Vec<LogEntry> {
         self.shared.lock().log.clone()
     }
 
-    /// How many requests a connection made so far.
+    /// The number of logged requests from a connection.
     pub fn requests(&self, connection: &str) -> usize {
         self.shared.lock().log.iter().filter(|entry| entry.connection == connection).count()
     }
@@ -284,28 +283,28 @@ impl ApiSim {
         self.shared.lock().store.now()
     }
 
-    /// Waits until something is so, looking after each change. False when it is not so in time.
-    pub async fn until(&self, time: Duration, mut so: impl FnMut(&Self) -> bool) -> bool {
+    /// Waits until `condition` holds, checking it after each change. Returns false on timeout.
+    pub async fn until(&self, time: Duration, mut condition: impl FnMut(&Self) -> bool) -> bool {
         let mut ticks = self.shared.ticks.subscribe();
-        let ends = tokio::time::Instant::now() + time;
+        let deadline = tokio::time::Instant::now() + time;
         loop {
             ticks.mark_unchanged();
-            if so(self) {
+            if condition(self) {
                 return true;
             }
-            if tokio::time::timeout_at(ends, ticks.changed()).await.is_err() {
-                return so(self);
+            if tokio::time::timeout_at(deadline, ticks.changed()).await.is_err() {
+                return condition(self);
             }
         }
     }
 
-    /// Collects, then waits until there was no request but watches for so long. False when that does not come in ten
-    /// minutes: something works without end.
+    /// Collects garbage, then waits until there have been no requests other than watches for `quiet`. Returns false
+    /// after ten minutes, which suggests that a controller never converges.
     pub async fn settle(&self, quiet: Duration) -> bool {
         self.collect();
-        let ends = tokio::time::Instant::now() + Duration::from_secs(600);
+        let deadline = tokio::time::Instant::now() + Duration::from_secs(600);
         let count = || self.shared.lock().log.iter().filter(|entry| entry.verb != crate::Verb::Watch).count();
-        while tokio::time::Instant::now() < ends {
+        while tokio::time::Instant::now() < deadline {
             let before = count();
             tokio::time::sleep(quiet).await;
             if count() == before {
@@ -330,27 +329,27 @@ impl Connection {
         self.service.shared.change(|state| state.links[self.service.connection].link = link);
     }
 
-    /// The client is dead: from now on its requests are neither carried out nor answered.
+    /// Simulates a client crash: further requests are not executed and get no response.
     pub fn freeze(&self) {
         self.set(Link::Frozen);
     }
 
-    /// The server cannot be reached: requests fail at once, watches break.
+    /// Makes the server unreachable: requests fail immediately, and watches break.
     pub fn cut(&self) {
         self.set(Link::Cut);
     }
 
-    /// The server can be reached again.
+    /// Makes the server reachable again.
     pub fn restore(&self) {
         self.set(Link::Up);
     }
 
-    /// Whether the client is dead, by `freeze` or by a fault.
+    /// Whether [`Self::freeze`] or a fault has frozen the connection.
     pub fn is_frozen(&self) -> bool {
         self.service.shared.lock().links[self.service.connection].link == Link::Frozen
     }
 
-    /// Waits until the client is dead. False when it is not in time.
+    /// Waits until the connection is frozen. Returns false on timeout.
     pub async fn frozen(&self, time: Duration) -> bool {
         let sim = ApiSim { shared: self.service.shared.clone() };
         sim.until(time, |_| self.is_frozen()).await

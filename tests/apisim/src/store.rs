@@ -1,7 +1,7 @@
-//! The objects, their revisions and the history that watches read. No I/O, no waiting.
+//! Stores the objects, their revisions and the change history for watches. It does no I/O and never blocks.
 //!
-//! One revision counter for everything, as etcd has it: each change takes the next one, so a list's version orders it
-//! among all changes. A write that changes nothing takes none.
+//! As in etcd, each change increments one global revision counter, so a list's version is ordered with respect to all
+//! changes. A no-op write does not increment it.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +13,11 @@ use crate::error::ApiError;
 use crate::kinds::{CLUSTER_SCOPED, Kind, NAMES, PLAIN_STATUS};
 use crate::owners::Owners;
 
-/// An object's place.
+/// Identifies an object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Key {
     pub(crate) kind: Kind,
-    /// Empty for kinds without.
+    /// Empty for cluster-scoped kinds.
     pub(crate) namespace: String,
     pub(crate) name: String,
 }
@@ -92,7 +92,7 @@ impl Store {
         !self.plain_status.contains(kind)
     }
 
-    /// The time by tokio's clock, which tests can stop.
+    /// The current time in whole seconds. It follows tokio's clock, which tests can pause.
     pub(crate) fn now(&self) -> Timestamp {
         let now = self.epoch + self.started.elapsed();
         Timestamp::from_second(now.as_second()).unwrap_or(now)
@@ -103,9 +103,9 @@ impl Store {
         let cluster = self.cluster_scoped.contains(kind);
         if cluster != namespace.is_none() {
             let message = if cluster {
-                format!("{} are not in a namespace", kind.words())
+                format!("{} are not in a namespace", kind.qualified_name())
             } else {
-                format!("an empty namespace may not be set: {} are in namespaces", kind.words())
+                format!("an empty namespace may not be set: {} are in namespaces", kind.qualified_name())
             };
             return Err(ApiError::new(404, "NotFound", message));
         }
@@ -113,7 +113,7 @@ impl Store {
     }
 
     pub(crate) fn get(&self, key: &Key) -> Result<&Stored, ApiError> {
-        self.objects.get(key).ok_or_else(|| ApiError::not_found(&key.kind.words(), &key.name))
+        self.objects.get(key).ok_or_else(|| ApiError::not_found(&key.kind.qualified_name(), &key.name))
     }
 
     /// Objects of a kind in the order of their names.
@@ -126,7 +126,7 @@ impl Store {
             .map(|(_, stored)| &stored.object)
     }
 
-    /// Puts an object, under the next revision.
+    /// Stores an object at the next revision.
     pub(crate) fn put(&mut self, key: Key, mut object: Value, owners: Owners) -> Value {
         self.revision += 1;
         object["metadata"]["resourceVersion"] = json!(self.revision.to_string());
@@ -134,24 +134,24 @@ impl Store {
             self.names.insert(key.kind.clone(), (version.to_owned(), kind.to_owned()));
         }
         let old = self.objects.insert(key.clone(), Stored { object: object.clone(), owners });
-        self.note(key, old.map(|stored| stored.object), Some(object.clone()));
+        self.record_change(key, old.map(|stored| stored.object), Some(object.clone()));
         object
     }
 
-    /// Takes an object away, under the next revision.
-    pub(crate) fn take(&mut self, key: &Key) {
+    /// Removes an object at the next revision.
+    pub(crate) fn remove(&mut self, key: &Key) {
         if let Some(mut stored) = self.objects.remove(key) {
             self.revision += 1;
             stored.object["metadata"]["resourceVersion"] = json!(self.revision.to_string());
-            self.note(key.clone(), Some(stored.object), None);
+            self.record_change(key.clone(), Some(stored.object), None);
         }
     }
 
-    fn note(&mut self, key: Key, old: Option<Value>, new: Option<Value>) {
+    fn record_change(&mut self, key: Key, old: Option<Value>, new: Option<Value>) {
         self.history.push(Change { revision: self.revision, at: tokio::time::Instant::now(), key, old, new });
     }
 
-    /// Forgets the history: watches that are not up to date must list again.
+    /// Discards the history. Watches that are behind must relist.
     pub(crate) fn compact(&mut self) {
         self.history.clear();
         self.oldest = self.revision;

@@ -13,8 +13,8 @@ use crate::select::Selector;
 use crate::shared::{Link, Shared};
 use crate::store::{Change, Store};
 
-/// Idle watches get a bookmark so often.
-const BOOKMARK: Duration = Duration::from_secs(60);
+/// The interval between bookmarks on an idle watch.
+const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// One watch.
 pub(crate) struct Watch {
@@ -25,13 +25,13 @@ pub(crate) struct Watch {
     /// Everything up to this revision was sent.
     pub(crate) seen: u64,
     pub(crate) bookmarks: bool,
-    pub(crate) ends: Option<Instant>,
-    /// Closing all watches ends those of an older round.
+    pub(crate) deadline: Option<Instant>,
+    /// The value of `watch_round` when the watch was opened. Incrementing that counter closes the watch.
     pub(crate) round: u64,
-    /// Lines that are ready.
+    /// Events that are ready to send.
     pub(crate) lines: Vec<Value>,
     pub(crate) last_line: Instant,
-    pub(crate) over: bool,
+    pub(crate) finished: bool,
 }
 
 enum Next {
@@ -41,7 +41,7 @@ enum Next {
     Broken,
 }
 
-/// The event that this watch sees of a change.
+/// The event that a change produces on this watch, if any.
 fn event(change: &Change, watch: &Watch) -> Option<Value> {
     let namespace = watch.namespace.as_deref();
     if change.key.kind != watch.kind || namespace.is_some_and(|namespace| namespace != change.key.namespace) {
@@ -81,14 +81,14 @@ impl Watch {
             return Next::Lines(std::mem::take(&mut self.lines));
         }
         let now = Instant::now();
-        if self.over || self.round < state.watch_round || self.ends.is_some_and(|ends| ends <= now) {
+        if self.finished || self.round < state.watch_round || self.deadline.is_some_and(|deadline| deadline <= now) {
             return Next::End;
         }
         if state.watches_held {
-            return Next::Wait(self.ends);
+            return Next::Wait(self.deadline);
         }
         if self.seen < state.store.oldest {
-            self.over = true;
+            self.finished = true;
             return Next::Lines(vec![json!({"type": "ERROR", "object": ApiError::expired().status()})]);
         }
         let (mut lines, mut later) = (Vec::new(), None);
@@ -110,19 +110,19 @@ impl Watch {
             }
         }
         state.lose_events -= lost;
-        if lines.is_empty() && self.bookmarks && now >= self.last_line + BOOKMARK {
+        if lines.is_empty() && self.bookmarks && now >= self.last_line + BOOKMARK_INTERVAL {
             lines.push(bookmark(&state.store, &self.kind, self.seen, false));
         }
         if lines.is_empty() {
-            let bookmark = self.bookmarks.then(|| self.last_line + BOOKMARK);
-            return Next::Wait([self.ends, later, bookmark].into_iter().flatten().min());
+            let bookmark = self.bookmarks.then(|| self.last_line + BOOKMARK_INTERVAL);
+            return Next::Wait([self.deadline, later, bookmark].into_iter().flatten().min());
         }
         self.last_line = now;
         Next::Lines(lines)
     }
 }
 
-/// The lines of a watch as they come.
+/// Streams a watch's events as JSON lines.
 pub(crate) fn stream(
     shared: Shared,
     watch: Watch,
@@ -131,7 +131,7 @@ pub(crate) fn stream(
         let (shared, mut watch) = held?;
         let mut ticks = shared.ticks.subscribe();
         loop {
-            // Marked seen before looking, so that no tick is missed between looking and waiting.
+            // Mark before polling, so that a change between the poll and the wait is not missed.
             ticks.mark_unchanged();
             match watch.next(&shared) {
                 Next::Lines(lines) => {

@@ -1,8 +1,8 @@
-//! Create, update, patch and apply: what a write does to an object.
+//! The semantics of create, update, patch and apply.
 //!
-//! A write to the object leaves `status` alone where it is a subresource; a write to the status leaves all else alone.
-//! `metadata.generation` counts changes of anything but metadata and status. An object that is being deleted goes when its
-//! last finalizer does.
+//! If `status` is a subresource, a write to the object ignores it, and a write to the status ignores everything else.
+//! `metadata.generation` counts changes outside the metadata and status. An object that is marked for deletion is
+//! removed with its last finalizer.
 
 use ballast_test_support::Rng;
 use serde_json::{Value, json};
@@ -25,15 +25,15 @@ const SERVER_FIELDS: [&str; 8] = [
     "namespace",
 ];
 
-/// How a write comes.
+/// The field manager, target subresource and force flag of a write.
 #[derive(Clone, Debug)]
-pub(crate) struct By {
+pub(crate) struct WriteOptions {
     pub(crate) manager: String,
     pub(crate) status: bool,
     pub(crate) force: bool,
 }
 
-impl By {
+impl WriteOptions {
     fn manager(&self, apply: bool) -> Manager {
         Manager { name: self.manager.clone(), apply, status: self.status }
     }
@@ -44,11 +44,13 @@ fn name_suffix(random: &mut Rng) -> String {
     (0..5).map(|_| char::from(*random.pick(b"bcdfghjklmnpqrstvwxz2456789"))).collect()
 }
 
-/// Whether `generateName` may be this: a name in itself, but for a dash at the end.
-fn begins_a_name(prefix: &str) -> bool {
-    let outside = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+/// Whether `prefix` is a valid `generateName`: a valid name, optionally followed by a dash.
+fn is_valid_name_prefix(prefix: &str) -> bool {
+    let is_alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     prefix.strip_suffix('-').unwrap_or(prefix).split('.').all(|label| {
-        label.starts_with(outside) && label.ends_with(outside) && label.chars().all(|c| outside(c) || c == '-')
+        label.starts_with(is_alphanumeric)
+            && label.ends_with(is_alphanumeric)
+            && label.chars().all(|c| is_alphanumeric(c) || c == '-')
     })
 }
 
@@ -59,22 +61,22 @@ impl Store {
         kind: &crate::Kind,
         namespace: Option<&str>,
         body: Value,
-        by: &By,
+        options: &WriteOptions,
     ) -> Result<Value, ApiError> {
         let meta = &body["metadata"];
         let name = match (meta["name"].as_str(), meta["generateName"].as_str()) {
             (Some(name), _) if !name.is_empty() => name.to_owned(),
             (_, Some(prefix)) if !prefix.is_empty() => {
-                if !begins_a_name(prefix) {
+                if !is_valid_name_prefix(prefix) {
                     let why =
                         format!("metadata.generateName: Invalid value: \"{prefix}\": a lowercase RFC 1123 subdomain");
-                    return Err(ApiError::invalid(&kind.words(), prefix, &why));
+                    return Err(ApiError::invalid(&kind.qualified_name(), prefix, &why));
                 }
                 format!("{prefix}{}", name_suffix(&mut self.random))
             }
             _ => {
                 return Err(ApiError::invalid(
-                    &kind.words(),
+                    &kind.qualified_name(),
                     "",
                     "metadata.name: Required value: name or generateName is required",
                 ));
@@ -85,7 +87,7 @@ impl Store {
         }
         let key = self.key(kind, namespace, &name)?;
         if self.objects.contains_key(&key) {
-            return Err(ApiError::already_exists(&kind.words(), &name));
+            return Err(ApiError::already_exists(&kind.qualified_name(), &name));
         }
         let mut owners = Owners::default();
         let mut object = body;
@@ -94,11 +96,11 @@ impl Store {
         {
             map.remove("status");
         }
-        owners.updated(&by.manager(false), &Value::Null, &object, kind.built_in());
+        owners.updated(&options.manager(false), &Value::Null, &object, kind.built_in());
         self.admit_new(key, object, owners)
     }
 
-    /// The common end of create and of apply to nothing.
+    /// Defaults, validates and stores a new object, for both create and apply.
     fn admit_new(&mut self, key: Key, mut object: Value, owners: Owners) -> Result<Value, ApiError> {
         check_identity(&key, &object)?;
         self.check_namespace(&key)?;
@@ -132,7 +134,7 @@ impl Store {
         }
         let message = format!(
             "{} \"{}\" is forbidden: unable to create new content in namespace {} because it is being terminated",
-            key.kind.words(),
+            key.kind.qualified_name(),
             key.name,
             key.namespace
         );
@@ -140,31 +142,31 @@ impl Store {
     }
 
     /// PUT.
-    pub(crate) fn replace(&mut self, key: &Key, body: Value, by: &By) -> Result<Value, ApiError> {
+    pub(crate) fn replace(&mut self, key: &Key, body: Value, options: &WriteOptions) -> Result<Value, ApiError> {
         let old = self.get(key)?.object.clone();
         check_identity(key, &body)?;
         let version = body["metadata"]["resourceVersion"].as_str().unwrap_or_default();
         if version.is_empty() && !key.kind.built_in() {
             let why = "metadata.resourceVersion: Invalid value: 0x0: must be specified for an update";
-            return Err(ApiError::invalid(&key.kind.words(), &key.name, why));
+            return Err(ApiError::invalid(&key.kind.qualified_name(), &key.name, why));
         }
         check_preconditions(key, &old, &body["metadata"])?;
-        self.commit(key, &old, body, None, by)
+        self.commit(key, &old, body, None, options)
     }
 
     /// PATCH, merge.
-    pub(crate) fn patch(&mut self, key: &Key, patch: &Value, by: &By) -> Result<Value, ApiError> {
+    pub(crate) fn patch(&mut self, key: &Key, patch: &Value, options: &WriteOptions) -> Result<Value, ApiError> {
         let old = self.get(key)?.object.clone();
         check_preconditions(key, &old, &patch["metadata"])?;
         let mut new = old.clone();
         fields::merge_patch(&mut new, patch);
         check_identity(key, &new)?;
-        self.commit(key, &old, new, None, by)
+        self.commit(key, &old, new, None, options)
     }
 
     /// PATCH, server-side apply.
-    pub(crate) fn apply(&mut self, key: &Key, mut config: Value, by: &By) -> Result<Value, ApiError> {
-        if by.manager.is_empty() {
+    pub(crate) fn apply(&mut self, key: &Key, mut config: Value, options: &WriteOptions) -> Result<Value, ApiError> {
+        if options.manager.is_empty() {
             return Err(ApiError::bad_request("fieldManager is required for apply patch"));
         }
         check_identity(key, &config)?;
@@ -174,62 +176,71 @@ impl Store {
         let existing = self.objects.get(key).cloned();
         let status_only = self.has_status(&key.kind);
         if let Some(map) = config.as_object_mut() {
-            // What a manager applies to one subresource says nothing about the other.
+            // An apply affects either the status subresource or the rest of the object, never both.
             map.retain(|name, _| match name.as_str() {
                 "apiVersion" | "kind" | "metadata" => true,
-                "status" => by.status || !status_only,
-                _ => !by.status,
+                "status" => options.status || !status_only,
+                _ => !options.status,
             });
-            if by.status
+            if options.status
                 && let Some(meta) = map.get_mut("metadata").and_then(Value::as_object_mut)
             {
                 meta.retain(|name, _| ["name", "namespace", "uid", "resourceVersion"].contains(&name.as_str()));
             }
         }
-        let manager = by.manager(true);
+        let manager = options.manager(true);
         let built_in = key.kind.built_in();
         let conflict = |conflict: crate::owners::Conflict| {
             let why = format!("Apply failed with 1 conflict: conflict with \"{}\": {}", conflict.with, conflict.field);
-            ApiError::conflict(&key.kind.words(), &key.name, &why)
+            ApiError::conflict(&key.kind.qualified_name(), &key.name, &why)
         };
         let Some(stored) = existing else {
-            if by.status {
-                return Err(ApiError::not_found(&key.kind.words(), &key.name));
+            if options.status {
+                return Err(ApiError::not_found(&key.kind.qualified_name(), &key.name));
             }
             if !config["metadata"]["uid"].is_null() {
-                return Err(ApiError::conflict(&key.kind.words(), &key.name, "no object with this uid exists"));
+                return Err(ApiError::conflict(
+                    &key.kind.qualified_name(),
+                    &key.name,
+                    "no object with this uid exists",
+                ));
             }
             if !config["metadata"]["resourceVersion"].is_null() {
                 return Err(ApiError::bad_request("resourceVersion should not be set on objects to be created"));
             }
             let mut owners = Owners::default();
             let mut object = json!({"apiVersion": config["apiVersion"], "kind": config["kind"], "metadata": {}});
-            owners.apply(&manager, &mut object, &config, by.force, built_in).map_err(conflict)?;
+            owners.apply(&manager, &mut object, &config, options.force, built_in).map_err(conflict)?;
             return self.admit_new(key.clone(), object, owners);
         };
         check_preconditions(key, &stored.object, &config["metadata"])?;
         let (mut new, mut owners) = (stored.object.clone(), stored.owners);
-        owners.apply(&manager, &mut new, &config, by.force, built_in).map_err(conflict)?;
-        self.commit(key, &stored.object, new, Some(owners), by)
+        owners.apply(&manager, &mut new, &config, options.force, built_in).map_err(conflict)?;
+        self.commit(key, &stored.object, new, Some(owners), options)
     }
 
-    /// The test's own hand: the whole object, or the whole status, without looking at versions.
-    pub(crate) fn replace_whole(&mut self, key: &Key, body: Value, by: &By) -> Result<Value, ApiError> {
+    /// Replaces the object or its status without checking preconditions, for direct edits by tests.
+    pub(crate) fn replace_unconditionally(
+        &mut self,
+        key: &Key,
+        body: Value,
+        options: &WriteOptions,
+    ) -> Result<Value, ApiError> {
         let old = self.get(key)?.object.clone();
-        self.commit(key, &old, body, None, by)
+        self.commit(key, &old, body, None, options)
     }
 
-    /// The common end of all writes to an object that is there. `owners` when the write was an apply.
+    /// Validates and stores a write to an existing object. `owners` is given if the write was an apply.
     fn commit(
         &mut self,
         key: &Key,
         old: &Value,
         new: Value,
         owners: Option<Owners>,
-        by: &By,
+        options: &WriteOptions,
     ) -> Result<Value, ApiError> {
         let subresource = self.has_status(&key.kind);
-        let mut object = if by.status {
+        let mut object = if options.status {
             let mut object = old.clone();
             replace_field(&mut object, "status", &new);
             object
@@ -254,13 +265,13 @@ impl Store {
             replace_field(&mut object["metadata"], field, before);
         }
         drop_empty(&mut object["metadata"]);
-        admit::keep(&key.kind, old, &mut object);
+        admit::preserve_assigned_fields(&key.kind, old, &mut object);
         admit::check(key, &object)?;
         let deleting = !old["metadata"]["deletionTimestamp"].is_null();
         let finalizers = |object: &Value| object["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
         if deleting && finalizers(&object).iter().any(|finalizer| !finalizers(old).contains(finalizer)) {
             let why = "metadata.finalizers: Forbidden: no new finalizers can be added if the object is being deleted";
-            return Err(ApiError::invalid(&key.kind.words(), &key.name, why));
+            return Err(ApiError::invalid(&key.kind.qualified_name(), &key.name, why));
         }
         if object == *old {
             if let (Some(owners), Some(stored)) = (owners, self.objects.get_mut(key)) {
@@ -268,7 +279,7 @@ impl Store {
             }
             return Ok(object);
         }
-        let work = |object: &Value| {
+        let generation_fields = |object: &Value| {
             let mut copy = object.clone();
             if let Some(map) = copy.as_object_mut() {
                 map.remove("metadata");
@@ -278,18 +289,18 @@ impl Store {
             }
             copy
         };
-        if work(&object) != work(old) {
+        if generation_fields(&object) != generation_fields(old) {
             let generation = old["metadata"]["generation"].as_i64().unwrap_or_default();
             object["metadata"]["generation"] = json!(generation + 1);
         }
         let owners = owners.unwrap_or_else(|| {
             let mut owners = self.objects.get(key).map(|stored| stored.owners.clone()).unwrap_or_default();
-            owners.updated(&by.manager(false), old, &object, key.kind.built_in());
+            owners.updated(&options.manager(false), old, &object, key.kind.built_in());
             owners
         });
         let object = self.put(key.clone(), object, owners);
         if deleting && finalizers(&object).is_empty() {
-            self.take(key);
+            self.remove(key);
         }
         collect::after_write(self);
         Ok(object)
@@ -322,7 +333,10 @@ fn check_identity(key: &Key, body: &Value) -> Result<(), ApiError> {
     let version = body["apiVersion"].as_str().unwrap_or_default();
     let group = version.split_once('/').map_or("", |(group, _)| group);
     if group != key.kind.group {
-        return Err(ApiError::bad_request(format!("{version} is not the group of the request, {}", key.kind.words())));
+        return Err(ApiError::bad_request(format!(
+            "{version} is not the group of the request, {}",
+            key.kind.qualified_name()
+        )));
     }
     let meta = &body["metadata"];
     if meta["name"].as_str().is_some_and(|name| !name.is_empty() && name != key.name) {
@@ -347,7 +361,7 @@ pub(crate) fn check_preconditions(key: &Key, old: &Value, given: &Value) -> Resu
     ] {
         let wanted = given[field].as_str().unwrap_or_default();
         if !wanted.is_empty() && old["metadata"][field] != *wanted {
-            return Err(ApiError::conflict(&key.kind.words(), &key.name, why));
+            return Err(ApiError::conflict(&key.kind.qualified_name(), &key.name, why));
         }
     }
     Ok(())

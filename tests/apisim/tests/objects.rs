@@ -1,4 +1,4 @@
-//! The objects as a real client sees them: versions, subresources, apply, deletion, selectors.
+//! Tests object semantics through a real client: versions, subresources, apply, deletion and selectors.
 
 #![allow(clippy::unwrap_used)]
 
@@ -35,9 +35,9 @@ async fn create_read_replace_delete() {
     let sim = ApiSim::default();
     let maps: Api<ConfigMap> = Api::namespaced(sim.client("test"), "default");
     let post = PostParams::default();
-    let made = maps.create(&post, &map("a", json!({"data": {"k": "1"}}))).await.unwrap();
-    assert!(made.uid().is_some() && made.creation_timestamp().is_some());
-    assert_eq!(made.namespace().as_deref(), Some("default"));
+    let created = maps.create(&post, &map("a", json!({"data": {"k": "1"}}))).await.unwrap();
+    assert!(created.uid().is_some() && created.creation_timestamp().is_some());
+    assert_eq!(created.namespace().as_deref(), Some("default"));
     assert_eq!(code(maps.create(&post, &map("a", json!({}))).await), 409);
     assert_eq!(code(maps.create(&post, &map("Not a name", json!({}))).await), 422);
     let long = "x".repeat(64);
@@ -54,16 +54,16 @@ async fn create_read_replace_delete() {
     assert!(one.name_any().starts_with("g-") && one.name_any().len() == 7 && one.name_any() != two.name_any());
     assert_eq!(code(maps.create(&post, &map("", json!({"metadata": {"generateName": "g."}}))).await), 422);
 
-    let mut first = made.clone();
+    let mut first = created.clone();
     first.data.as_mut().unwrap().insert("k".into(), "2".into());
     let changed = maps.replace("a", &post, &first).await.unwrap();
-    assert_ne!(changed.resource_version(), made.resource_version());
+    assert_ne!(changed.resource_version(), created.resource_version());
     assert_eq!(code(maps.replace("a", &post, &first).await), 409);
-    // What changes nothing is no change.
+    // A no-op update keeps the resource version.
     let same = maps.replace("a", &post, &changed).await.unwrap();
     assert_eq!(same.resource_version(), changed.resource_version());
 
-    let stale = json!({"metadata": {"resourceVersion": made.resource_version()}, "data": {"k": "3"}});
+    let stale = json!({"metadata": {"resourceVersion": created.resource_version()}, "data": {"k": "3"}});
     assert_eq!(code(maps.patch("a", &PatchParams::default(), &Patch::Merge(stale)).await), 409);
     let patched = json!({"data": {"k": null, "l": "1"}});
     let patched = maps.patch("a", &PatchParams::default(), &Patch::Merge(patched)).await.unwrap();
@@ -79,13 +79,13 @@ async fn create_read_replace_delete() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_status_is_apart() {
+async fn status_and_spec_are_written_independently() {
     let sim = ApiSim::default();
     let client = sim.client("test");
     let volumes: Api<CStorVolume> = Api::namespaced(client.clone(), "default");
     let apply = PatchParams::apply("test").force();
-    let made = volumes.patch("v", &apply, &Patch::Apply(volume("v"))).await.unwrap();
-    assert_eq!(made.metadata.generation, Some(1));
+    let created = volumes.patch("v", &apply, &Patch::Apply(volume("v"))).await.unwrap();
+    assert_eq!(created.metadata.generation, Some(1));
     let status = json!({"spec": {"capacity": "9Gi"}, "status": {"phase": "Healthy", "formed": true}});
     let after = volumes.patch_status("v", &PatchParams::default(), &Patch::Merge(&status)).await.unwrap();
     assert_eq!(after.spec.capacity, "1Gi");
@@ -101,14 +101,14 @@ async fn the_status_is_apart() {
     assert!(after.status.unwrap().formed);
     whole.metadata.resource_version = None;
     assert_eq!(code(volumes.replace("v", &PostParams::default(), &whole).await), 422);
-    // Not for built-in kinds.
+    // Built-in kinds allow an update without a resource version.
     let maps: Api<ConfigMap> = Api::namespaced(client, "default");
     maps.create(&PostParams::default(), &map("a", json!({}))).await.unwrap();
     maps.replace("a", &PostParams::default(), &map("a", json!({"data": {}}))).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn apply() {
+async fn server_side_apply_merges_by_field_ownership() {
     let sim = ApiSim::default();
     let client = sim.client("test");
     let deployments: Api<Deployment> = Api::namespaced(client.clone(), "default");
@@ -125,20 +125,21 @@ async fn apply() {
         object
     };
     let one = PatchParams::apply("one");
-    let made = deployments.patch("d", &one, &Patch::Apply(config(&["b", "a"], json!({"replicas": 2})))).await.unwrap();
+    let created =
+        deployments.patch("d", &one, &Patch::Apply(config(&["b", "a"], json!({"replicas": 2})))).await.unwrap();
     let same = deployments.patch("d", &one, &Patch::Apply(config(&["b", "a"], json!({"replicas": 2})))).await.unwrap();
-    assert_eq!(made.resource_version(), same.resource_version());
+    assert_eq!(created.resource_version(), same.resource_version());
     let names = |deployment: &Deployment| -> Vec<String> {
         let pod = deployment.spec.template.spec.as_ref().unwrap();
         pod.containers.iter().map(|container| container.name.clone()).collect()
     };
-    assert_eq!(names(&made), ["b", "a"]);
+    assert_eq!(names(&created), ["b", "a"]);
     let two = json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d"},
         "spec": {"template": {"spec": {"containers": [{"name": "c", "image": "j"}]}}},
     });
     deployments.patch("d", &PatchParams::apply("two"), &Patch::Apply(&two)).await.unwrap();
-    // Without replicas and container b: both go, the other manager's stays.
+    // The omitted replicas and container b are removed. The other manager's container stays.
     let after = deployments.patch("d", &one, &Patch::Apply(config(&["a"], json!({})))).await.unwrap();
     assert_eq!(names(&after), ["a", "c"]);
     assert_eq!(after.spec.replicas, None);
@@ -149,7 +150,7 @@ async fn apply() {
     assert_eq!(after.labels()["a"], "2");
     assert_eq!(code(deployments.patch("d", &PatchParams::default(), &Patch::Apply(&clash)).await), 400);
 
-    // Applied at the same time to the object and its status, nothing is lost of either.
+    // One manager's applies to the object and to its status do not remove each other's fields.
     let volumes: Api<CStorVolume> = Api::namespaced(client, "default");
     volumes.patch("v", &one, &Patch::Apply(volume("v"))).await.unwrap();
     let status = json!({"apiVersion": "openebs.io/v1alpha1", "kind": "CStorVolume", "status": {"phase": "Healthy"}});
@@ -160,7 +161,7 @@ async fn apply() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn finalizers_hold_and_let_go() {
+async fn finalizers_block_deletion_until_removed() {
     let sim = ApiSim::default();
     let maps: Api<ConfigMap> = Api::namespaced(sim.client("test"), "default");
     let held = map("a", json!({"metadata": {"name": "a", "finalizers": ["x/y"]}}));
@@ -186,7 +187,7 @@ fn owned(name: &str, owners: &[&ConfigMap]) -> ConfigMap {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_has_no_owner_goes() {
+async fn dependents_follow_the_deletion_propagation_policy() {
     let sim = ApiSim::default();
     let maps: Api<ConfigMap> = Api::namespaced(sim.client("test"), "default");
     let post = PostParams::default();
@@ -219,7 +220,7 @@ async fn what_has_no_owner_goes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_namespace_goes_with_what_is_in_it() {
+async fn deleting_a_namespace_deletes_its_objects() {
     let sim = ApiSim::default();
     sim.namespace("n").unwrap();
     let client = sim.client("test");
@@ -257,7 +258,7 @@ async fn lists_select_and_page() {
     assert_eq!(names(all.list(&ListParams::default().fields("metadata.name=b")).await.unwrap()), ["b"]);
     let page = all.list(&ListParams::default().limit(2)).await.unwrap();
     let token = page.metadata.continue_.clone().unwrap();
-    // What is made between two pages is not in the list.
+    // An object created between two pages is not in the list.
     here.create(&PostParams::default(), &map("aa", json!({}))).await.unwrap();
     let rest = all.list(&ListParams::default().limit(2).continue_token(&token)).await.unwrap();
     assert_eq!(rest.metadata.resource_version, page.metadata.resource_version);
@@ -289,7 +290,7 @@ async fn defaults_and_scopes() {
     let volume: PersistentVolume = sim.get("", "v").unwrap();
     assert_eq!(volume.status.unwrap().phase.as_deref(), Some("Pending"));
 
-    // The test's own hand.
+    // Direct access, without a client.
     let pod: Pod = serde_json::from_value(
         json!({"metadata": {"name": "p", "namespace": "default"}, "status": {"phase": "Running"}}),
     )

@@ -1,4 +1,4 @@
-//! What is built on the objects: watches, reflectors, controllers, events, and what the fault plan does to them.
+//! Tests watches, reflectors, controllers and events, with and without injected faults.
 
 #![allow(clippy::unwrap_used)]
 
@@ -54,7 +54,7 @@ async fn a_watch_follows_and_resumes() {
         async move { maps.watch(&params.timeout(90), &from).await.unwrap().map(show).collect::<Vec<_>>().await }
     };
     let all = watch(WatchParams::default(), from.clone()).await;
-    // A minute without anything brings a bookmark.
+    // An idle minute produces a bookmark.
     assert_eq!(all[..5], ["+b", "~a", "~a", "~a", "-b"]);
     assert!(all.len() == 6 && all[5].starts_with('='), "{all:?}");
     assert_eq!(watch(WatchParams::default().labels("l=x").disable_bookmarks(), from.clone()).await, ["+a", "-a"]);
@@ -65,9 +65,8 @@ async fn a_watch_follows_and_resumes() {
     assert_eq!(watch(WatchParams::default(), from).await, ["!410"]);
 }
 
-/// Whatever happens to watches, a reflector comes to hold what there is.
 #[tokio::test(start_paused = true)]
-async fn a_reflector_survives_its_watches() {
+async fn reflector_converges_after_watch_faults() {
     for streaming in [false, true] {
         let sim = ApiSim::default();
         let connection = sim.connect("test");
@@ -76,7 +75,7 @@ async fn a_reflector_survives_its_watches() {
         let (reader, writer) = reflector::store();
         let stream = watcher(maps, config).default_backoff().reflect(writer);
         let follower = tokio::spawn(stream.for_each(|_| async {}));
-        let holds = || {
+        let is_synced = || {
             let reader = reader.clone();
             let sim = sim.clone();
             move || {
@@ -87,10 +86,10 @@ async fn a_reflector_survives_its_watches() {
                 state == wanted
             }
         };
-        let holds = holds();
-        let come = || async {
+        let is_synced = is_synced();
+        let converges = || async {
             for _ in 0..1000 {
-                if holds() {
+                if is_synced() {
                     return true;
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;
@@ -98,42 +97,42 @@ async fn a_reflector_survives_its_watches() {
             false
         };
         put(&sim, "a", "1");
-        assert!(come().await, "first list");
+        assert!(converges().await, "first list");
         put(&sim, "a", "2");
         put(&sim, "b", "1");
-        assert!(come().await, "watch");
+        assert!(converges().await, "watch");
         sim.close_watches();
         sim.delete::<ConfigMap>("default", "b");
-        assert!(come().await, "resumed");
+        assert!(converges().await, "resumed");
         sim.expire_watches();
         put(&sim, "c", "1");
-        assert!(come().await, "listed again");
+        assert!(converges().await, "listed again");
         connection.cut();
         put(&sim, "c", "2");
-        assert!(!come().await, "cut");
+        assert!(!converges().await, "cut");
         connection.restore();
-        assert!(come().await, "restored");
+        assert!(converges().await, "restored");
         sim.hold_watches(true);
         put(&sim, "c", "3");
-        assert!(!come().await, "held");
+        assert!(!converges().await, "held");
         sim.hold_watches(false);
-        assert!(come().await, "released");
+        assert!(converges().await, "released");
         sim.lose_events(1);
         put(&sim, "d", "1");
         put(&sim, "e", "1");
-        assert!(!come().await, "an event is lost");
+        assert!(!converges().await, "an event is lost");
         sim.expire_watches();
-        assert!(come().await, "found when listed again");
+        assert!(converges().await, "found when listed again");
         sim.delay_watches(Duration::from_secs(5));
         put(&sim, "f", "1");
-        assert!(!holds());
-        assert!(come().await, "late");
+        assert!(!is_synced());
+        assert!(converges().await, "late");
         follower.abort();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn faults_strike_where_they_are_told_to() {
+async fn faults_affect_only_the_selected_requests() {
     let sim = ApiSim::default();
     let maps: Api<ConfigMap> = Api::namespaced(sim.client("test"), "default");
     let code = |result: Result<ConfigMap, kube::Error>| match result {
@@ -156,7 +155,7 @@ async fn faults_strike_where_they_are_told_to() {
     assert_eq!(code(maps.get("b").await), 0);
     assert_eq!(sim.faults_struck(), 3);
     let log = sim.log();
-    let answers: Vec<_> = log.iter().map(|entry| (entry.code, entry.applied)).collect();
+    let outcomes: Vec<_> = log.iter().map(|entry| (entry.code, entry.applied)).collect();
     let expected = [
         (Some(201), true),
         (Some(503), false),
@@ -165,7 +164,7 @@ async fn faults_strike_where_they_are_told_to() {
         (Some(200), true),
         (None, false),
     ];
-    assert_eq!(answers[..6], expected);
+    assert_eq!(outcomes[..6], expected);
     sim.clear_faults();
 
     sim.fault(Fault::every(1).delay(MINUTE));
@@ -174,7 +173,7 @@ async fn faults_strike_where_they_are_told_to() {
     assert!(before.elapsed() >= MINUTE);
     sim.clear_faults();
 
-    // The third request of a dying client and all later ones are never heard of.
+    // From the third request on, nothing from the crashed client reaches the server.
     let connection = sim.connect("dying");
     let maps: Api<ConfigMap> = Api::namespaced(connection.client(), "default");
     sim.fault(Fault::nth(3).from("dying").freeze());
@@ -189,7 +188,7 @@ async fn faults_strike_where_they_are_told_to() {
     assert_eq!(sim.requests("dying"), 2);
 }
 
-/// For each map without label, a copy under another name, and a note that it was made: two writes.
+/// A controller that makes two writes for each new config map: it creates a copy, then annotates the original.
 fn copier(connection: &Connection) -> tokio::task::JoinHandle<()> {
     let client = connection.client();
     let api: Api<ConfigMap> = Api::namespaced(client.clone(), "default");
@@ -208,10 +207,11 @@ fn copier(connection: &Connection) -> tokio::task::JoinHandle<()> {
         api.patch(&map.name_any(), &PatchParams::default(), &Patch::Merge(note)).await?;
         Ok::<_, kube::Error>(Action::await_change())
     };
-    let again = |_: Arc<ConfigMap>, _: &kube::Error, _: Arc<Api<ConfigMap>>| Action::requeue(Duration::from_secs(1));
+    let error_policy =
+        |_: Arc<ConfigMap>, _: &kube::Error, _: Arc<Api<ConfigMap>>| Action::requeue(Duration::from_secs(1));
     let controller =
         Controller::new(api.clone(), watcher::Config::default()).owns(api.clone(), watcher::Config::default());
-    tokio::spawn(controller.run(reconcile, again, Arc::new(api)).for_each(|_| async {}))
+    tokio::spawn(controller.run(reconcile, error_policy, Arc::new(api)).for_each(|_| async {}))
 }
 
 fn copied(sim: &ApiSim) -> bool {
@@ -221,9 +221,9 @@ fn copied(sim: &ApiSim) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_controller_comes_to_the_same_end_wherever_it_is_killed() {
+async fn controller_converges_after_a_crash_at_any_request() {
     let mut end = Vec::new();
-    let mut deaths = 0;
+    let mut crashes = 0;
     for step in 0.. {
         let sim = ApiSim::default();
         ["a", "b", "c"].into_iter().for_each(|name| put(&sim, name, "1"));
@@ -235,7 +235,7 @@ async fn a_controller_comes_to_the_same_end_wherever_it_is_killed() {
         let done = sim.until(MINUTE, copied).await;
         task.abort();
         if step > 0 && first.is_frozen() {
-            deaths += 1;
+            crashes += 1;
             let second = copier(&sim.connect("second"));
             assert!(sim.until(MINUTE, copied).await, "killed at request {step}");
             second.abort();
@@ -252,12 +252,12 @@ async fn a_controller_comes_to_the_same_end_wherever_it_is_killed() {
             }
         }
     }
-    assert!(deaths >= 10, "{deaths}");
+    assert!(crashes >= 10, "{crashes}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_controller_outlives_random_faults() {
-    let mut struck = 0;
+async fn controller_converges_despite_random_faults() {
+    let mut injected = 0;
     for seed in 0..20 {
         let sim = ApiSim::new(seed);
         ["a", "b", "c"].into_iter().for_each(|name| put(&sim, name, "1"));
@@ -265,14 +265,14 @@ async fn a_controller_outlives_random_faults() {
         sim.fault(Fault::random(20).disconnect().applied());
         let task = copier(&sim.connect("copier"));
         assert!(sim.until(10 * MINUTE, copied).await, "seed {seed}");
-        struck += sim.faults_struck();
+        injected += sim.faults_struck();
         task.abort();
     }
-    assert!(struck > 40, "{struck}");
+    assert!(injected > 40, "{injected}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn settled_is_when_nobody_asks() {
+async fn settle_succeeds_only_when_requests_stop() {
     let sim = ApiSim::default();
     ["a", "b", "c"].into_iter().for_each(|name| put(&sim, name, "1"));
     let task = copier(&sim.connect("copier"));
@@ -280,19 +280,19 @@ async fn settled_is_when_nobody_asks() {
     assert!(copied(&sim));
     task.abort();
     let maps: Api<ConfigMap> = Api::namespaced(sim.client("restless"), "default");
-    let restless = tokio::spawn(async move {
+    let poller = tokio::spawn(async move {
         loop {
             let _ = maps.get_opt("a").await;
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     });
     assert!(!sim.settle(Duration::from_secs(5)).await);
-    restless.abort();
+    poller.abort();
 }
 
-/// One seed, one run: on a stopped clock and one thread.
+/// Determinism requires paused time and a single thread.
 #[tokio::test(start_paused = true)]
-async fn one_seed_one_run() {
+async fn same_seed_reproduces_the_same_run() {
     let mut runs = Vec::new();
     for _ in 0..2 {
         let sim = ApiSim::starting_at(7, "2026-01-01T00:00:00Z".parse().unwrap());
