@@ -1,4 +1,4 @@
-//! The measuring load: `tools/iobench.c` behind a typed interface.
+//! A typed wrapper for the benchmark tool `tools/iobench.c`.
 
 use std::process::Command;
 use std::time::Duration;
@@ -9,18 +9,18 @@ use serde::Deserialize;
 use crate::process::{self, PATIENCE};
 use crate::tools;
 
-/// What one run measured (those of its fields that tests use).
+/// The results of one run, limited to the fields that tests use.
 #[derive(Debug, Deserialize)]
 pub struct Measured {
     /// Commands per second.
     pub iops: f64,
-    /// Half of the commands took at most so long.
+    /// The median latency in microseconds.
     pub p50_us: f64,
-    /// The latency of the slowest command.
+    /// The maximum latency in microseconds.
     pub max_us: f64,
-    /// Commands answered.
+    /// Completed commands.
     pub ops: u64,
-    /// Bytes read or written by them.
+    /// Bytes read or written.
     pub bytes: u64,
 }
 
@@ -30,7 +30,7 @@ fn run(url: &str, arguments: &[&str], limit: Duration) -> Result<Measured> {
     serde_json::from_str(&text).with_context(|| format!("iobench printed: {text}"))
 }
 
-/// Writes the first `span` bytes of a unit once.
+/// Writes the first `span` bytes of a LUN once.
 pub fn prefill(url: &str, span: u64) -> Result<Measured> {
     run(url, &["--prefill", "--span", &span.to_string()], 4 * PATIENCE)
 }

@@ -1,4 +1,4 @@
-//! `ballast up` in a directory of its own: start, stop, kill, and look.
+//! Starts, stops, kills and inspects a `ballast up` cluster in a temporary directory.
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpStream};
@@ -21,8 +21,8 @@ pub fn iqn(volume: &str) -> String {
     format!("iqn.2016-09.com.openebs.cstor:{volume}")
 }
 
-/// A portal that nobody else uses: an address of the loopback net made of this process' id (which is unique while we
-/// run), and a port that counts up. A port on 127.0.0.1 could be taken by somebody else while the target is down.
+/// Allocates a unique portal: a loopback address derived from this process's PID, and the next port. On 127.0.0.1,
+/// another process could take the port while the target is down.
 pub fn own_portal() -> SocketAddr {
     static PORT: AtomicU16 = AtomicU16::new(3260);
     let [_, high, middle, low] = std::process::id().to_be_bytes();
@@ -30,7 +30,7 @@ pub fn own_portal() -> SocketAddr {
     SocketAddr::V4(SocketAddrV4::new(address, PORT.fetch_add(1, Ordering::Relaxed)))
 }
 
-/// What to start.
+/// The cluster's configuration.
 pub struct Options {
     /// Number of pools.
     pub pools: u32,
@@ -38,17 +38,17 @@ pub struct Options {
     pub pool_size: &'static str,
     /// Replicas of each volume.
     pub replicas: u32,
-    /// Names and sizes of the volumes to make.
+    /// The names and sizes of the volumes to create.
     pub volumes: Vec<(String, String)>,
-    /// Where the target listens; [`own_portal`] when there is no reason for another.
+    /// The target's portal. The default is [`own_portal`].
     pub portal: SocketAddr,
-    /// Where else it listens; discovery lists these too.
+    /// Additional portals, which discovery also lists.
     pub more_portals: Vec<SocketAddr>,
-    /// Where a second target listens, which stands by.
+    /// The portal of a standby target.
     pub standby: Option<SocketAddr>,
-    /// Run it inside this network namespace.
+    /// The network namespace to run in.
     pub network: Option<String>,
-    /// The directory of CHAP accounts; without it every initiator is let in.
+    /// The directory of CHAP accounts. Without it, logins need no authentication.
     pub chap: Option<PathBuf>,
     /// The rebuild rate limit per second, such as `8Mi`.
     pub rebuild_rate: Option<&'static str>,
@@ -57,7 +57,7 @@ pub struct Options {
 }
 
 impl Default for Options {
-    /// Three pools of 4 GiB, three replicas, no volume, a portal of its own.
+    /// Three pools of 4 GiB, three replicas, no volumes, and a unique portal.
     fn default() -> Self {
         Self {
             pools: 3,
@@ -76,22 +76,22 @@ impl Default for Options {
 }
 
 impl Options {
-    /// The default and these volumes.
+    /// The default options with these volumes.
     pub fn with_volumes(volumes: &[(&str, &str)]) -> Self {
         let volumes = volumes.iter().map(|(name, size)| ((*name).to_owned(), (*size).to_owned())).collect();
         Self { volumes, ..Self::default() }
     }
 }
 
-/// A running (or stopped) `ballast up` and its directory. Ended and removed when dropped.
+/// A `ballast up` cluster and its directory. Dropping it stops the cluster and removes the directory.
 pub struct Cluster {
     options: Options,
-    home: TempDir,
+    dir: TempDir,
     supervisor: Option<Child>,
 }
 
 impl Cluster {
-    /// Starts it and waits until everything is whole.
+    /// Starts a cluster and waits until it is healthy.
     pub fn start(options: Options) -> Result<Self> {
         let mut cluster = Self::stopped(options)?;
         cluster.up()?;
@@ -100,17 +100,17 @@ impl Cluster {
 
     /// A cluster that has not been started yet.
     pub fn stopped(options: Options) -> Result<Self> {
-        Ok(Self { options, home: scratch::directory()?, supervisor: None })
+        Ok(Self { options, dir: scratch::directory()?, supervisor: None })
     }
 
     /// The data directory.
     pub fn data_dir(&self) -> PathBuf {
-        self.home.path().join("data")
+        self.dir.path().join("data")
     }
 
-    /// A place for the test's own files that goes away with the cluster.
+    /// A directory for the test's files, which is removed with the cluster.
     pub fn scratch(&self) -> &Path {
-        self.home.path()
+        self.dir.path()
     }
 
     /// Where the target listens.
@@ -118,7 +118,7 @@ impl Cluster {
         self.options.portal
     }
 
-    /// libiscsi's and qemu's name for a volume.
+    /// A volume's iSCSI URL, for libiscsi and qemu.
     pub fn url(&self, volume: &str) -> String {
         format!("iscsi://{}/{}/0", self.portal(), iqn(volume))
     }
@@ -162,7 +162,7 @@ impl Cluster {
         Ok(command)
     }
 
-    /// Starts `ballast up` (again) and waits until everything is whole.
+    /// Starts or restarts `ballast up`, and waits until the cluster is healthy.
     pub fn up(&mut self) -> Result<()> {
         self.spawn()?;
         self.wait_whole(PATIENCE).map(drop)
@@ -175,59 +175,59 @@ impl Cluster {
 
     /// Like [`Self::spawn`], with a modified [`Self::up_command`].
     pub fn spawn_command(&mut self, mut command: Command) -> Result<()> {
-        let log = File::options().create(true).append(true).open(self.home.path().join("up.log"))?;
+        let log = File::options().create(true).append(true).open(self.dir.path().join("up.log"))?;
         let child = command.stdout(log.try_clone()?).stderr(log).spawn().context("cannot start ballast up")?;
         self.supervisor = Some(child);
         Ok(())
     }
 
-    /// What `ballast status` says now.
+    /// Runs `ballast status` and parses its output.
     pub fn status(&self) -> Result<Status> {
         let mut command = self.ballast(&["status", "--output", "json"])?;
         let text = process::run(&mut command, Duration::from_secs(20))?;
         serde_json::from_str(&text).with_context(|| format!("ballast status printed no such JSON:\n{text}"))
     }
 
-    /// The pools with their counters, as `ballast pool list` has them.
+    /// The pools and their counters, from `ballast pool list`.
     pub fn pools(&self) -> Result<Vec<crate::status::Pool>> {
         let text = process::run(&mut self.ballast(&["pool", "list", "--output", "json"])?, Duration::from_secs(20))?;
         serde_json::from_str(&text).with_context(|| format!("ballast pool list printed no such JSON:\n{text}"))
     }
 
-    /// Waits until everything runs, every replica takes part and the portal answers.
+    /// Waits until all processes are running, all volumes are healthy and the portal accepts connections.
     pub fn wait_whole(&mut self, limit: Duration) -> Result<Status> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             if let Some(status) = self.supervisor.as_mut().map(Child::try_wait).transpose()?.flatten() {
                 bail!("ballast up ended by itself: {status}");
             }
-            let said = self.status();
-            if let Ok(status) = &said {
+            let result = self.status();
+            if let Ok(status) = &result {
                 let expected = self.options.volumes.iter().all(|(name, _)| status.volume(name).is_some());
-                if status.is_whole() && expected && self.portal_answers() {
-                    return said;
+                if status.is_whole() && expected && self.portal_is_reachable() {
+                    return result;
                 }
             }
-            if begun.elapsed() > limit {
-                bail!("not whole within {} s; status: {said:#?}", limit.as_secs());
+            if started.elapsed() > limit {
+                bail!("not whole within {} s; status: {result:#?}", limit.as_secs());
             }
             std::thread::sleep(Duration::from_millis(100));
         }
     }
 
-    fn portal_answers(&self) -> bool {
-        // From outside of its network namespace it cannot be reached; there the status has to do.
+    fn portal_is_reachable(&self) -> bool {
+        // A portal in another network namespace is unreachable from here, so rely on the status alone.
         self.options.network.is_some() || TcpStream::connect_timeout(&self.portal(), Duration::from_secs(2)).is_ok()
     }
 
-    /// `kill -9` of one supervised process. Returns the pid that it had.
+    /// Sends SIGKILL to one supervised process, and returns its PID.
     pub fn kill(&self, name: &str) -> Result<u32> {
         let pid = self.status()?.pid(name).with_context(|| format!("{name} does not run"))?;
         process::signal(pid, Signal::KILL);
         Ok(pid)
     }
 
-    /// Waits until a process that was killed runs again under another pid, and everything is whole.
+    /// Waits until a killed process has restarted with a new PID and the cluster is healthy.
     pub fn wait_replaced(&mut self, name: &str, old_pid: u32) -> Result<Status> {
         let replaced = process::wait_until(PATIENCE, || {
             self.status().is_ok_and(|status| status.pid(name).is_some_and(|pid| pid != old_pid))
@@ -238,7 +238,7 @@ impl Cluster {
         self.wait_whole(PATIENCE)
     }
 
-    /// `kill -9` of everything at once, the supervisor first so that it restarts nothing.
+    /// Sends SIGKILL to all processes, starting with the supervisor so that it restarts none.
     pub fn kill_everything(&mut self) -> Result<()> {
         let mut victims: Vec<u32> = self.supervisor.as_ref().map(Child::id).into_iter().collect();
         victims.extend(process::mentioning(&self.data_dir()));
@@ -252,7 +252,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A clean stop by SIGTERM; nothing may be left afterwards.
+    /// Stops the cluster with SIGTERM. Fails if the shutdown is not clean or leaves processes behind.
     pub fn stop(&mut self) -> Result<()> {
         let Some(mut supervisor) = self.supervisor.take() else { return Ok(()) };
         process::signal(supervisor.id(), Signal::TERM);
@@ -268,11 +268,11 @@ impl Cluster {
         if !status.success() {
             bail!("ballast up ended with {status} after SIGTERM");
         }
-        let log = fs::read_to_string(self.home.path().join("up.log")).unwrap_or_default();
+        let log = fs::read_to_string(self.dir.path().join("up.log")).unwrap_or_default();
         if log.contains("did not stop in time") {
             bail!(
                 "a process did not heed SIGTERM and was killed:\n{}",
-                process::tail(&self.home.path().join("up.log"), 5)
+                process::tail(&self.dir.path().join("up.log"), 5)
             );
         }
         let left = process::mentioning(&self.data_dir());
@@ -282,7 +282,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Checks every pool of a stopped cluster offline, all checksums.
+    /// Verifies all checksums of every pool. The cluster must be stopped.
     pub fn inspect_pools(&self) -> Result<()> {
         for pool in 0..self.options.pools {
             let devices = fs::read_dir(self.data_dir().join(format!("pools/pool-{pool}")))?;
@@ -294,7 +294,7 @@ impl Cluster {
     }
 
     fn logs(&self) -> String {
-        let mut files = vec![self.home.path().join("up.log")];
+        let mut files = vec![self.dir.path().join("up.log")];
         if let Ok(entries) = fs::read_dir(self.data_dir().join("log")) {
             files.extend(entries.filter_map(|entry| Some(entry.ok()?.path())));
         }

@@ -1,9 +1,9 @@
-//! Debian's `iscsi-test-cu` (package libiscsi-bin): run suite by suite, and what its log says.
+//! Runs Debian's `iscsi-test-cu` (package libiscsi-bin) one suite at a time, and parses its logs.
 //!
-//! What one must know of the tool (1.19):
-//! * One process a suite. Some of its tests leave a hook behind that changes the commands of later ones.
-//! * Suites that take reservations come last: one that fails there keeps its reservation, and every later write fails.
-//! * Its exit status says nothing. A log without a "Run Summary" is that of a tool which hung or crashed.
+//! Version 1.19 needs these workarounds:
+//! * Each suite gets its own process, because some tests leave a hook installed that alters later commands.
+//! * Suites that take reservations run last, because a failed test keeps its reservation and blocks later writes.
+//! * The exit status is meaningless. A log without a "Run Summary" means that the tool hung or crashed.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,10 +25,9 @@ mod log;
 pub const TOOL: &str = "iscsi-test-cu";
 /// The family that holds every test once.
 const FAMILY: &str = "ALL";
-/// How long a suite may take.
-const LIMIT: Duration = Duration::from_secs(240);
-/// Starts of the names of suites that may leave a reservation behind.
-const LAST: [&str; 3] = ["Sanitize", "Prout", "Reserve6"];
+const SUITE_TIMEOUT: Duration = Duration::from_secs(240);
+/// Name prefixes of the suites that may leave a reservation behind.
+const RESERVING_SUITES: [&str; 3] = ["Sanitize", "Prout", "Reserve6"];
 
 /// A suite and its tests, as the tool lists them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,11 +58,11 @@ fn parse_list(list: &str) -> Vec<Suite> {
             _ => {}
         }
     }
-    suites.sort_by_key(|suite| LAST.iter().any(|start| suite.name.starts_with(start)));
+    suites.sort_by_key(|suite| RESERVING_SUITES.iter().any(|start| suite.name.starts_with(start)));
     suites
 }
 
-/// The tool with what it is to be pointed at. It destroys the unit's data.
+/// Runs the tool against one LUN, whose data it destroys.
 pub struct Tool {
     url: String,
     second_path: Option<String>,
@@ -72,26 +71,26 @@ pub struct Tool {
 }
 
 impl Tool {
-    /// For the unit at `url`; its logs go into the directory `logs`.
+    /// Tests the LUN at `url`, and writes logs to the directory `logs`.
     pub fn new(url: String, logs: &Path) -> Self {
         Self { url, second_path: None, preload: None, logs: logs.to_owned() }
     }
 
-    /// The same unit by another path: without it the multipath suite is skipped.
+    /// Sets a second path to the same LUN. Without one, the multipath suite is skipped.
     #[must_use]
     pub fn second_path(mut self, url: String) -> Self {
         self.second_path = Some(url);
         self
     }
 
-    /// A library that is to be preloaded into the tool.
+    /// Loads a library into the tool with `LD_PRELOAD`.
     #[must_use]
     pub fn preload(mut self, library: PathBuf) -> Self {
         self.preload = Some(library);
         self
     }
 
-    fn on_suite(&self, mut command: Command, suite: &str) -> Command {
+    fn suite_command(&self, mut command: Command, suite: &str) -> Command {
         command.args(["--dataloss", "--verbose", "--test", &format!("{FAMILY}.{suite}"), &self.url]);
         command.args(&self.second_path);
         if let Some(library) = &self.preload {
@@ -100,25 +99,25 @@ impl Tool {
         command
     }
 
-    /// What targets answer to the tool's logins, one `KEY=VALUE` a line.
+    /// The keys in the target's login responses, one `KEY=VALUE` per line.
     pub fn negotiated(&self) -> Result<String> {
-        let mut command = self.on_suite(Command::new(TOOL), "TestUnitReady");
-        let output = process::run_any(command.env("LIBISCSI_DEBUG", "6"), LIMIT)?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        let answers =
-            said.lines().filter_map(|line| line.split_once("TargetLoginReply: ")?.1.split_whitespace().next());
-        Ok(answers.collect::<Vec<_>>().join("\n"))
+        let mut command = self.suite_command(Command::new(TOOL), "TestUnitReady");
+        let output = process::run_any(command.env("LIBISCSI_DEBUG", "6"), SUITE_TIMEOUT)?;
+        let debug_log = String::from_utf8_lossy(&output.stderr);
+        let replies =
+            debug_log.lines().filter_map(|line| line.split_once("TargetLoginReply: ")?.1.split_whitespace().next());
+        Ok(replies.collect::<Vec<_>>().join("\n"))
     }
 
     /// Runs one suite.
     pub fn run(&self, suite: &Suite) -> Result<SuiteResult> {
         let path = self.logs.join(format!("{}.log", suite.name));
         let log = File::create(&path).with_context(|| path.display().to_string())?;
-        let mut command = self.on_suite(process::bound(TOOL), &suite.name);
-        let begun = Instant::now();
+        let mut command = self.suite_command(process::bound(TOOL), &suite.name);
+        let started = Instant::now();
         let mut child = command.stdout(log.try_clone()?).stderr(log).spawn().context("cannot start the tool")?;
         let mut ended = None;
-        process::wait_until(LIMIT, || {
+        process::wait_until(SUITE_TIMEOUT, || {
             ended = child.try_wait().ok().flatten();
             ended.is_some()
         });
@@ -126,14 +125,14 @@ impl Tool {
             child.kill()?;
             child.wait()?;
         }
-        let took = begun.elapsed();
+        let took = started.elapsed();
         let text = String::from_utf8_lossy(&fs::read(&path)?).into_owned();
         let mut parsed = log::parse(&text).with_context(|| format!("suite {}:\n{text}", suite.name))?;
-        let unheard_of = |name: &&String| !parsed.results.iter().any(|(heard, _)| heard == *name);
-        let unheard: Vec<String> = suite.tests.iter().filter(unheard_of).cloned().collect();
-        parsed.results.extend(unheard.into_iter().map(|name| (name, Verdict::Hung)));
+        let is_unreported = |name: &&String| !parsed.results.iter().any(|(reported, _)| reported == *name);
+        let unreported: Vec<String> = suite.tests.iter().filter(is_unreported).cloned().collect();
+        parsed.results.extend(unreported.into_iter().map(|name| (name, Verdict::Hung)));
         let unfinished = match ended {
-            None => Some(format!("no end within {} s", LIMIT.as_secs())),
+            None => Some(format!("no end within {} s", SUITE_TIMEOUT.as_secs())),
             Some(status) if !parsed.complete => Some(format!("no summary, {status}")),
             Some(_) => None,
         };
@@ -143,7 +142,7 @@ impl Tool {
         Ok(SuiteResult { name: suite.name.clone(), results: parsed.results, unfinished, took })
     }
 
-    /// Runs all suites; `before` is called with the number of those that have been run, ahead of each.
+    /// Runs all suites. Before each one, calls `before` with the number of suites completed.
     pub fn run_all(&self, mut before: impl FnMut(usize) -> Result<()>) -> Result<Report> {
         let mut report = Report::default();
         for (run, suite) in suites()?.iter().enumerate() {
@@ -154,34 +153,34 @@ impl Tool {
     }
 }
 
-/// What a suite came to.
+/// The result of one suite.
 #[derive(Debug)]
 pub struct SuiteResult {
     /// Its name.
     pub name: String,
-    /// Each of its tests.
+    /// The name and result of each test.
     pub results: Vec<(String, Verdict)>,
-    /// How it ended, when it did not end well.
+    /// The reason, if the suite timed out or crashed.
     pub unfinished: Option<String>,
     /// How long it took.
     pub took: Duration,
 }
 
-/// Numbers of tests.
+/// Test counts by result.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Totals {
-    /// They ran and were content.
+    /// Tests that passed.
     pub passed: usize,
-    /// They ran and were not.
+    /// Tests that failed.
     pub failed: usize,
-    /// They have no verdict, or their suite did not end.
+    /// Tests without a result. An unfinished suite counts at least one.
     pub hung: usize,
-    /// They did not run.
+    /// Tests that were skipped.
     pub skipped: usize,
 }
 
 impl Totals {
-    /// How many were run to a verdict.
+    /// The number of tests that passed or failed.
     pub fn ran(self) -> usize {
         self.passed + self.failed
     }
@@ -212,7 +211,7 @@ impl SuiteResult {
                 Verdict::Hung => totals.hung += 1,
             }
         }
-        // All tests are through and the tool hangs all the same, in its logout.
+        // The tool can also hang during logout, after all tests have completed.
         if self.unfinished.is_some() && totals.hung == 0 {
             totals.hung = 1;
         }
@@ -220,7 +219,7 @@ impl SuiteResult {
     }
 }
 
-/// What all suites came to.
+/// The results of all suites.
 #[derive(Debug, Default)]
 pub struct Report {
     /// The suites, in the order in which they were run.
@@ -228,19 +227,19 @@ pub struct Report {
 }
 
 impl Report {
-    /// What became of a test.
+    /// The result of one test.
     pub fn verdict(&self, suite: &str, test: &str) -> Option<&Verdict> {
         let suite = self.suites.iter().find(|result| result.name == suite)?;
         suite.results.iter().find(|(name, _)| name == test).map(|(_, verdict)| verdict)
     }
 
-    /// All suites together.
+    /// The totals over all suites.
     pub fn totals(&self) -> Totals {
         self.suites.iter().map(SuiteResult::totals).fold(Totals::default(), Totals::add)
     }
 }
 
-/// A line a suite, then what did not pass, then the skipped ones by reason.
+/// Prints a line per suite, then the failed and hung tests, then the skipped tests grouped by reason.
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{:<24} {:>6} {:>6} {:>6} {:>7} {:>7}", "suite", "passed", "failed", "hung", "skipped", "seconds")?;
@@ -276,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn suites_of_one_family_those_with_reservations_last() {
+    fn suite_list_keeps_one_family_and_puts_reservations_last() {
         let list = "ALL\nALL.ProutClear\nALL.ProutClear.Simple\nALL.ModeSense6\nALL.ModeSense6.Control-SWP\n\
                     ALL.ModeSense6.Residuals\nALL.Reserve6\nALL.Reserve6.2Initiators\nALL.Unmap\nALL.Unmap.VPD\n\
                     SCSI\nSCSI.Unmap\nSCSI.Unmap.VPD\n";
@@ -293,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_names_what_did_not_pass_and_why() {
+    fn report_lists_failed_hung_and_skipped_tests_with_reasons() {
         let skipped = || Verdict::Skipped("not there".to_owned());
         let hung = [("Reset", Verdict::Hung), ("Late", skipped())];
         let report = Report {

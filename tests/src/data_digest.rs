@@ -1,17 +1,16 @@
-//! Data digests for initiators that know none: a relay before the target that adds and takes them.
+//! A relay in front of the target that adds and strips data digests, for initiators that do not support them.
 //!
 //! ```text
 //! initiator <-- DataDigest=None --> relay <-- DataDigest=CRC32C --> target
 //! ```
-//! libiscsi 1.19, which Debian 12 has, always says `DataDigest=None`. The target behind the relay sees an initiator that
-//! wants CRC32C and nothing else, and gets a digest with every data segment. All else goes through as it came, header
-//! digests included.
+//! libiscsi 1.19 in Debian 12 always offers `DataDigest=None`. The relay offers only CRC32C to the target, and adds a
+//! digest to every data segment. Everything else is forwarded unchanged, including header digests.
 //!
-//! What the target does wrong ends the connection and is kept for [`DataDigests::finish`]: it does not agree to CRC32C, or
-//! a digest of its own does not match. Connections that break are none of it; targets get killed in tests.
+//! If the target refuses CRC32C or sends a wrong digest, the relay closes the connection and [`DataDigests::finish`]
+//! reports the error. A broken connection is not an error, because tests kill targets.
 //!
-//! Threads: one that accepts, one for each connection and one more for its way to the target. They end with the relay,
-//! whatever they wait for, because it shuts their sockets.
+//! There is one accept thread, and one thread for each direction of each connection. Stopping the relay shuts down
+//! their sockets, which unblocks them all.
 
 use std::io::{self, BufReader, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -32,7 +31,7 @@ mod pdu;
 #[cfg(test)]
 mod tests;
 
-/// Sockets open at a time, two for each connection. No test needs as many; a loop that leaks them is to be noticed.
+/// Each connection uses two sockets. No test needs this many, so reaching the limit indicates a leak.
 const MAX_SOCKETS: usize = 256;
 
 /// PDUs that had a data digest.
@@ -40,11 +39,11 @@ const MAX_SOCKETS: usize = 256;
 pub struct Counts {
     /// Sent to the target.
     pub to_target: u64,
-    /// Received from it, all of them right.
+    /// Received from the target and verified.
     pub from_target: u64,
 }
 
-/// A running relay. Ended when dropped, with all its connections.
+/// A running relay. Dropping it closes all its connections.
 pub struct DataDigests {
     address: SocketAddr,
     shared: Arc<Shared>,
@@ -52,7 +51,7 @@ pub struct DataDigests {
 }
 
 impl DataDigests {
-    /// A relay to the target at `target`, on an address of its own.
+    /// Starts a relay in front of `target`, on a unique address.
     pub fn before(target: SocketAddr) -> Result<Self> {
         let address = own_portal();
         let listener = TcpListener::bind(address).with_context(|| format!("cannot listen on {address}"))?;
@@ -65,26 +64,26 @@ impl DataDigests {
         Ok(Self { address, shared, accepting: Some(accepting) })
     }
 
-    /// Where initiators find it.
+    /// The address that initiators connect to.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Ends it and says what went through; an error when the target did anything wrong.
+    /// Stops the relay and returns its PDU counts. Fails if it recorded any protocol error.
     pub fn finish(mut self) -> Result<Counts> {
-        self.end();
+        self.stop();
         let faults = std::mem::take(&mut self.shared.state().faults);
         ensure!(faults.is_empty(), "data digests:\n{}", faults.join("\n"));
-        let [to_target, from_target] = [0, 1].map(|way| self.shared.counts[way].load(Ordering::Relaxed));
+        let [to_target, from_target] = [0, 1].map(|direction| self.shared.counts[direction].load(Ordering::Relaxed));
         Ok(Counts { to_target, from_target })
     }
 
-    fn end(&mut self) {
+    fn stop(&mut self) {
         let Some(accepting) = self.accepting.take() else { return };
         {
             let mut state = self.shared.state();
-            state.ending = true;
-            state.sockets.iter().filter_map(Weak::upgrade).for_each(|socket| shut(&socket));
+            state.stopping = true;
+            state.sockets.iter().filter_map(Weak::upgrade).for_each(|socket| shut_down(&socket));
         }
         // On Linux this wakes the thread that accepts.
         let _is_listening = rustix::net::shutdown(&self.shared.listener, rustix::net::Shutdown::Read);
@@ -96,13 +95,13 @@ impl DataDigests {
 
 impl Drop for DataDigests {
     fn drop(&mut self) {
-        self.end();
-        // Those that nobody has asked for: the test is failing for another reason, which may be this one.
+        self.stop();
+        // If `finish` was not called, the test is already failing, and these errors may explain why.
         self.shared.state().faults.drain(..).for_each(leave_evidence);
     }
 }
 
-fn shut(socket: &TcpStream) {
+fn shut_down(socket: &TcpStream) {
     let _may_be_closed = socket.shutdown(Shutdown::Both);
 }
 
@@ -116,7 +115,7 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    ending: bool,
+    stopping: bool,
     sockets: Vec<Weak<TcpStream>>,
     faults: Vec<String>,
 }
@@ -130,48 +129,50 @@ impl Shared {
         thread::scope(|scope| {
             loop {
                 match self.listener.accept() {
-                    Ok((initiator, _)) => drop(scope.spawn(|| self.note(self.serve(initiator)))),
-                    Err(_) if self.state().ending => return,
-                    Err(error) => return self.note(Err(anyhow!("the relay accepts no more connections: {error}"))),
+                    Ok((initiator, _)) => drop(scope.spawn(|| self.record_error(self.serve(initiator)))),
+                    Err(_) if self.state().stopping => return,
+                    Err(error) => {
+                        return self.record_error(Err(anyhow!("the relay accepts no more connections: {error}")));
+                    }
                 }
             }
         });
     }
 
-    /// Keeps what is to be held against the target. An error of a socket by itself is the end of a connection.
-    fn note(&self, ended: Result<()>) {
-        if let Some(fault) = ended.err().filter(|error| !error.is::<io::Error>()) {
+    /// Records a protocol error. An I/O error only means that the connection has ended.
+    fn record_error(&self, result: Result<()>) {
+        if let Some(fault) = result.err().filter(|error| !error.is::<io::Error>()) {
             let (fault, mut state) = (format!("{fault:#}"), self.state());
-            // Once: there are initiators that try again for ever.
+            // Deduplicate, because some initiators retry indefinitely.
             if !state.faults.contains(&fault) {
                 state.faults.push(fault);
             }
         }
     }
 
-    /// A socket that is shut when the relay ends.
-    fn keep(&self, socket: TcpStream) -> Result<Arc<TcpStream>> {
+    /// Registers a socket to be shut down when the relay stops.
+    fn register(&self, socket: TcpStream) -> Result<Arc<TcpStream>> {
         socket.set_nodelay(true)?;
         let socket = Arc::new(socket);
         let mut state = self.state();
         state.sockets.retain(|socket| socket.strong_count() > 0);
         ensure!(state.sockets.len() < MAX_SOCKETS, "the relay has {MAX_SOCKETS} sockets open");
         state.sockets.push(Arc::downgrade(&socket));
-        if state.ending {
-            shut(&socket);
+        if state.stopping {
+            shut_down(&socket);
         }
         Ok(socket)
     }
 
-    /// One connection, from its login to its end.
+    /// Relays one connection from its login until it closes.
     fn serve(&self, initiator: TcpStream) -> Result<()> {
-        let initiator = self.keep(initiator)?;
-        let target = self.keep(TcpStream::connect_timeout(&self.target, PATIENCE)?)?;
+        let initiator = self.register(initiator)?;
+        let target = self.register(TcpStream::connect_timeout(&self.target, PATIENCE)?)?;
         let (mut to_initiator, mut to_target) = (&*initiator, &*target);
-        // What comes right behind the last answer of the login must not be lost with a buffer.
+        // Keep the same readers after the login, because they may have buffered data beyond the last response.
         let (mut requests, mut responses) = (BufReader::new(to_initiator), BufReader::new(to_target));
         let mut login = Login::default();
-        // In a login the two sides take turns.
+        // During login, requests and responses alternate.
         let header_digest = loop {
             let mut request = Pdu::read(&mut requests, false)?;
             login.on_request(&mut request)?;
@@ -185,16 +186,16 @@ impl Shared {
                 Step::Done { header_digest } => break header_digest,
             }
         };
-        let end = || [&initiator, &target].into_iter().for_each(|socket| shut(socket));
+        let stop = || [&initiator, &target].into_iter().for_each(|socket| shut_down(socket));
         let [count_to, count_from] = &self.counts;
         thread::scope(|scope| {
             scope.spawn(|| {
-                let _ended = pdu::add_digests(requests, to_target, header_digest, count_to);
-                end();
+                let _result = pdu::add_digests(requests, to_target, header_digest, count_to);
+                stop();
             });
-            let ended = pdu::take_digests(responses, to_initiator, header_digest, count_from);
-            end();
-            match ended {
+            let result = pdu::strip_digests(responses, to_initiator, header_digest, count_from);
+            stop();
+            match result {
                 Err(error) => Err(error),
                 Ok(never) => match never {},
             }

@@ -1,15 +1,15 @@
-//! A unit as a block device, without the kernel's initiator:
+//! Attaches a LUN as a block device, without the kernel's initiator:
 //!
 //! ```text
 //!   ext4 or xfs    crate::mounted
 //!   /dev/loopN     direct I/O: no cache between the file system and the target
 //!   HOME/unit      nbdfuse: a file
 //!   HOME/nbd       a socket, NBD
-//!   qemu-nbd       libiscsi: logs in again by itself, for ever, and repeats what was not answered
+//!   qemu-nbd       libiscsi: reconnects indefinitely and reissues unacknowledged commands
 //!   target
 //! ```
 //!
-//! qemu could show the file itself, but its FUSE export mixes up writes that come at the same time.
+//! qemu could export the file directly, but its FUSE export mixes up concurrent writes.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -27,20 +27,20 @@ use crate::process::{self, PATIENCE, Signal};
 use crate::runner::leave_evidence;
 use crate::{scratch, tools};
 
-/// How long anything may take that needs the disk.
-const LIMIT: Duration = PATIENCE.saturating_mul(4);
+/// The timeout for any operation on the disk.
+const IO_TIMEOUT: Duration = PATIENCE.saturating_mul(4);
 
-/// A unit as a block device of this machine, in an iSCSI session of its own. Detached when dropped.
+/// A LUN attached as a local block device, with its own iSCSI session. It is detached on drop.
 pub struct Disk {
     home: TempDir,
     bridge: Child,
     file: Option<Child>,
-    /// Open as long as the device is needed: with the last user gone the kernel detaches it.
+    /// Held open while the device is needed, because the kernel detaches it on the last close.
     device: Option<(PathBuf, File)>,
 }
 
 impl Disk {
-    /// Logs in.
+    /// Logs in and sets up the loop device.
     pub fn attach(url: &str) -> Result<Self> {
         let home = scratch::directory()?;
         let log = File::create(home.path().join("log"))?;
@@ -64,7 +64,7 @@ impl Disk {
             run("losetup", &[OsStr::new("--find"), "--show".as_ref(), "--direct-io=on".as_ref(), unit.as_ref()])?;
         let device = PathBuf::from(device.trim());
         let opened = File::open(&device);
-        // Only marks it: the kernel detaches it when nobody has it open any more, also when we are killed.
+        // This only sets autoclear: the kernel detaches the device on the last close, even if the test is killed.
         run("losetup", &[OsStr::new("--detach"), device.as_ref()])?;
         disk.device = Some((device, opened?));
         let direct = disk.attribute("loop/dio")?;
@@ -78,18 +78,18 @@ impl Disk {
     }
 
     fn wait(&self, what: &str, mut done: impl FnMut() -> bool) -> Result<()> {
-        let mut ended = false;
-        let there = process::wait_until(PATIENCE, || {
-            ended = self.pids().any(|pid| !process::alive(pid));
-            ended || done()
+        let mut exited = false;
+        let in_time = process::wait_until(PATIENCE, || {
+            exited = self.pids().any(|pid| !process::alive(pid));
+            exited || done()
         });
-        if ended || !there {
+        if exited || !in_time {
             bail!("{what}\n{}", process::tail(&self.home.path().join("log"), 20));
         }
         Ok(())
     }
 
-    /// A place for a mount, gone with the disk.
+    /// A directory for mount points, which is removed with the disk.
     pub fn home(&self) -> &Path {
         self.home.path()
     }
@@ -99,20 +99,20 @@ impl Disk {
         self.device.as_ref().map(|(path, _)| path.as_path()).context("the device is gone")
     }
 
-    /// What sysfs says of the device.
+    /// Reads a sysfs attribute of the device.
     pub fn attribute(&self, name: &str) -> Result<String> {
         let device = self.device()?.file_name().context("an odd device")?;
         let path = Path::new("/sys/block").join(device).join(name);
         Ok(fs::read_to_string(&path).with_context(|| path.display().to_string())?.trim().to_owned())
     }
 
-    /// Does something that needs the disk. When that takes too long the disk is cut, and who waits for it gets an error: signals
-    /// end nobody who waits for a device.
+    /// Runs `work` with a timeout, after which [`Disk::cut`] fails its pending I/O. A signal could not interrupt a
+    /// process that is blocked on the device.
     pub fn bounded<T>(&self, work: impl FnOnce() -> T) -> T {
         let (working, done) = channel::<()>();
         thread::scope(|scope| {
             scope.spawn(move || {
-                if done.recv_timeout(LIMIT) == Err(RecvTimeoutError::Timeout) {
+                if done.recv_timeout(IO_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
                     self.cut();
                 }
             });
@@ -122,7 +122,7 @@ impl Disk {
         })
     }
 
-    /// Makes a new file system.
+    /// Creates a file system.
     pub fn format(&self, kind: Kind) -> Result<()> {
         let device = self.device()?.as_os_str();
         let (program, options) = match kind {
@@ -132,7 +132,7 @@ impl Disk {
         self.bounded(|| run(program, &[&options.map(OsStr::new)[..], &[device]].concat())).map(drop)
     }
 
-    /// An error unless the (unmounted) file system is without fault. Mends nothing.
+    /// Checks the unmounted file system without repairing it, and fails on any error.
     pub fn check(&self, kind: Kind) -> Result<()> {
         let device = self.device()?.as_os_str();
         self.bounded(|| match kind {
@@ -142,13 +142,13 @@ impl Disk {
         .map(drop)
     }
 
-    /// Mounts the file system that is on it.
+    /// Mounts the existing file system.
     pub fn mount(self, kind: Kind) -> Result<Mounted> {
         Mounted::new(self, kind)
     }
 
-    /// `kill -9` of the initiator, as if the machine it runs on had lost its power: from here on nothing reaches the volume, and
-    /// what waits for it ends with an error.
+    /// Kills the initiator to simulate a power failure of its host. No further I/O reaches the volume, and pending I/O
+    /// fails.
     pub fn cut(&self) {
         for pid in self.pids() {
             process::signal(pid, Signal::KILL);
@@ -156,7 +156,7 @@ impl Disk {
         }
     }
 
-    /// Takes everything apart, from the top; says whether nothing was left.
+    /// Tears down the device stack from the top. Fails if the loop device stays in use.
     pub fn detach(&mut self) -> Result<()> {
         let unit = self.home.path().join("unit");
         if let Some((device, opened)) = self.device.take() {
@@ -169,10 +169,10 @@ impl Disk {
             ensure!(detached, "{} is still in use", device.display());
         }
         if let Some(mut file) = self.file.take() {
-            let _not_mounted_is_fine = process::run_any(Command::new("umount").arg(&unit), PATIENCE);
-            end(&mut file);
+            let _may_be_unmounted = process::run_any(Command::new("umount").arg(&unit), PATIENCE);
+            terminate(&mut file);
         }
-        end(&mut self.bridge);
+        terminate(&mut self.bridge);
         Ok(())
     }
 }
@@ -187,17 +187,17 @@ impl Drop for Disk {
     }
 }
 
-/// Ends a child by SIGTERM, or by SIGKILL when that takes long.
-fn end(child: &mut Child) {
+/// Stops a child with SIGTERM, then with SIGKILL after a timeout.
+fn terminate(child: &mut Child) {
     if matches!(child.try_wait(), Ok(None)) {
         process::signal(child.id(), Signal::TERM);
         process::wait_until(Duration::from_secs(10), || !matches!(child.try_wait(), Ok(None)));
     }
-    let _gone_is_fine = child.kill();
+    let _may_have_exited = child.kill();
     let _reaped = child.wait();
 }
 
-/// Runs a program of the superuser, with a limit.
+/// Runs a program from `PATH` or an `sbin` directory, with a timeout.
 pub fn run(program: &str, arguments: &[&OsStr]) -> Result<String> {
     let program = tools::find(program).with_context(|| format!("{program} is not installed"))?;
     process::run(Command::new(program).args(arguments), 2 * PATIENCE)

@@ -13,17 +13,17 @@ use serde::Deserialize;
 use crate::process::{self, PATIENCE};
 use crate::tools;
 
-/// What `iscsi-ls` prints of a portal: its targets and their units.
+/// Lists a portal's targets and their LUNs with `iscsi-ls`.
 pub fn list(portal: SocketAddr) -> Result<String> {
     process::run(Command::new("iscsi-ls").arg("-s").arg(format!("iscsi://{portal}")), PATIENCE)
 }
 
-/// What `iscsi-ls` prints of the portal at a URL, which may hold an account for discovery: its targets.
+/// Lists a portal's targets with `iscsi-ls`. The URL may include discovery credentials.
 pub fn discover(url: &str) -> Result<String> {
     process::run(Command::new("iscsi-ls").arg(url), PATIENCE)
 }
 
-/// Logs in to a unit and asks what it is; what `iscsi-inq` prints.
+/// Sends INQUIRY to a LUN with `iscsi-inq`, and returns the output.
 pub fn inquire(url: &str) -> Result<String> {
     process::run(Command::new("iscsi-inq").arg(url), PATIENCE)
 }
@@ -39,19 +39,19 @@ struct Info {
     virtual_size: u64,
 }
 
-/// The capacity of a unit as qemu sees it.
+/// The capacity of a LUN in bytes, as qemu reports it.
 pub fn capacity(url: &str) -> Result<u64> {
     let text = qemu_img(&["info", "--output=json", "-f", "raw", url].map(OsStr::new))?;
     Ok(serde_json::from_str::<Info>(&text).with_context(|| text.clone())?.virtual_size)
 }
 
-/// Writes a file over the start of a unit.
+/// Writes a file to the start of a LUN.
 pub fn write_file(file: &Path, url: &str) -> Result<()> {
     let arguments = ["convert", "-n", "-f", "raw", "-O", "raw"].map(OsStr::new);
     qemu_img(&[&arguments[..], &[file.as_os_str(), OsStr::new(url)]].concat()).map(drop)
 }
 
-/// Reads a whole unit into a file and compares that file with what was written, byte by byte.
+/// Reads a whole LUN back, and fails if it differs from `file`.
 pub fn expect_same(file: &Path, url: &str, scratch: &Path) -> Result<()> {
     let back = scratch.join("read-back.img");
     let arguments = ["convert", "-f", "raw", "-O", "raw"].map(OsStr::new);
@@ -65,15 +65,15 @@ pub fn expect_same(file: &Path, url: &str, scratch: &Path) -> Result<()> {
 }
 
 fn first_difference(one: &Path, other: &Path) -> Result<Option<u64>> {
-    const PIECE: usize = 1 << 20;
+    const CHUNK: usize = 1 << 20;
     let (mut one, mut other) = (BufReader::new(File::open(one)?), BufReader::new(File::open(other)?));
-    let (mut left, mut right) = (Vec::with_capacity(PIECE), Vec::with_capacity(PIECE));
+    let (mut left, mut right) = (Vec::with_capacity(CHUNK), Vec::with_capacity(CHUNK));
     let mut offset = 0;
     loop {
         left.clear();
         right.clear();
-        one.by_ref().take(PIECE as u64).read_to_end(&mut left)?;
-        other.by_ref().take(PIECE as u64).read_to_end(&mut right)?;
+        one.by_ref().take(CHUNK as u64).read_to_end(&mut left)?;
+        other.by_ref().take(CHUNK as u64).read_to_end(&mut right)?;
         if let Some(at) = left.iter().zip(&right).position(|(a, b)| a != b) {
             return Ok(Some(offset + at as u64));
         }

@@ -60,7 +60,7 @@ fn enter(namespace: &File) -> Result<()> {
 }
 
 impl Lan {
-    /// Why it cannot be used here, if it cannot.
+    /// The reason to skip, if this host lacks a prerequisite.
     pub fn unavailable() -> Option<String> {
         tools::not_root().or_else(|| tools::missing(&["ip", "gcc"]))
     }
@@ -105,7 +105,7 @@ impl Lan {
         self.cluster.scratch().join(name)
     }
 
-    /// A place for the caller's files.
+    /// A directory for the caller's files.
     pub fn scratch(&self) -> &Path {
         self.cluster.scratch()
     }

@@ -1,23 +1,23 @@
-//! The outer test harness: runs the real `ballast` binary, real initiators and `kill -9`.
+//! The system test harness: runs the real `ballast` binary with real initiators, and injects crashes.
 //!
-//! * [`cluster`] - `ballast up` in a directory of its own, its processes by name, and how to kill them
+//! * [`cluster`] - runs `ballast up` in a temporary directory, and kills its processes by name
 //! * [`lan`] - standalone pools and a target in network namespaces, with faulty links and slow disks
-//! * [`load`] - the checked load (`tools/checkload.c`) that knows what every sector must hold
-//! * [`mod@bench`] - the measuring load (`tools/iobench.c`)
+//! * [`load`] - a workload that verifies the contents of every sector (`tools/checkload.c`)
+//! * [`mod@bench`] - the benchmark workload (`tools/iobench.c`)
 //! * [`cost`] - counts the task polls, allocations and copies of an I/O
-//! * [`initiator`] - qemu-img, iscsi-ls and the like
-//! * [`strike`] - kills what can die, in an order that a seed decides
-//! * [`disk`] and [`mounted`] - a volume as a block device and as a mounted file system, without the kernel's initiator
-//! * [`mariadb`] - a database server of the test's own, and a writer that knows what was committed
+//! * [`initiator`] - wrappers for qemu-img and libiscsi's tools
+//! * [`strike`] - kills and freezes processes in a seeded random order
+//! * [`disk`] and [`mounted`] - a volume as a block device and as a file system, without the kernel's initiator
+//! * [`mariadb`] - a private database server, and a writer that tracks committed rows
 //! * [`conformance`] - libiscsi's conformance tests, suite by suite
-//! * [`data_digest`] - a relay that gives the target data digests when the initiator knows none
-//! * [`uml`] - a Linux guest with the kernel's own initiator, in a network namespace of its own
-//! * [`tgt`] - a foreign target, on which the tools themselves are proven
-//! * [`scratch`] - directories and names of a test's own
+//! * [`data_digest`] - a relay that adds data digests for initiators that do not support them
+//! * [`uml`] - a Linux guest with the kernel's initiator, in a private network namespace
+//! * [`tgt`] - a reference target for validating the test tools
+//! * [`scratch`] - per-test directories and namespace names
 //! * [`runner`] - runs the tests of one file with libtest-mimic, with skipping and a timeout
 //!
-//! Rules: everything has unique names and addresses, so that any number of runs go side by side; every process is ended
-//! by its pid; what a test made is gone when it ends, however it ends.
+//! All names and addresses are unique, so that runs can execute concurrently. Processes are killed only by PID. A
+//! test's resources are cleaned up however it ends.
 
 pub mod bench;
 pub mod cluster;

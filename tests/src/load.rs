@@ -1,4 +1,4 @@
-//! The checked load: `tools/checkload.c` behind a typed interface.
+//! A typed wrapper for the verifying workload `tools/checkload.c`.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -13,43 +13,43 @@ use crate::process::{self, PATIENCE};
 use crate::runner::leave_evidence;
 use crate::tools;
 
-/// What the load knows when it answers.
+/// The workload's counters at the time of an event.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Report {
     /// "stats", "mark", "paused", "resumed", "saved", "verified", "result" ...
     pub event: String,
-    /// No error, nothing without an answer, nothing lost, nothing wrong.
+    /// Whether there were no errors, stuck commands, lost writes or corrupt sectors.
     pub ok: bool,
-    /// Commands answered.
+    /// Completed commands.
     pub ops: u64,
-    /// Writes answered.
+    /// Acknowledged writes.
     pub writes: u64,
     /// Logins, the first one included.
     pub logins: u64,
     /// Commands issued again after a lost connection.
     pub reissued: u64,
-    /// Commands that ended with another status than GOOD.
+    /// Commands that completed with a status other than GOOD.
     pub errors: u64,
-    /// Commands without an answer for longer than 100 s.
+    /// Commands without a response for more than 100 s.
     pub stuck: u64,
-    /// Sectors that held something older than an answered write.
+    /// Sectors with data older than an acknowledged write.
     pub lost: u64,
-    /// Sectors that held what was never written there.
+    /// Sectors with data that was never written to them.
     pub wrong: u64,
     /// Sectors that held parts of two writes.
     pub torn: u64,
     /// Sectors that full verifications have read.
     pub verified_sectors: u64,
-    /// The longest time between two answers while commands were waiting.
+    /// The longest time between two responses while commands were in flight.
     pub longest_gap_ms: f64,
-    /// The same since the last mark.
+    /// The longest such gap since the last mark.
     pub gap_since_mark_ms: f64,
-    /// The longest time one command took.
+    /// The maximum command latency.
     pub longest_command_ms: f64,
 }
 
 impl Report {
-    /// An error unless everything was right.
+    /// Fails if the workload detected any fault.
     pub fn expect_clean(&self) -> Result<()> {
         if !self.ok {
             bail!("the checked load found faults: {self:?}");
@@ -58,36 +58,36 @@ impl Report {
     }
 }
 
-/// How to run it.
+/// The workload's configuration.
 pub struct LoadOptions {
-    /// The unit.
+    /// The LUN's iSCSI URL.
     pub url: String,
-    /// Decides the order of commands and the content.
+    /// Determines the commands and their data.
     pub seed: u64,
     /// Commands in flight.
     pub depth: u32,
-    /// Bytes of the unit that are used, from its start.
+    /// The number of bytes to use, from the start of the LUN.
     pub span: u64,
-    /// Where the table of expected content is kept.
+    /// The state file, which records the expected contents.
     pub state: PathBuf,
-    /// Go on from that table instead of expecting zeroes.
+    /// Loads the state file instead of expecting zeroes.
     pub resume: bool,
-    /// Only answer commands, do not begin to write.
+    /// Starts paused, and only responds to control commands.
     pub paused: bool,
     /// The volume may be expanded under the load.
     pub may_grow: bool,
-    /// The target reads and writes a page cache: two halves of a sector may come from different writes.
+    /// Tolerates sectors that mix two writes, which a target backed by a page cache can return.
     pub allow_torn: bool,
 }
 
 impl LoadOptions {
-    /// Depth 32 over the first `span` bytes of a unit that is all zeroes.
+    /// Queue depth 32 over the first `span` bytes of a zeroed LUN.
     pub fn new(url: String, seed: u64, span: u64, directory: &Path) -> Self {
         let state = directory.join("checkload.state");
         Self { url, seed, depth: 32, span, state, resume: false, paused: false, may_grow: false, allow_torn: false }
     }
 
-    /// The same, going on from the table that the last run left, and only on command.
+    /// The same options, but starting paused and from the last run's state file.
     pub fn to_verify(&self) -> Self {
         Self { url: self.url.clone(), state: self.state.clone(), resume: true, paused: true, ..*self }
     }
@@ -103,7 +103,7 @@ pub struct CheckedLoad {
 }
 
 impl CheckedLoad {
-    /// Starts it and waits for its login.
+    /// Starts the workload and waits for it to log in.
     pub fn start(options: &LoadOptions) -> Result<Self> {
         let errors = options.state.with_extension("log");
         let mut command = process::bound(tools::own("checkload")?);
@@ -139,9 +139,9 @@ impl CheckedLoad {
     }
 
     fn wait_for(&mut self, event: &str, limit: Duration) -> Result<Report> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
-            match self.reports.recv_timeout(limit.saturating_sub(begun.elapsed())) {
+            match self.reports.recv_timeout(limit.saturating_sub(started.elapsed())) {
                 Ok(report) if report.event == event => return Ok(report),
                 Ok(_other) => {}
                 Err(RecvTimeoutError::Timeout) => bail!("the load said no \"{event}\" within {} s", limit.as_secs()),
@@ -159,33 +159,33 @@ impl CheckedLoad {
         self.wait_for(event, limit)
     }
 
-    /// The counters now.
+    /// Returns the current counters.
     pub fn stats(&mut self) -> Result<Report> {
         self.command("stats", "stats", PATIENCE)
     }
 
-    /// Starts a new measurement of the longest pause.
+    /// Resets [`Report::gap_since_mark_ms`].
     pub fn mark(&mut self) -> Result<Report> {
         self.command("mark", "mark", PATIENCE)
     }
 
-    /// Waits until `more` further commands have been answered: I/O goes on.
+    /// Waits until `more` additional commands have completed.
     pub fn wait_progress(&mut self, more: u64, limit: Duration) -> Result<Report> {
         let from = self.stats()?.ops;
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             let report = self.stats()?;
             if report.ops >= from + more {
                 return Ok(report);
             }
-            if begun.elapsed() > limit {
+            if started.elapsed() > limit {
                 bail!("I/O does not go on: {} answers in {} s", report.ops - from, limit.as_secs());
             }
             std::thread::sleep(Duration::from_millis(50));
         }
     }
 
-    /// Stops issuing and waits until everything in flight has been answered; saves the table.
+    /// Stops issuing commands, waits for those in flight, and saves the state file.
     pub fn pause(&mut self) -> Result<Report> {
         if !std::mem::replace(&mut self.is_paused, true) {
             self.command("pause", "paused", 2 * PATIENCE)?;
@@ -193,23 +193,23 @@ impl CheckedLoad {
         self.command("save", "saved", PATIENCE)
     }
 
-    /// Whether it starts no commands.
+    /// Whether the workload is paused.
     pub fn is_paused(&self) -> bool {
         self.is_paused
     }
 
-    /// Goes on after a pause.
+    /// Resumes after a pause.
     pub fn resume(&mut self) -> Result<Report> {
         self.is_paused = false;
         self.command("resume", "resumed", PATIENCE)
     }
 
-    /// Reads back and checks the whole span (needs a pause).
+    /// Reads back and verifies the whole span. The workload must be paused.
     pub fn verify_all(&mut self) -> Result<Report> {
         self.command("verify-all", "verified", 4 * PATIENCE)
     }
 
-    /// Ends it and returns its result.
+    /// Stops the workload and returns its final report.
     pub fn finish(mut self) -> Result<Report> {
         let report = self.command("quit", "result", 2 * PATIENCE)?;
         self.stdin = None;
@@ -221,12 +221,12 @@ impl CheckedLoad {
 impl Drop for CheckedLoad {
     fn drop(&mut self) {
         leave_evidence(process::tail(&self.errors, 40));
-        let _gone_is_fine = self.child.kill();
+        let _may_have_exited = self.child.kill();
         let _reaped = self.child.wait();
     }
 }
 
-/// Reads a stopped load's span back with a new process and checks it against the saved table.
+/// Verifies a stopped workload's span against its state file, in a new process.
 pub fn verify_again(options: &LoadOptions) -> Result<Report> {
     let mut load = CheckedLoad::start(&options.to_verify())?;
     load.verify_all()?;

@@ -1,7 +1,7 @@
-//! A MariaDB server of the test's own, and a writer that knows which of its rows were committed.
+//! A private MariaDB server, and a writer that tracks which rows were committed.
 //!
-//! The server listens on a socket in a directory of the test and nowhere else. Its settings are MariaDB's own where it is about
-//! durability: an answered COMMIT has been flushed.
+//! The server listens only on a Unix socket in the test's directory. It uses the default durability settings, so an
+//! acknowledged COMMIT has been flushed.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -20,19 +20,19 @@ use crate::process::{self, PATIENCE, Signal};
 use crate::runner::leave_evidence;
 use crate::{scratch, tools};
 
-/// Why no server can be run here, if none can.
+/// The reason to skip, if MariaDB or sysbench is not installed.
 pub fn lacking() -> Option<String> {
     tools::missing(&["mariadbd", "mariadb-install-db", "mariadb", "sysbench"])
 }
 
 /// A running server. Killed when dropped.
 pub struct Server {
-    home: TempDir,
+    dir: TempDir,
     daemon: Child,
 }
 
 impl Server {
-    /// Makes the files of a new server in a directory that must not exist yet.
+    /// Initialises a data directory, which must not exist yet.
     pub fn install(data: &Path) -> Result<()> {
         // A starting server deletes every temporary table in its tmpdir, including those of other servers.
         let tmpdir = scratch::directory()?;
@@ -42,19 +42,19 @@ impl Server {
         process::run(&mut command, 4 * PATIENCE).map(drop)
     }
 
-    /// Starts it on these files and waits until it answers, which it does after its recovery. `options` are for a server that shall
-    /// be less careful.
+    /// Starts a server and waits until it has recovered and accepts queries. `options` can relax its durability
+    /// settings.
     pub fn start(data: &Path, options: &[&str]) -> Result<Self> {
-        let home = scratch::directory()?;
-        let log = File::create(home.path().join("log"))?;
+        let dir = scratch::directory()?;
+        let log = File::create(dir.path().join("log"))?;
         let mut command = process::bound(tools::find("mariadbd").context("mariadbd is not installed")?);
         command.args(["--no-defaults", "--user=root", "--skip-networking", "--innodb-buffer-pool-size=64M"]);
-        command.args(options).arg("--datadir").arg(data).arg("--tmpdir").arg(home.path());
-        command.arg("--socket").arg(home.path().join("socket")).arg("--pid-file").arg(home.path().join("pid"));
+        command.args(options).arg("--datadir").arg(data).arg("--tmpdir").arg(dir.path());
+        command.arg("--socket").arg(dir.path().join("socket")).arg("--pid-file").arg(dir.path().join("pid"));
         let daemon = command.stdout(log.try_clone()?).stderr(log).spawn().context("cannot start mariadbd")?;
-        let server = Self { home, daemon };
-        let answers = || server.sql("SELECT 1").is_ok();
-        if !process::wait_until(2 * PATIENCE, || !process::alive(server.daemon.id()) || answers()) || !answers() {
+        let server = Self { dir, daemon };
+        let is_ready = || server.sql("SELECT 1").is_ok();
+        if !process::wait_until(2 * PATIENCE, || !process::alive(server.daemon.id()) || is_ready()) || !is_ready() {
             bail!("mariadbd does not answer\n{}", server.log());
         }
         let flushes = server.sql("SELECT @@innodb_flush_log_at_trx_commit")?;
@@ -63,11 +63,11 @@ impl Server {
     }
 
     fn socket(&self) -> PathBuf {
-        self.home.path().join("socket")
+        self.dir.path().join("socket")
     }
 
     fn log(&self) -> String {
-        process::tail(&self.home.path().join("log"), 40)
+        process::tail(&self.dir.path().join("log"), 40)
     }
 
     fn client(&self) -> Command {
@@ -77,12 +77,12 @@ impl Server {
         command
     }
 
-    /// Runs statements and returns their answers, a line a row.
+    /// Runs SQL statements and returns their results, one row per line.
     pub fn sql(&self, statements: &str) -> Result<String> {
         process::run(self.client().arg("--execute").arg(statements), 2 * PATIENCE)
     }
 
-    /// sysbench's transactions, which read, update, delete and insert; `step` is "prepare" or "run" (without an end).
+    /// The sysbench read/write OLTP workload. `step` is `prepare`, or `run`, which continues until it is killed.
     pub fn sysbench(&self, step: &str, tables: u32, rows: u32) -> Command {
         let mut command = process::bound("sysbench");
         command.args(["oltp_read_write", "--db-driver=mysql", "--mysql-user=root", "--mysql-db=sbtest"]);
@@ -92,7 +92,7 @@ impl Server {
         command
     }
 
-    /// A clean end.
+    /// Shuts the server down cleanly.
     pub fn stop(mut self) -> Result<()> {
         process::signal(self.daemon.id(), Signal::TERM);
         process::wait_until(2 * PATIENCE, || !process::alive(self.daemon.id()));
@@ -105,13 +105,13 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         leave_evidence(self.log());
-        let _gone_is_fine = self.daemon.kill();
-        // If it waits for a disk that does not answer, it ends only when that is cut.
+        let _may_have_exited = self.daemon.kill();
+        // A server that is blocked on a hung disk exits only once the disk is disconnected.
         process::wait_until(Duration::from_secs(10), || !matches!(self.daemon.try_wait(), Ok(None)));
     }
 }
 
-/// What a table must hold to which rows were committed one by one.
+/// The expected contents of a table to which rows are committed one at a time.
 pub struct Ledger {
     seed: u64,
     committed: Vec<u64>,
@@ -119,41 +119,41 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Makes the table.
+    /// Creates the table.
     pub fn create(server: &Server, seed: u64) -> Result<Self> {
-        // Without a unique key on the number, so that a row could be there twice.
+        // `number` has no unique key, so that a duplicate row would be visible.
         let columns = "id BIGINT AUTO_INCREMENT PRIMARY KEY, number BIGINT NOT NULL, note VARCHAR(200) NOT NULL";
         server.sql(&format!("CREATE DATABASE ledger; CREATE TABLE ledger.entries ({columns}) ENGINE=InnoDB"))?;
         Ok(Self { seed, committed: Vec::new(), next: 1 })
     }
 
-    /// Rows that were committed so far.
+    /// The number of rows committed, as of the last comparison.
     pub fn len(&self) -> usize {
         self.committed.len()
     }
 
-    /// Is there none yet?
+    /// Whether no committed rows have been recorded.
     pub fn is_empty(&self) -> bool {
         self.committed.is_empty()
     }
 
-    /// Begins to commit further rows.
+    /// Starts a writer that commits further rows.
     pub fn write(&self, server: &Server) -> Result<Writer> {
         let mut client = server.client().stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
-        let (mut statements, answers) = (client.stdin.take().context("no stdin")?, client.stdout.take());
-        let mut answers = BufReader::new(answers.context("no stdout")?).lines();
+        let (mut statements, responses) = (client.stdin.take().context("no stdin")?, client.stdout.take());
+        let mut responses = BufReader::new(responses.context("no stdout")?).lines();
         let (seed, first) = (self.seed, self.next);
         let longest = Arc::new(AtomicU64::new(0));
-        let answered = Arc::new(AtomicU64::new(first - 1));
-        let (progress, pause) = (answered.clone(), longest.clone());
+        let acknowledged = Arc::new(AtomicU64::new(first - 1));
+        let (progress, pause) = (acknowledged.clone(), longest.clone());
         let thread = std::thread::spawn(move || {
             let mut last = Instant::now();
             for number in first.. {
-                // The client stops at the first error, so the number comes back only after a COMMIT that was answered well.
+                // The client exits on the first error, so it returns the number only after a successful COMMIT.
                 let insert =
                     format!("INSERT INTO ledger.entries (number, note) VALUES ({number}, '{}')", note(seed, number));
                 let sent = writeln!(statements, "START TRANSACTION; {insert}; COMMIT; SELECT {number};");
-                if sent.is_err() || answers.next().and_then(Result::ok) != Some(number.to_string()) {
+                if sent.is_err() || responses.next().and_then(Result::ok) != Some(number.to_string()) {
                     return;
                 }
                 progress.store(number, Ordering::SeqCst);
@@ -161,15 +161,16 @@ impl Ledger {
                 last = Instant::now();
             }
         });
-        Ok(Writer { client, thread: Some(thread), first, answered, longest })
+        Ok(Writer { client, thread: Some(thread), first, acknowledged, longest })
     }
 
-    /// Compares the table with what the writer was told. The row under way when it ended may be there or not, whole or not at all.
+    /// Stops the writer and compares the table with the acknowledged commits. The row that was in flight may be either
+    /// complete or absent.
     pub fn compare(&mut self, server: &Server, writer: Writer) -> Result<()> {
-        let (first, answered) = writer.end();
-        self.committed.extend(first..=answered);
-        let under_way = answered + 1;
-        self.next = under_way + 1;
+        let (first, acknowledged) = writer.end();
+        self.committed.extend(first..=acknowledged);
+        let in_flight = acknowledged + 1;
+        self.next = in_flight + 1;
 
         let mut found = Vec::new();
         for row in server.sql("SELECT number, note FROM ledger.entries ORDER BY id")?.lines() {
@@ -178,8 +179,8 @@ impl Ledger {
             ensure!(text == note(self.seed, number), "row {number} holds {text:?}");
             found.push(number);
         }
-        if found.last() == Some(&under_way) {
-            self.committed.push(under_way);
+        if found.last() == Some(&in_flight) {
+            self.committed.push(in_flight);
         }
         if found != self.committed {
             let differs = found.iter().zip(&self.committed).position(|(one, other)| one != other);
@@ -197,7 +198,7 @@ impl Ledger {
     }
 }
 
-/// The text of a row: 16 to 128 digits that follow from its number.
+/// The text of a row: 16 to 128 hexadecimal digits derived from the seed and row number.
 fn note(seed: u64, number: u64) -> String {
     let mut random = Rng::new(seed ^ number.rotate_left(32));
     (0..=random.below(8)).map(|_| format!("{:016x}", random.next_u64())).collect()
@@ -208,35 +209,35 @@ pub struct Writer {
     client: Child,
     thread: Option<JoinHandle<()>>,
     first: u64,
-    answered: Arc<AtomicU64>,
+    acknowledged: Arc<AtomicU64>,
     longest: Arc<AtomicU64>,
 }
 
 impl Writer {
-    /// The longest time from one answer to the next.
+    /// The longest time between two acknowledged commits.
     pub fn longest_pause(&self) -> Duration {
         Duration::from_millis(self.longest.load(Ordering::Relaxed))
     }
 
     /// Waits until `more` further rows have been committed.
     pub fn wait_progress(&self, more: u64, limit: Duration) -> Result<()> {
-        let from = self.answered.load(Ordering::SeqCst);
-        let go_on = || self.answered.load(Ordering::SeqCst) >= from + more;
+        let from = self.acknowledged.load(Ordering::SeqCst);
+        let has_progressed = || self.acknowledged.load(Ordering::SeqCst) >= from + more;
         ensure!(
-            process::wait_until(limit, go_on),
+            process::wait_until(limit, has_progressed),
             "the database does not go on: less than {more} commits in {limit:?}"
         );
         Ok(())
     }
 
-    /// Ends it and returns the first and the last number that were answered.
+    /// Stops the writer, and returns the first and last acknowledged row numbers.
     fn end(mut self) -> (u64, u64) {
         self.halt();
-        (self.first, self.answered.load(Ordering::SeqCst))
+        (self.first, self.acknowledged.load(Ordering::SeqCst))
     }
 
     fn halt(&mut self) {
-        let _gone_is_fine = self.client.kill();
+        let _may_have_exited = self.client.kill();
         let _reaped = self.client.wait();
         if let Some(thread) = self.thread.take() {
             let _ended = thread.join();

@@ -1,7 +1,7 @@
 //! A volume as a mounted file system, without the kernel's initiator ([`crate::disk`]).
 //!
-//! Everything is mounted in a namespace that only this test has ([`in_own_namespace`]): elsewhere a copy of a mount could
-//! keep the devices busy. Whatever ends the test, the namespace goes with it, then the mounts, then the loop devices.
+//! All mounts are in a private mount namespace ([`in_own_namespace`]), because a copy of a mount in another namespace
+//! could keep the devices busy. However the test exits, the kernel releases the namespace, mounts and loop devices.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -17,20 +17,20 @@ use crate::process::{self, PATIENCE};
 use crate::tools;
 
 /// Set in a process that has its own namespace already.
-const INSIDE: &str = "BALLAST_TEST_MOUNTS";
+const IN_NAMESPACE_VAR: &str = "BALLAST_TEST_MOUNTS";
 
-/// Gives this process, still the same one, a mount namespace of its own. To be called before anything else; does nothing where it
-/// is not allowed, and the tests then say so ([`lacking`]).
+/// Re-executes this process in a private mount namespace. Call it first. Without root it does nothing, and [`lacking`]
+/// then gives the reason to skip.
 pub fn in_own_namespace() -> Result<()> {
-    if std::env::var_os(INSIDE).is_some() || tools::not_root().is_some() {
+    if std::env::var_os(IN_NAMESPACE_VAR).is_some() || tools::not_root().is_some() {
         return Ok(());
     }
     let mut command = Command::new("unshare");
     command.args(["--mount", "--propagation", "private", "--"]).arg(std::env::current_exe()?);
-    Err(command.args(std::env::args_os().skip(1)).env(INSIDE, "1").exec()).context("cannot run unshare")
+    Err(command.args(std::env::args_os().skip(1)).env(IN_NAMESPACE_VAR, "1").exec()).context("cannot run unshare")
 }
 
-/// Why no volume can be mounted here, if none can.
+/// The reason to skip, if this host cannot mount volumes.
 pub fn lacking() -> Option<String> {
     let programs = [
         "nbdfuse",
@@ -58,14 +58,14 @@ pub fn lacking() -> Option<String> {
 /// A kind of file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// ext4, journal and all.
+    /// ext4 with a journal.
     Ext4,
-    /// XFS; wants 300 MiB at least.
+    /// XFS, which needs at least 300 MiB.
     Xfs,
 }
 
 impl Kind {
-    /// As `mount` calls it.
+    /// The type name for `mount -t`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Ext4 => "ext4",
@@ -74,8 +74,8 @@ impl Kind {
     }
 }
 
-/// A mounted file system. [`Mounted::close`] ends it well; dropped, it ends like by a loss of power, because a target that does not
-/// answer would keep an orderly end waiting for ever.
+/// A mounted file system. [`Mounted::close`] unmounts it cleanly. Dropping it simulates a power failure instead,
+/// because a clean unmount would hang on an unresponsive target.
 pub struct Mounted {
     disk: Disk,
     kind: Kind,
@@ -93,24 +93,24 @@ impl Mounted {
         Ok(Self { disk, kind, path, closed: false })
     }
 
-    /// A new file system on the unit.
+    /// Creates a file system on the LUN and mounts it.
     pub fn format(url: &str, kind: Kind) -> Result<Self> {
         let disk = Disk::attach(url)?;
         disk.format(kind)?;
         disk.mount(kind)
     }
 
-    /// The file system that is there, in a new session.
+    /// Mounts the LUN's existing file system in a new session.
     pub fn again(url: &str, kind: Kind) -> Result<Self> {
         Disk::attach(url)?.mount(kind)
     }
 
-    /// Where it is mounted.
+    /// The mount point.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Which file system it is.
+    /// The file system type.
     pub fn kind(&self) -> Kind {
         self.kind
     }
@@ -125,24 +125,24 @@ impl Mounted {
         self.disk.bounded(work)
     }
 
-    /// Gives unused space back to the volume.
+    /// Discards unused blocks with `fstrim`.
     pub fn trim(&self) -> Result<()> {
         self.bounded(|| run("fstrim", &[self.path.as_os_str()])).map(drop)
     }
 
-    /// Reads and writes that the device has answered so far.
-    fn answered(&self) -> Result<u64> {
+    /// The number of reads and writes that the device has completed.
+    fn completed_ios(&self) -> Result<u64> {
         let statistics = self.disk.attribute("stat")?;
         let numbers: Vec<u64> = statistics.split_whitespace().map_while(|number| number.parse().ok()).collect();
         // The first and the fifth field of Documentation/block/stat.rst.
         Ok(numbers.first().context("odd statistics")? + numbers.get(4).context("odd statistics")?)
     }
 
-    /// Waits until `more` further reads and writes have been answered: I/O goes on.
+    /// Waits until `more` additional reads and writes have completed.
     pub fn wait_progress(&self, more: u64, limit: Duration) -> Result<()> {
-        let (from, begun) = (self.answered()?, Instant::now());
-        while self.answered()? < from + more {
-            if begun.elapsed() > limit {
+        let (from, started) = (self.completed_ios()?, Instant::now());
+        while self.completed_ios()? < from + more {
+            if started.elapsed() > limit {
                 let (kind, inflight) = (self.kind.name(), self.disk.attribute("inflight")?);
                 bail!("{kind}: I/O does not go on; reads and writes without an answer: {inflight}");
             }
@@ -151,7 +151,7 @@ impl Mounted {
         Ok(())
     }
 
-    /// An error when the kernel has found something wrong with it and no longer writes.
+    /// Fails if the file system is no longer writable, for example after the kernel has detected an error.
     pub fn expect_writable(&self) -> Result<()> {
         let mounts = fs::read_to_string("/proc/self/mounts")?;
         let path = self.path.to_string_lossy();
@@ -163,7 +163,7 @@ impl Mounted {
         written.with_context(|| format!("no longer writable: {mount}"))
     }
 
-    /// Unmounts and logs out; an error when that leaves something behind.
+    /// Unmounts and logs out. Fails if the cleanup is incomplete.
     pub fn close(mut self) -> Result<()> {
         self.unmount()?;
         self.closed = true;
@@ -171,7 +171,7 @@ impl Mounted {
     }
 
     fn unmount(&self) -> Result<()> {
-        // Whoever was killed a moment ago may still have files open.
+        // A process that was just killed may still have files open.
         let mut last = None;
         process::wait_until(PATIENCE, || {
             last = self.bounded(|| run("umount", &[self.path.as_os_str()])).err();
@@ -189,7 +189,7 @@ impl Drop for Mounted {
         }
         self.disk.cut();
         if self.unmount().is_err() {
-            // Out of the tree at once, and really gone with its last user.
+            // Detach the mount now. The kernel releases it once it is no longer in use.
             let _best_effort = run("umount", &["--lazy".as_ref(), self.path.as_os_str()]);
         }
     }

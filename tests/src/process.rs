@@ -1,4 +1,4 @@
-//! Processes: started so that they die with us, looked up in /proc, ended by pid.
+//! Process helpers: starts children that die with the test, inspects them in `/proc`, and signals them by PID.
 
 use std::fs;
 use std::path::Path;
@@ -9,17 +9,17 @@ use anyhow::{Context, Result, bail};
 pub use rustix::process::Signal;
 use rustix::process::{Pid, kill_process};
 
-/// How long anything may take that normally takes seconds; the machine may be very busy.
+/// The timeout for operations that normally take seconds. It allows for a heavily loaded machine.
 pub const PATIENCE: Duration = Duration::from_secs(90);
 
-/// A command that is killed when the test's process dies, be it by Ctrl-C or `kill -9`.
+/// A command that is killed when the test process dies, even by Ctrl-C or SIGKILL.
 pub fn bound(program: impl AsRef<std::ffi::OsStr>) -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", "--"]).arg(program).stdin(Stdio::null());
     command
 }
 
-/// Runs a command to its end, at most for `limit`, and returns what it printed. An exit status that is not 0 is an error.
+/// Runs a command and returns its standard output. Fails if it exceeds `limit` or exits with a non-zero status.
 pub fn run(command: &mut Command, limit: Duration) -> Result<String> {
     let shown = format!("{command:?}");
     let output = run_any(command, limit)?;
@@ -30,10 +30,10 @@ pub fn run(command: &mut Command, limit: Duration) -> Result<String> {
     Ok(stdout)
 }
 
-/// Like [`run`], but any exit status will do.
+/// Like [`run`], but does not require a zero exit status.
 pub fn run_any(command: &mut Command, limit: Duration) -> Result<Output> {
     let shown = format!("{command:?}");
-    // `timeout` rather than a thread that kills: it also ends what the command has started.
+    // Unlike a watchdog thread, `timeout` also kills the command's children.
     let mut limited = Command::new("timeout");
     limited
         .arg("--kill-after=5")
@@ -56,14 +56,14 @@ pub fn run_any(command: &mut Command, limit: Duration) -> Result<Output> {
     Ok(output)
 }
 
-/// Sends a signal; a process that is gone already is fine.
+/// Sends a signal. Errors are ignored, because the process may have exited.
 pub fn signal(pid: u32, signal: Signal) {
     if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
-        let _gone_is_fine = kill_process(pid, signal);
+        let _may_have_exited = kill_process(pid, signal);
     }
 }
 
-/// Is the process there and not a zombie?
+/// Whether the process exists and is not a zombie.
 pub fn alive(pid: u32) -> bool {
     fs::read_to_string(format!("/proc/{pid}/stat"))
         .ok()
@@ -71,11 +71,11 @@ pub fn alive(pid: u32) -> bool {
         .unwrap_or(false)
 }
 
-/// Polls until `done` is true; false when it was not within `limit`.
+/// Polls until `done` returns true. Returns false after `limit`.
 pub fn wait_until(limit: Duration, mut done: impl FnMut() -> bool) -> bool {
-    let begun = Instant::now();
+    let started = Instant::now();
     while !done() {
-        if begun.elapsed() > limit {
+        if started.elapsed() > limit {
             return false;
         }
         std::thread::sleep(Duration::from_millis(50));
@@ -83,7 +83,7 @@ pub fn wait_until(limit: Duration, mut done: impl FnMut() -> bool) -> bool {
     true
 }
 
-/// The pids of all processes whose command line mentions `path`: how a test finds what its own directory belongs to.
+/// The PIDs of all other processes whose command line contains `path`. A test uses its directory to find its processes.
 pub fn mentioning(path: &Path) -> Vec<u32> {
     let wanted = path.to_string_lossy();
     let own = std::process::id();
@@ -106,12 +106,12 @@ pub fn cpu_time(pid: u32) -> Result<Duration> {
     Ok(Duration::from_millis((ticks(11)? + ticks(12)?) * 1000 / rustix::param::clock_ticks_per_second()))
 }
 
-/// How often the threads of a process have gone to sleep so far, and so had to be woken. Unlike the time that takes, it is the
-/// same on every machine.
+/// The voluntary context switches of a process's threads, each of which needs a wake-up. Unlike CPU time, the count
+/// does not depend on the machine.
 pub fn sleeps(pid: u32) -> Result<u64> {
     let mut all = 0;
     for thread in fs::read_dir(format!("/proc/{pid}/task")).with_context(|| format!("process {pid} is gone"))? {
-        // A thread may end meanwhile.
+        // The thread may have exited.
         let status = fs::read_to_string(thread?.path().join("status")).unwrap_or_default();
         let count = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
         all += count.map_or(Ok(0), |count| count.trim().parse()).context("odd /proc/PID/task/TID/status")?;
@@ -119,7 +119,7 @@ pub fn sleeps(pid: u32) -> Result<u64> {
     Ok(all)
 }
 
-/// Bytes that a process has given to disks so far.
+/// The number of bytes that a process has written to storage.
 pub fn bytes_written(pid: u32) -> Result<u64> {
     let io = fs::read_to_string(format!("/proc/{pid}/io")).with_context(|| format!("no /proc/{pid}/io"))?;
     let line =
@@ -138,7 +138,7 @@ pub fn resident_bytes(pid: u32) -> Result<u64> {
     Ok((kib("VmRSS:")? - kib("RssFile:")?) * 1024)
 }
 
-/// The last `lines` lines of a file, under a heading; empty when there is none. Long lines are cut.
+/// The last `lines` lines of a file under a heading, with long lines truncated. Empty if the file cannot be read.
 pub fn tail(path: &Path, lines: usize) -> String {
     const WIDTH: usize = 300;
     let Ok(bytes) = fs::read(path) else { return String::new() };

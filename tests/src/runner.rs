@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 
-/// How long a test may take; on a quiet machine none needs an eighth of it.
-const LIMIT: Duration = Duration::from_secs(15 * 60);
+/// The timeout for one test. On an idle machine, every test takes less than an eighth of it.
+const TEST_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
-/// How a test ended that did not fail.
+/// The outcome of a test that did not fail.
 pub enum Outcome {
-    /// It ran to its end.
+    /// The test passed.
     Passed,
-    /// It could not run here; the reason says what is missing.
+    /// The test was skipped because this prerequisite is missing.
     Skipped(String),
 }
 
@@ -30,39 +30,39 @@ pub type Test = (&'static str, fn() -> TestResult);
 /// Text that is shown only when the running test fails (the tails of logs).
 static EVIDENCE: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// Leaves something to look at in case the running test fails.
+/// Saves diagnostic text to print if the running test fails.
 pub fn leave_evidence(text: String) {
     if let Ok(mut evidence) = EVIDENCE.lock() {
         evidence.push(text);
     }
 }
 
-/// The running test, and until when it may run.
+/// The running test's name and deadline.
 static RUNNING: Mutex<Option<(&'static str, Instant)>> = Mutex::new(None);
 
-/// Gives the running test that much more time: it was asked to go on for long.
-pub fn allow(longer: Duration) {
-    if let Some((_, end)) = RUNNING.lock().unwrap_or_else(PoisonError::into_inner).as_mut() {
-        *end += longer;
+/// Extends the running test's deadline, for tests with a configurable duration.
+pub fn allow(extension: Duration) {
+    if let Some((_, deadline)) = RUNNING.lock().unwrap_or_else(PoisonError::into_inner).as_mut() {
+        *deadline += extension;
     }
 }
 
-/// Ends the program when a test does not end by itself. Its child processes are bound to die with it.
-fn watch() {
+/// Exits the process when a test misses its deadline. Its children then get their parent-death signal.
+fn watchdog() {
     loop {
         std::thread::sleep(Duration::from_secs(1));
         let running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((name, end)) = *running
-            && Instant::now() > end
+        if let Some((name, deadline)) = *running
+            && Instant::now() > deadline
         {
-            println!("\ntest {name} ... FAILED: timed out after {} s plus any extension", LIMIT.as_secs());
+            println!("\ntest {name} ... FAILED: timed out after {} s plus any extension", TEST_TIMEOUT.as_secs());
             println!("\nfailures:\n    {name}\n\ntest result: FAILED. 0 passed; 1 failed; the others did not run\n");
             std::process::exit(1);
         }
     }
 }
 
-/// Ends the test as skipped when `$missing` (an `Option<String>`) says that something is not there.
+/// Skips the test if `$missing`, an `Option<String>`, holds a reason.
 #[macro_export]
 macro_rules! skip_if {
     ($missing:expr) => {
@@ -79,7 +79,7 @@ struct Running {
 
 impl Running {
     fn start(name: &'static str) -> Self {
-        *RUNNING.lock().unwrap_or_else(PoisonError::into_inner) = Some((name, Instant::now() + LIMIT));
+        *RUNNING.lock().unwrap_or_else(PoisonError::into_inner) = Some((name, Instant::now() + TEST_TIMEOUT));
         Self { failed: false }
     }
 }
@@ -95,16 +95,16 @@ impl Drop for Running {
 }
 
 fn run_one((name, function): Test) -> Result<Completion, Failed> {
-    let (mut running, begun) = (Running::start(name), Instant::now());
+    let (mut running, started) = (Running::start(name), Instant::now());
     match function() {
         Ok(Outcome::Passed) => {
-            print!("({:.1} s) ", begun.elapsed().as_secs_f64());
+            print!("({:.1} s) ", started.elapsed().as_secs_f64());
             Ok(Completion::Completed)
         }
         Ok(Outcome::Skipped(reason)) => Ok(Completion::ignored_with(format!("SKIPPED: {reason}"))),
         Err(error) => {
             // The summary repeats this, but there is no summary if a later test hangs.
-            println!("\n---- {name} ({:.1} s) ----\n{error:#}", begun.elapsed().as_secs_f64());
+            println!("\n---- {name} ({:.1} s) ----\n{error:#}", started.elapsed().as_secs_f64());
             running.failed = true;
             Err(format!("{error:#}").into())
         }
@@ -145,7 +145,7 @@ pub fn main(tests: &[Test]) -> ExitCode {
     let arguments = arguments(&trials);
     if !arguments.list {
         crate::scratch::sweep();
-        std::thread::spawn(watch);
+        std::thread::spawn(watchdog);
     }
     libtest_mimic::run(&arguments, trials).exit_code()
 }

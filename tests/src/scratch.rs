@@ -1,6 +1,6 @@
-//! Directories and network namespaces that carry the pid of the test they belong to.
+//! Directories and network namespaces whose names include the owning test's PID.
 //!
-//! A test that is killed cannot tidy up. The next one does: what bears the pid of a process that is gone is removed.
+//! A killed test cannot clean up, so the next test removes the resources of processes that no longer exist.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +14,7 @@ use crate::process::{self, Signal};
 const DIRECTORY: &str = "ballast-test-";
 const NETWORK: &str = "ballast-test-";
 
-/// A directory of this process, removed when dropped. Its path is short: unix sockets below it may have 107 bytes.
+/// Creates a directory that is removed on drop. Its path is short, because Unix socket paths are limited to 107 bytes.
 pub fn directory() -> Result<TempDir> {
     let prefix = format!("{DIRECTORY}{}-", std::process::id());
     tempfile::Builder::new().prefix(&prefix).tempdir().context("cannot make a directory for the test's files")
@@ -30,7 +30,7 @@ fn owner_is_gone(name: &str, prefix: &str) -> bool {
     digits.and_then(|digits| digits.parse::<u32>().ok()).is_some_and(|pid| !Path::new(&format!("/proc/{pid}")).exists())
 }
 
-/// Removes what killed tests have left behind.
+/// Removes the directories, processes and namespaces left by killed tests.
 pub fn sweep() {
     let names = |directory: &Path| -> Vec<String> {
         let entries = fs::read_dir(directory).into_iter().flatten().flatten();
@@ -39,7 +39,7 @@ pub fn sweep() {
     let temporary = std::env::temp_dir();
     for name in names(&temporary).iter().filter(|name| owner_is_gone(name, DIRECTORY)) {
         let directory = temporary.join(name);
-        // What was started there may still run.
+        // Processes that use the directory may still be running.
         process::mentioning(&directory).into_iter().for_each(|pid| process::signal(pid, Signal::KILL));
         let _best_effort = fs::remove_dir_all(directory);
     }

@@ -1,8 +1,8 @@
-//! What `ballast status --output json` says.
+//! The output of `ballast status --output json`.
 
 use serde::Deserialize;
 
-/// The whole answer.
+/// The cluster's status.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Status {
     /// Where the target listens.
@@ -22,11 +22,11 @@ pub struct Process {
     pub name: String,
     /// "pool" or "target".
     pub kind: String,
-    /// None while it does not run.
+    /// `None` if it is not running.
     pub pid: Option<u32>,
     /// "running", "restarting" or "stopped".
     pub state: String,
-    /// How often it was started again.
+    /// The number of restarts.
     pub restarts: u64,
 }
 
@@ -42,7 +42,7 @@ pub struct Volume {
     /// "Healthy", "Degraded", "Offline" or "Unknown".
     #[serde(default)]
     pub state: String,
-    /// The epoch that its target holds; none while nobody serves it.
+    /// The epoch that its target holds, or `None` if no target serves it.
     #[serde(default)]
     pub epoch: Option<u64>,
     /// Its replicas.
@@ -53,7 +53,7 @@ pub struct Volume {
 /// One replica of a volume.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Replica {
-    /// The pool it lies in.
+    /// The pool that stores it.
     pub pool: String,
     /// "leader", "follower", ..., "unknown".
     pub role: String,
@@ -62,7 +62,7 @@ pub struct Replica {
     pub applied_index: Option<u64>,
 }
 
-/// One pool. The counters start with its process; they are absent while it does not answer.
+/// One pool. Its counters reset when it restarts, and are absent while it is unresponsive.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Pool {
     /// Its name.
@@ -70,25 +70,25 @@ pub struct Pool {
     /// "Online", "Degraded", "Offline" or "Unknown".
     #[serde(default)]
     pub state: String,
-    /// Room for data.
+    /// The usable capacity.
     #[serde(default)]
     pub capacity_bytes: Option<u64>,
-    /// Everything written to its devices.
+    /// All bytes written to its devices.
     #[serde(default)]
     pub device_bytes_written: Option<u64>,
-    /// The part of it that only prepared space for later (zeroes into a sparse file).
+    /// The bytes written for preallocation, which zero-fills a sparse file.
     #[serde(default)]
     pub prepare_bytes_written: Option<u64>,
-    /// The part of it that was user data.
+    /// The bytes written as user data.
     #[serde(default)]
     pub payload_bytes_written: Option<u64>,
-    /// The part of it that checkpoints have written.
+    /// The bytes written by checkpoints.
     #[serde(default)]
     pub checkpoint_bytes_written: Option<u64>,
 }
 
 impl Status {
-    /// The pid of a supervised process that runs.
+    /// The PID of a supervised process, if it is running.
     pub fn pid(&self, name: &str) -> Option<u32> {
         self.processes.iter().find(|process| process.name == name && process.state == "running")?.pid
     }
@@ -103,7 +103,7 @@ impl Status {
         self.volumes.iter().find(|volume| volume.name == name)
     }
 
-    /// Everything runs, and every replica of every volume takes part.
+    /// Whether all processes are running, and every volume is healthy with each replica a leader or follower.
     pub fn is_whole(&self) -> bool {
         self.processes.iter().all(|process| process.state == "running" && process.pid.is_some())
             && self.volumes.iter().all(Volume::is_whole)

@@ -1,7 +1,7 @@
-//! Random kills of everything that can die, in an order that a seed decides.
+//! Injects process crashes and freezes in a seeded random order.
 //!
-//! `PREFIX_SECONDS` and `PREFIX_SEED` in the environment say for how long and which order. The seed is printed, and the same
-//! seed strikes in the same order again. Never more than one pool is down, except where everything goes at once.
+//! The environment variables `PREFIX_SECONDS` and `PREFIX_SEED` set the duration and the seed. The seed is printed, and
+//! reproduces the order of faults. At most one pool is down at a time, except when all processes are killed.
 
 use std::env;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -13,42 +13,42 @@ use crate::cluster::Cluster;
 use crate::process::{PATIENCE, Signal, signal};
 use crate::runner;
 
-/// What is struck.
+/// A fault to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Strike {
-    /// A pool, whichever.
+    /// Kills a random pool.
     Pool,
-    /// The pool that leads the volume.
+    /// Kills the pool that leads the volume.
     Leader,
-    /// The target.
+    /// Kills the target.
     Target,
-    /// The leader's pool and the target at the same moment.
+    /// Kills the leader's pool and the target together.
     LeaderAndTarget,
-    /// The leader's pool stands still for some seconds and then goes on as if nothing had been.
+    /// Suspends the leader's pool for one to five seconds, then resumes it.
     LeaderFrozen,
-    /// All processes, the supervisor included.
+    /// Kills all processes, including the supervisor.
     Everything,
 }
 
 use Strike::{Everything, Leader, LeaderAndTarget, LeaderFrozen, Pool, Target};
 
-/// How often each is taken; the first round has each once, so that a short run has them all.
-const ODDS: [(Strike, u64); 6] =
+/// The relative frequency of each fault. The first round injects each once, so that a short run covers them all.
+const WEIGHTS: [(Strike, u64); 6] =
     [(Leader, 6), (Target, 4), (Pool, 4), (LeaderAndTarget, 2), (LeaderFrozen, 2), (Everything, 1)];
 
-/// A series of strikes.
+/// A series of injected faults.
 pub struct Campaign {
     prefix: &'static str,
     seconds: u64,
     seed: u64,
-    begun: Instant,
+    started: Instant,
     turn: usize,
-    /// Whatever else a test decides by the seed.
+    /// The seeded generator, which a test may also use for its own choices.
     pub random: Rng,
 }
 
 impl Campaign {
-    /// As the environment wants it; else for `seconds` and by a new seed.
+    /// Reads the duration and seed from the environment. The defaults are `seconds` and a seed from the clock.
     pub fn from_environment(prefix: &'static str, seconds: u64) -> Result<Self> {
         let setting = |name: &str| -> Result<Option<u64>> {
             let name = format!("{prefix}_{name}");
@@ -59,70 +59,70 @@ impl Campaign {
         let seed = setting("SEED")?.unwrap_or(clock);
         let seconds = setting("SECONDS")?.unwrap_or(seconds);
         runner::allow(Duration::from_secs(seconds));
-        Ok(Self { prefix, seconds, seed, begun: Instant::now(), turn: 0, random: Rng::new(seed) })
+        Ok(Self { prefix, seconds, seed, started: Instant::now(), turn: 0, random: Rng::new(seed) })
     }
 
-    /// The number that decides the order.
+    /// The seed that determines the order of faults.
     pub fn seed(&self) -> u64 {
         self.seed
     }
 
-    /// What to set for the same once more.
+    /// The environment settings that reproduce this run.
     pub fn settings(&self) -> String {
         let Self { prefix, seconds, seed, .. } = self;
         format!("{prefix}_SEED={seed} {prefix}_SECONDS={seconds}")
     }
 
-    /// Are the time and the first round over?
+    /// Whether the first round is complete and the configured time has passed.
     pub fn is_over(&self) -> bool {
-        self.turn >= ODDS.len() && self.is_out_of_time()
+        self.turn >= WEIGHTS.len() && self.is_out_of_time()
     }
 
     /// Whether the configured time has passed.
     pub fn is_out_of_time(&self) -> bool {
-        self.begun.elapsed() >= Duration::from_secs(self.seconds)
+        self.started.elapsed() >= Duration::from_secs(self.seconds)
     }
 
-    /// What comes next.
+    /// Chooses the next fault.
     pub fn choose(&mut self) -> Strike {
         let turn = self.turn;
         self.turn += 1;
-        if let Some((strike, _)) = ODDS.get(turn) {
+        if let Some((strike, _)) = WEIGHTS.get(turn) {
             return *strike;
         }
-        let mut left = self.random.below(ODDS.iter().map(|(_, odds)| odds).sum());
-        for (strike, odds) in ODDS {
-            if left < odds {
+        let mut left = self.random.below(WEIGHTS.iter().map(|(_, weight)| weight).sum());
+        for (strike, weight) in WEIGHTS {
+            if left < weight {
                 return strike;
             }
-            left -= odds;
+            left -= weight;
         }
         Leader
     }
 
-    /// Where a failure happened: the strike and how to have it again.
-    pub fn place(&self, what: Strike) -> String {
-        format!("strike {}: {what:?}, {}", self.turn - 1, self.settings())
+    /// Error context that names the current fault and the settings to reproduce it.
+    pub fn place(&self, fault: Strike) -> String {
+        format!("strike {}: {fault:?}, {}", self.turn - 1, self.settings())
     }
 
-    /// Strikes, and waits until everything is whole again.
-    pub fn strike(&mut self, cluster: &mut Cluster, volume: &str, what: Strike) -> Result<()> {
-        strike(cluster, volume, what, &mut self.random).with_context(|| self.place(what))
+    /// Injects a fault, and waits until the cluster is healthy again.
+    pub fn strike(&mut self, cluster: &mut Cluster, volume: &str, fault: Strike) -> Result<()> {
+        inject(cluster, volume, fault, &mut self.random).with_context(|| self.place(fault))
     }
 
-    /// Lets up to a second pass.
+    /// Sleeps for a random time of up to one second.
     pub fn breathe(&mut self) {
         std::thread::sleep(Duration::from_millis(self.random.below(1000)));
     }
 }
 
-fn strike(cluster: &mut Cluster, volume: &str, what: Strike, random: &mut Rng) -> Result<()> {
-    // Nobody leads for a moment when a busy machine has held up the leader.
+fn inject(cluster: &mut Cluster, volume: &str, fault: Strike, random: &mut Rng) -> Result<()> {
+    // The volume may briefly have no leader if a busy machine has stalled it.
     let status = cluster.wait_whole(PATIENCE)?;
     let leader =
         status.volume(volume).and_then(|volume| volume.leader()).context("the volume has no leader")?.to_owned();
     let pools = status.pool_names();
-    let victims = match what {
+    let victims = match fault {
         Pool => vec![pools[random.below(pools.len() as u64) as usize].clone()],
         Leader | LeaderFrozen => vec![leader],
         Target => vec!["target".to_owned()],
@@ -136,7 +136,7 @@ fn strike(cluster: &mut Cluster, volume: &str, what: Strike, random: &mut Rng) -
     for name in &victims {
         pids.push((name, status.pid(name).with_context(|| format!("{name} does not run"))?));
     }
-    if what == LeaderFrozen {
+    if fault == LeaderFrozen {
         for (_, pid) in &pids {
             signal(*pid, Signal::STOP);
         }

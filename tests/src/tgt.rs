@@ -1,4 +1,4 @@
-//! Debian's tgt as a foreign target: what the tools find there is not our own bug.
+//! Debian's tgt as a reference target. A failure against it cannot be a bug in Ballast's target.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -14,9 +14,9 @@ use crate::scratch;
 
 const IQN: &str = "iqn.2026-01.io.ballast.tests:tgt";
 
-/// A tgtd with one unit (LUN 1) on a sparse file. Killed and removed when dropped.
+/// A tgtd that serves a sparse file as LUN 1. Dropping it kills the daemon and removes the file.
 pub struct Tgt {
-    home: TempDir,
+    dir: TempDir,
     portal: SocketAddr,
     more_portals: Vec<SocketAddr>,
     network: Option<String>,
@@ -24,30 +24,30 @@ pub struct Tgt {
 }
 
 impl Tgt {
-    /// Makes the file and starts the daemon, inside the network namespace if one is given.
+    /// Creates the file and starts the daemon, inside the network namespace if one is given.
     pub fn start(size: u64, portal: Option<SocketAddr>, network: Option<&str>) -> Result<Self> {
         Self::start_at(size, &[portal.unwrap_or_else(own_portal)], network)
     }
 
-    /// Likewise, with several portals.
+    /// Like [`Self::start`], with several portals.
     pub fn start_at(size: u64, portals: &[SocketAddr], network: Option<&str>) -> Result<Self> {
-        let home = scratch::directory()?;
+        let dir = scratch::directory()?;
         let (&portal, more_portals) = portals.split_first().context("a target without a portal")?;
         let more_portals = more_portals.to_vec();
-        let mut tgt = Self { home, portal, more_portals, network: network.map(str::to_owned), daemon: None };
+        let mut tgt = Self { dir, portal, more_portals, network: network.map(str::to_owned), daemon: None };
         File::create(tgt.file())?.set_len(size)?;
         tgt.up()?;
         Ok(tgt)
     }
 
-    /// The file behind the unit.
+    /// The LUN's backing file.
     pub fn file(&self) -> PathBuf {
-        self.home.path().join("unit.img")
+        self.dir.path().join("unit.img")
     }
 
-    /// A place for the test's own files.
+    /// A directory for the test's files.
     pub fn scratch(&self) -> &Path {
-        self.home.path()
+        self.dir.path()
     }
 
     /// Where the target listens.
@@ -55,7 +55,7 @@ impl Tgt {
         self.portal
     }
 
-    /// The unit's URL.
+    /// The LUN's iSCSI URL.
     pub fn url(&self) -> String {
         format!("iscsi://{}/{IQN}/1", self.portal)
     }
@@ -65,9 +65,9 @@ impl Tgt {
         IQN
     }
 
-    /// The control port is a socket in /var/run that other daemons must not share; a pid is ours alone.
+    /// The control port number. It names a socket in `/var/run`, so it is derived from the PID to avoid collisions.
     fn control(&self) -> String {
-        // tgtd makes a 16-bit number of it; the port tells several of one process apart.
+        // tgtd truncates it to 16 bits. The portal's port distinguishes the daemons of one process.
         (1024 + (std::process::id() * 7 + u32::from(self.portal.port())) % 30000).to_string()
     }
 
@@ -86,10 +86,10 @@ impl Tgt {
             None => process::bound("tgtd"),
         };
         command.args(["-f", "-C", &self.control(), "--iscsi", &format!("portal={}", self.portal)]);
-        let log = File::create(self.home.path().join("tgtd.log"))?;
+        let log = File::create(self.dir.path().join("tgtd.log"))?;
         self.daemon = Some(command.stdout(log.try_clone()?).stderr(log).spawn()?);
         if !process::wait_until(PATIENCE, || self.admin(&["--mode", "target", "--op", "show"]).is_ok()) {
-            bail!("tgtd does not answer\n{}", process::tail(&self.home.path().join("tgtd.log"), 20));
+            bail!("tgtd does not answer\n{}", process::tail(&self.dir.path().join("tgtd.log"), 20));
         }
         for portal in &self.more_portals {
             self.admin(&["--mode", "portal", "--op", "new", "--param", &format!("portal={portal}")])?;
@@ -99,14 +99,14 @@ impl Tgt {
         self.admin(&["--mode", "target", "--op", "new", "--tid", "1", "--targetname", IQN])?;
         self.admin(&[&unit[..], &["--op", "new", "--backing-store", &file]].concat())?;
         self.admin(&[&unit[..], &["--op", "update", "--params", "thin_provisioning=1"]].concat())?;
-        // Without it tgt has no data digest even for who insists on one.
+        // By default tgt refuses data digests, even if the initiator requires them.
         let digests = ["--name", "DataDigest", "--value", "None,CRC32C"];
         self.admin(&[&["--mode", "target", "--op", "update", "--tid", "1"], &digests[..]].concat())?;
         self.admin(&["--mode", "target", "--op", "bind", "--tid", "1", "--initiator-address", "ALL"])?;
         Ok(())
     }
 
-    /// `kill -9`.
+    /// Kills the daemon with SIGKILL.
     pub fn kill(&mut self) -> Result<()> {
         if let Some(mut daemon) = self.daemon.take() {
             daemon.kill()?;

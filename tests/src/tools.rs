@@ -1,4 +1,4 @@
-//! The programs that tests need: which are missing, and our own C tools, compiled on first use.
+//! Locates the programs that tests need, and compiles the harness's C tools on first use.
 
 use std::env;
 use std::fs;
@@ -11,13 +11,13 @@ use anyhow::{Context, Result, bail};
 
 use crate::process;
 
-/// The directory of the build's profile (`target/release`): two above the running test.
+/// The build profile's directory, such as `target/release`, two levels above the test executable.
 fn profile_dir() -> Result<PathBuf> {
     let exe = env::current_exe().context("cannot find the running test's own file")?;
     exe.parent().and_then(Path::parent).map(Path::to_owned).context("the test does not lie in target/PROFILE/deps")
 }
 
-/// The directory of everything built (`target`).
+/// Cargo's `target` directory.
 fn target_dir() -> Result<PathBuf> {
     Ok(profile_dir()?.parent().context("the test does not lie in target/PROFILE/deps")?.to_owned())
 }
@@ -34,7 +34,7 @@ pub fn ballast() -> Result<PathBuf> {
     fs::canonicalize(&path).with_context(|| path.display().to_string())
 }
 
-/// An example of one of the crates, as it was built beside this test.
+/// The path of a crate's example, built with the same profile as this test.
 pub fn example(package: &str, name: &str) -> Result<PathBuf> {
     let path = profile_dir()?.join("examples").join(name);
     if !path.is_file() {
@@ -43,32 +43,32 @@ pub fn example(package: &str, name: &str) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// Where a program is, in PATH or in the directories of the superuser's tools.
+/// Searches `PATH`, `/usr/sbin` and `/sbin` for a program.
 pub fn find(program: &str) -> Option<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
-    let mut places: Vec<PathBuf> = env::split_paths(&path).collect();
-    places.extend(["/usr/sbin", "/sbin"].map(PathBuf::from));
-    places.into_iter().map(|place| place.join(program)).find(|file| file.is_file())
+    let mut dirs: Vec<PathBuf> = env::split_paths(&path).collect();
+    dirs.extend(["/usr/sbin", "/sbin"].map(PathBuf::from));
+    dirs.into_iter().map(|dir| dir.join(program)).find(|file| file.is_file())
 }
 
-/// Why a test that needs these programs cannot run here, if it cannot.
+/// The reason to skip, if any of these programs is not installed.
 pub fn missing(programs: &[&str]) -> Option<String> {
-    let lacking: Vec<&str> = programs.iter().copied().filter(|program| find(program).is_none()).collect();
-    (!lacking.is_empty()).then(|| format!("{} not installed (scripts/install-tools.sh)", lacking.join(", ")))
+    let absent: Vec<&str> = programs.iter().copied().filter(|program| find(program).is_none()).collect();
+    (!absent.is_empty()).then(|| format!("{} not installed (scripts/install-tools.sh)", absent.join(", ")))
 }
 
-/// Why a test that needs the superuser cannot run here, if it cannot.
+/// The reason to skip, if the test is not running as root.
 pub fn not_root() -> Option<String> {
     (!rustix::process::geteuid().is_root()).then(|| "needs root (network namespaces)".to_owned())
 }
 
-/// A `qemu-img` that knows iSCSI: the system's, or the private copy that `scripts/install-tools.sh` unpacks when the
-/// system's cannot load its module.
+/// A `qemu-img` with iSCSI support: the system's, or the private copy that `scripts/install-tools.sh` unpacks if the
+/// system's cannot load the module.
 pub fn qemu_img() -> Option<Command> {
     qemu("qemu-img")
 }
 
-/// Another program of the package that `qemu-img` is from.
+/// Another program from the same installation as [`qemu_img`].
 pub fn qemu(program: &str) -> Option<Command> {
     static FOUND: OnceLock<Option<(PathBuf, Option<PathBuf>)>> = OnceLock::new();
     let (image_tool, modules) = FOUND.get_or_init(find_qemu_img).as_ref()?;
@@ -104,12 +104,12 @@ fn has_iscsi_driver(program: &Path, modules: Option<&Path>) -> Result<bool> {
         connection = listener.accept().ok();
         connection.is_some() || !matches!(probe.try_wait(), Ok(None))
     });
-    let _gone_is_fine = probe.kill();
+    let _may_have_exited = probe.kill();
     probe.wait()?;
     Ok(connection.is_some())
 }
 
-/// Why our own C tools cannot be built here, if they cannot.
+/// The reason to skip, if the harness's C tools cannot be compiled.
 pub fn missing_for_own() -> Option<String> {
     missing(&["gcc"]).or_else(|| {
         let header = Path::new("/usr/include/iscsi/iscsi.h");
@@ -117,18 +117,18 @@ pub fn missing_for_own() -> Option<String> {
     })
 }
 
-/// Compiles `tools/NAME.c` (with tools/initiator.c) when it is newer than what is there, and returns the program.
+/// Compiles `tools/NAME.c` with `tools/initiator.c` if the binary is out of date, and returns its path.
 pub fn own(name: &str) -> Result<PathBuf> {
     let main = format!("{name}.c");
     compile(name, &[&main, "initiator.c"], &["initiator.h"], &["-liscsi"])
 }
 
-/// Compiles `tools/NAME.c`, which needs nothing else, likewise.
+/// Like [`own`], for a standalone `tools/NAME.c`.
 pub fn own_alone(name: &str) -> Result<PathBuf> {
     compile(name, &[&format!("{name}.c")], &[], &[])
 }
 
-/// Compiles `tools/NAME.c` into a library for `LD_PRELOAD`, likewise.
+/// Like [`own_alone`], but builds a shared library for `LD_PRELOAD`.
 pub fn own_library(name: &str) -> Result<PathBuf> {
     compile(&format!("{name}.so"), &[&format!("{name}.c")], &[], &["-shared", "-fPIC"])
 }
@@ -142,12 +142,12 @@ fn compile(name: &str, sources: &[&str], headers: &[&str], flags: &[&str]) -> Re
         return Ok(out);
     }
     fs::create_dir_all(out.parent().context("no parent directory")?)?;
-    // Under a name of its own first, so that runs side by side never execute a half-written file.
-    let fresh = out.with_file_name(format!("{name}.{}", std::process::id()));
+    // Compile to a unique name and rename, so that concurrent runs never execute a partial file.
+    let temporary = out.with_file_name(format!("{name}.{}", std::process::id()));
     let mut compiler = Command::new("gcc");
-    compiler.args(["-std=gnu11", "-O2", "-Wall", "-Wextra", "-Werror", "-o"]).arg(&fresh);
+    compiler.args(["-std=gnu11", "-O2", "-Wall", "-Wextra", "-Werror", "-o"]).arg(&temporary);
     compiler.args(sources.iter().map(|file| directory.join(file))).args(flags);
     process::run(&mut compiler, process::PATIENCE).with_context(|| format!("cannot compile {name}"))?;
-    fs::rename(&fresh, &out)?;
+    fs::rename(&temporary, &out)?;
     Ok(out)
 }

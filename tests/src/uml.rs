@@ -1,12 +1,12 @@
-//! The Linux kernel's own iSCSI initiator without touching the host's kernel: User-Mode Linux.
+//! Runs the Linux kernel's iSCSI initiator in User-Mode Linux, without touching the host's kernel.
 //!
-//! Debian's `user-mode-linux` is a real kernel that runs as a process, with iscsi_tcp, sd, ext4 and xfs. The guest sees
-//! the host's file system read-only, with tmpfs over what must be writable, so every tool installed here is there too.
-//! It talks through two tap devices inside a network namespace that only this test uses; the target runs in the same one.
+//! Debian's `user-mode-linux` is a real kernel that runs as a process, with `iscsi_tcp`, sd, ext4 and xfs. The guest
+//! mounts the host's file system read-only, with tmpfs over the writable paths, so it can use all the host's tools. It
+//! connects through two tap devices in a private network namespace, in which the target also runs.
 //!
-//! The guest's processes are processes of the host that its kernel traces. When only the kernel is killed they go on by themselves, as
-//! root, with system calls that the host now takes at their word: the guest's `poweroff` would be the host's. So each guest has a pid
-//! namespace, whose first process is not the kernel, and which dies as a whole.
+//! Guest processes are host processes that the guest kernel traces. If only that kernel is killed, they keep running as
+//! root and the host executes their system calls: the guest's `poweroff` would power off the host. Each guest therefore
+//! runs in a PID namespace whose init process is not the kernel, and the namespace is killed as a whole.
 //!
 //! ```text
 //!   namespace ballast-test-PID       guest
@@ -29,26 +29,26 @@ use crate::runner::leave_evidence;
 use crate::scratch;
 use crate::tools;
 
-/// Where the kernel's modules lie in Debian's package.
+/// The kernel module directory of Debian's package.
 const MODULES: &str = "/usr/lib/uml/modules";
 
-/// What the guest's first process runs.
+/// The guest's init script.
 const INIT: &str = include_str!("uml.sh");
 
-/// How many cables there are between the host and the guest.
-const CABLES: u8 = 2;
+/// The number of network links between the host and the guest.
+const LINKS: u8 = 2;
 
-/// Where a target listens that a guest shall reach.
+/// The portal that the guest reaches over link 0.
 pub fn portal() -> SocketAddr {
     portal_at(0)
 }
 
-/// Where a target listens that a guest shall reach by that cable (0 or 1).
+/// The portal that the guest reaches over the given link (0 or 1).
 pub fn portal_at(cable: u8) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::new(10, 99, cable, 1), 3260))
 }
 
-/// Why no guest can be run here, if none can.
+/// The reason to skip, if this host cannot run a guest.
 pub fn lacking() -> Option<String> {
     let programs =
         ["linux.uml", "iscsid", "iscsiadm", "mkfs.ext4", "mkfs.xfs", "fio", "ip", "ethtool", "modprobe", "busybox"];
@@ -58,18 +58,18 @@ pub fn lacking() -> Option<String> {
     })
 }
 
-/// A network namespace with the host's ends of the guest's cables. Removed when dropped.
+/// A network namespace with the host's ends of the guest's links. It is removed on drop.
 pub struct Network {
     name: String,
 }
 
 impl Network {
-    /// Makes it.
+    /// Creates the namespace and its tap devices.
     pub fn new() -> Result<Self> {
         let network = Self { name: scratch::network_name() };
         ip(&["netns", "add", &network.name])?;
         network.inside("ip", &["link", "set", "lo", "up"])?;
-        for cable in 0..CABLES {
+        for cable in 0..LINKS {
             let tap = format!("tap{cable}");
             network.inside("ip", &["tuntap", "add", "dev", &tap, "mode", "tap"])?;
             network.inside("ip", &["addr", "add", &format!("{}/24", portal_at(cable).ip()), "dev", &tap])?;
@@ -80,10 +80,10 @@ impl Network {
         Ok(network)
     }
 
-    /// Pulls a cable out, or puts it in again. Nobody is told: what is sent meanwhile is lost.
+    /// Connects or disconnects a link. A disconnected link drops packets silently.
     pub fn plug(&self, cable: u8, plugged: bool) -> Result<()> {
-        // A route that leads nowhere, because the guest's driver does not get over a tap device that is down. The kernel
-        // also drops what comes from an address to which no route leads back (strict rp_filter).
+        // Use a blackhole route, because the guest's driver does not recover once its tap device has been down. Strict
+        // rp_filter then drops the guest's packets too.
         let change = if plugged { "del" } else { "add" };
         let strict = format!("echo 1 > /proc/sys/net/ipv4/conf/tap{cable}/rp_filter");
         self.inside("sh", &["-c", &strict])?;
@@ -115,17 +115,17 @@ pub struct Guest {
     child: Child,
     console: Receiver<String>,
     seen: Vec<String>,
-    asked: u32,
+    commands_sent: u32,
     directory: PathBuf,
 }
 
 impl Guest {
-    /// Boots a guest that runs `script` (sh, as root) and powers off. `directory` must exist and be the guest's alone.
+    /// Boots a guest that runs the shell script as root and powers off. `directory` must exist and must not be shared.
     pub fn boot(network: &Network, script: &str, directory: &Path) -> Result<Self> {
         Self::boot_with(network, script, directory, &[])
     }
 
-    /// The same with these files as disks: /dev/ubdb, /dev/ubdc ...
+    /// Like [`Self::boot`], and attaches these files as `/dev/ubdb`, `/dev/ubdc` and so on.
     pub fn boot_with(network: &Network, script: &str, directory: &Path, disks: &[PathBuf]) -> Result<Self> {
         let init = directory.join("init");
         fs::write(directory.join("script"), script)?;
@@ -143,7 +143,7 @@ impl Guest {
             "--kill-child",
             "sh",
             "-c",
-            // The shell stays, as the namespace's first process.
+            // The `exit` keeps the shell running as the namespace's init process.
             "\"$@\"; exit",
             "sh",
             "linux.uml",
@@ -153,9 +153,9 @@ impl Guest {
             "ro",
         ]);
         command.arg(format!("init={}", init.display()));
-        // Its pid file and control socket would else stay below the home directory.
+        // Otherwise its PID file and control socket would be left in the home directory.
         command.arg(format!("uml_dir={}/", directory.display()));
-        command.args((0..CABLES).map(|cable| format!("vec{cable}:transport=tap,ifname=tap{cable},depth=128,gro=1")));
+        command.args((0..LINKS).map(|cable| format!("vec{cable}:transport=tap,ifname=tap{cable},depth=128,gro=1")));
         command.args(('b'..).zip(disks).map(|(letter, disk)| format!("ubd{letter}={}", disk.display())));
         command.args(["panic=-1", "quiet"]);
         command.args(["con=null", "con0=null,fd:1", "con1=null,fd:1"]);
@@ -171,14 +171,14 @@ impl Guest {
                 }
             }
         });
-        Ok(Self { child, console, seen: Vec::new(), asked: 0, directory: directory.to_owned() })
+        Ok(Self { child, console, seen: Vec::new(), commands_sent: 0, directory: directory.to_owned() })
     }
 
     /// Waits for a console line that starts with `start`, and returns the rest of it.
     pub fn wait_line(&mut self, start: &str, limit: Duration) -> Result<String> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
-            match self.console.recv_timeout(limit.saturating_sub(begun.elapsed())) {
+            match self.console.recv_timeout(limit.saturating_sub(started.elapsed())) {
                 Ok(line) => {
                     self.seen.push(line.clone());
                     if let Some(rest) = line.strip_prefix(start) {
@@ -198,30 +198,30 @@ impl Guest {
         }
     }
 
-    /// Has the guest printed a line with this start? Does not wait.
+    /// Whether the guest has printed a line with this prefix, or has failed. Does not block.
     pub fn has_said(&mut self, start: &str) -> bool {
         self.seen.extend(self.console.try_iter());
         self.seen.iter().any(|line| line.starts_with(start) || line.starts_with("GUEST-FAILED"))
     }
 
-    /// Runs a shell command in the guest, beside its script, and returns what it printed. The script must have started
-    /// `answer_the_test`; the command has its functions and variables.
+    /// Runs a shell command in the guest, concurrently with its script, and returns the output. The script must have
+    /// started `answer_the_test`. The command can use the script's functions and variables.
     pub fn ask(&mut self, command: &str, limit: Duration) -> Result<String> {
-        self.asked += 1;
-        let question = self.directory.join(format!("ask-{}", self.asked));
-        // The guest looks for the name, so the file has to be whole when it gets it.
+        self.commands_sent += 1;
+        let command_file = self.directory.join(format!("ask-{}", self.commands_sent));
+        // The guest polls for this name, so the file must appear atomically.
         let draft = self.directory.join("draft");
         fs::write(&draft, command)?;
-        fs::rename(&draft, &question)?;
-        let status = self.wait_line(&format!("ANSWERED {} ", self.asked), limit)?;
-        let start = format!("ANSWER {} ", self.asked);
+        fs::rename(&draft, &command_file)?;
+        let status = self.wait_line(&format!("ANSWERED {} ", self.commands_sent), limit)?;
+        let start = format!("ANSWER {} ", self.commands_sent);
         let lines: Vec<&str> = self.seen.iter().filter_map(|line| line.strip_prefix(&start)).collect();
         let answer = lines.join("\n");
         ensure!(status == "0", "{command:?} failed in the guest with status {status}\n{answer}");
         Ok(answer)
     }
 
-    /// Waits until the script has ended well and the guest has powered off.
+    /// Waits until the script has succeeded and the guest has powered off.
     pub fn finish(mut self, limit: Duration) -> Result<()> {
         if !self.has_said("GUEST-END ") {
             self.wait_line("GUEST-END ", limit)?;
@@ -240,11 +240,11 @@ impl Guest {
         Ok(())
     }
 
-    /// Takes the guest's power away: what it had not given to its disks is gone. Returns the last of the lines on its console that
-    /// began like this, without the beginning.
+    /// Simulates a power failure, which loses all data that the guest has not written to its disks. Returns the rest of
+    /// the last console line that has the prefix `start`.
     pub fn cut_power(mut self, start: &str) -> Result<String> {
         self.kill();
-        // All of its processes hold the console: it ends when they are gone, and the disks are free.
+        // Every guest process holds the console open, so EOF means that all have exited and released the disks.
         loop {
             match self.console.recv_timeout(PATIENCE) {
                 Ok(line) => self.seen.push(line),
@@ -257,7 +257,7 @@ impl Guest {
     }
 
     fn kill(&mut self) {
-        let _gone_is_fine = self.child.kill();
+        let _may_have_exited = self.child.kill();
         let _reaped = self.child.wait();
     }
 

@@ -1,7 +1,7 @@
-//! What the log of `iscsi-test-cu` says of each test.
+//! Parses the test results in a log of `iscsi-test-cu`.
 //!
-//! Only the verdict counts: a test that is skipped says `[SKIPPED]` and then "passed", and `[FAILED]` may stand before
-//! "passed" too (of a command that was meant to fail). What follows the verdict on its line is of the suite's end.
+//! Only the final verdict decides whether a test failed. A skipped test prints `[SKIPPED]` and then "passed". An
+//! expected command failure prints `[FAILED]` before "passed". Text after the verdict comes from the suite's teardown.
 //!
 //! ```text
 //!   Test: Simple ...    [FAILED] COMPAREANDWRITE failed with wrong sense. ...
@@ -14,49 +14,49 @@
 
 use anyhow::{Context, Result, ensure};
 
-/// What became of one test.
+/// The result of one test.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// It ran and was content.
+    /// The test ran and passed.
     Passed,
-    /// It ran and was not; what it said, and its first failed assertion.
+    /// The test failed. Holds its first error message and first failed assertion.
     Failed(String),
-    /// It did not run; what it said why.
+    /// The test was skipped for this reason.
     Skipped(String),
-    /// No verdict: it hung, the tool crashed or did not get as far.
+    /// There is no result: the test hung, or the tool crashed or never reached it.
     Hung,
 }
 
-/// What a log says.
+/// A parsed log.
 pub(super) struct Parsed {
     /// Its tests, in order.
     pub(super) results: Vec<(String, Verdict)>,
-    /// It ends with a summary: the tool got through all tests.
+    /// Whether the log has a summary, which means that the tool completed all tests.
     pub(super) complete: bool,
 }
 
-/// Reads a log, whole or broken off.
+/// Parses a log, which may be truncated.
 pub(super) fn parse(log: &str) -> Result<Parsed> {
     let (body, summary) = match log.split_once("\nRun Summary:") {
         Some((body, summary)) => (body, Some(summary)),
         None => (log, None),
     };
-    let mut tests: Vec<Running> = Vec::new();
+    let mut tests: Vec<TestLog> = Vec::new();
     for line in body.lines() {
-        if let Some((name, said)) = line.strip_prefix("  Test: ").and_then(|rest| rest.split_once(" ...")) {
-            tests.push(Running { name: name.to_owned(), ..Running::default() });
-            tests.last_mut().into_iter().for_each(|test| test.hear(said));
+        if let Some((name, output)) = line.strip_prefix("  Test: ").and_then(|rest| rest.split_once(" ...")) {
+            tests.push(TestLog { name: name.to_owned(), ..TestLog::default() });
+            tests.last_mut().into_iter().for_each(|test| test.parse_line(output));
         } else if let Some(test) = tests.last_mut() {
-            test.hear(line);
+            test.parse_line(line);
         }
     }
-    let results: Vec<(String, Verdict)> = tests.into_iter().map(Running::judge).collect();
+    let results: Vec<(String, Verdict)> = tests.into_iter().map(TestLog::into_verdict).collect();
     if let Some(summary) = summary {
         let number = |wanted: fn(&Verdict) -> bool| results.iter().filter(|(_, verdict)| wanted(verdict)).count();
         let failed = number(|verdict| matches!(verdict, Verdict::Failed(_)));
         let open = number(|verdict| matches!(verdict, Verdict::Hung));
         let (counted, counted_failed) = count(summary).context("a summary without numbers")?;
-        // A verdict that was overlooked must not make a failed test a passed one.
+        // Cross-check with the summary, so that a parsing mistake cannot hide a failure.
         ensure!(
             open == 0 && (counted, counted_failed) == (results.len(), failed),
             "the summary counts {counted} tests and {counted_failed} failures, \
@@ -67,7 +67,7 @@ pub(super) fn parse(log: &str) -> Result<Parsed> {
     Ok(Parsed { results, complete: summary.is_some() })
 }
 
-/// How many tests a summary says were run, and how many of them failed.
+/// The numbers of tests run and failed, according to a summary.
 fn count(summary: &str) -> Option<(usize, usize)> {
     let line = summary.lines().find_map(|line| line.trim_start().strip_prefix("tests "))?;
     // Total, Ran, Passed, Failed, Inactive.
@@ -75,18 +75,18 @@ fn count(summary: &str) -> Option<(usize, usize)> {
     Some((*numbers.get(1)?, *numbers.get(3)?))
 }
 
-/// A test of which the log is being read.
+/// The parser's state for one test.
 #[derive(Default)]
-struct Running {
+struct TestLog {
     name: String,
     passed: Option<bool>,
     skipped: Option<String>,
-    complaint: Option<String>,
+    error: Option<String>,
     assertion: Option<String>,
 }
 
-impl Running {
-    fn hear(&mut self, line: &str) {
+impl TestLog {
+    fn parse_line(&mut self, line: &str) {
         let after = |mark: &str| line.split_once(mark).map(|(_, text)| text.trim().to_owned());
         let keep = |slot: &mut Option<String>, mark| {
             if slot.is_none() {
@@ -98,21 +98,21 @@ impl Running {
             None if line.starts_with("FAILED") => self.passed = Some(false),
             None => {
                 keep(&mut self.skipped, "[SKIPPED]");
-                keep(&mut self.complaint, "[FAILED]");
+                keep(&mut self.error, "[FAILED]");
             }
             Some(false) => keep(&mut self.assertion, "    1. "),
             Some(true) => {}
         }
     }
 
-    fn judge(self) -> (String, Verdict) {
+    fn into_verdict(self) -> (String, Verdict) {
         let verdict = match (self.passed, self.skipped) {
             (None, _) => Verdict::Hung,
             (Some(true), None) => Verdict::Passed,
             (Some(true), Some(reason)) => Verdict::Skipped(reason),
             (Some(false), _) => {
-                let said: Vec<String> = [self.complaint, self.assertion].into_iter().flatten().collect();
-                Verdict::Failed(said.join(" | "))
+                let output: Vec<String> = [self.error, self.assertion].into_iter().flatten().collect();
+                Verdict::Failed(output.join(" | "))
             }
         };
         (self.name, verdict)

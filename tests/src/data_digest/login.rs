@@ -1,8 +1,7 @@
-//! What the relay changes in a login: the initiator's `DataDigest` becomes `CRC32C`, and the target's answer `None`.
+//! Rewrites a login: the initiator's `DataDigest` offer becomes `CRC32C`, and the target's response becomes `None`.
 //!
-//! An initiator that does not name the key gets it added to the request that asks for the full feature phase, and does not
-//! see the answer. Text may be spread over PDUs by the C bit and cut anywhere, also within the key; what may be the
-//! beginning of a pair is held back until its end has come.
+//! If the initiator omits the key, it is added to the request for the full feature phase and removed from the response.
+//! With the C bit, text can be split across PDUs at any byte, so an incomplete pair is buffered.
 
 use anyhow::{Result, ensure};
 
@@ -13,23 +12,23 @@ const REQUEST: u8 = 0x03;
 const RESPONSE: u8 = 0x23;
 const TRANSIT: u8 = 0x80;
 const CONTINUE: u8 = 0x40;
-/// NSG in the second byte of both.
+/// The NSG field in the second byte of a request or response.
 const NEXT_STAGE: u8 = 0x03;
 const FULL_FEATURE: u8 = 0x03;
 const STATUS_CLASS: usize = 36;
-/// What both sides take before they have declared anything (RFC 7143 section 13.12).
+/// The default `MaxRecvDataSegmentLength` (RFC 7143 section 13.12).
 const MAX_DATA: usize = 8192;
 
-/// Where a login stands after an answer of the target.
+/// The state of a login after a response from the target.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// The next request is due.
+    /// Another request follows.
     Continue,
-    /// The target does not let the initiator in, or sends it elsewhere, and closes the connection.
+    /// The target rejected or redirected the login, and closes the connection.
     Refused,
     /// The full feature phase begins, with a data digest between relay and target.
     Done {
-        /// And with a header digest from end to end.
+        /// Whether the initiator and target negotiated header digests.
         header_digest: bool,
     },
 }
@@ -39,34 +38,34 @@ pub(super) enum Step {
 pub(super) struct Login {
     requests: Text,
     responses: Text,
-    /// The initiator named the key and is owed an answer.
-    named: bool,
+    /// The initiator sent the `DataDigest` key and expects a response to it.
+    initiator_sent_key: bool,
     offered: bool,
     agreed: bool,
     header_digest: bool,
 }
 
 impl Login {
-    /// Makes of a request what the target is to get.
+    /// Rewrites a request for the target.
     pub(super) fn on_request(&mut self, pdu: &mut Pdu) -> Result<()> {
         ensure!(pdu.header(0) & 0x3f == REQUEST, "the initiator sent a PDU {:#04x} in its login", pdu.header(0));
         for pair in self.requests.pairs(pdu) {
             if let Some(list) = pair.strip_prefix(KEY) {
                 let none = list.split(|&byte| byte == b',').any(|value| value == b"None");
                 ensure!(none, "the initiator insists on a data digest of its own; it needs no relay");
-                (self.named, self.offered) = (true, true);
+                (self.initiator_sent_key, self.offered) = (true, true);
                 self.requests.put(b"DataDigest=CRC32C");
             } else {
                 self.requests.put(&pair);
             }
         }
-        if asks_for_full_feature(pdu) && !std::mem::replace(&mut self.offered, true) {
+        if enters_full_feature(pdu) && !std::mem::replace(&mut self.offered, true) {
             self.requests.put(b"DataDigest=CRC32C");
         }
         self.requests.fill(pdu)
     }
 
-    /// Makes of an answer what the initiator is to get.
+    /// Rewrites a response for the initiator.
     pub(super) fn on_response(&mut self, pdu: &mut Pdu) -> Result<Step> {
         ensure!(pdu.header(0) & 0x3f == RESPONSE, "the target answered a login with a PDU {:#04x}", pdu.header(0));
         for pair in self.responses.pairs(pdu) {
@@ -74,7 +73,7 @@ impl Login {
                 let value = String::from_utf8_lossy(value);
                 ensure!(value == "CRC32C", "the target answered DataDigest=CRC32C with DataDigest={value}");
                 self.agreed = true;
-                if self.named {
+                if self.initiator_sent_key {
                     self.responses.put(b"DataDigest=None");
                 }
                 continue;
@@ -86,7 +85,7 @@ impl Login {
         if pdu.header(STATUS_CLASS) != 0 {
             return Ok(Step::Refused);
         }
-        if !asks_for_full_feature(pdu) {
+        if !enters_full_feature(pdu) {
             return Ok(Step::Continue);
         }
         ensure!(self.agreed, "the target let an initiator in and did not answer its DataDigest=CRC32C");
@@ -94,28 +93,28 @@ impl Login {
     }
 }
 
-/// Asks for it, or, in a response, grants it.
-fn asks_for_full_feature(pdu: &Pdu) -> bool {
+/// Whether the PDU requests or grants the transition to the full feature phase.
+fn enters_full_feature(pdu: &Pdu) -> bool {
     pdu.header(1) & TRANSIT != 0 && pdu.header(1) & NEXT_STAGE == FULL_FEATURE
 }
 
 /// The text of one side, which may be spread over PDUs.
 #[derive(Default)]
 struct Text {
-    /// Of a pair whose end has not come.
-    cut: Vec<u8>,
-    /// Whole pairs that are to be passed on.
+    /// The start of an incomplete pair.
+    partial: Vec<u8>,
+    /// Complete pairs that are waiting to be forwarded.
     ready: Vec<u8>,
 }
 
 impl Text {
     /// The pairs that end with this PDU.
     fn pairs(&mut self, pdu: &Pdu) -> Vec<Vec<u8>> {
-        self.cut.extend(pdu.data());
-        let last = self.cut.iter().rposition(|&byte| byte == 0).map_or(0, |at| at + 1);
-        let end = if pdu.header(1) & CONTINUE != 0 { last } else { self.cut.len() };
-        let whole: Vec<u8> = self.cut.drain(..end).collect();
-        whole.split(|&byte| byte == 0).filter(|pair| !pair.is_empty()).map(<[u8]>::to_vec).collect()
+        self.partial.extend(pdu.data());
+        let last = self.partial.iter().rposition(|&byte| byte == 0).map_or(0, |at| at + 1);
+        let end = if pdu.header(1) & CONTINUE != 0 { last } else { self.partial.len() };
+        let complete: Vec<u8> = self.partial.drain(..end).collect();
+        complete.split(|&byte| byte == 0).filter(|pair| !pair.is_empty()).map(<[u8]>::to_vec).collect()
     }
 
     fn put(&mut self, pair: &[u8]) {
@@ -123,7 +122,7 @@ impl Text {
         self.ready.push(0);
     }
 
-    /// Puts what is ready into a PDU: all of it, or as much as fits when there will be another.
+    /// Moves the waiting pairs into a PDU. If another PDU follows, any excess is kept for it.
     fn fill(&mut self, pdu: &mut Pdu) -> Result<()> {
         let more = pdu.header(1) & CONTINUE != 0;
         let len = if more { self.ready.len().min(MAX_DATA) } else { self.ready.len() };

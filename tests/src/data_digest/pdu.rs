@@ -1,10 +1,10 @@
-//! PDUs on their way through the relay, and their data digests (RFC 7143 sections 11.2 and 13.1).
+//! Relayed PDUs and their data digests (RFC 7143 sections 11.2 and 13.1).
 //!
 //! ```text
 //! BHS 48 | AHS 4*n | header digest 4? | data segment | padding 0..3 | data digest 4?
 //! '-------------- head --------------' '----------- body ----------'
 //! ```
-//! A data digest is there when it was agreed on and the data segment is not empty. It covers the padding.
+//! A data digest is present if it was negotiated and the data segment is not empty. It covers the padding.
 
 use std::convert::Infallible;
 use std::io::{self, Read, Write};
@@ -15,7 +15,7 @@ use crc_fast::{CrcAlgorithm, checksum};
 
 const BHS: usize = 48;
 
-/// CRC32C in the order in which it stands on the wire: least significant byte first.
+/// CRC32C in wire order, least significant byte first.
 pub(super) fn crc32c(data: &[u8]) -> [u8; 4] {
     (checksum(CrcAlgorithm::Crc32Iscsi, data) as u32).to_le_bytes()
 }
@@ -27,7 +27,7 @@ pub(super) struct Pdu {
 }
 
 impl Pdu {
-    /// Reads the next one; the data digest behind it, if there is one, is left to be read.
+    /// Reads a PDU, leaving any data digest unread.
     pub(super) fn read(from: &mut impl Read, header_digest: bool) -> io::Result<Self> {
         let mut head = vec![0; BHS];
         from.read_exact(&mut head)?;
@@ -55,20 +55,20 @@ impl Pdu {
         &self.body[..self.data_len()]
     }
 
-    /// Gives it another data segment. Only in a login: a header digest would no longer match.
+    /// Replaces the data segment. Valid only during login, because it would invalidate a header digest.
     pub(super) fn set_data(&mut self, data: Vec<u8>) {
         self.head[5..8].copy_from_slice(&(data.len() as u32).to_be_bytes()[1..]);
         self.body = data;
         self.body.resize(self.body.len().next_multiple_of(4), 0);
     }
 
-    /// As it goes to the wire.
+    /// The wire encoding.
     pub(super) fn bytes(&self) -> Vec<u8> {
         [&self.head[..], &self.body].concat()
     }
 }
 
-/// Passes PDUs on and adds their data digests, until one side closes.
+/// Forwards PDUs and adds their data digests, until one side closes.
 pub(super) fn add_digests(
     mut from: impl Read,
     mut to: impl Write,
@@ -86,8 +86,8 @@ pub(super) fn add_digests(
     }
 }
 
-/// Passes PDUs on without their data digests, until one side closes or a digest is wrong.
-pub(super) fn take_digests(
+/// Forwards PDUs after verifying and removing their data digests, until one side closes or a digest is wrong.
+pub(super) fn strip_digests(
     mut from: impl Read,
     mut to: impl Write,
     header_digest: bool,

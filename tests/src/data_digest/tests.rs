@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use anyhow::Result;
 
 use super::login::{Login, Step};
-use super::pdu::{Pdu, add_digests, crc32c, take_digests};
+use super::pdu::{Pdu, add_digests, crc32c, strip_digests};
 use super::{Counts, DataDigests};
 use crate::cluster::own_portal;
 
 const REQUEST: u8 = 0x43;
 const RESPONSE: u8 = 0x23;
-/// In the operational stage; asks for (or grants) the full feature phase; more text follows.
+/// Login flags in the operational stage. `LAST` adds the transition to the full feature phase, and `MORE` the C bit.
 const STAGE: u8 = 0x04;
 const LAST: u8 = 0x87;
 const MORE: u8 = 0x44;
@@ -41,14 +41,14 @@ fn pdu(opcode: u8, flags: u8, data: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// An end of the input between PDUs or within one is the end of a connection, nothing worse.
+/// End of input must be reported as a closed connection, even within a PDU.
 fn expect_closed(error: &anyhow::Error) {
     let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
     assert_eq!(kind, Some(io::ErrorKind::UnexpectedEof), "{error:#}");
 }
 
 #[test]
-fn digests_are_added_and_taken_and_all_else_stays() {
+fn adding_and_stripping_digests_preserves_other_bytes() {
     // Without data; with additional header segments, a header digest and padding; without padding.
     let mut additional = pdu(0x01, 0x80, b"12345");
     additional[4] = 2;
@@ -66,14 +66,14 @@ fn digests_are_added_and_taken_and_all_else_stays() {
     assert_eq!((&out, count.load(Ordering::Relaxed)), (&digested, 2));
 
     let (mut out, count) = (Vec::new(), AtomicU64::new(0));
-    expect_closed(&take_digests(&digested[..], &mut out, true, &count).unwrap_err());
+    expect_closed(&strip_digests(&digested[..], &mut out, true, &count).unwrap_err());
     assert_eq!((&out, count.load(Ordering::Relaxed)), (&plain, 2));
 
-    // One bit in the padding.
+    // Flip one bit in the padding.
     let mut wrong = digested;
     wrong[48 + 12 + 6] ^= 1;
     let (mut out, count) = (Vec::new(), AtomicU64::new(0));
-    let error = take_digests(&wrong[..], &mut out, true, &count).unwrap_err().to_string();
+    let error = strip_digests(&wrong[..], &mut out, true, &count).unwrap_err().to_string();
     assert!(error.contains("0x01 with 5 bytes of data"), "{error}");
     assert_eq!((out.len(), count.load(Ordering::Relaxed)), (0, 0));
 }
@@ -82,7 +82,7 @@ fn read(bytes: &[u8]) -> Pdu {
     Pdu::read(&mut &bytes[..], false).unwrap()
 }
 
-/// What becomes of a text that is sent in pieces of `step` bytes.
+/// Sends `text` through `translate` in PDUs of `step` bytes, and returns the rewritten text.
 fn translated(text: &[u8], step: usize, opcode: u8, mut translate: impl FnMut(&mut Pdu)) -> Vec<u8> {
     let pieces: Vec<&[u8]> = text.chunks(step).collect();
     let mut out = Vec::new();
@@ -97,24 +97,24 @@ fn translated(text: &[u8], step: usize, opcode: u8, mut translate: impl FnMut(&m
 }
 
 #[test]
-fn a_login_agrees_to_a_digest_wherever_its_text_is_cut() {
+fn login_negotiates_a_digest_however_its_text_is_split() {
     let with = |key: &str| format!("HeaderDigest=CRC32C\0{key}MaxBurstLength=8192\0").into_bytes();
-    // The key where the initiator has it, else at the end; its answer in the middle, and only for who asked.
+    // The key is rewritten in place, or appended. The response includes it only if the initiator sent it.
     let at_end = b"HeaderDigest=CRC32C\0MaxBurstLength=8192\0DataDigest=CRC32C\0".to_vec();
     let cases = [
         (with("DataDigest=None\0"), with("DataDigest=CRC32C\0"), with("DataDigest=None\0")),
         (with("DataDigest=CRC32C,None\0"), with("DataDigest=CRC32C\0"), with("DataDigest=None\0")),
         (with(""), at_end, with("")),
     ];
-    for (asked, passed, answered) in cases {
-        for step in 1..=asked.len() {
+    for (offered, forwarded, returned) in cases {
+        for step in 1..=offered.len() {
             let mut login = Login::default();
-            let got = translated(&asked, step, REQUEST, |pdu| login.on_request(pdu).unwrap());
-            assert_eq!(got, passed, "in pieces of {step} bytes");
+            let got = translated(&offered, step, REQUEST, |pdu| login.on_request(pdu).unwrap());
+            assert_eq!(got, forwarded, "in pieces of {step} bytes");
             let mut steps = Vec::new();
-            let answer = with("DataDigest=CRC32C\0");
-            let got = translated(&answer, step, RESPONSE, |pdu| steps.push(login.on_response(pdu).unwrap()));
-            assert_eq!(got, answered, "in pieces of {step} bytes");
+            let response_text = with("DataDigest=CRC32C\0");
+            let got = translated(&response_text, step, RESPONSE, |pdu| steps.push(login.on_response(pdu).unwrap()));
+            assert_eq!(got, returned, "in pieces of {step} bytes");
             assert_eq!(steps.pop(), Some(Step::Done { header_digest: true }));
             assert!(steps.iter().all(|step| *step == Step::Continue));
         }
@@ -122,7 +122,7 @@ fn a_login_agrees_to_a_digest_wherever_its_text_is_cut() {
 }
 
 #[test]
-fn full_pdus_stay_within_what_a_login_may_send() {
+fn rewritten_login_pdus_stay_within_the_size_limit() {
     // The first PDU is full and ends with the key, which grows.
     let mut text = vec![b'x'; 8192 - 16];
     text[10] = b'=';
@@ -138,7 +138,7 @@ fn full_pdus_stay_within_what_a_login_may_send() {
 }
 
 #[test]
-fn stages_before_the_last_are_left_alone() {
+fn security_stage_is_forwarded_unchanged() {
     let mut login = Login::default();
     let security = pdu(REQUEST, 0x81, b"AuthMethod=CHAP\0");
     let mut request = read(&security);
@@ -151,8 +151,9 @@ fn stages_before_the_last_are_left_alone() {
     assert_eq!(login.on_response(&mut read(&refusal)).unwrap(), Step::Refused);
 }
 
-/// What an initiator hears, and the relay says in the end, of a target that answers a login with `answer` and sends `then`.
-fn through_relay(answer: &[u8], then: &[u8]) -> (Vec<u8>, Result<Counts>) {
+/// Relays a login to a target that responds with `response_text` and then sends `then`. Returns the bytes that the
+/// initiator received, and the relay's result.
+fn through_relay(response_text: &[u8], then: &[u8]) -> (Vec<u8>, Result<Counts>) {
     let portal = own_portal();
     let listener = TcpListener::bind(portal).unwrap();
     let relay = DataDigests::before(portal).unwrap();
@@ -160,21 +161,21 @@ fn through_relay(answer: &[u8], then: &[u8]) -> (Vec<u8>, Result<Counts>) {
     initiator.write_all(&pdu(REQUEST, LAST, b"DataDigest=None\0")).unwrap();
     let (mut target, _) = listener.accept().unwrap();
     assert_eq!(Pdu::read(&mut target, false).unwrap().data(), b"DataDigest=CRC32C\0");
-    // In one piece: what comes right behind the answer must not be lost.
-    target.write_all(&[&pdu(RESPONSE, LAST, answer), then].concat()).unwrap();
+    // A single write checks that data directly after the login response is not lost.
+    target.write_all(&[&pdu(RESPONSE, LAST, response_text), then].concat()).unwrap();
     drop(target);
-    let mut heard = Vec::new();
-    initiator.read_to_end(&mut heard).unwrap();
-    (heard, relay.finish())
+    let mut received = Vec::new();
+    initiator.read_to_end(&mut received).unwrap();
+    (received, relay.finish())
 }
 
 #[test]
-fn what_the_target_does_wrong_is_told_in_the_end() {
+fn finish_reports_target_protocol_errors() {
     let nop = pdu(0x20, 0x80, b"ping");
     let (agreed, right) = (b"DataDigest=CRC32C\0", [&nop[..], &crc32c(b"ping")].concat());
-    let (heard, said) = through_relay(agreed, &right);
-    assert_eq!(heard, [pdu(RESPONSE, LAST, b"DataDigest=None\0"), nop.clone()].concat());
-    assert_eq!(said.unwrap(), Counts { to_target: 0, from_target: 1 });
+    let (received, result) = through_relay(agreed, &right);
+    assert_eq!(received, [pdu(RESPONSE, LAST, b"DataDigest=None\0"), nop.clone()].concat());
+    assert_eq!(result.unwrap(), Counts { to_target: 0, from_target: 1 });
 
     let wrong = [&nop[..], &crc32c(b"pong")].concat();
     let faults: [(&[u8], &[u8], &str); 4] = [
@@ -183,16 +184,16 @@ fn what_the_target_does_wrong_is_told_in_the_end() {
         (b"DataDigest=Reject\0", &nop, "with DataDigest=Reject"),
         (b"", &nop, "did not answer"),
     ];
-    for (answer, then, why) in faults {
-        let (heard, said) = through_relay(answer, then);
-        assert!(!heard.ends_with(&nop));
-        let said = said.unwrap_err().to_string();
-        assert!(said.contains(why), "{said}");
+    for (response_text, then, why) in faults {
+        let (received, result) = through_relay(response_text, then);
+        assert!(!received.ends_with(&nop));
+        let result = result.unwrap_err().to_string();
+        assert!(result.contains(why), "{result}");
     }
 }
 
 #[test]
-fn it_ends_with_connections_that_do_not() {
+fn finish_closes_open_connections() {
     let listener = TcpListener::bind(own_portal()).unwrap();
     let relay = DataDigests::before(listener.local_addr().unwrap()).unwrap();
     let mut initiator = TcpStream::connect(relay.address()).unwrap();

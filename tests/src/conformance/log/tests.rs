@@ -31,7 +31,7 @@ Tests completed with return value: 0
     )
 }
 
-fn of(log: &str) -> (Vec<(String, Verdict)>, bool) {
+fn parse_results(log: &str) -> (Vec<(String, Verdict)>, bool) {
     let parsed = parse(log).unwrap();
     (parsed.results, parsed.complete)
 }
@@ -54,10 +54,10 @@ FAILED
     [SKIPPED] PERSISTENT RESERVE IN is not implemented.
 ";
 
-/// What the tool prints while it logs out is not the last test's.
+/// Output during logout must not be attributed to the last test.
 #[test]
-fn failures_carry_what_was_said_and_the_first_assertion() {
-    let (results, complete) = of(&format!("{HEAD}{COMPARE_AND_WRITE}{}", summary(4, 1)));
+fn failure_includes_its_first_message_and_assertion() {
+    let (results, complete) = parse_results(&format!("{HEAD}{COMPARE_AND_WRITE}{}", summary(4, 1)));
     let why = "COMPAREANDWRITE failed with wrong sense. Should have failed with ILLEGAL_REQUEST(0x05)/\
                INVALID_FIELD_IN_CDB(0x2400) but failed with Sense: (null)(0x05)/(0x0e03) | \
                test_compareandwrite_simple.c:71  - CU_ASSERT_EQUAL(_r,0)";
@@ -80,7 +80,7 @@ FAILED
   Test: Reset ...    [SKIPPED] SANITIZE OVERWRITE is not implemented according to REPORT_SUPPORTED_OPCODES.
 passed    [SKIPPED] PERSISTENT RESERVE IN is not implemented.
 ";
-    let (results, _) = of(&format!("{HEAD}{log}{}", summary(2, 1)));
+    let (results, _) = parse_results(&format!("{HEAD}{log}{}", summary(2, 1)));
     let reason = "SANITIZE OVERWRITE is not implemented according to REPORT_SUPPORTED_OPCODES.";
     let wanted = [
         ("Readonly", Verdict::Failed("test_sanitize_readonly.c:60  - CU_ASSERT_EQUAL(ret,0)".to_owned())),
@@ -101,14 +101,14 @@ passed
     [SKIPPED] RESERVE6 is not implemented.
 passed    [SKIPPED] PERSISTENT RESERVE IN is not implemented.
 ";
-    let (results, _) = of(&format!("{HEAD}{log}{}", summary(2, 0)));
+    let (results, _) = parse_results(&format!("{HEAD}{log}{}", summary(2, 0)));
     let skipped = || Verdict::Skipped("RESERVE6 is not implemented on target".to_owned());
     assert_eq!(results, named(&[("Simple", skipped()), ("2Initiators", skipped())]));
 }
 
-/// A command that is meant to fail is complained about, and the test passes; a remark is no verdict.
+/// An expected command failure logs `[FAILED]`, although the test passes.
 #[test]
-fn only_the_verdict_counts() {
+fn failure_messages_do_not_override_a_pass() {
     let log = "Suite: iSCSIdatasn
   Test: iSCSIDataSnInvalid ...    [FAILED] WRITE10 command failed with status 2 / sense key COMMAND ABORTED(0x0b) / ASCQ (null)(0x4705)
     [FAILED] WRITE10 command failed with status 2 / sense key COMMAND ABORTED(0x0b) / ASCQ (null)(0x4705)
@@ -116,14 +116,14 @@ passed
   Test: Control-SWP ...    SWP is not changeable
 passed
 ";
-    let (results, _) = of(&format!("{HEAD}{log}{}", summary(2, 0)));
+    let (results, _) = parse_results(&format!("{HEAD}{log}{}", summary(2, 0)));
     assert_eq!(results, named(&[("iSCSIDataSnInvalid", Verdict::Passed), ("Control-SWP", Verdict::Passed)]));
 }
 
 #[test]
-fn a_log_that_breaks_off_has_a_hung_test() {
+fn truncated_log_has_a_hung_test() {
     let cut = COMPARE_AND_WRITE.split_once("passed\n  Test: InvalidDataOutSize").unwrap().0;
-    let (results, complete) = of(&format!("{HEAD}{cut}"));
+    let (results, complete) = parse_results(&format!("{HEAD}{cut}"));
     assert!(!complete);
     assert_eq!(results[1..], named(&[("DpoFua", Verdict::Passed), ("Unwritten", Verdict::Hung)]));
 }
@@ -133,7 +133,7 @@ fn a_login_that_failed_has_no_tests() {
     let log = "Login Failed. Failed to log in to target. Status: Authentication failure(513)
 Failed to connect to SCSI device 0
 ";
-    assert_eq!(of(log), (Vec::new(), false));
+    assert_eq!(parse_results(log), (Vec::new(), false));
 }
 
 #[test]
