@@ -58,7 +58,7 @@ def alert_faults(alerts: list[dict], manual: str) -> Iterator[str]:
         if notes["runbook_url"].partition("#")[2] not in sections:
             yield f"{name} links to no section of the runbook: {notes['runbook_url']}"
         if f"`{name}`" not in manual:
-            yield f"{name} is not in docs/operate/monitoring.md"
+            yield f"{name} is not in docs/reference/metrics.md"
 
 
 def query_faults(queries: list[str], known: set[str]) -> Iterator[str]:
@@ -111,7 +111,7 @@ def main(rendered: str, output: str) -> int:
     pathlib.Path(output, "rules.yaml").write_text(yaml.safe_dump(spec))
     pathlib.Path(output, "queries.yaml").write_text(yaml.safe_dump({"groups": [{"name": "dashboard", "rules": records}]}))
 
-    manual = (ROOT / "docs/operate/monitoring.md").read_text()
+    manual = (ROOT / "docs/reference/metrics.md").read_text()
     known = documented_series(manual) | {"up"}
     recorded = {rule["record"] for rule in rules if "record" in rule}
     alerts = [rule for rule in rules if "alert" in rule]

@@ -1,4 +1,4 @@
-//! Prometheus metrics of pools, the operator and the CSI driver. `docs/operate/monitoring.md` lists the series.
+//! Prometheus metrics of pools, the operator and the CSI driver. `docs/reference/metrics.md` lists the series.
 //!
 //! An [`Exporter`] renders the text of one process; the caller serves it. Most series are computed
 //! at each scrape, by pure functions of a status that exists anyway. They cost nothing on the I/O

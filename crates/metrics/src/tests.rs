@@ -334,7 +334,7 @@ fn the_manual_lists_exactly_the_series_that_exist() {
     let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
     // This one needs an API server.
     let exported: BTreeSet<_> = types.chain(["ballast_watch_errors_total"]).collect();
-    let manual = include_str!("../../../docs/operate/monitoring.md");
+    let manual = include_str!("../../../docs/reference/metrics.md");
     let sections = manual.split("\n### ").filter(|section| !section.starts_with("Target series"));
     let cells = sections.flat_map(str::lines).filter_map(|line| line.strip_prefix("| ")?.split('|').next());
     let words = cells.flat_map(|cell| cell.split('`'));

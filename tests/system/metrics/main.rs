@@ -149,7 +149,7 @@ fn a_port_in_use_does_not_stop_io() -> TestResult {
 fn the_manual_lists_the_targets_series(text: &str) -> Result<()> {
     let exported: BTreeSet<_> =
         text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
-    let mut sections = include_str!("../../../docs/operate/monitoring.md").split("\n### ");
+    let mut sections = include_str!("../../../docs/reference/metrics.md").split("\n### ");
     let section = sections.find(|section| section.starts_with("Target series")).context("no such section")?;
     let cells = section.lines().filter_map(|line| line.strip_prefix("| ")?.split('|').next());
     let listed: BTreeSet<_> = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
