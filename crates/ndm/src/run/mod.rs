@@ -76,7 +76,7 @@ async fn manage(client: kube::Client, options: Options, mut shutdown: BoxFuture<
                     debounce.note(Instant::now().into_std());
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "cannot receive uevents any more; scanning for devices every minute");
+                    tracing::warn!(%error, "cannot receive uevents any more; relying on periodic scans");
                     uevents = None;
                 }
             },
@@ -125,7 +125,7 @@ fn open_socket() -> Option<Socket> {
     match Socket::open() {
         Ok(socket) => Some(socket),
         Err(error) => {
-            tracing::warn!(%error, "cannot listen for uevents; scanning for devices every minute");
+            tracing::warn!(%error, "cannot listen for uevents; relying on periodic scans");
             None
         }
     }
