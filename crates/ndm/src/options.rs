@@ -7,7 +7,7 @@ use crate::tree::Roots;
 /// Options of the node disk manager.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// This node's name in the cluster [default: the host's name]
+    /// This node's name in the cluster [default: the hostname]
     #[arg(long, env = "NODE_NAME", value_name = "NAME")]
     pub node: Option<String>,
     /// Namespace of the BlockDevice objects
@@ -16,19 +16,19 @@ pub struct Options {
     /// Filters and probes: node-disk-manager.config of cStor's ConfigMap
     #[arg(long, env = "NDM_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Directory for sparse files that play disks; none without it
+    /// Directory for sparse files that are used as disks [default: no sparse files]
     #[arg(long, env = "SPARSE_FILE_DIR", value_name = "DIR")]
     pub sparse_dir: Option<PathBuf>,
-    /// Bytes of each new sparse file, at least 1 GiB
+    /// Size of each new sparse file, at least 1 GiB
     #[arg(long, env = "SPARSE_FILE_SIZE", default_value_t = 10 << 30, value_name = "BYTES")]
     pub sparse_size: u64,
-    /// Sparse files to make; those that are there already stay
+    /// Number of sparse files; existing files are kept
     #[arg(long, env = "SPARSE_FILE_COUNT", default_value_t = 1, value_name = "COUNT")]
     pub sparse_count: u32,
-    /// Ask disks for their health where smartctl is installed
+    /// Read the disks' SMART health, if smartctl is installed
     #[arg(long, env = "NDM_SMART")]
     pub smart: bool,
-    /// Seconds between two looks at everything; changes are noticed at once
+    /// Interval between full device scans; changes are also detected as they happen
     #[arg(long, env = "NDM_RESCAN_SECONDS", default_value_t = 60, value_name = "SECONDS",
         value_parser = clap::value_parser!(u64).range(1..=86400))]
     pub rescan: u64,

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BackupJobArgs {
-    /// What to do, as JSON written by the operator
+    /// The task, as JSON written by the operator
     #[arg(long, value_name = "JSON")]
     pub(crate) task: String,
     /// Directory with the files of the location's Secret

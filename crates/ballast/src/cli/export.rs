@@ -27,7 +27,7 @@ pub(crate) struct ExportTaskArgs {
     /// Directory or block device
     #[arg(long, value_name = "PATH")]
     pub(crate) volume: PathBuf,
-    /// What to do with it, as JSON
+    /// The task, as JSON
     #[arg(long, value_name = "JSON")]
     pub(crate) task: String,
 }

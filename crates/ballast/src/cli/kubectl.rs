@@ -6,7 +6,7 @@ use super::dashboard::ListenArg;
 use super::{Cli, Command, KubernetesCommand};
 use crate::logging::LogFormat;
 
-/// Inspect Ballast in a Kubernetes cluster. Only revert, rewind, import, export and restore change any data there.
+/// Inspect Ballast in a Kubernetes cluster, and revert, rewind, import, export or restore PVCs
 #[derive(Debug, Parser)]
 #[command(name = "kubectl-ballast", bin_name = "kubectl ballast", version = crate::version::text())]
 pub(crate) struct Plugin {

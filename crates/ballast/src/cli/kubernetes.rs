@@ -11,7 +11,7 @@ use crate::output::Format;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KubernetesCommand {
-    /// Inspect a Kubernetes installation; the same as `kubectl ballast`
+    /// Inspect and manage a Kubernetes installation; the same as `kubectl ballast`
     Kubectl(super::kubectl::KubectlArgs),
     /// Run the Kubernetes operator, which manages pools and volumes
     Operator(Box<OperatorArgs>),
@@ -35,9 +35,9 @@ pub(crate) enum KubernetesCommand {
     Crds(CrdsArgs),
     /// Check each component of a Kubernetes installation (used by `helm test`)
     Check(CheckArgs),
-    /// Fail if volumes or pools still exist (the chart's pre-delete hook)
+    /// Fail if volumes or pools still exist (the pre-delete hook)
     UninstallCheck(UninstallArgs),
-    /// Delete leftover Kubernetes objects if no volumes or pools exist (the chart's post-delete hook)
+    /// Delete leftover objects if no volumes or pools exist (the post-delete hook)
     UninstallClean(UninstallArgs),
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct NfsServerArgs {
     /// Name of the CStorVolume
     #[arg(long)]
     pub(crate) volume: String,
-    /// Its uid
+    /// UID of the CStorVolume
     #[arg(long)]
     pub(crate) uid: ballast_api::VolumeId,
 }
@@ -73,7 +73,7 @@ pub(crate) struct OperatorArgs {
     #[arg(long, env = "BALLAST_REPLICA_GRACE_PERIOD", default_value_t = 300, value_name = "SECONDS",
         value_parser = clap::value_parser!(u64).range(15..))]
     pub(crate) replica_grace_period: u64,
-    /// Stops the target of a CSI volume that has been detached for this long; 0 keeps all targets running
+    /// Stop the target of a CSI volume that has been detached for this long; 0 keeps all targets running
     #[arg(long, value_name = "SECONDS", default_value_t = 0)]
     pub(crate) idle_target_timeout: u64,
     /// ServiceAccount of pool and target pods, which need no API access

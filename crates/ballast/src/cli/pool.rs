@@ -219,7 +219,7 @@ pub(crate) struct PoolServeArgs {
     /// {"peers": [{"pool": UUID, "endpoint": "host:port"}]}
     #[arg(long, value_name = "FILE")]
     pub(crate) peers: Option<PathBuf>,
-    /// Cache for recently used blocks; 0 disables it [default: 1/8 of memory]
+    /// Cache for recent writes and small reads; 0 disables it [default: 1/8 of memory]
     #[arg(long, value_name = "SIZE", value_parser = values::size_or_zero)]
     pub(crate) cache: Option<u64>,
     #[command(flatten)]

@@ -24,7 +24,7 @@ pub(crate) struct RevertArgs {
     /// Revert to this backup, which may be of another volume that is no larger
     #[arg(long, value_name = "NAME")]
     pub(crate) backup: Option<BackupName>,
-    /// Give up an unfinished revert, and return to the state before it
+    /// Cancel an unfinished revert, and return to the state before it
     #[arg(long, conflicts_with = "no_keep")]
     pub(crate) cancel: bool,
     #[command(flatten, next_help_heading = "Options for --backup")]
@@ -66,7 +66,7 @@ pub(crate) struct WindowArgs {
     /// How far back the volume can be rewound, such as 15m or 1h; off discards the history
     #[arg(long, value_name = "DURATION", value_parser = window)]
     pub(crate) rewind_window: Option<u32>,
-    /// The most space for history in each pool; 0, the initial value, means twice the volume's size
+    /// Maximum space for history in each pool; 0, the initial value, means twice the volume's size
     #[arg(long, value_name = "SIZE", value_parser = values::size_or_zero)]
     pub(crate) rewind_budget: Option<u64>,
 }

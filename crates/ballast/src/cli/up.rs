@@ -45,7 +45,7 @@ pub(crate) struct UpArgs {
     pub(crate) standby: Option<SocketAddr>,
     #[command(flatten)]
     pub(crate) rules: TargetRules,
-    /// Cache for recently written blocks, divided among all pools; 0 disables it [default: 1/8 of memory]
+    /// Cache for recent writes and small reads, divided among all pools; 0 disables it [default: 1/8 of memory]
     #[arg(long, value_name = "SIZE", value_parser = values::size_or_zero)]
     pub(crate) cache: Option<u64>,
     /// Refuse new writes while pool usage exceeds this percentage; 100 refuses them only when the pool is full

@@ -121,7 +121,7 @@ pub(crate) struct VolumeExportArgs {
 pub(crate) struct VolumeGrowArgs {
     /// Volume name
     pub(crate) name: VolumeName,
-    /// New size, for example 40Gi
+    /// New total size, for example 40Gi
     #[arg(value_parser = values::size)]
     pub(crate) size: ByteSize,
     #[command(flatten)]

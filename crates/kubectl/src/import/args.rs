@@ -23,7 +23,7 @@ pub struct Import {
     /// Run the checks and show the plan; change nothing
     #[arg(long)]
     pub(super) dry_run: bool,
-    /// Give up an unfinished import, and return the PVC to its old volume
+    /// Cancel an unfinished import, and return the PVC to its old volume
     #[arg(long, conflicts_with_all = ["dry_run", "delete_old"])]
     pub(super) abort: bool,
     /// Delete the old PersistentVolume of a finished import

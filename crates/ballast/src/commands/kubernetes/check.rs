@@ -241,8 +241,9 @@ where
         .iter()
         .filter_map(|object| {
             let (phase, message) = phase(object);
-            let shown = if phase.is_empty() { "without a status" } else { &phase };
-            (!good.contains(&phase.as_str())).then(|| format!("{} is {shown} ({message})", object.name_any()))
+            let state = if phase.is_empty() { String::from("has no status yet") } else { format!("is {phase}") };
+            let cause = if message.is_empty() { message } else { format!(" ({message})") };
+            (!good.contains(&phase.as_str())).then(|| format!("{} {state}{cause}", object.name_any()))
         })
         .collect();
     let problem = (!bad.is_empty()).then(|| bad.join("; "));

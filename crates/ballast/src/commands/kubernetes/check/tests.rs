@@ -144,3 +144,11 @@ async fn only_leftover_crds_that_shadow_ours_are_reported() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_pool_without_a_status_is_reported_without_an_empty_cause() {
+    let pool = json!({"apiVersion": "openebs.io/v1alpha1", "kind": "CStorPool", "metadata": {"name": "p"}, "spec": {}});
+    let pools = list_of(&[pool]);
+    let reported = failures(move |path: &str| path.ends_with("cstorpools").then(|| pools.clone())).await;
+    assert_eq!(reported, ["0 of 1 pools are healthy: p has no status yet"]);
+}
