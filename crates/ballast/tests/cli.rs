@@ -190,3 +190,11 @@ fn the_version_names_the_commit_and_the_pool_format() {
     let expected = format!("ballast {version} (commit {commit}, pool format {format})");
     assert!(String::from_utf8_lossy(&output.stdout).starts_with(&expected), "{output:?}");
 }
+
+#[test]
+fn a_dash_is_not_taken_for_the_name_of_an_image() {
+    for line in ["backup restore monday -r ./backups --to-file -", "pool export a.img --volume db --to -"] {
+        let message = refused(&mut ballast(&Vec::from_iter(line.split(' ')), Path::new("unused")));
+        assert!(message.contains("write ./-"), "{message}");
+    }
+}

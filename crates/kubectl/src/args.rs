@@ -27,7 +27,7 @@ pub struct Options {
     #[arg(long, global = true, env = "BALLAST_NAMESPACE", value_name = "NAMESPACE", value_parser = namespace)]
     pub ballast_namespace: Option<String>,
     /// Time limit of each API request, such as 30s or 2m
-    #[arg(long, global = true, default_value = "20s", value_name = "TIME", value_parser = seconds)]
+    #[arg(long, global = true, default_value = "20s", value_name = "DURATION", value_parser = seconds)]
     pub request_timeout: u64,
     /// Output format
     #[arg(long, short, global = true, value_enum, default_value = "table")]
@@ -87,12 +87,12 @@ pub enum Command {
         name: Option<String>,
     },
     /// Explain the state of a volume or pool: cause, ETA and next step
-    #[command(subcommand)]
+    #[command(subcommand, visible_alias = "show")]
     Describe(Subject),
     /// Show the IOPS, throughput and latency of volumes, busiest first
     Top {
         /// Time to measure for, such as 5s
-        #[arg(long, default_value = "2s", value_name = "TIME", value_parser = seconds)]
+        #[arg(long, default_value = "2s", value_name = "DURATION", value_parser = seconds)]
         interval: u64,
         /// Repeat until interrupted
         #[arg(long, short)]

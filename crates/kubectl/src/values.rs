@@ -34,9 +34,14 @@ pub(crate) fn mapping(text: &str) -> Result<(String, String), ValueError> {
     Ok((object_name(old)?, object_name(new)?))
 }
 
-/// A duration of up to an hour. A plain number counts seconds, as in kubectl's own `--request-timeout`.
+/// A duration in seconds. A plain number counts seconds, as in kubectl's own `--request-timeout`.
+pub(crate) fn duration(text: &str) -> Result<u64, TimeError> {
+    trim(text).parse::<u32>().map(u64::from).or_else(|_| time::duration(text))
+}
+
+/// A duration of up to an hour.
 pub(crate) fn seconds(text: &str) -> Result<u64, ValueError> {
-    match trim(text).parse().or_else(|_| time::duration(text))? {
+    match duration(text)? {
         seconds @ 1..=3600 => Ok(seconds),
         _ => Err(ValueError::Range),
     }

@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 
 use super::common::{DataDirArg, ReadArgs};
 use super::repository::{DeleteArgs, ListArgs, RepositoryArgs, VerifyArgs};
+use super::values;
 
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
@@ -59,7 +60,7 @@ pub(crate) struct RestoreArgs {
     #[arg(required_unless_present = "to_file")]
     pub(crate) volume: Option<VolumeName>,
     /// Write a new sparse raw image instead of a volume; this needs no cluster
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["volume", "replicas"])]
+    #[arg(long, value_name = "FILE", value_parser = values::image_file(), conflicts_with_all = ["volume", "replicas"])]
     pub(crate) to_file: Option<PathBuf>,
     /// Number of replicas [default: 3, or the number of pools if lower]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=5))]

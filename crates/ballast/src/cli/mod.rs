@@ -106,6 +106,20 @@ mod tests {
     }
 
     #[test]
+    #[cfg(feature = "kubernetes")]
+    fn local_commands_and_the_plugin_accept_the_same_words() {
+        for line in [
+            "ballast volume revert db --to @1000",
+            "ballast volume stats --at unix:target.sock",
+            "ballast kubectl show volume db",
+            "ballast kubectl history db --until @1000",
+            "ballast kubectl import db --cancel",
+        ] {
+            Cli::try_parse_from(line.split(' ')).expect(line);
+        }
+    }
+
+    #[test]
     fn keywords_ignore_letter_case() {
         let matches = typed::install(Cli::command()).get_matches_from(["ballast", "status", "-o", "JSON"]);
         let Command::Status(args) = <Cli as clap::FromArgMatches>::from_arg_matches(&matches).unwrap().command else {

@@ -109,7 +109,7 @@ pub(crate) struct PoolExportArgs {
     #[arg(long)]
     pub(crate) volume: String,
     /// Sparse image file to create; it must not exist
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = values::image_file())]
     pub(crate) to: PathBuf,
     /// Export unreadable blocks as zeroes and list them, instead of failing
     #[arg(long)]
@@ -135,7 +135,7 @@ pub(crate) struct PoolGrowArgs {
     /// Name of a local pool (for example pool-0), or the endpoint of any other pool (unix:PATH or ADDRESS:PORT)
     pub(crate) pool: String,
     /// Add a sparse file of this size to a local pool
-    #[arg(long, value_parser = values::size)]
+    #[arg(long, visible_alias = "add", value_parser = values::size)]
     pub(crate) size: Option<ByteSize>,
     /// Add this blank device to a pool given by endpoint; repeatable. Pass it at every later start of
     /// the pool. With size=, a missing file is created. A mirrored pool needs complete mirrors

@@ -4,6 +4,7 @@ use std::time::UNIX_EPOCH;
 
 use ballast_api::rewind::MAX_WINDOW_SECONDS;
 use ballast_backup::BackupName;
+use ballast_input::text::trim;
 use ballast_input::time;
 use ballast_local::names::VolumeName;
 use clap::{ArgGroup, Args};
@@ -13,7 +14,7 @@ use super::repository::RepositoryArgs;
 use super::values;
 
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("source").required(true).args(["snapshot", "backup", "cancel"]))]
+#[command(group = ArgGroup::new("source").required(true).args(["snapshot", "backup", "to", "cancel"]))]
 #[command(mut_arg("repository", |repository| repository.required(false).default_value("").hide_default_value(true)))]
 pub(crate) struct RevertArgs {
     #[command(flatten)]
@@ -24,6 +25,9 @@ pub(crate) struct RevertArgs {
     /// Revert to this backup, which may be of another volume that is no larger
     #[arg(long, value_name = "NAME")]
     pub(crate) backup: Option<BackupName>,
+    /// Revert to this second of the rewind window, such as '5 minutes ago'; the same as `rewind --to`
+    #[arg(long, value_name = "TIME", value_parser = past)]
+    pub(crate) to: Option<u64>,
     /// Cancel an unfinished revert, and return to the state before it
     #[arg(long, conflicts_with = "no_keep")]
     pub(crate) cancel: bool,
@@ -82,6 +86,10 @@ pub(super) fn past(text: &str) -> Result<u64, time::TimeError> {
 }
 
 fn window(text: &str) -> Result<u32, String> {
+    // A StorageClass accepts this spelling too.
+    if trim(text).eq_ignore_ascii_case("none") {
+        return Ok(0);
+    }
     let seconds = time::duration(text).map_err(|error| error.to_string())?;
     let seconds = u32::try_from(seconds).ok().filter(|seconds| *seconds <= MAX_WINDOW_SECONDS);
     seconds.ok_or_else(|| format!("the longest rewind window is {} minutes", MAX_WINDOW_SECONDS / 60))

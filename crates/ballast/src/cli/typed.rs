@@ -9,7 +9,6 @@ use std::ffi::OsStr;
 use std::marker::PhantomData;
 
 use ballast_input::text::trim;
-use ballast_input::time;
 use ballast_rpc::Endpoint;
 use clap::builder::{PossibleValue, TypedValueParser, ValueParser};
 use clap::{Arg, ArgAction, Command};
@@ -42,9 +41,8 @@ fn with_reader(argument: Arg) -> Arg {
         "BYTES" if holds::<u64>(&argument) => Some(values::bytes.into()),
         "SECONDS" => Kind::Seconds.integer(&argument),
         "PERCENT" => Kind::Percent.integer(&argument),
-        // Without a default, this is a point in time.
-        "TIME" if argument.get_default_values().is_empty() => None,
-        "TIME" | "DURATION" => Kind::Duration.integer(&argument),
+        // Their declared parsers all use `ballast_input::time`.
+        "TIME" | "DURATION" => None,
         _ if holds::<Endpoint>(&argument) => Kind::Endpoint.parser::<Endpoint>(&argument),
         "ENDPOINT" => Kind::Endpoint.parser::<String>(&argument),
         _ if argument.get_value_parser().possible_values().is_some() => Kind::Keyword.parser::<String>(&argument),
@@ -61,7 +59,6 @@ enum Kind {
     Count,
     Percent,
     Seconds,
-    Duration,
     Endpoint,
     Keyword,
 }
@@ -95,11 +92,6 @@ impl<T: Clone + Send + Sync + 'static> Reader<T> {
             Kind::Count => values::count(text)?.to_string(),
             Kind::Percent => values::count(trim(text).strip_suffix('%').unwrap_or(text))?.to_string(),
             Kind::Seconds => values::seconds(text)?.to_string(),
-            Kind::Duration => match values::count(text) {
-                // The declared parser decides whether it needs a unit.
-                Ok(number) => number.to_string(),
-                Err(_) => format!("{}s", time::duration(text).map_err(|error| error.to_string())?),
-            },
             Kind::Endpoint => values::check_host(text).map(|()| text.to_owned())?,
             Kind::Keyword => {
                 let known = self.declared.possible_values().into_iter().flatten();

@@ -1,6 +1,7 @@
 //! Parsers of values that several options share.
 
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs as _};
+use std::path::PathBuf;
 
 use ballast_api::BLOCK_SIZE;
 use ballast_api::quantity::parse_bytes;
@@ -8,6 +9,7 @@ use ballast_input::number::check_separators;
 use ballast_input::text::{flag, trim};
 use ballast_input::time;
 use ballast_local::size::{ByteSize, SizeError};
+use clap::builder::{PathBufValueParser, TypedValueParser};
 
 /// A smaller number of bytes is more likely a number that lacks its unit.
 const MIN_PLAIN_BYTES: u64 = 1_000_000;
@@ -105,6 +107,14 @@ pub(crate) fn initiator(text: &str) -> Result<String, String> {
         }
         name => Ok(name.to_owned()),
     }
+}
+
+/// The path of a sparse image. Elsewhere `-` means standard output, so it must not become a file's name here.
+pub(super) fn image_file() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(|path: PathBuf| match path.to_str() {
+        Some("-") => Err("this command cannot write to standard output; for a file of that name, write ./-"),
+        _ => Ok(path),
+    })
 }
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ pub(crate) enum VolumeCommand {
     Grow(VolumeGrowArgs),
     /// Change a volume's rewind window
     Set(VolumeSetArgs),
-    /// Return a volume to a snapshot or a backup, keeping all snapshots; all initiators must be logged out
+    /// Return a volume to a snapshot, a backup or a past second, keeping all snapshots; all initiators must be logged out
     Revert(Box<RevertArgs>),
     /// Return a volume to a second in its rewind window, find or open that second, or freeze the history
     Rewind(VolumeRewindArgs),
@@ -242,7 +242,7 @@ pub(crate) struct VolumeStatsArgs {
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) watch: Option<u64>,
     /// Query the target at this control endpoint (unix:PATH or ADDRESS:PORT) instead of the local cluster
-    #[arg(long, value_name = "ENDPOINT")]
+    #[arg(long, visible_alias = "at", value_name = "ENDPOINT")]
     pub(crate) target: Option<String>,
     #[command(flatten)]
     pub(crate) read: ReadArgs,

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use ballast_input::time::{self, TimeError};
 use clap::Args;
 
+use crate::values::duration;
+
 const ONLY_WITH_TO: [&str; 3] = ["scale", "no_keep", "timeout"];
 const OTHER_THAN_FIND: [&str; 4] = ["to", "freeze", "release", "open"];
 
@@ -31,8 +33,8 @@ pub struct Explore {
     #[arg(long, conflicts_with_all = OTHER_THAN_FIND, value_name = "TIME", value_parser = past)]
     pub(super) until: Option<u64>,
     /// With --find: end the search if a pod has not finished in this time
-    #[arg(long, conflicts_with_all = OTHER_THAN_FIND, default_value = "10m", value_name = "TIME")]
-    #[arg(value_parser = time::duration)]
+    #[arg(long, conflicts_with_all = OTHER_THAN_FIND, default_value = "10m", value_name = "DURATION")]
+    #[arg(value_parser = duration)]
     pub(super) check_timeout: u64,
 }
 

@@ -1,11 +1,10 @@
 //! The arguments of `import`. Doc comments are the `--help` text.
 
 use ballast_api::k8s::quantity::parse_bytes;
-use ballast_input::time;
 use clap::Args;
 
 use crate::mover::pod::PodArgs;
-use crate::values::object_name;
+use crate::values::{duration, object_name};
 
 // A doc comment here would replace the command's own in `--help`.
 #[allow(missing_docs)]
@@ -24,13 +23,13 @@ pub struct Import {
     #[arg(long)]
     pub(super) dry_run: bool,
     /// Cancel an unfinished import, and return the PVC to its old volume
-    #[arg(long, conflicts_with_all = ["dry_run", "delete_old"])]
+    #[arg(long, visible_alias = "cancel", conflicts_with_all = ["dry_run", "delete_old"])]
     pub(super) abort: bool,
     /// Delete the old PersistentVolume of a finished import
     #[arg(long, conflicts_with_all = ["dry_run", "class"])]
     pub(super) delete_old: bool,
     /// Stop waiting after this long without progress; repeat the command to continue
-    #[arg(long, default_value = "10m", value_name = "TIME", value_parser = time::duration)]
+    #[arg(long, default_value = "10m", value_name = "DURATION", value_parser = duration)]
     pub(super) timeout: u64,
     #[command(flatten)]
     pub(super) pod: PodArgs,

@@ -1,10 +1,9 @@
 //! The arguments of the commands that change a volume. Doc comments are the `--help` text.
 
-use ballast_input::time;
 use clap::{ArgGroup, Args, Subcommand};
 
 use crate::history::{Explore, past};
-use crate::values::object_name;
+use crate::values::{duration, object_name};
 
 /// What to change.
 #[derive(Clone, Debug, Subcommand)]
@@ -54,7 +53,7 @@ pub enum Change {
         #[arg(long, value_name = "TIME", value_parser = past)]
         from: Option<u64>,
         /// The last second to show
-        #[arg(long, value_name = "TIME", value_parser = past)]
+        #[arg(long, alias = "until", value_name = "TIME", value_parser = past)]
         to: Option<u64>,
     },
 }
@@ -76,6 +75,6 @@ pub struct How {
     #[arg(long, value_name = "NAME", value_parser = object_name)]
     pub(super) snapshot_class: Option<String>,
     /// Stop waiting after this long; the revert continues
-    #[arg(long, default_value = "2h", value_name = "TIME", value_parser = time::duration)]
+    #[arg(long, default_value = "2h", value_name = "DURATION", value_parser = duration)]
     pub(super) timeout: u64,
 }

@@ -76,6 +76,7 @@ fn every_duration_is_read_alike() {
         &["1,000s", "1.000s", "100,000s", "1.500m", "1 000s", "PT1,000S", "1,000", "1:30", "-90s", "1500ms"],
     );
     check(|argument| value_name(argument) == "SECONDS", &[(" 90 ", 90)], &["off"]);
+    check(|argument| argument.get_id().as_str().ends_with("timeout"), &[("90", 90), ("90s", 90)], &[]);
 }
 
 #[test]
@@ -98,7 +99,7 @@ fn every_count_and_percentage_is_read_alike() {
 #[test]
 fn the_declared_range_still_applies() {
     check(|argument| argument.get_id() == "replicas", &[("5", 5)], &["0", "6", "257"]);
-    check(|argument| argument.get_id() == "rewind_window", &[("Off", 0), ("2h", 7200)], &["60", "121m"]);
+    check(|argument| argument.get_id() == "rewind_window", &[("Off", 0), ("None", 0), ("2h", 7200)], &["60", "121m"]);
 }
 
 #[test]

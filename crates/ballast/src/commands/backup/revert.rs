@@ -92,6 +92,9 @@ fn free_name(prefix: &str, seconds: u64, snapshots: &[SnapshotReport]) -> String
 }
 
 pub(crate) async fn revert(args: RevertArgs) -> anyhow::Result<()> {
+    if let Some(to) = args.to {
+        return Box::pin(rewind(RewindArgs { volume: args.volume, to })).await;
+    }
     let volume = Reverted::lock(&args.volume).await?;
     let (source, description) = match (args.snapshot, args.backup) {
         (Some(name), _) => (volume.snapshot(name.clone()).await?, format!("snapshot {name}")),
