@@ -36,7 +36,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // Each error carries its cause in its own text. A closed standard error leaves only the exit code.
-            let _ = writeln!(std::io::stderr(), "ballast: {error}");
+            let _ = writeln!(std::io::stderr(), "ballast: {}", output::escape_lines(&error.to_string()));
             ExitCode::FAILURE
         }
     }

@@ -265,3 +265,16 @@ fn help_fits_in_a_hundred_columns() {
     let (_, help) = run(Path::new("unused"), &["pool", "serve", "--help"]);
     assert!(help.contains("--device") && help.lines().all(|line| line.chars().count() <= 100), "{help}");
 }
+
+#[test]
+fn control_characters_in_a_snapshot_name_are_escaped() {
+    let temp = tempfile::tempdir().unwrap();
+    let _up = up(temp.path(), &free_address(), &["--pools", "1"]);
+    wait_healthy(temp.path());
+    // The last command fails, and its error quotes the name.
+    for verb in ["snapshot create demo", "snapshot delete demo", "revert demo --snapshot"] {
+        let line = format!("volume {verb} a\x1b[2J");
+        let (_, printed) = run(temp.path(), &Vec::from_iter(line.split(' ')));
+        assert!(printed.contains(r"a\u{1b}[2J") && !printed.contains('\x1b'), "{printed:?}");
+    }
+}

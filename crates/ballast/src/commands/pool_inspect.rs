@@ -17,7 +17,7 @@ use ballast_pool::{InspectReport, SnapshotReport};
 use serde::Serialize;
 
 use crate::cli::PoolInspectArgs;
-use crate::output::{Format, print};
+use crate::output::{Format, escape_lines, print};
 
 #[derive(Serialize)]
 struct Report<'a> {
@@ -83,14 +83,14 @@ pub(super) fn run(args: &PoolInspectArgs) -> anyhow::Result<()> {
         Ok(report) => report,
         Err(error) => {
             if args.output == Format::Table {
-                print(&args.paths.iter().map(|path| describe_device(path)).collect::<String>())?;
+                print(&args.paths.iter().map(|path| escape_lines(&describe_device(path))).collect::<String>())?;
             }
             return Err(error.into());
         }
     };
     match args.output {
-        Format::Table => print(&format!("{}\n", report.to_string().trim_end()))?,
-        Format::Json => print(&(serde_json::to_string_pretty(&wire(&report))? + "\n"))?,
+        Format::Table => print(&format!("{}\n", escape_lines(report.to_string().trim_end())))?,
+        Format::Json => print(&ballast_kubectl::text::json(&wire(&report))?)?,
     }
     match report.problems.len() {
         0 => Ok(()),

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use ballast_input::time;
+use ballast_kubectl::text::escape;
 use ballast_local::datadir::DataDir;
 use ballast_local::names::VolumeName;
 use ballast_local::protocol::{Request, Response, ask, group_snapshot, snapshot_at};
@@ -19,22 +20,17 @@ pub(super) async fn run(command: SnapshotCommand) -> anyhow::Result<()> {
             let dir = DataDir::new(&args.dir.data_dir)?;
             let created = snapshot_at(&dir, args.volume.clone(), args.name.clone(), at).await;
             created.map_err(|error| complete_error(&dir, error.into()))?;
-            progress(&format!(
-                "snapshot {} of volume {} created; it shows {}",
-                args.name,
-                args.volume,
-                time::format(at)
-            ));
+            report(&format!("snapshot {} of volume {} created; it shows {}", args.name, args.volume, time::format(at)));
         }
         SnapshotCommand::Group(args) => {
             group_snapshot(&DataDir::new(&args.dir.data_dir)?, args.volumes.clone(), args.name.clone()).await?;
             let volumes: Vec<&str> = args.volumes.iter().map(VolumeName::as_str).collect();
-            progress(&format!("snapshot {} of volumes {} created", args.name, volumes.join(", ")));
+            report(&format!("snapshot {} of volumes {} created", args.name, volumes.join(", ")));
         }
         SnapshotCommand::Create(SnapshotCreateArgs { snapshot: args, at: None }) => {
             let request = Request::TakeSnapshot { volume: args.volume.clone(), name: args.name.clone() };
             send(&args.dir, &request).await?;
-            progress(&format!("snapshot {} of volume {} created", args.name, args.volume));
+            report(&format!("snapshot {} of volume {} created", args.name, args.volume));
         }
         SnapshotCommand::Delete(args) => {
             let request = Request::DeleteSnapshot { volume: args.volume.clone(), name: args.name.clone() };
@@ -47,7 +43,7 @@ pub(super) async fn run(command: SnapshotCommand) -> anyhow::Result<()> {
                 true => String::from("its space is reclaimed in the background"),
                 false => format!("its space is reclaimed when its clones are deleted ({})", clones.join(", ")),
             };
-            progress(&format!("snapshot {} of volume {} deleted; {space_note}", args.name, args.volume));
+            report(&format!("snapshot {} of volume {} deleted; {space_note}", args.name, args.volume));
         }
         SnapshotCommand::Rollback(args) => {
             let (volume, name) = (args.snapshot.volume.clone(), args.snapshot.name.clone());
@@ -57,7 +53,7 @@ pub(super) async fn run(command: SnapshotCommand) -> anyhow::Result<()> {
                 result = rollback => result?,
                 () = report_rollback_progress(&args.snapshot.volume) => {}
             }
-            progress(&format!("volume {} rolled back to snapshot {}", args.snapshot.volume, args.snapshot.name));
+            report(&format!("volume {} rolled back to snapshot {}", args.snapshot.volume, args.snapshot.name));
         }
         SnapshotCommand::List(args) => {
             let dir = DataDir::new(&args.read.dir.data_dir)?;
@@ -77,7 +73,7 @@ pub(super) async fn clone(args: VolumeCloneArgs) -> anyhow::Result<()> {
     let (volume, snapshot, name) = (args.volume.clone(), args.snapshot.clone(), args.name.clone());
     match ask(&dir, &Request::Clone { volume, snapshot, name }).await? {
         Response::Created { served } => {
-            progress(&format!(
+            report(&format!(
                 "volume {} cloned from volume {}, snapshot {}: {}",
                 args.name,
                 args.volume,
@@ -93,13 +89,18 @@ pub(super) async fn clone(args: VolumeCloneArgs) -> anyhow::Result<()> {
     }
 }
 
+/// Prints exactly one line, even if a snapshot's name contains a line break.
+fn report(line: &str) {
+    progress(&escape(line));
+}
+
 /// Prints a progress line periodically. Never returns.
 async fn report_rollback_progress(volume: &VolumeName) {
     let began = Instant::now();
     loop {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
         let seconds = began.elapsed().as_secs();
-        progress(&format!("rolling back volume {volume} ({seconds} s elapsed); logins are refused until it finishes"));
+        report(&format!("rolling back volume {volume} ({seconds} s elapsed); logins are refused until it finishes"));
     }
 }
 

@@ -7,6 +7,7 @@ pub(crate) mod table;
 
 use std::io::{self, Write as _};
 
+use ballast_kubectl::text::escape;
 use clap::ValueEnum;
 use serde::Serialize;
 
@@ -19,6 +20,11 @@ pub(crate) enum Format {
     Table,
     /// JSON with stable field names
     Json,
+}
+
+/// Escapes all control characters except line breaks. Messages quote names that users chose.
+pub(crate) fn escape_lines(text: &str) -> String {
+    text.split('\n').map(escape).collect::<Vec<_>>().join("\n")
 }
 
 /// Prints text. Ignores a closed pipe (`| head`), on which `println!` would panic.
@@ -37,7 +43,7 @@ pub(crate) fn try_print(text: &str) -> io::Result<()> {
 
 /// Prints one line of progress. A write error does not fail the command.
 pub(crate) fn progress(line: &str) {
-    if let Err(error) = print(&format!("{line}\n")) {
+    if let Err(error) = print(&format!("{}\n", escape_lines(line))) {
         tracing::debug!(%error, "cannot print progress");
     }
 }
@@ -46,7 +52,7 @@ pub(crate) fn progress(line: &str) {
 pub(crate) fn show<T: Serialize>(value: &T, format: Format, table: impl FnOnce(&T) -> String) -> anyhow::Result<()> {
     let text = match format {
         Format::Json => ballast_kubectl::text::json(value)?,
-        Format::Table => table(value),
+        Format::Table => escape_lines(&table(value)),
     };
     Ok(print(&text)?)
 }

@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 
 use super::causes::with_causes;
 use crate::cli::{CheckArgs, Part};
-use crate::output::print;
+use crate::output::{escape_lines, print};
 
 /// The Lease name and component name of each controller.
 const LEASES: [(&str, &str); 2] = [("ballast-operator", "operator"), ("ballast-provisioner", "provisioner")];
@@ -53,7 +53,7 @@ pub(super) async fn run(args: CheckArgs) -> anyhow::Result<()> {
     for line in &lines {
         match &line.problem {
             None => print(&format!("ok      {}\n", line.what))?,
-            Some(problem) => print(&format!("FAILED  {}: {problem}\n", line.what))?,
+            Some(problem) => print(&format!("FAILED  {}: {}\n", line.what, escape_lines(problem)))?,
         }
     }
     if failed > 0 {
