@@ -278,3 +278,38 @@ fn control_characters_in_a_snapshot_name_are_escaped() {
         assert!(printed.contains(r"a\u{1b}[2J") && !printed.contains('\x1b'), "{printed:?}");
     }
 }
+
+/// The newest second that the volume `db` can be rewound to, as a command-line value.
+fn newest_second(data_dir: &Path) -> String {
+    until("db has history", || {
+        let status = status(data_dir);
+        let volume = status["volumes"].as_array()?.iter().find(|volume| volume["name"] == "db")?;
+        Some(format!("@{}", volume["rewind"]["available"].as_array()?.last()?["last_s"]))
+    })
+}
+
+#[test]
+fn volume_commands_print_their_results_as_json() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let _up = up(dir, &free_address(), &["--pools", "1"]);
+    let json = |line: &str| -> Value {
+        wait_healthy(dir);
+        let output = ballast(dir, &["volume"]).args(line.split(' ')).args(["-o", "json"]).output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+        serde_json::from_slice(&output.stdout).expect(line)
+    };
+    let created = json("create db 8Mi --rewind-window 10m");
+    assert_eq!(created["name"], "db");
+    assert_eq!(json("show db")["iqn"], created["iqn"]);
+    assert_eq!(json("verify db")["agreeing"][0], "pool-0");
+    let second = newest_second(dir);
+    assert!(json(&format!("rewind db --open {second}"))["url"].is_string());
+    let reverted = json(&format!("revert db --to {second}"));
+    assert_eq!(json(&format!("clone db {} copy", reverted["kept_snapshot"].as_str().unwrap()))["name"], "copy");
+
+    let (success, printed) = run(dir, &["volume", "describe", "db"]);
+    assert!(success && printed.contains("ALLOCATED") && !printed.contains("cstor:demo"), "{printed}");
+    let (success, printed) = run(dir, &["volume", "show", "other"]);
+    assert!(!success && printed.contains("there is no volume other"), "{printed}");
+}

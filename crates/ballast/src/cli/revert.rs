@@ -12,6 +12,7 @@ use clap::{ArgGroup, Args};
 use super::common::DataDirArg;
 use super::repository::RepositoryArgs;
 use super::values;
+use crate::output::Format;
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("source").required(true).args(["snapshot", "backup", "to", "cancel"]))]
@@ -29,8 +30,11 @@ pub(crate) struct RevertArgs {
     #[arg(long, value_name = "TIME", value_parser = past)]
     pub(crate) to: Option<u64>,
     /// Cancel an unfinished revert, and return to the state before it
-    #[arg(long, conflicts_with = "no_keep")]
+    #[arg(long, conflicts_with_all = ["no_keep", "output"])]
     pub(crate) cancel: bool,
+    /// Output format
+    #[arg(long, short, value_enum, default_value = "table")]
+    pub(crate) output: Format,
     #[command(flatten, next_help_heading = "Options for --backup")]
     pub(crate) repository: RepositoryArgs,
 }
@@ -41,6 +45,7 @@ pub(crate) struct RewindArgs {
     pub(crate) volume: RevertedVolumeArgs,
     /// In seconds since 1970.
     pub(crate) to: u64,
+    pub(crate) output: Format,
 }
 
 #[derive(Debug, Args)]

@@ -29,6 +29,9 @@ pub(crate) struct VolumeRewindArgs {
     /// Let frozen history expire again
     #[arg(long)]
     pub(crate) release: bool,
+    /// Output format
+    #[arg(long, short, value_enum, default_value = "table", conflicts_with_all = ["freeze", "release"])]
+    pub(crate) output: Format,
     #[command(flatten)]
     pub(crate) volume: RevertedVolumeArgs,
     #[command(flatten, next_help_heading = "Options for --find")]
@@ -47,9 +50,6 @@ pub(crate) struct SearchArgs {
     /// Stop a check after this time, and skip its second
     #[arg(long, value_name = "SECONDS", default_value_t = 600, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) check_timeout: u64,
-    /// Output format
-    #[arg(long, short, value_enum, default_value = "table")]
-    pub(crate) output: Format,
 }
 
 #[derive(Debug, Args)]

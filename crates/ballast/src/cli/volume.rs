@@ -10,6 +10,7 @@ use super::common::{DataDirArg, ReadArgs};
 use super::revert::{self, RevertArgs, VolumeSetArgs, WindowArgs};
 use super::rewind::{HistoryArgs, VolumeRewindArgs};
 use super::values;
+use crate::output::Format;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum VolumeCommand {
@@ -21,6 +22,9 @@ pub(crate) enum VolumeCommand {
     Export(VolumeExportArgs),
     /// List volumes
     List(ReadArgs),
+    /// Show the state, replicas and space of one volume
+    #[command(visible_alias = "describe")]
+    Show(VolumeReportArgs),
     /// Show the space used by each replica, its snapshots and its log
     Usage(ReadArgs),
     /// Expand a volume online
@@ -36,7 +40,7 @@ pub(crate) enum VolumeCommand {
     /// Replace the replicas whose pools are lost or down
     Repair(VolumeRepairArgs),
     /// Compare the block maps of a volume's replicas, and rebuild one that differs
-    Verify(VolumeRepairArgs),
+    Verify(VolumeReportArgs),
     /// Change a volume's replica count online
     Scale(VolumeScaleArgs),
     /// Restart a volume from one replica after it lost its quorum or forked (last resort; may lose writes)
@@ -83,6 +87,9 @@ pub(crate) struct VolumeCreateArgs {
     pub(crate) window: WindowArgs,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
+    /// Output format
+    #[arg(long, short, value_enum, default_value = "table")]
+    pub(crate) output: Format,
 }
 
 #[derive(Debug, Args)]
@@ -126,6 +133,14 @@ pub(crate) struct VolumeGrowArgs {
     pub(crate) size: ByteSize,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct VolumeReportArgs {
+    /// Volume name
+    pub(crate) name: VolumeName,
+    #[command(flatten)]
+    pub(crate) read: ReadArgs,
 }
 
 #[derive(Debug, Args)]
@@ -232,6 +247,9 @@ pub(crate) struct VolumeCloneArgs {
     pub(crate) name: VolumeName,
     #[command(flatten)]
     pub(crate) dir: DataDirArg,
+    /// Output format
+    #[arg(long, short, value_enum, default_value = "table")]
+    pub(crate) output: Format,
 }
 
 #[derive(Debug, Args)]

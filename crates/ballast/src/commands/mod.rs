@@ -69,6 +69,7 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Volume(VolumeCommand::Import(args)) => backup::runtime()?.block_on(backup::import(args)),
         Command::Volume(VolumeCommand::Export(args)) => backup::export(args),
         Command::Volume(VolumeCommand::List(args)) => small_runtime(read::volume_list(args)),
+        Command::Volume(VolumeCommand::Show(args)) => small_runtime(read::volume_show(args)),
         Command::Volume(VolumeCommand::Usage(args)) => small_runtime(read::volume_usage(args)),
         Command::Volume(VolumeCommand::Grow(args)) => small_runtime(volume::grow(args)),
         Command::Volume(VolumeCommand::Set(args)) => within(args.dir.clone(), || small_runtime(volume::set(args))),

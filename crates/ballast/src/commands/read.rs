@@ -1,4 +1,4 @@
-//! `ballast status`, `pool list`, `pool scrub`, `volume list` and `volume usage`.
+//! `ballast status`, `pool list`, `pool scrub`, `volume list`, `volume show` and `volume usage`.
 
 use anyhow::bail;
 use ballast_local::cluster::pool_report;
@@ -7,9 +7,9 @@ use ballast_local::protocol::{Request, Response, ask, detailed_status};
 use ballast_local::report::StatusReport;
 use ballast_local::rpc::Rpc;
 
-use crate::cli::{DataDirArg, PoolListArgs, ReadArgs, ScrubArgs};
+use crate::cli::{DataDirArg, PoolListArgs, ReadArgs, ScrubArgs, VolumeReportArgs};
 use crate::output::rewind::{Status, note_wrong_clocks};
-use crate::output::{show, table};
+use crate::output::{command, show, table};
 
 /// Requests the status from the running `ballast up`.
 pub(super) async fn report(dir: &DataDirArg) -> anyhow::Result<StatusReport> {
@@ -53,6 +53,19 @@ pub(super) async fn volume_list(args: ReadArgs) -> anyhow::Result<()> {
     let status = detailed_status(&DataDir::new(&args.dir.data_dir)?).await?;
     show(&Status::of(&status).volumes, args.output, |_| {
         table::volumes(&status.report.volumes, &status.rewind, &status.report.data_dir)
+    })
+}
+
+pub(super) async fn volume_show(args: VolumeReportArgs) -> anyhow::Result<()> {
+    let dir = DataDir::new(&args.read.dir.data_dir)?;
+    let mut status = detailed_status(&dir).await?;
+    status.report.volumes.retain(|volume| volume.name == args.name.as_str());
+    let Some(volume) = Status::of(&status).volumes.pop() else {
+        bail!("there is no volume {}; see `{}`", args.name, command(&dir, "volume list"));
+    };
+    show(&volume, args.read.output, |_| {
+        let state = table::volumes(&status.report.volumes, &status.rewind, &status.report.data_dir);
+        format!("{state}\n{}", table::usage(&status.report.volumes))
     })
 }
 

@@ -8,6 +8,7 @@ use ballast_kubectl::text::escape;
 use ballast_local::datadir::DataDir;
 use ballast_local::names::VolumeName;
 use ballast_local::protocol::{Request, Response, ask, group_snapshot, snapshot_at};
+use serde_json::json;
 
 use crate::cli::{DataDirArg, SnapshotCommand, SnapshotCreateArgs, VolumeCloneArgs};
 use crate::output::{complete_error, progress, show, table};
@@ -73,17 +74,17 @@ pub(super) async fn clone(args: VolumeCloneArgs) -> anyhow::Result<()> {
     let (volume, snapshot, name) = (args.volume.clone(), args.snapshot.clone(), args.name.clone());
     match ask(&dir, &Request::Clone { volume, snapshot, name }).await? {
         Response::Created { served } => {
-            report(&format!(
+            args.output.message(&format!(
                 "volume {} cloned from volume {}, snapshot {}: {}",
                 args.name,
                 args.volume,
-                args.snapshot,
+                escape(&args.snapshot),
                 args.name.iqn()
             ));
             if !served {
-                progress("the target is not responding; it will serve the volume when it recovers");
+                args.output.message("the target is not responding; it will serve the volume when it recovers");
             }
-            Ok(())
+            args.output.result(&json!({"name": args.name.as_str(), "iqn": args.name.iqn(), "served": served}))
         }
         other => unexpected(&other),
     }

@@ -6,6 +6,7 @@ use anyhow::{anyhow, bail};
 use ballast_local::datadir::DataDir;
 use ballast_local::protocol::{Request, Response, ask, set_rewind};
 use ballast_local::size::ByteSize;
+use serde_json::json;
 
 use crate::cli::revert::{VolumeSetArgs, WindowArgs};
 use crate::cli::{VolumeCreateArgs, VolumeDeleteArgs, VolumeGrowArgs};
@@ -17,9 +18,9 @@ pub(super) async fn create(args: VolumeCreateArgs) -> anyhow::Result<()> {
     let request = Request::CreateVolume { name: args.name.clone(), bytes: args.size.0, replicas };
     match ask(&dir, &request).await? {
         Response::Created { served } => {
-            progress(&format!("volume {} created, {}: {}", args.name, args.size, args.name.iqn()));
+            args.output.message(&format!("volume {} created, {}: {}", args.name, args.size, args.name.iqn()));
             if !served {
-                progress("the target is not responding; it will serve the volume when it recovers");
+                args.output.message("the target is not responding; it will serve the volume when it recovers");
             }
             let WindowArgs { rewind_window, rewind_budget } = args.window;
             if let Some(seconds @ 1..) = rewind_window {
@@ -32,7 +33,7 @@ pub(super) async fn create(args: VolumeCreateArgs) -> anyhow::Result<()> {
                     anyhow!("{error}\nthe volume exists, but has no rewind window; set it with `{set}`")
                 })?;
             }
-            Ok(())
+            args.output.result(&json!({"name": args.name.as_str(), "iqn": args.name.iqn(), "served": served}))
         }
         other => bail!("unexpected response from `ballast up` ({other:?}); use the same version for both"),
     }

@@ -22,6 +22,21 @@ pub(crate) enum Format {
     Json,
 }
 
+impl Format {
+    /// Prints a message. With JSON it goes to standard error, so that standard output holds only the result.
+    pub(crate) fn message(self, line: &str) {
+        match self {
+            Self::Table => progress(line),
+            Self::Json => _ = writeln!(io::stderr(), "{}", escape_lines(line)),
+        }
+    }
+
+    /// Prints the result if JSON was requested. Otherwise the messages have described it.
+    pub(crate) fn result(self, value: &impl Serialize) -> anyhow::Result<()> {
+        show(value, self, |_| String::new())
+    }
+}
+
 /// Escapes all control characters except line breaks. Messages quote names that users chose.
 pub(crate) fn escape_lines(text: &str) -> String {
     text.split('\n').map(escape).collect::<Vec<_>>().join("\n")

@@ -18,12 +18,13 @@ use ballast_local::names::VolumeName;
 use ballast_local::protocol::{self, RevertSource};
 use ballast_local::report::SnapshotReport;
 use ballast_overview::command::quote;
+use serde_json::json;
 
 use super::local::LocalVolume;
 use super::progress::Bar;
 use crate::cli::repository::RepositoryArgs;
 use crate::cli::revert::{RevertArgs, RevertedVolumeArgs, RewindArgs, now};
-use crate::output::progress;
+use crate::output::Format;
 
 /// A revert has failed before it changed a block, and has ended.
 #[derive(Debug, thiserror::Error)]
@@ -93,9 +94,9 @@ fn free_name(prefix: &str, seconds: u64, snapshots: &[SnapshotReport]) -> String
 
 pub(crate) async fn revert(args: RevertArgs) -> anyhow::Result<()> {
     if let Some(to) = args.to {
-        return Box::pin(rewind(RewindArgs { volume: args.volume, to })).await;
+        return Box::pin(rewind(RewindArgs { volume: args.volume, to, output: args.output })).await;
     }
-    let volume = Reverted::lock(&args.volume).await?;
+    let volume = Reverted::lock(&args.volume, args.output).await?;
     let (source, description) = match (args.snapshot, args.backup) {
         (Some(name), _) => (volume.snapshot(name.clone()).await?, format!("snapshot {name}")),
         (None, Some(name)) => {
@@ -113,7 +114,7 @@ pub(crate) async fn revert(args: RevertArgs) -> anyhow::Result<()> {
         }
         (None, None) => {
             volume.undo().await?;
-            progress(&format!("the revert of volume {} is cancelled", volume.local.name));
+            args.output.message(&format!("the revert of volume {} is cancelled", volume.local.name));
             return Ok(());
         }
     };
@@ -122,7 +123,7 @@ pub(crate) async fn revert(args: RevertArgs) -> anyhow::Result<()> {
 }
 
 pub(crate) async fn rewind(args: RewindArgs) -> anyhow::Result<()> {
-    let volume = Reverted::lock(&args.volume).await?;
+    let volume = Reverted::lock(&args.volume, args.output).await?;
     let name = free_name("rewind", args.to, &volume.local.snapshots().await?);
     protocol::snapshot_at(&volume.local.dir, volume.local.name.clone(), name.clone(), args.to).await?;
     let source = volume.snapshot(name.clone()).await?;
@@ -154,12 +155,13 @@ struct Reverted {
     local: LocalVolume,
     id: VolumeId,
     keep: bool,
+    output: Format,
 }
 
 impl Reverted {
-    async fn lock(args: &RevertedVolumeArgs) -> anyhow::Result<Self> {
+    async fn lock(args: &RevertedVolumeArgs, output: Format) -> anyhow::Result<Self> {
         let local = LocalVolume::lock(DataDir::new(&args.dir.data_dir)?, args.name.clone()).await?;
-        Ok(Self { id: local.report()?.id.parse()?, local, keep: !args.no_keep })
+        Ok(Self { id: local.report()?.id.parse()?, local, keep: !args.no_keep, output })
     }
 
     /// `ballast volume VERB` for this volume.
@@ -240,12 +242,13 @@ impl Reverted {
         if !self.keep && !is_source {
             self.discard(before).await;
         }
-        progress(&format!("volume {name} {outcome}"));
-        if self.keep && !is_source && (is_fresh || earlier.is_some()) {
-            progress(&format!("its earlier state is kept as snapshot {before}; to undo, run:"));
-            progress(&format!("  {}", self.command("revert", &option("snapshot", before))));
+        self.output.message(&format!("volume {name} {outcome}"));
+        let is_kept = self.keep && !is_source && (is_fresh || earlier.is_some());
+        if is_kept {
+            self.output.message(&format!("its earlier state is kept as snapshot {before}; to undo, run:"));
+            self.output.message(&format!("  {}", self.command("revert", &option("snapshot", before))));
         }
-        Ok(())
+        self.output.result(&json!({"name": name.as_str(), "kept_snapshot": is_kept.then_some(before)}))
     }
 
     /// `earlier` is the snapshot `before`, if an earlier command has taken it.
@@ -291,7 +294,8 @@ impl Reverted {
 
     async fn serve(&self) -> anyhow::Result<()> {
         if !(protocol::finish_revert(&self.local.dir, self.id).await? && self.local.wait_until_served().await) {
-            progress(&format!("the target does not serve the volume yet; see `{}`", self.local.command("status")));
+            self.output
+                .message(&format!("the target does not serve the volume yet; see `{}`", self.local.command("status")));
         }
         Ok(())
     }

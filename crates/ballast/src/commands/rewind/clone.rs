@@ -10,9 +10,10 @@ use ballast_local::names::VolumeName;
 use ballast_local::protocol;
 use ballast_local::report::ClonePurpose;
 use ballast_overview::command::quote;
+use serde_json::json;
 
 use super::Volume;
-use crate::output::{command, progress};
+use crate::output::{Format, command};
 
 /// Covers an election and the restart of a target.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -50,14 +51,15 @@ impl ServedClone {
     }
 }
 
-pub(super) async fn open(volume: &Volume, second: u64) -> anyhow::Result<()> {
+pub(super) async fn open(volume: &Volume, second: u64, output: Format) -> anyhow::Result<()> {
     let name = protocol::clone_at(&volume.dir, volume.name.clone(), second, ClonePurpose::Inspection).await?;
-    progress(&format!("clone {name} shows volume {} at {}", volume.name, time::format(second)));
+    output.message(&format!("clone {name} shows volume {} at {}", volume.name, time::format(second)));
     let clone = ServedClone::wait(&volume.dir, name).await?;
     let portal = quote(&clone.portal.to_string());
     let node = format!("sudo iscsiadm --mode node --portal {portal} --targetname {}", clone.name.iqn());
-    progress(&format!("  {}\nto attach it:\n  {node} --op new\n  {node} --login", clone.url()));
-    progress(&format!("to delete it:\n  {}", command(&volume.dir, &format!("volume delete {} --yes", clone.name))));
-    progress(&volume.suggest_rewind(second));
-    Ok(())
+    output.message(&format!("  {}\nto attach it:\n  {node} --op new\n  {node} --login", clone.url()));
+    output
+        .message(&format!("to delete it:\n  {}", command(&volume.dir, &format!("volume delete {} --yes", clone.name))));
+    output.message(&volume.suggest_rewind(second));
+    output.result(&json!({"name": clone.name.as_str(), "iqn": clone.name.iqn(), "url": clone.url()}))
 }

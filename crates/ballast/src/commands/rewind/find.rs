@@ -18,7 +18,7 @@ use super::clone::ServedClone;
 use super::{Volume, check_order};
 use crate::cli::rewind::SearchArgs;
 use crate::commands::StopSignals;
-use crate::output::show;
+use crate::output::{Format, show};
 
 /// How long to wait for the next second to enter the history. It never does while recording is paused.
 const NEXT_SECOND_TIMEOUT: Duration = Duration::from_secs(3);
@@ -51,7 +51,7 @@ fn remark(line: &str) {
     _ = writeln!(std::io::stderr(), "{line}");
 }
 
-pub(super) async fn run(volume: &Volume, script: &str, args: &SearchArgs) -> anyhow::Result<()> {
+pub(super) async fn run(volume: &Volume, script: &str, args: &SearchArgs, output: Format) -> anyhow::Result<()> {
     ensure!(!script.trim().is_empty(), "--find needs a command");
     check_order(args.from, args.until)?;
     let _lock = volume.lock_search().await?;
@@ -62,7 +62,7 @@ pub(super) async fn run(volume: &Volume, script: &str, args: &SearchArgs) -> any
         tracing::warn!(%error, "the last clone may remain; the next --find or --release deletes it");
     }
     let report = result.map_err(|error| anyhow!("{error}\n{}", volume.suggest_release()))?;
-    show(&report, args.output, |report| text(volume, report.outcome))?;
+    show(&report, output, |report| text(volume, report.outcome))?;
     ensure!(report.outcome.found().is_some(), "the search found no second to rewind to");
     Ok(())
 }

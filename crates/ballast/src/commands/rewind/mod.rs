@@ -20,12 +20,16 @@ use crate::output::{command, progress};
 
 pub(super) fn run(args: VolumeRewindArgs) -> anyhow::Result<()> {
     if let Some(to) = args.to {
-        return backup::runtime()?.block_on(backup::rewind(RewindArgs { volume: args.volume, to }));
+        return backup::runtime()?.block_on(backup::rewind(RewindArgs {
+            volume: args.volume,
+            to,
+            output: args.output,
+        }));
     }
     let volume = Volume { dir: DataDir::new(&args.volume.dir.data_dir)?, name: args.volume.name };
     match (args.open, args.find) {
-        (Some(second), _) => small_runtime(clone::open(&volume, second)),
-        (_, Some(check)) => small_runtime(find::run(&volume, &check, &args.search)),
+        (Some(second), _) => small_runtime(clone::open(&volume, second, args.output)),
+        (_, Some(check)) => small_runtime(find::run(&volume, &check, &args.search, args.output)),
         _ if args.release => small_runtime(release(&volume)),
         _ => small_runtime(freeze(&volume)),
     }
