@@ -30,7 +30,7 @@ fn main() -> ExitCode {
         if let Some(result) = run_as_plugin() {
             return result;
         }
-        commands::run(cli::parse())
+        commands::run(cli::parse_and_confirm()?)
     };
     match run() {
         Ok(()) => ExitCode::SUCCESS,
@@ -45,16 +45,14 @@ fn main() -> ExitCode {
 /// Runs the kubectl plugin or its completion, if the program was started under one of their names.
 #[cfg(feature = "kubernetes")]
 fn run_as_plugin() -> Option<anyhow::Result<()>> {
-    use clap::CommandFactory as _;
-
     use crate::cli::kubectl::Plugin;
 
     let mut words = std::env::args_os();
     match std::path::PathBuf::from(words.next()?).file_name()?.to_str()? {
-        "kubectl-ballast" => Some(commands::run(cli::parse::<Plugin>().into())),
+        "kubectl-ballast" => Some(cli::parse_and_confirm::<Plugin>().map(cli::Cli::from).and_then(commands::run)),
         "kubectl_complete-ballast" => {
             let words: Vec<String> = words.map(|word| word.to_string_lossy().into_owned()).collect();
-            Some(output::print(&ballast_kubectl::complete::reply(Plugin::command(), &words)).map_err(Into::into))
+            Some(output::print(&ballast_kubectl::complete::reply(cli::command::<Plugin>(), &words)).map_err(Into::into))
         }
         _ => None,
     }

@@ -198,3 +198,25 @@ fn a_dash_is_not_taken_for_the_name_of_an_image() {
         assert!(message.contains("write ./-"), "{message}");
     }
 }
+
+#[test]
+fn a_rollback_asks_only_on_a_terminal() {
+    let dir = tempfile::tempdir().unwrap();
+    for (suffix, typed, asks, outcome) in [
+        ("", "\n", true, "not confirmed"),
+        ("", "y\n", true, "not running"),
+        ("--yes", "", false, "not running"),
+        ("</dev/null", "", false, "not running"),
+        (">/dev/null", "", false, "not running"),
+    ] {
+        let input = dir.path().join("input");
+        std::fs::write(&input, typed).unwrap();
+        let line = format!("'{}' volume snapshot rollback db monday {suffix}", env!("CARGO_BIN_EXE_ballast"));
+        // script(1) runs the command on a pseudo-terminal.
+        let mut script = Command::new("script");
+        script.args(["-qc", &line, "/dev/null"]).env("SHELL", "/bin/sh").env("BALLAST_DATA_DIR", dir.path());
+        let output = script.stdin(std::fs::File::open(input).unwrap()).output().unwrap();
+        let printed = String::from_utf8_lossy(&output.stdout);
+        assert!(printed.contains("[y/N]") == asks && printed.contains(outcome), "{line}: {printed}");
+    }
+}

@@ -5,6 +5,7 @@ pub(crate) mod backup;
 pub(crate) mod backup_job;
 mod common;
 pub(crate) mod completions;
+mod confirm;
 pub(crate) mod dashboard;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod export;
@@ -15,6 +16,7 @@ mod kubernetes;
 mod metrics;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod mover;
+mod path;
 mod pool;
 pub(crate) mod repository;
 pub(crate) mod revert;
@@ -43,10 +45,23 @@ pub(crate) use self::volume::*;
 pub(crate) use self::without_kubernetes::KubernetesCommand;
 use crate::logging::LogFormat;
 
-/// Parses the process's arguments, or exits with the help or an error.
-pub(crate) fn parse<T: Parser>() -> T {
-    let mut command = typed::install(T::command());
-    T::from_arg_matches(&command.get_matches_mut()).unwrap_or_else(|error| error.format(&mut command).exit())
+/// The complete command tree, for parsing and for completion.
+pub(crate) fn command<T: Parser>() -> clap::Command {
+    let command = T::command();
+    let root = path::root(&command);
+    let command = path::visit(command, &root, confirm::install);
+    typed::install(command)
+}
+
+/// Parses the process's arguments, or exits with the help or an error. Fails if the user declines to discard data.
+pub(crate) fn parse_and_confirm<T: Parser>() -> anyhow::Result<T> {
+    let mut command = command::<T>();
+    let root = path::root(&command);
+    let matches = command.get_matches_mut();
+    let parsed = T::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command).exit());
+    let (path, args) = path::selected(root, &matches);
+    confirm::ask(&path, args)?;
+    Ok(parsed)
 }
 
 /// Replicated block storage. Each volume is a Raft log, and each block is written once.
@@ -96,13 +111,12 @@ pub(crate) enum Command {
 #[cfg(test)]
 mod tests {
     use ballast_local::size::ByteSize;
-    use clap::CommandFactory as _;
 
     use super::*;
 
     #[test]
     fn the_command_line_is_consistent() {
-        typed::install(Cli::command()).debug_assert();
+        command::<Cli>().debug_assert();
     }
 
     #[test]
@@ -121,7 +135,7 @@ mod tests {
 
     #[test]
     fn keywords_ignore_letter_case() {
-        let matches = typed::install(Cli::command()).get_matches_from(["ballast", "status", "-o", "JSON"]);
+        let matches = command::<Cli>().get_matches_from(["ballast", "status", "-o", "JSON"]);
         let Command::Status(args) = <Cli as clap::FromArgMatches>::from_arg_matches(&matches).unwrap().command else {
             panic!()
         };
