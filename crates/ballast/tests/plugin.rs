@@ -61,3 +61,17 @@ fn completions() {
         assert!(good && script.contains("support-bundle") && script.contains("data-dir"), "{shell}");
     }
 }
+
+#[test]
+fn help_lists_global_options_and_commands_for_pods_apart() {
+    for (name, args, heading, entry) in [
+        ("ballast", &["-h"][..], "Commands for pods and Helm hooks:", "\n  operator "),
+        ("ballast", &["volume", "revert", "--help"], "Global options:", "--tls-dir"),
+        ("kubectl-ballast", &["top", "-h"], "Global options:", "--kubeconfig"),
+        ("kubectl-ballast", &["top", "--help"], "Examples:", "kubectl ballast top -A"),
+    ] {
+        let (_, help) = run(name, args, "");
+        let (before, after) = help.split_once(heading).expect(heading);
+        assert!(!before.contains(entry) && after.contains(entry), "{help}");
+    }
+}

@@ -313,3 +313,56 @@ fn volume_commands_print_their_results_as_json() {
     let (success, printed) = run(dir, &["volume", "show", "other"]);
     assert!(!success && printed.contains("there is no volume other"), "{printed}");
 }
+
+/// The arguments of each example in one section of the help's examples.
+fn examples(section: &str) -> Vec<&'static str> {
+    let (_, rest) = include_str!("../src/cli/examples.txt").split_once(section).expect("the section exists");
+    rest.lines().take_while(|line| !line.starts_with('[')).filter_map(|line| line.strip_prefix("ballast ")).collect()
+}
+
+#[test]
+fn the_local_examples_in_the_help_run() {
+    let temp = tempfile::tempdir().unwrap();
+    let data = temp.path().join("ballast-data");
+    let shell = |line: &str| {
+        let mut command = Command::new("/bin/sh");
+        command.arg("-c").arg(format!("exec \"$0\" {line}")).arg(env!("CARGO_BIN_EXE_ballast"));
+        command.current_dir(temp.path()).env_clear().stdin(Stdio::null());
+        command
+    };
+    let succeeds = |line: &str| {
+        let output = shell(line).output().unwrap();
+        assert!(output.status.success(), "ballast {line}: {output:?}");
+    };
+
+    let mut cluster = up(&data, &free_address(), &Vec::from_iter(examples("[up]")[0].split(' ').skip(1)));
+    for line in examples("[running]") {
+        wait_healthy(&data);
+        match line.strip_suffix("'5 minutes ago'") {
+            Some(start) => succeeds(&format!("{start}{}", newest_second(&data))),
+            None => succeeds(line),
+        }
+    }
+    for line in examples("[servers]") {
+        let (start, _) = line.rsplit_once(' ').unwrap();
+        let address = free_address();
+        let mut server = Up(shell(&format!("{start} {address}")).spawn().unwrap());
+        until(line, || {
+            assert_eq!(server.0.try_wait().unwrap(), None, "ballast {line}");
+            TcpStream::connect(&address).ok()
+        });
+    }
+    kill_process(Pid::from_child(&cluster.0), Signal::TERM).unwrap();
+    assert!(cluster.0.wait().unwrap().success());
+    for line in examples("[stopped]") {
+        succeeds(line);
+    }
+    if cfg!(feature = "kubernetes") {
+        for name in ["old", "new"] {
+            std::fs::create_dir(temp.path().join(name)).unwrap();
+        }
+        for line in examples("[tools]") {
+            succeeds(line);
+        }
+    }
+}

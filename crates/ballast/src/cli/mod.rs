@@ -9,6 +9,7 @@ mod confirm;
 pub(crate) mod dashboard;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod export;
+mod help;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod kubectl;
 #[cfg(feature = "kubernetes")]
@@ -50,7 +51,7 @@ pub(crate) fn command<T: Parser>() -> clap::Command {
     let command = T::command();
     let root = path::root(&command);
     let command = path::visit(command, &root, confirm::install);
-    typed::install(command)
+    typed::install(path::visit(command, &root, help::install))
 }
 
 /// Parses the process's arguments, or exits with the help or an error. Fails if the user declines to discard data.
