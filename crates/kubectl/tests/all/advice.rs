@@ -72,6 +72,21 @@ async fn each_obstacle_to_a_pools_pod_has_its_own_next_step() {
 }
 
 #[tokio::test]
+async fn a_departing_pool_is_a_problem_until_it_is_empty() {
+    let cluster = Cluster::new().await;
+    cluster.put("v1", "Node", "node3", json!({"spec": {"unschedulable": true}})).await;
+    let status = async |departure: &str, phase: &str| {
+        let pool =
+            json!({"metadata": {"annotations": {"openebs.io/departure": departure}}, "status": {"phase": phase}});
+        cluster.put(BALLAST, "CStorPool", "fast-3", pool).await;
+        cluster.words("status").await
+    };
+    assert_has(&status("emptying", "Healthy").await, &["Health: Degraded", "node node3 is being replaced"]);
+    assert_has(&status("emptying", "Offline").await, &["Health: Degraded", "Stop the node's replacement"]);
+    assert_has(&status("emptied", "Offline").await, &["Health: Healthy"]);
+}
+
+#[tokio::test]
 async fn a_refused_component_quotes_the_refusal() {
     let cluster = Cluster::new().await;
     let failure = json!({"type": "ReplicaFailure", "status": "True", "message": "exceeded quota: pods"});
@@ -176,4 +191,16 @@ async fn status_names_a_node_whose_clock_is_wrong() {
     let conditions = [problem(CLOCK_SKEW, Cause::ClockWrong, "its clock is slow")];
     cluster.put(BALLAST, "CStorPool", "fast-2", json!({"status": {"conditions": conditions}})).await;
     assert_has(&cluster.words("status").await, &["node node2", "Degraded: its clock is slow"]);
+}
+
+#[tokio::test]
+async fn an_nfs_outage_is_not_dated_from_when_the_volume_became_healthy() {
+    let cluster = Cluster::new().await;
+    let body = json!({
+        "metadata": {"annotations": {"openebs.io/nfs-server": r#"{"state":"Blocked"}"#}},
+        "status": {"lastTransitionTime": "2020-01-01T00:00:00Z"},
+    });
+    cluster.put(BALLAST, "CStorVolume", "storage/pvc-1", body).await;
+    let described = text(&cluster, "describe volume pvc-1").await;
+    assert!(described.contains("Offline") && !described.contains("Offline for"), "{described}");
 }

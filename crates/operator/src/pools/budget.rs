@@ -95,8 +95,8 @@ async fn explain(pool: &CStorPool, rules: &Rules, context: &Context) {
     let responds = context.observations.fresh(&name).is_some();
     let reason = match (rules.pools.get(&name), &rules.blocker) {
         (Some(Rule::WhenEmpty), _) if !responds => String::from(
-            "it does not respond, and may hold data. Stop the drain and uncordon the node, so that the pool can run. \
-             Deleting its pod instead gives that data up",
+            "it does not respond, and may hold data. Unless its pod runs, nothing holds back the drain. Stop the \
+             drain, uncordon the node and start the pool. Deleting its pod instead gives that data up",
         ),
         (Some(Rule::WhenEmpty), _) => String::from(
             "this node will not return, so its replicas must first move to other pools. If they stay, \

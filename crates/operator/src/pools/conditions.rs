@@ -103,9 +103,7 @@ fn schedulable(pool: &CStorPool, response: Option<&PoolStatus>) -> Condition {
         Some(0) => {
             condition("False", "Drained", String::from("the pool is empty; it can be deleted and its node removed"))
         }
-        Some(left) => {
-            condition("False", "Draining", format!("{left} replicas remain and are being moved to other pools"))
-        }
+        Some(left) => condition("False", "Draining", format!("{left} replicas have yet to move to other pools")),
         None => condition(
             "False",
             "Draining",

@@ -10,7 +10,7 @@ use super::advice::Host;
 use super::fetch::FetchError;
 use super::nodes::{Attached, Nodes};
 use super::objects::{self, non_empty, short_bytes, time_ms};
-use super::{COMPONENT, Listed, advice, volumes};
+use super::{COMPONENT, Listed, advice, departure, volumes};
 use crate::model::{Backup, BackupState, Component, Event, Gap, Node, Overview, Pool, State};
 use crate::names::use_claim_names;
 
@@ -95,7 +95,10 @@ pub(super) fn overview(seen: Seen, cluster: &str, namespace: &str, now_ms: u64) 
                 outdate(&mut pool.state, &mut pool.cause);
             }
             let causes: Vec<Cause> = listed.status.iter().flat_map(|status| causes(&status.conditions)).collect();
-            pool.next_step = advice::pool(&pool, host_of(listed), &causes, namespace).filter(|_| stale.is_none());
+            if stale.is_none() {
+                pool.next_step = advice::pool(&pool, host_of(listed), &causes, namespace);
+                departure::apply(&mut pool, listed, host_of(listed));
+            }
             Pool { node: Some(node.name), ..pool }
         })
         .collect();

@@ -2,6 +2,7 @@
 
 mod advice;
 mod assemble;
+mod departure;
 mod fetch;
 mod io;
 mod locate;

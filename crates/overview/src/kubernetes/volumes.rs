@@ -168,7 +168,8 @@ fn volume(listed: &objects::Volume, persistent: Option<&objects::PersistentVolum
             None => state(&status.phase),
         },
         cause: non_empty(&causes.into_iter().flatten().collect::<Vec<_>>().join("; ")),
-        since_ms: time_ms(status.last_transition_time.as_ref()),
+        // The start of an NFS server's outage is not recorded.
+        since_ms: if has_blocked_server(listed) { None } else { time_ms(status.last_transition_time.as_ref()) },
         size_bytes: size(&status.capacity).or_else(|| size(&listed.spec.capacity)),
         wanted_replicas: listed.spec.replication_factor,
         ..Volume::default()
