@@ -148,10 +148,14 @@ eventually 180 "the volume is healthy" volume_is_healthy $CLAIM
 eventually 120 "all nodes are ready" kubectl wait nodes --all --for condition=Ready --timeout=1s
 pods=$(all_pods)
 check "the API server stops" service_stop control kube-apiserver
+# With leader election, which the test cluster lacks, it would exit by itself. Otherwise it keeps its old view of the
+# Leases, and evicts the pods of working nodes.
+check "so does the controller manager" service_stop control kube-controller-manager
 sleep "${API_OUTAGE:-300}"
 writes_continue "without the API server"
 check "it starts again" service_start control kube-apiserver
 eventually 120 "it responds" kubectl get nodes
+check "the controller manager starts again" service_start control kube-controller-manager
 # The active operator has lost its lease and exited, so its container may be backing off.
 eventually 400 "both operators run" pods_are_ready "$SPACE" app.kubernetes.io/component=operator 2
 sleep 90
