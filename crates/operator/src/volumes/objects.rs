@@ -132,14 +132,15 @@ pub fn config_map(options: &Options, volume: &CStorVolume, volumes: &str) -> Con
     }
 }
 
-fn short_toleration(key: &str) -> Toleration {
-    Toleration {
+/// The tolerations that make Kubernetes evict a pod this long after its node has failed.
+pub(super) fn evict_after(seconds: i64) -> [Toleration; 2] {
+    ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"].map(|key| Toleration {
         key: Some(key.to_owned()),
         operator: Some(String::from("Exists")),
         effect: Some(String::from("NoExecute")),
-        toleration_seconds: Some(EVICTION_DELAY_S),
+        toleration_seconds: Some(seconds),
         value: None,
-    }
+    })
 }
 
 fn prefer(weight: i32, hosts: Vec<String>) -> PreferredSchedulingTerm {
@@ -314,7 +315,7 @@ pub fn deployment(options: &Options, settings: &VolumeSettings, volume: &CStorVo
         pod_anti_affinity: standby.then(|| target_anti_affinity(volume)),
     };
     let mut tolerations = settings.tolerations.clone();
-    tolerations.extend(["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"].map(short_toleration));
+    tolerations.extend(evict_after(EVICTION_DELAY_S));
     let pod = PodSpec {
         affinity: Some(affinity),
         automount_service_account_token: Some(false),

@@ -55,7 +55,8 @@ async fn server_runs_while_there_are_clients_and_keeps_its_address() {
     assert_eq!(spec["mountOptions"], json!(["noatime"]));
     let pod = cluster.sim.get::<Deployment>(NAMESPACE, NAME).unwrap().spec.template.spec.unwrap();
     assert_eq!(json!(pod.containers[0].security_context)["seLinuxOptions"], json!({ "level": "s0:c1,c2" }));
-    assert_eq!(pod.tolerations.unwrap_or_default(), [], "a short outage of the kubelet must not evict it");
+    let days = Vec::from_iter(pod.tolerations.unwrap().iter().map(|one| one.toleration_seconds.unwrap() / 86_400));
+    assert_eq!(days, [365, 365], "an outage of the kubelet must not evict it");
 
     let address = server(&cluster).address.unwrap().to_string();
     let services: kube::Api<Service> = kube::Api::namespaced(cluster.sim.client("user"), NAMESPACE);

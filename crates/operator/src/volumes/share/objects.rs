@@ -18,9 +18,12 @@ use kube::ResourceExt as _;
 
 use crate::objects::{NFS_APP, container_port, service_port, text_map, unprivileged, with_requests};
 use crate::options::{Options, ShareOptions};
-use crate::volumes::objects::{meta, rolling_update_strategy};
+use crate::volumes::objects::{evict_after, meta, rolling_update_strategy};
 
 const REQUESTS: [(&str, &str); 2] = [("cpu", "10m"), ("memory", "64Mi")];
+/// An eviction could only stop a working server, because its successor needs the node to be fenced. The delay is finite
+/// because a pod that tolerates a dead node for ever is not failed over.
+const EVICTION_DELAY_S: i64 = 365 * 24 * 3600;
 /// nfs-ganesha opens files by handle, and acts as any user.
 const CAPABILITIES: [&str; 8] =
     ["CHOWN", "DAC_OVERRIDE", "DAC_READ_SEARCH", "FOWNER", "FSETID", "MKNOD", "SETGID", "SETUID"];
@@ -132,8 +135,7 @@ pub(super) fn deployment(options: &Options, share: &ShareOptions, volume: &CStor
         priority_class_name: options.priority_class.clone(),
         service_account_name: Some(share.service_account.clone()),
         termination_grace_period_seconds: Some(10),
-        // Unlike a target, it gains nothing from an early eviction: its successor needs the node to be fenced.
-        tolerations: Some(share.tolerations.clone()),
+        tolerations: Some(share.tolerations.iter().cloned().chain(evict_after(EVICTION_DELAY_S)).collect()),
         volumes: Some(vec![
             Volume { name: String::from("export"), persistent_volume_claim: Some(claim), ..Volume::default() },
             Volume { name: String::from("scratch"), empty_dir: Some(scratch), ..Volume::default() },
