@@ -194,6 +194,9 @@ async def measure(options: argparse.Namespace) -> list[str]:
                 f"a new operator checks its first volume after {seconds:.0f} s, and the last after {seconds + more:.0f} s"
             )
             await asyncio.sleep(SETTLE_S - more)
+            # Its startup ends when it releases the pools that its predecessor had protected.
+            budgets = cluster.api.kinds["poddisruptionbudgets"].objects
+            await running.until("only the shared budget is left", lambda: len(budgets) == 1)
             writes = await idle(running, cluster, options.idle_seconds)
             stayed_healthy = is_healthy(cluster)
             changes = await relist(running, cluster)
