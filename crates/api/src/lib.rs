@@ -8,11 +8,13 @@ mod cause;
 mod compat;
 mod fault;
 pub mod findings;
+mod frontend;
 pub mod health;
 mod ids;
 #[cfg(feature = "kubernetes")]
 pub mod k8s;
 mod limits;
+pub mod nvme;
 pub mod placement;
 pub mod protocol;
 pub mod quantity;
@@ -24,6 +26,7 @@ mod units;
 
 pub use cause::Cause;
 pub use fault::ReplicaFault;
+pub use frontend::{Frontend, UnknownFrontend};
 pub use ids::{Epoch, PoolId, ReplicaId, SnapshotId, TargetId, VolumeId};
 pub use limits::IoLimits;
 pub use role::ReplicaRole;

@@ -26,7 +26,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::IoLimits;
+use crate::{Frontend, IoLimits, UnknownFrontend};
 
 /// The setting that limits a volume's commands per second.
 pub const MAX_IOPS: &str = "MaxIOPS";
@@ -51,6 +51,8 @@ pub(crate) const MAX_TRIM_INTERVAL_DAYS: u32 = 365;
 pub const REWIND_WINDOW: &str = "RewindWindow";
 /// The setting for the most space that a volume's history takes in each pool.
 pub const REWIND_BUDGET: &str = "RewindBudget";
+/// The setting for the protocol over which nodes attach a CSI volume.
+pub const PROTOCOL: &str = "Protocol";
 
 /// A setting that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -183,6 +185,12 @@ impl Config {
     /// The days between scheduled trims, if the volume has a schedule.
     pub fn trim_interval_days(&self) -> Result<Option<u32>, ConfigError> {
         self.number(TRIM_INTERVAL_DAYS, 1, MAX_TRIM_INTERVAL_DAYS)
+    }
+
+    /// The protocol that the volume should have. It takes effect while the volume is detached.
+    pub fn protocol(&self) -> Result<Frontend, ConfigError> {
+        let Some(text) = self.single(PROTOCOL)? else { return Ok(Frontend::default()) };
+        text.parse().map_err(|error: UnknownFrontend| self.invalid_value(PROTOCOL, &error.to_string()))
     }
 
     fn limit(&self, name: &str) -> Result<Option<u32>, ConfigError> {

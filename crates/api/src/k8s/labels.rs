@@ -119,7 +119,7 @@ pub const REPLICA_FINALIZER: &str = "cstorvolumereplica.openebs.io/finalizer";
 pub const DEVICE_CLAIM_FINALIZER: &str = "blockdeviceclaim.openebs.io/finalizer";
 
 /// The prefix of a volume's iSCSI name (RFC 7143 section 4.2.7.4 gives the grammar).
-pub const IQN_PREFIX: &str = "iqn.2016-09.com.openebs.cstor:";
+pub const IQN_PREFIX: &str = crate::Frontend::Iscsi.prefix();
 
 /// The gRPC port of a pool's Service and pod.
 pub const POOL_PORT: u16 = 12000;

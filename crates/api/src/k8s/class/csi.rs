@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, HashMap};
 use ballast_input::{Keys, Warnings, fold, text};
 
 pub use self::attributes::Attributes;
-use crate::IoLimits;
 use crate::k8s::config::typed::{ENCRYPTION, PERMISSIONS, RESTRICTIONS};
 use crate::k8s::config::{
     Config, ConfigError, FAILURE_DOMAIN, FAILURE_DOMAIN_REQUIRED, MAX_TRIM_INTERVAL_DAYS, POD_FAILOVER,
-    POD_FAILOVER_DELAY, POOL_SELECTOR, REWIND_BUDGET, REWIND_WINDOW, SPREAD_CLONES, TRIM_INTERVAL_DAYS,
+    POD_FAILOVER_DELAY, POOL_SELECTOR, PROTOCOL, REWIND_BUDGET, REWIND_WINDOW, SPREAD_CLONES, TRIM_INTERVAL_DAYS,
 };
+use crate::{Frontend, IoLimits};
 
 /// The parameter that turns encryption on. It is also a key of the volume context.
 pub const ENCRYPTED: &str = "encrypted";
@@ -35,6 +35,7 @@ pub const KNOWN: &[&str] = &[
     "replicaCount",
     "cstorVolumePolicy",
     "fsType",
+    "protocol",
     "targetReplicas",
     "ioWaitSeconds",
     IoLimits::IOPS_KEY,
@@ -171,7 +172,13 @@ impl<'a> Unread<'a> {
         settings
             .extend(self.number_or_none(TRIM_INTERVAL, MAX_TRIM_INTERVAL_DAYS)?.map(|days| (TRIM_INTERVAL_DAYS, days)));
         settings.extend(self.rewind_settings()?);
+        settings.extend(self.protocol()?.map(|protocol| (PROTOCOL, protocol.to_string())));
         Ok(settings)
+    }
+
+    fn protocol(&mut self) -> Result<Option<Frontend>, ParameterError> {
+        let parse = |value: &str| value.parse().map_err(|_| invalid("protocol", value, "iscsi or nvme"));
+        self.text("protocol").map(parse).transpose()
     }
 
     fn rewind_settings(&mut self) -> Result<Vec<(&'static str, String)>, ParameterError> {

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{MAX_REPLICAS, ParameterError, RESERVED, REWIND, TRIM_INTERVAL, Unread};
 use crate::IoLimits;
-use crate::k8s::config::{Config, MAX_IOPS, MAX_MIB_PER_SECOND, MAX_TRIM_INTERVAL_DAYS, TRIM_INTERVAL_DAYS};
+use crate::k8s::config::{Config, MAX_IOPS, MAX_MIB_PER_SECOND, MAX_TRIM_INTERVAL_DAYS, PROTOCOL, TRIM_INTERVAL_DAYS};
 
 const REPLICA_COUNT: &str = "replicaCount";
 /// Parameter, setting and highest value.
@@ -36,10 +36,11 @@ impl Attributes {
             settings.extend(unread.number_or_none(name, max)?.map(|value| (setting.to_owned(), value.into())));
         }
         settings.extend(unread.rewind_settings()?.into_iter().map(|(name, value)| (name.to_owned(), value.into())));
+        settings.extend(unread.protocol()?.map(|protocol| (PROTOCOL.to_owned(), protocol.to_string().into())));
         if let Some((name, _)) = unread.0.values().find(|(name, _)| !name.starts_with(RESERVED)) {
             let known = [&OPTIONAL.map(|(name, ..)| name)[..], &REWIND.map(|(name, _)| name)].concat().join(", ");
             return Err(ParameterError(format!(
-                "a VolumeAttributesClass cannot set {name:?}; it can set {REPLICA_COUNT}, {known}"
+                "a VolumeAttributesClass cannot set {name:?}; it can set {REPLICA_COUNT}, {known}, protocol"
             )));
         }
         Ok(Self { replicas, settings: settings.into_iter().collect() })
