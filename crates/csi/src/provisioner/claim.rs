@@ -28,6 +28,7 @@ pub(super) struct VolumeRequest {
     pub(super) config: Config,
     /// A Kubernetes quantity that is a multiple of the block size.
     pub(super) capacity: String,
+    /// The name of the selected node. The worker replaces it with that node's hostname label.
     pub(super) node: Option<String>,
 }
 

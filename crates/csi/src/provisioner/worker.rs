@@ -4,10 +4,11 @@ use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use ballast_api::k8s::class::csi::is_object_name;
 use ballast_api::k8s::class::in_tree::{self, SettingsError};
 use ballast_api::k8s::{CStorPool, CStorVolume, labels, quantity};
 use ballast_kubeutil::{Reporter, finalizer, write};
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::runtime::controller::Action;
@@ -219,9 +220,17 @@ impl Worker {
     }
 
     async fn create_volume(&self, live: &View, volume: &CStorVolume) -> Result<(), Error> {
+        let mut volume = volume.clone();
+        // The scheduler gives a node's name, but pools are known by its hostname label.
+        if let Some(preferred) = volume.spec.preferred_node.as_mut().filter(|name| is_object_name(name))
+            && let Some(node) = Api::<Node>::all(self.client.clone()).get_opt(preferred).await?
+            && let Some(host) = node.labels().get(labels::HOSTNAME)
+        {
+            preferred.clone_from(host);
+        }
         // Create instead of apply, so that later changes to an existing volume are not overwritten.
         let params = PostParams { field_manager: Some(MANAGER.to_owned()), ..PostParams::default() };
-        let created = self.volumes.create(&params, volume).await;
+        let created = self.volumes.create(&params, &volume).await;
         if write::is_status(&created, 409) {
             return Ok(());
         }
@@ -231,7 +240,7 @@ impl Worker {
             let note = format!("creating volume {name}");
             self.reporter.normal(claim, "Provisioning", &note).await;
             self.warn_of_settings(claim, live.class.as_ref()).await;
-            self.warn_of_size(claim, volume).await;
+            self.warn_of_size(claim, &volume).await;
         }
         Ok(())
     }
