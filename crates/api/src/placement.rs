@@ -12,6 +12,19 @@ pub type Topology = BTreeMap<String, Vec<String>>;
 /// The node label that defines failure domains unless a volume names another.
 pub const DEFAULT_FAILURE_DOMAIN: &str = "topology.kubernetes.io/zone";
 
+/// Whether a volume's data follows the node that uses it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DataLocality {
+    /// It does not. This applies to a volume without the setting.
+    #[default]
+    Off,
+    /// One replica follows, as a part of rebalancing.
+    Follow,
+    /// The only replica follows, even without rebalancing, and even if that duplicates shared blocks.
+    Strict,
+}
+
 /// The placement rules of one volume. The default allows every pool, and prefers different zones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]

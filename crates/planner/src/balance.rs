@@ -1,21 +1,26 @@
 //! Chooses the next replica to move.
 //!
-//! There are three goals, in this order: each volume's rules, even usage, and even replica counts.
-//! Each has a measure: the sum of the replicas' costs, of `used² / capacity`, and of
-//! `replicas² / capacity`. A move lowers one measure and raises none before it. No layout can
-//! therefore recur, and rebalancing ends.
+//! There are five goals, in this order: each volume's rules, locality, preferred anti-affinity, even usage, and even
+//! replica counts. Each has a measure: the sum of the replicas' costs, the volumes without a local replica, the pairs
+//! of one group in a pool, and the sums of `used² / capacity` and `replicas² / capacity`. A move lowers one measure
+//! and raises none before it. No layout can therefore recur, and rebalancing ends.
+//!
+//! The exception is a local replica that leaves a nearly full pool. No move makes a pool that full, so those end too.
 
 use std::collections::BTreeSet;
 
-use crate::layout::{Availability, Cost, Layout, Mobility, Pool, Purpose};
+use ballast_api::placement::DataLocality;
+
+use crate::layout::{Availability, Cost, HEADROOM, Layout, Mobility, Pool, Purpose};
+use crate::locality;
 
 /// Pools whose usage differs by at most this share of their capacity are balanced.
 pub const TOLERANCE: f64 = 0.08;
 /// A move that reverses the order of two pools must narrow their gap by this much. Otherwise a few
 /// writes could send the replica back.
 const MARGIN: f64 = 0.04;
-/// The share of its capacity that a destination must still be able to write.
-const HEADROOM: f64 = 0.1;
+/// A pool that can write less than this share of its capacity gives up local replicas too.
+const NEARLY_FULL: f64 = HEADROOM / 2.0;
 /// A replica is moved for the sake of the counts only if it takes at most this share of a pool.
 const SMALL: f64 = 1.0 / 256.0;
 /// After such a move, the source must still hold this many times the destination's replicas.
@@ -31,6 +36,8 @@ pub enum Reason {
     Usage,
     /// The destination has fewer replicas.
     Count,
+    /// The destination is on the node that uses the volume.
+    Locality,
 }
 
 /// A move of one replica. Volumes and pools are given by their index in the layout.
@@ -59,7 +66,26 @@ pub fn next_move(layout: &Layout) -> Option<Proposal> {
     };
     let for_rules = (0..layout.volumes().len()).filter_map(|volume| for_rules(layout, volume)).filter(is_idle);
     let most_urgent = for_rules.max_by_key(|found| layout.cost(found.volume, found.from, Some(found.from)));
-    most_urgent.or_else(|| classes.into_iter().find_map(of_class))
+    most_urgent
+        .or_else(|| next_strict_move(layout))
+        .or_else(|| for_locality(layout, DataLocality::Follow))
+        .or_else(|| classes.into_iter().find_map(of_class))
+}
+
+/// Like [`next_move`] while rebalancing is off: only strictly local volumes move.
+pub fn next_strict_move(layout: &Layout) -> Option<Proposal> {
+    for_locality(layout, DataLocality::Strict)
+}
+
+/// The smallest volume goes first, because it occupies the pools for the shortest time.
+fn for_locality(layout: &Layout, mode: DataLocality) -> Option<Proposal> {
+    let of_volume = |volume: usize| {
+        let (from, to) = locality::due_move(layout, volume)?;
+        let is_idle = !layout.pools()[from].busy && !layout.pools()[to].busy;
+        is_idle.then_some(Proposal { volume, from, to, reason: Reason::Locality })
+    };
+    let volumes = (0..layout.volumes().len()).filter(|volume| layout.volumes()[*volume].locality == mode);
+    volumes.filter_map(of_volume).min_by_key(|found| layout.volumes()[found.volume].data_bytes)
 }
 
 fn is_open(pool: &Pool) -> bool {
@@ -81,7 +107,7 @@ fn cost_after(layout: &Layout, volume: usize, from: usize, to: usize) -> Option<
         && pool.class == moving.class
         && (moving.pinned.is_empty() || moving.pinned.contains(&to))
         && layout.is_vacant(volume, to)
-        && share(pool.writable_bytes.saturating_sub(moving.data_bytes), pool) >= HEADROOM
+        && pool.headroom_after(moving.data_bytes) >= HEADROOM
         && layout.obstacle(volume, to, Some(from), Purpose::Data).is_none();
     is_possible.then(|| layout.cost(volume, to, Some(from)))
 }
@@ -159,8 +185,15 @@ fn widest_first(
 fn movable(layout: &Layout, from: usize, to: usize) -> impl Iterator<Item = usize> {
     layout.volumes_in(from).iter().copied().filter(move |&volume| {
         layout.volumes()[volume].mobility == Mobility::Free
+            && !stays_local(layout, volume, from)
             && cost_after(layout, volume, from, to).is_some_and(|after| after <= layout.cost(volume, from, Some(from)))
     })
+}
+
+/// Remote reads are better than refused writes, unless the volume is strict.
+fn stays_local(layout: &Layout, volume: usize, pool: usize) -> bool {
+    let is_strict = layout.volumes()[volume].locality == DataLocality::Strict;
+    layout.is_followed(volume, pool) && (is_strict || layout.pools()[pool].headroom_after(0) >= NEARLY_FULL)
 }
 
 /// Whether the replica is on its volume's preferred node. Such a replica moves last.

@@ -6,9 +6,12 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 
-use ballast_api::placement::{Labels, Rules};
+use ballast_api::placement::{DataLocality, Labels, Rules};
 
 use crate::placement::{self, Candidate, Location, PlacementRequest};
+
+/// The share of its capacity that the destination of a move must still be able to write.
+pub(crate) const HEADROOM: f64 = 0.1;
 
 /// Whether a pool takes replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,6 +56,13 @@ pub struct Pool {
     pub availability: Availability,
     /// Whether a replica is being rebuilt in it or moved out of it.
     pub busy: bool,
+}
+
+impl Pool {
+    /// The share of its capacity that it could still write after taking `bytes`.
+    pub(crate) fn headroom_after(&self, bytes: u64) -> f64 {
+        self.writable_bytes.saturating_sub(bytes) as f64 / self.capacity_bytes.max(1) as f64
+    }
 }
 
 /// The moves that rebalancing may make of a volume's replicas.
@@ -100,6 +110,16 @@ pub struct Volume {
     pub pinned: Vec<usize>,
     /// What rebalancing may do.
     pub mobility: Mobility,
+    /// Unless this is off, a replica on the preferred node stays there.
+    pub locality: DataLocality,
+    /// Whether the preferred node has used the volume for long enough that a replica should move there.
+    pub wants_local_replica: bool,
+    /// Whether it shares blocks with a clone or an origin, and its settings do not ask for copies of them.
+    pub keeps_shared_blocks: bool,
+    /// The pool of its leader.
+    pub leader: Option<usize>,
+    /// The pool of its witness, which is also in [`Self::excluded`].
+    pub witness: Option<usize>,
 }
 
 /// [`Volume::history_bytes`], from the status of the volume's leader.
@@ -197,6 +217,13 @@ pub(crate) struct Cost {
     same_node: usize,
     same_domain: usize,
     same_group: usize,
+}
+
+impl Cost {
+    /// The part that outranks locality.
+    pub(crate) fn without_group(self) -> Self {
+        Self { same_group: 0, ..self }
+    }
 }
 
 /// What one pool holds.
@@ -309,7 +336,8 @@ impl Layout {
         let mut surplus = Vec::new();
         for _ in 0..count {
             let replicas = self.volumes[volume].replicas.iter().copied();
-            let Some(worst) = replicas.max_by_key(|pool| self.cost(volume, *pool, Some(*pool))) else { break };
+            let rank = |pool: &usize| (self.cost(volume, *pool, Some(*pool)), !self.is_followed(volume, *pool));
+            let Some(worst) = replicas.max_by_key(rank) else { break };
             self.volumes[volume].replicas.retain(|pool| *pool != worst);
             surplus.push(worst);
         }
@@ -357,6 +385,12 @@ impl Layout {
         &self.tallies[pool].volumes
     }
 
+    /// Whether the pool is on the node that the volume's data follows.
+    pub(crate) fn is_followed(&self, volume: usize, pool: usize) -> bool {
+        let Volume { locality, preferred_node, .. } = &self.volumes[volume];
+        *locality != DataLocality::Off && preferred_node.as_ref() == Some(&self.pools[pool].node)
+    }
+
     /// Whether the pool holds nothing of the volume.
     pub(crate) fn is_vacant(&self, volume: usize, pool: usize) -> bool {
         let Volume { replicas, leaving, excluded, .. } = &self.volumes[volume];
@@ -388,11 +422,13 @@ impl Layout {
     /// The cost of a replica in a pool. The replica in the pool `replaced` does not count.
     pub(crate) fn cost(&self, volume: usize, pool: usize, replaced: Option<usize>) -> Cost {
         let node = &self.pools[pool].node;
+        // A replica that has followed its pod stays, and the others of its group make way.
+        let stays = replaced == Some(pool) && self.is_followed(volume, pool);
         Cost {
             breaks_rule: self.broken_rule(volume, pool, replaced).is_some(),
             same_node: self.others(volume, replaced).filter(|other| other.node == *node).count(),
             same_domain: self.same_domain(volume, pool, replaced),
-            same_group: self.same_group(volume, pool).count(),
+            same_group: if stays { 0 } else { self.same_group(volume, pool).count() },
         }
     }
 

@@ -10,6 +10,7 @@
 //! | [`view`] | What state is the volume in? |
 //! | [`placement`] | Which pools get new replicas? |
 //! | [`layout`] | Which pools do a volume's rules allow, and does it keep them? |
+//! | [`locality`] | Can a replica move to the node that uses its volume? |
 //! | [`balance`] | Which replica should move next? |
 //! | [`moves`] | How does a move proceed, and when is it abandoned? |
 //! | [`step`] | What is the next membership change? |
@@ -22,6 +23,7 @@ pub mod balance;
 pub mod gate;
 pub mod layout;
 pub mod leader;
+pub mod locality;
 pub mod moves;
 pub mod placement;
 pub mod repair;

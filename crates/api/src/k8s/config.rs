@@ -13,6 +13,7 @@
 
 pub mod bounds;
 pub mod check;
+mod locality;
 mod names;
 mod placement;
 mod rewind;
@@ -40,6 +41,10 @@ pub const FAILURE_DOMAIN_REQUIRED: &str = "FailureDomainRequired";
 pub const POOL_SELECTOR: &str = "PoolSelector";
 /// The setting that moves a clone away from the other clones of its origin.
 pub const SPREAD_CLONES: &str = "SpreadClones";
+/// The setting that makes a CSI volume's data follow its pod.
+pub const DATA_LOCALITY: &str = "DataLocality";
+/// How long an attachment must last before the data follows it.
+pub const DATA_LOCALITY_DELAY: &str = "DataLocalityDelay";
 /// The setting that, when false, exempts a volume's pods from failover.
 pub const POD_FAILOVER: &str = "PodFailover";
 /// How long a node must be silent before the volume's pods are failed over.

@@ -3,8 +3,8 @@
 //! The provisioner treats most error codes as "nothing was created". So everything that can be
 //! refused is checked first, and later failures are UNAVAILABLE, which it retries.
 
-use ballast_api::k8s::class::csi::{Attributes, KNOWN, Parameters};
-use ballast_api::k8s::config::{Config, MAX_IOPS, MAX_MIB_PER_SECOND, TRIM_INTERVAL_DAYS, check, typed};
+use ballast_api::k8s::class::csi::{Attributes, KNOWN, Parameters, check_locality};
+use ballast_api::k8s::config::{Config, DATA_LOCALITY, MAX_IOPS, MAX_MIB_PER_SECOND, TRIM_INTERVAL_DAYS, check, typed};
 use ballast_api::k8s::policy::{CStorVolumePolicy, CStorVolumePolicySpec};
 use ballast_api::k8s::records::{Origin, Placement, REQUIRE_ATTACHMENT, Record as _, is_set};
 use ballast_api::k8s::{CStorVolume, labels};
@@ -115,6 +115,7 @@ async fn create_object(
         target_priority_class: target.priority_class_name.filter(|name| !name.is_empty()),
     };
     let config = attributes.settings.over(config(parameters, &policy));
+    check_locality(&config, parameters.replicas)?;
     let rules = check::volume(&config).and_then(|_| config.placement_rules());
     let mut rules = rules.map_err(|error| Status::invalid_argument(format!("cstorVolumePolicy: {error}")))?;
     let topologies = pools::allowed_topologies(cluster, claim.as_ref()).await?;
@@ -269,6 +270,8 @@ async fn preferred_host(
 fn config(parameters: &Parameters, policy: &CStorVolumePolicySpec) -> Config {
     let target = policy.target.clone().unwrap_or_default();
     let resources = target.resources.unwrap_or_default();
+    // The default is recorded, so that volumes of earlier releases stay where they are.
+    let follows = policy.provision.as_ref().and_then(|provision| provision.replica_affinity).unwrap_or(true);
     let settings = [
         ("StoragePoolClaim", json!(parameters.pool_claim)),
         ("ReplicaCount", json!(parameters.replicas)),
@@ -278,6 +281,7 @@ fn config(parameters: &Parameters, policy: &CStorVolumePolicySpec) -> Config {
         (MAX_IOPS, json!(parameters.limits.iops)),
         (MAX_MIB_PER_SECOND, json!(parameters.limits.mib_per_second)),
         (TRIM_INTERVAL_DAYS, json!(DEFAULT_TRIM_INTERVAL_DAYS)),
+        (DATA_LOCALITY, json!(follows.then_some("follow"))),
         ("TargetResourceRequests", json!(resources.requests)),
         ("TargetResourceLimits", json!(resources.limits)),
         ("TargetTolerations", json!(target.tolerations)),

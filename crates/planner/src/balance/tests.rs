@@ -1,6 +1,6 @@
 use super::*;
 use crate::layout::Volume;
-use crate::layout::tests::{GIB, pool, pools, volume};
+use crate::layout::tests::{GIB, following, pool, pools, volume};
 
 struct Random(u64);
 
@@ -225,4 +225,78 @@ fn a_replica_stays_if_its_move_would_only_reverse_the_gap() {
     let large = Volume { data_bytes: 30 * GIB, ..volume(&[0]) };
     let small = Volume { data_bytes: GIB, mobility: Mobility::ForRules, ..volume(&[0]) };
     assert_eq!(World::new(pools(&["", ""]), vec![large, small]).rebalance(9), []);
+}
+
+#[test]
+fn after_random_moves_of_pods_their_data_is_local_within_the_rules_and_then_nothing_moves() {
+    let mut followed = 0;
+    for seed in seeds() {
+        let (mut world, mut random) = (World::after_random_history(seed, seed % 4 < 3), Random(!seed));
+        // Few nodes attract many pods, so that usage and anti-affinity pull the other way.
+        let popular = 1 + random.below(world.pools.len());
+        for _ in 0..30 {
+            let index = random.below(world.volumes.len());
+            let is_strict = world.wanted[index] == 1 && random.below(2) == 0;
+            let volume = &mut world.volumes[index];
+            volume.locality = if is_strict { DataLocality::Strict } else { DataLocality::Follow };
+            volume.preferred_node = Some(format!("n{}", random.below(popular)));
+            volume.wants_local_replica = true;
+            world.rebalance(usize::from(random.below(6) == 0));
+        }
+        let mut seen = BTreeSet::new();
+        while let Some(found) = world.rebalance(1).pop() {
+            let state: Vec<_> = world.volumes.iter().map(|volume| volume.replicas.clone()).collect();
+            assert!(seen.insert(state) && seen.len() < 500, "seed {seed}: replicas move in circles");
+            if found.reason == Reason::Locality {
+                let others = || world.volumes[found.volume].replicas.iter().filter(|pool| **pool != found.to);
+                let beside = |pool: usize| others().filter(|other| world.rack(**other) == world.rack(pool)).count();
+                assert!(beside(found.to) <= beside(found.from), "seed {seed}: {found:?} crowds a rack");
+                followed += 1;
+            }
+        }
+        let layout = world.layout();
+        for volume in world.volumes.iter().filter(|volume| volume.wants_local_replica && !volume.replicas.is_empty()) {
+            let index = world.pools.iter().position(|pool| Some(&pool.node) == volume.preferred_node.as_ref()).unwrap();
+            let pool = &layout.pools()[index];
+            let has_space = is_open(pool) && pool.provisioning_percent.is_none() && usage(pool) < 0.7;
+            let is_free =
+                volume.group.is_none() && volume.rules.topologies.is_empty() && volume.rules.pool_selector.is_empty();
+            assert!(volume.replicas.contains(&index) || !has_space || !is_free, "seed {seed}: {volume:?} is remote");
+        }
+    }
+    assert!(followed > seeds().end, "only {followed} replicas followed their pods");
+}
+
+#[test]
+fn a_local_replica_leaves_for_usage_only_if_its_pool_is_nearly_full_and_does_not_return() {
+    for (locality, gib, moves) in [
+        (DataLocality::Off, 30, 1),
+        (DataLocality::Follow, 30, 0),
+        (DataLocality::Follow, 41, 1),
+        (DataLocality::Strict, 41, 0),
+    ] {
+        let volume = Volume { locality, data_bytes: gib * GIB, ..following(&[0], 0) };
+        assert_eq!(World::new(pools(&["", ""]), vec![volume; 2]).rebalance(9).len(), moves, "{locality:?} {gib}");
+    }
+}
+
+#[test]
+fn spreading_moves_the_other_clones_away_from_those_that_follow_their_pods() {
+    let clone = |volume: Volume| Volume { group: Some("clones".into()), mobility: Mobility::ForRules, ..volume };
+    let volumes = [following(&[0], 0), following(&[1], 0), volume(&[0])].map(clone);
+    let mut world = World::new(pools(&["", "", ""]), volumes.to_vec());
+    assert_eq!(world.rebalance(9).len(), 2);
+    assert_eq!([0, 1, 2].map(|index| world.volumes[index].replicas[0]), [0, 0, 2]);
+    assert!((0..3).all(|index| world.layout().violation(index).is_none()));
+}
+
+#[test]
+fn a_replica_follows_only_between_idle_pools_and_without_rebalancing_only_if_it_is_strict() {
+    let mut world = World::new(pools(&["", ""]), vec![following(&[0], 1)]);
+    let expected = Some(Proposal { volume: 0, from: 0, to: 1, reason: Reason::Locality });
+    assert_eq!((next_move(&world.layout()), next_strict_move(&world.layout())), (expected, None));
+    world.volumes[0].locality = DataLocality::Strict;
+    assert_eq!(next_strict_move(&world.layout()), expected);
+    world.pools[1].busy = true;
+    assert_eq!(next_move(&world.layout()), None);
 }

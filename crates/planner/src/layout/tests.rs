@@ -26,6 +26,12 @@ pub(crate) fn volume(replicas: &[usize]) -> Volume {
     volume
 }
 
+/// A volume whose pod has settled on the node of `pool`.
+pub(crate) fn following(replicas: &[usize], pool: usize) -> Volume {
+    let preferred_node = Some(format!("n{pool}"));
+    Volume { preferred_node, locality: DataLocality::Follow, wants_local_replica: true, ..volume(replicas) }
+}
+
 fn place(pools: &[Pool], volumes: &[Volume], count: usize) -> Result<Vec<usize>, Shortage> {
     Layout::new(pools.to_vec(), volumes.to_vec()).place(0, count, Purpose::Data, |_| true)
 }

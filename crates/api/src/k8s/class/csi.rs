@@ -10,9 +10,11 @@ use ballast_input::{Keys, Warnings, fold, text};
 pub use self::attributes::Attributes;
 use crate::k8s::config::typed::{ENCRYPTION, PERMISSIONS, RESTRICTIONS};
 use crate::k8s::config::{
-    Config, ConfigError, FAILURE_DOMAIN, FAILURE_DOMAIN_REQUIRED, MAX_TRIM_INTERVAL_DAYS, POD_FAILOVER,
-    POD_FAILOVER_DELAY, POOL_SELECTOR, PROTOCOL, REWIND_BUDGET, REWIND_WINDOW, SPREAD_CLONES, TRIM_INTERVAL_DAYS,
+    Config, ConfigError, DATA_LOCALITY, DATA_LOCALITY_DELAY, FAILURE_DOMAIN, FAILURE_DOMAIN_REQUIRED,
+    MAX_TRIM_INTERVAL_DAYS, POD_FAILOVER, POD_FAILOVER_DELAY, POOL_SELECTOR, PROTOCOL, REWIND_BUDGET, REWIND_WINDOW,
+    SPREAD_CLONES, TRIM_INTERVAL_DAYS,
 };
+use crate::placement::DataLocality;
 use crate::{Frontend, IoLimits};
 
 /// The parameter that turns encryption on. It is also a key of the volume context.
@@ -23,8 +25,13 @@ pub const CAPABILITY_FS_TYPE: &str = "csi.storage.k8s.io/fstype";
 const MAX_BYTES: usize = 4096;
 const MAX_REPLICAS: u32 = 5;
 const TRIM_INTERVAL: &str = "trimIntervalDays";
-/// Parameters and their settings.
-const REWIND: [(&str, &str); 2] = [("rewindWindow", REWIND_WINDOW), ("rewindBudget", REWIND_BUDGET)];
+/// Parameters that are stored as they were written and can change later, and their settings.
+const MUTABLE: [(&str, &str); 4] = [
+    ("rewindWindow", REWIND_WINDOW),
+    ("rewindBudget", REWIND_BUDGET),
+    ("dataLocality", DATA_LOCALITY),
+    ("dataLocalityDelay", DATA_LOCALITY_DELAY),
+];
 /// The prefix of the parameters that the sidecars add or consume.
 pub const RESERVED: &str = "csi.storage.k8s.io/";
 /// The names of all parameters, for suggestions.
@@ -48,8 +55,10 @@ pub const KNOWN: &[&str] = &[
     "podFailover",
     "podFailoverDelay",
     TRIM_INTERVAL,
-    REWIND[0].0,
-    REWIND[1].0,
+    MUTABLE[0].0,
+    MUTABLE[1].0,
+    MUTABLE[2].0,
+    MUTABLE[3].0,
 ];
 
 /// The parameters of a CreateVolume or GetCapacity request.
@@ -101,6 +110,16 @@ pub fn fs_type(name: &str) -> Result<Option<&'static str>, ParameterError> {
         "xfs" => Ok(Some("xfs")),
         _ => Err(ParameterError(format!("fsType {name:?} is not supported; use ext4 or xfs"))),
     }
+}
+
+/// Checks a volume's settings, after those of its VolumeAttributesClass were applied, against its replica count.
+pub fn check_locality(config: &Config, replicas: u32) -> Result<(), ParameterError> {
+    if replicas > 1 && config.data_locality() == Ok(DataLocality::Strict) {
+        return Err(ParameterError(format!(
+            "dataLocality strict needs replicaCount 1; for {replicas} replicas, use dataLocality follow"
+        )));
+    }
+    Ok(())
 }
 
 /// Whether the text can name a Kubernetes object. Anything else must stay out of request paths.
@@ -171,7 +190,7 @@ impl<'a> Unread<'a> {
         }
         settings
             .extend(self.number_or_none(TRIM_INTERVAL, MAX_TRIM_INTERVAL_DAYS)?.map(|days| (TRIM_INTERVAL_DAYS, days)));
-        settings.extend(self.rewind_settings()?);
+        settings.extend(self.mutable_settings()?);
         settings.extend(self.protocol()?.map(|protocol| (PROTOCOL, protocol.to_string())));
         Ok(settings)
     }
@@ -181,12 +200,13 @@ impl<'a> Unread<'a> {
         self.text("protocol").map(parse).transpose()
     }
 
-    fn rewind_settings(&mut self) -> Result<Vec<(&'static str, String)>, ParameterError> {
+    fn mutable_settings(&mut self) -> Result<Vec<(&'static str, String)>, ParameterError> {
         let mut settings = Vec::new();
-        for (name, setting) in REWIND {
+        for (name, setting) in MUTABLE {
             let Some(value) = self.text(name) else { continue };
             let config = Config::from_iter([(setting.to_owned(), value.into())]);
-            if let Err(ConfigError::Value { problem, .. }) = config.rewind_window().and(config.rewind_budget()) {
+            let checked = config.rewind_window().and(config.rewind_budget()).and(config.data_locality_delay());
+            if let Err(ConfigError::Value { problem, .. }) = checked {
                 return Err(ParameterError(format!("parameter {name} is {value:?}; {problem}")));
             }
             settings.push((setting, value.to_owned()));

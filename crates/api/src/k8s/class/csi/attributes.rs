@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 
-use super::{MAX_REPLICAS, ParameterError, RESERVED, REWIND, TRIM_INTERVAL, Unread};
+use super::{MAX_REPLICAS, MUTABLE, ParameterError, RESERVED, TRIM_INTERVAL, Unread};
 use crate::IoLimits;
 use crate::k8s::config::{Config, MAX_IOPS, MAX_MIB_PER_SECOND, MAX_TRIM_INTERVAL_DAYS, PROTOCOL, TRIM_INTERVAL_DAYS};
 
@@ -35,10 +35,10 @@ impl Attributes {
         for (name, setting, max) in OPTIONAL {
             settings.extend(unread.number_or_none(name, max)?.map(|value| (setting.to_owned(), value.into())));
         }
-        settings.extend(unread.rewind_settings()?.into_iter().map(|(name, value)| (name.to_owned(), value.into())));
+        settings.extend(unread.mutable_settings()?.into_iter().map(|(name, value)| (name.to_owned(), value.into())));
         settings.extend(unread.protocol()?.map(|protocol| (PROTOCOL.to_owned(), protocol.to_string().into())));
         if let Some((name, _)) = unread.0.values().find(|(name, _)| !name.starts_with(RESERVED)) {
-            let known = [&OPTIONAL.map(|(name, ..)| name)[..], &REWIND.map(|(name, _)| name)].concat().join(", ");
+            let known = [&OPTIONAL.map(|(name, ..)| name)[..], &MUTABLE.map(|(name, _)| name)].concat().join(", ");
             return Err(ParameterError(format!(
                 "a VolumeAttributesClass cannot set {name:?}; it can set {REPLICA_COUNT}, {known}, protocol"
             )));
