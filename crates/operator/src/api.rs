@@ -35,11 +35,13 @@ where
 /// A 64-bit FNV-1a hash of `value`. It only saves requests; a collision would delay a change until
 /// the next change.
 pub(crate) fn digest(value: &Value) -> String {
+    format!("{:016x}", hash(value))
+}
+
+/// The number behind [`digest`].
+pub(crate) fn hash(value: &Value) -> u64 {
     let text = value.to_string();
-    let hash = text
-        .bytes()
-        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
-    format!("{hash:016x}")
+    text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
 /// Whether `wanted` differs from the configuration last applied to `current`.

@@ -7,7 +7,7 @@ use ballast_api::control::{PoolStatus, ReplicaStatus};
 use ballast_api::k8s::config::Config;
 use ballast_api::k8s::records::{AllowedTopologies, Origin, Placement, Record as _};
 use ballast_api::k8s::{CStorPool, CStorVolume, CStorVolumeReplica, labels, quantity};
-use ballast_api::placement::Rules;
+use ballast_api::placement::{DataLocality, Rules};
 use ballast_api::{Cause, PoolId, ReplicaId, ReplicaRole, VolumeId};
 use ballast_planner::layout::{Availability, Layout, Mobility, Pool, Volume, history_bytes};
 use ballast_planner::moves::SETTLE;
@@ -19,7 +19,7 @@ use crate::cache::ReplicaSummary;
 use crate::context::{Context, Ledger, is_draining, is_unschedulable};
 use crate::error::Error;
 use crate::ids::volume_id;
-use crate::nodes::is_cordoned;
+use crate::nodes::{host_of, is_cordoned};
 use crate::observe::Observation;
 use crate::pending_deletion::pending_deletions;
 
@@ -117,7 +117,7 @@ pub(crate) fn size_of(volume: &CStorVolume) -> u64 {
     current.or_else(|| quantity::parse_bytes(&volume.spec.capacity).ok()).unwrap_or(0)
 }
 
-fn config_of(volume: &CStorVolume) -> Result<Config, Error> {
+pub(crate) fn config_of(volume: &CStorVolume) -> Result<Config, Error> {
     Ok(Config::parse(volume.annotations().get(labels::CONFIG).map_or("", String::as_str))?)
 }
 
@@ -128,6 +128,13 @@ fn release_fulfilled(ledger: &mut Ledger, replicas: &HashMap<&str, Vec<&ReplicaS
         let has_size = context.cached(&context.volumes, name).is_some_and(|v| size_of(&v) >= reservation.size_bytes);
         !(reservation.has_expired() || (has_size && reservation.pools.iter().all(exists)))
     });
+}
+
+/// The settings besides the rules that move a volume's replicas. An invalid one is off.
+#[derive(Clone, Copy, Default)]
+struct Goals {
+    spreads_clones: bool,
+    locality: DataLocality,
 }
 
 struct Builder<'a> {
@@ -142,17 +149,16 @@ struct Builder<'a> {
     sharing: BTreeSet<VolumeId>,
     /// By the annotations that define them, which most volumes share. `None` if they are invalid.
     rules: HashMap<[Option<String>; 2], Option<Rules>>,
-    /// Likewise, whether clones are spread.
-    spreading: HashMap<String, bool>,
+    /// Likewise, by the annotation with the settings.
+    goals: HashMap<String, Goals>,
 }
 
 impl<'a> Builder<'a> {
     fn new(observed: &'a [(Arc<CStorPool>, Option<Observation>)], ledger: &mut Ledger, context: &Context) -> Self {
         let all_nodes = context.nodes.state();
-        let host = |node: &Node| node.labels().get(labels::HOSTNAME).cloned().unwrap_or_else(|| node.name_any());
-        let nodes: HashMap<String, &Node> = all_nodes.iter().map(|node| (host(node), &**node)).collect();
-        let (indexes, statuses, deletions, sharing, rules, spreading) = Default::default();
-        let mut this = Self { pools: Vec::new(), observed, indexes, statuses, deletions, sharing, rules, spreading };
+        let nodes: HashMap<String, &Node> = all_nodes.iter().map(|node| (host_of(node), &**node)).collect();
+        let (indexes, statuses, deletions, sharing, rules, goals) = Default::default();
+        let mut this = Self { pools: Vec::new(), observed, indexes, statuses, deletions, sharing, rules, goals };
         let mut fit_since = HashMap::new();
         for (index, (object, observation)) in observed.iter().enumerate() {
             let status = observation.as_ref().map(|observation| &*observation.status);
@@ -212,11 +218,13 @@ impl<'a> Builder<'a> {
             let pinned = Placement::read(volume).ok().flatten().unwrap_or_default().pools;
             entry.pinned = pinned.iter().map(|pool| self.indexes.get(pool).copied().unwrap_or(usize::MAX)).collect();
             let now = Instant::now().into_std();
-            let is_steady = ledger.histories.get(&entry.name).is_some_and(|history| history.may_rebalance(now));
-            if is_steady && reservation.is_none() && entry.leaving.is_empty() {
-                let shares = volume_id(volume).is_ok_and(|id| self.sharing.contains(&id));
+            let (history, stay) = ledger.histories.get(&entry.name).copied().unwrap_or_default();
+            let shares = volume_id(volume).is_ok_and(|id| self.sharing.contains(&id));
+            if history.may_rebalance(now) && reservation.is_none() && entry.leaving.is_empty() {
                 entry.mobility = if shares { Mobility::ForRules } else { Mobility::Free };
             }
+            entry.wants_local_replica = stay.is_preferred && stay.has_lasted;
+            entry.keeps_shared_blocks = shares && !self.goals_of(volume).spreads_clones;
         }
         entry
     }
@@ -229,10 +237,13 @@ impl<'a> Builder<'a> {
     ) -> Volume {
         let mut entry = Volume::default();
         (entry.name, entry.class) = (volume.name_any(), claim_of(volume).unwrap_or_default());
+        let goals = self.goals_of(volume);
+        entry.locality = goals.locality;
         if let Some(anti_affinity) = &volume.spec.replica_anti_affinity {
             (entry.group, entry.group_required) = (Some(anti_affinity.group.clone()), anti_affinity.required);
-        } else {
-            entry.group = self.clone_group(volume);
+        } else if goals.spreads_clones {
+            // The groups of PVCs come from labels, which have no spaces.
+            entry.group = Origin::read(volume).ok().flatten().map(|origin| format!("clones of {}", origin.volume));
         }
         (entry.preferred_node, entry.size_bytes) = (volume.spec.preferred_node.clone(), size_of(volume));
         for (replica, is_leaving) in replicas {
@@ -243,13 +254,17 @@ impl<'a> Builder<'a> {
                 continue;
             }
             match (replica.is_witness, is_leaving || is_draining(pool)) {
-                (true, _) => entry.excluded.push(index),
+                (true, _) => {
+                    entry.excluded.push(index);
+                    entry.witness = Some(index);
+                }
                 (false, true) => entry.leaving.push(index),
                 (false, false) => entry.replicas.push(index),
             }
         }
         entry.excluded.extend(self.statuses_of(volume).iter().map(|(pool, _)| *pool));
         entry.excluded.extend(volume_id(volume).ok().and_then(|id| self.deletions.get(&id)).into_iter().flatten());
+        entry.leader = self.statuses_of(volume).iter().find(|(_, replica)| replica.is_leader()).map(|(pool, _)| *pool);
         let data = |replica: &ReplicaStatus| replica.allocated_bytes + replica.shared_bytes;
         entry.data_bytes = self.statuses_of(volume).iter().map(|(_, replica)| data(replica)).max().unwrap_or(0);
         let histories = self.statuses_of(volume).iter().map(|(_, replica)| history_bytes(replica));
@@ -288,14 +303,15 @@ impl<'a> Builder<'a> {
         self.rules.entry(key).or_insert_with(|| rules_of(volume).ok()).clone()
     }
 
-    /// The anti-affinity group of a clone that prefers to be apart from the others of its origin.
-    fn clone_group(&mut self, volume: &CStorVolume) -> Option<String> {
-        let origin = Origin::read(volume).ok()??;
-        let spreads = self.spreading.entry(volume.annotations().get(labels::CONFIG)?.clone());
-        let spreads =
-            spreads.or_insert_with(|| config_of(volume).is_ok_and(|config| config.spread_clones().unwrap_or(false)));
-        // The groups of PVCs come from labels, which have no spaces.
-        spreads.then(|| format!("clones of {}", origin.volume))
+    fn goals_of(&mut self, volume: &CStorVolume) -> Goals {
+        let Some(text) = volume.annotations().get(labels::CONFIG) else { return Goals::default() };
+        *self.goals.entry(text.clone()).or_insert_with(|| {
+            let config = Config::parse(text).unwrap_or_default();
+            Goals {
+                spreads_clones: config.spread_clones().unwrap_or(false),
+                locality: config.data_locality().unwrap_or_default(),
+            }
+        })
     }
 
     fn statuses_of(&self, volume: &CStorVolume) -> &[(usize, &'a ReplicaStatus)] {

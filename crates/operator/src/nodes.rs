@@ -1,7 +1,7 @@
 //! Whether a node is being drained, and whether it will return with its disks. No I/O.
 
-use ballast_api::k8s::CStorPool;
-use k8s_openapi::api::core::v1::{Node, Taint, Toleration};
+use ballast_api::k8s::{CStorPool, labels};
+use k8s_openapi::api::core::v1::{Node, PodSpec, Taint, Toleration};
 use kube::ResourceExt as _;
 
 use crate::options::Wanted;
@@ -37,17 +37,29 @@ fn is_terminating(node: &Node) -> bool {
     node.metadata.deletion_timestamp.is_some() || taints(node).any(announces_deletion)
 }
 
+fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
+    let [key, operator, value, effect] = [&toleration.key, &toleration.operator, &toleration.value, &toleration.effect]
+        .map(|field| field.as_deref().unwrap_or_default());
+    (key.is_empty() || key == taint.key)
+        && (effect.is_empty() || effect == taint.effect)
+        && (operator == "Exists" || value == taint.value.as_deref().unwrap_or_default())
+}
+
 /// Whether the node's taints admit a pod with these tolerations.
 pub(crate) fn admits(node: &Node, tolerations: &[Toleration]) -> bool {
-    let tolerates = |toleration: &Toleration, taint: &Taint| {
-        let [key, operator, value, effect] =
-            [&toleration.key, &toleration.operator, &toleration.value, &toleration.effect]
-                .map(|field| field.as_deref().unwrap_or_default());
-        (key.is_empty() || key == taint.key)
-            && (effect.is_empty() || effect == taint.effect)
-            && (operator == "Exists" || value == taint.value.as_deref().unwrap_or_default())
-    };
     taints(node).all(|taint| taint.effect == "PreferNoSchedule" || tolerations.iter().any(|one| tolerates(one, taint)))
+}
+
+/// Whether a preferred node affinity can bring the pod to this node. With the scheduler's default weights, even a
+/// PreferNoSchedule taint outweighs it.
+pub(crate) fn can_attract(node: &Node, pod: &PodSpec) -> bool {
+    pod.node_selector.iter().flatten().all(|(key, value)| node.labels().get(key) == Some(value))
+        && taints(node).all(|taint| pod.tolerations.iter().flatten().any(|one| tolerates(one, taint)))
+}
+
+/// The name by which pools and `spec.preferredNode` refer to the node.
+pub(crate) fn host_of(node: &Node) -> String {
+    node.labels().get(labels::HOSTNAME).cloned().unwrap_or_else(|| node.name_any())
 }
 
 /// Whether the node is cordoned, or marked for deletion.

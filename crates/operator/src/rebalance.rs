@@ -1,11 +1,13 @@
-//! Surveys all pools and volumes periodically: finds violations of placement rules, and proposes
-//! moves. The controller of each volume carries them out.
+//! Surveys all pools and volumes periodically: finds violations of placement rules and obstacles to
+//! locality, and proposes moves. The controller of each volume carries them out.
 
 use std::time::Duration;
 
-use ballast_planner::balance::next_move;
+use ballast_planner::balance::{next_move, next_strict_move};
+use ballast_planner::layout::Layout;
+use ballast_planner::locality;
 
-use crate::context::{Context, Reservation};
+use crate::context::{Context, Ledger, Reservation};
 use crate::layout::Survey;
 
 /// At most one move starts per interval.
@@ -34,11 +36,24 @@ fn survey(context: &Context) -> bool {
             context.agenda.wake(volume);
         }
     }
-    let Some(found) = context.features.rebalance.then(|| next_move(&layout)).flatten() else { return false };
+    record_blockers(&layout, &mut ledger, context);
+    let found = if context.features.rebalance { next_move(&layout) } else { next_strict_move(&layout) };
+    let Some(found) = found else { return false };
     let (volume, name) = (&layout.volumes()[found.volume], |pool: usize| layout.pools()[pool].name.clone());
     let mut reservation = Reservation::new(volumes[found.volume].clone(), vec![name(found.to)], volume.size_bytes);
     reservation.proposal = Some((name(found.from), found.reason));
     ledger.reservations.insert(volume.name.clone(), reservation);
     context.agenda.wake(&volume.name);
     true
+}
+
+fn record_blockers(layout: &Layout, ledger: &mut Ledger, context: &Context) {
+    for (index, volume) in layout.volumes().iter().enumerate() {
+        let Some((_, stay)) = ledger.histories.get_mut(&volume.name) else { continue };
+        let verdict = stay.is_preferred.then(|| locality::blocker(layout, index).map_or(Ok(()), Err));
+        if stay.verdict != verdict {
+            stay.verdict = verdict;
+            context.agenda.wake(&volume.name);
+        }
+    }
 }

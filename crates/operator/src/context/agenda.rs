@@ -29,6 +29,8 @@ struct Entry {
     is_urgent: bool,
     /// The first change of an input since the last reconciliation began.
     changed: Option<Instant>,
+    /// The latest end of the dormancy that follows the current reconciliation.
+    deadline: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
@@ -56,7 +58,8 @@ impl Default for Agenda {
 impl Agenda {
     /// Has the volume reconciled after `delay`, or sooner if an input changes from now on.
     pub(crate) fn schedule(&self, volume: String, delay: Duration, is_urgent: bool) {
-        self.lock().entries.insert(volume, Entry { due: Some(Instant::now() + delay), is_urgent, changed: None });
+        let due = Some(Instant::now() + delay);
+        self.lock().entries.insert(volume, Entry { due, is_urgent, ..Entry::default() });
     }
 
     /// Has the volume reconciled at once.
@@ -72,6 +75,13 @@ impl Agenda {
         }
     }
 
+    /// Call this during a reconciliation. If the volume becomes dormant, it is reconciled again by `at`.
+    pub(crate) fn wake_by(&self, volume: &str, at: Instant) {
+        if let Some(entry) = self.lock().entries.get_mut(volume) {
+            entry.deadline = Some(entry.deadline.map_or(at, |other| other.min(at)));
+        }
+    }
+
     /// Call this before a reconciliation reads its inputs.
     pub(crate) fn begin(&self, volume: String) {
         self.lock().entries.insert(volume, Entry::default());
@@ -83,7 +93,8 @@ impl Agenda {
         let past = (self.started.elapsed().as_millis() + u128::from(phase)) % period.as_millis().max(1);
         let wait = period.saturating_sub(Duration::from_millis(past as u64)).max(POLL);
         if let Some(entry) = self.lock().entries.get_mut(volume) {
-            entry.due = Some(Instant::now() + wait);
+            let periodic = Instant::now() + wait;
+            entry.due = Some(entry.deadline.map_or(periodic, |deadline| deadline.min(periodic)));
         }
     }
 

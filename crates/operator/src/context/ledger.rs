@@ -13,6 +13,8 @@ use ballast_planner::layout::Violation;
 use ballast_planner::moves::History;
 use tokio::time::Instant;
 
+use super::stay::Stay;
+
 /// A reconciliation is cancelled by then, so its decision has been carried out or never will be.
 const LIFETIME: Duration = Duration::from_secs(130);
 
@@ -44,7 +46,7 @@ impl Reservation {
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     pub(crate) reservations: HashMap<String, Reservation>,
-    pub(crate) histories: HashMap<String, History>,
+    pub(crate) histories: HashMap<String, (History, Stay)>,
     pub(crate) violations: HashMap<String, Violation>,
     /// Since when each pool has been fit for rebalancing, by the name of the pool.
     pub(crate) pools_fit_since: HashMap<String, Instant>,
@@ -52,7 +54,11 @@ pub(crate) struct Ledger {
 
 impl Ledger {
     pub(crate) fn history(&mut self, volume: &str) -> &mut History {
-        self.histories.entry(volume.to_owned()).or_default()
+        &mut self.histories.entry(volume.to_owned()).or_default().0
+    }
+
+    pub(crate) fn stay(&mut self, volume: &str) -> &mut Stay {
+        &mut self.histories.entry(volume.to_owned()).or_default().1
     }
 
     pub(crate) fn forget(&mut self, volume: &str) {

@@ -5,6 +5,7 @@ mod exposure;
 mod ledger;
 mod orphans;
 mod restarts;
+mod stay;
 mod stores;
 mod transfers;
 
@@ -26,6 +27,7 @@ pub(crate) use self::ledger::{Ledger, Reservation};
 pub(crate) use self::orphans::Orphans;
 pub(crate) use self::restarts::Restart;
 use self::restarts::Restarts;
+pub(crate) use self::stay::Stay;
 pub(crate) use self::stores::Stores;
 use self::transfers::Schedules;
 use crate::api::Object;

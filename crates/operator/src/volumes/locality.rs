@@ -1,7 +1,7 @@
 //! Moves a volume's leader to its target's node, which saves a network round trip per command, or
 //! to a pool with fewer leaders.
 //!
-//! [`leader`] chooses the successor, and `context/transfers.rs` the time. The target is never moved.
+//! [`leader`] chooses the successor, and `context/transfers.rs` the time. `follow` moves the target.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -91,7 +91,7 @@ fn site(name: &str, context: &Context) -> Option<Site> {
 }
 
 /// The node of the target that serves the volume; `None` while one of its pods starts or stops.
-async fn target_node(volume: &CStorVolume, context: &Context) -> Option<String> {
+pub(super) async fn target_node(volume: &CStorVolume, context: &Context) -> Option<String> {
     let mut pods = context.target_pods(&volume.name_any());
     // An evicted pod stays listed until it is collected.
     pods.retain(|pod| !matches!(phase(pod), Some("Failed" | "Succeeded")));

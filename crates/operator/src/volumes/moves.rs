@@ -1,4 +1,4 @@
-//! Starts and follows the moves of a volume's replicas, for rebalancing and for node drains.
+//! Starts and follows the moves of a volume's replicas, for rebalancing, locality and node drains.
 //!
 //! A move is recorded in one write: the CStorVolumeReplica of its destination names the source in
 //! the annotation [`labels::REPLACES`]. The ordinary repair steps do the rest.
@@ -97,10 +97,16 @@ pub(super) async fn rebalance(
     let Some(source) = view.replicas.iter().find(|replica| replica.pool == from) else { return Ok(()) };
     let goal = match reason {
         Reason::Rules => "to keep the volume's placement rules",
+        Reason::Locality => "on the node that uses the volume",
         Reason::Usage => "to even out the pools' usage",
         _ => "to even out the pools' replica counts",
     };
-    start(volumes, volume, (replicas, view), source, |pool| pool.name == to, goal, context).await.map(drop)
+    let started = start(volumes, volume, (replicas, view), source, |pool| pool.name == to, goal, context).await?;
+    if started.is_ok() && reason == Reason::Locality {
+        // The new replica should lead without waiting for the back-off of an earlier transfer.
+        context.transfers.forget(&volume.name_any());
+    }
+    Ok(())
 }
 
 /// Moves a replica off a cordoned node, if its pool is one of those `needed`. Returns a message

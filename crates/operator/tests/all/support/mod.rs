@@ -2,6 +2,7 @@
 #![allow(dead_code, clippy::unwrap_used)]
 
 pub(crate) mod data_plane;
+pub(crate) mod scheduler;
 
 use std::sync::Arc;
 use std::time::Duration;
