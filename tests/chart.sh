@@ -61,13 +61,16 @@ renders() { # text [helm option...]
 omits() { # text [helm option...]
   helm template demo $CHART "${@:2}" >"$work/text" && ! grep -F -- "$1" "$work/text"
 }
+pool_port_rules() { # count [helm option...]
+  [ "$(helm template demo $CHART --set networkPolicy.enabled=true "${@:2}" | grep -cF '{port: 12000}')" = "$1" ]
+}
 # `helm upgrade --reuse-values` replaces values.yaml with that of the installed release.
 same_without_csi_values() { # [helm option...]
   local options=("$SNAPSHOT_API" --set snapshotController.enabled=true --set csiController.resizer.image=mirror/resizer:1)
   options+=("$@")
   rm -rf "$work/reused"
   cp -r $CHART "$work/reused"
-  awk '/^[a-z]/ { drop = /^(csi|sharedVolumes|snapshotController|volumeSnapshotClass|tls|networkPolicy|metrics|podFailover|placement)/ } !drop && !/^ *(keepFreePercent|systemCritical)/' $CHART/values.yaml >"$work/reused/values.yaml"
+  awk '/^[a-z]/ { drop = /^(csi|sharedVolumes|snapshotController|volumeSnapshotClass|tls|storageNetwork|networkPolicy|metrics|podFailover|placement)/ } !drop && !/^ *(keepFreePercent|systemCritical)/' $CHART/values.yaml >"$work/reused/values.yaml"
   helm template demo $CHART "${options[@]}" >"$work/fresh.yaml" &&
     helm template demo "$work/reused" "${options[@]}" | diff "$work/fresh.yaml" -
 }
@@ -113,6 +116,15 @@ if command -v helm >/dev/null; then
   ok "TLS can be turned off" renders --tls=false --set tls.enabled=false
   ok "a certificate lifetime that is too short is refused" refused "four times" helm template demo $CHART --set tls.lifetimeSeconds=60
   ok "network policies can be enabled" renders "kind: NetworkPolicy" --set networkPolicy.enabled=true
+  storage=--set=storageNetwork.subnet=192.168.10.0/24
+  ok "there is no storage network by default" omits --storage-network
+  ok "one value sets a storage network" renders --storage-network=192.168.10.0/24 $storage
+  ok "it may use IPv6" renders --storage-network=fd00:10::/64 --set storageNetwork.subnet=fd00:10::/64
+  ok "it can be added to reused values" same_without_csi_values $storage
+  ok "it needs TLS" refused "needs mutual TLS" helm template demo $CHART $storage --set tls.enabled=false
+  ok "it must be a subnet" refused subnet helm template demo $CHART --set storageNetwork.subnet=192.168.10.1
+  ok "the pools' policy has one rule for their port" pool_port_rules 1
+  ok "and one for the nodes with a storage network" pool_port_rules 2 $storage
   ok "without pod failover the operator may not delete pods" omits demo-pod-failover --set podFailover.enabled=false
   ok "rebalancing can be turned off" omits --rebalance --set placement.rebalance=false
   ok "storage pods are stopped last" renders --priority-class=system-node-critical

@@ -71,6 +71,13 @@ tls:
   # The longest that your kubelets take to update a mounted Secret.
   propagationSeconds: 180
 
+# Replication and rebuilds on a second network of the nodes: docs/operate/storage-network.md.
+storageNetwork:
+  # Such as 192.168.10.0/24. It turns mutual TLS on, and moves the pools to the host network with a rolling restart.
+  subnet: ""
+  # Each pool on a node takes two host ports, from this one upwards.
+  firstPort: 12000
+
 # Restarts the pods of a dead node elsewhere, after fencing it: docs/operate/failover.md.
 podFailover:
   # auto: on in a new install, off in an upgraded one. false also withholds the operator's right to delete pods.

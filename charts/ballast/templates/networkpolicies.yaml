@@ -23,6 +23,18 @@ spec:
             matchExpressions:
               - {key: app, operator: In, values: [cstor-pool, cstor-volume-manager, ballast-backup]}
         {{- toYaml $control | nindent 8 }}
+    {{- if (include "ballast.storageNetwork" . | fromYaml).subnet }}
+    {{- $mode := dig "data" "mode" "" (lookup "v1" "Secret" .Release.Namespace "ballast-tls-control") | b64dec }}
+    {{- if has $mode (list "off" "permissive") }}
+    {{- fail "storageNetwork.subnet widens the pools' network policy; first set tls.enabled=true, and wait until TLS is required" }}
+    {{- end }}
+    # Pools on the host network reach those that have yet to move from the nodes' addresses.
+    - ports: [{port: 12000}]
+      {{- with $values.iscsiFrom }}
+      from:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+    {{- end }}
     - ports: [{port: 9500}]
       {{- with $values.metricsFrom }}
       from:

@@ -1,6 +1,7 @@
 {{- $values := .Values.operator }}
 {{- $tls := include "ballast.tls" . | fromYaml }}
 {{- $nodes := include "ballast.nodeValues" . | fromYaml }}
+{{- $network := include "ballast.storageNetwork" . | fromYaml }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -53,6 +54,10 @@ spec:
             - --tls-propagation={{ int64 $tls.propagationSeconds }}
             {{- with $tls.caSecret }}
             - {{ printf "--tls-ca-secret=%s" . | quote }}
+            {{- end }}
+            {{- with $network.subnet }}
+            - {{ printf "--storage-network=%s" . | quote }}
+            - --storage-network-port={{ int64 $network.firstPort }}
             {{- end }}
             - --replica-grace-period={{ int64 $values.replicaGracePeriod }}
             {{- with $values.idleTargetTimeout }}

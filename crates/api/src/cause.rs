@@ -105,6 +105,13 @@ causes! {
 
     /// The clock of a pool's node differs from those of its peers.
     ClockWrong,
+
+    /// A pool has yet to restart with the configured storage network.
+    StorageNetworkPending,
+    /// A pool's node has no address in the storage network.
+    NoStorageAddress,
+    /// A pool reaches some of its peers only outside the storage network.
+    StoragePeerUnreachable,
 }
 
 impl Cause {

@@ -36,6 +36,7 @@ mod controller;
 pub mod error;
 mod failover;
 mod heartbeats;
+mod host_ports;
 mod ids;
 mod layout;
 mod nodes;

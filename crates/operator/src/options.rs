@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ballast_rpc::Subnet;
 use k8s_openapi::api::core::v1::{ResourceRequirements, SELinuxOptions, Toleration};
 use serde::Deserialize;
 
@@ -33,6 +34,8 @@ pub struct Options {
 pub struct Features {
     /// Manages certificates for mutual TLS. Needs access to Secrets in the operator's namespace.
     pub tls: Option<TlsOptions>,
+    /// Takes effect only while mutual TLS is required, because network policies do not cover the host network.
+    pub storage_network: Option<StorageNetworkOptions>,
     /// Sparse pools stop growing when less than this percentage of their file system is free.
     pub sparse_keep_free_percent: u8,
     /// Restarts the pods of a dead node elsewhere. Needs the right to delete pods and to change nodes.
@@ -83,6 +86,26 @@ impl std::str::FromStr for ShareOptions {
 
     fn from_str(json: &str) -> Result<Self, Self::Err> {
         serde_json::from_str(json)
+    }
+}
+
+/// Settings for replication over a subnet of the nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StorageNetworkOptions {
+    /// Each pool finds its node's address in it.
+    pub subnet: Subnet,
+    /// The lowest host port. Each pool on a node takes two.
+    pub first_port: u16,
+}
+
+impl StorageNetworkOptions {
+    /// The default for [`Self::first_port`].
+    pub const FIRST_PORT: u16 = ballast_api::k8s::labels::POOL_PORT;
+
+    /// `first_port` must be at least 1024, because pools on sparse files have no capabilities.
+    pub fn new(subnet: Subnet, first_port: u16) -> Self {
+        Self { subnet, first_port }
     }
 }
 

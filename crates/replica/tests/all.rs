@@ -17,6 +17,7 @@ mod all {
     mod salvage;
     mod snapshots;
     mod standby;
+    mod storage_network;
     mod transfer;
     mod verify;
 }

@@ -6,10 +6,12 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::transport::Channel;
 
+use crate::socket::Socket;
+use crate::tether::Tether;
 use crate::tls::{self, Role};
 
 /// Flow-control windows. The defaults of HTTP/2 (64 KiB) would stop a stream after half of one 128 KiB write.
@@ -23,11 +25,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The longest path that fits into a `sockaddr_un` with its final zero byte.
 const MAX_SOCKET_PATH: usize = 107;
-
-/// A byte stream of any transport.
-pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Socket for T {}
 
 /// The address of a gRPC server.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -127,6 +124,47 @@ impl Endpoint {
 
     /// Opens a connection. With TLS, the server must prove that it has this role.
     pub async fn connect_to(&self, server: Role) -> Result<Channel, tonic::transport::Error> {
+        let endpoint = self.settings()?;
+        #[cfg(feature = "sim")]
+        if crate::sim_network::is_installed() {
+            return crate::sim_network::connect(endpoint).await;
+        }
+        let Self::Tcp(address) = self.clone() else { return endpoint.connect().await };
+        let dial = move |_| {
+            let address = address.clone();
+            async move { tls::dial(&address, server).await.map(TokioIo::new) }
+        };
+        endpoint.connect_with_connector(tower::service_fn(dial)).await
+    }
+
+    /// Like [`Self::connect`]. The channel and its calls in flight fail once `tether` is cut.
+    pub async fn connect_tethered(&self, tether: &Tether) -> Result<Channel, EndpointError> {
+        self.tethered_channel(tether.clone(), true).await
+    }
+
+    /// Like [`Self::connect_tethered`], but the channel cuts `tether` instead of reconnecting. All its calls
+    /// therefore reach the same process, even if the address moves to another.
+    pub async fn connect_once(&self, tether: &Tether) -> Result<Channel, EndpointError> {
+        self.tethered_channel(tether.clone(), false).await
+    }
+
+    fn tethered_channel(&self, tether: Tether, reconnects: bool) -> BoxFuture<'static, Result<Channel, EndpointError>> {
+        let (address, settings) = (self.clone(), self.settings());
+        let mut has_dialed = false;
+        let dial = move |_: tonic::transport::Uri| {
+            if std::mem::replace(&mut has_dialed, true) && !reconnects {
+                tether.cut();
+            }
+            let (address, tether) = (address.clone(), tether.clone());
+            async move {
+                let socket = tether.guard(address.dial()).await.ok_or(std::io::ErrorKind::ConnectionAborted)??;
+                std::io::Result::Ok(TokioIo::new(tether.attach(socket)))
+            }
+        };
+        Box::pin(async move { Ok(settings?.connect_with_connector(tower::service_fn(dial)).await?) })
+    }
+
+    fn settings(&self) -> Result<tonic::transport::Endpoint, tonic::transport::Error> {
         let uri = match self {
             Self::Unix(path) => format!("unix://{}", path.display()),
             Self::Tcp(address) => format!("http://{address}"),
@@ -140,16 +178,7 @@ impl Endpoint {
             // Detects a peer that hangs without closing its socket, for which TCP would need about 15 minutes.
             .http2_keep_alive_interval(Duration::from_secs(5))
             .keep_alive_timeout(Duration::from_secs(5));
-        #[cfg(feature = "sim")]
-        if crate::sim_network::is_installed() {
-            return crate::sim_network::connect(endpoint).await;
-        }
-        let Self::Tcp(address) = self.clone() else { return endpoint.connect().await };
-        let dial = move |_| {
-            let address = address.clone();
-            async move { tls::dial(&address, server).await.map(TokioIo::new) }
-        };
-        endpoint.connect_with_connector(tower::service_fn(dial)).await
+        Ok(endpoint)
     }
 }
 

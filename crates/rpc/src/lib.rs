@@ -14,10 +14,15 @@ mod listen;
 pub mod sim;
 #[cfg(feature = "sim")]
 mod sim_network;
+mod socket;
+mod subnet;
+mod tether;
 pub mod tls;
 
 pub use endpoint::{Endpoint, EndpointError};
 pub use listen::{Listener, server};
+pub use subnet::{Subnet, SubnetError};
+pub use tether::Tether;
 
 /// The maximum message size in bytes. It must cover 1 MiB of payload, one more entry that was already read, and
 /// headers.

@@ -90,6 +90,27 @@ network_commands() { # node
   done
 }
 
+# A second bridge, which a scenario can add. It reaches no guest, and a node that boots loses its eth1.
+readonly STORAGE_RANGE=10.78.0.0/24
+storage_network_up() { inside_network control ip link add storage up type bridge; }
+storage_network_cut() { inside_network control ip link set storage down; } # the nodes keep their carrier
+storage_network_mend() { inside_network control ip link set storage up; }
+storage_network_attach() { # node
+  ip -n "$(namespace_of control)" link add "$1-storage" type veth peer name eth1 netns "$(namespace_of "$1")" &&
+    inside_network control ip link set "$1-storage" master storage up &&
+    inside_network "$1" ip link set eth1 up &&
+    storage_network_address "$1" "$(node_number "$1")"
+}
+storage_network_address() { # node last-number
+  inside_network "$1" ip -4 addr flush dev eth1 &&
+    inside_network "$1" ip addr add "${STORAGE_RANGE%.*}.$2/24" dev eth1
+}
+storage_network_down() {
+  local node
+  for node in $ALL_NODES; do inside_network control ip link delete "$node-storage" 2>/dev/null || true; done
+  inside_network control ip link delete storage
+}
+
 network_down() {
   local namespace
   for namespace in /run/netns/ballast-k8s-"$ID"-*; do

@@ -20,6 +20,8 @@ pub const IMPAIRED: &str = "Impaired";
 pub const MISPLACED: &str = "Misplaced";
 /// The clock of a pool's node is wrong.
 pub const CLOCK_SKEW: &str = "ClockSkew";
+/// A pool replicates outside the configured storage network.
+pub const NETWORK_FALLBACK: &str = "NetworkFallback";
 
 /// A condition that is "True" because of `cause`.
 pub fn problem(type_: &str, cause: Cause, message: impl Into<String>) -> Condition {

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use ballast_operator::options::{FailoverOptions, ShareOptions, TlsOptions};
-use ballast_rpc::Endpoint;
+use ballast_operator::options::{FailoverOptions, ShareOptions, StorageNetworkOptions, TlsOptions};
+use ballast_rpc::{Endpoint, Subnet};
 use clap::{Args, Subcommand};
 
 use super::MetricsArg;
@@ -107,6 +107,13 @@ pub(crate) struct OperatorArgs {
     /// optionally nodeSelector, tolerations and resources
     #[arg(long, value_name = "JSON")]
     pub(crate) nfs_servers: Option<ShareOptions>,
+    /// Replicate over this subnet of the nodes. It turns mutual TLS on, and moves pools to the host network
+    #[arg(long, value_name = "CIDR")]
+    pub(crate) storage_network: Option<Subnet>,
+    /// With --storage-network: the first host port. Each pool on a node takes two
+    #[arg(long, value_name = "PORT", default_value_t = StorageNetworkOptions::FIRST_PORT,
+        value_parser = clap::value_parser!(u16).range(1024..=65000))]
+    pub(crate) storage_network_port: u16,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
     #[command(flatten)]

@@ -219,6 +219,10 @@ pub(crate) struct PoolServeArgs {
     /// {"peers": [{"pool": UUID, "endpoint": "host:port"}]}
     #[arg(long, value_name = "FILE")]
     pub(crate) peers: Option<PathBuf>,
+    /// Replicate over this subnet with peers that do so too, and fall back to their listed endpoints. --listen must
+    /// cover all addresses
+    #[arg(long, env = "BALLAST_STORAGE_NETWORK", value_name = "CIDR")]
+    pub(crate) storage_network: Option<ballast_rpc::Subnet>,
     /// Cache for recent writes and small reads; 0 disables it [default: 1/8 of memory]
     #[arg(long, value_name = "SIZE", value_parser = values::size_or_zero)]
     pub(crate) cache: Option<u64>,

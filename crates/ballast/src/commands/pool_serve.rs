@@ -1,11 +1,15 @@
 //! `ballast pool serve`: one pool, its replicas, and their gRPC services.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Weak;
 use std::time::{Duration, Instant};
 
 use ballast_local::datadir::{DataDirError, devices_in};
 use ballast_pool::{DeviceConfig, OpenOptions, Pool, PoolConfig, PoolError, label_of};
+use ballast_replica::members::Members;
 use ballast_replica::{ServeOptions, serve_with};
+use ballast_rpc::{Endpoint, Subnet};
 
 use super::StopSignals;
 use crate::cli::{DeviceArg, PoolServeArgs};
@@ -15,7 +19,17 @@ pub(super) async fn run(args: PoolServeArgs) -> anyhow::Result<()> {
     // Install the handlers first, so that a signal during recovery also causes a graceful shutdown.
     let mut signals = StopSignals::new()?;
     let listen = super::listen::endpoint(args.listen.parse()?);
-    let started = super::exporter::pool(args.metrics, &args.name);
+    let storage = match args.storage_network {
+        Some(subnet) => Some((subnet, storage_port(&listen, subnet)?)),
+        None => None,
+    };
+    let export = super::exporter::pool(args.metrics, &args.name);
+    let started = Box::new(move |members: Weak<Members>| {
+        if let (Some((subnet, port)), Some(members)) = (storage, members.upgrade()) {
+            members.directory().use_storage_network(subnet, move || subnet.local_address(port));
+        }
+        export(members);
+    });
     let cache = args.cache.unwrap_or_else(memory::default_cache);
     let options = OpenOptions {
         name: args.name.clone(),
@@ -54,6 +68,14 @@ pub(super) async fn run(args: PoolServeArgs) -> anyhow::Result<()> {
     });
     serve_with(ServeOptions { pool, name: args.name, listen, peers, shutdown }, started).await?;
     Ok(())
+}
+
+/// One socket serves both networks, and the address on the storage network may change.
+fn storage_port(listen: &Endpoint, subnet: Subnet) -> anyhow::Result<u16> {
+    match listen.to_string().parse::<SocketAddr>() {
+        Ok(address) if address.ip().is_unspecified() => Ok(address.port()),
+        _ => anyhow::bail!("--storage-network {subnet} needs --listen [::]:PORT or 0.0.0.0:PORT, not {listen}"),
+    }
 }
 
 /// The interval between attempts to replace mirror legs.
@@ -105,5 +127,16 @@ fn open(config: &PoolConfig, create: bool, leaving: &[PathBuf], options: &OpenOp
             Err(PoolError::Locked { .. }) if Instant::now() < deadline => std::thread::sleep(Duration::from_millis(50)),
             result => return result,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_storage_network_needs_a_listener_on_all_addresses() {
+        let port = |listen: &str| storage_port(&listen.parse().unwrap(), "10.0.0.0/8".parse().unwrap()).ok();
+        assert_eq!(["[::]:7", "0.0.0.0:8", "10.0.0.1:7", "unix:/a"].map(port), [Some(7), Some(8), None, None]);
     }
 }

@@ -18,3 +18,4 @@ pub(crate) mod pool;
 mod replicas;
 pub mod select;
 pub mod status;
+mod storage_network;

@@ -5,6 +5,7 @@ use ballast_api::k8s::config::{Config, PoolSettings, typed};
 use ballast_api::k8s::device::BlockDeviceClaimSpec;
 use ballast_api::k8s::pool::{CStorPoolSpec, PoolDevice};
 use ballast_api::k8s::{BlockDeviceClaim, CStorPool, StoragePoolClaim, labels, quantity};
+use ballast_rpc::Subnet;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, DeploymentStrategy};
 use k8s_openapi::api::core::v1::{
     Affinity, ConfigMapVolumeSource, Container, HostPathVolumeSource, NodeAffinity, NodeSelector,
@@ -12,6 +13,7 @@ use k8s_openapi::api::core::v1::{
     ServiceSpec, Volume, VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt as _;
 
 use super::layout::Layout;
@@ -28,6 +30,7 @@ pub const PEERS: &str = "ballast-peers";
 /// The key in [`PEERS`], which is also the name of the mounted file.
 pub const PEERS_FILE: &str = "peers.json";
 const PEERS_DIR: &str = "/etc/ballast/peers";
+const GRPC_PORT_NAME: &str = "pool-grpc";
 /// The setting that carries the priorityClassName of a CStorPoolCluster.
 pub(crate) const PRIORITY_CLASS: &str = "PoolPriorityClassName";
 
@@ -147,7 +150,7 @@ fn meta(options: &Options, pool: &CStorPool) -> ObjectMeta {
 /// The Service that gives the pool a stable address across pod restarts.
 pub fn service(options: &Options, pool: &CStorPool) -> Service {
     let spec = ServiceSpec {
-        ports: Some(vec![service_port("pool-grpc", labels::POOL_PORT)]),
+        ports: Some(vec![service_port(GRPC_PORT_NAME, labels::POOL_PORT)]),
         selector: Some(text_map([(labels::APP, "cstor-pool"), (labels::CSTOR_POOL, &pool.name_any())])),
         // A pool that fails its readiness probe must stay reachable; its peers do their own failure
         // detection.
@@ -156,6 +159,13 @@ pub fn service(options: &Options, pool: &CStorPool) -> Service {
     };
     let metadata = ObjectMeta { name: Some(service_name(&pool.name_any())), ..meta(options, pool) };
     Service { metadata, spec: Some(spec), ..Service::default() }
+}
+
+/// Makes the Service follow the port of whichever pod runs, on the host network or off it.
+pub(super) fn target_port_by_name(service: &mut Service) {
+    for port in service.spec.iter_mut().flat_map(|spec| spec.ports.iter_mut().flatten()) {
+        port.target_port = Some(IntOrString::String(GRPC_PORT_NAME.to_owned()));
+    }
 }
 
 fn host_path(name: &str, path: &str, kind: &str) -> Volume {
@@ -206,6 +216,38 @@ pub(crate) fn rate_flags(pool: &CStorPool) -> Result<Vec<String>, ballast_api::k
 /// The pool's Deployment. Only pools on real disks are privileged, because an unprivileged
 /// container cannot access block devices.
 pub fn deployment(options: &Options, settings: &PoolSettings, pool: &CStorPool, sparse: bool) -> Deployment {
+    deployment_with_ports(options, settings, pool, sparse, (labels::POOL_PORT, labels::METRICS_PORT))
+}
+
+/// Like [`deployment`], on the host network, where the pool can reach the storage network `subnet`.
+pub(super) fn host_deployment(
+    options: &Options,
+    settings: &PoolSettings,
+    pool: &CStorPool,
+    sparse: bool,
+    (subnet, port): (Subnet, u16),
+) -> Deployment {
+    let mut deployment = deployment_with_ports(options, settings, pool, sparse, (port, port + 1));
+    crate::host_ports::record(&mut deployment, port);
+    let pod = deployment.spec.template.spec.get_or_insert_default();
+    pod.host_network = Some(true);
+    for container in &mut pod.containers {
+        container.env.get_or_insert_default().push(env("BALLAST_STORAGE_NETWORK", &subnet.to_string()));
+        // Set here rather than defaulted, so that the operator owns the field and a later apply removes it.
+        for declared in container.ports.iter_mut().flatten() {
+            declared.host_port = Some(declared.container_port);
+        }
+    }
+    deployment
+}
+
+fn deployment_with_ports(
+    options: &Options,
+    settings: &PoolSettings,
+    pool: &CStorPool,
+    sparse: bool,
+    (port, metrics_port): (u16, u16),
+) -> Deployment {
     let name = pool.name_any();
     let paths = &pool.spec.disks.disk_list;
     let sparse_dir = settings.sparse_dir.as_ref().unwrap_or(&options.sparse_dir);
@@ -220,7 +262,7 @@ pub fn deployment(options: &Options, settings: &PoolSettings, pool: &CStorPool, 
         }
         args.extend(mirrors::has_lost_legs_annotation(pool).then(|| String::from("--lost-sides")));
     }
-    args.extend([String::from("--listen"), format!("[::]:{}", labels::POOL_PORT)]);
+    args.extend([String::from("--listen"), format!("[::]:{port}")]);
     args.extend([String::from("--peers"), format!("{PEERS_DIR}/{PEERS_FILE}")]);
     args.extend([String::from("--cache"), cache_bytes(settings).to_string()]);
     args.extend(rate_flags(pool).unwrap_or_default());
@@ -258,16 +300,13 @@ pub fn deployment(options: &Options, settings: &PoolSettings, pool: &CStorPool, 
             // large maps (docs/reference/performance.md).
             env("MALLOC_ARENA_MAX", "2"),
             // An environment variable, because an older image would reject an unknown flag.
-            env("BALLAST_METRICS", &format!("[::]:{}", labels::METRICS_PORT)),
+            env("BALLAST_METRICS", &format!("[::]:{metrics_port}")),
         ]),
-        ports: Some(vec![
-            container_port("pool-grpc", labels::POOL_PORT),
-            container_port("exporter", labels::METRICS_PORT),
-        ]),
+        ports: Some(vec![container_port(GRPC_PORT_NAME, port), container_port("exporter", metrics_port)]),
         resources: Some(with_requests(settings.resources.as_ref(), REQUESTS)),
-        startup_probe: Some(grpc_probe(labels::POOL_PORT, "", 1, STARTUP_TIMEOUT_S)),
-        liveness_probe: Some(grpc_probe(labels::POOL_PORT, "", 10, 6)),
-        readiness_probe: Some(grpc_probe(labels::POOL_PORT, "", 5, 3)),
+        startup_probe: Some(grpc_probe(port, "", 1, STARTUP_TIMEOUT_S)),
+        liveness_probe: Some(grpc_probe(port, "", 10, 6)),
+        readiness_probe: Some(grpc_probe(port, "", 5, 3)),
         security_context: Some(security),
         volume_mounts: Some(vec![data_mount, mount("peers", PEERS_DIR, true)]),
         ..Container::default()

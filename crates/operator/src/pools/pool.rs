@@ -24,7 +24,7 @@ use super::conditions::{FULL, clock_skew, conditions, holds_orphaned_data, nearl
 use super::devices::{bind_devices, release_devices, release_replaced};
 use super::replicas::finalize_ownerless;
 use super::status::{ObservedState, status};
-use super::{deletions, departure, mirrors, objects, outage};
+use super::{deletions, departure, mirrors, objects, outage, storage_network};
 use crate::api;
 use crate::clock;
 use crate::context::{Context, Restart};
@@ -109,6 +109,8 @@ async fn build_status(
     let offset_ms = context.observations.report(&pool.name_any()).and_then(|report| report.clock_offset_ms);
     new.conditions.extend(offset_ms.and_then(|offset_ms| clock_skew(pool, offset_ms, clock::now)));
     let old = pool.status.clone().unwrap_or_default();
+    new.conditions
+        .extend(storage_network::condition(pool, context).map(|found| found.keep_time(&old.conditions, clock::now)));
     let only_time_differs = new == CStorPoolStatus { last_update_time: new.last_update_time.clone(), ..old.clone() };
     if only_time_differs { old } else { new }
 }
@@ -143,7 +145,8 @@ async fn reconcile_resources(
 
     let services: Api<Service> = api::namespaced(&context.client, &options.namespace);
     let current = context.unpacked(&context.services, &objects::service_name(&name));
-    let service = api::ensure(&services, &objects::service(options, pool), current.as_deref()).await?;
+    let wanted = storage_network::service(pool, current.as_deref(), context);
+    let service = api::ensure(&services, &wanted, current.as_deref()).await?;
     let address = service.spec.and_then(|spec| spec.cluster_ip).filter(|ip| !ip.is_empty() && ip != "None");
     finalize_ownerless(&name, context).await?;
     let mut new = old.clone();
@@ -306,7 +309,10 @@ async fn ensure_deployment(
     sparse: bool,
 ) -> Result<(), Error> {
     let name = pool.name_any();
-    let mut wanted = objects::deployment(&context.options, settings, pool, sparse);
+    let mut wanted = match storage_network::subnet_and_port(pool, context) {
+        Some(network) => objects::host_deployment(&context.options, settings, pool, sparse, network),
+        None => objects::deployment(&context.options, settings, pool, sparse),
+    };
     if sparse {
         objects::keep_free(&mut wanted, context.features.sparse_keep_free_percent);
     }

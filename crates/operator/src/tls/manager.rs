@@ -19,6 +19,7 @@ use super::secrets::{self, Holder, Leaf};
 use crate::api;
 use crate::cache::{PAGE_SIZE, Packed};
 use crate::error::Error;
+use crate::host_ports;
 use crate::ids::volume_id;
 use crate::objects::MANAGED;
 use crate::options::Options;
@@ -84,6 +85,18 @@ impl CertificateManager {
                 tracing::error!(%error, "certificates are not being renewed");
             }
         }
+    }
+
+    /// Whether a pool that starts now refuses callers without a certificate.
+    pub(crate) fn is_required(&self) -> bool {
+        self.state().is_some_and(|state| state.policy.mode == Mode::Required)
+    }
+
+    /// The settings in effect. TLS stays on until the last pool has left the host network.
+    fn effective(&self) -> TlsOptions {
+        let is_held = self.tls.wanted == Wanted::Off
+            && self.deployments.state().iter().any(|packed| host_ports::recorded(&packed.unpack()).is_some());
+        TlsOptions { wanted: if is_held { Wanted::On } else { self.tls.wanted }, ..self.tls.clone() }
     }
 
     /// Adds credentials to a pool's Deployment, unless TLS is off.
@@ -159,7 +172,8 @@ impl CertificateManager {
             targets.iter().chain([&pools, &control]).filter_map(read).map(|leaf| leaf.issued).collect();
         let old = [&control, &pools].into_iter().find_map(|holder| secrets::policy(&*secret_of(holder)?));
         let rollout = secrets::rollout(self.deployments.state().iter().map(|packed| packed.unpack()));
-        let policy = plan::next(old.as_ref(), authority.certificate(), (rollout, &issued), &self.tls, Timestamp::now());
+        let policy =
+            plan::next(old.as_ref(), authority.certificate(), (rollout, &issued), &self.effective(), Timestamp::now());
         let state = Arc::new(State { authority, policy });
 
         // The control Secret records the policy, so it is written last.

@@ -38,6 +38,7 @@ enum Job {
     Align(VolumeId),
     Sizes(VolumeId),
     Verify,
+    TestNetwork(PoolId),
 }
 
 /// Dropping it stops its jobs.
@@ -177,6 +178,10 @@ impl Steward {
                 let is_slow = slowness::is_slow_link(health.round_trip(), best);
                 health.observe_link(is_slow);
                 comparisons.extend(health.report().map(|other| slowness::compare(own, other.worst_latency())));
+            }
+            if let Some(address) = link.storage_address_to_test() {
+                let link = link.clone();
+                self.start(Job::TestNetwork(peer), async move { link.test_storage_network(address).await });
             }
             self.start(Job::Probe(peer), async move { link.probe().await });
         }

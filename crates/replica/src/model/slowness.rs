@@ -87,7 +87,8 @@ impl DiskVerdict {
     }
 }
 
-/// Doubles the pause between one member's moves, in case slowness follows the leader.
+/// Doubles the pause between moves that may not help: of a leader that slowness follows, or of a link to a
+/// network that keeps failing.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct MoveBackoff(Option<(Instant, Duration)>);
 

@@ -293,6 +293,7 @@ impl PoolControl for ControlService {
         report.histories = status.replicas.iter().filter_map(history).collect();
         report.status = Some(status);
         report.clock_offset_ms = self.members.directory().prober().clock().offset();
+        report.storage_network = self.members.directory().storage_network_report();
         report.spare_bytes = Some(self.members.pool().spare_blocks().bytes());
         report.writable_bytes = Some(self.members.pool().writable_blocks().bytes());
         Ok(Response::new(report))

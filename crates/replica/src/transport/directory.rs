@@ -1,11 +1,12 @@
 //! The addresses of the other pools. The control plane sets them, and may change them while groups run.
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use ballast_api::control::Slowness;
+use ballast_api::control::{Slowness, StorageNetworkReport};
 use ballast_api::{PoolId, ReplicaId};
-use ballast_rpc::Endpoint;
+use ballast_rpc::{Endpoint, Subnet};
 use ballast_shard::{Shard, Shards};
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -13,7 +14,7 @@ use openraft::type_config::alias::WatchReceiverOf;
 use tokio::sync::Semaphore;
 
 use super::link::{Link, LinkError};
-use super::probe::{Condition, Prober};
+use super::probe::{Condition, Prober, StorageNetwork};
 use super::throttle::Throttle;
 use crate::model::rewind::space::Space;
 use crate::model::types::Config;
@@ -118,6 +119,29 @@ impl Directory {
 
     pub(crate) fn throttle(&self) -> &Throttle {
         &self.throttle
+    }
+
+    /// Prefers `subnet` for connections to pools that have an address in it. `locate` returns where this pool
+    /// listens there at present; it is called for every probe, and must not block. Only the first call counts.
+    pub fn use_storage_network(&self, subnet: Subnet, locate: impl Fn() -> Option<SocketAddr> + Send + Sync + 'static) {
+        _ = self.prober.storage.set(StorageNetwork { subnet, locate: Box::new(locate) });
+    }
+
+    pub(crate) fn storage_network_report(&self) -> Option<StorageNetworkReport> {
+        let storage = self.prober.storage.get()?;
+        let mut report = StorageNetworkReport::default();
+        report.subnet = storage.subnet.to_string();
+        report.address = (storage.locate)().map(|address| address.to_string());
+        for (pool, _) in self.table() {
+            // A pool that responds on neither network is down, which is reported elsewhere.
+            let Some(link) = self.link(pool).ok().filter(|link| link.health().report().is_some()) else { continue };
+            if link.is_on_storage_network() {
+                report.connected.push(pool.to_bytes());
+            } else if link.has_fallen_back() {
+                report.fallen_back.push(pool.to_bytes());
+            }
+        }
+        Some(report)
     }
 
     /// Replaces the table. Links whose address did not change keep their connection.

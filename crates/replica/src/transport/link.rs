@@ -8,6 +8,7 @@
 //! so a response can never reach a later request.
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -26,10 +27,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 use ballast_rpc::framed::{self, Service};
-use ballast_rpc::{Endpoint, EndpointError};
+use ballast_rpc::{Endpoint, EndpointError, Tether};
 
+use super::lane::{self, Lanes, Network};
 use super::outgoing::Outgoing;
 use super::probe::{self, PeerHealth, Probe, Prober};
+use super::storage_network;
 
 /// Messages queued for a gRPC peer before senders wait. Memory is bounded by this times the size of an
 /// append.
@@ -166,6 +169,8 @@ impl Responses {
 
 type Incoming = BoxStream<'static, Result<PeerResponse, tonic::Status>>;
 
+type Lane = lane::Lane<Connection>;
+
 type Slot = AsyncMutex<Option<Arc<Connection>>>;
 
 /// The connection in a slot, if it is up.
@@ -189,10 +194,7 @@ pub struct Link {
     probes: Option<(PoolId, Arc<Prober>)>,
     health: Mutex<PeerHealth>,
     is_probing: AsyncMutex<()>,
-    appends: Slot,
-    control: Slot,
-    bulk: AsyncMutex<Option<Channel>>,
-    calls: AsyncMutex<Option<Channel>>,
+    lanes: Mutex<Lanes<Connection>>,
 }
 
 impl Link {
@@ -209,6 +211,7 @@ impl Link {
     ) -> Arc<Self> {
         Arc::new(Self {
             own,
+            lanes: Mutex::new(Lanes::new(endpoint.clone())),
             endpoint,
             shard,
             next_stream: AtomicU64::new(1),
@@ -218,14 +221,10 @@ impl Link {
             probes,
             health: Mutex::default(),
             is_probing: AsyncMutex::new(()),
-            appends: Slot::default(),
-            control: Slot::default(),
-            bulk: AsyncMutex::new(None),
-            calls: AsyncMutex::new(None),
         })
     }
 
-    /// The peer's address.
+    /// The peer's address on the primary network.
     pub fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
@@ -244,27 +243,92 @@ impl Link {
     /// A channel for rebuilds and repairs. It has its own connection, so that bulk data does not
     /// delay appends.
     pub async fn bulk_channel(&self) -> Result<Channel, LinkError> {
-        self.channel(&self.bulk).await
+        let lane = self.lane();
+        self.channel(&lane, &lane.bulk).await
     }
 
     /// A channel for small calls that I/O may be waiting for, which must not queue behind a rebuild.
     pub(crate) async fn call_channel(&self) -> Result<Channel, LinkError> {
-        self.channel(&self.calls).await
+        let lane = self.lane();
+        self.channel(&lane, &lane.calls).await
     }
 
-    async fn channel(&self, slot: &AsyncMutex<Option<Channel>>) -> Result<Channel, LinkError> {
+    async fn channel(&self, lane: &Lane, slot: &AsyncMutex<Option<Channel>>) -> Result<Channel, LinkError> {
         let mut channel = slot.lock().await;
         if let Some(channel) = channel.as_ref() {
             return Ok(channel.clone());
         }
-        let new = self.connect().await?;
+        let new = match (self.storage_peer(), lane.network) {
+            (Some((peer, prober)), Network::Storage) => {
+                let connected = Box::pin(storage_network::connect(&lane.endpoint, &lane.tether, peer, prober)).await;
+                connected.map_err(|status| {
+                    lane.note_failure();
+                    LinkError::Refused { endpoint: lane.endpoint.to_string(), source: Box::new(status) }
+                })?
+            }
+            _ => self.connect(lane).await?,
+        };
         *channel = Some(new.clone());
         Ok(new)
     }
 
     /// Returns when the peer accepts a connection.
     pub async fn reach(&self) -> Result<(), LinkError> {
-        self.connection(&self.control, URGENT).await.map(drop)
+        let lane = self.lane();
+        self.connection(&lane, &lane.control, URGENT).await.map(drop)
+    }
+
+    fn lanes(&self) -> MutexGuard<'_, Lanes<Connection>> {
+        self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn lane(&self) -> Arc<Lane> {
+        self.lanes().current()
+    }
+
+    /// The peer's id and this pool's prober, if this pool runs with a storage network.
+    fn storage_peer(&self) -> Option<(PoolId, &Prober)> {
+        let (peer, prober) = self.probes.as_ref()?;
+        prober.storage.get().is_some().then_some((*peer, &**prober))
+    }
+
+    /// The peer's address on the storage network, if both pools have one in the same subnet.
+    fn storage_address(&self) -> Option<SocketAddr> {
+        let storage = self.storage_peer()?.1.storage.get()?;
+        let address = self.health().storage_address()?;
+        (storage.subnet.contains(address.ip()) && (storage.locate)().is_some()).then_some(address)
+    }
+
+    pub(super) fn is_on_storage_network(&self) -> bool {
+        self.lane().network == Network::Storage
+    }
+
+    pub(super) fn has_fallen_back(&self) -> bool {
+        self.storage_address().is_some() && self.lanes().has_fallen_back()
+    }
+
+    /// The address for [`Self::test_storage_network`], if a test is due.
+    pub(crate) fn storage_address_to_test(&self) -> Option<SocketAddr> {
+        let is_silent = self.health().is_silent();
+        let is_due = self.lanes().is_test_due(is_silent, Instant::now());
+        if is_due { self.storage_address() } else { None }
+    }
+
+    /// Moves the link to `address` if the peer responds there. A failure does not disturb the link.
+    pub(crate) async fn test_storage_network(&self, address: SocketAddr) {
+        let Some((peer, prober)) = self.storage_peer() else { return };
+        let (endpoint, tether) = (Endpoint::Tcp(address.to_string()), Tether::default());
+        let result = storage_network::connect(&endpoint, &tether, peer, prober).await;
+        tether.cut();
+        let mut lanes = self.lanes();
+        match result {
+            Ok(_) => lanes.move_to_storage(address, Instant::now()),
+            Err(_) if lanes.has_fallen_back() => {}
+            Err(status) => {
+                tracing::warn!(%address, error = status.message(), "peer unreachable on the storage network");
+                lanes.note_failed_test();
+            }
+        }
     }
 
     pub(crate) fn health(&self) -> MutexGuard<'_, PeerHealth> {
@@ -274,16 +338,19 @@ impl Link {
     /// Sends one probe, unless one is in flight, and records the result in [`Link::health`].
     pub(crate) async fn probe(&self) {
         let Ok(_one_at_a_time) = self.is_probing.try_lock() else { return };
-        let probed = match self.connection(&self.control, URGENT).await {
-            Ok(connection) => self.exchange(&connection).await,
-            Err(error) => Err(error),
-        };
+        let mut lane = self.lane();
+        let mut probed = self.probe_on(&lane).await;
+        // The end of a lane says nothing about the peer.
+        if lane.tether.is_cut() {
+            lane = self.lane();
+            probed = self.probe_on(&lane).await;
+        }
         if probed.is_err() {
             self.health().failed();
         }
         // Small messages get through, and appends do not: typically a wrong MTU.
         let count = |probes: u32| (probes > 0).then(|| probes.saturating_add(1));
-        let waiting = established(&self.appends).and_then(|appends| {
+        let waiting = established(&lane.appends).and_then(|appends| {
             appends.responses.stalled_for.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count).ok()
         });
         let mut health = self.health();
@@ -291,31 +358,43 @@ impl Link {
         health.observe_link(has_fast_disks && waiting.is_some_and(|probes| probes > STALLED_PROBES));
     }
 
+    async fn probe_on(&self, lane: &Lane) -> Result<(), LinkError> {
+        let connection = self.connection(lane, &lane.control, URGENT).await?;
+        self.exchange(lane, &connection).await.map(drop).inspect_err(|_| lane.note_failure())
+    }
+
     /// The [opening](ballast_pool::Stamp) of the pool that currently responds on the existing
     /// connection.
     pub(crate) async fn current_opening(&self) -> Option<u64> {
-        let connection = established(&self.control)?;
-        let response = timeout(CONNECT_TIMEOUT, self.exchange(&connection)).await.ok()?.ok()??;
+        let lane = self.lane();
+        let connection = established(&lane.control)?;
+        let response = timeout(CONNECT_TIMEOUT, self.exchange(&lane, &connection)).await.ok()?.ok()??;
         Some(response.stamp().opening)
+    }
+
+    async fn send_probe(&self, connection: &Connection, peer: PoolId, request: Vec<u8>) -> Result<Probe, LinkError> {
+        let stream = self.next_stream.fetch_add(1, Ordering::Relaxed);
+        let call = connection.call(stream, probe::ADDRESS, ReplicaId(0), Op::IdleCheck(request.into()));
+        let response = timeout(probe::TIMEOUT, call).await.map_err(|_| LinkError::Lost)??;
+        match Probe::decode(&response) {
+            Some(response) if response.pool() == peer => Ok(response),
+            Some(_) => Err(LinkError::Peer(probe::WRONG_POOL.to_owned())),
+            None => Err(LinkError::Peer("malformed probe".to_owned())),
+        }
     }
 
     /// Exchanges one probe; `None` if this pool or the peer does not support probes. An error
     /// closes the connection.
-    async fn exchange(&self, connection: &Connection) -> Result<Option<Probe>, LinkError> {
+    async fn exchange(&self, lane: &Lane, connection: &Connection) -> Result<Option<Probe>, LinkError> {
         let Some((peer, prober)) = self.probes.as_ref().filter(|_| self.protocol() >= Some(protocol::INTEGRITY)) else {
             return Ok(None);
         };
         let Some(request) = prober.compose(*peer) else { return Ok(None) };
-        let (stream, sent) = (self.next_stream.fetch_add(1, Ordering::Relaxed), Instant::now());
-        let sent_millis = prober.clock().steady();
-        let call = connection.call(stream, probe::ADDRESS, ReplicaId(0), Op::IdleCheck(request.encode().into()));
+        let request = if lane.network == Network::Storage { request.encode_padded() } else { request.encode() };
+        let (sent, sent_millis) = (Instant::now(), prober.clock().steady());
         let exchange = async {
-            let response = timeout(probe::TIMEOUT, call).await.map_err(|_| LinkError::Lost)??;
+            let response = self.send_probe(connection, *peer, request).await?;
             let refused = |reason: &str| LinkError::Peer(reason.to_owned());
-            let response = Probe::decode(&response).ok_or_else(|| refused("malformed probe"))?;
-            if response.pool() != *peer {
-                return Err(refused("another pool listens at this address"));
-            }
             self.health().responded(response, sent);
             prober.note_response(&response);
             if let Some(theirs) = response.clock {
@@ -332,7 +411,8 @@ impl Link {
 
     /// Sends one message to member `to` of a group and waits for the response.
     pub async fn call(&self, volume: VolumeId, to: ReplicaId, op: Op) -> Result<bytes::Bytes, LinkError> {
-        let connection = self.connection(&self.control, URGENT).await?;
+        let lane = self.lane();
+        let connection = self.connection(&lane, &lane.control, URGENT).await?;
         connection.call(self.next_stream.fetch_add(1, Ordering::Relaxed), volume, to, op).await
     }
 
@@ -342,7 +422,8 @@ impl Link {
         volume: VolumeId,
         to: ReplicaId,
     ) -> Result<(StreamSender, StreamReceiver), LinkError> {
-        let connection = self.connection(&self.appends, QUEUE).await?;
+        let lane = self.lane();
+        let connection = self.connection(&lane, &lane.appends, QUEUE).await?;
         let stream = self.next_stream.fetch_add(1, Ordering::Relaxed);
         let (route, responses) = mpsc::unbounded_channel();
         connection.register(stream, Route::Many(route))?;
@@ -350,38 +431,44 @@ impl Link {
         Ok((sender, StreamReceiver { responses, seq: 0 }))
     }
 
-    async fn connect(&self) -> Result<Channel, LinkError> {
-        let result = match tokio::time::timeout(CONNECT_TIMEOUT, self.endpoint.connect()).await {
+    async fn connect(&self, lane: &Lane) -> Result<Channel, LinkError> {
+        let connect = async {
+            match self.storage_peer() {
+                Some(_) => lane.endpoint.connect_tethered(&lane.tether).await,
+                None => lane.endpoint.connect().await,
+            }
+        };
+        let result = match tokio::time::timeout(CONNECT_TIMEOUT, connect).await {
             Ok(result) => result,
             Err(_) => Err(EndpointError::TimedOut(CONNECT_TIMEOUT)),
         };
-        self.note_attempt(result)
+        self.note_attempt(lane, result)
     }
 
-    fn note_attempt<T>(&self, result: Result<T, EndpointError>) -> Result<T, LinkError> {
+    fn note_attempt<T>(&self, lane: &Lane, result: Result<T, EndpointError>) -> Result<T, LinkError> {
         // Every group retries repeatedly, so only changes are logged.
         let was_down = self.down.swap(result.is_err(), Ordering::Relaxed);
         match &result {
-            Err(error) if !was_down => tracing::warn!(endpoint = %self.endpoint, %error, "peer unreachable"),
-            Ok(_) if was_down => tracing::info!(endpoint = %self.endpoint, "peer reachable again"),
+            Err(error) if !was_down => tracing::warn!(endpoint = %lane.endpoint, %error, "peer unreachable"),
+            Ok(_) if was_down => tracing::info!(endpoint = %lane.endpoint, "peer reachable again"),
             _ => {}
         }
-        result.map_err(|source| LinkError::Connect { endpoint: self.endpoint.to_string(), source })
+        result.map_err(|source| LinkError::Connect { endpoint: lane.endpoint.to_string(), source })
     }
 
     /// Returns both halves of a new stream, and the peer's protocol version.
-    async fn open(&self, queue: usize) -> Result<(Outgoing<PeerRequest>, Incoming, u32), LinkError> {
-        let framed = framed::Connection::open(&self.endpoint, Service::Peer(self.own), CONNECT_TIMEOUT).await;
+    async fn open(&self, lane: &Lane, queue: usize) -> Result<(Outgoing<PeerRequest>, Incoming, u32), LinkError> {
+        let framed = framed::Connection::open(&lane.endpoint, Service::Peer(self.own), CONNECT_TIMEOUT).await;
         if let Some(result) = framed.transpose() {
-            let connection = self.note_attempt(result)?;
+            let connection = self.note_attempt(lane, result)?;
             let version = connection.protocol();
             let (sender, responses) = connection.split();
             return Ok((Outgoing::Framed(sender), responses.boxed(), version));
         }
-        let mut client = ReplicaClient::new(self.connect().await?)
+        let mut client = ReplicaClient::new(self.connect(lane).await?)
             .max_decoding_message_size(ballast_rpc::MAX_MESSAGE)
             .max_encoding_message_size(ballast_rpc::MAX_MESSAGE);
-        let refused = |source| LinkError::Refused { endpoint: self.endpoint.to_string(), source: Box::new(source) };
+        let refused = |source| LinkError::Refused { endpoint: lane.endpoint.to_string(), source: Box::new(source) };
         let (sender, requests) = mpsc::channel(queue);
         let mut call =
             tonic::Request::new(tokio_stream::StreamExt::map_while(ReceiverStream::new(requests), Result::ok));
@@ -391,24 +478,33 @@ impl Link {
         Ok((Outgoing::Grpc(sender), response.into_inner().boxed(), version.unwrap_or(0)))
     }
 
-    async fn connection(&self, slot: &Slot, queue: usize) -> Result<Arc<Connection>, LinkError> {
+    async fn connection(&self, lane: &Lane, slot: &Slot, queue: usize) -> Result<Arc<Connection>, LinkError> {
         let mut slot = slot.lock().await;
         if let Some(connection) = slot.as_ref().filter(|connection| connection.routes().is_some()) {
             return Ok(connection.clone());
         }
-        let (out, mut responses, version) = self.open(queue).await?;
-        *self.protocol.lock().unwrap_or_else(PoisonError::into_inner) = Some(version);
+        let opened = lane.tether.guard(Box::pin(self.establish(lane, queue))).await;
+        let connection = opened.ok_or(LinkError::Lost)?.inspect_err(|_| lane.note_failure())?;
+        *slot = Some(connection.clone());
+        Ok(connection)
+    }
+
+    async fn establish(&self, lane: &Lane, queue: usize) -> Result<Arc<Connection>, LinkError> {
+        let (out, mut responses, version) = self.open(lane, queue).await?;
         let routes = Mutex::new(Some(HashMap::new()));
         let shared = Arc::new(Responses { routes, full: self.full.clone(), stalled_for: AtomicU32::new(0) });
-        let (reader, endpoint) = (shared.clone(), self.endpoint.to_string());
+        let (reader, endpoint, tether) = (shared.clone(), lane.endpoint.to_string(), lane.tether.clone());
         let (task, abort) = abortable(async move {
-            let why = loop {
-                match responses.next().await.transpose() {
-                    Ok(Some(response)) => reader.deliver(response),
-                    Ok(None) => break "closed by the peer".to_owned(),
-                    Err(status) => break status.message().to_owned(),
+            let deliver = async {
+                loop {
+                    match responses.next().await.transpose() {
+                        Ok(Some(response)) => reader.deliver(response),
+                        Ok(None) => break "closed by the peer".to_owned(),
+                        Err(status) => break status.message().to_owned(),
+                    }
                 }
             };
+            let why = tether.guard(deliver).await.unwrap_or_else(|| "the link changed networks".to_owned());
             tracing::info!(%endpoint, why, "connection to peer ended");
             // Dropping the routes wakes all waiting callers.
             *reader.routes() = None;
@@ -416,8 +512,15 @@ impl Link {
         });
         self.shard.spawn(task.map(drop));
         let connection = Arc::new(Connection { out, responses: shared, reader: abort });
-        self.exchange(&connection).await?;
-        *slot = Some(connection.clone());
+        // With a storage network, both lanes lead to addresses of nodes, which can change hands.
+        if let Some((peer, prober)) = self.storage_peer()
+            && (lane.network == Network::Storage || version >= protocol::INTEGRITY)
+        {
+            let question = prober.compose_for_stranger(peer).ok_or(LinkError::Lost)?;
+            self.send_probe(&connection, peer, question.encode()).await?;
+        }
+        *self.protocol.lock().unwrap_or_else(PoisonError::into_inner) = Some(version);
+        self.exchange(lane, &connection).await?;
         Ok(connection)
     }
 }

@@ -4,9 +4,11 @@
 
 pub(crate) mod clock;
 pub mod directory;
+mod lane;
 pub mod link;
 pub(crate) mod outgoing;
 pub(crate) mod probe;
 pub(crate) mod repair;
 pub mod response;
+mod storage_network;
 pub(crate) mod throttle;

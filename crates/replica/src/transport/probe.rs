@@ -5,12 +5,14 @@
 //! and measures the link. A pool responds without waiting for its disk.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use ballast_api::control::Slowness;
 use ballast_api::{PoolId, VolumeId};
 use ballast_pool::{DiskLatency, Pool, PoolError, Stamp};
+use ballast_rpc::Subnet;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -29,6 +31,9 @@ const DUPLICATE_LIFETIME: Duration = Duration::from_secs(30);
 /// How long a pool reports that it has found its disks reverted.
 const REVERSION_LIFETIME: Duration = Duration::from_secs(600);
 const ROUND_TRIPS: usize = 3;
+/// More than a jumbo frame, so that a network which drops full-sized packets fails the probe.
+const PADDED_BYTES: usize = 10 << 10;
+pub(super) const WRONG_POOL: &str = "another pool listens at this address";
 
 /// A request or its response. Part of the wire format; later fields go at the end.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -52,6 +57,9 @@ pub(crate) struct Probe {
     /// The sender's own clock, in milliseconds since 1970. It follows the condition.
     #[serde(skip)]
     pub clock: Option<i64>,
+    /// Where the sender listens on the storage network. It follows the clock, and is omitted if there is none.
+    #[serde(skip)]
+    storage_address: Option<SocketAddr>,
 }
 
 /// What a pool reports about its disks. Part of the wire format.
@@ -94,15 +102,28 @@ impl Probe {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         // Plain fields into a Vec cannot fail.
-        postcard::to_stdvec(&(self, self.space.to_byte(), self.condition, self.clock)).unwrap_or_default()
+        let fields = (self, self.space.to_byte(), self.condition, self.clock);
+        let encoded = match self.storage_address {
+            None => postcard::to_stdvec(&fields),
+            address => postcard::to_stdvec(&(fields, address)),
+        };
+        encoded.unwrap_or_default()
+    }
+
+    /// The padding is zeros, which decode as absent fields.
+    pub(super) fn encode_padded(&self) -> Vec<u8> {
+        let mut bytes = self.encode();
+        bytes.resize(PADDED_BYTES, 0);
+        bytes
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (probe, rest) = postcard::take_from_bytes(bytes).ok()?;
         let (space, rest) = rest.split_first().unwrap_or((&0, &[]));
         let (condition, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
-        let clock = postcard::from_bytes(rest).unwrap_or_default();
-        Some(Self { space: Space::from_byte(*space), condition, clock, ..probe })
+        let (clock, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
+        let storage_address = postcard::from_bytes(rest).unwrap_or_default();
+        Some(Self { space: Space::from_byte(*space), condition, clock, storage_address, ..probe })
     }
 }
 
@@ -112,6 +133,13 @@ pub(crate) struct Prober {
     pool: OnceLock<Weak<Pool>>,
     state: Mutex<ProberState>,
     clock: Clock,
+    pub(super) storage: OnceLock<StorageNetwork>,
+}
+
+/// The subnet for replication, and how to find this pool's present address in it.
+pub(super) struct StorageNetwork {
+    pub(super) subnet: Subnet,
+    pub(super) locate: Box<dyn Fn() -> Option<SocketAddr> + Send + Sync>,
 }
 
 #[derive(Default)]
@@ -207,7 +235,14 @@ impl Prober {
             space: self.space(),
             condition: self.condition(),
             clock: Some(local_millis()),
+            storage_address: self.storage.get().and_then(|storage| (storage.locate)()),
         })
+    }
+
+    /// The message for a pool that may not be `peer`. It omits that peer's stamp, from which another pool
+    /// would conclude that its own disks were reverted.
+    pub(super) fn compose_for_stranger(&self, peer: PoolId) -> Option<Probe> {
+        Some(Probe { seen: None, ..self.compose(peer)? })
     }
 
     /// Checks what a peer has seen of this pool. Any loss is on record when this returns.
@@ -277,6 +312,11 @@ impl PeerHealth {
         self.last.filter(|_| self.has_responded_within(TIMEOUT)).map(|(probe, _)| probe)
     }
 
+    /// From the last response of any age, because it is needed most when the primary network is down.
+    pub(super) fn storage_address(&self) -> Option<SocketAddr> {
+        self.last?.0.storage_address
+    }
+
     /// The shortest recent round trip, so that one late response does not count.
     pub(crate) fn round_trip(&self) -> Option<Duration> {
         self.round_trips
@@ -298,5 +338,29 @@ impl PeerHealth {
     pub(crate) fn slowness(&self) -> Slowness {
         let disks = self.report().map(|report| report.slowness()).filter(|slowness| *slowness != Slowness::None);
         disks.unwrap_or(self.link.get(Instant::now()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_storage_address_and_padding_only_extend_the_probe_of_an_older_pool() {
+        let plain = Probe { clock: Some(7), ..Probe::decode(&[0; 64]).unwrap() };
+        let old = postcard::to_stdvec(&(plain, plain.space.to_byte(), plain.condition, plain.clock)).unwrap();
+        assert_eq!(plain.encode(), old);
+        for address in [None, Some("10.0.0.1:12000"), Some("[fd00::1]:12002")] {
+            let probe = Probe { storage_address: address.map(|text| text.parse().unwrap()), ..plain };
+            for bytes in [probe.encode(), probe.encode_padded()] {
+                let (.., clock): (Probe, u8, Condition, Option<i64>) = postcard::from_bytes(&bytes).unwrap();
+                assert_eq!(clock, Some(7));
+                assert_eq!(Probe::decode(&bytes).unwrap().storage_address, probe.storage_address);
+            }
+            let whole = probe.encode();
+            for length in old.len()..whole.len() {
+                assert_eq!(Probe::decode(&whole[..length]).unwrap().storage_address, None);
+            }
+        }
     }
 }

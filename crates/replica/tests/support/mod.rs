@@ -4,8 +4,10 @@
 
 pub mod load;
 pub mod operator;
+pub mod relay;
 
 use std::path::PathBuf;
+use std::sync::Weak;
 use std::time::Duration;
 
 use ballast_api::control::pool_control_client::PoolControlClient;
@@ -17,7 +19,8 @@ use ballast_api::replica::volume_response::Result as Reply;
 use ballast_api::replica::{self as wire, VolumeRequest, VolumeResponse};
 use ballast_api::{BLOCK_SIZE, PoolId, TargetId, VolumeId};
 use ballast_pool::{DeviceConfig, OpenOptions, Pool, PoolConfig, Stamp};
-use ballast_replica::{ServeOptions, serve};
+use ballast_replica::members::Members;
+use ballast_replica::{ServeOptions, serve_with};
 use ballast_rpc::Endpoint;
 use bytes::Bytes;
 use tempfile::TempDir;
@@ -32,6 +35,7 @@ pub struct Node {
     pub device: PathBuf,
     pub endpoint: Endpoint,
     pub pool: Option<Pool>,
+    pub members: Weak<Members>,
     stop: Option<oneshot::Sender<()>>,
     task: Option<tokio::task::JoinHandle<()>>,
 }
@@ -58,7 +62,10 @@ impl Node {
             shutdown: Box::pin(async move { _ = stopped.await }),
         };
         self.stop = Some(stop);
-        self.task = Some(tokio::spawn(async move { serve(options).await.unwrap() }));
+        let (started, members) = oneshot::channel();
+        let serving = serve_with(options, Box::new(move |members| _ = started.send(members)));
+        self.task = Some(tokio::spawn(async move { serving.await.unwrap() }));
+        self.members = members.await.unwrap();
         for _ in 0..100 {
             if self.endpoint.connect().await.is_ok() {
                 return;
@@ -109,7 +116,7 @@ impl Group {
             };
             let id = Pool::create(&config).unwrap();
             let endpoint = Endpoint::Unix(dir.path().join(format!("{n}.sock")));
-            nodes.push(Node { id, device, endpoint, pool: None, stop: None, task: None });
+            nodes.push(Node { id, device, endpoint, pool: None, members: Weak::new(), stop: None, task: None });
         }
         let mut group = Self { dir, nodes, volume: VolumeId::random() };
         for node in &mut group.nodes {

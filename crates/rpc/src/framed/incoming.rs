@@ -17,7 +17,7 @@ use super::codec::Decoder;
 use super::liveness::{SILENCE_TIMEOUT, SILENT_TICKS, ticks};
 use super::message::Message;
 use super::sender::Sender;
-use crate::endpoint::Socket;
+use crate::socket::Socket;
 
 /// How long queued messages may still be sent after the incoming half has ended.
 const LINGER: Duration = Duration::from_secs(1);

@@ -30,7 +30,7 @@ use futures_util::{Stream, StreamExt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::Status;
 
-use crate::endpoint::Socket;
+use crate::socket::Socket;
 use crate::tls::Caller;
 use crate::{Endpoint, EndpointError};
 pub use incoming::Incoming;

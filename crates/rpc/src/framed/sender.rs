@@ -21,7 +21,7 @@ use tokio::task::coop::unconstrained;
 use super::codec::Encoder;
 use super::liveness::{SILENT_TICKS, ticks};
 use super::message::Message;
-use crate::endpoint::Socket;
+use crate::socket::Socket;
 
 /// The queue's capacity. A message is charged its approximate size, up to a limit that lets 32 large ones queue.
 const QUEUE_BYTES: usize = 512 << 10;

@@ -7,7 +7,7 @@ use ballast_backup_k8s::services::Network;
 use ballast_kubeutil::Stop;
 use ballast_kubeutil::lease::LeaseOptions;
 use ballast_metrics::cluster;
-use ballast_operator::options::{FailoverOptions, TlsOptions, Wanted};
+use ballast_operator::options::{FailoverOptions, StorageNetworkOptions, TlsOptions, Wanted};
 use ballast_operator::{Features, Grpc, NodeHeartbeats, Options};
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
@@ -23,6 +23,13 @@ pub(super) async fn run(args: OperatorArgs) -> anyhow::Result<()> {
     let report = serve_metrics(args.metrics, &args.namespace);
     let mut features = Features::default();
     features.tls = tls_options(args.tls)?;
+    if let Some(subnet) = args.storage_network {
+        let Some(tls) = features.tls.as_mut().filter(|tls| tls.wanted != Wanted::Off) else {
+            anyhow::bail!("--storage-network needs mutual TLS; pass --tls=true");
+        };
+        tls.wanted = Wanted::On;
+        features.storage_network = Some(StorageNetworkOptions::new(subnet, args.storage_network_port));
+    }
     features.sparse_keep_free_percent = args.sparse_keep_free_percent;
     features.rebalance = args.rebalance;
     features.ephemeral_nodes = Some(wanted(&args.ephemeral_nodes));
